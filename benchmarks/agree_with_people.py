@@ -6,8 +6,9 @@
 Herb, Göring, Raake and Ramachandra Rao (QoMEX 2026, arXiv 2605.25940) had 28 people rate what six upscalers made of 36
 inputs from six sources, and published the ratings beside the values of 60 measures. Two videos from one input count
 where the confidence intervals of their ratings lie apart. Intervals are over sources, by the policy for few groups
-(`oasis.score.intervals`). `--write` renews oasis/score/measures/people.yaml, where `oasis metrics`, `oasis score` and
-the leaderboard find the numbers.
+(`oasis.score.intervals`). Most such pairs hold a poor upscaler (Lanczos, SCST), so those of two good ones are also
+counted by themselves. `--write` renews oasis/score/measures/people.yaml, where `oasis metrics`, `oasis score` and the
+leaderboard find the numbers.
 
 Arguments:
     --file FILE  the published ratings (default: those that `oasis fetch ratings` brought)
@@ -17,7 +18,7 @@ Arguments:
 import itertools
 import json
 import math
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -48,9 +49,16 @@ COLUMNS_OF_MEASURES = {
 OTHER_COLUMNS = ("pieapp", "dover_technical", "dover", "fastervqa", "clipiqa+", "vmaf", "qalign")
 """Columns that are printed, too, though none of our measures is known to be the same."""
 TITLES = {
-    **{"source": "the original", "seedvr2": "SeedVR2", "dove": "DOVE", "starlightmini": "Starlight Mini"},
-    **{"rhea": "Rhea", "lanczos": "Lanczos", "scst": "SCST"},
+    "source": "the original",
+    "seedvr2": "SeedVR2",
+    "dove": "DOVE",
+    "starlightmini": "Starlight Mini",
+    "rhea": "Rhea",
+    "lanczos": "Lanczos",
+    "scst": "SCST",
 }
+GOOD = ("seedvr2", "dove", "starlightmini", "rhea")
+"""The upscalers that people rate above plain interpolation (Lanczos)."""
 OUT = Path(__file__).parents[1] / "oasis" / "score" / "measures" / "people.yaml"
 
 
@@ -75,39 +83,56 @@ def pairs_from_one_input(ratings: Iterable[Mapping[str, Any]]) -> list[Pair]:
     ]
 
 
-def agreement(pairs: Iterable[Pair], column: str) -> dict[str, float]:
-    """Return the share of pairs in which a column prefers what people prefer, its interval, and how many there were."""
+def prefers_the_same(pair: Pair, column: str) -> bool:
+    """Return whether a column prefers the video that people prefer."""
     sign = -1 if column in LOWER_IS_BETTER else 1
-    agreements = [
-        (
-            pair.one["source"],
-            float(sign * (pair.one[column] - pair.two[column]) * (pair.one["mos"] - pair.two["mos"]) > 0),
-        )
-        for pair in pairs
-        if pair.apart
-    ]
+    return bool(sign * (pair.one[column] - pair.two[column]) * (pair.one["mos"] - pair.two["mos"]) > 0)
+
+
+def pairs_of_good_upscalers(pairs: Iterable[Pair]) -> list[Pair]:
+    """Return the pairs that people tell apart, although both upscalers are good."""
+    return [pair for pair in pairs if pair.apart and pair.one["method"] in GOOD and pair.two["method"] in GOOD]
+
+
+def agreement(pairs: Sequence[Pair], column: str) -> dict[str, float]:
+    """Return the share of pairs in which a column prefers what people prefer, and its interval.
+
+    `among_good` is the number of such pairs among those of two good upscalers.
+    """
+    agreements = [(pair.one["source"], float(prefers_the_same(pair, column))) for pair in pairs if pair.apart]
     by_source = pd.DataFrame(agreements, columns=["source", "right"]).groupby("source")["right"].agg(["sum", "size"])
     share = by_source["sum"].sum() / by_source["size"].sum()
     clip_weights = intervals.clip_weights([str(name) for name in by_source.index], intervals.RESAMPLES, 0)
     resampled = (clip_weights @ by_source["sum"].to_numpy()) / (clip_weights @ by_source["size"].to_numpy())
     low, high = np.clip(intervals.percentile_interval(share, resampled, len(by_source)), 0, 1)
-    return {"share": round(float(share), 3), "low": round(float(low), 2), "high": round(float(high), 2)}
+    return {
+        "share": round(float(share), 3),
+        "low": round(float(low), 2),
+        "high": round(float(high), 2),
+        "among_good": sum(prefers_the_same(pair, column) for pair in pairs_of_good_upscalers(pairs)),
+    }
 
 
 def compare_with_people(file: Path | None, write: bool) -> None:
     ratings = json.loads((file or weights.find_weights("ratings")).read_text(encoding="utf-8"))
     video_pairs = pairs_from_one_input(ratings)
-    apart, alike_count = (sum(pair.apart == is_apart for pair in video_pairs) for is_apart in (True, False))
+    apart = sum(pair.apart for pair in video_pairs)
+    alike_count = len(video_pairs) - apart
+    good_count = len(pairs_of_good_upscalers(video_pairs))
     measure_by_column = {column: name for name, (column, _) in COLUMNS_OF_MEASURES.items()}
     columns = sorted((*measure_by_column, *OTHER_COLUMNS), key=lambda column: -agreement(video_pairs, column)["share"])
-    rows = [("column", "our measure", "agrees with people", "median difference of pairs rated alike")]
+    rows = [
+        ("column", "our measure", "agrees with people", "among good ones", "median difference of pairs rated alike")
+    ]
     for column in columns:
         agreed = agreement(video_pairs, column)
         alike = np.median([abs(pair.one[column] - pair.two[column]) for pair in video_pairs if not pair.apart])
         share = f"{agreed['share']:.1%} ({agreed['low']:.0%} to {agreed['high']:.0%})"
-        rows.append((column, measure_by_column.get(column, "-"), share, f"{alike:.3g}"))
+        among_good = f"{agreed['among_good']} of {good_count}"
+        rows.append((column, measure_by_column.get(column, "-"), share, among_good, f"{alike:.3g}"))
     print("\n".join(tables.align_columns(rows)))
     print(f"of {apart} pairs that people tell apart; they rate {alike_count} others alike. 50 % is chance")
+    print(f"good ones: {', '.join(TITLES[name] for name in GOOD)}")
     # Every upscaler's mean over sources, best first.
     opinions = pd.DataFrame(ratings).groupby(["method", "source"])["mos"].mean()
     scores = ((title, intervals.mean_with_interval(opinions[name])) for name, title in TITLES.items())
@@ -118,6 +143,8 @@ def compare_with_people(file: Path | None, write: bool) -> None:
             "source": "Herb et al., QoMEX 2026 (arXiv 2605.25940)",
             "address": weights.WEIGHTS["ratings"].sources[0],
             "pairs": apart,
+            "good": [TITLES[name] for name in GOOD],
+            "pairs_of_good": good_count,
             "sources": len({video["source"] for video in ratings}),
             "measures": {
                 name: agreement(video_pairs, column) | ({"of": note} if note else {})

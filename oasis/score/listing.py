@@ -11,9 +11,9 @@ from oasis.score.measures import Measure
 def list_measures() -> list[str]:
     """Return a table of all measures, the profiles, and the columns that nobody can reproduce."""
     rows = [
-        ("measure", "unit", "better", "needs", "here", "people agree", "licence"),
+        ("measure", "unit", "better", "needs", "here", "people agree", "among good", "licence"),
         *(
-            (m.name, m.unit or "-", m.better, m.needs, weights_state(m), str(m.people or "?"), m.licence.split(",")[0])
+            (m.name, m.unit or "-", m.better, m.needs, weights_state(m), *m.agreement_cells, m.licence.split(",")[0])
             for m in measures.MEASURES.values()
         ),
     ]
@@ -21,10 +21,10 @@ def list_measures() -> list[str]:
         *tables.align_columns(rows),
         "",
         *_wrap(
-            f"people agree: how often a measure prefers what people prefer, in {measures.PEOPLE['pairs']} pairs "
-            f"of upscaled "
-            f"videos from {measures.PEOPLE['sources']} sources, and where that may lie for others; 50 % is "
-            f"chance, ? not known"
+            f"people agree: how often a measure prefers what people prefer, in {measures.PEOPLE['pairs']} pairs of "
+            f"upscaled videos from {measures.PEOPLE['sources']} sources, and where that may lie for others; half is "
+            "chance, ? not known. Most of these pairs hold a poor upscaler",
+            f"among good: the same in the pairs of two good upscalers ({', '.join(measures.PEOPLE['good'])})",
         ),
         "",
         f"weights are looked for in {weights.weights_folder()} (OASIS_WEIGHTS); `oasis fetch NAME` brings them",

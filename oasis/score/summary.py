@@ -35,12 +35,12 @@ def mean_of_measures(
 
 def format_means(measure_means: Iterable[MeasureMean]) -> list[str]:
     """Return the means as text for people."""
-    rows = [("measure", "mean", "clips", "unit", "better", "people agree")]
+    rows = [("measure", "mean", "clips", "unit", "better", "people agree", "among good methods")]
     for m in measure_means:
         measure = measures.find(m.measure)
         value = "-" if m.mean is None else f"{m.mean:.{measure.digits}f}"
         clips = f"{m.n_ok}/{m.n_expected}"
-        rows.append((m.measure, value, clips, measure.unit or "-", measure.better, str(measure.people or "?")))
+        rows.append((m.measure, value, clips, measure.unit or "-", measure.better, *measure.agreement_cells))
     return tables.align_columns(rows) + [f"{m.measure}: {m.reason}" for m in measure_means if m.reason]
 
 

@@ -4,7 +4,7 @@ import dataclasses
 import difflib
 import math
 import re
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Literal, NamedTuple
@@ -34,13 +34,15 @@ class Example:
 class Agreement:
     """How often a measure prefers the upscaled video that people prefer, with its 95 % interval over sources.
 
-    `of` names what was measured if its definition differs from ours. benchmarks/agree_with_people.py computes the
-    numbers.
+    Most pairs hold a poor upscaler; `among_good` counts those of two good ones in which it does, of
+    `PEOPLE["pairs_of_good"]`. `of` names what was measured if its definition differs from ours.
+    benchmarks/agree_with_people.py computes the numbers.
     """
 
     share: float
     low: float
     high: float
+    among_good: int
     of: str = ""
 
     def __str__(self) -> str:
@@ -48,10 +50,18 @@ class Agreement:
         return f"{100 * self.share:.0f} % ({100 * self.low:.0f} to {100 * self.high:.0f})"
 
     @property
+    def count_among_good(self) -> str:
+        """Return "24 of 46"."""
+        return f"{self.among_good} of {PEOPLE['pairs_of_good']}"
+
+    @property
     def sentence(self) -> str:
         """Return it as a clause about the measure."""
         of = f"; measured with {self.of}" if self.of else ""
-        return f"prefers what people prefer in {self} of {PEOPLE['pairs']} pairs of upscaled videos, 50 % is chance{of}"
+        return (
+            f"prefers what people prefer in {self} of {PEOPLE['pairs']} pairs of upscaled videos, most of which hold a "
+            f"poor upscaler, and in {self.count_among_good} pairs of two good ones; half is chance{of}"
+        )
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -65,10 +75,9 @@ class Measure:
     value of the official code with the published weights. `bounds`: the lowest and highest possible value. `most`: the
     limit for a single frame in a clip's mean. `margin`: the difference between means over clips that still counts as
     the same. `spread`: the standard deviation between clips of the difference between two fast variants. `smallest`:
-    the
-    shortest side of frames that it can score, in pixels. `module`: that of
-    `oasis.score.metrics` which computes it, if it is not called like the family. `single_frames`: whether it scores
-    each frame by itself, so that some may be left out. What is unknown is None.
+    the shortest side of frames that it can score, in pixels. `module`: that of `oasis.score.metrics` which computes it,
+    if it is not called like the family. `single_frames`: whether it scores each frame by itself, so that some may be
+    left out. What is unknown is None.
     """
 
     name: str
@@ -94,6 +103,11 @@ class Measure:
     usual: bool = False
     """Whether the family's name alone stands for it, as in most tables of video super-resolution."""
     people: Agreement | None = None
+
+    @property
+    def agreement_cells(self) -> tuple[str, str]:
+        """How often people agree with it, in all pairs and among good upscalers, for a table."""
+        return (str(self.people), self.people.count_among_good) if self.people else ("?", "?")
 
     @property
     def needs_truth(self) -> bool:
@@ -127,6 +141,20 @@ def _read_yaml(name: str) -> dict[str, Any]:
 
 PEOPLE = _read_yaml("people.yaml")
 """Agreement with people by measure, and the number of `pairs` and `sources` that it comes from."""
+
+
+def agreement_sentence(measure_by_label: Mapping[str, Measure]) -> str:
+    """Return how often people agree with measures, as a sentence without its full stop; "" if that is known of none."""
+    known = {label: measure.people for label, measure in measure_by_label.items() if measure.people}
+    if not known:
+        return ""
+    shares = ", ".join(f"{label} in {100 * people.share:.0f} %" for label, people in known.items())
+    counts = ", ".join(f"{label} in {people.among_good}" for label, people in known.items())
+    return (
+        f"Of two upscaled videos people prefer the one with the better {shares} of {PEOPLE['pairs']} pairs, most of "
+        f"which hold a poor upscaler; of two good upscalers, {counts} of {PEOPLE['pairs_of_good']} pairs. "
+        "Half is chance"
+    )
 
 
 def _read_measures() -> Iterator[Measure]:
