@@ -70,6 +70,24 @@ def test_planted_heads_get_their_answer_and_their_budgets(tmp_path: Path, capsys
     assert "layer 0 head 2 (keeps 25%" in page and "budget for SGLang, sliding tiles" in page
 
 
+def test_a_folder_holds_one_run_and_keeps_the_others(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    save_file(planted(), "clip.safetensors")
+    out = Path("runs/recall")
+    arguments = ["recall", "mean:ratio=0.25", "clip.safetensors", "--tokens", "video=12x16x8"]
+    assert main([*arguments, "--blocks", "4x8x8"]) == 0
+    first = {path.name: path.read_bytes() for path in out.iterdir()}
+    (out / "notes.txt").write_text("mine")
+    assert main(arguments) == 0
+    assert "another run, which now lie in runs/recall/earlier/1" in capsys.readouterr().err
+    assert "sglang.json" in first and not (out / "sglang.json").exists() and (out / "notes.txt").exists()
+    assert {path.name: path.read_bytes() for path in (out / "earlier" / "1").iterdir()} == first
+    assert main(arguments) == 0
+    assert capsys.readouterr().err == "" and not (out / "earlier" / "2").exists()
+
+
 def test_budgets_name_what_stays_dense(tmp_path: Path) -> None:
     assert budgets.format_ranges([0, 1, 47, 48, 49, 60]) == "0-1,47-49,60"
     heads = pd.DataFrame(itertools.product(range(20), range(12), range(2)), columns=["step", "layer", "head"])

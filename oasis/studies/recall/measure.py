@@ -20,6 +20,7 @@ from oasis.heads import AttentionCall, DiffusersOptions, Tokens
 from oasis.studies.recall import budgets, page
 from oasis.studies.recall.blocks import Blocks, cut_into_blocks
 from oasis.studies.recall.choices import Choice, grid_tokens, parse_choice, unmasked_blocks
+from oasis.studies.recall.folders import replacing_results
 from oasis.studies.recall.stored import Layout, read_calls
 
 PAIRS = 2**26
@@ -87,12 +88,13 @@ class RecallTable:
     def save(self, folder: Path | str) -> page.Summary:
         """Write recall.csv, index.html and the files of `budgets.ENGINES` into a folder; return what they say in short.
 
-        ValueError if no self-attention was seen.
+        Results of another run that lie there are moved into its folder `earlier`. ValueError if no self-attention was
+        seen.
         """
         if not self.rows:
             raise ValueError("no self-attention was seen, so there is nothing to write")
         rows = pd.DataFrame(self.rows).sort_values(["clip", "step", "layer", "head"], ignore_index=True)
-        with files.replacing_folder(Path(folder)) as temporary:
+        with replacing_results(Path(folder)) as temporary:
             files.write_csv(temporary / "recall.csv", rows, 5)
             budgets.write_budgets(temporary, rows, self.blocks, self.run_steps)
             return page.write_page(temporary, rows, self.record, self.share)

@@ -21,6 +21,14 @@ COMPARED = {
     "density": "blocks chosen at random",
 }
 """Columns of recall.csv that say how much of the attention is kept, and their names."""
+PICTURES = ("choices", "heads", "steps")
+FILES = (
+    "recall.csv",
+    "chapter.json",
+    "index.html",
+    *(f"{name}.{kind}" for name in PICTURES for kind in ("png", "svg")),
+)
+"""All that a run may write, beside the settings for engines."""
 WORST = 5
 """Heads that are named."""
 
