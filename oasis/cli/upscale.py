@@ -102,11 +102,8 @@ def _upscale(args: argparse.Namespace) -> int:
     Every frame is kept, and so are colours. If a run was stopped, the same command continues it.
     """
     import torch
-    from tqdm import tqdm
 
     from oasis.model import tokens
-    from oasis.repair.find import Survey
-    from oasis.upscale.run import upscale_clip
     from oasis.upscale.work import join_processes
 
     if args.graph and args.parallel == "context":
@@ -123,37 +120,26 @@ def _upscale(args: argparse.Namespace) -> int:
         for job in jobs:
             # Processes that share every tile would wait forever for one that failed and went on to the next clip.
             with contextlib.nullcontext() if process.shares_segments else batch.catch_failure(job.source.path):
-                with tqdm(
-                    desc=job.source.path.name,
-                    unit="frame",
-                    total=len(job.times),
-                    delay=0.5,
-                    dynamic_ncols=True,
-                    disable=None if process.is_first else True,
-                ) as progress:
-                    log = functools.partial(progress.write, file=sys.stderr)
-                    bad_frames_survey = Survey(broken=job.source.broken)
-                    finished = upscale_clip(
-                        loaded,
-                        job,
-                        process=process,
-                        progress=progress.update,
-                        log=log,
-                        observe=bad_frames_survey.observe,
-                    )
-                if finished is not None:
-                    print(_summary_line(args, job, finished))
-                    if bad_frames_survey.bad:
-                        print(
-                            "\n".join(
-                                report_bad_frames(
-                                    job.source,
-                                    bad_frames_survey.bad,
-                                    restored_by=finished.record["model"] if "heads" in finished.record else None,
-                                )
-                            )
-                        )
+                _run_job(args, loaded, job, process)
         return batch.status() if process.is_first else 0
+
+
+def _run_job(args: argparse.Namespace, loaded: "LoadedNetwork", job: "Job", process: "ProcessRank") -> None:
+    """Upscale one clip, and say what was made, and which of its frames were bad."""
+    from oasis.repair.find import Survey
+    from oasis.upscale.film import progress_bar
+    from oasis.upscale.run import upscale_clip
+
+    survey = Survey(broken=job.source.broken)
+    with progress_bar(job, shown=process.is_first) as bar:
+        log = functools.partial(bar.write, file=sys.stderr)
+        finished = upscale_clip(loaded, job, process=process, progress=bar.update, log=log, observe=survey.observe)
+    if finished is None:
+        return
+    print(_summary_line(args, job, finished))
+    if survey.bad:
+        restored_by = finished.record["model"] if "heads" in finished.record else None
+        print("\n".join(report_bad_frames(job.source, survey.bad, restored_by=restored_by)))
 
 
 def _estimate(args: argparse.Namespace) -> int:
@@ -266,58 +252,28 @@ def _assign_outputs(args: argparse.Namespace, largest_scale: int, name: str) -> 
 
 def _plan_jobs(args: argparse.Namespace, model: "Network", pairs: dict[Path, Path]) -> "tuple[list[Job], ClipBatch]":
     """Return a job for each clip that can be upscaled, and all clips, of which some may have failed."""
-    from oasis.model.oasis import Oasis
     from oasis.model.tiling import Tiling
-    from oasis.networks.base import Recurrent
-    from oasis.upscale import choice
-    from oasis.upscale.job import Job
-    from oasis.video import FPS
-    from oasis.video.source import describe_source
-    from oasis.video.target import choose_target
+    from oasis.upscale.film import UpscaleOptions, plan_job, sees_whole_clips
 
-    tiling = Tiling.of(*parse_sizes("--tile", args.tile, 3)) if args.tile else None
-    whole_clip = isinstance(model, Recurrent) and tiling is None
-    if whole_clip and args.cuts:
+    options = UpscaleOptions(
+        frames=args.frames,
+        scale=args.scale,
+        fps=args.fps,
+        codec=args.codec,
+        crf=args.crf,
+        lossless=args.lossless,
+        streams="none" if args.no_streams else args.streams,
+        tiling=Tiling.of(*parse_sizes("--tile", args.tile, 3)) if args.tile else None,
+        cheapest_tiles=args.model is None,
+        find_cuts=not args.no_cuts,
+    )
+    if args.cuts and sees_whole_clips(model, options):
         raise ValueError(f"--cuts, but {model.name} sees whole clips, scenes and all; allowed: --tile with it")
-    choose_tiles = args.model is None and isinstance(model, Oasis) and model.device.type == "cpu"
-    scale = model.scale if args.scale is None else args.scale
-    jobs, batch = [], ClipBatch(pairs)
+    jobs = []
+    batch = ClipBatch(pairs)
     for path, out in pairs.items():
         with batch.catch_failure(path):
-            if out.is_symlink():
-                out = out.resolve()
-            source = describe_source(path, fps=args.fps or FPS, frames=args.frames)
-            notes = list(source.notes)
-            if args.fps is not None and args.fps != source.fps:
-                notes.append(
-                    f"--fps {args.fps} is for pictures and does nothing here; the film keeps its "
-                    f"{float(source.fps):.6g} frames per second"
-                )
-            if source.interlaced:
-                notes.append(
-                    "interlaced; its frames are upscaled as they are, two fields in one; whole ones are made before "
-                    "by ffmpeg -i IN -vf bwdif -c:v ffv1 OUT.mkv"
-                )
-            if not out.suffix and not source.constant_rate:
-                notes.append("its frames are shown for different lengths of time, which a folder of PNG does not keep")
-            for note in notes:
-                print(f"{path}: {note}", file=sys.stderr)
-            streams, size = "none" if args.no_streams else args.streams, (source.height, source.width)
-            output_format = choose_target(
-                out, source, scale=scale, codec=args.codec, crf=args.crf, lossless=args.lossless, streams=streams
-            )
-            jobs.append(
-                Job(
-                    source=source,
-                    target=output_format,
-                    out=out,
-                    scale=scale,
-                    tiling=tiling or (choice.choose_tiling(out, *size) if choose_tiles else model.tiling(*size)),
-                    frames=args.frames,
-                    find_cuts=not args.no_cuts and not whole_clip,
-                    whole_clip=whole_clip,
-                )
-            )
+            jobs.append(plan_job(model, path, out, options, functools.partial(print, file=sys.stderr)))
     return jobs, batch
 
 

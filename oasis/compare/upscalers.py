@@ -11,19 +11,17 @@ import torch
 from oasis.compare.excerpt import CLIP, Excerpt
 from oasis.data import weights
 from oasis.files.tables import Score, read_rows
-from oasis.networks.base import Recurrent, SingleImage
+from oasis.networks.base import SingleImage
 from oasis.report.board import tables
 from oasis.report.html import file_names
 from oasis.runs.timing import TOTAL, wall_clock
 from oasis.score import measures, request
 from oasis.score import run as scoring
 from oasis.upscale.choice import REASON, RECOMMENDED
-from oasis.upscale.job import Job
+from oasis.upscale.film import UpscaleOptions, upscale_file
 from oasis.upscale.network import LoadedNetwork, Network
-from oasis.upscale.run import upscale_clip
 from oasis.upscale.unchanged import share_to_compute, view_for_parts
 from oasis.video.source import Pixels, Source, describe_source
-from oasis.video.target import choose_target
 
 FLICKER = "ewarp@dis-output-full-occ-x1000"
 SHIFT, DRIFT = "colour@shift", "colour@drift"
@@ -82,24 +80,13 @@ def upscale_excerpt(
     log: Callable[[str], Any],
     previews: Iterable[Sequence[Pixels]] = (),
 ) -> UpscaledExcerpt:
-    """Return what a model makes of an excerpt, or has made; `progress` and `log` as in `upscale_clip`.
+    """Return what a model makes of an excerpt, or has made; `progress` and `log` as in `upscale_file`.
 
     `previews`: frames of some moments of the film, which tell how much of it stands still and costs nothing.
     """
     model, source, film = loaded.model, describe_source(excerpt.clip), excerpt.film
     out = output_path(name, excerpt)
-    out.parent.mkdir(parents=True, exist_ok=True)
-    job = Job(
-        source=source,
-        target=choose_target(out, source, scale=model.scale),
-        out=out,
-        scale=model.scale,
-        tiling=model.tiling(source.height, source.width),
-        find_cuts=False,
-        whole_clip=isinstance(model, Recurrent),
-    )
-    finished = upscale_clip(loaded, job, progress=progress, log=log)
-    assert finished is not None  # only processes beside the first get nothing
+    finished = upscale_file(loaded, excerpt.clip, out, UpscaleOptions(find_cuts=False), progress=progress, log=log)
     frames = len(source.times)
     size_ratio = _processed_pixels(model, frames, film.height, film.width) / _processed_pixels(
         model, frames, source.height, source.width

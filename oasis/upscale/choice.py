@@ -108,7 +108,9 @@ def _known_network(settings: Mapping[str, Any]) -> str | None:
 
 def _recorded_settings(out: Path) -> Mapping[str, Any]:
     """Return the settings with which an output was begun or made, none if it was not."""
-    records = [FinishedSegments.beside(out).folder / runs.SETTINGS_FILE, *[record_path(out, RECORD)] * out.exists()]
+    records = [FinishedSegments.beside(out).folder / runs.SETTINGS_FILE]
+    if out.exists():
+        records.append(record_path(out, RECORD))
     for path in records:
         with contextlib.suppress(OSError, ValueError, AttributeError):
             record = json.loads(path.read_text(encoding="utf-8"))

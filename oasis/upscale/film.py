@@ -1,0 +1,136 @@
+"""Upscale a file: from a network, two paths and what was asked for to a job, and to the finished output."""
+
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from fractions import Fraction
+from pathlib import Path
+from typing import Any
+
+from tqdm import tqdm
+
+from oasis.model.oasis import Oasis
+from oasis.model.tiling import Tiling
+from oasis.networks.base import Recurrent
+from oasis.upscale import choice
+from oasis.upscale.job import Job
+from oasis.upscale.network import LoadedNetwork, Network
+from oasis.upscale.run import UpscaledClip, upscale_clip
+from oasis.video.source import FPS, Source, describe_source
+from oasis.video.target import choose_target
+
+
+@dataclass(frozen=True, kw_only=True)
+class UpscaleOptions:
+    """What the options of `oasis upscale` say; None is the default of the network, the source or the container.
+
+    `frames`: only the first so many. `fps`: of a folder of pictures. `cheapest_tiles`: without `tiling`, an OASIS model
+    on a processor gets the tiles that cost it least, not its own. For `codec` to `streams` see `choose_target`.
+    """
+
+    frames: int | None = None
+    scale: int | None = None
+    fps: Fraction | None = None
+    codec: str | None = None
+    crf: int | None = None
+    lossless: bool = False
+    streams: str = "all"
+    tiling: Tiling | None = None
+    cheapest_tiles: bool = False
+    find_cuts: bool = True
+
+
+def upscale_file(
+    loaded: LoadedNetwork,
+    path: Path,
+    out: Path,
+    options: UpscaleOptions | None = None,
+    *,
+    progress: Callable[[int], Any] | None = None,
+    log: Callable[[str], Any] = lambda text: None,
+) -> UpscaledClip:
+    """Write a film, a picture or a folder of frames larger to `out`, unless it is there; a stopped run goes on.
+
+    The suffix of `out` chooses its format, and its folder is made; another file of that name is replaced. `progress`
+    gets numbers of finished frames; without it a terminal shows a bar. `log` gets messages for the user. Errors are
+    those of `plan_job` and `upscale_clip`.
+    """
+    out.parent.mkdir(parents=True, exist_ok=True)
+    job = plan_job(loaded.model, path, out, options or UpscaleOptions(), log)
+    with progress_bar(job, shown=progress is None, leave=False) as bar:
+        finished = upscale_clip(loaded, job, progress=progress or bar.update, log=log)
+    assert finished is not None  # only processes beside the first get nothing
+    return finished
+
+
+def plan_job(model: Network, path: Path, out: Path, options: UpscaleOptions, log: Callable[[str], Any]) -> Job:
+    """Read a clip, and return the job that upscales it; ValueError if that cannot end well.
+
+    `log` gets what the user should know of the clip.
+    """
+    out = out.resolve() if out.is_symlink() else out
+    source = describe_source(path, fps=options.fps or FPS, frames=options.frames)
+    for note in _notes_on_source(source, out, options.fps):
+        log(f"{path}: {note}")
+    scale = options.scale or model.scale
+    target = choose_target(
+        out,
+        source,
+        scale=scale,
+        codec=options.codec,
+        crf=options.crf,
+        lossless=options.lossless,
+        streams=options.streams,
+    )
+    whole_clip = sees_whole_clips(model, options)
+    return Job(
+        source=source,
+        target=target,
+        out=out,
+        scale=scale,
+        tiling=_choose_tiling(model, source, out, options),
+        frames=options.frames,
+        find_cuts=options.find_cuts and not whole_clip,
+        whole_clip=whole_clip,
+    )
+
+
+def sees_whole_clips(model: Network, options: UpscaleOptions) -> bool:
+    """Return whether a network gets all frames of a clip at once, scenes and all."""
+    return isinstance(model, Recurrent) and options.tiling is None
+
+
+def progress_bar(job: Job, *, shown: bool = True, leave: bool = True) -> "tqdm[Any]":
+    """Return a bar of a job's frames, which appears on a terminal if they take long."""
+    return tqdm(
+        desc=job.source.path.name,
+        unit="frame",
+        total=len(job.times),
+        delay=0.5,
+        dynamic_ncols=True,
+        disable=None if shown else True,
+        leave=leave,
+    )
+
+
+def _choose_tiling(model: Network, source: Source, out: Path, options: UpscaleOptions) -> Tiling:
+    if options.tiling is not None:
+        return options.tiling
+    if options.cheapest_tiles and isinstance(model, Oasis) and model.device.type == "cpu":
+        return choice.choose_tiling(out, source.height, source.width)
+    return model.tiling(source.height, source.width)
+
+
+def _notes_on_source(source: Source, out: Path, fps: Fraction | None) -> Iterator[str]:
+    yield from source.notes
+    if fps is not None and fps != source.fps:
+        yield (
+            f"--fps {fps} is for pictures and does nothing here; the film keeps its "
+            f"{float(source.fps):.6g} frames per second"
+        )
+    if source.interlaced:
+        yield (
+            "interlaced; its frames are upscaled as they are, two fields in one; whole ones are made before "
+            "by ffmpeg -i IN -vf bwdif -c:v ffv1 OUT.mkv"
+        )
+    if not out.suffix and not source.constant_rate:
+        yield "its frames are shown for different lengths of time, which a folder of PNG does not keep"
