@@ -78,13 +78,16 @@ def with_unit(measure: str, number: float) -> str:
     return f"{number:.{about.digits}f}".rstrip("0").rstrip(".") + f" {about.unit}".rstrip()
 
 
-def parse_margins(text: str) -> dict[str, float]:
-    """Return what "psnr=0.1,lpips@alex=0.005" says: margins by measure or family; ValueError for other texts."""
+def parse_margins(text: str, option: str = "--margin") -> dict[str, float]:
+    """Return what "psnr=0.1,lpips@alex=0.005" says: numbers by measure or family.
+
+    ValueError for other texts, which names the `option` that they were given for.
+    """
     margin_by_name = {}
     for part in text.replace(";", ",").split(",") if text else ():
         name, _, number = part.strip().lower().partition("=")
         if not measures.is_measure(name) and not measures.measures_of_family(name):
-            raise ValueError(f"--margin {text}: {name!r} is no measure; allowed: psnr=0.1,lpips=0.005, say")
+            raise ValueError(f"{option} {text}: {name!r} is no measure; allowed: psnr=0.1,lpips=0.005, say")
         if "@" not in name and not measures.measures_of_family(name) and name not in measures.PROFILES:
             (name,) = measures.parse_names(name)  # lpips-vgg
         try:
@@ -93,7 +96,7 @@ def parse_margins(text: str) -> dict[str, float]:
             margin_by_name[name] = math.nan
         if not 0 <= margin_by_name[name] < math.inf:
             raise ValueError(
-                f"--margin {text}: {name} is {number!r}; allowed: a number of at least 0, such as psnr=0.1"
+                f"{option} {text}: {name} is {number!r}; allowed: a number of at least 0, such as psnr=0.1"
             )
     return margin_by_name
 
