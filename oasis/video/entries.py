@@ -1,0 +1,15 @@
+"""What people see in a folder; it needs no PyAV."""
+
+import os
+from pathlib import Path
+
+_SYSTEM = {
+    *("thumbs.db", "desktop.ini", "__macosx", "$recycle.bin", "system volume information", "lost+found"),
+    *("@eadir", "@recycle", "#recycle", "#snapshot"),  # of network drives
+    *("thmbnl", "avchdtn"),  # pictures of films on the cards of cameras
+}
+
+
+def visible_entries(folder: Path) -> list[Path]:
+    """Return the content of a folder, sorted, without hidden files and those that operating systems create."""
+    return [folder / name for name in sorted(os.listdir(folder)) if name[0] != "." and name.lower() not in _SYSTEM]
