@@ -15,12 +15,14 @@ import torch
 from safetensors.torch import load_file
 from torch import Tensor, nn
 
+from oasis.files.pth import read_pth
+
 
 def load_tensors(path: Path) -> Any:
     """Read tensors from a safetensors or torch file, without executing code from it."""
     if path.suffix == ".safetensors":
         return load_file(path)
-    return torch.load(path, map_location="cpu", weights_only=True)
+    return read_pth(path)
 
 
 def fill_network(network: nn.Module, state: dict[str, Tensor]) -> nn.Module:

@@ -112,7 +112,9 @@ def _load_lpips(net: str, path: Path, device: str) -> nn.Module:
     import lpips
 
     with without_trunk_downloads():
-        network = lpips.LPIPS(net=net, pnet_rand=True, verbose=False)
+        network = lpips.LPIPS(net=net, pretrained=False, pnet_rand=True, verbose=False)
+    # Its own way to read its linear layers fails from torch 2.16 on.
+    network.load_state_dict(load_tensors(Path(lpips.__file__).parent / f"weights/v0.1/{net}.pth"), strict=False)
     with naming_wrong_file(path, "LPIPS's trunk"):
         fill_network(network.net, _trunk_tensors(path, network.net))
     return network.eval().requires_grad_(False).to(device)

@@ -1,0 +1,107 @@
+"""Reads the tensors of files that `torch.save` wrote, without running anything that they hold.
+
+Many published weights (LPIPS, DISTS, BasicVSR, Real-ESRGAN) have the format of torch before 1.6, which torch 2.16 reads
+only if their code may run. That format is read here: five pickles, the fourth with the content, then the bytes of each
+storage that the fifth names.
+"""
+
+import math
+import pickle
+from collections import OrderedDict
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, BinaryIO
+
+import torch
+
+_BEGINNING = pickle.dumps(0x1950A86A20F9469CFC6C, protocol=2)
+"""The first pickle of the old format."""
+_DTYPES = {
+    "FloatStorage": torch.float32,
+    "DoubleStorage": torch.float64,
+    "HalfStorage": torch.float16,
+    "BFloat16Storage": torch.bfloat16,
+    "LongStorage": torch.int64,
+    "IntStorage": torch.int32,
+    "ShortStorage": torch.int16,
+    "CharStorage": torch.int8,
+    "ByteStorage": torch.uint8,
+    "BoolStorage": torch.bool,
+}
+
+
+def read_pth(path: Path, *, mmap: bool = False) -> Any:
+    """Return what a file holds, on the CPU: tensors, numbers and texts in dictionaries, lists and tuples.
+
+    `mmap`: tensors of today's format are read when they are used. `pickle.UnpicklingError` if it holds anything else;
+    errors of torch, pickle and zip if it is damaged.
+    """
+    with path.open("rb") as file:
+        if file.read(len(_BEGINNING)) == _BEGINNING:
+            return _read_old_format(file, path.stat().st_size)
+    return torch.load(path, map_location="cpu", weights_only=True, mmap=mmap)
+
+
+@dataclass(frozen=True, slots=True)
+class _View:
+    """A tensor whose bytes come later in the file."""
+
+    storage: str
+    offset: int
+    size: tuple[int, ...]
+    stride: tuple[int, ...]
+
+
+class _TensorsOnly(pickle.Unpickler):
+    """Reads one pickle, with a `_View` for each tensor; `dtypes`: those of the storages that it named."""
+
+    def __init__(self, file: BinaryIO) -> None:
+        super().__init__(file, encoding="utf-8")
+        self.dtypes: dict[str, torch.dtype] = {}
+
+    def find_class(self, module: str, name: str) -> Any:
+        if module in ("torch", "torch.cuda") and name in _DTYPES:
+            return _DTYPES[name]
+        if (module, name) == ("collections", "OrderedDict"):
+            return OrderedDict
+        if module == "torch._utils" and name in ("_rebuild_tensor", "_rebuild_tensor_v2"):
+            return lambda storage, offset, size, stride, *_: _View(storage, offset, tuple(size), tuple(stride))
+        if (module, name) == ("torch._utils", "_rebuild_parameter"):
+            return lambda tensor, *_: tensor
+        raise pickle.UnpicklingError(f"weights only are read, and it holds {module}.{name}")
+
+    def persistent_load(self, saved: Any) -> str:
+        if saved[0] != "storage" or not isinstance(saved[1], torch.dtype) or saved[5] is not None:
+            raise pickle.UnpicklingError("weights only are read, and it holds a whole module or a part of a storage")
+        self.dtypes[saved[2]] = saved[1]
+        return saved[2]
+
+
+def _read_old_format(file: BinaryIO, file_size: int) -> Any:
+    _TensorsOnly(file).load()  # the version of the format
+    _TensorsOnly(file).load()  # the machine that wrote it; numbers are little-endian on all
+    reader = _TensorsOnly(file)
+    content = reader.load()
+    storages = {key: _read_storage(file, reader.dtypes[key], file_size) for key in _TensorsOnly(file).load()}
+    return _with_tensors(content, storages)
+
+
+def _read_storage(file: BinaryIO, dtype: torch.dtype, file_size: int) -> torch.Tensor:
+    size = int.from_bytes(file.read(8), "little") * dtype.itemsize
+    if size > file_size - file.tell():
+        raise EOFError("it is cut off")
+    return torch.frombuffer(bytearray(file.read(size)), dtype=dtype) if size else torch.empty(0, dtype=dtype)
+
+
+def _with_tensors(content: Any, storages: dict[str, torch.Tensor]) -> Any:
+    """Return what a pickle held, with a tensor for each view."""
+    if isinstance(content, _View):
+        storage = storages[content.storage]
+        if not storage.numel() and math.prod(content.size):
+            raise EOFError("it is cut off")
+        return storage.as_strided(content.size, content.stride, content.offset)  # which refuses what lies outside
+    if isinstance(content, dict):
+        return {key: _with_tensors(value, storages) for key, value in content.items()}
+    if isinstance(content, list | tuple):
+        return type(content)(_with_tensors(value, storages) for value in content)
+    return content
