@@ -21,7 +21,7 @@ settings.register_profile("steady", settings.get_profile("search"), max_examples
 settings.load_profile("steady")
 
 
-ALONE = ("tests/test_on_standin.py", "tests/train/test_parallel.py")
+ALONE = ("tests/test_on_standin.py", "tests/train/test_parallel.py", "tests/documents/test_as_typed.py")
 """Files of few tests that take minutes each."""
 LONGEST = (
     *ALONE,

@@ -1,0 +1,136 @@
+"""The examples of every README run as they stand: in an empty folder, in the reader's order, on small material.
+
+One page: `python -m pytest tests/documents -m slow -k oasis_score_page -s`. page_examples.py says what an example is
+and how to mark one, brought.py what readers bring, small_world/sitecustomize.py what is smaller here than at home.
+"""
+
+import json
+import shutil
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+import pandas as pd
+import pytest
+from empty_folder import Machine, Reader, started_machine
+from page_examples import REASONS, ROOT, page_name, read_page, readme_paths
+from safetensors.torch import load_file, save_file
+from small_world.sitecustomize import LAYERS
+
+from oasis import files
+from oasis.data import weights
+from oasis.model.configs import TRAINED
+
+PAGES = {page_name(path): read_page((ROOT / path).read_text(encoding="utf-8")) for path in readme_paths()}
+
+
+def cut_model(source: Path, folder: Path) -> None:
+    """Copy a model of the package with its first `LAYERS` layers, their routing and their heads."""
+    shutil.copytree(source, folder)
+    tensors = load_file(source / "model.safetensors")
+    cut = [name for name in tensors if name.startswith("dit.blocks.") and int(name.split(".")[2]) >= LAYERS]
+    save_file({name: tensors[name] for name in tensors if name not in cut}, folder / "model.safetensors")
+    sha256 = files.sha256(folder / "model.safetensors")
+    config = json.loads((source / "config.json").read_text()) | {"weights_sha256": sha256}
+    config["dit"]["layers"] = LAYERS
+    (folder / "config.json").write_text(json.dumps(config))
+    routing = json.loads((source / "routing.json").read_text()) | {"weights_sha256": sha256}
+    routing["layers"] = routing["layers"][:LAYERS]
+    (folder / "routing.json").write_text(json.dumps(routing))
+    heads = pd.read_csv(source / "heads.csv", comment="#")
+    heads[heads["layer"] < LAYERS].assign(weights_sha256=sha256).to_csv(folder / "heads.csv", index=False)
+
+
+@pytest.fixture(scope="session")
+def machine(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Machine]:
+    models = tmp_path_factory.mktemp("models")
+    for name in TRAINED:
+        cut_model(ROOT / "oasis" / "assets" / name, models / name)
+    with started_machine(models) as started:
+        yield started
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", [name for name, page in PAGES.items() if any(map(page.runs, page.examples))])
+def test_examples_run(name: str, machine: Machine, published: Callable[..., Path], tmp_path: Path) -> None:
+    reader = Reader(machine, name, tmp_path)
+    (tmp_path / "weights").mkdir()
+    for each in reader.material.weights:
+        published(each)
+        shutil.copy(weights.find_weights(each), tmp_path / "weights")
+    if failures := reader.follow(PAGES[name]):
+        pytest.fail("\n\n".join([f"{len(failures)} examples failed in {reader.folder}", *failures]), pytrace=False)
+
+
+@pytest.mark.slow
+def test_a_reader_notices_what_fails(machine: Machine, tmp_path: Path) -> None:
+    page = read_page(FAULTY_PAGE)
+    failures = Reader(machine, "faulty_page", tmp_path).follow(page)
+    assert [failure.partition("\n")[0] for failure in failures] == [
+        "line 12: python ends.py 3",
+        "line 13: oasis route missing.csv",
+        "line 23: print(unknown)",
+    ]
+    assert "status 3, not 0:\nlast words of ['3']" in failures[0]
+    assert "NameError" in failures[2]
+    assert (tmp_path / "folder" / "seen.txt").read_text() == "film.mp4 kept"
+
+
+FAULTY_PAGE = """<!-- saved as `ends.py` -->
+```python
+import sys
+print("last words of", sys.argv[1:], file=sys.stderr)
+sys.exit(int(sys.argv[1]))
+```
+<!-- status 1 `ends.py 1`: bad news -->
+<!-- not run `ends.py 4`: takes hours -->
+<!-- run `ends.py $NONE` with `0`: takes minutes -->
+```bash
+python ends.py 1 # a comment
+python ends.py 3
+oasis route missing.csv
+python ends.py 4
+python ends.py $NONE
+ls film.mp4 | tr '\\n' ' ' > seen.txt
+```
+`oasis train` is a name, `oasis route --rule` a part.
+```python
+word = "kept"
+```
+```python
+print(unknown)
+```
+```python
+with open("seen.txt", "a") as file:
+    file.write(word)
+```
+"""
+
+
+def test_examples_are_found_in_the_readers_order() -> None:
+    page = read_page(
+        "| Command | Example |\n|---|---|\n| `oasis harm` | `oasis frontier`, `oasis score A B` |\n\n"
+        "`oasis score A B` again, `oasis train ...`, `oasis degrade A B`.\n\n"
+        "```yaml\n- run: |\n    oasis fetch \\\n      lpips\n```\n\n```\nwhat it prints\n```\n"
+    )
+    assert [(each.line, each.text, each.in_sentence) for each in page.examples] == [
+        (3, "oasis frontier", False),
+        (3, "oasis score A B", False),
+        (5, "oasis degrade A B", True),
+        (8, "oasis fetch lpips", False),
+    ]
+
+
+@pytest.mark.parametrize("name", PAGES)
+def test_marks_have_an_example_and_a_reason(name: str) -> None:
+    page = PAGES[name]
+    for mark in page.marks:
+        assert any(mark.text in example.text for example in page.examples), f"no example has `{mark.text}`"
+        assert mark.status or mark.reason.startswith(REASONS), f"`{mark.text}`: a reason begins with one of {REASONS}"
+    for example in page.examples:
+        if example.language == "python":
+            compile(example.text, f"{name}, line {example.line}", "exec")
+
+
+def test_few_examples_are_left_out() -> None:
+    runs = [page.runs(example) for page in PAGES.values() for example in page.examples]
+    assert runs.count(False) <= len(runs) / 4
