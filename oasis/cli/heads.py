@@ -5,6 +5,7 @@ import json
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import nullcontext
+from importlib import import_module
 from pathlib import Path
 
 from oasis import __version__, files
@@ -30,6 +31,7 @@ from oasis.routing import GLOBAL, RoutingTable, parse_pattern
 from oasis.routing.grid import Grid
 from oasis.runs.limits import available_cpus
 from oasis.runs.places import default_folder
+from oasis.studies.folders import command_of, refuse_other_commands
 
 UNMEASURED_RULES = ("uniform", "random")
 """Routing rules that need no measured heads."""
@@ -44,7 +46,7 @@ def add(commands: Commands) -> None:
         --model MODEL=tiny   tiny, tiny-routed, random-tiny, random-wan-1.3b[-fast] or the folder of an OASIS model;
                              dat-light or the file of another upscaler that attends inside windows; or diffusers:PATH,
                              the folder of a Wan or CogVideoX pipeline
-        --out OUT            folder to write (default: runs/profile-MODEL)
+        --out OUT            folder to write (default: runs/profile-MODEL; with a number if that is about other clips)
         --frames N=17        use at most N frames of each clip
         --crop HxW           rows and columns that the model reads, cut from the middle (default: 48x80; 192x320 for
                              diffusers)
@@ -76,7 +78,9 @@ def add(commands: Commands) -> None:
         --dense-layers INT  also write dense_layers.json: this many layers to keep dense, those that lose most if all
                             their heads are narrowed
     """)
-    add_command(commands, _plot).add_usage("folder FOLDER  folder that `oasis profile` or `oasis study` wrote")
+    add_command(commands, _plot).add_usage(
+        "folder FOLDER  folder that `oasis profile`, `harm`, `frontier` or `study` wrote"
+    )
     add_command(commands, _flops).add_usage(f"""
         --model {COUNTED_PRESETS}=tiny  network to count
         --size TxHxW=33x180x320  frames, rows and columns of the input
@@ -111,10 +115,11 @@ def _profile(args: argparse.Namespace) -> None:
         crop=crop_size(args, "48x80", "192x320"),
         diffusers=diffusers_options(args),
     )
-    out = check_result_folder(
-        args.out or default_folder(f"profile-{Path(model := args.model.removeprefix(PREFIX)).name}", [model]),
-        "profiles.csv",
-    )
+    model = args.model.removeprefix(PREFIX)
+    made_of = [model] if args.data == profiling.ProfileRequest.data else [model, args.data]
+    out = args.out or default_folder(f"profile-{Path(model).name}", made_of)
+    refuse_other_commands(out, "profile")
+    check_result_folder(out, "profiles.csv")
     several = args.workers > 1 and not Path(args.data).is_file()
     # Threads, because processes would take seconds to import torch.
     with ThreadPoolExecutor(args.workers) if several else nullcontext() as pool:
@@ -163,6 +168,7 @@ def _route(args: argparse.Namespace) -> None:
         choices = decide.with_seconds(choices, args.latency)
     table = decide.route(choices, rule or decide.default_rule(choices))
     dense = args.dense_layers and decide.most_sensitive_layers(choices, args.dense_layers)
+    _say_what_is_replaced(out, table)
     table.save(out)
     _print_routing(table)
     if args.latency:
@@ -174,16 +180,29 @@ def _route(args: argparse.Namespace) -> None:
         print(dense_layers)
 
 
+def _say_what_is_replaced(out: Path, table: RoutingTable) -> None:
+    """Say so if the file holds another routing, and that a page beside it shows that one."""
+    if not out.exists() or (before := RoutingTable.load(out)).pattern_by_head == table.pattern_by_head:
+        return
+    is_drawn = out.name == "routing.json" and out.with_name("profiles.csv").exists()
+    advice = f"; `oasis plot {out.parent}` draws the page again" if is_drawn else ""
+    print(f"{out}: replaces another routing, of {before.model} by {before.rule.get('name')}{advice}", file=sys.stderr)
+
+
 def _plot(args: argparse.Namespace) -> None:
     """Draw the pictures and pages of a profiled run, or of a whole study, again from their files."""
-    if (args.folder / "study.json").exists():
+    command = command_of(args.folder) or "profile"
+    refuse_other_commands(args.folder, command)
+    if command == "study":
         from oasis.studies.report import rewrite_pages
 
         rewrite_pages(args.folder)
+    elif command in ("profile", "harm", "frontier"):
+        import_module(f"oasis.studies.{command}.page").write_page(args.folder)
     else:
-        from oasis.studies.profile.page import write_page
-
-        write_page(args.folder)
+        raise ValueError(
+            f"{args.folder}: holds results of `oasis {command}`; allowed: those of profile, harm, frontier or study"
+        )
     print(args.folder / "index.html")
 
 

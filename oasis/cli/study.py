@@ -26,6 +26,7 @@ from oasis.data import weights
 from oasis.files import existing_path, tables
 from oasis.runs.limits import available_cpus
 from oasis.runs.places import default_folder
+from oasis.studies.folders import refuse_other_commands
 
 if TYPE_CHECKING:
     from oasis.data.clips import ClipSelection
@@ -74,7 +75,8 @@ def add(commands: Commands) -> None:
         --model MODEL=tiny  {DENSE_MODELS}
         --clips N=6        use only the first N clips
         {CUT}
-        --out OUT          folder for tables, pictures and pages (default: runs/redundancy-MODEL)
+        --out OUT          folder for tables, pictures and pages (default: runs/redundancy-MODEL; with a number if that
+                           is about other clips)
         [earlier]
         folder [OUT]      --out without its name
         [for experts]
@@ -173,14 +175,30 @@ def _study(args: argparse.Namespace) -> None:
     from oasis.report.chapters import CHAPTER_FILE
     from oasis.studies.report import Report, StudyRequest, rewrite_pages, write_study
 
-    if args.pages and args.folder and (args.folder / "study.json").exists():  # the report itself
-        args.out = args.out or args.folder
-    out, work = result_folders(args, "report" if args.folder else "study", "study.json", f"*/{CHAPTER_FILE}")
     if args.pages:
-        print(rewrite_pages(out))
+        print(rewrite_pages(_folder_of_report(args)))
         return
+    out, work = _folders(args, "study", "study.json", f"*/{CHAPTER_FILE}")
     study = dataclass_from_arguments(StudyRequest, args, cut=_cut_of_arguments(args), diffusers=diffusers_options(args))
     print(write_study(Report(request=study, work=work, out=out, workers=args.workers, report_progress=print)))
+
+
+def _folder_of_report(args: argparse.Namespace) -> Path:
+    """Return the folder of a study that was measured; none is made."""
+    folder: Path | None = args.folder
+    if args.out or folder is None:
+        out = args.out or default_folder(f"study-{Path(args.model).name}", [args.model], claim=False)
+    else:
+        out = folder if (folder / "study.json").exists() else folder / "report"
+    refuse_other_commands(out, "study")
+    return out
+
+
+def _folders(args: argparse.Namespace, command: str, *result_names: str) -> tuple[Path, Path]:
+    """Return the folders for results and for measurements; ValueError if the first holds those of another command."""
+    if args.out:
+        refuse_other_commands(args.out, command)
+    return result_folders(args, "report" if command == "study" and args.folder else command, *result_names)
 
 
 def _redundancy(args: argparse.Namespace) -> None:
@@ -194,7 +212,9 @@ def _redundancy(args: argparse.Namespace) -> None:
     study_request = dataclass_from_arguments(
         StudyRequest, args, cut=_cut_of_arguments(args), diffusers=diffusers_options(args)
     )
-    out = args.out or args.folder or default_folder(f"redundancy-{Path(args.model).name}", [args.model])
+    made_of = [args.model] if args.data == StudyRequest.data else [args.model, args.data]
+    out = args.out or args.folder or default_folder(f"redundancy-{Path(args.model).name}", made_of)
+    refuse_other_commands(out, "redundancy")
     print(redundancy.run(study_request, check_result_folder(out, "similarity")))
 
 
@@ -213,7 +233,7 @@ def _harm(args: argparse.Namespace) -> None:
         cut=_cut_of_arguments(args, truth=args.gt),
         diffusers=diffusers_options(args),
     )
-    out, work = result_folders(args, "harm", "changes.csv")
+    out, work = _folders(args, "harm", "changes.csv")
     _print_findings(harm.run(study_request, work, out, workers=args.workers, engine=args.engine), out)
 
 
@@ -237,7 +257,7 @@ def _frontier(args: argparse.Namespace) -> None:
     study_request = dataclass_from_arguments(
         frontier.FrontierRequest, args, harms=harms, cut=cut, ratios=args.ratios or frontier.LADDER
     )
-    out, work = result_folders(args, "frontier", "frontier.csv")
+    out, work = _folders(args, "frontier", "frontier.csv")
     _print_findings(frontier.run(study_request, work, out, workers=args.workers, engine=args.engine), out)
 
 
@@ -260,6 +280,7 @@ def _stability(args: argparse.Namespace) -> None:
     One table gives intervals over clips, and how many clips are enough; several show what other clips, data, sizes or
     weights change.
     """
+    refuse_other_commands(args.out, "stability")
     check_result_folder(args.out, "chapter.json")
     paths, windows = _published_tables() if args.tables == [PUBLISHED_MODELS] else (_tables_by_name(args.tables), {})
 

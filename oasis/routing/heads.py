@@ -24,7 +24,9 @@ DENSITY = "density"
 KEY_COLUMNS = ["layer", "head", "pattern", "clip"]
 CONSTANT_COLUMNS = ("model", "weights_sha256", "T", "H", "W", "dtype")
 SPECIALISED_KL_REL = 0.7
-"""Heads below this look mostly inside a pattern."""
+"""Heads below this prefer a pattern: they keep more inside it than a uniform head, perhaps far less than half."""
+MOSTLY = 0.5
+"""Heads with more of their attention than this inside a pattern look mostly inside it."""
 KL_ROUNDING = 1e-4
 """How far below zero, in nats, the difference of two float32 log-sum-exps may fall."""
 
@@ -55,6 +57,12 @@ def share_of_specialised_heads(heads: pd.DataFrame) -> float:
     """Return the share of heads whose mean `kl_rel` is below SPECIALISED_KL_REL for some pattern."""
     means = heads.groupby(["layer", "head", "pattern"])["kl_rel"].mean()
     return float((means.groupby(["layer", "head"]).min() < SPECIALISED_KL_REL).mean())
+
+
+def count_heads_mostly_inside(heads: pd.DataFrame) -> int:
+    """Return how many heads have more than MOSTLY of their attention inside some pattern, in the mean over clips."""
+    means = heads.groupby(["layer", "head", "pattern"])["mass_mean"].mean()
+    return int((means.groupby(["layer", "head"]).max() > MOSTLY).sum())
 
 
 def check_heads(heads: pd.DataFrame) -> None:

@@ -7,7 +7,7 @@ page if they lie in its folder.
 import itertools
 import json
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from importlib import import_module
 from pathlib import Path
@@ -18,6 +18,7 @@ from oasis import files, heads, runs, studies
 from oasis.data.clips import ClipSelection
 from oasis.heads.dit import require_dense
 from oasis.report.chapters import CHAPTER_FILE, read_chapter, write_report
+from oasis.studies import folders
 
 CHAPTER_ORDER = ("profile", "gallery", "stability", "harm", "frontier", "reach", "redundancy", "published")
 """How studies and their chapters follow one another; others come last."""
@@ -79,10 +80,12 @@ def write_study(report: Report) -> Path:
         raise ValueError(
             f"{path}: {name} is {earlier.get(name)!r}, asked for is {settings.get(name)!r}; name another folder"
         )
+    names = find_studies()
+    if not path.exists():
+        _refuse_chapters_of_other_weights(report, names, settings["weights_sha256"])
     with runs.Store(report.work).opened(settings, __name__):
         report.out.mkdir(parents=True, exist_ok=True)
         files.write_text(path, json.dumps(settings, indent=1) + "\n")
-        names = find_studies()
         runs.say_what_was_there(report.out, sum(map(report.has_chapter, names)), len(names))
         for name in names:
             report.chapter(name)
@@ -90,13 +93,19 @@ def write_study(report: Report) -> Path:
 
 
 def find_studies() -> list[str]:
-    """Return the names of the studies that take part, in their order."""
-    names = sorted((path.parent.name for path in Path(__file__).parent.glob("*/measure.py")), key=_position)
-    return [name for name in names if hasattr(import_module(f"{studies.__name__}.{name}.measure"), "write_for_report")]
+    """Return the names of the studies that take part, in their order; those that do not are not imported."""
+    sources = Path(__file__).parent.glob("*/measure.py")
+    names = [path.parent.name for path in sources if "write_for_report" in path.read_text(encoding="utf-8")]
+    return sorted(names, key=_position)
 
 
 def rewrite_pages(out: Path) -> Path:
-    """Write the pages of a study again from the tables in its folder; return the page of all chapters."""
+    """Write the pages of a study again from the tables in its folder; return the page of all chapters.
+
+    ValueError if the folder has no chapters.
+    """
+    if not (out / "study.json").exists() and not any(out.glob(f"*/{CHAPTER_FILE}")):
+        raise ValueError(f"{out}: there is no study to make pages of; `oasis study --out {out}` measures one")
     for folder in sorted(path for path in out.iterdir() if path.is_dir()):
         name = folder.name.partition("-")[0]
         if name in FROM_TABLES and name in find_studies():
@@ -109,16 +118,38 @@ def _write_index(out: Path) -> Path:
 
     Of several of one kind, the one about most clips gives the answer at its top.
     """
-    about = json.loads((out / "study.json").read_text(encoding="utf-8"))
-    records = {path.parent: read_chapter(path.parent).record for path in out.rglob(CHAPTER_FILE)}
-    own = {path: record.get("model") in (None, about["name"], about["model"]) for path, record in records.items()}
+    records = _records_of_chapters(out)
+    own_names = _names_of_model(out, records.values())
+    own = {path: record.get("model") in (None, *own_names) for path, record in records.items()}
     chapters = sorted(records, key=lambda path: (not own[path], *_position(path.relative_to(out).as_posix())))
     opening = []
     for is_own, name in itertools.product((True, False), OPENING):
         if alike := [path for path in chapters if own[path] == is_own and path.name.partition("-")[0] == name]:
             opening.append(max(alike, key=lambda path: len(records[path].get("clips", ()))))
-    names = dict.fromkeys([about["name"], *(str(records[path]["model"]) for path in opening if not own[path])])
+    names = dict.fromkeys([own_names[0], *(str(records[path]["model"]) for path in opening if not own[path])])
     return write_report(out, f"Which heads of {' and '.join(names)} matter", chapters, opening)
+
+
+def _records_of_chapters(folder: Path) -> dict[Path, Mapping[str, Any]]:
+    """Return the record of every chapter below a folder, but of those that a later run has replaced."""
+    paths = [path.parent for path in sorted(folder.rglob(CHAPTER_FILE)) if not folders.is_replaced(path, folder)]
+    return {path: read_chapter(path).record for path in paths}
+
+
+def _names_of_model(out: Path, records: Iterable[Mapping[str, Any]]) -> list[str]:
+    """Return how the studied model is called; where chapters lie without a study, the model of the first one."""
+    if (out / "study.json").exists():
+        about = json.loads((out / "study.json").read_text(encoding="utf-8"))
+        return [about["name"], about["model"]]
+    return [next((str(record["model"]) for record in records if "model" in record), "the model")]
+
+
+def _refuse_chapters_of_other_weights(report: Report, names: Iterable[str], weights_sha256: str) -> None:
+    """ValueError if a chapter that the study would take for its own was measured on other weights."""
+    for name in names:
+        for path, record in _records_of_chapters(report.out / name).items():
+            if (other := record.get("weights_sha256", weights_sha256)) != weights_sha256:
+                raise ValueError(f"{path}: is about weights {other}, not {weights_sha256}; name another folder")
 
 
 def _position(path: str) -> tuple[int, str]:

@@ -35,15 +35,18 @@ def test_the_page_is_whole_needs_no_network_and_repeats_to_the_byte(make_run) ->
 @pytest.mark.usefixtures("undrawn")
 def test_the_answer_counts_the_heads_of_the_routing(make_run) -> None:
     folder = make_run(trained=False)
-    rows = pd.read_csv(folder / "heads.csv").assign(kl_rel=0.9)
+    rows = pd.read_csv(folder / "heads.csv").assign(kl_rel=0.9, mass_mean=0.4)
     rows.loc[(rows["layer"] == 0) & (rows["head"] == 1) & (rows["pattern"] == "frame"), "kl_rel"] = 0.2
     rows.loc[(rows["layer"] == 1) & (rows["head"] == 1), "kl_rel"] = 0.3  # both patterns: still one head
+    rows.loc[(rows["layer"] == 1) & (rows["head"] == 1), "mass_mean"] = 0.6
     rows.to_csv(folder / "heads.csv", index=False)
     chapter, counts = page.write_page(folder), read_run(folder).table.counts()
     assert chapter.answer[0].startswith(
         f"Of 6 heads, {counts['G']} keep the whole clip, {counts['F']} see only their own frame"
     )
-    assert "2 of 6 heads look mostly inside some pattern" in chapter.findings[0].text
+    assert (
+        "1 of 6 heads have more than half of their attention inside some pattern; 2 prefer" in chapter.findings[0].text
+    )
     body = (folder / "index.html").read_text(encoding="utf-8").split("<body>")[1]
     assert re.sub(r"<[^>]*>", "", body).lstrip().startswith("UNTRAINED WEIGHTS")
     means = pd.read_csv(folder / "means.csv").set_index(["layer", "head", "pattern"])

@@ -26,6 +26,7 @@ from oasis.runs import dist
 from oasis.runs.timing import Until
 from oasis.runs.timing.results import time_functions
 from oasis.score.metrics.perceptual import lpips_network
+from oasis.studies.folders import replacing_results
 from oasis.studies.frontier import page as frontier_page
 from oasis.studies.frontier.tables import BUDGETS, INVERSE, RANDOM, RANDOM_AT_COST, pareto_fronts
 from oasis.studies.harm import measure as harm
@@ -110,9 +111,9 @@ def write_frontier_table(
     shape, store = (len(loaded_clips), len(routings_by_step(request))), runs.Store(work / "frontier-chunks")
     store.check_settings(settings, __name__)
     results = harm.run_parts(_run_step_on_clip, request, shape, store, workers=workers, engine=engine)
-    out.mkdir(parents=True, exist_ok=True)
     rows = [tables.ExecutedRouting(**row) for part in results for row in part["rows"]]
-    tables.write_rows(out / "frontier.csv", tables.ExecutedRouting, rows, settings)
+    with replacing_results(out, "frontier") as folder:
+        tables.write_rows(folder / "frontier.csv", tables.ExecutedRouting, rows, settings)
 
 
 def fingerprint(request: FrontierRequest, subject: Subject, loaded_clips: list[clips.LoadedClip]) -> dict[str, Any]:

@@ -35,6 +35,7 @@ from oasis.runs import dist
 from oasis.runs.timing import Until
 from oasis.runs.timing.results import time_functions
 from oasis.studies.effect import EffectMeter
+from oasis.studies.folders import replacing_results
 from oasis.studies.harm import page as harm_page
 from oasis.studies.report import Report, StudyRequest
 
@@ -107,19 +108,19 @@ def write_harm_tables(
     clip_count, layers = len(loaded_clips), subject.about.shape[0]
     results = run_parts(_measure_layer, request, (clip_count, layers), store, workers=workers, engine=engine)
     settings |= {"grid": [grid.t, grid.h, grid.w]}
-    out.mkdir(parents=True, exist_ok=True)
     use_one_thread()
     heads = measure_heads(subject, [(clip.name, clip.lq) for clip in loaded_clips], patterns).heads
     changes = [tables.OutputChange(**row) for part in results for row in part["changes"]]
-    tables.write_rows(out / "changes.csv", tables.OutputChange, changes, settings)
-    files.write_csv(out / "heads.csv", heads, 9)
     # Each job has returned the rows of its clip and layer in the order of `planned`.
     rows = [iter(part["harms"]) for part in results]
     planned = plan_head_changes(subject.about.shape, patterns, pairs=request.pairs, seed=request.seed)
     harms = [
         tables.Harm(**next(rows[clip * layers + each.first_layer])) for clip in range(clip_count) for each in planned
     ]
-    tables.write_rows(out / "harms.csv", tables.Harm, harms, settings)
+    with replacing_results(out, "harm") as folder:
+        tables.write_rows(folder / "changes.csv", tables.OutputChange, changes, settings)
+        files.write_csv(folder / "heads.csv", heads, 9)
+        tables.write_rows(folder / "harms.csv", tables.Harm, harms, settings)
     return grid
 
 

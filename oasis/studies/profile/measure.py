@@ -1,11 +1,12 @@
 """The main job: clips and a model become head statistics, a routing table, pictures and a page."""
 
+import hashlib
 import json
 import sys
 import time
 from collections.abc import Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 from importlib import metadata
 from pathlib import Path
 from typing import Any
@@ -14,7 +15,7 @@ import numpy as np
 import pandas as pd
 import torch
 from einops import rearrange
-from jaxtyping import UInt8
+from jaxtyping import Float, UInt8
 from PIL import Image
 from torch import Tensor
 from tqdm import tqdm
@@ -29,6 +30,7 @@ from oasis.report import charts
 from oasis.routing import Pattern, RoutingTable, decide, densities
 from oasis.routing.grid import Grid
 from oasis.routing.rules import Choices
+from oasis.studies.folders import replacing_results
 from oasis.studies.profile import page
 from oasis.studies.report import Report, StudyRequest
 
@@ -91,36 +93,107 @@ def profile(request: ProfileRequest, out: Path, pool: ThreadPoolExecutor | None 
     """Profile and write heads.csv, profiles.csv, routing.json, looks.npz, run.json, pictures and index.html into `out`.
 
     Where text is in the self-attention, also text.csv. `pool`: threads that render built-in clips, and run small models
-    on a CPU. The folder receives all tables or none; a picture or page that fails is left out with a warning.
-    ValueError and OSError say what does not fit.
+    on a CPU. The folder receives all tables or none; a picture or page that fails is left out with a warning. Results
+    of another run move to `out`/replaced-N. ValueError and OSError say what does not fit.
     """
+    return _write_profile(_plan(request, pool), out, pool)
+
+
+def find_or_write_profile(request: ProfileRequest, folder: Path) -> Path:
+    """Return heads.csv of a folder, profiled now unless it is of the same weights, pixels and settings."""
+    plan = _plan(request, None)
+    if not _holds_profile(folder, plan):
+        _write_profile(plan, folder, None)
+    return folder / "heads.csv"
+
+
+@dataclass(frozen=True, kw_only=True)
+class _Plan:
+    """A request that was checked, with its model and its clips (name, frames) loaded since the time `started`."""
+
+    request: ProfileRequest
+    subject: Subject
+    clips: Sequence[tuple[str, Tensor]]
+    patterns: Sequence[Pattern]
+    grid: Grid
+    rule: decide.Rule
+    run_timesteps: Sequence[float]
+    started: float
+
+    @property
+    def settings_sha256(self) -> str:
+        """The hash of all that the tables depend on."""
+        request = self.request
+        settings = {
+            "subject": asdict(self.subject.about),
+            "clips": [(name, frames.shape, _sha256_of_pixels(frames)) for name, frames in self.clips],
+            "patterns": [pattern.name for pattern in self.patterns],
+            "rule": str(self.rule),
+            "queries": request.queries,
+            "steps": [request.steps, list(self.run_timesteps)],
+            "device": runs.device_name(request.device),
+            "oasis": oasis.__version__,
+        }
+        return files.sha256_of_text(json.dumps(settings, default=str))
+
+
+def _sha256_of_pixels(frames: Tensor) -> str:
+    return hashlib.sha256(frames.contiguous().numpy().tobytes()).hexdigest()
+
+
+def _plan(request: ProfileRequest, pool: ThreadPoolExecutor | None) -> _Plan:
+    """Load model and clips; ValueError, before anything is measured, for what does not fit."""
     started = time.monotonic()
     rule = None if request.rule is None else decide.parse_rule(request.rule)
     parse_local_patterns(request.patterns)  # before the model is loaded
     subject = subjects.load(request.model, options=request.diffusers, backend=request.backend, device=request.device)
     run_timesteps = subject.run_timesteps(request.run_steps) if request.run_steps else request.steps or ()
     for timestep in request.steps or ():
-        with subject.at_timestep(timestep):  # refuses one that the model lacks, before anything is measured
+        with subject.at_timestep(timestep):  # refuses one that the model lacks
             pass
     patterns = parse_local_patterns(request.patterns, subject.about.text)
     loaded_clips = clips.load_clips(request.data, frames=request.frames, each=pool.map if pool else map)
     cut_clips = [(clip.name, clips.crop_clip(clip, request.cut, subject.about.clean).lq) for clip in loaded_clips]
     grid = common_grid(subject, cut_clips)
-    rule = _check_rule_is_feasible(rule, patterns, grid, subject.about.head_order)
+    return _Plan(
+        request=request,
+        subject=subject,
+        clips=cut_clips,
+        patterns=patterns,
+        grid=grid,
+        rule=_check_rule_is_feasible(rule, patterns, grid, subject.about.head_order),
+        run_timesteps=run_timesteps,
+        started=started,
+    )
+
+
+def _holds_profile(folder: Path, plan: _Plan) -> bool:
+    """Return whether a folder has the profile of a plan, with heads.csv as it was written."""
+    try:
+        record = json.loads((folder / "run.json").read_text(encoding="utf-8"))
+        stored = (record["settings_sha256"], record["heads_csv_sha256"])
+        return stored == (plan.settings_sha256, files.sha256(folder / "heads.csv"))
+    except (OSError, ValueError, KeyError, TypeError):
+        return False
+
+
+def _write_profile(plan: _Plan, out: Path, pool: ThreadPoolExecutor | None) -> RoutingTable:
+    subject, grid = plan.subject, plan.grid
     # Shown is what heads look at from the strongest detail in the middle frame of a clip.
-    clip, frames = cut_clips[len(cut_clips) // 2]
+    clip, frames = plan.clips[len(plan.clips) // 2]
     shown_frames = subject.pictures(frames)
     shown_attention = probe.QueryAttention(
         subject, grid, (grid.t // 2, *_most_detailed_token(shown_frames[grid.t // 2], grid))
     )
-    with files.replacing_folder(out) as folder:
-        head_tables = _measure_clips(request, subject, cut_clips, patterns, pool, {clip: shown_attention})
+    with replacing_results(out, "profile") as folder:
+        head_tables = _measure_clips(plan.request, subject, plan.clips, plan.patterns, pool, {clip: shown_attention})
         for name, rows in head_tables._asdict().items():
             if len(rows):  # where the self-attention sees no text, there is no text.csv
                 files.write_csv(folder / f"{name}.csv", rows, 9)
         # Decide from the file, not from memory: the table must follow from what is written.
         heads = decide.read_heads(folder / "heads.csv")
-        table = decide.route_heads(heads, rule, heads_csv_sha256=files.sha256(folder / "heads.csv"))
+        heads_csv_sha256 = files.sha256(folder / "heads.csv")
+        table = decide.route_heads(heads, plan.rule, heads_csv_sha256=heads_csv_sha256)
         table.save(folder / "routing.json")
         typical = select_typical_heads(heads)
         np.savez_compressed(
@@ -132,29 +205,25 @@ def profile(request: ProfileRequest, out: Path, pool: ThreadPoolExecutor | None 
             frames=np.stack([_enlarged_picture(frame, subject.about.scale) for frame in shown_frames]),
             attention=shown_attention.maps(list(typical.values())),
         )
-        if request.steps:
-            densities_by_step = []
-            for timestep in request.steps:
-                with subject.at_timestep(timestep) as subject_at_step:
-                    densities_by_step.append(
-                        densities.max_density(
-                            _measure_clips(request, subject_at_step, cut_clips, patterns[:1], pool).heads
-                        )
-                    )
-            by_step = densities.for_run(np.stack(densities_by_step), request.steps, run_timesteps)
-            densities.write(folder / "density.csv", by_step)
-        record = _run_record(request, rule, subject, cut_clips, patterns, seconds=time.monotonic() - started)
+        if plan.request.steps:
+            densities.write(folder / "density.csv", _densities_of_run(plan, plan.request.steps, pool))
+        record = _run_record(plan, heads_csv_sha256)
         files.write_text(folder / "run.json", json.dumps(record, indent=2, ensure_ascii=False) + "\n")
         with charts.errors_as_warnings("index.html"):
             page.write_page(folder)
     return table
 
 
-def find_or_write_profile(request: ProfileRequest, folder: Path) -> Path:
-    """Profile into a folder, unless that was done, and return its heads.csv."""
-    if not (folder / "run.json").exists():
-        profile(request, folder)
-    return folder / "heads.csv"
+def _densities_of_run(
+    plan: _Plan, steps: Sequence[float], pool: ThreadPoolExecutor | None
+) -> Float[np.ndarray, "steps layers heads"]:
+    """Return the density of every head at every step of the run, from what is measured at `steps`."""
+    measured = []
+    for timestep in steps:
+        with plan.subject.at_timestep(timestep) as subject:
+            heads = _measure_clips(plan.request, subject, plan.clips, plan.patterns[:1], pool).heads
+        measured.append(densities.max_density(heads))
+    return densities.for_run(np.stack(measured), steps, plan.run_timesteps)
 
 
 def _check_rule_is_feasible(
@@ -233,28 +302,23 @@ def _enlarged_picture(frame: UInt8[Tensor, "3 h w"], scale: int) -> UInt8[np.nda
     return np.asarray(image.resize((image.width * scale, image.height * scale), Image.Resampling.BICUBIC))
 
 
-def _run_record(
-    request: ProfileRequest,
-    rule: decide.Rule,
-    subject: Subject,
-    cut_clips: Sequence[tuple[str, Tensor]],
-    patterns: Sequence[Pattern],
-    *,
-    seconds: float,
-) -> dict[str, Any]:
+def _run_record(plan: _Plan, heads_csv_sha256: str) -> dict[str, Any]:
+    request, subject = plan.request, plan.subject
     return {
         "model": subject.about.name,
         "weights_sha256": subject.about.weights_sha256,
         "trained": subject.about.trained,
         **subject.about.record,
         "data": request.data,
-        "clips": {name: list(frames.shape) for name, frames in cut_clips},
-        "rule": str(rule),
-        "patterns": [pattern.name for pattern in patterns],
+        "clips": {name: list(frames.shape) for name, frames in plan.clips},
+        "rule": str(plan.rule),
+        "patterns": [pattern.name for pattern in plan.patterns],
         "backend": subject.about.backend,
         "device": runs.device_name(request.device),
         "threads": torch.get_num_threads(),
-        "seconds": round(seconds, 1),
+        "settings_sha256": plan.settings_sha256,
+        "heads_csv_sha256": heads_csv_sha256,
+        "seconds": round(time.monotonic() - plan.started, 1),
         "command": request.command,
         "finished": time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime()),
         "versions": {

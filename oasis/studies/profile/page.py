@@ -13,7 +13,7 @@ from oasis.model.cost import routing_ratio, uniform_kl
 from oasis.report import charts
 from oasis.report.chapters import Chapter, write_chapter
 from oasis.routing import RoutingTable, parse_pattern
-from oasis.routing.heads import SPECIALISED_KL_REL, share_of_specialised_heads
+from oasis.routing.heads import SPECIALISED_KL_REL, count_heads_mostly_inside, share_of_specialised_heads
 from oasis.studies.profile.attention_maps import draw_attention_maps
 from oasis.studies.profile.results import RUN_FILES, read_run, token_grid
 
@@ -54,6 +54,7 @@ def write_page(folder: Path) -> Chapter:
         heads=sum(counts.values()),
         ratio=routing_ratio(run.table, grid),
         specialised=round(share_of_specialised_heads(run.heads) * sum(counts.values())),
+        inside=count_heads_mostly_inside(run.heads),
         threshold=SPECIALISED_KL_REL,
         clips=run.heads["clip"].nunique(),
         clip=maps["clip"].item(),
@@ -98,8 +99,8 @@ HEADS: dict[str, Any] = {"xlabel": "head", "ylabel": "layer"}
 def draw_kl_map(means: pd.DataFrame, pattern: str) -> Figure:
     """Draw the KL of every head to a pattern, as a share of that of a uniform head; all patterns have one scale."""
     cells = means[means["pattern"] == pattern].pivot(index="layer", columns="head", values="kl_rel")
-    inside = int((cells < SPECIALISED_KL_REL).to_numpy().sum())
-    title = f"{inside} of {cells.size} heads look mostly inside {pattern}"
+    inside = count_heads_mostly_inside(means[means["pattern"] == pattern])
+    title = f"{inside} of {cells.size} heads have most of their attention inside {pattern}"
     return charts.heat_maps(
         {title: cells}, norm=Normalize(0, 1.5, clip=True), label="KL / that of a uniform head", **HEADS
     )

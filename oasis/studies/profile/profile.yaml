@@ -8,7 +8,8 @@ answer: |
   {% for pattern, count in kinds %}{{ count }} {{ sights.get(pattern.kind, "see only their surroundings") }}{{ "" if loop.last else ", " }}{% endfor %};
   attention then costs {{ ratio | form(".0%") }} of what it did.
 findings: |
-  shown: Left to themselves, {{ specialised }} of {{ heads }} heads look mostly inside some pattern (kl_rel below {{ threshold }}).
+  shown: Left to themselves, {{ inside }} of {{ heads }} heads have more than half of their attention inside some pattern;
+  {{ specialised }} prefer one (kl_rel below {{ threshold }}), which a head can do that looks mostly elsewhere.
 
   {% if text %}
   shown: The {{ text }} text tokens, which every pattern keeps, get {{ text_mass | form(".1%") }} of the attention.

@@ -1,5 +1,6 @@
 """Reads the files of a profiled run, and checks that they belong together."""
 
+import warnings
 import zipfile
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -75,6 +76,8 @@ def read_run(folder: Path) -> ProfiledRun:
         raise ValueError(f"{folder}: heads.csv, routing.json, profiles.csv and looks.npz have different heads")
     if (weights := heads["weights_sha256"].iloc[0]) != table.weights_sha256:
         raise ValueError(f"{folder}: routing.json belongs to weights {table.weights_sha256}, heads.csv to {weights}")
+    if (chosen_on := set(table.probe.get("clips", ()))) and chosen_on != set(heads["clip"]):
+        warnings.warn(f"{folder}: routing.json was chosen on other clips than those of heads.csv", stacklevel=2)
     return ProfiledRun(
         heads=heads,
         profiles=profiles,

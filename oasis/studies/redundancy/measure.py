@@ -23,6 +23,7 @@ from oasis.report.chapters import write_report
 from oasis.routing import RoutingTable
 from oasis.routing.heads import read_heads
 from oasis.studies.effect import EffectMeter
+from oasis.studies.folders import replacing_results
 from oasis.studies.profile import measure as profiling
 from oasis.studies.redundancy import page as redundancy_page
 from oasis.studies.redundancy import similarity as alike
@@ -43,7 +44,7 @@ def run(request: StudyRequest, out: Path, profile: Path | None = None) -> Path:
     `out`/profile. The folder receives everything or nothing. ValueError and OSError say what does not fit.
     """
     subject = subjects.load(request.model, options=request.diffusers, device=request.device)
-    with files.replacing_folder(out) as folder:
+    with replacing_results(out, "redundancy") as folder:
         if profile is None:
             profile = folder / "profile"
             profiling.profile(profiling.request_of_study(request), profile)

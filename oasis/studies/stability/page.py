@@ -12,10 +12,10 @@ import pandas as pd
 from matplotlib.figure import Figure
 
 import oasis
-from oasis import files
 from oasis.report import charts
 from oasis.report.chapters import write_chapter
 from oasis.routing import decide
+from oasis.studies.folders import replacing_results
 from oasis.studies.resampling import mean_from_row
 from oasis.studies.stability import comparisons
 from oasis.studies.stability.tables import (
@@ -87,7 +87,7 @@ def write_page(
     transfer = rows["transfer"][
         (rows["transfer"]["pattern"] == comparisons.ALL) & (rows["transfer"]["measure"] == "error")
     ]
-    with files.replacing_folder(folder) as temporary:
+    with replacing_results(folder, "stability") as temporary:
         write_chapter(
             temporary,
             "stability",

@@ -135,13 +135,14 @@ def test_one_frame_is_measured(model, clips, tmp_path, no_page):
     assert heads.loc[heads["pattern"] == "window-4x4", "kl_mean"].min() > 1e-3
 
 
+@pytest.mark.filterwarnings("ignore:.* held results of another run")
 def test_a_run_replaces_one_of_the_same_name_and_leaves_other_files(model, clips, tmp_path, no_page):
     out = tmp_path / "run"
     out.mkdir()
     (out / "notes.txt").write_text("mine")
     (out / "heads.csv").write_text("old")
     profile(ProfileRequest(model=str(model), data=str(clips / "a.mkv"), patterns=("frame",)), out)
-    assert sorted(path.name for path in out.iterdir()) == sorted([*WRITTEN, "notes.txt"])
+    assert sorted(path.name for path in out.iterdir()) == sorted([*WRITTEN, "notes.txt", "replaced-1"])
     assert len(read_heads(out / "heads.csv")) == 4 and (out / "notes.txt").read_text() == "mine"
 
 

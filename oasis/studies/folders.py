@@ -1,0 +1,105 @@
+"""Folders of results: each holds those of one command and one run, and what a later run replaces is kept."""
+
+import contextlib
+import itertools
+import json
+import warnings
+from collections.abc import Iterator
+from pathlib import Path
+from typing import NamedTuple
+
+from oasis import files
+
+REPLACED = "replaced-"
+"""How the folders begin, inside one of results, that hold those of runs before."""
+_PAGE = ("index.html", "chapter.json")
+_DECIDED = ("routing.json", "dense_layers.json")
+"""What `oasis route` writes beside heads.csv."""
+
+
+class _Results(NamedTuple):
+    """The files of a command: `marks`, which no other writes, and `measured`, which tell one run from another."""
+
+    marks: tuple[str, ...]
+    measured: tuple[str, ...] = ()
+
+
+_RESULTS = {
+    "profile": _Results(("profiles.csv",), ("heads.csv", "routing.json", "density.csv")),
+    "harm": _Results(("harms.csv", "changes.csv"), ("harms.csv", "changes.csv", "heads.csv")),
+    "frontier": _Results(("frontier.csv",), ("frontier.csv",)),
+    "stability": _Results(("intervals.csv", "needs.csv"), ("intervals.csv", "changed.csv", "pairs.csv", "needs.csv")),
+    "redundancy": _Results(("similarity",), ("similarity/similarity.csv", "layers/skips.csv")),
+    "recall": _Results(("recall.csv",), ("recall.csv",)),
+    "study": _Results(("study.json",)),
+}
+
+
+def command_of(folder: Path) -> str | None:
+    """Return the command whose results a folder holds, None if there are none."""
+    return next(iter(_commands_in(folder)), None)
+
+
+def _commands_in(folder: Path) -> list[str]:
+    return [name for name, results in _RESULTS.items() if any((folder / mark).exists() for mark in results.marks)]
+
+
+def refuse_other_commands(folder: Path, command: str) -> None:
+    """ValueError if a folder holds results of another command, with which those of `command` would mix."""
+    for other in _commands_in(folder):
+        if other != command:
+            raise ValueError(
+                f"{folder}: holds results of `oasis {other}`, with which those of `oasis {command}` would mix; "
+                "name another folder"
+            )
+
+
+@contextlib.contextmanager
+def replacing_results(out: Path, command: str) -> Iterator[Path]:
+    """Yield a temporary folder whose entries move into `out` if the block succeeds, as `files.replacing_folder` does.
+
+    Results of a run that measured something else move to `out`/replaced-N, and a warning says so; files of others stay.
+    ValueError if `out` holds results of another command.
+    """
+    refuse_other_commands(out, command)
+    with files.replacing_folder(out) as folder:
+        yield folder
+        refuse_other_commands(out, command)  # another program may have written there since
+        measured = _RESULTS[command].measured
+        if other := next((name for name in measured if _is_lost(out / name, folder / name)), None):
+            new = [entry.name for entry in folder.iterdir()]
+            kept = _set_aside(out, {*new, *_files_of_chapter(out), *_PAGE, *_DECIDED, *_top_names(measured)})
+            warnings.warn(f"{out} held results of another run ({other} differs); they are now in {kept}", stacklevel=3)
+
+
+def is_replaced(path: Path, out: Path) -> bool:
+    """Return whether a path below `out` belongs to results that a later run has replaced."""
+    return any(part.startswith(REPLACED) for part in path.relative_to(out).parts)
+
+
+def _is_lost(old: Path, new: Path) -> bool:
+    return old.is_file() and not (new.is_file() and files.sha256(old) == files.sha256(new))
+
+
+def _top_names(paths: tuple[str, ...]) -> list[str]:
+    return [path.partition("/")[0] for path in paths]
+
+
+def _files_of_chapter(folder: Path) -> list[str]:
+    """Return the names of the pictures and tables that the folder's chapter shows; none if it cannot be read."""
+    try:
+        chapter = json.loads((folder / "chapter.json").read_text(encoding="utf-8"))
+        pictures = [f"{picture['name']}.{kind}" for picture in chapter["pictures"] for kind in ("png", "svg")]
+        return [*pictures, *(str(table["file"]) for table in chapter["tables"])]
+    except (OSError, ValueError, KeyError, TypeError):
+        return []
+
+
+def _set_aside(out: Path, names: set[str]) -> Path:
+    """Move the entries of these names into a new folder inside `out`, and return that."""
+    kept = next(path for number in itertools.count(1) if not (path := out / f"{REPLACED}{number}").exists())
+    entries = [entry for entry in out.iterdir() if entry.name in names]
+    kept.mkdir()
+    for entry in entries:
+        entry.replace(kept / entry.name)
+    return kept

@@ -1,0 +1,118 @@
+"""No folder mixes or replaces results of another command, model, data or run without a word."""
+
+import json
+import shutil
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+from little import checkpoint, moving
+
+from oasis import video
+from oasis.cli import main
+from oasis.routing.heads import read_heads
+from oasis.studies.profile.measure import ProfileRequest, find_or_write_profile
+
+pytestmark = pytest.mark.usefixtures("undrawn", "quick", "place")
+SMALL = "--model little --frames 5 --crop 16x16 --patterns frame,window-4x4 --device cpu --workers 1"
+REQUEST = ProfileRequest(model="little", data="a.mkv", patterns=("frame", "window-4x4"))
+
+
+@pytest.fixture
+def place(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Work in a folder with a model and two clips."""
+    monkeypatch.chdir(tmp_path)
+    checkpoint(Path("little"))
+    for seed, name in enumerate(("a.mkv", "b.mkv")):
+        video.write_clip(Path(name), moving(5, 16, 16, seed=seed), 25)
+
+
+def oasis(words: str) -> int:
+    return main(words.split())
+
+
+def contents(folder: str) -> dict[str, bytes]:
+    return {path.name: path.read_bytes() for path in Path(folder).iterdir() if path.is_file()}
+
+
+def test_other_clips_get_a_folder_of_their_own() -> None:
+    assert [oasis(f"profile {SMALL} --data {name}.mkv") for name in "aba"] == [0, 0, 0]
+    clips = [read_heads(path)["clip"][0] for path in sorted(Path("runs").rglob("heads.csv"))]
+    assert clips == ["a", "b"]
+
+
+def test_what_a_run_replaces_is_kept_whole_and_nothing_of_it_stays(capsys) -> None:
+    assert oasis(f"profile {SMALL} --data a.mkv --steps 900,100 --out mine") == 0
+    before = contents("mine")
+    Path("mine/notes.txt").write_text("mine")
+    assert oasis(f"profile {SMALL} --data b.mkv --out mine") == 0
+    assert "warning: mine held results of another run (heads.csv differs)" in capsys.readouterr().err
+    assert contents("mine/replaced-1") == before
+    assert set(contents("mine")) == set(before) - {"density.csv"} | {"notes.txt"}
+
+
+def test_harm_measured_elsewhere_does_not_meet_the_routing_of_the_run_before(capsys) -> None:
+    harm = f"harm {SMALL} --pairs 0 --out mine"
+    assert oasis(f"{harm} --data a.mkv --work a") == oasis("route mine/heads.csv") == 0
+    assert oasis(f"{harm} --data b.mkv --work b") == 0
+    assert "they are now in mine/replaced-1" in capsys.readouterr().err
+    assert "routing.json" in contents("mine/replaced-1") and "routing.json" not in contents("mine")
+    assert oasis("plot mine") == 0
+
+
+@pytest.mark.parametrize(
+    "command", ["profile", "harm", "study", "redundancy", "stability a/heads.csv", "frontier --harms harms"]
+)
+def test_results_of_another_command_are_refused(command: str, capsys) -> None:
+    if "frontier" in command:
+        assert oasis(f"harm {SMALL} --pairs 0 --data a.mkv --out harms") == 0
+    Path("mine/work").mkdir(parents=True)
+    for name in ("recall.csv", "chapter.json"):
+        Path("mine", name).write_text("kept")
+    assert oasis(f"{command} --out mine") == 2
+    assert "mine: holds results of `oasis recall`" in capsys.readouterr().err
+    assert contents("mine") == {"recall.csv": b"kept", "chapter.json": b"kept"}
+
+
+def test_route_says_that_it_replaces_another_routing(capsys) -> None:
+    assert oasis(f"profile {SMALL} --data a.mkv --rule uniform:pattern=frame --out mine") == 0
+    assert oasis("route mine/heads.csv --rule uniform:pattern=frame") == 0
+    assert "replaces" not in capsys.readouterr().err
+    assert oasis("route mine/heads.csv --rule uniform:pattern=global") == 0
+    assert "replaces another routing" in capsys.readouterr().err
+
+
+def test_pages_need_chapters_but_no_study(capsys) -> None:
+    assert oasis("study --pages") == 2 and not Path("runs").exists()
+    assert "runs/study-tiny: there is no study to make pages of" in capsys.readouterr().err
+    assert oasis(f"profile {SMALL} --data a.mkv --out runs/study-tiny/profile") == 0
+    assert oasis("study --pages") == 0 and Path("runs/study-tiny/index.html").exists()
+    assert oasis("study") == 2
+    assert "runs/study-tiny/profile: is about weights" in capsys.readouterr().err
+
+
+def test_a_profile_is_found_again() -> None:
+    find_or_write_profile(REQUEST, Path("kept"))
+    written = Path("kept/run.json").stat().st_ino
+    assert find_or_write_profile(replace(REQUEST, command="another"), Path("kept")) == Path("kept/heads.csv")
+    assert Path("kept/run.json").stat().st_ino == written
+
+
+@pytest.mark.filterwarnings("ignore:kept held results")
+@pytest.mark.parametrize("other", ["weights", "pixels", "frames", "queries", "patterns", "damaged", "earlier"])
+def test_the_profile_of_something_else_is_never_found(other: str) -> None:
+    find_or_write_profile(REQUEST, Path("kept"))
+    changes = {"frames": {"frames": 1}, "queries": {"queries": 2}, "patterns": {"patterns": ("window-2x2",)}}
+    request = replace(REQUEST, **changes.get(other, {}))
+    if other in ("weights", "earlier"):
+        shutil.rmtree("little")
+        checkpoint(Path("little"), seed=1)
+    if other == "pixels":
+        shutil.copy("b.mkv", "a.mkv")
+    if other == "damaged":
+        Path("kept/heads.csv").write_text("")
+    if other == "earlier":
+        Path("kept/run.json").write_text(json.dumps({"model": "little"}))
+    request = replace(request, rule="uniform:pattern=global") if other == "frames" else request
+    found, wanted = (find_or_write_profile(request, Path(folder)) for folder in ("kept", "new"))
+    assert found.read_bytes() == wanted.read_bytes()
