@@ -16,7 +16,6 @@ from oasis.references import arrays
 from oasis.references.places import Place
 from oasis.references.runs import SKETCH
 from oasis.references.sketch import Sketch
-from oasis.video.source import frame_arrays
 
 HEIGHT, WIDEST = 240, 640
 """Size of a frame in the picture."""
@@ -88,6 +87,8 @@ def _read_frame(path: Path | None, sketch: Sketch, number: int) -> Image.Image:
         if path.suffix.lower() in arrays.SUFFIXES and path.is_file():
             pixels = arrays.read_array_file(path).values[number]
         else:
+            from oasis.video.source import frame_arrays  # here, because arrays and sketches need no PyAV
+
             pixels = next(itertools.islice(frame_arrays(path), number, None))
     if pixels is None:
         pixels = sketch.pictures[int(np.abs(np.array(sketch.numbers) - number).argmin())]

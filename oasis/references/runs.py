@@ -11,8 +11,7 @@ import numpy as np
 from oasis import files
 from oasis.references import arrays
 from oasis.references.sketch import PICTURES, SCALES, Sketch, sketch_frames
-from oasis.video import containers, folders
-from oasis.video.source import frame_arrays
+from oasis.video.entries import visible_entries
 
 SKETCH = ".sketch.npz"
 """How names of files end that hold a sketch instead of the frames."""
@@ -63,7 +62,7 @@ def runs_in(folder: Path) -> list[Path]:
     """Return the runs in the folder of a prompt; none if there is no such folder."""
     if not folder.is_dir():
         return []
-    return [path for path in folders.visible_entries(folder) if _is_run(path)]
+    return [path for path in visible_entries(folder) if _is_run(path)]
 
 
 def run_name(path: Path) -> str:
@@ -81,7 +80,7 @@ def trace_beside(run: Path) -> Path:
 
 def _new_runs(folder: Path, references: Path, prefix: str) -> Iterator[tuple[str, Path]]:
     """Yield the new runs in a folder and below, with the names of their prompts."""
-    for path in folders.visible_entries(folder):
+    for path in visible_entries(folder):
         name = prefix + run_name(path)
         if _is_run(path, references / name):
             yield name, path
@@ -94,12 +93,27 @@ def _new_runs(folder: Path, references: Path, prefix: str) -> Iterator[tuple[str
 def _is_run(path: Path, references: Path | None = None) -> bool:
     """Return whether a path is a run; a folder of pictures is none if `references` has folders for them."""
     if path.is_dir():
-        pictures = [each for each in folders.visible_entries(path) if folders.is_picture(each)]
+        pictures = [each for each in visible_entries(path) if each.is_file() and _is_picture(each)]
         return bool(pictures) and not any(references and (references / each.stem).is_dir() for each in pictures)
     if path.name.endswith(ATTENTION):
         return False
-    known = path.name.endswith(SKETCH) or path.suffix.lower() in arrays.SUFFIXES
-    return known or folders.is_picture(path) or containers.is_video(path)
+    if _holds_arrays(path):
+        return True
+    from oasis.video import containers  # here, because arrays and sketches need no PyAV
+
+    return _is_picture(path) or containers.is_video(path)
+
+
+def _holds_arrays(path: Path) -> bool:
+    return path.name.endswith((SKETCH, ATTENTION)) or path.suffix.lower() in arrays.SUFFIXES
+
+
+def _is_picture(path: Path) -> bool:
+    if _holds_arrays(path):
+        return False
+    from oasis.video import folders
+
+    return folders.is_picture(path)
 
 
 def _prompts_without(folder: Path, found: Collection[str], name: str = "") -> Iterator[str]:
@@ -110,7 +124,7 @@ def _prompts_without(folder: Path, found: Collection[str], name: str = "") -> It
     if not is_above and runs_in(folder):
         yield name
         return
-    for path in folders.visible_entries(folder):
+    for path in visible_entries(folder):
         if path.is_dir():
             yield from _prompts_without(path, found, f"{name}/{path.name}".strip("/"))
 
@@ -121,6 +135,8 @@ def sketch_run(path: Path) -> Sketch:
         return read_sketch(path)
     if path.suffix.lower() in arrays.SUFFIXES and path.is_file():
         return sketch_frames(*arrays.read_array_file(path))
+    from oasis.video.source import frame_arrays
+
     return sketch_frames(frame_arrays(path))
 
 

@@ -4,20 +4,24 @@ import itertools
 import json
 import math
 import re
+import sys
 from dataclasses import replace
 from pathlib import Path
+from types import ModuleType
 
 import numpy as np
 import pandas as pd
 import pytest
 import torch
+import torch.nn.functional as F
 from safetensors.torch import save_file
 from torch import Tensor
+from torch.nn.attention.flex_attention import BlockMask
 
 from oasis.cli import main
 from oasis.heads import AttentionCall, Tokens
 from oasis.routing import densities
-from oasis.studies.recall import budgets, measure
+from oasis.studies.recall import measure
 from oasis.studies.recall.blocks import cut_into_blocks
 from oasis.studies.recall.choices import grid_tokens, parse_choice
 from oasis.studies.recall.stored import read_calls
@@ -62,7 +66,7 @@ def test_planted_heads_get_their_answer_and_their_budgets(tmp_path: Path, capsys
     budget = {path.stem: json.loads(path.read_text()) for path in (tmp_path / "out").glob("*.json")}
     assert budget["fastvideo"] == {"0_0_0": [2, 2, 1], "0_0_1": [1, 1, 1], "0_0_2": [2, 2, 1]}
     assert "sglang" not in budget  # whose cubes have a power of two of tokens
-    assert budget["comfyui"] == {"dense_blocks": "0"}
+    assert budget["comfyui"]["dense_blocks"] == "0"
     output = capsys.readouterr().out
     assert output.startswith("mean:ratio=0.25 keeps 58.3% of the attention at a density of 25.0%; the best choice")
     assert "Worst: layer 0 head 2, 25%." in output and output.count("\n") == 2
@@ -88,13 +92,51 @@ def test_a_folder_holds_one_run_and_keeps_the_others(
     assert capsys.readouterr().err == "" and not (out / "earlier" / "2").exists()
 
 
-def test_budgets_name_what_stays_dense(tmp_path: Path) -> None:
-    assert budgets.format_ranges([0, 1, 47, 48, 49, 60]) == "0-1,47-49,60"
-    heads = pd.DataFrame(itertools.product(range(20), range(12), range(2)), columns=["step", "layer", "head"])
-    needed = np.where((heads["step"] == 0) | (heads["layer"] == 4), 0.8, 0.123)
-    budgets.write_budgets(tmp_path, heads.assign(needed=needed), (64,))
-    sparse = json.loads((tmp_path / "vllm-omni.json").read_text())["per_role"]["self"]
-    assert sparse["sol_attn"] == {"dense_steps": 1, "dense_layers": "4"}
+@pytest.mark.parametrize("sizes", [(64, 32), (16, 64), (50, 50)])
+@pytest.mark.parametrize("text", [0, 7])
+def test_blocks_of_queries_and_keys_may_differ(sizes: tuple[int, int], text: int) -> None:
+    call = random_call(Tokens.of({"text": text, "video": (3, 5, 10)}), 150 + text)
+    of_query, of_key = (np.arange(150) // size for size in sizes)
+    for head, row in enumerate(rows_of(call, "mean:ratio=0.4", *sizes)):
+        query, key, value = (x[0, head].double().numpy() for x in (call.query, call.key, call.value))
+        means = [
+            np.stack([x[text:][of == block].mean(0) for block in np.unique(of)])
+            for x, of in ((query, of_query), (key, of_key))
+        ]
+        ranks = (-means[0] @ means[1].T).argsort(1).argsort(1)[of_query][:, of_key]
+        weights = np.exp(0.5 * query[text:] @ key.T)
+        video = weights[:, text:] / weights[:, text:].sum(1, keepdims=True)
+        kept = [(video * (ranks < count)).sum(1).mean() for count in range(len(means[1]) + 1)]
+        count = round(0.4 * len(means[1]))
+        assert row["kept"] == pytest.approx(kept[count], abs=1e-5)
+        assert row["needed_mean"] == pytest.approx(np.searchsorted(kept, 0.9) / len(means[1]))
+        sparse = weights * np.pad(ranks < count, ((0, 0), (text, 0)), constant_values=True)
+        dense, sparse = (each @ value / each.sum(1, keepdims=True) for each in (weights, sparse))
+        assert row["error"] == pytest.approx(np.linalg.norm(sparse - dense) / np.linalg.norm(dense), abs=1e-5)
+    for choice in ("subblocks:ratio=0.4", "top-p:mass=0.5", "frame"):
+        assert all(0.2 < row["kept"] < 0.9 for row in rows_of(call, choice, *sizes))
+
+
+def test_masks_are_read_as_programs_keep_them(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    mask = torch.tensor([[1, 0, 0, 1, 0], [0, 0, 1, 0, 0], [0, 1, 0, 0, 1]]).bool().expand(2, 3, 5)
+    call = replace(random_call(), layer=1)
+    np.save("mask.npy", mask.numpy())
+    expected = rows_of(call, "mask.npy", 64, 32)
+    added = torch.zeros(2, 3, 5, dtype=torch.bfloat16).masked_fill(~mask, -torch.inf)
+    numbers = torch.tensor([[0, 3], [2, -1], [4, 1]])
+    forms = [mask, mask[None].to(torch.int8), added, mask.to_sparse()]
+    for stored in (*forms, [~mask[None], mask[None]], torch.stack([~mask, mask]), {"mask": mask}):
+        torch.save(stored, "mask.pt")
+        assert rows_of(call, "mask.pt", 64, 32) == expected
+    module = ModuleType("returning")
+    monkeypatch.setitem(sys.modules, "returning", module)
+    block_mask = BlockMask.from_kv_blocks(
+        torch.tensor([[[2, 1, 2]]]).int(), F.pad(numbers, (0, 3)).abs().int()[None, None]
+    )
+    for result in (*forms, mask.numpy(), numbers, block_mask):
+        module.keep = lambda q, k, result=result: result
+        assert rows_of(call, "returning:keep", 64, 32) == expected
 
 
 def test_budgets_fit_a_run_of_which_some_steps_were_measured(tmp_path: Path) -> None:
@@ -176,6 +218,7 @@ def test_masks_functions_and_patterns_say_the_same(tmp_path: Path, monkeypatch: 
         "import torch\n\ndef own(q, k):\n    return torch.arange(q.shape[1] // 48)[None, :, None]\n"
     )
     monkeypatch.chdir(tmp_path)
+    monkeypatch.delitem(sys.modules, "mine", raising=False)
     texts = ["frame", "blocks.npy", "tokens.safetensors", "heads.pt", "mine:own"]
     results = [rows_of(call, text, 48) for text in texts]
     assert all(result == results[0] for result in results[1:])
@@ -206,6 +249,17 @@ def test_stored_attentions_are_found_by_step_and_layer(tmp_path: Path) -> None:
     assert [c.layer for c in read_calls(tmp_path / "all.safetensors", layout="nhd")] == [1, 3]
 
 
+FAILING = """def fails(q, k):
+    return q[99]
+def leaves(q, k):
+    raise SystemExit(1)
+def forgets(q, k):
+    pass
+def turns(q, k, v):
+    return v.transpose(1, 2)
+"""
+
+
 @pytest.mark.parametrize(
     ("arguments", "message"),
     [
@@ -217,8 +271,21 @@ def test_stored_attentions_are_found_by_step_and_layer(tmp_path: Path) -> None:
             ["wrong.npy"],
             "its mask is 5 x 5; allowed for .*clip.pt: 2 x 2 blocks or 100 x 100 tokens, and perhaps 3 heads",
         ),
+        (
+            ["mine:fails"],
+            "choice 'mine:fails' failed on clip.pt, with queries of 3 x 100 x 8: IndexError: .* line 2 of mine",
+        ),
+        (["mine:leaves"], "choice 'mine:leaves' failed on clip.pt, .*SystemExit: 1"),
+        (["mine:forgets"], "choice 'mine:forgets' returned a NoneType; allowed: a mask"),
+        (["typo:keep"], "choice 'typo:keep' is no function \\(SyntaxError"),
+        (["all", "--kernel", "mine:fails"], "kernel 'mine:fails' failed on clip.pt, .*TypeError"),
+        (["all", "--kernel", "mine:turns"], "returned torch.float32 \\(1, 100, 3, 8\\); allowed: \\(1, 3, 100, 8\\)"),
+        (["all", "--kernel", "mine"], "kernel 'mine' is no function"),
+        (["all", "--max-error", "-1"], "--max-error is -1.0; allowed: a share"),
+        (["code.pt"], "code.pt: holds something else than tensors, or is cut off; nothing of it was run"),
+        (["empty.pt"], "empty.pt: .*(no mask can be read|cut off)"),
         (["frame"], "patterns do not fit, because its tokens lie on no known grid"),
-        (["mean:ratio=1", "--blocks", "4x4"], "--blocks is '4x4'; allowed: a number of tokens such as 64, or a cube"),
+        (["mean:ratio=1", "--blocks", "4x0"], "--blocks is '4x0'; allowed: a number of tokens such as 64, or a cube"),
         (["mean:ratio=1", "--blocks", "4x4x4"], "blocks of 4x4x4 tokens need a grid; name it by --tokens"),
         (["mean:ratio=1", "--at-least", "1.5"], "--at-least is 1.5; allowed: a share above 0 and at most 1"),
         (["mean:ratio=1", "--tokens", "video=5"], "one kind with \\(frames, rows, columns\\)"),
@@ -235,6 +302,11 @@ def test_bad_input_is_refused_in_one_sentence(
     monkeypatch.chdir(tmp_path)
     torch.save(dict(zip("qkv", torch.randn(3, 3, 100, 8), strict=True)), "clip.pt")
     np.save("wrong.npy", np.ones((5, 5), bool))
+    Path("mine.py").write_text(FAILING)
+    Path("typo.py").write_text("def keep(q, k)")
+    monkeypatch.delitem(sys.modules, "mine", raising=False)
+    torch.save(Path("mask"), "code.pt")
+    Path("empty.pt").touch()
     status = main(["recall", arguments[0], "clip.pt", *arguments[1:]])
     error = capsys.readouterr().err
     assert status == 2 and error.count("\n") == 1 and not Path("runs/recall").exists()

@@ -2,7 +2,7 @@
 
 import math
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 import torch
 from jaxtyping import Float, Int
@@ -13,10 +13,19 @@ from oasis.routing.grid import Grid
 
 @dataclass(frozen=True, eq=False)
 class Blocks:
-    """The blocks of a sequence. `shape`: their number along each axis. `of_token`: the one of each token."""
+    """The blocks of a sequence. `shape`: their number along each axis. `of_token`: the one of each token.
+
+    They are those of the keys, and of the queries, too, unless these have `other_queries`.
+    """
 
     shape: tuple[int, ...]
     of_token: Int[Tensor, "n"]
+    other_queries: "Blocks | None" = None
+
+    @property
+    def queries(self) -> "Blocks":
+        """The blocks of the queries."""
+        return self.other_queries or self
 
     @property
     def count(self) -> int:
@@ -37,10 +46,11 @@ class Blocks:
         return sums.index_add_(2, self.of_token, vectors) / self._sizes[:, None]
 
     def distances(self, block: int) -> Float[Tensor, "blocks"]:
-        """Return how far all blocks are from one of them, counted in blocks."""
+        """Return how far all blocks are from one of the queries, counted in blocks."""
         numbers = torch.arange(self.count, device=self.of_token.device)
         places = torch.stack(torch.unravel_index(numbers, self.shape), dim=-1).double()
-        return (places - places[block]).norm(dim=-1)
+        centre = places[self.of_token[self.queries.tokens(block)]].mean(dim=0)
+        return (places - centre).norm(dim=-1)
 
     def split(self, parts: int) -> "Blocks":
         """Return the blocks, each cut into `parts` runs of neighbouring tokens; small ones leave some empty."""
@@ -48,7 +58,8 @@ class Blocks:
         starts = self._sizes.cumsum(0) - self._sizes
         place = torch.empty_like(order)
         place[order] = torch.arange(len(order), device=order.device) - starts[self.of_token[order]]
-        return Blocks((self.count * parts,), self.of_token * parts + place * parts // self._sizes[self.of_token])
+        of_token = self.of_token * parts + place * parts // self._sizes[self.of_token]
+        return Blocks((self.count * parts,), of_token, self.other_queries and self.other_queries.split(parts))
 
     @property
     def _sizes(self) -> Int[Tensor, "blocks"]:
@@ -58,8 +69,11 @@ class Blocks:
 def cut_into_blocks(size: Sequence[int], count: int, grid: Grid | None, device: torch.device) -> Blocks:
     """Cut `count` tokens into runs of one `size`, or their grid into cubes of three; those at the border are smaller.
 
-    ValueError for cubes where no grid is known.
+    Two sizes are the runs of queries and of keys. ValueError for cubes where no grid is known.
     """
+    if len(size) == 2:
+        queries, keys = (cut_into_blocks([length], count, grid, device) for length in size)
+        return replace(keys, other_queries=queries)
     if len(size) > 1 and grid is None:
         raise ValueError(
             f"blocks of {'x'.join(map(str, size))} tokens need a grid; name it by --tokens, or cut into 64"

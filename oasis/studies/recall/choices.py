@@ -1,6 +1,5 @@
 """Choices of keys: what a sparse attention shows to the queries of each block, by a name, a file or a function."""
 
-import importlib
 import sys
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
@@ -10,24 +9,29 @@ from typing import TypeAlias
 import numpy as np
 import torch
 from einops import rearrange
-from jaxtyping import Bool, Float, Int
+from jaxtyping import Bool, Float
 from torch import Tensor
 
 from oasis.heads import AttentionCall
-from oasis.model import tensors
 from oasis.routing import Pattern, RoutingTable, parse_pattern
 from oasis.routing.blocks import visible_keys
 from oasis.studies.recall.blocks import Blocks
+from oasis.studies.recall.functions import UserFunction
+from oasis.studies.recall.masks import mask_of_result, read_mask
 
 Choice: TypeAlias = Callable[[AttentionCall, Blocks, Sequence[int]], Iterator[Bool[Tensor, "#b #heads #r n"]]]
 """Yields for each of some blocks of queries which keys they see. Tokens are those of the grid, where one is known."""
+Estimate: TypeAlias = Callable[[AttentionCall, Blocks, Sequence[int]], Float[Tensor, "b heads s blocks"]]
+"""Returns for each of some blocks of queries a score of every block of keys."""
 SUB_BLOCKS = 4
 """Parts of a block that `subblocks` and `top-p` compare one by one."""
+ALL = "all"
+"""The choice that skips nothing: for a kernel that is dense, or does not show its blocks."""
 HIDES = "hides"
 """Stands before a mask whose 1 hides a key, as in `nn.MultiheadAttention`."""
 MASK_SUFFIXES = (".npy", ".safetensors", ".pt", ".pth")
 ALLOWED = (
-    "mean:ratio=R, subblocks:ratio=R, top-p:mass=P, a pattern such as frame or window-8x8, routing.json, "
+    "mean:ratio=R, subblocks:ratio=R, top-p:mass=P, a pattern such as frame or window-8x8, routing.json, all, "
     f"a mask ({', '.join(MASK_SUFFIXES)}, after {HIDES}: if its 1 hides keys) or a function MODULE:NAME"
 )
 
@@ -35,36 +39,48 @@ ALLOWED = (
 def parse_choice(text: str) -> Choice:
     """Return the choice that a text stands for; ValueError says what is allowed."""
     name, _, parameter = text.partition(":")
-    if name == HIDES and parameter.endswith(MASK_SUFFIXES):
-        return partial(_choose_by_mask, ~_read_mask(Path(parameter)), text)
+    if text == ALL:
+        return _choose_all
     if name in ESTIMATES:
-        estimate, keep, expected = ESTIMATES[name]
-        key, _, number = parameter.partition("=")
-        try:
-            share = float(number)
-        except ValueError:
-            share = 0.0
-        if key != expected or not 0 < share <= 1:
-            raise ValueError(f"choice {text!r}: allowed is {name}:{expected}=NUMBER, above 0 and at most 1")
-        return partial(_choose_by_estimate, estimate, partial(keep, share))
+        return _parse_estimate(text)
     if text.endswith(".json"):
         table = RoutingTable.load(Path(text))
         return partial(_choose_by_patterns, lambda layer: table.layer_patterns(layer), len(table.layers))
     if text.endswith(MASK_SUFFIXES):
-        mask = _read_mask(Path(text))
-        if mask.shape[-1] == mask.shape[-2] and not bool(mask.diagonal(dim1=-2, dim2=-1).any()):
-            raise ValueError(
-                f"{text}: 1 must mean that a key is seen, but no query sees itself; {HIDES}:{text} reads a mask whose "
-                "1 hides, as nn.MultiheadAttention has it"
-            )
-        return partial(_choose_by_mask, mask, text)
+        return partial(_choose_by_mask, _parse_mask(text), text)
     if parameter:
-        return partial(_choose_by_function, _import_function(name, parameter), text)
+        return partial(_choose_by_function, UserFunction.named("choice", text, ALLOWED))
     try:
         pattern = parse_pattern(text)
     except ValueError as error:
         raise ValueError(f"choice {text!r} is unknown; allowed: {ALLOWED}") from error
     return partial(_choose_by_patterns, lambda layer: (pattern,), sys.maxsize)
+
+
+def _parse_estimate(text: str) -> Choice:
+    name, _, parameter = text.partition(":")
+    estimate, keep, expected = ESTIMATES[name]
+    key, _, number = parameter.partition("=")
+    try:
+        share = float(number)
+    except ValueError:
+        share = 0.0
+    if key != expected or not 0 < share <= 1:
+        raise ValueError(f"choice {text!r}: allowed is {name}:{expected}=NUMBER, above 0 and at most 1")
+    return partial(_choose_by_estimate, estimate, partial(keep, share))
+
+
+def _parse_mask(text: str) -> Bool[Tensor, "... q k"]:
+    """Return what is seen by MASK or hides:MASK; ValueError for a mask whose 1 seems to hide, though nobody says so."""
+    if text.startswith(f"{HIDES}:"):
+        return ~read_mask(Path(text.removeprefix(f"{HIDES}:")))
+    mask = read_mask(Path(text))
+    if mask.shape[-1] == mask.shape[-2] and not bool(mask.diagonal(dim1=-2, dim2=-1).any()):
+        raise ValueError(
+            f"{text}: 1 must mean that a key is seen, but no query sees itself; {HIDES}:{text} reads a mask whose "
+            "1 hides, as nn.MultiheadAttention has it"
+        )
+    return mask
 
 
 def grid_tokens(call: AttentionCall) -> slice:
@@ -75,13 +91,14 @@ def grid_tokens(call: AttentionCall) -> slice:
 def unmasked_blocks(call: AttentionCall, blocks: Blocks, block: int) -> Bool[Tensor, "blocks"]:
     """Return which blocks the model lets the queries of a block see: in causal attention none that come later."""
     where = grid_tokens(call)
-    keys = call.visible_keys(blocks.tokens(block) + where.start).any(dim=0)
+    keys = call.visible_keys(blocks.queries.tokens(block) + where.start).any(dim=0)
     return blocks.sums(keys[where].float()) > 0
 
 
 def mean_scores(call: AttentionCall, blocks: Blocks, queries: Sequence[int]) -> Float[Tensor, "b heads s blocks"]:
     """Return the product of the mean query of some blocks and the mean key of all."""
-    query, key = (blocks.means(x[:, :, grid_tokens(call)].float()) for x in (call.query, call.key))
+    query = blocks.queries.means(call.query[:, :, grid_tokens(call)].float())
+    key = blocks.means(call.key[:, :, grid_tokens(call)].float())
     return call.scale * query[:, :, queries] @ key.mT
 
 
@@ -113,18 +130,26 @@ ESTIMATES = {
 """Choices by an estimate of each block's attention: the estimate, what is kept by it, and the parameter of that."""
 
 
-def _choose_by_estimate(
-    estimate: Callable[[AttentionCall, Blocks, Sequence[int]], Tensor],
-    keep: Callable[[Tensor], Tensor],
-    call: AttentionCall,
-    blocks: Blocks,
-    queries: Sequence[int],
-) -> Iterator[Tensor]:
+def unmasked_scores(
+    estimate: Estimate, call: AttentionCall, blocks: Blocks, queries: Sequence[int]
+) -> Float[Tensor, "b heads s blocks"]:
+    """Return the scores of an estimate, with minus infinity for blocks that the model itself masks."""
     scores = estimate(call, blocks, queries)
-    if not call.is_plain:
-        unmasked = torch.stack([unmasked_blocks(call, blocks, block) for block in queries])
-        scores = scores.masked_fill(~unmasked, -torch.inf)
-    for kept in keep(scores).unbind(dim=2):
+    if call.is_plain:
+        return scores
+    unmasked = torch.stack([unmasked_blocks(call, blocks, block) for block in queries])
+    return scores.masked_fill(~unmasked, -torch.inf)
+
+
+def _choose_all(call: AttentionCall, blocks: Blocks, queries: Sequence[int]) -> Iterator[Tensor]:
+    for _ in queries:
+        yield torch.ones(1, 1, 1, len(blocks.of_token), dtype=torch.bool, device=call.query.device)
+
+
+def _choose_by_estimate(
+    estimate: Estimate, keep: Callable[[Tensor], Tensor], call: AttentionCall, blocks: Blocks, queries: Sequence[int]
+) -> Iterator[Tensor]:
+    for kept in keep(unmasked_scores(estimate, call, blocks, queries)).unbind(dim=2):
         yield kept[:, :, None, blocks.of_token]
 
 
@@ -142,7 +167,7 @@ def _choose_by_patterns(
     if len(patterns) not in (1, call.query.shape[1]):
         raise ValueError(f"{call.module}: has {call.query.shape[1]} heads, the routing table {len(patterns)}")
     for block in queries:
-        tokens = blocks.tokens(block).numpy(force=True)
+        tokens = blocks.queries.tokens(block).numpy(force=True)
         keys = {pattern: visible_keys(pattern, call.tokens.grid, tokens) for pattern in set(patterns)}
         yield torch.from_numpy(np.stack([keys[pattern] for pattern in patterns])).to(call.query.device)[None]
 
@@ -151,71 +176,31 @@ def _choose_by_mask(
     mask: Bool[Tensor, "... q k"], name: str, call: AttentionCall, blocks: Blocks, queries: Sequence[int]
 ) -> Iterator[Tensor]:
     """Read a mask over blocks or tokens, the same for all heads, or for each head, or for each layer and head."""
-    count, tokens, heads = blocks.count, len(blocks.of_token), call.query.shape[1]
+    of_blocks, tokens, heads = (blocks.queries.count, blocks.count), len(blocks.of_token), call.query.shape[1]
     layer = call.layer or 0
-    fits = mask.shape[-2:] in ((count, count), (tokens, tokens)) and mask.ndim <= 4
-    if not fits or (mask.ndim > 2 and mask.shape[-3] not in (1, heads)) or (mask.ndim == 4 and layer >= len(mask)):
+    own = mask[0] if mask.ndim == 4 and len(mask) == 1 else mask  # a batch of one, as kernels take it
+    own = own[layer] if own.ndim == 4 and layer < len(own) else own
+    if own.shape[-2:] not in (of_blocks, (tokens, tokens)) or own.shape[:-2] not in ((), (1,), (heads,)):
         raise ValueError(
             f"choice {name!r}: its mask is {' x '.join(map(str, mask.shape))}; allowed for {call.module}: "
-            f"{count} x {count} blocks or {tokens} x {tokens} tokens, and perhaps {heads} heads before"
+            f"{of_blocks[0]} x {of_blocks[1]} blocks or {tokens} x {tokens} tokens, and perhaps {heads} heads before"
         )
-    mask = (mask[layer] if mask.ndim == 4 else mask).to(call.query.device)
+    own = own.to(call.query.device)
     for block in queries:
-        if mask.shape[-1] == count:
-            yield mask[..., block, :][..., blocks.of_token].reshape(1, -1, 1, tokens)
+        if own.shape[-2:] == of_blocks:
+            yield own[..., block, :][..., blocks.of_token].reshape(1, -1, 1, tokens)
         else:
-            rows = blocks.tokens(block)
-            yield mask[..., rows, :].reshape(1, -1, len(rows), tokens)
+            rows = blocks.queries.tokens(block)
+            yield own[..., rows, :].reshape(1, -1, len(rows), tokens)
 
 
 def _choose_by_function(
-    function: Callable[[Tensor, Tensor], Tensor],
-    name: str,
-    call: AttentionCall,
-    blocks: Blocks,
-    queries: Sequence[int],
+    function: UserFunction, call: AttentionCall, blocks: Blocks, queries: Sequence[int]
 ) -> Iterator[Tensor]:
     """Call a function of "heads n d" for each item of the batch; it returns a mask, or numbers of blocks to keep."""
     by_item = []
     for query, key in zip(*(x[:, :, grid_tokens(call)] for x in (call.query, call.key)), strict=True):
-        kept = torch.as_tensor(function(query, key))
-        if kept.dtype != torch.bool:
-            kept = _mask_of_numbers(kept, name, blocks.count)
-        by_item.append(_choose_by_mask(kept, name, call, blocks, queries))
+        mask = mask_of_result(function(call.module, query, key), function.title, blocks)
+        by_item.append(_choose_by_mask(mask, function.name, call, blocks, queries))
     for masks in zip(*by_item, strict=True):
         yield torch.cat(masks)
-
-
-def _mask_of_numbers(numbers: Int[Tensor, "... q kept"], name: str, count: int) -> Bool[Tensor, "... q blocks"]:
-    if numbers.is_floating_point() or numbers.ndim < 2 or int(numbers.min()) < 0 or int(numbers.max()) >= count:
-        raise ValueError(
-            f"choice {name!r} returned {numbers.dtype} from {numbers.min()} to {numbers.max()}; allowed: a "
-            f"mask of truth values, or for each block of queries the numbers of blocks, 0 to {count - 1}"
-        )
-    return torch.zeros(*numbers.shape[:-1], count, dtype=torch.bool).scatter_(-1, numbers.long().cpu(), True)
-
-
-def _read_mask(path: Path) -> Bool[Tensor, "... q k"]:
-    try:
-        stored = {"": torch.from_numpy(np.load(path))} if path.suffix == ".npy" else tensors.read(path)
-    except (ValueError, EOFError) as error:
-        raise ValueError(f"{path}: no mask can be read ({error})") from error
-    if len(stored) != 1:
-        raise ValueError(f"{path}: holds {len(stored)} tensors; allowed: one mask")
-    (mask,) = stored.values()
-    if mask.ndim < 2 or (mask.dtype != torch.bool and bool((mask * (mask - 1)).any())):
-        raise ValueError(f"{path}: allowed is a mask of queries x keys that holds 0 and 1 alone")
-    return mask.bool()
-
-
-def _import_function(module: str, name: str) -> Callable[[Tensor, Tensor], Tensor]:
-    sys.path.insert(0, "")  # the current folder, as for `python -m`
-    try:
-        function = getattr(importlib.import_module(module), name)
-    except (ImportError, AttributeError, ValueError) as error:
-        raise ValueError(f"choice '{module}:{name}' is no function ({error}); allowed: {ALLOWED}") from error
-    finally:
-        sys.path.remove("")
-    if not callable(function):
-        raise ValueError(f"choice '{module}:{name}' is no function; allowed: {ALLOWED}")
-    return function

@@ -9,10 +9,19 @@ from pathlib import Path
 from tqdm import tqdm
 
 from oasis import files
-from oasis.studies.recall import budgets, page
+from oasis.studies.recall import budgets
 
 EARLIER = "earlier"
 """The folder in which the results of earlier runs lie, by number."""
+PICTURES = ("choices", "heads", "steps")
+FILES = (
+    "recall.csv",
+    "engines.csv",
+    "chapter.json",
+    "index.html",
+    *(f"{name}.{kind}" for name in PICTURES for kind in ("png", "svg")),
+)
+"""All that a run may write, beside the settings for engines."""
 
 
 @contextlib.contextmanager
@@ -23,7 +32,7 @@ def replacing_results(folder: Path) -> Iterator[Path]:
     """
     with files.replacing_folder(folder) as new:
         yield new
-        names = {*page.FILES, *budgets.ENGINES, *(file.name for file in new.iterdir())}
+        names = {*FILES, *budgets.ENGINES, *(file.name for file in new.iterdir())}
         old = _read_files(folder, names)
         if old and old != _read_files(new, names):
             places = (folder / EARLIER / str(number) for number in itertools.count(1))

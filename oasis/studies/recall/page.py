@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 from functools import partial
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any
 
 import pandas as pd
 from matplotlib.colors import Normalize
@@ -13,6 +13,7 @@ from oasis.report import charts
 from oasis.report.chapters import write_chapter
 from oasis.score.intervals import Mean, mean_with_interval
 from oasis.studies.recall import budgets
+from oasis.studies.recall.summary import Summary, describe_kernel, summarize
 
 COMPARED = {
     "kept": "this choice",
@@ -21,23 +22,8 @@ COMPARED = {
     "density": "blocks chosen at random",
 }
 """Columns of recall.csv that say how much of the attention is kept, and their names."""
-PICTURES = ("choices", "heads", "steps")
-FILES = (
-    "recall.csv",
-    "chapter.json",
-    "index.html",
-    *(f"{name}.{kind}" for name in PICTURES for kind in ("png", "svg")),
-)
-"""All that a run may write, beside the settings for engines."""
 WORST = 5
 """Heads that are named."""
-
-
-class Summary(NamedTuple):
-    """The result in one line, and the share of the attention that the choice keeps on average."""
-
-    line: str
-    kept: float
 
 
 def write_page(folder: Path, rows: pd.DataFrame, record: Mapping[str, Any], share: float) -> Summary:
@@ -58,6 +44,8 @@ def write_page(folder: Path, rows: pd.DataFrame, record: Mapping[str, Any], shar
         record={**record, "clips": sorted(by_clip.index), "share": share},
         links={name: f"budget for {to}" for name, to in budgets.ENGINES.items() if (folder / name).exists()},
         choice=record["choice"],
+        kernel="kernel" in record,
+        answer=describe_kernel(rows, record),
         share=share,
         means=means,
         gain=mean_with_interval(by_clip["kept"] - by_clip["nearest"]),
@@ -67,8 +55,7 @@ def write_page(folder: Path, rows: pd.DataFrame, record: Mapping[str, Any], shar
         tokens=int(rows["tokens"].max()),
         queries=int(rows["queries"].min()),
     )
-    lowest = f"layer {worst[0].layer} head {worst[0].head}, {worst[0].kept:.0%}"
-    return Summary(" ".join([*chapter.answer, f"Worst: {lowest}."]), means["kept"].value)
+    return summarize(rows, chapter.answer)
 
 
 def draw_choices(means: Mapping[str, Mean]) -> Figure:

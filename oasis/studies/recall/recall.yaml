@@ -2,7 +2,11 @@ title: How much of the attention does {{ choice }} keep?
 question: >-
   A sparse attention shows each block of queries only some blocks of keys. How much of what every head looks at does this choice keep, and how much would others of the same cost?
 answer: |
+  {% if choice != "all" or not kernel %}
   {{ choice }} keeps {{ means.kept | form(".1%") }} of the attention at a density of {{ means.density.value | form(".1%") }}; the best choice of as many blocks would keep {{ means.best.value | form(".1%") }}, the nearest blocks {{ means.nearest.value | form(".1%") }}, chance {{ means.density.value | form(".1%") }}.
+  Worst: layer {{ worst[0].layer }} head {{ worst[0].head }}, {{ worst[0].kept | form(".0%") }}.
+
+  {% endif %}
 findings: |
   {{ gain | verdict }}: It keeps {{ (100 * gain.value) | abs | form(".1f") }} points {{ "more" if gain.value >= 0 else "less" }} than the nearest blocks do{% if gain.low == gain.low %} ({{ (100 * gain.low) | form(".1f") }} to {{ (100 * gain.high) | form(".1f") }}){% endif %}.
 
@@ -31,8 +35,8 @@ terms:
   the best choice: The blocks with the most attention, which are known only once all of it was computed.
   the nearest blocks: Those around the queries' own block, as many as the choice takes.
   needed: >-
-    The least density at which the best blocks keep enough. An estimate chooses worse, so give it more. Budgets take the clip that needs most, and serve nine of ten heads of a layer or step; above half
-    of the blocks they say dense.
+    The least density at which the best blocks keep enough; needed_mean and needed_subblocks are the same for the blocks that these estimates choose, as engines do. Settings take the clip that needs
+    most, and serve nine of ten heads of every layer and step; above half of the blocks they say dense.
 pictures:
   choices:
     alt: Dots with intervals, what this choice keeps, and what the best one, the nearest blocks and chance keep.
@@ -44,4 +48,5 @@ pictures:
     alt: Lines over the denoising steps, what this choice and others keep, and the blocks that heads need.
     caption: Means over clips, layers and heads.
 tables:
+  engines.csv: Settings for engines
   recall.csv: 'Every clip, step, layer and head'

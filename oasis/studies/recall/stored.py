@@ -18,7 +18,9 @@ _NAME = re.compile(r"(?i)(.*?)(?:^|(?<=[^a-z]))(q|k|v|query|key|value)$")
 _NUMBERS = {"layer": re.compile(r"(?i)(?:layer|block)s?\D?(\d+)"), "step": re.compile(r"(?i)step\D?(\d+)")}
 
 
-def read_calls(path: Path, tokens: Tokens | None = None, layout: Layout = "hnd") -> Iterator[AttentionCall]:
+def read_calls(
+    path: Path, tokens: Tokens | None = None, layout: Layout = "hnd", device: str = "cpu"
+) -> Iterator[AttentionCall]:
     """Yield the attentions of a file or of all files in a folder, by step and layer; one file is in memory at a time.
 
     A file holds tensors q, k and v, or several such triples under names like `step3.layer7.q`. Numbers of steps and
@@ -40,7 +42,7 @@ def read_calls(path: Path, tokens: Tokens | None = None, layout: Layout = "hnd")
         for prefix in sorted(triples, key=_numbers_in):
             where = f"{file}: {prefix}".rstrip(": .")
             step, layer = _numbers_in(f"{file.stem}.{prefix}")
-            query, key, value = (_arrange(triples[prefix][name], layout, where) for name in "qkv")
+            query, key, value = (_arrange(triples[prefix][name], layout, where).to(device) for name in "qkv")
             yield _make_call(
                 query, key, value, where, max(step, 0), counts.get(step, 0) if layer < 0 else layer, tokens
             )

@@ -1,0 +1,64 @@
+"""Functions of the user, a choice of blocks or a kernel: whatever goes wrong in them is bad input, never a verdict."""
+
+import importlib
+import sys
+import traceback
+from collections.abc import Callable
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from torch import Tensor
+
+
+@dataclass(frozen=True)
+class UserFunction:
+    """A function of tensors. `role`: what it stands for, such as "kernel". `name`: MODULE:NAME."""
+
+    role: str
+    name: str
+    function: Callable[..., Any]
+
+    @classmethod
+    def named(cls, role: str, function: str | Callable[..., Any], allowed: str) -> "UserFunction":
+        """Return a function, or the one that MODULE:NAME stands for; ValueError says what is `allowed`."""
+        if not isinstance(function, str):
+            return cls(role, getattr(function, "__name__", type(function).__name__), function)
+        module, _, name = function.partition(":")
+        sys.path.insert(0, "")  # the current folder, as for `python -m`
+        try:
+            found = getattr(importlib.import_module(module.removesuffix(".py")), name)
+        except (Exception, SystemExit) as error:
+            raise ValueError(f"{role} {function!r} is no function ({_describe(error)}); allowed: {allowed}") from error
+        finally:
+            sys.path.remove("")
+        if not callable(found):
+            raise ValueError(f"{role} {function!r} is no function; allowed: {allowed}")
+        return cls(role, function, found)
+
+    @property
+    def title(self) -> str:
+        """What messages call it."""
+        return f"{self.role} {self.name!r}"
+
+    def __call__(self, where: str, *tensors: Tensor, **options: Any) -> Any:
+        """Return its result; ValueError if it fails. It gets copies, because kernels may write into their input."""
+        try:
+            return self.function(*(tensor.clone() for tensor in tensors), **options)
+        except (Exception, SystemExit) as error:
+            shape = " x ".join(map(str, tensors[0].shape))
+            raise ValueError(f"{self.title} failed on {where}, with queries of {shape}: {_describe(error)}") from error
+
+
+def _describe(error: BaseException) -> str:
+    """Return an error in one line, with its place in the first file that is the user's."""
+    text = " ".join(f"{type(error).__name__}: {error}".split()).removesuffix(":")
+    frames = [
+        frame
+        for frame in traceback.extract_tb(error.__traceback__)
+        if frame.filename != __file__ and "importlib" not in frame.filename
+    ]
+    if not frames:
+        return text
+    last = [frame for frame in frames if frame.filename == frames[0].filename][-1]
+    return f"{text}, in line {last.lineno} of {Path(last.filename).name}"

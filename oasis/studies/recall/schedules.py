@@ -1,0 +1,122 @@
+"""Where an engine may be sparse, and how sparse: most have one density, and can leave some steps and layers dense."""
+
+import itertools
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from typing import NamedTuple
+
+import numpy as np
+import pandas as pd
+from jaxtyping import Bool, Float, Int
+
+from oasis.routing import densities
+
+SERVED = 0.9
+"""Share of the heads of a layer or step that must get what they need; engines give all of them the same."""
+DENSE = 0.5
+"""Density above which a layer or step stays dense, because a sparse kernel saves nothing there."""
+DENSITIES = tuple(percent / 100 for percent in range(1, round(100 * DENSE) + 1))
+
+
+@dataclass(frozen=True, eq=False)
+class Needs:
+    """What heads need in a run: the rows of recall.csv, and the `blocks` with which they were measured.
+
+    The run has `run_steps` updates, by default those that were measured. ValueError if it lacks one that was.
+    """
+
+    rows: pd.DataFrame
+    blocks: tuple[int, ...]
+    run_steps: int | None = None
+
+    def __post_init__(self) -> None:
+        last = self.rows["step"].max()
+        if self.run_steps is not None and self.run_steps <= last:
+            raise ValueError(f"step {last} was measured, counted from 0, but the run has {self.run_steps} steps")
+
+    @property
+    def steps(self) -> range:
+        """The steps of the run."""
+        return range(self.run_steps or self.rows["step"].nunique())
+
+    def for_run(self, values: Float[np.ndarray, "measured *rest"]) -> Float[np.ndarray, "run *rest"]:
+        """Return values for every step of the run; one between two that were measured gets the larger of both."""
+        measured = sorted(self.rows["step"].unique()) if self.run_steps else self.steps
+        return densities.for_run(values, measured, self.steps)
+
+    def of(self, column: str) -> "pd.Series[float]":
+        """Return a density by step of the run, layer and head; of several clips the one that needs most counts.
+
+        A head that was not measured in some step needs what it does most in the others.
+        """
+        column = column if column in self.rows else "needed"  # rows of earlier versions know the best blocks alone
+        table = self.rows.pivot_table(column, "step", ["layer", "head"], "max")
+        values = self.for_run(table.fillna(table.max()).to_numpy())
+        places = [(step, layer, head) for step in self.steps for layer, head in table.columns]
+        return pd.Series(values.ravel(), pd.MultiIndex.from_tuples(places, names=["step", "layer", "head"]))
+
+
+class Schedule(NamedTuple):
+    """In these `steps` all but the `dense_layers` keep this `density` of the blocks; all else is dense."""
+
+    density: float
+    steps: range
+    dense_layers: list[int]
+
+
+def needed_by_most(heads: "pd.Series[float]", axis: str) -> "pd.Series[float]":
+    """Return by step or layer the density that is enough for most of its heads."""
+    return heads.groupby(axis).quantile(SERVED, interpolation="higher")
+
+
+def density_for_all(heads: "pd.Series[float]") -> float:
+    """Return the density that is enough for most heads of every layer and of every step."""
+    return float(max(needed_by_most(heads, axis).max() for axis in ("step", "layer")))
+
+
+def cheapest(
+    heads: "pd.Series[float]",
+    allowed: Sequence[float] = DENSITIES,
+    *,
+    to_the_end: bool = False,
+    first_layers: bool = False,
+) -> Schedule:
+    """Return a schedule that skips many blocks, and gives `SERVED` of the heads of each sparse step and layer enough.
+
+    `heads`: the densities of `Needs.of`. `allowed`: those to try. `to_the_end`: whether sparse steps must reach to the
+    last. `first_layers`: whether only the first layers can be dense; otherwise the neediest are. Where nothing can be
+    skipped, the density is 1, and no step is sparse.
+    """
+    table = heads.unstack("head")
+    layers = table.index.unique("layer").to_numpy()
+    needs = table.to_numpy().reshape(-1, len(layers), table.shape[1])  # NaN where a layer has fewer heads
+    best, saved = Schedule(1.0, range(len(needs), len(needs)), layers.tolist()), 0.0
+    for density in allowed:
+        spare = (1 - SERVED) * np.isfinite(needs).sum(axis=2) - (needs > density + 1e-9).sum(axis=2) + 1e-9
+        order = np.arange(len(layers)) if first_layers else spare.sum(axis=0).argsort(kind="stable")
+        for steps, sparse in _sparse_parts(spare, order, to_the_end):
+            if (saving := (1 - density) * len(steps) * len(sparse)) > saved:
+                dense = range(layers[sparse].min()) if first_layers else np.delete(layers, sparse).tolist()
+                best, saved = Schedule(density, steps, list(dense)), saving
+    return best
+
+
+def _sparse_parts(
+    spare: Float[np.ndarray, "steps layers"], order: Int[np.ndarray, "layers"], to_the_end: bool
+) -> Iterator[tuple[range, Int[np.ndarray, "sparse"]]]:
+    """Yield steps and layers that may be sparse together, with ever more of the layers in `order` left dense.
+
+    `spare`: how many more heads may get too little; negative where too many do.
+    """
+    for dense in range(len(order)):
+        sparse = order[dense:]
+        for steps in _runs(spare[:, sparse].sum(axis=1) >= 0):
+            served = (spare[steps.start : steps.stop, sparse].sum(axis=0) >= 0).all()
+            if served and (steps.stop == len(spare) or not to_the_end):
+                yield steps, sparse
+
+
+def _runs(marked: Bool[np.ndarray, "steps"]) -> list[range]:
+    """Return the runs of neighbouring steps that are marked."""
+    edges = np.flatnonzero(np.diff(marked, prepend=False, append=False)).tolist()
+    return list(itertools.starmap(range, zip(edges[::2], edges[1::2], strict=True)))
