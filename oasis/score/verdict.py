@@ -11,11 +11,14 @@ from numpy.typing import NDArray
 from scipy import stats
 
 from oasis.score import comparability, intervals, measures
-from oasis.score.comparability import Reason
+from oasis.score.comparability import Reason, ScoreTable
 
 Answer = Literal["same", "worse", "better", "cannot tell"]
 Against = Literal["truth", "repeat", "base"]
 """What the scores compare with: a ground truth, or the base itself, with or without a second run of it."""
+TwoTables = tuple[ScoreTable, ScoreTable]
+Losses = dict[str, dict[str, float]]
+"""By how much a variant is worse, by measure and clip."""
 MOST_CLIPS = 10_000
 """The largest number of clips that is ever suggested."""
 LEAST_FOR_SAME = 24
@@ -373,38 +376,29 @@ def compare_score_files(
     `Comparison`; `arms`: as in `judge_measure`.
     """
     tables = comparability.match_clips(base, fast)
-    repeat = comparability.match_clips(base, again) if again else tables[:1] * 2 if against == "repeat" else None
-    reasons = comparability.find_differences(*tables)
-    if again and repeat:  # a run of something else would make anything the same
-        reasons += [
-            Reason(kind="different", text=f"the second run of {names[0]}: {reason.text}")
-            for reason in comparability.find_differences(*repeat)
-            if reason.kind == "different"
-        ]
-    reasons = [reason for reason in reasons if not (ours and reason.kind == "unknown")]
-    losses = {} if comparability.summarize(reasons) == "different" else comparability.losses_by_clip(*tables)
-    repeated = comparability.losses_by_clip(*repeat) if again and repeat else {}
-    if repeat and comparability.is_identical(*repeat, to_reference=against == "repeat"):
+    reruns = comparability.match_clips(base, again) if again else None
+    reasons = [*comparability.find_differences(*tables), *_differences_of_reruns(reruns, names[0])]
+    if ours:
+        reasons = [reason for reason in reasons if reason.kind != "unknown"]
+    if _is_rerun_identical(tables[0], reruns, against):
         text = f"the second run of {names[0]} is identical, bit for bit: it shows no chance, so there is no noise floor"
         reasons.append(Reason(kind="caution", text=f"{text}; take another dense kernel or seed"))
         against = "truth" if against == "truth" else "base"
-    if against == "base":  # frames that equal themselves have no PSNR that another could miss by some dB
-        losses = {name: each for name, each in losses.items() if measures.find(name).most == math.inf} or losses
+
+    losses = {} if comparability.summarize(reasons) == "different" else _losses_to_judge(tables, against)
+    chance = comparability.losses_by_clip(*reruns) if reruns else {}
+    stand_ins = _stand_ins(losses, margins, against)
     verdicts, others = [], []
     for name, by_clip in losses.items():
-        margin, noise = margin_of(name, margins), None
-        if against != "truth" and name == "ssim@y" and "lpips@alex" in losses and not {"ssim", name} & margins.keys():
-            margin = None  # it only stands in for LPIPS: of details that differ by chance it tells next to nothing
-        if name in repeated:  # what a second run surely differs by in the mean counts as the same, too
-            (low,), (high,), _ = answers_from_losses(np.array([list(repeated[name].values())]), 0.0)
-            noise = float(np.nanmax([low, -high, 0.0]))
-        elif against == "repeat":
-            noise = float(np.mean([row.value for row in tables[0].rows if row.measure == name]))
-        if margin is None:
+        margin = margin_of(name, margins)
+        if margin is None or name in stand_ins:
             others.append(comparability.describe_difference(name, tuple(by_clip.values()), names))
+        elif name in chance:  # what a second run surely differs by in the mean counts as the same, too
+            noise = _sure_difference(chance[name])
+            verdicts.append(judge_measure(name, by_clip, max(margin, noise), noise=noise, arms=arms))
         else:
-            margin = max(margin, noise or 0) if name in repeated else margin
-            verdicts.append(judge_measure(name, by_clip, margin, noise=noise, arms=arms))
+            score = _score_of_rerun(tables[0], name, against)
+            verdicts.append(judge_measure(name, by_clip, margin, noise=score, arms=arms))
     return Comparison(
         base=names[0],
         fast=names[1],
@@ -415,3 +409,45 @@ def compare_score_files(
         identical=comparability.is_identical(*tables, to_reference=against != "truth"),
         judged=judged,
     )
+
+
+def _differences_of_reruns(reruns: TwoTables | None, base: str) -> list[Reason]:
+    """Return why two runs of the base are not comparable: a run of something else would make anything the same."""
+    reasons = comparability.find_differences(*reruns) if reruns else []
+    return [
+        Reason(kind="different", text=f"the second run of {base}: {reason.text}")
+        for reason in reasons
+        if reason.kind == "different"
+    ]
+
+
+def _is_rerun_identical(base: ScoreTable, reruns: TwoTables | None, against: Against) -> bool:
+    """Return whether there is a second run of the base, and it has the pixels of the first."""
+    if against == "repeat":  # what it was scored against is the first run
+        return comparability.is_identical(*(reruns or (base, base)), to_reference=True)
+    return reruns is not None and comparability.is_identical(*reruns)
+
+
+def _losses_to_judge(tables: TwoTables, against: Against) -> Losses:
+    losses = comparability.losses_by_clip(*tables)
+    if against != "base":
+        return losses
+    # Frames that equal themselves have no PSNR that another could miss by some dB.
+    return {name: each for name, each in losses.items() if measures.find(name).most == math.inf} or losses
+
+
+def _stand_ins(losses: Losses, margins: Mapping[str, float], against: Against) -> set[str]:
+    """Return the measures that are not judged beside LPIPS: SSIM tells little of details that differ by chance."""
+    asked_for = {"ssim", "ssim@y"} & margins.keys()
+    return {"ssim@y"} if against != "truth" and "lpips@alex" in losses and not asked_for else set()
+
+
+def _sure_difference(losses: Mapping[str, float]) -> float:
+    """Return how far the interval of the mean loss stays from 0."""
+    (low,), (high,), _ = answers_from_losses(np.array([list(losses.values())]), 0.0)
+    return float(np.nanmax([low, -high, 0.0]))
+
+
+def _score_of_rerun(base: ScoreTable, measure: str, against: Against) -> float | None:
+    """Return the mean that a second run of the base scores against the first, None where the scores are others."""
+    return float(np.mean([row.value for row in base.rows if row.measure == measure])) if against == "repeat" else None
