@@ -10,7 +10,7 @@ import numpy as np
 from numpy.typing import NDArray
 from scipy import stats
 
-from oasis.score import comparability, intervals, measures
+from oasis.score import comparability, intervals, measures, prompts
 from oasis.score.comparability import Reason, ScoreTable
 
 Answer = Literal["same", "worse", "better", "cannot tell"]
@@ -373,7 +373,7 @@ def compare_score_files(
 
     Where the scores are `against` the base itself, `base` is the file of the second run or, without one, of the base.
     Files that were made for this comparison are `ours`: what they did not record is of no interest. `judged`: as in
-    `Comparison`; `arms`: as in `judge_measure`.
+    `Comparison`; `arms`: as in `judge_measure`. Without a ground truth, videos of one prompt count as one clip.
     """
     tables = comparability.match_clips(base, fast)
     reruns = comparability.match_clips(base, again) if again else None
@@ -384,6 +384,9 @@ def compare_score_files(
         text = f"the second run of {names[0]} is identical, bit for bit: it shows no chance, so there is no noise floor"
         reasons.append(Reason(kind="caution", text=f"{text}; take another dense kernel or seed"))
         against = "truth" if against == "truth" else "base"
+    prompt_by_clip = {} if against == "truth" else prompts.find_prompts(row.clip for row in tables[0].rows)
+    if prompt_by_clip:
+        reasons.append(Reason(kind="caution", text=prompts.describe_prompts(prompt_by_clip)))
 
     losses = {} if comparability.summarize(reasons) == "different" else _losses_to_judge(tables, against)
     chance = comparability.losses_by_clip(*reruns) if reruns else {}
@@ -391,14 +394,15 @@ def compare_score_files(
     verdicts, others = [], []
     for name, by_clip in losses.items():
         margin = margin_of(name, margins)
+        observed = prompts.mean_by_prompt(by_clip, prompt_by_clip)
         if margin is None or name in stand_ins:
-            others.append(comparability.describe_difference(name, tuple(by_clip.values()), names))
+            others.append(comparability.describe_difference(name, tuple(observed.values()), names))
         elif name in chance:  # what a second run surely differs by in the mean counts as the same, too
-            noise = _sure_difference(chance[name])
-            verdicts.append(judge_measure(name, by_clip, max(margin, noise), noise=noise, arms=arms))
+            noise = _sure_difference(prompts.mean_by_prompt(chance[name], prompt_by_clip))
+            verdicts.append(judge_measure(name, observed, max(margin, noise), noise=noise, arms=arms))
         else:
             score = _score_of_rerun(tables[0], name, against)
-            verdicts.append(judge_measure(name, by_clip, margin, noise=score, arms=arms))
+            verdicts.append(judge_measure(name, observed, margin, noise=score, arms=arms))
     return Comparison(
         base=names[0],
         fast=names[1],

@@ -1,0 +1,37 @@
+"""Generated videos of one prompt are one observation: what ruins a prompt ruins it for every seed."""
+
+import re
+import statistics
+from collections.abc import Iterable, Mapping
+
+
+def find_prompts(clips: Iterable[str]) -> dict[str, str]:
+    """Return the prompt of each clip, where all are named as by VBench: PROMPT-0, PROMPT-1, ...; else nothing.
+
+    One name with numbers, as in video-0 to video-29, is not taken for a prompt.
+    """
+    prompt_by_clip = {}
+    for clip in clips:
+        match = re.fullmatch(r"(.+)-\d+", clip)
+        if not match:
+            return {}
+        prompt_by_clip[clip] = match[1]
+    prompts = set(prompt_by_clip.values())
+    numbered_from_zero = all(f"{prompt}-0" in prompt_by_clip for prompt in prompts)
+    return prompt_by_clip if numbered_from_zero and 1 < len(prompts) < len(prompt_by_clip) else {}
+
+
+def mean_by_prompt(values: Mapping[str, float], prompt_by_clip: Mapping[str, str]) -> dict[str, float]:
+    """Return the mean of values by clip for each prompt; a clip without one stays as it is."""
+    groups: dict[str, list[float]] = {}
+    for clip, value in values.items():
+        groups.setdefault(prompt_by_clip.get(clip, clip), []).append(value)
+    return {prompt: statistics.fmean(group) for prompt, group in groups.items()}
+
+
+def describe_prompts(prompt_by_clip: Mapping[str, str]) -> str:
+    """Return the sentence that says how clips were counted."""
+    return (
+        f"by their names, the {len(prompt_by_clip)} videos are of {len(set(prompt_by_clip.values()))} prompts: those "
+        "of one prompt count as one clip, so more clips means more prompts"
+    )
