@@ -55,17 +55,17 @@ def refuse_other_commands(folder: Path, command: str) -> None:
 
 
 @contextlib.contextmanager
-def replacing_results(out: Path, command: str) -> Iterator[Path]:
+def replacing_results(out: Path, command: str, *more_measured: str) -> Iterator[Path]:
     """Yield a temporary folder whose entries move into `out` if the block succeeds, as `files.replacing_folder` does.
 
     Results of a run that measured something else move to `out`/replaced-N, and a warning says so; files of others stay.
-    ValueError if `out` holds results of another command.
+    `more_measured`: further files that tell runs apart. ValueError if `out` holds results of another command.
     """
     refuse_other_commands(out, command)
     with files.replacing_folder(out) as folder:
         yield folder
         refuse_other_commands(out, command)  # another program may have written there since
-        measured = _RESULTS[command].measured
+        measured = (*_RESULTS[command].measured, *more_measured)
         if other := next((name for name in measured if _is_lost(out / name, folder / name)), None):
             new = [entry.name for entry in folder.iterdir()]
             kept = _set_aside(out, {*new, *_files_of_chapter(out), *_PAGE, *_DECIDED, *_top_names(measured)})
