@@ -8,14 +8,12 @@ import threading
 import zlib
 from collections import defaultdict, deque
 from collections.abc import Callable, Iterator, Mapping
-from fractions import Fraction
 from pathlib import Path
 from typing import Any
 
 import av
 import numpy as np
 from av.container import InputContainer
-from av.filter import Graph
 from av.format import ContainerFormat
 from av.sidedata.sidedata import SideDataContainer
 from av.stream import Disposition
@@ -23,7 +21,10 @@ from av.video.frame import VideoFrame
 from av.video.stream import VideoStream
 
 from oasis.video import damage, ffmpeg
-from oasis.video.colour import SCALER, TRANSPARENCY_MESSAGE
+from oasis.video.colour import TRANSPARENCY_MESSAGE
+from oasis.video.filters import FrameShaper
+from oasis.video.filters import apply_ffmpeg_filters as apply_ffmpeg_filters  # noqa: PLC0414  # it was defined here
+from oasis.video.tallies import DamageTrail, FrameTally
 
 UPRIGHT = (1, 0, 0, 1)
 CHROMA_PLACES = ("left", "center", "topleft", "top", "bottomleft", "bottom")
@@ -49,6 +50,7 @@ _NO_VIDEOS = {"adf", "bin", "idf", "tty", "xbin"} | {
 _OPTIONS = {"format_whitelist": ",".join(av.formats_available - _NO_VIDEOS), "pattern_type": "none"}
 # Starts of raw pictures that are no TIFF: of Canon, Fujifilm, Minolta, Olympus, Panasonic and Sigma.
 _RAW = (b"\0\0\0\x18ftypcrx", b"II\x1a\0\0\0HEAP", b"FUJIFILMCCD", b"\0MRM", b"IIR", b"MMOR", b"IIU\0", b"FOVb")
+_PNG_CODECS = ("png", "apng")
 _LOGGING = threading.Lock()
 _CODEC_ERROR = 15  # levels by which a codec changes an even picture of opacity, at most
 # Brands of files that hold an animation beside the picture that stands for it (ISO/IEC 23008-12, and AVIF).
@@ -92,91 +94,85 @@ def decode_frames(
     message: damaged frames are shown as far as they go, and all frames get the size and format of the first. `broken`
     gets the numbers of frames that are damaged, or made of such ones: from there to the next key frame.
     """
+    shaper = _prepare_decoder(path, container, video, say)
+    _refuse_transparent_animation(path, container, video)
+    tally = FrameTally(is_avi=container.format.name == "avi")
+    trail = DamageTrail()
+    for frame in _decode_packets(path, container, video, tally, trail, say):
+        if trail.reaches(frame) and broken is not None:
+            broken.add(tally.shown)
+        shaped = shaper.shaped(frame, tally.shown)
+        tally.add_frame(shaped)
+        yield shaped
+    if not tally.shown or tally.last is None:
+        raise ValueError(f"{path}: a video without frames")
+    announced = announced_frame_count(container, video) - tally.hidden
+    if tally.shown < announced:
+        _raise_or_report(path, f"cut off: {announced} frames are announced, {tally.shown} are there", say)
+    elif not trail.was_damaged and (lack := damage.describe_missing_end(path, container, video, tally.last, tally.end)):
+        _raise_or_report(path, f"cut off: {lack}", say)
+
+
+def _prepare_decoder(
+    path: Path, container: InputContainer, video: VideoStream, say: Callable[[str], Any] | None
+) -> FrameShaper:
+    """Set a video's decoder up, strictly unless there is `say`; return what its frames must pass afterwards."""
+    decoder = video.codec_context
     # Threads by frame are faster but lose errors: damaged frames near the end would be missing without a message. Those
     # by slice lose errors of H.264.
     video.thread_type = "SLICE"
-    if video.codec_context.name == "h264":
-        video.codec_context.thread_count = 1
-    # swscale reads the place from each frame; some decoders take it from here, others leave it out.
+    if decoder.name == "h264":
+        decoder.thread_count = 1
     place = chroma_place(container, video)
-    knows_format = video.codec_context.format is not None  # else only the frames tell their place
-    place_filter: Graph | None = None
-    video.codec_context.options = {"chroma_sample_location": place}
-    video.codec_context.options |= CHECKS[video.codec_context.name] if say is None else {}
-    is_png = video.codec_context.name in ("png", "apng")
-    if is_png and video.codec_context.extradata:
-        video.codec_context.extradata = hide_png_profile(video.codec_context.extradata)
-    _refuse_transparent_animation(path, container, video)
-    crop = _crop_options(container, video)
-    shape: tuple[int, int, str] | None = None
-    count = hidden = 0
-    end = Fraction(0)
-    # AVI stores only decoding times, so the n-th frame in order of display gets the n-th of them.
-    avi_times: deque[int] | None = deque() if container.format.name == "avi" else None
-    following = 0
-    headless = damaged = in_doubt = False
-    damaged_from: int | None = None
-    last = None
+    checks = CHECKS[decoder.name] if say is None else {}
+    decoder.options = {"chroma_sample_location": place} | checks
+    if decoder.name in _PNG_CODECS and decoder.extradata:
+        decoder.extradata = hide_png_profile(decoder.extradata)
+    return FrameShaper(path, _crop_options(container, video), None if decoder.format is None else place, say)
+
+
+def _decode_packets(
+    path: Path,
+    container: InputContainer,
+    video: VideoStream,
+    tally: FrameTally,
+    trail: DamageTrail,
+    say: Callable[[str], Any] | None,
+) -> Iterator[VideoFrame]:
+    """Yield what the decoder makes of all packets; these are counted in `tally`, damaged ones noted in `trail`."""
     # Browsers mark all that they record as transparent; frames that are have a grey picture of their opacity with them.
     may_be_transparent = video.metadata.get("alpha_mode") == "1"
-    opacity: Any = av.CodecContext.create(video.codec_context.name, "r") if may_be_transparent else None
+    opacity = av.CodecContext.create(video.codec_context.name, "r") if may_be_transparent else None
     for packet in read_packets(path, container, video, say):
-        headless = headless or (last is None and not packet.is_keyframe)
-        if say and headless and not count and packet.is_keyframe:
+        if say and tally.waits_for_start and packet.is_keyframe:
             say("it begins with frames that need others before them; they are left out, up to the first whole one")
-        hidden += packet.is_discard  # an edit list may cut frames away
-        if packet.dts is not None:  # None: the last packet, which flushes the decoder; other empty ones repeat a frame
-            if not packet.size:
-                hidden += 1
-                continue
-            if avi_times is not None:  # FFmpeg skips the empty packets of AVI
-                hidden, following = hidden + packet.dts - following, packet.dts + 1
-                avi_times.append(packet.dts)
-        last = packet if packet.size else last
-        if is_png:
-            packet.update(hide_png_profile(bytes(packet)))
-        reason = ""
-        try:
-            shown = packet.decode()
-            beside = bytes(packet.get_sidedata("matroska_block_additional"))[8:] if opacity else b""
-            if beside and any(map(_is_partly_transparent, opacity.decode(av.Packet(beside)))):
-                raise ValueError(f"{path}: frame {count}: {TRANSPARENCY_MESSAGE}")
-        except av.FFmpegError as error:
-            hidden, shown, reason = hidden + 1, [], f" ({error.strerror})"
-        if (reason or packet.is_corrupt or any(frame.is_corrupt for frame in shown)) and (count or not headless):
-            _raise_or_report(
-                path, "damaged later, too" if damaged else f"damaged or cut off at frame {count}{reason}", say
-            )
-            damaged = in_doubt = True
-            damaged_from = next((frame.pts for frame in shown if frame.is_corrupt), packet.pts)
-        for frame in shown:
-            comes_later = frame.pts is None or damaged_from is None or frame.pts >= damaged_from
-            if in_doubt and frame.key_frame and not frame.is_corrupt and frame.pts != damaged_from and comes_later:
-                in_doubt = False
-            if in_doubt and comes_later and broken is not None:
-                broken.add(count)
-            shape = shape or (frame.width, frame.height, frame.format.name)
-            frame = _make_like_first_frame(path, frame, count, shape, crop, say)
-            if knows_format and frame.format.chroma_width(frame.width) < frame.width:
-                place_filter = place_filter or _ffmpeg_filters(frame, setparams=f"chroma_location={place}")
-                place_filter.vpush(frame)
-                frame = place_filter.vpull()
-            if frame.pts is not None and frame.time_base:
-                end = max(end, frame.time_base * (frame.pts + frame.duration))
-            if avi_times is not None:
-                frame.pts = avi_times.popleft() if avi_times else None
-            count += 1
-            yield frame
-    if not count or last is None:
-        raise ValueError(f"{path}: a video without frames")
-    if count < announced_frame_count(container, video) - hidden:
-        _raise_or_report(
-            path,
-            f"cut off: {announced_frame_count(container, video) - hidden} frames are announced, {count} are there",
-            say,
-        )
-    elif not damaged and (lack := damage.describe_missing_end(path, container, video, last, end)):
-        _raise_or_report(path, f"cut off: {lack}", say)
+        if not tally.add_packet(packet):
+            continue
+        frames, reason = _decode_packet(packet, opacity, f"{path}: frame {tally.shown}")
+        tally.hidden += bool(reason)
+        is_damaged = reason or packet.is_corrupt or any(frame.is_corrupt for frame in frames)
+        if is_damaged and not tally.waits_for_start:
+            first_damage = f"damaged or cut off at frame {tally.shown}{reason}"
+            _raise_or_report(path, "damaged later, too" if trail.was_damaged else first_damage, say)
+            trail.begin(packet, frames)
+        yield from frames
+
+
+def _decode_packet(packet: "av.Packet[Any]", opacity: Any, where: str) -> tuple[list[VideoFrame], str]:
+    """Return the frames of a packet and "", or none and the reason in brackets; ValueError if they are transparent.
+
+    `opacity` decodes what lies beside the frames of a film that may be transparent, and is None for others.
+    """
+    if packet.stream.codec_context.name in _PNG_CODECS:
+        packet.update(hide_png_profile(bytes(packet)))
+    try:
+        frames = packet.decode()
+        beside = bytes(packet.get_sidedata("matroska_block_additional"))[8:] if opacity else b""
+        if beside and any(map(_is_partly_transparent, opacity.decode(av.Packet(beside)))):
+            raise ValueError(f"{where}: {TRANSPARENCY_MESSAGE}")
+    except av.FFmpegError as error:
+        return [], f" ({error.strerror})"
+    return frames, ""
 
 
 def _is_partly_transparent(opacity: VideoFrame) -> bool:
@@ -189,45 +185,6 @@ def announced_frame_count(container: InputContainer, video: VideoStream) -> int:
     """Return how many frames a container announces, 0 if it does not, with those that an edit list hides."""
     # The number in an MP4 includes groups of frames that its edit list removes.
     return len(video.index_entries) if container.format.name.startswith("mov") and video.frames else video.frames
-
-
-def _make_like_first_frame(
-    path: Path,
-    frame: VideoFrame,
-    number: int,
-    shape: tuple[int, int, str],
-    crop: str,
-    say: Callable[[str], Any] | None,
-) -> VideoFrame:
-    """Return a frame in the size and format of the first one, `shape`, without borders, which `crop` describes."""
-    shape_now = frame.width, frame.height, frame.format.name
-    if shape_now != shape:
-        now = "{}x{} {}".format(*shape_now)
-        if say is None:
-            change = "{}x{} {} before frame {}".format(*shape, number)
-            raise ValueError(
-                f"{path}: damaged, or two clips: {change}, then {now}; ffmpeg -i IN OUT.mkv makes all frames alike"
-            )
-        say(f"frames of {now} among others; all are made like the first")
-        frame = frame.reformat(*shape, interpolation=SCALER)
-    return apply_ffmpeg_filters([frame], crop=crop) if crop else frame
-
-
-def apply_ffmpeg_filters(frames: list[VideoFrame], **filters: str) -> VideoFrame:
-    """Return what filters of FFmpeg, named with their options, make of frames of one kind."""
-    graph = _ffmpeg_filters(frames[0], **filters)
-    for frame in frames:
-        graph.vpush(frame)
-    return graph.vpull()
-
-
-def _ffmpeg_filters(first: VideoFrame, **filters: str) -> Graph:
-    """Return filters for frames like the first one."""
-    graph = Graph()
-    graph.threads = 1  # starting several takes up to a second
-    start = graph.add_buffer(None, first.width, first.height, first.format.name, time_base=first.time_base)
-    graph.link_nodes(start, *(graph.add(*option) for option in filters.items()), graph.add("buffersink")).configure()
-    return graph
 
 
 def ffmpeg_description(container: Any) -> str:  # Any, because PyAV's stub lacks dumps_format

@@ -12,6 +12,7 @@ from av.video.frame import VideoFrame
 from oasis import files
 from oasis.video import containers
 from oasis.video.colour import colour_of_frame, convert_pixel_format
+from oasis.video.filters import apply_ffmpeg_filters
 from oasis.video.source import Pixels, chroma_place_of_clip, upright_pixels
 
 
@@ -73,11 +74,9 @@ def _packed_frame(pixels: Pixels) -> VideoFrame:
 def _with_pixels(frame: VideoFrame, pixels: Pixels, place: str) -> VideoFrame:
     """Return a copy of a frame, with its colour tags, fields and place of chroma, that shows these pixels."""
     fields = "tff" if frame.interlaced_frame else "prog"  # each has chroma of its own; which comes first is the same
-    like_frame = containers.apply_ffmpeg_filters(
-        [_packed_frame(pixels)], setparams=f"chroma_location={place}:field_mode={fields}"
-    )
+    like_frame = apply_ffmpeg_filters([_packed_frame(pixels)], setparams=f"chroma_location={place}:field_mode={fields}")
     new = convert_pixel_format(like_frame, colour_of_frame(frame), frame.format.name)
-    copy = containers.apply_ffmpeg_filters([frame], copy="")  # the decoder may still need the frame itself
+    copy = apply_ffmpeg_filters([frame], copy="")  # the decoder may still need the frame itself
     for to, plane in zip(copy.planes, new.planes, strict=True):
         rows = np.frombuffer(memoryview(plane), np.uint8).reshape(-1, plane.line_size)
         width = min(plane.line_size, to.line_size)

@@ -1,0 +1,69 @@
+"""FFmpeg's filters on decoded frames, and what makes all frames of a film alike."""
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from av.filter import Graph
+from av.video.frame import VideoFrame
+
+from oasis.video.colour import SCALER
+
+
+def apply_ffmpeg_filters(frames: list[VideoFrame], **filters: str) -> VideoFrame:
+    """Return what filters of FFmpeg, named with their options, make of frames of one kind."""
+    graph = _filter_graph(frames[0], **filters)
+    for frame in frames:
+        graph.vpush(frame)
+    return graph.vpull()
+
+
+def _filter_graph(first: VideoFrame, **filters: str) -> Graph:
+    """Return filters for frames like the first one."""
+    graph = Graph()
+    graph.threads = 1  # starting several takes up to a second
+    start = graph.add_buffer(None, first.width, first.height, first.format.name, time_base=first.time_base)
+    graph.link_nodes(start, *(graph.add(*option) for option in filters.items()), graph.add("buffersink")).configure()
+    return graph
+
+
+@dataclass
+class FrameShaper:
+    """Gives the frames of a film the size and format of its first one; without `say` others are a ValueError.
+
+    `crop`: options of the filter that cuts its borders away, or "". `chroma_place`: marked on every frame, because
+    swscale reads it there and some decoders leave it out; None if only the frames can tell it.
+    """
+
+    path: Path
+    crop: str
+    chroma_place: str | None
+    say: Callable[[str], Any] | None
+    _first_shape: tuple[int, int, str] | None = None
+    _marking: Graph | None = None
+
+    def shaped(self, frame: VideoFrame, number: int) -> VideoFrame:
+        """Return a frame like the first one, without borders, and with the place of its chroma."""
+        frame = self._like_first(frame, number)
+        if self.crop:
+            frame = apply_ffmpeg_filters([frame], crop=self.crop)
+        if self.chroma_place is None or frame.format.chroma_width(frame.width) == frame.width:
+            return frame
+        self._marking = self._marking or _filter_graph(frame, setparams=f"chroma_location={self.chroma_place}")
+        self._marking.vpush(frame)
+        return self._marking.vpull()
+
+    def _like_first(self, frame: VideoFrame, number: int) -> VideoFrame:
+        shape = frame.width, frame.height, frame.format.name
+        self._first_shape = self._first_shape or shape
+        if shape == self._first_shape:
+            return frame
+        before, now = ("{}x{} {}".format(*each) for each in (self._first_shape, shape))
+        if self.say is None:
+            raise ValueError(
+                f"{self.path}: damaged, or two clips: {before} before frame {number}, then {now}; "
+                "ffmpeg -i IN OUT.mkv makes all frames alike"
+            )
+        self.say(f"frames of {now} among others; all are made like the first")
+        return frame.reformat(*self._first_shape, interpolation=SCALER)
