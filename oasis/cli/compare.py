@@ -4,6 +4,7 @@ import argparse
 import shlex
 import sys
 from collections.abc import Mapping
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 from oasis import files
@@ -46,7 +47,7 @@ def _compare(args: argparse.Namespace) -> None:
     from oasis.video.film import describe_film, frame_at
 
     film = describe_film(args.film)
-    out = args.out or default_folder(f"compare-{args.film.absolute().stem}", [args.film])
+    out = args.out or _default_folder(args.film)
     files.refuse_overwriting(
         [out], [path for path in (args.film, args.gt) if path], may_replace=excerpt.is_comparison_folder
     )
@@ -57,7 +58,7 @@ def _compare(args: argparse.Namespace) -> None:
     loaded = {name: load_network(name, choose_device(args.device)) for name in names}
     previews = excerpt.read_previews(film)
     with files.locked_folder(out):
-        clip = excerpt.cut_excerpt(film, out, previews, first_frame, truth)
+        clip = excerpt.cut_excerpt(film, out, previews, first_frame, truth, _print_note)
         times = {
             name: 0.0 if upscalers.output_path(name, clip).exists() else upscalers.estimate_seconds(each.model, clip)
             for name, each in loaded.items()
@@ -75,15 +76,34 @@ def _compare(args: argparse.Namespace) -> None:
         answer += _bad_frames_note(film, previews)
         path = page.write_page(clip, outputs, answer, best)
     print(f"{path}  opens in any browser. {answer}")
-    fetch_command = "" if best else f"oasis fetch {choice.RECOMMENDED} && "
+    is_here = best or weights.weights_state(choice.RECOMMENDED) == "here"
+    fetch_command = "" if is_here else f"oasis fetch {choice.RECOMMENDED} && "
     print(fetch_command + page.upscale_command(args.film, best or choice.RECOMMENDED))
 
 
+def _default_folder(film: Path) -> Path:
+    """Return runs/compare-FILM, or the next such folder if that holds the comparison of another film."""
+    from oasis.compare.excerpt import compared_film
+
+    name = f"compare-{film.absolute().stem}"
+    holder = compared_film(default_folder(name, [film], claim=False))
+    if holder not in (None, film.resolve()):  # by --out or an earlier version, which leave no note of the owner
+        default_folder(name, [str(holder)])
+    return default_folder(name, [film])
+
+
 def _slowest_models(times: Mapping[str, float]) -> dict[str, float]:
-    """Return the slowest models with their times, as many as must be left out for `MOST_SECONDS`."""
-    optional = sorted((seconds, name) for name, seconds in times.items() if name not in BUILT_IN_MODELS)
-    slowest, total = {}, sum(times.values())
-    while total > MOST_SECONDS and optional:
+    """Return the slowest models with their times, as many as must be left out for `MOST_SECONDS`.
+
+    Bicubic stays, and so does the best for film: the recommended network if it is here, else the built-in one.
+    """
+    from oasis.upscale.choice import BUILT_IN, RECOMMENDED
+
+    staying = ("bicubic", RECOMMENDED if RECOMMENDED in times else BUILT_IN)
+    optional = sorted((seconds, name) for name, seconds in times.items() if name not in staying)
+    slowest = {}
+    total = sum(times.values())
+    while total > MOST_SECONDS and optional and optional[-1][0] > 0:  # what is there already costs nothing
         seconds, name = optional.pop()
         slowest[name] = seconds
         total -= seconds

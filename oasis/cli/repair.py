@@ -5,7 +5,8 @@ import functools
 import re
 import shlex
 import sys
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -14,7 +15,21 @@ from oasis.cli.options import DEVICE_OPTION, ClipBatch, Commands, add_command, c
 
 if TYPE_CHECKING:
     from oasis.model.checkpoint import Loaded
+    from oasis.repair.run import RepairJob
     from oasis.video.source import Source
+
+
+@dataclass(frozen=True, kw_only=True)
+class Wishes:
+    """What the options say: frames to repair (None: those that are found), frames to keep, and to write in any case."""
+
+    named: set[int] | None
+    kept: set[int]
+    always: bool
+
+    def by_option(self) -> dict[str, set[int]]:
+        """Return the frames that each option names, if it was given."""
+        return {option: frames for option, frames in (("--frames", self.named), ("--keep", self.kept)) if frames}
 
 
 def add(commands: Commands) -> None:
@@ -25,6 +40,8 @@ def add(commands: Commands) -> None:
                            IN-repaired.mkv beside each film, or a folder if IN is one)
         --frames RANGES    repair these frames of one film, such as 120-131 or 7,120-131, counted from 0 (default: those
                            that are found)
+        --keep RANGES      leave these frames of one film as they are, whatever is found in them
+        --always           write the output also if no frame is bad, so that a next command finds it
         --model MODEL=tiny  an OASIS model
         --overwrite        the last path is the output, and is replaced even if OASIS did not make it
         {DEVICE_OPTION}
@@ -37,9 +54,13 @@ def _repair(args: argparse.Namespace) -> int:
     Bad are frames that lack details, are noisy or ruined, have lost their colours, or show the one before again, while
     those around them do not; also pictures that are missing in a folder. Size, times, sound and subtitles stay. The
     film is stored without loss, as .mkv; an output called .mp4 or .mov is smaller, but encodes all frames anew. Where
-    nothing is bad, nothing is written.
+    nothing is bad, nothing is written, unless --always asks for it.
     """
-    named_frames = None if args.frames is None else parse_frame_ranges(args.frames)
+    wishes = Wishes(
+        named=None if args.frames is None else parse_frame_ranges(args.frames),
+        kept=set() if args.keep is None else parse_frame_ranges(args.keep, "--keep"),
+        always=args.always,
+    )
 
     from oasis.data import outputs
     from oasis.model.loading import load_model
@@ -47,8 +68,9 @@ def _repair(args: argparse.Namespace) -> int:
 
     naming = outputs.OutputNaming(record=RECORD, output="repaired_sha256", beside=_default_output)
     pairs = outputs.assign_output_paths([args.input, *args.output], naming, overwrite=args.overwrite)
-    if named_frames is not None and len(pairs) > 1:
-        raise ValueError(f"--frames names frames of one film, but there are {len(pairs)}; allowed: one film at a time")
+    if wishes.by_option() and len(pairs) > 1:
+        option = next(iter(wishes.by_option()))
+        raise ValueError(f"{option} names frames of one film, but there are {len(pairs)}; allowed: one film at a time")
 
     @functools.cache
     def load() -> "Loaded":
@@ -61,80 +83,96 @@ def _repair(args: argparse.Namespace) -> int:
         with batch.catch_failure(path):
             # Its page may replace that of an earlier output.
             may_replace = args.overwrite or naming.read_record(out) is not None
-            _repair_film(path, out, named_frames, load, may_replace=may_replace)
+            _repair_film(path, out, wishes, load, may_replace=may_replace)
     for folder in {out.parent for out in pairs.values()} if not args.output else ():
         if not any(folder.iterdir()):  # made for films of which none had bad frames
             folder.rmdir()
     return batch.status()
 
 
-def _repair_film(
-    path: Path, out: Path, named_frames: set[int] | None, load: "Callable[[], Loaded]", *, may_replace: bool
-) -> None:
+def _repair_film(path: Path, out: Path, wishes: Wishes, load: "Callable[[], Loaded]", *, may_replace: bool) -> None:
     """Repair one film, and say what was found and done."""
-    from tqdm import tqdm
-
-    from oasis.repair.find import DAMAGED, LONGEST_DEFECT, MISSING, runs_of, survey_clip
-    from oasis.repair.page import RepairPage
-    from oasis.repair.run import RepairJob, finished_repair, repair_film
+    from oasis.repair.find import LONGEST_DEFECT, survey_clip
+    from oasis.repair.run import RepairJob
     from oasis.video import stills
     from oasis.video.target import choose_target
 
     if path.is_file() and stills.is_still_picture(path):
         raise ValueError(f"{path}: is a picture, which has no neighbours; allowed: a video, or a folder of its frames")
-    source, result, missing = survey_clip(path)
-    output_format = choose_target(out, source, scale=1)
-    count = len(source.times)
-    if named_frames and max(named_frames) >= count:
-        names = f", which are {source.names[0]} to {source.names[-1]}" if source.names else ""
-        raise ValueError(f"--frames names frame {max(named_frames)}; allowed for {path}: 0 to {count - 1}{names}")
+    source, survey, missing = survey_clip(path)
+    target = choose_target(out, source, scale=1)
+    _check_numbers(source, wishes)
     for note in source.notes:
         print(f"{path}: {note}", file=sys.stderr)
-    found = result.bad | dict.fromkeys(missing, MISSING)
-    too_long = dict[int, str]()
-    for run in runs_of(source.broken):
-        (found if len(run) <= LONGEST_DEFECT else too_long).update(dict.fromkeys(run, DAMAGED))
-    bad = found if named_frames is None else dict.fromkeys(missing, MISSING)
-    bad |= {number: (found | too_long).get(number, "named by --frames") for number in named_frames or ()}
-    if left := {number: what for number, what in too_long.items() if number not in bad}:
-        print(
-            *(f"{path}: {line}" for line in describe_bad_frames(source, left)),
-            f"{path}: more than {LONGEST_DEFECT} bad frames in a row stay as they are, unless --frames names them",
-            sep="\n",
-        )
-    if not bad:
-        print(f"{path}: no {'other ' * bool(left)}bad frames found, nothing is written; --frames names some")
+    bad, left = _choose_frames(source, survey.bad, missing, wishes)
+    if left:
+        advice = f"more than {LONGEST_DEFECT} bad frames in a row stay as they are, unless --frames names them"
+        print("\n".join(f"{path}: {line}" for line in [*describe_bad_frames(source, left), advice]))
+    if not bad and not wishes.always:
+        which = "other bad frames" if left or wishes.kept else "bad frames"
+        print(f"{path}: no {which} found, nothing is written; --frames names some, --always writes it as it is")
         return
-    bad = dict(sorted(bad.items()))
-    print("\n".join(describe_bad_frames(source, bad)))
-    for note in output_format.notes:
-        print(f"{path}: {note}", file=sys.stderr)
-    cuts = result.scenes_without(bad, count)
-    job = RepairJob(source=source, target=output_format, out=out, bad=bad, cuts=cuts)
+    for line in describe_bad_frames(source, bad):
+        print(line)
+    cuts = survey.scenes_without(bad, len(source.times))
+    job = RepairJob(source=source, target=target, out=out, bad=bad, cuts=cuts)
     files.refuse_overwriting([job.page], may_replace=lambda page: may_replace)
-    page, is_there = RepairPage(job), finished_repair(load(), job) is not None
+    _run_job(load(), job)
+
+
+def _check_numbers(source: "Source", wishes: Wishes) -> None:
+    """ValueError if an option names a frame that a film does not have."""
+    last = len(source.times) - 1
+    names = f", which are {source.names[0]} to {source.names[-1]}" if source.names else ""
+    for option, frames in wishes.by_option().items():
+        if max(frames) > last:
+            raise ValueError(f"{option} names frame {max(frames)}; allowed for {source.path}: 0 to {last}{names}")
+
+
+def _choose_frames(
+    source: "Source", found: Mapping[int, str], missing: Sequence[int], wishes: Wishes
+) -> tuple[dict[int, str], dict[int, str]]:
+    """Return the frames to make anew, in order, and the damaged ones that stay, each with what is wrong."""
+    from oasis.repair.find import DAMAGED, LONGEST_DEFECT, MISSING, runs_of
+
+    defects = dict(found) | dict.fromkeys(missing, MISSING) | dict.fromkeys(source.broken, DAMAGED)
+    too_long = {number for run in runs_of(source.broken) if len(run) > LONGEST_DEFECT for number in run}
+    chosen = defects.keys() - too_long if wishes.named is None else wishes.named
+    chosen = (chosen - wishes.kept).union(missing)
+    bad = {number: defects.get(number, "named by --frames") for number in sorted(chosen)}
+    return bad, dict.fromkeys(too_long - chosen - wishes.kept, DAMAGED)
+
+
+def _run_job(loaded: "Loaded", job: "RepairJob") -> None:
+    """Write a repaired film and its page, unless they are there, and say so."""
+    from tqdm import tqdm
+
+    from oasis.repair.page import RepairPage
+    from oasis.repair.run import finished_repair, repair_film
+
+    page = RepairPage(job)
+    is_there = finished_repair(loaded, job) is not None
     if not is_there:
-        with tqdm(desc=path.name, unit="frame", total=len(bad), disable=None, dynamic_ncols=True) as progress:
-            log = functools.partial(progress.write, file=sys.stderr)
-            repair_film(load(), job, progress=progress.update, log=log, show=page.add)
+        with tqdm(desc=job.source.path.name, unit="frame", total=len(job.bad), disable=None, dynamic_ncols=True) as bar:
+            log = functools.partial(bar.write, file=sys.stderr)
+            repair_film(loaded, job, progress=bar.update, log=log, show=page.add)
     if not is_there or not job.page.exists():
         page.write()
-    fate_of_others = (
-        "all others keep their pixels"
-        if output_format.lossless
-        else "all are encoded anew; .mkv would keep the others as they are"
-    )
+    others = "all others keep their pixels"
+    if not job.target.lossless:
+        others = "all are encoded anew; .mkv would keep the others as they are"
     state = "; was there already" if is_there else ""
-    print(f"{out}  {len(bad)} of {count} frames made anew, {fate_of_others}{state}; {job.page} shows them")
+    shown = f"; {job.page} shows them" if job.bad else ""
+    print(f"{job.out}  {len(job.bad)} of {len(job.source.times)} frames made anew, {others}{state}{shown}")
 
 
-def parse_frame_ranges(text: str) -> set[int]:
+def parse_frame_ranges(text: str, option: str = "--frames") -> set[int]:
     """Parse numbers of frames, such as 7,120-131."""
     frames: set[int] = set()
     for part in text.split(","):
         numbers = re.fullmatch(r"\s*(\d+)(?:-(\d+))?\s*", part)
         if numbers is None or int(numbers[2] or numbers[1]) < int(numbers[1]):
-            raise ValueError(f"--frames is {text!r}; allowed: numbers of frames, such as 7,120-131")
+            raise ValueError(f"{option} is {text!r}; allowed: numbers of frames, such as 7,120-131")
         frames |= set(range(int(numbers[1]), int(numbers[2] or numbers[1]) + 1))
     return frames
 
@@ -149,12 +187,12 @@ def describe_bad_frames(source: "Source", bad: Mapping[int, str]) -> list[str]:
             stretches[-1] = (stretches[-1][0], number, what)
         else:
             stretches.append((number, number, what))
-    names = [f" ({name})" for name in source.names] or [""] * len(source.times)
-    return [
-        f"{'frame' if first == last else 'frames'} {first}{f'-{last}' * (last > first)}{names[first]}"
-        f" at {format_time(source.seconds(first))}: {what}"
-        for first, last, what in stretches
-    ]
+    lines = []
+    for first, last, what in stretches:
+        numbers = f"frame {first}" if first == last else f"frames {first}-{last}"
+        name = f" ({source.names[first]})" if source.names else ""
+        lines.append(f"{numbers}{name} at {format_time(source.seconds(first))}: {what}")
+    return lines
 
 
 def _default_output(film: Path) -> Path:

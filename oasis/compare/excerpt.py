@@ -5,9 +5,10 @@ By default that is where there is most detail and motion, because there upscaler
 
 import json
 import shutil
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Any
 
 import numpy as np
 from jaxtyping import Float
@@ -58,6 +59,14 @@ def is_comparison_folder(folder: Path) -> bool:
     return (folder / RECORD).is_file()
 
 
+def compared_film(folder: Path) -> Path | None:
+    """Return the film whose comparison a folder holds, None if it holds none."""
+    try:
+        return Path(json.loads((folder / RECORD).read_text(encoding="utf-8"))["asked"]["files"][0][0])
+    except (OSError, ValueError, LookupError, TypeError):
+        return None
+
+
 def describe_truth(film: Source, path: Path) -> Source:
     """Return the ground truth of a film; ValueError if it is not 4 times as large, or of another rate."""
     truth = describe_film(path)
@@ -78,10 +87,12 @@ def cut_excerpt(
     previews: Mapping[int, Sequence[Pixels]],
     first: int | None = None,
     truth: Source | None = None,
+    log: Callable[[str], Any] = lambda text: None,
 ) -> Excerpt:
     """Write the excerpt that begins at frame `first`, by default at the liveliest of `previews`, into a folder.
 
-    If the same excerpt is there already, it is kept, else all that was made of the one before is removed.
+    If the same excerpt is there already, it is kept, else all that was made of the one before is removed, and `log`
+    is told.
     """
     paths = [each.path for each in (film, truth) if each]
     settings = {
@@ -92,6 +103,8 @@ def cut_excerpt(
     record = json.loads((folder / RECORD).read_text(encoding="utf-8")) if is_comparison_folder(folder) else {}
     if record.get("asked") == settings and record.get("sha256") in (None, _hash_clips(folder)):
         return Excerpt(film=film, folder=folder, first=record["first"])
+    if before := compared_film(folder):
+        log(f"{folder}: held other frames, of {before}; that comparison is replaced, and --out would keep both")
     files.write_text(folder / RECORD, "{}\n")  # marks the folder as ours before anything else is in it
     for name in RESULTS:
         shutil.rmtree(folder / name, ignore_errors=True)

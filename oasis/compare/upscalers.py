@@ -137,4 +137,6 @@ def recommend(outputs: Sequence[UpscaledExcerpt]) -> tuple[str, str]:
             return f"On these frames {best} comes nearest to the truth ({numbers}).", best
     if any(each.name == RECOMMENDED for each in outputs):
         return f"Recommended: {RECOMMENDED}, {REASON}.", RECOMMENDED
-    return f"Recommended: {RECOMMENDED}, {REASON}. It is not compared here; `oasis fetch {RECOMMENDED}` brings it.", ""
+    is_here = weights.weights_state(RECOMMENDED) == "here"
+    remedy = f"--models {RECOMMENDED} shows it" if is_here else f"`oasis fetch {RECOMMENDED}` brings it"
+    return f"Recommended: {RECOMMENDED}, {REASON}. It is not compared here; {remedy}.", ""

@@ -23,7 +23,7 @@ from av.video.stream import VideoStream
 from oasis.video import damage, ffmpeg
 from oasis.video.colour import TRANSPARENCY_MESSAGE
 from oasis.video.filters import FrameShaper
-from oasis.video.filters import apply_ffmpeg_filters as apply_ffmpeg_filters  # noqa: PLC0414  # it was defined here
+from oasis.video.filters import apply_ffmpeg_filters as apply_ffmpeg_filters  # it was defined here
 from oasis.video.tallies import DamageTrail, FrameTally
 
 UPRIGHT = (1, 0, 0, 1)

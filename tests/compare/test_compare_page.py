@@ -2,6 +2,7 @@
 
 import html
 import re
+import shutil
 from pathlib import Path
 
 import numpy as np
@@ -9,7 +10,7 @@ import pytest
 from little import moving
 
 from oasis import cli, video
-from oasis.cli import options
+from oasis.cli import compare, options
 from oasis.compare import excerpt
 from oasis.video import ffmpeg
 from oasis.video.film import FRAMES, describe_film, frame_at, read_frames
@@ -77,3 +78,23 @@ def test_films_of_the_same_name_get_pages_of_their_own(film: Path, tmp_path: Pat
             cli.main(["compare", str(place), "--models", "bicubic"])
     names = [f"compare-{film.stem}", f"compare-{film.stem}-2"]
     assert sorted(path.name for path in Path("runs").iterdir()) == names
+
+
+def test_the_comparison_of_another_film_is_never_replaced_without_a_word(
+    film: Path, tmp_path: Path, monkeypatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    namesake = Path(shutil.copy(film, tmp_path))
+    folder = Path("runs", f"compare-{film.stem}")  # as --out leaves it
+    folder.mkdir(parents=True)
+    said: list[str] = []
+    excerpt.cut_excerpt(describe_film(film), folder, {}, 0, log=said.append)
+    assert [compare._default_folder(each).name for each in (namesake, film)] == [f"{folder.name}-2", folder.name]
+    excerpt.cut_excerpt(describe_film(namesake), folder, {}, 0, log=said.append)
+    assert len(said) == 1 and f"held other frames, of {film}; that comparison is replaced" in said[0]
+
+
+def test_the_best_network_for_film_is_not_left_out_as_slow() -> None:
+    times = {"bicubic": 1.0, "tiny-routed": 170.0, "imdn": 0.0}
+    assert compare._slowest_models(times) == {}
+    assert compare._slowest_models(times | {"realesr-general-x4v3": 200.0}) == {"tiny-routed": 170.0}

@@ -190,6 +190,16 @@ def test_a_good_film_is_left_alone(tmp_path: Path, capsys: pytest.CaptureFixture
     assert main(["repair", str(tmp_path / "good.mp4")]) == 0
     assert "no bad frames found, nothing is written" in capsys.readouterr().out
     assert [path.name for path in tmp_path.iterdir()] == ["good.mp4"]
+    assert main(["repair", str(tmp_path / "good.mp4"), "--always"]) == 0
+    assert np.array_equal(samples(tmp_path / "good-repaired.mkv"), samples(tmp_path / "good.mp4"))
+
+
+def test_frames_that_are_to_be_kept_stay(film: Path, model: str, capsys: pytest.CaptureFixture[str]) -> None:
+    assert main(["repair", str(film), "--model", model, "--keep", "11"]) == 0
+    pairs = zip(samples(film), samples(film.with_name("film-repaired.mkv")), strict=True)
+    assert [number for number, pair in enumerate(pairs) if not np.array_equal(*pair)] == [12]
+    assert main(["repair", str(film), "--model", model, "--keep", "24"]) == 2
+    assert "--keep names frame 24; allowed for" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize(
