@@ -2,18 +2,18 @@
 
 `source` reads: frames come from `containers` (films) or `stills` (pictures, also those of `folders`), colours from
 `colour`. `target` writes with the program `ffmpeg`: a whole clip, or segments, which `joining` puts together with the
-`streams` of the source. `cuts` finds scene cuts. `tensors` has clips for networks; it alone is loaded when it is asked
-for, because reading needs no torch.
+`streams` of the source. `cuts` finds scene cuts. `tensors` has clips for networks. Names are loaded when they
+are asked for: reading needs no torch, and watching the heads of a model no PyAV.
 """
 
+from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
-from av.video.reformatter import Colorspace
-
-from oasis.video.colour import Colour
-from oasis.video.source import FPS, Info, clip_info, count_frames, describe_source, frame_arrays
-
 if TYPE_CHECKING:
+    from av.video.reformatter import Colorspace
+
+    from oasis.video.colour import Colour
+    from oasis.video.source import FPS, Info, clip_info, count_frames, describe_source, frame_arrays
     from oasis.video.tensors import (
         Clip,
         frame_tensors,
@@ -41,12 +41,13 @@ __all__ = [
     "to_network",
     "write_clip",
 ]
+_IN_SOURCE = ("FPS", "Info", "clip_info", "count_frames", "describe_source", "frame_arrays")
+_ELSEWHERE = {"Colorspace": "av.video.reformatter", "Colour": "oasis.video.colour"}
 
 
 def __getattr__(name: str) -> Any:
-    """Return a name of `tensors`, which imports torch, when it is asked for."""
+    """Return a name of one of the modules here, which is imported now."""
     if name not in __all__:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    from oasis.video import tensors
-
-    return getattr(tensors, name)
+    module = "oasis.video.source" if name in _IN_SOURCE else _ELSEWHERE.get(name, "oasis.video.tensors")
+    return getattr(import_module(module), name)

@@ -1,7 +1,6 @@
 """Folders of pictures as clips: frames are ordered by the one number that changes in their names."""
 
 import itertools
-import os
 import re
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -13,13 +12,9 @@ from av.video.frame import VideoFrame
 
 from oasis import files
 from oasis.video import containers, stills
+from oasis.video.entries import visible_entries as visible_entries
 
 _PICTURES = ContainerFormat("image2").extensions | {"heic", "heif", "hif", "jfif", "jpe", "webp"}
-_SYSTEM = {
-    *("thumbs.db", "desktop.ini", "__macosx", "$recycle.bin", "system volume information", "lost+found"),
-    *("@eadir", "@recycle", "#recycle", "#snapshot"),  # of network drives
-    *("thmbnl", "avchdtn"),  # pictures of films on the cards of cameras
-}
 
 
 class FrameSequence(NamedTuple):
@@ -62,11 +57,6 @@ def _name_between(before: str, after: str, number: int) -> str:
     parts, others = re.split(r"(\d+)", before), re.split(r"(\d+)", after)
     place = next(place for place, pair in enumerate(zip(parts, others, strict=True)) if pair[0] != pair[1])
     return "".join([*parts[:place], str(number).zfill(len(parts[place])), *parts[place + 1 :]])
-
-
-def visible_entries(folder: Path) -> list[Path]:
-    """Return the content of a folder, sorted, without hidden files and those that operating systems create."""
-    return [folder / name for name in sorted(os.listdir(folder)) if name[0] != "." and name.lower() not in _SYSTEM]
 
 
 def is_picture(path: Path) -> bool:
