@@ -8,10 +8,9 @@ import importlib
 from pathlib import Path
 from typing import Any, NamedTuple
 
-import torch
-
 from oasis import files
 from oasis.data import weights
+from oasis.files.pth import read_pth
 from oasis.model import spandrel
 from oasis.networks import ncnn
 from oasis.networks.base import SCALE, Bicubic, PublishedNetwork, SingleImage
@@ -62,6 +61,6 @@ def load(source: str) -> LoadedPublishedNetwork:
         elif module == "realesrgan":  # spandrel names its layers otherwise than the authors' files
             state = spandrel.SpandrelNetwork(path).network.state_dict()
         else:
-            state = torch.load(path, map_location="cpu", weights_only=True)
+            state = read_pth(path)
         published.network.load_state_dict(state.get("params", state))  # BasicSR's files name what they hold
     return LoadedPublishedNetwork(published.eval().requires_grad_(False), files.sha256(path))
