@@ -1,5 +1,5 @@
 """`oasis compare`: several upscalers on a few frames of a film, side by side on a page.
 
-`film` reads frames from any place, `excerpt` chooses some and stores them as a clip, `upscalers` runs and measures
-models on it, and `page` shows the results. All files are in one folder, and a second call reuses them.
+`excerpt` chooses frames and stores them as a clip, `upscalers` runs and measures models on it, and `page` shows the
+results. All files are in one folder, and a second call reuses them.
 """

@@ -128,7 +128,7 @@ def survey_clip(path: Path) -> tuple[Source, Survey, list[int]]:
 
     def look(frames: Iterator[Pixels], broken: Container[int]) -> None:
         if path.is_dir():
-            pictures, _, _ = folders.fill_gaps(folders.find_frame_sequence(path).frames, LONGEST_DEFECT)
+            pictures, _, _ = folders.frames_without_gaps(path, LONGEST_DEFECT)
             shown = zip(frames, itertools.groupby(pictures), strict=True)
             frames = (frame for frame, (_, places) in shown for _ in places)
         surveys.append(survey_film(frames, broken))

@@ -108,7 +108,7 @@ def repair_film(
         _write_film(film, job, _restored_film(job, planned, restore, show))
         record = job.write_output([film], parts.folder, settings) | {"frames": len(job.times)}
         job.write_record(record)
-    for note in job.target.notes:
+    for note in record["notes"]:
         log(f"{job.out}: {note}")
     shutil.rmtree(parts.folder)
     return record

@@ -66,8 +66,8 @@ class FilmJob:
     def write_output(self, segments: Sequence[Path], folder: Path, settings: Mapping[str, Any]) -> dict[str, Any]:
         """Join segments to the output, which appears whole and after its record; return the record with its hash.
 
-        If it is stopped between both, the record lets the next run replace what it left. `folder` is for temporary
-        files.
+        Its "notes" say what was converted or lost. If it is stopped between both, the record lets the next run replace
+        what it left. `folder` is for temporary files.
         """
         versions = {name: version(name) for name in ("torch", "av", "imageio-ffmpeg")}
         record = dict(settings) | {
@@ -78,13 +78,13 @@ class FilmJob:
         }
         if self.out.suffix:
             joined = folder / f"joined{self.out.suffix}"
-            join_segments(joined, segments, self.target, self.source, self.times)
+            notes = join_segments(joined, segments, self.target, self.source, self.times)
             self.write_record(record)
             joined.replace(self.out)
         else:  # a folder of PNG
             self.write_record(record)
-            join_segments(self.out, segments, self.target, self.source, self.times)
-        return record | {self.hash_name: folders.hash_clip_files(self.out)}
+            notes = join_segments(self.out, segments, self.target, self.source, self.times)
+        return record | {self.hash_name: folders.hash_clip_files(self.out), "notes": notes}
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -113,11 +113,16 @@ FrameObserver: TypeAlias = Callable[[Iterator[tuple[Pixels, bool]]], Iterator[tu
 
 def segments(job: Job, observe: FrameObserver = iter) -> Iterator[Segment]:
     """Read a clip once, and yield its segments in order; a clip is always cut the same way."""
-    clip_frames = islice(upright_frames(job.source.path), len(job.times))  # it may have grown since it was described
+    clip_frames = islice(upright_frames(job.source), len(job.times))  # it may have grown since it was described
     clip_chunks = chunks(
         observe(cuts.mark_scene_cuts(clip_frames, pixels.to_8_bits if job.find_cuts else None)), job.tiling
     )
     return iter(lambda: tuple(islice(clip_chunks, CHUNKS_PER_SEGMENT)), ())  # until there is none
+
+
+def settings_of_frames(settings: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the settings of an output without its other streams, which have no say in its frames."""
+    return {**settings, "target": {name: value for name, value in settings["target"].items() if name != "carried"}}
 
 
 def frame_range(segment: Segment) -> range:
@@ -156,6 +161,7 @@ class FinishedSegments(runs.Store):
         Without segments, the settings are noted with the dense kernels that `choose_kernels` returns, which then hold
         for all. If the block fails, it is said that segments are kept; the folder of none is removed.
         """
+        settings = settings_of_frames(settings)
         with files.locked_folder(self.folder):
             try:
                 notes, path = self.notes(), self.folder / runs.SETTINGS_FILE

@@ -93,7 +93,7 @@ class WholeClipUpscaler:
         """Return all frames from `first` on, each with what the network knows of those behind it."""
         frames: Iterable[Frame] = (
             video.to_network(video.frames_to_tensor(frame)[None]).to(self.model.device, self.model.dtype)
-            for frame in islice(source.upright_frames(self.clip.path), first, self.frames)
+            for frame in islice(source.upright_frames(self.clip), first, self.frames)
         )
         if self.model.network.kept:
             count = self.frames - first

@@ -4,9 +4,11 @@ import contextlib
 import json
 import resource
 import shutil
+import tempfile
 import time
 from collections.abc import Callable
 from dataclasses import asdict, dataclass, fields
+from pathlib import Path
 from typing import Any
 
 import torch
@@ -14,12 +16,12 @@ import torch
 from oasis.model import fp8
 from oasis.model.attention import sdpa
 from oasis.model.oasis import Oasis
-from oasis.upscale.job import CHUNKS_PER_SEGMENT, FinishedSegments, FrameObserver, Job, segments
+from oasis.upscale.job import CHUNKS_PER_SEGMENT, FinishedSegments, FrameObserver, Job, segments, settings_of_frames
 from oasis.upscale.network import LoadedNetwork
 from oasis.upscale.work import SINGLE_PROCESS, ProcessRank, SegmentWorker, fastest_kernels
 from oasis.video import folders
 from oasis.video.source import upright_frames
-from oasis.video.target import write_segment
+from oasis.video.target import viewing_elements, write_segment
 
 FORMAT = 2
 
@@ -57,6 +59,8 @@ def upscale_clip(
     settings = _settings(loaded, job) | {"context": process.world if process.shares_segments else None}
     if (record := job.finished(settings)) is not None:
         return UpscaledClip(record=record, new=False) if process.is_first else None
+    if _has_its_frames(job, settings) and process.world == 1:
+        return _join_again(job, settings, log)
     finished_segments = FinishedSegments.beside(job.out)
     with contextlib.ExitStack() as cleanup:
         with process.wait_for_all():
@@ -74,6 +78,24 @@ def upscale_clip(
         return _join_segments(worker, count, settings, start) if process.is_first else None
 
 
+def _has_its_frames(job: Job, settings: dict[str, Any]) -> bool:
+    """Return whether a job's output is there with other streams, and can stand for its segments."""
+    if job.target.suffix != ".mkv" and viewing_elements(job.source, job.target.suffix):  # added to Matroska alone
+        return False
+    return bool(job.target.suffix) and job.finished(settings_of_frames(settings)) is not None
+
+
+def _join_again(job: Job, settings: dict[str, Any], log: Callable[[str], Any]) -> UpscaledClip:
+    """Give the frames of a finished output the streams that a job asks for."""
+    before = json.loads(job.record.read_text(encoding="utf-8"))
+    with tempfile.TemporaryDirectory(dir=job.out.parent, prefix=".joining-") as folder:
+        record = before | job.write_output([job.out], Path(folder), settings)
+    job.write_record(record)
+    for note in ("its frames were there already, and got the streams that are asked for now", *record["notes"]):
+        log(f"{job.out}: {note}")
+    return UpscaledClip(record=record, new=True)
+
+
 def _join_segments(worker: SegmentWorker, count: int, settings: dict[str, Any], start: float) -> UpscaledClip:
     job, parts = worker.job, worker.parts
     if worker.before is None or worker.before.span.stop < len(job.times):
@@ -88,7 +110,7 @@ def _join_segments(worker: SegmentWorker, count: int, settings: dict[str, Any], 
         "peak_mib": peak_memory_mib(worker.model.device),
     }
     job.write_record(record)
-    for note in job.target.notes:
+    for note in record["notes"]:
         worker.log(f"{job.out}: {note}")
     if job.source.path.stat().st_size > job.source.size:
         worker.log(f"{job.out}: its source has grown meanwhile; it holds what was there at the start")

@@ -1,9 +1,10 @@
 """Reads and writes clips; the only room that knows codecs, containers, colour matrices, ranges and channel order.
 
-`source` reads: frames come from `containers` (films) or `stills` (pictures, also those of `folders`), colours from
-`colour`. `target` writes with the program `ffmpeg`: a whole clip, or segments, which `joining` puts together with the
-`streams` of the source. `cuts` finds scene cuts. `tensors` has clips for networks. Names are loaded when they
-are asked for: reading needs no torch, and watching the heads of a model no PyAV.
+`source` reads: frames come from `containers` (films) or `stills` (pictures, also those of `folders`, which `numbering`
+orders), colours from `colour`; `film` reads a few from any place. `target` writes with the program `ffmpeg`: a whole
+clip, or segments, which `joining` puts together with the `streams` of the source; `mending` holds the `contents` of the
+result against the source's. `cuts` finds scene cuts. `tensors` has clips for networks. Names are loaded when they are
+asked for: reading needs no torch, and watching the heads of a model no PyAV.
 """
 
 from importlib import import_module

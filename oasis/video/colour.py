@@ -117,6 +117,12 @@ def frame_to_rgb(frame: VideoFrame, top: int = 255) -> UInt8[ndarray, "h w 3"] |
     return np.ascontiguousarray(samples) if samples.shape[2] == 3 else np.repeat(samples, 3, axis=2)
 
 
+def rgb_frame(pixels: UInt8[ndarray, "h w 3"] | UInt16[ndarray, "h w 3"]) -> VideoFrame:
+    """Return RGB of 8 or 16 bits as a frame."""
+    packed = "rgb48le" if pixels.dtype == np.uint16 else "rgb24"
+    return VideoFrame.from_ndarray(np.ascontiguousarray(pixels), format=packed)
+
+
 def _is_grey_format(pixels: VideoFormat) -> bool:
     return not pixels.has_palette and sum(not component.is_alpha for component in pixels.components) == 1
 

@@ -55,6 +55,9 @@ _LOGGING = threading.Lock()
 _CODEC_ERROR = 15  # levels by which a codec changes an even picture of opacity, at most
 # Brands of files that hold an animation beside the picture that stands for it (ISO/IEC 23008-12, and AVIF).
 _SEQUENCES = ("avis", "msf1", "hevc", "hevx")
+# How ZIP, RAR, 7z, gzip, bzip2, xz and Zstandard begin.
+_ARCHIVES = (b"PK\3\4", b"Rar!", b"7z\xbc\xaf", b"\x1f\x8b\x08", b"BZh", b"\xfd7zXZ", b"\x28\xb5\x2f\xfd")
+_PROTECTED = "protected against copying (encrypted, DRM): nothing can be seen in it without its key"
 # How files begin that name the parts of a film, which lie elsewhere.
 _PLAYLISTS = (b"#EXTM3U", b"\xef\xbb\xbf#EXTM3U", b"ffconcat")
 
@@ -68,16 +71,21 @@ def open_video(path: Path) -> Iterator[tuple[InputContainer, VideoStream]]:
     """
     begin = _first_bytes_of_video(path)
     try:
-        # "file:" because FFmpeg takes "a:b.mp4" for the protocol "a".
-        readable = _convert_animated_webp(path) if _is_animated_webp(begin) else f"file:{path}"
-        try:
-            container = av.open(readable, "r", options=_OPTIONS)
-        except UnicodeDecodeError:  # PyAV 18, for tags that are not UTF-8; PyAV 19 does the following by default
-            container = av.open(readable, "r", options=_OPTIONS, metadata_errors="surrogateescape")
-        with container:
+        readable = _convert_animated_webp(path) if _is_animated_webp(begin) else path
+        with open_file(readable) as container:
             yield container, _choose_video_stream(path, container)
     except av.FFmpegError as error:
         raise ValueError(f"{path}: not a video, or damaged or cut off ({error.strerror})") from error
+
+
+def open_file(file: Path | io.BytesIO) -> InputContainer:
+    """Open a file of any streams, but no playlist; errors are PyAV's."""
+    # "file:" because FFmpeg takes "a:b.mp4" for the protocol "a".
+    readable = f"file:{file}" if isinstance(file, Path) else file
+    try:
+        return av.open(readable, "r", options=_OPTIONS)
+    except UnicodeDecodeError:  # PyAV 18, for tags that are not UTF-8; PyAV 19 does the following by default
+        return av.open(readable, "r", options=_OPTIONS, metadata_errors="surrogateescape")
 
 
 def decode_frames(
@@ -258,6 +266,8 @@ def _first_bytes_of_video(path: Path) -> bytes:
         "not a video: the file is empty": not begin,
         "a playlist, which only names the parts of a film; allowed: the film that they make, by "
         f"ffmpeg -i {path.name} -c copy OUT.mkv": begin.startswith(_PLAYLISTS) or suffix == ".mpd",
+        "an archive; unpack it first, and name the film or the folder of frames in it": begin.startswith(_ARCHIVES)
+        or suffix == ".tar",
         "raw samples, which do not say their size; ffmpeg -s WIDTHxHEIGHT -i IN.yuv OUT.y4m adds it": suffix == ".yuv",
         # FFmpeg would find the small JPEG within some.
         "a camera's raw picture, which is not read; save it as PNG or JPEG": begin.startswith(_RAW),
@@ -296,7 +306,7 @@ def _refuse_transparent_animation(path: Path, container: InputContainer, video: 
     beside = [container.streams[number] for number in stills_of_animation(container)]
     numbers = [each.index for each in beside if each.duration is not None and each.index != video.index]
     if numbers:
-        with av.open(f"file:{path}", "r", options=_OPTIONS) as again:
+        with open_file(path) as again:
             for number, opacity in enumerate(again.decode(again.streams[numbers[0]])):
                 if isinstance(opacity, VideoFrame) and _is_partly_transparent(opacity.reformat(format="gray")):
                     raise ValueError(f"{path}: frame {number}: {TRANSPARENCY_MESSAGE}")
@@ -309,6 +319,8 @@ def _choose_video_stream(path: Path, container: InputContainer) -> VideoStream:
     video = max(
         videos, key=lambda video: bool(video.disposition & Disposition.default)
     )  # max returns the first of equals
+    if "enc_key_id" in video.metadata or "ASF_Protection_Type" in container.metadata:  # WebM, Windows Media
+        raise ValueError(f"{path}: {_PROTECTED}")
     if video.codec_context is None:
         raise ValueError(
             f"{path}: {container.format.long_name}: there is no decoder for it here; convert it, such as to PNG"
@@ -336,6 +348,8 @@ def read_packets(
         _raise_or_report(path, cut_off, say)
     protected, unread = set(), deque(elements)
     for number, packet in enumerate(_packets_up_to_damage(path, container, video, say)):
+        if packet.has_sidedata("encryption_info"):
+            raise ValueError(f"{path}: {_PROTECTED}")
         while unread and (packet.pos is None or unread[0].start <= packet.pos):  # the last packet has no place
             if wrong := damage.describe_wrong_checksum(path, unread.popleft()):
                 unread.clear()
@@ -433,6 +447,8 @@ def _convert_animated_webp(path: Path) -> io.BytesIO:
     with tempfile.TemporaryDirectory() as folder:
         copy = Path(folder, "copy.mkv")
         options = ["-fps_mode", "passthrough", "-enc_time_base", "1/1000", "-c:v", "ffv1", "-pix_fmt", "bgra"]
-        if not ffmpeg.run_ffmpeg("-xerror", "-i", f"file:{path}", *options, str(copy))[0]:
-            raise ValueError(f"{path}: not a WebP, damaged or cut off")
+        try:
+            ffmpeg.run_checked(copy, "-xerror", "-i", f"file:{path}", *options, str(copy))
+        except ffmpeg.FfmpegFailed as error:
+            raise ValueError(f"{path}: not a WebP, damaged or cut off{str(error).removeprefix(str(copy))}") from error
         return io.BytesIO(copy.read_bytes())

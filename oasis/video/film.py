@@ -21,7 +21,7 @@ def describe_film(path: Path) -> Source:
     """Return what the first frames of a film say of it, which may be a folder of its frames or a picture.
 
     `frames` is how many there are in all, or about how many where only their time is known. Errors are those of
-    `describe`.
+    `describe_source`.
     """
     film = describe_source(path, frames=FRAMES)
     if film.pictures:

@@ -1,11 +1,9 @@
-"""Folders of pictures as clips: frames are ordered by the one number that changes in their names."""
+"""Folders of pictures as clips: their frames, which `numbering` orders, and the gaps between them."""
 
-import itertools
 import re
-from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any
 
 from av.format import ContainerFormat
 from av.video.frame import VideoFrame
@@ -13,22 +11,9 @@ from av.video.frame import VideoFrame
 from oasis import files
 from oasis.video import containers, stills
 from oasis.video.entries import visible_entries as visible_entries
+from oasis.video.numbering import FrameSequence, order_pictures
 
 _PICTURES = ContainerFormat("image2").extensions | {"heic", "heif", "hif", "jfif", "jpe", "webp"}
-
-
-class FrameSequence(NamedTuple):
-    """The frames of a folder by number, in order, and its other pictures."""
-
-    frames: dict[int, Path]
-    others: list[Path]
-
-    @property
-    def missing(self) -> str:
-        """The numbers missing between frames, in words."""
-        gaps = [(before + 1, after - 1) for before, after in itertools.pairwise(self.frames) if after > before + 1]
-        runs = [str(first) if first == last else f"{first} to {last}" for first, last in gaps]
-        return ", ".join(runs[:20]) + ", ..." * (len(runs) > 20)
 
 
 def fill_gaps(frames: Mapping[int, Path], longest: int) -> tuple[list[Path], list[str], list[int]]:
@@ -52,8 +37,16 @@ def fill_gaps(frames: Mapping[int, Path], longest: int) -> tuple[list[Path], lis
     return pictures, names, missing
 
 
+def frames_without_gaps(folder: Path, longest: int) -> tuple[list[Path], list[str], list[int]]:
+    """Return `fill_gaps` of a folder's frames; those that a clock names have no gaps."""
+    sequence = find_frame_sequence(folder)
+    return fill_gaps(sequence.frames, longest if sequence.is_counted else 0)
+
+
 def _name_between(before: str, after: str, number: int) -> str:
     """Return the name of a frame by those before and after it, which differ in a number."""
+    if number < 0:  # so is the one before, by its last number
+        return re.sub(r"\d+(?=\D*$)", lambda found: str(-number).zfill(len(found[0])), before)
     parts, others = re.split(r"(\d+)", before), re.split(r"(\d+)", after)
     place = next(place for place, pair in enumerate(zip(parts, others, strict=True)) if pair[0] != pair[1])
     return "".join([*parts[:place], str(number).zfill(len(parts[place])), *parts[place + 1 :]])
@@ -68,7 +61,7 @@ def is_picture(path: Path) -> bool:
 
 
 def find_frame_sequence(folder: Path) -> FrameSequence:
-    """Return the pictures whose names differ in one number, at any place, or in several numbers that grow together.
+    """Return the frames of a folder, see `order_pictures`.
 
     ValueError if there are no pictures, no number orders them, or there are two such sequences.
     """
@@ -78,27 +71,7 @@ def find_frame_sequence(folder: Path) -> FrameSequence:
         raise ValueError(f"{folder}: the folder cannot be read ({error.strerror})") from error
     if not pictures:
         raise ValueError(f"{folder}: a folder without pictures")
-    groups = defaultdict(list)
-    for path in pictures:
-        words = re.split(r"(\d+)", path.stem)
-        groups[*words[::2], path.suffix.lower()].append(([int(number) for number in words[1::2]], path))
-    largest, *others = sorted(groups.values(), key=len, reverse=True)
-    if others and (len(largest) == 1 or len(others[0]) > 1):
-        raise ValueError(
-            f"{folder}: no one number orders {largest[0][1].name} and {others[0][0][1].name}; which are the frames?"
-        )
-    largest.sort()
-    changing = [
-        place
-        for place, numbers in enumerate(zip(*(numbers for numbers, _ in largest), strict=True))
-        if len(set(numbers)) > 1
-    ]
-    for (before, path), (after, other) in itertools.pairwise(largest):
-        if not changing or any(before[place] >= after[place] for place in changing):
-            raise ValueError(f"{folder}: no one number in their names orders {path.name} and {other.name}")
-    place = changing[0] if changing else -1
-    frames = {numbers[place] if numbers else 0: path for numbers, path in largest}
-    return FrameSequence(frames, [path for group in others for _, path in group])
+    return order_pictures(folder, pictures)
 
 
 def pictures_of_clip(clip: Path) -> list[Path]:
@@ -109,11 +82,14 @@ def pictures_of_clip(clip: Path) -> list[Path]:
 
 
 def decode_pictures(pictures: Iterable[Path], say: Callable[[str], Any] = lambda text: None) -> Iterator[VideoFrame]:
-    """Yield the frame of every picture; ValueError names one that is damaged, or of another size or format."""
-    kind = size = None
+    """Yield the frame of every picture; ValueError names one that is damaged, or of another size."""
+    codecs: dict[bytes, str] = {}  # by how files begin, whatever their endings say
+    size = None
     for picture in pictures:
-        kind = kind or stills.picture_codec(picture)
-        frame = stills.decode_picture(picture, kind, say)
+        start = containers.read_first_bytes(picture)[:4]
+        if start not in codecs:
+            codecs[start] = stills.picture_codec(picture)
+        frame = stills.decode_picture(picture, codecs[start], say)
         size = size or (frame.width, frame.height)
         if (frame.width, frame.height) != size:
             raise ValueError(f"{picture}: {frame.width}x{frame.height} pixels, the frames before {size[0]}x{size[1]}")

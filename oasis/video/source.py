@@ -1,15 +1,15 @@
 """Read the properties and frames of a clip, which is a video file, a picture or a folder of pictures.
 
-`clip_info` and `frame_arrays` are strict, for scoring: they refuse damaged clips and return pixels as stored.
-`describe_source` and `upright_frames` do what players do, for upscaling: they repair damage if possible, turn frames
-upright, and give up to 16 bits.
+`clip_info` and `frame_arrays` are strict, for scoring: they refuse damaged clips and return 8 bits.
+`describe_source` and `upright_frames` do what players do, for upscaling: they repair damage if possible, and give up
+to 16 bits. Both turn films upright.
 """
 
 import contextlib
 import itertools
 from collections import deque
 from collections.abc import Callable, Container, Iterable, Iterator
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from fractions import Fraction
 from pathlib import Path
 from statistics import median
@@ -25,13 +25,14 @@ from jaxtyping import UInt8, UInt16
 from numpy import ndarray
 
 from oasis.video import containers, folders, spherical, stills
-from oasis.video.colour import UNSPECIFIED_MATRICES, Colour, colour_of_frame, frame_to_rgb
+from oasis.video.colour import UNSPECIFIED_MATRICES, Colour, colour_of_frame, frame_to_rgb, rgb_frame
 
 Film: TypeAlias = tuple[InputContainer, VideoStream]
 Pixels: TypeAlias = UInt8[ndarray, "h w 3"] | UInt16[ndarray, "h w 3"]
 """A frame in RGB, 0..255, or 0..65535 if its samples have more than 8 bits."""
 FPS = Fraction(25)
 PROFILE = "the colour profile (ICC)"
+STEREO = "how the two pictures of a stereoscopic video lie"
 # The note on a recording whose times go back, or leap without sound in between.
 CLOCK_RESTARTED = "its clock starts anew on the way; the parts are joined"
 # Side data of frames that no output can hold.
@@ -41,7 +42,7 @@ _LOST_SIDE_DATA = {
     "DOVI_METADATA": "Dolby Vision",
     "DOVI_RPU_BUFFER": "Dolby Vision",
     "SPHERICAL": "the projection of a spherical video",
-    "STEREO3D": "how the two pictures of a stereoscopic video lie",
+    "STEREO3D": STEREO,
     "ICC_PROFILE": PROFILE,
 }
 # Steps in time, in seconds, beyond which ffmpeg assumes a new clock; the video must follow, because ffmpeg copies the
@@ -57,8 +58,8 @@ _MOST_REORDERED = 16  # frames that codecs store, at most, before one that is sh
 class Info:
     """The properties of a clip.
 
-    `fps` is the mean if `constant_rate` is false. Sizes are as stored, and nothing is stretched by `pixel_aspect`, a
-    pixel's width divided by its height. `interlaced` frames are read as they are, two fields in one.
+    `fps` is the mean if `constant_rate` is false. Sizes are those of upright frames, and nothing is stretched by
+    `pixel_aspect`, a pixel's width divided by its height. `interlaced` frames are read as they are, two fields in one.
     """
 
     fps: Fraction
@@ -83,17 +84,18 @@ class Tags(NamedTuple):
 
 @dataclass(frozen=True, kw_only=True)
 class Source(Info):
-    """The properties of a clip that upscaling needs; sizes and `pixel_aspect` are those of upright frames.
+    """The properties of a clip that upscaling needs.
 
     `bits`: depth of the stored samples, 8 to 16. `time_base`: seconds per tick; a tick is a frame if the file stores no
     times. `times`: when every frame is shown, and for how long. `origin`: the second at which the clock of a recording
     starts, which `times` do not include; None for other files. `start`: the second at which another film starts, which
     `times` include and outputs leave out. `display`, `light`: mastering display and light levels of HDR10 in ffmpeg's
-    format, or "". `projection`: that of a spherical video, see `spherical`. `captions`: the video contains closed
-    captions. `profile`: ICC profile of RGB pictures. `names`: those of a folder's pictures, without suffix. `pictures`:
-    the files that are its frames, none for a film. `metadata`: tags of the file and of its video. `notes`: sentences on
-    what was repaired. `broken`: numbers of frames that are damaged in the file. `lost`: side data that no output can
-    hold, by name. `size`: length in bytes when it was read; a film that is still recorded or downloaded grows on.
+    format, or "". `projection`, `stereo`: how a video in 360 degrees or in 3D is shown, see `spherical`. `captions`:
+    the video contains closed captions. `profile`: ICC profile of RGB pictures. `names`: those of a folder's pictures,
+    without suffix. `pictures`: the files that are its frames, none for a film. `is_mixed`: they are stored in several
+    pixel formats, of which the deepest stands for all. `metadata`: tags of the file and of its video. `notes`:
+    sentences on what was repaired. `broken`: numbers of frames that are damaged in the file. `lost`: side data that no
+    output can hold, by name. `size`: length in bytes when it was read; a film that is still recorded grows on.
     """
 
     path: Path
@@ -106,9 +108,11 @@ class Source(Info):
     display: str = ""
     light: str = ""
     projection: bytes = b""
+    stereo: bytes = b""
     captions: bool = False
     profile: bytes = b""
     pictures: tuple[Path, ...] = ()
+    is_mixed: bool = False
     names: tuple[str, ...] = ()
     metadata: tuple[dict[str, str], dict[str, str]] = ({}, {})
     notes: tuple[str, ...] = ()
@@ -148,19 +152,20 @@ def frame_arrays(path: Path | str, *, untagged: int | None = None) -> Iterator[U
     height.
 
     FileNotFoundError if there is nothing at `path`; ValueError, with the path in it, if it is no video, is cut off or
-    damaged, has no frames or transparent ones, or must be turned for display. Stated lengths are checked before the
-    first frame, damage is reported where it is met, and a missing end after the last frame. So what reads only the
-    first frames takes no longer for a long film, and is not stopped by damage behind them.
+    damaged, has no frames or transparent ones, or is a picture that must be turned for display: programs disagree on
+    those. A film is turned as players do it. Stated lengths are checked before the first frame, damage is reported
+    where it is met, and a missing end after the last frame. So what reads only the first frames takes no longer for a
+    long film, and is not stopped by damage behind them.
     Some damage cannot be seen: H.264 has no checksums, and a raw .264 that is cut between two frames looks complete.
     """
     path = Path(path)
-    with _open_clip(path) as opened:
-        for number, frame in enumerate(_decode_clip(path, *opened)):
-            if containers.display_directions(frame) != containers.UPRIGHT:
+    with _open_clip(path) as (pictures, film):
+        for number, frame in enumerate(_turned_alike(path, _decode_clip(path, pictures, film))):
+            if pictures and containers.display_directions(frame) != containers.UPRIGHT:
                 raise ValueError(f"{path}: to be turned or mirrored for display; store its frames upright")
             if untagged is not None and frame.colorspace in UNSPECIFIED_MATRICES:
                 frame.colorspace = untagged
-            yield _rgb_pixels(path, number, frame)
+            yield _upright_pixels(path, number, frame, 255)
 
 
 def count_frames(path: Path | str) -> int:
@@ -183,75 +188,102 @@ def describe_source(
     on their way, upright, and the numbers of those that turn out to be damaged.
     """
     path = Path(path)
-    notes: list[str] = []
-    side_data: dict[str, bytes] = {}
-    broken = set[int]()
-    shown: list[tuple[int, int]] = []
-    first: VideoFrame | None = None
-
-    def note_frames(timed: Iterable[tuple[VideoFrame, int, int]]) -> Iterator[VideoFrame]:
-        nonlocal first, side_data
-        for frame, pts, step in timed:
-            shown.append((pts, step))
-            side_data = containers.frame_side_data(frame) | side_data
-            first = first or frame
-            yield frame
-
+    seen = _SeenFrames()
     with _open_clip(path) as (pictures, film):
         size = path.stat().st_size
         metadata = (dict(film[0].metadata), dict(film[1].metadata)) if film else ({}, {})
         origin, start = _start_of_clock(film)
-        timed = _decode_with_times(path, pictures, film, notes.append, broken)
-        decoded = note_frames(itertools.islice(timed, None if frames is None else frames + 1))
+        timed = _decode_with_times(path, pictures, film, seen.notes.append, seen.broken)
+        decoded = itertools.starmap(seen.add, itertools.islice(timed, None if frames is None else frames + 1))
         if observe is not None:
-            observe(_turn_upright(path, decoded), broken)
+            observe(_turn_upright(path, decoded), seen.broken)
         deque(decoded, maxlen=0)
-        assert first is not None  # `_decode_with_times` raises if there are no frames
-        info_of_first = _info_from_first_frame(path, pictures, film, first, fps)
-    starts = [pts for pts, _ in shown]
-    durations = [*(after - before for before, after in itertools.pairwise(starts)), shown[-1][1]]
-    profile = (
-        side_data.pop("ICC_PROFILE", b"") or stills.read_picture_tags((pictures or [path])[0]).get("icc_profile") or b""
+        typical = seen.typical
+        assert typical is not None  # `_decode_with_times` raises if there are no frames
+        info = _info_from_first_frame(path, pictures, film, typical, fps)
+    upright_pixels(path, 0, typical)  # refuses colours that are not read
+    has_times = not pictures and typical.pts is not None and typical.time_base
+    tick = Fraction(typical.time_base or 1) if has_times else 1 / info.fps
+    durations = seen.durations()
+    info = replace(
+        info,
+        fps=info.fps if pictures else _frame_rate(info.fps, durations, tick),
+        frames=len(seen.starts),
+        constant_rate=_is_constant_rate(seen.starts),
     )
-    if profile and profile[16:20] != b"RGB ":  # it does not apply to the RGB that is written
-        side_data["ICC_PROFILE"], profile = profile, b""
-    if projection := spherical.projection_for_matroska(side_data.get("SPHERICAL", b"")):
-        del side_data["SPHERICAL"]
-    pixels = upright_pixels(path, 0, first)
-    matrix, range_ = (2, 0) if pictures else (first.colorspace, first.color_range)  # viewers show pictures as RGB
-    tick = 1 / info_of_first.fps if pictures or first.pts is None or not first.time_base else Fraction(first.time_base)
-    properties = {
-        "fps": info_of_first.fps if pictures else _frame_rate(info_of_first.fps, durations, tick),
-        "height": pixels.shape[0],
-        "width": pixels.shape[1],
-        "pixel_aspect": info_of_first.pixel_aspect
-        if containers.display_directions(first)[0]
-        else 1 / info_of_first.pixel_aspect,
-        "frames": len(starts),
-        "constant_rate": _is_constant_rate(starts),
-    }
+    matrix, range_ = (2, 0) if pictures else (typical.colorspace, typical.color_range)  # viewers show pictures as RGB
     return Source(
-        **vars(info_of_first) | properties,
+        **vars(info),
+        **_read_side_data(seen.side_data, pictures[seen.number_of_typical] if pictures else path),
         path=path,
-        bits=_sample_bits(first),
+        bits=_sample_bits(typical),
         time_base=tick,
-        tags=Tags(matrix, first.color_primaries, first.color_trc, range_),
-        times=tuple(zip(starts, durations, strict=True)),
+        tags=Tags(matrix, typical.color_primaries, typical.color_trc, range_),
+        times=tuple(zip(seen.starts, durations, strict=True)),
         origin=origin,
         start=start,
         metadata=metadata,
-        display=_format_mastering_display(side_data.get("MASTERING_DISPLAY_METADATA", bytes(88))),
-        light=",".join(map(str, np.frombuffer(side_data.get("CONTENT_LIGHT_LEVEL", b""), np.uint32)[:2])),
-        projection=projection,
-        captions="A53_CC" in side_data,
-        profile=profile,
         pictures=tuple(pictures),
+        is_mixed=len(seen.formats) > 1,
         names=() if path.is_file() or _only_count(pictures) else tuple(picture.stem for picture in pictures),
-        notes=tuple(dict.fromkeys(notes)),
-        broken=tuple(sorted(broken)),
-        lost=tuple(dict.fromkeys(name for kind, name in _LOST_SIDE_DATA.items() if kind in side_data)),
+        notes=tuple(dict.fromkeys(seen.notes)),
+        broken=tuple(sorted(seen.broken)),
         size=size,
     )
+
+
+@dataclass
+class _SeenFrames:
+    """What the frames of a clip have told so far; `typical` is the first with the most depth, then colour."""
+
+    typical: VideoFrame | None = None
+    number_of_typical: int = 0
+    starts: list[int] = field(default_factory=list)
+    last_duration: int = 0
+    formats: set[str] = field(default_factory=set)
+    side_data: dict[str, bytes] = field(default_factory=dict)
+    notes: list[str] = field(default_factory=list)
+    broken: set[int] = field(default_factory=set)
+
+    def add(self, frame: VideoFrame, start: int, duration: int) -> VideoFrame:
+        """Note a frame with its times in ticks, and return it."""
+        if self.typical is None or _richness(frame) > _richness(self.typical):
+            self.typical = frame
+            self.number_of_typical = len(self.starts)
+        self.starts.append(start)
+        self.last_duration = duration
+        self.formats.add(frame.format.name)
+        self.side_data = containers.frame_side_data(frame) | self.side_data
+        return frame
+
+    def durations(self) -> list[int]:
+        """Return how long every frame is shown, in ticks."""
+        return [*(after - before for before, after in itertools.pairwise(self.starts)), self.last_duration]
+
+
+def _richness(frame: VideoFrame) -> tuple[int, bool]:
+    return _sample_bits(frame), len(frame.format.components) >= 3
+
+
+def _read_side_data(side_data: dict[str, bytes], file: Path) -> dict[str, Any]:
+    """Return the fields of a `Source` that the side data of its frames give; `file` may hold a colour profile, too."""
+    profile = side_data.get("ICC_PROFILE") or stills.read_picture_tags(file).get("icc_profile") or b""
+    written = {
+        "ICC_PROFILE": profile if profile[16:20] == b"RGB " else b"",  # others do not apply to the RGB that is written
+        "SPHERICAL": spherical.projection_for_matroska(side_data.get("SPHERICAL", b"")),
+        "STEREO3D": spherical.stereo_mode_for_matroska(side_data.get("STEREO3D", b"")),
+    }
+    present = {*side_data, "ICC_PROFILE"} if profile else set(side_data)
+    lost = (name for kind, name in _LOST_SIDE_DATA.items() if kind in present and not written.get(kind))
+    return {
+        "display": _format_mastering_display(side_data.get("MASTERING_DISPLAY_METADATA", bytes(88))),
+        "light": ",".join(map(str, np.frombuffer(side_data.get("CONTENT_LIGHT_LEVEL", b""), np.uint32)[:2])),
+        "projection": written["SPHERICAL"],
+        "stereo": written["STEREO3D"],
+        "captions": "A53_CC" in side_data,
+        "profile": written["ICC_PROFILE"],
+        "lost": tuple(dict.fromkeys(lost)),
+    }
 
 
 def _only_count(pictures: list[Path]) -> bool:
@@ -266,7 +298,7 @@ def with_missing_pictures(source: Source, longest: int) -> tuple[Source, list[in
     """
     if not source.path.is_dir():
         return source, []
-    pictures, names, missing = folders.fill_gaps(folders.find_frame_sequence(source.path).frames, longest)
+    pictures, names, missing = folders.frames_without_gaps(source.path, longest)
     times = tuple((number, 1) for number in range(len(pictures)))
     whole = replace(source, pictures=tuple(pictures), names=tuple(names), times=times, frames=len(times))
     return whole, missing
@@ -283,19 +315,30 @@ def upright_frames(path: Path | str | Source) -> Iterator[Pixels]:
 
 def _turn_upright(path: Path, frames: Iterable[VideoFrame]) -> Iterator[Pixels]:
     """Yield decoded frames as players show them; `path` is for messages."""
+    for number, frame in enumerate(_turned_alike(path, frames)):
+        yield upright_pixels(path, number, frame)
+
+
+def _turned_alike(path: Path, frames: Iterable[VideoFrame]) -> Iterator[VideoFrame]:
+    """Yield frames; ValueError if they are not all to be turned the same way."""
     first = None
     for number, frame in enumerate(frames):
         placement = containers.display_directions(frame)
         first = first or placement
         if placement != first:
             raise ValueError(f"{path}: frame {number} is to be turned otherwise than those before it")
-        yield upright_pixels(path, number, frame)
+        yield frame
 
 
 def decoded_frames(path: Path | str | Source) -> Iterator[VideoFrame]:
-    """Yield the frames of `upright_frames` as their decoder gives them, not turned."""
+    """Yield the frames of `upright_frames` as their decoder gives them, not turned.
+
+    Pictures of a source that `is_mixed` all come in RGB of its depth, and upright.
+    """
     if isinstance(path, Source) and path.path.is_dir():
-        yield from folders.decode_pictures(path.pictures)
+        top = 255 if path.bits == 8 else 65535
+        for number, frame in enumerate(folders.decode_pictures(path.pictures)):
+            yield rgb_frame(_upright_pixels(path.path, number, frame, top)) if path.is_mixed else frame
         return
     path = path.path if isinstance(path, Source) else Path(path)
     with _open_clip(path) as opened:
@@ -341,22 +384,29 @@ def _info_from_first_frame(
     codec = film[1].codec_context.name if film else stills.picture_codec(pictures[0])
     version = ".".join(map(str, av.library_versions["libavcodec"]))
     decoder = f"{codec} (PyAV {av.__version__}, FFmpeg libavcodec {version})"
-    properties = Info(
-        fps=fps, height=first.height, width=first.width, colour=colour, frames=len(pictures), decoder=decoder
-    )
+    info = Info(fps=fps, height=first.height, width=first.width, colour=colour, frames=len(pictures), decoder=decoder)
     if film is None:
-        return replace(properties, pixel_aspect=stills.read_pixel_aspect(pictures[0]))
+        info = replace(info, pixel_aspect=stills.read_pixel_aspect(pictures[0]))
+    else:
+        video = film[1]
+        info = replace(
+            info,
+            fps=_stated_rate(film, fps),
+            pixel_aspect=Fraction(video.sample_aspect_ratio or 1),
+            interlaced=first.interlaced_frame or video.codec_context.field_order > 1,  # 0 unknown, 1 progressive
+        )
+    if containers.display_directions(first)[0]:
+        return info
+    return replace(info, height=info.width, width=info.height, pixel_aspect=1 / info.pixel_aspect)  # it lies
+
+
+def _stated_rate(film: Film, fps: Fraction) -> Fraction:
+    """Return the frames per second that a film states; `fps` for a raw stream that does not."""
     container, video = film
     # For a raw stream average_rate is always 25. Where it is unknown, the times of the frames will tell.
-    raw = container.format.flags & Flags.no_timestamps.value  # type: ignore[operator]  # PyAV's stub has no numbers
-    return replace(
-        properties,
-        fps=Fraction(
-            (video.codec_context.framerate or fps) if raw else (video.average_rate or 1 / (video.time_base or 1))
-        ),
-        pixel_aspect=Fraction(video.sample_aspect_ratio or 1),
-        interlaced=first.interlaced_frame or video.codec_context.field_order > 1,  # 0 unknown, 1 progressive
-    )
+    if container.format.flags & Flags.no_timestamps.value:  # type: ignore[operator]  # PyAV's stub has no numbers
+        return Fraction(video.codec_context.framerate or fps)
+    return Fraction(video.average_rate or 1 / (video.time_base or 1))
 
 
 def _decode_with_times(
@@ -431,17 +481,21 @@ def _format_mastering_display(stored: bytes) -> str:
 
 def upright_pixels(path: Path, number: int, frame: VideoFrame) -> Pixels:
     """Return the pixels of a decoded frame as players show them; path and number are for messages."""
+    return _upright_pixels(path, number, frame, 255 if _sample_bits(frame) == 8 else 65535)
+
+
+def _upright_pixels(path: Path, number: int, frame: VideoFrame, top: int) -> ndarray:
     right, down_right, right_down, down = placement = containers.display_directions(frame)
     if sorted(map(abs, placement)) != [0, 0, 1, 1] or right * down == down_right * right_down:
         reason = "to be turned by an angle that is no multiple of 90 degrees, or to be skewed, for display"
         raise ValueError(f"{path}: frame {number}: {reason}")
-    pixels = _rgb_pixels(path, number, frame, 255 if _sample_bits(frame) == 8 else 65535)
+    pixels = _rgb_pixels(path, number, frame, top)
     if not right:  # rows are shown as columns
         pixels, right, down = pixels.swapaxes(0, 1), right_down, down_right
     return np.ascontiguousarray(pixels[::down, ::right])
 
 
-def _rgb_pixels(path: Path, number: int, frame: VideoFrame, top: int = 255) -> ndarray:
+def _rgb_pixels(path: Path, number: int, frame: VideoFrame, top: int) -> ndarray:
     try:
         return frame_to_rgb(frame, top)
     except ValueError as error:

@@ -1,4 +1,4 @@
-"""How the film of a 360 degree camera is to be shown: Matroska says it, ffmpeg converts that for other containers."""
+"""How films in 360 degrees and in 3D are to be shown: Matroska says it, ffmpeg converts that for other containers."""
 
 import io
 import struct
@@ -12,6 +12,8 @@ from oasis.video import damage
 
 _VIDEO = (0x18538067, 0x1654AE6B, 0xAE, 0xE0)  # segment, tracks, track, its picture
 _LEFT_OUT = (0xBF, 0x114D9B74)  # checksums and places, which would be wrong
+# Matroska's StereoMode by FFmpeg's kind (1 side by side, 2 top and bottom) and whether the right eye comes first.
+_STEREO_MODES = {(1, 0): 1, (1, 1): 11, (2, 0): 3, (2, 1): 2}
 
 
 def projection_for_matroska(mapping: bytes) -> bytes:
@@ -22,6 +24,16 @@ def projection_for_matroska(mapping: bytes) -> bytes:
     bounds = _encode_element(0x7672, struct.pack(">5I", 0, top, bottom, left, right))
     turned = (_encode_element(0x7673 + axis, struct.pack(">d", angle / 2**16)) for axis, angle in enumerate(angles))
     return _encode_element(0x7670, _encode_element(0x7671, b"\1"), bounds, *turned)
+
+
+def stereo_mode_for_matroska(stereo: bytes) -> bytes:
+    """Return FFmpeg's AVStereo3D as an element of Matroska; b"" unless the eyes lie beside or above each other.
+
+    Upscaling would mix eyes that alternate by rows, columns or frames.
+    """
+    kind, flags = struct.unpack("=2i", stereo[:8].ljust(8, b"\0"))
+    mode = _STEREO_MODES.get((kind, flags & 1))
+    return b"" if mode is None else _encode_element(0x53B8, bytes([mode]))
 
 
 def covers_whole_sphere(projection: bytes) -> bool:

@@ -11,7 +11,7 @@ from av.video.frame import VideoFrame
 
 from oasis import files
 from oasis.video import containers
-from oasis.video.colour import colour_of_frame, convert_pixel_format
+from oasis.video.colour import colour_of_frame, convert_pixel_format, rgb_frame
 from oasis.video.filters import apply_ffmpeg_filters
 from oasis.video.source import Pixels, chroma_place_of_clip, upright_pixels
 
@@ -32,9 +32,11 @@ def write_with_changed_frames(
         for number, (frame, pixels) in enumerate(frames):
             stored_frame = _in_stored_format(frame, place)
             if pixels is not None:
-                stored_frame = _rgb_frame(pixels) if stored_frame is None else _with_pixels(stored_frame, pixels, place)
+                stored_frame = (
+                    _ffv1_frame(pixels) if stored_frame is None else _with_pixels(stored_frame, pixels, place)
+                )
             elif stored_frame is None:
-                stored_frame = _rgb_frame(upright_pixels(clip, number, frame))
+                stored_frame = _ffv1_frame(upright_pixels(clip, number, frame))
             if stream is None:
                 options = {"level": "3", "slicecrc": "1", "chroma_sample_location": place}
                 stream = container.add_stream("ffv1", rate=rate, options=options)
@@ -60,21 +62,15 @@ def _in_stored_format(frame: VideoFrame, place: str) -> VideoFrame | None:
     return frame if name == frame.format.name else convert_pixel_format(frame, colour_of_frame(frame), name)
 
 
-def _rgb_frame(pixels: Pixels) -> VideoFrame:
+def _ffv1_frame(pixels: Pixels) -> VideoFrame:
     """Return pixels as a frame in RGB, in a format that FFV1 has."""
-    return _packed_frame(pixels).reformat(format="gbrp16le" if pixels.dtype == np.uint16 else "bgr0")
-
-
-def _packed_frame(pixels: Pixels) -> VideoFrame:
-    return VideoFrame.from_ndarray(
-        np.ascontiguousarray(pixels), format="rgb48le" if pixels.dtype == np.uint16 else "rgb24"
-    )
+    return rgb_frame(pixels).reformat(format="gbrp16le" if pixels.dtype == np.uint16 else "bgr0")
 
 
 def _with_pixels(frame: VideoFrame, pixels: Pixels, place: str) -> VideoFrame:
     """Return a copy of a frame, with its colour tags, fields and place of chroma, that shows these pixels."""
     fields = "tff" if frame.interlaced_frame else "prog"  # each has chroma of its own; which comes first is the same
-    like_frame = apply_ffmpeg_filters([_packed_frame(pixels)], setparams=f"chroma_location={place}:field_mode={fields}")
+    like_frame = apply_ffmpeg_filters([rgb_frame(pixels)], setparams=f"chroma_location={place}:field_mode={fields}")
     new = convert_pixel_format(like_frame, colour_of_frame(frame), frame.format.name)
     copy = apply_ffmpeg_filters([frame], copy="")  # the decoder may still need the frame itself
     for to, plane in zip(copy.planes, new.planes, strict=True):

@@ -6,10 +6,10 @@ import os
 import re
 import tempfile
 from collections.abc import Sequence
+from dataclasses import dataclass
 from fractions import Fraction
 from pathlib import Path
 
-import av
 from av.audio.stream import AudioStream
 from av.container import InputContainer
 from av.stream import Disposition, Stream
@@ -18,9 +18,15 @@ from oasis.video import containers, ffmpeg, stills
 from oasis.video.source import Source
 
 MUXERS = {".mkv": "matroska", ".mp4": "mp4", ".mov": "mov"}
-# Lossless encoders for streams that a container cannot hold unchanged.
-_IN_MP4 = {"audio": ("alac",), "subtitle": ("mov_text",)}
-_FITTING = {".mkv": {"audio": ("flac",), "subtitle": ("ass",)}, ".mp4": _IN_MP4, ".mov": _IN_MP4}
+ENCODERS = {
+    ".mkv": {"audio": ("flac", "pcm_s24le"), "subtitle": ("ass",)},
+    ".mp4": {"audio": ("alac", "flac", "pcm_s24le"), "subtitle": ("mov_text",)},
+    ".mov": {"audio": ("alac", "pcm_s24le"), "subtitle": ("mov_text",)},
+}
+"""Lossless encoders for streams that a container cannot hold unchanged, the best first."""
+CONVERTIBLE = ("audio", "subtitle")
+LENIENT = ("-max_error_rate", "1")
+"""Options with which ffmpeg skips what it cannot decode, however much that is."""
 # Prefix of the encoder for captions within the video, as in television (CEA-608), which become a stream of their own.
 CAPTIONS = "captions as "
 # Prefix of a cover's name in Matroska, which holds covers as files; as a stream it would be a second video.
@@ -37,6 +43,32 @@ _COVERS = {
 _WRITTEN_ANEW = re.compile(r"Stream #0:(\d+).*: Data: .*\((?:tmcd|text) /")
 # Tags about the container, not its content.
 _OF_CONTAINER = ("major_brand", "minor_version", "compatible_brands", "encoder", "ENCODER", "software")
+# Tags in which ComfyUI and others say how a film was generated; they read them back from it.
+_OF_GENERATORS = {"prompt", "workflow", "parameters"}
+
+
+@dataclass(frozen=True)
+class Way:
+    """How the stream of a source with this `number` reaches an output: `codec` as in `choose_other_streams`.
+
+    `layout`: the channels that sound is given throughout, with silence in its gaps. `charset`: how text is decoded.
+    """
+
+    number: int
+    codec: str
+    layout: str = ""
+    charset: str = ""
+
+    def input_options(self) -> list[str]:
+        """Return the options of ffmpeg that stand before the source."""
+        return [f"-sub_charenc:{self.number}", self.charset] if self.charset else []
+
+    def output_options(self, source: int, place: int) -> list[str]:
+        """Return the options of ffmpeg, whose input number `source` has the stream, that write it as number `place`."""
+        options = ["-map", f"{source}:{self.number}", f"-c:{place}", self.codec]
+        if self.layout:
+            options += [f"-ch_layout:{place}", self.layout, f"-filter:{place}", "aresample=async=1:min_hard_comp=0.02"]
+        return options
 
 
 def choose_other_streams(
@@ -44,61 +76,89 @@ def choose_other_streams(
 ) -> tuple[tuple[tuple[int, str], ...], tuple[str, ...]]:
     """Return the streams beside the video that a container is to carry, and notes on what changes or is lost.
 
-    Each has "copy", or the encoder that it needs to fit. `selection` is "all", "none", or numbers and kinds of streams,
-    such as "1,subtitle"; ValueError if the file has none of these.
+    Each has "copy", or the encoder that it needs to fit, as far as its first moment tells; `mending` looks at all of
+    it. `selection` is "all", "none", or numbers and kinds of streams, such as "1,subtitle"; ValueError if the file has
+    none of these.
     """
-    path = source.path
-    if path.is_dir() or source.pictures:
-        names = list(stills.tags_as_png_chunks(source.pictures[0])) if suffix and source.pictures else []
-        return (), (f"{', '.join(names)} of its pictures: lost, because {suffix} cannot hold it",) if names else ()
-    carried, notes, selected = [], [], set(selection.split(","))
-    with containers.open_video(path) as (container, video):
-        left_out = [*map(int, _WRITTEN_ANEW.findall(containers.ffmpeg_description(container)))]
-        left_out += [video.index, *containers.stills_of_animation(container)]
-        streams = [each for each in container.streams if each.index not in left_out]
+    if source.path.is_dir() or source.pictures:
+        return (), _note_on_tags_of_pictures(source, suffix)
+    with containers.open_video(source.path) as (container, video):
+        others = _streams_beside(container, video)
         if not suffix:
-            names = [*map(_describe_stream, streams), *(key for key in source.metadata[0] if key not in _OF_CONTAINER)]
-            return (), (
-                f"{'; '.join(names)}: lost, because PNG are only pictures",
-            ) if names and selection != "none" else ()
-        allowed = {"all", "none", *(name for each in streams for name in (str(each.index), each.type))}
-        unknown = selected - allowed - ({"subtitle"} if source.captions else set())
-        if unknown:
-            available = "; ".join(map(_describe_stream, streams)) or "nothing"
-            raise ValueError(
-                f"{path}: no stream beside the video is {min(unknown)!r}; allowed: all, none, or of {available}"
-            )
-        streams = [each for each in streams if not selected.isdisjoint(("all", str(each.index), each.type))]
-        trimmed = suffix == ".mkv" and _has_trimmed_sound(container)
-        for stream in streams:
-            picture = bool(stream.disposition & Disposition.attached_pic)
-            codecs = ("copy", *_FITTING[suffix].get(stream.type, ()))
-            fitting = (
-                codec
-                for codec in codecs
-                if _can_write_streams(suffix, path, "-map", f"1:{stream.index}", "-c:1", codec)
-            )
-            codec = next(fitting, "")
-            if trimmed and stream.type == "audio":
-                codec = codecs[1]
-            if picture and suffix == ".mkv":
-                codec = ATTACHED + _cover_name(stream)
-            if not codec:
-                notes.append(f"{_describe_stream(stream)}: lost, because {suffix} cannot hold it")
-                continue
-            carried.append((stream.index, codec))
-            if codec in codecs[1:]:
-                notes.append(
-                    f"{_describe_stream(stream)}: converted to {codec}, because {suffix} cannot hold it as it is"
-                )
-            elif stream.type == "video" and not picture:
-                notes.append(f"{_describe_stream(stream)}: a second video, carried as it is")
-        if source.captions and not selected.isdisjoint(("all", "subtitle")):
-            carried.append((video.index, CAPTIONS + _FITTING[suffix]["subtitle"][0]))
+            return (), () if selection == "none" else _note_on_what_png_loses(source, others)
+        selected = _parse_selection(selection, source, others)
+        is_trimmed = suffix == ".mkv" and _has_trimmed_sound(container)
+        chosen = [each for each in others if selected & {"all", str(each.index), each.type}]
+        codecs = [_choose_codec(each, source, suffix, is_trimmed=is_trimmed) for each in chosen]
+        carried = [(each.index, codec) for each, codec in zip(chosen, codecs, strict=True) if codec]
+        notes = [_note_on_stream(each, codec, suffix) for each, codec in zip(chosen, codecs, strict=True)]
+        if source.captions and selected & {"all", "subtitle"}:
+            carried.append((video.index, CAPTIONS + ENCODERS[suffix]["subtitle"][0]))
             notes.append("closed captions: carried as subtitles")
     carried.sort(key=lambda stream: stream[1].startswith(ATTACHED))  # ffmpeg always writes attached files last
-    lost = _lost_tags(source, suffix)
-    return tuple(carried), (*notes, *([f"{', '.join(lost)}: lost, because {suffix} cannot say it"] if lost else []))
+    if lost := _lost_tags(source, suffix):
+        notes.append(f"{', '.join(lost)}: lost, because {suffix} cannot say it")
+    return tuple(carried), tuple(filter(None, notes))
+
+
+def _streams_beside(container: InputContainer, video: Stream) -> list[Stream]:
+    """Return the streams of a film but its video, and but those that ffmpeg makes anew."""
+    left_out = {video.index, *containers.stills_of_animation(container)}
+    left_out.update(map(int, _WRITTEN_ANEW.findall(containers.ffmpeg_description(container))))
+    return [each for each in container.streams if each.index not in left_out]
+
+
+def _parse_selection(selection: str, source: Source, others: Sequence[Stream]) -> set[str]:
+    """Return the words of a selection; ValueError if one of them means no stream."""
+    selected = set(selection.split(","))
+    allowed = {"all", "none", *(str(each.index) for each in others), *(each.type for each in others)}
+    if source.captions:
+        allowed.add("subtitle")
+    if unknown := selected - allowed:
+        available = "; ".join(map(describe_stream, others)) or "nothing"
+        raise ValueError(
+            f"{source.path}: no stream beside the video is {min(unknown)!r}; allowed: all, none, or of {available}"
+        )
+    return selected
+
+
+def _choose_codec(stream: Stream, source: Source, suffix: str, *, is_trimmed: bool) -> str:
+    """Return "copy" or an encoder with which a container takes the start of a stream, "" if there is none."""
+    if _is_cover(stream) and suffix == ".mkv":
+        return ATTACHED + _cover_name(stream)
+    encoders = ENCODERS[suffix].get(stream.type, ())
+    if is_trimmed and stream.type == "audio":
+        return encoders[0]
+    for codec in ("copy", *encoders):
+        if _can_write_streams(suffix, source, *Way(stream.index, codec).output_options(1, 1)):
+            return codec
+    return ""
+
+
+def _is_cover(stream: Stream) -> bool:
+    return bool(stream.disposition & Disposition.attached_pic)
+
+
+def _note_on_stream(stream: Stream, codec: str, suffix: str) -> str:
+    """Return what people should know of a stream that is written with this codec, "" if nothing."""
+    if not codec:
+        return f"{describe_stream(stream)}: lost, because {suffix} cannot hold it"
+    if codec in ENCODERS[suffix].get(stream.type, ()):
+        return f"{describe_stream(stream)}: converted to {codec}, because {suffix} cannot hold it as it is"
+    if stream.type == "video" and not _is_cover(stream):
+        return f"{describe_stream(stream)}: a second video, carried as it is"
+    return ""
+
+
+def _note_on_tags_of_pictures(source: Source, suffix: str) -> tuple[str, ...]:
+    pictures = source.pictures[: source.frames] if suffix else ()
+    names = dict.fromkeys(name for picture in pictures for name in stills.tags_as_png_chunks(picture))
+    return (f"{', '.join(names)} of its pictures: lost, because {suffix} cannot hold it",) if names else ()
+
+
+def _note_on_what_png_loses(source: Source, others: Sequence[Stream]) -> tuple[str, ...]:
+    names = [*map(describe_stream, others), *(key for key in source.metadata[0] if key not in _OF_CONTAINER)]
+    return (f"{'; '.join(names)}: lost, because PNG are only pictures",) if names else ()
 
 
 def _cover_name(stream: Stream) -> str:
@@ -112,7 +172,7 @@ def cover_media_type(name: str) -> str:
     return {suffix: kind for suffix, kind in _COVERS.values()}.get(Path(name).suffix[1:].lower(), "image/jpeg")
 
 
-def _describe_stream(stream: Stream) -> str:
+def describe_stream(stream: Stream) -> str:
     """Return a short description, such as "stream 1: audio aac, 48000 Hz, stereo, eng"."""
     context = stream.codec_context
     name = stream.metadata.get("filename", "of unknown codec") if context is None else context.codec.canonical_name
@@ -128,8 +188,8 @@ def container_timestamps(
     """Return a container's tick in seconds, and (pts, duration) of every frame in these ticks.
 
     MP4 and MOV store times exactly. Those of a constant rate that the source had to round, as Matroska does, become
-    even again. Matroska stores milliseconds, so times are rounded. ValueError if the container cannot tell two frames
-    apart.
+    even again. Matroska stores milliseconds, so times are rounded, and a frame that would get the time of the one
+    before comes a millisecond later. ValueError if frames come faster than that throughout.
     """
     tick, step = source.time_base, 1 / source.fps
     shown = [(pts * tick, duration * tick) for pts, duration in times]
@@ -149,9 +209,10 @@ def container_timestamps(
                 f"{out}: times of 1/{unit.denominator} s cannot be stored in MP4 or MOV; .mkv rounds them to 1 ms"
             )
     ticks = [(round(start / unit), round(duration / unit)) for start, duration in shown]
-    if any(after <= before for (before, _), (after, _) in itertools.pairwise(ticks)):
-        raise ValueError(f"{out}: two frames are less than 1 ms apart, which Matroska cannot store; .mp4 and .mov can")
-    return unit, ticks
+    if ticks[-1][0] - ticks[0][0] < len(ticks) - 1:
+        raise ValueError(f"{out}: its frames are less than 1 ms apart, which Matroska cannot store; .mp4 and .mov can")
+    starts = itertools.accumulate((start for start, _ in ticks), lambda before, start: max(start, before + 1))
+    return unit, [(start, max(duration, 1)) for start, (_, duration) in zip(starts, ticks, strict=True)]
 
 
 def ffmpeg_metadata_options(source: Source) -> list[str]:
@@ -166,10 +227,20 @@ def ffmpeg_metadata_options(source: Source) -> list[str]:
     return ["-map_metadata", "1", "-map_chapters", "1", *words]
 
 
-def _can_write_streams(suffix: str, path: Path, *options: str, out: Path | str = os.devnull) -> bool:
+def muxer_options(source: Source, suffix: str) -> list[str]:
+    """Return the options of ffmpeg that choose the container of an output.
+
+    MP4 and MOV hold either the tags that players know or tags of any name: the latter if a generator's are among them.
+    """
+    is_generated = not _OF_GENERATORS.isdisjoint(map(str.lower, source.metadata[0]))
+    any_tags = ["-movflags", "use_metadata_tags"] if is_generated and suffix != ".mkv" else []
+    return [*any_tags, "-f", MUXERS[suffix]]
+
+
+def _can_write_streams(suffix: str, source: Source, *options: str, out: Path | str = os.devnull) -> bool:
     # By writing their start.
-    inputs = ["-f", "lavfi", "-i", "color=size=16x16:duration=0.04", "-i", f"file:{path}", "-map", "0:v"]
-    return ffmpeg.run_ffmpeg(*inputs, *options, "-fs", "1", "-f", MUXERS[suffix], str(out))[0]
+    inputs = ["-f", "lavfi", "-i", "color=size=16x16:duration=0.04", "-i", f"file:{source.path}", "-map", "0:v"]
+    return ffmpeg.run_ffmpeg(*LENIENT, *inputs, *options, "-fs", "1", *muxer_options(source, suffix), str(out))[0]
 
 
 def _has_trimmed_sound(container: InputContainer) -> bool:
@@ -186,8 +257,8 @@ def _lost_tags(source: Source, suffix: str) -> list[str]:
         return []
     with tempfile.TemporaryDirectory() as folder:
         out = Path(folder, "start")
-        _can_write_streams(suffix, source.path, *ffmpeg_metadata_options(source), out=out)
-        with av.open(str(out)) as copy:
+        _can_write_streams(suffix, source, *ffmpeg_metadata_options(source), out=out)
+        with containers.open_file(out) as copy:
             return [key for key in keys if _short_tag_name(key) not in copy.metadata]
 
 

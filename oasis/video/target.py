@@ -20,7 +20,7 @@ from torch import Tensor
 from oasis import files
 from oasis.video import containers, ffmpeg, spherical
 from oasis.video.colour import MATRICES, UNSPECIFIED_MATRICES
-from oasis.video.source import PROFILE, Pixels, Source, Tags
+from oasis.video.source import PROFILE, STEREO, Pixels, Source, Tags
 from oasis.video.stills import encode_png_chunk
 from oasis.video.streams import choose_other_streams, container_timestamps
 
@@ -131,6 +131,7 @@ def choose_target(
         "the light levels of HDR10": (source.display or source.light) and not suffix,
         "the projection of a spherical video": source.projection
         and (not suffix or (suffix == ".mov" and not spherical.covers_whole_sphere(source.projection))),
+        STEREO: source.stereo not in viewing_elements(source, suffix),
         **dict.fromkeys(source.lost, True),
     }
     result = Target(
@@ -156,6 +157,12 @@ def choose_target(
             f"{path}: {encoder} does not take {size}; allowed: {_describe_alternatives(path, result, scale)}"
         )
     return result
+
+
+def viewing_elements(source: Source, suffix: str) -> bytes:
+    """Return the elements of Matroska that say how an output is shown; MP4 says 3D only of a film in 360 degrees."""
+    holds_stereo = suffix == ".mkv" or (suffix == ".mp4" and source.projection)
+    return source.projection + (source.stereo if holds_stereo else b"")
 
 
 def write_clip(

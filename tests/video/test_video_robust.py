@@ -132,8 +132,7 @@ def test_a_folder_takes_any_pictures_of_one_kind(tmp_path):
     with pytest.raises(ValueError, match=r"no one number orders 0\.JPG and 1\.png; which are the frames\?"):
         video.count_frames(tmp_path)
     (tmp_path / "0.JPG").rename(tmp_path / "0.png")
-    with pytest.raises(ValueError, match=r"1\.png: not a MJPEG"):
-        video.count_frames(tmp_path)
+    assert [int(frame.max()) for frame in video.frame_arrays(tmp_path)] == [0, 40]  # a JPEG, whatever it is called
     (tmp_path / "0.png").unlink()
     (tmp_path / "0.PNG").symlink_to(tmp_path / "1.png")
     assert [int(frame.max()) for frame in video.frame_arrays(tmp_path)] == [40, 40]

@@ -1,0 +1,126 @@
+"""What the sound and subtitles of a film hold, found by reading them whole, and what a copy of them lacks."""
+
+import contextlib
+import math
+import re
+from collections import defaultdict
+from collections.abc import Collection, Iterator
+from dataclasses import dataclass, field
+from typing import Any
+
+import av
+from av.audio.layout import AudioLayout
+from av.container import InputContainer
+
+from oasis.video import containers
+
+SLACK = 0.15
+"""Seconds that a copy may lack: codecs pad, and containers cut at whole packets."""
+_SHORTEST_LAYOUT = 0.25  # seconds; damaged packets decode to any channels for a moment
+_STEP_BACK = 1.0  # seconds by which a clock goes back, at least, if it starts anew
+
+
+@dataclass
+class Contents:
+    """What a stream holds.
+
+    Of sound: `layouts`, the seconds that can be decoded, by FFmpeg's name of their channels, and `damaged`, those that
+    cannot. Of subtitles: `lines`, and `shown`, the seconds of all lines together.
+    """
+
+    layouts: dict[str, float] = field(default_factory=lambda: defaultdict(float))
+    damaged: float = 0.0
+    lines: int = 0
+    shown: float = 0.0
+
+    @property
+    def seconds(self) -> float:
+        """The seconds of sound."""
+        return sum(self.layouts.values())
+
+    @property
+    def widest_layout(self) -> str:
+        """The layout with most channels, of those that last; "" without sound."""
+        enough = min(_SHORTEST_LAYOUT, max(self.layouts.values(), default=0.0))
+        lasting = [name for name, seconds in self.layouts.items() if seconds >= enough]
+        return max(lasting, key=lambda name: AudioLayout(name).nb_channels, default="")
+
+    def add(self, packet: "av.Packet[Any]", seconds_left: float) -> None:
+        """Count a packet of sound or subtitles, of which no more than `seconds_left` count."""
+        seconds = min(float((packet.duration or 0) * packet.time_base), seconds_left)
+        if packet.stream.type == "subtitle":
+            if bytes(packet).strip(b"\0 \r\n"):  # MP4 fills the time between lines with empty ones
+                self.lines += 1
+                self.shown += seconds
+            return
+        try:
+            for frame in packet.decode():
+                self.layouts[frame.layout.name] += frame.samples / frame.sample_rate
+        except av.FFmpegError:
+            self.damaged += seconds
+
+
+def read_contents(container: InputContainer, numbers: Collection[int], end: float = math.inf) -> dict[int, Contents]:
+    """Return what streams of an opened film hold before its clock shows `end`, by number.
+
+    Streams that are neither sound nor subtitles, or have no decoder here, seem empty.
+    """
+    found = {number: Contents() for number in numbers}
+    for packet, second in _timed_packets(container, numbers):
+        if second < end:
+            found[packet.stream.index].add(packet, end - second)
+    return found
+
+
+def _timed_packets(container: InputContainer, numbers: Collection[int]) -> Iterator[tuple["av.Packet[Any]", float]]:
+    """Yield the readable packets of sound and subtitles, each with its second on a clock that never restarts."""
+    streams = [container.streams[number] for number in numbers]
+    readable = [each for each in streams if each.type in ("audio", "subtitle") and each.codec_context is not None]
+    last = dict.fromkeys(numbers, -math.inf)
+    shift = dict.fromkeys(numbers, 0.0)
+    with contextlib.suppress(av.FFmpegError):  # the rest of the file is damaged, which the frames have told
+        for packet in container.demux(readable) if readable else ():
+            number = packet.stream.index
+            if packet.pts is not None:
+                second = float(packet.pts * packet.time_base)
+                if second + shift[number] < last[number] - _STEP_BACK:
+                    shift[number] = last[number] - second
+                last[number] = second + shift[number]
+            yield packet, last[number]
+
+
+def late_streams(container: InputContainer) -> list[str]:
+    """Return sound and subtitles that were unknown when a recording was opened, and turned up while it was read."""
+    listed = re.findall(r"Stream #0:(\d+)\S*: (Audio|Subtitle): (\w+)", containers.ffmpeg_description(container))
+    known = len(container.streams)
+    return [f"stream {number}: {kind.lower()} {codec}" for number, kind, codec in listed if int(number) >= known]
+
+
+def describe_lacks(original: Contents, copy: Contents) -> list[str]:
+    """Return in words what the copy of a stream lacks; nothing if it is whole."""
+    lacks = []
+    if copy.seconds < original.seconds - min(SLACK, original.seconds / 2):
+        lacks.append(f"of its {original.seconds:.1f} s only {copy.seconds:.1f} s arrived")
+    if copy.layouts and original.layouts and not _same_channels(original.widest_layout, copy.widest_layout):
+        lacks.append(f"its channels, {original.widest_layout}, are mixed to {copy.widest_layout}")
+    if copy.lines < original.lines:
+        lacks.append(f"of its {original.lines} lines only {copy.lines} arrived")
+    elif copy.shown < original.shown - SLACK:
+        lacks.append(f"its lines are shown for {copy.shown:.1f} s, not {original.shown:.1f} s: each ends at the next")
+    return lacks
+
+
+def _same_channels(one: str, other: str) -> bool:
+    """Return whether two layouts have the same channels; where one does not name them, whether they are as many."""
+    places = [_places(name) for name in (one, other)]
+    if any("NONE" in each for each in places):
+        return len(places[0]) == len(places[1])
+    return places[0] == places[1]
+
+
+def _places(layout: str) -> list[str]:
+    """Return where the channels of a layout stand; codecs call the only surround pair "side" or "back" at will."""
+    names = [channel.name for channel in AudioLayout(layout).channels]
+    if "BL" not in names:
+        names = [{"SL": "BL", "SR": "BR"}.get(name, name) for name in names]
+    return sorted(names)

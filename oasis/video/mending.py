@@ -1,0 +1,161 @@
+"""Hold a joined film against its source, and find other ways for streams that did not arrive whole."""
+
+import contextlib
+import math
+import tempfile
+from collections.abc import Container, Mapping, Sequence
+from dataclasses import dataclass, replace
+from fractions import Fraction
+from pathlib import Path
+
+import av
+from av.stream import Stream
+
+from oasis.video import containers, ffmpeg, streams
+from oasis.video.colour import UNSPECIFIED_MATRICES
+from oasis.video.contents import SLACK, Contents, describe_lacks, late_streams, read_contents
+from oasis.video.source import Source, describe_source
+from oasis.video.streams import Way
+from oasis.video.target import Target
+
+_USUAL_CHARSET = "Windows-1252"  # of subtitles that are no UTF-8
+
+
+@dataclass(frozen=True, kw_only=True)
+class Original:
+    """The sound and subtitles of a source that an output with this `suffix` is to hold, each by its number.
+
+    `length`: the seconds of the output if it ends before the source, else None. `late`: streams that no output holds.
+    `delay`: the seconds after the start of a recording at which the first carried stream begins.
+    """
+
+    source: Source
+    suffix: str
+    length: Fraction | None
+    contents: Mapping[int, Contents]
+    names: Mapping[int, str]
+    late: Sequence[str] = ()
+    delay: Fraction = Fraction(0)
+
+    @classmethod
+    def read(cls, source: Source, target: Target, length: Fraction | None) -> "Original":
+        """Read what a target carries of a source."""
+        if not target.carried:
+            return cls(source=source, suffix=target.suffix, length=length, contents={}, names={})
+        end = math.inf if length is None else float(length + (source.origin or source.start))
+        with containers.open_video(source.path) as (container, video):
+            carried = [container.streams[number] for number, _ in target.carried]
+            names = {each.index: streams.describe_stream(each) for each in carried if each.type in streams.CONVERTIBLE}
+            delay = _delay_of_streams(source, [each for each in carried if each.index != video.index])
+            contents = read_contents(container, names, end)
+            late = late_streams(container)
+        return cls(
+            source=source, suffix=target.suffix, length=length, contents=contents, names=names, late=late, delay=delay
+        )
+
+    def lacks_of(self, film: Path, ways: Sequence[Way], first: int = 1) -> dict[int, list[str]]:
+        """Return in words what streams of the source lack in a film, which has them from its stream `first` on."""
+        places = {way.number: place for place, way in enumerate(ways, first) if way.number in self.contents}
+        if not places:
+            return {}
+        with containers.open_file(film) as container:
+            copies = read_contents(container, [place for place in places.values() if place < len(container.streams)])
+        lacks = {
+            number: describe_lacks(self.contents[number], copies.get(place, Contents()))
+            for number, place in places.items()
+        }
+        return {number: words for number, words in lacks.items() if words}
+
+    def better_ways(self, ways: Sequence[Way], suspects: Container[int], folder: Path) -> list[Way]:
+        """Return the ways with the best one for each suspected stream; one that has none is left out.
+
+        Each is tried by writing its stream whole, alone, into `folder`.
+        """
+        with tempfile.TemporaryDirectory(dir=folder, prefix=".streams-") as trials:
+            trial = Path(trials, f"stream{self.suffix}")
+            best = (self._best_way(way, trial) if way.number in suspects else way for way in ways)
+            return [way for way in best if way is not None]
+
+    def _best_way(self, planned: Way, trial: Path) -> Way | None:
+        """Return the first way in which a stream arrives whole, else that in which most does; None if all fail."""
+        tried = []
+        for way in self._ways_after(planned):
+            if (copy := self._write_alone(way, trial)) is None:
+                continue
+            lacks = describe_lacks(self.contents[way.number], copy)
+            if not lacks:
+                return way
+            tried.append(((round(copy.seconds), copy.lines, -len(lacks)), way))
+        return max(tried, key=lambda pair: pair[0])[1] if tried else None
+
+    def _ways_after(self, planned: Way) -> list[Way]:
+        """Return the planned way of a stream, and then those to fall back on."""
+        layout = self.contents[planned.number].widest_layout
+        if layout:
+            return [
+                planned,
+                *(replace(planned, codec=name, layout=layout) for name in streams.ENCODERS[self.suffix]["audio"]),
+            ]
+        if not self.contents[planned.number].lines:
+            return [planned]
+        converted = replace(planned, codec=streams.ENCODERS[self.suffix]["subtitle"][0])
+        return list(dict.fromkeys([planned, converted, replace(converted, charset=_USUAL_CHARSET)]))
+
+    def _write_alone(self, way: Way, trial: Path) -> Contents | None:
+        """Write one stream of the source to a file, and return what that holds; None if ffmpeg fails."""
+        arguments = [*way.input_options(), "-i", f"file:{self.source.path}", *way.output_options(0, 0)]
+        if self.length is not None:
+            arguments += ["-t", f"{float(self.length):.6f}"]
+        try:
+            ffmpeg.run_checked(trial, *streams.LENIENT, *arguments, f"file:{trial}")
+            with containers.open_file(trial) as container:
+                return read_contents(container, [0])[0] if container.streams else Contents()
+        except (ffmpeg.FfmpegFailed, av.FFmpegError):
+            return None
+
+    def notes(self, target: Target, ways: Sequence[Way], lacks: Mapping[int, Sequence[str]]) -> list[str]:
+        """Return a target's notes as they are true once its streams went these ways, and arrived with these lacks."""
+        taken = {way.number: way for way in ways}
+        changed = [number for number, codec in target.carried if taken.get(number) != Way(number, codec)]
+        outdated = tuple(f"stream {number}: " for number in changed)
+        notes = [note for note in target.notes if not note.startswith(outdated)]
+        for number, name in self.names.items():
+            facts = [self._describe_change(taken.get(number))] if number in changed else []
+            if self.contents[number].damaged > SLACK:
+                facts.append(f"{self.contents[number].damaged:.1f} s of it cannot be decoded in the source")
+            notes += [f"{name}: {fact}" for fact in (*facts, *lacks.get(number, ()))]
+        remedy = "ffmpeg -probesize 2G -analyzeduration 2G -i IN -map 0 -c copy OUT.mkv makes a film that has it"
+        return notes + [f"{name}: lost, because it begins only on the way; {remedy}" for name in self.late]
+
+    def _describe_change(self, way: Way | None) -> str:
+        if way is None:
+            return f"lost, because ffmpeg can neither copy nor convert all of it to {self.suffix}"
+        if way.charset:
+            return f"converted to {way.codec}; its text is no UTF-8, and was read as {way.charset}"
+        layout = f", {way.layout}" if way.layout else ""
+        return f"converted to {way.codec}{layout}, because it did not arrive whole otherwise"
+
+
+def _delay_of_streams(source: Source, carried: Sequence[Stream]) -> Fraction:
+    starts = [each.start_time * each.time_base for each in carried if each.start_time is not None and each.time_base]
+    return Fraction(0) if source.origin is None or not starts else max(min(starts) - source.origin, Fraction(0))
+
+
+def count_stored_frames(film: Path) -> int:
+    """Return how many frames a joined film holds, without decoding them; 0 if it cannot be read."""
+    with contextlib.suppress(ValueError), containers.open_video(film) as (container, video):
+        return sum(1 for packet in container.demux(video) if packet.size)
+    return 0
+
+
+def describe_changed_picture(film: Path, source: Source, target: Target) -> list[str]:
+    """Return in words where depth and colours of a joined film are not those of its source, as far as they can be."""
+    found = describe_source(film, frames=0)
+    notes = []
+    if found.bits < min(source.bits, target.bits):
+        notes.append(f"{source.bits} bits per sample: it has {found.bits}")
+    for name in ("primaries", "transfer"):
+        before, after = getattr(source.tags, name), getattr(found.tags, name)
+        if before not in UNSPECIFIED_MATRICES and after != before:
+            notes.append(f"the colour tag {name}, {before} in H.273: lost, it has {after}")
+    return notes

@@ -1,0 +1,231 @@
+"""Sound and subtitles reach the larger film whole, or what they lack is named; ffmpeg's program says what is there.
+
+Every channel of the sound holds a tone of its own, so that mixing shows.
+"""
+
+import itertools
+import json
+import random
+import subprocess
+from pathlib import Path
+
+import av
+import numpy as np
+import pytest
+from imageio_ffmpeg import get_ffmpeg_exe
+from made import beside, filmed, packets, seconds, upscaled
+
+from oasis.cli import main
+from oasis.upscale.work import SegmentWorker
+from oasis.video import ffmpeg, joining
+
+SUFFIXES = (".mp4", ".mkv", ".mov")
+CHANNELS = {
+    "mono": 1,
+    "stereo": 2,
+    "2.1": 3,
+    "quad": 4,
+    "5.1": 6,
+    "5.1(side)": 6,
+    "6.1": 7,
+    "7.1": 8,
+    "hexadecagonal": 16,
+}
+SOUNDS = [  # the container, the encoder, and layouts
+    (".mkv", "flac", ("mono", "2.1", "quad", "5.1(side)", "7.1")),
+    (".mkv", "wavpack", ("quad", "6.1", "7.1", "hexadecagonal")),
+    (".mkv", "truehd", ("5.1(side)",)),
+    (".mkv", "dca", ("5.1(side)",)),
+    (".mkv", "libopus", ("stereo", "7.1")),
+    (".mkv", "libvorbis", ("5.1",)),
+    (".mp4", "aac", ("5.1", "7.1")),
+    (".mov", "pcm_s24le", ("7.1",)),
+    (".ts", "eac3", ("5.1(side)",)),
+    (".m2ts", "pcm_bluray", ("7.1",)),
+    (".avi", "libmp3lame", ("stereo",)),
+    (".wmv", "wmav2", ("stereo",)),
+]
+COMBINATIONS = [(*kind[:2], layout, suffix) for kind in SOUNDS for layout in kind[2] for suffix in SUFFIXES]
+SAMPLE = [(".mkv", "flac", "7.1", ".mov"), (".mkv", "wavpack", "quad", ".mp4")]
+LINES = ("Hello", "Café one", "Café two")
+
+
+def picture(length: float) -> list[str]:
+    return ["-f", "lavfi", "-i", f"testsrc2=size=32x32:rate=5:duration={length}"]
+
+
+def tones(layout: str, length: float) -> list[str]:
+    """Return an input whose channels hold 60 Hz, which the one for bass can, and 300, 400 Hz and on in the others."""
+    names = [channel.name for channel in av.AudioLayout(layout).channels]
+    pitches = [60 if name == "LFE" else 300 + 100 * number for number, name in enumerate(names)]
+    waves = "|".join(f"0.3*sin(2*PI*{pitch}*t)" for pitch in pitches)
+    return ["-f", "lavfi", "-i", f"aevalsrc={waves}:c={layout}:s=48000:d={length}"]
+
+
+def played(path: Path, *options: str) -> bytes:
+    command = [get_ffmpeg_exe(), "-v", "quiet", "-i", str(path), *options, "-"]
+    return subprocess.run(command, capture_output=True, check=False).stdout
+
+
+def sound(path: Path, channels: int, track: int = 0) -> np.ndarray:
+    """Return the samples that ffmpeg decodes, a column for each of the channels that there should be."""
+    samples = np.frombuffer(played(path, "-map", f"0:a:{track}", "-ar", "48000", "-f", "f32le"), np.float32)
+    return samples[: len(samples) // channels * channels].reshape(-1, channels)
+
+
+def pitches(samples: np.ndarray) -> list[list[int]]:
+    """Return the tones in each channel, in the last but one fifth of a second."""
+    power = abs(np.fft.rfft(samples[-19200:-9600] * np.hanning(9600)[:, None], axis=0))  # 5 Hz a step
+    return [[tone for tone in (60, *range(300, 2000, 100)) if each[tone // 5] > 0.1 * power.max()] for each in power.T]
+
+
+def marked_slow(cases: list[tuple], quick: list[tuple]) -> list:
+    return [case if case in quick else pytest.param(*case, marks=pytest.mark.slow) for case in cases]
+
+
+@pytest.mark.parametrize(("container", "codec", "layout", "suffix"), marked_slow(COMBINATIONS, SAMPLE))
+def test_every_channel_arrives_in_its_place(tmp_path: Path, container: str, codec: str, layout: str, suffix: str):
+    encoders = ["-c:v", "mpeg4" if container in (".avi", ".wmv") else "libx264", "-c:a", codec, "-strict", "-2"]
+    if codec == "pcm_bluray":  # ffmpeg writes noise for 24 bits
+        encoders += ["-sample_fmt", "s16"]
+    film = filmed(tmp_path / f"a{container}", *picture(0.8), *tones(layout, 0.8), *encoders)
+    before, after = (sound(path, CHANNELS[layout]) for path in (film, upscaled(film, tmp_path / f"o{suffix}")))
+    assert all(len(each) == 1 for each in pitches(before))
+    order = sorted if layout == "6.1" else list  # ALAC has the same channels, the one behind last
+    assert order(pitches(after)) == order(pitches(before))
+    assert abs(len(after) - len(before)) < 0.06 * 48000
+
+
+def broadcast(folder: Path, *parts: tuple[str, ...]) -> Path:
+    """Write a recording of parts of a second, each with its encoder, its layout and further options."""
+    content = b""
+    for number, (codec, layout, *more) in enumerate(parts):
+        options = ["-c:v", "libx264", "-bf", "0", "-c:a", codec, "-output_ts_offset", str(10 + number), *more]
+        content += filmed(folder / "part.ts", *picture(1), *tones(layout, 1), *options).read_bytes()
+    (folder / "a.ts").write_bytes(content)
+    return folder / "a.ts"
+
+
+@pytest.mark.parametrize("suffix", [".mp4", pytest.param(".mkv", marks=pytest.mark.slow)])
+def test_sound_goes_on_where_a_broadcast_changes_to_surround(tmp_path: Path, suffix: str, capsys) -> None:
+    samples = sound(upscaled(broadcast(tmp_path, ("aac", "stereo"), ("aac", "5.1")), tmp_path / f"o{suffix}"), 6)
+    assert abs(len(samples) / 48000 - 2) < 0.1
+    assert pitches(samples) == [[300], [400], [500], [60], [700], [800]]
+    assert pitches(samples[:40000]) == [[300], [400], [], [], [], []]
+    assert "5.1, because it did not arrive whole otherwise" in capsys.readouterr().err
+
+
+def test_sound_that_changes_its_codec_is_named(tmp_path: Path, capsys) -> None:
+    upscaled(broadcast(tmp_path, ("mp2", "stereo"), ("ac3", "5.1(side)")), tmp_path / "o.mkv")
+    assert "1.0 s of it cannot be decoded in the source" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("padding", [0, 2**23])
+def test_sound_that_begins_on_the_way_arrives_or_is_named(tmp_path: Path, padding: int, capsys) -> None:
+    film = broadcast(tmp_path, *[("mp2", "stereo")] * 8, ("ac3", "5.1(side)", "-streamid", "1:261"))
+    content, last = film.read_bytes(), (tmp_path / "part.ts").stat().st_size
+    nothing = b"\x47\x1f\xff\x10".ljust(188, b"\xff") * (padding // 188)
+    film.write_bytes(content[:-last] + nothing + content[-last:])
+    out = upscaled(film, tmp_path / "o.mkv")
+    if len(beside(out)) == 2:
+        assert len(pitches(sound(out, 6, track=1))) == 6 and abs(packets(out, "audio")[0][0]) < 0.1
+    else:
+        assert "stream 2: audio ac3: lost, because it begins only on the way" in capsys.readouterr().err
+
+
+def test_sound_of_a_recording_that_begins_after_the_picture_stays_there(tmp_path: Path) -> None:
+    film = filmed(tmp_path / "a.ts", *picture(1), "-itsoffset", "0.4", *tones("stereo", 0.6), "-c:v", "libx264")
+    out = upscaled(film, tmp_path / "o.mkv")
+    assert abs(packets(out, "audio")[0][0] - seconds(out)[0] - 0.4) < 0.03
+
+
+DAMAGED = [
+    (container, codec, suffix)
+    for container, codec in ((".ts", "aac"), (".ts", "ac3"), (".ts", "mp2"), (".mp4", "aac"), (".mkv", "flac"))
+    for suffix in SUFFIXES
+]
+
+
+@pytest.mark.parametrize(("container", "codec", "suffix"), marked_slow(DAMAGED, DAMAGED[:1]))
+def test_damaged_sound_costs_no_more_than_its_moment(tmp_path: Path, container: str, codec: str, suffix: str) -> None:
+    unchecked = ["-write_crc32", "0"] if container == ".mkv" else []
+    film = filmed(
+        tmp_path / f"a{container}", *picture(3), *tones("stereo", 3), "-c:v", "libx264", "-c:a", codec, *unchecked
+    )
+    with av.open(str(film)) as opened:
+        places = [packet.pos for packet in opened.demux(audio=0) if packet.size and packet.pos is not None]
+    content, start = bytearray(film.read_bytes()), places[len(places) // 2]
+    for block in range(6 if container == ".ts" else 1):  # behind the headers of the container, which stay whole
+        content[start + 188 * block + 30 : start + 188 * (block + 1)] = random.Random(block).randbytes(158)
+    film.write_bytes(content)
+    out = upscaled(film, tmp_path / f"o{suffix}")
+    samples = sound(out, 2)
+    assert len(seconds(out)) == 15 and len(samples) > len(sound(film, 2)) - 0.15 * 48000
+    assert pitches(samples) == [[300], [400]]
+
+
+def subtitled(folder: Path, container: str, codec: str, starts: tuple[int, ...] = (0, 1, 2)) -> Path:
+    """Write a film with `LINES`, each of 0.8 s."""
+    times = (f"00:00:0{start},100 --> 00:00:0{start},900" for start in starts)
+    text = "".join(
+        f"{number}\n{time}\n{line}\n\n" for number, time, line in zip(itertools.count(1), times, LINES, strict=False)
+    )
+    (folder / "s.srt").write_text(text, encoding="utf-8")
+    unchecked = ["-write_crc32", "0"] if container == ".mkv" else []
+    return filmed(folder / f"a{container}", *picture(3), "-i", str(folder / "s.srt"), "-c:s", codec, *unchecked)
+
+
+TEXTS = [
+    (*kind, suffix)
+    for kind in ((".mkv", "srt"), (".mkv", "ass"), (".mkv", "webvtt"), (".mp4", "mov_text"))
+    for suffix in SUFFIXES
+]
+
+
+@pytest.mark.parametrize(("container", "codec", "suffix"), marked_slow(TEXTS, TEXTS[:1]))
+def test_all_lines_arrive_without_a_complaint(tmp_path: Path, container: str, codec: str, suffix: str, capsys) -> None:
+    text = played(upscaled(subtitled(tmp_path, container, codec), tmp_path / f"o{suffix}"), "-f", "srt").decode()
+    assert all(line in text for line in LINES)
+    assert "lines" not in capsys.readouterr().err.replace(str(tmp_path), "")
+
+
+def test_lines_in_an_old_encoding_arrive(tmp_path: Path, capsys) -> None:
+    film = subtitled(tmp_path, ".mkv", "srt")
+    film.write_bytes(film.read_bytes().replace("é ".encode(), "é  ".encode("cp1252")))
+    assert played(upscaled(film, tmp_path / "o.mp4"), "-f", "srt").decode().count("Café") == 2
+    (note,) = json.loads((tmp_path / "o.mp4.json").read_text(encoding="utf-8"))["notes"]
+    assert note.endswith("its text is no UTF-8, and was read as Windows-1252") and note in capsys.readouterr().err
+
+
+def test_lines_that_hide_each_other_are_named(tmp_path: Path, capsys) -> None:
+    upscaled(subtitled(tmp_path, ".mkv", "srt", starts=(0, 0, 0)), tmp_path / "o.mp4")
+    assert "its lines are shown for 0.8 s, not 2.4 s" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("name", ["o.mkv", "o.mp4"])
+def test_another_choice_of_streams_uses_all_finished_frames(tmp_path: Path, name: str, monkeypatch, capsys) -> None:
+    film = filmed(tmp_path / "a.mp4", *picture(1), *tones("stereo", 1))
+    out = tmp_path / name
+    with monkeypatch.context() as failing:
+        failing.setattr(joining._Joining, "_container_options", lambda self: ["-f", "no such muxer"])
+        assert main(["upscale", str(film), str(out), "--model", "bicubic"]) == 2
+    said = capsys.readouterr().err
+    assert "ffmpeg failed" in said and "--streams chooses fewer" in said and "are kept in" in said
+    monkeypatch.setattr(SegmentWorker, "_make_segment", None)
+    frames = played(upscaled(film, out, "--no-streams"), "-f", "rawvideo")
+    assert beside(out) == [] and len(seconds(out)) == 5
+    assert played(upscaled(film, out), "-f", "rawvideo") == frames
+    assert beside(out) == [("audio", "aac")]
+    assert sorted(path.name for path in tmp_path.iterdir()) == ["a.mp4", name, f"{name}.json"]
+
+
+def test_a_film_that_ffmpeg_ends_early_is_no_output(tmp_path: Path, monkeypatch, capsys) -> None:
+    film = filmed(tmp_path / "a.mp4", *picture(1))
+    run = ffmpeg.ffmpeg_with_pipe
+
+    def ending_early(path: Path, arguments: list[str], folder: Path | None = None):
+        return run(path, [*arguments[:-1], "-frames:v", "2", arguments[-1]] if folder else arguments, folder)
+
+    monkeypatch.setattr(ffmpeg, "ffmpeg_with_pipe", ending_early)
+    assert main(["upscale", str(film), str(tmp_path / "o.mkv"), "--model", "bicubic"]) == 2
+    assert "ffmpeg wrote 2 of 5 frames" in capsys.readouterr().err and not (tmp_path / "o.mkv").exists()
