@@ -11,7 +11,6 @@ from importlib import metadata
 
 import av
 import torch
-from imageio_ffmpeg import get_ffmpeg_exe
 
 from oasis import __version__
 from oasis.data import opencv
@@ -19,6 +18,7 @@ from oasis.model.attention import BACKENDS, attend
 from oasis.model.loading import load_model
 from oasis.routing import FRAME, GLOBAL, window
 from oasis.routing.grid import Grid
+from oasis.video import ffmpeg
 
 PACKAGES = (
     *("torch", "torchvision", "numpy", "pandas", "matplotlib", "seaborn", "pyiqa", "lpips", "scikit-learn"),
@@ -42,7 +42,7 @@ def check_machine() -> Iterator[str]:
             for backend in BACKENDS
         ),
         *(("codec", name, partial(_describe_codec, name)) for name in CODECS),
-        ("tool", "ffmpeg", get_ffmpeg_exe),
+        ("tool", "ffmpeg", ffmpeg.program),
         ("tool", "OpenCV", lambda: f"works ({opencv.load_opencv().__version__})"),
         ("tool", "C++ compiler", lambda: compiler or "not installed (flex attention needs it on a CPU)"),
         ("model", "tiny", _try_model),
