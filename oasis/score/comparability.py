@@ -129,30 +129,43 @@ _MEANINGS = {
 
 
 def _differences_of_rows(one: list[Score], two: list[Score]) -> Iterator[Reason]:
-    a, b = ({(row.clip, row.measure): row for row in rows} for rows in (one, two))
-    pairs = [(a[key], b[key]) for key in a if key in b]
+    others = {(row.clip, row.measure): row for row in two}
+    rows = {(row.clip, row.measure): row for row in one}
+    pairs = [(row, others[key]) for key, row in rows.items() if key in others]
     datasets = {row.dataset for row in (*one, *two)}
     if len(datasets) > 1 and not (pairs and all(left.reference_sha256 for left, _ in pairs)):
         yield Reason(kind="different", text=f"the data sets are {' and '.join(sorted(datasets))}")
-    for place, name in enumerate(("clips", "measures")):
-        first, second = ({key[place] for key in rows} for rows in (a, b))
-        if first != second:
-            lists = shorten_list(first - second), shorten_list(second - first)
-            kind: Kind = "different" if name == "clips" or not first & second else "caution"
-            yield Reason(kind=kind, text=f"{name} only in the first: {lists[0]}; only in the second: {lists[1]}")
-    measured = [(left, right) for left, right in pairs if left.status == right.status == "ok"]
+    yield from _only_in_one("clips", {row.clip for row in one}, {row.clip for row in two})
+    yield from _only_in_one("measures", {row.measure for row in one}, {row.measure for row in two})
+    yield from _differences_of_meaning([(left, right) for left, right in pairs if left.status == right.status == "ok"])
+    yield from _missing_values(pairs)
+
+
+def _only_in_one(what: str, first: set[str], second: set[str]) -> Iterator[Reason]:
+    if first != second:
+        kind: Kind = "different" if what == "clips" or not first & second else "caution"
+        only_first, only_second = shorten_list(first - second), shorten_list(second - first)
+        yield Reason(kind=kind, text=f"{what} only in the first: {only_first}; only in the second: {only_second}")
+
+
+def _differences_of_meaning(measured: list[tuple[Score, Score]]) -> Iterator[Reason]:
     for field, text in _MEANINGS.items():
         label = "measure" if field == "version" else "clip"
         differing = {getattr(left, label) for left, right in measured if getattr(left, field) != getattr(right, field)}
         if differing:
             yield Reason(kind="different", text=f"{text} {shorten_list(differing)}")
+
+
+def _missing_values(pairs: list[tuple[Score, Score]]) -> Iterator[Reason]:
     failed = [row for pair in pairs for row in pair if row.status != "ok"]
-    if failed:
-        incomplete = {row.measure for row in failed}
-        kind = "different" if incomplete == {left.measure for left, _ in pairs} else "caution"
-        clips = f"the clips {shorten_list({row.clip for row in failed})} ({failed[0].reason})"
-        left_out = "" if kind == "different" else f", so {shorten_list(incomplete)} is left out"
-        yield Reason(kind=kind, text=f"there is no value for {clips}{left_out}")
+    if not failed:
+        return
+    incomplete = {row.measure for row in failed}
+    text = f"there is no value for the clips {shorten_list({row.clip for row in failed})} ({failed[0].reason})"
+    if incomplete == {left.measure for left, _ in pairs}:
+        yield Reason(kind="different", text=text)
+    else:
+        yield Reason(kind="caution", text=f"{text}, so {shorten_list(incomplete)} is left out")
 
 
 def _differences_of_regions(one: ScoreTable, two: ScoreTable) -> Iterator[Reason]:
@@ -193,24 +206,30 @@ def _differences_of_fingerprints(one: ScoreTable, two: ScoreTable) -> Iterator[R
             kind="unknown", text=f"{which} did not record the low-quality input (score with --lq): it may differ"
         )
     flat = [records.flatten_record(table.fingerprint) for table in (one, two)]
-    # Weights of other measures are in one file alone, or were not there, and changed no value that is compared.
-    scored = ({row.measure for row in table.rows if row.status == "ok"} for table in (one, two))
-    compared_weights = {weight for name in set.intersection(*scored) for weight in measures.find(name).weights}
+    scored = [{row.measure for row in table.rows if row.status == "ok"} for table in (one, two)]
     for name in sorted({*flat[0], *flat[1]}):
         left, right = (about.get(name) for about in flat)
-        if left == right:
-            continue
-        if name.startswith("weights."):
-            weight = name.removeprefix("weights.")
-            if weight not in compared_weights or {left, right} <= weights.accepted_hashes(weight):
-                continue  # the same tensors in another file
-            yield Reason(kind="different", text=f"{name}: {left} and {right}")
-        elif name == "read_by":
-            yield Reason(kind="different", text="only one was read by OpenCV (--opencv), whose colours differ")
-        elif name == "card_sha256":  # clips, their lengths and their ground truth stand in the rows
-            yield Reason(kind="caution", text="the data set's card says something else, or another version read it")
-        elif name.startswith("environment."):
-            yield Reason(kind="caution", text=f"{name.removeprefix('environment.')}: {left} and {right}")
+        if left != right and (reason := _difference_of_entry(name, left, right, scored[0] & scored[1])):
+            yield reason
+
+
+def _difference_of_entry(name: str, left: Any, right: Any, compared: Collection[str]) -> Reason | None:
+    """Return what it means for the `compared` measures that an entry of two fingerprints differs."""
+    group, _, member = name.partition(".")
+    if group == "weights":
+        # Weights of other measures are in one file alone, or were not there, and changed no value that is compared.
+        used = any(member in measures.find(measure).weights for measure in compared)
+        if used and not {left, right} <= weights.accepted_hashes(member):  # else the same tensors in another file
+            return Reason(kind="different", text=f"{name}: {left} and {right}")
+    if group == "own" and member in compared:
+        return Reason(kind="caution", text=f"nothing shows that {member} was the same code for both")
+    if name == "read_by":
+        return Reason(kind="different", text="only one was read by OpenCV (--opencv), whose colours differ")
+    if name == "card_sha256":  # clips, their lengths and their ground truth stand in the rows
+        return Reason(kind="caution", text="the data set's card says something else, or another version read it")
+    if group == "environment":
+        return Reason(kind="caution", text=f"{member}: {left} and {right}")
+    return None
 
 
 def shorten_list(words: Collection[str]) -> str:
