@@ -1,0 +1,40 @@
+"""What to say where the light package lacks something that a command needs."""
+
+import sys
+
+PACKAGES_OF_MODULES = {
+    "av": "av",
+    "cv2": "opencv-python-headless",
+    "diffusers": "diffusers",
+    "fvcore": "fvcore",
+    "huggingface_hub": "huggingface_hub",
+    "imageio_ffmpeg": "imageio-ffmpeg",
+    "jinja2": "jinja2",
+    "lpips": "lpips",
+    "matplotlib": "matplotlib",
+    "pyiqa": "pyiqa",
+    "pytest_benchmark": "pytest-benchmark",
+    "requests": "requests",
+    "scipy": "scipy",
+    "seaborn": "seaborn",
+    "skimage": "scikit-image",
+    "sklearn": "scikit-learn",
+    "spandrel": "spandrel",
+    "tensorboard": "tensorboard",
+    "timm": "timm",
+    "torch": "torch",
+    "torchvision": "torchvision",
+}
+"""Dependencies of oasis-vsr that oasis-vsr-light does not bring, by the names that they are imported by."""
+
+
+def describe_missing(error: ModuleNotFoundError) -> str:
+    """Return a sentence on the package that could not be imported; raise the error if it is no dependency of ours."""
+    module = (error.name or "").partition(".")[0]
+    package = PACKAGES_OF_MODULES.get(module)
+    if package is None or sys.modules.get(module):  # the second: it is there, and lacks a part
+        raise error
+    return (
+        f"this needs the package {package}, which is not installed: pip install {package}; INSTALL.md of OASIS says "
+        "which line brings all that a command needs"
+    )
