@@ -6,22 +6,23 @@ import json
 import re
 import sys
 import tempfile
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from oasis import files
 from oasis.cli import references
-from oasis.cli.options import DEVICE_OPTION, Commands, add_command, choose_device, dataclass_from_arguments
+from oasis.cli.options import DEVICE_OPTION, Commands, add_command, dataclass_from_arguments
 from oasis.data import cards
-from oasis.files import check_file_or_folder, existing_path, records
+from oasis.files import existing_path, records
 from oasis.runs.limits import available_cpus
-from oasis.runs.places import default_folder
 
 if TYPE_CHECKING:
     from oasis.report.board.rows import Rows
-    from oasis.score.request import Plan
-    from oasis.score.verdict import ClipPlan, Comparison
+    from oasis.score.request import Plan, ScoreRequest
+    from oasis.score.scoring import ScoredMethod
+    from oasis.score.verdict import Comparison
 
 COMPARABLE = {
     "comparable": "comparable: same data, same protocol",
@@ -38,11 +39,13 @@ DEFAULT_MARGINS = "psnr=0.1,ssim=0.002,lpips=0.005,dists=0.005"
 def add(commands: Commands) -> None:
     """Add the subcommands."""
     add_command(commands, _score).add_usage(f"""
-        clips [CLIP...]      outputs, then their ground truth: two clips, or two folders with a clip for each
-        --metrics NAMES      what to measure: names of `oasis metrics`, with commas or spaces between them (default:
-                             basic, or blind without ground truth)
+        clips [CLIP...]      outputs, then their ground truth: two clips, or two folders with a clip for each. A folder
+                             may hold several methods, and the truth; with --gt every path is a method
+        --metrics NAMES      what to measure: names of `oasis metrics`, or FILE.py:FUNCTION for your own, with commas
+                             or spaces between them (default: basic, or blind without ground truth)
         --out PLACE          folder for results, where a stopped run resumes (default: runs/score-METHOD-DATASET, or
                              that with a number if it holds scores of other files); or FILE.csv for one table
+        --table PLACE        FILE.md or FILE.csv for the means of all methods, a row for each
         --align POLICY...    how to compare outputs that do not fit their ground truth, repeatable:
                              - common, the part of each clip that both show (and all methods, if there are several)
                              - resize or resize:width=N,height=N, outputs resampled to the size of the ground truth
@@ -72,7 +75,7 @@ def add(commands: Commands) -> None:
         --lq PATH            low-quality input of the method, for measures such as colour@shift; its hash is recorded
         --names PAIR...      OUTPUT=CLIP for an output that is not named like its clip, such as film=calendar, or
                              '{{clip}}_x4' for all; repeatable
-        --method NAME        name of the method in the results (default: that of the outputs' folder)
+        --method NAME        name of the (first) method in the results (default: that of the outputs' folder)
         [for experts]
         --workers N={available_cpus()}        clips at a time
         --threads N=1        threads of each worker; more of them may change the last digits
@@ -89,8 +92,12 @@ def add(commands: Commands) -> None:
         --arm ARM...        NAME=PATH, what a further variant made; repeatable, and corrected for their number
         --references PATH   good runs of generated videos, a folder for each prompt; BASE is a folder with one new
                             video for each. Says noise, changed, or how many more runs it takes
+        --faults            with --references: put graded faults into good videos, those of BASE or else one reference
+                            of each prompt, and say which of them are caught
         --plan              say how many clips it takes to tell, by how much BASE and FAST vary between clips, or
                             without them published comparisons
+        --lead LEADS        plan for a claimed lead of one method over another, as psnr=0.3,lpips=0.01, and not for "the
+                            same"; without BASE and FAST by how much published upscalers vary
         [either]
         --json              print one JSON object instead of sentences
         --markdown          print a table for a pull request instead of sentences
@@ -130,82 +137,88 @@ def _score(args: argparse.Namespace) -> int:
     Clips are videos or folders of pictures. Outputs that do not fit their ground truth are refused, unless --align says
     how to compare them.
     """
-    from oasis.score import measures
-
     if args.explain:
         from oasis.score.explain import two_tables
 
         agree, lines = two_tables.compare_tables(*map(Path, args.explain))
         print("\n".join(lines))
         return 0 if agree else 1
-    policy = ";".join([*args.align, *_policies_of_short_options(args)])
-    # `--metrics psnr ssim`: the parser takes ssim for a clip
-    measure_names = [
-        text for text in args.clips if args.metrics and not Path(text).exists() and measures.is_measure(text)
-    ]
-    metrics = " ".join([args.metrics, *measure_names]) if args.metrics else None
-    outputs, gt = _outputs_and_truth(
-        [Path(text) for text in args.clips if text not in measure_names], args.outputs, args.gt
+    requests = _score_requests(args)
+
+    from oasis.score import rivals, run, scoring
+    from oasis.score.request import plan_all_methods
+
+    if args.printed:
+        return _explain([plan for request in requests for plan in plan_all_methods(request)], args)
+    if args.table:
+        rivals.check_table_path(args.table)
+    if args.dry_run:
+        planned = scoring.plan_with_folders(requests, args.out, claim=False)
+        _print_notes([plan for plan, _ in planned])
+        print("\n".join(line for plan, folder in planned for line in run.preview(plan, folder)))
+        return 0
+    printer = _ScorePrinter(scoring.table_path(args.out))
+    scored = scoring.score_outputs(
+        *requests,
+        out=args.out,
+        workers=args.workers,
+        engine=args.engine,
+        per_frame=args.per_frame,
+        fetch_weights=args.fetch,
+        on_planned=printer.begin,
+        on_scored=printer.print_method,
     )
+    if len(scored) > 1:
+        print("", *rivals.describe(scored), sep="\n")
+    if args.table:
+        rivals.write_table(scored, args.table)
+        print(args.table)
+    return 0 if all(each.outcome.complete for each in scored) else 1
+
+
+def _score_requests(args: argparse.Namespace) -> "list[ScoreRequest]":
+    """Return a request for each path of outputs; mistakes are found before anything slow is imported."""
+    from oasis.score import measures, own
+
+    def names_a_measure(text: str) -> bool:  # `--metrics psnr ssim`: the parser takes ssim for a clip
+        return bool(args.metrics) and not Path(text).exists() and (measures.is_measure(text) or own.is_own(text))
+
+    policy = ";".join([*args.align, *_policies_of_short_options(args)])
+    metrics = ",".join([args.metrics, *filter(names_a_measure, args.clips)]) if args.metrics else None
+    paths = [Path(text) for text in args.clips if not names_a_measure(text)]
+    places, gt = _outputs_and_truth(paths, args.outputs, args.gt)
     if metrics:
-        measures.parse_names(metrics)
+        measures.parse_names(own.resolve(metrics)[0])
     if args.dataset:
         cards.load(args.dataset)
 
-    from oasis.score import fetch, run
-    from oasis.score.request import ScoreRequest, plan_all_methods
+    from oasis.score.request import ScoreRequest
 
-    method_plans = plan_all_methods(
-        dataclass_from_arguments(
-            ScoreRequest, args, outputs=outputs, gt=gt, metrics=metrics, align=policy, names=tuple(args.names)
-        )
-    )
-    if args.printed:
-        return _explain(method_plans, args)
-    if args.fetch:
-        for line in fetch.download(method_plans[0].measures):
-            print(line, file=sys.stderr)
-    for line in dict.fromkeys(line for method_plan in method_plans for line in method_plan.notes):
+    shared = {"gt": gt, "metrics": metrics, "align": policy, "names": tuple(args.names)}
+    requests = [dataclass_from_arguments(ScoreRequest, args, outputs=place, **shared) for place in places]
+    return requests[:1] + [replace(request, method=None) for request in requests[1:]]
+
+
+def _print_notes(plans: "Sequence[Plan]") -> None:
+    for line in dict.fromkeys(line for plan in plans for line in plan.notes):
         print("note:", line, file=sys.stderr)
-    table = args.out if args.out and args.out.suffix.lower() == ".csv" and not args.out.is_dir() else None
-    if table and len(method_plans) > 1:
-        methods = ", ".join(method_plan.method for method_plan in method_plans)
-        raise ValueError(
-            f"--out is {table}; allowed for several methods ({methods}): a folder, which gets a folder for each"
-        )
-    if args.out and not table:
-        folders = (
-            [args.out / method_plan.method for method_plan in method_plans] if len(method_plans) > 1 else [args.out]
-        )
-    else:
-        made_of = [outputs, gt or args.dataset or ""]
-        folders = [
-            default_folder(f"score-{method_plan.method}-{method_plan.card.name}", made_of, claim=not args.dry_run)
-            for method_plan in method_plans
-        ]
-    if args.dry_run:
-        print(
-            "\n".join(
-                line
-                for method_plan, out in zip(method_plans, folders, strict=True)
-                for line in run.preview(method_plan, out)
-            )
-        )
-        return 0
-    for method_plan, out in zip(method_plans, folders, strict=True):
-        check_file_or_folder(out, folder=True)
-        run.refuse_overwriting(method_plan, out, table)
-    complete = True
-    for method_plan, out in zip(method_plans, folders, strict=True):
-        outcome = run.run(method_plan, out, workers=args.workers, engine=args.engine, per_frame=args.per_frame)
-        print("\n".join([f"{method_plan.method}:"] * (len(method_plans) > 1) + [*outcome.lines]))
-        if table:
-            table.parent.mkdir(parents=True, exist_ok=True)
-            files.write_text(table, outcome.paths[0].read_text(encoding="utf-8"))
-        for path in (table, *outcome.paths) if table else outcome.paths:
-            print(path)
-        complete &= outcome.complete
-    return 0 if complete else 1
+
+
+class _ScorePrinter:
+    """Prints what `oasis score` has found of each method, as soon as it has; `table`: that of --out."""
+
+    def __init__(self, table: Path | None) -> None:
+        self.tables = [table] if table else []
+        self.several = False
+
+    def begin(self, plans: "Sequence[Plan]") -> None:
+        _print_notes(plans)
+        self.several = len(plans) > 1
+
+    def print_method(self, scored: "ScoredMethod") -> None:
+        if self.several:
+            print(f"{scored.plan.method}:")
+        print(*scored.outcome.lines, *self.tables, *scored.outcome.paths, *scored.shared, sep="\n")
 
 
 def _explain(method_plans: "Sequence[Plan]", args: argparse.Namespace) -> int:
@@ -241,21 +254,24 @@ def _scoring_command(args: argparse.Namespace) -> list[str]:
     return [*words, *(["--opencv"] if args.opencv else [])]
 
 
-def _outputs_and_truth(paths: list[Path], outputs: Path | None, gt: Path | None) -> tuple[Path, Path | None]:
+def _outputs_and_truth(paths: list[Path], outputs: Path | None, gt: Path | None) -> tuple[list[Path], Path | None]:
     """Return the outputs and the ground truth, given by option or by position.
 
-    ValueError unless it is one or two paths.
+    ValueError for more than two paths, unless --gt says which is the ground truth.
     """
-    outputs = outputs or (paths.pop(0) if paths else None)
-    gt = gt or (paths.pop(0) if paths else None)
-    if outputs is None:
+    places = [outputs, *paths] if outputs else paths
+    if not places:
         raise ValueError("no outputs are given: oasis score OUTPUTS GT, or oasis score --outputs PATH")
-    if paths:
-        given = ", ".join(map(str, (outputs, gt, *paths)))
-        raise ValueError(f"{given}: allowed are two paths, the outputs and their ground truth")
-    for path in filter(None, (outputs, gt)):
-        existing_path(str(path))
-    return outputs, gt
+    if gt is None and len(places) > 2:
+        raise ValueError(
+            f"{', '.join(map(str, places))}: allowed are two paths, the outputs and their ground truth, or those of "
+            "several methods with --gt TRUTH"
+        )
+    if gt is None and len(places) == 2:
+        gt = places.pop()
+    for path in filter(None, (*places, gt)):
+        existing_path(path)
+    return places, gt
 
 
 def _policies_of_short_options(args: argparse.Namespace) -> list[str]:
@@ -284,71 +300,62 @@ def _verify(args: argparse.Namespace) -> int:
     cannot tell, 3 not comparable; for two score files without --margin or --again 0 comparable, 3 not. With
     --references: 0 noise, 1 changed, 2 too few references.
     """
+    _refuse_mixed_questions(args)
     if args.references:
         return references.verify_references(args)
-    from oasis.score import verdict
+    from oasis.score import verdict, verification
 
-    margins = verdict.parse_margins(args.margin)
+    margin_option = "--lead" if args.lead else "--margin"
+    margins = verdict.parse_margins(args.lead or args.margin, margin_option)
+    planning = args.plan or bool(args.lead)
+    variants = _variants(args)
+    if not variants and planning:
+        return _print_plans(margins, (), args)
+    if args.first is None or not variants:
+        raise ValueError("nothing to compare is given: oasis verify BASE FAST, or oasis verify BASE --arm NAME=PATH")
+    request = verification.VerifyRequest(
+        base=args.first,
+        variants=variants,
+        labels={name: name if args.arm else str(path) for name, path in variants.items()},
+        truth=args.gt,
+        again=args.again,
+        margins=margins,
+        margin_option=margin_option,
+        metrics=args.metrics,
+        align=args.align or "",
+        names=tuple(args.names),
+        out=args.out,
+        workers=args.workers,
+        device=args.device,
+    )
+    comparisons = verification.compare_variants(request)
+    if planning:
+        return _print_plans(margins, comparisons, args)
+    status = verdict.overall_status(comparisons)
+    _print_comparisons(comparisons, status, request.of_videos, args)
+    return status
+
+
+def _refuse_mixed_questions(args: argparse.Namespace) -> None:
+    if args.references and args.lead:
+        raise ValueError("--references compares with good runs alone; leave out --lead")
+    if args.faults and not args.references:
+        raise ValueError("--faults tries the gate of good runs; name them: oasis verify --references FOLDER --faults")
+    if args.lead and args.margin:
+        raise ValueError("--lead and --margin ask different questions; allowed: one of them")
+
+
+def _variants(args: argparse.Namespace) -> dict[str, Path]:
+    """Return what the variants made, by name."""
     arms = dict(map(_parse_arm, args.arm))
     if len(arms) < len(args.arm):
         raise ValueError(f"--arm {' '.join(args.arm)}: a name is given twice; allowed: another name for each")
-    variants = ({"fast": args.second} if args.second else {}) | arms
-    if not variants and args.plan:
-        return _print_plans(verdict.plan_clips(margins), args)
-    if args.first is None or not variants:
-        raise ValueError("nothing to compare is given: oasis verify BASE FAST, or oasis verify BASE --arm NAME=PATH")
-    inputs = {"base": args.first, **variants} | ({"again": args.again} if args.again else {})
-    score_files = {name: path / "scores.csv" if path.is_dir() else path for name, path in inputs.items()}
-    against: verdict.Against = "truth"
-    videos = not all(path.suffix.lower() in (".csv", ".txt") and path.is_file() for path in score_files.values())
-    if videos:
-        from oasis.data import clips
-        from oasis.score import measures
-        from oasis.score.variants import default_measures, score_variants
+    return ({"fast": args.second} if args.second else {}) | arms
 
-        compared = measures.parse_names(args.metrics or default_measures(truth=bool(args.gt)))
-        for name in margins:
-            if not any(name in (each, each.partition("@")[0]) for each in compared):
-                raise ValueError(
-                    f"--margin {name}: not among what is compared ({', '.join(compared)}); name it in --metrics, or "
-                    "fetch its weights first"
-                )
 
-        against = "truth" if args.gt else "repeat" if args.again else "base"
-        if against == "repeat":  # the second run is scored against the first, as the variants are
-            inputs["base"] = inputs.pop("again")
-        score_files = score_variants(
-            inputs,
-            args.gt or args.first,
-            truth=bool(args.gt),
-            metrics=args.metrics,
-            align=args.align or "",
-            out=args.out
-            or default_folder(
-                f"verify-{clips.clip_name(next(iter(variants.values())).resolve())}",
-                [args.first, *variants.values(), *([args.gt] if args.gt else [])],
-            ),
-            workers=args.workers,
-            device=choose_device(args.device),
-            names_of_outputs=tuple(args.names),
-        )
-    comparisons = [
-        verdict.compare_score_files(
-            score_files["base"],
-            score_files[name],
-            score_files.get("again"),
-            names=(str(args.first), name if args.arm else str(path)),
-            margins=margins,
-            against=against,
-            ours=videos,
-            judged=videos or bool(args.margin) or len(inputs) > 2 or any(path.is_dir() for path in inputs.values()),
-            arms=len(variants),
-        )
-        for name, path in variants.items()
-    ]
-    if args.plan:
-        return _print_plans(verdict.plan_clips(margins, comparisons), args)
-    status = verdict.overall_status(comparisons)
+def _print_comparisons(
+    comparisons: "Sequence[Comparison]", status: int, videos: bool, args: argparse.Namespace
+) -> None:
     if args.json:
         records = [comparison.record() for comparison in comparisons]
         print(json.dumps(records[0] if len(records) == 1 else {"status": status, "arms": records}, indent=1))
@@ -358,10 +365,13 @@ def _verify(args: argparse.Namespace) -> int:
         print(verdict_table(comparisons), end="")
     else:
         print("\n".join(line for comparison in comparisons for line in _describe_comparison(comparison, videos)))
-    return status
 
 
-def _print_plans(plans: "Iterable[ClipPlan]", args: argparse.Namespace) -> int:
+def _print_plans(margins: dict[str, float], pilots: "Sequence[Comparison]", args: argparse.Namespace) -> int:
+    """Print how many clips it takes to tell a variant within these margins, or with --lead a lead of their size."""
+    from oasis.score import leads, verdict
+
+    plans: Sequence[object] = leads.plan_leads(margins, pilots) if args.lead else verdict.plan_clips(margins, pilots)
     print(json.dumps([vars(each) for each in plans], indent=1) if args.json else "\n".join(map(str, plans)))
     return 0
 
@@ -390,11 +400,12 @@ def _metrics(args: argparse.Namespace) -> None:
 
     The list has all measures and profiles (named groups of measures), and says whether their weights are here.
     """
-    from oasis.score import listing, measures
+    from oasis.score import listing, measures, own
 
     names = [name for name in args.names if name != "list"]  # `oasis metrics list` works, too
     for name in names:
-        print(*listing.describe(name if name in measures.PROFILES else measures.parse_names(name)[0]), sep="\n")
+        word, _ = own.resolve(name)
+        print(*listing.describe(word if word in measures.PROFILES else measures.parse_names(word)[0]), sep="\n")
     if not names:
         print(*listing.list_measures(), sep="\n")
 
@@ -433,7 +444,6 @@ def _report(args: argparse.Namespace) -> int:
 
 
 def _refuse_overwriting(out: Path, frames: Path) -> None:
-
     leaderboard = out / "leaderboard.csv"
     is_ours = leaderboard.is_file() and records.read_text(leaderboard).startswith("kind,dataset,measure,")
     names = [

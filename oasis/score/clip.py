@@ -23,13 +23,13 @@ from tqdm import tqdm
 from oasis import video
 from oasis.data import builtin, opencv, weights
 from oasis.data.clips import HashingFrames
-from oasis.score import measures, pairing
+from oasis.score import measures, own_meter, pairing
 from oasis.score.align import gate, policy
 from oasis.score.align.inspection import FrameReader, Inspection, measure_alignment
 from oasis.score.align.lag import SketchingFrames
 from oasis.score.align.policy import MATRICES, Matrix, Policy
 from oasis.score.measures import Measure
-from oasis.score.metrics.groups import make_meters
+from oasis.score.metrics.groups import MeterGroup, make_meters
 from oasis.score.metrics.meter import Frame, NoScore, Result, Setting, Unavailable
 from oasis.score.pairing import PairedFrames
 from oasis.score.request import ClipJob, Region
@@ -338,16 +338,24 @@ class _AlignedClips:
             if lq.frames != expected and (frames := sum(1 for _ in lq())) != expected:
                 raise ValueError(f"the input has {frames} frames, the ground truth {expected}")
 
+    def _make_meters(self, setting: Setting) -> tuple[list[MeterGroup], dict[str, Result]]:
+        """Return the meters of the job's measures, and the results of those that have none."""
+        values: dict[str, Result] = {}
+        own_groups = []
+        for name in self.job.measures:
+            with _errors_as_results([name], values):
+                self._check_needs(measures.find(name))
+                if measures.find_own(name):
+                    own_groups.append(MeterGroup((name,), own_meter.make_meter(name, self.job.own, setting)))
+        ours = [name for name in self.job.measures if name not in values and not measures.find_own(name)]
+        groups, refused = make_meters(ours, setting)
+        return groups + own_groups, values | {name: _result_of_error(error) for name, error in refused.items()}
+
     def _measure_all(self) -> tuple[dict[str, Result], dict[str, HashingFrames]]:
         """Return results by measure, and the clips, hashed to their ends."""
         fit, grid, setting = self.fit, self.sizes[1], self.setting()
-        values: dict[str, Result] = {}
         measure_by_name = {name: measures.find(name) for name in self.job.measures}
-        for name, measure in measure_by_name.items():
-            with _errors_as_results([name], values):
-                self._check_needs(measure)
-        groups, refused = make_meters([name for name in measure_by_name if name not in values], setting)
-        values |= {name: _result_of_error(error) for name, error in refused.items()}
+        groups, values = self._make_meters(setting)
 
         frames: dict[str, Iterable[Rgb]] = {name: clip() for name, clip in self.clips.items()}
         sketching: dict[str, SketchingFrames] = {} if self.settled else self._sketching(frames)

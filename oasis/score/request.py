@@ -1,28 +1,24 @@
 """Turns a request for scores into one job per clip."""
 
 import contextlib
-import itertools
-import re
-from collections import defaultdict
-from collections.abc import Collection, Iterator, Mapping
-from dataclasses import dataclass
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Literal, NamedTuple
 
-from oasis.data import cards, clips, layout
+from oasis.data import clips
 from oasis.data.cards import DatasetCard
-from oasis.score import measures
+from oasis.score import measures, own
 from oasis.score.align import policy
 from oasis.score.align.policy import Fit
+from oasis.score.finding import BUILTIN as BUILTIN
+from oasis.score.finding import TRUTH_NAMES as TRUTH_NAMES
+from oasis.score.finding import FoundClips, find_clips_to_score
+from oasis.score.own import OwnMeasure
 from oasis.score.pairing import PairedFrames
-from oasis.video import containers, folders
+from oasis.video import containers
 
-BUILTIN = "built-in"
 Mean = Literal["clips", "frames"]
-TRUTH_NAMES = re.compile(
-    r"(.*[ _-])?(gt|hr|hq|(ground)?truth|original|target|sharp|clean|reference)(mod\d+)?", re.IGNORECASE
-)
-"""Names of ground truth that lies beside other versions of the same clips: GT, val_sharp, ground-truth."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -31,7 +27,8 @@ class ScoreRequest:
 
     `generated`: `gt` are generated videos, too, from which others drift apart, so that nothing is aligned. `opencv`:
     clips are read by OpenCV, as most published scripts do; its colours differ where chroma is stored at half size.
-    `mean`: over clips, or over all frames, whatever clip they are of.
+    `mean`: over clips, or over all frames, whatever clip they are of. `metrics` may name measures of one's own, as
+    `own.resolve` reads them, and those in `functions`.
     """
 
     outputs: Path
@@ -48,6 +45,7 @@ class ScoreRequest:
     mean: Mean = "clips"
     device: str = "cpu"
     threads: int = 1
+    functions: tuple[OwnMeasure, ...] = ()
 
 
 class Region(NamedTuple):
@@ -66,7 +64,7 @@ class ClipJob:
     ground truth; None if there is none, if it is missing (`has_reference`), or if it is `rendered`, as that of built-in
     clips. `lq`: the input of the method, if known. `lengths`: allowed numbers of frames, empty if none is confirmed.
     `native` (columns, rows) and `scale`: the expected size of outputs, for sets without ground truth. `opencv`: as in
-    `ScoreRequest`.
+    `ScoreRequest`. `own`: the measures of one's own among `measures`.
     """
 
     clip: str
@@ -84,6 +82,7 @@ class ClipJob:
     generated: bool
     opencv: bool = False
     regions: tuple[Region | None, ...] | None = None
+    own: tuple[OwnMeasure, ...] = field(default=(), repr=False)  # the text of a job is in the key of all its measures
     device: str
     threads: int
 
@@ -92,7 +91,8 @@ class ClipJob:
 class Plan:
     """A job per clip, in the order of the data set.
 
-    `clips` says how many of the set these are, `notes` are for the user, `caveats` belong beside the numbers.
+    `clips` says how many of the set these are, `notes` are for the user, `left_out` are those of them about
+    clips that are not scored, `caveats` belong beside the numbers.
     """
 
     method: str
@@ -102,7 +102,9 @@ class Plan:
     profile: measures.Profile | None
     clips: str
     notes: tuple[str, ...]
+    left_out: tuple[str, ...] = ()
     caveats: tuple[str, ...] = ()
+    own: tuple[OwnMeasure, ...] = ()
     mean: Mean = "clips"
     device: str
     threads: int
@@ -122,147 +124,78 @@ def plan_all_methods(request: ScoreRequest) -> tuple[Plan, ...]:
 
     ValueError or FileNotFoundError if no clip can be scored.
     """
-    places = [request.outputs, *([request.gt] if request.gt and not request.dataset else [])]
-    pictures = all(map(_holds_pictures, places))  # no clips, such as Set5
-    outputs_by_clip, *truths = (clips.find_clips(place, photos=pictures) for place in places)
-    outputs_by_clip = clips.rename_clips(outputs_by_clip, request.names)
-    truth_by_clip = _truth_among_versions(request, truths[0], outputs_by_clip) if truths else None
-    if request.dataset is None:
-        card = layout.card_of_clip_names(
-            clips.clip_name(places[-1]), truth_by_clip or outputs_by_clip, has_gt=truth_by_clip is not None
-        )
-    else:
-        card = cards.load(request.dataset)
-    reference = dict(truth_by_clip) if truth_by_clip else _find_ground_truth(request, card, outputs_by_clip)
-    input_photos = (
-        clips.rename_clips(clips.find_clips(request.lq, photos=True), request.names)
-        if request.lq and pictures
-        else None
+    metrics, own_measures = own.resolve(request.metrics) if request.metrics else (None, ())
+    request = replace(request, metrics=metrics, functions=own.unique([*request.functions, *own_measures]))
+    found = find_clips_to_score(
+        request.outputs,
+        request.gt,
+        request.lq,
+        dataset=request.dataset,
+        rules=request.names,
+        needs_truth=any(measures.find(name).needs_truth for name in measures.parse_names(metrics or "basic")),
     )
-    input_by_clip = (
-        layout.find_dataset_clips(card, request.lq, "lq", request.names, input_photos).clips if request.lq else {}
-    )
-    metrics = request.metrics or ("blind" if reference is None else "basic")
-    measure_names = measures.parse_names(metrics)
-    policy_of_request = policy.parse_policy(request.align or "none")
-    card_order = {name: number for number, name in enumerate(card.clips.names or ())}
-    names = sorted(
-        card_order or outputs_by_clip if reference is None else reference,
-        key=lambda name: (card_order.get(name, len(card_order)), name),
-    )
-    by_method = {
-        method: layout.find_dataset_clips(card, request.outputs, "outputs", clips_by_name=each)
-        for method, each in _outputs_by_method(outputs_by_clip, names).items()
-    }
-    limited_names = names[: request.limit]
+    return side_by_side([_plan_of_method(request, found, method) for method in found.outputs])
+
+
+def side_by_side(plans: Sequence[Plan]) -> tuple[Plan, ...]:
+    """Return the plans of several methods, whose jobs know the others' outputs if only what all show is scored."""
+    outputs = [{job.clip: job.output for job in each.jobs} for each in plans]
+
+    def with_others(job: ClipJob, number: int) -> ClipJob:
+        if not policy.parse_policy(job.policy).common:
+            return job
+        others = (each.get(job.clip) for place, each in enumerate(outputs) if place != number)
+        return replace(job, others=tuple(filter(None, others)))
+
     return tuple(
-        Plan(
-            method="-".join(filter(None, (request.method, method))) or clips.clip_name(request.outputs),
-            card=card,
-            jobs=tuple(
-                ClipJob(
-                    clip=name,
-                    output=outputs.clips.get(name),
-                    others=tuple(
-                        each.clips[name]
-                        for each in by_method.values()
-                        if policy_of_request.common and each != outputs and name in each.clips
-                    ),
-                    reference=None if reference is None else reference.get(name),
-                    has_reference=reference is not None,
-                    rendered=card.task == BUILTIN,
-                    lq=input_by_clip.get(name),
-                    lengths=() if "clips" in card.uncertain else card.clips.lengths(name),
-                    native=card.size("hr_size", name),
-                    scale=card.scale or 1,
-                    measures=measure_names,
-                    policy=str(policy_of_request),
-                    generated=request.generated,
-                    opencv=request.opencv,
-                    device=request.device,
-                    threads=request.threads,
-                )
-                for name in limited_names
-            ),
-            measures=measure_names,
-            profile=measures.PROFILES.get(" ".join(measures.split_words(metrics))),
-            clips="all" if len(limited_names) == len(names) else f"first {len(limited_names)} of {len(names)}",
-            notes=tuple(_notes(request, outputs, names, input_by_clip)),
-            caveats=tuple(_caveats(request, outputs.clips)),
-            mean=request.mean,
-            device=request.device,
-            threads=request.threads,
-        )
-        for method, outputs in by_method.items()
+        replace(each, jobs=tuple(with_others(job, number) for job in each.jobs)) for number, each in enumerate(plans)
     )
 
 
-def _holds_pictures(place: Path) -> bool:
-    """Return whether a folder, or the first one in it, holds single pictures, and not the frames of a clip."""
-    inner = [each for each in folders.visible_entries(place) if each.is_dir()] if place.is_dir() else []
-    return any(len(clips.photographs_in_folder(each)) > 1 for each in [place, *inner][:2] if each.is_dir())
+def _plan_of_method(request: ScoreRequest, found: FoundClips, method: str) -> Plan:
+    metrics = request.metrics or ("blind" if found.truth is None else "basic")
+    measure_names = measures.parse_names(metrics)
+    names = found.names[: request.limit]
+    left_out = tuple(_notes_on_clips(request, found, method))
+    return Plan(
+        method="-".join(filter(None, (request.method, method))) or clips.clip_name(request.outputs),
+        card=found.card,
+        jobs=tuple(_job_of_clip(request, found, method, name, measure_names) for name in names),
+        measures=measure_names,
+        profile=measures.PROFILES.get(" ".join(measures.split_words(metrics))),
+        clips="all" if names == found.names else f"first {len(names)} of {len(found.names)}",
+        notes=(*_notes_on_measures(request), *left_out),
+        left_out=left_out,
+        caveats=tuple(_caveats(request, found.outputs[method].clips)),
+        own=request.functions,
+        mean=request.mean,
+        device=request.device,
+        threads=request.threads,
+    )
 
 
-def _outputs_by_method(outputs: dict[str, Path], names: Collection[str]) -> dict[str, dict[str, Path]]:
-    """Return the outputs of each method by clip, if they are called METHOD/CLIP or CLIP/METHOD.
-
-    Else all, of a method "".
-    """
-    for place in (0, -1) if outputs.keys().isdisjoint(names) else ():
-        by_method = defaultdict[str, dict[str, Path]](dict)
-        for name, path in outputs.items():
-            parts = name.split("/")
-            method = parts.pop(place)
-            if "/".join(parts) in names:
-                by_method[method]["/".join(parts)] = path
-        if any(one.keys() & other.keys() for one, other in itertools.combinations(by_method.values(), 2)):
-            return by_method
-    return {"": outputs}
-
-
-def _truth_among_versions(
-    request: ScoreRequest, clips_by_name: dict[str, Path], outputs: Mapping[str, Path]
-) -> dict[str, Path]:
-    """Return the ground truth by clip: all clips, or those in `TRUTH_NAMES` beside other versions.
-
-    Examples: CLIP/original beside CLIP/bicubic, truth/CLIP beside blur4/CLIP. If the other versions have outputs, too,
-    all clips are ground truth.
-    """
-    for place in (-1, 0):
-        parts = {name: name.split("/") for name in clips_by_name}
-        kept = {name: "/".join(parts[name]) for name in clips_by_name if TRUTH_NAMES.fullmatch(parts[name].pop(place))}
-        if 0 < len(kept) < len(clips_by_name) and len(set(kept.values())) == len(kept):
-            if any(name in clips_by_name and name not in kept for name in outputs):
-                return clips_by_name
-            whole = not kept.keys().isdisjoint(outputs)
-            return {
-                name if whole else short or clips.clip_name(request.outputs): clips_by_name[name]
-                for name, short in kept.items()
-            }
-    return clips_by_name
-
-
-def _find_ground_truth(
-    request: ScoreRequest, card: DatasetCard, outputs: Mapping[str, Path]
-) -> Mapping[str, Path | None] | None:
-    """Return the ground truth by clip, None for a missing one; None for a set without ground truth."""
-    if card.task == BUILTIN:
-        if request.gt:
-            raise ValueError("--gt has no meaning with the data set builtin, whose ground truth is built in")
-        return dict.fromkeys(card.clips.names or ())
-    if not request.gt:
-        measure_names = measures.parse_names(request.metrics or "basic")
-        if not card.has_gt or not any(measures.find(name).needs_truth for name in measure_names):
-            return None
-    root = request.gt or layout.fetched_ground_truth_folder(card.name)
-    try:
-        located = layout.find_dataset_clips(card, root, "gt")
-        return dict(located.clips) | dict.fromkeys(located.missing)
-    except FileNotFoundError:
-        versions = _truth_among_versions(request, clips.find_clips(root), outputs)
-        if versions.keys().isdisjoint(card.clips.names or ()):
-            raise
-        return {name: versions.get(name) for name in card.clips.names or ()}
+def _job_of_clip(
+    request: ScoreRequest, found: FoundClips, method: str, name: str, measure_names: tuple[str, ...]
+) -> ClipJob:
+    card = found.card
+    return ClipJob(
+        clip=name,
+        output=found.outputs[method].clips.get(name),
+        reference=None if found.truth is None else found.truth.get(name),
+        has_reference=found.truth is not None,
+        rendered=card.task == BUILTIN,
+        lq=found.inputs.get(name),
+        lengths=() if "clips" in card.uncertain else card.clips.lengths(name),
+        native=card.size("hr_size", name),
+        scale=card.scale or 1,
+        measures=measure_names,
+        policy=str(policy.parse_policy(request.align or "none")),
+        generated=request.generated,
+        opencv=request.opencv,
+        own=request.functions,
+        device=request.device,
+        threads=request.threads,
+    )
 
 
 def _caveats(request: ScoreRequest, outputs: Mapping[str, Path]) -> Iterator[str]:
@@ -284,18 +217,23 @@ def has_coarse_chroma(path: Path) -> bool:
     return False
 
 
-def _notes(request: ScoreRequest, outputs: layout.DatasetClips, names: list[str], inputs: Collection[str]) -> list[str]:
-    short = {
-        word: measures.parse_names(word)
-        for word in measures.split_words(request.metrics or "")
-        if "@" not in word and word not in measures.PROFILES
-    }
+def _notes_on_measures(request: ScoreRequest) -> Iterator[str]:
+    for word in dict.fromkeys(measures.split_words(request.metrics or "")):
+        if "@" not in word and word not in measures.PROFILES:
+            (name,) = measures.parse_names(word)
+            yield f"{word} means {name}: {measures.find(name).what}"
+    for each in request.functions:
+        yield f"{each.name} is {measures.find(each.name).what}"
+
+
+def _notes_on_clips(request: ScoreRequest, found: FoundClips, method: str) -> Iterator[str]:
+    outputs = found.outputs[method]
     differing = [
+        (request.outputs, "not scored, they are the ground truth or the input", found.no_outputs),
         (request.outputs, "not scored, no clips of the data set", sorted(outputs.extra)),
-        (request.outputs, "without an output", [name for name in names if name not in outputs.clips]),
-        (request.lq, "without an input", [name for name in names if request.lq and name not in inputs]),
+        (request.outputs, "without an output", [name for name in found.names if name not in outputs.clips]),
+        (request.lq, "without an input", [name for name in found.names if request.lq and name not in found.inputs]),
     ]
-    return [
-        *(f"{word} means {name}: {measures.find(name).what}" for word, (name,) in short.items()),
-        *(f"{place}: {what}: {', '.join(clip_names)}" for place, what, clip_names in differing if clip_names),
-    ]
+    for place, what, names in differing:
+        if names:
+            yield f"{place}: {what}: {', '.join(names)}"

@@ -5,7 +5,7 @@ import importlib.metadata
 import platform
 import warnings
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import asdict, dataclass, fields, replace
+from dataclasses import asdict, dataclass, field, fields, replace
 from pathlib import Path
 from typing import Any
 
@@ -17,8 +17,9 @@ from oasis.data import weights
 from oasis.files import cells, tables
 from oasis.files.tables import Score
 from oasis.runs import dist
-from oasis.score import clip, listing, measures, pairing, summary
+from oasis.score import clip, listing, measures, own_meter, pairing, summary
 from oasis.score.clip import ClipFacts, ClipScores
+from oasis.score.comparability import shorten_list
 from oasis.score.metrics import groups
 from oasis.score.metrics.meter import Result
 from oasis.score.request import ClipJob, Plan, Region
@@ -31,12 +32,15 @@ PACKAGES = ("av", "lpips", "numpy", "opencv-python-headless", "pillow", "pyiqa",
 class ScoreOutcome:
     """The files that a run wrote and the lines that it prints.
 
-    `complete` if every measure has a value for every clip.
+    `complete` if every measure has a value for every clip. `scores`: the rows of scores.csv, `means` those of
+    summary.csv with their intervals.
     """
 
     lines: tuple[str, ...]
     paths: tuple[Path, ...]
     complete: bool
+    scores: tuple[Score, ...] = ()
+    means: tuple[summary.MeasureMean, ...] = field(default=(), compare=False)  # NaN equals nothing
 
 
 def run(
@@ -201,7 +205,7 @@ class _RunState:
         )
         rows = ((name, *asdict(clip_scores.facts).values()) for name, clip_scores in self._scored_clips())
         files.write_text(
-            self.out / "clips.csv", cells.csv_of_rows(("clip", *(field.name for field in fields(ClipFacts))), rows)
+            self.out / "clips.csv", cells.csv_of_rows(("clip", *(each.name for each in fields(ClipFacts))), rows)
         )
         if self.per_frame:
             frames = cells.csv_of_rows(("method", "dataset", "clip", "measure", "frame", "value"), self._frames())
@@ -252,17 +256,24 @@ class _RunState:
                 **self.machine,
             },
             **self.protocol,
+            **({"own": {each.name: each.sha256 for each in self.plan.own}} if self.plan.own else {}),
         }
 
     def done(self) -> ScoreOutcome:
         """Return the outcome for the user."""
         scores = list(self.scores())
         parts = [(name, clip_scores.facts.alignment.partition("; ")[0]) for name, clip_scores in self._scored_clips()]
+        means = self._measure_means(scores)
+        if self.plan.mean == "clips":
+            means = summary.with_intervals(means, scores)
         return ScoreOutcome(
+            scores=tuple(scores),
+            means=tuple(means),
             lines=(
-                *summary.format_means(self._measure_means(scores)),
+                *summary.format_means(means),
                 *(f"{name}: {compared}" for name, compared in parts if compared.endswith(pairing.BY_NAME)),
                 *(f"{score.clip}: {score.reason}" for score in scores if score.status == "ok" and score.reason),
+                *_say_copies_of_truth(scores),
                 *self.plan.caveats,
             ),
             paths=tuple(self.out / name for name in FILES[: 3 + self.per_frame]),
@@ -288,15 +299,23 @@ class _RunState:
     def _record_key(self, job: ClipJob, name: str) -> str:
         """Return the key of a stored record: a hash of everything that its value depends on."""
         measure = measures.find(name)
+        module = own_meter.__name__ if measures.find_own(name) else groups.module_of(name)
         return runs.hash_of_values(
             measure=name,
             version=measure.version,
             weights={weight: self.protocol["weights"][weight] for weight in measure.weights},
             job=repr(replace(job, output=None, others=(), regions=None, reference=None, lq=None, measures=())),
             hashes=self.hashes[job.clip],
-            code=_hash_of_code(clip.__name__, groups.module_of(name)),
+            code=_hash_of_code(clip.__name__, module),
+            own=[each.sha256 for each in job.own if each.name == name],
             machine=self.machine,
         )
+
+
+def _say_copies_of_truth(scores: Sequence[Score]) -> Iterator[str]:
+    copies = {row.clip for row in scores if row.output_sha256 and row.output_sha256 == row.reference_sha256}
+    if copies:
+        yield f"{shorten_list(copies)}: the output is a copy of its ground truth, pixel for pixel"
 
 
 @functools.cache

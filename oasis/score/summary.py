@@ -1,8 +1,9 @@
 """Means over clips, each with the number of clips."""
 
+import math
 import statistics
-from collections.abc import Iterable
-from dataclasses import dataclass
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, replace
 
 from oasis.files import tables
 from oasis.files.tables import Score
@@ -11,13 +12,22 @@ from oasis.score import measures
 
 @dataclass(frozen=True, kw_only=True)
 class MeasureMean:
-    """The mean of one measure over the clips that have a value; None if none has."""
+    """The mean of one measure over the clips that have a value; None if none has.
+
+    `low`, `high`: its 95 % interval, NaN unless `with_intervals` found one.
+    """
 
     measure: str
     mean: float | None
     n_ok: int
     n_expected: int
     reason: str
+    low: float = math.nan
+    high: float = math.nan
+
+    def format(self) -> str:
+        """Return the mean with the digits of its measure, "-" if there is none."""
+        return "-" if self.mean is None else f"{self.mean:.{measures.find(self.measure).digits}f}"
 
 
 def mean_of_measures(
@@ -33,14 +43,32 @@ def mean_of_measures(
     return [_mean_of_measure(name, rows, clip_digits, by_frames) for name, rows in groups.items()]
 
 
-def format_means(measure_means: Iterable[MeasureMean]) -> list[str]:
+def with_intervals(means: Iterable[MeasureMean], scores: Sequence[Score]) -> list[MeasureMean]:
+    """Return means over clips with their intervals, which are the leaderboard's, but end where a measure does."""
+    import pandas as pd  # these take a second to import
+
+    from oasis.score import intervals
+
+    found = []
+    for mean in means:
+        by_clip = {row.clip: row.value for row in scores if row.measure == mean.measure and row.value is not None}
+        if len(by_clip) >= intervals.LEAST_CLIPS:
+            _, low, high = intervals.mean_with_interval(pd.Series(by_clip))
+            least, most = measures.find(mean.measure).bounds
+            mean = replace(mean, low=max(low, least), high=min(high, most))
+        found.append(mean)
+    return found
+
+
+def format_means(measure_means: Sequence[MeasureMean]) -> list[str]:
     """Return the means as text for people."""
-    rows = [("measure", "mean", "clips", "unit", "better", "people agree", "among good methods")]
+    rows = [("measure", "mean", "95 % interval", "clips", "unit", "better", "people agree", "among good methods")]
     for m in measure_means:
         measure = measures.find(m.measure)
-        value = "-" if m.mean is None else f"{m.mean:.{measure.digits}f}"
+        interval = "-" if math.isnan(m.low) else f"{m.low:.{measure.digits}f} to {m.high:.{measure.digits}f}"
         clips = f"{m.n_ok}/{m.n_expected}"
-        rows.append((m.measure, value, clips, measure.unit or "-", measure.better, *measure.agreement_cells))
+        unit = measure.unit or "-"
+        rows.append((m.measure, m.format(), interval, clips, unit, measure.better, *measure.agreement_cells))
     return tables.align_columns(rows) + [f"{m.measure}: {m.reason}" for m in measure_means if m.reason]
 
 

@@ -7,7 +7,9 @@ from pathlib import Path
 
 from oasis.data import clips
 from oasis.score import listing, measures, pairing, run
-from oasis.score.request import ScoreRequest, plan
+from oasis.score.own import OwnMeasure
+from oasis.score.request import Plan, ScoreRequest, plan, side_by_side
+from oasis.score.scoring import keeping_other_runs
 
 
 def default_measures(*, truth: bool) -> str:
@@ -27,12 +29,14 @@ def score_variants(
     workers: int,
     device: str,
     names_of_outputs: tuple[str, ...] = (),
+    functions: tuple[OwnMeasure, ...] = (),
 ) -> dict[str, Path]:
     """Return a score file for each of the `outputs`, by name, written below `out`.
 
     The `reference` is a ground `truth`, or else the base: generated videos drift apart, so nothing is aligned but what
     `align` says in numbers. Clips that none has are left out; ValueError for one that only some have.
     `names_of_outputs`: rules for `clips.rename_clips`, if names alone do not tell which clips belong together.
+    `functions`: as in `ScoreRequest`.
     """
     names = metrics or default_measures(truth=truth)
     plans = {}
@@ -43,6 +47,7 @@ def score_variants(
             lq=None if truth else reference,
             names=names_of_outputs or _guess_naming_rules(path, reference),
             metrics=names,
+            functions=functions,
             method=name,
             align=align or ("" if truth else "as-is"),
             generated=not truth,
@@ -50,23 +55,23 @@ def score_variants(
         )
         method_plan = plan(request)
         plans[name] = replace(method_plan, jobs=tuple(job for job in method_plan.jobs if job.output))
-    paths = {name: {job.clip: job.output for job in method_plan.jobs} for name, method_plan in plans.items()}
-    for name, path in outputs.items():
-        if missing := set().union(*paths.values()) - paths[name].keys():
-            raise ValueError(
-                f"{path}: no video for {', '.join(sorted(missing))}; only clips that all folders have can be compared"
-            )
-        run.refuse_overwriting(plans[name], out / name, any_scores=True)
+    _refuse_missing_clips(plans, outputs)
     for name, method_plan in plans.items():
-        if "common" in align:
-            others = [each for other, each in paths.items() if other != name]
-            jobs = (
-                replace(job, others=tuple(filter(None, (each[job.clip] for each in others))))
-                for job in method_plan.jobs
-            )
-            method_plan = replace(method_plan, jobs=tuple(jobs))
-        run.run(method_plan, out / name, workers=workers)
+        run.refuse_overwriting(method_plan, out / name, any_scores=True)
+    for name, method_plan in zip(plans, side_by_side(list(plans.values())), strict=True):
+        with keeping_other_runs(out / name):
+            run.run(method_plan, out / name, workers=workers)
     return {name: out / name / "scores.csv" for name in outputs}
+
+
+def _refuse_missing_clips(plans: Mapping[str, Plan], outputs: Mapping[str, Path]) -> None:
+    every = {job.clip for each in plans.values() for job in each.jobs}
+    for name, each in plans.items():
+        if missing := every - {job.clip for job in each.jobs}:
+            raise ValueError(
+                f"{outputs[name]}: no video for {', '.join(sorted(missing))}; only clips that all folders have can be "
+                "compared"
+            )
 
 
 def _guess_naming_rules(outputs: Path, truth: Path) -> tuple[str, ...]:

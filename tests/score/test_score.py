@@ -277,10 +277,10 @@ def test_two_paths_and_short_names_are_enough(
     assert "psnr means psnr@y" in said.err and "ssim means ssim@y" in said.err and "3/3" in said.out
 
 
-@pytest.mark.parametrize("words", [[], ["a", "b", "c"], ["a", "b", "--gt", "c"]])
+@pytest.mark.parametrize("words", [[], ["a", "b", "c"], ["a", "b", "--outputs", "c"]])
 def test_paths_that_are_missing_or_too_many_are_refused(capsys: pytest.CaptureFixture[str], words: list[str]) -> None:
     assert main(["score", *words]) == 2
-    assert capsys.readouterr().err.strip().endswith(("outputs and their ground truth", "--outputs PATH"))
+    assert capsys.readouterr().err.strip().endswith(("several methods with --gt TRUTH", "--outputs PATH"))
 
 
 @pytest.mark.parametrize(

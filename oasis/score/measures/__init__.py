@@ -192,6 +192,30 @@ def boundary_sizes(name: str) -> tuple[int, ...]:
     return tuple(int(text) for text in match.groups() if text) if match else ()
 
 
+def find_own(name: str) -> Measure | None:
+    """Return a measure of one's own (`oasis.score.own`) by what its name says, None for other names.
+
+    NAME@own scores each frame against the truth, and higher is better; -blind, -clip and -lower say otherwise.
+    """
+    match = re.fullmatch(r"([a-z0-9_]+)@own(-blind)?(-clip)?(-lower)?", name)
+    if match is None:
+        return None
+    label, blind, whole_clip, lower = match.groups()
+    better: Better = "lower" if lower else "higher"
+    how = "of the whole clip" if whole_clip else "its mean over frames"
+    advice = "" if lower else f" (else set {label}.lower_better = True)"
+    return Measure(
+        name=name,
+        label=label,
+        better=better,
+        needs="nothing" if blind else "reference",
+        what=f"a function of one's own, {how}; {better} is better{advice}",
+        source="its author",
+        licence="its author's",
+        single_frames=not whole_clip,
+    )
+
+
 LISTED_BOUNDARIES = ("boundary@chunk-8", "boundary@chunk-13", "boundary@tile-160x288", "boundary@cut")
 """The ones in lists of measures; other sizes work, too. 13 and 160x288 are the strides of `oasis upscale` at x4."""
 MEASURES = _MEASURES_OF_FILE | {each.name: each for each in filter(None, map(find_boundary, LISTED_BOUNDARIES))}
@@ -213,6 +237,8 @@ def find(name: str) -> Measure:
     end, `-3f` takes frames 0, 50 and 99 (RealBasicVSR's rule for VideoLQ). `boundary@chunk-N` and `boundary@tile-HxW`
     take any sizes. ValueError for an unknown name.
     """
+    if own := find_own(name):
+        return own
     base, crop, pooled, frames = split_name(name)
     measure = MEASURES.get(base) or find_boundary(base)
     if measure is None:

@@ -1,4 +1,5 @@
 import io
+import shutil
 import tarfile
 from pathlib import Path
 
@@ -67,8 +68,9 @@ def test_ground_truth_is_put_where_commands_look(
     assert main(["datasets", "check", "vid4"]) == 0
     assert main(["datasets", "prepare", "vid4", str(tmp_path / "out")]) == 0
     assert sorted(path.name for path in (tmp_path / "out" / "lq").iterdir()) == ["calendar", "city"]
-    outputs = layout.fetched_ground_truth_folder("vid4")
-    assert layout.fetched_ground_truth_folder("vid4-bd") == outputs
+    truth = layout.fetched_ground_truth_folder("vid4")
+    assert layout.fetched_ground_truth_folder("vid4-bd") == truth
+    outputs = shutil.copytree(truth, tmp_path / "copy")
     arguments = ["--outputs", str(outputs), "--dataset", "vid4", "--metrics", "psnr@pyiqa", "--workers", "1"]
     assert main(["score", *arguments, "--out", str(tmp_path / "scores")]) == 0
     assert "80.00" in capsys.readouterr().out  # psnr@pyiqa of equal frames

@@ -1,0 +1,52 @@
+"""What `oasis.evaluate` and `oasis.verify` share: their arguments, and care for the program that calls them."""
+
+import contextlib
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from typing import Any
+
+from oasis.score import own
+
+Metric = str | Callable[..., Any]
+Metrics = Metric | Sequence[Metric] | Mapping[str, Callable[..., Any]]
+
+
+def parse_metrics(metrics: Metrics | None, workers: int) -> tuple[str | None, tuple[own.OwnMeasure, ...]]:
+    """Return measures as `ScoreRequest` takes them: their names as a text, and those that are functions in memory."""
+    if metrics is None:
+        return None, ()
+    if isinstance(metrics, Mapping):
+        given: list[str | own.OwnMeasure] = [own.of_function(each, name) for name, each in metrics.items()]
+    else:
+        listed = [metrics] if isinstance(metrics, str) or callable(metrics) else metrics
+        given = [own.of_function(each) if callable(each) else str(each) for each in listed]
+    if not given:
+        raise ValueError('metrics is empty; allowed: names of `oasis metrics`, such as ["psnr", "ssim"]')
+    functions = own.unique(each for each in given if isinstance(each, own.OwnMeasure))
+    if functions and workers > 1:
+        raise ValueError(f'workers is {workers}; allowed with a function in memory: 1, with "FILE.py:FUNCTION" more')
+    return ",".join(each if isinstance(each, str) else each.name for each in given), functions
+
+
+def choose_device(name: str | None) -> str:
+    """Return the device to use, by default CUDA if there is one; ValueError for one that is not there."""
+    import torch
+
+    present = ["cpu", "cuda"] if torch.cuda.is_available() else ["cpu"]
+    if str(name) == "cuda" and "cuda" not in present:
+        raise ValueError("--device is cuda, but torch finds no CUDA device; allowed here: cpu")
+    if name is not None and str(name) not in present:
+        raise ValueError(f"device is {name!r}; allowed here: {', '.join(present)}")
+    return str(name or present[-1])
+
+
+@contextlib.contextmanager
+def undisturbed_torch() -> Iterator[None]:
+    """Give the caller its threads and random numbers back: scoring takes one thread, and builds networks."""
+    import torch
+
+    threads = torch.get_num_threads()
+    try:
+        with torch.random.fork_rng(devices=[]):
+            yield
+    finally:
+        torch.set_num_threads(threads)

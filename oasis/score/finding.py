@@ -1,0 +1,177 @@
+"""Finds out which files are outputs of which method, which their ground truth, and which their input."""
+
+import itertools
+import re
+from collections import defaultdict
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+from oasis.data import cards, clips, layout
+from oasis.data.cards import DatasetCard
+from oasis.video import folders
+
+BUILTIN = "built-in"
+TRUTH_NAMES = re.compile(
+    r"(.*[ _-])?(gt|hr|hq|(ground)?truth|original|target|sharp|clean|reference)(mod\d+)?", re.IGNORECASE
+)
+"""Names of ground truth that lies beside other versions of the same clips: GT, val_sharp, ground-truth."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class FoundClips:
+    """The clips of a data set, whose `names` are in its order.
+
+    `outputs`: by method, which is "" if the place holds one. `truth`: None for a missing clip, or if there is none at
+    all. `no_outputs`: names of clips that lie among the outputs, but are the ground truth or the input.
+    """
+
+    card: DatasetCard
+    names: list[str]
+    outputs: dict[str, layout.DatasetClips]
+    truth: Mapping[str, Path | None] | None
+    inputs: Mapping[str, Path]
+    no_outputs: list[str]
+
+
+def find_clips_to_score(
+    outputs: Path, gt: Path | None, lq: Path | None, *, dataset: str | None, rules: Sequence[str], needs_truth: bool
+) -> FoundClips:
+    """Return the clips at the places of a `ScoreRequest`; ValueError or FileNotFoundError if none can be scored.
+
+    `rules` rename outputs and inputs. `needs_truth`: whether that of a `dataset` is looked for, if `gt` names none.
+    """
+    own_truth = None if dataset else gt
+    pictures = _are_single_pictures(outputs, own_truth)
+    present = clips.rename_clips(clips.find_clips(outputs, photos=pictures), rules)
+    truth: Mapping[str, Path | None] | None = None
+    if own_truth:
+        beside = {} if own_truth.resolve() == outputs.resolve() else present
+        truth = _truth_among_versions(clips.find_clips(own_truth, photos=pictures), beside, outputs)
+    if dataset:
+        card = cards.load(dataset)
+        truth = _truth_of_dataset(card, gt, present, outputs, needs_truth)
+    else:
+        card = layout.card_of_clip_names(clips.clip_name(gt or outputs), truth or present, has_gt=gt is not None)
+    inputs = _find_inputs(card, lq, rules, pictures) if lq else {}
+    names = _in_order_of_card(card, (card.clips.names or present) if truth is None else truth)
+    of_one_clip = truth is not None and len(names) == 1 and len(present) > 1
+    made = _without_given_clips(present, truth or {}, inputs, of_one_clip)
+    by_method = _outputs_by_method(made, names, of_one_clip=of_one_clip, among_others=made != present)
+    return FoundClips(
+        card=card,
+        names=names,
+        outputs={
+            method: layout.find_dataset_clips(card, outputs, "outputs", clips_by_name=each)
+            for method, each in by_method.items()
+        },
+        truth=truth,
+        inputs=inputs,
+        no_outputs=[name for name in present if name not in made],
+    )
+
+
+def _are_single_pictures(outputs: Path, truth: Path | None) -> bool:
+    """Return whether each picture is a clip of its own, as in Set5, or where several methods made one picture."""
+    if truth is not None and truth.is_file():
+        return folders.is_picture(truth) and outputs.is_dir() and len(clips.photographs_in_folder(outputs)) > 1
+    return _holds_pictures(outputs) and (truth is None or _holds_pictures(truth))
+
+
+def _holds_pictures(place: Path) -> bool:
+    """Return whether a folder, or the first one in it, holds single pictures, and not the frames of a clip."""
+    inner = [each for each in folders.visible_entries(place) if each.is_dir()] if place.is_dir() else []
+    return any(len(clips.photographs_in_folder(each)) > 1 for each in [place, *inner][:2] if each.is_dir())
+
+
+def _find_inputs(card: DatasetCard, lq: Path, rules: Sequence[str], pictures: bool) -> Mapping[str, Path]:
+    photos = clips.rename_clips(clips.find_clips(lq, photos=True), rules) if pictures else None
+    return layout.find_dataset_clips(card, lq, "lq", rules, photos).clips
+
+
+def _in_order_of_card(card: DatasetCard, names: Iterable[str]) -> list[str]:
+    order = {name: number for number, name in enumerate(card.clips.names or ())}
+    return sorted(names, key=lambda name: (order.get(name, len(order)), name))
+
+
+def _without_given_clips(
+    present: dict[str, Path], truth: Mapping[str, Path | None], inputs: Mapping[str, Path], of_one_clip: bool
+) -> dict[str, Path]:
+    """Return clips without those that were given as ground truth or input, unless there is nothing else.
+
+    Among versions `of_one_clip`, one that is called like the truth, and as truths are, is a copy of it.
+    """
+    places = {path.resolve() for path in (*truth.values(), *inputs.values()) if path}
+    copies = set(filter(TRUTH_NAMES.fullmatch, truth)) if of_one_clip else set()
+    made = {name: path for name, path in present.items() if path.resolve() not in places and name not in copies}
+    return made or present
+
+
+def _outputs_by_method(
+    outputs: dict[str, Path], names: Sequence[str], *, of_one_clip: bool, among_others: bool
+) -> dict[str, dict[str, Path]]:
+    """Return the outputs of each method by clip, if they are called METHOD/CLIP, CLIP/METHOD or, `of_one_clip`, METHOD.
+
+    Else all, of a method "". `among_others`: the truth or the input lies beside them, so that one method is enough.
+    """
+    if not outputs.keys().isdisjoint(names):
+        return {"": outputs}
+    for place in (0, -1):
+        by_method = _split_off_methods(outputs, set(names), place)
+        share_clips = any(one.keys() & two.keys() for one, two in itertools.combinations(by_method.values(), 2))
+        if share_clips or (by_method and among_others):
+            return by_method
+    if of_one_clip:
+        return {name.replace("/", "-"): {names[0]: path} for name, path in outputs.items()}
+    return {"": outputs}
+
+
+def _split_off_methods(outputs: dict[str, Path], names: Collection[str], place: int) -> dict[str, dict[str, Path]]:
+    """Return outputs by the part of their name at `place`, where the rest is the name of a clip."""
+    by_method = defaultdict[str, dict[str, Path]](dict)
+    for name, path in outputs.items():
+        parts = name.split("/")
+        method = parts.pop(place)
+        if "/".join(parts) in names:
+            by_method[method]["/".join(parts)] = path
+    return by_method
+
+
+def _truth_among_versions(versions: dict[str, Path], outputs: Collection[str], folder: Path) -> dict[str, Path]:
+    """Return the ground truth by clip: all clips, or those in `TRUTH_NAMES` beside other versions.
+
+    Examples: CLIP/original beside CLIP/bicubic, truth/CLIP beside blur4/CLIP. If the other versions have `outputs`,
+    too, all clips are ground truth. A clip without another name has that of the outputs' `folder`.
+    """
+    for place in (-1, 0):
+        parts = {name: name.split("/") for name in versions}
+        kept = {name: "/".join(parts[name]) for name in versions if TRUTH_NAMES.fullmatch(parts[name].pop(place))}
+        if not 0 < len(kept) < len(versions) or len(set(kept.values())) < len(kept):
+            continue
+        if any(name in versions and name not in kept for name in outputs):
+            return versions
+        if not kept.keys().isdisjoint(outputs):
+            return {name: versions[name] for name in kept}
+        return {short or clips.clip_name(folder): versions[name] for name, short in kept.items()}
+    return versions
+
+
+def _truth_of_dataset(
+    card: DatasetCard, gt: Path | None, outputs: Collection[str], folder: Path, needs_truth: bool
+) -> Mapping[str, Path | None] | None:
+    """Return the ground truth by clip, None for a missing one; None for a set without ground truth."""
+    if card.task == BUILTIN:
+        if gt:
+            raise ValueError("--gt has no meaning with the data set builtin, whose ground truth is built in")
+        return dict.fromkeys(card.clips.names or ())
+    if not gt and not (card.has_gt and needs_truth):
+        return None
+    root = gt or layout.fetched_ground_truth_folder(card.name)
+    try:
+        located = layout.find_dataset_clips(card, root, "gt")
+        return dict(located.clips) | dict.fromkeys(located.missing)
+    except FileNotFoundError:
+        versions = _truth_among_versions(clips.find_clips(root), outputs, folder)
+        if versions.keys().isdisjoint(card.clips.names or ()):
+            raise
+        return {name: versions.get(name) for name in card.clips.names or ()}

@@ -1,0 +1,70 @@
+"""Methods that were scored side by side, in one table: a row for each, a column for each measure."""
+
+import re
+from collections.abc import Sequence
+from pathlib import Path
+
+from oasis import files
+from oasis.files import cells, tables
+from oasis.score import leads, measures
+from oasis.score.scoring import ScoredMethod
+from oasis.score.summary import MeasureMean
+
+_HEADERS = {".csv": "method,dataset,", ".md": "| method | dataset |"}
+"""How the files that `write_table` writes begin, by suffix."""
+
+
+def describe(scored: Sequence[ScoredMethod]) -> list[str]:
+    """Return the table of several methods, and for each measure who leads and whether the clips carry that."""
+    lines = tables.align_columns([[row[0], *row[2:]] for row in _rows(scored)], right=True)
+    if scored[0].plan.mean == "clips":  # which the rule for leads is about
+        lines += leads.describe_leads({each.plan.method: each.outcome.paths[0] for each in scored})
+    return lines
+
+
+def check_table_path(path: Path) -> None:
+    """ValueError unless `write_table` knows the suffix, and would replace nothing but such a table."""
+    header = _HEADERS.get(path.suffix.lower())
+    if header is None:
+        raise ValueError(f"--table is {path}; allowed: a file that ends in .csv or .md")
+    files.check_file_or_folder(path, folder=False)
+
+    def is_such_a_table(path: Path) -> bool:
+        first = path.read_text(encoding="utf-8", errors="replace").partition("\n")[0]
+        return first.startswith(header) and "@" in first
+
+    files.refuse_overwriting([path], may_replace=is_such_a_table)
+
+
+def write_table(scored: Sequence[ScoredMethod], path: Path) -> None:
+    """Write the table as Markdown, or as CSV with all digits, where a mean that lacks clips is left empty."""
+    header, *rows = _rows(scored)
+    path.parent.mkdir(parents=True, exist_ok=True)
+    if path.suffix.lower() == ".md":
+        lines = [header, ["---", "---", *["---:"] * (len(header) - 2)], *([*map(_escape, row)] for row in rows)]
+        files.write_text(path, "".join(f"| {' | '.join(line)} |\n" for line in lines))
+        return
+    values = [[each.plan.method, each.plan.card.name, *map(_whole_mean, each.outcome.means)] for each in scored]
+    files.write_text(path, cells.csv_of_rows(["method", "dataset", *scored[0].plan.measures], values))
+
+
+def _rows(scored: Sequence[ScoredMethod]) -> list[list[str]]:
+    arrows = {"higher": " ↑", "lower": " ↓"}
+    columns = [name + arrows.get(measures.find(name).better, "") for name in scored[0].plan.measures]
+    rows = [[each.plan.method, each.plan.card.name, *map(_cell, each.outcome.means)] for each in scored]
+    return [["method", "dataset", *columns], *rows]
+
+
+def _whole_mean(mean: MeasureMean) -> float | None:
+    return mean.mean if mean.n_ok == mean.n_expected else None
+
+
+def _cell(mean: MeasureMean) -> str:
+    if mean.n_ok in (0, mean.n_expected):
+        return mean.format()
+    return f"{mean.format()} ({mean.n_ok} of {mean.n_expected} clips)"
+
+
+def _escape(text: str) -> str:
+    """Return a text that Markdown shows as it is: names of methods are those of files."""
+    return re.sub(r"([\\`*_{}\[\]<>|~#!&])", r"\\\1", " ".join(text.split()))

@@ -1,0 +1,182 @@
+"""Scores outputs from the request to the rows: what `oasis score`, `oasis verify` and `oasis.evaluate` call."""
+
+import contextlib
+import itertools
+import sys
+from collections import Counter
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass, replace
+from pathlib import Path
+
+from tqdm import tqdm
+
+from oasis import files
+from oasis.files import tables
+from oasis.files.tables import Score
+from oasis.runs import dist
+from oasis.runs.places import default_folder
+from oasis.score import fetch, run, sharing
+from oasis.score.request import Plan, ScoreRequest, plan_all_methods, side_by_side
+
+EARLIER = "earlier"
+"""The folder, beside the tables, in which those of other runs lie by number."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class ScoredMethod:
+    """What was scored of one method; `outcome` has its rows and means, `shared` are the files of `sharing`."""
+
+    plan: Plan
+    folder: Path
+    outcome: run.ScoreOutcome
+    shared: tuple[Path, ...]
+
+
+def score_outputs(
+    *requests: ScoreRequest,
+    out: Path | None = None,
+    workers: int = 1,
+    engine: dist.Engine = "local",
+    per_frame: bool = False,
+    fetch_weights: bool = False,
+    on_planned: Callable[[Sequence[Plan]], object] = lambda plans: None,
+    on_scored: Callable[[ScoredMethod], object] = lambda scored: None,
+) -> list[ScoredMethod]:
+    """Score all methods of the requests side by side, and return their rows; a stopped run goes on.
+
+    `out`: a folder, which gets one for each of several methods, or FILE.csv for a copy of one method's scores.csv; by
+    default a folder in runs/. `on_planned` is called before the work, `on_scored` after each method. ValueError or
+    FileNotFoundError if nothing can be scored; a clip that cannot is a row with the reason.
+    """
+    planned = plan_with_folders(requests, out, claim=True)
+    table = table_path(out)
+    for plan, folder in planned:
+        files.check_file_or_folder(folder, folder=True)
+        run.refuse_overwriting(plan, folder, table)
+    if fetch_weights:
+        for line in fetch.download(planned[0][0].measures):
+            _say(line)
+    on_planned([plan for plan, _ in planned])
+    results = []
+    for plan, folder in planned:
+        with keeping_other_runs(folder, table, per_frame=per_frame):
+            sharing.remove_results(folder)
+            outcome = run.run(plan, folder, workers=workers, engine=engine, per_frame=per_frame)
+            if table:
+                table.parent.mkdir(parents=True, exist_ok=True)
+                files.write_text(table, outcome.paths[0].read_text(encoding="utf-8"))
+        shared = sharing.write_results(plan, outcome, folder)
+        results.append(ScoredMethod(plan=plan, folder=folder, outcome=outcome, shared=shared))
+        on_scored(results[-1])
+    return results
+
+
+def table_path(out: Path | None) -> Path | None:
+    """Return `out` if it names a table, and not a folder."""
+    return out if out and out.suffix.lower() == ".csv" and not out.is_dir() else None
+
+
+def plan_with_folders(requests: Sequence[ScoreRequest], out: Path | None, *, claim: bool) -> list[tuple[Plan, Path]]:
+    """Return the plan of every method with its folder; `out` as in `score_outputs`, `claim` as in `default_folder`."""
+    planned = _plan_requests(requests)
+    plans = side_by_side([plan for plan, _ in planned])
+    if table_path(out) and len(plans) > 1:
+        methods = ", ".join(plan.method for plan in plans)
+        raise ValueError(
+            f"--out is {out}; allowed for several methods ({methods}): a folder, which gets a folder for each"
+        )
+    if out and not table_path(out):
+        return [(plan, out / plan.method if len(plans) > 1 else out) for plan in plans]
+    folders = []
+    for plan, request in planned:
+        made_of = [request.outputs, request.gt or request.dataset or ""]
+        folders.append(default_folder(f"score-{plan.method}-{plan.card.name}", made_of, claim=claim))
+    return list(zip(plans, folders, strict=True))
+
+
+def _plan_requests(requests: Sequence[ScoreRequest]) -> list[tuple[Plan, ScoreRequest]]:
+    """Return the plans of all methods but the ground truth itself, each with its request and a name of its own."""
+    planned = [(plan, request) for request in requests for plan in plan_all_methods(request)]
+    truths = [request.outputs for plan, request in planned if _is_the_truth(plan)]
+    planned = [(plan, request) for plan, request in planned if request.outputs not in truths]
+    if not planned:
+        raise ValueError(
+            f"{truths[0]}: the outputs are the ground truth itself; allowed: what a method made, and then its ground "
+            "truth, which may lie in the same folder"
+        )
+    notes = tuple(f"{path}: not scored, it is the ground truth" for path in truths)
+    names = _distinct_names(planned)
+    return [
+        (replace(plan, method=name, notes=plan.notes + notes, left_out=plan.left_out + notes), request)
+        for name, (plan, request) in zip(names, planned, strict=True)
+    ]
+
+
+def _is_the_truth(plan: Plan) -> bool:
+    """Return whether every output of a method is the very file of its ground truth."""
+    pairs = [(job.output, job.reference) for job in plan.jobs if job.output]
+    return bool(pairs) and all(truth and output.resolve() == truth.resolve() for output, truth in pairs)
+
+
+def _distinct_names(planned: Sequence[tuple[Plan, ScoreRequest]]) -> list[str]:
+    """Return names of methods; equal ones, as of a/out and b/out, get those of the folders above them."""
+    names = [plan.method for plan, _ in planned]
+    above = [list(request.outputs.resolve().parent.parts[1:]) for _, request in planned]
+    while twice := [number for number, name in enumerate(names) if Counter(names)[name] > 1]:
+        for number in twice:
+            if not above[number]:
+                raise ValueError(f"{planned[number][1].outputs}: two methods would have one name; name each once")
+            names[number] = f"{above[number].pop()}-{names[number]}"
+    return names
+
+
+@contextlib.contextmanager
+def keeping_other_runs(folder: Path, table: Path | None = None, *, per_frame: bool = False) -> Iterator[None]:
+    """Let a run write its tables into a folder, and keep the values that it replaces in `EARLIER`, with a word.
+
+    A run that only adds values replaces none. `table`: a copy of scores.csv elsewhere. Without `per_frame`, frames.csv
+    stays only beside the scores that it was written with.
+    """
+    scores, means, _, frames = (folder / name for name in run.FILES)
+    copies = [table] if table else []
+    before = {path: path.read_bytes() for path in (*copies, *(folder / name for name in run.FILES)) if path.is_file()}
+    values_before = {path: _values(path) for path in (scores, *copies)}
+    try:
+        yield
+    finally:
+        replaced = any(values - _values(path) for path, values in values_before.items())
+        same_values = values_before[scores] == _values(scores)
+        other_means = same_values and means in before and _means(before[means]) != _means(means.read_bytes())
+        stale_frames = frames in before and not per_frame and not same_values
+        if replaced or stale_frames or (other_means and values_before[scores]):
+            _keep(folder, before)
+        if stale_frames:
+            frames.unlink()
+
+
+def _values(path: Path) -> set[tuple[object, ...]]:
+    """Return the values of a score file, each with what it is a value of; none if it cannot be read."""
+    try:
+        rows, _ = tables.read_rows(path, Score)
+    except (OSError, ValueError):
+        return set()
+    return {(row.clip, row.measure, row.output_sha256, row.value) for row in rows if row.value is not None}
+
+
+def _means(summary: bytes) -> set[tuple[bytes, ...]]:
+    """Return the measures of a summary.csv that have a mean, with it."""
+    starts = {tuple(line.split(b",")[:2]) for line in summary.splitlines()[1:]}
+    return {start for start in starts if start[-1]}
+
+
+def _keep(folder: Path, contents: dict[Path, bytes]) -> None:
+    places = (folder / EARLIER / str(number) for number in itertools.count(1))
+    place = next(place for place in places if not place.exists())
+    with files.replacing_folder(place) as new:
+        for path, content in contents.items():
+            (new / (path.name if path.parent == folder else f"copy-{path.name}")).write_bytes(content)
+    _say(f"{folder}: held the scores of another run, which now lie in {place}")
+
+
+def _say(line: str) -> None:
+    tqdm.write(line, file=sys.stderr)

@@ -1,0 +1,133 @@
+"""Results in the forms that others take: for a model's page on Hugging Face, and for the leaderboard."""
+
+import re
+from pathlib import Path
+from typing import Any
+
+import yaml
+
+import oasis
+from oasis import files
+from oasis.data import cards
+from oasis.files import tables
+from oasis.files.tables import Score
+from oasis.score import measures
+from oasis.score.request import Plan
+from oasis.score.run import ScoreOutcome
+from oasis.score.summary import MeasureMean
+
+MODEL_INDEX = "model-index.yaml"
+LEADERBOARD = "leaderboard"
+"""The folder whose content is copied into reports/ for a pull request."""
+_MADE_HERE = "# Written by `oasis score`"
+
+
+def write_results(plan: Plan, outcome: ScoreOutcome, folder: Path) -> tuple[Path, ...]:
+    """Write the measures that have a value for every clip in both forms; return what was written.
+
+    The leaderboard takes whole test sets that have a card in `oasis datasets list`, and no measures of one's own.
+    """
+    means = [mean for mean in outcome.means if mean.n_ok == mean.n_expected]
+    written = []
+    if means and _may_write(folder / MODEL_INDEX):
+        text = yaml.safe_dump({"model-index": [model_index(plan, means)]}, sort_keys=False, allow_unicode=True)
+        files.write_text(folder / MODEL_INDEX, f"{_MADE_HERE}, for the metadata of a model's README.md.\n{text}")
+        written.append(folder / MODEL_INDEX)
+    ranked = {mean.measure for mean in means if not measures.find_own(mean.measure)}
+    if ranked and plan.clips == "all" and _is_known_set(plan.card):
+        _write_contribution(plan, outcome.paths[0], ranked, folder)
+        written.append(folder / LEADERBOARD)
+    return tuple(written)
+
+
+def remove_results(folder: Path) -> None:
+    """Remove the values that `write_results` wrote for an earlier run; the card, which people fill in, stays."""
+    if _may_write(folder / MODEL_INDEX):
+        (folder / MODEL_INDEX).unlink(missing_ok=True)
+    try:
+        fingerprint, _ = tables.read_texts(folder / "scores.csv", Score)
+    except (OSError, ValueError):
+        return
+    _contributed_scores(folder, str(fingerprint.get("method")), str(fingerprint.get("dataset"))).unlink(missing_ok=True)
+
+
+def model_index(plan: Plan, means: list[MeasureMean]) -> dict[str, Any]:
+    """Return an entry of `model-index`, as huggingface/hub-docs specifies it in modelcard.md.
+
+    What makes the numbers other than those of the whole set stands in the name of the data set, which the page shows.
+    """
+    unusual = []
+    if plan.clips != "all":
+        unusual.append(f"{plan.clips} clips")
+    if plan.jobs[0].policy != "none":
+        unusual.append(f"aligned by {plan.jobs[0].policy}")
+    if plan.jobs[0].opencv:
+        unusual.append("read by OpenCV")
+    if plan.mean == "frames":
+        unusual.append("mean over all frames")
+    result = {
+        "task": {"type": "video-to-video", "name": "Video Super-Resolution"},
+        "dataset": {"type": _plain(plan.card.name), "name": ", ".join([plan.card.title, *unusual])},
+        "metrics": [_metric(mean) for mean in means],
+    }
+    return {"name": plan.method, "results": [result]}
+
+
+def _metric(mean: MeasureMean) -> dict[str, Any]:
+    measure = measures.find(mean.measure)
+    family, _, protocol = mean.measure.partition("@")
+    return {
+        "type": family,
+        "value": float(mean.format()),
+        "name": f"{measure.label or family} ({protocol})",
+        "config": protocol,
+        "args": {"clips": mean.n_ok, "version": measure.version, "oasis": oasis.__version__},
+    }
+
+
+def _is_known_set(card: cards.DatasetCard) -> bool:
+    try:
+        return card.task != "own" and cards.load(card.name) == card
+    except (OSError, ValueError):  # the card of somebody's own set
+        return False
+
+
+def _write_contribution(plan: Plan, scores: Path, ranked: set[str], folder: Path) -> None:
+    rows, fingerprint = tables.read_rows(scores, Score)
+    fingerprint.pop("own", None)
+    fingerprint["measures"] = {name: version for name, version in fingerprint["measures"].items() if name in ranked}
+    path = _contributed_scores(folder, plan.method, plan.card.name)
+    path.parent.mkdir(parents=True, exist_ok=True)
+    tables.write_rows(path, Score, [row for row in rows if row.measure in ranked], fingerprint)
+    card = folder / LEADERBOARD / "methods" / f"{_plain(plan.method)}.yaml"
+    if not card.exists():
+        card.parent.mkdir(exist_ok=True)
+        files.write_text(card, _method_card(plan.method))
+
+
+def _contributed_scores(folder: Path, method: str, dataset: str) -> Path:
+    return folder / LEADERBOARD / "results" / "others" / f"{_plain(method)}-{_plain(dataset)}.csv"
+
+
+def _method_card(method: str) -> str:
+    """Return a card that claims nothing but the method's name."""
+    names = yaml.safe_dump({"name": method, "title": method}, allow_unicode=True)
+    return (
+        f"{_MADE_HERE}: fill in what you know.\n{names}"
+        'venue: ""  # such as CVPR 2026\n'
+        'link: ""  # https://...\n'
+        "parameters: null  # their number\n"
+        "kind: published\n"
+        "ran_by: not stated  # the program and its version, the machine, and who ran it\n"
+        'note: ""\n'
+    )
+
+
+def _may_write(path: Path) -> bool:
+    """Return whether there is no such file, or one that `write_results` wrote."""
+    return not path.exists() or (path.is_file() and path.read_bytes().startswith(_MADE_HERE.encode()))
+
+
+def _plain(name: str) -> str:
+    """Return a name as part of a file's name, or of an identifier on Hugging Face."""
+    return re.sub(r"[^A-Za-z0-9_.-]+", "-", name).strip("-.") or "unnamed"

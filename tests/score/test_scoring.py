@@ -1,0 +1,159 @@
+"""`oasis score` on folders as people have them, beside rivals, after other runs, and what it writes for others."""
+
+import shutil
+from pathlib import Path
+
+import numpy as np
+import pytest
+import yaml
+from huggingface_hub import ModelCard
+from PIL import Image
+
+from oasis import files
+from oasis.cli import main
+from oasis.data import builtin
+
+NOISE = {"gt": 0, "good": 2, "poor": 8}
+
+
+@pytest.fixture(autouse=True)
+def in_an_empty_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+
+
+@pytest.fixture(scope="module")
+def truth() -> np.ndarray:
+    return builtin.render_clip("coffee-turn", frames=2, height=64, width=64).hr.clip(10, 245)
+
+
+def write(place: str, truth: np.ndarray, noise: int) -> None:
+    """Write a picture or a folder of frames in which every value is off by `noise`."""
+    frames = (truth + np.random.default_rng(0).choice([-noise, noise], truth.shape)).astype(np.uint8)
+    paths = [Path(place)] if place.endswith(".png") else [Path(place, f"{number}.png") for number in range(len(frames))]
+    for path, frame in zip(paths, frames, strict=False):
+        path.parent.mkdir(parents=True, exist_ok=True)
+        Image.fromarray(frame).save(path)
+
+
+def score(line: str) -> int:
+    return main(["score", "--metrics", "psnr@rgb", "--workers", "1", *line.split()])
+
+
+def noise_by_method(table: str) -> dict[str, int]:
+    rows = files.read_csv(Path(table))
+    return dict(zip(rows["method"], (255 / 10 ** (rows["psnr@rgb"] / 20)).round().astype(int), strict=True))
+
+
+@pytest.mark.parametrize(
+    ("places", "line"),
+    [
+        (["all/{}"], "all all/gt"),
+        (["all/{}"], "all all"),
+        (["all/{}"], "all/good all/gt all/poor --gt all/gt"),
+        (["all/{}", "copy/{}"], "all copy/gt"),
+        (["all/{}.png"], "all all/gt.png"),
+        (["all/{}/car", "all/{}/park"], "all all/gt"),
+        (["all/{}/car", "all/{}/park"], "all all"),
+        (["all/car/{}", "all/park/{}"], "all all"),
+    ],
+)
+@pytest.mark.parametrize("methods", [("good", "poor"), ("good",)])
+def test_the_truth_among_the_outputs_is_no_method(
+    truth: np.ndarray, places: list[str], line: str, methods: tuple[str, ...], capsys: pytest.CaptureFixture[str]
+) -> None:
+    for place in places:
+        for name in ("gt", *methods):
+            write(place.format(name), truth, NOISE[name])
+    assert score(f"{line if 'poor' in methods else line.replace('all/poor', '')} --table table.csv") == 0
+    assert noise_by_method("table.csv") == {name: NOISE[name] for name in methods}
+    assert "not scored" in capsys.readouterr().err
+
+
+def test_the_truth_alone_is_refused_and_a_copy_of_it_is_called_so(
+    truth: np.ndarray, capsys: pytest.CaptureFixture[str]
+) -> None:
+    write("truth/car", truth, 0)
+    assert score("truth ./truth") == 2
+    assert "the outputs are the ground truth itself" in capsys.readouterr().err and not Path("runs").exists()
+    shutil.copytree("truth", "copy")
+    assert score("copy truth") == 0
+    assert "the output is a copy of its ground truth" in capsys.readouterr().out
+
+
+def test_rivals_stand_in_one_table(truth: np.ndarray, capsys: pytest.CaptureFixture[str]) -> None:
+    for clip in ("car", "park", "walk"):
+        write(f"truth/{clip}", truth, 0)
+        write(f"a|b/out/{clip}", truth, 2)
+        write(f"theirs/out/{clip}", truth, 8)
+    shutil.rmtree("theirs/out/walk")
+    Path("notes.md").write_text("| method | dataset | my notes |\n", encoding="utf-8")
+    assert score("a|b/out theirs/out --gt truth --table notes.md") == 2
+    assert score("a|b/out theirs/out truth") == 2
+    assert "several methods with --gt TRUTH" in capsys.readouterr().err
+    assert score("a|b/out theirs/out --gt truth --table table.md") == 1
+    assert Path("table.md").read_text(encoding="utf-8").splitlines()[2:] == [
+        r"| a\|b-out | truth | 42.1102 |",
+        "| theirs-out | truth | 30.0690 (2 of 3 clips) |",
+    ]
+    write("theirs/out/walk", truth, 8)
+    assert score("a|b/out theirs/out --gt truth --table table.md") == 0
+    assert "psnr@rgb: a|b-out leads theirs-out by 12.0 dB" in capsys.readouterr().out
+    assert not list(Path("runs").glob("*/earlier"))
+
+
+@pytest.mark.parametrize(
+    ("first", "second", "kept"),
+    [
+        ("a/out", "a/out", False),
+        ("a/out --limit 1", "a/out --metrics psnr@rgb,ssim@y", False),
+        ("a/out", "b/out", True),
+        ("a/out", "a/out --metrics ssim@y", True),
+        ("a/out", "a/out --limit 1", True),
+        ("a/out", "a/out --mean frames", True),
+        ("a/out --per-frame --limit 1", "a/out", True),
+    ],
+)
+def test_no_run_replaces_the_values_of_another_without_a_word(
+    truth: np.ndarray, first: str, second: str, kept: bool, capsys: pytest.CaptureFixture[str]
+) -> None:
+    for folder, noise in (("truth", 0), ("a/out", 2), ("b/out", 3)):
+        write(f"{folder}/car", truth, noise)
+        write(f"{folder}/park", truth[:1], 2 * noise)
+    assert score(f"{first} --gt truth --out scores") == 0
+    before = {path.name: path.read_bytes() for path in Path("scores").glob("*.csv")}
+    assert score(f"{second} --gt truth --out scores") == 0
+    assert ("held the scores of another run, which now lie in scores/earlier/1" in capsys.readouterr().err) == kept
+    assert {path.name: path.read_bytes() for path in Path("scores").glob("earlier/1/*")} == (before if kept else {})
+    assert not Path("scores/frames.csv").exists()
+
+
+def test_hugging_face_reads_the_results_that_have_every_clip(truth: np.ndarray) -> None:
+    for clip in ("car", "park"):
+        write(f"my set/{clip}", truth, 0)
+        write(f"mine/{clip}", truth, 2)
+    words = ["score", "mine", "my set", "--metrics", "psnr@rgb,lpips", "--workers", "1", "--out", "out"]
+    assert main([*words, "--limit", "1"]) == 1
+    card = ModelCard(f"---\n{Path('out/model-index.yaml').read_text(encoding='utf-8')}---\n")
+    (result,) = card.data.eval_results
+    assert (card.data.model_name, result.dataset_type) == ("mine", "my-set")
+    assert result.dataset_name == "my set, first 1 of 2 clips"
+    assert (result.metric_name, result.metric_value) == ("PSNR (rgb)", 42.1102)
+    assert not Path("out/leaderboard").exists()
+    shutil.rmtree("mine/park")
+    assert main(words) == 1 and not Path("out/model-index.yaml").exists()
+
+
+def test_the_leaderboard_takes_what_is_written_for_it(truth: np.ndarray, capsys: pytest.CaptureFixture[str]) -> None:
+    for clip, frames in {"calendar": 41, "city": 34, "foliage": 49, "walk": 47}.items():
+        write(f"Vid4/{clip}", np.repeat(truth[:1, :32, :32], frames, axis=0), 0)
+        write(f"mine/{clip}", np.repeat(truth[:1, :32, :32], frames, axis=0), 2)
+    Path("own.py").write_text("def one(output): return 1", encoding="utf-8")
+    line = "mine Vid4 --dataset vid4-bi --metrics psnr@y,own.py:one --out out"
+    assert score(line) == 0
+    card = Path("out/leaderboard/methods/mine.yaml")
+    card.write_text(card.read_text(encoding="utf-8").replace("title: mine", "title: Mine"), encoding="utf-8")
+    assert score(line) == 0 and yaml.safe_load(card.read_text(encoding="utf-8"))["title"] == "Mine"
+    shutil.copytree("out/leaderboard", "reports")
+    capsys.readouterr()
+    assert main(["report", "--check"]) == 0
+    assert "mine on vid4-bi, measured by others: 1 of 1 measures have all 4 clips" in capsys.readouterr().out

@@ -1,0 +1,136 @@
+"""`import oasis`, and the light package: what they offer, and what they do without."""
+
+import doctest
+import os
+import subprocess
+import sys
+import tomllib
+import zipfile
+from importlib import metadata
+from pathlib import Path
+
+import pytest
+import torch
+from packaging.requirements import Requirement
+from packaging.utils import canonicalize_name
+
+import oasis
+from oasis import video
+from oasis.cli import main
+from oasis.cli.packages import PACKAGES_OF_MODULES
+from oasis.upscale import library
+
+ROOT = Path(__file__).parents[1]
+WHOLE, LIGHT = (
+    tomllib.loads((folder / "pyproject.toml").read_text(encoding="utf-8"))["project"]
+    for folder in (ROOT, ROOT / "packages" / "light")
+)
+WITHOUT = """
+import sys
+sys.modules.update(dict.fromkeys(sys.argv[1:]))  # they cannot be imported
+"""
+GATE = """
+import os, pydoc, numpy as np, oasis
+from oasis.cli import main
+random = np.random.default_rng(0)
+clip = random.integers(20, 230, (4, 8, 8, 3)).repeat(8, 1).repeat(8, 2)
+os.makedirs("refs/boat"), os.makedirs("new")
+for run in range(4):
+    np.save(f"refs/boat/{run}.npy", (clip + random.integers(-2, 3, clip.shape)).astype("u1"))
+np.save("new/boat.npy", (clip // 2).astype("u1"))
+assert main(["verify", "--references", "refs", "new"]) == oasis.verify("new", references="refs").status == 1
+assert "oasis.evaluate: this needs the package" in pydoc.render_doc(oasis)
+"""
+HEADS = """
+import torch
+from safetensors.torch import save_file
+from oasis import heads
+from oasis.cli import main
+
+class Model(torch.nn.Module):
+    def forward(self, x):
+        return torch.nn.functional.scaled_dot_product_attention(x, x, x)
+
+model = Model()
+table = heads.HeadTable(model)
+with heads.watch(model, table, tokens={"video": (2, 16, 16)}):
+    model(torch.randn(1, 2, 512, 8))
+table.save("heads.csv")
+assert main(["route", "heads.csv"]) == 0
+save_file({name: torch.randn(2, 256, 16) for name in "qkv"}, "dump.safetensors")
+assert main(["recall", "mean:ratio=0.5", "dump.safetensors"]) == 0
+"""
+
+
+def python(code: str, *arguments: str, folder: Path) -> str:
+    environment = os.environ | {"PYTHONPATH": str(Path(oasis.__file__).parents[1])}
+    command = [sys.executable, "-c", code, *arguments]
+    done = subprocess.run(command, capture_output=True, text=True, cwd=folder, env=environment)
+    assert done.returncode == 0, done.stderr
+    return done.stdout
+
+
+def test_importing_oasis_imports_no_other_package(tmp_path: Path) -> None:
+    code = "import sys; before = {*sys.modules}; import oasis; print(*{*sys.modules} - before)"
+    imported = {name.partition(".")[0] for name in python(code, folder=tmp_path).split()}
+    assert imported - sys.stdlib_module_names == {"oasis"}
+
+
+def test_it_shows_its_functions_and_finds_its_rooms() -> None:
+    assert [name for name in dir(oasis) if not name.startswith("_")] == oasis.__all__
+    stub = (ROOT / "oasis" / "__init__.pyi").read_text(encoding="utf-8")
+    for name in oasis.__all__:
+        assert getattr(oasis, name).__doc__ and f"import {name} as {name}\n" in stub and name in str(oasis.__doc__)
+    assert oasis.upscale is sys.modules["oasis.upscale"]
+    assert not hasattr(oasis, "evalute")
+
+
+def test_upscale_video_writes_what_the_command_writes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    video.write_clip(Path("film.mp4"), torch.randint(256, (2, 3, 16, 16), dtype=torch.uint8), 25)
+    assert doctest.testmod(library) == (0, 2)
+    assert main(["upscale", "film.mp4", "command.mp4", "--model", "bicubic"]) == 0
+    assert Path("larger.mp4").read_bytes() == Path("command.mp4").read_bytes()
+    assert oasis.upscale_video("film.mp4", model="bicubic", scale=2) == tmp_path / "film-x2.mp4"
+    Path("mine.mp4").write_bytes(Path("film.mp4").read_bytes())
+    with pytest.raises(ValueError, match=r"mine\.mp4: is there already"):
+        oasis.upscale_video("film.mp4", "mine.mp4", model="bicubic")
+    assert Path("mine.mp4").read_bytes() == Path("film.mp4").read_bytes()
+
+
+def test_the_light_package_has_the_bounds_of_the_whole_and_never_asks_for_torch() -> None:
+    extras = [line for lines in LIGHT["optional-dependencies"].values() for line in lines]
+    assert {*LIGHT["dependencies"], *extras} <= set(WHOLE["dependencies"])
+    assert not {Requirement(line).name for line in LIGHT["dependencies"]} & {"torch", "torchvision", "diffusers"}
+    assert (LIGHT["scripts"], LIGHT["entry-points"]) == (WHOLE["scripts"], WHOLE["entry-points"])
+
+
+def test_every_package_that_it_leaves_out_can_be_named_when_it_is_missing() -> None:
+    left_out = {Requirement(line).name for line in WHOLE["dependencies"] if line not in LIGHT["dependencies"]}
+    assert left_out == set(PACKAGES_OF_MODULES.values())
+    installed = metadata.packages_distributions()
+    for module, package in PACKAGES_OF_MODULES.items():
+        assert canonicalize_name(package) in map(canonicalize_name, installed[module])
+
+
+def test_the_gate_runs_on_what_the_light_package_brings(tmp_path: Path) -> None:
+    python(WITHOUT + GATE, *PACKAGES_OF_MODULES, folder=tmp_path)
+    assert (tmp_path / "runs" / "verify-new" / "changed.png").exists()
+
+
+def test_heads_route_and_recall_need_torch_beside_it_and_no_more(tmp_path: Path) -> None:
+    python(WITHOUT + HEADS, *PACKAGES_OF_MODULES.keys() - {"torch", "jinja2"}, folder=tmp_path)
+    assert (tmp_path / "routing.json").exists() and (tmp_path / "runs" / "recall" / "density.csv").exists()
+
+
+@pytest.mark.slow
+def test_its_wheel_has_every_source_and_no_weights(tmp_path: Path) -> None:
+    command = [sys.executable, "-m", "pip", "wheel", "--no-deps", "-w", tmp_path, ROOT / "packages" / "light"]
+    subprocess.run(command, check=True, capture_output=True)
+    (path,) = tmp_path.glob(f"oasis_vsr_light-{oasis.__version__}-*.whl")
+    with zipfile.ZipFile(path) as wheel:
+        names = set(wheel.namelist())
+    sources = {each.relative_to(ROOT).as_posix() for kind in ("py", "j2") for each in ROOT.glob(f"oasis/**/*.{kind}")}
+    assert {*sources, "oasis/py.typed", "oasis/assets/cards/udm10.yaml"} <= names
+    assert any(name.endswith("/LICENSE") for name in names)
+    assert path.stat().st_size < 3_000_000
