@@ -1,6 +1,8 @@
 """The commands fetch, datasets and degrade."""
 
 import argparse
+import json
+import warnings
 from collections.abc import Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -127,6 +129,7 @@ def _prepare(args: argparse.Namespace) -> None:
         list(truth.values()),
         may_replace=lambda path: (args.out / RECORD_FILE).is_file(),
     )
+    truth_before = _hashes_of_prepared_truth(args.out / RECORD_FILE)
     if card.task == "built-in":
         record = prepare_builtin_clips(args.out, dataset=card.name, names=card.clips.names)
     else:
@@ -134,16 +137,27 @@ def _prepare(args: argparse.Namespace) -> None:
         dataset = cards.ground_truth_name(card.name)
         record = prepare_dataset(truth, args.out, dataset=dataset, recipe=recipe, seed=args.seed)
     print(f"{args.out}: {len(record['clips'])} clips by {record['recipe']}, hashes in {args.out / RECORD_FILE}")
+    replaced = [name for name, sha256 in truth_before.items() if record["clips"][name]["gt_sha256"] != sha256]
+    if replaced:
+        print(f"replaced, because they were made of other ground truth: {', '.join(replaced)}")
+
+
+def _hashes_of_prepared_truth(record: Path) -> dict[str, str]:
+    """Return by clip the hash of the ground truth that a folder was made of; nothing without a readable record."""
+    try:
+        clips = json.loads(record.read_text(encoding="utf-8"))["clips"]
+        return {name: clip["gt_sha256"] for name, clip in clips.items()}
+    except (OSError, ValueError, KeyError, TypeError, AttributeError):  # preparing refuses a damaged one
+        return {}
 
 
 def _degrade(args: argparse.Namespace) -> int:
     """Make small, degraded copies of clean clips.
 
-    They are 4 times smaller. The recipe is stored beside each, and makes the same pixels again.
+    They are 4 times smaller. The recipe is stored beside each, and makes the same pixels again. A copy by another
+    recipe or seed is replaced, and its line says so.
     """
     recipe = _parse_recipe(args.recipe)
-
-    from tqdm import tqdm
 
     from oasis.data import outputs
     from oasis.data.prepare import DEGRADED_OUTPUTS, PrepareJob
@@ -157,7 +171,21 @@ def _degrade(args: argparse.Namespace) -> int:
         from oasis.report import charts as plots
 
         files.refuse_overwriting([args.sheet], list(outputs_by_source), may_replace=plots.is_oasis_picture)
-    workers = min(args.workers, len(jobs))
+    copies_before = [_describe_copy(job.out) for job in jobs]
+    results = _degrade_clips(jobs, batch, min(args.workers, len(jobs)))
+    for number in sorted(results):
+        print(_summarise_clip(results[number], copies_before[number]))
+    if results and jobs[0].out != args.output:
+        _warn_of_mixed_copies(args.output, _describe_copy(results[min(results)].job.out))
+    if args.sheet and results:
+        _draw_contact_sheet(args.sheet, results[min(results)])
+    return batch.status()
+
+
+def _degrade_clips(jobs: "list[PrepareJob]", batch: ClipBatch, workers: int) -> "dict[int, PreparedClip]":
+    """Return the results of the jobs that did not fail, by their number."""
+    from tqdm import tqdm
+
     results: dict[int, PreparedClip] = {}
     with tqdm(desc="degrading", unit="clip", total=len(jobs), disable=None if len(jobs) > 1 else True) as progress:
         for number, result in dist.run_jobs(_degrade_or_return_error, jobs, workers=workers):
@@ -166,11 +194,29 @@ def _degrade(args: argparse.Namespace) -> int:
                     raise result
                 results[number] = result
             progress.update()
-    for number in sorted(results):
-        print(_summarise_clip(results[number]))
-    if args.sheet and results:
-        _draw_contact_sheet(args.sheet, results[min(results)])
-    return batch.status()
+    return results
+
+
+def _describe_copy(path: Path) -> str:
+    """Return recipe and seed of a degraded copy, "" of anything else."""
+    from oasis.data.prepare import DEGRADED_OUTPUTS
+
+    match DEGRADED_OUTPUTS.read_record(path):
+        case {"recipe": {"name": name}, "seed": seed}:
+            return f"{name}, seed {seed}"
+    return ""
+
+
+def _warn_of_mixed_copies(folder: Path, wanted: str) -> None:
+    """Warn if a folder also holds copies by another recipe or seed: commands that read it take them all."""
+    copies = {path.name: _describe_copy(path) for path in sorted(folder.iterdir())}
+    others = [name for name, copy in copies.items() if copy not in ("", wanted)]
+    if others:
+        warnings.warn(
+            f"{folder} also holds copies by another recipe or seed ({len(others)} in all, such as {others[0]} by "
+            f"{copies[others[0]]}); remove them, or name another folder",
+            stacklevel=2,
+        )
 
 
 def _parse_recipe(text: str) -> "str | Mapping[str, Any]":
@@ -194,7 +240,7 @@ def _degrade_or_return_error(job: "PrepareJob") -> "PreparedClip | Exception":
         return error
 
 
-def _summarise_clip(result: "PreparedClip") -> str:
+def _summarise_clip(result: "PreparedClip", copy_before: str) -> str:
     recipe, cropped = result.record["recipe"], result.record["cropped_from"]
     size = f"{recipe['width'] // 4}x{recipe['height'] // 4}"
     words = [f"{recipe['name']}, seed {result.record['seed']}", f"{recipe['frames']} frames of {size}"]
@@ -203,6 +249,8 @@ def _summarise_clip(result: "PreparedClip") -> str:
         words.append(f"of {cropped[1]}x{cropped[0]} pixels only {kept} were used, cropped at the right and bottom")
     if not result.new:
         words.append("was there already")
+    elif copy_before:
+        words.append(f"replaces the copy by {copy_before}")
     return f"{result.job.out}  {'; '.join(words)}; {result.job.record}"
 
 
