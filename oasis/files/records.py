@@ -196,9 +196,7 @@ def read_csv_texts(path: Path, columns: Mapping[str, object], optional: Collecti
     if not columns.keys() - optional <= set(known):
         return TextTable(header, [], [])
     # Earlier versions wrote the fingerprint as a comment above the header, and below it texts as they were.
-    comment = next((each for each in above if each.startswith(("#", '"#'))), "")
-    if comment[:1] == '"':  # a spreadsheet took it for cells
-        comment = ",".join(next(csv.reader([comment], delimiter=separator)))
+    comment = _find_comment(above, separator)
     read_cell: Callable[[str], str] = str if comment.startswith("# {") else cells.unescape_cell
     decimal = [at for at, name in enumerate(known) if columns[name] and separator != ","]
     table = csv.reader(io.StringIO(body), delimiter=separator, skipinitialspace=f"{separator} " in line, strict=True)
@@ -209,9 +207,7 @@ def read_csv_texts(path: Path, columns: Mapping[str, object], optional: Collecti
                 row = next(csv.reader(row, delimiter=separator))
             if not any(map(str.strip, row)):
                 continue
-            missing = len(header) - len(row)
-            if missing > 0 and not any(last[-missing:]):  # Excel stops writing the last cells of a column that is empty
-                row += [""] * missing
+            row += _cells_left_out(len(header) - len(row), last)
             if len(row) != len(header):
                 raise ValueError(f"line {number}: another number of fields than the header has")
             last = row
@@ -224,10 +220,28 @@ def read_csv_texts(path: Path, columns: Mapping[str, object], optional: Collecti
         raise csv.Error(f"line {table.line_num + top + 1}: {error}") from error
     if cells.FINGERPRINT not in positions:
         return result._replace(fingerprint=comment.removeprefix("# "))
-    fingerprint = "".join(row.pop() for row in result.rows)
-    filled = [at for at, row in enumerate(result.rows) if any(row)]  # others hold a part of the fingerprint alone
-    rows, lines = [result.rows[at] for at in filled], [result.lines[at] for at in filled]
-    return TextTable(known, rows, lines, fingerprint)
+    return _split_off_fingerprint(result)
+
+
+def _cells_left_out(missing: int, row_before: list[str]) -> list[str]:
+    """Return the empty cells that a row lacks: Excel stops writing the last cells of a column that is empty."""
+    return [""] * missing if missing > 0 and not any(row_before[-missing:]) else []
+
+
+def _find_comment(lines: list[str], separator: str) -> str:
+    """Return the first line that begins with "#", "" if there is none."""
+    comment = next((line for line in lines if line.startswith(("#", '"#'))), "")
+    if comment.startswith('"'):  # a spreadsheet took it for cells
+        return ",".join(next(csv.reader([comment], delimiter=separator)))
+    return comment
+
+
+def _split_off_fingerprint(table: TextTable) -> TextTable:
+    """Return a table whose rows end with parts of the fingerprint, without these and with the whole."""
+    fingerprint = "".join(row.pop() for row in table.rows)
+    filled = [at for at, row in enumerate(table.rows) if any(row)]  # others hold a part of the fingerprint alone
+    rows = [table.rows[at] for at in filled]
+    return table._replace(rows=rows, lines=[table.lines[at] for at in filled], fingerprint=fingerprint)
 
 
 def parse_integer(text: str) -> int:
