@@ -194,12 +194,8 @@ def upgrade_stopped_run(
     folder, run_record = path.parent, json.loads(path.read_text(encoding="utf-8"))
     if "settings" not in run_record:  # 0.1.0
         # Lossy segments were encoded otherwise: without a hash they are made again, so that the clip is of one piece.
-        for note in folder.glob("segment-*.json") if run_record["target"]["lossless"] else ():
-            segment, frames = note.with_suffix(""), json.loads(note.read_text(encoding="utf-8"))
-            for files_of_segment in set(folder.glob(f"{segment.name}.*")) - {note}:
-                files_of_segment.rename(segment)
-            if "sha256" not in frames and count_frames(segment) == frames["frames"]:
-                files.write_text(note, json.dumps(frames | {"sha256": hash_clip(segment)}) + "\n")
+        if run_record["target"]["lossless"]:
+            _adopt_segments(folder, count_frames, hash_clip)
         run_record = {
             "settings": run_record,
             "sources": {},
@@ -214,6 +210,17 @@ def upgrade_stopped_run(
     if run_record != json.loads(path.read_text(encoding="utf-8")):
         files.write_text(path, json.dumps(run_record, indent=1) + "\n")
     _add_frame_numbers(folder, count_frames)
+
+
+def _adopt_segments(folder: Path, count_frames: Callable[[Path], int], hash_clip: Callable[[Path], str]) -> None:
+    """Give the segments of 0.1.0 today's names, and those that are whole a hash."""
+    for note in folder.glob("segment-*.json"):
+        segment = note.with_suffix("")
+        frames = json.loads(note.read_text(encoding="utf-8"))
+        for files_of_segment in set(folder.glob(f"{segment.name}.*")) - {note}:
+            files_of_segment.rename(segment)
+        if "sha256" not in frames and count_frames(segment) == frames["frames"]:
+            files.write_text(note, json.dumps(frames | {"sha256": hash_clip(segment)}) + "\n")
 
 
 def _add_frame_numbers(folder: Path, count_frames: Callable[[Path], int]) -> None:
