@@ -169,20 +169,23 @@ class Parser(argparse.ArgumentParser):
         arguments, unknown = super().parse_known_args(args, namespace)
         # argparse misses optional positionals that are separated from the others by options.
         for action in self._actions:
-            if action.option_strings or action.nargs not in ("?", "*"):
-                continue
-            while unknown and not unknown[0].startswith("-"):
-                previous = getattr(arguments, action.dest)
-                if action.nargs == "?" and previous != action.default:
-                    break
-                value = self._get_values(action, [unknown.pop(0)])
-                setattr(arguments, action.dest, value if action.nargs == "?" else [*(previous or ()), *value])
+            if not action.option_strings and action.nargs in ("?", "*"):
+                self._fill_positional(action, arguments, unknown)
         if unknown:
             options = [option for action in self._actions for option in action.option_strings]
             self.error(
                 f"unrecognized arguments: {' '.join(unknown)}{suggest_word(unknown[0].partition('=')[0], options)}"
             )
         return arguments, unknown
+
+    def _fill_positional(self, action: argparse.Action, arguments: Any, unknown: list[str]) -> None:
+        """Move words from the beginning of `unknown` into an optional positional argument, as many as it takes."""
+        while unknown and not unknown[0].startswith("-"):
+            previous = getattr(arguments, action.dest)
+            if action.nargs == "?" and previous != action.default:
+                return
+            value = self._get_values(action, [unknown.pop(0)])
+            setattr(arguments, action.dest, value if action.nargs == "?" else [*(previous or ()), *value])
 
     def error(self, message: str) -> NoReturn:
         """Raise ValueError instead of exiting."""
