@@ -27,11 +27,12 @@ def run_and_time(job: list[str]) -> tuple[float, float]:
     start = time.monotonic()
     with subprocess.Popen(job, stdout=subprocess.PIPE, stderr=subprocess.STDOUT) as running:
         assert running.stdout
-        running.stdout.read(1)
+        said = running.stdout.read(1)
         first = time.monotonic() - start
-        running.stdout.read()
+        said += running.stdout.read()
     if running.returncode:
-        raise SystemExit(f"{' '.join(job)} failed: {running.returncode}")
+        last_words = said.decode(errors="replace").strip().rpartition("\n")[-1]
+        raise ValueError(f"{' '.join(job)} ended with status {running.returncode}: {last_words}")
     return time.monotonic() - start, first
 
 
