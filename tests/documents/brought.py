@@ -20,8 +20,10 @@ from typing import Any
 import numpy as np
 import torch
 from little import moving
+from PIL import Image
 
 from oasis import video
+from oasis.data import cards
 
 HERE = Path(__file__).parent
 ROOT = HERE.parents[1]
@@ -55,6 +57,16 @@ def reduced_clips(folder: Path, names: Sequence[str] = CLIPS, *, count: int = 5,
     for seed, name in enumerate(names):
         small = torch.nn.functional.avg_pool2d(frames(count, size, size, seed=seed).float(), 4)
         video.write_clip(folder / f"{name}.mkv", small.round().to(torch.uint8), 25)
+
+
+def scored_clips(folder: Path, noise: int = 0) -> None:
+    """Write clips with the names of Vid4's, large enough for MS-SSIM."""
+    clips(folder, cards.load("vid4").clips.names, size=168, noise=noise)
+
+
+def copy_of_set(name: str, *, noise: int = 0) -> Callable[[Path], None]:
+    """Return what writes the clips of a test set, as small as its card has them here."""
+    return functools.partial(clips, names=cards.load(name).clips.names, noise=noise)
 
 
 def good_runs(folder: Path) -> None:
@@ -95,14 +107,16 @@ def wan_pipeline() -> Any:
 FILES: dict[str, Callable[[Path], object]] = {
     **dict.fromkeys(("analysis", "benchmarks", "reports"), from_the_clone),
     **dict.fromkeys(("film.mp4", "film.mkv", "clip.mp4", "in.mp4"), film),
-    **dict.fromkeys(("TRUTH", "truth", "clean", "clips", "FOLDER"), clips),
-    **dict.fromkeys(("OUTPUTS", "SLOW", "FAST"), functools.partial(clips, noise=1)),
+    **dict.fromkeys(("truth", "clean", "clips", "FOLDER"), clips),
+    "TRUTH": scored_clips,
+    **dict.fromkeys(("OUTPUTS", "SLOW", "FAST"), functools.partial(scored_clips, noise=1)),
     **dict.fromkeys(("GOOD", "refs"), good_runs),
     **dict.fromkeys(("NEW", "new"), new_run),
     "lq": reduced_clips,
 }
 OBJECTS: dict[str, Callable[[], object]] = {
     "pipe": wan_pipeline,
+    "images": lambda: [Image.fromarray(frame.permute(1, 2, 0).numpy()) for frame in frames(5, 32, 48)],
     "prompt": lambda: "a boat",
     "generator": lambda: torch.Generator().manual_seed(0),
 }
@@ -126,6 +140,8 @@ class Material:
     def lay_into(self, folder: Path, example: str) -> None:
         """Make the files and folders that an example names and that are missing; None in `files` makes nothing."""
         example = re.sub(r"(^|\s)#\s.*", "", example)
+        if re.search(r"oasis report|python benchmarks/", example):  # these are typed in a clone
+            example += " reports"
         for name, make in self.files.items():
             is_named = re.search(rf"(?<![\w./-])(\./)?{re.escape(name)}(?![\w.-])", example)
             if make and is_named and not (folder / name).exists():

@@ -113,18 +113,21 @@ def _read_mark(comment: str) -> Mark:
 def _in_blocks(tokens: list[Token]) -> Iterator[Example]:
     for before, token in zip([tokens[-1], *tokens], tokens, strict=False):
         comment = before.content if before.type == "html_block" else ""
-        if token.type != "fence" or any(mark in comment for mark in RUN_BY_CI):
-            continue
-        line = token.map[0] + 2
-        if saved := SAVED_AS.search(comment):
-            yield Example(line=line, language=token.info, text=token.content, saved_as=saved[1])
-        elif token.info == "python":
-            yield Example(line=line, language="python", text=token.content)
-        elif token.info in SHELLS or PROGRAMS.match(token.content):
-            yield from _commands(token.content, line)
-        elif token.info == "yaml" and "run:" in token.content:
-            for step in yaml.safe_load(token.content):
-                yield from _commands(step.get("run", ""), line)
+        if token.type == "fence" and not any(mark in comment for mark in RUN_BY_CI):
+            yield from _in_block(token, comment)
+
+
+def _in_block(block: Token, comment: str) -> Iterator[Example]:
+    line = block.map[0] + 2
+    if saved := SAVED_AS.search(comment):
+        yield Example(line=line, language=block.info, text=block.content, saved_as=saved[1])
+    elif block.info == "python":
+        yield Example(line=line, language="python", text=block.content)
+    elif block.info in SHELLS or PROGRAMS.match(block.content):
+        yield from _commands(block.content, line)
+    elif block.info == "yaml" and "run:" in block.content:
+        for step in yaml.safe_load(block.content):
+            yield from _commands(step.get("run", ""), line)
 
 
 def _commands(script: str, first_line: int) -> Iterator[Example]:

@@ -14,7 +14,7 @@ import pytest
 from empty_folder import Machine, Reader, started_machine
 from page_examples import REASONS, ROOT, page_name, read_page, readme_paths
 from safetensors.torch import load_file, save_file
-from small_world.sitecustomize import LAYERS
+from small_world.sitecustomize import DECODER_BLOCKS, HEADS, LAYERS
 
 from oasis import files
 from oasis.data import weights
@@ -24,20 +24,23 @@ PAGES = {page_name(path): read_page((ROOT / path).read_text(encoding="utf-8")) f
 
 
 def cut_model(source: Path, folder: Path) -> None:
-    """Copy a model of the package with its first `LAYERS` layers, their routing and their heads."""
+    """Copy a model of the package with its first layers and fewer heads, and its tables cut to fit."""
     shutil.copytree(source, folder)
     tensors = load_file(source / "model.safetensors")
-    cut = [name for name in tensors if name.startswith("dit.blocks.") and int(name.split(".")[2]) >= LAYERS]
+    kept = {"dit.blocks.": LAYERS, "vae.trunk.": DECODER_BLOCKS}
+    cut = [name for part in kept for name in tensors if name.startswith(part) and int(name.split(".")[2]) >= kept[part]]
     save_file({name: tensors[name] for name in tensors if name not in cut}, folder / "model.safetensors")
     sha256 = files.sha256(folder / "model.safetensors")
     config = json.loads((source / "config.json").read_text()) | {"weights_sha256": sha256}
-    config["dit"]["layers"] = LAYERS
+    config["dit"] |= {"layers": LAYERS, "heads": HEADS}
+    config["vae"]["blocks"] = DECODER_BLOCKS
     (folder / "config.json").write_text(json.dumps(config))
     routing = json.loads((source / "routing.json").read_text()) | {"weights_sha256": sha256}
-    routing["layers"] = routing["layers"][:LAYERS]
+    routing["layers"] = [layer[:HEADS] for layer in routing["layers"][:LAYERS]]
     (folder / "routing.json").write_text(json.dumps(routing))
     heads = pd.read_csv(source / "heads.csv", comment="#")
-    heads[heads["layer"] < LAYERS].assign(weights_sha256=sha256).to_csv(folder / "heads.csv", index=False)
+    heads = heads.query(f"layer < {LAYERS} and head < {HEADS}")
+    heads.assign(weights_sha256=sha256).to_csv(folder / "heads.csv", index=False)
 
 
 @pytest.fixture(scope="session")

@@ -14,7 +14,9 @@ from types import ModuleType
 from typing import Any
 
 LAYERS = 2
-"""How many layers of the tiny models are left."""
+HEADS = 4
+DECODER_BLOCKS = 1
+"""What is left of the tiny models."""
 SHRINKERS: dict[str, Callable[[Any], None]] = {}
 
 
@@ -37,12 +39,14 @@ def one_core(limits: Any) -> None:
 
 @shrinks("oasis.data.builtin")
 def small_clips(builtin: Any) -> None:
-    builtin.render_clip.__kwdefaults__.update(frames=9, height=96, width=144)
+    builtin.render_clip.__kwdefaults__.update(frames=5, height=64, width=96)
 
 
 @shrinks("oasis.model.configs")
 def few_layers(configs: Any) -> None:
-    tiny = dataclasses.replace(configs.TINY, dit=dataclasses.replace(configs.TINY.dit, layers=LAYERS))
+    dit = dataclasses.replace(configs.TINY.dit, layers=LAYERS, heads=HEADS)
+    vae = dataclasses.replace(configs.TINY.vae, blocks=DECODER_BLOCKS)
+    tiny = dataclasses.replace(configs.TINY, dit=dit, vae=vae)
     change(configs, TINY=tiny, PRESETS=configs.PRESETS | {"tiny": tiny})
 
 
@@ -54,6 +58,61 @@ def cut_weights(loading: Any) -> None:
 @shrinks("oasis.studies.resampling")
 def few_resamples(resampling: Any) -> None:
     change(resampling, RESAMPLES=100)
+
+
+@shrinks("oasis.data.cards.dataset")
+def small_test_sets(dataset: Any) -> None:
+    """Let the clips of Vid4, UDM10 and the like have 5 frames of 64x64 pixels."""
+    read_card = dataset.read_card
+
+    def read_small_card(path: Path) -> Any:
+        card = read_card(path)
+        if card.task != "synthetic":
+            return card
+        clips = dataclasses.replace(card.clips, frames=(5,), total_frames=5 * card.clips.count)
+        sizes = {"hr_size": dataset.FrameSize(64, 64), "lr_size": dataset.FrameSize(16, 16)}
+        return dataclasses.replace(card, clips=clips, sha256={}, **sizes)
+
+    change(dataset, read_card=read_small_card)
+
+
+@shrinks("oasis.studies.stability.conditions")
+def few_conditions(conditions: Any) -> None:
+    def shrink(all_conditions: tuple[Any, ...]) -> tuple[Any, ...]:
+        return tuple(dataclasses.replace(each, frames=5, crop=(16, 24)) for each in all_conditions[:4])
+
+    training = {model: shrink(stages) for model, stages in conditions.TRAINING.items()}
+    change(conditions, CONDITIONS=shrink(conditions.CONDITIONS), TRAINING=training)
+
+
+@shrinks("oasis.studies.redundancy.similarity")
+def few_permutations(similarity: Any) -> None:
+    change(similarity, RESAMPLES=5, PERMUTATIONS=20)
+
+
+@shrinks("oasis.runs.timing.rounds")
+def few_rounds(rounds: Any) -> None:
+    def stop_early(until: Any) -> None:
+        vars(until).update(seconds=0.01, least=2)
+
+    change(rounds.Until, __post_init__=stop_early)
+
+
+@shrinks("oasis.train.corpus")
+def small_training_clips(corpus: Any) -> None:
+    change(corpus, BUILTIN_PATHS=0, BUILTIN_SHAPE=(9, 64, 64))
+
+
+@shrinks("oasis.train.stages")
+def short_stages(stages: Any) -> None:
+    """Let every stage of every preset be 2 steps on small crops."""
+    sizes = (stages.CropSize(batch=2, frames=5, height=32, width=32),)
+
+    def shorten(plan: tuple[Any, ...]) -> tuple[Any, ...]:
+        return tuple(dataclasses.replace(stage, steps=2, warmup=0, accumulate=1, sizes=sizes) for stage in plan)
+
+    for name, preset in stages.PRESETS.items():
+        stages.PRESETS[name] = dataclasses.replace(preset, stages=shorten(preset.stages), routed=shorten(preset.routed))
 
 
 class Shrinking:

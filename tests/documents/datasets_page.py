@@ -1,0 +1,13 @@
+"""What the reader of datasets/README.md brings."""
+
+import shutil
+
+from brought import ROOT, clips, copy_of_set
+
+WORDS = {"NAME": "udm10"}
+FILES = {
+    "DIR": copy_of_set("udm10"),
+    "GT": copy_of_set("vid4"),
+    "IN": clips,
+    "my_clips.yaml": lambda path: shutil.copy(ROOT / "datasets" / "udm10.yaml", path),
+}

@@ -1,0 +1,13 @@
+"""What the reader of oasis/train/README.md brings."""
+
+from pathlib import Path
+
+from brought import film
+
+
+def other_videos(folder: Path) -> None:
+    """Write a video that is none of those for training."""
+    film(folder / "held-out.mkv", 5, 64, 64, seed=9)
+
+
+FILES = {"OTHER": other_videos}
