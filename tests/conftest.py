@@ -80,7 +80,7 @@ def published() -> Callable[..., Path]:
     The folder is `$OASIS_WEIGHTS`, or the user's own. Where no package index can be reached the test is skipped.
     """
     from oasis.data import weights
-    from oasis.score import fetch  # here, so that `tox -e shapes` sees them imported
+    from oasis.score import fetch
 
     folder = weights.weights_folder()  # before a test names another
 
