@@ -228,10 +228,13 @@ def exit_status(run: Callable[[], int | None]) -> int:
             print(end="", flush=True)
             return status
         except BrokenPipeError:  # the reader of our output has stopped, such as `head`
-            os.dup2(
-                os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno()
-            )  # else Python reports the error again at exit
+            nowhere = os.open(os.devnull, os.O_WRONLY)
+            os.dup2(nowhere, sys.stdout.fileno())  # else Python reports the error again at exit
             return 141  # as after SIGPIPE
+        except ModuleNotFoundError as error:  # a small installation lacks packages on purpose
+            from oasis.cli.packages import describe_missing
+
+            _print_message("error", describe_missing(error))
         except (OSError, ValueError) as error:
             _print_message("error", _error_sentence(error))
         except KeyboardInterrupt:
