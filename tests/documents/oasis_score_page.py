@@ -3,7 +3,7 @@
 import functools
 from pathlib import Path
 
-from brought import clips, copy_of_set
+from brought import clips, copy_of_set, film
 
 from oasis import cli
 
@@ -18,9 +18,16 @@ def scores(path: Path, *, noise: int = 1) -> None:
     (earlier / "out" / "scores.csv").rename(path)
 
 
+def versions(folder: Path) -> None:
+    """Write a clip and two noisy versions of it."""
+    for noise, name in enumerate(("gt", "first", "second")):
+        film(folder / f"{name}.mp4", 5, 168, 168, noise=noise)
+
+
 WEIGHTS = ("alexnet", "vgg16", "dists")
-WORDS = {"NAME": "psnr", "--dataset udm10": "--dataset vid4"}
+WORDS = {"NAME": "psnr"}
 FILES = {
+    "versions": versions,
     "DIR": copy_of_set("udm10"),
     **dict.fromkeys(("dense", "sparse", "routed", "a", "b"), functools.partial(clips, noise=1)),
     "dense2": functools.partial(clips, noise=2),
