@@ -1,0 +1,1 @@
+"""The parts of `worth_of_wins.py`: spreads between clips, printed leads, simulated errors, and the page."""

@@ -1,0 +1,91 @@
+"""The share of carried leads under other reasonable choices, and what other sets say of the same leads."""
+
+import itertools
+from collections.abc import Iterator
+
+import numpy as np
+import pandas as pd
+
+from oasis.score.verdict import ALPHA
+from wins import by_clip, printed, spreads
+
+SAME_DEFINITION = ("LPIPS", "DISTS", "NIQE", "MUSIQ")
+"""Metrics that have the same name and definition in the rated videos and in the papers."""
+DEGRADED_SETS = ("UDM10", "SPMCS", "YouHQ40", "REDS30", "OpenVid30")
+"""Those whose input a paper makes itself, from good video."""
+Choice = tuple[str, list[pd.DataFrame]]
+"""Its words, and the judged leads of each of its variants."""
+
+
+def of_spread(leads: pd.DataFrame, pairs: pd.DataFrame, measured: list[by_clip.Scores]) -> Iterator[Choice]:
+    """Yield other choices of the spread."""
+    usual = spreads.pooled(pairs)
+    intervals = spreads.with_intervals(pairs)
+    good = pairs[pairs["kind"] == "good"].groupby("metric")["one_input"]
+    degraded = [each for each in measured if each.name in (by_clip.FILMS, by_clip.SETS["vid4-real"])]
+    variants = {
+        "each source left out in turn": [spreads.pooled(pairs, name) for name in pairs.filter(like="without_")],
+        "all spreads at either end of their intervals": [
+            {metric: each.low for metric, each in intervals.items()},
+            {metric: each.high for metric, each in intervals.items()},
+        ],
+        "inputs of any resolution and codec as clips": [spreads.pooled(pairs, "any_input")],
+        "the mean of each source over its inputs as a clip": [spreads.pooled(pairs, "mean_input")],
+        "the median pair of good upscalers": [_by_metric(good.median())],
+        "the most and the least alike pair of good upscalers": [_by_metric(good.min()), _by_metric(good.max())],
+        "good against poor upscalers": [spreads.pooled(pairs, kind="mixed")],
+        "our own degraded clips for PSNR, SSIM, LPIPS and DISTS": [usual | by_clip.pooled(degraded)],
+    }
+    for words, each in variants.items():
+        yield f"Spread: {words}", [printed.judge(leads, spread) for spread in each]
+
+
+def _by_metric(spread: "pd.Series[float]") -> dict[str, float]:
+    return {str(metric): value for metric, value in spread.items()}
+
+
+def of_counting(rows: pd.DataFrame, spread: dict[str, float]) -> Iterator[Choice]:
+    """Yield other choices of the test, and of what counts as a lead; `rows`: of `printed.with_clips`."""
+    leads = printed.judge(printed.find_leads(rows), spread)
+    in_table = leads.groupby(["protocol", "dataset"])["lead"].transform("size")
+    in_paper = leads.groupby("protocol")["lead"].transform("size")
+    yield "Test: as if the clips had this very spread", [printed.judge(leads, spread, sources=leads["clips"])]
+    yield "Test: at 90 % and at 99 %", [printed.judge(leads, spread, alpha) for alpha in (0.1, 0.01)]
+    yield "Test: Bonferroni over the measures of a table", [printed.judge(leads, spread, ALPHA / in_table)]
+    yield "Test: Bonferroni over all leads of a paper", [printed.judge(leads, spread, ALPHA / in_paper)]
+    yield "Leads: each paper left out in turn", [leads[leads["protocol"] != paper] for paper in printed.PAPERS]
+    yield "Leads: only where the paper's own method is first", [leads[leads["own"]]]
+    yield "Leads: versions of a method ranked apart", [printed.judge(printed.find_leads(rows, "method"), spread)]
+    yield f"Leads: only {', '.join(SAME_DEFINITION)}", [leads[leads["metric"].isin(SAME_DEFINITION)]]
+
+
+def order_on_other_sets(leads: pd.DataFrame, rows: pd.DataFrame) -> pd.DataFrame:
+    """Return for judged leads on degraded sets whether the two keep their order on each other such set of the paper."""
+    degraded = rows[rows["dataset"].isin(DEGRADED_SETS)]
+    merit = degraded[["protocol", "metric", "method", "dataset", "merit"]].rename(columns={"dataset": "other"})
+    both = (
+        leads[leads["dataset"].isin(DEGRADED_SETS)]
+        .merge(merit.rename(columns={"method": "first"}), on=["protocol", "metric", "first"])
+        .merge(merit.rename(columns={"method": "second"}), on=["protocol", "metric", "second", "other"])
+        .query("other != dataset")
+    )
+    return both.assign(kept=both["merit_x"] > both["merit_y"])
+
+
+def spreads_between_sets(rows: pd.DataFrame) -> dict[str, float]:
+    """Return the spread between clips that would explain how differences vary between the degraded sets of a paper.
+
+    Of its three best methods by each metric. It is too large by as much as sets differ in kind.
+    """
+    chosen = rows[rows["protocol"].isin(printed.PAPERS) & rows["dataset"].isin(DEGRADED_SETS)]
+    by_metric: dict[str, list[float]] = {}
+    for (_, metric), part in chosen.groupby(["protocol", "metric"]):
+        merit = part.pivot_table("merit", "dataset", "family", "max").dropna(axis=1)
+        clips = part.groupby("dataset")["clips"].first()
+        if len(merit) < 2:
+            continue
+        for one, two in itertools.combinations(merit.mean().nlargest(3).index, 2):
+            differences = merit[one] - merit[two]
+            squares = clips * (differences - np.average(differences, weights=clips)) ** 2
+            by_metric.setdefault(str(metric), []).append(np.sqrt(squares.sum() / (len(merit) - 1)))
+    return {metric: spreads.pool(each) for metric, each in by_metric.items() if metric in spreads.RATED}

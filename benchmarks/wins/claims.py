@@ -1,0 +1,81 @@
+"""Well-known claims, each held against all printed columns that speak of it."""
+
+from collections.abc import Iterator, Mapping
+from typing import NamedTuple
+
+import pandas as pd
+
+from wins import printed
+
+ONE_STEP = ("DOVE", "FlashVSR", "OASIS", "SeedVR2")
+MANY_STEPS = ("MGLD-VSR", "STAR", "SeedVR", "Upscale-A-Video", "VEnhancer")
+NO_DIFFUSION = ("DBVSR", "Real-ESRGAN", "RealBasicVSR", "RealViformer")
+FRAME_BY_FRAME = ("ResShift", "SD-x4-Upscaler", "StableSR")
+CLAIMS = {
+    "Video diffusion in one step beats that in many": (ONE_STEP, MANY_STEPS),
+    "Video diffusion beats networks without diffusion": (ONE_STEP + MANY_STEPS, NO_DIFFUSION),
+    "Video diffusion beats diffusion frame by frame": (ONE_STEP + MANY_STEPS, FRAME_BY_FRAME),
+}
+"""The families of methods that each says are better, and those that it says are worse."""
+KINDS = {
+    "PSNR, SSIM, VMAF": ("PSNR", "SSIM", "VMAF"),
+    "LPIPS, DISTS": ("LPIPS", "DISTS"),
+    "without a reference": ("NIQE", "MUSIQ", "CLIP-IQA", "DOVER", "DOVER-technical", "FasterVQA"),
+}
+CLEAN_INPUT = (
+    ("MMAGIC-RGB(reds4-model)", "REDS4-BIx4", "BasicVSR++", "IconVSR"),
+    ("MMAGIC-RGB(reds4-model)", "REDS4-BIx4", "IconVSR", "BasicVSR"),
+    ("MMAGIC-Y(vimeo-BD-model)", "UDM10-BDx4", "BasicVSR++", "IconVSR"),
+    ("MMAGIC-Y(vimeo-BD-model)", "UDM10-BDx4", "IconVSR", "BasicVSR"),
+    ("BASICSR-RGB", "REDS4-BIx4", "EDVR-L", "EDVR-M"),
+    ("PFNL-MATLAB-Y", "UDM10-BDx4", "PFNL", "DUF-52L"),
+)
+"""Steps of PSNR by networks that were trained for the input they are tested on: protocol, set, better, worse."""
+
+
+class Count(NamedTuple):
+    """How many printed columns carry a claim, cannot tell, and carry its opposite."""
+
+    carried: int
+    untold: int
+    opposite: int
+
+    def __str__(self) -> str:
+        return f"{self.verdict} ({self.carried}, {self.untold}, {self.opposite})"
+
+    @property
+    def verdict(self) -> str:
+        """Return in a word or three what the columns say together."""
+        if min(self.carried, self.opposite) >= sum(self) / 5:
+            return "depends on the table"
+        if self.carried > sum(self) / 2:
+            return "stands"
+        if self.opposite > sum(self) / 2:
+            return "the opposite stands"
+        return "cannot be told"
+
+
+def count_columns(rows: pd.DataFrame, claim: str, kind: str, spreads: Mapping[str, float]) -> Count:
+    """Return what the columns of the papers say of a claim, the best method of each side against each other."""
+    chosen = rows[rows["protocol"].isin(printed.PAPERS) & rows["metric"].isin(KINDS[kind])]
+    better, worse = (
+        chosen[chosen["family"].isin(side)].groupby([*printed.COLUMN, "clips"])["merit"].max() for side in CLAIMS[claim]
+    )
+    judged = printed.judge((better - worse).dropna().rename("lead").reset_index(), spreads)
+    carried = judged[judged["carried"]]
+    return Count(int((carried["lead"] > 0).sum()), len(judged) - len(carried), int((carried["lead"] < 0).sum()))
+
+
+def leads_on_clean_input(rows: pd.DataFrame) -> Iterator[dict[str, object]]:
+    """Yield the leads of CLEAN_INPUT, as `printed.judge` takes them."""
+    psnr = rows[rows["metric"].str.startswith("PSNR")].set_index(["protocol", "dataset", "method"]).sort_index()
+    values = psnr["value"].to_dict()
+    for protocol, dataset, first, second in CLEAN_INPUT:
+        yield {
+            "dataset": dataset,
+            "metric": "PSNR",
+            "clips": printed.count_clips(dataset),
+            "first": first,
+            "second": second,
+            "lead": values[protocol, dataset, first] - values[protocol, dataset, second],
+        }

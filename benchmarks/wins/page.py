@@ -1,0 +1,186 @@
+"""The page: the tables and numbers that fill page.md.j2."""
+
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+import numpy as np
+import pandas as pd
+from jinja2 import Environment, StrictUndefined
+from scipy import stats
+
+from oasis import files
+from oasis.score import leads
+from oasis.score.verdict import ALPHA
+from wins import by_clip, choices, claims, errors, printed, spreads
+
+
+@dataclass(frozen=True, kw_only=True)
+class Rows:
+    """All that the page is made of: spreads of rated `pairs`, `published` means, and two kinds of scores by clip."""
+
+    pairs: pd.DataFrame
+    published: pd.DataFrame
+    measured: list[by_clip.Scores]
+    printed_by_clip: list[by_clip.Scores]
+
+    @property
+    def spread(self) -> dict[str, float]:
+        """The spread among good upscalers, by metric."""
+        return spreads.pooled(self.pairs)
+
+
+def read_rows(reports: Path) -> Rows:
+    """Return the rows of a folder like reports/."""
+    return Rows(
+        pairs=files.read_csv(reports / "wins" / "spreads.csv"),
+        published=printed.with_clips(files.read_csv(reports / "results" / "reported" / "published.csv")),
+        measured=by_clip.read_measured(reports / "results"),
+        printed_by_clip=by_clip.read_printed(reports / "wins" / "printed_by_clip.csv"),
+    )
+
+
+def fill_page(rows: Rows, found: pd.DataFrame) -> str:
+    """Return the page; `found`: of `printed.find_leads`."""
+    judged = printed.judge(found, rows.spread)
+    by_paper = judged.groupby("protocol")["carried"].mean()
+    shares = _shares_of_choices(rows, found)
+    environment = Environment(undefined=StrictUndefined, keep_trailing_newline=True)
+    environment.filters |= {"percent": _percent, "number": _number, "span": _span}
+    template = environment.from_string(Path(__file__).with_name("page.md.j2").read_text(encoding="utf-8"))
+    return template.render(
+        leads=len(judged),
+        carried=judged["carried"].sum(),
+        left_out=len(found) - len(judged),
+        own=judged[judged["own"]]["carried"],
+        by_table=judged.groupby(["protocol", "dataset"])["carried"].agg(["all", "any"]),
+        by_paper=by_paper,
+        over_papers=stats.t.interval(1 - ALPHA, len(by_paper) - 1, by_paper.mean(), by_paper.sem()),
+        shares=np.concatenate(list(shares.values())),
+        planned=leads.plan_leads({"psnr": 0.3})[0].clips,
+        kept=choices.order_on_other_sets(judged, rows.published),
+        between_sets=printed.judge(found, choices.spreads_between_sets(rows.published))["carried"].mean(),
+        rated_errors=errors.of_rated_pairs(rows.pairs),
+        neighbours=_count_neighbours(rows),
+        table_of_least=_table_of_least(judged, rows.spread),
+        table_of_claims=_table_of_claims(rows),
+        table_of_clean_input=_table_of_clean_input(rows),
+        table_of_spreads=_table_of_spreads(rows.pairs, judged),
+        table_of_estimates=_table_of_estimates(rows),
+        table_of_errors=_table_of_errors(rows.measured),
+        table_of_choices=_table(["Choice", "Carried"], ([words, _span(each)] for words, each in shares.items())),
+    )
+
+
+def _number(value: float) -> str:
+    """Return two significant digits, also where the second is 0."""
+    return f"{value:#.2g}".removesuffix(".")
+
+
+def _percent(share: float) -> str:
+    return f"{100 * share:.0f} %"
+
+
+def _span(shares: Sequence[float]) -> str:
+    low, high = _percent(min(shares)), _percent(max(shares))
+    return high if low == high else f"{low.removesuffix(' %')} to {high}"
+
+
+def _count(carried: "pd.Series[bool]") -> str:
+    return f"{carried.sum()} of {len(carried)}"
+
+
+def _table(header: Sequence[object], rows: Iterable[Sequence[object]]) -> str:
+    lines = [header, ["---"] * len(header), *rows]
+    return "\n".join(f"| {' | '.join(map(str, line))} |" for line in lines)
+
+
+def _table_of_least(judged: pd.DataFrame, spread: dict[str, float]) -> str:
+    names = {4: "Vid4, REDS4"} | judged.groupby("clips")["dataset"].agg(
+        lambda sets: ", ".join(sorted(set(sets)))
+    ).to_dict()
+    lines = []
+    for clips, sets in names.items():
+        least = printed.least_printed_lead(list(spread.values()), clips)
+        carried = judged[judged["clips"] == clips]["carried"]
+        lines.append([sets, f"{clips:.0f}", *map(_number, least), _count(carried) if len(carried) else ""])
+    totals = [_count(judged[judged["metric"] == metric]["carried"]) for metric in spread]
+    lines.append(["**Leads carried**", "", *totals, f"**{_count(judged['carried'])}**"])
+    return _table(["Set", "Clips", *spread, "Leads carried"], lines)
+
+
+def _table_of_claims(rows: Rows) -> str:
+    lines = [
+        [claim, *(claims.count_columns(rows.published, claim, kind, rows.spread) for kind in claims.KINDS)]
+        for claim in claims.CLAIMS
+    ]
+    return _table(["Claim", *claims.KINDS], lines)
+
+
+def _table_of_clean_input(rows: Rows) -> str:
+    largest = max((each for each in rows.printed_by_clip if each.metric == "PSNR"), key=lambda each: len(each.values))
+    found = pd.DataFrame(claims.leads_on_clean_input(rows.published))
+    judged = printed.judge(found, by_clip.pooled([largest], "neighbours"), sources=len(largest.values))
+    lines = [
+        [
+            f"{row['first']} beats {row['second']}",
+            row["dataset"],
+            f"{row['lead']:.2f}",
+            f"{row['least']:.2f}",
+            "stands" if row["carried"] else "cannot be told",
+        ]
+        for row in judged.to_dict("records")
+    ]
+    return _table(["Claim", "Set", "Lead, dB", "Counts from", "Verdict"], lines)
+
+
+def _table_of_spreads(pairs: pd.DataFrame, judged: pd.DataFrame) -> str:
+    good = pairs[pairs["kind"] == "good"].groupby("metric")["one_input"]
+    mixed = spreads.pooled(pairs, kind="mixed")
+    lines = [
+        [
+            metric,
+            f"{_number(spread.value)} ({_number(spread.low)} to {_number(spread.high)})",
+            f"{_number(good.min()[metric])} to {_number(good.max()[metric])}",
+            _number(mixed[metric]),
+            _number(judged[judged["metric"] == metric]["lead"].median()),
+        ]
+        for metric, spread in spreads.with_intervals(pairs).items()
+    ]
+    return _table(["Measure", "Good among each other", "Their six pairs", "Good against poor", "Median lead"], lines)
+
+
+def _table_of_estimates(rows: Rows) -> str:
+    cells: dict[tuple[str, int], dict[str, str]] = {}
+    for kind, scores in (("measured", rows.measured), ("reported", rows.printed_by_clip)):
+        for each in scores:
+            cell = _number(spreads.pool(each.spreads()))
+            if len(mixed := each.spreads("mixed")):
+                cell += f" / {_number(spreads.pool(mixed))}"
+            cells.setdefault((f"{each.name} ({kind})", len(each.values)), {})[each.metric] = cell
+    metrics = by_clip.METRICS.values()
+    lines = [[*key, *(by_metric.get(metric, "") for metric in metrics)] for key, by_metric in cells.items()]
+    return _table(["Scores by clip", "Clips", *metrics], lines)
+
+
+def _count_neighbours(rows: Rows) -> "pd.Series[int]":
+    """Return how many leads over the next method the tables by clip have, and how many each spread carries."""
+    counts = []
+    for each in rows.printed_by_clip:
+        differences = each.differences("neighbours")
+        least = printed.least_printed_lead(rows.spread[each.metric], len(each.values))
+        own = leads.p_values(differences) < ALPHA
+        counts.append({"leads": len(own), "own": own.sum(), "borrowed": (abs(differences.mean(axis=1)) > least).sum()})
+    return pd.DataFrame(counts).sum()
+
+
+def _table_of_errors(measured: list[by_clip.Scores]) -> str:
+    shares = {each.metric: errors.of_real_differences(each) for each in measured if each.name == by_clip.FILMS}
+    words = {"borrowed": "from six clips of four other networks, as on this page", "own": "of the clips themselves"}
+    lines = [[words[kind], metric, *map(_percent, each[kind])] for kind in words for metric, each in shares.items()]
+    return _table(["Spread", "Measure", *(f"{clips} clips" for clips in errors.CLIPS)], lines)
+
+
+def _shares_of_choices(rows: Rows, found: pd.DataFrame) -> dict[str, list[float]]:
+    tried = [*choices.of_spread(found, rows.pairs, rows.measured), *choices.of_counting(rows.published, rows.spread)]
+    return {words: [each["carried"].mean() for each in variants] for words, variants in tried}

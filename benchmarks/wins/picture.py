@@ -1,0 +1,54 @@
+"""The picture: every printed lead as a multiple of the smallest that counts."""
+
+import matplotlib
+import numpy as np
+import pandas as pd
+from matplotlib.axes import Axes
+from matplotlib.figure import Figure
+
+from oasis.report.charts import COLORS, STYLE, WIDTH
+
+LEFT, RIGHT = 1 / 30, 30
+"""Ends of the axis; smaller leads, and ties, stand at the left one."""
+TICKS = {LEFT: "1/30 or less", 0.1: "1/10", 1 / 3: "1/3", 1: "1", 3: "3", 10: "10", RIGHT: "30"}
+CARRIED, UNTOLD = COLORS[0], COLORS[3]
+
+
+@matplotlib.rc_context(STYLE | {"font.size": 11.0, "xtick.labelsize": 11.0, "ytick.labelsize": 12.0})
+def draw_leads(leads: pd.DataFrame) -> Figure:
+    """Return a row of dots for each metric of judged leads, those with the most carried ones on top."""
+    shares = leads.groupby("metric")["carried"].mean().sort_values(kind="stable")
+    untold = (~leads["carried"]).sum()
+    figure = Figure(figsize=(WIDTH, WIDTH * 9 / 16), layout="constrained")
+    figure.suptitle(f"{untold} of {len(leads)} printed leads could be the choice of clips", size=17, weight="bold")
+    axes = figure.subplots()
+    axes.axvspan(LEFT / 1.3, 1, color=UNTOLD, alpha=0.07, linewidth=0)
+    axes.axvline(1, color="0.15", linewidth=1)
+    for place, metric in enumerate(shares.index):
+        _draw_row(axes, place, leads[leads["metric"] == metric])
+    top = len(shares) - 0.1
+    axes.text(0.9, top, "cannot be told from a tie", color=UNTOLD, weight="bold", ha="right", va="center")
+    axes.text(1.1, top, "more than other clips would change", color=CARRIED, weight="bold", va="center")
+    axes.set(xscale="log", xlim=(LEFT / 1.3, RIGHT * 2.2), ylim=(-0.6, top + 0.5))
+    axes.set_xticks(list(TICKS), list(TICKS.values()))
+    axes.set_yticks(range(len(shares)), list(shares.index))
+    axes.minorticks_off()
+    axes.tick_params(axis="y", length=0)
+    axes.spines[["top", "right", "left"]].set_visible(False)
+    axes.set_xlabel("lead of the first method over the second, as a multiple of the smallest that counts", size=11)
+    figure.supxlabel(
+        f"Tables of {leads['protocol'].nunique()} papers on generative video upscaling. Estimated: they give only "
+        "means, so the spread between clips is taken from Herb et al., QoMEX 2026.",
+        size=8.5,
+        color="0.35",
+    )
+    return figure
+
+
+def _draw_row(axes: Axes, place: int, leads: pd.DataFrame) -> None:
+    ordered = leads.assign(multiple=leads["lead"] / leads["least"]).sort_values("multiple", kind="stable")
+    heights = place + 0.2 * np.resize([0, 1, -1], len(ordered))  # so that neighbours do not hide each other
+    colors = np.where(ordered["carried"], CARRIED, UNTOLD).tolist()
+    axes.scatter(ordered["multiple"].clip(LEFT, RIGHT), heights, s=42, c=colors, linewidths=0.6, zorder=3)
+    axes.axhline(place, xmax=0.9, color="0.9", linewidth=0.6)
+    axes.text(RIGHT * 2.2, place, f"{leads['carried'].sum()} of {len(leads)}", color=CARRIED, ha="right", va="center")

@@ -1,0 +1,82 @@
+"""Leads in printed tables, which give means alone, held against a spread from elsewhere."""
+
+import re
+from collections.abc import Iterator, Mapping
+
+import numpy as np
+import pandas as pd
+from numpy.typing import ArrayLike, NDArray
+
+from oasis.data import cards
+from oasis.data.cards.reported import card_of_reported_dataset
+from oasis.score.leads import least_lead
+from oasis.score.verdict import ALPHA
+from wins.spreads import SOURCES
+
+PAPERS = ("DOVE", "FLASHVSR", "OASIS", "SEEDVR", "SEEDVR2", "STAR")
+"""Protocols of the printed rows that are whole tables of a paper on generative upscaling, named after its method."""
+COLUMN = ["protocol", "dataset", "metric"]
+"""What the numbers that are ranked together have in common."""
+
+
+def count_clips(dataset: str) -> float:
+    """Return the clips of a printed set, by its card or the number that its name ends in; NaN if neither says."""
+    card, _ = card_of_reported_dataset(dataset)
+    if card:
+        return cards.load(card).clips.count
+    number = re.fullmatch(r"[A-Za-z]+(\d+)", dataset)
+    return float(number[1]) if number else np.nan
+
+
+def with_clips(published: pd.DataFrame) -> pd.DataFrame:
+    """Return printed rows with `clips`, `merit` (higher is better) and `family`, the method without its version."""
+    clips = {dataset: count_clips(dataset) for dataset in published["dataset"].unique()}
+    return published.assign(
+        clips=published["dataset"].map(clips),
+        merit=published["value"].where(published["higher_is_better"], -published["value"]),
+        family=published["method"].str.replace(r"-(\dB|Full|Tiny)$", "", regex=True),
+    )
+
+
+def find_leads(rows: pd.DataFrame, by: str = "family") -> pd.DataFrame:
+    """Return the lead of the first method over the second in every column of the papers; a copied one counts once.
+
+    `rows`: of `with_clips`. `by`: "family" lets the best version of a method stand for it, "method" ranks them all.
+    """
+    leads = pd.DataFrame(_leads_of_columns(rows[rows["protocol"].isin(PAPERS)], by))
+    return leads.drop_duplicates(["dataset", "metric", "first_value", "second_value"], ignore_index=True)
+
+
+def _leads_of_columns(rows: pd.DataFrame, by: str) -> Iterator[dict[str, object]]:
+    for _, column in rows.groupby(COLUMN):
+        ranked = column.sort_values("merit", ascending=False, kind="stable").drop_duplicates(by)
+        first, second = ranked.iloc[0], ranked.iloc[1]
+        yield {
+            **first[[*COLUMN, "clips"]].to_dict(),
+            "first": first["method"],
+            "second": second["method"],
+            "first_value": first["value"],
+            "second_value": second["value"],
+            "lead": round(first["merit"] - second["merit"], 6),
+            "own": first["family"].upper() == first["protocol"],
+            "source": first["source"],
+        }
+
+
+def least_printed_lead(
+    spread: ArrayLike, clips: ArrayLike, alpha: ArrayLike = ALPHA, sources: ArrayLike = SOURCES
+) -> NDArray[np.float64]:
+    """Return the smallest lead that counts on so many `clips`, by a spread that was taken from other `sources`.
+
+    Student's t has the degrees of freedom of the spread, which are not those of the clips.
+    """
+    return np.asarray(least_lead(spread, sources, alpha) * np.sqrt(np.divide(sources, clips)))
+
+
+def judge(
+    leads: pd.DataFrame, spreads: Mapping[str, float], alpha: ArrayLike = ALPHA, sources: ArrayLike = SOURCES
+) -> pd.DataFrame:
+    """Return the leads whose spread and clips are known, with the `least` lead and whether they are `carried`."""
+    least = least_printed_lead(leads["metric"].map(spreads), leads["clips"], alpha, sources)
+    judged = leads.assign(least=least, carried=leads["lead"].abs() > least)
+    return judged.dropna(subset="least")
