@@ -19,6 +19,7 @@ from oasis.score import comparability, measures
 from oasis.score.intervals import LEAST_CLIPS
 from oasis.score.verdict import ALPHA, MOST_CLIPS, POWER, Comparison, with_unit
 
+ValuesByMethod = Mapping[str, Sequence[float] | NDArray[np.float64]]
 SPREADS_FILE = Path(__file__).with_name("spreads.yaml")
 """By measure or family: how much differences between good upscalers vary between clips, and its 95 % interval."""
 
@@ -101,14 +102,13 @@ def _about(clips: int | None) -> str:
     return f"about {clips:,}" if clips else f"more than {MOST_CLIPS:,}"
 
 
-def judge_lead(measure: str, values: Mapping[str, Sequence[float] | NDArray[np.float64]]) -> Lead:
+def judge_lead(measure: str, values: ValuesByMethod) -> Lead:
     """Return whether the clips carry the lead of the best of two or more methods.
 
     `values`: by method, what the measure gives for each clip, in one order of clips. Of equal means the earlier is
     first. ValueError for a single method, or if one lacks a clip.
     """
-    counts = {len(each) for each in values.values()}
-    if len(values) < 2 or len(counts) > 1 or 0 in counts or np.isnan(list(values.values())).any():
+    if len(values) < 2 or not _have_all_clips(values):
         raise ValueError(f"{measure} of {', '.join(values)}: a lead takes two or more methods with the same clips")
     badness = measures.find(measure).badness(np.array(list(values.values()), dtype=np.float64))
     order = np.argsort(badness.mean(axis=1), kind="stable")
@@ -152,14 +152,14 @@ def describe_leads(score_files: Mapping[str, Path]) -> list[str]:
         for row in sorted(table.rows, key=lambda row: row.clip):
             value = math.nan if row.value is None else row.value
             values.setdefault(row.measure, {}).setdefault(method, []).append(value)
-    return [str(judge_lead(name, each)) for name, each in values.items() if _is_complete(each, len(score_files))]
+    complete = {name: each for name, each in values.items() if len(each) == len(score_files) and _have_all_clips(each)}
+    return [str(judge_lead(name, each)) for name, each in complete.items()]
 
 
-def _is_complete(values: Mapping[str, list[float]], methods: int) -> bool:
-    """Return whether all methods have a value for every clip."""
-    if len(values) < methods or len({len(each) for each in values.values()}) > 1:
-        return False
-    return not np.isnan(list(values.values())).any()
+def _have_all_clips(values: ValuesByMethod) -> bool:
+    """Return whether there are clips, and all methods have a value for each."""
+    counts = {len(each) for each in values.values()}
+    return len(counts) == 1 and counts != {0} and not any(np.isnan(each).any() for each in values.values())
 
 
 @dataclass(frozen=True, kw_only=True)
