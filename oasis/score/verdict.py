@@ -2,7 +2,7 @@
 
 import math
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 from typing import Any, Literal
 
@@ -384,7 +384,7 @@ def compare_score_files(
         text = f"the second run of {names[0]} is identical, bit for bit: it shows no chance, so there is no noise floor"
         reasons.append(Reason(kind="caution", text=f"{text}; take another dense kernel or seed"))
         against = "truth" if against == "truth" else "base"
-    prompt_by_clip = {} if against == "truth" else prompts.find_prompts(row.clip for row in tables[0].rows)
+    prompt_by_clip = _prompts_of_clips(tables[0], against)
     if prompt_by_clip:
         reasons.append(Reason(kind="caution", text=prompts.describe_prompts(prompt_by_clip)))
 
@@ -403,6 +403,9 @@ def compare_score_files(
         else:
             score = _score_of_rerun(tables[0], name, against)
             verdicts.append(judge_measure(name, observed, margin, noise=score, arms=arms))
+    identical = comparability.is_identical(*tables, to_reference=against != "truth")
+    if identical:  # it takes no further clips to tell that
+        verdicts = [replace(each, answer="same", more=None) for each in verdicts]
     return Comparison(
         base=names[0],
         fast=names[1],
@@ -410,7 +413,7 @@ def compare_score_files(
         reasons=reasons,
         verdicts=verdicts,
         others=others,
-        identical=comparability.is_identical(*tables, to_reference=against != "truth"),
+        identical=identical,
         judged=judged,
     )
 
@@ -430,6 +433,11 @@ def _is_rerun_identical(base: ScoreTable, reruns: TwoTables | None, against: Aga
     if against == "repeat":  # what it was scored against is the first run
         return comparability.is_identical(*(reruns or (base, base)), to_reference=True)
     return reruns is not None and comparability.is_identical(*reruns)
+
+
+def _prompts_of_clips(base: ScoreTable, against: Against) -> dict[str, str]:
+    """Return the prompt of each clip where names tell it; videos that have a ground truth have none."""
+    return {} if against == "truth" else prompts.find_prompts(row.clip for row in base.rows)
 
 
 def _losses_to_judge(tables: TwoTables, against: Against) -> Losses:

@@ -266,3 +266,10 @@ def test_a_video_that_only_one_folder_has_is_named_before_anything_is_scored(tmp
 def test_a_margin_that_is_none_is_refused(text: str) -> None:
     with pytest.raises(ValueError, match="--margin"):
         verdict.parse_margins(text)
+
+
+def test_of_an_identical_variant_every_measure_is_the_same(tmp_path: Path) -> None:
+    base = Path(scores(tmp_path / "base.csv", BASE[:4]))
+    record = verdict.compare_score_files(base, base, names=("base", "copy"), margins={}).record()
+    assert record["answer"] == "same"
+    assert [(each["answer"], each["more"]) for each in record["measures"]] == [("same", None)]
