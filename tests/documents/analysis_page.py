@@ -4,7 +4,7 @@ import functools
 from pathlib import Path
 
 import pandas as pd
-from brought import ROOT
+from brought import ROOT, clips, reduced_clips
 
 
 def profiled_run(heads_csv: Path, *, first: int) -> None:
@@ -16,4 +16,6 @@ def profiled_run(heads_csv: Path, *, first: int) -> None:
 FILES = {
     "runs/a/heads.csv": functools.partial(profiled_run, first=0),
     "runs/b/heads.csv": functools.partial(profiled_run, first=1),
+    "lq": functools.partial(reduced_clips, names=("a", "b"), size=80),
+    "clean": functools.partial(clips, names=("a", "b"), size=80),
 }
