@@ -112,7 +112,12 @@ def short_stages(stages: Any) -> None:
         return tuple(dataclasses.replace(stage, steps=2, warmup=0, accumulate=1, sizes=sizes) for stage in plan)
 
     for name, preset in stages.PRESETS.items():
-        stages.PRESETS[name] = dataclasses.replace(preset, stages=shorten(preset.stages), routed=shorten(preset.routed))
+        stages.PRESETS[name] = dataclasses.replace(
+            preset,
+            stages=shorten(preset.stages),
+            routed=shorten(preset.routed),
+            rule="budget:ratio=0.7",  # small clips cannot save more than half
+        )
 
 
 class Shrinking:
