@@ -41,7 +41,7 @@ def add(commands: Commands) -> None:
         --run-steps N      denoising updates of the run that reads the budgets (default: as many as were measured);
                            SGLang up to 0.5.21 makes 49 of num_inference_steps=50 for MiniMax-H3, later ones 50
         --out OUT=runs/recall  folder for the table, the page, and settings for SGLang, vLLM-Omni, ComfyUI, SpargeAttn
-                           and SVOO, which engines.csv lists; another run's results are moved to OUT/earlier
+                           and SVOO, which engines.csv lists; another run's results are moved to OUT/replaced-N
         {DEVICE_OPTION}
         [of stored tensors]
         --tokens PARTS     what lies in the sequence, in order: text=256,video=13x30x45; only video is then sparse

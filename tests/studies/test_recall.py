@@ -85,11 +85,11 @@ def test_a_folder_holds_one_run_and_keeps_the_others(
     first = {path.name: path.read_bytes() for path in out.iterdir()}
     (out / "notes.txt").write_text("mine")
     assert main(arguments) == 0
-    assert "another run, which now lie in runs/recall/earlier/1" in capsys.readouterr().err
+    assert "they are now in runs/recall/replaced-1" in capsys.readouterr().err
     assert "sglang.json" in first and not (out / "sglang.json").exists() and (out / "notes.txt").exists()
-    assert {path.name: path.read_bytes() for path in (out / "earlier" / "1").iterdir()} == first
+    assert {path.name: path.read_bytes() for path in (out / "replaced-1").iterdir()} == first
     assert main(arguments) == 0
-    assert capsys.readouterr().err == "" and not (out / "earlier" / "2").exists()
+    assert capsys.readouterr().err == "" and not (out / "replaced-2").exists()
 
 
 @pytest.mark.parametrize("sizes", [(64, 32), (16, 64), (50, 50)])

@@ -17,10 +17,10 @@ from torch import Tensor
 
 from oasis import files, heads
 from oasis.heads import AttentionCall, DiffusersOptions, Tokens
+from oasis.studies.folders import replacing_results
 from oasis.studies.recall import budgets, kernels
 from oasis.studies.recall.blocks import Blocks, cut_into_blocks
 from oasis.studies.recall.choices import ESTIMATES, Choice, grid_tokens, parse_choice, unmasked_blocks, unmasked_scores
-from oasis.studies.recall.folders import replacing_results
 from oasis.studies.recall.functions import UserFunction
 from oasis.studies.recall.stored import Layout, read_calls
 from oasis.studies.recall.summary import Summary, summary_without_page
@@ -105,13 +105,13 @@ class RecallTable:
     def save(self, folder: Path | str) -> Summary:
         """Write recall.csv, index.html and the files of `budgets.ENGINES` into a folder; return what they say in short.
 
-        Results of another run that lie there are moved into its folder `earlier`. ValueError if no self-attention was
-        seen.
+        Results of another run that lie there are moved into its folder replaced-N. ValueError if no self-attention was
+        seen, or the folder holds results of another command.
         """
         if not self.rows:
             raise ValueError("no self-attention was seen, so there is nothing to write")
         rows = pd.DataFrame(self.rows).sort_values(["clip", "step", "layer", "head"], ignore_index=True)
-        with replacing_results(Path(folder)) as temporary:
+        with replacing_results(Path(folder), "recall", *budgets.ENGINES) as temporary:
             files.write_csv(temporary / "recall.csv", rows, 5)
             budgets.write_budgets(temporary, rows, self.blocks, self.run_steps)
             if not all(map(find_spec, ("matplotlib", "scipy"))):  # the light package
