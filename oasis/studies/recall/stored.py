@@ -33,12 +33,7 @@ def read_calls(
     numbered = sorted((_numbers_in(file.stem), file) for file in paths)
     counts: dict[int, int] = {}
     for _, file in numbered:
-        triples: dict[str, dict[str, Tensor]] = {}
-        for name, tensor in tensors.read(file).items():
-            if match := _NAME.match(name):
-                triples.setdefault(match[1], {})[match[2][0].lower()] = tensor
-        if not triples or any(len(triple) < 3 for triple in triples.values()):
-            raise ValueError(f"{file}: must hold tensors q, k and v, or several such triples, as in step3.layer7.q")
+        triples = _read_triples(file)
         for prefix in sorted(triples, key=_numbers_in):
             where = f"{file}: {prefix}".rstrip(": .")
             step, layer = _numbers_in(f"{file.stem}.{prefix}")
@@ -47,6 +42,17 @@ def read_calls(
                 query, key, value, where, max(step, 0), counts.get(step, 0) if layer < 0 else layer, tokens
             )
             counts[step] = counts.get(step, 0) + 1
+
+
+def _read_triples(file: Path) -> dict[str, dict[str, Tensor]]:
+    """Return q, k and v by what stands before them in their names; ValueError if there are none, or one is missing."""
+    triples: dict[str, dict[str, Tensor]] = {}
+    for name, tensor in tensors.read(file).items():
+        if match := _NAME.match(name):
+            triples.setdefault(match[1], {})[match[2][0].lower()] = tensor
+    if not triples or any(len(triple) < 3 for triple in triples.values()):
+        raise ValueError(f"{file}: must hold tensors q, k and v, or several such triples, as in step3.layer7.q")
+    return triples
 
 
 def _numbers_in(name: str) -> tuple[int, int]:
