@@ -15,6 +15,7 @@ from oasis.runs.places import default_folder
 
 if TYPE_CHECKING:
     from oasis.references.distances import Way
+    from oasis.references.faults import Trial
     from oasis.references.gate import Report, Sketched
     from oasis.references.runs import Prompt
     from oasis.references.sketch import Sketch
@@ -27,19 +28,25 @@ OTHERS = ("second", "gt", "again", "arm", "margin", "plan", "align", "names")
 
 def verify_references(args: argparse.Namespace) -> int:
     """Print what is known of every prompt, and the answer; return its exit status."""
-    if args.first is None:
+    if args.first is None and not args.faults:
         raise ValueError("no new videos are given: oasis verify --references REFERENCES NEW")
     for name in OTHERS:
         if getattr(args, name):
             option = f"a second path ({args.second})" if name == "second" else f"--{name}"
             raise ValueError(f"--references compares with good runs alone; leave out {option}")
+    if args.faults:
+        return _try_faults(args)
     from oasis.references import gate, runs
 
     prompts = runs.find_prompts(args.references, args.first)
     with ThreadPoolExecutor(args.workers) as pool:  # decoders and NumPy let threads run side by side
         sketched = list(pool.map(gate.read_prompt, prompts))
     report = gate.judge(sketched, _ways(args, prompts, sketched))
-    picture = _write_picture(args, prompts, sketched, report)
+    _print_report(args, report, _write_picture(args, prompts, sketched, report))
+    return report.status
+
+
+def _print_report(args: argparse.Namespace, report: "Report", picture: Path | None) -> None:
     for finding in report.findings:
         for note in finding.notes:
             print(f"note: {finding.prompt}: {note}", file=sys.stderr)
@@ -59,7 +66,37 @@ def verify_references(args: argparse.Namespace) -> int:
         if picture:
             print(picture)
         print(report)
-    return report.status
+
+
+def _try_faults(args: argparse.Namespace) -> int:
+    """Print which faults the references of every prompt catch; status 2 where the good video itself does not pass."""
+    from oasis.references import faults, gate, runs
+
+    if args.metrics:
+        raise ValueError("--faults are judged by what the gate itself compares; leave out --metrics")
+    prompts = runs.find_prompts(args.references, args.first) if args.first else runs.hold_out(args.references)
+    with ThreadPoolExecutor(args.workers) as pool:
+        sketched = list(pool.map(gate.read_prompt, prompts))
+
+        def try_faults(prompt: "Prompt", own: "Sketched") -> "Trial":
+            return faults.try_faults(own, prompt.new, str(prompt.new), [each for each in sketched if each is not own])
+
+        trials = list(pool.map(try_faults, prompts, sketched))
+    status = 0 if all(trial.answers for trial in trials) else 2
+    if args.json:
+        print(json.dumps({"status": status, "prompts": [trial.record() for trial in trials]}, indent=1))
+    elif args.markdown:
+        print(_markdown_of_faults(trials))
+    else:
+        print("\n".join(line for trial in trials for line in trial.lines()))
+    return status
+
+
+def _markdown_of_faults(trials: "Sequence[Trial]") -> str:
+    lines = ["| Prompt | Fault | Caught | Asks for more references | Missed |", "|---|---|---|---|---|"]
+    for trial in trials:
+        lines += [f"| {' | '.join(map(_cell, (trial.good.prompt, *row)))} |" for row in trial.rows()]
+    return "\n".join([*lines, *(f"\n{_cell(str(trial))}" for trial in trials)])
 
 
 def _ways(args: argparse.Namespace, prompts: "Sequence[Prompt]", sketched: "Sequence[Sketched]") -> "dict[str, Way]":

@@ -1,6 +1,7 @@
 """A gate that learns what noise is: new videos against runs of the same prompts that are known to be good.
 
 It needs neither PyTorch nor pandas. `runs` finds and reads videos, `sketch` makes numbers and small pictures of them,
-`distances` says in which ways two differ, `noise` is the rule, `gate` applies it to all prompts, `places` and `picture`
-show where a change begins, and `fixture` is the plugin for pytest.
+`distances` says in which ways two differ, `noise` is the rule, `forms` compares what is no picture, `gate` applies both
+to all prompts, `places` and `picture` show where a change begins, `faults` tries a gate, and `fixture` is the plugin
+for pytest.
 """

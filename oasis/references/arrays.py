@@ -11,7 +11,11 @@ import numpy as np
 from jaxtyping import Shaped
 from numpy import ndarray
 
+from oasis.references.sketch import Content
+
 SUFFIXES = (".npy", ".safetensors", ".pt", ".pth")
+RANGE = "range of values"
+"""The name under which the form of an array says what its numbers mean."""
 LATENT_SCALE = 50.0
 """Latents have a spread of about 1, grey levels one of about 50."""
 _TYPES = {"Double": "f8", "Float": "f4", "Half": "f2", "BFloat16": "u2", "Long": "i8", "Int": "i4", "Short": "i2"}
@@ -28,7 +32,27 @@ class Frames(NamedTuple):
 
 
 def read_array_file(path: Path) -> Frames:
-    """Return the frames in a file; ValueError, with the path in it, if it holds no array, or several."""
+    """Return the frames in a file, without opacity; errors as in `content_of_file`."""
+    return _without_opacity(content_of_file(path))
+
+
+def frames_of_object(video: Any) -> Frames:
+    """Return the frames of what `content_of_object` takes, without opacity."""
+    return _without_opacity(content_of_object(video))
+
+
+def frames_of_array(array: Shaped[ndarray, "..."]) -> Frames:
+    """Return the frames of what `content_of_array` takes, without opacity."""
+    return _without_opacity(content_of_array(array))
+
+
+def _without_opacity(content: Content) -> Frames:
+    values = np.asarray(content.frames)
+    return Frames(values if content.latent else values[..., :3], content.latent)
+
+
+def content_of_file(path: Path) -> Content:
+    """Return the run in a file; ValueError, with the path in it, if it holds no array, or several."""
     try:
         if path.suffix.lower() == ".npy":
             array = np.load(path, allow_pickle=False)
@@ -38,13 +62,13 @@ def read_array_file(path: Path) -> Frames:
             if len(arrays) != 1:
                 raise ValueError(f"{len(arrays)} tensors ({', '.join(arrays)}); allowed: one")
             (array,) = arrays.values()
-        return frames_of_array(array)
+        return content_of_array(array)
     except (ValueError, EOFError) as error:
         raise ValueError(f"{path}: {error}") from error
 
 
-def frames_of_object(video: Any) -> Frames:
-    """Return the frames of an array, a tensor, or a list of pictures (Pillow), arrays or tensors."""
+def content_of_object(video: Any) -> Content:
+    """Return the run in an array, a tensor, or a list of pictures (Pillow), arrays or tensors."""
     if isinstance(video, list | tuple):
         if not video:
             raise ValueError("a video without frames")
@@ -52,8 +76,8 @@ def frames_of_object(video: Any) -> Frames:
         if len({picture.shape for picture in pictures}) > 1:
             shapes = " and ".join(sorted({str(picture.shape) for picture in pictures})[:2])
             raise ValueError(f"a list of frames of the shapes {shapes}; allowed: one shape")
-        return frames_of_array(np.stack(pictures))
-    return frames_of_array(_to_numpy(video))
+        return content_of_array(np.stack(pictures))
+    return content_of_array(_to_numpy(video))
 
 
 def _to_numpy(video: Any) -> ndarray:
@@ -68,11 +92,12 @@ def _to_numpy(video: Any) -> ndarray:
     return array
 
 
-def frames_of_array(array: Shaped[ndarray, "..."]) -> Frames:
-    """Return the frames of an array whose axes are found by their lengths.
+def content_of_array(array: Shaped[ndarray, "..."]) -> Content:
+    """Return the run in an array whose axes are found by their lengths.
 
-    Three channels are a picture, first, second or last: whole numbers of 8 or 16 bits, or floats from 0 to 1, from -1
-    to 1, or to 255. Floats with other numbers of channels are latents: channels, frames, rows, columns.
+    Three channels are a picture, first, second or last: whole numbers of 8 or 16 bits, which may have opacity, too, or
+    floats from 0 to 1, from -1 to 1, or to 255. Floats with other numbers of channels are latents: channels, frames,
+    rows, columns.
     """
     shape = array.shape
     while array.ndim > 4 and array.shape[0] == 1:  # a batch of one
@@ -83,30 +108,40 @@ def frames_of_array(array: Shaped[ndarray, "..."]) -> Frames:
         )
     if not np.isfinite(array).all():
         raise ValueError("holds NaN or infinity; allowed: finite numbers")
-    whole = array.dtype.kind in "ui"
+    frames = _channels_last(array)
+    if array.dtype.kind == "f":
+        return _content_of_floats(frames)
+    if array.dtype == np.uint8:
+        return Content(frames, False, {RANGE: "0 to 255"})
+    if array.dtype == np.uint16:
+        return Content(frames.astype(np.float32) / 257, False, {RANGE: "0 to 65535"})
+    raise ValueError(f"whole numbers of {array.dtype}; allowed: uint8, uint16 or floats")
+
+
+def _channels_last(array: Shaped[ndarray, "..."]) -> Shaped[ndarray, "t h w c"]:
+    whole = array.dtype.kind != "f"
     if array.ndim == 2:
-        array = array[None, ..., None]
-    elif array.ndim == 3:
-        if array.shape[-1] == 3 or (whole and array.shape[-1] in (1, 4)):
-            array = array[None]
-        elif array.shape[0] == 3 or not whole:
-            array = np.moveaxis(array, 0, -1)[None]
-        else:
-            array = array[..., None]
-    elif array.shape[-1] != 3 and not (whole and array.shape[-1] in (1, 4)):
-        array = np.moveaxis(array, 1 if array.shape[1] == 3 else 0, -1)
-    if whole:
-        if array.dtype not in (np.uint8, np.uint16):
-            raise ValueError(f"whole numbers of {array.dtype}; allowed: uint8, uint16 or floats")
-        if array.shape[-1] == 4:  # opacity
-            array = array[..., :3]
-        return Frames(array if array.dtype == np.uint8 else array.astype(np.float32) / 257, latent=False)
-    low, high = float(array.min()), float(array.max())
-    if array.shape[-1] in (1, 3) and low > -2 and high <= 255 and (high < 2 or low >= 0):
-        # Networks overshoot a little, so a few numbers below 0 say nothing.
-        scale, shift = (127.5, 1) if low < -0.25 else (255, 0) if high < 2 else (1, 0)
-        return Frames(np.clip((array.astype(np.float32) + shift) * scale, 0, 255), latent=False)
-    return Frames(array.astype(np.float32) * LATENT_SCALE, latent=True)
+        return array[None, ..., None]
+    if array.shape[-1] in ((1, 3, 4) if whole else (3,)):
+        return array[None] if array.ndim == 3 else array
+    if array.ndim == 4:
+        return np.moveaxis(array, 1 if array.shape[1] == 3 else 0, -1)
+    if array.shape[0] == 3 or not whole:  # one picture, with its channels first
+        return np.moveaxis(array, 0, -1)[None]
+    return array[..., None]
+
+
+def _content_of_floats(frames: Shaped[ndarray, "t h w c"]) -> Content:
+    """Return pictures in the range that their values suggest, or latents."""
+    low, high = float(frames.min()), float(frames.max())
+    if frames.shape[-1] not in (1, 3) or low <= -2 or high > 255 or (high >= 2 and low < 0):
+        return Content(frames.astype(np.float32) * LATENT_SCALE, True, {})
+    black, white = 0, 255
+    if high < 2:
+        black, white = (-1 if low < -0.25 else 0), 1  # networks overshoot a little, so a few below 0 say nothing
+    scale = 255 / (white - black)
+    levels = np.clip((frames.astype(np.float32) - black) * scale, 0, 255)
+    return Content(levels, False, {RANGE: f"{black} to {white}"}, scale * max(black - low, high - white, 0))
 
 
 def _read_values(data: bytes, kind: str) -> Shaped[ndarray, "n"]:

@@ -42,6 +42,8 @@ WAYS = {
     "seams": Way("lines between columns or rows, as tiles leave them", 0.1, -2.1, 1.0),
 }
 """All are scaled alike by whoever compares: how far, against how far references are from each other."""
+OPACITY_WAYS = {name: WAYS[name] for name in ("pixels", "place")}
+"""Those for alpha channels, whose mean and sharpness drift with the outline of what is opaque."""
 
 
 def usual_differences(channels: int) -> Float[ndarray, "looks"]:
@@ -69,6 +71,11 @@ def log_distances(one: Sketch, other: Sketch, ways: Mapping[str, Way] = WAYS) ->
         *(way.distance(one, other) for way in ways.values() if way.distance),
     ]
     return np.log(np.maximum(found, [way.least for way in ways.values()]))
+
+
+def opacity_distances(one: Sketch, other: Sketch) -> Float[ndarray, "ways"]:
+    """Return the logarithms of the distances between two alpha channels, in the `OPACITY_WAYS`."""
+    return log_distances(one, other)[[list(WAYS).index(name) for name in OPACITY_WAYS]]
 
 
 def in_cells(squares: Shaped[ndarray, "t h w c"]) -> Float[ndarray, "t rows columns"]:

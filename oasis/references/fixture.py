@@ -1,4 +1,4 @@
-"""The plugin for pytest: the fixture `oasis_references`, and `--record-references`.
+"""The plugin for pytest: the fixture `oasis_references`, `--record-references` and `--try-faults`.
 
 pytest loads it wherever OASIS is installed, so it imports nothing until a test asks for it.
 """
@@ -20,11 +20,16 @@ _RECORDED = pytest.StashKey[list[str]]()
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    """Add the option and the setting."""
+    """Add the options and the setting."""
     parser.getgroup("oasis").addoption(
         "--record-references",
         action="store_true",
         help="add what tests hand to `oasis_references.check` to the references, instead of judging it",
+    )
+    parser.getgroup("oasis").addoption(
+        "--try-faults",
+        action="store_true",
+        help="also put graded faults into what `oasis_references.check` passes, and say which of them it would catch",
     )
     parser.addini(
         "oasis_references", f"folder of references, from the root of the tests (default: {FOLDER})", default=FOLDER
@@ -32,7 +37,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 def pytest_terminal_summary(terminalreporter: Any, config: pytest.Config) -> None:
-    """Say what was recorded."""
+    """Say what was recorded, and which faults are caught."""
     for line in config.stash.get(_RECORDED, []):
         terminalreporter.write_line(line)
 
@@ -43,22 +48,30 @@ def oasis_references(request: pytest.FixtureRequest, tmp_path: Path) -> "Referen
     config = request.config
     recorded = config.stash.setdefault(_RECORDED, [])
     folder = config.rootpath / config.getini("oasis_references")
-    return References(folder, recorded if config.getoption("--record-references") else None, tmp_path)
+    recording, trying = config.getoption("--record-references"), config.getoption("--try-faults")
+    return References(folder, recorded if recording else None, tmp_path, recorded if trying else None)
 
 
 class References:
-    """The references in a folder; with a list `recorded` new videos are added to them, and the list says so."""
+    """The references in a folder; with a list `recorded` new videos are added to them, and the list says so.
 
-    def __init__(self, folder: Path, recorded: list[str] | None, pictures: Path) -> None:
+    A list `tried` gets lines on which faults are caught in videos that pass.
+    """
+
+    def __init__(
+        self, folder: Path, recorded: list[str] | None, pictures: Path, tried: list[str] | None = None
+    ) -> None:
         self.folder, self.recorded, self.pictures = folder, recorded, pictures
+        self.tried = tried
 
     def check(self, video: Any, prompt: str) -> None:
         """Fail unless a video differs from the references of its prompt by no more than noise.
 
         `video`: a path, an array, a tensor or a list of pictures; latents, too. `prompt`: a name, such as
-        "wan-t2v/hiker". Too few references fail, too, because nobody knows whether the video is good.
+        "wan-t2v/hiker". Too few references fail, too, because nobody knows whether the video is good, unless it is
+        identical to one.
         """
-        from oasis.references import gate, runs
+        from oasis.references import faults, gate, runs
 
         parts = PurePosixPath(prompt).parts
         if not parts or ".." in parts or prompt.startswith("/"):
@@ -73,8 +86,11 @@ class References:
         if self.recorded is not None:
             self.recorded.append(self._record(checked))
             return
-        finding = gate.judge([checked, *self._others(prompt)]).findings[0]
+        others = self._others(prompt)
+        finding = gate.judge([checked, *others]).findings[0]
         if finding.answer == "noise":
+            if self.tried is not None:
+                self.tried += faults.try_faults(checked, video, "the new video", others).lines()
             return
         lines = [str(finding), *finding.notes]
         if finding.place:
@@ -89,14 +105,14 @@ class References:
 
         new, place = checked.new, self.folder / checked.name
         for name, reference in zip(checked.names, checked.references, strict=True):
-            if reference.sha256 == new.sha256:
-                return f"{place / name} is identical to the new run, which says nothing about noise: not recorded"
+            if reference.fingerprint == new.fingerprint:
+                return f"{place / name} is identical to the new run, which passes and adds nothing: not recorded"
         if checked.references and checked.references[0].shape != new.shape:
             raise ValueError(
                 f"{place}: holds references of another size or length than the new run; remove them before you record"
             )
         finding = gate.judge([checked]).findings[0]
-        path = place / f"{time.strftime('%Y-%m-%d', time.gmtime())}_{new.sha256[:8]}{runs.SKETCH}"
+        path = place / f"{time.strftime('%Y-%m-%d', time.gmtime())}_{new.fingerprint[:8]}{runs.SKETCH}"
         place.mkdir(parents=True, exist_ok=True)
         runs.write_sketch(path, new)
         doubt = f"; {finding.why}: remove it if it is not good" if finding.answer == "changed" else ""

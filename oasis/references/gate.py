@@ -1,21 +1,24 @@
 """Says of new videos whether they differ from their references by more than noise, prompt by prompt and together."""
 
 import math
-from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from functools import partial
 from typing import Any
 
 import numpy as np
+from jaxtyping import Float
 
-from oasis.references import noise, runs
+from oasis.references import forms, noise, runs
 from oasis.references.attention import Trace, first_difference, read_trace
-from oasis.references.distances import WAYS, Way, log_distances
+from oasis.references.distances import OPACITY_WAYS, WAYS, Way, log_distances, opacity_distances
 from oasis.references.noise import Answer
 from oasis.references.places import Place, describe_change, find_place
 from oasis.references.sketch import Sketch
 
 STATUSES: dict[Answer, int] = {"noise": 0, "changed": 1, "too few references": 2}
 """As those of `oasis verify` for same, worse and cannot tell."""
+_WORST_FIRST: tuple[Answer, ...] = ("changed", "too few references", "noise")
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -110,24 +113,35 @@ def judge(prompts: Sequence[Sketched], ways: Mapping[str, Way] = WAYS) -> Report
 
     `ways`: in which videos are compared, `WAYS` and perhaps others behind them.
     """
-    start = noise.nothing_known(ways)
-    different = [_without_copies(prompt) for prompt in prompts]
-    distances = [
-        noise.measure_distances(
-            references,
-            prompt.new if _size(references) == _size([prompt.new]) else None,
-            lambda one, other: log_distances(one, other, ways),
-            len(ways),
-        )
-        for prompt, references in zip(prompts, different, strict=True)
-    ]
-    among = [each.among for each in distances]
-    findings = [
-        _judge_prompt(prompt, references, distances[number], noise.learn_usual(among, number, start), ways)
-        for number, (prompt, references) in enumerate(zip(prompts, different, strict=True))
-    ]
+    among = [_among_references(prompt, ways) for prompt in prompts]
+    findings = [_judge_with(prompt, among, number, ways)(prompt.new) for number, prompt in enumerate(prompts)]
     answer, why = _judge_together(findings, ways)
     return Report(findings=findings, answer=answer, why=why)
+
+
+def judge_of_prompt(prompt: Sketched, others: Sequence[Sketched] = ()) -> Callable[[Sketch], Finding]:
+    """Return a function that judges any new run of a prompt, as `judge` does beside other prompts."""
+    return _judge_with(prompt, [_among_references(each, WAYS) for each in (prompt, *others)], 0, WAYS)
+
+
+def _among_references(prompt: Sketched, ways: Mapping[str, Way]) -> Float[np.ndarray, "n n ways"]:
+    distance = partial(log_distances, ways=ways)
+    return noise.measure_distances(_without_copies(prompt), None, distance, len(ways)).among
+
+
+def _judge_with(
+    prompt: Sketched, among: Sequence[Float[np.ndarray, "n n ways"]], number: int, ways: Mapping[str, Way]
+) -> Callable[[Sketch], Finding]:
+    """Return the judge of a prompt; `among`: the distances of the references of all prompts, at `number` its own."""
+    references = _without_copies(prompt)
+    usual = noise.learn_usual(among, number, noise.nothing_known(ways))
+
+    def judge_run(new: Sketch) -> Finding:
+        to = [log_distances(each, new, ways) for each in references if _size([each]) == _size([new])]
+        distances = noise.Distances(among[number], np.array(to).reshape(-1, len(ways)))
+        return _judge_prompt(replace(prompt, new=new), references, distances, usual, ways)
+
+    return judge_run
 
 
 def _without_copies(prompt: Sketched) -> list[Sketch]:
@@ -148,7 +162,7 @@ def _size(runs: Sequence[Sketch]) -> tuple[Any, ...]:
 def _describe_size(run: Sketch) -> str:
     frames, height, width, channels = run.shape
     kind = f" latents of {channels} channels" if run.latent else "" if channels == 3 else " in grey"
-    return f"{frames} frame{'s' * (frames > 1)} of {width}x{height}{kind}"
+    return f"{frames} {'frame' if frames == 1 else 'frames'} of {width}x{height}{kind}"
 
 
 def _judge_prompt(
@@ -158,52 +172,85 @@ def _judge_prompt(
     usual: noise.Usual,
     ways: Mapping[str, Way],
 ) -> Finding:
-    count, new = len(references), prompt.new
-    missing = max(noise.LEAST - count, 0)
-
-    def finding(answer: Answer, why: str, **more: Any) -> Finding:
-        return Finding(prompt=prompt.name, answer=answer, references=count, why=why, **more)
-
+    """Return what is known of a prompt: by size, by form, then by colours and opacity, of which the worse counts."""
+    changed = Finding(prompt=prompt.name, answer="changed", references=len(references), why="")
     if not references:
-        return finding("too few references", "there is none", more=missing)
+        return replace(changed, answer="too few references", why="there is none", more=noise.LEAST)
+    new, first = prompt.new, references[0]
     if _size([new]) != _size(references):
-        same_frames = new.shape[1:] == references[0].shape[1:] and new.latent == references[0].latent
+        same_frames = new.shape[1:] == first.shape[1:] and new.latent == first.latent
         place = find_place(references, new) if same_frames else None
         begins = f"; it differs {place}" if place else ""
-        return finding(
-            "changed",
-            f"it has {_describe_size(new)}, the references {_describe_size(references[0])}{begins}",
-            place=place,
+        why = f"it has {_describe_size(new)}, the references {_describe_size(first)}{begins}"
+        return replace(changed, why=why, place=place)
+    if differences := forms.differences(prompt.references, new):
+        return replace(changed, why="; ".join(differences))
+    colours = _judge_distances(prompt, references, distances, usual, ways)
+    colours = replace(colours, notes=(*colours.notes, *forms.not_compared(prompt.references, new)))
+    opacity = _judge_opacity(prompt)
+    if opacity and _WORST_FIRST.index(opacity.answer) < _WORST_FIRST.index(colours.answer):
+        return replace(
+            colours, answer=opacity.answer, why=f"its opacity: {opacity.why}", more=opacity.more, place=opacity.place
         )
-    notes = tuple(_odd_references(prompt, references, distances.among, usual))
-    copies = len(prompt.references) - count
-    if copies:
-        notes += (f"{copies} of its references are copies of others, and say nothing about noise",)
-    twin = next(
-        (name for name, each in zip(prompt.names, prompt.references, strict=True) if each.sha256 == new.sha256), ""
-    )
-    if twin and len(prompt.references) > 1:
-        return finding("noise", f"identical to {twin}", notes=notes)
+    return colours
+
+
+def _judge_opacity(prompt: Sketched) -> Finding | None:
+    """Return what is known of the alpha channel, as of a grey video; None unless the run and references have one."""
+    known = [(name, each.opacity) for name, each in zip(prompt.names, prompt.references, strict=True) if each.opacity]
+    if prompt.new.opacity is None or not known:
+        return None
+    names, references = zip(*known, strict=True)
+    alpha = Sketched(name=prompt.name, references=references, names=names, new=prompt.new.opacity)
+    different = _without_copies(alpha)
+    distances = noise.measure_distances(different, alpha.new, opacity_distances, len(OPACITY_WAYS))
+    usual = noise.learn_usual([distances.among], 0, noise.nothing_known(OPACITY_WAYS))
+    return _judge_distances(alpha, different, distances, usual, OPACITY_WAYS)
+
+
+def _judge_distances(
+    prompt: Sketched,
+    references: Sequence[Sketch],
+    distances: noise.Distances,
+    usual: noise.Usual,
+    ways: Mapping[str, Way],
+) -> Finding:
+    """Return what the distances say of a run that has the size and form of its references."""
+    count = len(references)
+    notes = list(_odd_references(prompt, references, distances.among, usual))
+    if copies := len(prompt.references) - count:
+        notes.append(f"{copies} of its references are copies of others, and say nothing about noise")
+    finding = Finding(prompt=prompt.name, answer="noise", references=count, why="", notes=tuple(notes))
+    for name, each in zip(prompt.names, prompt.references, strict=True):
+        if each.sha256 == prompt.new.sha256:
+            return replace(finding, why=f"identical to {name}")
     score = noise.score_video(distances, usual)
     times = dict(zip(ways, score.times.tolist(), strict=True))
     deviations = dict(zip(ways, score.deviations.tolist(), strict=True))
-    numbers = {"times": times, "deviations": deviations, "notes": notes}
+    finding = replace(finding, times=times, deviations=deviations)
     way = max(deviations, key=deviations.__getitem__)
-    known, usually = f"its {count} references", "these are from each other"
-    if count == 1:
-        known, usually = "its only reference", "is usual"
+    known = "its only reference" if count == 1 else f"its {count} references"
+    usually = "is usual" if count == 1 else "these are from each other"
     far = f"{times[way]:.1f} times as far from {known} as {usually}, by {ways[way].what}"
-    if score.deviations.max() > noise.SURE:
-        place = find_place(references, new)
-        what = describe_change(references, new, way, place)
-        layer = first_difference(prompt.traces[:-1], prompt.traces[-1]) if prompt.traces else ""
-        why = f"{far}{what and f' ({what})'}; {place}{layer and f'; attention differs from {layer} on'}"
-        return finding("changed", why, place=place, layer=layer, **numbers)
-    if missing:
-        return finding("too few references", f"with {known} nobody knows the noise", more=missing, **numbers)
-    if score.deviations.max() > noise.DOUBTFUL:
-        return finding("too few references", f"{far}, which may be chance", more=score.more, **numbers)
-    return finding("noise", f"at most {far}", **numbers)
+    if deviations[way] > noise.SURE:
+        return _with_change(replace(finding, why=far), prompt, references, way)
+    if count < noise.LEAST:
+        why = f"with {known} nobody knows the noise"
+        return replace(finding, answer="too few references", why=why, more=noise.LEAST - count)
+    if deviations[way] > noise.DOUBTFUL:
+        return replace(finding, answer="too few references", why=f"{far}, which may be chance", more=score.more)
+    return replace(finding, why=f"at most {far}")
+
+
+def _with_change(finding: Finding, prompt: Sketched, references: Sequence[Sketch], way: str) -> Finding:
+    """Return a finding as changed, with what looks different, where, and from which layer on."""
+    place = find_place(references, prompt.new)
+    what = describe_change(references, prompt.new, way, place)
+    layer = first_difference(prompt.traces[:-1], prompt.traces[-1]) if prompt.traces else ""
+    parts = [f"{finding.why} ({what})" if what else finding.why, str(place)]
+    if layer:
+        parts.append(f"attention differs from {layer} on")
+    return replace(finding, answer="changed", why="; ".join(parts), place=place, layer=layer)
 
 
 def _odd_references(prompt: Sketched, references: Sequence[Sketch], among: Any, usual: noise.Usual) -> Iterator[str]:
@@ -238,13 +285,16 @@ def _judge_together(findings: Sequence[Finding], ways: Mapping[str, Way]) -> tup
     if few := by_answer["too few references"]:
         more = max(each.more for each in findings)
         return "too few references", f"record {more} more of {_names(few)}"
+    if not any(each.deviations for each in findings):
+        return "noise", f"{_prompts(len(findings))} {'is' if len(findings) == 1 else 'are'} identical to a reference"
     verb = "differs" if len(findings) == 1 else "differ"
     return "noise", f"{_prompts(len(findings))} {verb} from the references as these do from each other"
 
 
 def _prompts(count: int) -> str:
-    return f"{count} prompt{'s' * (count != 1)}"
+    return "1 prompt" if count == 1 else f"{count} prompts"
 
 
 def _names(prompts: Sequence[str]) -> str:
-    return ", ".join(prompts[:6]) + f" and {len(prompts) - 6} more" * (len(prompts) > 6)
+    named = ", ".join(prompts[:6])
+    return f"{named} and {len(prompts) - 6} more" if len(prompts) > 6 else named

@@ -12,9 +12,8 @@ from PIL import Image, ImageDraw, ImageFont
 from PIL.PngImagePlugin import PngInfo
 
 from oasis import files
-from oasis.references import arrays
 from oasis.references.places import Place
-from oasis.references.runs import SKETCH
+from oasis.references.runs import SKETCH, read_content
 from oasis.references.sketch import Sketch
 
 HEIGHT, WIDEST = 240, 640
@@ -84,14 +83,10 @@ def _read_frame(path: Path | None, sketch: Sketch, number: int) -> Image.Image:
     pixels = None
     number = min(number, sketch.shape[0] - 1)
     if path is not None and not sketch.latent and not path.name.endswith(SKETCH):
-        if path.suffix.lower() in arrays.SUFFIXES and path.is_file():
-            pixels = arrays.read_array_file(path).values[number]
-        else:
-            from oasis.video.source import frame_arrays  # here, because arrays and sketches need no PyAV
-
-            pixels = next(itertools.islice(frame_arrays(path), number, None))
+        pixels = next(itertools.islice(read_content(path).frames, number, None))
     if pixels is None:
-        pixels = sketch.pictures[int(np.abs(np.array(sketch.numbers) - number).argmin())]
+        nearest = int(np.abs(np.array(sketch.numbers) - number).argmin())
+        pixels = np.dstack([each.pictures[nearest] for each in (sketch, sketch.opacity) if each])
     _, height, width, _ = sketch.shape
     scale = min(HEIGHT / height, WIDEST / width)
     size = max(1, round(width * scale)), max(1, round(height * scale))
@@ -99,10 +94,18 @@ def _read_frame(path: Path | None, sketch: Sketch, number: int) -> Image.Image:
 
 
 def _as_rgb(pixels: Float[ndarray, "h w c"] | UInt8[ndarray, "h w c"], latent: bool) -> UInt8[ndarray, "h w 3"]:
-    """Return pixels as RGB; of latents the mean channel, from its least to its largest value."""
+    """Return pixels as RGB; of latents the mean channel, from its least to its largest value.
+
+    What is transparent lies on a chequerboard.
+    """
     if latent:
         grey = pixels.astype(np.float32).mean(axis=2, keepdims=True)
         pixels = (grey - grey.min()) * (255 / max(float(np.ptp(grey)), 1e-6))
+    elif pixels.shape[2] == 4:
+        rows, columns = np.indices(pixels.shape[:2]) // max(len(pixels) // 16, 1)
+        board = np.where((rows + columns) % 2, 200, 255)[..., None]
+        opacity = pixels[..., 3:] / 255
+        pixels = opacity * pixels[..., :3] + (1 - opacity) * board
     rgb = np.clip(np.round(pixels.astype(np.float32)), 0, 255).astype(np.uint8)
     return np.ascontiguousarray(np.broadcast_to(rgb, (*rgb.shape[:2], 3)))
 

@@ -161,4 +161,5 @@ def _name_look(number: int, change: float, before: float, new: Sketch) -> str:
 
 
 def _list(numbers: Sequence[int]) -> str:
-    return ", ".join(map(str, numbers[:4])) + ", ..." * (len(numbers) > 4)
+    named = ", ".join(map(str, numbers[:4]))
+    return f"{named}, ..." if len(numbers) > 4 else named

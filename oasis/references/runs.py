@@ -1,16 +1,18 @@
 """Finds the runs of every prompt, and reads them: videos, folders of frames, pictures, arrays, latents and sketches."""
 
+import json
 import zipfile
 import zlib
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Mapping
+from dataclasses import replace
 from pathlib import Path
 from typing import Any, NamedTuple
 
 import numpy as np
 
 from oasis import files
-from oasis.references import arrays
-from oasis.references.sketch import PICTURES, SCALES, Sketch, sketch_frames
+from oasis.references import arrays, noise
+from oasis.references.sketch import PICTURES, SCALES, Content, Sketch, sketch_content
 from oasis.video.entries import visible_entries
 
 SKETCH = ".sketch.npz"
@@ -18,6 +20,9 @@ SKETCH = ".sketch.npz"
 ATTENTION = ".attention.npz"
 """How names of files end that `oasis.heads.AttentionTrace` writes beside a run."""
 _VERSION = 1
+_PARTS = ("shape", "latent", "looks", "columns", "rows", "pictures", "numbers", "sha256")
+_OPACITY = "opacity_"
+"""Stands before the parts that are those of the alpha channel."""
 
 
 class Prompt(NamedTuple):
@@ -56,6 +61,31 @@ def find_prompts(references: Path, new: Path) -> list[Prompt]:
             f"{', '.join(found)})"
         )
     return [Prompt(name, runs_in(references / name), path) for name, path in sorted(found.items())]
+
+
+def hold_out(references: Path) -> list[Prompt]:
+    """Return the prompts in a folder of references, each with the last of its runs that has frames as the new one.
+
+    ValueError if there is no prompt, or one has too few runs to spare one, or only sketches.
+    """
+    if not references.is_dir():
+        raise ValueError(f"{references}: a file; allowed: a folder that has a folder of runs for each prompt")
+    folders = {name: references / name for name in _prompts_without(references, ())}
+    if not folders and runs_in(references):
+        folders = {run_name(references): references}  # the runs of a single prompt
+    if not folders:
+        raise ValueError(f"{references}: holds no run; allowed: a folder of runs for each prompt")
+    prompts = []
+    for name, folder in folders.items():
+        found = runs_in(folder)
+        whole = [run for run in found if not run.name.endswith(SKETCH)]
+        if len(found) <= noise.LEAST or not whole:
+            raise ValueError(
+                f"{folder}: {len(found)} runs, {len(whole)} of them with frames; to spare one takes {noise.LEAST + 1}, "
+                "and one with frames, or name good new videos: oasis verify --references REFERENCES NEW --faults"
+            )
+        prompts.append(Prompt(name, [run for run in found if run != whole[-1]], whole[-1]))
+    return prompts
 
 
 def runs_in(folder: Path) -> list[Path]:
@@ -133,24 +163,37 @@ def sketch_run(path: Path) -> Sketch:
     """Return the sketch of a run; ValueError, with the path in it, if it cannot be read."""
     if path.name.endswith(SKETCH):
         return read_sketch(path)
-    if path.suffix.lower() in arrays.SUFFIXES and path.is_file():
-        return sketch_frames(*arrays.read_array_file(path))
-    from oasis.video.source import frame_arrays
-
-    return sketch_frames(frame_arrays(path))
+    return sketch_content(read_content(path))
 
 
 def sketch_video(video: Any) -> Sketch:
     """Return the sketch of a path, an array, a tensor or a list of pictures."""
     if isinstance(video, str | Path):
         return sketch_run(files.existing_path(video))
-    return sketch_frames(*arrays.frames_of_object(video))
+    return sketch_content(read_content(video))
+
+
+def read_content(video: Any) -> Content:
+    """Return what a path, an array, a tensor or a list of pictures holds; ValueError for a sketch."""
+    if not isinstance(video, str | Path):
+        return arrays.content_of_object(video)
+    path = files.existing_path(video)
+    if path.name.endswith(SKETCH):
+        raise ValueError(f"{path}: a sketch, which has no frames; allowed here: a video, pictures or an array")
+    if path.suffix.lower() in arrays.SUFFIXES and path.is_file():
+        return arrays.content_of_file(path)
+    from oasis.references import videos  # here, because arrays and sketches need no PyAV
+
+    return videos.content_of_clip(path)
 
 
 def write_sketch(path: Path, sketch: Sketch) -> None:
     """Write a sketch, whole or not at all."""
+    parts = {name: getattr(sketch, name) for name in _PARTS}
+    if sketch.opacity:
+        parts |= {_OPACITY + name: getattr(sketch.opacity, name) for name in _PARTS}
     with files.replacing_file(path) as temporary, temporary.open("wb") as file:
-        np.savez_compressed(file, version=_VERSION, **vars(sketch))
+        np.savez_compressed(file, version=_VERSION, form=json.dumps(sketch.form), overshoot=sketch.overshoot, **parts)
 
 
 def read_sketch(path: Path) -> Sketch:
@@ -159,20 +202,29 @@ def read_sketch(path: Path) -> Sketch:
         with np.load(path, allow_pickle=False) as stored:
             if int(stored["version"]) != _VERSION:
                 raise ValueError("a sketch of another version of OASIS; record the run again")
-            sketch = Sketch(
-                shape=tuple(stored["shape"].tolist()),
-                latent=bool(stored["latent"]),
-                looks=stored["looks"],
-                columns=stored["columns"],
-                rows=stored["rows"],
-                pictures=stored["pictures"],
-                numbers=tuple(stored["numbers"].tolist()),
-                sha256=str(stored["sha256"]),
+            return replace(
+                _read_parts(stored, ""),
+                form=dict(json.loads(str(stored.get("form", "{}")))),
+                overshoot=float(stored.get("overshoot", 0)),
+                opacity=_read_parts(stored, _OPACITY) if f"{_OPACITY}shape" in stored else None,
             )
-        frames, _, _, channels = sketch.shape
-        kept = min(frames, PICTURES)
-        if sketch.looks.shape != (frames, channels + 2 + 3 * SCALES) or len(sketch.pictures) != kept:
-            raise ValueError("its parts do not fit together")
-        return sketch
-    except (OSError, ValueError, KeyError, EOFError, zipfile.BadZipFile, zlib.error) as error:
+    except (OSError, ValueError, TypeError, KeyError, EOFError, zipfile.BadZipFile, zlib.error) as error:
         raise ValueError(f"{path}: no sketch that OASIS wrote, or damaged ({error})") from error
+
+
+def _read_parts(stored: Mapping[str, Any], prefix: str) -> Sketch:
+    parts = {name: stored[prefix + name] for name in _PARTS}
+    sketch = Sketch(
+        shape=tuple(parts["shape"].tolist()),
+        latent=bool(parts["latent"]),
+        looks=parts["looks"],
+        columns=parts["columns"],
+        rows=parts["rows"],
+        pictures=parts["pictures"],
+        numbers=tuple(parts["numbers"].tolist()),
+        sha256=str(parts["sha256"]),
+    )
+    frames, _, _, channels = sketch.shape
+    if sketch.looks.shape != (frames, channels + 2 + 3 * SCALES) or len(sketch.pictures) != min(frames, PICTURES):
+        raise ValueError("its parts do not fit together")
+    return sketch

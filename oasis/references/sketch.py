@@ -6,9 +6,9 @@ drift from run to run, which moves most pixels; that is why they tell far smalle
 """
 
 import hashlib
-from collections.abc import Iterable
-from dataclasses import dataclass
-from typing import Any
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, field, replace
+from typing import Any, NamedTuple
 
 import numpy as np
 from jaxtyping import Float, Float32, Shaped
@@ -32,7 +32,9 @@ class Sketch:
     `shape`: frames, rows, columns, channels. `looks`: for every frame the mean of each channel, contrast, logarithms of
     sharpness across and along columns and of detail at each of `SCALES`, and of the step from the frame before (that of
     the first is copied). `columns`, `rows`: mean difference between neighbouring columns and rows, in which seams
-    show. `pictures`: small ones, of the frames `numbers`. `sha256`: of all values.
+    show. `pictures`: small ones, of the frames `numbers`. `sha256`: of all values of the colours.
+    `form`, `overshoot`: as in `Content`; sketches of earlier versions know no form. `opacity`: the sketch of the alpha
+    channel, None where nothing is transparent.
     """
 
     shape: tuple[int, int, int, int]
@@ -43,44 +45,106 @@ class Sketch:
     pictures: Shaped[ndarray, "few h w c"]
     numbers: tuple[int, ...]
     sha256: str
+    form: Mapping[str, str] = field(default_factory=dict)
+    overshoot: float = 0.0
+    opacity: "Sketch | None" = None
+
+    @property
+    def fingerprint(self) -> str:
+        """A hash of all that is compared."""
+        parts = (self.sha256, sorted(self.form.items()), self.overshoot, self.opacity and self.opacity.sha256)
+        return hashlib.sha256(repr(parts).encode()).hexdigest()
+
+
+class Content(NamedTuple):
+    """All that a run holds. `frames`: grey levels of 0..255, perhaps with opacity as a fourth channel, or latents.
+
+    `form`: what it says beside them, in words by name, such as its frame rate. `overshoot`: by how many grey levels its
+    values lay outside their range, before they were clipped.
+    """
+
+    frames: Iterable[Shaped[ndarray, "h w c"]]
+    latent: bool
+    form: Mapping[str, str]
+    overshoot: float = 0.0
+
+
+def sketch_content(content: Content) -> Sketch:
+    """Return the sketch of a run with its form and opacity, reading its frames once; errors as in `sketch_frames`."""
+    if content.latent:
+        return sketch_frames(content.frames, latent=True)
+    colours, alpha = _Sketcher(), _Sketcher()
+    for number, frame in enumerate(content.frames):
+        colours.add(frame[..., :3])
+        if alpha.looks or (frame.shape[2] == 4 and frame[..., 3].min() < 255):
+            opaque = np.full_like(frame[..., :1], 255)
+            while len(alpha.looks) < number:  # the frames before the first that is transparent
+                alpha.add(opaque)
+            alpha.add(frame[..., 3:] if frame.shape[2] == 4 else opaque)
+    return replace(
+        colours.finish(),
+        form={**content.form, "opacity": "transparent in places" if alpha.looks else "opaque"},
+        overshoot=content.overshoot,
+        opacity=alpha.finish() if alpha.looks else None,
+    )
 
 
 def sketch_frames(frames: Iterable[Shaped[ndarray, "h w c"]], latent: bool = False) -> Sketch:
     """Return the sketch of a run, reading its frames once; ValueError if there are none, or of several sizes."""
-    digest, looks, pictures = hashlib.sha256(), list[ndarray](), list[ndarray]()
-    columns: Any = 0
-    rows: Any = 0
-    before, shape = None, (0, 0, 0)
-    for number, frame in enumerate(frames):
-        if number and frame.shape != shape:
-            raise ValueError(f"frame {number} has the shape {frame.shape}, those before {shape}")
-        shape = frame.shape
-        digest.update(np.ascontiguousarray(frame).data)
+    sketcher = _Sketcher(latent)
+    for frame in frames:
+        sketcher.add(frame)
+    return sketcher.finish()
+
+
+class _Sketcher:
+    """Makes a sketch of frames as they come."""
+
+    def __init__(self, latent: bool = False) -> None:
+        self.latent = latent
+        self.digest = hashlib.sha256()
+        self.looks: list[ndarray] = []
+        self.pictures: list[ndarray] = []
+        self.columns: Any = 0
+        self.rows: Any = 0
+        self.before: ndarray | None = None
+        self.shape: tuple[int, int, int] = (0, 0, 0)
+
+    def add(self, frame: Shaped[ndarray, "h w c"]) -> None:
+        if self.looks and frame.shape != self.shape:
+            raise ValueError(f"frame {len(self.looks)} has the shape {frame.shape}, those before {self.shape}")
+        self.shape = frame.shape
+        self.digest.update(np.ascontiguousarray(frame).data)
         values = frame.astype(np.float32)
-        planes = np.ascontiguousarray(np.moveaxis(values, 2, 0)) if latent or shape[2] != 3 else (values @ _LUMA)[None]
-        columns = columns + np.abs(np.diff(planes, axis=2)).mean(axis=(0, 1))
-        rows = rows + np.abs(np.diff(planes, axis=1)).mean(axis=(0, 2))
+        has_luma = not self.latent and frame.shape[2] == 3
+        planes = (values @ _LUMA)[None] if has_luma else np.ascontiguousarray(np.moveaxis(values, 2, 0))
+        self.columns = self.columns + np.abs(np.diff(planes, axis=2)).mean(axis=(0, 1))
+        self.rows = self.rows + np.abs(np.diff(planes, axis=1)).mean(axis=(0, 2))
         half = _halve(planes)
-        step = 0.0 if before is None else np.log(np.abs(half - before).mean() + FAINT)
+        step = 0.0 if self.before is None else np.log(np.abs(half - self.before).mean() + FAINT)
+        self.before = half
         colours = values.mean(axis=0).mean(axis=0)  # in two steps, which is several times as fast
-        looks.append(np.array([*colours, planes.std(), *_sharpness(planes), step], np.float32))
-        before, small = half, _shrink(values)
-        pictures.append(small.astype(np.float16) if latent else small.round().astype(np.uint8))
-    if not looks:
-        raise ValueError("no frames; allowed: at least one")
-    looks[0][-1] = looks[min(1, len(looks) - 1)][-1]
-    digest.update(str((len(looks), *shape)).encode())
-    numbers = sorted({round(number) for number in np.linspace(0, len(looks) - 1, min(len(looks), PICTURES))})
-    return Sketch(
-        shape=(len(looks), *shape),
-        latent=latent,
-        looks=np.stack(looks),
-        columns=(columns / len(looks)).astype(np.float32),
-        rows=(rows / len(looks)).astype(np.float32),
-        pictures=np.stack([pictures[number] for number in numbers]),
-        numbers=tuple(numbers),
-        sha256=digest.hexdigest(),
-    )
+        self.looks.append(np.array([*colours, planes.std(), *_sharpness(planes), step], np.float32))
+        small = _shrink(values)
+        self.pictures.append(small.astype(np.float16) if self.latent else small.round().astype(np.uint8))
+
+    def finish(self) -> Sketch:
+        count = len(self.looks)
+        if not count:
+            raise ValueError("no frames; allowed: at least one")
+        self.looks[0][-1] = self.looks[min(1, count - 1)][-1]
+        self.digest.update(str((count, *self.shape)).encode())
+        numbers = sorted({round(number) for number in np.linspace(0, count - 1, min(count, PICTURES))})
+        return Sketch(
+            shape=(count, *self.shape),
+            latent=self.latent,
+            looks=np.stack(self.looks),
+            columns=(self.columns / count).astype(np.float32),
+            rows=(self.rows / count).astype(np.float32),
+            pictures=np.stack([self.pictures[number] for number in numbers]),
+            numbers=tuple(numbers),
+            sha256=self.digest.hexdigest(),
+        )
 
 
 def _sharpness(planes: Float[ndarray, "c h w"]) -> list[float]:

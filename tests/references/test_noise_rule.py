@@ -83,11 +83,11 @@ def test_faults_are_found_and_named(put: Callable[[ndarray], ndarray], why: str)
     assert why in finding.why
 
 
-def test_a_single_reference_never_means_noise() -> None:
+def test_a_single_reference_passes_nothing_but_its_own_bits() -> None:
     alone = sketch(0)
-    for new in (alone, sketch(1)):
-        finding = finding_of([alone], new)
-        assert (finding.answer, finding.more) == ("too few references", 2)
+    assert finding_of([alone], alone).answer == "noise"
+    finding = finding_of([alone], sketch(1))
+    assert (finding.answer, finding.more) == ("too few references", 2)
     assert finding_of([alone], sketch_frames(draw_run(0) * 0)).answer == "changed"
     assert str(finding_of([], alone)) == "hiker: too few references: record 3 more; there is none"
 

@@ -130,6 +130,8 @@ def test_the_fixture_records_and_judges(folders: Path) -> None:
     assert status == 1 and "too few references: record 3 more" in said and "pytest --record-references" in said
     status, said = run("refs/hiker/0.npy", "--record-references")
     assert status == 0 and said.count(": recorded") == 1
+    status, said = run("refs/hiker/0.npy", "--try-faults")  # as of a pipeline that gives the same bits every time
+    assert status == 0 and "a gate of 1 reference catches" in said and "and misses 0" in said
     (recorded,) = (folders / "known/wan/hiker").iterdir()
     assert runs.sketch_run(recorded).sha256 == runs.sketch_run(folders / "refs/hiker/0.npy").sha256
     for number in (1, 2):  # runs of any kind may lie there
