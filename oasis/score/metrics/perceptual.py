@@ -21,6 +21,7 @@ from torch import Tensor, nn
 
 from oasis.data import weights
 from oasis.score import measures
+from oasis.score.metrics.kept_features import with_kept_truth
 from oasis.score.metrics.loading import (
     clip_importable,
     fill_network,
@@ -29,7 +30,7 @@ from oasis.score.metrics.loading import (
     pyiqa_class,
     without_trunk_downloads,
 )
-from oasis.score.metrics.meter import Frame, Framewise, Setting, known, measure_clip, scored_region
+from oasis.score.metrics.meter import Frame, Framewise, Setting, Unavailable, known, measure_clip, scored_region
 from oasis.video.source import frame_arrays
 
 COMPARED_FRAMES = 4
@@ -86,6 +87,8 @@ def _make_score(name: str, setting: Setting) -> Score:
         return _STATISTICS[name](*paths)
     if measure.name.startswith("lpips@"):
         network = lpips_network("vgg" if name == "lpips@vgg" else "alex", device)
+    elif name == "dists@pyiqa":
+        network = with_kept_truth(_load_dists(*paths, device), weights.hash_weights("vgg16"))
     elif name in _NETWORKS:
         network = _NETWORKS[name](*paths, device)
     else:
@@ -143,6 +146,11 @@ def _trunk_tensors(path: Path, network: nn.Module) -> dict[str, Tensor]:
 
 @functools.cache
 def _load_clipiqa(path: Path, device: str) -> nn.Module:
+    if path.suffix != ".safetensors" and not hasattr(torch.jit, "load"):
+        raise Unavailable(
+            f"{path.name} is a TorchScript archive, which torch {torch.__version__} does not open; remove it from the "
+            "folder of weights, and `oasis fetch clipiqa` brings the same weights from Hugging Face"
+        )
     with clip_importable():
         from pyiqa.archs import clip_model, clipiqa_arch
     with naming_wrong_file(path, "CLIP RN50"), torch.random.fork_rng(devices=[]), warnings.catch_warnings():
@@ -168,7 +176,6 @@ def _load_koniq_network(name: str, path: Path, device: str, **options: float) ->
 # Of pyiqa's networks with weights, by path or paths and device. 0.8 is the scale that its `maniqa` has for these
 # weights.
 _NETWORKS: dict[str, Callable[..., nn.Module]] = {
-    "dists@pyiqa": _load_dists,
     "clipiqa@pyiqa": _load_clipiqa,
     "musiq@pyiqa": partial(_load_koniq_network, "MUSIQ"),
     "maniqa@pyiqa": partial(_load_koniq_network, "MANIQA", scale=0.8),

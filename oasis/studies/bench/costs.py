@@ -1,14 +1,10 @@
 """FLOPs of every method: ours counted from shapes, others by fvcore, and both counters beside each other on ours."""
 
 import math
-import warnings
 from collections.abc import Mapping, Sequence
 from importlib.metadata import version
 from pathlib import Path
-from typing import Any
 
-import torch
-from fvcore.nn import FlopCountAnalysis
 from torch import nn
 
 import oasis
@@ -17,6 +13,7 @@ from oasis.model import cost
 from oasis.model.configs import WAN_1_3B
 from oasis.model.oasis import Oasis
 from oasis.routing.shares import THIRDS, read_or_build_table
+from oasis.studies.bench.fvcore_count import count_with_fvcore
 from oasis.studies.bench.methods import Method
 from oasis.studies.bench.speeds import SIZE
 from oasis.upscale.network import LoadedNetwork
@@ -25,27 +22,6 @@ SMALL = (5, 48, 80)
 """Frames, rows and columns of the clip on which fvcore follows a network."""
 FULL_SIZE_MODEL = "random-wan-1.3b"
 FULL_SIZE = (33, 180, 320)
-_ATTENTION = "aten::scaled_dot_product_attention"
-
-
-def count_with_fvcore(network: nn.Module, size: tuple[int, int, int]) -> int:
-    """Return the FLOPs of a network on a clip as fvcore counts them: 2 for each of its multiply-adds.
-
-    Attention, for which it has no rule, is counted as dense products.
-    """
-    place = next(network.buffers(), torch.zeros(())).device
-    with warnings.catch_warnings(), torch.no_grad():
-        warnings.simplefilter("ignore")  # tracing warns of every Python number
-        analysis = FlopCountAnalysis(network, (torch.zeros(1, 3, *size, device=place),))
-        analysis.unsupported_ops_warnings(False).uncalled_modules_warnings(False)
-        analysis.set_op_handle(_ATTENTION, _attention_multiply_adds)
-        return round(2 * float(analysis.total()))
-
-
-def _attention_multiply_adds(inputs: list[Any], outputs: list[Any]) -> int:
-    """Return those of q k^T and p v in one dense call."""
-    (*batch, n, d), (*_, m, _) = (each.type().sizes() for each in inputs[:2])
-    return 2 * math.prod(batch) * n * m * d
 
 
 def write_costs(methods: Sequence[Method], loaded: Mapping[str, LoadedNetwork], path: Path) -> None:

@@ -22,8 +22,8 @@ from torch import Tensor, nn
 from oasis import video
 from oasis.data import weights
 from oasis.score.measures import MEASURES
-from oasis.score.metrics import loading, perceptual
-from oasis.score.metrics.meter import Frame, Setting, measure_clip
+from oasis.score.metrics import kept_features, loading, perceptual
+from oasis.score.metrics.meter import Frame, Setting, Unavailable, measure_clip
 
 cv2 = pytest.importorskip("cv2", exc_type=ImportError)
 
@@ -79,7 +79,9 @@ def test_lpips_equals_the_package(
         assert tecogan.series == pytest.approx(cropped["lpips@alex"].series, abs=1e-7)
 
 
-def test_dists_equals_the_reference(folder: Path, recipe: SimpleNamespace, golden: Any) -> None:
+def test_dists_equals_the_reference_also_with_kept_features(
+    folder: Path, recipe: SimpleNamespace, golden: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
     inputs, expected = golden
     expected = expected["perceptual_with_recipe_trunk"]
     shapes = expected["dists_keys"]
@@ -91,6 +93,19 @@ def test_dists_equals_the_reference(folder: Path, recipe: SimpleNamespace, golde
     torch.save(learned, folder / "DISTS_weights-f5e65c96.pth")
     result = measured(["dists@pyiqa"], inputs["pred_u8"], inputs["gt_u8"])["dists@pyiqa"]
     np.testing.assert_allclose(result.series, expected["dists_per_frame"], atol=1e-4)
+
+    network = perceptual._load_dists(*map(weights.find_weights, ("dists", "vgg16")), "cpu")
+    pairs = zip(inputs["pred_u8"], inputs["gt_u8"], strict=True)
+    assert list(result.series) == [float(network(Frame(one).tensor, Frame(other).tensor)) for one, other in pairs]
+    passes = []
+    monkeypatch.setattr(kept_features, "SPARED_BYTES", 0)
+    with (
+        network.stage1.register_forward_hook(lambda *_: passes.append(1)),
+        kept_features.keeping_features(folder / "f"),
+    ):
+        for _ in range(3):
+            assert measured(["dists@pyiqa"], inputs["pred_u8"], inputs["gt_u8"])["dists@pyiqa"] == result
+    assert len(passes) == (3 + 1) * len(inputs["gt_u8"]) and not (folder / "f").exists()  # the truth once
 
 
 def test_niqe_equals_basicsr_and_pyiqa(folder: Path, golden: Any, shared: Shared) -> None:
@@ -232,14 +247,24 @@ class Nest(nn.Module):
 
 
 @pytest.mark.filterwarnings("ignore::FutureWarning", "ignore::DeprecationWarning")
-def test_clip_iqa_takes_openais_archive(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("file", ["clip-rn50-openai.safetensors", "RN50.pt"])
+def test_clip_iqa_equals_openais_package(folder: Path, monkeypatch: pytest.MonkeyPatch, file: str) -> None:
+    if file.endswith(".pt") and not hasattr(torch.jit, "load"):
+        (folder / file).touch()
+        with pytest.raises(Unavailable, match=r"RN50.pt is a TorchScript archive, .* `oasis fetch clipiqa`"):
+            measured(["clipiqa@pyiqa"], picture(40, 70))
+        return
+
+    def save(state: State, path: Path) -> None:
+        save_file(state, path) if path.suffix == ".safetensors" else torch.jit.save(torch.jit.script(Nest(state)), path)
+
     with loading.clip_importable():
         from pyiqa.archs.clip_model import CLIP
     with torch.random.fork_rng(devices=[]):
         torch.manual_seed(0)
         small = CLIP(16, 64, (1, 1, 1, 1), 2, None, 77, 49408, 64, 1, 1)
     state = {name: value.detach() for name, value in small.state_dict().items()}
-    torch.jit.save(torch.jit.script(Nest(state)), folder / "RN50.pt")
+    save(state, folder / file)
     frames = picture(40, 70)
     found = measured(["clipiqa@pyiqa"], frames)["clipiqa@pyiqa"].value
     with loading.clip_importable():
@@ -258,7 +283,9 @@ def test_clip_iqa_takes_openais_archive(folder: Path, monkeypatch: pytest.Monkey
     assert found == pytest.approx(float(logits.reshape(5, 2).softmax(dim=1)[:, 0].mean()), abs=1e-3)
 
     lacking = {name: value for name, value in state.items() if name != "visual.bn1.weight"}
-    torch.jit.save(torch.jit.script(Nest(lacking)), folder / "less.pt")
-    monkeypatch.setitem(weights.WEIGHTS, "clipiqa", dataclasses.replace(weights.WEIGHTS["clipiqa"], file="less.pt"))
-    with pytest.raises(ValueError, match=r"less.pt: not the weights of CLIP RN50 \(.*visual.bn1.weight"):
+    save(lacking, folder / f"less-{file}")
+    monkeypatch.setitem(
+        weights.WEIGHTS, "clipiqa", dataclasses.replace(weights.WEIGHTS["clipiqa"], file=f"less-{file}")
+    )
+    with pytest.raises(ValueError, match=rf"less-{file}: not the weights of CLIP RN50 \(.*visual.bn1.weight"):
         measured(["clipiqa@pyiqa"], frames)

@@ -1,5 +1,6 @@
 import json
 from functools import partial
+from pathlib import Path
 from types import SimpleNamespace
 
 import numpy as np
@@ -11,6 +12,7 @@ from safetensors.numpy import load_file
 from scipy import ndimage
 
 from oasis.data import builtin
+from oasis.files.pth import read_pth
 from oasis.score.metrics import flow, perceptual, temporal
 from oasis.score.metrics.meter import Frame, Setting, measure_clip, scored_region
 
@@ -57,7 +59,8 @@ def test_tlp_is_tecogans_and_stablevsrs(pair, shared, monkeypatch, recipe):
     import lpips
 
     output, reference, expected = pair
-    network = lpips.LPIPS(net="alex", pnet_rand=True, verbose=False).eval().requires_grad_(False)
+    network = lpips.LPIPS(net="alex", pretrained=False, pnet_rand=True, verbose=False).eval().requires_grad_(False)
+    network.load_state_dict(read_pth(Path(lpips.__file__).parent / "weights/v0.1/alex.pth"), strict=False)
     for name, tensor in network.state_dict().items():
         if name.startswith("net."):
             tensor.copy_(torch.from_numpy(recipe.recipe_perceptual(name, tensor.shape, 6001)))

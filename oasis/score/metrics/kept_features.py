@@ -1,0 +1,64 @@
+"""What DISTS makes of frames of the truth, kept on disk while several methods are scored against them.
+
+Its network takes most of the time of scoring, half of that for the truth. The features of a frame of 1280x720 take
+450 MB, so they are kept only where `$OASIS_FEATURES` names a folder, and only while that disk has room.
+"""
+
+import contextlib
+import copy
+import hashlib
+import os
+import shutil
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+from unittest import mock
+
+import torch
+from torch import Tensor
+
+from oasis import files
+
+VARIABLE = "OASIS_FEATURES"
+BYTES_PER_PIXEL = 500
+"""Of the features of a frame."""
+SPARED_BYTES = 20e9
+"""So much of the disk stays free."""
+
+
+@contextlib.contextmanager
+def keeping_features(folder: Path) -> Iterator[None]:
+    """Keep features in a folder, also in processes that start meanwhile, and remove it in the end."""
+    shutil.rmtree(folder, ignore_errors=True)  # what a killed run left may be cut off
+    try:
+        with mock.patch.dict(os.environ, {VARIABLE: str(folder.absolute())}):
+            yield
+    finally:
+        shutil.rmtree(folder, ignore_errors=True)
+
+
+def with_kept_truth(network: Any, weights_sha256: str) -> Callable[[Tensor, Tensor], Tensor]:
+    """Return pyiqa's DISTS as a function of an output and its truth, which gives the same bits."""
+    comparison = copy.copy(network)
+    comparison.forward_once = lambda features: features
+
+    def distance(output: Tensor, truth: Tensor) -> Tensor:
+        return comparison(network.forward_once(output), _features_of_truth(network, truth, weights_sha256))
+
+    return distance
+
+
+def _features_of_truth(network: Any, truth: Tensor, weights_sha256: str) -> list[Tensor]:
+    if not os.environ.get(VARIABLE) or truth.device.type != "cpu":  # a GPU computes faster than a disk reads
+        return network.forward_once(truth)
+    folder = Path(os.environ[VARIABLE])
+    about = f"{weights_sha256} {tuple(truth.shape)} {torch.__version__} {torch.get_num_threads()}"
+    path = folder / f"{hashlib.sha256(about.encode() + truth.numpy().tobytes()).hexdigest()}.pt"
+    if path.exists():
+        return torch.load(path, weights_only=True, mmap=True)  # with their strides, which order the sums
+    features = network.forward_once(truth)
+    folder.mkdir(parents=True, exist_ok=True)
+    if shutil.disk_usage(folder).free > SPARED_BYTES + sum(each.nbytes for each in features):
+        with files.replacing_file(path) as temporary:
+            torch.save(features, temporary)
+    return features
