@@ -1,6 +1,5 @@
 """Writes the leaderboard: tables for people (Markdown), papers (LaTeX) and programs (CSV), and the page."""
 
-import re
 from pathlib import Path
 from typing import Any
 from urllib.parse import quote
@@ -12,30 +11,18 @@ from markupsafe import Markup
 from oasis import files
 from oasis.files import cells
 from oasis.report.board import tables
+from oasis.report.board.cells import SIGNS
 from oasis.report.board.rows import KINDS, Rows
 from oasis.report.board.site import write_site
 from oasis.report.board.tables import BoardTable
+from oasis.report.escaping import LATEX_CHARACTERS as LATEX_CHARACTERS
+from oasis.report.escaping import escape_latex as escape_latex
+from oasis.report.escaping import escape_markdown as escape_markdown
 from oasis.report.html import render_template
+from oasis.report.paper_table import latex_cell, markdown_cell
 from oasis.score import measures
 
 COLUMNS_PER_PAGE = 7
-LATEX_CHARACTERS = {
-    **{one: f"\\{one}" for one in "{}$&#_%"},
-    **{one: f"{{{one}}}" for one in "*-[]"},  # \\* and \\[ have a meaning of their own
-    "\\": r"\textbackslash{}",
-    "^": r"\textasciicircum{}",
-    "~": r"\textasciitilde{}",
-    "<": r"\textless{}",
-    ">": r"\textgreater{}",
-    "|": r"\textbar{}",
-    '"': r"\textquotedbl{}",
-    "`": r"\textasciigrave{}",
-    "\u2212": "$-$",
-    "↑": r"$\uparrow$",
-    "↓": r"$\downarrow$",
-    "→": r"$\rightarrow$",
-    "–": "--",  # noqa: RUF001
-}
 COLUMNS = [
     *("kind", "dataset", "measure", "protocol", "method", "mean", "low", "high", "n_ok", "n_expected"),
     *("rank", "rank_low", "rank_high", "unit", "better", "apart", "align", "source"),
@@ -55,8 +42,8 @@ def write_leaderboard(rows: Rows, out: Path, frames: Path, home: Path | None = N
 def write_tables(rows: Rows, out: Path) -> list[Path]:
     """Write leaderboard.md, .csv, .tex and comparisons.csv into `out`, each whole or not at all; return their paths.
 
-    Pictures of what the rows suffice for go into pictures/, and, where they hold the numbers of the OASIS paper, its
-    table and teaser into oasis-paper/.
+    What others printed goes into printed.md, pictures of what the rows suffice for into pictures/, and, where they hold
+    the numbers of the OASIS paper, its table and teaser into oasis-paper/.
     """
     texts = {
         "leaderboard.md": markdown(rows),
@@ -64,6 +51,8 @@ def write_tables(rows: Rows, out: Path) -> list[Path]:
         "leaderboard.tex": latex(rows),
         "comparisons.csv": _comparisons_csv(rows.comparisons),
     }
+    if not (rows.reported.empty and rows.efficiency.empty):
+        texts["printed.md"] = markdown(rows, "printed.md.j2")
     out.mkdir(parents=True, exist_ok=True)
     for name, text in texts.items():
         files.write_text(out / name, text)
@@ -77,12 +66,12 @@ def write_tables(rows: Rows, out: Path) -> list[Path]:
     return written
 
 
-def markdown(rows: Rows) -> str:
-    """Return the whole leaderboard as Markdown."""
+def markdown(rows: Rows, template: str = "leaderboard.md.j2") -> str:
+    """Return the leaderboard as Markdown, or by another template what others printed."""
     from oasis.report.board.pictures import find_pictures
 
     return render_template(
-        "leaderboard.md.j2",
+        template,
         escape_markdown,
         **tables.contents(rows),
         pictures=find_pictures(rows),
@@ -91,6 +80,7 @@ def markdown(rows: Rows) -> str:
         links={name: Markup(quote(card.link, safe=":/?&=#%~+,;@")) for name, card in rows.cards.items()},
         here=KINDS["measured"],
         shown=_main_columns,
+        written=markdown_cell,
         meanings=lambda printed: dict.fromkeys(f"{one.name}: {one.note}" for table in printed for one in table.columns),
     )
 
@@ -103,26 +93,14 @@ def latex(rows: Rows) -> str:
         measured=tables.measured_tables(rows),
         papers=tables.published_tables(rows),
         wide=COLUMNS_PER_PAGE,
+        signs=SIGNS,
+        written=latex_cell,
         shown=_main_columns,
     )
 
 
 def _main_columns(table: BoardTable) -> list[int]:
     return [place for place, column in enumerate(table.columns) if column.main]
-
-
-def escape_markdown(words: object) -> str:
-    """Escape a text for one line of Markdown, including cells of tables."""
-    line = " ".join(str(words).split())
-    line = line.replace("&", "&amp;").replace("<", "&lt;").replace(">", "&gt;")
-    return re.sub(r"([\\`*_\[\]|~#!$])", r"\\\1", line)
-
-
-def escape_latex(words: object) -> str:
-    """Escape a text for one line of LaTeX; characters that pdfLaTeX has no font for become their code points."""
-    line = " ".join(str(words).split())
-    replacements = {one: one for one in line if " " <= one <= "~" or "À" <= one <= "ÿ"} | LATEX_CHARACTERS
-    return "".join(replacements.get(one, f"{{[}}U+{ord(one):04X}{{]}}") for one in line)
 
 
 def _values_csv(rows: Rows) -> str:

@@ -1,5 +1,6 @@
 """The pictures of the leaderboard, drawn with seaborn from its rows: quality, time, FLOPs, attention and routings."""
 
+import itertools
 from collections.abc import Callable, Iterable
 from functools import partial
 from pathlib import Path
@@ -11,14 +12,13 @@ import seaborn as sns
 from matplotlib.axes import Axes
 from matplotlib.figure import Figure
 from matplotlib.patches import Patch
-from matplotlib.text import Annotation
+from matplotlib.text import Annotation, Text
 from matplotlib.ticker import FuncFormatter
 from matplotlib.transforms import Bbox
 
 from oasis.report import charts
-from oasis.report.board import clips, tables
+from oasis.report.board import clips, costs, measured
 from oasis.report.board.rows import KINDS, Rows
-from oasis.score import measures
 
 FOLDER = "pictures"
 PARTS = {
@@ -31,6 +31,8 @@ PARTS = {
 """Parts of the transformer as the picture of FLOPs groups them; what else it has is small."""
 DECODER, OTHER = "decoder", "other"
 MOST_SETS = 4
+LABEL_RISES = (0, *(sign * points for points in range(9, 90, 9) for sign in (1, -1)))
+"""How far above its point a label may stand, in points, in the order in which places are tried."""
 PLAIN_NUMBERS = FuncFormatter(lambda value, place: f"{value:g}")
 """For logarithmic axes, whose powers are formulas by default."""
 
@@ -91,7 +93,7 @@ def write_pictures(rows: Rows, out: Path) -> list[Path]:
 
 def quality_and_time(rows: Rows) -> pd.DataFrame:
     """Return mean quality and seconds per frame of every timed method, on the sets where most were measured."""
-    seconds = tables.seconds_per_frame(rows)
+    seconds = costs.seconds_per_frame(rows)
     table = rows.summary[
         rows.summary["method"].isin(seconds.index)
         & rows.summary["complete"]
@@ -99,13 +101,10 @@ def quality_and_time(rows: Rows) -> pd.DataFrame:
     ]
     parts = []
     for dataset, part in table.groupby("dataset", sort=False):
-        for name in ("lpips@alex", "psnr@y"):
-            chosen = part[part["measure"] == name]
-            if len(chosen) > 1:
-                measure = measures.find(name)
-                arrow = "lower is better" if measure.better == "lower" else "higher is better"
-                parts.append(chosen.assign(panel=f"{clips.title(str(dataset))}: {measure.label}, {arrow}"))
-                break
+        column = measured.leading_measure(rows, str(dataset))
+        if column is not None and len(chosen := part[part["measure"] == column.key]) > 1:
+            arrow = "lower is better" if column.better == "lower" else "higher is better"
+            parts.append(chosen.assign(panel=f"{_title_of_panel(rows, chosen)}\n{column.name}, {arrow}"))
     parts = sorted(parts, key=lambda part: clips.sort_key(part["dataset"].iloc[0]))[:MOST_SETS]
     if not parts:
         return pd.DataFrame()
@@ -113,6 +112,13 @@ def quality_and_time(rows: Rows) -> pd.DataFrame:
     both = pd.concat(parts, ignore_index=True)
     times = seconds.loc[both["method"], ["p20", "p50", "p80"]].reset_index(drop=True)
     return both.assign(title=both["method"].map(titles), **times)
+
+
+def _title_of_panel(rows: Rows, means: pd.DataFrame) -> str:
+    first = means.iloc[0]
+    count, listed = first["n_expected"], len(clips.clip_names(first["dataset"]) or ())
+    some = f"{count} of {listed} clips" if count < listed else ""
+    return ", ".join(filter(None, (clips.title(first["dataset"]), some, rows.conditions[first["file"]].part)))
 
 
 @matplotlib.rc_context(charts.STYLE)
@@ -128,11 +134,13 @@ def draw_quality(table: pd.DataFrame) -> Figure:
         sns.scatterplot(part, x="p50", y="mean", hue="title", palette=colours, legend=False, s=45, ax=axes)
         for row in part.sort_values("mean").to_dict("records"):
             axes.annotate(
-                charts.shorten(row["title"], 24),
+                charts.shorten(row["title"], 34),
                 (row["p50"], row["mean"]),
-                (5, 3),
+                (6, 0),
                 textcoords="offset points",
                 size=7.5,
+                va="center",
+                arrowprops={"arrowstyle": "-", "color": "0.6", "linewidth": 0.5, "shrinkA": 0, "shrinkB": 3},
             )
         axes.set(xscale="log", title=panel, xlabel="seconds per frame", ylabel="")
         axes.xaxis.set_major_formatter(PLAIN_NUMBERS)
@@ -146,16 +154,24 @@ def draw_quality(table: pd.DataFrame) -> Figure:
 
 
 def _part_labels(figure: Figure, places: Iterable[Axes]) -> None:
-    """Move labels down until none lies on another of its panel."""
+    """Move each label to the nearest place where it covers no point and no other label, and lies inside its panel."""
     figure.draw_without_rendering()
+    figure.set_layout_engine("none")  # another layout would move the points away from under them
     for axes in places:
-        taken: list[Bbox] = []
         labels = [text for text in axes.texts if isinstance(text, Annotation)]
-        for label in sorted(labels, key=lambda text: -text.get_window_extent().y0):
-            while any(label.get_window_extent().overlaps(other) for other in taken):
-                right, up = label.xyann
-                label.xyann = (right, up - 2)
-            taken.append(label.get_window_extent())
+        points = axes.transData.transform([label.xy for label in labels])
+        taken = [Bbox.from_bounds(x - 5, y - 5, 10, 10) for x, y in points]
+        for label in labels:
+            taken.append(_place_label(label, axes.get_window_extent(), taken))
+
+
+def _place_label(label: Annotation, panel: Bbox, taken: list[Bbox]) -> Bbox:
+    for up, (right, side) in itertools.product(LABEL_RISES, ((6, "left"), (-6, "right"))):
+        label.set(position=(right, up), horizontalalignment=side)
+        box = Text.get_window_extent(label)  # without its line to the point
+        if panel.contains(box.x0, box.y0) and panel.contains(box.x1, box.y1) and not box.count_overlaps(taken):
+            break
+    return box
 
 
 @matplotlib.rc_context(charts.STYLE)
@@ -182,9 +198,9 @@ def draw_fidelity(table: pd.DataFrame) -> Figure:
     return _finish(figure)
 
 
-def flops_by_part(costs: pd.DataFrame) -> pd.DataFrame:
+def flops_by_part(counted: pd.DataFrame) -> pd.DataFrame:
     """Return FLOPs per frame (in T) of our networks by part, on input of 320x180, and what fvcore says in all."""
-    rows = costs[costs["case"].astype(str).str.endswith(f"x{tables.TIMED}") & (costs["kind"] == "executed")]
+    rows = counted[counted["case"].astype(str).str.endswith(f"x{costs.TIMED}") & (counted["kind"] == "executed")]
     rows = rows[
         ((rows["phase"] == "dit") & (rows["part"] != "") & ~rows["part"].str.contains(": ")) | (rows["phase"] != "dit")
     ]

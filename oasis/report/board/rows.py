@@ -7,8 +7,8 @@ input or another number of frames than most (`apart`); methods with missing or f
 with an `--align` policy are ranked and marked. Infinite values (equal frames) are ranked, without an interval.
 """
 
-from collections.abc import Iterable, Sequence
-from dataclasses import asdict, dataclass, fields
+from collections.abc import Collection, Iterable, Sequence
+from dataclasses import asdict, dataclass, fields, replace
 from functools import cached_property
 from pathlib import Path
 from typing import Any
@@ -20,6 +20,7 @@ from oasis.data.cards.methods import MethodCard
 from oasis.files import tables
 from oasis.files.tables import Score
 from oasis.report.board import checks, statistics
+from oasis.report.board.conditions import Conditions
 
 KINDS = {"measured": "measured here", "others": "measured by others"}
 """Folders of score files, and the kind of their values."""
@@ -46,7 +47,7 @@ class Rows:
     `file` (relative to the folder of the report), `line`, `lq_sha256` (of the method's input, "" if unknown), `apart`
     (why a row is not compared, "" if it is); sorted by data set, measure, kind, method, clip. `reported`: the columns
     of `reported.Reported` and `reported.Comparable`, card and card_note of `card_of`, file, line. `problems`: sentences
-    about rows that are not compared.
+    about rows that are not compared. `conditions`: by the name of each score file. `timings` has a column `busy`.
     """
 
     scores: pd.DataFrame
@@ -58,6 +59,14 @@ class Rows:
     fidelity: pd.DataFrame
     cards: dict[str, MethodCard]
     problems: tuple[str, ...]
+    conditions: dict[str, Conditions]
+
+    def of_files(self, names: Collection[str]) -> "Rows":
+        """Return the rows with only the scores of these files."""
+        scores = self.scores[self.scores["file"].isin(names)].reset_index(drop=True)
+        for name in (*TEXT_COLUMNS, *ADDED_COLUMNS):
+            scores[name] = scores[name].cat.remove_unused_categories()
+        return replace(self, scores=checks.mark_incomparable_rows(scores))
 
     @cached_property
     def summary(self) -> pd.DataFrame:
@@ -83,31 +92,34 @@ def load(results: Path, methods_folder: Path, card: MethodCard | None = None, ot
     kind_by_path |= {
         path.resolve(): (path, kind) for name, kind in KINDS.items() for path in _csv_files(results / name)
     }
-    scores = _read_all_scores(results, kind_by_path.values(), cards)
+    scores, conditions = _read_all_scores(results, kind_by_path.values(), cards)
     return Rows(
         scores=scores,
         reported=_read_published_values(results),
         efficiency=_read_tables(
             results, [results / EFFICIENCY] if (results / EFFICIENCY).exists() else [], reported.Efficiency
         ),
-        timings=_read_tables(results, _csv_files(results / "timings"), tables.Timing),
+        timings=_read_timings(results),
         costs=_read_tables(results, _csv_files(results / "costs"), tables.Cost),
         routings=_read_tables(results, _csv_files(results / "routings"), tables.Routing),
         fidelity=_read_tables(results, _csv_files(results / "fidelity"), tables.Fidelity),
         cards=cards,
         problems=tuple(checks.describe_incomparable_rows(scores)),
+        conditions=conditions,
     )
 
 
 def _read_all_scores(
     results: Path, score_files: Iterable[tuple[Path, str]], cards: dict[str, MethodCard]
-) -> pd.DataFrame:
+) -> tuple[pd.DataFrame, dict[str, Conditions]]:
     parts = []
+    conditions = {}
     for path, kind in score_files:
         name = path_in_report(path, results)
         part, fingerprint = read_scores(path)
         part = part.assign(kind=kind, file=name)
         checks.check_score_file(name, part, fingerprint, cards)
+        conditions[name] = Conditions.of_fingerprint(fingerprint, name)
         hashes = fingerprint.get("lq_sha256") or {}
         inputs = [str(hashes.get(clip, "")) for clip in part["clip"]]
         parts.append(part.assign(lq_sha256=inputs).astype(dict.fromkeys(ADDED_COLUMNS, "category")))
@@ -119,7 +131,7 @@ def _read_all_scores(
     frame = frame.astype(dict.fromkeys((*TEXT_COLUMNS, *ADDED_COLUMNS), "category"))
     frame = frame.sort_values(["dataset", "measure", "kind", "method", "clip"], kind="stable", ignore_index=True)
     checks.check_rows(frame)
-    return checks.mark_incomparable_rows(frame)
+    return checks.mark_incomparable_rows(frame), conditions
 
 
 def read_scores(path: Path) -> tuple[pd.DataFrame, dict[str, Any]]:
@@ -141,6 +153,16 @@ def _read_tables(results: Path, paths: Iterable[Path], record: type[Any]) -> pd.
     for path in paths:
         rows += [{**asdict(row), "file": path_in_report(path, results)} for row in tables.read_rows(path, record)[0]]
     return pd.DataFrame(rows, columns=[*(field.name for field in fields(record)), "file"])
+
+
+def _read_timings(results: Path) -> pd.DataFrame:
+    """Return all timings; `busy` where the fingerprint lists the subject as timed on a busy machine."""
+    rows = []
+    for path in _csv_files(results / "timings"):
+        timings, fingerprint = tables.read_rows(path, tables.Timing)
+        busy, name = fingerprint.get("busy") or (), path_in_report(path, results)
+        rows += [{**asdict(row), "file": name, "busy": row.subject in busy} for row in timings]
+    return pd.DataFrame(rows, columns=[*(field.name for field in fields(tables.Timing)), "file", "busy"])
 
 
 def _read_published_values(results: Path) -> pd.DataFrame:

@@ -10,7 +10,7 @@ import pandas as pd
 
 from oasis import files
 from oasis.report.board import tables
-from oasis.report.board.clips import title
+from oasis.report.board.clips import sort_key, title
 from oasis.report.board.rows import Rows
 from oasis.report.board.tables import Cell
 from oasis.report.html import TEMPLATES, file_names, link_address, render_template
@@ -18,6 +18,8 @@ from oasis.score import measures
 
 ASSETS = ("board.js", "plots.js", "viewer.js")
 SLICE = "-xt"
+TRUTH = "ground-truth"
+"""What pictures of the ground truth are called, in place of a method."""
 PAIR = ["n", "difference", "low", "high", "p", "p_holm"]
 
 
@@ -136,7 +138,7 @@ def _clips_with_pictures(rows: Rows, frames: Path) -> list[dict[str, Any]]:
         method = path.stem.removesuffix(SLICE)
         shots = shots_by_clip.setdefault((dataset, clip), {}).setdefault(method, {"frame": "", "slice": ""})
         shots["slice" if path.stem.endswith(SLICE) else "frame"] = link_address("frames", dataset, clip, file)
-    titles = {name: card.title for name, card in rows.cards.items()}
+    titles = {TRUTH: "Ground truth"} | {name: card.title for name, card in rows.cards.items()}
     return [
         {
             "dataset": dataset,
@@ -144,7 +146,7 @@ def _clips_with_pictures(rows: Rows, frames: Path) -> list[dict[str, Any]]:
             "name": clip,
             "shots": [(name, titles.get(name, name), shot) for name, shot in shots.items()],
         }
-        for (dataset, clip), shots in shots_by_clip.items()
+        for (dataset, clip), shots in sorted(shots_by_clip.items(), key=lambda each: sort_key(each[0][0]))
     ]
 
 

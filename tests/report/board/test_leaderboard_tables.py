@@ -54,19 +54,21 @@ def texts(board: Path) -> dict[str, str]:
     return written(board)
 
 
-def test_a_table_is_short_sorted_and_marks_what_is_best_in_every_resample(texts: dict[str, str]) -> None:
+def test_a_table_is_short_sorted_and_marks_the_best_and_the_second(texts: dict[str, str]) -> None:
     page = texts["leaderboard.md"]
-    assert cells(page, "Two") == ["**32.6**", ""] and cells(page, "One") == ["31.5", ""]
+    assert cells(page, "Two") == ["**32.62**", ""] and cells(page, "One") == ["<ins>31.50</ins>", ""]
     assert cells(page, "Part") == ["3 of 4 clips", ""]
     assert page.index("| Two ") < page.index("| One ") < page.index("| Part ")
-    assert "| Method | PSNR ↑ | Parameters ↓ |" in page
+    assert "| Method | PSNR (Y) ↑ | Parameters ↓ |" in page
     assert "Too few clips to show that an order of methods holds for other videos: every data set here." in page
     # What others measured says so, and is never marked.
     (line,) = [line for line in page.splitlines() if "Their" in line]
     assert "[Their\\_s &amp; co](https://x.org/a%20%28b%29%7Cc), Venue2025, measured by others" in line
-    assert "| 40.0 |" in line
+    assert "| 40.00 |" in line
     assert "theirs was scored under --align crop:left=0,width=8" in page
-    # Printed tables keep their digits, and say what is known.
+    # Printed tables keep their digits, and say what is known, on a page of their own.
+    assert "paper A" not in page and "(printed.md)" in page
+    page = texts["printed.md"]
     assert "<summary>DOVE: paper A</summary>" in page
     assert cells(page, "B") == ["25"] and cells(page, "Printed, x") == ["24.1"]
     assert "- PSNR: is psnr@pyiqa:" in page
@@ -79,10 +81,52 @@ def test_all_details_of_a_number_are_kept_beside_it(board: Path) -> None:
     assert (cell["two"].value, cell["two"].best, cell["one"].best, cell["theirs"].best) == (32.625, True, False, False)
 
 
-@pytest.mark.parametrize("others", [{}, {"two": [31.0, 30.0, 32.0], "three": [29.0, 28.0, 27.0]}])
-def test_who_is_alone_or_has_an_equal_is_not_the_best(tmp_path: Path, others: dict[str, list[float | None]]) -> None:
-    page = written(board_rows.board(tmp_path, {"one": [30.0, 31.0, 32.0], **others}))["leaderboard.md"]
-    assert "| 31.0 |" in page and "**31.0**" not in page
+@pytest.mark.parametrize(
+    ("other", "shown"),
+    [
+        (None, "31.00"),
+        ([29.0, 30.1, 30.9], "**31.00**"),
+        ([32.0, 29.0, 31.0], "**31.00**†"),
+        ([31.0, 30.0, 32.001], "**31.00**†"),
+        ([31.0, 32.0, 33.1], "<ins>31.00</ins>"),
+    ],
+    ids=["alone", "ahead on every clip", "ahead by the choice of clips", "equal in its digits", "second"],
+)
+def test_a_lead_that_the_clips_cannot_carry_is_marked(
+    tmp_path: Path, other: list[float | None] | None, shown: str
+) -> None:
+    root = board_rows.board(tmp_path, {"one": [30.0, 31.0, 32.0]} | ({"two": other} if other else {}))
+    assert cells(leaderboard.markdown(rows.load(root / "results", root / "methods")), "One")[0] == shown
+
+
+@pytest.mark.parametrize(
+    ("dataset", "sharp", "blurred", "column"),
+    [
+        ("videolq", {"ewarp@dis-output-full-occ-x1000": 3, "musiq@pyiqa": 60}, [1, 30], "MUSIQ"),
+        (
+            "videolq",
+            {"musiq@pyiqa": None, "ewarp@dis-output-full-occ-x1000": 3, "sharpness@laplacian": 9},
+            [None, 1, 2],
+            "Sharpness",
+        ),
+        ("reds4-bi", {"lpips@alex": None, "psnr@y": 28, "psnr@rgb": 27}, [None, 29, 26], "PSNR (RGB)"),
+    ],
+)
+def test_a_table_is_sorted_by_a_filled_column_of_its_protocol_that_blur_does_not_win(
+    tmp_path: Path, dataset: str, sharp: dict[str, float | None], blurred: list[float | None], column: str
+) -> None:
+    for method, values in {"sharp": sharp.values(), "blurred": blurred}.items():
+        board_rows.card(tmp_path, method)
+        found = [
+            board_rows.score(
+                method=method, dataset=dataset, measure=name, value=value, status="ok" if value else "unavailable"
+            )
+            for name, value in zip(sharp, values, strict=True)
+        ]
+        board_rows.scores(tmp_path, f"{method}.csv", found)
+    (table,) = tables.measured_tables(rows.load(tmp_path / "results", tmp_path / "methods"))
+    assert [line.method for line in table.lines] == ["sharp", "blurred"]
+    assert [each.name for each in table.columns if each.key == table.sorted_by] == [column]
 
 
 def test_an_infinite_mean_which_earlier_versions_stored_is_shown_last(tmp_path: Path) -> None:
@@ -172,7 +216,7 @@ def test_the_latex_has_the_structure_that_compiles(board: Path, tmp_path: Path) 
         assert {len(re.findall(r"(?<!\\)&", line)) for line in lines} == {len(columns) - 1}
         assert len(columns) <= 1 + leaderboard.COLUMNS_PER_PAGE
     assert text.count(r"\toprule") == text.count(r"\midrule") == text.count(r"\bottomrule")
-    assert r"\textbf{32.6}" in text
+    assert r"\textbf{32.62}" in text and r"\underline{31.50}" in text
     assert r"50 \% \{Wide\} \#1" in text
 
 
@@ -269,7 +313,7 @@ def test_a_table_opens_on_real_video_with_its_main_measures_and_time_per_frame(t
     texts = written(root)
     real, rendered = texts["leaderboard.md"].split("\n## ")[1:3]
     assert real.startswith("Vid4, blurred") and rendered.startswith("Built-in clips")
-    assert "| Method | LPIPS ↓ | SSIM ↑ | Time ↓ | Parameters ↓ |" in real and "SSIM: `ssim@y`" in real
+    assert "| Method | LPIPS ↓ | SSIM (Y) ↑ | Time ↓ | Parameters ↓ |" in real and "SSIM (Y): `ssim@y`" in real
     for table in (real, rendered):  # one definition of time
         assert [cells(table, name)[2] for name in ("One", "Two")] == ["0.700 s", "0.800 s"]
     assert "ssim@rgb" in texts["leaderboard.csv"]

@@ -1,0 +1,92 @@
+"""Which measures a test set is judged by, what their columns are called, and which of them orders a table."""
+
+from collections.abc import Collection, Sequence
+
+from oasis.data.cards import DatasetCard
+from oasis.report.board.cells import Column
+from oasis.score import measures
+from oasis.score.measures import Measure
+
+WITH_TRUTH = (
+    "psnr@y",
+    "ssim@y",
+    "lpips@alex",
+    "dists@pyiqa-every10",
+    "ewarp_excess@dis-full-occ-x1000",
+    "dover@fused",
+)
+WITHOUT_TRUTH = (
+    "musiq@pyiqa-every10",
+    "clipiqa@pyiqa-every10",
+    "niqe@pyiqa-every10",
+    "dover@fused",
+    "ewarp@dis-output-full-occ-x1000",
+    "sharpness@laplacian",
+)
+"""Sharpness stands beside the warping error, which blur lowers, and needs no weights."""
+BLIND_LABELS = {
+    "musiq": "MUSIQ",
+    "clipiqa": "CLIP-IQA",
+    "niqe": "NIQE",
+    "dover": "DOVER",
+    "ewarp": "E*warp",
+    "sharpness": "Sharpness",
+}
+"""The main columns of a set without ground truth, by family."""
+WON_BY_BLUR = ("ewarp", "flicker")
+"""Families that never order a table."""
+_DECIMALS = {"psnr": 2, "musiq": 2, "niqe": 2, "brisque": 2, "vmaf": 2, "ewarp": 2, "ewarp_excess": 2, "sharpness": 1}
+
+
+def measures_of_set(card: DatasetCard) -> tuple[str, ...]:
+    """Return the measures of a set's table: PSNR and SSIM in the colours and with the border that its card states."""
+    if not card.has_gt:
+        return WITHOUT_TRUTH
+    colours = "rgb" if card.protocol_classic.get("psnr", "").startswith("RGB") else "y"
+    border = card.protocol_classic.get("crop_border", "0").partition(" ")[0]
+    protocol = f"{colours}-crop{border}" if border.isdecimal() and int(border) else colours
+    return (f"psnr@{protocol}", f"ssim@{protocol}", *WITH_TRUTH[2:])
+
+
+def family(measure: str) -> str:
+    """Return the part of a measure's name before "@"."""
+    return measure.partition("@")[0]
+
+
+def printed_decimals(measure: Measure) -> int:
+    """Return how many decimals papers print."""
+    return _DECIMALS.get(family(measure.name), measure.digits)
+
+
+def measure_columns(names: Collection[str], card: DatasetCard | None) -> list[Column]:
+    """Return a column for each measure, the main ones first; of a family that of the set's protocol is the main one."""
+    preferred = [*(measures_of_set(card) if card else ()), *measures.PROFILES["leaderboard"].measures]
+    by_use = sorted(names, key=lambda name: (preferred.index(name) if name in preferred else len(preferred), name))
+    present = [measures.find(name) for name in by_use]
+    main = _with_truth(present) if any(measure.needs_truth for measure in present) else _without_truth(present)
+    others = [measures.find(name) for name in sorted(names) if name not in {column.key for column in main}]
+    return [*main, *(Column(one.name, one.name, one.better, main=not main, measure=one) for one in others)]
+
+
+def _with_truth(present: Sequence[Measure]) -> list[Column]:
+    first_by_place = {measure.place: measure for measure in reversed(present) if measure.place}
+    main = [first_by_place[place] for place in sorted(first_by_place)]
+    return [Column(_label(measure), measure.name, measure.better, measure=measure) for measure in main]
+
+
+def _without_truth(present: Sequence[Measure]) -> list[Column]:
+    first_by_family = {family(measure.name): measure for measure in reversed(present)}
+    labelled = [(label, first_by_family[name]) for name, label in BLIND_LABELS.items() if name in first_by_family]
+    return [Column(label, measure.name, measure.better, measure=measure) for label, measure in labelled]
+
+
+def _label(measure: Measure) -> str:
+    """Return a measure's label; that of PSNR and SSIM says of which colours they are."""
+    colours = {"rgb": "RGB", "y": "Y"}.get(measures.split_name(measure.name).base.partition("@")[2])
+    return f"{measure.label} ({colours})" if colours else measure.label
+
+
+def leading_column(columns: Sequence[Column], filled: Collection[str]) -> Column | None:
+    """Return the first main column of the measures in `filled` that blur does not win, None if there is none."""
+    able = (one for one in columns if one.main and one.key in filled and family(one.key) not in WON_BY_BLUR)
+    return next(able, None)

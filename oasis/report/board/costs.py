@@ -1,0 +1,46 @@
+"""What methods cost for a frame of 320x180: seconds and FLOPs, from rows of timings and costs."""
+
+import pandas as pd
+
+from oasis.report.board.rows import Rows
+
+ONE_RUN = ["file", "what", "case", "device", "cache"]
+"""Times are compared only if all of these are equal."""
+TIMED = "180x320"
+"""Rows and columns of the input for which the time of a frame is stated, if any run has them: it gives 1280x720."""
+
+
+def seconds_per_frame(rows: Rows) -> pd.DataFrame:
+    """Return seconds per output frame by method, the same for all data sets.
+
+    They are those of the run with most methods that were scored, if possible on input of `TIMED`.
+    """
+    timings = rows.timings
+    runs = timings[
+        (timings["phase"] == "total") & (timings["frames"] > 0) & timings["what"].isin(("model", "pipeline"))
+    ]
+    runs = runs[runs["subject"].isin(rows.summary["method"])]
+    runs = runs.drop_duplicates([*ONE_RUN, "subject"])
+    runs = runs.assign(**{name: runs[name] / runs["frames"] for name in ("p20", "p50", "p80")})
+    groups = [part for _, part in runs.groupby(ONE_RUN, sort=True)]
+    usual = [part for part in groups if str(part["case"].iloc[0]).endswith(f"x{TIMED}")]
+    return max(usual or groups, key=len, default=runs).set_index("subject")
+
+
+def flops_per_frame(costs: pd.DataFrame) -> "pd.Series[float]":
+    """Return FLOPs per frame of `TIMED` by method: what ours execute, and what fvcore counts of others."""
+    totals = costs[(costs["phase"] == "total") & costs["case"].astype(str).str.endswith(f"x{TIMED}")]
+    by_kind = {kind: part.drop_duplicates("subject").set_index("subject") for kind, part in totals.groupby("kind")}
+    counted = pd.concat(
+        [by_kind[kind] for kind in ("executed", "fvcore") if kind in by_kind] or [totals.set_index("subject")]
+    )
+    counted = counted[~counted.index.duplicated()]
+    return counted["flops"] / counted["case"].map(lambda case: int(case.partition("x")[0])).astype(float)
+
+
+def describe_timing(runs: pd.DataFrame) -> str:
+    """Return how the times of `seconds_per_frame` were taken."""
+    first = runs.iloc[0]
+    frames, *sides = str(first["case"]).split("x")
+    clip = f"{'x'.join(reversed(sides))} in a clip of {frames}"
+    return f"seconds for a frame of {clip}, on {first['device']}; median of {first['rounds']} rounds"

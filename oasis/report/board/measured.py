@@ -1,0 +1,253 @@
+"""The table of each data set with scores: means, their marks, what methods cost, and what readers must know."""
+
+import math
+import re
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass
+from functools import cached_property
+from typing import Any, TypeAlias
+
+import pandas as pd
+
+from oasis.report.board import clips, columns, costs
+from oasis.report.board.cells import (
+    BUSY,
+    UNSURE,
+    BoardTable,
+    Cell,
+    Column,
+    Line,
+    fixed_decimals,
+    three_digits,
+    with_unit_prefix,
+)
+from oasis.report.board.conditions import Conditions
+from oasis.report.board.rows import KINDS, Rows
+from oasis.score import leads, measures
+from oasis.score.measures import Measure
+
+Entry: TypeAlias = tuple[str, str]
+"""A method, and the kind of its values."""
+ColumnWithCells: TypeAlias = tuple[Column, Mapping[Entry, Cell]]
+FLOPS_NOTE = (
+    "for a frame of 320x180 to 1280x720, 2 for each multiply-add: ours counted from shapes, as run in tiles; others by "
+    "fvcore"
+)
+
+
+def measured_tables(rows: Rows) -> Iterator[BoardTable]:
+    """Yield a table per data set with scores, those of the mission first; the best by `leading_column` is on top."""
+    for dataset in sorted(rows.summary["dataset"].unique(), key=clips.sort_key):
+        yield _ScoredSet(rows, dataset).table()
+
+
+def leading_measure(rows: Rows, dataset: str) -> Column | None:
+    """Return the column that orders the table of a data set, None if none may."""
+    return _ScoredSet(rows, dataset).leading
+
+
+def badness(value: float, measure: str) -> float:
+    """Return `Measure.badness`, infinite for no value."""
+    return math.inf if math.isnan(value) else float(measures.find(measure).badness(value))
+
+
+@dataclass
+class _ScoredSet:
+    """The rows of one data set."""
+
+    rows: Rows
+    dataset: str
+
+    @cached_property
+    def means(self) -> pd.DataFrame:
+        return self.rows.summary[self.rows.summary["dataset"] == self.dataset]
+
+    @cached_property
+    def scores(self) -> pd.DataFrame:
+        return self.rows.scores[self.rows.scores["dataset"] == self.dataset]
+
+    @cached_property
+    def conditions(self) -> dict[Entry, Conditions]:
+        return {
+            (row["method"], row["kind"]): self.rows.conditions[row["file"]] for row in self.means.to_dict("records")
+        }
+
+    @cached_property
+    def measure_columns(self) -> list[Column]:
+        return columns.measure_columns(list(self.means["measure"].unique()), clips.card_of(self.dataset))
+
+    @cached_property
+    def leading(self) -> Column | None:
+        """The first column that is filled for as many methods as any that may lead."""
+        filled = self.means[self.means["complete"]]["measure"].value_counts()
+        for count in sorted(set(filled), reverse=True):
+            if column := columns.leading_column(self.measure_columns, filled.index[filled >= count]):
+                return column
+        return None
+
+    def table(self) -> BoardTable:
+        all_columns: list[ColumnWithCells] = [(one, self._cells_of_measure(one.key)) for one in self.measure_columns]
+        all_columns += [each for each in (self._times(), self._flops()) if each is not None]
+        all_columns.append(self._parameters())
+        cells_by_key = {column.key: cells for column, cells in all_columns}
+        lead = self.leading.key if self.leading else ""
+
+        def place(entry: Entry) -> tuple[float, str]:
+            distance = badness(cells_by_key[lead].get(entry, Cell()).value, lead) if lead else 0.0
+            return distance, self.rows.cards[entry[0]].title
+
+        lines = [
+            self._line(entry, tuple(cells.get(entry, Cell()) for _, cells in all_columns))
+            for entry in sorted(self.conditions, key=place)
+        ]
+        return BoardTable(
+            name=self.dataset,
+            title=", ".join(self._parts_of_title()),
+            columns=tuple(column for column, _ in all_columns),
+            lines=tuple(lines),
+            notes=tuple(self._notes()),
+            caveats=tuple(self._caveats()),
+            sorted_by=lead,
+        )
+
+    def _line(self, entry: Entry, cells: tuple[Cell, ...]) -> Line:
+        method, kind = entry
+        card, frames = self.rows.cards[method], self._frames.get(entry, [])
+        return Line(method, card.title, card.venue, kind, cells, clips=len(frames), frames=sum(frames))
+
+    @cached_property
+    def _frames(self) -> dict[Entry, list[int]]:
+        """The numbers of frames of the clips that have a score."""
+        scored = self.scores[self.scores["status"] == "ok"]
+        most = scored.groupby(["method", "kind", "clip"], observed=True)["frames"].max()
+        return {entry: part.tolist() for entry, part in most.groupby(level=["method", "kind"], observed=True)}
+
+    def _parts_of_title(self) -> Iterator[str]:
+        yield clips.title(self.dataset)
+        count, listed = int(self.means["n_expected"].max()), len(clips.clip_names(self.dataset) or ())
+        if count < listed:
+            yield f"{count} of {listed} clips"
+        yield from dict.fromkeys(each.part for each in self.conditions.values() if each.part)
+
+    def _cells_of_measure(self, name: str) -> dict[Entry, Cell]:
+        measure, records = measures.find(name), self.means[self.means["measure"] == name].to_dict("records")
+        cells = {}
+        for row in records:
+            entry = row["method"], row["kind"]
+            cells[entry] = _value_cell(row, measure, self._reasons.get((*entry, name), ""))
+        ranked = [(row["method"], row["kind"]) for row in records if _is_ranked(row)]
+        if len(ranked) > 1:
+            cells |= _marked({entry: cells[entry] for entry in ranked}, measure, self._carries_lead(name, ranked))
+        return cells
+
+    def _carries_lead(self, measure: str, ranked: list[Entry]) -> bool:
+        part = self.scores[(self.scores["measure"] == measure) & (self.scores["kind"] == KINDS["measured"])]
+        by_clip = part.pivot(index="clip", columns="method", values="value")
+        return leads.judge_lead(measure, {method: by_clip[method].dropna().to_numpy() for method, _ in ranked}).carried
+
+    @cached_property
+    def _reasons(self) -> dict[tuple[str, str, str], str]:
+        """Why a method has no value, by method, kind and measure."""
+        first = self.scores[self.scores["status"] != "ok"].drop_duplicates(["method", "kind", "measure"])
+        return {(row["method"], row["kind"], row["measure"]): row["reason"] for row in first.to_dict("records")}
+
+    def _times(self) -> ColumnWithCells | None:
+        """Return the times on the timed clip; those on this set where a method has no other, as a script."""
+        timed = costs.seconds_per_frame(self.rows)
+        on_set = {entry: each for entry, each in self.conditions.items() if each.seconds is not None}
+        if any(method not in timed.index for method, _ in on_set):
+            cells = {entry: _time_cell(each.seconds or 0.0, "", each.busy) for entry, each in on_set.items()}
+            return Column("Time", "time", "lower", "seconds for a frame of these clips, from file to file"), cells
+        cells = {}
+        for method, kind in self.conditions:
+            if method in timed.index and kind == KINDS["measured"]:
+                run = timed.loc[method]
+                cells[method, kind] = _time_cell(run["p50"], f"{run['p20']:.3g} to {run['p80']:.3g} s", run["busy"])
+        return (Column("Time", "time", "lower", costs.describe_timing(timed)), cells) if cells else None
+
+    def _flops(self) -> ColumnWithCells | None:
+        flops = costs.flops_per_frame(self.rows.costs)
+        counts = {entry: float(flops[entry[0]]) for entry in self.conditions if entry[0] in flops.index}
+        cells = {entry: Cell(with_unit_prefix(count, "kMGT"), f"{count:.4g}", count) for entry, count in counts.items()}
+        return (Column("FLOPs", "flops", "lower", FLOPS_NOTE), cells) if cells else None
+
+    def _parameters(self) -> ColumnWithCells:
+        cells = {}
+        for entry in self.conditions:
+            if (count := self.rows.cards[entry[0]].parameters) is not None:
+                cells[entry] = Cell(with_unit_prefix(count), f"{count:,}", float(count))
+        return Column("Parameters", "parameters", "lower", "numbers that training sets"), cells
+
+    def _caveats(self) -> Iterator[str]:
+        yield from dict.fromkeys(caveat for each in self.conditions.values() for caveat in each.caveats)
+        aligned = self.means[~self.means["align"].isin(("none", ""))].drop_duplicates(["method", "align"])
+        for policy, part in aligned.groupby("align", observed=True):
+            yield _describe_policy(str(policy), list(part["method"]), len(part) == len(self.conditions))
+
+    def _notes(self) -> Iterator[str]:
+        main = {column.name: column.measure for column in self.measure_columns if column.main and column.measure}
+        filled = {
+            name: one for name, one in main.items() if self.means[self.means["measure"] == one.name]["n_ok"].any()
+        }
+        if agreement := measures.agreement_sentence(filled):
+            yield agreement
+        for name, measure in main.items():
+            reason = next((text for key, text in self._reasons.items() if key[2] == measure.name), "")
+            if name not in filled and reason:
+                yield f"{name} is empty: {reason}"
+
+
+def _is_ranked(mean: Mapping[Any, Any]) -> bool:
+    return pd.notna(mean["rank"]) and math.isfinite(mean["mean"]) and mean["kind"] == KINDS["measured"]
+
+
+def _marked(cells: Mapping[Entry, Cell], measure: Measure, is_carried: bool) -> dict[Entry, Cell]:
+    """Return cells with the best and the second marked; those that show the same digits share a place."""
+    decimals = columns.printed_decimals(measure)
+    shown = {entry: measure.badness(round(cell.value, decimals)) for entry, cell in cells.items()}
+    best, *others = sorted(set(shown.values()))
+    marked = {}
+    for entry, cell in cells.items():
+        if shown[entry] == best:
+            marked[entry] = cell._replace(best=True, sign="" if is_carried else UNSURE)
+        elif shown[entry] == others[0]:
+            marked[entry] = cell._replace(second=True)
+    return marked
+
+
+def _value_cell(row: Mapping[Any, Any], measure: Measure, reason: str) -> Cell:
+    if not row["n_ok"] and reason:
+        return Cell("", reason)
+    if not row["complete"]:
+        clips_of = f"{row['n_ok']} of {row['n_expected']} clips"
+        return Cell(clips_of, "no mean: nothing is averaged over the clips that worked")
+    if math.isinf(row["mean"]):
+        return Cell("∞", "no mean: scored before equal frames counted 60 dB; score it again")
+    details = [fixed_decimals(row["mean"], measure.digits)]
+    if math.isfinite(row["low"]):
+        details[0] += f" [{fixed_decimals(row['low'], measure.digits)}, {fixed_decimals(row['high'], measure.digits)}]"
+    low, high = row["rank_low"], row["rank_high"]
+    if pd.notna(low):
+        details.append(f"rank {low}" if low == high else f"rank {low} to {high}")
+    if row["apart"]:
+        details.append(f"not ranked: {row['apart']}")
+    text = fixed_decimals(row["mean"], columns.printed_decimals(measure)).replace("-", "\N{MINUS SIGN}")
+    return Cell(text, ", ".join(details), float(row["mean"]))
+
+
+def _time_cell(seconds: float, details: str, busy: bool) -> Cell:
+    return Cell(f"{three_digits(seconds)} s", details, float(seconds), sign=BUSY if busy else "")
+
+
+def _describe_policy(policy: str, methods: list[str], is_of_all: bool) -> str:
+    """Return what an `--align` policy means for a table; that of the first frames holds for all its methods."""
+    if frames := re.fullmatch(r"frames:start=0,count=(\d+)(;as-is)?", policy):
+        as_is = ", with shifts and colours as they are" if frames[2] else ""
+        return f"Over the first {frames[1]} frames of each clip{as_is}"
+    if is_of_all and policy == "as-is":
+        return "Shifts and colours are scored as they are"
+    if is_of_all and policy == "unregistered":
+        return "Outputs are not held against their input"
+    if len(methods) > 1:
+        return f"{len(methods)} methods were scored under --align {policy}: {', '.join(methods)}"
+    return f"{methods[0]} was scored under --align {policy}"

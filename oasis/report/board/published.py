@@ -1,0 +1,116 @@
+"""Tables of numbers that others printed, and these beside ours."""
+
+from typing import Any
+
+import pandas as pd
+
+from oasis.report.board import clips
+from oasis.report.board.cells import BoardTable, Cell, Column, Line, fixed_decimals
+from oasis.report.board.rows import Rows
+from oasis.score import measures
+
+
+def published_tables(rows: Rows) -> dict[str, list[BoardTable]]:
+    """Return the published tables by source, the largest source first.
+
+    There is one per data set and way of measuring.
+    """
+    papers: dict[str, list[BoardTable]] = {}
+    for source, mine in sorted(rows.reported.groupby("source"), key=lambda group: (-len(group[1]), group[0])):
+        papers[str(source)] = [_published_table(part) for _, part in mine.groupby(["dataset", "protocol"], sort=True)]
+    return papers
+
+
+def tables_by_source(rows: Rows) -> dict[str, list[BoardTable]]:
+    """Return the published tables, preceded by people's opinions of upscalers."""
+    published = published_tables(rows)
+    return {str(measures.PEOPLE["source"]): [_opinion_table()], **published} if published else {}
+
+
+def _opinion_table() -> BoardTable:
+    people = measures.PEOPLE
+    lines = tuple(
+        Line("", method, "", "reported", (Cell(f"{score:.2f} ({low:.2f} to {high:.2f})", "", score),))
+        for method, (score, low, high) in people["methods"].items()
+    )
+    return BoardTable(
+        name="People",
+        title="What people say: mean opinion scores, 1 to 5",
+        columns=(Column("Opinion", "", "higher", "mean, and its 95 % interval over sources"),),
+        lines=lines,
+        notes=(
+            f"28 people rated what each made of 36 inputs in 360p and 720p, shown in 4K, from "
+            f"{people['sources']} sources.",
+        ),
+    )
+
+
+def _published_table(part: pd.DataFrame) -> BoardTable:
+    first = part.iloc[0]
+    metrics = part.drop_duplicates("metric").set_index("metric")
+    columns = [
+        Column(str(metric), str(metric), "higher" if row["higher_is_better"] else "lower", _describe_metric(row))
+        for metric, row in metrics.iterrows()
+    ]
+    cells = {
+        (row["method"], row["metric"]): Cell(f"{row['value']:g}".replace("-", "\u2212"), "", float(row["value"]))
+        for row in part.to_dict("records")
+    }
+    venues = dict(zip(part["method"], part["venue"], strict=True))
+    return BoardTable(
+        name=str(first["protocol"]),
+        title=f"{first['dataset']}, {first['protocol']}'s way of measuring",
+        columns=tuple(columns),
+        lines=tuple(
+            Line("", method, venue, "reported", tuple(cells.get((method, column.key), Cell()) for column in columns))
+            for method, venue in venues.items()
+        ),
+        notes=(f"Input: {first['card_note']}.",),
+    )
+
+
+def _describe_metric(row: "pd.Series[Any]") -> str:
+    words = {
+        "same": f"is {row['measure']}",
+        "inferred": f"perhaps {row['measure']}",
+        "irreproducible": "cannot be reproduced",
+    }
+    times_more = f" times {row['factor']:g}" if row["factor"] != 1 else ""
+    scale = f", {row['scale']}" if row["scale"] else ""
+    return f"{words.get(row['status'], 'definition unknown')}{times_more}{scale}: {row['note']}"
+
+
+def published_beside_ours(rows: Rows) -> BoardTable | None:
+    """Return published values beside ours for the same method, measure and data set, None if there are none.
+
+    Methods match by the title or name of their card; case does not matter. Parts of a set do not count.
+    """
+    names = {text.casefold(): card for card in rows.cards.values() for text in (card.title, card.name)}
+    our_rows = {
+        (row["method"], row["dataset"], row["measure"]): row
+        for row in rows.summary.to_dict("records")
+        if row["complete"] and _is_whole(rows, row)
+    }
+    lines = []
+    for row in rows.reported.to_dict("records"):
+        card = names.get(row["method"].casefold())
+        our_row = our_rows.get((card.name, row["card"], row["measure"])) if card else None
+        if card and our_row:
+            value = row["factor"] * our_row["mean"]
+            same = "same definition" if row["status"] == "same" else f"may differ: {row['note']}"
+            cells = (
+                Cell(row["dataset"]),
+                Cell(row["metric"]),
+                Cell(f"{row['value']:g}", "", row["value"]),
+                Cell(fixed_decimals(value, measures.find(row["measure"]).digits), our_row["kind"], value),
+                Cell(f"{same}; input: {row['card_note']}"),
+            )
+            lines.append(Line(card.name, card.title, card.venue, our_row["kind"], cells))
+    heads = (Column("Data set"), Column("Metric"), Column("Printed"), Column("Ours"), Column("Comparable?"))
+    return BoardTable(name="beside", title="Printed beside ours", columns=heads, lines=tuple(lines)) if lines else None
+
+
+def _is_whole(rows: Rows, mean: dict[str, Any]) -> bool:
+    """Return whether a row of the summary is of all clips and frames of its set."""
+    has_all_clips = mean["n_expected"] >= len(clips.clip_names(mean["dataset"]) or ())
+    return has_all_clips and not rows.conditions[mean["file"]].part

@@ -1,0 +1,37 @@
+"""Makes any text harmless in Markdown and in LaTeX."""
+
+import re
+
+LATEX_CHARACTERS = {
+    **{one: f"\\{one}" for one in "{}$&#_%"},
+    **{one: f"{{{one}}}" for one in "*-[]"},  # \\* and \\[ have a meaning of their own
+    "\\": r"\textbackslash{}",
+    "^": r"\textasciicircum{}",
+    "~": r"\textasciitilde{}",
+    "<": r"\textless{}",
+    ">": r"\textgreater{}",
+    "|": r"\textbar{}",
+    '"': r"\textquotedbl{}",
+    "`": r"\textasciigrave{}",
+    "\u2212": "$-$",
+    "†": r"$^\dagger$",
+    "‡": r"$^\ddagger$",
+    "↑": r"$\uparrow$",
+    "↓": r"$\downarrow$",
+    "→": r"$\rightarrow$",
+    "–": "--",  # noqa: RUF001
+}
+
+
+def escape_markdown(words: object) -> str:
+    """Escape a text for one line of Markdown, including cells of tables."""
+    line = " ".join(str(words).split())
+    line = line.replace("&", "&amp;").replace("<", "&lt;").replace(">", "&gt;")
+    return re.sub(r"([\\`*_\[\]|~#!$])", r"\\\1", line)
+
+
+def escape_latex(words: object) -> str:
+    """Escape a text for one line of LaTeX; characters that pdfLaTeX has no font for become their code points."""
+    line = " ".join(str(words).split())
+    replacements = {one: one for one in line if " " <= one <= "~" or "À" <= one <= "ÿ"} | LATEX_CHARACTERS
+    return "".join(replacements.get(one, f"{{[}}U+{ord(one):04X}{{]}}") for one in line)

@@ -1,0 +1,172 @@
+"""Tables as papers print them, one for each data set: for a terminal, Markdown, LaTeX and CSV."""
+
+import math
+import textwrap
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import replace
+from typing import Any
+
+from markupsafe import Markup
+
+from oasis.files import cells, tables
+from oasis.report.board import clips
+from oasis.report.board.cells import SIGNS, BoardTable, Cell, Column, Line, three_digits
+from oasis.report.board.columns import WON_BY_BLUR, family
+from oasis.report.board.measured import measured_tables
+from oasis.report.board.rows import Rows
+from oasis.report.escaping import escape_latex, escape_markdown
+from oasis.report.html import render_template
+from oasis.score import measures
+
+FIRST = ("psnr", "ssim", "lpips", "dists")
+"""Families that papers begin with."""
+CSV_COLUMNS = (
+    *("set", "input", "method", "measure", "protocol", "value"),
+    *("clips", "clips_of", "frames", "status", "reason"),
+)
+_WIDTH = 120
+
+
+def paper_tables(rows: Rows, *, every_measure: bool = False) -> list[BoardTable]:
+    """Return the table of each set with the columns that are filled; its `caveats` are the sentences of its caption.
+
+    `every_measure`: also those that the leaderboard shows on request only.
+    """
+    return [_for_paper(table, every_measure) for table in measured_tables(rows)]
+
+
+def _for_paper(table: BoardTable, every_measure: bool) -> BoardTable:
+    cells_of = {column.key: [line.cells[at] for line in table.lines] for at, column in enumerate(table.columns)}
+    filled = {column.key: column for column in table.columns if any(cell.text for cell in cells_of[column.key])}
+    scores = [column for column in filled.values() if column.measure and (column.main or every_measure)]
+    shown = [(column, cells_of[column.key]) for column in sorted(scores, key=_place_in_papers)]
+    for key, name, unit in (("parameters", "Params (M)", 1e6), ("time", "s/frame", 1.0)):
+        if key in filled:
+            shown.append((filled[key]._replace(name=name, better=""), [_in_unit(cell, unit) for cell in cells_of[key]]))
+    shown.append((Column("Clips"), [Cell(f"{line.clips}/{_clips_of(table)}") for line in table.lines]))
+    shown.append((Column("Frames"), [Cell(str(line.frames)) for line in table.lines]))
+    lines = [line._replace(cells=tuple(own[at] for _, own in shown)) for at, line in enumerate(table.lines)]
+    narrowed = replace(table, columns=tuple(column for column, _ in shown), lines=tuple(lines))
+    return replace(narrowed, caveats=tuple(_caption(narrowed)))
+
+
+def _place_in_papers(column: Column) -> int:
+    name = family(column.key)
+    return FIRST.index(name) if name in FIRST else len(FIRST)
+
+
+def _in_unit(cell: Cell, unit: float) -> Cell:
+    return cell if math.isnan(cell.value) else cell._replace(text=three_digits(cell.value / unit))
+
+
+def _clips_of(table: BoardTable) -> int:
+    return len(clips.clip_names(table.name) or ()) or max(line.clips for line in table.lines)
+
+
+def _caption(table: BoardTable) -> Iterator[str]:
+    """Yield what a reader of the paper must know; nothing of this machine, and no advice."""
+    yield from table.caveats
+    names_by_remark: dict[str, list[str]] = {}
+    for column in table.columns:
+        for remark in _remarks(column):
+            names_by_remark.setdefault(remark, []).append(column.name)
+    for remark, names in names_by_remark.items():
+        yield f"{', '.join(names)}: {remark}"
+    used = {cell.sign for line in table.lines for cell in line.cells}
+    yield from (f"{sign} {meaning.capitalize()}" for sign, meaning in SIGNS.items() if sign in used)
+
+
+def _remarks(column: Column) -> Iterator[str]:
+    if column.key == "time":
+        yield column.note
+    if column.measure is None:
+        return
+    parts = measures.split_name(column.key)
+    if parts.crop:
+        yield f"without a border of {parts.crop} pixels"
+    if isinstance(parts.frames, slice) and parts.frames.step:
+        yield f"of one frame in {parts.frames.step}"
+    if family(column.key) in WON_BY_BLUR:
+        yield "blur lowers it"
+    if family(column.key) == "ewarp_excess":
+        yield "that of the output less that of the truth, in thousandths"
+
+
+def as_text(printed: Sequence[BoardTable]) -> str:
+    """Return tables for a terminal, where * marks the best."""
+    parts = []
+    for table in printed:
+        head = ["Method", *(f"{column.head}  " for column in table.columns)]
+        lines = tables.align_columns([head, *map(_plain_line, table.lines)], right=True)
+        has_best = any(cell.best for line in table.lines for cell in line.cells)
+        sentences = ["* Best", *table.caveats] if has_best else table.caveats
+        caption = textwrap.wrap(" ".join(f"{sentence}." for sentence in sentences), _WIDTH)
+        parts.append("\n".join([table.title, *lines, *caption]))
+    return "\n\n".join(parts).replace("\N{NO-BREAK SPACE}", " ")
+
+
+def _plain_line(line: Line) -> list[str]:
+    marks = [f"*{cell.sign}" if cell.best else cell.sign for cell in line.cells]
+    return [line.title, *(f"{cell.text or '-'}{mark:2}" for cell, mark in zip(line.cells, marks, strict=True))]
+
+
+def markdown_cell(cell: Cell) -> Markup:
+    """Return a cell in Markdown: the best bold, the second underlined."""
+    form = "**{}**" if cell.best else "<ins>{}</ins>" if cell.second else "{}"
+    return Markup(form.format(escape_markdown(cell.text)) + cell.sign)
+
+
+def latex_cell(cell: Cell) -> Markup:
+    """Return a cell in LaTeX: the best bold, the second underlined."""
+    form = r"\textbf{{{}}}" if cell.best else r"\underline{{{}}}" if cell.second else "{}"
+    sign = rf"\rlap{{{escape_latex(cell.sign)}}}" if cell.sign else ""
+    return Markup(form.format(escape_latex(cell.text) or "--") + sign)
+
+
+def as_markdown(printed: Sequence[BoardTable]) -> str:
+    """Return tables in Markdown."""
+    return render_template("table.md.j2", escape_markdown, tables=printed, shown=markdown_cell)
+
+
+def as_latex(printed: Sequence[BoardTable]) -> str:
+    r"""Return tables in LaTeX, in a file that compiles alone and that a paper can `\input`."""
+    return render_template("table.tex.j2", escape_latex, tables=printed, shown=latex_cell)
+
+
+def value_rows(rows: Rows) -> list[dict[str, Any]]:
+    """Return a row of `CSV_COLUMNS` for every method and measure on every set, with all digits.
+
+    `status`: ok; provisional; incomplete, where only some clips have a value; else that of the clips.
+    """
+    found = []
+    for (dataset, method, measure), part in rows.scores.groupby(["dataset", "method", "measure"], observed=True):
+        card, name = clips.card_of(str(dataset)), clips.set_name(str(dataset))
+        scored, failed = part[part["status"] == "ok"], part[part["status"] != "ok"]
+        expected = rows.scores.loc[rows.scores["dataset"] == dataset, "clip"].nunique()
+        if len(scored) == expected:
+            status = "provisional" if str(dataset).endswith(clips.PROVISIONAL) else "ok"
+        else:
+            status = "incomplete" if len(scored) else failed["status"].iloc[0]
+        values = (
+            name,
+            card.name.removeprefix(name).lstrip("-") if card else "",
+            method,
+            *str(measure).split("@", 1),
+            float(scored["value"].mean()) if len(scored) == expected else None,
+            len(scored),
+            card.clips.count if card else expected,
+            int(scored["frames"].sum()),
+            status,
+            failed["reason"].iloc[0] if len(failed) else "",
+        )
+        found.append(dict(zip(CSV_COLUMNS, values, strict=True)))
+    return found
+
+
+def as_csv(rows: Rows) -> str:
+    """Return `value_rows` as CSV."""
+    return cells.csv_of_rows(CSV_COLUMNS, (list(row.values()) for row in value_rows(rows)))
+
+
+WRITERS: dict[str, Callable[[Sequence[BoardTable]], str]] = {".tex": as_latex, ".md": as_markdown}
+"""What writes tables, by the suffix of the file; .csv holds the values behind them."""
