@@ -40,7 +40,7 @@ licence: not stated
 protocol_classic:
   psnr: Y
   ssim: Y
-  crop_border: "0"
+  crop_border: 8 in TDAN and mmagic, whose numbers the anchors are
   frames: the central frame only in SPMC, all in TDAN and mmagic
 anchors:
   - {method: TDAN (BI model), measure: "psnr@y (BIx4)", value: 30.42, source: mmagic 0a560bb configs/tdan/README.md}
