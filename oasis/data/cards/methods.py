@@ -25,7 +25,7 @@ class MethodCard:
     venue: Text = ""
     link: Link = ""
     parameters: Annotated[int | None, lambda field: None if field.value is None else field.integer(least=0)]
-    kind: Literal["ours", "classic", "published"]
+    kind: Literal["ours", "classic", "published", "own"]
     ran_by: str
     note: Text
 

@@ -1,300 +1,288 @@
-"""`oasis bench`: OASIS and other networks on test sets, scored, timed and counted; a stopped run goes on.
+"""`oasis bench`: methods on test sets, scored, timed and counted; a stopped run goes on.
 
 Every output, score and time is kept in the folder of the work under what it depends on, so that the same command, or
 one with more methods, sets or weights, makes only what is missing.
 """
 
-import time
-from collections.abc import Callable, Mapping, Sequence
-from dataclasses import asdict, dataclass, field, replace
-from itertools import islice
+import contextlib
+import itertools
+import os
+import shutil
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from functools import cached_property
 from pathlib import Path
-from typing import Any
 
-import numpy as np
-import yaml
-from einops import repeat
-from PIL import Image
 from tqdm import tqdm
 
-from oasis import files, video
-from oasis.data import weights
+from oasis import files, runs
 from oasis.files import tables
-from oasis.networks.base import Recurrent
-from oasis.report.board import rows
-from oasis.report.leaderboard import write_leaderboard
-from oasis.score import fetch, measures, request
-from oasis.score import run as scoring
-from oasis.score.fetch.sources import Unreachable
-from oasis.studies.bench import costs, fidelity, speeds
-from oasis.studies.bench.methods import RECOMMENDED, Method, choose_methods, load_methods
-from oasis.studies.bench.sets import BUILTIN, BenchedSet, find_sets
-from oasis.upscale.job import Job
-from oasis.upscale.network import LoadedNetwork
-from oasis.upscale.run import upscale_clip
-from oasis.video.source import describe_source
-from oasis.video.target import choose_target
-
-WITH_TRUTH = (
-    "psnr@y",
-    "ssim@y",
-    "lpips@alex",
-    "dists@pyiqa-every10",
-    "ewarp_excess@dis-full-occ-x1000",
-    "dover@fused",
-)
-WITHOUT_TRUTH = ("ewarp@dis-output-full-occ-x1000", "sharpness@laplacian", "dover@fused")
-BUILTIN_FRAMES = 17
-SHOWN = (288, 480)
-"""Rows and columns of pictures of frames, at most."""
-SLICE_HEIGHT = 4
-"""Rows of pixels per frame in an x-t slice."""
-SCORING_SECONDS = 0.6
-"""For a million pixels of output on two cores, until the first clip was scored here."""
+from oasis.report.board.clips import set_name, title
+from oasis.report.board.columns import WITH_TRUTH as WITH_TRUTH
+from oasis.report.board.columns import WITHOUT_TRUTH as WITHOUT_TRUTH
+from oasis.report.board.conditions import Conditions
+from oasis.report.board.site import TRUTH
+from oasis.score.metrics.kept_features import keeping_features
+from oasis.studies.bench import frames, missing, speeds
+from oasis.studies.bench.choice import choose_entrants
+from oasis.studies.bench.entrants import Entrant, NetworkEntrant, Output
+from oasis.studies.bench.forecast import Forecast, Step, format_duration
+from oasis.studies.bench.load import Lap
+from oasis.studies.bench.material import Material
+from oasis.studies.bench.methods import RECOMMENDED
+from oasis.studies.bench.request import BenchRequest as BenchRequest
+from oasis.studies.bench.request import Say
+from oasis.studies.bench.result import BenchResult
+from oasis.studies.bench.results import ResultsFolder
+from oasis.studies.bench.scores import Scored, measures_for, score_outputs, with_reasons
+from oasis.studies.bench.sets import find_sets
 
 
-@dataclass(frozen=True, kw_only=True)
-class BenchRequest:
-    """What to compare on what: `data` is a folder with test sets, None for the built-in clips.
-
-    `model`: an OASIS model, by name or folder, which runs dense and routed. `methods`: see `choose_methods`. `inputs`:
-    see `find_sets`. `clips` and `frames` of each set; None: all. `may_download`: missing weights first.
-    """
-
-    data: Path | None = None
-    model: str = "tiny"
-    methods: tuple[str, ...] | None = None
-    inputs: str | None = None
-    clips: int | None = None
-    frames: int | None = None
-    device: str = "cpu"
-    may_download: bool = False
-
-    def __post_init__(self) -> None:
-        for name, least in (("clips", 1), ("frames", 2)):
-            if (value := getattr(self, name)) is not None and value < least:
-                raise ValueError(f"--{name} is {value}; allowed: a whole number of at least {least}")
-
-    def first_frames(self, benched: BenchedSet) -> int | None:
-        """Return how many frames of each clip of a set are used, None for all."""
-        return self.frames or (BUILTIN_FRAMES if benched.name == BUILTIN else None)
-
-
-def run_bench(
-    request: BenchRequest, out: Path, work: Path, *, workers: int, say: Callable[[str], Any] = tqdm.write
-) -> bool:
-    """Run all steps, and return whether every method that has weights has all scores.
-
-    `out` receives results/, methods/, frames/ and the report that `oasis report` makes of them; `work` keeps the rest.
-    ValueError if another bench is at work there.
-    """
-    choose_methods(request.methods, request.model, work / "heads")  # refuses a wrong name at once
-    with files.locked_folder(work):
-        return Bench(request, out, work, workers, say).run()
+def run_bench(request: BenchRequest, out: Path, work: Path, *, workers: int, say: Say = tqdm.write) -> bool:
+    """Run a `Bench`, and return whether every method that has weights has all scores."""
+    return Bench(request, out, work, workers, say).run().complete
 
 
 @dataclass
 class Bench:
-    """A running bench; `lengths`: frames by set and clip."""
+    """A bench: `out` receives results/, methods/, frames/ and the report of them; `work` keeps the rest."""
 
     request: BenchRequest
     out: Path
     work: Path
     workers: int
-    say: Callable[[str], Any]
-    scoring_seconds: float = SCORING_SECONDS
-    problems: list[str] = field(default_factory=list)
-    lengths: dict[str, dict[str, int]] = field(default_factory=dict)
+    say: Say
+    problems: dict[str, list[str]] = field(default_factory=dict, init=False)
+    unreachable: set[str] = field(default_factory=set, init=False)
+    has_run: set[Entrant] = field(default_factory=set, init=False)
 
-    def run(self) -> bool:
-        """Run all steps."""
+    def __post_init__(self) -> None:
+        """Find sets and methods, so that what does not fit is refused before anything is written."""
         asked = self.request
-        sets = find_sets(asked.data, asked.inputs, self.work, clips=asked.clips, say=self.say)
-        if asked.may_download:
-            self.download_weights()
-        heads_csv = fidelity.profile_heads(asked.model, asked.device, self.work / "heads")
-        methods = choose_methods(asked.methods, asked.model, self.work / "heads")
-        loaded, missing = load_methods(methods, asked.device)
-        able = sorted((method for method in methods if method.name in loaded), key=lambda one: not one.ours)
-        self.say(f"timing {len(able)} methods on {'x'.join(map(str, speeds.SIZE))} (frames, rows, columns)")
-        times = speeds.time_methods(able, asked.device, self.work)
-        seconds = {row.subject: row.p50 / row.frames for row in tables.read_rows(times, tables.Timing)[0] if row.frames}
-        able.sort(key=lambda method: seconds[method.name])  # what is quick is there first
-        self.score_sets(able, loaded, sets, seconds)
-        for name, error in missing.items():
-            self.say(f"{name} is left out: {error}")
-        costs.write_costs(able, loaded, self.work / "costs.csv")
-        told = fidelity.measure_fidelity(asked.model, asked.device, heads_csv, self.work)
-        self.write_results(
-            methods, loaded, sets, {"timings": times, "costs": self.work / "costs.csv", "fidelity": told}
+        self.results, self.forecast = ResultsFolder(self.out, self.say), Forecast(asked.device, self.workers)
+        self.results.check()
+        self.entrants = choose_entrants(asked, self.work, self.heads)
+        given = [Path(what) for _, what in asked.named if not callable(what) and os.path.isdir(what)]
+        self.sets = find_sets(
+            asked.data, names=asked.sets, inputs=asked.inputs, count=asked.clips, ignored=[self.out, self.work, *given]
         )
-        write_leaderboard(rows.load(self.out / "results", self.out / "methods"), self.out, self.out / "frames")
-        return not self.problems
+        self.measures = {benched.name: measures_for(benched, asked) for benched in self.sets}
+        self.remarks = [remark for entrant in self.entrants for remark in entrant.prepare(self.sets)]
 
-    def download_weights(self) -> None:
-        """Download what the measures and the recommended networks need; what cannot be had is said and left out."""
-        wanted = self.request.methods if self.request.methods is not None else RECOMMENDED
-        names = [name for name in wanted if name in weights.WEIGHTS]
-        for name in dict.fromkeys((*WITH_TRUTH, *WITHOUT_TRUTH, *names)):
-            if "@" in name and not measures.find(name).weights:
-                continue
+    def dry_run(self) -> None:
+        """Say what a run would do and take; nothing is computed or written."""
+        self._announce()
+
+    def run(self) -> BenchResult:
+        """Run all steps; ValueError if another bench is at work in the folder, or a method fails on its first clip."""
+        with files.locked_folder(self.work):
+            if self.request.may_download:
+                self._download_weights()
+            self._announce()
+            self._time_networks()
+            steps = self._steps()
+            for material, of_material in itertools.groupby(steps, key=lambda step: step.material):
+                self._fill_table(material, list(of_material), steps)
+            self._count_flops()
+            if self.request.studies_heads:
+                self._publish()
+                self._study_heads()
+            return self._publish()
+
+    @cached_property
+    def heads(self) -> Path:
+        """The folder of the heads of the OASIS model, which is another for other weights."""
+        config = Path(self.request.model, "config.json")  # it has the hash of the weights
+        return self.work / "heads" / (files.sha256(config)[:16] if config.is_file() else Path(self.request.model).name)
+
+    @property
+    def networks(self) -> list[NetworkEntrant]:
+        """The methods that are networks of `oasis upscale`."""
+        return [entrant for entrant in self.entrants if isinstance(entrant, NetworkEntrant)]
+
+    def _download_weights(self) -> None:
+        is_default = self.request.methods is None and not self.request.named
+        networks = RECOMMENDED if is_default else [each.method.model for each in self.networks]
+        self.unreachable = missing.download_weights([*itertools.chain(*self.measures.values()), *networks], self.say)
+        if is_default:
+            self.entrants = choose_entrants(self.request, self.work, self.heads)
+            for name in self.unreachable.intersection(RECOMMENDED):
+                self.say(f"{name} is left out: {missing.why_missing(name, was_tried=True)}")
+
+    @cached_property
+    def without_weights(self) -> dict[str, str]:
+        """Why measures will have no values, by name."""
+        names = dict.fromkeys(itertools.chain(*self.measures.values()))
+        return {
+            name: missing.why_missing(name, name in self.unreachable) for name in names if missing.missing_weights(name)
+        }
+
+    def _announce(self) -> None:
+        """Say what was found, what is missing and what it will take; networks without weights are left out."""
+        for entrant in self.networks:
+            if missing.missing_weights(model := entrant.method.model):
+                reason = missing.why_missing(model, model in self.unreachable)
+                if len(self.entrants) == 1:
+                    raise ValueError(f"{model} cannot run: {reason}")
+                self.say(f"{model} is left out: {reason}")
+                self.entrants.remove(entrant)
+        for material in self.materials:
+            self.say(_describe(material))
+        self.say(f"methods: {'; '.join(entrant.title for entrant in self.entrants)}")
+        for line in (*self.remarks, *missing.empty_columns(self.without_weights)):
+            self.say(line)
+        steps = [step for material in self._with_beginnings(self.materials) for step in self._steps_of(material)]
+        place = next(path for path in (self.work.absolute(), *self.work.absolute().parents) if path.exists())
+        free = shutil.disk_usage(place).free
+        for line in self.forecast.describe(steps, studies_heads=self.request.studies_heads, free_bytes=free):
+            self.say(line)
+
+    @cached_property
+    def materials(self) -> list[Material]:
+        """The sets, as long as they were asked for."""
+        return [Material(benched, self.request.frames, self.work) for benched in self.sets]
+
+    def _with_beginnings(self, unfinished: Sequence[Material]) -> list[Material]:
+        return [*filter(None, (material.beginning() for material in unfinished)), *self.materials]
+
+    def _steps_of(self, material: Material) -> list[Step]:
+        names = tuple(name for name in self.measures[material.benched.name] if name not in self.without_weights)
+        return [Step(entrant, material, names) for entrant in self.entrants if entrant.takes_part(material.benched)]
+
+    def _steps(self) -> list[Step]:
+        """Return the work in its order: first frames before the rest, one's own methods first, then the quick ones."""
+        networks = self.networks
+        self.entrants.sort(key=lambda each: self.forecast.measured[each.name] if each in networks else -1.0)
+        unfinished = [each for each in self.materials if not all(map(self._is_published, self._steps_of(each)))]
+        return [step for material in self._with_beginnings(unfinished) for step in self._steps_of(material)]
+
+    def _made_by(self, step: Step) -> str:
+        benched = step.material.benched
+        method = step.entrant.identity_on(benched)
+        return runs.hash_of_values(method=method, measures=self.measures[benched.name], align=self.request.align)
+
+    def _is_published(self, step: Step) -> bool:
+        return self.results.has(step.entrant.name, step.material.dataset, step.material.content, self._made_by(step))
+
+    def _time_networks(self) -> None:
+        """Time the networks, after the heads of one that gets its routing from them are measured."""
+        if not self.networks:
+            return
+        if any(each.method.routing == self.heads / "routing.json" for each in self.networks):
+            self._profile_heads()
+        self.say(f"timing {', '.join(each.name for each in self.networks)} for a clip of {speeds.describe_size()}")
+        path = speeds.time_networks(self.networks, self.request.device, self.work, attention=self.request.studies_heads)
+        self.results.put_costs(path, tables.Timing, self.request.device, [each.name for each in self.entrants])
+        self.forecast.measured |= speeds.seconds_per_frame(path)
+
+    def _fill_table(self, material: Material, steps: Sequence[Step], all_steps: list[Step]) -> None:
+        """Run and score every method on a set, and write the tables anew after each."""
+        keeping = keeping_features(self.work / "features") if len(steps) > 1 else contextlib.nullcontext()
+        with keeping:
+            for step in steps:
+                left = [each for each in all_steps[all_steps.index(step) :] if not self._is_published(each)]
+                if step in left:
+                    what = ", ".join(filter(None, (title(material.dataset), material.part, step.entrant.title)))
+                    self.say(f"{what}: {format_duration(self.forecast.seconds(left))} left in all")
+                is_news = self._run_step(step)
+                if step is steps[-1] and not material.provisional:
+                    self.results.drop_provisional(material.dataset)
+                if is_news and step is not all_steps[-1]:
+                    self._publish()
+        if material.provisional:
+            self.say(f"a provisional table of {title(material.dataset)} is in {self.out / 'leaderboard.md'}")
+
+    def _run_step(self, step: Step) -> bool:
+        """Put the rows and pictures of a method on a set into the results; return whether the rows are news."""
+        entrant, material = step.entrant, step.material
+        outputs, failures = self._outputs(entrant, material)
+        scored = score_outputs(entrant, material, outputs, self.request, self.workers, self.say)
+        scored = with_reasons(scored, failures, self.without_weights)
+        self._note_failures(step, scored)
+        lap = _total_time(outputs)
+        if lap and entrant not in self.networks:
+            self.forecast.measured[entrant.name] = lap.seconds / step.frames
+        conditions = Conditions(
+            part=material.part,
+            caveats=(*material.caveats(), *entrant.caveats(material.benched)),
+            seconds=float(f"{lap.seconds / material.frames:.4g}") if lap else None,
+            busy=lap is not None and lap.busy,
+            material=material.content,
+            made_by=self._made_by(step),
+        )
+        self.results.put_card(entrant.card())
+        is_news = self.results.put_scores(scored, conditions)
+        self._write_pictures(step, outputs, {row.clip for row in scored.rows if row.status == "ok"})
+        return is_news
+
+    def _outputs(self, entrant: Entrant, material: Material) -> tuple[list[Output], dict[str, str]]:
+        """Return the outputs of all clips, and why some have none; a method that never worked ends the bench."""
+        outputs, failures = [], {}
+        for clip in tqdm(material.clips, desc=entrant.title, unit="clip", disable=None, leave=False):
             try:
-                for line in fetch.download([name]):
-                    self.say(line)
-            except Unreachable as error:
-                self.say(f"{name}: {str(error).partition(';')[0]}")
+                outputs.append(entrant.output(clip, self.say))
+                self.has_run.add(entrant)
+            except ValueError as error:
+                if entrant not in self.has_run and entrant.gets_input:
+                    raise
+                outputs.append(Output(None))
+                failures[clip.name] = " ".join(str(error).split())
+        folder = material.clips[0].output_path(entrant.name).parent
+        runs.say_what_was_there(folder, sum(output.kept for output in outputs), len(outputs))
+        return outputs, failures
 
-    def score_sets(
-        self,
-        methods: Sequence[Method],
-        loaded: Mapping[str, LoadedNetwork],
-        sets: Sequence[BenchedSet],
-        seconds: Mapping[str, float],
-    ) -> None:
-        """Upscale and score all clips of all sets by all methods, and say how long the rest will take."""
-        timed_pixels, clips = speeds.SIZE[1] * speeds.SIZE[2], {}
-        for each in sets:
-            clips[each.name] = {clip: self.frames_and_pixels(each, path) for clip, path in each.inputs.items()}
-            self.lengths[each.name] = {clip: frames for clip, (frames, _) in clips[each.name].items()}
-            if each.is_cut(self.lengths[each.name]) and self.request.frames is None and each.name != BUILTIN:
-                self.say(f"{each.card.title}: its clips have other lengths than its card says; the shortest one counts")
-        left = {
-            (each.name, method.name): [
-                (seconds[method.name] * frames * pixels / timed_pixels, 16 * frames * pixels / 1e6)
-                for frames, pixels in clips[each.name].values()
-            ]
-            for each in sets
-            for method in methods
-        }
-        for benched in sets:
-            for method in methods:
-                rest = sum(up + self.scoring_seconds * size for work in left.values() for up, size in work)
-                self.say(f"{benched.card.title}, {method.title}: {format_duration(rest)} left in all")
-                for clip, path in benched.inputs.items():
-                    self.upscale_clip(loaded[method.name], path, self.output_path(benched, method, clip), benched)
-                work, is_new = left.pop((benched.name, method.name)), not self.scores_path(benched, method).exists()
-                started = time.monotonic()
-                self.score(benched, method)
-                if is_new:
-                    self.scoring_seconds = (time.monotonic() - started) / sum(size for _, size in work)
+    def _note_failures(self, step: Step, scored: Scored) -> None:
+        """Say what failed, each reason once; the whole clips speak for their first frames."""
+        failed = dict.fromkeys((row.clip, row.reason) for row in scored.rows if row.status == "failed")
+        where = f"{step.material.benched.name}, {step.entrant.name}"
+        self.problems[where] = [f"FAILED {where}, {clip}: {reason}" for clip, reason in failed]
+        for problem in self.problems[where]:
+            self.say(problem)
 
-    def frames_and_pixels(self, benched: BenchedSet, clip: Path) -> tuple[int, int]:
-        """Return how many frames of a clip are used, and the pixels of each."""
-        first = self.request.first_frames(benched)
-        source = describe_source(clip, frames=first)
-        return len(source.times[:first]), source.height * source.width
+    def _write_pictures(self, step: Step, outputs: Sequence[Output], scored_clips: set[str]) -> None:
+        checked = runs.Store(self.work / "pictures")
+        for clip, output in zip(step.material.clips, outputs, strict=True):
+            folder = self.results.frames_folder(step.material.dataset) / clip.name
+            for name, path in ((TRUTH, clip.truth), (step.entrant.name, output.path)):
+                if path is not None and clip.name in scored_clips:
+                    frames.write_pictures(path, folder, name, checked)
 
-    def output_path(self, benched: BenchedSet, method: Method, clip: str) -> Path:
-        """Return where the output of a method on a clip lies."""
-        return self.work / "outputs" / benched.name / method.name / f"{clip}.mkv"
+    def _count_flops(self) -> None:
+        counted = [each for each in self.networks if each.card().kind != "classic"]
+        if counted:
+            from oasis.studies.bench import costs
 
-    def upscale_clip(self, loaded: LoadedNetwork, path: Path, out: Path, benched: BenchedSet) -> None:
-        """Write a clip's output without loss, unless it is there, as `oasis upscale` does."""
-        model, source = loaded.model, describe_source(path, frames=self.request.first_frames(benched))
-        out.parent.mkdir(parents=True, exist_ok=True)
-        job = Job(
-            source=source,
-            target=choose_target(out, source, scale=model.scale),
-            out=out,
-            frames=self.request.first_frames(benched),
-            scale=model.scale,
-            tiling=model.tiling(source.height, source.width),
-            find_cuts=not isinstance(model, Recurrent),
-            whole_clip=isinstance(model, Recurrent),
-        )
-        what = f"{loaded.model.name} {out.stem}"
-        with tqdm(total=len(job.times), desc=what, unit="frame", disable=None, leave=False) as bar:
-            upscale_clip(loaded, job, progress=bar.update, log=self.say)
+            path = costs.count_networks(counted, self.work, full_size=self.request.studies_heads)
+            self.results.put_costs(path, tables.Cost, self.request.device, [each.name for each in self.entrants])
 
-    def score(self, benched: BenchedSet, method: Method) -> None:
-        """Score the outputs of a method on a set, unless that was done; what failed is said."""
-        outputs, lengths = self.output_path(benched, method, "").parent, self.lengths[benched.name]
-        cut = self.request.first_frames(benched) is not None or benched.is_cut(lengths)
-        align = [f"frames:start=0,count={min(lengths.values())}"] if cut else []
-        if benched.name == BUILTIN:  # made here: nothing is shifted, and other colours are what is to be measured
-            align.append("as-is")
-        plan = request.plan(
-            request.ScoreRequest(
-                outputs=outputs,
-                dataset=benched.name,
-                gt=benched.truth if benched.name != BUILTIN else None,
-                lq=benched.lq,
-                metrics=" ".join(WITH_TRUTH if benched.truth else WITHOUT_TRUTH),
-                method=method.name,
-                align=";".join(align),
-                device=self.request.device,
-            )
-        )
-        jobs = tuple(replace(job, lengths=()) if cut else job for job in plan.jobs if job.clip in benched.inputs)
-        count = "all" if len(jobs) == len(plan.jobs) else f"{len(jobs)} of {len(plan.jobs)}"
-        plan = replace(plan, jobs=jobs, clips=count)
-        out = self.scores_path(benched, method).parent
-        scoring.run(plan, out, workers=self.workers)
-        for row in tables.read_rows(out / "scores.csv", tables.Score)[0]:
-            if row.status == "failed":
-                self.problems.append(f"FAILED {benched.name}, {method.name}, {row.clip}, {row.measure}: {row.reason}")
-                self.say(self.problems[-1])
+    def _profile_heads(self) -> Path:
+        from oasis.studies.bench import fidelity
 
-    def scores_path(self, benched: BenchedSet, method: Method) -> Path:
-        """Return where the scores of a method on a set lie."""
-        return self.work / "scores" / benched.name / method.name / "scores.csv"
+        return fidelity.profile_heads(self.request.model, self.request.device, self.heads)
 
-    def write_results(
-        self,
-        methods: Sequence[Method],
-        loaded: Mapping[str, LoadedNetwork],
-        sets: Sequence[BenchedSet],
-        measured: Mapping[str, Path],
-    ) -> None:
-        """Write rows, cards and pictures for `oasis report`; a card that is there stays as people wrote it."""
-        results, cards = self.out / "results", self.out / "methods"
-        device = "cpu" if self.request.device == "cpu" else "cuda"
-        for folder in (cards, results / "measured", *(results / name for name in measured)):
-            folder.mkdir(parents=True, exist_ok=True)
-        for name, path in measured.items():
-            files.write_text(results / name / f"bench-{device}.csv", path.read_text(encoding="utf-8"))
-        for method in methods:
-            if method.name not in loaded:
-                continue
-            card = cards / f"{method.name}.yaml"
-            if not card.exists():
-                about = asdict(method.card(loaded[method.name]))
-                files.write_text(card, yaml.safe_dump(about, sort_keys=False, allow_unicode=True, width=128))
-            for benched in sets:
-                text = self.scores_path(benched, method).read_text(encoding="utf-8")
-                files.write_text(results / "measured" / f"{method.name}-{benched.name}.csv", text)
-        for benched in sets:
-            for clip in benched.inputs:
-                outputs = {each.name: self.output_path(benched, each, clip) for each in methods if each.name in loaded}
-                truth = {"ground-truth": benched.truths[clip]} if benched.truth else {}
-                length, _ = self.frames_and_pixels(benched, benched.inputs[clip])
-                write_pictures(truth | outputs, self.out / "frames" / benched.name / clip, length)
+    def _study_heads(self) -> None:
+        from oasis.studies.bench import fidelity
+
+        self.say(f"the tables are in {self.out / 'leaderboard.md'}; now: does it matter which heads are narrowed?")
+        path = fidelity.measure_fidelity(self.request.model, self.request.device, self._profile_heads(), self.work)
+        self.results.put_fidelity(path, self.request.device)
+
+    def _publish(self) -> BenchResult:
+        problems = list(itertools.chain(*self.problems.values()))
+        return self.results.publish(problems, every_measure=self.request.metrics is not None)
 
 
-def write_pictures(clips: Mapping[str, Path], folder: Path, length: int) -> None:
-    """Write of each clip the middle of a frame, FOLDER/NAME.png, and a row of all frames, FOLDER/NAME-xt.png.
-
-    The frame comes from the second half of `length` frames, because some clips have a cut in the middle. Rows of the
-    first frame are on top.
-    """
-    folder.mkdir(parents=True, exist_ok=True)
-    for name, path in clips.items():
-        parts = []
-        for frame in islice(video.frame_arrays(path), length):
-            top, left = (max(side - most, 0) // 2 for side, most in zip(frame.shape[:2], SHOWN, strict=True))
-            parts.append(frame[top : top + SHOWN[0], left : left + SHOWN[1]])
-        rows_over_time = np.stack([part[part.shape[0] // 2] for part in parts])
-        pictures = {
-            name: parts[2 * len(parts) // 3],
-            f"{name}-xt": repeat(rows_over_time, "t w c -> (t tall) w c", tall=SLICE_HEIGHT),
-        }
-        for stem, pixels in pictures.items():
-            with files.replacing_file(folder / f"{stem}.png") as temporary:
-                Image.fromarray(np.ascontiguousarray(pixels)).save(temporary, format="PNG", optimize=True)
+def _describe(material: Material) -> str:
+    benched = material.benched
+    input_name = benched.name.removeprefix(set_name(benched.name)).lstrip("-")
+    name = f"{benched.card.title}, {input_name}" if input_name else benched.card.title
+    count = f"{len(benched.clips)} of {benched.card.clips.count} clips"
+    return f"{name}: {' '.join(filter(None, (count, benched.found)))}; {material.frames} frames"
 
 
-def format_duration(seconds: float) -> str:
-    """Return a duration in words: "about 4 minutes"."""
-    if seconds < 90:
-        return f"about {max(round(seconds), 1)} seconds"
-    return f"about {seconds / 60:.0f} minutes" if seconds < 7200 else f"about {seconds / 3600:.1f} hours"
+def _total_time(outputs: Sequence[Output]) -> Lap | None:
+    """Return how long all outputs took, None unless it is known of each."""
+    laps = [output.lap for output in outputs if output.lap]
+    if len(laps) < len(outputs):
+        return None
+    return Lap(sum(lap.seconds for lap in laps), sum(lap.of_others for lap in laps))

@@ -1,5 +1,6 @@
-"""What a bench compares: OASIS, dense and routed, and other networks that are on this machine."""
+"""The networks that a bench knows: OASIS, dense and routed, and published ones."""
 
+import os
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -10,9 +11,10 @@ from oasis.data.cards.methods import MethodCard
 from oasis.model import spandrel
 from oasis.model.configs import MODELS
 from oasis.model.loading import packaged_routing
+from oasis.model.oasis import Oasis
 from oasis.report.html import file_names
 from oasis.routing import RoutingTable
-from oasis.upscale.network import LoadedNetwork, load_network
+from oasis.upscale.network import LoadedNetwork, Network, load_network
 
 OURS = {"tiny": ("oasis-tiny-dense", "OASIS tiny"), "tiny-routed": ("oasis-tiny-trained-routed", "OASIS tiny, routed")}
 """Names in rows, and titles, of the models in this package."""
@@ -45,6 +47,11 @@ class Method:
         return not networks.is_published(self.model)
 
     @property
+    def is_path(self) -> bool:
+        """Whether its model is a file or a folder, and no name."""
+        return self.model not in (*networks.NAMES, *MODELS)
+
+    @property
     def table(self) -> RoutingTable | None:
         """Its routing, None for a dense model and for networks of others."""
         if self.routing is not None:
@@ -59,7 +66,7 @@ class Method:
         """Return its card, without the number of parameters if it could not be loaded."""
         venue, link = next((about for start, about in PUBLICATIONS.items() if self.model.startswith(start)), ("", ""))
         classic = self.model == networks.BICUBIC
-        parameters = sum(one.numel() for one in loaded.model.parameters()) if loaded else None
+        parameters = count_parameters(loaded.model) if loaded else None
         known = weights.WEIGHTS.get(self.model)
         return MethodCard(
             name=self.name,
@@ -71,6 +78,12 @@ class Method:
             ran_by="oasis bench",
             note=known.what if known else _describe_ours(loaded) if self.ours else "",
         )
+
+
+def count_parameters(network: Network) -> int:
+    """Return how many numbers were fitted to data; an OASIS model holds some as buffers, fitted in closed form."""
+    tensors = network.state_dict().values() if isinstance(network, Oasis) else network.parameters()
+    return sum(tensor.numel() for tensor in tensors)
 
 
 def _describe_ours(loaded: LoadedNetwork | None) -> str:
@@ -102,7 +115,7 @@ def _ours(model: str, heads: Path) -> list[Method]:
     """Return a model of ours dense and routed: as it was trained on, else by its own table or the measured one."""
     if model == "tiny":
         return [Method(name=name, title=title, model=source) for source, (name, title) in OURS.items()]
-    name, own = Path(model).name, Path(model) / "routing.json"
+    name, own = Path(model).resolve().name, Path(model) / "routing.json"
     return [
         Method(name=f"{name}-dense", title=f"{name}, dense", model=model),
         Method(
@@ -114,12 +127,22 @@ def _ours(model: str, heads: Path) -> list[Method]:
     ]
 
 
+def is_known(name: str) -> bool:
+    """Return whether `choose_methods` takes a name: that of a network, or the folder or file of a model."""
+    path = Path(name)
+    if name == "oasis" or name in OURS or name in networks.NAMES or name in MODELS:
+        return True
+    if os.path.isfile(path):
+        return path.suffix in spandrel.SUFFIXES
+    return any(os.path.exists(path / each) for each in ("model.safetensors", "transformer"))
+
+
 def _named(name: str) -> Method:
     if name in OURS:
         return Method(name=OURS[name][0], title=OURS[name][1], model=name)
     if name in networks.NAMES:
         return _published(name)
-    if name in MODELS or Path(name).is_dir() or (Path(name).is_file() and Path(name).suffix in spandrel.SUFFIXES):
+    if is_known(name) or Path(name).is_dir():
         return Method(name=Path(name).stem, title=Path(name).stem, model=name)
     allowed = ", ".join(("oasis (dense and routed)", *OURS, *networks.NAMES))
     raise ValueError(f"--methods names {name!r}; allowed: {allowed}, or the folder or file of a model")
@@ -128,16 +151,3 @@ def _named(name: str) -> Method:
 def _published(name: str) -> Method:
     title = "Bicubic (a = -0.5)" if name == networks.BICUBIC else weights.WEIGHTS[name].what.partition(":")[0]
     return Method(name=name, title=title, model=name)
-
-
-def load_methods(
-    methods: Sequence[Method], device: str
-) -> tuple[dict[str, LoadedNetwork], dict[str, weights.MissingWeights]]:
-    """Load methods; return those that loaded, and the errors of those without weights, both by name."""
-    loaded, missing = dict[str, LoadedNetwork](), dict[str, weights.MissingWeights]()
-    for method in methods:
-        try:
-            loaded[method.name] = method.load(device)
-        except weights.MissingWeights as error:
-            missing[method.name] = error
-    return loaded, missing

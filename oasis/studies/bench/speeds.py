@@ -1,4 +1,8 @@
-"""Seconds per frame of every method, and of attention, by pytest-benchmark: one definition of time everywhere."""
+"""Seconds per frame of networks, and of attention, by pytest-benchmark.
+
+Times hold for a clip of real length, whose chunks and tiles overlap. On a processor such a clip takes minutes, so each
+different call of a network is timed, and counts as often as the clip makes it.
+"""
 
 import json
 import os
@@ -6,21 +10,29 @@ import statistics
 import subprocess
 import sys
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
 import numpy as np
+import torch
 
-from oasis import files
+from oasis import files, runs
 from oasis.files import tables
+from oasis.networks.base import Recurrent, SingleImage
 from oasis.routing.shares import THIRDS
-from oasis.runs.timing.machine import machine_record, machine_state
-from oasis.studies.bench import timed
+from oasis.runs.timing.machine import machine_record, machine_state, processor_name
+from oasis.studies.bench.entrants import NetworkEntrant
 from oasis.studies.bench.methods import Method
+from oasis.upscale.network import Network
 
-SIZE = (5, 180, 320)
-"""Frames, rows and columns of the timed clip: to 1280x720, the usual size of test sets."""
+VARIABLE = "OASIS_TIMED"
+"""It names the file that tells `timed.py` what to time."""
+SIZE = (32, 180, 320)
+"""Frames, rows and columns of the timed clip: to 1280x720, the usual size of test sets, and as long as UDM10's."""
+FRAMES_OF_A_PIECE = {SingleImage: 2, Recurrent: 4}
+"""Networks that take the same time for every frame are timed on so many."""
 TURNS = 3
 LENGTHS, FRAME = (1, 3, 5, 9), (16, 24)
 """Latent frames on which attention is timed, and the tokens of each; nine stand for 33 frames."""
@@ -32,57 +44,142 @@ ATTENTION = {
 """Patterns of the heads of a timed layer, by the name of the line in the picture."""
 
 
-def time_methods(methods: Sequence[Method], device: str, work: Path, *, turns: int = TURNS) -> Path:
-    """Time all methods, the first one as the baseline, unless that was done, and return the file of rows.
+def describe_size() -> str:
+    """Return the size of the timed clip in words."""
+    return f"{SIZE[0]} frames of {SIZE[2]}x{SIZE[1]}"
 
-    Beside it stands speeds.json, the results as pytest-benchmark stores them, for `pytest-benchmark compare`.
+
+def time_networks(networks: Sequence[NetworkEntrant], device: str, work: Path, *, attention: bool) -> Path:
+    """Time networks, unless that was done on a machine at rest, and return the file of rows.
+
+    `attention`: also one layer's, by pattern and length. Beside the file stands speeds.json, the results as
+    pytest-benchmark stores them, for `pytest-benchmark compare`. ValueError with its last words if that fails.
     """
+    ours_first = sorted(networks, key=lambda each: not each.method.ours)  # the first is the baseline
     wanted = {
-        "methods": [{**vars(each), "routing": each.routing and str(each.routing)} for each in methods],
-        "device": device,
-        "size": SIZE,
-        "turns": turns,
+        "methods": [_for_other_process(each.method) for each in ours_first],
+        "pieces": [
+            {"subject": each.name, "size": size, "count": count}
+            for each in ours_first
+            for size, count in _pieces(each.loaded.model).items()
+        ],
         "attention": [
             {"subject": name, "patterns": patterns, "grid": [length, *FRAME]}
-            for length in LENGTHS
+            for length in (LENGTHS if attention else ())
             for name, patterns in ATTENTION.items()
         ],
+        "device": device,
+        "size": SIZE,
+        "turns": TURNS,
     }
-    request, stored, path = work / "timed.json", work / "speeds.json", work / "speeds.csv"
-    text = json.dumps(wanted, indent=1) + "\n"
-    if path.exists() and request.exists() and request.read_text(encoding="utf-8") == text:
-        return path
-    files.write_text(request, text)
-    files.write_text(work / "pytest.ini", "[pytest]\n")  # not the settings of a project that lies above
+    machine = processor_name(device), torch.get_num_threads(), torch.__version__
+    key = runs.hash_of_values(weights=[each.identity for each in ours_first], machine=machine, **wanted)
+    store, name = runs.Store(work / "times"), f"{key[:16]}.csv"
+    path = store.folder / name
+    if path.exists() and _was_busy(path):
+        path.unlink()
+    return store.file(name, lambda temporary: _write_times(wanted, work.absolute(), temporary))
+
+
+def seconds_per_frame(path: Path) -> dict[str, float]:
+    """Return the medians in a file of `time_networks` by method, for a frame of 320x180."""
+    pixels = 180 * 320 / (SIZE[1] * SIZE[2])
+    return {
+        row.subject: row.p50 / row.frames * pixels for row in tables.read_rows(path, tables.Timing)[0] if row.frames
+    }
+
+
+def _was_busy(path: Path) -> bool:
+    try:
+        return bool(tables.read_rows(path, tables.Timing)[1].get("busy"))
+    except ValueError:  # damaged, and so no better
+        return True
+
+
+def _for_other_process(method: Method) -> dict[str, str | None]:
+    model = str(Path(method.model).absolute()) if method.is_path else method.model
+    return {**vars(method), "model": model, "routing": str(method.routing.absolute()) if method.routing else None}
+
+
+def _pieces(network: Network) -> Mapping[tuple[int, int, int], float]:
+    """Return the sizes on which a network is timed, and how often each counts."""
+    frames, height, width = SIZE
+    if network.device.type != "cpu":
+        return {SIZE: 1}
+    for kind, length in FRAMES_OF_A_PIECE.items():
+        if isinstance(network, kind):
+            return {(length, height, width): frames / length}
+    return network.tiling(height, width).calls(SIZE)
+
+
+def _write_times(wanted: dict[str, Any], work: Path, path: Path) -> None:
+    device = wanted["device"]
     before = machine_state(device, lambda: None)
-    command = [
-        *(sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", "-c", str(work / "pytest.ini")),
-        *("--import-mode=importlib", f"--benchmark-json={stored}", timed.__file__),
-    ]
-    environment = {name: value for name, value in os.environ.items() if not name.startswith("PYTEST_")}
-    environment[timed.VARIABLE] = str(request)
-    run = subprocess.run(command, env=environment, cwd=work, capture_output=True, text=True, check=False)
-    if run.returncode:
-        raise ValueError(f"pytest-benchmark ended with status {run.returncode}: {' '.join(run.stdout.split()[-60:])}")
-    results = json.loads(stored.read_text(encoding="utf-8"))
-    rows = rows_of_benchmarks(results, device)
+    results = _run_pytest_benchmark(wanted, work)
+    rows, busy = rows_of_benchmarks(results, device)
     record = machine_record(device, before, machine_state(device, lambda: None), kernels={}, harness_overhead=0.0)
     about = {name: value for name, value in record.items() if name not in ("kernels", "harness_overhead")}
-    tables.write_rows(path, tables.Timing, rows, about | {"measured_with": f"pytest-benchmark {results['version']}"})
-    return path
+    about |= {"measured_with": f"pytest-benchmark {results['version']}", "size": describe_size(), "busy": busy}
+    tables.write_rows(path, tables.Timing, rows, about)
 
 
-def rows_of_benchmarks(results: dict[str, Any], device: str) -> list[tables.Timing]:
-    """Return a row for everything in stored results: quantiles over turns, and its share of the first of its case."""
-    seconds = defaultdict[tuple[str, str, str], list[float]](list)
-    for each in results["benchmarks"]:  # in the order of the turns
+def _run_pytest_benchmark(wanted: dict[str, Any], work: Path) -> dict[str, Any]:
+    request, stored, settings = work / "timed.json", work / "speeds.json", work / "pytest.ini"
+    files.write_text(request, json.dumps(wanted, indent=1) + "\n")
+    files.write_text(settings, "[pytest]\n")  # not those of a project that lies above
+    command = [
+        *(sys.executable, "-m", "pytest", "-q", "--tb=line", "-c", str(settings), "--noconftest"),
+        *("-p", "no:cacheprovider", "-p", "pytest_benchmark.plugin", "--import-mode=importlib"),
+        *(f"--benchmark-json={stored}", "--benchmark-quiet", str(Path(__file__).with_name("timed.py"))),
+    ]
+    environment = {name: value for name, value in os.environ.items() if not name.startswith("PYTEST_")}
+    environment |= {
+        VARIABLE: str(request),
+        "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1",
+        "PYTHONPATH": os.pathsep.join(
+            map(os.path.abspath, filter(None, os.environ.get("PYTHONPATH", "").split(os.pathsep)))
+        ),
+        "OASIS_WEIGHTS": str(files.weights_folder().absolute()),
+    }
+    run = subprocess.run(command, env=environment, cwd=work, capture_output=True, text=True, check=False)
+    if run.returncode:
+        last_words = " ".join((run.stdout + run.stderr).split()[-60:])
+        raise ValueError(f"pytest-benchmark ended with status {run.returncode}: {last_words}")
+    return dict(json.loads(stored.read_text(encoding="utf-8")))
+
+
+@dataclass
+class _Turn:
+    """The seconds of all pieces of a subject in one turn, and of those that ran while the machine was busy."""
+
+    seconds: float = 0.0
+    busy_seconds: float = 0.0
+
+
+def rows_of_benchmarks(results: dict[str, Any], device: str) -> tuple[list[tables.Timing], list[str]]:
+    """Return a row for everything in stored results, and the subjects that never found the machine at rest.
+
+    Quantiles are over the turns at rest, if there are any. The ratio is to the first subject of a case, turn by turn.
+    """
+    turns = defaultdict[tuple[str, str, str], dict[int, _Turn]](dict)
+    for each in results["benchmarks"]:
         about = each["extra_info"]
-        seconds[about["what"], "x".join(map(str, about["case"])), about["subject"]] += each["stats"]["data"]
-    baselines = {key[:2]: key[2] for key in reversed(seconds)}
-    rows = []
-    for (what, case, subject), values in seconds.items():
-        p20, p50, p80 = np.quantile(values, (0.2, 0.5, 0.8)).tolist()
+        turn = turns[about["what"], "x".join(map(str, about["case"])), about["subject"]].setdefault(
+            about["turn"], _Turn()
+        )
+        seconds = about["count"] * each["stats"]["median"]
+        turn.seconds += seconds
+        turn.busy_seconds += seconds if about["busy"] else 0.0
+    baselines = {key[:2]: key[2] for key in reversed(turns)}
+    rows, busy = [], set()
+    for (what, case, subject), own in turns.items():
+        at_rest = [turn.seconds for turn in own.values() if turn.busy_seconds < turn.seconds / 10]
+        if not at_rest:
+            busy.add(subject)
+        counted = at_rest or [turn.seconds for turn in own.values()]
+        p20, p50, p80 = np.quantile(counted, (0.2, 0.5, 0.8)).tolist()
         baseline = baselines[what, case]
+        first = turns[what, case, baseline]
         rows.append(
             tables.Timing(
                 subject=subject,
@@ -96,13 +193,11 @@ def rows_of_benchmarks(results: dict[str, Any], device: str) -> list[tables.Timi
                 p20=p20,
                 p50=p50,
                 p80=p80,
-                ratio=statistics.median(
-                    own / first for own, first in zip(values, seconds[what, case, baseline], strict=True)
-                ),
+                ratio=statistics.median(turn.seconds / first[number].seconds for number, turn in own.items()),
                 baseline=baseline,
-                rounds=len(values),
+                rounds=len(counted),
                 peak_mib=None,
                 frames=SIZE[0] if what == "model" else 0,
             )
         )
-    return rows
+    return rows, sorted(busy)

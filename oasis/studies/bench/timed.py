@@ -17,10 +17,11 @@ from oasis import upscale
 from oasis.model.attention import attend
 from oasis.routing.grid import Grid
 from oasis.routing.shares import patterns_by_shares
+from oasis.studies.bench.load import Stopwatch
 from oasis.studies.bench.methods import Method
+from oasis.studies.bench.speeds import VARIABLE
 from oasis.upscale.network import Network
 
-VARIABLE = "OASIS_TIMED"
 HEADS, HEAD_WIDTH = 12, 64
 """Of the timed attention: those of Wan2.1-1.3B with half the width."""
 
@@ -29,7 +30,7 @@ HEADS, HEAD_WIDTH = 12, 64
 def _request() -> dict[str, Any]:
     """Return what to time; nothing where somebody collects all tests of the package."""
     if VARIABLE not in os.environ:
-        return {"turns": 0, "methods": [], "attention": []}
+        return {"turns": 0, "methods": [], "pieces": [], "attention": []}
     return dict(json.loads(Path(os.environ[VARIABLE]).read_text(encoding="utf-8")))
 
 
@@ -45,25 +46,33 @@ def _finish(device: torch.device) -> None:
         torch.cuda.synchronize(device)
 
 
-@pytest.mark.parametrize("method", [each["name"] for each in _request()["methods"]])
+@pytest.mark.parametrize("piece", _request()["pieces"], ids=str)
 @pytest.mark.parametrize("turn", range(_request()["turns"]))
-def test_method(benchmark: BenchmarkFixture, turn: int, method: str) -> None:
-    """Time a method on a clip in memory, from low-quality frames to large ones; the first turn warms up on less."""
-    network, device = _network(method), torch.device(_request()["device"])
-    frames, height, width = _request()["size"]
+def test_method(benchmark: BenchmarkFixture, turn: int, piece: dict[str, Any]) -> None:
+    """Time a method on a piece of a clip in memory, from low-quality frames to large ones; the first turn warms up."""
+    network, device = _network(piece["subject"]), torch.device(_request()["device"])
+    frames, height, width = piece["size"]
     generator = torch.Generator().manual_seed(0)
     clip = torch.randint(0, 256, (frames, 3, height, width), dtype=torch.uint8, generator=generator)
 
     @torch.inference_mode()
     def upscale_clip(part: torch.Tensor = clip) -> None:
-        for _ in upscale.upscale(network, part, network.tiling(*part.shape[2:])):
+        for _ in upscale.upscale(network, part, network.tiling(*_request()["size"][1:])):
             pass
         _finish(device)
 
     if turn == 0:
-        upscale_clip(clip[:, :, : height // 4, : width // 4])
-    benchmark.extra_info.update(subject=method, what="model", case=_request()["size"])
+        upscale_clip(clip[:2, :, : height // 2, : width // 2])
+    stopwatch = Stopwatch()
     benchmark.pedantic(upscale_clip, rounds=1)
+    benchmark.extra_info.update(
+        subject=piece["subject"],
+        what="model",
+        case=_request()["size"],
+        turn=turn,
+        count=piece["count"],
+        busy=stopwatch.lap().busy,
+    )
 
 
 @pytest.mark.parametrize("case", _request()["attention"], ids=str)
@@ -81,5 +90,8 @@ def test_attention(benchmark: BenchmarkFixture, turn: int, case: dict[str, Any])
         attend(q, k, v, patterns, grid)
         _finish(device)
 
-    benchmark.extra_info.update(subject=case["subject"], what="attention", case=case["grid"])
+    stopwatch = Stopwatch()
     benchmark.pedantic(run_attention, rounds=1, warmup_rounds=int(turn == 0))
+    benchmark.extra_info.update(
+        subject=case["subject"], what="attention", case=case["grid"], turn=turn, count=1, busy=stopwatch.lap().busy
+    )

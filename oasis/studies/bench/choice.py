@@ -1,0 +1,79 @@
+"""From what people name as methods to the entrants of a bench."""
+
+import os
+import re
+from collections import Counter
+from dataclasses import replace
+from pathlib import Path
+
+from oasis import networks
+from oasis.report.board.site import TRUTH
+from oasis.report.html import file_names
+from oasis.studies.bench import methods
+from oasis.studies.bench.entrants import Entrant, NetworkEntrant, OutputsEntrant
+from oasis.studies.bench.function import FunctionEntrant, load_function
+from oasis.studies.bench.request import BenchRequest, What
+from oasis.studies.bench.script import INPUT, OUTPUT, ScriptEntrant
+
+_FUNCTION = re.compile(r"(.+\.py|[\w.]+):([\w.]+)")
+
+
+def choose_entrants(request: BenchRequest, work: Path, heads: Path) -> list[Entrant]:
+    """Return all methods of a request; networks are not loaded yet. `heads`: see `methods.choose_methods`.
+
+    ValueError for what is no method, and for a name that two have.
+    """
+    names = request.methods if request.methods is not None or not request.named else ()
+    entrants: list[Entrant] = [
+        NetworkEntrant(method, request.device) for method in methods.choose_methods(names, request.model, heads)
+    ]
+    for title, what in request.named:
+        entrants += _entrants(title, what, request, work, heads)
+    counts = Counter([TRUTH, *(entrant.name.casefold() for entrant in entrants)])
+    if twice := next((each for each in entrants if counts[each.name.casefold()] > 1), None):
+        raise ValueError(f"the name {twice.title!r} is taken; allowed: a name of its own for each method, as NAME=WHAT")
+    if not entrants:
+        raise ValueError("no method is named; allowed: at least one")
+    return entrants
+
+
+def _entrants(title: str, what: What, request: BenchRequest, work: Path, heads: Path) -> list[Entrant]:
+    if callable(what):
+        title = title or getattr(what, "__name__", type(what).__name__)
+        return [FunctionEntrant(_name(title), title, what, request.device, work)]
+    if not isinstance(what, str | Path):
+        raise ValueError(f"the method {title!r} is a {type(what).__name__}; allowed: a function, a text or a path")
+    text = os.path.expanduser(what)
+    if methods.is_known(text) and (isinstance(what, str) or not text.isidentifier() or not os.path.isdir(text)):
+        known = methods.choose_methods([text], request.model, heads)
+        return [NetworkEntrant(each, request.device) for each in _renamed(known, title)]
+    if INPUT in text or OUTPUT in text:
+        title = title or Path(text.split()[0]).stem
+        return [ScriptEntrant(_name(title), title, text)]
+    if os.path.exists(text) and not text.endswith((".py", ".sh")):
+        title = title or Path(text).resolve().stem
+        return [OutputsEntrant(_name(title), title, Path(text))]
+    if function := _FUNCTION.fullmatch(text):
+        title = title or function[2]
+        return [
+            FunctionEntrant(
+                _name(title), title, load_function(*function.groups(), request.device), request.device, work
+            )
+        ]
+    known_names = ", ".join(("oasis", *methods.OURS, *networks.NAMES))
+    raise ValueError(
+        f"the method {text!r} is not there, or of no known kind; allowed: a folder of outputs, FILE.py:FUNCTION, a "
+        f"command with {INPUT} {OUTPUT}, the folder or file of a model, or {known_names}"
+    )
+
+
+def _renamed(known: list[methods.Method], title: str) -> list[methods.Method]:
+    if not title:
+        return known
+    titles = [title] if len(known) == 1 else [f"{title}-dense", f"{title}-routed"]
+    return [replace(method, name=_name(each), title=each) for method, each in zip(known, titles, strict=True)]
+
+
+def _name(title: str) -> str:
+    """Return a name that files can have."""
+    return file_names([title])[title]

@@ -1,0 +1,51 @@
+"""What a bench is asked for."""
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, TypeAlias
+
+from oasis.score import measures
+from oasis.score.align import policy
+
+What: TypeAlias = str | Path | Callable[..., Any]
+"""A method: a name that OASIS knows, a model, a folder of outputs, FILE.py:NAME, a command, or a function."""
+Say: TypeAlias = Callable[[str], Any]
+
+
+@dataclass(frozen=True, kw_only=True)
+class BenchRequest:
+    """What to compare on what: `data` is a folder with test sets or with plain clips, None for the built-in clips.
+
+    `methods`: names, see `choose_methods`; `named`: methods under names of one's own, "" to name one by itself. Without
+    both the default ones run. `model`: the OASIS that "oasis" stands for. `sets`, `inputs`: see `find_sets`. `clips`
+    and `frames` of each set; None: all. `metrics`: in place of those of each set. `align`: as in `oasis score`.
+    `may_download`: missing weights first.
+    """
+
+    data: Path | None = None
+    model: str = "tiny"
+    methods: tuple[str, ...] | None = None
+    named: tuple[tuple[str, What], ...] = ()
+    sets: tuple[str, ...] | None = None
+    inputs: str | None = None
+    clips: int | None = None
+    frames: int | None = None
+    metrics: str | None = None
+    align: str = ""
+    device: str = "cpu"
+    may_download: bool = False
+
+    def __post_init__(self) -> None:
+        for option, value, least in (("--clips", self.clips, 1), ("--limit", self.frames, 2)):
+            if value is not None and (not isinstance(value, int) or value < least):
+                raise ValueError(f"{option} is {value!r}; allowed: a whole number of at least {least}")
+        measures.parse_names(self.metrics or "basic")
+        policy.parse_policy(self.align or "none")
+
+    @property
+    def studies_heads(self) -> bool:
+        """Whether the heads of OASIS are studied, too: if "oasis" is named, and by default on the built-in clips."""
+        if self.methods is None:
+            return not self.named and self.data is None
+        return "oasis" in self.methods

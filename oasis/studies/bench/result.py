@@ -1,0 +1,65 @@
+"""What a bench returns."""
+
+from dataclasses import dataclass
+from functools import cached_property
+from pathlib import Path
+
+import pandas as pd
+
+from oasis import files
+from oasis.report import paper_table
+from oasis.report.board.cells import BoardTable
+from oasis.report.board.rows import Rows
+
+SHOWN_PROBLEMS = 5
+
+
+@dataclass(frozen=True, repr=False)
+class BenchResult:
+    """A table for each set, as papers print it: `print` shows it, `save` writes it, `values` has all digits.
+
+    `out`: the folder with the leaderboard and its page. `problems`: sentences on scores that failed.
+    """
+
+    rows: Rows
+    out: Path
+    problems: tuple[str, ...] = ()
+    every_measure: bool = False
+
+    @property
+    def complete(self) -> bool:
+        """Whether every method has all scores, but for measures without weights."""
+        return not self.problems
+
+    @cached_property
+    def tables(self) -> list[BoardTable]:
+        """The tables, with the columns that are filled."""
+        return paper_table.paper_tables(self.rows, every_measure=self.every_measure)
+
+    @property
+    def values(self) -> pd.DataFrame:
+        """A row for every set, method and measure, as in the .csv."""
+        return pd.DataFrame(paper_table.value_rows(self.rows), columns=list(paper_table.CSV_COLUMNS))
+
+    def save(self, path: Path | str) -> Path:
+        """Write the tables as .tex or .md, or the values as .csv, and return the path."""
+        path = Path(path)
+        suffix = path.suffix.lower()
+        if suffix != ".csv" and suffix not in paper_table.WRITERS:
+            raise ValueError(
+                f"{path}: a table cannot be saved as {suffix or 'a file without suffix'}; allowed: .tex, .md, .csv"
+            )
+        path.parent.mkdir(parents=True, exist_ok=True)
+        files.write_text(
+            path, paper_table.as_csv(self.rows) if suffix == ".csv" else paper_table.WRITERS[suffix](self.tables)
+        )
+        return path
+
+    def __repr__(self) -> str:
+        lines = [paper_table.as_text(self.tables), *self.problems[:SHOWN_PROBLEMS]]
+        if len(self.problems) > SHOWN_PROBLEMS:
+            lines.append(f"and {len(self.problems) - SHOWN_PROBLEMS} more")
+        return "\n".join(lines)
+
+    def _repr_markdown_(self) -> str:
+        return paper_table.as_markdown(self.tables)

@@ -1,0 +1,131 @@
+"""Scores the outputs of one method on one set, by the code of `oasis score`."""
+
+import re
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, replace
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import torch
+
+from oasis.files import tables
+from oasis.report.board.columns import measures_of_set
+from oasis.score import measures, run
+from oasis.score.align import policy
+from oasis.score.request import ClipJob, Plan
+from oasis.studies.bench.entrants import Entrant, Output
+from oasis.studies.bench.material import Clip, Material
+from oasis.studies.bench.request import BenchRequest, Say
+from oasis.studies.bench.sets import BUILTIN, BenchedSet
+
+AS_IS = "as-is"
+PIXELS_FOR_A_WORKER = 20e6
+"""Of all outputs; fewer are scored before another process has started."""
+
+
+@dataclass(frozen=True)
+class Scored:
+    """The rows of one method on one set, with their fingerprint."""
+
+    rows: list[tables.Score]
+    fingerprint: dict[str, Any]
+
+
+def measures_for(benched: BenchedSet, request: BenchRequest) -> tuple[str, ...]:
+    """Return the measures of a set: those of its protocol, or of those that were asked for all that it can have."""
+    if request.metrics is None:
+        return measures_of_set(benched.card)
+    asked = measures.parse_names(request.metrics)
+    possible = tuple(name for name in asked if benched.card.has_gt or not measures.find(name).needs_truth)
+    if not possible:
+        raise ValueError(
+            f"--metrics is {request.metrics}, and {benched.card.title} has no truth; allowed: a blind one, too"
+        )
+    return possible
+
+
+def score_outputs(
+    entrant: Entrant, material: Material, outputs: Sequence[Output], request: BenchRequest, workers: int, say: Say
+) -> Scored:
+    """Return the scores of outputs in the order of the clips; values that were measured before are taken.
+
+    Where the bench ran a method, no files were mixed up, and a shift or another colour is the method's own: it is said,
+    and scored as it is. Outputs that were brought are refused for it, until the user allows it.
+    """
+    score = partial(_score, entrant, material, outputs, request, workers)
+    if request.align or material.benched.name == BUILTIN:
+        return score(request.align or AS_IS)
+    scored = score("none")
+    refused = next((row for row in scored.rows if row.status == "failed" and "--align" in row.reason), None)
+    if refused is None or not entrant.gets_input:
+        return scored
+    finding = re.sub(r": (--align|the pictures do not tell).*", "", refused.reason)
+    say(f"{entrant.title} on {refused.clip}: {finding}; it is scored as it is")
+    return score(AS_IS)
+
+
+def _score(
+    entrant: Entrant, material: Material, outputs: Sequence[Output], request: BenchRequest, workers: int, align: str
+) -> Scored:
+    benched, names = material.benched, measures_for(material.benched, request)
+    jobs = tuple(
+        ClipJob(
+            clip=clip.name,
+            output=output.path,
+            reference=clip.truth,
+            has_reference=clip.truth is not None,
+            rendered=False,
+            lq=clip.lq if entrant.gets_input or clip.truth is None else None,
+            lengths=(),
+            native=None,
+            scale=clip.size.scale,
+            measures=_measures_of_clip(clip, names),
+            policy=str(policy.parse_policy(align)),
+            generated=False,
+            device=request.device,
+            threads=1,
+        )
+        for clip, output in zip(material.clips, outputs, strict=True)
+    )
+    count = benched.card.clips.count
+    plan = Plan(
+        method=entrant.name,
+        card=replace(benched.card, name=material.dataset),
+        jobs=jobs,
+        measures=names,
+        profile=None,
+        clips="all" if len(jobs) == count else f"{len(jobs)} of {count}",
+        notes=(),
+        device=request.device,
+        threads=1,
+    )
+    out = material.work / "scores" / material.dataset / entrant.name
+    pixels = sum(size.frames * size.height * size.width * size.scale**2 for size in material.sizes.values())
+    _run_with_threads_kept(plan, out, workers if pixels > PIXELS_FOR_A_WORKER else 1)
+    return Scored(*tables.read_rows(out / "scores.csv", tables.Score))
+
+
+def _measures_of_clip(clip: Clip, names: tuple[str, ...]) -> tuple[str, ...]:
+    """Return the measures that a clip can have: a single frame has no motion."""
+    return (
+        names if clip.size.frames > 1 else tuple(name for name in names if measures.find(name).single_frames) or names
+    )
+
+
+def _run_with_threads_kept(plan: Plan, out: Path, workers: int) -> None:
+    threads = torch.get_num_threads()
+    try:
+        run.run(plan, out, workers=workers)
+    finally:
+        torch.set_num_threads(threads)  # scoring in this process takes one
+
+
+def with_reasons(scored: Scored, by_clip: Mapping[str, str], by_measure: Mapping[str, str]) -> Scored:
+    """Return scores with better reasons: why a method failed on a clip, and why a measure has no weights."""
+
+    def explained(row: tables.Score) -> tables.Score:
+        reason = by_clip.get(row.clip) if row.status == "failed" else by_measure.get(row.measure)
+        return replace(row, reason=reason) if reason and row.status != "ok" else row
+
+    return replace(scored, rows=[explained(row) for row in scored.rows])
