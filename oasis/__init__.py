@@ -1,5 +1,6 @@
 """OASIS: one-step video super-resolution with specialised attention heads, and tools that measure their redundancy.
 
+    bench           compare your method with others on test sets, as the table of a paper (`oasis bench`)
     evaluate        score outputs against their ground truth: paths, arrays or tensors (`oasis score`)
     verify          is a faster variant still as good, has a generated video changed? (`oasis verify`)
     heads           watch and change the attention heads of any PyTorch model
@@ -21,9 +22,10 @@ from typing import Any
 from oasis import earlier as earlier
 
 __version__ = "0.1.0"
-__all__ = ["evaluate", "heads", "upscale_video", "verify"]
+__all__ = ["bench", "evaluate", "heads", "upscale_video", "verify"]
 
 _MODULES_OF_FUNCTIONS = {
+    "bench": "oasis.studies.bench.library",
     "evaluate": "oasis.score.evaluation",
     "upscale_video": "oasis.upscale.library",
     "verify": "oasis.score.verification",
