@@ -80,63 +80,79 @@ def assign_output_paths(
 
     ValueError or OSError, before anything is written, if an output cannot be written or would replace a user's file.
     """
-    into_folder, listed = str(paths[-1]).endswith("/"), [*map(Path, paths)]
-    listed = [
-        path for path in listed if path.suffix != ".json" or not naming.read_record(path.with_suffix(""))
-    ] or listed
+    listed = _without_records([Path(path) for path in paths], naming)
     inputs, out = _split_inputs_and_output(listed, naming, overwrite)
-    for path in inputs:
-        files.existing_path(path)
-    film = out is not None and _has_file_suffix(out)
-    if (
-        film
-        and len(inputs) > 1
-        and {*inputs} == {*filter(folders.is_picture, folders.visible_entries(inputs[0].parent))}
-    ):
-        inputs = [inputs[0].parent]  # all frames of a folder, as a shell writes them for frame_*.png
-    inputs = clips.without_camera_previews(_without_earlier_outputs(inputs, naming))
-    clips_by_input = {
-        each: clips.find_clips(
-            each, photos=naming.photos and not film, is_own_output=lambda path: naming.read_record(path) is not None
-        )
-        for each in inputs
-    }
-    if out is not None:
-        groups = [(out, _names_in_shared_folder(clips_by_input))]
+    clips_by_input = _find_inputs(inputs, naming, into_film=out is not None and _has_file_suffix(out))
+    if out is None:
+        defaults = _default_output_paths(list(clips_by_input), naming)
+        groups = [(place, list(clips_by_input[each].items())) for each, place in defaults]
     else:
-        groups = [
-            (place, list(clips_by_input[each].items()))
-            for each, place in _default_output_paths(list(clips_by_input), naming)
-        ]
-    typed, source_paths = set(inputs), {path.resolve() for _, clips_of_place in groups for _, path in clips_of_place}
+        groups = [(out, _names_in_shared_folder(clips_by_input))]
+    sources = {path.resolve() for _, named in groups for _, path in named}
+    into_folder = str(paths[-1]).endswith("/")
     pairs: dict[Path, Path] = {}
-    for place, clips_of_place in groups:
-        one = (
-            len(clips_of_place) == 1
-            and clips_of_place[0][1] in typed
-            and not _is_folder_for_many_clips(place, clips_of_place[0][1], naming, into_folder)
-        )
-        if not one and _has_file_suffix(place):
-            advice = "; frames of one clip are named by their folder" * all(map(folders.is_picture, inputs))
-            raise ValueError(
-                f"{place}: is to hold {len(clips_of_place)} clips; allowed: a folder, whose name has no suffix{advice}"
-            )
-        files.check_file_or_folder(place, folder=not (one and place.suffix))
-        if one and not place.parent.is_dir():
-            raise FileNotFoundError(f"{place}: there is no folder {place.parent} to write it into")
-        for name, path in clips_of_place:
-            to = place if one else place / f"{name}{'.png' if stills.is_still_picture(path) else '.mkv'}"
-            if naming.beside and not one and to.resolve() in source_paths:  # the output would replace its source
-                to = to.with_stem(naming.beside(path).stem)
-            pairs[path] = to
+    for place, named in groups:
+        first = named[0][1]
+        is_one_typed_clip = len(named) == 1 and first in clips_by_input
+        if is_one_typed_clip and not _is_folder_for_many_clips(place, first, naming, into_folder):
+            _check_place_of_one_clip(place)
+            pairs[first] = place
+        else:
+            _check_folder_for_clips(place, len(named), list(clips_by_input))
+            pairs |= {path: _path_in_folder(place, name, path, naming, sources) for name, path in named}
     _check_output_paths(
         pairs, naming, overwrite, advise=naming.beside is not None and (out is not None or len(listed) == 1)
     )
-    for folder in {to.parent for to in pairs.values()}:
+    _make_folders({to.parent for to in pairs.values()})
+    return pairs
+
+
+def _without_records(paths: list[Path], naming: OutputNaming) -> list[Path]:
+    """Return paths without the records of earlier outputs, unless there is nothing else."""
+    return [path for path in paths if path.suffix != ".json" or not naming.read_record(path.with_suffix(""))] or paths
+
+
+def _find_inputs(inputs: Sequence[Path], naming: OutputNaming, *, into_film: bool) -> dict[Path, dict[str, Path]]:
+    """Return the clips at each path that is an input, by name."""
+    for path in inputs:
+        files.existing_path(path)
+    if into_film and len(inputs) > 1:
+        folder = inputs[0].parent
+        if {*inputs} == {*filter(folders.is_picture, folders.visible_entries(folder))}:
+            inputs = [folder]  # all its frames, as a shell writes them for frame_*.png
+    photos = naming.photos and not into_film
+    return {
+        each: clips.find_clips(each, photos=photos, is_own_output=lambda path: naming.read_record(path) is not None)
+        for each in clips.without_camera_previews(_without_earlier_outputs(inputs, naming))
+    }
+
+
+def _check_place_of_one_clip(place: Path) -> None:
+    files.check_file_or_folder(place, folder=not place.suffix)
+    if not place.parent.is_dir():
+        raise FileNotFoundError(f"{place}: there is no folder {place.parent} to write it into")
+
+
+def _check_folder_for_clips(place: Path, count: int, inputs: Sequence[Path]) -> None:
+    if _has_file_suffix(place):
+        advice = "; frames of one clip are named by their folder" if all(map(folders.is_picture, inputs)) else ""
+        raise ValueError(f"{place}: is to hold {count} clips; allowed: a folder, whose name has no suffix{advice}")
+    files.check_file_or_folder(place, folder=True)
+
+
+def _path_in_folder(folder: Path, name: str, source: Path, naming: OutputNaming, sources: set[Path]) -> Path:
+    """Return where the output of a clip lies in a folder for many; under its default name if it would hit a source."""
+    path = folder / f"{name}{'.png' if stills.is_still_picture(source) else '.mkv'}"
+    if naming.beside and path.resolve() in sources:
+        return path.with_stem(naming.beside(source).stem)
+    return path
+
+
+def _make_folders(wanted: set[Path]) -> None:
+    for folder in wanted:
         folder.mkdir(parents=True, exist_ok=True)
         if not os.access(folder, os.W_OK):
             raise ValueError(f"{folder}: nothing may be written there; name an output elsewhere")
-    return pairs
 
 
 def _split_inputs_and_output(

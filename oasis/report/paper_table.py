@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 from typing import Any
 
+import pandas as pd
 from markupsafe import Markup
 
 from oasis.files import cells, tables
@@ -138,34 +139,38 @@ def value_rows(rows: Rows) -> list[dict[str, Any]]:
 
     `status`: ok; provisional; incomplete, where only some clips have a value; else that of the clips.
     """
-    found = []
-    for (dataset, method, measure), part in rows.scores.groupby(["dataset", "method", "measure"], observed=True):
-        card, name = clips.card_of(str(dataset)), clips.set_name(str(dataset))
-        scored, failed = part[part["status"] == "ok"], part[part["status"] != "ok"]
-        expected = rows.scores.loc[rows.scores["dataset"] == dataset, "clip"].nunique()
-        if len(scored) == expected:
-            status = "provisional" if str(dataset).endswith(clips.PROVISIONAL) else "ok"
-        else:
-            status = "incomplete" if len(scored) else failed["status"].iloc[0]
-        values = (
-            name,
-            card.name.removeprefix(name).lstrip("-") if card else "",
-            method,
-            *str(measure).split("@", 1),
-            float(scored["value"].mean()) if len(scored) == expected else None,
-            len(scored),
-            card.clips.count if card else expected,
-            int(scored["frames"].sum()),
-            status,
-            failed["reason"].iloc[0] if len(failed) else "",
-        )
-        found.append(dict(zip(CSV_COLUMNS, values, strict=True)))
-    return found
+    expected = rows.scores.groupby("dataset", observed=True)["clip"].nunique()
+    groups = rows.scores.groupby(["dataset", "method", "measure"], observed=True)
+    return [_value_row(part, int(expected[dataset])) for (dataset, _, _), part in groups]
+
+
+def _value_row(scores: pd.DataFrame, expected: int) -> dict[str, Any]:
+    """Return the row of one method and measure on a set, of which `expected` clips were benched."""
+    first, scored, failed = scores.iloc[0], scores[scores["status"] == "ok"], scores[scores["status"] != "ok"]
+    card, name = clips.card_of(first["dataset"]), clips.set_name(first["dataset"])
+    measure, _, protocol = first["measure"].partition("@")
+    if len(scored) == expected:
+        status = "provisional" if first["dataset"].endswith(clips.PROVISIONAL) else "ok"
+    else:
+        status = "incomplete" if len(scored) else first["status"]
+    return {
+        "set": name,
+        "input": card.name.removeprefix(name).lstrip("-") if card else "",
+        "method": first["method"],
+        "measure": measure,
+        "protocol": protocol,
+        "value": float(scored["value"].mean()) if len(scored) == expected else None,
+        "clips": len(scored),
+        "clips_of": card.clips.count if card else expected,
+        "frames": int(scored["frames"].sum()),
+        "status": status,
+        "reason": next(iter(failed["reason"]), ""),
+    }
 
 
 def as_csv(rows: Rows) -> str:
     """Return `value_rows` as CSV."""
-    return cells.csv_of_rows(CSV_COLUMNS, (list(row.values()) for row in value_rows(rows)))
+    return cells.csv_of_rows(CSV_COLUMNS, ([row[name] for name in CSV_COLUMNS] for row in value_rows(rows)))
 
 
 WRITERS: dict[str, Callable[[Sequence[BoardTable]], str]] = {".tex": as_latex, ".md": as_markdown}
