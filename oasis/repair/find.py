@@ -1,10 +1,12 @@
 """Find bad frames: those that lack what frames shortly before and after them show. What is doubtful counts as good."""
 
+import functools
 import itertools
 from collections import deque
-from collections.abc import Container, Iterable, Iterator, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Sequence, Set
 from dataclasses import dataclass, field
 from pathlib import Path
+from statistics import fmean
 from typing import TypeAlias
 
 import numpy as np
@@ -19,6 +21,7 @@ LONGEST_DEFECT = 8
 """Frames, at most, that are bad one after another; longer stretches are how the film is."""
 SOFT, NOISY, RUINED, REPEATED = "details are lost", "noise", "the picture is ruined", "the frame before is shown again"
 DAMAGED, MISSING = "damaged in the file", "there is no such picture"
+COLOURLESS = "its colours are lost"
 SOFT_SHARE = 0.2
 """Share of the energy of details around it that a soft frame has, at most."""
 _LIGHT_SHARES = 0.6, 1.4  # of the light around it, between which a soft frame lies: it is no fade and no flash
@@ -30,6 +33,8 @@ _ALIKE, _UNLIKE = 8.0, 25.0
 # Share of the picture that must be ruined, and how many times more than motion does to frames around it.
 _PART, _USUAL = 0.12, 4.0
 _KEPT = 0.27  # share of what its neighbours share that a ruined picture still has; one with less is another picture
+_TWO_TONES = 0.7  # share of a picture that is as light or dark as any of it, if it is drawn in two tones
+_SAME_DRAWING = 0.7  # correlation of the light in two pictures of one drawing
 _SAME_SCENE = 0.6  # share of the picture that is alike before and after a few frames, if it is the same scene
 _LIGHT_LEFT = 20.0  # levels by which the light of a picture differs at most that lost only its colours
 _SNOW = 4000.0  # energy even in the calmest parts, of a screen without a picture
@@ -38,6 +43,10 @@ _MOVING = 0.3  # share of a ruined part that changes from one frame to the next 
 _FLAT = 12.0  # levels between which a frame lies that shows nothing
 _REPEAT_SHARE = 0.15  # share of the usual change that is left in a repeated frame
 _JUMP = 0.4  # how far the change after a repeated frame lies between that of one frame and that of two, at least
+_LONGEST_FREEZE = 3  # frames, at most, that repeat one after another
+_COLOUR_LEFT = 0.25  # share of the spread of colours around it that a frame without colours has, at most
+_LEAST_COLOUR = 3.0  # spread of colours in levels, below which a film has none to lose
+_FIELD_BALANCES = 0.3, 0.8  # below which every other line of a frame is blank, and above which none is
 _SLOWEST = 0.3  # usual change in levels, below which a repeated frame harms nobody
 
 Neighbourhood: TypeAlias = Sequence[FrameQuality | None]
@@ -141,33 +150,75 @@ def defect_of_frame(neighbourhood: Neighbourhood) -> str:
     """Return what is wrong with the frame in the middle, "" if nothing is."""
     frame = neighbourhood[LONGEST_DEFECT]
     assert frame is not None
-    for back, ahead in _neighbour_distances(neighbourhood):
-        before, after = neighbourhood[LONGEST_DEFECT - back], neighbourhood[LONGEST_DEFECT + ahead]
-        assert before is not None and after is not None
-        # Else it is dark, as within a fade.
-        if _changes_at_once(neighbourhood, back, ahead) and _shows_nothing(frame, before, after):
-            return RUINED
-        is_ruined = (
-            (back + ahead <= _LONGEST_RUIN + 1 or _is_sudden(neighbourhood, back, ahead))
-            and (share := ruined_share(frame, before, after)) > _PART
-            and share > _USUAL * _share_ruined_by_motion(neighbourhood)
-            and not _is_meant_to_be(frame, before, after)
-            and _stands_still_around(neighbourhood, frame, back, ahead)
-        )
-        if is_ruined and _is_flat(frame):
-            return RUINED
-        darkest, brightest = _LIGHT_SHARES
-        is_lit = frame.brightness > darkest * min(before.brightness, after.brightness)
-        is_lit = is_lit and frame.brightness < brightest * max(before.brightness, after.brightness)
-        if is_lit and (frame.details < SOFT_SHARE * np.minimum(before.details, after.details)).all():
-            return SOFT
-        # Between soft frames one with fine texture, such as grass, would pass for noisy.
-        are_soft = (np.maximum(before.details, after.details) < SOFT_SHARE * frame.details).all()
-        if not are_soft and _is_noisy(frame, before, after) and not _is_meant_to_be(frame, before, after):
-            return NOISY
-        if is_ruined:
-            return RUINED
+    distances = list(_neighbour_distances(neighbourhood))
+    for back, ahead in distances:
+        if defect := _defect_between(neighbourhood, back, ahead):
+            return defect
+    for back, ahead in distances:
+        if defect := _lost_part(*_frame_and_neighbours(neighbourhood, back, ahead)):
+            return defect
     return REPEATED if not _is_flat(frame) and _is_repeated(neighbourhood) else ""
+
+
+def _frame_and_neighbours(
+    neighbourhood: Neighbourhood, back: int, ahead: int
+) -> tuple[FrameQuality, FrameQuality, FrameQuality]:
+    """Return the frame in the middle, the one so far `back` and the one so far `ahead`, which must be there."""
+    frame, before, after = (neighbourhood[LONGEST_DEFECT + offset] for offset in (0, -back, ahead))
+    assert frame is not None and before is not None and after is not None
+    return frame, before, after
+
+
+def _defect_between(neighbourhood: Neighbourhood, back: int, ahead: int) -> str:
+    """Return what is wrong with the frame in the middle if those so far `back` and `ahead` are good, "" if nothing."""
+    frame, before, after = _frame_and_neighbours(neighbourhood, back, ahead)
+    # Else it is dark, as within a fade.
+    if _changes_at_once(neighbourhood, back, ahead) and _shows_nothing(frame, before, after):
+        return RUINED
+    is_ruined = _is_ruined(neighbourhood, back, ahead)
+    if is_ruined and _is_flat(frame):
+        return RUINED
+    if _is_soft(frame, before, after):
+        return SOFT
+    # Between soft frames one with fine texture, such as grass, would pass for noisy.
+    are_soft = (np.maximum(before.details, after.details) < SOFT_SHARE * frame.details).all()
+    if not are_soft and _is_noisy(frame, before, after) and not _is_meant_to_be(frame, before, after):
+        return NOISY
+    return RUINED if is_ruined else ""
+
+
+def _is_ruined(neighbourhood: Neighbourhood, back: int, ahead: int) -> bool:
+    """Return whether much of the frame in the middle is unlike two others, and neither motion nor intent is why."""
+    frame, before, after = _frame_and_neighbours(neighbourhood, back, ahead)
+    return (
+        (back + ahead <= _LONGEST_RUIN + 1 or _is_sudden(neighbourhood, back, ahead))
+        and (share := ruined_share(frame, before, after)) > _PART
+        and share > _USUAL * _share_ruined_by_motion(neighbourhood)
+        and not _is_meant_to_be(frame, before, after)
+        and _stands_still_around(neighbourhood, frame, back, ahead)
+    )
+
+
+def _is_soft(frame: FrameQuality, before: FrameQuality, after: FrameQuality) -> bool:
+    darkest, brightest = _LIGHT_SHARES
+    lights = before.brightness, after.brightness
+    is_lit = darkest * min(lights) < frame.brightness < brightest * max(lights)
+    return is_lit and bool((frame.details < SOFT_SHARE * np.minimum(before.details, after.details)).all())
+
+
+def _lost_part(frame: FrameQuality, before: FrameQuality, after: FrameQuality) -> str:
+    """Return what is wrong with a frame whose colours, or one of whose two fields, were never filled; else ""."""
+    blank, whole = _FIELD_BALANCES
+    if frame.field_balance < blank and min(before.field_balance, after.field_balance) > whole:
+        return RUINED
+    usual_spread = min(before.colour_spread, after.colour_spread)
+    if usual_spread < _LEAST_COLOUR or frame.colour_spread > _COLOUR_LEFT * usual_spread:
+        return ""
+    light_stays = all(
+        _difference_of_levels(frame.thumbnail[..., None], other.thumbnail[..., None]) < _LIGHT_LEFT / 2
+        for other in (before, after)
+    )
+    return COLOURLESS if light_stays else ""
 
 
 def _neighbour_distances(neighbourhood: Neighbourhood) -> Iterator[tuple[int, int]]:
@@ -211,6 +262,8 @@ def _is_meant_to_be(frame: FrameQuality, before: FrameQuality, after: FrameQuali
     """
     if _is_flat(frame) or frame.noise > _SNOW:
         return False
+    if _is_in_two_tones(frame, (before, after)):
+        return True
     kept = np.minimum(_largest_difference(frame, before), _largest_difference(frame, after)) < 2 * _ALIKE
     if kept.mean() > _KEPT * (_largest_difference(before, after) < 2 * _ALIKE).mean():
         return False
@@ -218,6 +271,20 @@ def _is_meant_to_be(frame: FrameQuality, before: FrameQuality, after: FrameQuali
     if not unlike.any():
         return False
     return float(np.abs(frame.thumbnail - before.thumbnail)[unlike].mean()) > _LIGHT_LEFT
+
+
+def _is_in_two_tones(frame: FrameQuality, neighbours: Iterable[FrameQuality]) -> bool:
+    """Return whether a frame shows the drawing of a neighbour in light and dark alone, or in their negative."""
+    light = frame.thumbnail.ravel()
+    margin = (light.max() - light.min()) / 10
+    at_an_end = (light < light.min() + margin) | (light > light.max() - margin)
+    if at_an_end.mean() < _TWO_TONES:
+        return False
+    others = (other.thumbnail.ravel() for other in neighbours if not _is_flat(other))
+    # A film that has two tones throughout, such as text, is judged as any other.
+    return any(
+        abs(np.corrcoef(light, other)[0, 1]) > _SAME_DRAWING and light.std() > 1.5 * other.std() for other in others
+    )
 
 
 def _is_flat(frame: FrameQuality) -> bool:
@@ -307,7 +374,9 @@ def _defect_between_scenes(frame: FrameQuality, before: FrameQuality, after: Fra
         return NOISY
     if _shows_nothing(frame, before, after):
         return RUINED
-    return RUINED if ruined_share(frame, before, after) > _PART and not _is_meant_to_be(frame, before, after) else ""
+    if ruined_share(frame, before, after) > _PART and not _is_meant_to_be(frame, before, after):
+        return RUINED
+    return _lost_part(frame, before, after)
 
 
 def _share_ruined_by_motion(neighbourhood: Neighbourhood) -> float:
@@ -326,27 +395,41 @@ def _share_ruined_by_motion(neighbourhood: Neighbourhood) -> float:
 
 
 def _is_repeated(neighbourhood: Neighbourhood) -> bool:
-    """Return whether a frame shows the one before again, though the picture moves, and the next one jumps.
+    """Return whether a frame is one of a few that show the one before again, though the picture moves and then jumps.
 
-    It jumps if it changes by what two frames change elsewhere, rather than one. Where frames are repeated often, as in
-    animation, it is how the film is.
+    Where frames are repeated often, as in animation, it is how the film is.
     """
-    middle = LONGEST_DEFECT
     shown = {place: each.thumbnail for place, each in enumerate(neighbourhood) if each is not None}
 
+    @functools.cache
     def change(last: int, count: int) -> float:
         return float(np.abs(shown[last] - shown[last - count]).mean())
 
-    if not shown.keys() >= {*range(middle - 3, middle + 5)}:
+    return any(
+        _is_frozen(range(first, first + length), shown.keys(), change)
+        for length in range(1, _LONGEST_FREEZE + 1)
+        for first in range(LONGEST_DEFECT - length + 1, LONGEST_DEFECT + 1)
+    )
+
+
+def _is_frozen(run: range, places: Set[int], change: Callable[[int, int], float]) -> bool:
+    """Return whether the frames at a run of places, and no others near them, stand still, and the next one jumps.
+
+    It jumps if it changes by what as many frames as were missed change elsewhere, rather than one. `change` says how
+    much the frame at one of `places` differs from that so many before.
+    """
+    leap = len(run) + 1
+    if not places >= {*range(run.start - 1 - leap, run.stop + leap + 2)}:
         return False
-    steps = {last: change(last, 1) for last in range(middle - 5, middle + 7) if {last - 1, last} <= shown.keys()}
-    step_before, step_after = steps.pop(middle), steps.pop(middle + 1)
-    usual_step = float(np.mean([steps[last] for last in (middle - 2, middle - 1, middle + 2, middle + 3)]))
-    usual_double_step = float(np.mean([change(last, 2) for last in (middle - 1, middle + 3, middle + 4)]))
+    around = [*range(run.start - 5, run.start), *range(run.stop + 1, run.stop + 6)]
+    least_step = min(change(last, 1) for last in around if {last - 1, last} <= places)
+    step_within = max(change(last, 1) for last in run)
+    usual_step = fmean(change(last, 1) for last in (run.start - 2, run.start - 1, run.stop + 1, run.stop + 2))
+    if usual_step <= _SLOWEST or not step_within < _REPEAT_SHARE * usual_step < least_step:
+        return False
+    usual_leap = fmean(change(last, leap) for last in (run.start - 1, run.stop + leap, run.stop + leap + 1))
     return (
-        usual_step > _SLOWEST
-        and step_before < _REPEAT_SHARE * usual_step < min(steps.values())
-        and 2 * step_before < min(steps.values())
-        and usual_double_step > 1.15 * usual_step
-        and usual_step + _JUMP * (usual_double_step - usual_step) < step_after < 3 * usual_double_step
+        2 * step_within < least_step
+        and usual_leap > 1.15 * usual_step
+        and usual_step + _JUMP * (usual_leap - usual_step) < change(run.stop, 1) < 3 * usual_leap
     )

@@ -12,7 +12,7 @@ MOST_COLUMNS = 640
 """Columns, at most, in which details are looked for: larger frames are reduced by a whole factor."""
 _THUMBNAIL_COLUMNS = 80  # columns of the small picture
 _BLOCK = 16  # sides of the parts that are compared within a frame
-_LUMA_WEIGHTS = np.array([0.299, 0.587, 0.114], dtype=np.float32)
+LUMA_WEIGHTS = np.array([0.299, 0.587, 0.114], dtype=np.float32)
 _DIRECTIONS = ((0, 1), (1, 0), (1, 1), (1, -1))
 
 
@@ -23,7 +23,8 @@ class FrameQuality:
     `details`: energy of fine structure along rows, columns and both diagonals, without noise, relative to the light; a
     moving camera blurs some of these directions, a bad frame lacks all. `noise`: the energy that is even in the calmest
     parts. `colours`: the picture in RGB, 80 columns wide; `thumbnail`: the same in grey. `brightness`: its mean level,
-    above one that is as good as black.
+    above one that is as good as black. `colour_spread`: by how many levels its colours differ from place to place,
+    light aside. `field_balance`: the contrast of every other line over that of the rest, or the reverse; 0 to 1.
     """
 
     details: Float[ndarray, "4"]
@@ -31,6 +32,8 @@ class FrameQuality:
     colours: Float32[ndarray, "h w 3"]
     thumbnail: Float32[ndarray, "h w"]
     brightness: float
+    colour_spread: float
+    field_balance: float
 
 
 def measure_quality(rgb: UInt8[ndarray, "h w 3"]) -> FrameQuality:
@@ -38,7 +41,7 @@ def measure_quality(rgb: UInt8[ndarray, "h w 3"]) -> FrameQuality:
     grey = pixels.rgb_to_grey(rgb)
     height, width = grey.shape
     colours = pixels.shrink_by_area(rgb, max(1, round(_THUMBNAIL_COLUMNS * height / width)), _THUMBNAIL_COLUMNS)
-    thumbnail = colours @ _LUMA_WEIGHTS
+    thumbnail = colours @ LUMA_WEIGHTS
     brightness = float(thumbnail.mean()) + 16
     factor = -(-width // MOST_COLUMNS)
     picture = _shrink(grey, factor) if factor > 1 else grey.astype(np.float32)
@@ -53,7 +56,17 @@ def measure_quality(rgb: UInt8[ndarray, "h w 3"]) -> FrameQuality:
         colours=colours,
         thumbnail=thumbnail,
         brightness=brightness,
+        colour_spread=float((colours - thumbnail[..., None]).std(axis=(0, 1)).mean()),
+        field_balance=_field_balance(grey),
     )
+
+
+def _field_balance(grey: UInt8[ndarray, "h w"]) -> float:
+    if len(grey) < 2:
+        return 1.0
+    step = -(-grey.shape[1] // _THUMBNAIL_COLUMNS)
+    lower, higher = sorted(float(grey[first::2, ::step].std()) + 1 for first in (0, 1))
+    return lower / higher
 
 
 def _shrink(grey: UInt8[ndarray, "h w"], factor: int) -> Float32[ndarray, "y x"]:

@@ -1,8 +1,8 @@
 """Make bad frames anew from what they still show, the good frames next to them, and an estimate by the network."""
 
-import functools
 import warnings
 from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
 from typing import NamedTuple
 
 import numpy as np
@@ -17,7 +17,8 @@ from oasis import video
 from oasis.data.opencv import OpenCVMissing
 from oasis.model.feather import run_in_tiles
 from oasis.model.oasis import Oasis
-from oasis.repair.find import DAMAGED, MISSING, REPEATED, RUINED
+from oasis.repair.find import COLOURLESS, DAMAGED, MISSING, REPEATED, RUINED
+from oasis.repair.quality import LUMA_WEIGHTS
 from oasis.score.metrics.flow import OPENCV_SIDE, dis_flow
 from oasis.score.metrics.warping import sample_along_flow
 from oasis.upscale.choice import cheapest_tiling
@@ -58,59 +59,104 @@ def restore_frames(
     With `places` only those of them: the others are known to be bad, and cost next to nothing.
 
     Frames that are ruined in parts, or only repeat the one before, are made of what is left of them and of good frames
-    on both sides, interpolated along the motion. The others still show motion and coarse structure: the network
-    estimates them at half the film's size, and details come from good frames that are moved onto this estimate. At the
-    ends of a scene, frames that show nothing of it continue the motion of the good ones beside them.
+    on both sides, interpolated along the motion; those without colours take only these. The others still show motion
+    and coarse structure: the network estimates them at half the film's size, and details come from good frames that are
+    moved onto this estimate. At the ends of a scene, frames that show nothing of it continue the motion of the good
+    ones beside them.
     """
     places = list(defects) if places is None else places
-    clip = [video.to_network(video.frames_to_tensor(frame)[None]) for frame in frames]
-    good = [place for place in range(len(clip)) if place not in defects]
-    measure_error = functools.cache(functools.partial(_interpolation_error, clip, good))
-    interpolated, blurred = dict[int, Guess](), []
+    stretch = _Stretch(
+        clip=[video.to_network(video.frames_to_tensor(frame)[None]) for frame in frames],
+        good=[place for place in range(len(frames)) if place not in defects],
+    )
+    blurred = []
     for place, defect in defects.items():
-        sides = _nearest_good_frames(good, place)
-        if len(sides) == 2 and sides[0] < place < sides[1]:
-            interpolated[place] = _interpolate(clip, sides[0], sides[1], place)
-            if (error := measure_error(*sides)) is not None:
-                distance = min(abs(place - side) for side in sides)  # it was 1 where the error was measured
-                expected = (interpolated[place].doubt * error).sqrt()
-                interpolated[place] = interpolated[place]._replace(error=distance * expected)
-        if sides and place not in interpolated:  # at an end of the scene
-            guess = _extrapolate(clip, good, place)
-            if defect == MISSING or _shows_another_picture(clip[place], guess.picture):
-                clip[place] = guess.picture
-                continue
-            if defect in (RUINED, DAMAGED):
-                clip[place] = _replace_where_better(clip[place], guess, in_parts=True)
-                continue
-        if place in interpolated and defect in (RUINED, DAMAGED):
-            clip[place] = _replace_where_better(clip[place], interpolated[place], in_parts=True)
-        elif place in interpolated and (
-            defect in (REPEATED, MISSING) or _is_copy(clip[place], *(clip[side] for side in sides))
-        ):
-            clip[place] = interpolated[place].picture
+        if (picture := stretch.from_neighbours(place, defect)) is not None:
+            stretch.clip[place] = picture
         elif place in places:
             blurred.append(place)
     if blurred:
-        certain = [_certain_parts(clip[place], interpolated.get(place)) for place in blurred]
         # One good frame before the bad ones: these then fill latent frames of their own.
-        start = max(min(places) - 1, 0) if max(places) + 1 < len(clip) else 0
-        shown_places = [place - start for place in blurred]
-        estimates = _network_estimate(
-            model, torch.stack(clip[start:], dim=2), shown_places, torch.stack(certain, dim=2)
-        )
-        for place, estimate in zip(blurred, estimates.unbind(2), strict=True):
-            neighbours = [clip[side] for side in _nearest_good_frames(good, place)]
-            moved = [_warp(neighbour, _optical_flow(estimate, neighbour)) for neighbour in neighbours]
-            clip[place] = estimate
-            if len(moved) == 2:
-                guess = Guess.from_two(*moved)
-                if place in interpolated:
-                    guess = _combine(guess, interpolated[place])
-                clip[place] = _replace_where_better(estimate, guess, in_parts=False)
+        start = max(min(places) - 1, 0) if max(places) + 1 < len(frames) else 0
+        for place, estimate in zip(blurred, stretch.estimates(model, blurred, start), strict=True):
+            stretch.clip[place] = stretch.with_details(place, estimate)
     dtype = torch.uint8 if frames[0].dtype == np.uint8 else torch.uint16
-    levels = (video.from_network(clip[place], dtype) for place in places)
+    levels = (video.from_network(stretch.clip[place], dtype) for place in places)
     return [rearrange(each, "1 c h w -> h w c").contiguous().numpy() for each in levels]
+
+
+@dataclass(kw_only=True)
+class _Stretch:
+    """Frames of a scene while the bad ones are replaced, the places of the good ones, and what was interpolated."""
+
+    clip: list[Picture]
+    good: list[int]
+    interpolated: dict[int, Guess] = field(default_factory=dict)
+    _errors: dict[tuple[int, int], Float[Tensor, "1 1 h w"] | None] = field(default_factory=dict)
+
+    def from_neighbours(self, place: int, defect: str) -> Picture | None:
+        """Return a bad frame as good ones alone can make it; None if the network must estimate it."""
+        sides = _nearest_good_frames(self.good, place)
+        if not sides:
+            return None
+        if len(sides) == 2 and sides[0] < place < sides[1]:
+            return self._between(place, defect, *sides)
+        return self._at_an_end(place, defect)
+
+    def _between(self, place: int, defect: str, before: int, after: int) -> Picture | None:
+        picture = self.clip[place]
+        guess = self.interpolated[place] = self._measured_interpolation(place, before, after)
+        if defect == COLOURLESS:
+            return _with_colours_of(picture, guess.picture)
+        if defect in (RUINED, DAMAGED):
+            return _replace_where_better(picture, guess, in_parts=True)
+        if defect in (REPEATED, MISSING) or _is_copy(picture, self.clip[before], self.clip[after]):
+            return guess.picture
+        return None
+
+    def _measured_interpolation(self, place: int, before: int, after: int) -> Guess:
+        """Return the interpolation of a frame, with the error that the same way makes on good frames beside it."""
+        guess = _interpolate(self.clip, before, after, place)
+        if (before, after) not in self._errors:
+            self._errors[before, after] = _interpolation_error(self.clip, self.good, before, after)
+        if (error := self._errors[before, after]) is None:
+            return guess
+        distance = min(place - before, after - place)  # it was 1 where the error was measured
+        return guess._replace(error=distance * (guess.doubt * error).sqrt())
+
+    def _at_an_end(self, place: int, defect: str) -> Picture | None:
+        picture = self.clip[place]
+        guess = _extrapolate(self.clip, self.good, place)
+        if defect == COLOURLESS:
+            return _with_colours_of(picture, guess.picture)
+        if defect == MISSING or _shows_another_picture(picture, guess.picture):
+            return guess.picture
+        if defect in (RUINED, DAMAGED):
+            return _replace_where_better(picture, guess, in_parts=True)
+        return None
+
+    def estimates(self, model: Oasis, places: Sequence[int], start: int) -> Sequence[Picture]:
+        """Return the network's estimates of the frames at some places; it sees all from `start` on."""
+        certain = [_certain_parts(self.clip[place], self.interpolated.get(place)) for place in places]
+        seen = torch.stack(self.clip[start:], dim=2)
+        shown_places = [place - start for place in places]
+        return _network_estimate(model, seen, shown_places, torch.stack(certain, dim=2)).unbind(2)
+
+    def with_details(self, place: int, estimate: Picture) -> Picture:
+        """Return the estimate of a frame with the details of the two nearest good ones, which are moved onto it."""
+        neighbours = [self.clip[side] for side in _nearest_good_frames(self.good, place)]
+        if len(neighbours) < 2:
+            return estimate
+        guess = Guess.from_two(*(_warp(neighbour, _optical_flow(estimate, neighbour)) for neighbour in neighbours))
+        if place in self.interpolated:
+            guess = _combine(guess, self.interpolated[place])
+        return _replace_where_better(estimate, guess, in_parts=False)
+
+
+def _with_colours_of(picture: Picture, other: Picture) -> Picture:
+    """Return the light of a picture in the colours of another."""
+    light = torch.einsum("bchw,c->bhw", picture - other, torch.from_numpy(LUMA_WEIGHTS))
+    return other + light[:, None]
 
 
 def _nearest_good_frames(good: Sequence[int], place: int) -> list[int]:

@@ -8,7 +8,7 @@ from jaxtyping import UInt8
 from numpy import ndarray
 
 from oasis.data import builtin
-from oasis.repair.find import NOISY, REPEATED, RUINED, SOFT, survey_film
+from oasis.repair.find import COLOURLESS, NOISY, REPEATED, RUINED, SOFT, survey_film
 from oasis.repair.run import plan_stretches
 from oasis.video import pixels
 
@@ -61,6 +61,35 @@ def test_a_repeated_frame_is_found_where_it_is_an_exception(film: Film) -> None:
     assert survey_film([*film[:11], film[10], *film[12:]]).bad == {11: REPEATED}
     assert survey_film(film.repeat(2, axis=0)).bad == {}  # as in animation
     assert survey_film([*film[:11], film[10], *film[11:23]]).bad == {}  # nothing is missing after it
+
+
+@pytest.mark.parametrize("length", [2, 3])
+def test_a_film_that_freezes_and_jumps_is_found_but_not_one_that_pauses(film: Film, length: int) -> None:
+    frozen = [*film[:11], *[film[10]] * length]
+    assert survey_film([*frozen, *film[11 + length :]]).bad == dict.fromkeys(range(11, 11 + length), REPEATED)
+    assert survey_film([*frozen, *film[11:]]).bad == {}
+    assert survey_film(film[:: length + 1].repeat(length + 1, axis=0)).bad == {}  # as in animation
+
+
+def test_a_grey_frame_is_found_unless_the_film_turns_grey(film: Film) -> None:
+    grey = np.stack([pixels.rgb_to_grey(frame) for frame in film])[..., None].repeat(3, axis=3)
+    assert list(survey_film([*film[:11], grey[11], *film[12:]]).bad) == [11]
+    pale = (0.6 * grey + 0.4 * film).astype(np.uint8)
+    assert survey_film([*pale[:11], grey[11], *pale[12:]]).bad == {11: COLOURLESS}
+    assert survey_film([*film[:11], *grey[11:]]).bad == survey_film(grey).bad == {}
+
+
+@pytest.mark.parametrize("colour", [(180, 150, 230), (255, 255, 255), (0, 0, 0)])
+def test_a_lost_field_is_found_unless_all_frames_have_such_lines(film: Film, colour: tuple[int, int, int]) -> None:
+    lined = film.copy()
+    lined[:, ::2] = colour
+    assert list(survey_film([*film[:11], lined[11], *film[12:]]).bad) == [11]
+    assert survey_film(lined).bad == {}
+
+
+def test_an_impact_of_two_drawings_is_good(film: Film) -> None:
+    stark = np.where(film[12].mean(axis=-1, keepdims=True) > np.median(film[12]), 255, 0).astype(np.uint8)
+    assert survey_film([*film[:11], ~film[11], stark.repeat(3, axis=2), *film[13:]]).bad == {}
 
 
 def test_good_films_have_no_bad_frames(film: Film) -> None:

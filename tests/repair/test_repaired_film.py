@@ -18,9 +18,9 @@ from oasis.cli import main
 from oasis.model.loading import load_model
 from oasis.model.oasis import Oasis
 from oasis.repair import run
-from oasis.repair.find import NOISY, REPEATED, RUINED
+from oasis.repair.find import COLOURLESS, NOISY, REPEATED, RUINED
 from oasis.repair.restore import restore_frames
-from oasis.video import containers, ffmpeg
+from oasis.video import containers, ffmpeg, pixels
 
 BAD = [11, 12]
 
@@ -121,6 +121,15 @@ def test_bad_frames_of_another_stretch_do_not_ask_the_network() -> None:
     (restored,) = restore_frames(no_network, list(shown), {0: RUINED, 2: RUINED}, [2])
     errors = [np.square(each - film[2].astype(float)).mean() for each in (restored, shown[2])]
     assert errors[0] < 0.1 * errors[1]
+
+
+def test_a_frame_without_colours_keeps_its_light() -> None:
+    film = moving(5, 64, 96).permute(0, 2, 3, 1).numpy()
+    shown = film.copy()
+    shown[2] = pixels.rgb_to_grey(film[2])[..., None]
+    (made,) = restore_frames(cast("Oasis", None), list(shown), {2: COLOURLESS})
+    assert np.abs(pixels.rgb_to_grey(made).astype(int) - shown[2, ..., 0]).mean() < 0.5
+    assert np.abs(made - film[2].astype(float)).mean() < 0.3 * np.abs(shown[2] - film[2].astype(float)).mean()
 
 
 def test_several_films_are_several_films(film: Path, model: str, capsys: pytest.CaptureFixture[str]) -> None:
