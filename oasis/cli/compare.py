@@ -1,15 +1,17 @@
 """compare: which upscaler suits a film, on one page."""
 
 import argparse
+import os
 import shlex
 import sys
-from collections.abc import Mapping
+from collections.abc import Callable, Collection, Mapping, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, TypeVar
 
 from oasis import files
-from oasis.cli.options import DEVICE_OPTION, PUBLISHED_NETWORKS, Commands, add_command, choose_device
+from oasis.cli.options import DEVICE_OPTION, PUBLISHED_NETWORKS, Commands, add_command, choose_device, parse_time
 from oasis.data import weights
+from oasis.files import existing_path
 from oasis.runs.places import default_folder
 
 if TYPE_CHECKING:
@@ -18,6 +20,7 @@ if TYPE_CHECKING:
     from oasis.upscale.network import LoadedNetwork
     from oasis.video.source import Pixels, Source
 
+T = TypeVar("T")
 BUILT_IN_MODELS = ("bicubic", "tiny-routed")
 """Models that need no download."""
 MOST_SECONDS = 120.0
@@ -30,6 +33,10 @@ def add(commands: Commands) -> None:
         film IN            a video, a folder of its frames, or a picture
         --models NETWORKS  names as for `oasis upscale --model`, with commas between them (default: those that are
                            downloaded and fast enough)
+        --with OUTPUT...   NAME=FILE, such as seedvr2=theirs.mp4: the finished output of another upscaler, to be
+                           aligned, shown and scored beside ours; may be given several times
+        --took DURATION...  NAME=TIME, such as seedvr2=12:30: how long that took (default: "seconds" in FILE.json, if it
+                           is there)
         --at TIME          moment to show, such as 1:23 (default: where there is most to see)
         --gt FILE          ground truth: the film 4 times as large
         --out OUT          folder for the page (default: runs/compare-FILM)
@@ -40,45 +47,92 @@ def add(commands: Commands) -> None:
 def _compare(args: argparse.Namespace) -> None:
     """Show on one page what each upscaler makes of a film, and how long the whole film will take."""
     names = args.models or _available_models()
+    paths = _parse_pairs("--with", getattr(args, "with"), existing_path)
+    took = _parse_pairs("--took", args.took, parse_time)
 
-    from oasis.compare import excerpt, page, upscalers
-    from oasis.upscale import choice
+    from oasis.compare import excerpt, finished, page, upscalers
     from oasis.upscale.network import load_network
     from oasis.video.film import describe_film, frame_at
 
+    _check_names(paths, took, taken=(*names, page.TRUTH))
     film = describe_film(args.film)
+    others = [finished.describe_output(name, path, film, took.get(name)) for name, path in paths.items()]
     out = args.out or _default_folder(args.film)
-    files.refuse_overwriting(
-        [out], [path for path in (args.film, args.gt) if path], may_replace=excerpt.is_comparison_folder
-    )
+    inputs = [path for path in (args.film, args.gt, *paths.values()) if path]
+    files.refuse_overwriting([out], inputs, may_replace=excerpt.is_comparison_folder)
     for note in film.notes:
         _print_note(f"{args.film}: {note}")
     first_frame = None if args.at is None else frame_at(film, args.at)
     truth = None if args.gt is None else excerpt.describe_truth(film, args.gt)
     loaded = {name: load_network(name, choose_device(args.device)) for name in names}
     previews = excerpt.read_previews(film)
+    first_frame, placed = finished.place_outputs(film, others, previews, first_frame)
+    within = finished.common_region(film, [placement for _, placement in placed])
     with files.locked_folder(out):
-        clip = excerpt.cut_excerpt(film, out, previews, first_frame, truth, _print_note)
-        times = {
-            name: 0.0 if upscalers.output_path(name, clip).exists() else upscalers.estimate_seconds(each.model, clip)
-            for name, each in loaded.items()
-        }
-        slow_models = {} if args.models else _slowest_models(times)
-        if slow_models:
-            listed = ", ".join(f"{name} ({page.format_duration(seconds)})" for name, seconds in slow_models.items())
-            _print_note(f"left out, as they take long on this machine: {listed}; --models takes any by name")
-            times = {name: seconds for name, seconds in times.items() if name not in slow_models}
-        if any(times.values()):
-            duration = page.format_duration(sum(times.values()))
-            _print_note(f"{', '.join(times)}: about {duration}, and some seconds each to be measured")
-        outputs = _upscale_excerpts({name: loaded[name] for name in times}, clip, times, previews)
+        clip = excerpt.cut_excerpt(film, out, previews, first_frame, truth, _print_note, within)
+        theirs = [finished.cut_output(output, placement, clip) for output, placement in placed]
+        for each in theirs:
+            _print_note(f"{each.name}: {each.origin}")
+        times = _plan_times(loaded, clip, may_leave_out=not args.models)
+        ours = _upscale_excerpts({name: loaded[name] for name in times}, clip, times, previews)
+        outputs = [*ours, *(upscalers.with_scores(each, clip) for each in theirs)]
         answer, best = upscalers.recommend(outputs)
         answer += _bad_frames_note(film, previews)
         path = page.write_page(clip, outputs, answer, best)
     print(f"{path}  opens in any browser. {answer}")
-    is_here = best or weights.weights_state(choice.RECOMMENDED) == "here"
-    fetch_command = "" if is_here else f"oasis fetch {choice.RECOMMENDED} && "
-    print(fetch_command + page.upscale_command(args.film, best or choice.RECOMMENDED))
+    print(_next_command(args.film, ours))
+
+
+def _parse_pairs(option: str, texts: Sequence[str], parse: Callable[[str], T]) -> dict[str, T]:
+    """Return the values of an option that is given as NAME=VALUE, by name."""
+    values = {}
+    for text in texts:
+        name, _, value = text.partition("=")
+        if not name or not value or name in values:
+            example = {"--with": "seedvr2=theirs.mp4", "--took": "seedvr2=12:30"}[option]
+            raise ValueError(f"{option} is {text!r}; allowed: a name of its own and a value, such as {example}")
+        values[name] = parse(os.path.expanduser(value))  # shells leave a ~ behind "="
+    return values
+
+
+def _check_names(brought: Collection[str], timed: Collection[str], taken: Collection[str]) -> None:
+    """ValueError if an output is called like something else on the page, or a time belongs to no output."""
+    for name in brought:
+        if name in taken:
+            raise ValueError(f"--with names {name!r}, which is on the page already; allowed: another name")
+    for name in timed:
+        if name not in brought:
+            raise ValueError(f"--took names {name!r}; allowed: a name of --with ({', '.join(brought) or 'none'})")
+
+
+def _plan_times(loaded: "Mapping[str, LoadedNetwork]", clip: "Excerpt", *, may_leave_out: bool) -> dict[str, float]:
+    """Return the models that are to run with the seconds that they will take, and say so."""
+    from oasis.compare import page, upscalers
+
+    times = {
+        name: 0.0 if upscalers.output_path(name, clip).exists() else upscalers.estimate_seconds(each.model, clip)
+        for name, each in loaded.items()
+    }
+    if may_leave_out and (slow_models := _slowest_models(times)):
+        listed = ", ".join(f"{name} ({page.format_duration(seconds)})" for name, seconds in slow_models.items())
+        _print_note(f"left out, as they take long on this machine: {listed}; --models takes any by name")
+        times = {name: seconds for name, seconds in times.items() if name not in slow_models}
+    if any(times.values()):
+        duration = page.format_duration(sum(times.values()))
+        _print_note(f"{', '.join(times)}: about {duration}, and some seconds each to be measured")
+    return times
+
+
+def _next_command(film: Path, ours: "Sequence[UpscaledExcerpt]") -> str:
+    """Return what upscales a whole film by the best of the models that were compared, or by the recommended one."""
+    from oasis.compare import page, upscalers
+    from oasis.upscale.choice import RECOMMENDED
+
+    _, best = upscalers.recommend(ours)
+    command = page.upscale_command(film, best or RECOMMENDED)
+    return (
+        command if best or weights.weights_state(RECOMMENDED) == "here" else f"oasis fetch {RECOMMENDED} && {command}"
+    )
 
 
 def _default_folder(film: Path) -> Path:

@@ -1,5 +1,6 @@
 """`oasis compare`: several upscalers on a few frames of a film, side by side on a page.
 
-`excerpt` chooses frames and stores them as a clip, `upscalers` runs and measures models on it, and `page` shows the
-results. All files are in one folder, and a second call reuses them.
+`excerpt` chooses frames and stores them as a clip, `upscalers` runs and measures models on it, `finished` adds the
+outputs of other programs, which `placing` finds in the film, and `page` shows the results. All files are in one folder,
+and a second call reuses them.
 """

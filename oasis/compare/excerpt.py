@@ -33,14 +33,32 @@ POSITIONS = 12
 PREVIEW_COLUMNS = 320
 _ENOUGH_MOTION = 8.0  # grey levels from frame to frame; more motion tells no more
 
+Region = tuple[slice, slice]
+"""Rows and columns of a film."""
+
 
 @dataclass(frozen=True, kw_only=True)
 class Excerpt:
-    """A part of a film's frames from number `first` on, and the folder for it and for what upscalers make of it."""
+    """A part of a film's frames from number `first` on, and the folder for it and for what upscalers make of it.
+
+    `within`: where the part must lie, None for anywhere.
+    """
 
     film: Source
     folder: Path
     first: int
+    within: Region | None = None
+
+    def region(self, pictures: Sequence[Pixels] | None = None) -> Region:
+        """Return the part; `pictures` are the whole frames, which are read if they are not given."""
+        film = self.film
+        rows, columns = self.within or (slice(0, film.height), slice(0, film.width))
+        allowed = [picture[rows, columns] for picture in pictures or read_frames(film, self.first)]
+        down, across = busiest_region(allowed, *(SIDES if film.height <= film.width else SIDES[::-1]))
+        return (
+            slice(rows.start + down.start, rows.start + down.stop),
+            slice(columns.start + across.start, columns.start + across.stop),
+        )
 
     @property
     def clip(self) -> Path:
@@ -88,6 +106,7 @@ def cut_excerpt(
     first: int | None = None,
     truth: Source | None = None,
     log: Callable[[str], Any] = lambda text: None,
+    within: Region | None = None,
 ) -> Excerpt:
     """Write the excerpt that begins at frame `first`, by default at the liveliest of `previews`, into a folder.
 
@@ -95,30 +114,32 @@ def cut_excerpt(
     is told.
     """
     paths = [each.path for each in (film, truth) if each]
-    settings = {
+    settings: dict[str, Any] = {
         "format": _FORMAT,
         "first": first,
         "files": [[str(path.resolve()), path.stat().st_mtime_ns] for path in paths],
     }
+    if within is not None:
+        settings["within"] = [[side.start, side.stop] for side in within]
     record = json.loads((folder / RECORD).read_text(encoding="utf-8")) if is_comparison_folder(folder) else {}
     if record.get("asked") == settings and record.get("sha256") in (None, _hash_clips(folder)):
-        return Excerpt(film=film, folder=folder, first=record["first"])
+        return Excerpt(film=film, folder=folder, first=record["first"], within=within)
     if before := compared_film(folder):
         log(f"{folder}: held other frames, of {before}; that comparison is replaced, and --out would keep both")
     files.write_text(folder / RECORD, "{}\n")  # marks the folder as ours before anything else is in it
     for name in RESULTS:
         shutil.rmtree(folder / name, ignore_errors=True)
-    if first is None:
-        first = max(previews, key=lambda number: liveliness(previews[number]))
+    first = liveliest(previews) if first is None else first
+    excerpt = Excerpt(film=film, folder=folder, first=first, within=within)
     pictures = read_frames(film, first)
-    rows, columns = busiest_region(pictures, *(SIDES if film.height <= film.width else SIDES[::-1]))
+    rows, columns = excerpt.region(pictures)
     _write_clip(folder / "input", film, [picture[rows, columns] for picture in pictures])
     if truth is not None:
         rows, columns = (slice(SCALE * side.start, SCALE * side.stop) for side in (rows, columns))
         _write_clip(folder / "truth", film, [picture[rows, columns] for picture in read_frames(truth, first)])
     record = {"asked": settings, "first": first, "sha256": _hash_clips(folder)}
     files.write_text(folder / RECORD, json.dumps(record, indent=1) + "\n")
-    return Excerpt(film=film, folder=folder, first=first)
+    return excerpt
 
 
 def _hash_clips(folder: Path) -> dict[str, str]:
@@ -135,6 +156,11 @@ def read_previews(film: Source) -> dict[int, list[Pixels]]:
     last = max(film.frames - FRAMES, 0)
     numbers = sorted({last * (2 * position + 1) // (2 * POSITIONS) for position in range(POSITIONS)})
     return {number: read_frames(film, number, PREVIEW_COLUMNS) for number in numbers}
+
+
+def liveliest(previews: Mapping[int, Sequence[Pixels]]) -> int:
+    """Return the first frame of the moment in which there is most to see."""
+    return max(previews, key=lambda number: liveliness(previews[number]))
 
 
 def liveliness(pictures: Sequence[Pixels]) -> float:

@@ -25,6 +25,10 @@ NOTE = (
     "Press a heading to sort. Flicker is what changes from frame to frame and should not; blur lowers it, too. "
     "Colours are held against the film's own, in dE, of which 2.3 can just be noticed."
 )
+NOTE_ON_OTHERS = (
+    "Outputs that were made elsewhere have the losses of their files, ours none. Their times are stated, not measured "
+    "here, and may be those of another machine."
+)
 
 
 def write_page(excerpt: Excerpt, outputs: Sequence[UpscaledExcerpt], answer: str, best: str) -> Path:
@@ -34,10 +38,9 @@ def write_page(excerpt: Excerpt, outputs: Sequence[UpscaledExcerpt], answer: str
     pictures = list(video.frame_arrays(excerpt.clip))
     numbers = sorted({0, len(pictures) // 2, len(pictures) - 1})
     detail = busiest_region(pictures, *DETAIL)
-    clips = [(each.name, each.clip, each.scale) for each in outputs] + [(TRUTH, excerpt.truth, SCALE)] * bool(
-        excerpt.truth
-    )
-    images_by_name = {name: _frame_images(folder, clip, scale, numbers, detail) for name, clip, scale in clips if clip}
+    images_by_name = {each.name: _frame_images(folder, each.clip, each.scale, numbers, detail) for each in outputs}
+    if excerpt.truth:
+        images_by_name[TRUTH] = _frame_images(folder, excerpt.truth, SCALE, numbers, detail)
     times = [format_time(float((excerpt.first + number) / film.fps)) for number in numbers]
     height, width = pictures[0].shape[:2]
     page = render_template(
@@ -63,6 +66,7 @@ def write_page(excerpt: Excerpt, outputs: Sequence[UpscaledExcerpt], answer: str
         commands=[
             (each.name, WEIGHTS[each.name].what if each.name in WEIGHTS else "", upscale_command(film.path, each.name))
             for each in outputs
+            if not each.origin
         ],
     )
     files.write_text(folder / "index.html", page)
@@ -117,12 +121,19 @@ def _score_table(outputs: Sequence[UpscaledExcerpt], frames: int) -> BoardTable:
         columns.append(Column(title, measure.name, measure.better, f"{measure.name}: {measure.what}"))
     lines = []
     for each in outputs:
-        cells = [
-            Cell(tables.three_digits(each.seconds), "", each.seconds),
-            Cell(format_duration(each.seconds * frames), "", each.seconds),
-        ]
+        cells = _cells_of_time(each, frames)
         for measure in shown_measures:
             value = each.values.get(measure.name)
             cells.append(Cell() if value is None else Cell(tables.three_digits(value), "", value))
         lines.append(Line(each.name, each.name, "", "", tuple(cells)))
-    return BoardTable(name="", title="Upscalers", columns=tuple(columns), lines=tuple(lines), notes=(NOTE,))
+    origins = [f"{each.name} is {each.origin}." for each in outputs if each.origin]
+    notes = (NOTE, *origins, NOTE_ON_OTHERS) if origins else (NOTE,)
+    return BoardTable(name="", title="Upscalers", columns=tuple(columns), lines=tuple(lines), notes=notes)
+
+
+def _cells_of_time(output: UpscaledExcerpt, frames: int) -> list[Cell]:
+    """Return the seconds of a frame, and the time of all; what was not measured here is marked."""
+    if output.seconds is None:
+        return [Cell(), Cell()]
+    texts = tables.three_digits(output.seconds), format_duration(output.seconds * frames)
+    return [Cell(f"{text} (stated)" if output.origin else text, "", output.seconds) for text in texts]

@@ -32,12 +32,17 @@ _TRIAL_SHAPE = (1, 3, 4, 48, 48)  # of a clip, on which networks are timed
 
 @dataclass(frozen=True, kw_only=True)
 class UpscaledExcerpt:
-    """What a model made of an excerpt, with seconds for a frame of the whole film, and values by measure."""
+    """What a model made of an excerpt, with seconds for a frame of the whole film, and values by measure.
+
+    `origin`: in words, the file of an output that was made elsewhere, "" for ours; its `seconds` are as its maker says,
+    or None.
+    """
 
     name: str
     clip: Path
     scale: int
-    seconds: float
+    seconds: float | None
+    origin: str = ""
     values: Mapping[str, float] = field(default_factory=dict)
 
 
