@@ -235,19 +235,12 @@ def _load_network(args: argparse.Namespace, name: str, process: "ProcessRank | N
 
 def _assign_outputs(args: argparse.Namespace, largest_scale: int, name: str) -> dict[Path, Path]:
     """Return all clips with their outputs, which a network of this name and factor is to make."""
-    from oasis.data import outputs
-    from oasis.upscale.job import RECORD
+    from oasis.upscale.library import assign_outputs
 
-    scale = largest_scale if args.scale is None else args.scale
-    if scale < 1 or largest_scale % scale:
-        raise ValueError(f"--scale is {scale}; allowed: what divides the {largest_scale} of {name!r}")
-    naming = outputs.OutputNaming(
-        record=RECORD,
-        output="output_sha256",
-        beside=functools.partial(_default_output, scale=scale),
-        photos=args.fps is None,
+    paths = [args.input, *args.output]
+    return assign_outputs(
+        paths, largest_scale, name, scale=args.scale, photos=args.fps is None, overwrite=args.overwrite
     )
-    return outputs.assign_output_paths([args.input, *args.output], naming, overwrite=args.overwrite)
 
 
 def _plan_jobs(args: argparse.Namespace, model: "Network", pairs: dict[Path, Path]) -> "tuple[list[Job], ClipBatch]":
@@ -275,16 +268,6 @@ def _plan_jobs(args: argparse.Namespace, model: "Network", pairs: dict[Path, Pat
         with batch.catch_failure(path):
             jobs.append(plan_job(model, path, out, options, functools.partial(print, file=sys.stderr)))
     return jobs, batch
-
-
-def _default_output(source: Path, scale: int) -> Path:
-    """Return the default output, beside the source and of its kind: a video, a folder or a picture."""
-    from oasis.video import stills
-
-    source = source.absolute()
-    if source.is_dir():
-        return source.with_name(f"{source.name.replace('.', '_')}-x{scale}")  # a dot would start a suffix, as of a file
-    return source.with_name(f"{source.stem}-x{scale}{'.png' if stills.is_still_picture(source) else '.mp4'}")
 
 
 def _summary_line(args: argparse.Namespace, job: "Job", finished: "UpscaledClip") -> str:
