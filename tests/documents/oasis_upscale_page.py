@@ -1,0 +1,17 @@
+"""What the reader of oasis/upscale/README.md brings."""
+
+from pathlib import Path
+
+import torch
+from brought import frames
+
+from oasis import video
+
+
+def larger_film(path: Path) -> None:
+    """Write what another upscaler made of film.mp4."""
+    larger = torch.nn.functional.interpolate(frames(9, 32, 48).float(), scale_factor=4, mode="bilinear")
+    video.write_clip(path, larger.round().to(torch.uint8), 25)
+
+
+FILES = {"theirs.mp4": larger_film}
