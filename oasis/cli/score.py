@@ -451,6 +451,7 @@ def _refuse_overwriting(out: Path, frames: Path) -> None:
         "leaderboard.csv",
         "leaderboard.tex",
         "comparisons.csv",
+        "printed.md",
         "index.html",
         "rows",
         "data",

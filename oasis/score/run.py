@@ -53,7 +53,7 @@ def run(
     """
     state = _RunState(plan, out, per_frame)
     jobs = [job for job in map(state.missing_job, plan.jobs) if job is not None]
-    total = len(plan.jobs) * len(plan.measures)
+    total = sum(len(job.measures) for job in plan.jobs)
     runs.say_what_was_there(out, total - sum(len(job.measures) for job in jobs), total)
     for path in {path for job in jobs for path in _paths_of_job(job).values() if path is not None and path.is_file()}:
         if containers.has_several_videos(path):
