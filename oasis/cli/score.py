@@ -230,7 +230,7 @@ def _explain(method_plans: "Sequence[Plan]", args: argparse.Namespace) -> int:
         names = ", ".join(plan.method for plan in method_plans)
         raise ValueError(f"--printed is about one method; allowed as outputs: the folder of one of {names}")
     (plan,) = method_plans
-    printed, notes = read_printed(args.printed, [job.clip for job in plan.jobs], plan.method)
+    printed, notes = read_printed(args.printed, [job.clip for job in plan.jobs], plan.method, plan.card.name)
     for line in notes:
         print("note:", line, file=sys.stderr)
     outcome = question.find_protocol(plan, printed, args.workers)

@@ -3,7 +3,7 @@
 import csv
 import io
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 
@@ -33,15 +33,16 @@ class Printed:
         return f"{self.clip}: {self.family} {self.text}" if self.clip else f"{self.family} {self.text}"
 
 
-def read_printed(text: str, clips: Sequence[str], method: str) -> tuple[list[Printed], list[str]]:
+def read_printed(text: str, clips: Sequence[str], method: str, dataset: str = "") -> tuple[list[Printed], list[str]]:
     """Return the values of `--printed`, and notes on how they were understood.
 
-    `text` is a list of values, or the path of a table; `clips` are the names of the clips that values may be of, and
-    `method` is the row of a table that has one for each method. ValueError says what is wrong.
+    `text` is a list of values, or the path of a table; `clips` are the names of the clips that values may be of,
+    `method` is the row of a table that has one for each method, `dataset` the column of one that has test sets.
+    ValueError says what is wrong.
     """
     path = Path(text)
     if path.suffix.lower() in (".csv", ".tsv", ".txt") or ("=" not in text and path.exists()):
-        cells = list(_read_table(path, clips, method))
+        cells = list(_read_table(path, clips, method, dataset))
         where = str(path)
     else:
         cells = list(_read_list(text))
@@ -136,44 +137,86 @@ def _put_right(printed: list[Printed]) -> tuple[list[Printed], list[str]]:
     return result, notes
 
 
-def _read_table(path: Path, clips: Sequence[str], method: str) -> Iterator[tuple[str, str, str]]:
+def _read_table(path: Path, clips: Sequence[str], method: str, dataset: str) -> Iterator[tuple[str, str, str]]:
     """Yield clip ("" for the mean), measure and number of each cell of a table.
 
-    A row is a clip or a method, and a column a measure or a clip; cells of clips may hold "27.24/0.8251". Tables of
-    `oasis score` have a row for each value.
+    A row is a clip or a method, and a column a measure, a clip or a test set; cells of the latter two may hold
+    "27.24/0.8251". Tables of `oasis score` have a row for each value.
     """
     rows = read_cells(path)
-    known = {clip.casefold() for clip in clips}
-    if {"clip", "measure", "value"} <= set(map(str.casefold, rows[0])):
-        at = [[cell.casefold() for cell in rows[0]].index(name) for name in ("clip", "measure", "value")]
-        yield from ((row[at[0]], row[at[1]], row[at[2]]) for row in rows[1:] if row[at[2]])
+    first = [cell.casefold() for cell in rows[0]]
+    if {"clip", "measure", "value"} <= set(first):
+        clip, measure, value = map(first.index, ("clip", "measure", "value"))
+        yield from ((row[clip], row[measure], row[value]) for row in rows[1:] if row[value])
         return
-    top = next(
-        (at for at, row in enumerate(rows) if sum(is_measure(cell) or cell.casefold() in known for cell in row[1:])),
-        None,
-    )
+    known = {clip.casefold() for clip in clips}
+    if dataset.casefold() not in known:
+        rows = _part_of_test_set(path, rows, dataset, known)
+    top = next((at for at, row in enumerate(rows) if _is_header(row, known)), None)
     if top is None:
-        raise ValueError(f"{path}: no column is a measure or a clip; allowed: columns such as psnr, or {clips[0]}")
-    header, body = rows[top], [row for row in rows[top + 1 :] if any(row)]
-    named = [cell.casefold() for cell in header]
-    is_clip = [cell in known or bool(MEANS.fullmatch(cell)) for cell in named]
-    labels = [next((cell for cell in row if cell), "") for row in body]
-    if not any(label.casefold() in known for label in labels) and len(body) > 1:
-        body = [_row_of_method(path, body, labels, method)]
-    for row in body:
-        label = next((cell for cell in row if cell), "")
-        clip = label if label.casefold() in known else ""
-        if not clip and any(each.casefold() in known for each in labels) and not MEANS.fullmatch(label):
+        raise ValueError(
+            f"{path}: no column is a measure, a clip or {dataset or 'the test set'}; allowed: columns such as psnr, "
+            f"{clips[0]} or average, or the test set that --dataset names; it has {', '.join(rows[0][1:12])}"
+        )
+    for row in _rows_of_method(path, rows[top + 1 :], clips, method):
+        yield from _read_row(rows[top], row, known)
+
+
+def _is_header(row: list[str], clips: Collection[str]) -> bool:
+    return any(is_measure(cell) or cell.casefold() in clips or MEANS.fullmatch(cell) for cell in row[1:])
+
+
+def _words(text: str) -> list[str]:
+    return re.findall(r"[^\W_]+", text.casefold())
+
+
+def _part_of_test_set(path: Path, rows: list[list[str]], dataset: str, clips: Collection[str]) -> list[list[str]]:
+    """Return the first column and those below the name of a test set; all, if the first row does not name it.
+
+    Its name stands above a column of means, or above the first of several, which the next row names.
+    """
+    sets, *below = rows
+    words = _words(dataset)
+    named = [at for at, cell in enumerate(sets) if at and words and words[0] in _words(cell) and not is_measure(cell)]
+    places = [at for at in named if set(words) <= set(_words(sets[at]))] or named  # vid4-bd is "Vid4 (BD)", or "Vid4"
+    if not places or not below:
+        return rows
+    if len({sets[at] for at in places}) > 1:
+        raise ValueError(f"{path}: {' and '.join(sets[at] for at in places)} may be {dataset}; keep one of them")
+    start = places[0]
+    stop = next((at for at in range(start, len(sets)) if sets[at] not in ("", sets[start])), None)
+    part = [[row[0], *row[start:stop]] for row in below]
+    return part if _is_header(part[0], clips) else [[sets[0], "average"], *part]
+
+
+def _label(row: list[str]) -> str:
+    return next((cell for cell in row if cell), "")
+
+
+def _rows_of_method(path: Path, body: list[list[str]], clips: Sequence[str], method: str) -> list[list[str]]:
+    """Return all rows if they are clips and their mean, else that of the method."""
+    known = {clip.casefold() for clip in clips}
+    labels = list(map(_label, body))
+    if known.isdisjoint(map(str.casefold, labels)):
+        return [_row_of_method(path, body, labels, method)] if len(body) > 1 else body
+    for label in labels:
+        if label.casefold() not in known and not MEANS.fullmatch(label):
             raise ValueError(f"{path}: there is no clip {label!r}; allowed: {', '.join(clips)}, or average")
-        for place, (name, text) in enumerate(zip(header, row, strict=False)):
-            if not re.search(r"\d", text) or (place == 0 and not is_measure(name)):
-                continue
-            if is_clip[place]:
-                of = "" if MEANS.fullmatch(name) else name
-                for part, number in _split_pair(text, label):
-                    yield of, part, number
-            elif is_measure(name):
-                yield clip, name, text
+    return body
+
+
+def _read_row(header: list[str], row: list[str], clips: Collection[str]) -> Iterator[tuple[str, str, str]]:
+    label = _label(row)
+    clip_of_row = label if label.casefold() in clips else ""
+    for place, (name, text) in enumerate(zip(header, row, strict=False)):
+        if not re.search(r"\d", text) or (place == 0 and not is_measure(name)):
+            continue
+        if MEANS.fullmatch(name):
+            yield from (("", measure, number) for measure, number in _split_pair(text, label))
+        elif name.casefold() in clips:
+            yield from ((name, measure, number) for measure, number in _split_pair(text, label))
+        elif is_measure(name):
+            yield clip_of_row, name, text
 
 
 def _split_pair(text: str, label: str) -> list[tuple[str, str]]:

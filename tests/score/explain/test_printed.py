@@ -81,3 +81,27 @@ def test_tables_that_say_too_little_are_refused(table: str, problem: str, tmp_pa
 def test_lists_that_say_nothing_are_refused(text: str) -> None:
     with pytest.raises(ValueError, match=r"allowed|already given"):
         read(text)
+
+
+@pytest.mark.parametrize(
+    ("table", "dataset"),
+    [
+        ("Method,Params (M),REDS4 (RGB),Vid4 (Y)\nEDVR,3.3,30.5/0.87,27.1/0.82\nmine,6.3,31.42/0.89,{}\n", "Vid4"),
+        ("Method,Vid4 BI,Vid4 BD\nmine,27.96/0.8553,{}\n", "vid4-bd"),
+        ("Method,Vid4,,UDM10,\n,PSNR,SSIM,PSNR,SSIM\nmine,27.24,0.8251,39.96,0.9694\n", "vid4-bi"),
+        ("Method,average\nmine,{}\n", "gt"),
+    ],
+)
+def test_of_a_table_of_test_sets_the_one_that_is_scored_is_read(tmp_path: Path, table: str, dataset: str) -> None:
+    path = tmp_path / "table.csv"
+    path.write_text(table.format("27.24/0.8251"), encoding="utf-8")
+    printed, _ = read_printed(str(path), ["calendar"], "mine", dataset)
+    assert list(map(str, printed)) == ["psnr 27.24", "ssim 0.8251"]
+
+
+@pytest.mark.parametrize(("dataset", "said"), [("gt", "it has Vid4 BI, Vid4 BD"), ("vid4", "keep one of them")])
+def test_a_test_set_is_never_guessed(tmp_path: Path, dataset: str, said: str) -> None:
+    path = tmp_path / "table.csv"
+    path.write_text("Method,Vid4 BI,Vid4 BD\nmine,27.24/0.8251,27.96/0.8553\n", encoding="utf-8")
+    with pytest.raises(ValueError, match=said):
+        read_printed(str(path), ["calendar"], "mine", dataset)
