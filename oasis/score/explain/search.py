@@ -215,24 +215,35 @@ def _values_of_protocols(
         wanted = [each.clip for each in printed if each.family == family]
         values = {}
         for name in names:
-            by_clip, lengths = {}, []
-            for clip in clips:
-                scores = clip.scores.get(name, np.full((clip.frames, len(BORDERS)), np.nan))
-                if name.endswith("@tecogan"):
-                    if frames or mean == "pooled":
-                        scores = scores * np.nan
-                else:
-                    chosen = choose_frames(frames, clip.frames)
-                    if chosen is None:
-                        return []
-                    scores = scores[chosen.start : chosen.stop]
-                lengths.append(len(scores))
-                by_clip[clip.clip] = _mean_of_frames(scores, pooled=mean == "pooled" and family == "psnr")
-            every = np.stack(list(by_clip.values()))
-            whole = np.average(every, axis=0, weights=lengths if mean == "frames" else None)
-            values[name] = np.stack([by_clip[clip] if clip else whole for clip in wanted], axis=-1)
+            means = _means_by_clip(clips, name, frames, mean)
+            if means is None:
+                return []
+            values[name] = np.stack([means[clip] for clip in wanted], axis=-1)
         found.append(values)
     return found
+
+
+def _means_by_clip(
+    clips: Sequence[TriedClip], name: str, frames: str, mean: str
+) -> dict[str, Float64[ndarray, "borders"]] | None:
+    """Return what a protocol gives for each clip, and for all of them, ""; None if one is too short."""
+    by_clip, lengths = {}, []
+    for clip in clips:
+        scores = _scores_that_count(clip, name, frames, mean)
+        if scores is None:
+            return None
+        lengths.append(len(scores))
+        by_clip[clip.clip] = _mean_of_frames(scores, pooled=mean == "pooled" and name.startswith("psnr@"))
+    every = np.stack(list(by_clip.values()))
+    return by_clip | {"": np.average(every, axis=0, weights=lengths if mean == "frames" else None)}
+
+
+def _scores_that_count(clip: TriedClip, name: str, frames: str, mean: str) -> Float64[ndarray, "frames borders"] | None:
+    scores = clip.scores.get(name, np.full((clip.frames, len(BORDERS)), np.nan))
+    if name.endswith("@tecogan"):  # which has its own rules for frames and their mean
+        return scores * np.nan if frames or mean == "pooled" else scores
+    chosen = choose_frames(frames, clip.frames)
+    return None if chosen is None else scores[chosen.start : chosen.stop]
 
 
 def choose_frames(suffix: str, length: int) -> range | None:
