@@ -247,21 +247,19 @@ class _AlignedClips:
 
     def _settle(self, frames: Mapping[str, SketchingFrames], reference: FrameReader | None = None) -> None:
         """Decide which parts are compared; `reference` may be decoded again, by default its beginning is looked at."""
-        job, allowed, (clip, other_clip) = self.job, self.stated, (self.clips["output"], self.clips[self.other])
+        clip, other_clip = self.clips["output"], self.clips[self.other]
         output, other = frames["output"].sketch(), frames[self.other].sketch()
         sizes = output.size, other.size
         if not self.settled:  # these are the beginnings
             sizes = replace(output.size, frames=clip.frames), replace(other.size, frames=other_clip.frames)
+        allowed = Policy(unregistered=True) if self.other == "output" else self.stated
+        self._refuse_other_length(sizes[0].frames, sizes[1].frames)
         inspection = Inspection(output=sizes[0], reference=sizes[1])
-        if self.other == "output":
-            self.alignment, allowed = "not checked: neither --gt nor --lq was given", Policy(unregistered=True)
-            _check_length(job, "the output", sizes[0].frames)
-        elif not (allowed.frames or allowed.common):
-            length = len(self.kept.other) if self.kept else sizes[1].frames
-            _check_length(job, "the reference", length, ": what is there is compared with --align common")
-        if job.generated:
+        if self.job.generated:
             self.alignment = "not checked: generated videos drift apart"
-        elif self.other != "output":
+        elif self.other == "output":
+            self.alignment = "not checked: neither --gt nor --lq was given"
+        else:
             again = reference or (lambda: iter(other_clip.beginning))
             inspection = measure_alignment(output, other, again, degraded=self.other == "lq")
             inspection = replace(inspection, output=sizes[0], reference=sizes[1])
@@ -275,16 +273,35 @@ class _AlignedClips:
         allowed = gate.check_gate(inspection, allowed, assumed)
         if allowed.resize and self.other == "lq" and not (allowed.crop or allowed.shift):
             # An output keeps its size where it is measured without a truth, and its input is enlarged to that.
-            allowed, sizes = replace(allowed, resize=None), (sizes[0], replace(sizes[0], frames=sizes[1].frames))
-        self.allowed, self.sizes, self.fit = allowed, sizes, allowed.fit(*sizes)
-        if job.others and self.fit.seen:
-            regions = job.regions or tuple(_find_region(replace(job, output=path)) for path in job.others)
-            for path, region in zip(job.others, regions, strict=True):
-                if region and region.kept != self.kept:
-                    raise ValueError(
-                        f"{path}: other frames are missing in between, so what all methods show cannot be told"
-                    )
-                self.fit = self.fit.within(region.fit) if region else self.fit
+            allowed = replace(allowed, resize=None)
+            sizes = sizes[0], replace(sizes[0], frames=sizes[1].frames)
+        self.allowed = allowed
+        self.sizes = sizes
+        self.fit = self._shown_by_all(allowed.fit(*sizes))
+
+    def _refuse_other_length(self, output_frames: int, other_frames: int) -> None:
+        """Refuse a clip that is not as long as its data set says, unless a part of it was asked for."""
+        if self.other == "output":
+            _check_length(self.job, "the output", output_frames)
+        elif not (self.stated.frames or self.stated.common):
+            length = len(self.kept.other) if self.kept else other_frames
+            _check_length(self.job, "the reference", length, ": what is there is compared with --align common")
+
+    def _shown_by_all(self, fit: policy.Fit) -> policy.Fit:
+        """Return the part of a fit that the outputs of the job's other methods show, too."""
+        job = self.job
+        if not (job.others and fit.seen):
+            return fit
+        regions = job.regions or tuple(_find_region(replace(job, output=path)) for path in job.others)
+        for path, region in zip(job.others, regions, strict=True):
+            if region is None:
+                continue
+            if region.kept != self.kept:
+                raise ValueError(
+                    f"{path}: other frames are missing in between, so what all methods show cannot be told"
+                )
+            fit = fit.within(region.fit)
+        return fit
 
     def _scene_starts(self) -> tuple[int, ...]:
         """Return the numbers, among the compared frames, that start a scene; detected only if a measure needs them."""
@@ -353,31 +370,19 @@ class _AlignedClips:
 
     def _measure_all(self) -> tuple[dict[str, Result], dict[str, HashingFrames]]:
         """Return results by measure, and the clips, hashed to their ends."""
-        fit, grid, setting = self.fit, self.sizes[1], self.setting()
-        measure_by_name = {name: measures.find(name) for name in self.job.measures}
+        fit, setting = self.fit, self.setting()
         groups, values = self._make_meters(setting)
-
         frames: dict[str, Iterable[Rgb]] = {name: clip() for name, clip in self.clips.items()}
         sketching: dict[str, SketchingFrames] = {} if self.settled else self._sketching(frames)
         hashed = {name: HashingFrames(each) for name, each in (frames | sketching).items()}
-        shown, seen = self._compared_parts(hashed["output"], hashed.get("reference", ()))
-        truths: Iterator[Frame | None] = seen if fit.seen and "reference" in hashed else itertools.repeat(None)
-        inputs: Iterator[Frame | None] = itertools.repeat(None)
-        if fit.seen and any(measure_by_name[names[0]].needs == "input" for names, _ in groups):
-            # The same part of the input, at the size of the output.
-            inputs = (
-                Frame(pixels.resize_like_opencv(frame, grid.height, grid.width)[fit.seen])
-                for frame in _part(hashed["lq"], fit.reference_frames)
-            )
+        of_input = {names for names, _ in groups if measures.find(names[0]).needs == "input"}
         with tqdm(
             total=setting.frames, desc=setting.clip, unit="frame", leave=False, delay=2, disable=None
         ) as progress:
-            # Lengths that files state may be wrong; then the gate says so below.
-            for output, truth, lq in zip(shown, truths, inputs, strict=False):
-                for names, meter in groups:
-                    if names[0] not in values:
-                        with _errors_as_results(names, values):
-                            meter.add(output, lq if measure_by_name[names[0]].needs == "input" else truth)
+            for output, truth, lq in self._frames_to_measure(hashed, with_input=bool(of_input)):
+                for names, meter in _still_measuring(groups, values):
+                    with _errors_as_results(names, values):
+                        meter.add(output, lq if names in of_input else truth)
                 progress.update()
         for each in hashed.values():
             collections.deque(each, maxlen=0)
@@ -386,11 +391,29 @@ class _AlignedClips:
             self._settle(sketching, self.clips[self.other])
             if self.fit != fit:
                 return self._measure_all()
-        for names, meter in groups:
-            if names[0] not in values:
-                with _errors_as_results(names, values):
-                    values |= _limit_frame_values(meter.result())
+        for names, meter in _still_measuring(groups, values):
+            with _errors_as_results(names, values):
+                values |= _limit_frame_values(meter.result())
         return values, hashed
+
+    def _frames_to_measure(
+        self, clips: Mapping[str, Iterable[Rgb]], *, with_input: bool
+    ) -> Iterator[tuple[Frame, Frame | None, Frame | None]]:
+        """Return the compared parts of the output, the ground truth, and the input at the size of the output."""
+        fit, grid = self.fit, self.sizes[1]
+        shown, seen = self._compared_parts(clips["output"], clips.get("reference", ()))
+        truths: Iterator[Frame | None] = seen if fit.seen and "reference" in clips else itertools.repeat(None)
+        inputs: Iterator[Frame | None] = itertools.repeat(None)
+        if fit.seen and with_input:
+            inputs = (
+                Frame(pixels.resize_like_opencv(frame, grid.height, grid.width)[fit.seen])
+                for frame in _part(clips["lq"], fit.reference_frames)
+            )
+        return zip(shown, truths, inputs, strict=False)  # lengths that files state may be wrong; the gate says so
+
+
+def _still_measuring(groups: Sequence[MeterGroup], failed: Mapping[str, Result]) -> list[MeterGroup]:
+    return [group for group in groups if group.names[0] not in failed]
 
 
 def _part(frames: Iterable[Rgb], numbers: range) -> Iterator[Rgb]:
