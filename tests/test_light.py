@@ -60,6 +60,18 @@ assert main(["route", "heads.csv"]) == 0
 save_file({name: torch.randn(2, 256, 16) for name in "qkv"}, "dump.safetensors")
 assert main(["recall", "mean:ratio=0.5", "dump.safetensors"]) == 0
 """
+SCORE = """
+import numpy as np
+from oasis.cli import main
+from oasis.score.arrays import as_path
+from pathlib import Path
+truth = np.random.default_rng(0).integers(0, 240, (3, 2, 64, 64, 3), dtype=np.uint8)
+for name, more in {"truth": 0, "a": 1, "b": 2}.items():
+    as_path(truth + more, Path(name))
+options = ["--gt", "truth", "--metrics", "psnr,ssim", "--workers", "1"]
+assert main(["score", "a", "b", *options, "--table", "table.md"]) == 0
+assert main(["verify", "a", "b", *options, "--markdown"]) == 1
+"""
 
 
 def python(code: str, *arguments: str, folder: Path) -> str:
@@ -121,6 +133,13 @@ def test_the_gate_runs_on_what_the_light_package_brings(tmp_path: Path) -> None:
 def test_heads_route_and_recall_need_torch_beside_it_and_no_more(tmp_path: Path) -> None:
     python(WITHOUT + HEADS, *PACKAGES_OF_MODULES.keys() - {"torch", "jinja2"}, folder=tmp_path)
     assert (tmp_path / "routing.json").exists() and (tmp_path / "runs" / "recall" / "density.csv").exists()
+
+
+@pytest.mark.slow
+def test_scoring_needs_no_more_than_its_extra(tmp_path: Path) -> None:
+    brought = {Requirement(line).name for line in LIGHT["optional-dependencies"]["score"]}
+    python(WITHOUT + SCORE, *(name for name, its in PACKAGES_OF_MODULES.items() if its not in brought), folder=tmp_path)
+    assert (tmp_path / "table.md").exists()
 
 
 @pytest.mark.slow
