@@ -153,17 +153,19 @@ def _read_table(path: Path, clips: Sequence[str], method: str, dataset: str) -> 
     if dataset.casefold() not in known:
         rows = _part_of_test_set(path, rows, dataset, known)
     top = next((at for at, row in enumerate(rows) if _is_header(row, known)), None)
+    if top is None and any(map(MEANS.fullmatch, rows[0][1:])):
+        top = 0
     if top is None:
         raise ValueError(
-            f"{path}: no column is a measure, a clip or {dataset or 'the test set'}; allowed: columns such as psnr, "
-            f"{clips[0]} or average, or the test set that --dataset names; it has {', '.join(rows[0][1:12])}"
+            f"{path}: no column is a measure or a clip; allowed: columns such as psnr, {clips[0]} or average, or the "
+            f"test set that --dataset names; it has {', '.join(rows[0][1:12])}"
         )
     for row in _rows_of_method(path, rows[top + 1 :], clips, method):
         yield from _read_row(rows[top], row, known)
 
 
 def _is_header(row: list[str], clips: Collection[str]) -> bool:
-    return any(is_measure(cell) or cell.casefold() in clips or MEANS.fullmatch(cell) for cell in row[1:])
+    return any(is_measure(cell) or cell.casefold() in clips for cell in row[1:])
 
 
 def _words(text: str) -> list[str]:
