@@ -8,10 +8,10 @@ import warnings
 from collections.abc import Callable, Iterator, Sequence
 from importlib.metadata import version
 from pathlib import Path
+from typing import Any
 
 import pandas as pd
 import torch
-from fvcore.nn import FlopCountAnalysis
 from scripts import run_script
 from torch import Tensor, nn
 from torch.utils.flop_counter import FlopCounterMode, sdpa_flop_count
@@ -23,6 +23,7 @@ from oasis.model.configs import TINY, WAN_1_3B, OasisConfig
 from oasis.model.oasis import Oasis
 from oasis.routing import FRAME, GLOBAL, Pattern, window
 from oasis.routing.grid import Grid
+from oasis.studies.bench.fvcore_count import flop_count_analysis
 
 GRID, D = Grid(5, 12, 20), 64
 SLIDING = Pattern(kind="sliding", radius=(2, 2))
@@ -53,9 +54,10 @@ def count_with_torch(model: nn.Module, inputs: Sequence[Tensor]) -> float:
     return counter.get_total_flops()
 
 
-def analyse_with_fvcore(model: nn.Module, inputs: Sequence[Tensor], *, handle: bool) -> FlopCountAnalysis:
+def analyse_with_fvcore(model: nn.Module, inputs: Sequence[Tensor], *, handle: bool) -> Any:
     """Return its multiply-adds, with or without a handle for dense attention, which it lacks; masks are not seen."""
-    analysis = FlopCountAnalysis(model, tuple(inputs)).unsupported_ops_warnings(False).uncalled_modules_warnings(False)
+    analysis = flop_count_analysis(model, tuple(inputs))
+    analysis.unsupported_ops_warnings(False).uncalled_modules_warnings(False)
     if handle:
         analysis.set_op_handle(
             "aten::scaled_dot_product_attention",
