@@ -12,12 +12,13 @@ from jaxtyping import Bool, Float, Int
 from torch import Tensor
 
 from oasis.model import attention
+from oasis.model.attention.biased import MASKED as MASKED
+from oasis.model.attention.biased import Bias, attend_in_biased_cells
+from oasis.model.attention.folded import dense_attention
 from oasis.model.attention.masked import Heads
 from oasis.routing import GLOBAL, Pattern
 from oasis.routing.grid import Grid
 
-MASKED = -1e4
-"""Score of a masked key: e^-10000 is 0, and 0 times it is a number, which it is not of -inf."""
 Contents: TypeAlias = Mapping[str, int | Sequence[int]] | str
 """What lies in a sequence, such as {"text": 256, "video": (13, 30, 45)}, or "text" alone, of any length."""
 
@@ -182,16 +183,14 @@ class AttentionCall:
     def _picked(self, items: slice, places: Int[Tensor, "n"], tokens: Tokens) -> "AttentionCall":
         """Return the attention of some texts or videos among some of their tokens, in any order."""
         tensors = {name: getattr(self, name)[items][:, :, places] for name in ("query", "key", "value")}
-        return replace(
-            self,
-            tokens=tokens,
-            logits=None if self.is_plain else self.scores(places)[items][..., places],
-            mask=None,
-            causal=False,
-            scale=self.scale if self.is_plain else 1.0,
-            compute=lambda: self.output()[items][:, :, places],
-            **tensors,
-        )
+        picked = replace(self, tokens=tokens, compute=lambda: self.output()[items][:, :, places], **tensors)
+        if self.logits is not None:
+            return replace(picked, logits=self.scores(places)[items][..., places])
+        if self.is_plain:
+            return picked
+        mask = Bias(mask=self._mask_by_head, causal=self.causal, order=places).of_queries(slice(None), self.query.dtype)
+        mask = mask if len(mask) == 1 else mask[items]
+        return replace(picked, mask=mask.masked_fill(mask <= MASKED, -torch.inf), causal=False)
 
     def in_raster(self) -> "AttentionCall":
         """Return the same attention with the tokens of the grid frame by frame and row by row."""
@@ -208,10 +207,7 @@ class AttentionCall:
         """
         query, key, value = (x[:, heads] for x in (self.query, self.key, self.value))
         if self.is_plain:
-            width = max(query.shape[-1], value.shape[-1])  # which must be one for fused kernels
-            factor = self.scale * width**0.5
-            query = query if abs(factor - 1) < 1e-6 else query * factor
-            return _widen(query, width), _widen(key, width), _widen(value, width)
+            return _of_one_width(query, key, value, self.scale)
         value = value.to(_precision(value))
         if self.masks_keys_alone:
             assert self.mask is not None
@@ -233,6 +229,26 @@ class AttentionCall:
         query, key, value = map(self.in_order, self.products(heads))
         return query, key, value
 
+    def for_kernels(self, heads: slice | list[int] = slice(None)) -> tuple[Heads, Heads, Heads, Bias | None]:
+        """Return `ordered`, but a mask apart, as fused kernels take it: heads stay as wide as they are."""
+        if self.is_plain or self.logits is not None:
+            return *self.ordered(heads), None
+        query, key, value = (self.in_order(x[:, heads]) for x in (self.query, self.key, self.value))
+        if query.device.type == "cpu":
+            query, key, value = (x.to(_precision(x)) for x in (query, key, value))
+        order = self._video_last
+        order = torch.arange(query.shape[2], device=query.device) if order is None else order
+        bias = Bias(mask=self._mask_by_head, causal=self.causal, order=order)
+        return *_of_one_width(query, key, value, self.scale), bias.of_heads(heads)
+
+    @property
+    def _mask_by_head(self) -> Tensor | None:
+        """The mask as "#b #heads #n m"; axes along which it is only repeated have the length 1."""
+        if self.mask is None:
+            return None
+        mask = self.mask.expand(*self.query.shape[:3], self.key.shape[2])
+        return mask[tuple(slice(None) if mask.stride(axis) else slice(1) for axis in range(3))]
+
     def in_order(self, tensor: Float[Tensor, "b h n x"]) -> Float[Tensor, "b h n x"]:
         """Return a tensor with the tokens of the grid last; ValueError if no grid is known."""
         order = self._video_last
@@ -246,11 +262,14 @@ class AttentionCall:
         ValueError if no grid is known.
         """
         if pattern.kind == GLOBAL.kind:
-            return F.scaled_dot_product_attention(*self.products(heads))[..., : self.value.shape[-1]].to(self.value)
+            return self.output()[:, heads]
         order, grid = self._video_last, self.grid
-        query, key, value = self.ordered(heads)
-        patterns = (replace(pattern, text=self.query.shape[2] - grid.tokens),) * query.shape[1]
-        output = attention.attend(query, key, value, patterns, grid, backend=backend)
+        pattern = replace(pattern, text=self.query.shape[2] - grid.tokens)
+        query, key, value, bias = self.for_kernels(heads) if backend == "folded" else (*self.ordered(heads), None)
+        if bias is None:
+            output = attention.attend(query, key, value, (pattern,) * query.shape[1], grid, backend=backend)
+        else:
+            (output,) = attend_in_biased_cells(dense_attention, query, key, value, pattern, grid, bias)
         output = output[..., : self.value.shape[-1]].to(self.value)
         return output if order is None else output[:, :, order.argsort()]
 
@@ -297,6 +316,16 @@ def change(patterns: Mapping[tuple[int, int], Pattern], *, backend: str = "folde
 
 def _precision(tensor: Tensor) -> torch.dtype:
     return torch.promote_types(tensor.dtype, torch.float32)
+
+
+def _of_one_width(query: Tensor, key: Tensor, value: Tensor, scale: float) -> tuple[Tensor, Tensor, Tensor]:
+    """Return q, k and v of one width and type, as fused kernels need them, whose scale is 1/sqrt(width)."""
+    width = max(query.shape[-1], value.shape[-1])
+    dtype = torch.promote_types(torch.promote_types(query.dtype, key.dtype), value.dtype)  # others under autocast
+    factor = scale * width**0.5
+    query = query if abs(factor - 1) < 1e-6 else query * factor
+    query, key, value = (_widen(x.to(dtype), width) for x in (query, key, value))
+    return query, key, value
 
 
 def _widen(tensor: Tensor, width: int) -> Tensor:

@@ -17,6 +17,7 @@ from oasis.heads.calls import MASKED, AttentionCall, Observer
 from oasis.heads.routed import weights_sha256
 from oasis.heads.subjects import PATTERNS, Subject, parse_local_patterns
 from oasis.heads.watching import unwrap
+from oasis.model.attention.biased import Bias
 from oasis.model.attention.lse import attention_lse, attention_of_query, attention_statistics, pattern_lse
 from oasis.model.attention.masked import pattern_mask
 from oasis.model.cost import uniform_kl
@@ -75,8 +76,10 @@ class HeadProbe:
         if call.layer is None:
             return None
         layer, grid = call.layer, call.grid
-        query, key, value = call.ordered()
-        same = all(x.data_ptr() == own.data_ptr() for x, own in ((query, call.query), (value, call.value)))
+        query, key, value, bias = call.for_kernels()
+        same = bias is None and all(
+            x.data_ptr() == own.data_ptr() for x, own in ((query, call.query), (value, call.value))
+        )
         same = same and query.device.type == "cpu"  # neither scaled, widened nor reordered
         query, key, value = (x.contiguous() for x in (query, key, value))  # which kernels read faster, to the same bits
         for name, tensor in (("query", query), ("key", key), ("value", value)):
@@ -86,15 +89,15 @@ class HeadProbe:
             self.beside(call)
         heads = range(query.shape[1]) if self.head_order is None else self.head_order[layer]
         text = query.shape[2] - grid.tokens
-        dense = attention_lse(query, key, value)
+        dense = attention_lse(query, key, value, bias and bias.of_queries(slice(None), query.dtype))
         video = slice(text, None)
         size = _norm_per_head(dense.out[:, :, video])
-        moments = attention_statistics(query, key, dense.lse, grid, self.queries)
+        moments = attention_statistics(query, key, dense.lse, grid, self.queries, bias)
         if text:
             masses = zip(heads, moments.text_mass.double().mean(dim=(0, 2)).tolist(), strict=True)
             self.text_rows += [{"layer": layer, "head": head, "text_mass": mass} for head, mass in masses]
         for pattern in (replace(pattern, text=text) for pattern in self.patterns):
-            local = pattern_lse(query, key, value, pattern, grid)
+            local = pattern_lse(query, key, value, pattern, grid, bias)
             kl = (dense.lse - local.lse)[:, :, video].double()
             if kl.min() < BUG_KL:
                 raise AssertionError(
@@ -102,7 +105,7 @@ class HeadProbe:
                 )
             error = _norm_per_head((dense.out - local.out)[:, :, video]) / size
             about = {"layer": layer, "pattern": pattern.name, "dtype": str(call.query.dtype).removeprefix("torch.")}
-            self._add(about, heads, kl.clamp_min(0), _kl_of_uniform_head(call, pattern), error, moments)
+            self._add(about, heads, kl.clamp_min(0), _kl_of_uniform_head(call, pattern, bias), error, moments)
         mass = moments.frame_mass.double().mean(0)
         for index, head in enumerate(heads):
             for dt in range(1 - grid.t, grid.t):
@@ -314,13 +317,21 @@ def _changes_of(model: nn.Module) -> int:
     return sum(0 if tensor.is_inference() else tensor._version for tensor in model.parameters())
 
 
-def _kl_of_uniform_head(call: AttentionCall, pattern: Pattern) -> float:
+def _kl_of_uniform_head(call: AttentionCall, pattern: Pattern, bias: Bias | None) -> float:
     """Return the KL of a head that looks alike at all tokens that it may see, such as those of earlier frames.
 
     Masks that hide the same keys from every query, such as padding behind a text, do not count.
     """
     if call.is_plain or (call.masks_keys_alone and not call.is_masked_text):
         return uniform_kl(pattern, call.grid)
+    if bias is not None:  # where all scores are 0, a log-sum-exp counts the keys
+        zeros, bias = (
+            torch.zeros(len(call.query), 1, call.query.shape[2], 8, device=call.query.device),
+            bias.visibility(),
+        )
+        everywhere = attention_lse(zeros, zeros, zeros, bias.of_queries(slice(None), zeros.dtype)).lse
+        within = pattern_lse(zeros, zeros, zeros, pattern, call.grid, bias).lse
+        return (everywhere.clamp(min=0) - within.clamp(min=0))[:, :, pattern.text :].mean().item()
     visible = call.in_order(call.scores(heads=[0]) > MASKED / 2)
     visible = call.in_order(visible.mT).mT[:, 0, pattern.text :]
     inside = visible & pattern_mask(pattern, call.grid, visible.device)[pattern.text :]

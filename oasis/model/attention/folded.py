@@ -10,7 +10,7 @@ from einops import rearrange, repeat
 from jaxtyping import Bool
 from torch import Tensor
 
-from oasis.model.attention import sdpa
+from oasis.model.attention import limits, sdpa
 from oasis.model.attention.masked import Heads
 from oasis.routing import Pattern
 from oasis.routing.grid import Grid
@@ -128,7 +128,13 @@ def concatenate_each(tuples: Sequence[tuple[Tensor, ...]], dim: int) -> tuple[Te
 
 def dense_attention(q: Tensor, k: Tensor, v: Tensor, mask: Tensor | None) -> tuple[Tensor]:
     """Attend to every key, or to those that the mask leaves."""
+    if q.device.type == "cuda" and not limits.is_within_limits(q, k, v):
+        return limits.attend_within_limits(_scaled_attention, q, k, v, mask)
     return (F.scaled_dot_product_attention(q, k, v, attn_mask=mask),)
+
+
+def _scaled_attention(q: Tensor, k: Tensor, v: Tensor, mask: Tensor | None, scale: float) -> tuple[Tensor]:
+    return (F.scaled_dot_product_attention(q, k, v, attn_mask=mask, scale=scale),)
 
 
 @torch.no_grad()

@@ -6,10 +6,12 @@ import numpy as np
 import torch
 import torch.nn.functional as F
 from einops import rearrange
-from jaxtyping import Bool, Float, Int
+from jaxtyping import Float, Int
 from torch import Tensor
 
-from oasis.model.attention.folded import attend_in_cells, concatenate_each
+from oasis.model.attention import limits
+from oasis.model.attention.biased import Bias, attend_in_biased_cells
+from oasis.model.attention.folded import concatenate_each
 from oasis.model.attention.masked import Heads
 from oasis.routing import Pattern
 from oasis.routing.grid import Grid
@@ -56,19 +58,16 @@ def attention_lse(
     q: Float[Tensor, "b heads n d"],
     k: Float[Tensor, "b heads m d"],
     v: Float[Tensor, "b heads m d"],
-    mask: Bool[Tensor, "n m"] | None = None,
+    mask: Tensor | None = None,
 ) -> AttentionWithLse:
     """Return attention and its log-sum-exp from the fused kernel of the device.
 
-    On the CPU (every dtype) it is the kernel that `scaled_dot_product_attention` takes, so `out` has the same bits. On
-    CUDA, 16-bit inputs without a mask take the flash kernel and float32 or a mask the memory-efficient one; float64,
-    which no fused kernel takes there, is written out in query blocks. Other devices raise ValueError.
+    `mask`: "n m" or "#b #heads #n m", which keys are seen, or what is added to their scores. On the CPU (every dtype)
+    the kernel is the one that `scaled_dot_product_attention` takes, so `out` has the same bits. On CUDA, 16-bit heads
+    up to 256 wide without a mask take the flash kernel and others the memory-efficient one; float64, which no fused
+    kernel takes there, is written out in query blocks. Other devices raise ValueError.
     """
-    bias = (
-        None
-        if mask is None
-        else torch.zeros(mask.shape, dtype=q.dtype, device=q.device).masked_fill_(~mask, -torch.inf)
-    )
+    bias = _additive(mask, q.dtype)
     if q.device.type == "cpu":
         out, lse = torch.ops.aten._scaled_dot_product_flash_attention_for_cpu(q, k, v, attn_mask=bias)
         return AttentionWithLse(out, lse)
@@ -76,18 +75,25 @@ def attention_lse(
         raise ValueError(f"no attention kernel with log-sum-exps for device {q.device.type!r}; allowed: cpu, cuda")
     if q.dtype == torch.float64:
         return attention_lse_plain(q, k, v, mask)
-    if bias is None and q.dtype in (torch.float16, torch.bfloat16):
-        # The kernel takes widths that are multiples of 8; zeros change no score, but the scale must stay the true one.
-        d = q.shape[-1]
-        q, k, v = (F.pad(x, (0, -d % 8)) for x in (q, k, v))
-        out, lse, *_ = torch.ops.aten._scaled_dot_product_flash_attention(q, k, v, scale=d**-0.5)
-        return AttentionWithLse(out[..., :d], lse)
+    return AttentionWithLse(*limits.attend_within_limits(_attend_on_cuda, q, k, v, bias))
+
+
+def _additive(mask: Tensor | None, dtype: torch.dtype) -> Tensor | None:
+    if mask is None or mask.dtype != torch.bool:
+        return mask
+    return torch.zeros(mask.shape, dtype=dtype, device=mask.device).masked_fill_(~mask, -torch.inf)
+
+
+def _attend_on_cuda(q: Tensor, k: Tensor, v: Tensor, bias: Tensor | None, scale: float) -> tuple[Tensor, Tensor]:
+    if bias is None and q.dtype in (torch.float16, torch.bfloat16) and q.shape[-1] <= limits.FLASH_WIDTH:
+        out, lse, *_ = torch.ops.aten._scaled_dot_product_flash_attention(q, k, v, scale=scale)
+        return out, lse
     if bias is not None:
         # The kernel reads the bias in aligned runs: rows are laid out in multiples of 16 and cut back to their length.
         m = bias.shape[-1]
-        bias = F.pad(bias, (0, -m % 16))[:, :m].expand(*q.shape[:2], -1, -1)
-    out, lse, *_ = torch.ops.aten._scaled_dot_product_efficient_attention(q, k, v, bias, True)
-    return AttentionWithLse(out, lse[..., : q.shape[2]])  # the kernel pads the queries' axis to a multiple of 32
+        bias = F.pad(bias, (0, -m % 16)).contiguous()[..., :m].expand(*q.shape[:3], m)
+    out, lse, *_ = torch.ops.aten._scaled_dot_product_efficient_attention(q, k, v, bias, True, scale=scale)
+    return out, lse[..., : q.shape[2]]  # the kernel pads the queries' axis to a multiple of 32
 
 
 @torch.no_grad()
@@ -95,21 +101,24 @@ def attention_lse_plain(
     q: Float[Tensor, "b heads n d"],
     k: Float[Tensor, "b heads m d"],
     v: Float[Tensor, "b heads m d"],
-    mask: Bool[Tensor, "n m"] | None = None,
+    mask: Tensor | None = None,
 ) -> AttentionWithLse:
     """Return the same as `attention_lse`, written out in query blocks: its specification."""
     blocks = []
+    bias = _additive(mask, q.dtype)
     for start in range(0, q.shape[2], PLAIN_ROWS):
         rows = slice(start, start + PLAIN_ROWS)
         scores = torch.einsum("bhid,bhjd->bhij", q[:, :, rows], k) / q.shape[-1] ** 0.5
-        if mask is not None:
-            scores.masked_fill_(~mask[rows], -torch.inf)
+        if bias is not None:
+            scores += bias.expand(*q.shape[:3], -1)[:, :, rows]
         lse = scores.logsumexp(-1)
         blocks.append((torch.einsum("bhij,bhjd->bhid", (scores - lse[..., None]).exp(), v), lse))
     return AttentionWithLse(*concatenate_each(blocks, dim=2))
 
 
-def pattern_lse(q: Heads, k: Heads, v: Heads, pattern: Pattern, grid: Grid) -> AttentionWithLse:
+def pattern_lse(
+    q: Heads, k: Heads, v: Heads, pattern: Pattern, grid: Grid, bias: Bias | None = None
+) -> AttentionWithLse:
     """Return the attention of all heads under one pattern, and the log-sum-exps over each query's key set.
 
     n counts the pattern's text tokens, which come first, and the grid's.
@@ -124,7 +133,8 @@ def pattern_lse(q: Heads, k: Heads, v: Heads, pattern: Pattern, grid: Grid) -> A
     outputs = []
     for start in range(0, q.shape[1], step):
         heads = slice(start, start + step)
-        outputs.append(attend_in_cells(attend_with_lse, q[:, heads], k[:, heads], v[:, heads], pattern, grid))
+        tensors = q[:, heads], k[:, heads], v[:, heads]
+        outputs.append(attend_in_biased_cells(attend_with_lse, *tensors, pattern, grid, bias and bias.of_heads(heads)))
     out, lse = concatenate_each(outputs, dim=1)
     return AttentionWithLse(out, rearrange(lse, "b heads n 1 -> b heads n"))
 
@@ -142,7 +152,12 @@ def sample_queries(grid: Grid, per_frame: int | None) -> Int[Tensor, "m"]:
 
 @torch.no_grad()
 def attention_statistics(
-    q: Heads, k: Heads, lse: Float[Tensor, "b heads n"], grid: Grid, queries: int | None = None
+    q: Heads,
+    k: Heads,
+    lse: Float[Tensor, "b heads n"],
+    grid: Grid,
+    queries: int | None = None,
+    bias: Bias | None = None,
 ) -> AttentionStatistics:
     """Return the exact statistics of attention at `queries` queries of each frame, by default at all.
 
@@ -163,10 +178,13 @@ def attention_statistics(
         distances = torch.cdist(
             positions[query_tokens[rows] % grid.frame], positions, compute_mode="donot_use_mm_for_euclid_dist"
         )
+        subtracted = lse[:, rows]
+        if bias is not None:
+            added = bias.of_queries(text + query_tokens[rows], precision)
+            subtracted = subtracted - added.expand(batch, width, -1, -1).flatten(0, 1)
         for heads in (slice(start, start + heads_at_once) for start in range(0, len(q), heads_at_once)):
-            log_p = torch.baddbmm(lse[heads, rows], q[heads, rows], k[heads].mT, beta=-1).clamp_(
-                min=LOWEST_LOG_PROBABILITY
-            )
+            log_p = torch.baddbmm(subtracted[heads], q[heads, rows], k[heads].mT, beta=-1)
+            log_p.clamp_(min=LOWEST_LOG_PROBABILITY)
             statistics[heads, rows] = _statistics_of_queries(log_p, query_tokens[rows], distances, grid)
 
     statistics = rearrange(statistics, "(b heads) n x -> b heads n x", b=batch, heads=width)

@@ -1,0 +1,38 @@
+"""What the fused attention kernels of CUDA take, and how any attention is brought within that."""
+
+from collections.abc import Callable
+
+import torch
+import torch.nn.functional as F
+from torch import Tensor
+
+WIDTH_STEP = 8
+"""Widths of heads must be multiples of this."""
+FLASH_WIDTH = 256
+"""The widest head of the flash kernel; the memory-efficient one takes all."""
+BATCH = 65_535
+"""Items of a batch, such as windows, that one launch can have."""
+ScaledAttention = Callable[[Tensor, Tensor, Tensor, Tensor | None, float], tuple[Tensor, ...]]
+"""Attention on q, k, v "b heads n d", a mask and a scale, which returns its output and perhaps more, each "b ..."."""
+
+
+def is_within_limits(q: Tensor, k: Tensor, v: Tensor) -> bool:
+    """Return whether fused kernels take these tensors as they are."""
+    return q.shape[-1] % WIDTH_STEP == 0 and len(q) <= BATCH and all(x.stride(-1) == 1 for x in (q, k, v))
+
+
+def attend_within_limits(
+    attention: ScaledAttention, q: Tensor, k: Tensor, v: Tensor, mask: Tensor | None
+) -> tuple[Tensor, ...]:
+    """Return what `attention` does, called on heads that zeros have widened and on parts of a large batch."""
+    width = q.shape[-1]
+    if not is_within_limits(q, k, v):
+        q, k, v = (F.pad(x, (0, -width % WIDTH_STEP)).contiguous() for x in (q, k, v))
+    by_item = mask is not None and mask.ndim == 4 and len(mask) > 1
+    parts = []
+    for start in range(0, len(q), BATCH):
+        items = slice(start, start + BATCH)
+        own_mask = mask[items] if mask is not None and by_item else mask
+        parts.append(attention(q[items], k[items], v[items], own_mask, width**-0.5))
+    out, *others = parts[0] if len(parts) == 1 else map(torch.cat, zip(*parts, strict=True))
+    return out[..., :width], *others
