@@ -14,7 +14,9 @@ import torch
 from torch import Tensor
 from torch.overrides import TorchFunctionMode
 
-from oasis.heads.sequences import Order
+from oasis.heads.axes import Step
+from oasis.heads.parts import Axis
+from oasis.heads.sequences import is_other_input
 
 OTHER_KERNELS = (
     "flash_attn.flash_attn_interface",
@@ -36,12 +38,12 @@ class Origin(NamedTuple):
     """Where the queries of an attention come from.
 
     `crosses`: they look at another sequence, such as a prompt, which may be as long. `follows`: they were computed from
-    the output of the layer before. `order`: that of their tokens.
+    the output of the layer before. `axis`: what their sequence consists of.
     """
 
     crosses: bool
     follows: bool
-    order: Order | None
+    axis: Axis
 
 
 class Mode(TorchFunctionMode):
@@ -84,14 +86,15 @@ class Mode(TorchFunctionMode):
                 known.put(tensor, True if descends else None)
         self.attended = False
         if output is not None:
-            self.watcher.axes.follow(function, args, named, given, made)
+            self.watcher.axes.follow(Step(function, args, named, given, made))
         return output
 
-    def _origin(self, query: Tensor, key: Tensor, as_read: Tensor) -> Origin:
+    def _origin(self, query: Tensor, key: Tensor, query_axis: int, key_axis: int) -> Origin:
+        """Return where queries come from; the two numbers say along which axes the tokens lie."""
         watcher = self.watcher
-        crosses = query in watcher.from_clip and key not in watcher.from_clip
-        order = watcher.axes.order_of(query) if as_read is query else None  # an einsum may have its tokens elsewhere
-        return Origin(crosses, query in watcher.from_layer, order)
+        queries, keys = watcher.axes.of(query)[query_axis], watcher.axes.of(key)[key_axis]
+        is_prompt = key not in watcher.from_clip or (is_other_input(keys) and not is_other_input(queries))
+        return Origin(query in watcher.from_clip and is_prompt, query in watcher.from_layer, queries)
 
     def attend(
         self,
@@ -110,7 +113,7 @@ class Mode(TorchFunctionMode):
             function, query, key, value, attn_mask, dropout_p, is_causal, scale=scale, enable_gqa=enable_gqa
         )
         facts: dict[str, Any] = {"mask": attn_mask, "causal": is_causal, "scale": scale or query.shape[-1] ** -0.5}
-        return self._show(query, key, value, call, self._origin(query, key, query), **facts)
+        return self._show(query, key, value, call, self._origin(query, key, -2, -2), **facts)
 
     def normalise(self, function: Callable[..., Tensor], scores: Tensor, *args: Any, **named: Any) -> Tensor:
         """Keep the scores of a softmax over the last product."""
@@ -132,14 +135,14 @@ class Mode(TorchFunctionMode):
         products = _products_of_einsum(*args) if function.__name__ == "einsum" else _products(*factors[-2:])
         if self.softmax is not None:
             query, key, origin, scores = self.softmax
-            for left, right, axes in products:
+            for left, right, axes, _ in products:
                 if left.shape[-2:] == scores.shape[-2:] and left.numel() == scores.numel():
                     self.softmax = None
                     return self._show(query, key, right, call, origin, axes, logits=scores, scale=1.0)
         factors = list(tensors_in(factors))[-2:]
-        for (left, right, axes), sides in zip(products, (factors, factors[::-1]), strict=False):
+        for (left, right, axes, tokens), sides in zip(products, (factors, factors[::-1]), strict=False):
             if axes == sorted(axes):
-                self.product = left, right.mT, self._origin(sides[0], sides[1], left)
+                self.product = left, right.mT, self._origin(sides[0], sides[1], *tokens)
         return call()
 
     def _show(
@@ -171,29 +174,12 @@ class Mode(TorchFunctionMode):
         with self:
             return _without_override(function)(*args, **named)
 
-    def join(self, function: Callable[..., Tensor], tensors: Sequence[Tensor], *args: Any, **named: Any) -> Tensor:
-        """Note how long the sequences are that a concatenation joins."""
-        output = function(tensors, *args, **named)
-        axis = named.get("dim", args[0] if args else 0) % output.ndim
-        if 0 < axis < output.ndim - 1:
-            # torch still joins an empty tensor of one axis to any other: caches of keys begin with one
-            self.watcher.sequences.join([tensor.shape[axis] for tensor in tensors if tensor.ndim == output.ndim])
-        return output
-
-    def reshape(self, function: Callable[..., Tensor], tensor: Tensor, *args: Any, **named: Any) -> Tensor:
-        """Note which axes are merged."""
-        output = function(tensor, *args, **named)
-        self.watcher.sequences.merge(tensor.shape, output.shape)
-        return output
-
 
 HANDLERS: Mapping[str, Callable[..., Any]] = {
     "scaled_dot_product_attention": Mode.attend,
     "softmax": Mode.normalise,
     **dict.fromkeys(("matmul", "__matmul__", "bmm", "baddbmm", "einsum"), Mode.multiply),
     "multi_head_attention_forward": Mode.project_and_attend,
-    **dict.fromkeys(("cat", "concat", "concatenate"), Mode.join),
-    **dict.fromkeys(("reshape", "view", "flatten"), Mode.reshape),
 }
 """Methods by the names of the torch functions that they stand in for."""
 
@@ -208,11 +194,15 @@ def tensors_in(values: Iterable[Any]) -> Iterator[Tensor]:
 
 
 class Product(NamedTuple):
-    """A matrix product, "... n i" by "... i m", and for each axis of the function's output which one of these it is."""
+    """A matrix product, "... n i" by "... i m", and for each axis of the function's output which one of these it is.
+
+    `tokens`: the axes n and m in the factors as the function got them.
+    """
 
     left: Tensor
     right: Tensor
     axes: list[int]
+    tokens: tuple[int, int] = (-2, -1)
 
 
 def _products(left: Tensor, right: Tensor) -> list[Product]:
@@ -244,6 +234,7 @@ def _products_of_einsum(equation: Any, *operands: Any) -> list[Product]:
                 torch.einsum(f"{letters}->{batch}{row}{inner}", left),
                 torch.einsum(f"{others}->{batch}{inner}{column}", right),
                 [f"{batch}{row}{column}".index(letter) for letter in output],
+                (letters.index(row), others.index(column)),
             )
         )
     return products

@@ -22,9 +22,11 @@ import torch
 from jaxtyping import Float
 from torch import Tensor, nn
 
+from oasis.heads.axes import Axes, ByTensor
 from oasis.heads.calls import AttentionCall, Contents, Observer, Tokens
 from oasis.heads.functions import Mode, Origin, tensors_in
-from oasis.heads.sequences import Axes, ByTensor, Sequences
+from oasis.heads.parts import Axis, order_of
+from oasis.heads.sequences import Sequences, is_other_input
 from oasis.routing.grid import Grid
 
 WRAPPERS = ("_orig_mod", "module", "_fsdp_wrapped_module")
@@ -130,11 +132,14 @@ class Watcher:
         """How many layers each module has had in this forward."""
         self.sizes: Counter[str] = Counter()
         """Heads and grids of all layers so far, in words."""
-        self.sequences, self.axes = Sequences(), Axes()
+        self.sequences = Sequences()
+        self.axes = Axes(self.sequences.note)
+        self.first_shape: Sequence[int] = ()
+        """That of the first tensor that the forward got."""
         self.lengths: set[int] = set()
         """Of the sequences whose tokens attended to each other."""
-        self.without_grid: dict[str, int] = {}
-        """Modules whose tokens attended to each other in this forward while their grid was not known, and how many."""
+        self.without_grid: dict[str, tuple[int, Axis]] = {}
+        """Modules whose tokens attended to each other in this forward on no known grid: how many, and their axis."""
         self.sorting: set[str] = set()
         """Modules that sort tokens before they attend."""
         self.before_changes: set[str] = set()
@@ -243,10 +248,12 @@ class Watcher:
         self.from_layer.clear()
         for tensor in next(filter(None, ([*tensors_in([x])] for x in self.arguments.values())), []):
             self.from_clip.put(tensor, True)
+            self.first_shape = tensor.shape
         if path == "" and not computes_gradients():
             self._begin_forward(self.arguments)
             self.blocks = None
             self.axes.clear()
+            self.sequences.begin_forward()
         self.axes.begin(tensors_in(self.arguments.values()))
 
     def _begin_forward(self, arguments: Mapping[str, Any]) -> None:
@@ -270,7 +277,7 @@ class Watcher:
         """Check a forward, or a part of one that a pipeline calls."""
         if path:
             if self.needed and self.tokens is None and self.without_grid and not self.seen:
-                (module, length), *_ = self.without_grid.items()
+                (module, (length, _)), *_ = self.without_grid.items()
                 raise ValueError(
                     f"this pipeline calls {path} and not the forward of {self.name}, which would show how the {length} "
                     f"tokens of {module} lie; " + self._remedy
@@ -278,10 +285,10 @@ class Watcher:
             return
         if not self.calls:
             raise ValueError(f"no attention was seen in {self.name}; kernels that torch does not call are not seen")
-        for module, length in self.without_grid.items():
+        for module, (length, axis) in self.without_grid.items():
             if module in self.sorting or self.layers is not None:
                 continue
-            if (tokens := self._tokens_of(length)) is not None:
+            if (tokens := self._tokens_of(module, axis, length)) is not None:
                 raise ValueError(
                     f"the grid of the {length} tokens of {module} became known only after it had attended; say it: "
                     f"tokens={tokens.contents}"
@@ -291,12 +298,12 @@ class Watcher:
 
     @property
     def _remedy(self) -> str:
-        named = f", and tokens= names {self.tokens.count}" if isinstance(self.tokens, Tokens) else ""
-        lengths = " and ".join(map(str, sorted(self.lengths)))
-        return (
-            'tokens= says what its sequences hold, such as "text" or {"text": 256, "video": (13, 30, 45)} '
-            f"(they have {lengths} tokens{named})" + "; order= says how the model sorts them" * bool(self.sorting)
-        )
+        counts = f"{' and '.join(map(str, sorted(self.lengths)))} seen"
+        if isinstance(self.tokens, Tokens):
+            counts = f"{self.tokens.count} tokens named, {counts}"
+        example = '"text" or {"text": 256, "video": (13, 30, 45)}'
+        order = "; order= says how the model sorts them" if self.sorting else ""
+        return f"tokens= says what its sequences hold, such as {example} ({counts}){order}"
 
     def _check_layers(self) -> None:
         """Raise ValueError unless every module of `layers` attended once, or was skipped after it had done so."""
@@ -305,6 +312,9 @@ class Watcher:
         # Guidance skips layers, and caches answer for those that have attended before.
         skipped = {name for name in names if not counts[name] and (not self.ran[name] or (name, 0) in self.numbers)}
         wrong = [name for name in names if counts[name] != 1 and name not in skipped]
+        if wrong and wrong[0] in self.without_grid:
+            count, _ = self.without_grid[wrong[0]]
+            raise ValueError(f"{wrong[0]} attends to {count} tokens that lie on no known grid; {self._remedy}")
         if wrong:
             raise ValueError(
                 f"{wrong[0]} attended {counts[wrong[0]]} times in one forward, not once ({len(wrong)} of {len(names)} "
@@ -370,27 +380,33 @@ class Watcher:
     def _tokens_for(self, path: str, query: Tensor, key: Tensor, origin: Origin) -> Tokens | None:
         """Return what lies in the sequence of a new layer, None unless it is a self-attention over a grid."""
         count = query.shape[-2]
-        if count != key.shape[-2] or (origin.crosses and self.layers is None):
+        if count != key.shape[-2]:
+            return None
+        is_named = self.layers is not None and path in self.layers
+        if not is_named and (origin.crosses or self._is_prompt(origin.axis, count)):
             return None
         self.lengths.add(count)
-        tokens = self._tokens_of(count)
-        if self.tokens is None and origin.order in ("row", "sorted"):
-            tokens = None
-        elif tokens is not None and origin.order == "row" and _axes_of(tokens.grid) > 1:
-            tokens = None  # such as all frames at one place, which may be as many as the tokens of a frame
-        if origin.order == "sorted":
+        order = order_of(origin.axis)
+        tokens = self._tokens_of(path, origin.axis, count)
+        is_flat = tokens is None or _axes_of(tokens.grid) < 2
+        if order == "sorted":
             self.sorting.add(path)
-        if tokens is None:
-            if origin.order != "row":
-                self.without_grid[path] = count
-        elif (
-            self.tokens is not None and origin.order == "sorted" and tokens.order is None and _axes_of(tokens.grid) > 1
-        ):
-            raise ValueError(
-                f"{path or self.name} sorts its {count} tokens before they attend, as into windows; order= says how, "
-                "such as (2, 8, 8) for windows of 2 frames, 8 rows and 8 columns"
-            )
+            if not is_flat and isinstance(self.tokens, Tokens) and self.tokens.order is None:
+                raise ValueError(
+                    f"{path or self.name} sorts its {count} tokens before they attend, as into windows; order= says "
+                    "how, such as (2, 8, 8) for windows of 2 frames, 8 rows and 8 columns"
+                )
+        if order == "row" and not is_flat:
+            return None  # such as all frames at one place, which may be as many as the tokens of a frame
+        if tokens is None and (order != "row" or is_named):
+            self.without_grid[path] = count, origin.axis
         return tokens
+
+    def _is_prompt(self, axis: Axis, count: int) -> bool:
+        """Return whether a sequence is that of another argument, though it may be as long as the video's."""
+        if isinstance(self.tokens, str) or not is_other_input(axis):
+            return False
+        return len(self.first_shape) > 3 or count in self.first_shape  # else the video may be that argument
 
     def _number_of(self, path: str, again: bool) -> int | None:
         """Return the number of a layer; those of a module that attends several times follow each other."""
@@ -435,7 +451,6 @@ class Watcher:
             tensors = {name: x.flatten(-4, -3) for name, x in tensors.items()}  # grouped queries have two axes of heads
         facts |= {name: _by_head(x, heads) for name, x in tensors.items()}
         query, key, value = (facts.pop(name) for name in ("query", "key", "value"))
-        self.sequences.head_sizes.add((query.shape[1], value.shape[3]))
         if key.shape[1] != query.shape[1]:  # grouped queries
             key, value = (x.repeat_interleave(query.shape[1] // x.shape[1], dim=1) for x in (key, value))
         if layer.number is not None and layer.tokens is not None:
@@ -444,12 +459,15 @@ class Watcher:
         place |= {"forward": self.forwards - 1, "step": self.step, "timestep": self.timestep}
         return AttentionCall(**place, query=query, key=key, value=value, **facts)
 
-    def _tokens_of(self, count: int) -> Tokens | None:
+    def _tokens_of(self, path: str, axis: Axis, count: int) -> Tokens | None:
         if isinstance(self.tokens, str):
             return Tokens.of({self.tokens: (1, 1, count)})
         if self.tokens is not None:
             return self.tokens if self.tokens.count == count else None
-        return self.sequences.tokens_of(count)
+        try:
+            return self.sequences.tokens_of(axis, count, rows=path in (self.layers or ()))
+        except ValueError as error:
+            raise ValueError(f"{path or self.name}: {error}; {self._remedy}") from error
 
 
 class Entrance:

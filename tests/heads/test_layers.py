@@ -17,8 +17,8 @@ from torch import Tensor, nn
 
 from oasis import adapters, heads
 from oasis.heads import pipelines
+from oasis.heads.parts import Part, regroup
 from oasis.heads.routed import weights_sha256
-from oasis.heads.sequences import Sequences
 from oasis.routing import FRAME, RoutingTable
 from oasis.routing.heads import read_heads
 
@@ -177,9 +177,8 @@ def test_a_grid_that_is_known_too_late_is_asked_for() -> None:
 
 
 def test_axes_that_were_cut_askew_are_no_grid() -> None:
-    sequences = Sequences()
-    sequences.merge((2, 18, 4), (3, 48))
-    assert sequences.tokens_of(48) is None
+    axes = [(Part((1, axis), length),) for axis, length in enumerate((2, 18, 4))]
+    assert regroup(axes, (3, 48)) == (None, None)
 
 
 class Wan(Blocks):

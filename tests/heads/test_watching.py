@@ -192,7 +192,7 @@ def test_what_cannot_be_watched_is_named() -> None:
     )
     model = Attention(WAYS["kernel"])
     refused(
-        r"0 layers .* \(they have 13 tokens, and tokens= names 12\)",
+        r"0 layers .* \(12 tokens named, 13 seen\)",
         model,
         change({(0, 0): FRAME}),
         tokens={"text": 4, "video": (2, 2, 2)},

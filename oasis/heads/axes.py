@@ -1,0 +1,315 @@
+"""Follows the axes of clips through the functions of a forward, so that it is known what a sequence consists of."""
+
+import itertools
+import weakref
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import Any, Generic, NamedTuple, TypeAlias, TypeVar
+
+import torch
+from torch import Tensor
+
+from oasis.heads import parts
+from oasis.heads.parts import PICKED, SIDES, Axis, Part, Role, certainty
+
+Value = TypeVar("Value")
+Shape: TypeAlias = tuple[Axis, ...]
+"""All axes of a tensor."""
+
+
+class ByTensor(Generic[Value]):
+    """What is known of tensors, by their identity, until they are freed."""
+
+    def __init__(self) -> None:
+        self._values: dict[int, tuple[weakref.ref[Tensor], Value]] = {}
+
+    def __contains__(self, tensor: Tensor) -> bool:
+        return self.get(tensor) is not None
+
+    def get(self, tensor: Tensor) -> Value | None:
+        """Return what is known of a tensor; identities of freed ones come again."""
+        known = self._values.get(id(tensor))
+        return known[1] if known is not None and known[0]() is tensor else None
+
+    def put(self, tensor: Tensor, value: Value | None) -> None:
+        """Note something of a tensor, or with None that nothing is known."""
+        if value is None:
+            self._values.pop(id(tensor), None)
+        else:
+            self._values[id(tensor)] = weakref.ref(tensor), value
+
+    def clear(self) -> None:
+        """Forget all tensors."""
+        self._values.clear()
+
+
+class Step(NamedTuple):
+    """A call of a torch function: its arguments, the tensors among them, and those that it made."""
+
+    function: Callable[..., Any]
+    args: Sequence[Any]
+    named: Mapping[str, Any]
+    given: Sequence[Tensor]
+    made: Sequence[Tensor]
+
+    def axis(self, position: int, ndim: int, default: int = 0) -> int:
+        """Return the axis that the argument at this position names, counted from the first."""
+        axis = self.args[position] if len(self.args) > position else self.named.get("dim", self.named.get("axis"))
+        return (axis if isinstance(axis, int) else default) % max(ndim, 1)
+
+
+class Axes:
+    """Knows what the axes of the tensors of a forward consist of.
+
+    Lengths alone do not say it: attention over 16 frames looks like that over 4 x 4 places, and 4 heads of 128 channels
+    like 512 tokens. `merged` is told of all axes that a change of shape or a concatenation makes.
+    """
+
+    def __init__(self, merged: Callable[[Shape], None] = lambda _: None) -> None:
+        self._axes = ByTensor[Shape]()
+        self._numbers = itertools.count(1)
+        self._merged = merged
+
+    def begin(self, tensors: Iterable[Tensor]) -> None:
+        """Take in what a forward gets, or a part of a model that a pipeline calls; the first is the video's."""
+        for number, tensor in enumerate(tensors):
+            if tensor in self._axes:
+                continue
+            is_clip = tensor.ndim == 5
+            clip = next(self._numbers) if is_clip else -next(self._numbers)
+            role: Role = "other input" if number and not is_clip else ""
+            self._axes.put(tensor, tuple((Part((clip, axis), n, role),) for axis, n in enumerate(tensor.shape)))
+
+    def clear(self) -> None:
+        """Forget all tensors."""
+        self._axes.clear()
+
+    def of(self, tensor: Tensor) -> Shape:
+        """Return the axes of a tensor."""
+        axes = self._axes.get(tensor)
+        return axes if axes is not None and len(axes) == tensor.ndim else (None,) * tensor.ndim
+
+    def follow(self, step: Step) -> None:
+        """Note the axes of the tensors that a function made of others."""
+        if not step.given or not step.made or step.given[0].is_nested:
+            return
+        name = getattr(step.function, "__name__", "").strip("_")
+        if step.function == torch.Tensor.mT.__get__:  # type: ignore[attr-defined]
+            name = "mT"
+        for tensor, axes in zip(step.made, _RULES.get(name, Axes._by_lengths)(self, step), strict=False):
+            self._axes.put(tensor, _fitting(axes, tensor))
+
+    def _unknown(self) -> tuple[int, int]:
+        """Return a new place for an axis of which nothing is known."""
+        return -next(self._numbers), 0
+
+    def _parts(self, axis: Axis, length: int) -> tuple[Part, ...]:
+        return (Part(self._unknown(), length),) if axis is None else axis
+
+    def _by_lengths(self, step: Step) -> list[Shape]:
+        """Functions without a rule keep the axes of their largest tensor, as far as lengths say so."""
+        known = [tensor for tensor in step.given if tensor in self._axes]
+        if not known:
+            return [(None,) * tensor.ndim for tensor in step.made]
+        source = max(known, key=torch.Tensor.numel)
+        return [_resized(self.of(source), source.shape, tensor.shape) for tensor in step.made]
+
+    def _like_first(self, step: Step) -> list[Shape]:
+        return [_resized(self.of(step.given[0]), step.given[0].shape, step.made[0].shape)]
+
+    def _side_by_side(self, step: Step) -> list[Shape]:
+        return [self._best_known(step.given, step.made[0].shape)]
+
+    def _best_known(self, tensors: Sequence[Tensor], shape: Sequence[int]) -> Shape:
+        """Return the axes of tensors that are broadcast to a shape."""
+        best: list[Axis] = [None] * len(shape)
+        for tensor in tensors:
+            axes = self.of(tensor)
+            for axis in range(-min(len(shape), len(axes)), 0):
+                if tensor.shape[axis] == shape[axis] and certainty(axes[axis]) > certainty(best[axis]):
+                    best[axis] = axes[axis]
+        return tuple(best)
+
+    def _reshaped(self, step: Step) -> list[Shape]:
+        source, made = step.given[0], step.made[0]
+        if source.numel() != made.numel() or not made.numel():  # read as another type, or empty
+            return self._like_first(step)
+        axes = parts.regroup([*map(self._parts, self.of(source), source.shape)], made.shape)
+        self._merged(axes)
+        return [axes]
+
+    def _permuted(self, step: Step) -> list[Shape]:
+        axes = self.of(step.given[0])
+        # Torch itself says where axes go, as each has a length of its own here.
+        lengths = torch.empty(tuple(range(2, len(axes) + 2)), device="meta")
+        named = {name: value for name, value in step.named.items() if name != "input"}
+        return [tuple(axes[length - 2] for length in step.function(lengths, *step.args[1:], **named).shape)]
+
+    def _convolved(self, step: Step) -> list[Shape]:
+        """A convolution says which axes are frames, rows and columns, unless one before it has."""
+        made, clip = step.made[0], next(self._numbers)
+        roles: tuple[Role, ...] = ("", "channels", "t", "h", "w") if made.ndim == 5 else ("t", "channels", "h", "w")
+        if made.ndim != len(roles):
+            return self._like_first(step)
+        axes = []
+        for number, (axis, role) in enumerate(zip(self._like_first(step)[0], roles, strict=True)):
+            is_known = role != "channels" and any(part.role in SIDES for part in axis or ())
+            axes.append(axis if is_known else (Part((clip, number), made.shape[number], role),))
+        return [tuple(axes)]
+
+    def _projected(self, step: Step) -> list[Shape]:
+        channels = Part(self._unknown(), step.made[0].shape[-1] if step.made[0].ndim else 1, "channels")
+        return [(*self.of(step.given[0])[:-1], (channels,))]
+
+    def _attended(self, step: Step) -> list[Shape]:
+        return [(*self.of(step.given[0])[:-1], self.of(step.given[2])[-1])]
+
+    def _multiplied(self, step: Step) -> list[Shape]:
+        """Rows of a matrix product are those of its left side, columns those of its right."""
+        left, right = step.given[-2:]
+        if min(left.ndim, right.ndim) < 2:
+            return self._by_lengths(step)
+        batch = self._best_known([left, right], step.made[0].shape)[:-2]
+        return [(*batch, self.of(left)[-2], self.of(right)[-1])]
+
+    def _summed_by_letters(self, step: Step) -> list[Shape]:
+        equation = step.args[0]
+        if not isinstance(equation, str) or "->" not in equation or "." in equation:
+            return self._by_lengths(step)
+        inputs, output = equation.replace(" ", "").split("->")
+        known: list[tuple[str, Axis]] = []
+        for letters, tensor in zip(inputs.split(","), step.given, strict=True):
+            known += zip(letters, self.of(tensor), strict=True)
+        return [tuple(max((axis for own, axis in known if own == letter), key=certainty) for letter in output)]
+
+    def _joined(self, step: Step) -> list[Shape]:
+        made = step.made[0]
+        along = step.axis(1, made.ndim)
+        # torch still joins an empty tensor of one axis to any other: caches of keys begin with one
+        tensors = [tensor for tensor in step.given if tensor.ndim == made.ndim]
+        pieces = [self._parts(self.of(tensor)[along], tensor.shape[along]) for tensor in tensors]
+        axes = self._best_known(tensors, made.shape)
+        axes = (*axes[:along], parts.join(pieces, self._unknown()), *axes[along + 1 :])
+        self._merged(axes)
+        return [axes]
+
+    def _stacked(self, step: Step) -> list[Shape]:
+        along = step.axis(1, step.made[0].ndim)
+        axes = self._best_known(step.given, step.given[0].shape)
+        return [(*axes[:along], None, *axes[along:])]
+
+    def _split(self, step: Step) -> list[Shape]:
+        axes = self.of(step.given[0])
+        along = step.axis(2, len(axes))
+        ends = [0, *itertools.accumulate(tensor.shape[along] for tensor in step.made)]
+        return [(*axes[:along], self._cut(axes[along], *pair), *axes[along + 1 :]) for pair in itertools.pairwise(ends)]
+
+    def _narrowed(self, step: Step) -> list[Shape]:
+        axes = self.of(step.given[0])
+        along = step.axis(1, len(axes))
+        start = int(step.args[2] if len(step.args) > 2 else step.named["start"]) % max(step.given[0].shape[along], 1)
+        return [(*axes[:along], self._cut(axes[along], start, start + step.made[0].shape[along]), *axes[along + 1 :])]
+
+    def _cut(self, axis: Axis, start: int, stop: int) -> Axis:
+        return None if axis is None or stop <= start else parts.cut(axis, start, stop, self._unknown())
+
+    def _without_axis(self, step: Step) -> list[Shape]:
+        axes = self.of(step.given[0])
+        gone = step.axis(1, len(axes))
+        return [axes[:gone] + axes[gone + 1 :]] * len(step.made)
+
+    def _picked(self, step: Step) -> list[Shape]:
+        source, made = step.given[0], step.made[0]
+        along = step.axis(2 if step.function.__name__ == "take_along_dim" else 1, source.ndim)
+        axes = self._like_first(step)[0]
+        if made.ndim != source.ndim or not axes:
+            return [axes]
+        return [(*axes[:along], (Part(PICKED, made.shape[along]),), *axes[along + 1 :])]
+
+    def _indexed(self, step: Step) -> list[Shape]:
+        source = step.given[0]
+        if source not in self._axes:
+            return [(None,) * step.made[0].ndim]
+        index = _for_every_axis(step.args[1], source.ndim)
+        if index is None:
+            return self._like_first(step)
+        axes: list[Axis] = []
+        before = iter(zip(self.of(source), source.shape, strict=True))
+        for each in index:
+            axis, length = ((), 1) if each is None else next(before)
+            if isinstance(each, slice):
+                start, stop, stride = each.indices(length)
+                axes.append(self._cut(axis, start, stop) if stride == 1 else None)
+            elif isinstance(each, Tensor):
+                axes.append((Part(PICKED, len(each)),))
+            elif each is None:
+                axes.append(axis)
+        return [tuple(axes)]
+
+
+def _for_every_axis(index: Any, ndim: int) -> list[Any] | None:
+    """Return an index with an entry for each axis; None unless it has numbers, slices, and one list at most."""
+    entries = list(index) if isinstance(index, tuple) else [index]
+    lists = [each for each in entries if each is not Ellipsis and not isinstance(each, int | slice | None)]
+    picks = all(isinstance(each, Tensor) and each.ndim == 1 and each.dtype == torch.long for each in lists)
+    if len(lists) > 1 or not picks or any(isinstance(each, bool) for each in entries):
+        return None
+    if any(
+        isinstance(each, slice) and isinstance(each.start, Tensor) | isinstance(each.stop, Tensor) for each in entries
+    ):
+        return None  # to read the number would wait for the device
+    missing = [slice(None)] * (ndim - sum(each is not None and each is not Ellipsis for each in entries))
+    place = next((number for number, each in enumerate(entries) if each is Ellipsis), len(entries))
+    return entries[:place] + missing + entries[place + 1 :]
+
+
+def _fitting(axes: Shape, tensor: Tensor) -> Shape | None:
+    """Return the axes that have the tensor's lengths, so that no rule can say what is not so; None if none is known."""
+    if tensor.is_nested or len(axes) != tensor.ndim:
+        return None
+    pairs = zip(axes, tensor.shape, strict=True)
+    fitting = tuple(axis if axis is not None and parts.length_of(axis) == length else None for axis, length in pairs)
+    return fitting if any(fitting) else None
+
+
+def _resized(axes: Shape, before: Sequence[int], after: Sequence[int]) -> Shape:
+    """Return the axes of a tensor of another shape that was made of this one, by their lengths."""
+    before, after = tuple(before), tuple(after)
+    if len(after) == len(before):
+        return tuple(_of_length(axis, length) for axis, length in zip(axes, after, strict=True))
+    if len(after) > len(before):
+        added = (None,) * (len(after) - len(before))
+        return axes + added if after[: len(before)] == before else added + axes
+    ways = [axes[:gone] + axes[gone + 1 :] for gone in range(len(axes)) if before[:gone] + before[gone + 1 :] == after]
+    if not ways:
+        return (None,) * len(after)
+    return tuple(first if first == last else None for first, last in zip(ways[0], ways[-1], strict=True))
+
+
+def _of_length(axis: Axis, length: int) -> Axis:
+    """Return an axis that may have been padded, pooled or enlarged: rows stay rows."""
+    if axis is None or parts.length_of(axis) == length:
+        return axis
+    is_side = len(axis) == 1 and axis[0].is_of_clip and axis[0].length > 1
+    return (axis[0]._replace(length=length),) if is_side else None
+
+
+_NAMES_BY_RULE: dict[Callable[[Axes, Step], list[Shape]], str] = {
+    Axes._like_first: "to type_as expand_as setitem",
+    Axes._side_by_side: "add radd iadd sub rsub isub mul rmul imul div truediv addcmul lerp where complex polar copy",
+    Axes._reshaped: "reshape view flatten unflatten squeeze unsqueeze view_as reshape_as",
+    Axes._permuted: "permute transpose swapaxes swapdims movedim moveaxis mT",
+    Axes._convolved: "conv2d conv3d conv_transpose2d conv_transpose3d",
+    Axes._projected: "linear linear_dynamic",
+    Axes._attended: "scaled_dot_product_attention",
+    Axes._multiplied: "matmul mm bmm addmm baddbmm",
+    Axes._summed_by_letters: "einsum",
+    Axes._joined: "cat concat concatenate",
+    Axes._stacked: "stack",
+    Axes._split: "split split_with_sizes chunk tensor_split",
+    Axes._narrowed: "narrow",
+    Axes._without_axis: "unbind select",
+    Axes._picked: "index_select gather take_along_dim",
+    Axes._indexed: "getitem",
+}
+_RULES = {name: rule for rule, names in _NAMES_BY_RULE.items() for name in names.split()}
+"""What torch's functions do to axes, by their names without underscores around them."""

@@ -1,0 +1,156 @@
+"""What an axis of a tensor consists of: parts of the axes of clips, which a model cuts, merges and joins."""
+
+import itertools
+import math
+from collections.abc import Iterator, Sequence
+from typing import Literal, NamedTuple, TypeAlias
+
+Order: TypeAlias = Literal["row", "raster", "sorted"]
+"""Of the tokens of a sequence: one axis of a clip, as frames at one place; several, one after the other; or tokens that
+were sorted, as into windows."""
+Role: TypeAlias = Literal["", "t", "h", "w", "channels", "other input"]
+"""What an axis counts, as far as a convolution, a linear layer or the arguments of a forward say it."""
+SIDES = ("t", "h", "w")
+PICKED = (0, 0)
+"""The place of tokens that were picked by their numbers."""
+
+
+class Part(NamedTuple):
+    """An axis of a clip, or a part of one. `place`: the clip, the axis, and the number of each cut; parts sort by it.
+
+    Below 0 are tensors of which nothing is known but the order of their tokens. `pieces`: the sequences that were
+    joined to make it.
+    """
+
+    place: tuple[int, ...]
+    length: int
+    role: Role = ""
+    pieces: tuple[tuple["Part", ...], ...] = ()
+
+    @property
+    def is_of_clip(self) -> bool:
+        """Whether it is known to be frames, rows or columns, or another axis of a clip that a forward got."""
+        return self.place[0] >= 0 and self.role != "channels"
+
+
+Axis: TypeAlias = tuple[Part, ...] | None
+"""What was merged into an axis, in order; None if that is not known."""
+
+
+def length_of(parts: Sequence[Part]) -> int:
+    """Return the length of an axis."""
+    return math.prod(part.length for part in parts)
+
+
+def pieces_of(parts: tuple[Part, ...]) -> tuple[tuple[Part, ...], ...]:
+    """Return the sequences that were joined in an axis; itself if none were."""
+    return parts[0].pieces if len(parts) == 1 and parts[0].pieces else (parts,)
+
+
+def certainty(axis: Axis) -> int:
+    """Return how much is known of an axis: of two that a function lays side by side, the better known one counts."""
+    if axis is None:
+        return 0
+    pieces = pieces_of(axis)
+    if any(part.is_of_clip for piece in pieces for part in piece):
+        return 6 if len(pieces) == 1 else 5
+    if any(len(piece) > 1 for piece in pieces):
+        return 4
+    return 3 if len(pieces) > 1 else 1 + any(part.role for part in axis)
+
+
+def order_of(axis: Axis) -> Order | None:
+    """Return the order of the tokens of an axis, None if it is not known; of joined ones, whether any are sorted."""
+    if not axis:
+        return None
+    if len(pieces := pieces_of(axis)) > 1:
+        return "sorted" if any(order_of(piece) == "sorted" for piece in pieces) else None
+    runs = [[part.place for part in run] for run in runs_of(axis)]
+    apart = len({run[0][:2] for run in runs}) < len(runs)  # other axes lie between the parts of one
+    roles = [part.role for part in axis if part.role in SIDES]
+    frames_inside = "t" in roles and roles[0] != "t"
+    if axis[0].place[0] < 0 and len(axis) == 1:
+        return None
+    if any(part.place[0] == PICKED[0] for part in axis) or apart or frames_inside:
+        return "sorted"
+    if any(run != sorted(run) for run in runs):
+        return "sorted"
+    if any(part.place[0] < 0 for part in axis):
+        return None
+    return "raster" if len(runs) > 1 else "row"
+
+
+def runs_of(parts: Sequence[Part]) -> Iterator[list[Part]]:
+    """Yield neighbours that were cut from one axis."""
+    return ([*run] for _, run in itertools.groupby(parts, key=lambda part: part.place[:2]))
+
+
+def regroup(axes: Sequence[tuple[Part, ...]], after: Sequence[int]) -> tuple[Axis, ...]:
+    """Return the axes after a change of shape, which merges neighbours and cuts others; None from where it is odd."""
+    left = [part for axis in axes for part in axis if part.length > 1]
+    found: list[Axis] = []
+    for length in after:
+        parts: list[Part] = []
+        while length > 1 and left:
+            part = left.pop(0)
+            if length % part.length and part.length % length:
+                return *found, *((None,) * (len(after) - len(found)))
+            if length % part.length:
+                left.insert(0, Part((*part.place, 1), part.length // length, part.role))
+                part = Part((*part.place, 0), length, part.role)
+            parts.append(part)
+            length //= part.length
+        found.append(_mended(parts))
+    return tuple(found)
+
+
+def _mended(parts: Sequence[Part]) -> tuple[Part, ...]:
+    """Return parts in which the two of a cut are one again, and rows or columns that channels enlarge are one, too.
+
+    Cuts of unknown axes stay: a model that gets flat tokens shows their grid by them.
+    """
+    if len(parts) == 2 and parts[0].role in ("h", "w") and parts[1].role == "channels":
+        return (parts[0]._replace(length=length_of(parts)),)
+    mended: list[Part] = []
+    for part in parts:
+        while mended and _are_halves(mended[-1], part):
+            part = Part(part.place[:-1], mended.pop().length * part.length, part.role)
+        mended.append(part)
+    return tuple(mended)
+
+
+def _are_halves(first: Part, second: Part) -> bool:
+    whole = second.place[:-1]
+    return whole[0] > 0 and len(whole) > 1 and (first.place, second.place) == ((*whole, 0), (*whole, 1))
+
+
+def join(axes: Sequence[tuple[Part, ...]], place: tuple[int, ...]) -> tuple[Part, ...]:
+    """Return the axis that a concatenation makes of some; frames behind frames are frames."""
+    pieces = tuple(piece for axis in axes for piece in pieces_of(axis) if length_of(piece))
+    if len(pieces) < 2:
+        return pieces[0] if pieces else ()
+    length = sum(map(length_of, pieces))
+    if all(len(piece) < 2 for piece in pieces):
+        for part in itertools.chain(*pieces):
+            if part.is_of_clip or part.role == "channels":
+                return (part._replace(length=length),)
+    return (Part(place, length, pieces=pieces),)
+
+
+def cut(parts: tuple[Part, ...], start: int, stop: int, place: tuple[int, ...]) -> tuple[Part, ...]:
+    """Return the range of an axis; `place` is for what is neither whole sequences nor whole frames."""
+    if stop - start == length_of(parts):
+        return parts
+    if len(pieces := pieces_of(parts)) > 1:
+        kept, offset = [], 0
+        for piece in pieces:
+            first, last = max(start - offset, 0), min(stop - offset, length_of(piece))
+            if first < last:
+                kept.append(cut(piece, first, last, place))
+            offset += length_of(piece)
+        return join(kept, place)
+    frame = length_of(parts[1:])
+    if not parts or start % frame or stop % frame or parts[0].pieces:
+        return (Part(place, stop - start),)
+    count = (stop - start) // frame
+    return parts[1:] if count == 1 else (parts[0]._replace(length=count), *parts[1:])

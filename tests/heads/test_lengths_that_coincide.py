@@ -1,0 +1,192 @@
+"""Sequences are known by where they come from: models, sizes and texts against attention by hand.
+
+Sizes have as many tokens as some model has channels; texts as many words as there are places, frames or tokens.
+"""
+
+import functools
+import itertools
+import math
+import re
+from collections.abc import Callable, Mapping
+from typing import Any
+
+import diffusers
+import pytest
+import torch
+import torch.nn.functional as F
+from little_transformers import TRANSFORMERS
+from torch import Tensor, nn
+
+from oasis import heads
+from oasis.routing.grid import Grid
+
+Size = tuple[int, int, int]
+NAMES = ["Wan", "SkyReelsV2", "CogVideoX", "HunyuanVideo", "MotifVideo", "LTXVideo", "Mochi", "EasyAnimate"]
+NAMES += ["Cosmos", "Kandinsky5"]
+SIZES: list[Size] = [(2, 3, 4), (2, 4, 4), (2, 2, 5), (4, 2, 2), (1, 4, 6), (3, 2, 2)]
+WORDS: dict[str, Callable[[Size], int]] = {
+    "frames": lambda size: size[0],
+    "places": lambda size: size[1] * size[2],
+    "tokens": math.prod,
+    "tokens and words are 32": lambda size: 32 - math.prod(size) or 32,
+}
+SELF_ATTENTION = r"(?<!refiner_)blocks\.\d+\.attn1?$|visual_transformer_blocks\.\d+\.self_attention$"
+
+
+def draw(*shape: int) -> Tensor:
+    return torch.randn(shape, generator=torch.Generator().manual_seed(1))
+
+
+@functools.cache
+def transformer(name: str) -> nn.Module:
+    sizes = TRANSFORMERS[f"{name}Transformer3DModel"][0]
+    more = {"use_rotary_positional_embeddings": True} if name == "CogVideoX" else {}  # for texts of any length
+    torch.manual_seed(0)
+    return getattr(diffusers, f"{name}Transformer3DModel")(**sizes, **more).eval()
+
+
+def arguments(name: str, size: Size, words: int) -> dict[str, Any]:
+    t, h, w = size
+    video = draw(2, 4, t, 2 * h, 2 * w)
+    given = {"hidden_states": video, "timestep": torch.tensor([400, 400]), "encoder_hidden_states": draw(2, words, 16)}
+    mask, pooled = {"encoder_attention_mask": torch.ones(2, words)}, {"pooled_projections": torch.ones(2, 8)}
+    places = {"visual_rope_pos": tuple(map(torch.arange, size)), "text_rope_pos": torch.arange(words)}
+    return given | {
+        "CogVideoX": {"hidden_states": video.transpose(1, 2)},
+        "HunyuanVideo": mask | pooled | {"guidance": torch.ones(2)},
+        "MotifVideo": mask,
+        "LTXVideo": mask | {"hidden_states": draw(2, t * h * w, 4), "num_frames": t, "height": h, "width": w},
+        "Mochi": {"encoder_attention_mask": torch.ones(2, words, dtype=torch.bool)},
+        "Cosmos": {"fps": 30, "padding_mask": torch.zeros(1, 1, 2 * h, 2 * w)},
+        "Kandinsky5": pooled | places | {"hidden_states": video.movedim(1, -1)},
+    }.get(name, {})
+
+
+def attention_by_hand(model: nn.Module, given: Mapping[str, Any], attends: str) -> list[Tensor]:
+    """Return the attention "b heads n n" of the modules whose names fit, from what torch's kernel gets."""
+    found: list[list[Tensor]] = []
+    inside, kernel = list[bool](), F.scaled_dot_product_attention
+
+    def listen(query: Tensor, key: Tensor, *args: Any, **named: Any) -> Tensor:
+        if inside:
+            found[-1].append((query @ key.mT / query.shape[-1] ** 0.5).softmax(-1))
+        return kernel(query, key, *args, **named)
+
+    def enter(*_: Any) -> None:
+        inside.append(True)
+        found.append([])
+
+    modules = [module for name, module in model.named_modules() if re.search(attends, name)]
+    hooks = [module.register_forward_pre_hook(enter) for module in modules]
+    hooks += [module.register_forward_hook(lambda *_: inside.clear()) for module in modules]
+    with pytest.MonkeyPatch.context() as patch, torch.no_grad():
+        patch.setattr(F, "scaled_dot_product_attention", listen)
+        model(**given)
+    for hook in hooks:
+        hook.remove()
+    return [torch.cat(items) for items in found]
+
+
+def shares_by_hand(attention: Tensor, size: Size, text_first: bool) -> list[float]:
+    """Return the attention inside the own frame, then inside the own window of 2x2, of every head; text is inside."""
+    count = math.prod(size)
+    words = attention.shape[-1] - count
+    t, y, x = torch.cartesian_prod(*map(torch.arange, size)).T
+    rows = attention[:, :, words:] if text_first else attention[:, :, :count]
+    shares = []
+    for cell in (t, y // 2 * 100 + x // 2):
+        inside = F.pad(cell[:, None] == cell, (words, 0) if text_first else (0, words), value=True)
+        shares += (rows * inside).sum(-1).mean(dim=(0, 2)).tolist()
+    return shares
+
+
+def measured(model: nn.Module, given: Mapping[str, Any], **said: Any) -> list[dict[str, Any]]:
+    table = heads.HeadTable(model, ("frame", "window-2x2"), queries=1)
+    with heads.watch(model, table, **said), torch.no_grad():
+        model(**given)
+    return table.rows
+
+
+def check(model: nn.Module, given: Mapping[str, Any], size: Size, attends: str, text_first: bool = False) -> None:
+    layers = attention_by_hand(model, given, attends)
+    expected = [share for attention in layers for share in shares_by_hand(attention, size, text_first)]
+    rows = measured(model, given)
+    assert {(row["T"], row["H"], row["W"]) for row in rows} == {size}
+    assert expected and [row["mass_mean"] for row in rows] == pytest.approx(expected, abs=1e-5)
+
+
+GRID = list(itertools.product(NAMES, SIZES, WORDS))
+
+
+@pytest.mark.parametrize(
+    ("name", "size", "words"),
+    [pytest.param(*case, marks=() if number % 7 == 0 else pytest.mark.slow) for number, case in enumerate(GRID)],
+    ids=str,
+)
+def test_shares_of_attention_are_those_by_hand(name: str, size: Size, words: str) -> None:
+    given = arguments(name, size, WORDS[words](size))
+    check(transformer(name), given, size, SELF_ATTENTION, text_first=name in ("CogVideoX", "EasyAnimate"))
+
+
+@pytest.mark.parametrize("name", ["Wan", "Kandinsky5"])
+def test_a_prompt_as_long_as_the_grid_that_was_named_is_no_layer(name: str) -> None:
+    model, given = transformer(name), arguments(name, (2, 3, 4), 24)
+    assert measured(model, given, tokens={"video": (2, 3, 4)}) == measured(model, given)
+
+
+def test_a_grid_that_was_named_wrongly_is_told() -> None:
+    with pytest.raises(ValueError, match=r"blocks.0.attn1 attends to 24 tokens .* \(36 tokens named, 24 seen\)"):
+        measured(transformer("Wan"), arguments("Wan", (2, 3, 4), 5), tokens={"video": (3, 3, 4)})
+
+
+def test_equal_numbers_of_tokens_in_one_forward_after_another() -> None:
+    model, calls = transformer("LTXVideo"), list[heads.AttentionCall]()
+    with heads.watch(model, calls.append), torch.no_grad():
+        for size in ((2, 3, 4), (2, 4, 3), (2, 3, 4)):
+            model(**arguments("LTXVideo", size, 5))
+    assert [call.grid for call in calls if call.layer == 0] == [Grid(2, 3, 4), Grid(2, 4, 3), Grid(2, 3, 4)]
+
+
+class Factorised(nn.Module):
+    """Attention within frames, then over the frames of each place; `hidden`: behind a kernel that is not seen."""
+
+    def __init__(self, hidden: bool = False, frames_last: bool = False) -> None:
+        super().__init__()
+        self.embed, self.hidden, self.frames_last = nn.Conv3d(4, 16, 1), hidden, frames_last
+        self.spatial, self.temporal = Attention(), Attention()
+
+    def forward(self, video: Tensor) -> Tensor:
+        x = self.embed(video)
+        if self.frames_last:
+            return self.spatial(x.permute(0, 3, 4, 2, 1).flatten(1, 3))
+        within, across = x.permute(0, 2, 3, 4, 1).flatten(2, 3).flatten(0, 1), x.permute(0, 3, 4, 2, 1).flatten(0, 2)
+        if self.hidden:
+            within, across = (torch.tensor(each.tolist()) for each in (within, across))
+        return self.spatial(within).sum() + self.temporal(across).sum()
+
+
+class Attention(nn.Module):
+    """Self-attention of two heads over "b n c"."""
+
+    def forward(self, x: Tensor) -> Tensor:
+        x = x.unflatten(2, (2, -1)).transpose(1, 2)
+        return F.scaled_dot_product_attention(x, x, x)
+
+
+@pytest.mark.parametrize("frames", [3, 16])
+def test_frames_at_one_place_are_no_picture_and_can_be_asked_for(frames: int) -> None:
+    model, given = Factorised(), {"video": draw(1, 4, frames, 4, 4)}
+    check(model, given, (1, 4, 4), "spatial")
+    assert {(row["T"], row["H"], row["W"]) for row in measured(model, given, layers=["temporal"])} == {(frames, 1, 1)}
+
+
+def test_where_tokens_are_lost_a_length_decides_only_if_it_fits_one_grid() -> None:
+    model = Factorised(hidden=True)
+    check(model, {"video": draw(1, 4, 3, 4, 4)}, (1, 4, 4), "spatial")
+    with pytest.raises(ValueError, match=r"spatial: its 16 tokens may be .*16x1x1.* was not seen; tokens= says"):
+        measured(model, {"video": draw(1, 4, 16, 4, 4)})
+
+
+def test_frames_that_lie_inside_of_places_are_not_taken_for_columns() -> None:
+    with pytest.raises(ValueError, match="order= says how the model sorts them"):
+        measured(Factorised(frames_last=True), {"video": draw(1, 4, 3, 4, 4)})
