@@ -3,10 +3,13 @@
 import argparse
 import json
 import sys
+import warnings
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import nullcontext
 from importlib import import_module
+from importlib.util import find_spec
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from oasis import __version__, files
 from oasis.cli.options import (
@@ -32,6 +35,11 @@ from oasis.routing.grid import Grid
 from oasis.runs.limits import available_cpus
 from oasis.runs.places import default_folder
 from oasis.studies.folders import command_of, refuse_other_commands
+
+if TYPE_CHECKING:
+    import pandas as pd
+
+    from oasis.routing.rules import Choices
 
 UNMEASURED_RULES = ("uniform", "random")
 """Routing rules that need no measured heads."""
@@ -78,9 +86,10 @@ def add(commands: Commands) -> None:
         --dense-layers INT  also write dense_layers.json: this many layers to keep dense, those that lose most if all
                             their heads are narrowed
     """)
-    add_command(commands, _plot).add_usage(
-        "folder FOLDER  folder that `oasis profile`, `harm`, `frontier` or `study` wrote"
-    )
+    add_command(commands, _plot).add_usage("""
+        folder PATH   heads.csv of any model; or a folder that `oasis profile`, `harm`, `frontier` or `study` wrote
+        --out PLACE   picture of a heads.csv: .png, .svg or .pdf (default: its name with .png)
+    """)
     add_command(commands, _flops).add_usage(f"""
         --model {COUNTED_PRESETS}=tiny  network to count
         --size TxHxW=33x180x320  frames, rows and columns of the input
@@ -132,26 +141,16 @@ def _profile(args: argparse.Namespace) -> None:
 def _route(args: argparse.Namespace) -> None:
     """Choose each head's pattern anew from measured statistics.
 
-    It reads heads.csv of `oasis profile` and writes routing.json.
+    It reads heads.csv of `oasis profile`, writes routing.json, and says how much of its attention each narrowed head
+    loses. The default rule meets a budget whatever that takes; threshold:tau=0.5 narrows only heads that can see less.
     """
     from oasis.routing import decide
-    from oasis.routing.rules import Choices
+    from oasis.routing.needs import Needs
 
     heads = decide.read_heads(args.heads_csv)
-    if args.harms and args.changes:
-        raise ValueError("--harms and --changes both say what to minimise; allowed: one of them")
-    allowed_statistics = (
-        decide.HARM_STATISTICS if args.harms else ("write_change",) if args.changes else decide.STATISTICS
-    )
-    statistic = args.statistic or allowed_statistics[0]
-    if statistic not in allowed_statistics:
-        raise ValueError(f"--statistic is {statistic!r}; allowed: {', '.join(allowed_statistics)}")
+    statistic = _statistic_of_arguments(args)
     if args.rule == "all":
-        if args.out or args.harms or args.changes or args.latency:
-            raise ValueError(
-                "--out, --harms, --changes and --latency have no meaning with --rule all, which compares by FLOPs"
-            )
-        print(decide.compare_rules(heads, statistic=statistic).to_string(index=False, float_format="{:.4f}".format))
+        _compare_rules(args, heads, statistic)
         return
     out = check_result_file(args.out or args.heads_csv.with_name("routing.json"), RoutingTable.load)
     dense_layers = out.with_name("dense_layers.json")
@@ -160,12 +159,7 @@ def _route(args: argparse.Namespace) -> None:
             dense_layers, lambda path: records.parse_file(path, lambda file: file.record(("dense_layers",)))
         )
     rule = decide.parse_rule(args.rule) if args.rule else None
-    measured = args.harms or args.changes
-    choices = Choices.of(heads, "kl_mean" if measured else statistic, files.sha256(args.heads_csv))
-    if measured:
-        choices = decide.with_measured_loss(choices, measured, statistic)
-    if args.latency:
-        choices = decide.with_seconds(choices, args.latency)
+    choices = _choices_of_arguments(args, heads, statistic)
     table = decide.route(choices, rule or decide.default_rule(choices))
     dense = args.dense_layers and decide.most_sensitive_layers(choices, args.dense_layers)
     _say_what_is_replaced(out, table)
@@ -174,10 +168,50 @@ def _route(args: argparse.Namespace) -> None:
     if args.latency:
         print(f"attention time   {table.rule['attention_seconds_ratio']:.4f} of dense")
     print(f"total {statistic}  {decide.total_loss(choices, table):.6g}")
-    print(out)
+    cost = Needs.of(heads).cost_of(table)
+    print(*cost.lines_by_layer(), *cost.sentences(), out, sep="\n")
     if dense:
         files.write_text(dense_layers, json.dumps({"dense_layers": dense}) + "\n")
         print(dense_layers)
+    if cost.warning:
+        warnings.warn(cost.warning, stacklevel=1)
+
+
+def _statistic_of_arguments(args: argparse.Namespace) -> str:
+    """Return the loss to minimise; ValueError if the files that are named do not have it."""
+    from oasis.routing import decide
+
+    if args.harms and args.changes:
+        raise ValueError("--harms and --changes both say what to minimise; allowed: one of them")
+    allowed: tuple[str, ...] = decide.STATISTICS
+    if args.harms or args.changes:
+        allowed = decide.HARM_STATISTICS if args.harms else ("write_change",)
+    statistic = args.statistic or allowed[0]
+    if statistic not in allowed:
+        raise ValueError(f"--statistic is {statistic!r}; allowed: {', '.join(allowed)}")
+    return statistic
+
+
+def _compare_rules(args: argparse.Namespace, heads: "pd.DataFrame", statistic: str) -> None:
+    from oasis.routing import decide
+
+    if args.out or args.harms or args.changes or args.latency:
+        raise ValueError(
+            "--out, --harms, --changes and --latency have no meaning with --rule all, which compares by FLOPs"
+        )
+    print(decide.compare_rules(heads, statistic=statistic).to_string(index=False, float_format="{:.4f}".format))
+
+
+def _choices_of_arguments(args: argparse.Namespace, heads: "pd.DataFrame", statistic: str) -> "Choices":
+    """Return what every head loses and costs, by heads.csv or by the files of `oasis harm`."""
+    from oasis.routing import decide
+    from oasis.routing.rules import Choices
+
+    measured = args.harms or args.changes
+    choices = Choices.of(heads, "kl_mean" if measured else statistic, files.sha256(args.heads_csv))
+    if measured:
+        choices = decide.with_measured_loss(choices, measured, statistic)
+    return decide.with_seconds(choices, args.latency) if args.latency else choices
 
 
 def _say_what_is_replaced(out: Path, table: RoutingTable) -> None:
@@ -190,7 +224,12 @@ def _say_what_is_replaced(out: Path, table: RoutingTable) -> None:
 
 
 def _plot(args: argparse.Namespace) -> None:
-    """Draw the pictures and pages of a profiled run, or of a whole study, again from their files."""
+    """Draw which heads need what from a heads.csv, or the pages of a run or study again."""
+    if args.folder.is_file():
+        _plot_table(args.folder, args.out or args.folder.with_suffix(".png"))
+        return
+    if args.out:
+        raise ValueError(f"--out names the picture of a table; allowed: with a file, such as {args.folder}/heads.csv")
     command = command_of(args.folder) or "profile"
     refuse_other_commands(args.folder, command)
     if command == "study":
@@ -204,6 +243,21 @@ def _plot(args: argparse.Namespace) -> None:
             f"{args.folder}: holds results of `oasis {command}`; allowed: those of profile, harm, frontier or study"
         )
     print(args.folder / "index.html")
+
+
+def _plot_table(heads_csv: Path, out: Path) -> None:
+    from oasis.routing.heads import read_heads
+    from oasis.routing.needs import Needs
+
+    needs = Needs.of(read_heads(heads_csv))
+    if find_spec("matplotlib") is None:
+        raise ValueError("a picture needs matplotlib: pip install matplotlib")
+    from oasis.report import head_map
+
+    files.check_file_or_folder(out, folder=False)
+    files.refuse_overwriting([out], [heads_csv], may_replace=head_map.is_head_map)
+    head_map.save(needs, out)
+    print(needs, out, sep="\n")
 
 
 def _print_routing(table: RoutingTable) -> None:

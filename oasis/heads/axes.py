@@ -69,15 +69,15 @@ class Axes:
         self._numbers = itertools.count(1)
         self._merged = merged
 
-    def begin(self, tensors: Iterable[Tensor]) -> None:
-        """Take in what a forward gets, or a part of a model that a pipeline calls; the first is the video's."""
-        for number, tensor in enumerate(tensors):
+    def begin(self, tensors: Iterable[Tensor], role: Role = "") -> None:
+        """Take in what a forward gets, or a part of a model that a pipeline calls; `role` is not for clips."""
+        for tensor in tensors:
             if tensor in self._axes:
                 continue
             is_clip = tensor.ndim == 5
             clip = next(self._numbers) if is_clip else -next(self._numbers)
-            role: Role = "other input" if number and not is_clip else ""
-            self._axes.put(tensor, tuple((Part((clip, axis), n, role),) for axis, n in enumerate(tensor.shape)))
+            own: Role = "" if is_clip else role
+            self._axes.put(tensor, tuple((Part((clip, axis), n, own),) for axis, n in enumerate(tensor.shape)))
 
     def clear(self) -> None:
         """Forget all tensors."""

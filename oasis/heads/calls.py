@@ -9,7 +9,7 @@ from typing import TypeAlias
 import torch
 import torch.nn.functional as F
 from jaxtyping import Bool, Float, Int
-from torch import Tensor
+from torch import Tensor, nn
 
 from oasis.model import attention
 from oasis.model.attention.biased import MASKED as MASKED
@@ -287,9 +287,40 @@ class AttentionCall:
 Observer = Callable[[AttentionCall], Tensor | None]
 """Sees an attention, and may return the output "b heads n e" that takes the place of the model's own.
 
-If it has an attribute `layers`, a forward must have so many. If `whole_layers` is true, it gets a layer that attends in
-parts, such as windows, as one call when it is through, and what it returns changes nothing.
+It may have three attributes:
+
+- `layers`: how many a forward must have at least.
+- `whole_layers`: if true, a layer that attends in parts, such as windows, comes as one call when it is through, and
+  what the observer returns changes nothing.
+- `begin_watch(model)`: is called before anything is seen, and raises ValueError if that model will not do.
 """
+
+
+class Together:
+    """Several observers of one run, each of which sees the model's own attention; one at most may answer a call."""
+
+    def __init__(self, observers: Sequence[Observer]) -> None:
+        if not isinstance(observers, list | tuple) or not observers or not all(map(callable, observers)):
+            raise ValueError(f"{observers!r} cannot observe; allowed: a function, a table, or a list of these")
+        kinds = {bool(getattr(observer, "whole_layers", False)) for observer in observers}
+        if len(kinds) > 1:
+            raise ValueError("tables and other observers cannot watch together; allowed: tables alone, or none")
+        self.observers = observers
+        self.whole_layers = kinds.pop()
+        self.layers = max(getattr(observer, "layers", 0) for observer in observers)
+
+    def begin_watch(self, model: nn.Module) -> None:
+        """Let every observer refuse the model."""
+        for observer in self.observers:
+            if (begin := getattr(observer, "begin_watch", None)) is not None:
+                begin(model)
+
+    def __call__(self, call: AttentionCall) -> Tensor | None:
+        """Show a call to all."""
+        outputs = [output for observer in self.observers if (output := observer(call)) is not None]
+        if len(outputs) > 1:
+            raise ValueError(f"{len(outputs)} observers change the output of {call.module}; allowed: one")
+        return outputs[0] if outputs else None
 
 
 def change(patterns: Mapping[tuple[int, int], Pattern], *, backend: str = "folded") -> Observer:

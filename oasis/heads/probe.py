@@ -3,8 +3,10 @@
 import warnings
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from importlib.util import find_spec
 from pathlib import Path
-from typing import Any, NamedTuple
+from types import ModuleType
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import numpy as np
 import pandas as pd
@@ -14,6 +16,7 @@ from torch import Tensor, nn
 
 from oasis import files
 from oasis.heads.calls import MASKED, AttentionCall, Observer
+from oasis.heads.notebook import html_of_needs
 from oasis.heads.routed import weights_sha256
 from oasis.heads.subjects import PATTERNS, Subject, parse_local_patterns
 from oasis.heads.watching import unwrap
@@ -24,7 +27,13 @@ from oasis.model.cost import uniform_kl
 from oasis.routing import Pattern
 from oasis.routing.grid import Grid
 from oasis.routing.heads import COLUMNS, DENSITY, check_heads
+from oasis.routing.needs import Needs
 
+if TYPE_CHECKING:
+    from matplotlib.figure import Figure
+
+PICTURES = (".png", ".svg", ".pdf", ".jpg", ".jpeg")
+"""Names that ask for a picture; the last two are refused, and get no CSV."""
 QUERIES = 48
 """Queries of each latent frame at which what no rule decides by is measured, unless another number is asked for."""
 BUG_KL = -1e-3
@@ -82,9 +91,7 @@ class HeadProbe:
         )
         same = same and query.device.type == "cpu"  # neither scaled, widened nor reordered
         query, key, value = (x.contiguous() for x in (query, key, value))  # which kernels read faster, to the same bits
-        for name, tensor in (("query", query), ("key", key), ("value", value)):
-            if not torch.isfinite(torch.stack(tensor.aminmax())).all():  # both are NaN if one value is
-                raise ValueError(f"layer {layer}: the {name} holds NaN or infinity; the statistics would mean nothing")
+        _refuse_not_finite(layer, query=query, key=key, value=value)
         if self.beside is not None:
             self.beside(call)
         heads = range(query.shape[1]) if self.head_order is None else self.head_order[layer]
@@ -106,11 +113,7 @@ class HeadProbe:
             error = _norm_per_head((dense.out - local.out)[:, :, video]) / size
             about = {"layer": layer, "pattern": pattern.name, "dtype": str(call.query.dtype).removeprefix("torch.")}
             self._add(about, heads, kl.clamp_min(0), _kl_of_uniform_head(call, pattern, bias), error, moments)
-        mass = moments.frame_mass.double().mean(0)
-        for index, head in enumerate(heads):
-            for dt in range(1 - grid.t, grid.t):
-                row = {"layer": layer, "head": head, "dt": dt, "mass": mass[index].diagonal(dt).mean().item()}
-                self.profile_rows.append(row)
+        self._add_offsets(layer, heads, moments.frame_mass.double().mean(0))
         self.tick()
         trains = any(x.requires_grad for x in (call.query, call.key, call.value))  # no gradient passes through here
         return dense.out if same and self.returns_output and not trains else None
@@ -118,6 +121,12 @@ class HeadProbe:
     def sorted(self, kind: str) -> list[dict[str, Any]]:
         """Return the rows of a kind by layer: layers need not run in the order of their numbers."""
         return sorted(getattr(self, f"{kind}_rows"), key=lambda row: row["layer"])
+
+    def _add_offsets(self, layer: int, heads: Sequence[int], mass: Float[Tensor, "heads t t"]) -> None:
+        for head, by_frame in zip(heads, mass.cpu(), strict=True):
+            for dt in range(1 - len(by_frame), len(by_frame)):
+                row = {"layer": layer, "head": head, "dt": dt, "mass": by_frame.diagonal(dt).mean().item()}
+                self.profile_rows.append(row)
 
     def _add(
         self, about: dict[str, Any], heads: Sequence[int], kl: Tensor, uniform: float, error: Tensor, moments: Any
@@ -144,6 +153,12 @@ class HeadProbe:
                     DENSITY: moments.density[:, index].double().mean().item(),
                 }
             )
+
+
+def _refuse_not_finite(layer: int, **tensors: Tensor) -> None:
+    for name, tensor in tensors.items():
+        if not torch.isfinite(torch.stack(tensor.aminmax())).all():  # both are NaN if one value is
+            raise ValueError(f"layer {layer}: the {name} holds NaN or infinity; the statistics would mean nothing")
 
 
 def measure_heads(
@@ -189,8 +204,10 @@ class HeadTable:
     Every forward counts as a clip, and of padded texts every text. `patterns`: names, or one text with commas between
     them. `weights`: see `route`. `queries`: see `HeadProbe`.
 
-    ValueError while the model runs if a layer has another number of heads or another grid than those before, which no
-    table can hold, or if the weights have changed.
+    Its text says how many heads can see less; in a notebook it shows which.
+
+    ValueError if other weights are watched than the model's, or these have changed; or if a layer has another number of
+    heads or another grid than those before, which no table can hold.
     """
 
     layers = 1  # at least, see `Observer`
@@ -208,7 +225,7 @@ class HeadTable:
         self.patterns, self.queries = parse_local_patterns(names), queries
         self.model, self.weights = unwrap(model), weights
         self.columns = {"model": type(self.model).__name__, "weights_sha256": weights_sha256(model, weights)}
-        self.changes = _changes_of(self.model)
+        self.changes, self.places = _changes_of(self.model), _places_of(self.model)
         self.rows: list[dict[str, Any]] = []
         self.first: tuple[str, int, Grid] | None = None
         """Module, heads and grid of the first layer."""
@@ -216,10 +233,28 @@ class HeadTable:
         self.forward: tuple[int, set[int]] = (-1, set())
         """The number that `watch` gave to the last forward, and its layers so far."""
 
+        self.path = ""
+        """The name of the table's model inside the one that is watched."""
+
+    def begin_watch(self, watched: nn.Module) -> None:
+        """Raise ValueError unless a model is the table's, a part of it, holds it, or has equal weights."""
+        self.path = next((path for path, module in watched.named_modules() if module is self.model), "")
+        if self.path or any(module is watched for module in self.model.modules()):
+            places = _places_of(self.model)  # tensors that were replaced count no changes
+            self._check_weights(always=places != self.places)
+            self.places = places
+        elif (found := weights_sha256(watched)) != (own := self.columns["weights_sha256"]):
+            raise ValueError(
+                f"the table is for the {self.columns['model']} of weights {own[:12]}, the {type(watched).__name__} "
+                f"that is watched has {found[:12]}; begin a table for each model"
+            )
+
     def __call__(self, call: AttentionCall) -> None:
         """Add the rows of one layer."""
         if call.layer is None:
             return
+        if self.path and not f"{call.module}.".startswith(f"{self.path}."):
+            raise ValueError(f"{call.module} is no part of {self.path}, which the table is for; watch that alone")
         if call.forward != self.forward[0] or call.layer in self.forward[1]:  # every `watch` counts its own from 0
             self.forward, self.forwards = (call.forward, set()), self.forwards + 1
             self._check_weights()
@@ -237,6 +272,8 @@ class HeadTable:
         self.first = self.first or (call.module, heads, grid)
         module, others, known = self.first
         pairs = {"numbers of heads": (others, heads), "grids": (known, known if call.is_masked_text else grid)}
+        if module == call.module and self.forwards > 1 and len(self.forward[1]) == 1 and len({*pairs["grids"]}) > 1:
+            raise ValueError(f"the table has a grid of {known}, this forward of {grid}; begin a table for each size")
         for what, (one, other) in pairs.items():
             if one != other:
                 raise ValueError(
@@ -244,8 +281,8 @@ class HeadTable:
                     "layers= of heads.watch names those that are alike"
                 )
 
-    def _check_weights(self) -> None:
-        if (changes := _changes_of(self.model)) != self.changes:
+    def _check_weights(self, always: bool = False) -> None:
+        if (changes := _changes_of(self.model)) != self.changes or always:
             self.changes = changes
             if weights_sha256(self.model, self.weights) != self.columns["weights_sha256"]:
                 raise ValueError(
@@ -253,23 +290,61 @@ class HeadTable:
                     "begin one for each of its states"
                 )
 
-    def save(self, path: Path | str) -> None:
-        """Write the table; ValueError if it is not whole, as when no tokens on a grid were seen.
+    def dataframe(self) -> pd.DataFrame:
+        """Return the rows of heads.csv; ValueError if they are not whole, as when no tokens on a grid were seen.
 
         Forwards in which guidance or a cache skipped layers are left out, with a warning.
         """
+        if not self.rows:
+            raise ValueError("the table has no rows; let the model run within `with heads.watch(model, table):`")
         heads = pd.DataFrame(self.rows, columns=[*COLUMNS, DENSITY])
-        if not heads.empty:
-            layers = heads.groupby("clip", sort=False)["layer"].nunique()
-            if (short := layers[layers < heads["layer"].nunique()]).size:
-                warnings.warn(
-                    f"{len(short)} of {len(layers)} forwards are left out, because layers were skipped in them: "
-                    f"{', '.join(short.index[:3])}{', ...' if len(short) > 3 else ''}",
-                    stacklevel=2,
-                )
-                heads = heads[~heads["clip"].isin(short.index)]
+        layers = heads.groupby("clip", sort=False)["layer"].nunique()
+        if (short := layers[layers < heads["layer"].nunique()]).size:
+            warnings.warn(
+                f"{len(short)} of {len(layers)} forwards are left out, because layers were skipped in them: "
+                f"{', '.join(short.index[:3])}{', ...' if len(short) > 3 else ''}",
+                stacklevel=3,
+            )
+            heads = heads[~heads["clip"].isin(short.index)]
         check_heads(heads)
-        files.write_csv(Path(path), heads, 9)
+        return heads
+
+    def save(self, path: Path | str) -> None:
+        """Write `dataframe` as heads.csv, or to a name that ends in .png, .svg or .pdf what `draw` returns.
+
+        The folder is made if need be.
+        """
+        path, heads = Path(path), self.dataframe()
+        if path.suffix.lower() in PICTURES:
+            _head_map().save(Needs.of(heads), path)
+        else:
+            path.parent.mkdir(parents=True, exist_ok=True)
+            files.write_csv(path, heads, 9)
+
+    def draw(self) -> "Figure":
+        """Return a figure of matplotlib: which heads, in which layer, need which pattern."""
+        return _head_map().draw(Needs.of(self.dataframe()))
+
+    def __repr__(self) -> str:
+        try:
+            return str(Needs.of(self.dataframe()))
+        except ValueError as error:
+            return f"HeadTable of {self.columns['model']}: {error}"
+
+    def _repr_html_(self) -> str | None:
+        try:
+            return html_of_needs(Needs.of(self.dataframe()))
+        except ValueError:
+            return None  # a notebook then shows the text, which says why
+
+
+def _head_map() -> ModuleType:
+    """Return the module that draws; ValueError without matplotlib, which the light package lacks."""
+    if find_spec("matplotlib") is None:
+        raise ValueError("a picture needs matplotlib: pip install matplotlib; heads.csv can be saved without it")
+    from oasis.report import head_map
+
+    return head_map
 
 
 @dataclass
@@ -315,6 +390,11 @@ def attention_maps(
 def _changes_of(model: nn.Module) -> int:
     """Return how often torch has written into a model's parameters, as far as it counts."""
     return sum(0 if tensor.is_inference() else tensor._version for tensor in model.parameters())
+
+
+def _places_of(model: nn.Module) -> list[int]:
+    """Return the identities of a model's parameters."""
+    return [id(tensor) for tensor in model.parameters()]
 
 
 def _kl_of_uniform_head(call: AttentionCall, pattern: Pattern, bias: Bias | None) -> float:

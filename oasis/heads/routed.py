@@ -1,9 +1,10 @@
 """Run a model with a routing table: every head of its self-attention attends by its own pattern, until `unroute`."""
 
 import importlib
+import itertools
 import logging
 import warnings
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 
 import torch
@@ -131,7 +132,7 @@ def weights_sha256(model: nn.Module, weights: Path | str | None = None) -> str:
 
 def state_of(model: nn.Module) -> dict[str, Tensor]:
     """Return the tensors of a model by name, wherever offloading keeps them; ValueError if that is not known."""
-    state = model.state_dict()
+    state = dict(itertools.chain.from_iterable(itertools.starmap(_plain_tensors, model.state_dict().items())))
     for name, tensor in state.items():
         if tensor.is_meta:
             path, _, own = name.rpartition(".")
@@ -144,6 +145,22 @@ def state_of(model: nn.Module) -> dict[str, Tensor]:
                 )
             state[name] = next(filter(None, kept))[own]
     return {name.replace("_orig_mod.", ""): tensor for name, tensor in state.items()}  # of compiled blocks
+
+
+def _plain_tensors(name: str, entry: object) -> Iterator[tuple[str, Tensor]]:
+    """Yield the tensors in an entry of a state: quantised layers keep tuples, types, and tensors of their own kinds."""
+    if isinstance(entry, tuple | list):
+        for number, each in enumerate(entry):
+            yield from _plain_tensors(f"{name}.{number}", each)
+    elif isinstance(entry, Tensor) and hasattr(entry, "__tensor_flatten__") and not entry.is_meta:  # as of torchao
+        for inner in entry.__tensor_flatten__()[0]:
+            yield from _plain_tensors(f"{name}.{inner}", getattr(entry, inner))
+    elif isinstance(entry, Tensor) and entry.is_quantized:
+        yield name, entry.int_repr()
+        by_tensor = entry.qscheme() in (torch.per_tensor_affine, torch.per_tensor_symmetric)
+        yield f"{name}.scale", torch.tensor(entry.q_scale()) if by_tensor else entry.q_per_channel_scales()
+    elif isinstance(entry, Tensor):
+        yield name, entry
 
 
 def _different_tensor(state: Mapping[str, Tensor], path: Path) -> str | None:

@@ -9,7 +9,6 @@ import contextlib
 import functools
 import inspect
 import logging
-import math
 import sys
 import types
 from collections import Counter
@@ -19,12 +18,12 @@ from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
 import torch
-from jaxtyping import Float
 from torch import Tensor, nn
 
 from oasis.heads.axes import Axes, ByTensor
-from oasis.heads.calls import AttentionCall, Contents, Observer, Tokens
+from oasis.heads.calls import AttentionCall, Contents, Observer, Together, Tokens
 from oasis.heads.functions import Mode, Origin, tensors_in
+from oasis.heads.layouts import SLICES, Facts, by_head, heads_of, join_parts
 from oasis.heads.parts import Axis, order_of
 from oasis.heads.sequences import Sequences, is_other_input
 from oasis.routing.grid import Grid
@@ -37,17 +36,13 @@ EMBEDDED_TIMES = ("temb", "t_mod", "t_emb", "time_emb", "e")
 """What blocks call that which a pipeline has made of the timestep before it calls them."""
 NUMBERED_BY_NAME = ("WanTransformer3DModel", "WanVACETransformer3DModel", "CogVideoXTransformer3DModel")
 """Classes of diffusers whose layers have the order of their names, as in stored tables; VACE runs them in another."""
-SLICES = (
-    "{} attends to parts of its heads one after the other, so heads cannot be told apart; disable attention slicing "
-    "(pipe.disable_attention_slicing())"
-)
 logger = logging.getLogger("oasis")
 
 
 @contextlib.contextmanager
 def watch(
     model: nn.Module,
-    observe: Observer,
+    observe: Observer | Sequence[Observer],
     *,
     tokens: Contents | None = None,
     layers: Sequence[str] | None = None,
@@ -55,17 +50,19 @@ def watch(
 ) -> Iterator["Watcher"]:
     """Show `observe` every attention of a model within the `with` block; `str` of what it gives says what was seen.
 
-    As long as it returns None, outputs keep their bits (but for the last one where `nn.MultiheadAttention` leaves its
-    fused path). Compiled models run uncompiled. `tokens`: what lies in the sequence of a self-attention, in order, as
-    {"text": 256, "video": (13, 30, 45)}; by default it is worked out. Where it is text or sound alone, of any length,
-    say "text". `order`: where a model sorts the tokens of the grid, their numbers in the order of the sequence, or
-    (frames, rows, columns) of the windows into which it sorts them. `layers`: the modules that are layers 0, 1, ... and
-    must each attend once in a forward; by default in the order of their calls.
+    `observe` is an `Observer`, or a list of them. As long as it returns None, outputs keep their bits (but for the last
+    one where `nn.MultiheadAttention` leaves its fused path). Compiled models run uncompiled.
+
+    `tokens`: what lies in the sequence of a self-attention, in order, as {"text": 256, "video": (13, 30, 45)}; by
+    default it is worked out. Where it is text or sound alone, of any length, say "text". `order`: where a model sorts
+    the tokens of the grid, their numbers in the order of the sequence, or (frames, rows, columns) of the windows into
+    which it sorts them. `layers`: the modules that are layers 0, 1, ... and must each attend once in a forward; by
+    default in the order of their calls.
 
     ValueError if the model attends by a kernel of another package, which it names, not at all, or in fewer layers than
     `observe` has to see.
     """
-    watcher = Watcher(model, observe, tokens, layers, order)
+    watcher = Watcher(model, observe if callable(observe) else Together(observe), tokens, layers, order)
     watcher.start()
     try:
         yield watcher
@@ -165,6 +162,8 @@ class Watcher:
             raise ValueError(f"this {self.name} is routed or watched already; oasis.adapters.unroute it first")
         if any(isinstance(module, torch.jit.ScriptModule) for module in self.model.modules()):
             raise ValueError(f"this {self.name} is compiled by torch.jit, which shows no calls; load it as Python code")
+        if (begin := getattr(self.observe, "begin_watch", None)) is not None:
+            begin(self.model)
         self.active = True
         self._undo.callback(setattr, self, "active", False)
         # The compiler is slow to import, and a model that is compiled has done so.
@@ -246,7 +245,8 @@ class Watcher:
         self.arguments = {**forward.bind_partial(module, *args, **named).arguments, **named}
         self.from_clip.clear()
         self.from_layer.clear()
-        for tensor in next(filter(None, ([*tensors_in([x])] for x in self.arguments.values())), []):
+        first: list[Tensor] = next(filter(None, ([*tensors_in([x])] for x in self.arguments.values())), [])
+        for tensor in first:
             self.from_clip.put(tensor, True)
             self.first_shape = tensor.shape
         if path == "" and not computes_gradients():
@@ -254,7 +254,8 @@ class Watcher:
             self.blocks = None
             self.axes.clear()
             self.sequences.begin_forward()
-        self.axes.begin(tensors_in(self.arguments.values()))
+        self.axes.begin(first)
+        self.axes.begin(tensors_in(self.arguments.values()), "other input")
 
     def _begin_forward(self, arguments: Mapping[str, Any]) -> None:
         # Some call a number of frames `t`.
@@ -343,26 +344,33 @@ class Watcher:
         again = computes_gradients()  # a layer runs once more, because a checkpoint kept nothing of it
         if self.running[0].path and not again:
             self._go_on()
-        running, site, last = self.running[-1], _lines_of_code(), self.last
-        part = last is not None and running is last.running and site == last.site and not origin.follows
-        if last is None or not part:
-            self._finish_layer()
-            self.from_layer.clear()
-            tokens = self._tokens_for(running.path, query, key, origin)
-            layer = None if tokens is None else self._number_of(running.path, again)
-            self.last = last = Layer(running, site, layer, tokens)
+        running = self.running[-1]
+        layer, goes_on = self._layer_of(query, key, origin, again)
         facts |= {"query": query, "key": key, "value": value, "compute": compute}
-        if last.number is not None and getattr(self.observe, "whole_layers", False):
+        if layer.number is not None and getattr(self.observe, "whole_layers", False):
             if not again:
-                last.parts.append(facts)
+                layer.parts.append(facts)
             return None
-        heads = _heads_of(running.module)
-        if last.number is not None and (len(query) % heads if query.ndim == 3 else part and query.shape[-3] < heads):
+        heads = heads_of(running.module)
+        is_slice = len(query) % heads > 0 if query.ndim == 3 else goes_on and query.shape[-3] < heads
+        if layer.number is not None and is_slice:
             raise ValueError(SLICES.format(running.path or self.name))
-        output = self.observe(self._make_call(last, facts))
+        output = self.observe(self._make_call(layer, facts))
         if output is not None:
             self.before_changes.update(running.called)
         return output
+
+    def _layer_of(self, query: Tensor, key: Tensor, origin: Origin, again: bool) -> tuple[Layer, bool]:
+        """Return the layer of a call, and whether it has attended before, as to another window."""
+        running, site, last = self.running[-1], _lines_of_code(), self.last
+        if last is not None and running is last.running and site == last.site and not origin.follows:
+            return last, True
+        self._finish_layer()
+        self.from_layer.clear()
+        tokens = self._tokens_for(running.path, query, key, origin)
+        number = None if tokens is None else self._number_of(running.path, again)
+        self.last = Layer(running, site, number, tokens)
+        return self.last, False
 
     def _go_on(self) -> None:
         """Begin another forward if a part of the model attends that has done so."""
@@ -388,15 +396,15 @@ class Watcher:
         self.lengths.add(count)
         order = order_of(origin.axis)
         tokens = self._tokens_of(path, origin.axis, count)
-        is_flat = tokens is None or _axes_of(tokens.grid) < 2
+        has_sides = tokens is not None and _axes_of(tokens.grid) > 1
         if order == "sorted":
             self.sorting.add(path)
-            if not is_flat and isinstance(self.tokens, Tokens) and self.tokens.order is None:
-                raise ValueError(
-                    f"{path or self.name} sorts its {count} tokens before they attend, as into windows; order= says "
-                    "how, such as (2, 8, 8) for windows of 2 frames, 8 rows and 8 columns"
-                )
-        if order == "row" and not is_flat:
+        if order == "sorted" and has_sides and isinstance(self.tokens, Tokens) and self.tokens.order is None:
+            raise ValueError(
+                f"{path or self.name} sorts its {count} tokens before they attend, as into windows; order= says how, "
+                "such as (2, 8, 8) for windows of 2 frames, 8 rows and 8 columns"
+            )
+        if order == "row" and has_sides:
             return None  # such as all frames at one place, which may be as many as the tokens of a frame
         if tokens is None and (order != "row" or is_named):
             self.without_grid[path] = count, origin.axis
@@ -438,26 +446,23 @@ class Watcher:
         """Show the layer that attended last to an observer that waits for all its parts."""
         last, self.last = self.last, None
         if last is not None and last.parts:
-            self.observe(self._make_call(last, _join(last)).in_raster())
+            facts = join_parts(last.parts, heads_of(last.running.module), last.running.path or "the model")
+            self.observe(self._make_call(last, facts).in_raster())
 
-    def _make_call(self, layer: Layer, facts: dict[str, Any]) -> AttentionCall:
+    def _make_call(self, layer: Layer, facts: Facts) -> AttentionCall:
         """Return an attention as observers know it."""
-        heads = _heads_of(layer.running.module)
-        query, key = facts["query"], facts["key"]
-        if (mask := facts.get("mask")) is not None and mask.ndim > 2 and query.ndim != 4:
-            facts["mask"] = _by_head(mask.expand(*query.shape[:-1], key.shape[-2]), heads)
-        tensors = {name: facts.pop(name) for name in ("query", "key", "value", "logits") if name in facts}
-        if query.ndim > 4 and (math.prod(query.shape[-4:-2]) == heads or key.shape[-3] < query.shape[-3]):
-            tensors = {name: x.flatten(-4, -3) for name, x in tensors.items()}  # grouped queries have two axes of heads
-        facts |= {name: _by_head(x, heads) for name, x in tensors.items()}
-        query, key, value = (facts.pop(name) for name in ("query", "key", "value"))
-        if key.shape[1] != query.shape[1]:  # grouped queries
-            key, value = (x.repeat_interleave(query.shape[1] // x.shape[1], dim=1) for x in (key, value))
+        facts = by_head(facts, heads_of(layer.running.module))
         if layer.number is not None and layer.tokens is not None:
-            self.sizes[f"{query.shape[1]} heads over {layer.tokens.grid}"] += 1
-        place: dict[str, Any] = {"module": layer.running.path, "layer": layer.number, "tokens": layer.tokens}
-        place |= {"forward": self.forwards - 1, "step": self.step, "timestep": self.timestep}
-        return AttentionCall(**place, query=query, key=key, value=value, **facts)
+            self.sizes[f"{facts['query'].shape[1]} heads over {layer.tokens.grid}"] += 1
+        return AttentionCall(
+            module=layer.running.path,
+            layer=layer.number,
+            tokens=layer.tokens,
+            forward=self.forwards - 1,
+            step=self.step,
+            timestep=self.timestep,
+            **facts,
+        )
 
     def _tokens_of(self, path: str, axis: Axis, count: int) -> Tokens | None:
         if isinstance(self.tokens, str):
@@ -529,59 +534,3 @@ def _lines_of_code() -> tuple[tuple[types.CodeType, int], ...]:
 
 def _axes_of(grid: Grid) -> int:
     return sum(side > 1 for side in (grid.t, grid.h, grid.w))
-
-
-def _heads_of(module: nn.Module) -> int:
-    """Return how many heads a module says that it has, 1 if it does not say."""
-    numbers = (getattr(module, name, None) for name in ("num_heads", "heads", "n_heads"))
-    return next((number for number in numbers if isinstance(number, int)), 1)
-
-
-def _join(layer: Layer) -> dict[str, Any]:
-    """Return the parts of a layer that attends to windows or slices of its heads one after the other as one call."""
-    first, name, heads = layer.parts[0], layer.running.path or "the model", _heads_of(layer.running.module)
-    queries = [part["query"] for part in layer.parts]
-    if queries[0].ndim == 3 and len(queries) == 1 and len(queries[0]) % heads == 0:
-        return first
-    if queries[0].ndim > 3 and len(queries) == 1:
-        return first
-    if len(sizes := dict.fromkeys(query.shape[-2] for query in queries)) > 1:
-        raise ValueError(
-            f"{name} attends to windows of {' and '.join(map(str, sizes))} tokens, which no table can hold; take a "
-            "size of the video that its windows divide"
-        )
-    axis, order = 0, None
-    if queries[0].ndim == 3 and (heads == 1 or len(queries[0]) % heads):
-        # Rows are heads of several items; where they lie in memory says which.
-        starts = [x.data_ptr() + row * x.stride(0) * x.element_size() for x in queries for row in range(len(x))]
-        if heads == 1 or len(starts) % heads or len({x.untyped_storage().data_ptr() for x in queries}) > 1:
-            raise ValueError(SLICES.format(name))
-        order = torch.tensor(starts).argsort()
-    elif queries[0].ndim > 3 and queries[0].shape[-3] * len(queries) == heads:
-        axis = -3
-    elif queries[0].ndim > 3 and (queries[0].shape[-3] == 1 or queries[0].shape[-3] < heads):
-        raise ValueError(SLICES.format(name))
-
-    def join(tensors: list[Tensor]) -> Tensor:
-        whole = torch.cat(tensors, dim=axis)
-        return whole if order is None else whole[order]
-
-    joined: dict[str, Any] = {
-        key: join([part[key] for part in layer.parts]) for key in ("query", "key", "value", "logits") if key in first
-    }
-    if first.get("mask") is not None:
-        lengths = [(*part["query"].shape[:-1], part["key"].shape[-2]) for part in layer.parts]
-        joined["mask"] = join([part["mask"].expand(size) for part, size in zip(layer.parts, lengths, strict=True)])
-
-    def compute() -> Tensor:
-        shape = *queries[0].shape[:-1], first["value"].shape[-1]
-        return join([part["compute"]().reshape(shape) for part in layer.parts])
-
-    return {**first, **joined, "compute": compute}
-
-
-def _by_head(tensor: Tensor, heads: int) -> Float[Tensor, "b heads n d"]:
-    """Return a tensor with one batch axis; where the heads are in it, too, the module has said how many there are."""
-    if tensor.ndim > 3:
-        return tensor.reshape(-1, *tensor.shape[-3:])
-    return tensor.reshape(-1, heads if tensor.ndim == 3 and len(tensor) % heads == 0 else 1, *tensor.shape[-2:])

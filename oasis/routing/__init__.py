@@ -199,11 +199,12 @@ class RoutingTable:
         return float(self.rule["attention_flops_ratio"])
 
     def save(self, path: Path) -> None:
-        """Write the table as JSON that diffs well: one line for each pattern and each layer."""
+        """Write the table as JSON that diffs well: a line for each pattern and layer; its folder is made."""
         patterns = [f"{json.dumps(letter)}: {json.dumps(each.to_json())}" for letter, each in self.patterns.items()]
         plain = {"format": FORMAT, **vars(self), "patterns": None}
         texts = {name: json.dumps(value, ensure_ascii=False, allow_nan=False) for name, value in plain.items()}
         texts |= {"patterns": _by_line("{", patterns, "}"), "layers": _by_line("[", map(json.dumps, self.layers), "]")}
+        Path(path).parent.mkdir(parents=True, exist_ok=True)
         files.write_text(path, "{\n" + ",\n".join(f'  "{name}": {text}' for name, text in texts.items()) + "\n}\n")
 
     @classmethod

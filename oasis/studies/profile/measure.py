@@ -4,6 +4,7 @@ import hashlib
 import json
 import sys
 import time
+import warnings
 from collections.abc import Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import asdict, dataclass
@@ -29,6 +30,7 @@ from oasis.heads.subjects import PATTERNS
 from oasis.report import charts
 from oasis.routing import Pattern, RoutingTable, decide, densities
 from oasis.routing.grid import Grid
+from oasis.routing.needs import Needs
 from oasis.routing.rules import Choices
 from oasis.studies.folders import replacing_results
 from oasis.studies.profile import page
@@ -211,6 +213,8 @@ def _write_profile(plan: _Plan, out: Path, pool: ThreadPoolExecutor | None) -> R
         files.write_text(folder / "run.json", json.dumps(record, indent=2, ensure_ascii=False) + "\n")
         with charts.errors_as_warnings("index.html"):
             page.write_page(folder)
+    if warning := Needs.of(heads).cost_of(table).warning:
+        warnings.warn(warning, stacklevel=3)
     return table
 
 

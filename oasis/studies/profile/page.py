@@ -14,6 +14,7 @@ from oasis.report import charts
 from oasis.report.chapters import Chapter, write_chapter
 from oasis.routing import RoutingTable, parse_pattern
 from oasis.routing.heads import SPECIALISED_KL_REL, count_heads_mostly_inside, share_of_specialised_heads
+from oasis.routing.needs import Needs
 from oasis.studies.profile.attention_maps import draw_attention_maps
 from oasis.studies.profile.results import RUN_FILES, read_run, token_grid
 
@@ -42,6 +43,7 @@ def write_page(folder: Path) -> Chapter:
     hashes = {name: files.sha256(folder / name) for name in RUN_FILES if name != "run.json"}
     record = {**run.record, "routing rule": run.table.rule, "routing made with": run.table.made_with, "sha256": hashes}
     counts = run.table.counts()
+    measured = run.heads.fillna({"kl_rel": 0})  # of a pattern that holds every token
     return write_chapter(
         folder,
         "profile",
@@ -54,6 +56,7 @@ def write_page(folder: Path) -> Chapter:
         heads=sum(counts.values()),
         ratio=routing_ratio(run.table, grid),
         specialised=round(share_of_specialised_heads(run.heads) * sum(counts.values())),
+        cost=Needs.of(measured).cost_of(run.table),
         inside=count_heads_mostly_inside(run.heads),
         threshold=SPECIALISED_KL_REL,
         clips=run.heads["clip"].nunique(),

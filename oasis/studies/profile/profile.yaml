@@ -11,6 +11,10 @@ findings: |
   shown: Left to themselves, {{ inside }} of {{ heads }} heads have more than half of their attention inside some pattern;
   {{ specialised }} prefer one (kl_rel below {{ threshold }}), which a head can do that looks mostly elsewhere.
 
+  {% if cost.chosen.any() %}
+  limit: {{ cost.sentences() | join(". ") }}.
+
+  {% endif %}
   {% if text %}
   shown: The {{ text }} text tokens, which every pattern keeps, get {{ text_mass | form(".1%") }} of the attention.
 

@@ -1,0 +1,29 @@
+"""How a table of heads shows itself in a notebook: HTML that needs no plotting library."""
+
+from html import escape
+
+from oasis.routing.needs import TAU, Needs
+
+COLORS = ("#e0e0e0", "#8ec5e6", "#f5c777", "#86d3bb", "#f0a878", "#e3b8da", "#dfc3a9")
+"""Of global, and of the other patterns in turn; light, for black letters."""
+
+
+def html_of_needs(needs: Needs) -> str:
+    """Return a table of layers by heads, coloured by the pattern that suffices, with the attention that it keeps."""
+    colors = [COLORS[0], *(COLORS[1 + number % (len(COLORS) - 1)] for number in range(len(needs.names) - 1))]
+    styles = [f"background:{color};color:black;padding:2px 4px" for color in colors]
+    needed = needs.needed
+    kept = needs.kept_by(needed)
+    rows = ["<th>layer \\ head</th>" + "".join(f"<th>{head}</th>" for head in range(needed.shape[1]))]
+    for layer, patterns in enumerate(needed):
+        cells = [
+            f'<td style="{styles[pattern]}" title="{escape(needs.names[pattern])}">'
+            f"{round(100 * kept[layer, head]) if pattern else ''}</td>"
+            for head, pattern in enumerate(patterns)
+        ]
+        rows.append(f"<th>{layer}</th>{''.join(cells)}")
+    legend = [f'<span style="{style}">{escape(name)}</span>' for style, name in zip(styles, needs.names, strict=True)]
+    return (
+        f"<p>{escape(str(needs))}</p><table>{''.join(f'<tr>{row}</tr>' for row in rows)}</table>"
+        f"<p>{' '.join(legend)} The cheapest pattern with a KL below {TAU}, and the percent of attention in it.</p>"
+    )

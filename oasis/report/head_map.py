@@ -1,0 +1,90 @@
+"""One picture of a table of heads: which, in which layer, need what."""
+
+from pathlib import Path
+
+import matplotlib
+import numpy as np
+from matplotlib.axes import Axes
+from matplotlib.figure import Figure
+from matplotlib.patches import Patch
+from matplotlib.ticker import MaxNLocator, PercentFormatter
+
+from oasis import files
+from oasis.report import charts
+from oasis.routing.needs import TAU, Needs
+
+METADATA: dict[str, dict[str, str | None]] = {
+    ".png": {"Software": charts.SOFTWARE},
+    ".svg": {"Creator": charts.SOFTWARE, "Date": None},
+    ".pdf": {"Creator": charts.SOFTWARE, "CreationDate": None},
+}
+"""The kinds of files, and what each says of its origin; none has a date, so equal tables give equal bytes."""
+GLOBAL_COLOR = (0.88, 0.88, 0.88)
+MOST_NUMBERS = (20, 16)
+"""Layers and heads up to which cells show their numbers."""
+STYLE = charts.STYLE | {"font.size": 11.0, "axes.titlesize": 11.0, "axes.labelsize": 11.0, "figure.titlesize": 13.0}
+
+
+@matplotlib.rc_context(STYLE)
+def draw(needs: Needs) -> Figure:
+    """Draw the pattern that suffices for every head, and beside it how much of its attention lies in each pattern."""
+    figure = Figure(figsize=(charts.WIDTH, 5.4), layout="constrained")
+    figure.suptitle(str(needs), wrap=True)
+    left, right = figure.subfigures(1, 2, width_ratios=(3, 2))
+    colors = [GLOBAL_COLOR, *charts.palette(len(needs.names) - 1)]
+    _draw_needed(left.subplots(), needs, np.array(colors))
+    labels = [f"{name}: {np.count_nonzero(needs.needed == number)}" for number, name in enumerate(needs.names)]
+    handles = [Patch(color=color) for color in colors]
+    left.legend(handles, labels, loc="outside lower center", ncols=3, frameon=False, fontsize=10)
+
+    across = 1 if len(needs.names) <= 4 else 2
+    panels = right.subplots(-(-(len(needs.names) - 1) // across), across, squeeze=False).ravel()
+    for number, axes in enumerate(panels, 1):
+        if number < len(needs.names):
+            image = axes.imshow(needs.kept[..., number], vmin=0, vmax=1, aspect="auto", interpolation="nearest")
+            _name_axes(axes, f"inside {needs.names[number]}")
+        else:
+            axes.set_visible(False)
+    right.colorbar(image, ax=list(panels), label="share of the head's attention", format=PercentFormatter(1), aspect=40)
+    return figure
+
+
+def _draw_needed(axes: Axes, needs: Needs, colors: np.ndarray) -> None:
+    needed = needs.needed
+    axes.imshow(colors[needed], aspect="auto", interpolation="nearest")
+    layers, heads = needed.shape
+    axes.hlines(np.arange(1, layers) - 0.5, -0.5, heads - 0.5, color="white", linewidth=0.6)
+    axes.vlines(np.arange(1, heads) - 0.5, -0.5, layers - 0.5, color="white", linewidth=0.6)
+    has_numbers = layers <= MOST_NUMBERS[0] and heads <= MOST_NUMBERS[1] and needed.any()
+    _name_axes(axes, f"cheapest pattern with KL below {TAU}" + (", and % of attention kept" if has_numbers else ""))
+    if has_numbers:
+        for (layer, head), kept in np.ndenumerate(needs.kept_by(needed)):
+            if needed[layer, head]:
+                is_light = np.dot(colors[needed[layer, head]], (0.299, 0.587, 0.114)) > 0.5
+                ink = "black" if is_light else "white"
+                axes.text(head, layer, f"{100 * kept:.0f}", ha="center", va="center", color=ink, fontsize=9)
+
+
+def _name_axes(axes: Axes, title: str) -> None:
+    axes.set(title=title, xlabel="head", ylabel="layer")
+    for axis in (axes.xaxis, axes.yaxis):
+        axis.set_major_locator(MaxNLocator("auto", integer=True, min_n_ticks=1))
+    axes.tick_params(length=0)
+
+
+@matplotlib.rc_context(STYLE)
+def save(needs: Needs, path: Path) -> None:
+    """Write the picture, and its folder if need be; ValueError unless its name ends in .png, .svg or .pdf."""
+    suffix = path.suffix.lower()
+    if suffix not in METADATA:
+        raise ValueError(f"{path}: a picture cannot be written as {suffix or 'this'}; allowed: {', '.join(METADATA)}")
+    path.parent.mkdir(parents=True, exist_ok=True)
+    with files.replacing_file(path) as temporary:
+        draw(needs).savefig(temporary, format=suffix[1:], dpi=200, metadata=METADATA[suffix])
+
+
+def is_head_map(path: Path) -> bool:
+    """Return whether a picture says that it was drawn here, so that another may replace it."""
+    marks = (f"Software\0{charts.SOFTWARE}", f"<dc:title>{charts.SOFTWARE}<", f"/Creator ({charts.SOFTWARE})")
+    content = path.read_bytes()
+    return any(mark.encode() in content for mark in marks)

@@ -1,0 +1,129 @@
+"""What the heads of a table need, and how much of their attention a routing takes from them."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+from typing import Self
+
+import numpy as np
+import pandas as pd
+from jaxtyping import Float
+
+from oasis.routing import RoutingTable, rules
+from oasis.routing.heads import KEY_COLUMNS, column_array
+from oasis.routing.rules import Choices, PatternIndices
+
+TAU = 0.5
+"""A head can see less if its KL to a cheaper pattern is below this: it then keeps at least 61 % of its attention."""
+SAFE_RULE = f"threshold:tau={TAU}"
+"""The rule that narrows the heads that can see less, and no others."""
+
+
+@dataclass(frozen=True, kw_only=True, eq=False)
+class Needs:
+    """The heads of a heads.csv: their `choices` by KL, and the attention that each keeps under every pattern."""
+
+    choices: Choices
+    kept: Float[np.ndarray, "layers heads patterns"]
+
+    @classmethod
+    def of(cls, heads: pd.DataFrame) -> Self:
+        """Return the needs of the heads in the rows of a heads.csv, in the mean over its clips."""
+        choices = Choices.of(heads)
+        local = [pattern.name for pattern in choices.patterns[1:]]
+        kept = column_array(heads, "mass_mean", local, KEY_COLUMNS).mean(axis=-1).clip(0, 1)
+        return cls(choices=choices, kept=np.pad(kept, ((0, 0), (0, 0), (1, 0)), constant_values=1))
+
+    @property
+    def names(self) -> list[str]:
+        """The names of the patterns without their text tokens, global first."""
+        return [replace(pattern, text=0).name for pattern in self.choices.patterns]
+
+    @property
+    def needed(self) -> PatternIndices:
+        """The cheapest pattern that suffices for every head, as `SAFE_RULE` chooses it."""
+        return rules.threshold(self.choices, TAU)
+
+    def kept_by(self, chosen: PatternIndices) -> Float[np.ndarray, "layers heads"]:
+        """Return the share of its attention that every head keeps under its pattern."""
+        return _of_chosen(self.kept, chosen)
+
+    def __str__(self) -> str:
+        needed = self.needed
+        if not needed.any():
+            return f"{self.choices.model}: none of {needed.size} heads can see less ({', '.join(self.names[1:])})"
+        counts = np.bincount(needed.ravel(), minlength=len(self.names))
+        kinds = [f"{count} {name}" for name, count in zip(self.names[1:], counts[1:], strict=True) if count]
+        return (
+            f"{self.choices.model}: {np.count_nonzero(needed)} of {needed.size} heads can see less "
+            f"({', '.join(kinds)}); attention then costs {self.choices.ratio(needed):.0%}"
+        )
+
+    def cost_of(self, table: RoutingTable) -> "RoutingCost":
+        """Return what a routing of these heads takes from them."""
+        layers = map(table.layer_patterns, range(len(table.layers)))
+        chosen = np.array([[self.choices.index(pattern.name) for pattern in patterns] for patterns in layers])
+        return RoutingCost(needs=self, chosen=chosen, letters=table.layers)
+
+
+@dataclass(frozen=True, kw_only=True, eq=False)
+class RoutingCost:
+    """What a routing takes from the heads; `letters`: those of their patterns, layer by layer."""
+
+    needs: Needs
+    chosen: PatternIndices
+    letters: Sequence[str]
+
+    @property
+    def lost(self) -> Float[np.ndarray, "layers heads"]:
+        """The share of every head's attention that lies outside its pattern."""
+        return 1 - self.needs.kept_by(self.chosen)
+
+    @property
+    def forced(self) -> int:
+        """How many heads are narrowed to a pattern that does not suffice for them."""
+        return int(np.count_nonzero(_of_chosen(self.needs.choices.loss, self.chosen) >= TAU))
+
+    def lines_by_layer(self) -> list[str]:
+        """Return a table of layers by heads: the letter of each narrowed head, and the percent that it loses."""
+        if not self.chosen.any():
+            return []
+        lines = ["percent of its attention that each narrowed head loses (F12: pattern F, 12 %)"]
+        lines.append("head    " + "".join(f"{head:>5}" for head in range(self.chosen.shape[1])))
+        for layer, rows in enumerate(zip(self.letters, self.chosen, self.lost, strict=True)):
+            cells = [f"{letter}{100 * lost:.0f}" if chosen else "." for letter, chosen, lost in zip(*rows, strict=True)]
+            lines.append(f"layer{layer:>3}" + "".join(f"{cell:>5}" for cell in cells))
+        return lines
+
+    def sentences(self) -> list[str]:
+        """Return how much the narrowed heads lose, and the rule for those that can see less, if it differs."""
+        narrowed, needed = self.chosen > 0, self.needs.needed
+        said = ["no head is narrowed"]
+        if narrowed.any():
+            layer, head = np.unravel_index(self.lost.argmax(), narrowed.shape)
+            said = [
+                f"{narrowed.sum()} of {narrowed.size} heads are narrowed, and lose {self.lost[narrowed].mean():.0%} of "
+                f"their attention on average; head {head} of layer {layer} loses most, {self.lost.max():.0%}"
+            ]
+        if self.forced and needed.any():
+            said.append(
+                f"{self.forced} of them need more than their pattern (KL of {TAU} or more); --rule {SAFE_RULE} narrows "
+                f"only the {np.count_nonzero(needed)} that can see less, to {self.needs.choices.ratio(needed):.4f} of "
+                "dense"
+            )
+        return said
+
+    @property
+    def warning(self) -> str | None:
+        """What must be said if heads are narrowed though none can see less."""
+        if not self.forced or self.needs.needed.any():
+            return None
+        patterns = " or ".join(self.needs.names[1:])
+        return (
+            f"no head of {self.needs.choices.model} can see less (KL below {TAU} to {patterns}), but this rule narrows "
+            f"{self.forced} that cannot; --rule {SAFE_RULE} narrows only those that can, here none, and other patterns "
+            "may suit better"
+        )
+
+
+def _of_chosen(values: np.ndarray, chosen: PatternIndices) -> Float[np.ndarray, "layers heads"]:
+    return np.take_along_axis(values, chosen[..., None], axis=-1)[..., 0]
