@@ -7,7 +7,7 @@ from brought import film
 
 def other_videos(folder: Path) -> None:
     """Write a video that is none of those for training."""
-    film(folder / "held-out.mkv", 5, 64, 64, seed=9)
+    film(folder / "held-out.mkv", 2, 168, 168, seed=9)
 
 
 FILES = {"OTHER": other_videos}

@@ -1,7 +1,7 @@
 """The machine on which examples run: one core, no network, and what OASIS brings along is small.
 
-Python imports this file as it starts, so it holds for worker processes, too. Only sizes change, never a path, an option
-or a rule. The real sizes run in the README's first command, and in the tests of each room.
+Python imports this file as it starts, so it holds for worker processes, too. Sizes and amounts change, never a path or
+an option. The real sizes run in the README's first command, and in the tests of each room.
 """
 
 import dataclasses
@@ -128,6 +128,27 @@ def short_stages(stages: Any) -> None:
             routed=shorten(preset.routed),
             rule="budget:ratio=0.7",  # small clips cannot save more than half
         )
+
+
+@shrinks("oasis.train.publish")
+def clips_for_ms_ssim(publish: Any) -> None:
+    from unittest import mock
+
+    held_out_pairs = publish.held_out_pairs
+
+    def large_enough(*arguments: Any) -> Any:
+        with mock.patch.dict(publish.builtin.render_clip.__kwdefaults__, frames=2, height=168, width=168):
+            return iter(list(held_out_pairs(*arguments)))
+
+    change(publish, held_out_pairs=large_enough)
+
+
+@shrinks("oasis.report.charts")
+def blank_pictures(charts: Any) -> None:
+    """Build figures, but store blank ones: to lay out and draw them takes seconds for each command."""
+    render_figure = charts.render_figure
+    change(charts, fix_layout=lambda figure: None)
+    change(charts, render_figure=lambda figure, kind: render_figure(charts.Figure((1, 1)), kind))
 
 
 class Shrinking:
