@@ -2,10 +2,9 @@
 
 import functools
 
-from brought import clips, reduced_clips
+from brought import clips
 
 FILES = {
     "clean": functools.partial(clips, count=9),
     "clips": functools.partial(clips, count=17),
-    "training-lq": reduced_clips,
 }
