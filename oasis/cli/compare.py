@@ -139,6 +139,8 @@ def _default_folder(film: Path) -> Path:
     """Return runs/compare-FILM, or the next such folder if that holds the comparison of another film."""
     from oasis.compare.excerpt import compared_film
 
+    if not os.access("runs" if Path("runs").is_dir() else ".", os.W_OK):
+        raise ValueError(f"{Path('runs').absolute()}: nothing may be written there; --out names a folder elsewhere")
     name = f"compare-{film.absolute().stem}"
     holder = compared_film(default_folder(name, [film], claim=False))
     if holder not in (None, film.resolve()):  # by --out or an earlier version, which leave no note of the owner

@@ -3,7 +3,9 @@
 import argparse
 import contextlib
 import functools
+import os
 import sys
+import tempfile
 from pathlib import Path
 from typing import TYPE_CHECKING, cast
 
@@ -147,6 +149,16 @@ def _estimate(args: argparse.Namespace) -> int:
 
     It takes the same options, and tries a few frames and tiles to find out.
     """
+    from oasis.upscale.library import default_output
+
+    if args.output or os.access(args.input.absolute().parent, os.W_OK):
+        return _print_estimates(args)
+    with tempfile.TemporaryDirectory() as folder:  # nothing is to be written yet, so its place is no reason to refuse
+        args.output = [str(Path(folder, default_output(args.input, args.scale or 4).name))]
+        return _print_estimates(args)
+
+
+def _print_estimates(args: argparse.Namespace) -> int:
     from oasis.upscale.estimate import SAMPLE, estimate
     from oasis.video.film import describe_film
 

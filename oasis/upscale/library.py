@@ -81,7 +81,7 @@ def assign_outputs(
     scale = largest_scale if scale is None else scale
     if scale < 1 or largest_scale % scale:
         raise ValueError(f"--scale is {scale}; allowed: what divides the {largest_scale} of {name!r}")
-    beside = functools.partial(_default_output, scale=scale)
+    beside = functools.partial(default_output, scale=scale)
     naming = outputs.OutputNaming(record=RECORD, output="output_sha256", beside=beside, photos=photos)
     return outputs.assign_output_paths(paths, naming, overwrite=overwrite)
 
@@ -95,7 +95,7 @@ def _one_output(paths: Sequence[Path], largest_scale: int, name: str, scale: int
     return pairs[paths[0]]
 
 
-def _default_output(source: Path, scale: int) -> Path:
+def default_output(source: Path, scale: int) -> Path:
     """Return the default output, beside the source and of its kind: a video, a folder or a picture."""
     source = source.absolute()
     if source.is_dir():

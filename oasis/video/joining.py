@@ -79,7 +79,7 @@ class _Joining:
         if ways != planned:
             attempt = self._attempt(ways)
         if attempt.failure:
-            advice = "; --streams chooses fewer streams beside the video" if ways else ""
+            advice = "; `oasis upscale --streams` chooses fewer streams beside the video" if ways else ""
             raise ValueError(f"{attempt.failure}{advice}")
         return [*self.original.notes(self.target, ways, attempt.lacks), *attempt.notes_on_picture]
 

@@ -1,6 +1,7 @@
 """Files that other programs show, or refuse for a reason: clocks that stumble, 3D, prompts, protection, archives."""
 
 import json
+import os
 import shutil
 import sys
 from fractions import Fraction
@@ -85,3 +86,15 @@ def test_an_old_ffmpeg_gives_way_to_that_of_the_package_or_is_named(tmp_path: Pa
     assert len(seconds(upscaled(film, tmp_path / "o.mp4"))) == 10
     with pytest.raises(ValueError, match=r"too old; allowed: ffmpeg 7\.1 or newer, named by IMAGEIO_FFMPEG_EXE"):
         ffmpeg._choose_program(str(old), tmp_path / "no binaries")
+
+
+def test_a_folder_that_can_only_be_read_is_named_where_it_matters(tmp_path: Path, monkeypatch, capsys) -> None:
+    filmed(tmp_path / "a.mp4", *PICTURE)
+    monkeypatch.chdir(tmp_path)
+    # For the superuser, who runs many tests, permissions do not count.
+    monkeypatch.setattr(os, "access", lambda path, mode, **_: mode != os.W_OK or Path(path).absolute() != tmp_path)
+    assert main(["estimate", "a.mp4", "--model", "bicubic"]) == 0
+    for command in (["upscale", "--model", "bicubic"], ["repair"], ["compare", "--models", "bicubic"]):
+        assert main([*command, "a.mp4"]) == 2
+        assert "nothing may be written there;" in capsys.readouterr().err
+    assert os.listdir() == ["a.mp4"]

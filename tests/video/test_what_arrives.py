@@ -210,7 +210,7 @@ def test_another_choice_of_streams_uses_all_finished_frames(tmp_path: Path, name
         failing.setattr(joining._Joining, "_container_options", lambda self: ["-f", "no such muxer"])
         assert main(["upscale", str(film), str(out), "--model", "bicubic"]) == 2
     said = capsys.readouterr().err
-    assert "ffmpeg failed" in said and "--streams chooses fewer" in said and "are kept in" in said
+    assert "ffmpeg failed" in said and "--streams` chooses fewer" in said and "are kept in" in said
     monkeypatch.setattr(SegmentWorker, "_make_segment", None)
     frames = played(upscaled(film, out, "--no-streams"), "-f", "rawvideo")
     assert beside(out) == [] and len(seconds(out)) == 5
