@@ -6,9 +6,10 @@ import re
 from collections import defaultdict
 from collections.abc import Collection, Iterator
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, cast
 
 import av
+from av.audio.frame import AudioFrame
 from av.audio.layout import AudioLayout
 from av.container import InputContainer
 
@@ -54,7 +55,7 @@ class Contents:
                 self.shown += seconds
             return
         try:
-            for frame in packet.decode():
+            for frame in cast("list[AudioFrame]", packet.decode()):
                 self.layouts[frame.layout.name] += frame.samples / frame.sample_rate
         except av.FFmpegError:
             self.damaged += seconds
