@@ -77,14 +77,14 @@ def unique(found: Iterable[OwnMeasure]) -> tuple[OwnMeasure, ...]:
 
 def of_function(function: Function, name: str | None = None) -> OwnMeasure:
     """Return the measure of a function in memory; its values are never used again, as it may depend on anything."""
-    name = name or getattr(function, "__name__", type(function).__name__)
+    name = name or str(getattr(function, "__name__", type(function).__name__))
     return OwnMeasure(name=_table_name(name, function), source=function, sha256=secrets.token_hex(32))
 
 
 def _split(text: str) -> list[str]:
     """Split a list as `measures.split_words` does, but keep capitals, and the spaces in the path of a file."""
     pieces = [piece.strip() for piece in re.split("[,;]", text)]
-    words = []
+    words: list[str] = []
     for piece in pieces:
         words += [piece] if ":" in piece and Path(piece.rpartition(":")[0]).is_file() else piece.split()
     return words
@@ -118,7 +118,8 @@ def _load_once(source: str, code: bytes | None) -> tuple[Function, str]:
         raise ValueError(f"{source}: the measure cannot be loaded ({type(error).__name__}: {error})") from error
     if not callable(function):
         raise ValueError(f"{source}: is of type {type(function).__name__}; allowed: a function, a class or a module")
-    file_sha256 = files.sha256(Path(module.__file__)) if getattr(module, "__file__", None) else ""
+    file = getattr(module, "__file__", None)
+    file_sha256 = files.sha256(Path(file)) if file else ""
     return function, files.sha256_of_text(f"{file_sha256} {attribute} {getattr(function, 'version', '')}")
 
 
