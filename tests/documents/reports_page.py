@@ -4,4 +4,4 @@ import functools
 
 from brought import clips
 
-FILES = {"clean": functools.partial(clips, count=9, size=128), "VID4": clips, "lq": None}
+FILES = dict.fromkeys(("clean", "VID4"), functools.partial(clips, count=9, size=128)) | {"lq": None}
