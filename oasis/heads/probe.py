@@ -96,7 +96,7 @@ class HeadProbe:
             self.beside(call)
         heads = range(query.shape[1]) if self.head_order is None else self.head_order[layer]
         text = query.shape[2] - grid.tokens
-        dense = attention_lse(query, key, value, bias and bias.of_queries(slice(None), query.dtype))
+        dense = attention_lse(query, key, value, None if bias is None else bias.of_queries(slice(None), query.dtype))
         video = slice(text, None)
         size = _norm_per_head(dense.out[:, :, video])
         moments = attention_statistics(query, key, dense.lse, grid, self.queries, bias)

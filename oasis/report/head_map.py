@@ -30,7 +30,7 @@ def draw(needs: Needs) -> Figure:
     """Draw the pattern that suffices for every head, and beside it how much of its attention lies in each pattern."""
     figure = Figure(figsize=(charts.WIDTH, 5.4), layout="constrained")
     figure.suptitle(str(needs), wrap=True)
-    left, right = figure.subfigures(1, 2, width_ratios=(3, 2))
+    left, right = figure.subfigures(1, 2, squeeze=False, width_ratios=(3, 2))[0]
     colors = [GLOBAL_COLOR, *charts.palette(len(needs.names) - 1)]
     _draw_needed(left.subplots(), needs, np.array(colors))
     labels = [f"{name}: {np.count_nonzero(needs.needed == number)}" for number, name in enumerate(needs.names)]

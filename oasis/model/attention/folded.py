@@ -126,7 +126,7 @@ def concatenate_each(tuples: Sequence[tuple[Tensor, ...]], dim: int) -> tuple[Te
     return tuple(concatenate(tensors, dim) for tensors in zip(*tuples, strict=True))
 
 
-def dense_attention(q: Tensor, k: Tensor, v: Tensor, mask: Tensor | None) -> tuple[Tensor]:
+def dense_attention(q: Tensor, k: Tensor, v: Tensor, mask: Tensor | None) -> tuple[Tensor, ...]:
     """Attend to every key, or to those that the mask leaves."""
     if q.device.type == "cuda" and not limits.is_within_limits(q, k, v):
         return limits.attend_within_limits(_scaled_attention, q, k, v, mask)
