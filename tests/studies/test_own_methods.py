@@ -9,6 +9,7 @@ import sys
 from collections.abc import Iterator
 from pathlib import Path
 
+import imageio_ffmpeg
 import little
 import numpy as np
 import pytest
@@ -18,7 +19,7 @@ from PIL import Image
 from oasis import bench, video
 from oasis.cli import main
 from oasis.data.degrade import named
-from oasis.studies.bench import identity, load, speeds
+from oasis.studies.bench import identity, load, material, speeds
 
 LENGTHS = {"beach": 5, "my city": 3, "night.v2": 4, "still": 1, "walk": 2}
 MY_VSR = """
@@ -228,6 +229,25 @@ def test_other_colours_are_scored_where_the_bench_ran_the_method_and_refused_whe
     assert "run was scored under --align as-is" in str(result) and result.problems[0].endswith("--align as-is")
     assert "run on a: colours have gain" in capsys.readouterr().err
     assert bench({"brought": "dark"}, data="clips", metrics="psnr", align="as-is").complete
+
+
+def test_bicubic_on_reds4_has_its_known_psnr(empty_folder: None, shared, monkeypatch) -> None:
+    Path("REDS4/011").mkdir(parents=True)
+    film = shared("data/testsets/reds4/011_truth.mp4")
+    subprocess.run([imageio_ffmpeg.get_ffmpeg_exe(), "-i", film, "-frames:v", "9", "REDS4/011/%08d.png"], check=True)
+    monkeypatch.setattr("oasis.studies.bench.measure.Bench._time_networks", lambda self: None)
+    table = str(bench("bicubic", data=".", limit=8, metrics="psnr@rgb"))
+    assert " 26.26 " in table and "1 of 4 clips, first 8 frames" in table
+
+
+def test_a_film_that_names_no_matrix_is_cut_in_the_colours_that_are_stated(empty_folder: None) -> None:
+    save(Path("frames"), clip(3))
+    subprocess.run(
+        [imageio_ffmpeg.get_ffmpeg_exe(), "-i", "frames/%08d.png", "-pix_fmt", "yuv420p", "a.mp4"], check=True
+    )
+    for matrix, code in ((601, 6), (709, 1)):
+        cut = material.first_frames(Path("a.mp4"), 2, Path("cut/a"), matrix)
+        assert np.array_equal(list(video.frame_arrays(cut)), list(video.frame_arrays("a.mp4", untagged=code))[:2])
 
 
 def test_a_dry_run_says_hours_and_gigabytes_and_writes_nothing(empty_folder: None, capsys) -> None:

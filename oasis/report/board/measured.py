@@ -248,6 +248,8 @@ def _describe_policy(policy: str, methods: list[str], is_of_all: bool) -> str:
         return "Shifts and colours are scored as they are"
     if is_of_all and policy == "unregistered":
         return "Outputs are not held against their input"
+    if is_of_all and len(methods) > 1:
+        return f"Scored under --align {policy}"
     if len(methods) > 1:
         return f"{len(methods)} methods were scored under --align {policy}: {', '.join(methods)}"
     return f"{methods[0]} was scored under --align {policy}"

@@ -169,7 +169,7 @@ class OutputsEntrant(Entrant):
         """Return the output, cut as the clip is."""
         path = self.paths[clip.dataset].get(clip.name)
         if path is not None and clip.is_cut:
-            path = first_frames(path, clip.size.frames, clip.output_path(self.name, suffix=""))
+            path = first_frames(path, clip.size.frames, clip.output_path(self.name, suffix=""), clip.matrix)
         return Output(path)
 
     def card(self) -> MethodCard:

@@ -3,7 +3,7 @@
 import itertools
 import shutil
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import cached_property
 from pathlib import Path
 
@@ -12,6 +12,8 @@ from oasis.data import prepare
 from oasis.data.degrade import named
 from oasis.report.board.clips import PROVISIONAL
 from oasis.report.html import file_names
+from oasis.score.align.gate import UNSTATED
+from oasis.score.align.policy import MATRICES, Matrix
 from oasis.studies.bench.sets import BUILTIN, BenchedSet, ClipSize
 from oasis.video import folders
 
@@ -27,7 +29,7 @@ class Clip:
     """A clip as it is benched.
 
     `stem`: its name in files. `is_cut`: it has more frames than `size` says. `work`: the folder for what is made of it,
-    which is another for every length.
+    which is another for every length. `matrix`: the colour matrix of outputs that name none.
     """
 
     name: str
@@ -38,6 +40,7 @@ class Clip:
     size: ClipSize
     is_cut: bool
     work: Path
+    matrix: int | None
 
     def output_path(self, method: str, suffix: str = ".mkv") -> Path:
         """Return where the output of a method lies."""
@@ -46,11 +49,15 @@ class Clip:
 
 @dataclass(frozen=True)
 class Material:
-    """A set with at most `limit` frames of each clip; a `provisional` table of it makes way for a longer one."""
+    """A set with at most `limit` frames of each clip; a `provisional` table of it makes way for a longer one.
+
+    `matrix`: of films that name none, as `--align` states it.
+    """
 
     benched: BenchedSet
     limit: int | None
     work: Path
+    matrix: Matrix = UNSTATED
     provisional: bool = False
 
     @property
@@ -72,11 +79,12 @@ class Material:
     @property
     def content(self) -> str:
         """A hash of all that decides its frames."""
-        return runs.hash_of_values(set=self.benched.content, frames=[size.frames for size in self.sizes.values()])
+        frames = [size.frames for size in self.sizes.values()]
+        return runs.hash_of_values(set=self.benched.content, frames=frames, matrix=self.matrix.reference)
 
     def beginning(self) -> "Material | None":
         """Return the first frames for a provisional table, None if the rest would take hardly longer."""
-        first = Material(self.benched, FIRST_FRAMES, self.work, provisional=True)
+        first = replace(self, limit=FIRST_FRAMES, provisional=True)
         return first if self.benched.name != BUILTIN and 3 * first.frames <= 2 * self.frames else None
 
     @property
@@ -120,7 +128,9 @@ class Material:
         folder, whole = (each / "sets" / benched.name for each in (work, self.work))
 
         def cut(path: Path, role: str) -> Path:
-            return first_frames(path, size.frames, folder / f"{role}-frames" / stem) if is_cut else path
+            if not is_cut and self.matrix.reference is None:
+                return path
+            return first_frames(path, size.frames, folder / f"{role}-frames" / stem, self.matrix.reference)
 
         if benched.inputs:
             lq = cut(benched.inputs[name], "lq")
@@ -134,7 +144,17 @@ class Material:
                 else self._degraded(benched.truths[name], stem, whole / "made")
             )
             lq, truth = cut(lq, "lq"), cut(truth, "gt")
-        return Clip(name=name, stem=stem, dataset=benched.name, lq=lq, truth=truth, size=size, is_cut=is_cut, work=work)
+        return Clip(
+            name=name,
+            stem=stem,
+            dataset=benched.name,
+            lq=lq,
+            truth=truth,
+            size=size,
+            is_cut=is_cut,
+            work=work,
+            matrix=self.matrix.output,
+        )
 
     def _degraded(self, truth: Path, stem: str, folder: Path) -> tuple[Path, Path]:
         """Return the input that the recipe makes of a clip, and its truth, cropped if 4 does not divide its sides."""
@@ -158,8 +178,11 @@ def _rendered(name: str, folder: Path) -> tuple[Path, Path]:
     return lq, truth
 
 
-def first_frames(path: Path, count: int, place: Path) -> Path:
-    """Return a clip of the first frames of another: at `place` a folder of links, or beside it a lossless film."""
+def first_frames(path: Path, count: int, place: Path, matrix: int | None = None) -> Path:
+    """Return a clip of the first frames of another: at `place` a folder of links, or beside it a lossless film.
+
+    `matrix`: 601, 709 or 2020, for a film that names no colour matrix.
+    """
     if path.is_dir():
         shutil.rmtree(place, ignore_errors=True)
         place.mkdir(parents=True)
@@ -167,10 +190,11 @@ def first_frames(path: Path, count: int, place: Path) -> Path:
             (place / picture.name).symlink_to(picture.resolve())
         return place
     film, store = place.with_name(f"{place.name}.mkv"), runs.Store(place.parent / "checked")
-    made_of = folders.hash_clip_files(path)
+    made_of = [folders.hash_clip_files(path), matrix]
     if store.get(place.name) != {"of": made_of, "made": _hashes(film)}:
         film.parent.mkdir(parents=True, exist_ok=True)
-        video.write_clip(film, itertools.islice(video.frame_tensors(path), count), video.clip_info(path, frames=2).fps)
+        frames = itertools.islice(video.frame_arrays(path, untagged=matrix and MATRICES[matrix]), count)
+        video.write_clip(film, map(video.frames_to_tensor, frames), video.clip_info(path, frames=2).fps)
         store.put(place.name, {"of": made_of, "made": _hashes(film)})
     return film
 

@@ -140,7 +140,7 @@ class Bench:
     @cached_property
     def materials(self) -> list[Material]:
         """The sets, as long as they were asked for."""
-        return [Material(benched, self.request.frames, self.work) for benched in self.sets]
+        return [Material(benched, self.request.frames, self.work, self.request.allowed.matrix) for benched in self.sets]
 
     def _with_beginnings(self, unfinished: Sequence[Material]) -> list[Material]:
         return [*filter(None, (material.beginning() for material in unfinished)), *self.materials]
@@ -152,7 +152,9 @@ class Bench:
     def _steps(self) -> list[Step]:
         """Return the work in its order: first frames before the rest, one's own methods first, then the quick ones."""
         networks = self.networks
-        self.entrants.sort(key=lambda each: self.forecast.measured[each.name] if each in networks else -1.0)
+        self.entrants.sort(
+            key=lambda each: (self.forecast.seconds_for_frame(each) or 0.0) if each in networks else -1.0
+        )
         unfinished = [each for each in self.materials if not all(map(self._is_published, self._steps_of(each)))]
         return [step for material in self._with_beginnings(unfinished) for step in self._steps_of(material)]
 
@@ -170,6 +172,8 @@ class Bench:
             return
         if any(each.method.routing == self.heads / "routing.json" for each in self.networks):
             self._profile_heads()
+        if not self.request.timed:
+            return
         self.say(f"timing {', '.join(each.name for each in self.networks)} for a clip of {speeds.describe_size()}")
         path = speeds.time_networks(self.networks, self.request.device, self.work, attention=self.request.studies_heads)
         self.results.put_costs(path, tables.Timing, self.request.device, [each.name for each in self.entrants])

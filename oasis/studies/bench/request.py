@@ -20,7 +20,7 @@ class BenchRequest:
     `methods`: names, see `choose_methods`; `named`: methods under names of one's own, "" to name one by itself. Without
     both the default ones run. `model`: the OASIS that "oasis" stands for. `sets`, `inputs`: see `find_sets`. `clips`
     and `frames` of each set; None: all. `metrics`: in place of those of each set. `align`: as in `oasis score`.
-    `may_download`: missing weights first.
+    `may_download`: missing weights first. `timed`: networks are timed.
     """
 
     data: Path | None = None
@@ -35,6 +35,7 @@ class BenchRequest:
     align: str = ""
     device: str = "cpu"
     may_download: bool = False
+    timed: bool = True
 
     def __post_init__(self) -> None:
         for option, value, least in (("--clips", self.clips, 1), ("--limit", self.frames, 2)):
@@ -42,6 +43,11 @@ class BenchRequest:
                 raise ValueError(f"{option} is {value!r}; allowed: a whole number of at least {least}")
         measures.parse_names(self.metrics or "basic")
         policy.parse_policy(self.align or "none")
+
+    @property
+    def allowed(self) -> policy.Policy:
+        """The differences that `align` allows."""
+        return policy.parse_policy(self.align or "none")
 
     @property
     def studies_heads(self) -> bool:

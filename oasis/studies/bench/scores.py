@@ -12,14 +12,13 @@ import torch
 from oasis.files import tables
 from oasis.report.board.columns import measures_of_set
 from oasis.score import measures, run
-from oasis.score.align import policy
+from oasis.score.align.policy import Policy
 from oasis.score.request import ClipJob, Plan
 from oasis.studies.bench.entrants import Entrant, Output
 from oasis.studies.bench.material import Clip, Material
 from oasis.studies.bench.request import BenchRequest, Say
 from oasis.studies.bench.sets import BUILTIN, BenchedSet
 
-AS_IS = "as-is"
 PIXELS_FOR_A_WORKER = 20e6
 """Of all outputs; fewer are scored before another process has started."""
 
@@ -54,19 +53,27 @@ def score_outputs(
     and scored as it is. Outputs that were brought are refused for it, until the user allows it.
     """
     score = partial(_score, entrant, material, outputs, request, workers)
-    if request.align or material.benched.name == BUILTIN:
-        return score(request.align or AS_IS)
-    scored = score("none")
+    allowed = request.allowed
+    if allowed.as_is or allowed.unregistered:
+        return score(allowed)
+    if material.benched.name == BUILTIN:
+        return score(replace(allowed, as_is=True))
+    scored = score(allowed)
     refused = next((row for row in scored.rows if row.status == "failed" and "--align" in row.reason), None)
     if refused is None or not entrant.gets_input:
         return scored
     finding = re.sub(r": (--align|the pictures do not tell).*", "", refused.reason)
     say(f"{entrant.title} on {refused.clip}: {finding}; it is scored as it is")
-    return score(AS_IS)
+    return score(replace(allowed, as_is=True))
 
 
 def _score(
-    entrant: Entrant, material: Material, outputs: Sequence[Output], request: BenchRequest, workers: int, align: str
+    entrant: Entrant,
+    material: Material,
+    outputs: Sequence[Output],
+    request: BenchRequest,
+    workers: int,
+    allowed: Policy,
 ) -> Scored:
     benched, names = material.benched, measures_for(material.benched, request)
     jobs = tuple(
@@ -81,7 +88,7 @@ def _score(
             native=None,
             scale=clip.size.scale,
             measures=_measures_of_clip(clip, names),
-            policy=str(policy.parse_policy(align)),
+            policy=str(allowed),
             generated=False,
             device=request.device,
             threads=1,

@@ -11,7 +11,7 @@ import torch
 from oasis.data import weights
 from oasis.score import measures
 from oasis.score.measures import MEASURES
-from oasis.score.metrics import flow, groups
+from oasis.score.metrics import flow, groups, perceptual
 from oasis.score.metrics.meter import Frame, Pairwise, Result, Setting, Unavailable, measure_clip
 
 BLACK = np.zeros((99, 176, 176, 3), dtype=np.uint8)
@@ -34,7 +34,13 @@ def scored(names, frames):
     return values, reasons
 
 
-def test_a_measure_that_fails_takes_no_other_along():
+def test_a_measure_that_fails_takes_no_other_along(monkeypatch):
+    metric = perceptual._pyiqa_metric  # whether VIF of a ramp is NaN depends on rounding
+    monkeypatch.setattr(
+        perceptual,
+        "_pyiqa_metric",
+        lambda name, device: (lambda *_: math.nan) if name == "vif" else metric(name, device),
+    )
     values, reasons = scored(["ms_ssim@pyiqa", "vif@pyiqa", "gmsd@pyiqa"], [RAMP])
     assert values == pytest.approx({"ms_ssim@pyiqa": 1, "gmsd@pyiqa": 0})
     assert reasons == {"vif@pyiqa": "clip: vif@pyiqa of frame 0 is nan, which is no score"}
