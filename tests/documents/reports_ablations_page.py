@@ -1,5 +1,6 @@
 """What the reader of reports/ablations/README.md brings."""
 
+import functools
 import json
 from pathlib import Path
 
@@ -13,4 +14,4 @@ def stages(path: Path) -> None:
     path.write_text(json.dumps([stage | {"sizes": [size], "warmup": 0, "accumulate": 1}]))
 
 
-FILES = {"routed.json": stages, "CLEAN": clips}
+FILES = {"routed.json": stages, "CLEAN": functools.partial(clips, names=("a", "b"), size=192)}
