@@ -1,13 +1,13 @@
 """Any single-image upscaler whose file the package spandrel knows: ESRGAN, SPAN, SwinIR, HAT, DAT and forty more."""
 
 import warnings
-from functools import partial
 from pathlib import Path
 
-import torch
 from jaxtyping import Float
 from safetensors.torch import load_file
 from torch import Tensor, nn
+
+from oasis.files.pth import read_pth
 
 SUFFIXES = (".pth", ".pt", ".ckpt", ".safetensors")
 
@@ -20,9 +20,7 @@ class SpandrelNetwork(nn.Module):
         from spandrel import ImageModelDescriptor, ModelLoader, UnsupportedModelError, canonicalize_state_dict
 
         super().__init__()
-        read = (
-            load_file if path.suffix == ".safetensors" else partial(torch.load, map_location="cpu", weights_only=True)
-        )
+        read = load_file if path.suffix == ".safetensors" else read_pth
         try:
             with warnings.catch_warnings():
                 warnings.simplefilter("ignore")  # some architectures warn of torch's own old names
