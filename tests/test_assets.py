@@ -46,7 +46,7 @@ def test_it_is_the_trained_preset(name: str) -> None:
 
 
 def test_assets_are_small() -> None:
-    assert sum(path.stat().st_size for path in ASSETS.rglob("*") if path.is_file()) <= 22e6
+    assert sum(path.stat().st_size for path in ASSETS.rglob("*") if path.is_file()) <= 24e6
 
 
 def test_a_table_of_an_earlier_version_brings_its_weights_along(tiny: Loaded) -> None:

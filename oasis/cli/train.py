@@ -1,8 +1,11 @@
-"""The commands shards, train and convert."""
+"""The commands shards, train, convert and pretrain."""
 
 import argparse
 import os
+import re
 from dataclasses import replace
+from pathlib import Path
+from typing import TYPE_CHECKING
 
 from oasis.cli.options import (
     DEVICE_OPTION,
@@ -15,8 +18,13 @@ from oasis.cli.options import (
     named_folder,
 )
 from oasis.files import existing_path
+from oasis.model.configs import SMALL_WAN
+
+if TYPE_CHECKING:
+    from oasis.train.run import TrainingSettings
 
 VIDEOS = "--videos FOLDER        folder of training videos, beside the built-in clips"
+CROPS = 4000
 
 
 def add(commands: Commands) -> None:
@@ -32,8 +40,11 @@ def add(commands: Commands) -> None:
         --out OUT              folder for the crops
         {plan}
         {VIDEOS}
-        --crops N=4000         crops of the smallest size; larger ones get as many pixels in all
-        --encoder FILE         a Wan VAE, to store latents of the clean crops, too
+        --crops COUNTS         crops of each size, as in 21x480x480=10000,9x320x320=6000; one number is that of the
+                               smallest size, and larger ones get as many pixels in all (default: the preset's, or
+                               {CROPS})
+        --encoder VAE          a Wan VAE, or wan-small, to store latents of the clean crops; their pixels are then kept
+                               only where a loss compares pixels
         --workers N=1          processes that degrade crops
         {DEVICE_OPTION}
         [earlier]
@@ -42,10 +53,12 @@ def add(commands: Commands) -> None:
     add_command(commands, _train).add_usage(f"""
         --out OUT              folder for state, logs and the finished model (OUT/model)
         {plan}
+        --dry-run              say steps, hours and gigabytes for this device, and train nothing
+        --no-trial             begin without the checks of first loss, learning and memory that wan presets make
         [training data]
         {VIDEOS}
         --shards FOLDER        train on crops made by `oasis shards`, not on clips
-        --encoder FILE         Wan2.1's VAE, for latents of clean crops that were stored without
+        --encoder VAE          a Wan VAE, or wan-small, for latents of clean crops that were stored without
         --schedule {"|".join(SCHEDULES)}  how often degradations vary within a clip (default: the preset's)
         --check FOLDER         folder of videos to score the model on, beside the built-in ones; never trained on
         [initial weights]
@@ -56,15 +69,16 @@ def add(commands: Commands) -> None:
         --vae FILE             Wan2.1's VAE, or a trained decoder.safetensors
         [computation]
         --dtype,--precision DTYPE  precision of matrix products, float32 or bfloat16 (default: the preset's)
-        --features WEIGHTS=random  network of the perceptual loss: random, vgg16 (`oasis fetch vgg16`), or a file
-                               of SqueezeNet weights
+        --features WEIGHTS     network of the perceptual loss: random, vgg16 (`oasis fetch vgg16`), or a file of
+                               SqueezeNet weights (default: vgg16 for the full size, else random)
         {DEVICE_OPTION}
         --parallel ddp|fsdp=ddp  how processes started by torchrun share it
         [earlier]
         folder [OUT]      --out without its name
     """)
     add_command(commands, _convert).add_usage(f"""
-        source PATH            folder of Wan2.1, official or from diffusers, or the file or folder of its transformer
+        source WAN             folder of Wan2.1, official or from diffusers, or the file or folder of its transformer;
+                               wan-small is a small one in this package
         --out OUT              folder to write, for --model and --start of other commands
         --vae PATH             file or folder of its VAE, if the first path does not hold it
         --names auto|official|diffusers=auto  naming scheme of the tensors
@@ -73,60 +87,121 @@ def add(commands: Commands) -> None:
         --text-encoder FOLDER  UMT5 with its tokenizer, to embed the prompt
         --prompt TEXT          fixed prompt, with --text-encoder (default: an empty one)
         --routing FILE         routing.json to store beside the weights
+        --colours own|input=own  input: the model keeps the low frequencies of the bicubically upscaled clip
         --dtype DTYPE          precision of the stored weights: float32 (default), bfloat16 or float16
         --seed INT=2026        seed of the clips' degradation, or of random weights
         {DEVICE_OPTION}
         [earlier]
         folder [OUT]      --out without its name
     """)
+    add_command(commands, _pretrain).add_usage("""
+        --vae-steps N=60       steps of the whole VAE; its linear core makes 50 times as many before
+        --steps N=1200         steps of the transformer
+        --pieces N=120         pieces of the videos on whose latents the transformer learns
+        --seed INT=2026        seed of all random choices
+        [required]
+        --videos FOLDER        folder of training videos, with at least 17 frames of 160x160 pixels
+        --out OUT              folder for the state, and for the weights: OUT/diffusers and OUT/official
+    """)
+
+
+def _wan_path(name: str | None, part: str = "") -> Path | None:
+    """Return the path of weights; wan-small stands for those in this package, unless there is such a folder."""
+    if name is None:
+        return None
+    return SMALL_WAN / part if name == SMALL_WAN.name and not Path(name).exists() else existing_path(name)
+
+
+def _parse_crops(text: str) -> int | dict[str, int]:
+    if re.fullmatch(r"0*[1-9]\d*", text):
+        return int(text)
+    if not all(re.fullmatch(r"\d+x\d+x\d+=[1-9]\d*", part) for part in text.split(",")):
+        raise ValueError(
+            f"--crops is {text}; allowed: a whole number of at least 1, or SIZE=NUMBER with commas between them"
+        )
+    return {size: int(count) for size, _, count in (part.partition("=") for part in text.split(","))}
 
 
 def _shards(args: argparse.Namespace) -> None:
     """Cut and degrade training crops once, so that `oasis train --shards` only reads them."""
+    vae = _wan_path(args.encoder, "vae")
+
     from oasis.train import shards, stages
     from oasis.train.corpus import hashes_of_videos, training_clips
-    from oasis.train.encoder import read_encoder
+    from oasis.train.encoder import encoder_config, read_encoder
 
     preset, where = stages.PRESETS[args.preset], choose_device(args.device)
     out = check_result_folder(named_folder(args), shards.INDEX)
     plan = stages.read_stages(args.stages) if args.stages else (*preset.stages, *preset.routed)
-    sizes = [size for stage in plan for size in stage.sizes]
-    encoder = read_encoder(args.encoder).to(where).encode_frames if args.encoder else None
+    sizes = stages.sizes_of(plan)
+    usual = preset.crops if preset.crops and not args.stages else CROPS
+    counts = shards.count_crops(sizes, usual if args.crops is None else _parse_crops(args.crops))
+    encoder = read_encoder(vae, encoder_config(preset.config)).to(where).encode_frames if vae else None
     clips = training_clips(args.videos, preset.family, moving=stages.need_motion(plan), device=where, sizes=sizes)
-    videos = hashes_of_videos(args.videos) if args.videos else {}
-    shards.write_shards(out, clips, sizes, args.crops, args.seed, workers=args.workers, encoder=encoder, videos=videos)
+    shards.write_shards(
+        out,
+        clips,
+        sizes,
+        counts,
+        args.seed,
+        workers=args.workers,
+        encoder=encoder,
+        videos=hashes_of_videos(args.videos) if args.videos else {},
+        without_pixels=stages.sizes_without_pixels(plan),
+    )
     print(out)
 
 
-def _train(args: argparse.Namespace) -> None:
+def _train(args: argparse.Namespace) -> int | None:
     """Train a network, dense or routed.
 
     If a run was stopped, the same command continues it.
     """
     from oasis.train import stages
 
-    if args.features not in stages.FEATURES:
+    if args.features not in (None, *stages.FEATURES):
         existing_path(args.features)
+    vae = _wan_path(args.encoder, "vae")
 
-    import torch
-
-    from oasis.train import publish
-    from oasis.train.encoder import read_encoder
-    from oasis.train.run import TrainingSettings, run_training, warn_of_trained_videos
+    from oasis.train.run import TrainingSettings, forecast_run, warn_of_trained_videos
 
     out = check_result_folder(named_folder(args), "run.json", "stages.json")
-    settings = dataclass_from_arguments(TrainingSettings, args, bf16=multiplies_in_bfloat16(args))
+    settings = dataclass_from_arguments(
+        TrainingSettings,
+        args,
+        bf16=multiplies_in_bfloat16(args),
+        encoder=vae,
+        trial=not args.no_trial,
+    )
+    if args.dry_run:
+        lines, lacking = forecast_run(settings, out)
+        print(*lines, *(f"too little: {sentence}" for sentence in lacking), sep="\n")
+        return 1 if lacking else 0
     if args.check:  # looked at now, not after hours of training
         warn_of_trained_videos(args.check, settings)
+    _train_and_publish(args, settings, out)
+    return None
+
+
+def _train_and_publish(args: argparse.Namespace, settings: "TrainingSettings", out: Path) -> None:
+    import torch
+
+    from oasis.train import publish, stages
+    from oasis.train.encoder import read_encoder
+    from oasis.train.run import run_training
+
     model = run_training(settings, out)
     if os.environ.get("RANK", "0") != "0":
         return
     where = torch.device(settings.device)
     if not model.config.dit.layers:
-        print(publish.publish_decoder(model, out, args.check, read_encoder(args.encoder).to(where)))
+        assert settings.encoder is not None  # its preset is refused without
+        print(publish.publish_decoder(model, out, args.check, read_encoder(settings.encoder).to(where)))
         return
     rule = stages.PRESETS[args.preset].rule
-    folder = publish.publish(model, out, args.check, rule=rule, routing=args.routing, device=where.type)
+    folder = publish.publish(
+        model, out, args.check, rule=rule, routing=args.routing, device=where.type, shards=args.shards
+    )
     print(folder)
     if args.preset == "tiny" and args.start is None and args.stages is None:
         routing, routed = folder / "routing.json", out / "routed"
@@ -139,16 +214,17 @@ def _train(args: argparse.Namespace) -> None:
 
 
 def _convert(args: argparse.Namespace) -> None:
-    """Turn the weights of Wan2.1 (1.3B, text to video) into a model folder, to train from."""
+    """Turn the weights of Wan2.1 (1.3B, text to video, or wan-small) into a model folder, to train from."""
+    source = _wan_path(args.source)
+
     import torch
 
     from oasis.train.convert import ConversionRequest, convert
 
     names = None if args.names == "auto" else args.names
-    record = convert(
-        dataclass_from_arguments(ConversionRequest, args, names=names, dtype=getattr(torch, args.dtype or "float32")),
-        named_folder(args),
-    )
+    dtype = getattr(torch, args.dtype or "float32")
+    request = dataclass_from_arguments(ConversionRequest, args, source=source, names=names, dtype=dtype)
+    record = convert(request, named_folder(args))
     for part in ("transformer", "vae"):
         print(f"{part}: {record[part]['names']} names, {', '.join(record[part]['files'])}")
     explained = record["embedding"]["r_squared_by_latent"]
@@ -156,3 +232,15 @@ def _convert(args: argparse.Namespace) -> None:
         mean = sum(explained) / len(explained)
         print(f"patch embedding: R^2 {mean:.3f} on average over {len(explained)} latent channels")
     print(f"{named_folder(args)}  {record['dtype']}, not trained for super-resolution")
+
+
+def _pretrain(args: argparse.Namespace) -> None:
+    """Pretrain a Wan in small on your videos, to try convert, profile and train without a GPU.
+
+    A VAE and a transformer of Wan2.1's kind, a million parameters together; the transformer learns by flow matching. If
+    a run was stopped, the same command continues it.
+    """
+    from oasis.train.pretrain.run import PretrainingRequest, pretrain
+
+    out = check_result_folder(args.out, "run.json")
+    print(*pretrain(dataclass_from_arguments(PretrainingRequest, args), out), sep="\n")

@@ -24,6 +24,8 @@ FORMAT = 1
 CONFIG = "config.json"
 _DTYPES = (torch.float64, torch.float32, torch.bfloat16, torch.float16)
 _MOST_LISTED = 3
+_OPTIONAL = ("velocity", "colours", "tile")
+"""Fields of config.json that earlier versions did not write; their defaults are what those versions did."""
 Foreign = Literal["official", "diffusers"]
 """Whose names the tensors of a published file have."""
 VAE_HALVES = {
@@ -130,7 +132,7 @@ def read_config(path: Path) -> tuple[StoredConfig, OasisConfig]:
     """
     if not path.is_file():
         raise FileNotFoundError(f"{path}: no such file; a model is a folder with {CONFIG} and {tensors.WEIGHTS}")
-    stored = parse_file(path, lambda file: file.as_dataclass(StoredConfig), FORMAT)
+    stored = parse_file(path, lambda file: file.as_dataclass(StoredConfig, _OPTIONAL), FORMAT)
     return stored, OasisConfig(**{each.name: getattr(stored, each.name) for each in dataclasses.fields(OasisConfig)})
 
 

@@ -1,6 +1,7 @@
 """Configurations as frozen records, and the presets by name."""
 
 from dataclasses import dataclass, replace
+from pathlib import Path
 from typing import Literal
 
 from oasis.routing.pairs import KERNELS
@@ -8,6 +9,8 @@ from oasis.routing.pairs import KERNELS
 TEMPORAL_STRIDE = 4
 SPATIAL_STRIDE = 8
 SCALES = (1, 2, 4, 8)
+TIMESTEPS = 1000
+"""The timestep of pure noise; a timestep divided by it is sigma, the share of noise in the latents."""
 WAN_PATCH = (1, 2, 2)
 """Latent frames, rows and columns that one token of Wan2.1 stands for."""
 WAN_WIDTHS = (4, 4, 2, 1)
@@ -67,7 +70,9 @@ class OasisConfig:
 
     `scale`: upscaling factor. `timestep` (0..1000) and the prompt of `prompt_tokens` tokens are constants of the model;
     the OASIS paper states neither, so that 399 is assumed, which is DOVE's. `skip`: a linear map from the unshuffled LQ
-    clip to the latents runs around the transformer.
+    clip to the latents runs around the transformer. `velocity`: the transformer predicts noise minus clean latents, as
+    Wan2.1 does; it needs the skip. `colours`: whose low frequencies the output has. `tile`: frames, rows and columns
+    of the largest LQ clips that it was trained on.
     """
 
     name: str
@@ -77,6 +82,19 @@ class OasisConfig:
     timestep: float
     prompt_tokens: int
     skip: bool
+    velocity: bool = False
+    colours: Literal["own", "input"] = "own"
+    tile: tuple[int, int, int] | None = None
+
+    @property
+    def sigma(self) -> float:
+        """The share of noise in the latents at its timestep."""
+        return self.timestep / TIMESTEPS
+
+    @property
+    def clean_share(self) -> float:
+        """The share of clean latents in those that its step starts from."""
+        return 1 - self.sigma if self.velocity and self.skip else 1.0
 
     def __post_init__(self) -> None:
         if self.scale not in SCALES:
@@ -138,16 +156,28 @@ WAN_1_3B = OasisConfig(
     vae=VAEConfig(kind="wan", channels=16, width=96, blocks=2),
     timestep=399.0,
     prompt_tokens=64,
-    skip=False,
+    skip=True,
+    velocity=True,
 )
 
 WAN_1_3B_FAST = replace(
     WAN_1_3B, name="oasis-wan-1.3b-fast", vae=VAEConfig(kind="fast", channels=16, width=192, blocks=8)
 )
 
+WAN_SMALL = replace(
+    WAN_1_3B,
+    name="oasis-wan-small",
+    dit=replace(WAN_1_3B.dit, dim=96, heads=4, layers=4, ffn_dim=128, text_dim=16, freq_dim=32),
+    vae=replace(WAN_1_3B.vae, width=7, blocks=1),
+    prompt_tokens=1,
+)
+"""Wan2.1's networks with a million parameters together, which a processor pretrains (`oasis pretrain`)."""
+
 PRESETS = {"tiny": TINY, "wan-1.3b": WAN_1_3B, "wan-1.3b-fast": WAN_1_3B_FAST}
 TRAINED = ("tiny", "tiny-routed")
 """Folders of trained weights in this package; the second holds those of the first, trained on with its routing."""
+SMALL_WAN = Path(__file__).parents[1] / "assets" / "wan-small"
+"""The weights of `WAN_SMALL` in this package, as a folder of diffusers."""
 EARLIER = ("tiny@0a5279bf", "tiny-routed@c6a45b96")
 """Weights that earlier versions had under these names, by the first digits of their SHA-256; they lie in `earlier/`."""
 MODELS = (*TRAINED, *(f"random-{preset}" for preset in PRESETS), *EARLIER)

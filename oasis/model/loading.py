@@ -86,13 +86,19 @@ def _load_unrouted(source: str | Path) -> Loaded:
     if source in MODELS:
         with torch.random.fork_rng(devices=[]):
             torch.default_generator.manual_seed(_SEED)  # torch.manual_seed would seed other devices too
-            model = build(dataclasses.replace(PRESETS[str(source).removeprefix("random-")], name=str(source)))
+            model = build(_random_config(str(source)))
         return Loaded(model, tensors.sha256_of_state(model.state_dict()), trained=False)
     if not Path(source).is_dir():
         raise ValueError(
             f"model {str(source)!r} is unknown; allowed: {', '.join(MODELS)}, or the folder of a checkpoint"
         )
     return load(Path(source))
+
+
+def _random_config(name: str) -> OasisConfig:
+    """Return the configuration of random weights; Wan's have no skip, because stored routings name their hash."""
+    config = dataclasses.replace(PRESETS[name.removeprefix("random-")], name=name)
+    return dataclasses.replace(config, skip=False, velocity=False) if config.velocity else config
 
 
 def packaged_routing(name: str) -> RoutingTable:

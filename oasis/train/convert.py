@@ -26,8 +26,9 @@ from oasis.train.stages import PRESETS, CropSize
 from oasis.train.start import FIT_BATCHES, load_backbone, load_vae
 
 CROP = CropSize(batch=1, frames=9, height=128, width=128)
-"""One of `FIT_BATCHES` crops for fitting the patch embedding; each has 768 rows, for 48 unknowns per latent channel."""
+"""One of `FIT_BATCHES` crops for fitting the patch embedding; each has 192 patches of 192 numbers."""
 PRESET, RECORD = "wan-1.3b", "conversion.json"
+SMALL_PRESET = "wan-small"
 _VAE_NAMES = ("vae", "Wan2.1_VAE.pth", "Wan2.1_VAE.safetensors")
 """Names of the VAE beside a transformer: in diffusers' folders, and in the official one."""
 _TOKENIZER = ("tokenizer.json", "spiece.model", "tokenizer_config.json")
@@ -39,6 +40,7 @@ class ConversionRequest:
 
     `source`, `vae`: see `find_networks`. `text_encoder`: embeds the `prompt`. `embedding`: the patch embedding is
     fitted to built-in clips and those in `videos`, or random. `routing`: a table for these weights, or without a hash.
+    `colours`: see `OasisConfig`.
     """
 
     source: Path
@@ -49,6 +51,7 @@ class ConversionRequest:
     embedding: Literal["least-squares", "random"] = "least-squares"
     videos: Path | None = None
     routing: Path | None = None
+    colours: Literal["own", "input"] = "own"
     dtype: torch.dtype = torch.float32
     seed: int = 2026
     device: str = "cpu"
@@ -68,7 +71,9 @@ def convert(request: ConversionRequest, out: Path) -> dict[str, Any]:
     Every tensor of the sources must fit in name and shape and be finite. ValueError, FileNotFoundError or OSError name
     what does not fit, and leave nothing at `out`, which must be free.
     """
-    config, family = PRESETS[PRESET].config, PRESETS[PRESET].family
+    preset = _preset_of(request.source)
+    config = replace(PRESETS[preset].config, colours=request.colours)
+    family = PRESETS[preset].family
     if out.exists():
         raise ValueError(f"{out}: exists already; a converted model gets a folder of its own")
     table = None if request.routing is None else _read_routing(request.routing, config)
@@ -84,10 +89,8 @@ def convert(request: ConversionRequest, out: Path) -> dict[str, Any]:
     load_vae(model, vae, request.names)
     clips, crops = ClipCrops({}, family), None
     if request.embedding == "least-squares":
-        clips, videos = (
-            training_clips(request.videos, family),
-            hashes_of_videos(request.videos) if request.videos else {},
-        )
+        clips = training_clips(request.videos, family)
+        videos = hashes_of_videos(request.videos) if request.videos else {}
         crops = {"count": FIT_BATCHES * CROP.batch, "size": CROP.name, "family": family, "videos": videos}
     explained = load_backbone(
         model,
@@ -122,9 +125,19 @@ def convert(request: ConversionRequest, out: Path) -> dict[str, Any]:
             "routing": table is not None,
         }
         files.write_text(folder / RECORD, json.dumps(record, indent=2, ensure_ascii=False) + "\n")
-        card = render_template("converted.md.j2", str, config=config, preset=PRESET, **record)
+        card = render_template("converted.md.j2", str, config=config, preset=preset, **record)
         files.write_text(folder / "README.md", card)
     return record
+
+
+def _transformer_in(source: Path) -> Path:
+    return source / "transformer" if (source / "transformer").is_dir() else source
+
+
+def _preset_of(source: Path) -> str:
+    """Return the preset of a transformer: the small one if it has that width, else the full size, which it must fit."""
+    bias = tensors.read(_transformer_in(source)).get("patch_embedding.bias")
+    return SMALL_PRESET if bias is not None and bias.shape == (PRESETS[SMALL_PRESET].config.dit.dim,) else PRESET
 
 
 def _model_of_nan(config: OasisConfig) -> Oasis:
@@ -156,7 +169,7 @@ def find_networks(source: Path, vae: Path | None, config: OasisConfig) -> tuple[
     `source`: the transformer's file, index or folder, or a folder with both: diffusers' (transformer/, vae/) or the
     official one (Wan2.1_VAE.pth). ValueError or FileNotFoundError if one is missing, ambiguous or configured otherwise.
     """
-    transformer = source / "transformer" if (source / "transformer").is_dir() else source
+    transformer = _transformer_in(source)
     if vae is None:
         candidates = [source / name for name in _VAE_NAMES if (source / name).exists()]
         if not candidates:

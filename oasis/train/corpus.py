@@ -76,22 +76,35 @@ def _estimate_motion(first: Tensor, second: Tensor, estimate: Estimate) -> tuple
 
 
 class CropPair(NamedTuple):
-    """One crop; `latents` ("c t4 h8 w8" float16) and `motion` are those of `hr`, where they are known."""
+    """One crop; `latents` ("c t4 h8 w8" float16) and `motion` are those of `hr`, where they are known.
+
+    `hr` may be left out beside its latents.
+    """
 
     lq: Frames
-    hr: Frames
+    hr: Frames | None
     latents: np.ndarray | None = None
     motion: Motion | None = None
 
 
 class Batch(NamedTuple):
-    """Crops in [-1, 1], and latents and motion (`flow`, `seen`) of `hr`, where they are known."""
+    """Crops in [-1, 1], and latents and motion (`flow`, `seen`) of `hr`, where they are known.
+
+    `hr` may be left out beside its latents.
+    """
 
     lq: Float[Tensor, "b 3 t h w"]
-    hr: Float[Tensor, "b 3 t y x"]
+    hr: Float[Tensor, "b 3 t y x"] | None
     latents: Float[Tensor, "b c t4 h8 w8"] | None = None
     flow: Float[Tensor, "b pairs y x 2"] | None = None
     seen: Bool[Tensor, "b pairs y x"] | None = None
+
+    @property
+    def clean(self) -> Float[Tensor, "b 3 t y x"]:
+        """`hr`, for those who cannot do without; ValueError if it was left out."""
+        if self.hr is None:
+            raise ValueError("these crops have latents and no clean pixels; `oasis shards --stages FILE` makes others")
+        return self.hr
 
 
 class CropSource(Protocol):
@@ -109,7 +122,7 @@ class Corpus(IterableDataset[Batch]):
 
     The batches take the `sizes` in turn. Process `rank` of `world` takes every `world`-th crop of a batch, so that all
     processes together see the crops of a single one. `probability`: of inconsistent degradation, by the number of the
-    batch.
+    batch. Without `pixels`, batches that have latents leave their clean clips out, which are most of their bytes.
     """
 
     def __init__(
@@ -122,6 +135,7 @@ class Corpus(IterableDataset[Batch]):
         start: int = 0,
         rank: int = 0,
         world: int = 1,
+        pixels: bool = True,
     ) -> None:
         super().__init__()
         source.check(sizes)
@@ -130,6 +144,7 @@ class Corpus(IterableDataset[Batch]):
                 raise ValueError(f"a batch of {size.batch} crops cannot be shared equally by {world} processes")
         self.source, self.sizes, self.seed, self.start = source, tuple(sizes), seed, start
         self.probability, self.rank, self.world = probability, rank, world
+        self.pixels = pixels
 
     def __iter__(self) -> Iterator[Batch]:
         worker = get_worker_info()  # each of n workers makes every n-th batch
@@ -140,20 +155,31 @@ class Corpus(IterableDataset[Batch]):
         """Return this process's share of batch `number`."""
         size = self.sizes[number % len(self.sizes)]
         pairs = [self._draw_pair(number, index, size) for index in range(self.rank, size.batch, self.world)]
-        lq, hr = (torch.stack([_to_network(frames) for frames in side]) for side in list(zip(*pairs, strict=True))[:2])
+        lq = torch.stack([_to_network(pair.lq) for pair in pairs])
+        needs_clean = self.pixels or pairs[0].latents is None
+        clean = [_to_network(pair.hr) for pair in pairs if needs_clean and pair.hr is not None]
         latents = [torch.from_numpy(pair.latents).float() for pair in pairs if pair.latents is not None]
         motions = [pair.motion for pair in pairs if pair.motion is not None]
         flow, seen = map(torch.stack, zip(*motions, strict=True)) if motions else (None, None)
-        return Batch(lq, hr, torch.stack(latents) if latents else None, flow, seen)
+        return Batch(lq, torch.stack(clean) if clean else None, torch.stack(latents) if latents else None, flow, seen)
 
     def loader(self, workers: int = 1) -> DataLoader[Batch]:
-        """Return a loader that prepares batches in `workers` background processes, which do not change their order."""
-        return DataLoader(self, batch_size=None, num_workers=workers, prefetch_factor=max(1, 4 // workers))
+        """Return a loader that prepares batches in `workers` background processes, which do not change their order.
+
+        With 0 they are prepared by this process, and need no shared memory.
+        """
+        ahead = batches_ahead(workers) if workers else None
+        return DataLoader(self, batch_size=None, num_workers=workers, prefetch_factor=ahead)
 
     def _draw_pair(self, number: int, index: int, size: CropSize) -> CropPair:
         generator = np.random.default_rng((self.seed, number, index))
         inconsistent = bool(generator.random() < self.probability(number))
         return self.source.draw_pair(size, inconsistent, generator)
+
+
+def batches_ahead(workers: int) -> int:
+    """Return how many batches each of so many processes prepares before they are needed."""
+    return max(1, 4 // workers)
 
 
 class CropPlace(NamedTuple):
@@ -193,7 +219,8 @@ class ClipCrops:
                     t, h, w, _ = clip.shape
                     raise ValueError(
                         f"training clip {name} has {t} frames of {w}x{h} pixels; a crop needs {size.frames} frames of "
-                        f"{size.width}x{size.height}"
+                        f"{size.width}x{size.height}; allowed: longer or larger clips, or smaller crops in a file for "
+                        "--stages"
                     )
 
     def draw_pair(self, size: CropSize, inconsistent: bool, generator: np.random.Generator) -> CropPair:

@@ -12,7 +12,7 @@ from torch import Tensor, nn
 
 from oasis import video
 from oasis.model.checkpoint import Foreign, load_vae_half, read_published
-from oasis.model.configs import SPATIAL_STRIDE, TEMPORAL_STRIDE, WAN_1_3B, VAEConfig
+from oasis.model.configs import SPATIAL_STRIDE, TEMPORAL_STRIDE, WAN_1_3B, OasisConfig, VAEConfig
 from oasis.model.wan_decoder import WAN_MEAN, WAN_STD
 
 
@@ -51,14 +51,21 @@ class WanEncoder(nn.Module):
         cache: list[Tensor | str | None] = [None] * self.number_of_caches
         groups = [clip[:, :, :1], *clip[:, :, 1:].split(TEMPORAL_STRIDE, dim=2)] if frames > 1 else [clip]
         hidden = [self.encoder(group, feat_cache=cache, feat_idx=[0]) for group in groups]
-        means = self.quant_conv(torch.cat(hidden, dim=2)).chunk(2, dim=1)[0]
+        means = self.quant_conv(torch.cat(hidden, dim=2)).chunk(2, dim=1)[0].to(clip.dtype)
         mean, std = (means.new_tensor(values)[:, None, None, None] for values in (WAN_MEAN, WAN_STD))
         return (means - mean) / std
 
     def encode_frames(self, frames: UInt8[np.ndarray, "t y x 3"]) -> Float32[np.ndarray, "c t4 h8 w8"]:
-        """Return the normalised latents of clean frames."""
+        """Return the normalised latents of clean frames; a CUDA device multiplies in bfloat16, as in training."""
         clip = video.to_network(rearrange(torch.from_numpy(frames), "t y x c -> t c y x"))
-        return self.encode(rearrange(clip, "t c y x -> 1 c t y x").to(self.device))[0].cpu().numpy()
+        with torch.autocast(self.device.type, torch.bfloat16, enabled=self.device.type == "cuda"):
+            latents = self.encode(rearrange(clip, "t c y x -> 1 c t y x").to(self.device))
+        return latents[0].float().cpu().numpy()
+
+
+def encoder_config(config: OasisConfig) -> VAEConfig:
+    """Return the sizes of the VAE whose latents a network predicts; a fast decoder reads those of Wan2.1."""
+    return config.vae if config.vae.kind == "wan" else WAN_1_3B.vae
 
 
 def read_encoder(path: Path, config: VAEConfig = WAN_1_3B.vae, names: Foreign | None = None) -> WanEncoder:

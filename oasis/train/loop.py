@@ -14,13 +14,14 @@ from torch import Tensor, nn
 
 from oasis import runs
 from oasis.model.oasis import Oasis
-from oasis.runs import limits
+from oasis.train import room
 from oasis.train import state as states
 from oasis.train.corpus import Batch, Corpus, CropSource
 from oasis.train.encoder import WanEncoder
 from oasis.train.losses import Objective
 from oasis.train.parallel import SINGLE_PROCESS, Processes, gather_tensors, shard_like
 from oasis.train.perceptual import Features
+from oasis.train.shards import Shards
 from oasis.train.stages import Schedule, Stage
 
 EMA_DECAY = 0.998
@@ -78,7 +79,7 @@ def train(model: Oasis, run: TrainingRun) -> Oasis:
         make_corpus(run, index)
     for index, stage in enumerate(run.stages):
         if state is None or index >= state.stage:
-            _Trainer(model, run, index, stage, state if state is not None and state.step else None).run_stage()
+            Trainer(model, run, index, stage, state if state is not None and state.step else None).run_stage()
             state = None
     return model.eval()
 
@@ -94,10 +95,11 @@ def make_corpus(run: TrainingRun, index: int, start: int = 0) -> Corpus:
         start=start,
         rank=run.processes.rank,
         world=run.processes.world,
+        pixels=run.stages[index].compares_pixels,
     )
 
 
-class _Trainer:
+class Trainer:
     """One stage, from its first step or from where a state left it."""
 
     def __init__(
@@ -129,10 +131,9 @@ class _Trainer:
         )
         last_save, save_interval = time.monotonic(), SAVE_SECONDS
         corpus = make_corpus(self.run, self.index, self.first)
-        # Training on the CPU needs all cores itself.
-        workers = 1 if self.processes.device == "cpu" else max(1, limits.available_cpus() // self.processes.world)
+        workers = self._loader_processes(corpus)
         for step, batch in zip(range(self.first, self.stage.steps), corpus.loader(workers), strict=False):
-            row = self._train_step(step, batch)
+            row = self.train_step(step, batch)
             self.watch.check_step(row["loss"], row["norm"], f"stage {self.stage.name}, step {step}")
             if log is not None:
                 log.write_step(step, {"seconds": round(time.monotonic() - self.started, 1), **row})
@@ -149,7 +150,16 @@ class _Trainer:
             self.run.after_stage(self.stage, self.model)
         self._save(None)
 
-    def _train_step(self, step: int, batch: Batch) -> dict[str, float]:
+    def _loader_processes(self, corpus: Corpus) -> int:
+        stored_latents = isinstance(corpus.source, Shards) and corpus.source.index["latents"]
+        batch = room.batch_bytes(self.model.config, self.stage, stored_latents=stored_latents)
+        count = room.loader_processes(batch, self.processes)
+        if not count:
+            room.warn_of_shared_memory(self.stage, batch)
+        return count
+
+    def train_step(self, step: int, batch: Batch) -> dict[str, float]:
+        """Change the weights by one batch, and return the row of the log."""
         factor = learning_rate_factor(step, self.stage)
         for group in self.optimiser.param_groups:
             group["lr"] = self.stage.learning_rate * factor * group["pace"]
@@ -158,8 +168,8 @@ class _Trainer:
         sums: dict[str, Tensor] = {}
         for number, part in enumerate(parts):
             with self.processes.synchronise_gradients(self.module, last=number + 1 == len(parts)):
-                with torch.autocast(part.hr.device.type, torch.bfloat16, enabled=self.run.bf16):
-                    losses = self.module(part, self._noise_seeds(step, number, len(part.hr)))
+                with torch.autocast(part.lq.device.type, torch.bfloat16, enabled=self.run.bf16):
+                    losses = self.module(part, self._noise_seeds(step, number, len(part.lq)))
                 losses["loss"] = self.objective.weighted_sum(losses)
                 (losses["loss"] / len(parts)).backward()
             for name, loss in losses.items():
@@ -233,7 +243,7 @@ def _parameter_groups(module: nn.Module) -> list[dict[str, Any]]:
 
 def split_batch(batch: Batch, parts: int, device: str) -> list[Batch]:
     """Split crops into equal parts, as many as asked for, or more if they do not divide by that; one has a crop."""
-    crops = len(batch.hr)  # of several processes each has a share, which may be fewer than `parts`
+    crops = len(batch.lq)  # of several processes each has a share, which may be fewer than `parts`
     count = next(count for count in range(min(parts, crops), crops + 1) if crops % count == 0)
     sides = [[None] * count if side is None else side.to(device, non_blocking=True).chunk(count) for side in batch]
     return [Batch(*part) for part in zip(*sides, strict=True)]

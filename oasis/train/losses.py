@@ -129,16 +129,18 @@ class Objective(nn.Module):
         else:
             latents = self.model.latents(batch.lq)
             values = self._latent_losses(latents, batch) if "latent" in losses else {}
-            decoded = self.model.decode(latents, batch.lq) if set(losses) - {"latent"} else batch.hr
-        with torch.autocast(batch.hr.device.type, enabled=False):
+            if not self.stage.compares_pixels:
+                return values
+            decoded = self.model.decode(latents, batch.lq)
+        with torch.autocast(batch.lq.device.type, enabled=False):
             decoded = decoded.float()
-            values |= {name: loss(decoded, batch.hr) for name, loss in PIXEL_LOSSES.items() if name in losses}
+            values |= {name: loss(decoded, batch.clean) for name, loss in PIXEL_LOSSES.items() if name in losses}
             if "warped" in losses:
                 assert batch.flow is not None and batch.seen is not None  # run.py refuses crops without motion
-                values["warped"] = warped_difference_loss(decoded, batch.hr, Motion(batch.flow, batch.seen))
+                values["warped"] = warped_difference_loss(decoded, batch.clean, Motion(batch.flow, batch.seen))
             if "perceptual" in losses:
                 assert self.features is not None
-                values["perceptual"] = perceptual_loss(self.features, decoded, batch.hr)
+                values["perceptual"] = perceptual_loss(self.features, decoded, batch.clean)
         return values
 
     def weighted_sum(self, losses: dict[str, Tensor]) -> Float[Tensor, ""]:
@@ -147,11 +149,17 @@ class Objective(nn.Module):
 
     def _latent_losses(self, latents: Float[Tensor, "b c t h w"], batch: Batch) -> dict[str, Tensor]:
         """Return the loss of latents and, beside a linear skip, the share of its error that the transformer removes."""
-        with torch.autocast(batch.hr.device.type, enabled=False):
-            target, latents = self._target_latents(batch), latents.float()
+        target = self._target_latents(batch)
+        with torch.autocast(batch.lq.device.type, enabled=False):
+            latents = latents.float()
             skip, vae = self.model.skip, self.model.vae
-            if skip is None or not isinstance(vae, SmallVAE):
-                return {"latent": latent_loss(latents, target, torch.ones_like(target[0, :, 0, 0, 0]))}
+            if not isinstance(vae, SmallVAE) or skip is None:
+                loss = latent_loss(latents, target, torch.ones_like(target[0, :, 0, 0, 0]))
+                if skip is None:
+                    return {"latent": loss}
+                with torch.no_grad():
+                    linear = (skip.estimate(unshuffle(batch.lq, self.model.scale)) - target).square().mean()
+                return {"latent": loss, "explained": 1 - loss.detach() / linear}
             weight = vae.std.square()  # these latents are coordinates of pixels on orthogonal axes
             with torch.no_grad():
                 linear = latent_loss(skip(unshuffle(batch.lq, self.model.config.scale)), target, weight)
@@ -170,7 +178,10 @@ class Objective(nn.Module):
                 f"{self.model.config.name} has no encoder: the loss 'latent' and the training of a decoder need "
                 "--encoder, or shards with latents (oasis shards --encoder)"
             )
-        return encoder.encode(batch.hr)
+        if isinstance(encoder, WanEncoder):  # in the precision of the run: it costs more than the rest of a step
+            return encoder.encode(batch.clean).float()
+        with torch.autocast(batch.lq.device.type, enabled=False):
+            return encoder.encode(batch.clean)
 
     def _add_noise(self, latents: Float[Tensor, "b c t h w"], seeds: Sequence[int]) -> Float[Tensor, "b c t h w"]:
         fields = [torch.randn(latents.shape[1:], generator=torch.Generator().manual_seed(seed)) for seed in seeds]

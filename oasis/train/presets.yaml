@@ -96,43 +96,79 @@ tiny-gpu:
   routed:
     - {<<: *large, name: routed, steps: 80, learning_rate: 0.0003, warmup: 10}
 
+# Presets as earlier versions had them: runs that those began, and shards that they cut, go on with these.
+earlier:
+  wan-1.3b: &earlier
+    config: wan-1.3b
+    family: second-order
+    schedule: progressive
+    bf16: true
+    checkpointing: true
+    stages:
+      - &square {name: latent, trains: transformer, steps: 20000, learning_rate: 0.00005, sizes: [{batch: 8, frames: 17, height: 512, width: 512}], losses: {latent: 1.0}, warmup: 500, accumulate: 4}
+      - &finer
+        <<: *square
+        name: pixel
+        steps: 10000
+        learning_rate: 0.00002
+        sizes: &middle [{batch: 8, frames: 9, height: 256, width: 256}]
+        losses: {latent: 1.0, pixel: 1.0, perceptual: 0.1, frames: 0.25}
+    routed:
+      - {<<: *square, steps: 10000}
+      - {<<: *finer, steps: 5000}
+  wan-1.3b-fast:
+    <<: *earlier
+    config: wan-1.3b-fast
+    stages:
+      - &decoder {name: decoder, trains: decoder, steps: 50000, learning_rate: 0.0005, sizes: *middle, losses: *pixels, warmup: 500, accumulate: 1}
+      - *square
+      - {<<: *finer, trains: all}
+    routed:
+      - {<<: *square, steps: 10000}
+      - {<<: *finer, trains: all, steps: 5000}
+
+# The full size, for a day of one H200. Heads are routed first, so the routed stages are the whole plan.
+# Cells of 3x5x5 tokens divide all three sizes: 6x30x30, 6x30x50 and 3x20x20 tokens.
 wan-1.3b: &wan
   config: wan-1.3b
   family: second-order
-  schedule: progressive
+  schedule: two-stage
   bf16: true
   checkpointing: true
-  stages:
+  features: vgg16
+  crops: {21x480x480: 10000, 21x480x800: 2000, 9x320x320: 6000}
+  trial: true
+  stages: &day
     - &latent
       name: latent
       trains: transformer
-      steps: 20000
+      steps: 10000
       learning_rate: 0.00005
-      sizes: [{batch: 8, frames: 17, height: 512, width: 512}]
+      sizes: [{batch: 8, frames: 21, height: 480, width: 480}]
       losses: {latent: 1.0}
       warmup: 500
-      accumulate: 4
-    - &finer
+      accumulate: 2
+    - &wide {<<: *latent, name: wide, steps: 2000, learning_rate: 0.00002, sizes: [{batch: 8, frames: 21, height: 480, width: 800}], warmup: 100}
+    - &sharp
       <<: *latent
       name: pixel
-      steps: 10000
-      learning_rate: 0.00002
-      sizes: &middle [{batch: 8, frames: 9, height: 256, width: 256}]
-      losses: {latent: 1.0, pixel: 1.0, perceptual: 0.1, frames: 0.25}
-  routed:
-    - {<<: *latent, steps: 10000}
-    - {<<: *finer, steps: 5000}
+      steps: 6000
+      learning_rate: 0.00001
+      sizes: &near [{batch: 8, frames: 9, height: 320, width: 320}]
+      losses: &sharper {latent: 0.1, pixel: 1.0, perceptual: 1.0, frames: 1.0}  # squared error of latents ends in blur
+      warmup: 100
+      accumulate: 8
+  routed: *day
 
 wan-1.3b-fast:
   <<: *wan
   config: wan-1.3b-fast
   stages:
-    - &decoder {name: decoder, trains: decoder, steps: 50000, learning_rate: 0.0005, sizes: *middle, losses: *pixels, warmup: 500, accumulate: 1}
+    - {<<: *decoder, sizes: *near}
     - *latent
-    - {<<: *finer, trains: all}
-  routed:
-    - {<<: *latent, steps: 10000}
-    - {<<: *finer, trains: all, steps: 5000}
+    - *wide
+    - &together {<<: *sharp, trains: all, accumulate: 2}
+  routed: [*latent, *wide, *together]
 
 # The decoder of wan-1.3b-fast alone, for half an hour of a large GPU.
 fast-decoder:
@@ -147,9 +183,23 @@ fast-decoder:
 
 # The full-size network with two of its thirty layers, for trying the path of the full size on small machines.
 wan-cut:
-  <<: *wan
+  <<: *earlier
   config: wan-cut
   stages: &cut
-    - {<<: *latent, steps: 4, sizes: &tiles [{batch: 2, frames: 5, height: 64, width: 64}], warmup: 1, accumulate: 2}
+    - {<<: *square, steps: 4, sizes: &tiles [{batch: 2, frames: 5, height: 64, width: 64}], warmup: 1, accumulate: 2}
     - {<<: *finer, steps: 2, sizes: *tiles, warmup: 1, accumulate: 2}
   routed: *cut
+
+# The plan of the full size for a Wan in small (`oasis pretrain`), in a minute of one core.
+wan-small:
+  config: wan-small
+  family: moderate
+  schedule: two-stage
+  bf16: false
+  checkpointing: false
+  crops: {9x160x160: 160, 5x80x80: 40}
+  trial: true
+  stages: &minute
+    - {<<: *latent, steps: 100, learning_rate: 0.0005, sizes: [{batch: 4, frames: 9, height: 160, width: 160}], warmup: 10, accumulate: 1}
+    - {<<: *sharp, steps: 10, learning_rate: 0.0001, sizes: [{batch: 2, frames: 5, height: 80, width: 80}], warmup: 2, accumulate: 1}
+  routed: *minute

@@ -21,11 +21,11 @@ from oasis import files, heads, upscale, video
 from oasis.data import builtin, clips
 from oasis.data.degrade import named
 from oasis.heads.probe import measure_heads
-from oasis.heads.subjects import PATTERNS
 from oasis.model import tensors
 from oasis.model.checkpoint import save
+from oasis.model.configs import OasisConfig
 from oasis.model.loading import load_model
-from oasis.model.oasis import Oasis
+from oasis.model.oasis import Oasis, network_without_values
 from oasis.model.unshuffle import crop_clip, pad_clip
 from oasis.model.vae import FastDecoder
 from oasis.report import charts as plots
@@ -39,6 +39,7 @@ from oasis.score.metrics.meter import measure_frames
 from oasis.train.corpus import BUILTIN_SHAPE, holds_crops, reduce_by_2
 from oasis.train.encoder import WanEncoder
 from oasis.train.run import read_run_record
+from oasis.train.shards import Shards
 from oasis.train.stages import CropSize
 from oasis.video import frames_to_tensor
 
@@ -51,6 +52,8 @@ MEASURES = {
     "gmsd": partial(measure_frames, perceptual.make, "gmsd@pyiqa"),
     "ms_ssim": partial(measure_frames, pixel.make, "ms_ssim@pyiqa"),
 }
+MS_SSIM_SIDE = 161
+"""Least side of frames whose fifth scale holds the window of MS-SSIM."""
 DIRECTION = {"psnr_y": 1, "gmsd": -1, "ms_ssim": 1}
 """1 where more is better, -1 where less is."""
 _CURVES = {
@@ -61,19 +64,28 @@ _CURVES = {
 
 
 def publish(
-    model: Oasis, run: Path, check: Path | None, *, rule: str, routing: Path | None = None, device: str = "cpu"
+    model: Oasis,
+    run: Path,
+    check: Path | None,
+    *,
+    rule: str,
+    routing: Path | None = None,
+    device: str = "cpu",
+    shards: Path | None = None,
 ) -> Path:
     """Write RUN/model, which `load_model` takes by its folder, and return it.
 
     The weights are stored as float16, and everything else is measured with the stored ones. A model that was trained
     with `routing` keeps its patterns; for a dense one `rule` decides them. `check`: videos that were not trained on.
-    RUN/notes.md, if it exists, is added to the card.
+    RUN/notes.md, if it exists, is added to the card. Heads are measured on the built-in clips; those of a model that
+    names its tile on crops of that size from `shards`, because what a head needs depends on how much there is to see.
     """
+    crops = _crops_of_tile(model.config, shards)
     folder = run / "model"
     weights_sha256 = save(model, folder, trained=True, dtype=torch.float16)
     table = decided_before(folder, weights_sha256) if routing is None else None
     if table is None:
-        _measure_heads(folder, device)
+        _measure_heads(folder, model.config, crops, device)
         table = route_heads(
             read_heads(folder / "heads.csv"), parse_rule(rule), heads_csv_sha256=files.sha256(folder / "heads.csv")
         )
@@ -105,6 +117,7 @@ def publish(
         clips=[*builtin_names, *sorted(settings["crops"]["videos"])],
         config=model.config,
         settings=settings,
+        profiled_crops=len(crops),
         trained_routed=routing is not None,
         notes=notes.read_text(encoding="utf-8").strip() if notes.exists() else "",
     )
@@ -125,12 +138,21 @@ def decided_before(folder: Path, weights_sha256: str) -> RoutingTable | None:
     return table if measured == (weights_sha256, files.sha256(heads_csv)) else None
 
 
-def _measure_heads(folder: Path, device: str) -> None:
-    """Write the head statistics of a model's folder on the built-in clips."""
+def _crops_of_tile(config: OasisConfig, shards: Path | None) -> list[tuple[str, Tensor]]:
+    if config.tile is None or shards is None:
+        return []
+    frames, height, width = config.tile
+    size = CropSize(batch=1, frames=frames, height=config.scale * height, width=config.scale * width)
+    stored = Shards(shards)
+    return stored.lq_crops(size) if size.name in stored.index["counts"] else []
+
+
+def _measure_heads(folder: Path, config: OasisConfig, crops: Sequence[tuple[str, Tensor]], device: str) -> None:
+    """Write the head statistics of a model's folder on LQ crops by name, without any on the built-in clips."""
     subject = heads.load(str(folder), device=device)
     cut = clips.ClipSelection(frames=SEGMENT, crop=PROFILED_CROP)
-    profiled_clips = [(clip.name, clip.lq) for clip in clips.load_selected_clips("builtin", cut)]
-    statistics = measure_heads(subject, profiled_clips, heads.parse_local_patterns(PATTERNS)).heads
+    crops = crops or [(clip.name, clip.lq) for clip in clips.load_selected_clips("builtin", cut)]
+    statistics = measure_heads(subject, crops, heads.parse_local_patterns(config.dit.local_patterns)).heads
     files.write_csv(folder / "heads.csv", statistics, 9)
 
 
@@ -184,14 +206,18 @@ def held_out_pairs(real: Path | None) -> Iterator[HeldOutPair]:
 
 
 def score_methods(methods: Mapping[str, Callable[[HeldOutPair], Tensor]], pairs: Sequence[HeldOutPair]) -> pd.DataFrame:
-    """Return rows (group, clip, method, measure, value); methods return HR frames for a pair."""
-    return pd.DataFrame(
-        {"group": pair.group, "clip": pair.name, "method": name, "measure": measure, "value": compare(*clips_of_pair)}
-        for pair in pairs
-        for name, method in methods.items()
-        for clips_of_pair in [[rearrange(frames, "t c h w -> t h w c").numpy() for frames in (method(pair), pair.hr)]]
-        for measure, compare in MEASURES.items()
-    )
+    """Return rows (group, clip, method, measure, value); methods return HR frames for a pair.
+
+    Clips that are too small for MS-SSIM have no row of it.
+    """
+    rows = []
+    for pair, (name, method) in itertools.product(pairs, methods.items()):
+        output, truth = (rearrange(frames, "t c h w -> t h w c").numpy() for frames in (method(pair), pair.hr))
+        about = {"group": pair.group, "clip": pair.name, "method": name}
+        for measure, compare in MEASURES.items():
+            if measure != "ms_ssim" or min(truth.shape[1:3]) >= MS_SSIM_SIDE:
+                rows.append(about | {"measure": measure, "value": compare(output, truth)})
+    return pd.DataFrame(rows)
 
 
 def upscale_bicubically(pair: HeldOutPair) -> UInt8[Tensor, "t 3 y x"]:
@@ -206,7 +232,8 @@ def remove_in_band_errors(pair: HeldOutPair) -> UInt8[Tensor, "t 3 y x"]:
 
 def upscaling_method(model: Oasis) -> Callable[[HeldOutPair], Tensor]:
     """Return the model as a method, with the tiles that `oasis upscale` uses."""
-    return lambda pair: torch.stack(list(upscale.upscale(model, pair.lq, upscale.Tiling()))).cpu()
+    tiling = upscale.Tiling() if model.config.tile is None else upscale.Tiling.of(*model.config.tile)
+    return lambda pair: torch.stack(list(upscale.upscale(model, pair.lq, tiling))).cpu()
 
 
 def gains(scores: pd.DataFrame, method: str, baseline: str = "bicubic") -> pd.DataFrame:
@@ -281,4 +308,10 @@ def render_card(scores: pd.DataFrame, **about: Any) -> str:
     """Return the model card as Markdown; `about`: the other variables of its template."""
     segments = scores.loc[scores["group"] == "real", "clip"]  # named like their videos, with the number of a frame
     videos = sorted({str(name).rpartition("-")[0] for name in segments})
+    network = network_without_values(about["config"])
+    numbers = {
+        "all": sum(tensor.numel() for tensor in network.state_dict().values()),
+        "buffers": sum(buffer.numel() for buffer in network.buffers()),
+    }
+    about = {"profiled_crops": 0, "numbers": numbers} | about
     return render_template("published.md.j2", str, scores=scores, gains=gains, videos=videos, **about)

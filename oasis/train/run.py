@@ -1,11 +1,12 @@
 """A training run from its settings: crops, start, stages; resumed where it was interrupted."""
 
 import json
+import math
 import platform
 import warnings
 from collections.abc import Callable, Sequence
 from contextlib import nullcontext
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, replace
 from importlib.metadata import version
 from pathlib import Path
 from typing import Any, Literal
@@ -15,17 +16,20 @@ import torch
 from oasis import files, runs
 from oasis.model import tensors
 from oasis.model.checkpoint import CONFIG, read_config
-from oasis.model.configs import MODELS
+from oasis.model.configs import MODELS, OasisConfig
 from oasis.model.loading import load_model
 from oasis.model.oasis import Oasis
-from oasis.train import state
+from oasis.routing import RoutingTable
+from oasis.train import room, state, trial
 from oasis.train.corpus import BUILTIN_SHAPE, CropSource, hashes_of_videos, holds_crops, training_clips
-from oasis.train.encoder import WanEncoder, read_encoder
+from oasis.train.encoder import WanEncoder, encoder_config, read_encoder
+from oasis.train.forecast import Forecast, product_speed, times_seen
 from oasis.train.loop import TrainingRun, train
 from oasis.train.parallel import Parallel, Processes, device_of_process, join_processes, process_count
 from oasis.train.perceptual import load_features
 from oasis.train.shards import Shards
 from oasis.train.stages import (
+    EARLIER_PRESETS,
     PRESETS,
     SCHEDULES,
     Preset,
@@ -33,11 +37,16 @@ from oasis.train.stages import (
     need_latents,
     need_motion,
     read_stages,
+    sizes_of,
     write_stages,
 )
 from oasis.train.start import load_backbone, load_trained_model, load_vae, new_model, reopen_gates
 
 SEED = 2026
+MOST_TIMES_SEEN = 50
+"""How often a pretrained transformer may see a crop without a warning."""
+_PLAN = 2
+"""In run.json: the run has the present form of its preset, not that of `EARLIER_PRESETS`."""
 _PACKAGES = ("torch", "numpy", "av", "diffusers", "opencv-python-headless")
 
 
@@ -48,7 +57,8 @@ class TrainingSettings:
     Crops come from `shards`, or from the built-in clips and those in `videos`. `start`: a model to train further, with
     `routing` if given. `backbone` and `vae`: files of Wan2.1; `embedding`: how the patch embedding starts, for which
     the backbone has no weights that fit. `encoder`: a file of Wan's VAE, for crops without latents. `stages`: a file in
-    the form of stages.json. `features`: the network of the perceptual loss.
+    the form of stages.json. `features`: the network of the perceptual loss. `trial`: False leaves out the trial that
+    some presets begin with.
     """
 
     preset: str
@@ -62,11 +72,12 @@ class TrainingSettings:
     schedule: str | None = None
     stages: Path | None = None
     embedding: Literal["least-squares", "random"] = "least-squares"
-    features: str = "random"
+    features: str | None = None
     seed: int = SEED
     bf16: bool | None = None
     device: str = "cpu"
     parallel: Parallel = "ddp"
+    trial: bool = True
 
     def __post_init__(self) -> None:
         if self.seed < 0:
@@ -82,12 +93,47 @@ class TrainingSettings:
         if self.start is not None and (self.backbone is not None or self.vae is not None):
             raise ValueError("--start and --backbone or --vae exclude each other: a model to go on from has both")
 
-    def chosen_stages(self) -> tuple[Stage, ...]:
+    def chosen_stages(self, preset: Preset | None = None) -> tuple[Stage, ...]:
         """Return the stages: those of the file, or the preset's, the routed ones if there is a routing."""
         if self.stages is not None:
             return read_stages(self.stages)
-        preset = PRESETS[self.preset]
+        preset = preset or PRESETS[self.preset]
         return preset.routed if self.routing is not None else preset.stages
+
+    def chosen_preset(self, folder: Path) -> Preset:
+        """Return the preset with these settings; as it was in earlier versions, if one of them began the work."""
+        preset = EARLIER_PRESETS[self.preset] if self.begun_earlier(folder) else PRESETS[self.preset]
+        return replace(
+            preset,
+            schedule=SCHEDULES[self.schedule] if self.schedule else preset.schedule,
+            bf16=preset.bf16 if self.bf16 is None else self.bf16,
+            features=self.features or preset.features,
+        )
+
+    def begun_earlier(self, folder: Path) -> bool:
+        """Return whether the run in a folder, or else the shards, were made by the earlier form of the preset."""
+        if self.preset not in EARLIER_PRESETS:
+            return False
+        if (folder / runs.SETTINGS_FILE).is_file():
+            return read_run_record(folder).get("plan") != _PLAN
+        if self.shards is None or self.stages is not None:
+            return False
+        earlier_sizes = {size.name for size in sizes_of(EARLIER_PRESETS[self.preset].stages)}
+        return earlier_sizes == set(Shards(self.shards).index["counts"])
+
+
+def forecast_run(settings: TrainingSettings, folder: Path) -> tuple[list[str], list[str]]:
+    """Return the lines of `oasis train --dry-run`, and what the machine has too little of; nothing is written."""
+    preset = settings.chosen_preset(folder)
+    plan = settings.chosen_stages(preset)
+    crops = preset.crops if settings.videos is None and settings.stages is None else None
+    if settings.shards is not None:
+        crops = _checked_shards(settings, preset, plan).index["counts"]
+    table = None if settings.routing is None else RoutingTable.load(settings.routing)
+    lines = Forecast(preset=preset, stages=plan, table=table, crops=crops).lines(
+        folder, settings.device, product_speed(preset.config, settings.device, preset.bf16)
+    )
+    return list(lines), room.shortages(preset.config, plan, folder, Processes(device=settings.device))
 
 
 def run_training(
@@ -97,10 +143,15 @@ def run_training(
 
     `after_stage`: see `TrainingRun`; for one process.
     """
-    preset, plan = PRESETS[settings.preset], settings.chosen_stages()
-    schedule = SCHEDULES[settings.schedule] if settings.schedule else preset.schedule
-    bf16 = preset.bf16 if settings.bf16 is None else settings.bf16
-    Processes(world=process_count(), parallel=settings.parallel).check_stages(plan)  # clips take minutes
+    preset = settings.chosen_preset(folder)
+    plan = settings.chosen_stages(preset)
+    is_new = not (folder / state.FILE).exists()
+    # What can be refused is refused first, because clips take minutes.
+    processes = Processes(world=process_count(), device=device_of_process(settings.device), parallel=settings.parallel)
+    processes.check_stages(plan)
+    if is_new and (lacking := room.shortages(preset.config, plan, folder, processes)):
+        raise ValueError(f"{'; '.join(lacking)}; nothing was trained")
+    features = load_features(preset.features) if any("perceptual" in stage.losses for stage in plan) else None
     source = _open_crop_source(settings, preset, plan)
     folder.mkdir(parents=True, exist_ok=True)
     with (
@@ -108,24 +159,30 @@ def run_training(
         files.locked_folder(folder) if group.is_first else nullcontext(),
     ):
         if group.is_first:
-            record = _settings_record(settings, plan, source) | {"schedule": asdict(schedule), "bf16": bf16}
-            runs.Store(folder).check_settings(record, made_on=_machine_record(settings.device, group.world))
+            runs.Store(folder).check_settings(
+                _settings_record(settings, preset, plan, source),
+                made_on=_machine_record(settings.device, group.world),
+                plan=None if settings.begun_earlier(folder) else _PLAN,
+            )
             write_stages(folder / "stages.json", plan)
-        encoder = None if settings.encoder is None else read_encoder(settings.encoder).to(group.device)
+        encoder = _read_encoder(settings, preset, group.device)
         whole_run = TrainingRun(
             source=source,
-            schedule=schedule,
+            schedule=preset.schedule,
             stages=plan,
             folder=folder,
             seed=settings.seed,
-            bf16=bf16,
-            features=load_features(settings.features) if any("perceptual" in stage.losses for stage in plan) else None,
+            bf16=preset.bf16,
+            features=features,
             encoder=encoder,
             processes=group,
             after_stage=after_stage,
         )
         model = _initial_model(settings, preset, source, plan, folder, encoder)
         model.dit.checkpointing = preset.checkpointing
+        pretrained = model.config.velocity and (settings.start or settings.backbone)
+        if is_new and pretrained and preset.trial and settings.trial and group.world == 1:
+            trial.try_run(model, whole_run)
         model = train(model, whole_run)
     if settings.parallel == "fsdp" and group.world > 1:
         # The parameters were spread over processes that have ended; the file has all.
@@ -134,11 +191,27 @@ def run_training(
         assert finished is not None
         state.restore_weights(model, finished.model)
     model.dit.checkpointing = False
+    if model.config.velocity:
+        model.config = replace(model.config, tile=_largest_tile(model.config, plan))
     return model.eval()
 
 
+def _read_encoder(settings: TrainingSettings, preset: Preset, device: str) -> WanEncoder | None:
+    if settings.encoder is None:
+        return None
+    return read_encoder(settings.encoder, encoder_config(preset.config)).to(device)
+
+
+def _largest_tile(config: OasisConfig, plan: Sequence[Stage]) -> tuple[int, int, int] | None:
+    """Return the largest LQ clip that a transformer has been trained on, in this run or before."""
+    sizes = sizes_of([stage for stage in plan if stage.trains != "decoder"])
+    tiles = [(size.frames, size.height // config.scale, size.width // config.scale) for size in sizes]
+    if config.tile is not None:
+        tiles.append(config.tile)
+    return max(tiles, key=math.prod, default=None)
+
+
 def _open_crop_source(settings: TrainingSettings, preset: Preset, plan: Sequence[Stage]) -> CropSource:
-    moving, sizes = need_motion(plan), [size for stage in plan for size in stage.sizes]
     shards = None if settings.shards is None else Shards(settings.shards)
     encodes = preset.config.vae.kind == "small" or settings.encoder is not None
     if need_latents(plan) and not encodes and not (shards and shards.index["latents"]):
@@ -147,8 +220,9 @@ def _open_crop_source(settings: TrainingSettings, preset: Preset, plan: Sequence
             "shards with latents (oasis shards --encoder)"
         )
     if shards is None:
+        device = device_of_process(settings.device)
         clips = training_clips(
-            settings.videos, preset.family, moving=moving, device=device_of_process(settings.device), sizes=sizes
+            settings.videos, preset.family, moving=need_motion(plan), device=device, sizes=sizes_of(plan)
         )
         if clips.motions is not None and len(clips.motions) < len(clips.clips):
             raise ValueError(
@@ -156,14 +230,34 @@ def _open_crop_source(settings: TrainingSettings, preset: Preset, plan: Sequence
                 "`oasis shards` cuts crops out of any number"
             )
         return clips
-    shards.check(sizes)
+    return _checked_shards(settings, preset, plan)
+
+
+def _checked_shards(settings: TrainingSettings, preset: Preset, plan: Sequence[Stage]) -> Shards:
+    """Return the shards; ValueError if they lack what a stage needs, a warning if they suit the run badly."""
+    assert settings.shards is not None
+    shards = Shards(settings.shards)
+    shards.check(sizes_of(plan))
+    for stage in plan:
+        if stage.compares_pixels and not all(map(shards.has_pixels, stage.sizes)):
+            raise ValueError(
+                f"{settings.shards}: stage {stage.name} compares pixels, and these shards hold only latents of its "
+                "crops; make them with `oasis shards --stages FILE` and these stages"
+            )
+    for name, times in times_seen(plan, shards.index["counts"]).items():
+        if preset.trial and times > MOST_TIMES_SEEN:
+            warnings.warn(
+                f"{settings.shards}: each of the {shards.index['counts'][name]} crops of {name} will be seen "
+                f"{times:.0f} times, and may be learned by heart; `oasis shards --crops` makes more",
+                stacklevel=2,
+            )
     if shards.index["family"] != preset.family:
         warnings.warn(
             f"{settings.shards}: these crops are degraded as the family {shards.index['family']!r} says, and the "
             f"preset {settings.preset} is for {preset.family!r}; `oasis shards --preset {settings.preset}` makes such",
             stacklevel=2,
         )
-    if moving and not shards.index["motion"]:
+    if need_motion(plan) and not shards.index["motion"]:
         raise ValueError(
             f"{settings.shards}: these shards hold no motion, which the loss 'warped' needs; make them with "
             "`oasis shards --stages FILE` and the stages that name it"
@@ -189,7 +283,7 @@ def _initial_model(
             reopen_gates(model, source, plan[0].sizes[0], settings.seed)
         return model
     if (folder / state.FILE).exists():
-        return Oasis(preset.config)
+        return Oasis(preset.config if state.has_skip(folder) else replace(preset.config, skip=False, velocity=False))
     sizes = tuple(size for stage in plan for size in stage.sizes)
     model = new_model(preset, source, sizes, settings.seed)
     if settings.vae is not None:
@@ -203,9 +297,11 @@ def _initial_model(
     return model
 
 
-def _settings_record(settings: TrainingSettings, plan: tuple[Stage, ...], source: CropSource) -> dict[str, Any]:
+def _settings_record(
+    settings: TrainingSettings, preset: Preset, plan: tuple[Stage, ...], source: CropSource
+) -> dict[str, Any]:
     """Return the settings with hashes in place of the paths of files, and the origin of the crops."""
-    record = asdict(settings)
+    record = asdict(settings) | {"schedule": asdict(preset.schedule), "bf16": preset.bf16, "features": preset.features}
     hashes = {"routing": files.sha256, "backbone": tensors.sha256, "vae": tensors.sha256, "encoder": tensors.sha256}
     record |= {name: sha256(record[name]) for name, sha256 in hashes.items() if record[name] is not None}
     if settings.start in MODELS:  # a name wins over a folder of the same name; its weights depend on the version
@@ -213,13 +309,13 @@ def _settings_record(settings: TrainingSettings, plan: tuple[Stage, ...], source
     elif settings.start is not None and Path(settings.start).is_dir():
         record["start"] = read_config(Path(settings.start) / CONFIG)[0].weights_sha256
     record["stages"] = [asdict(stage) for stage in plan]
-    for name in ("videos", "shards", "device", "parallel"):  # these change rounding alone
+    for name in ("videos", "shards", "device", "parallel", "trial"):  # these change rounding at most
         del record[name]
     if isinstance(source, Shards):
         return record | {"crops": source.index}
     videos = hashes_of_videos(settings.videos) if settings.videos else {}
     builtin_clips = holds_crops(BUILTIN_SHAPE, [size for stage in plan for size in stage.sizes])
-    return record | {"crops": {"family": PRESETS[settings.preset].family, "built-in": builtin_clips, "videos": videos}}
+    return record | {"crops": {"family": preset.family, "built-in": builtin_clips, "videos": videos}}
 
 
 def warn_of_trained_videos(held_out: Path, settings: TrainingSettings) -> None:

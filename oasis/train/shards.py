@@ -1,19 +1,21 @@
 """Crops degraded beforehand: one folder of arrays, which are mapped into memory, not read.
 
 `hr-SIZE.npy` holds clean crops, `lq-consistent-SIZE.npy` and `lq-inconsistent-SIZE.npy` two degraded forms of each.
-There may be `latents-SIZE.npy`, the clean crops' latents, and `flow-SIZE.npy` and `seen-SIZE.npy`, their motion.
-`shards.json` is written last: a folder without it is unfinished.
+There may be `latents-SIZE.npy`, the clean crops' latents, and `flow-SIZE.npy` and `seen-SIZE.npy`, their motion. Sizes
+of which only latents are compared have no `hr`. `shards.json` is written last: a folder without it is unfinished.
 """
 
 import json
 import os
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from pathlib import Path
 from types import MappingProxyType
 from typing import Any
 
 import numpy as np
 import torch
+from jaxtyping import UInt8
+from torch import Tensor
 from tqdm import tqdm
 
 from oasis import files
@@ -21,6 +23,7 @@ from oasis.files.records import Field, parse_file
 from oasis.runs import dist
 from oasis.train.corpus import ClipCrops, CropPair, Frames, Motion, degrade_randomly, mirror_motion
 from oasis.train.stages import CropSize
+from oasis.video import frames_to_tensor
 
 FORMAT = 2
 INDEX = "shards.json"
@@ -55,45 +58,73 @@ def write_shards(
     folder: Path,
     clips: ClipCrops,
     sizes: Sequence[CropSize],
-    count: int,
+    count: int | Mapping[str, int],
     seed: int,
     *,
     workers: int = 1,
     encoder: Encoder | None = None,
     videos: Mapping[str, str] = MappingProxyType({}),
+    without_pixels: Collection[str] = (),
 ) -> None:
-    """Write `count` crops of the smallest size, and fewer of larger ones, so that every size has as many pixels.
+    """Write crops of all sizes, as many as `count_crops` says.
 
     Crop i of a size depends on the seed and on i alone, not on the workers. What `folder` held is replaced once
     everything is there. Latents are computed in this process. `videos`: SHA-256 of the clips' files by name, for the
-    record.
+    record. `without_pixels`: names of sizes of which latents are kept and clean crops are not.
     """
     clips.check(sizes)
-    distinct = {size.name: size for size in sizes}
-    pixels = {name: size.frames * size.height * size.width for name, size in distinct.items()}
-    crops_of_size = {name: max(1, round(count * min(pixels.values()) / pixels[name])) for name in distinct}
+    crops_of_size = count_crops(sizes, count)
+    without_pixels = sorted(without_pixels) if encoder is not None else []
     with files.replacing_folder(folder) as temporary:
-        for number, size in enumerate(distinct.values()):
-            jobs, arrays = _Jobs(clips, size, crops_of_size[size.name], seed + number), dict[str, np.memmap]()
-            crops = dist.run_jobs(_degrade_crop, jobs, workers=workers)
-            for position, crop in tqdm(crops, desc=size.name, total=len(jobs), unit="crop", dynamic_ncols=True):
-                if isinstance(crop, dist.LostJob):
-                    raise ValueError(f"shards of {size.name}: {crop}")
-                if encoder is not None:
-                    crop["latents"] = encoder(crop["hr"]).astype(np.float16)
-                for kind, values in crop.items():
-                    if kind not in arrays:
-                        path, shape = temporary / f"{kind}-{size.name}.npy", (len(jobs), *values.shape)
-                        arrays[kind] = np.lib.format.open_memmap(path, mode="w+", dtype=values.dtype, shape=shape)
-                        with open(path, "rb+") as file:  # now, or a disk that fills up ends the program by a signal
-                            os.posix_fallocate(file.fileno(), 0, path.stat().st_size)
-                    arrays[kind][jobs.order[position]] = values
-            for array in arrays.values():
-                array.flush()
+        for number, size in enumerate({size.name: size for size in sizes}.values()):
+            jobs = _Jobs(clips, size, crops_of_size[size.name], seed + number)
+            _write_arrays(temporary, jobs, workers, encoder, pixels=size.name not in without_pixels)
         index: dict[str, Any] = {"format": FORMAT, "seed": seed, "counts": crops_of_size, "family": clips.family}
         index |= {"latents": encoder is not None, "motion": clips.motions is not None, "videos": dict(videos)}
+        if without_pixels:
+            index["without_pixels"] = without_pixels
         files.write_text(temporary / INDEX, json.dumps(index, indent=2) + "\n")
         (folder / INDEX).unlink(missing_ok=True)  # while arrays are replaced, the folder counts as unfinished
+
+
+def count_crops(sizes: Sequence[CropSize], count: int | Mapping[str, int]) -> dict[str, int]:
+    """Return the number of crops by the name of their size; ValueError if `count` names other sizes.
+
+    One number is that of the smallest size; larger ones get fewer, so that every size has as many pixels.
+    """
+    pixels = {size.name: size.pixels for size in sizes}
+    if isinstance(count, int):
+        return {name: max(1, round(count * min(pixels.values()) / pixels[name])) for name in pixels}
+    if count.keys() != pixels.keys():
+        raise ValueError(f"--crops names {', '.join(count)}; allowed: a number for each of {', '.join(pixels)}")
+    return {name: count[name] for name in pixels}
+
+
+def _write_arrays(folder: Path, jobs: _Jobs, workers: int, encoder: Encoder | None, *, pixels: bool) -> None:
+    """Write all arrays of one size."""
+    name = jobs.size.name
+    arrays: dict[str, np.memmap] = {}
+    crops = dist.run_jobs(_degrade_crop, jobs, workers=workers)
+    for position, crop in tqdm(crops, desc=name, total=len(jobs), unit="crop", dynamic_ncols=True):
+        if isinstance(crop, dist.LostJob):
+            raise ValueError(f"shards of {name}: {crop}")
+        if encoder is not None:
+            crop["latents"] = encoder(crop["hr"]).astype(np.float16)
+        if not pixels:
+            del crop["hr"]
+        for kind, values in crop.items():
+            if kind not in arrays:
+                arrays[kind] = _allocate_array(folder / f"{kind}-{name}.npy", len(jobs), values)
+            arrays[kind][jobs.order[position]] = values
+    for array in arrays.values():
+        array.flush()
+
+
+def _allocate_array(path: Path, count: int, like: np.ndarray) -> np.memmap:
+    array: np.memmap = np.lib.format.open_memmap(path, mode="w+", dtype=like.dtype, shape=(count, *like.shape))
+    with open(path, "rb+") as file:  # now, or a disk that fills up ends the program by a signal
+        os.posix_fallocate(file.fileno(), 0, path.stat().st_size)
+    return array
 
 
 def _degrade_crop(job: tuple[str, Frames, Motion | None, int, int]) -> dict[str, np.ndarray]:
@@ -124,27 +155,35 @@ class Shards:
         for size in sizes:
             if size.name not in self.index["counts"]:
                 raise ValueError(f"{self.folder}: no crops of {size.name}; it has {', '.join(self.index['counts'])}")
-            for kind in self._array_kinds(False, True):
+            for kind in self._array_kinds(size, False, True):
                 self._open_array(kind, size)
 
     def draw_pair(self, size: CropSize, inconsistent: bool, generator: np.random.Generator) -> CropPair:
         """Draw a crop, mirrored with probability one half where there are no latents, which cannot be mirrored."""
         number = int(generator.integers(self.index["counts"][size.name]))
-        arrays = {kind: np.array(self._open_array(kind, size)[number]) for kind in self._array_kinds(inconsistent)}
-        lq, hr, motion = arrays["lq-inconsistent" if inconsistent else "lq-consistent"], arrays["hr"], None
+        kinds = self._array_kinds(size, inconsistent)
+        arrays = {kind: np.array(self._open_array(kind, size)[number]) for kind in kinds}
+        lq = arrays["lq-inconsistent" if inconsistent else "lq-consistent"]
+        motion = None
         if self.index["motion"]:
             motion = Motion(torch.from_numpy(arrays["flow"]), torch.from_numpy(arrays["seen"]))
         if not self.index["latents"] and generator.random() < 0.5:
-            lq, hr, motion = (
-                lq[:, :, ::-1].copy(),
-                hr[:, :, ::-1].copy(),
-                None if motion is None else mirror_motion(motion),
-            )
-        return CropPair(lq, hr, arrays.get("latents"), motion)
+            mirrored = None if motion is None else mirror_motion(motion)
+            return CropPair(lq[:, :, ::-1].copy(), arrays["hr"][:, :, ::-1].copy(), motion=mirrored)
+        return CropPair(lq, arrays.get("hr"), arrays.get("latents"), motion)
 
-    def _array_kinds(self, *degradations: bool) -> Iterator[str]:
+    def lq_crops(self, size: CropSize, count: int = 10) -> list[tuple[str, UInt8[Tensor, "t 3 h w"]]]:
+        """Return the first LQ crops of a size by name, to measure heads on."""
+        crops = self._open_array("lq-consistent", size)[:count]
+        return [(f"crop-{number}", frames_to_tensor(np.array(crop))) for number, crop in enumerate(crops)]
+
+    def has_pixels(self, size: CropSize) -> bool:
+        """Return whether the clean crops of a size are there, and not their latents alone."""
+        return size.name not in self.index.get("without_pixels", ())
+
+    def _array_kinds(self, size: CropSize, *degradations: bool) -> Iterator[str]:
         """Yield the kinds of arrays; `degradations`: whether the LQ ones are inconsistent."""
-        yield "hr"
+        yield from ("hr",) if self.has_pixels(size) else ()
         yield from ("lq-inconsistent" if inconsistent else "lq-consistent" for inconsistent in degradations)
         yield from ("latents",) if self.index["latents"] else ()
         yield from ("flow", "seen") if self.index["motion"] else ()
@@ -165,7 +204,7 @@ class Shards:
 
 
 def _parse_index(file: Field) -> dict[str, Any]:
-    fields = file.record(("format", "seed", "counts", "family", "latents", "motion", "videos"))
+    fields = file.record(("format", "seed", "counts", "family", "latents", "motion", "videos"), ("without_pixels",))
     fields["format"].require(FORMAT)
     fields["seed"].integer(0)
     fields["family"].text()
@@ -174,4 +213,7 @@ def _parse_index(file: Field) -> dict[str, Any]:
         fields[flag].boolean()
     for count in fields["counts"].mapping().values():
         count.integer()
+    if "without_pixels" in fields:
+        fields["latents"].require(True)
+        fields["without_pixels"].as_type(tuple[str, ...])
     return dict(file.value)

@@ -26,6 +26,7 @@ LOSSES = ("latent", "pixel", "gradient", "frames", "warped", "perceptual")
 HIGHEST_LEARNING_RATE = 0.1
 CONFIGS = {
     **configs.PRESETS,
+    "wan-small": configs.WAN_SMALL,
     "wan-cut": replace(configs.WAN_1_3B, name="oasis-wan-cut", dit=replace(configs.WAN_1_3B.dit, layers=2)),
     "fast-decoder": replace(
         configs.WAN_1_3B_FAST, name="oasis-fast-decoder", dit=replace(configs.WAN_1_3B.dit, layers=0)
@@ -61,6 +62,11 @@ class CropSize:
         """The extent of one crop as text."""
         return f"{self.frames}x{self.height}x{self.width}"
 
+    @property
+    def pixels(self) -> int:
+        """The HR pixels of one crop, in all its frames."""
+        return self.frames * self.height * self.width
+
 
 @dataclass(frozen=True, kw_only=True)
 class Stage:
@@ -79,6 +85,11 @@ class Stage:
     losses: Annotated[Mapping[str, float], _parse_loss_weights]
     warmup: Annotated[int, lambda field: field.integer(0)] = 100
     accumulate: int = 1
+
+    @property
+    def compares_pixels(self) -> bool:
+        """Whether a loss reads the clean clips, and not their latents alone."""
+        return bool(set(self.losses) - {"latent"})
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -106,6 +117,17 @@ def need_motion(stages: Sequence[Stage]) -> bool:
 def need_latents(stages: Sequence[Stage]) -> bool:
     """Return whether a stage needs the latents of clean crops."""
     return any("latent" in stage.losses or stage.trains == "decoder" for stage in stages)
+
+
+def sizes_of(stages: Sequence[Stage]) -> list[CropSize]:
+    """Return the sizes of crops of all stages."""
+    return [size for stage in stages for size in stage.sizes]
+
+
+def sizes_without_pixels(stages: Sequence[Stage]) -> set[str]:
+    """Return the names of the sizes of which these stages compare latents alone."""
+    compared = {size.name for stage in stages if stage.compares_pixels for size in stage.sizes}
+    return {size.name for size in sizes_of(stages)} - compared
 
 
 def write_stages(path: Path, stages: Sequence[Stage]) -> None:
@@ -139,7 +161,11 @@ def _parse_stages(file: Field) -> tuple[Stage, ...]:
 
 @dataclass(frozen=True, kw_only=True)
 class Preset:
-    """`stages` train the dense network, `routed` then train it with a routing by `rule`, as in `oasis route`."""
+    """`stages` train the dense network, `routed` then train it with a routing by `rule`, as in `oasis route`.
+
+    `features`: the network of the perceptual loss. `crops`: how many of each size `oasis shards` cuts. `trial`: whether
+    a run from pretrained weights is tried before it begins (`oasis.train.trial`).
+    """
 
     config: Annotated[configs.OasisConfig, lambda field: CONFIGS[field.one_of(*CONFIGS)]]
     family: Annotated[str, lambda field: field.one_of(*FAMILIES)]
@@ -149,6 +175,9 @@ class Preset:
     rule: str = "budget:ratio=0.45"
     bf16: bool
     checkpointing: bool
+    features: Annotated[str, lambda field: field.one_of(*FEATURES)] = "random"
+    crops: dict[str, int] | None = None
+    trial: bool = False
 
 
 _FILE = parse_file(Path(__file__).with_name("presets.yaml"), Field.mapping)
@@ -156,4 +185,9 @@ SCHEDULES = {
     name: Schedule(name=name, points=points.as_type(tuple[tuple[float, float], ...]))
     for name, points in _FILE.pop("schedules").mapping().items()
 }
-PRESETS = {name: preset.as_dataclass(Preset, optional=("rule",)) for name, preset in _FILE.items()}
+_OPTIONAL = ("rule", "features", "crops", "trial")
+EARLIER_PRESETS = {
+    name: preset.as_dataclass(Preset, optional=_OPTIONAL) for name, preset in _FILE.pop("earlier").mapping().items()
+}
+"""What presets of these names were in earlier versions, for the runs and the shards that those left."""
+PRESETS = {name: preset.as_dataclass(Preset, optional=_OPTIONAL) for name, preset in _FILE.items()}

@@ -1,5 +1,6 @@
 """Where a run starts: closed forms (tiny), a pretrained backbone, random weights, or a trained model."""
 
+import warnings
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
 from functools import partial
@@ -8,7 +9,7 @@ from typing import Literal, NamedTuple
 
 import torch
 import torch.nn.functional as F
-from einops import einsum, rearrange
+from einops import rearrange, reduce
 from jaxtyping import Float
 from torch import Tensor, nn
 from tqdm import tqdm
@@ -17,7 +18,8 @@ from oasis.model import tensors
 from oasis.model.checkpoint import Foreign, convert_dit_state, load_decoder, read_published
 from oasis.model.dit import DiT
 from oasis.model.loading import build, load_model
-from oasis.model.oasis import LinearSkip, Oasis
+from oasis.model.oasis import Oasis
+from oasis.model.skip import LinearSkip
 from oasis.model.unshuffle import unshuffle
 from oasis.model.vae import LATENT_SCALE, SmallVAE, principal_components
 from oasis.model.wan_decoder import WanDecoder
@@ -34,24 +36,34 @@ SHARPNESS = 2.0
 stay uniform for hundreds of steps."""
 Sample = tuple[Float[Tensor, "n i"], Float[Tensor, "n o"]]
 """Rows of inputs, and the outputs of each."""
-RIDGE = 1e-6  # principal components of unshuffled pixels span six orders of magnitude
+RIDGE = 1e-4
+"""Of the maps from pixels to latents; with less, their weights grow and cancel each other, which bfloat16 cannot."""
 
 
 def new_model(preset: Preset, source: CropSource, sizes: tuple[CropSize, ...], seed: int) -> Oasis:
     """Return a random network; one with a small VAE starts from closed forms, fitted to the largest crops."""
     torch.manual_seed(seed)
     if preset.config.vae.kind != "small":
-        return build(preset.config)
+        built = build(preset.config)
+        if built.skip is not None:
+            _clear_skip(built.skip)
+        return built
     model = Oasis(preset.config)
-    initialise_in_closed_form(model, [(batch.lq, batch.hr) for batch in _fitting_batches(source, sizes, seed)])
+    initialise_in_closed_form(model, [(batch.lq, batch.clean) for batch in _fitting_batches(source, sizes, seed)])
     return model
 
 
 def load_trained_model(model: str, routing: Path | None, preset: Preset) -> Oasis:
     """Return "tiny" or the model of a folder, ready for more training, routed if a table is given."""
-    loaded = load_model(model, RoutingTable.load(routing) if routing else None).model
+    loaded, _, trained = load_model(model, RoutingTable.load(routing) if routing else None)
     if loaded.config.name != preset.config.name:
         raise ValueError(f"--start {model} is {loaded.config.name}, but the preset trains {preset.config.name}")
+    if preset.config.velocity and not (loaded.config.velocity or trained):
+        warnings.warn(
+            f"--start {model} was converted by an earlier version, and takes Wan's velocity for the clean latents; "
+            "`oasis convert` now makes a far better start",
+            stacklevel=2,
+        )
     loaded.unfold_constants()
     return loaded
 
@@ -75,7 +87,7 @@ def reopen_gates(model: Oasis, source: CropSource, size: CropSize, seed: int) ->
             block.modulation[0, gate] += 1 - scale
     sizes = (replace(size, batch=REOPENING_CROPS),)
     batch = Corpus(source, sizes, seed + _REOPENING_SEED, probability=lambda number: 1.0).batch(0)
-    residual = vae.encode(batch.hr) - skip(unshuffle(batch.lq, model.scale))
+    residual = vae.encode(batch.clean) - skip(unshuffle(batch.lq, model.scale))
     residual_std = residual.square().mean(dim=(0, 2, 3, 4)).sqrt()
     output = model.dit.head.projection
     output.weight.mul_((skip.residual_std / residual_std)[:, None])
@@ -109,9 +121,10 @@ def load_backbone(
 ) -> Tensor | None:
     """Fill the transformer with Wan2.1's weights, but for the patch embedding, which reads pixels here, not latents.
 
-    `embedding` says how that one starts. `least-squares`: as the pretrained one after the best linear map from pixels
-    to latents; crops without latents then need the `encoder`, and the fit's R^2 per latent channel is returned.
-    `random`: as in an untrained Wan2.1, for comparison. `names`: the naming of the file's tensors, detected by default.
+    `embedding` says how that one starts. `least-squares`: as the pretrained one after the best linear map from the
+    pixels of a patch to its latents, and the skip is fitted to the same crops; those without latents need the
+    `encoder`. The R^2 of the skip's estimate is returned, per latent channel. `random`: as in an untrained Wan2.1 and
+    with a skip that gives 0, for comparison. `names`: the naming of the file's tensors, detected by default.
     """
     config = model.config.dit
     with torch.device("meta"):
@@ -122,23 +135,51 @@ def load_backbone(
     model.dit.load_state_dict(ours, strict=False)  # all but the patch embedding, which has another shape here
     if embedding == "random":
         initialise_randomly(model.dit.patch_embedding, seed)
+        if model.skip is not None:
+            _clear_skip(model.skip)
         return None
-    samples = (_embedding_sample(batch, model.config.scale, encoder) for batch in _fitting_batches(source, sizes, seed))
+    batches = _fitting_batches(source, sizes, seed)
+    pairs = [(unshuffle(batch.lq, model.scale), _latents_of(batch, encoder)) for batch in batches]
+    return fit_to_latents(model, pretrained, pairs)
+
+
+@torch.no_grad()
+def fit_to_latents(model: Oasis, pretrained: nn.Conv3d, pairs: Sequence[tuple[Tensor, Tensor]]) -> Float[Tensor, "c"]:
+    """Fit patch embedding and skip to pairs of unshuffled LQ clips and clean latents; return R^2 per latent channel.
+
+    `pretrained`: the patch embedding that reads latents.
+    """
+    patch, share = model.config.dit.patch, model.config.clean_share
+    samples = ((_rows_of_patches(folded, patch), share * _rows_of_patches(latents, patch)) for folded, latents in pairs)
     fit = least_squares(samples, RIDGE)
     compose_embedding(model.dit.patch_embedding, pretrained, fit)
-    return fit.explained
+    if model.skip is None:
+        return reduce(fit.explained, "(c places) -> c", "mean", c=pretrained.in_channels)
+    return fit_skip(model.skip, [folded for folded, _ in pairs], [latents for _, latents in pairs])
 
 
-def _embedding_sample(batch: Batch, scale: int, encoder: WanEncoder | None) -> Sample:
-    latents = batch.latents
-    if latents is None and encoder is not None:
-        latents = encoder.encode(batch.hr.to(encoder.device))
-    if latents is None:
+@torch.no_grad()
+def _clear_skip(skip: LinearSkip) -> None:
+    """Let a skip that cannot be fitted give 0, the mean of normalised latents."""
+    for parameter in skip.parameters():
+        parameter.zero_()
+    skip.residual_std.fill_(1)
+
+
+def _latents_of(batch: Batch, encoder: WanEncoder | None) -> Float[Tensor, "b c t h w"]:
+    if batch.latents is not None:
+        return batch.latents
+    if encoder is None:
         raise ValueError(
             "--backbone fits the patch embedding to latents, so it needs shards that hold them "
             "(oasis shards --encoder), --encoder, or --embedding random"
         )
-    return _rows_of_positions(unshuffle(batch.lq, scale)), _rows_of_positions(latents).cpu()
+    return encoder.encode(batch.clean.to(encoder.device)).cpu()
+
+
+def _rows_of_patches(x: Float[Tensor, "b c t h w"], patch: tuple[int, int, int]) -> Float[Tensor, "n p"]:
+    pt, ph, pw = patch
+    return rearrange(x, "b c (t pt) (h ph) (w pw) -> (b t h w) (c pt ph pw)", pt=pt, ph=ph, pw=pw)
 
 
 def _rows_of_positions(x: Float[Tensor, "b c t h w"]) -> Float[Tensor, "n c"]:
@@ -146,7 +187,7 @@ def _rows_of_positions(x: Float[Tensor, "b c t h w"]) -> Float[Tensor, "n c"]:
 
 
 def _fitting_batches(source: CropSource, sizes: tuple[CropSize, ...], seed: int) -> Iterator[Batch]:
-    largest = max(sizes, key=lambda size: size.frames * size.height * size.width)
+    largest = max(sizes, key=lambda size: size.pixels)
     corpus = Corpus(source, (replace(largest, batch=min(largest.batch, 8)),), seed=seed + _FITTING_SEED)
     numbers = tqdm(range(FIT_BATCHES), desc="fitting", unit="batch", delay=1, dynamic_ncols=True)
     return (corpus.batch(number) for number in numbers)
@@ -172,16 +213,20 @@ def fit_skip(
     skip: LinearSkip,
     folded: list[Float[Tensor, "b i t h w"]],
     latents: list[Float[Tensor, "b c t h w"]],
-    ridge: float = 1e-4,
-) -> None:
-    """Solve the normal equations of 3x3 neighbourhoods onto latents, with a ridge relative to the mean variance."""
+    ridge: float = RIDGE,
+) -> Float[Tensor, "c"]:
+    """Solve the normal equations of 3x3 neighbourhoods onto latents, and return R^2 per latent channel.
+
+    The ridge is relative to the mean variance.
+    """
     fit = least_squares(
         ((_neighbourhoods_3x3(x), _rows_of_positions(z)) for x, z in zip(folded, latents, strict=True)), ridge
     )
     weight = rearrange(fit.weight, "(i kh kw) c -> c i kh kw", i=skip.filter.in_channels, kh=3, kw=3)
-    skip.filter.load_state_dict({"weight": weight, "bias": fit.bias})
-    residual = torch.cat([_rows_of_positions(z - skip(x)) for x, z in zip(folded, latents, strict=True)])
+    skip.filter.load_state_dict({"weight": skip.share * weight, "bias": skip.share * fit.bias})
+    residual = torch.cat([_rows_of_positions(z - skip.estimate(x)) for x, z in zip(folded, latents, strict=True)])
     skip.residual_std.copy_(residual.std(dim=0))
+    return fit.explained
 
 
 def initialise_whitening(embedding: nn.Conv3d, samples: Float[Tensor, "n i"]) -> None:
@@ -239,13 +284,11 @@ def least_squares(samples: Iterable[Sample], ridge: float) -> AffineFit:
 
 
 def compose_embedding(embedding: nn.Conv3d, pretrained: nn.Conv3d, fit: AffineFit) -> None:
-    """Set a patch embedding to a pretrained one after the map of a fit; the product is formed in float64."""
+    """Set a patch embedding to a pretrained one after the map of a fit between whole patches, in float64."""
     weight, bias = (tensor.double().cpu() for tensor in pretrained.state_dict().values())
+    composed = weight.flatten(1) @ fit.weight.T
     embedding.load_state_dict(
-        {
-            "weight": einsum(weight, fit.weight, "o c pt ph pw, i c -> o i pt ph pw"),
-            "bias": bias + einsum(weight, fit.bias, "o c pt ph pw, c -> o"),
-        }
+        {"weight": composed.reshape_as(embedding.weight), "bias": bias + weight.flatten(1) @ fit.bias}
     )
 
 

@@ -48,15 +48,21 @@ def save(folder: Path, state: TrainingState) -> None:
         raise OSError(f"{folder / FILE}: the state could not be written ({error}); the one before is kept") from error
 
 
-def load(folder: Path) -> TrainingState | None:
+def load(folder: Path, *, mmap: bool = False) -> TrainingState | None:
     """Read the state of a run that was interrupted, if there is one; never runs code from the file."""
     path = folder / FILE
     if not path.exists():
         return None
     try:
-        return TrainingState(**torch.load(path, weights_only=True, map_location="cpu"))
+        return TrainingState(**torch.load(path, weights_only=True, map_location="cpu", mmap=mmap))
     except (RuntimeError, EOFError, TypeError, pickle.UnpicklingError) as error:
         raise ValueError(f"{path}: not the state of a training run, or damaged ({error})") from error
+
+
+def has_skip(folder: Path) -> bool:
+    """Return whether the network of a stored state has a linear skip; earlier versions gave Wan's none."""
+    state = load(folder, mmap=True)
+    return state is not None and any(name.startswith("skip.") for name in state.model)
 
 
 def restore_optimiser(optimiser: torch.optim.Optimizer, state: dict[str, Any]) -> None:

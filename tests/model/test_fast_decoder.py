@@ -132,7 +132,7 @@ def test_one_command_trains_it_on_what_an_encoder_says(tmp_path: Path, monkeypat
     monkeypatch.setattr(builtin, "render_clip", functools.partial(builtin.render_clip, frames=5, height=176, width=176))
     for module in ("run", "encoder"):
         encoder = WanEncoder(VAEConfig(kind="wan", channels=16, width=4, blocks=1))
-        monkeypatch.setattr(f"oasis.train.{module}.read_encoder", lambda path, encoder=encoder: encoder)
+        monkeypatch.setattr(f"oasis.train.{module}.read_encoder", lambda *_, encoder=encoder: encoder)
     (tmp_path / "vae.safetensors").touch()
     sizes = (CropSize(batch=2, frames=5, height=32, width=32),)
     clips = ClipCrops({"noise": np.random.default_rng(0).integers(0, 256, (6, 40, 40, 3), dtype=np.uint8)}, "mixed")
@@ -162,5 +162,5 @@ def test_it_needs_latents_and_the_wan_decoder_stays_as_it_is() -> None:
 
 def test_its_training_begins_with_the_decoder() -> None:
     plan = PRESETS["wan-1.3b-fast"]
-    assert [stage.trains for stage in plan.stages] == ["decoder", "transformer", "all"]
+    assert [stage.trains for stage in plan.stages] == ["decoder", "transformer", "transformer", "all"]
     assert all(stage.trains != "decoder" for stage in plan.routed)

@@ -65,7 +65,7 @@ def test_full_size_model_builds_without_memory_and_counts_what_the_public_files_
     vae = listed_shapes(shared("golden/wan_vae") / "names_wan2.1_vae_diffusers.txt")
     decoder = [shape for name, shape in vae.items() if name.startswith(("decoder.", "post_quant_conv."))]
     assert counts["decoder"] == sum(torch.Size(shape).numel() for shape in decoder)
-    assert counts["skip"] == 0
+    assert counts["skip"] == 16 * (48 * 3 * 3 + 2)
     attention = 4 * 1536 * 1536 + 4 * 1536 + 2 * 1536
     assert counts["self-attention"] == 30 * attention
     assert counts["cross-attention"] == 30 * (attention + 2 * 1536)

@@ -85,7 +85,7 @@ def test_the_fitted_embedding_shows_the_network_what_it_knows(tmp_path: Path) ->
     encoder = module.read_encoder(tmp_path / "wan" / "Wan2.1_VAE.pth", SMALL.vae)
     batches = list(start._fitting_batches(module.training_clips(None, "moderate"), (module.CROP,), 2026))
     seen = torch.cat([embedding(unshuffle(batch.lq, 4)) for batch in batches])
-    expected = torch.cat([pretrained(encoder.encode(batch.hr)) for batch in batches])
+    expected = torch.cat([pretrained(SMALL.clean_share * encoder.encode(batch.hr)) for batch in batches])
     assert (seen - expected).var() < 0.9 * expected.var()
 
 

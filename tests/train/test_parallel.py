@@ -46,13 +46,13 @@ model = Oasis(config)
 model.vae.basis.normal_(std=0.05)
 loop.SAVE_SECONDS, state.EVERY = 0.0, 1
 if kill:
-    original, steps = loop._Trainer._train_step, []
+    original, steps = loop.Trainer.train_step, []
     def step(self, *args):
         steps.append(1)
         if len(steps) == kill:
             raise SystemExit("stopped")
         return original(self, *args)
-    loop._Trainer._train_step = step
+    loop.Trainer.train_step = step
 with join_processes("cpu", parallel) as own:
     run = loop.TrainingRun(
         source=clips, schedule=SCHEDULES["constant"], stages=tuple(stages), folder=folder, seed=1, processes=own

@@ -136,3 +136,14 @@ def test_frames_that_do_not_fit_are_refused() -> None:
     frames = torch.zeros(1, 3, 16, 18, dtype=torch.uint8)
     with pytest.raises(ValueError, match="multiples of 4"):
         correct_in_band_errors(frames, frames, scale=4)
+
+
+def test_clips_too_small_for_ms_ssim_get_the_other_measures() -> None:
+    frames = torch.randint(0, 256, (1, 3, 164, 164), dtype=torch.uint8, generator=torch.Generator().manual_seed(0))
+    pairs = [
+        publish.HeldOutPair(group="real", name=str(side), lq=frames[..., : side // 4, :41], hr=frames[..., :side, :])
+        for side in (160, 164)
+    ]
+    rows = publish.score_methods({"bicubic": publish.upscale_bicubically}, pairs)
+    assert list(rows.loc[rows["measure"] == "ms_ssim", "clip"]) == ["164"]
+    assert len(rows) == 5 and rows["value"].notna().all()

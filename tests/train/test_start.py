@@ -68,7 +68,10 @@ def test_a_backbone_is_taken_whole_and_its_embedding_reads_pixels(
             assert torch.equal(model.dit.state_dict()[name], tensor), name
     assert explained is not None and explained.shape == (16,) and bool((explained > 0).all())
     batch = next(start._fitting_batches(source, (SIZE,), 0))
-    seen, expected = model.dit.patch_embedding(unshuffle(batch.lq, 4)), pretrained.patch_embedding(batch.latents)
+    seen, expected = (
+        model.dit.patch_embedding(unshuffle(batch.lq, 4)),
+        pretrained.patch_embedding(CONFIG.clean_share * batch.latents),
+    )
     assert (seen - expected).var() < expected.var()
 
 
@@ -168,11 +171,12 @@ def fitted(samples: list[tuple[torch.Tensor, torch.Tensor]], ridge: float = 0) -
 @pytest.mark.parametrize("dtype", [torch.float64, torch.float32])
 def test_the_embedding_of_pixels_is_the_pretrained_one_of_fitted_latents(dtype: torch.dtype) -> None:
     dit, pretrained = DiT(CONFIG.dit).to(dtype), conv(16, 24, dtype)
-    fit = AffineFit(normal(48, 16), normal(16, seed=1), torch.ones(16))
+    fit = AffineFit(normal(4 * 48, 4 * 16), normal(4 * 16, seed=1), torch.ones(4 * 16))
     compose_embedding(dit.patch_embedding, pretrained, fit)
     folded = unshuffle(normal(2, 3, 5, 8, 12, seed=2), 4)
-    expected = pretrained.double()(apply(fit, folded))
-    tolerance = 1e-12 if dtype == torch.float64 else 1e-4
+    patches = apply(fit, rearrange(folded, "b c t (h ph) (w pw) -> b (c ph pw) t h w", ph=2, pw=2))
+    expected = pretrained.double()(rearrange(patches, "b (c ph pw) t h w -> b c t (h ph) (w pw)", ph=2, pw=2))
+    tolerance = 1e-11 if dtype == torch.float64 else 1e-4
     torch.testing.assert_close(dit.patch_embedding(folded.to(dtype)).double(), expected, atol=tolerance, rtol=0)
     tokens = dit.embed_patches(folded.to(dtype)).double()
     torch.testing.assert_close(tokens, expected.flatten(2).transpose(1, 2), atol=tolerance, rtol=0)

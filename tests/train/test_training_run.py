@@ -224,7 +224,7 @@ def test_a_backbone_s_first_layer_is_fitted_by_the_encoder_that_crops_need(
         raise ValueError(f"fitted by {encoder}")
 
     (tmp_path / "wan.safetensors").touch()
-    monkeypatch.setattr("oasis.train.run.read_encoder", lambda path: torch.nn.Identity())
+    monkeypatch.setattr("oasis.train.run.read_encoder", lambda path, config: torch.nn.Identity())
     monkeypatch.setattr("oasis.train.run.new_model", lambda *_: None)
     monkeypatch.setattr("oasis.train.run.load_backbone", fit)
     wan = {"preset": "wan-cut", "start": None, "backbone": tmp_path / "wan.safetensors"}
@@ -264,7 +264,7 @@ def test_latents_and_motion_of_crops_are_computed_on_the_device(
         return lambda first, second: np.zeros((48, 48, 2), np.float32)
 
     monkeypatch.setattr("torch.cuda.is_available", lambda: True)
-    monkeypatch.setattr("oasis.train.encoder.read_encoder", lambda path: Encoder())
+    monkeypatch.setattr("oasis.train.encoder.read_encoder", lambda path, config: Encoder())
     monkeypatch.setattr("oasis.score.metrics.flow.load_raft", lambda name, device: None)
     monkeypatch.setattr("oasis.score.metrics.flow.Raft", raft)
     stages = str(plan(tmp_path, losses={"latent": 1.0, "warped": 1.0}))

@@ -1,0 +1,154 @@
+"""Steps, hours and gigabytes of a run before it begins: `oasis train --dry-run`. Counted from shapes, not measured."""
+
+import time
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import NamedTuple
+
+import torch
+import torch.nn.functional as F
+
+from oasis.model import cost
+from oasis.model.configs import WAN_1_3B, OasisConfig
+from oasis.model.cost.operations import OperationCount
+from oasis.routing import RoutingTable
+from oasis.train import room
+from oasis.train.encoder import encoder_config
+from oasis.train.parallel import Processes
+from oasis.train.stages import CropSize, Preset, Stage, sizes_of, sizes_without_pixels
+
+UTILISATION = 0.4
+"""Assumed share of a plain matrix product's speed that a whole step reaches."""
+_VGG_FLOPS, _ENCODER_FLOPS = 0.61e6, 5.1e6  # for a pixel, forward: of VGG-16's features, and of Wan2.1's encoder
+_KEPT = 2  # numbers that a backward pass keeps for each that a product reads or writes: norms and activations
+
+
+class StepCost(NamedTuple):
+    """FLOPs of a step, and the bytes of activations that a part of its batch keeps for the backward pass."""
+
+    flops: float
+    activations: float
+
+
+@dataclass(frozen=True, kw_only=True)
+class Forecast:
+    """A run that is not yet begun. `crops`: of each size in its shards; None if they are cut while it trains."""
+
+    preset: Preset
+    stages: Sequence[Stage]
+    table: RoutingTable | None
+    crops: Mapping[str, int] | None
+
+    @property
+    def config(self) -> OasisConfig:
+        """The network."""
+        return self.preset.config
+
+    @property
+    def stored_latents(self) -> bool:
+        """Whether batches bring their latents along."""
+        return self.crops is not None and self.config.vae.kind != "small"
+
+    def step_cost(self, stage: Stage) -> StepCost:
+        """Return the mean FLOPs of a stage's steps, and the activations of its largest."""
+        costs = [self._cost_of_size(stage, size) for size in stage.sizes]
+        return StepCost(sum(each.flops for each in costs) / len(costs), max(each.activations for each in costs))
+
+    def _cost_of_size(self, stage: Stage, size: CropSize) -> StepCost:
+        config = self.config
+        lq = (size.frames, size.height // config.scale, size.width // config.scale)
+        sums = cost.sums_by_level(cost.operations(config, lq, self.table))
+        dit, decoder = (sums.get(cost.SumLevel(phase), OperationCount()) for phase in ("dit", "decoder"))
+        flops = kept = 0.0
+        if stage.trains != "decoder":  # forward, and backward for inputs and for weights; checkpoints: forward again
+            flops += dit.executed * (4 if self.preset.checkpointing else 3)
+            # Of checkpointed layers one is kept whole, and the inputs of all, which are about as much again.
+            kept += dit.activations * (2 / max(2, config.dit.layers) if self.preset.checkpointing else 1)
+        if stage.compares_pixels:
+            flops += decoder.executed * (2 if stage.trains == "transformer" else 3)
+            kept += decoder.activations
+        if "perceptual" in stage.losses and self.preset.features == "vgg16":
+            flops += 3 * _VGG_FLOPS * size.pixels
+        if "latent" in stage.losses and config.vae.kind != "small" and not self.stored_latents:
+            flops += _ENCODER_FLOPS * (encoder_config(config).width / WAN_1_3B.vae.width) ** 2 * size.pixels
+        return StepCost(
+            size.batch * flops, size.batch / stage.accumulate * kept * _KEPT * (2 if self.preset.bf16 else 4)
+        )
+
+    def shard_bytes(self) -> int:
+        """Return the bytes of its shards: two LQ forms of each crop, latents in float16, and pixels where compared."""
+        without_pixels = sizes_without_pixels(self.stages) if self.stored_latents else ()
+        total = 0
+        for name, size in {size.name: size for size in sizes_of(self.stages)}.items():
+            lq = 2 * 3 * size.pixels // self.config.scale**2
+            clean = 0 if name in without_pixels else 3 * size.pixels
+            latents = 2 * room.latent_numbers(self.config, size) if self.stored_latents else 0
+            total += (self.crops or {}).get(name, 0) * (lq + clean + latents)
+        return total
+
+    def lines(self, folder: Path, device: str, speed: float) -> Iterator[str]:
+        """Yield a table of the stages, and what the run needs beside what there is; `speed`: see `product_speed`."""
+        name = "cpu" if device == "cpu" else torch.cuda.get_device_name(device)
+        heads = "dense" if self.table is None else "routed"
+        yield f"{self.config.name}, {heads}, {'bfloat16' if self.preset.bf16 else 'float32'}, on {name}"
+        yield f"{'stage':12}{'steps':>8}  {'crops':18}{'each seen':>10}{'TFLOP/step':>12}{'hours':>10}{'memory':>10}"
+        hours = 0.0
+        for stage in self.stages:
+            step = self.step_cost(stage)
+            stage_hours = stage.steps * step.flops / (UTILISATION * speed) / 3600
+            hours += stage_hours
+            memory = room.gigabytes(room.weight_bytes(self.config, stage).device + step.activations)
+            size = max(stage.sizes, key=lambda size: size.pixels)
+            yield (
+                f"{stage.name:12}{stage.steps:8,}  {f'{size.batch} of {size.name}':18}{self._times_seen(size):>10}"
+                f"{step.flops / 1e12:12.3g}{_hours(stage_hours):>10}{memory:>10}"
+            )
+        yield f"{'all':12}{sum(stage.steps for stage in self.stages):8,}{_hours(hours):>52}"
+        yield from self._lines_of_room(folder, device)
+        yield (
+            f"Hours and memory are estimated from shapes; hours at {UTILISATION:.0%} of the {speed / 1e12:.3g} TFLOP/s "
+            "that a matrix product reached just now."
+        )
+
+    def _times_seen(self, size: CropSize) -> str:
+        if self.crops is None or size.name not in self.crops:
+            return "once"
+        return f"{times_seen(self.stages, self.crops)[size.name]:.1f}x"
+
+    def _lines_of_room(self, folder: Path, device: str) -> Iterator[str]:
+        shards = "" if self.crops is None else f", and {room.gigabytes(self.shard_bytes())} of shards"
+        needed = room.gigabytes(room.disk_bytes(self.config, self.stages))
+        yield f"disk: {needed} for the run{shards}; {room.gigabytes(room.free_disk(folder))} are free"
+        yield f"memory: {room.gigabytes(room.free_memory(device))} are free"
+        batch = max(room.batch_bytes(self.config, stage, stored_latents=self.stored_latents) for stage in self.stages)
+        count = room.loader_processes(batch, Processes(device=device))
+        yield f"{room.SHARED_MEMORY}: batches of up to {room.gigabytes(batch)}; processes that prepare them: {count}"
+
+
+def times_seen(stages: Sequence[Stage], crops: Mapping[str, int]) -> dict[str, float]:
+    """Return how often the stages draw each of so many crops, by the name of their size."""
+    seen = dict.fromkeys(crops, 0.0)
+    for stage in stages:
+        for size in stage.sizes:
+            if size.name in crops:
+                seen[size.name] += stage.steps / len(stage.sizes) * size.batch / crops[size.name]
+    return seen
+
+
+def product_speed(config: OasisConfig, device: str, bf16: bool) -> float:
+    """Return the FLOPs a second of the first product of the network's MLP: the best of a few."""
+    rows = 512 if device == "cpu" else 32768
+    dtype = torch.bfloat16 if bf16 else torch.float32
+    tokens = torch.randn(rows, config.dit.dim, device=device, dtype=dtype)
+    weight = torch.randn(config.dit.ffn_dim, config.dit.dim, device=device, dtype=dtype)
+    seconds: list[float] = []
+    while len(seconds) < 2 or (len(seconds) < 20 and sum(seconds) < 1):
+        started = time.perf_counter()
+        F.linear(tokens, weight)[0, 0].item()  # waits for the device
+        seconds.append(time.perf_counter() - started)
+    return 2 * rows * weight.numel() / min(seconds)
+
+
+def _hours(hours: float) -> str:
+    return f"{hours:,.0f}" if hours >= 100 else f"{hours:.1f}" if hours >= 1 else f"{hours:.2g}"

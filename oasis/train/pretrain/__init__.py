@@ -1,0 +1,1 @@
+"""Pretrain a Wan in small: diffusers' own classes, so that nothing of it comes from the code that it is to try."""

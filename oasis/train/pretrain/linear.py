@@ -1,0 +1,80 @@
+"""The linear core of Wan's VAE, trained alone: three convolutions that halve pictures, and three that double them.
+
+A step of it costs a thirtieth of one of the whole VAE.
+"""
+
+from collections.abc import Sequence
+
+import numpy as np
+import torch
+import torch.nn.functional as F
+from einops import rearrange
+from jaxtyping import Float
+from torch import Tensor
+from tqdm import trange
+
+from oasis.model.vae import principal_components
+from oasis.train.start import RIDGE, least_squares
+
+Kernel = Float[Tensor, "_o _i 3 3"]
+Pictures = Float[Tensor, "_b _c _h _w"]
+BATCH, LEARNING_RATE = 4, 6e-3
+SPREAD = 0.5
+"""Root mean square that every channel between the convolutions begins with, about that of pixels."""
+
+
+def train_kernels(pictures: Pictures, widths: Sequence[int], steps: int, seed: int) -> list[Kernel]:
+    """Return the kernels that halve, to so many channels each, then those that double; by the squared error."""
+    halving, levels = _principal_kernels(pictures, widths)
+    doubling = _least_squares_kernels(levels)
+    kernels = [kernel.contiguous().requires_grad_() for kernel in (*halving, *doubling)]
+    adam = torch.optim.Adam(kernels, betas=(0.9, 0.98))
+    generator = np.random.default_rng((seed, 4))
+    for step in trange(steps, desc="linear core", unit="step"):
+        x = batch = pictures[generator.integers(len(pictures), size=BATCH)]
+        for kernel in kernels[: len(widths)]:
+            x = _halve(x, kernel)
+        for kernel in kernels[len(widths) :]:
+            x = _double(x, kernel)
+        adam.zero_grad()
+        torch.autograd.backward(F.mse_loss(x, batch))
+        adam.param_groups[0]["lr"] = LEARNING_RATE * min((step + 1) / 20, 1 - step / steps)
+        adam.step()
+    return [kernel.detach() for kernel in kernels]
+
+
+def _halve(x: Pictures, kernel: Kernel) -> Pictures:
+    return F.conv2d(F.pad(x, (0, 1, 0, 1)), kernel, stride=2)
+
+
+def _double(x: Pictures, kernel: Kernel) -> Pictures:
+    return F.conv2d(F.interpolate(x, scale_factor=2), kernel, padding=1)
+
+
+def _principal_kernels(pictures: Pictures, widths: Sequence[int]) -> tuple[list[Kernel], list[Pictures]]:
+    """Return kernels that keep the principal components of 2x2 places, and the pictures at all their sizes."""
+    kernels = []
+    levels = [pictures]
+    lengths = torch.ones(3)  # of each channel's unit in pixels, so that components are those of pixels
+    for width in widths:
+        blocks = rearrange(levels[-1] * lengths[:, None, None], "b c (h fh) (w fw) -> (b h w) (c fh fw)", fh=2, fw=2)
+        axes = principal_components(blocks)[2].flip(1)[:, :width].float()
+        kernel = rearrange(axes, "(c fh fw) o -> o c fh fw", fh=2, fw=2) * lengths[:, None, None]
+        lengths = (blocks @ axes).square().mean(dim=0).sqrt().clamp(min=1e-3) / SPREAD
+        kernels.append(F.pad(kernel / lengths[:, None, None, None], (0, 1, 0, 1)))
+        levels.append(_halve(levels[-1], kernels[-1]))
+    return kernels, levels
+
+
+def _least_squares_kernels(levels: Sequence[Pictures]) -> list[Kernel]:
+    """Return kernels that lead from the smallest size back to each larger one."""
+    kernels = []
+    decoded = levels[-1]
+    for target in reversed(levels[:-1]):
+        samples = (
+            (F.unfold(picture, 3, padding=1).T, rearrange(wanted, "c h w -> (h w) c"))
+            for picture, wanted in zip(F.interpolate(decoded, scale_factor=2), target, strict=True)
+        )
+        kernels.append(rearrange(least_squares(samples, RIDGE).weight.float(), "(c kh kw) o -> o c kh kw", kh=3, kw=3))
+        decoded = _double(decoded, kernels[-1])
+    return kernels

@@ -1,0 +1,62 @@
+"""`oasis pretrain`: from videos to a Wan in small, in both published layouts."""
+
+import json
+from dataclasses import asdict, dataclass
+from pathlib import Path
+from statistics import fmean
+
+import torch
+
+from oasis import files, runs
+from oasis.model import tensors
+from oasis.model.configs import WAN_SMALL
+from oasis.train.corpus import ClipCrops, hashes_of_videos, read_videos
+from oasis.train.pretrain import autoencoder, flow, layouts
+
+RECORD = "pretraining.json"
+CORE_STEPS = 50
+"""Steps of the VAE's linear core for each of the whole VAE."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class PretrainingRequest:
+    """Steps of the VAE and of the transformer, and the number of `pieces` of clips on whose latents that one learns."""
+
+    videos: Path
+    vae_steps: int = 60
+    steps: int = 1200
+    pieces: int = 120
+    seed: int = 2026
+
+    def __post_init__(self) -> None:
+        if self.seed < 0:
+            raise ValueError(f"--seed is {self.seed}; allowed: a whole number of at least 0")
+
+
+def pretrain(request: PretrainingRequest, out: Path) -> list[Path]:
+    """Train on the CPU, and return OUT/diffusers and OUT/official; a stopped run goes on from its last minute."""
+    crops = ClipCrops(read_videos(request.videos), "moderate")
+    crops.check([flow.PIECE])
+    settings = asdict(request) | {"videos": hashes_of_videos(request.videos)}
+    with runs.Store(out).opened(settings, autoencoder.__name__, flow.__name__) as store:
+        torch.manual_seed(request.seed)
+        vae = autoencoder.new_autoencoder(WAN_SMALL.vae)
+        autoencoder.train_resampling(vae, crops, CORE_STEPS * request.vae_steps, request.seed)
+        vae_losses = autoencoder.train_autoencoder(vae, crops, request.vae_steps, request.seed, out / "autoencoder.pt")
+
+        def write_latents(path: Path) -> None:
+            encoded = flow.encode_pieces(vae, crops, request.pieces, request.seed)
+            tensors.write_file(path, {"latents": encoded}, torch.float32)
+
+        latents = tensors.read(store.file("latents.safetensors", write_latents))["latents"]
+        normalised = autoencoder.give_statistics_of_wan(vae, latents)
+        torch.manual_seed(request.seed)
+        transformer = flow.new_transformer(WAN_SMALL.dit)
+        losses = flow.train_transformer(transformer, normalised, request.steps, request.seed, out / "transformer.pt")
+        last = {"vae": round(fmean(vae_losses[-100:]), 4), "transformer": round(fmean(losses[-100:]), 4)}
+        with files.replacing_folder(out / "diffusers") as folder:
+            layouts.write_diffusers(folder, transformer, vae)
+            files.write_text(folder / RECORD, json.dumps(settings | {"last_losses": last}, indent=2) + "\n")
+        with files.replacing_folder(out / "official") as folder:
+            layouts.write_official(folder, out / "diffusers", WAN_SMALL)
+    return [out / "diffusers", out / "official"]

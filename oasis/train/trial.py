@@ -1,0 +1,144 @@
+"""A trial of some minutes before a run of many hours from pretrained weights; it leaves the weights as they were.
+
+Latents must decode to their crops, the first loss must lie near the error of the linear estimate z, a few crops must be
+learned by heart, and every stage must fit into memory.
+"""
+
+import contextlib
+import itertools
+import json
+import sys
+import time
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from typing import Any
+
+import torch
+from einops import reduce
+from tqdm import tqdm
+
+from oasis import files
+from oasis.model.oasis import Oasis
+from oasis.model.wan_decoder import WanDecoder
+from oasis.train.corpus import Batch
+from oasis.train.loop import Trainer, TrainingRun, make_corpus
+from oasis.train.parallel import gather_tensors
+from oasis.train.stages import Stage
+from oasis.train.state import restore_weights
+
+RECORD = "trial.json"
+CROPS, STEPS = 8, 200
+DECODED = 0.5
+"""Most error of decoded latents, at the size of the LQ crops, in variances of these crops."""
+START = 1.5
+"""Most first loss, in errors of z; a velocity that is taken for the latents gives about 2 or more."""
+LEARNED = 0.8
+"""Share of its first value, and of the error of z, to which the loss of `CROPS` crops must fall within `STEPS`."""
+_ADVICE = "Nothing was trained; --no-trial trains all the same"
+
+
+def try_run(model: Oasis, run: TrainingRun) -> dict[str, Any]:
+    """Try a run in one process, and write what was found into its folder; ValueError says which check failed."""
+    weights = {name: tensor.clone() for name, tensor in gather_tensors(model.state_dict()).items()}
+    model.to(run.processes.device).train()
+    found: dict[str, Any] = {}
+    try:
+        on_latents = [index for index, stage in enumerate(run.stages) if "latent" in stage.losses]
+        if on_latents:
+            found |= _try_latents(model, run, on_latents[0])
+        found["seconds_of_step"] = {stage.name: _time_step(model, run, index) for index, stage in enumerate(run.stages)}
+    finally:
+        restore_weights(model, weights)
+        model.zero_grad()
+    hours = sum(stage.steps * found["seconds_of_step"][stage.name] for stage in run.stages) / 3600
+    _say(f"every stage fits into memory; at the pace of these steps the run takes {hours:.2g} hours")
+    files.write_text(run.folder / RECORD, json.dumps(found, indent=2) + "\n")
+    return found
+
+
+def _try_latents(model: Oasis, run: TrainingRun, index: int) -> dict[str, float]:
+    stage = run.stages[index]
+    corpus = make_corpus(run, index)
+    batches = [corpus.batch(number) for number in range(-(-CROPS // stage.sizes[0].batch))]
+    found = {"decoding_error": _check_decoding(model, run, batches[0])} if isinstance(model.vae, WanDecoder) else {}
+    short = replace(stage, steps=STEPS, warmup=min(stage.warmup, 10), losses={"latent": 1.0})
+    with _naming_lack_of_memory(stage):
+        return found | _learn_by_heart(Trainer(model, run, index, short, None), batches)
+
+
+@torch.no_grad()
+def _check_decoding(model: Oasis, run: TrainingRun, batch: Batch) -> float:
+    """Return the error of decoded latents; the first frame of each crop tells enough."""
+    lq = batch.lq[:, :, :1].to(model.device)
+    if batch.latents is not None:
+        latents = batch.latents[:, :, :1].to(model.device)
+    else:
+        assert run.encoder is not None  # a run without latents and without it has been refused
+        latents = run.encoder.encode(batch.clean[:, :, :1].to(model.device))
+    decoded = model.run_decoder(latents, lq)
+    small = reduce(decoded, "b c t (h fh) (w fw) -> b c t h w", "mean", fh=model.scale, fw=model.scale)
+    error = float((small - lq).square().mean() / lq.var())
+    if not error <= DECODED:
+        raise ValueError(
+            f"trial: latents do not decode to their crops (an error of {error:.2g} times their variance; allowed: "
+            f"{DECODED}): was --encoder the VAE of this model? {_ADVICE}"
+        )
+    _say(f"latents decode to their crops, with an error of {error:.1%} of their variance")
+    return error
+
+
+def _learn_by_heart(trainer: Trainer, batches: Sequence[Batch]) -> dict[str, float]:
+    """Check the first loss, then train on the same batches until the loss has fallen."""
+    errors: list[float] = []  # in errors of z
+    for step, batch in zip(range(STEPS), itertools.cycle(batches)):
+        errors.append(1 - trainer.train_step(step, batch)["explained"])
+        if len(errors) < len(batches):
+            continue
+        first, last = (sum(part) / len(batches) for part in (errors[: len(batches)], errors[-len(batches) :]))
+        if len(errors) == len(batches):
+            _check_start(first)
+        if last <= LEARNED * min(first, 1):
+            _say(f"{CROPS} crops are being learned by heart: {last:.2f} times the error of z after {step + 1} steps")
+            return {"first_loss": first, "last_loss": last, "steps": step + 1}
+    raise ValueError(
+        f"trial: {CROPS} crops were not learned by heart in {STEPS} steps ({last:.2f} times the error of z; allowed: "
+        f"{LEARNED * min(first, 1):.2f}): is the learning rate right? {_ADVICE}"
+    )
+
+
+def _check_start(first: float) -> None:
+    if not first <= START:
+        raise ValueError(
+            f"trial: the first loss is {first:.2f} times the error of the linear estimate z; allowed: {START:g}. Are "
+            f"these the weights of a text-to-video Wan2.1, and does the routing spare them? {_ADVICE}"
+        )
+    _say(f"the first loss is {first:.2f} times the error of the linear estimate z")
+
+
+def _time_step(model: Oasis, run: TrainingRun, index: int) -> float:
+    """Return the mean seconds of a stage's steps, after one in which kernels are chosen and the optimiser is filled."""
+    stage = run.stages[index]
+    corpus = make_corpus(run, index)
+    batches = [corpus.batch(number) for number in range(len(stage.sizes))]
+    with _naming_lack_of_memory(stage):
+        trainer = Trainer(model, run, index, stage, None)
+        trainer.train_step(0, batches[0])
+        started = time.monotonic()
+        for batch in batches:
+            trainer.train_step(0, batch)
+    return (time.monotonic() - started) / len(batches)
+
+
+@contextlib.contextmanager
+def _naming_lack_of_memory(stage: Stage) -> Iterator[None]:
+    try:
+        yield
+    except torch.OutOfMemoryError as error:
+        raise ValueError(
+            f"trial: stage {stage.name} does not fit into the device's memory with 'accumulate' {stage.accumulate}; "
+            "raise that in a copy of stages.json, for --stages and another --out; nothing was trained"
+        ) from error
+
+
+def _say(text: str) -> None:
+    tqdm.write(f"trial: {text}", file=sys.stderr)

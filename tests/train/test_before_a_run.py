@@ -1,0 +1,142 @@
+"""What is looked at before a run: disk, memory and /dev/shm, the forecast, and the bytes of shards and batches."""
+
+import json
+from dataclasses import replace
+from pathlib import Path
+
+import numpy as np
+import pytest
+import torch
+from torch.utils.flop_counter import FlopCounterMode
+
+from oasis.cli import main
+from oasis.model.configs import WAN_1_3B, WAN_SMALL
+from oasis.model.loading import build
+from oasis.train import room, state
+from oasis.train.corpus import ClipCrops, Corpus
+from oasis.train.forecast import Forecast, times_seen
+from oasis.train.losses import Objective
+from oasis.train.parallel import Processes
+from oasis.train.run import TrainingSettings, run_training
+from oasis.train.shards import Shards, count_crops, write_shards
+from oasis.train.stages import EARLIER_PRESETS, PRESETS, CropSize, sizes_of, sizes_without_pixels, write_stages
+
+FULL, SMALL = PRESETS["wan-1.3b"], PRESETS["wan-small"]
+LATENT = replace(SMALL.stages[0], steps=2, sizes=(CropSize(batch=2, frames=5, height=48, width=32),))
+PIXEL = replace(LATENT, name="pixel", sizes=(CropSize(batch=1, frames=5, height=32, width=32),), losses={"pixel": 1.0})
+STAGES, COUNTS = (LATENT, PIXEL), {"5x48x32": 5, "5x32x32": 3}
+
+
+def encode(frames: np.ndarray) -> np.ndarray:
+    return np.repeat(frames[::4, 4::8, 4::8].transpose(3, 0, 1, 2) / 127.5 - 1, 6, axis=0)[:16]
+
+
+@pytest.fixture(scope="module")
+def shards(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    folder = tmp_path_factory.mktemp("crops")
+    clips = ClipCrops({"noise": np.random.default_rng(0).integers(0, 256, (6, 56, 56, 3), dtype=np.uint8)}, "moderate")
+    without = sizes_without_pixels(STAGES)
+    write_shards(folder, clips, sizes_of(STAGES), COUNTS, seed=0, encoder=encode, without_pixels=without)
+    return folder
+
+
+def settings(folder: Path, shards: Path, stages: tuple = STAGES) -> TrainingSettings:
+    write_stages(folder / "plan.json", stages)
+    return TrainingSettings(preset="wan-small", shards=shards, stages=folder / "plan.json")
+
+
+def test_the_full_size_sees_each_crop_a_few_times_at_sizes_that_windows_divide() -> None:
+    assert max(times_seen(FULL.stages, FULL.crops).values()) <= 8
+    for size in sizes_of(FULL.stages):
+        assert (size.frames + 3) // 4 % 3 == size.height // 16 % 5 == size.width // 16 % 5 == 0
+
+
+def test_clean_pixels_are_stored_and_sent_only_where_they_are_compared(shards: Path, tmp_path: Path) -> None:
+    assert [path.name for path in shards.glob("hr-*")] == ["hr-5x32x32.npy"]
+    stored = sum(np.load(path).nbytes for path in shards.glob("*.npy"))
+    assert Forecast(preset=SMALL, stages=STAGES, table=None, crops=COUNTS).shard_bytes() == stored
+    for stage in (LATENT, PIXEL, replace(PIXEL, losses={"latent": 1.0})):
+        batch = Corpus(Shards(shards), stage.sizes, 0, pixels=stage.compares_pixels).batch(0)
+        assert (batch.hr is not None) == stage.compares_pixels
+        sent = sum(part.nbytes for part in batch if part is not None)
+        assert room.batch_bytes(WAN_SMALL, stage, stored_latents=True) == sent
+    with pytest.raises(ValueError, match="stage latent compares pixels, and these shards hold only latents"):
+        run_training(settings(tmp_path, shards, (replace(LATENT, losses={"pixel": 1.0}),)), tmp_path / "out")
+
+
+@pytest.mark.parametrize("crops", ["0", "many", "9x160x160=0", "9x160x160=4", "9x160x160=4,5x80x80=4,"])
+def test_counts_that_do_not_fit_are_refused(crops: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    assert main(["shards", "--out", str(tmp_path / "out"), "--preset", "wan-small", "--crops", crops]) == 2
+    assert capsys.readouterr().err.startswith("error: --crops ")
+    assert count_crops(sizes_of(STAGES), 30) == {"5x48x32": 20, "5x32x32": 30}
+
+
+@pytest.mark.parametrize("stage", STAGES, ids=lambda stage: stage.name)
+def test_forecast_flops_are_near_what_torch_counts(stage: object, shards: Path) -> None:
+    batch = Corpus(Shards(shards), stage.sizes, 0).batch(0)
+    objective = Objective(build(WAN_SMALL), stage)
+    with FlopCounterMode(display=False) as counter:
+        objective.weighted_sum(objective(batch, [0, 1])).backward()
+    forecast = Forecast(preset=SMALL, stages=STAGES, table=None, crops=COUNTS).step_cost(stage)
+    assert forecast.flops == pytest.approx(counter.get_total_flops(), rel=0.1)
+
+
+def test_the_state_is_as_large_as_was_said(shards: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Without room in /dev/shm, too, where the run must give the same weights."""
+    sizes = []
+    save = state.save
+    monkeypatch.setattr("oasis.train.loop.SAVE_SECONDS", 0.0)
+    monkeypatch.setattr(
+        state, "save", lambda *given: (save(*given), sizes.append((given[0] / state.FILE).stat().st_size))
+    )
+    usual = run_training(settings(tmp_path, shards), tmp_path / "usual")
+    assert 2 * max(sizes) == pytest.approx(room.disk_bytes(WAN_SMALL, STAGES), rel=0.05)
+    assert usual.config.tile == (5, 12, 8)
+    monkeypatch.setattr(room, "free_disk", lambda folder: 1000 if folder == room.SHARED_MEMORY else 10**9)
+    with pytest.warns(match=r"/dev/shm has .* free, too little for batches"):
+        alone = run_training(settings(tmp_path, shards), tmp_path / "alone")
+    torch.testing.assert_close(alone.state_dict(), usual.state_dict(), rtol=0, atol=0)
+
+
+def test_batches_that_wait_fit_into_shared_memory(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(room.limits, "available_cpus", lambda: 96)
+    monkeypatch.setattr(room, "free_disk", lambda folder: 64 * 10**6)
+    counts = [room.loader_processes(megabytes * 10**6, Processes(device="cuda")) for megabytes in (0, 2, 20)]
+    assert counts == [96, 15, 0]
+
+
+def test_a_disk_that_cannot_hold_two_states_is_refused_first(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(room, "free_disk", lambda folder: 40 * 10**9)
+    monkeypatch.setattr(room, "free_memory", lambda device: 141 * 10**9)
+    monkeypatch.setattr("oasis.train.run.product_speed", lambda *_: 790e12)
+    command = ["train", "--out", "runs/full", "--preset", "wan-1.3b", "--device", "cpu"]
+    sentence = "the disk of runs/full has 40 GB free, and two states of the run take 46 GB"
+    assert main(command) == 2
+    assert sentence in capsys.readouterr().err
+    monkeypatch.setitem(PRESETS, "wan-1.3b", replace(FULL, stages=FULL.stages[:1], crops={"21x480x480": 10000}))
+    assert main([*command, "--dry-run"]) == 1
+    said = capsys.readouterr().out
+    assert sentence in said and "10,000  8 of 21x480x480" in said and "estimated" in said
+    assert not list(tmp_path.iterdir())
+
+
+def test_what_an_earlier_version_began_goes_on_as_it_was(shards: Path, tmp_path: Path) -> None:
+    asked, earlier = TrainingSettings(preset="wan-1.3b"), EARLIER_PRESETS["wan-1.3b"]
+    assert asked.chosen_preset(tmp_path) == FULL and FULL.config == WAN_1_3B
+    index = json.loads((shards / "shards.json").read_text()) | {"counts": {"17x512x512": 529, "9x256x256": 4000}}
+    (tmp_path / "shards.json").write_text(json.dumps(index))
+    assert replace(asked, shards=tmp_path).chosen_preset(tmp_path / "new") == earlier
+    (tmp_path / "run.json").write_text(json.dumps({"settings": {}}))
+    assert asked.chosen_preset(tmp_path) == earlier
+
+
+def test_a_state_without_a_skip_is_resumed_without(shards: Path, tmp_path: Path) -> None:
+    model = build(replace(WAN_SMALL, skip=False, velocity=False))
+    (tmp_path / "out").mkdir()
+    state.save(tmp_path / "out", state.TrainingState(stage=2, step=0, seconds=0.0, model=model.state_dict()))
+    resumed = run_training(settings(tmp_path, shards), tmp_path / "out")
+    assert resumed.config == model.config
+    torch.testing.assert_close(resumed.state_dict(), model.state_dict())
