@@ -1,0 +1,187 @@
+"""Put pieces of REDS4, UDM10, VideoLQ and SPMCS on the leaderboard, with outputs that authors have published.
+
+No whole copy of these sets was at hand. Each piece gets a table of its own, which says how much of its set it is, and
+what is lossy about it. A stopped run goes on.
+
+Arguments:
+    parts [NAME...]  which pieces (default: all)
+    --work WORK=runs/parts  folder for outputs and scores
+    --out OUT=reports  folder whose results/measured and methods get rows and cards
+    [required]
+    --data FOLDER  holds testsets/ and peers/, with the files that PARTS names
+"""
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+
+from scripts import run_script
+
+from oasis.data.cards.methods import MethodCard
+from oasis.files import tables
+from oasis.report.board.conditions import Conditions
+from oasis.studies.bench.measure import Bench
+from oasis.studies.bench.request import BenchRequest
+from oasis.studies.bench.results import ResultsFolder
+from oasis.studies.bench.scores import Scored
+
+TITLES = {
+    "basicvsr-pp": "BasicVSR++",
+    "dove": "DOVE",
+    "flashvsr-full": "FlashVSR, full",
+    "oasis-authors": "OASIS, by its authors",
+    "seedvr": "SeedVR",
+    "seedvr2": "SeedVR2",
+    "seedvr2-7b": "SeedVR2-7B",
+    "star": "STAR",
+    "stream-diffvsr": "Stream-DiffVSR",
+    "venhancer": "VEnhancer",
+    "videogigagan": "VideoGigaGAN",
+}
+"""Of the methods whose outputs were published."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class Part:
+    """A piece of a set: its name in rows, and words for its title.
+
+    `files`: where the bench finds its clips, and where they lie. `outputs`: published ones of its only clip, by method.
+    """
+
+    dataset: str
+    words: str = ""
+    files: Mapping[str, str]
+    networks: Sequence[str] = ()
+    outputs: Mapping[str, str] = field(default_factory=dict)
+    limit: int | None = None
+    align: str = ""
+    caveats: Sequence[str]
+
+
+_VIDEOLQ = ("000.mkv", "012.mp4", "024.mp4", "033.mp4", "035.mp4", "041.mp4", "043.mkv", "044.mkv")
+_WEB_ENCODES = "Published outputs are H.264 of web pages, each at its own bit rate, which the scores feel"
+PARTS = {
+    "reds4-011": Part(
+        dataset="reds4-bi",
+        words="clip 011",
+        files={"REDS4/GT/011.mp4": "testsets/reds4/011_truth.mp4"},
+        networks=("bicubic", "rlfn", "realesr-general-x4v3", "basicvsr-reds4", "tiny-routed"),
+        outputs={"basicvsr-pp": "testsets/reds4/011_BasicVSRPP.mp4"},
+        limit=8,
+        align="matrix:output=601,reference=601",  # the files name none; ffmpeg, which wrote them, takes this one
+        caveats=(
+            "Truth (5.2 Mb/s) and the output of BasicVSR++, which saw the whole clip, are H.264 from "
+            "feaafa/improved-algorithm-based-on-basicvsr@05c7623b; the others got an input made of that truth",
+        ),
+    ),
+    "reds4-015": Part(
+        dataset="reds4-bi+015",
+        words="clip 015",
+        files={"REDS4/GT/015.mp4": "peers/reds4_015/gt.mp4"},
+        networks=("bicubic",),
+        outputs={
+            "videogigagan": "peers/reds4_015/VideoGigaGAN-HFShuttle.mp4",
+            "stream-diffvsr": "peers/reds4_015/StreamDiffVSR.mp4",
+        },
+        limit=10,
+        caveats=(
+            _WEB_ENCODES,
+            "Truth (2.2 Mb/s) and VideoGigaGAN from videogigagan/videogigagan.github.io@7fba313b, Stream-DiffVSR from "
+            "jamichss/stream-diffvsr-project-page@a49049a6",
+        ),
+    ),
+    "udm10": Part(
+        dataset="udm10+band",
+        words="without its truth",
+        files={"lq/band.mp4": "peers/udm10_003/OASIS-page-LQ.mp4"},
+        outputs={
+            "oasis-authors": "peers/udm10_003/OASIS-page-OASIS.mp4",
+            "seedvr": "peers/udm10_003/OASIS-page-SeedVR.mp4",
+            "seedvr2": "peers/udm10_003/OASIS-page-SeedVR2.mp4",
+            "star": "peers/udm10_003/OASIS-page-STAR.mp4",
+            "venhancer": "peers/udm10_003/OASIS-page-VEnhancer.mp4",
+        },
+        align="unregistered",
+        caveats=(
+            _WEB_ENCODES,
+            "Clip 003 (taken to be band) from OASIS (jp-guo/oasis.github.io@d6f0dabe), whose authors chose and "
+            "degraded it",
+        ),
+    ),
+    "spmcs": Part(
+        dataset="spmcs+hitachi",
+        words="1 of 30 clips, without its truth",
+        files={"lq/hitachi_isee5_001.mp4": "peers/spmcs_hitachi/input.mp4"},
+        outputs={
+            "dove": "peers/spmcs_hitachi/DOVE.mp4",
+            "flashvsr-full": "peers/spmcs_hitachi/FlashVSR-Full.mp4",
+            "seedvr2-7b": "peers/spmcs_hitachi/SeedVR2-7B.mp4",
+            "star": "peers/spmcs_hitachi/STAR.mp4",
+        },
+        align="unregistered",
+        caveats=(
+            _WEB_ENCODES,
+            "From sparkvsr/sparkvsr.github.io@ddef8ed8; FlashVSR and SeedVR2 show a little less of the picture",
+        ),
+    ),
+    "videolq-beginnings": Part(
+        dataset="videolq+beginnings",
+        files={f"VideoLQ/{name}": f"testsets/videolq/{name}" for name in _VIDEOLQ},
+        networks=("bicubic", "realesr-general-x4v3"),
+        limit=2,
+        caveats=("From the repositories of RealBasicVSR and DOVE",),
+    ),
+    "videolq-044": Part(
+        dataset="videolq",
+        words="clip 044",
+        files={"VideoLQ/044.mkv": "testsets/videolq/044.mkv"},
+        networks=("bicubic", "realesr-general-x4v3"),
+        caveats=("Whole and lossless, from djdll/RealBasicVSR@158e0a21",),
+    ),
+}
+
+
+def board_of_parts(parts: Sequence[str] | None, work: Path, out: Path, data: Path) -> None:
+    """Bench the pieces, and write their rows; `oasis report` then draws the leaderboard."""
+    if unknown := [name for name in parts or () if name not in PARTS]:
+        raise ValueError(f"there is no piece {unknown[0]!r}; allowed: {', '.join(PARTS)}")
+    results = ResultsFolder(out, print)
+    for name in parts or PARTS:
+        _bench_part(PARTS[name], data, work / name, results)
+
+
+def _bench_part(part: Part, data: Path, work: Path, results: ResultsFolder) -> None:
+    clip = Path(next(iter(part.files))).stem
+    links = {work / "data" / name: source for name, source in part.files.items()}
+    links |= {work / "published" / method / f"{clip}.mp4": source for method, source in part.outputs.items()}
+    for link, source in links.items():
+        link.parent.mkdir(parents=True, exist_ok=True)
+        link.unlink(missing_ok=True)
+        link.symlink_to((data / source).resolve(strict=True))
+    methods = [*part.networks, *(work / "published" / method for method in part.outputs)]
+    named = tuple(("", method) for method in methods)
+    request = BenchRequest(data=work / "data", named=named, frames=part.limit, align=part.align, timed=False)
+    result = Bench(request, work / "bench", work / "bench" / "work", 1, print).run()
+    print(result)
+    for file, conditions in result.rows.conditions.items():
+        rows, fingerprint = tables.read_rows(result.out / file, tables.Score)
+        method = fingerprint["method"]
+        results.put_card(_card(method) if method in TITLES else result.rows.cards[method])
+        renamed = Scored([replace(row, dataset=part.dataset) for row in rows], fingerprint | {"dataset": part.dataset})
+        results.put_scores(renamed, _conditions(part, conditions))
+
+
+def _card(method: str) -> MethodCard:
+    ran_by = "others; the outputs are those of a web page, which each table names"
+    return MethodCard(name=method, title=TITLES[method], parameters=None, kind="published", ran_by=ran_by, note="")
+
+
+def _conditions(part: Part, of_bench: Conditions) -> Conditions:
+    """Return the bench's conditions with the words of a piece; its times are not those of one machine at rest."""
+    caveats = [each for each in of_bench.caveats if not each.startswith("Outputs of")]  # the piece says it of all
+    words = ", ".join(filter(None, (part.words, of_bench.part)))
+    return replace(of_bench, part=words, caveats=(*caveats, *part.caveats), seconds=None, busy=False)
+
+
+if __name__ == "__main__":
+    raise SystemExit(run_script(__doc__, board_of_parts))
