@@ -27,9 +27,17 @@ NETWORK_SECONDS = {
     "span": 0.8,
 }
 """On two cores, by what the names of networks begin with, until they are timed here."""
-MEASURE_SECONDS = {"psnr": 0.02, "ssim": 0.1, "lpips": 0.6, "dists": 9.0, "clipiqa": 2.5, "musiq": 1.5, "niqe": 0.8}
-"""On one core, by family."""
-OTHER_MEASURE_SECONDS = 0.3
+MEASURE_SECONDS = {
+    "psnr": 0.04,
+    "ssim": 0.15,
+    "lpips": 1.0,
+    "dists": 15.0,
+    "clipiqa": 5.0,
+    "niqe": 1.1,
+    "sharpness": 0.02,
+}
+"""On one core, by family; DISTS with the truth shared among a few methods."""
+OTHER_MEASURE_SECONDS = 0.5
 FILE_SECONDS = 0.1
 """To write a frame, and to read it again."""
 STORED_BYTES = 0.6 * FRAME
@@ -81,7 +89,7 @@ class Forecast:
         """Yield what steps will take, in sentences."""
         total = format_duration(self.seconds(steps) + (HEADS_SECONDS if studies_heads else 0))
         needed = STORED_BYTES * sum(step.frames for step in steps if step.entrant.gets_input)
-        yield f"estimated: {total} and {needed / 1e9:.1f} GB of disk, of which {free_bytes / 1e9:.0f} GB are free"
+        yield f"estimated: {total}, and {max(needed / 1e9, 0.1):.1f} GB of disk ({free_bytes / 1e9:.0f} GB are free)"
         if first := [step for step in steps if step.material.provisional]:
             yield f"a provisional table with every row after {format_duration(self.seconds(first))}"
         untimed = dict.fromkeys(step.entrant.title for step in steps if self.seconds_for_frame(step.entrant) is None)
@@ -116,5 +124,5 @@ def _kept_bytes(steps: Sequence[Step]) -> float:
 def format_duration(seconds: float) -> str:
     """Return a duration in words: "about 4 minutes"."""
     if seconds < 90:
-        return f"about {max(round(seconds), 2)} seconds"
+        return "about a minute" if seconds > 40 else "less than a minute"
     return f"about {seconds / 60:.0f} minutes" if seconds < 3600 else f"about {seconds / 3600:.1f} hours"
