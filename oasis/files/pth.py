@@ -5,7 +5,6 @@ only if their code may run. That format is read here: five pickles, the fourth w
 storage that the fifth names.
 """
 
-import math
 import pickle
 from collections import OrderedDict
 from dataclasses import dataclass
@@ -37,8 +36,11 @@ def read_pth(path: Path, *, mmap: bool = False) -> Any:
     errors of torch, pickle and zip if it is damaged.
     """
     with path.open("rb") as file:
-        if file.read(len(_BEGINNING)) == _BEGINNING:
+        beginning = file.read(len(_BEGINNING))
+        if beginning == _BEGINNING:
             return _read_old_format(file, path.stat().st_size)
+    if len(beginning) < len(_BEGINNING):
+        raise EOFError("it is empty or cut off")
     return torch.load(path, map_location="cpu", weights_only=True, mmap=mmap)
 
 
@@ -97,7 +99,7 @@ def _with_tensors(content: Any, storages: dict[str, torch.Tensor]) -> Any:
     """Return what a pickle held, with a tensor for each view."""
     if isinstance(content, _View):
         storage = storages[content.storage]
-        if not storage.numel() and math.prod(content.size):
+        if not storage.numel() and all(content.size):
             raise EOFError("it is cut off")
         return storage.as_strided(content.size, content.stride, content.offset)  # which refuses what lies outside
     if isinstance(content, dict):

@@ -50,7 +50,7 @@ def test_code_in_a_file_does_not_run(tmp_path: Path, zipped: bool) -> None:
 def test_an_old_file_that_is_cut_off_anywhere_is_refused(tmp_path: Path) -> None:
     torch.save({"x": torch.ones(3)}, tmp_path / "a.pth", _use_new_zipfile_serialization=False)
     whole = (tmp_path / "a.pth").read_bytes()
-    for length in range(20, len(whole)):
+    for length in range(len(whole)):
         (tmp_path / "a.pth").write_bytes(whole[:length])
         with pytest.raises((EOFError, pickle.UnpicklingError)):
             read_pth(tmp_path / "a.pth")

@@ -31,7 +31,7 @@ PARTS = {
 """Parts of the transformer as the picture of FLOPs groups them; what else it has is small."""
 DECODER, OTHER = "decoder", "other"
 MOST_SETS = 4
-LABEL_RISES = (0, *(sign * points for points in range(9, 90, 9) for sign in (1, -1)))
+LABEL_RISES = tuple(sign * points for points in range(6, 90, 9) for sign in (1, -1))
 """How far above its point a label may stand, in points, in the order in which places are tried."""
 PLAIN_NUMBERS = FuncFormatter(lambda value, place: f"{value:g}")
 """For logarithmic axes, whose powers are formulas by default."""
@@ -134,7 +134,7 @@ def draw_quality(table: pd.DataFrame) -> Figure:
         sns.scatterplot(part, x="p50", y="mean", hue="title", palette=colours, legend=False, s=45, ax=axes)
         for row in part.sort_values("mean").to_dict("records"):
             axes.annotate(
-                charts.shorten(row["title"], 34),
+                charts.shorten(row["title"], 26),
                 (row["p50"], row["mean"]),
                 (6, 0),
                 textcoords="offset points",
@@ -162,7 +162,7 @@ def _part_labels(figure: Figure, places: Iterable[Axes]) -> None:
         points = axes.transData.transform([label.xy for label in labels])
         taken = [Bbox.from_bounds(x - 5, y - 5, 10, 10) for x, y in points]
         for label in labels:
-            taken.append(_place_label(label, axes.get_window_extent(), taken))
+            taken.append(_place_label(label, axes.get_window_extent().expanded(0.92, 1), taken))
 
 
 def _place_label(label: Annotation, panel: Bbox, taken: list[Bbox]) -> Bbox:
