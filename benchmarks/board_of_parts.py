@@ -159,7 +159,7 @@ def _bench_part(part: Part, data: Path, work: Path, results: ResultsFolder) -> N
         link.parent.mkdir(parents=True, exist_ok=True)
         link.unlink(missing_ok=True)
         link.symlink_to((data / source).resolve(strict=True))
-    methods = [*part.networks, *(work / "published" / method for method in part.outputs)]
+    methods: list[str | Path] = [*part.networks, *(work / "published" / method for method in part.outputs)]
     named = tuple(("", method) for method in methods)
     request = BenchRequest(data=work / "data", named=named, frames=part.limit, align=part.align, timed=False)
     result = Bench(request, work / "bench", work / "bench" / "work", 1, print).run()

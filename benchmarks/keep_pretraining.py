@@ -112,7 +112,7 @@ def starting_model(converted: Oasis, variant: str, table: RoutingTable | None, s
         for weight in model.dit.head.projection.parameters():
             nn.init.zeros_(weight)
         for weight in model.skip.parameters():
-            weight /= model.skip.share
+            weight.div_(model.skip.share)
         model.skip.share = 1.0
     return model
 

@@ -30,8 +30,8 @@ class WeightBytes(NamedTuple):
 def weight_bytes(config: OasisConfig, stage: Stage) -> WeightBytes:
     """Return what the weights of a stage take, all in float32."""
     model = network_without_values(config)
-    parts = {"decoder": [model.vae], "transformer": [model.dit], "all": [model.dit, model.vae]}[stage.trains]
-    trained = sum(weight.numel() for part in parts for weight in part.parameters())
+    decoder, transformer = (sum(weight.numel() for weight in part.parameters()) for part in (model.vae, model.dit))
+    trained = {"decoder": decoder, "transformer": transformer, "all": decoder + transformer}[stage.trains]
     state = _FLOAT * (sum(tensor.numel() for tensor in model.state_dict().values()) + 3 * trained)
     return WeightBytes(device=state + _FLOAT * trained, state=state)
 

@@ -53,13 +53,9 @@ def _entrants(title: str, what: What, request: BenchRequest, work: Path, heads: 
     if os.path.exists(text) and not text.endswith((".py", ".sh")):
         title = title or Path(text).resolve().stem
         return [OutputsEntrant(_name(title), title, Path(text))]
-    if function := _FUNCTION.fullmatch(text):
-        title = title or function[2]
-        return [
-            FunctionEntrant(
-                _name(title), title, load_function(*function.groups(), request.device), request.device, work
-            )
-        ]
+    if place := _FUNCTION.fullmatch(text):
+        function = load_function(place[1], place[2], request.device)
+        return _entrants(title or place[2], function, request, work, heads)
     known_names = ", ".join(("oasis", *methods.OURS, *networks.NAMES))
     raise ValueError(
         f"the method {text!r} is not there, or of no known kind; allowed: a folder of outputs, FILE.py:FUNCTION, a "

@@ -68,4 +68,6 @@ def _with_names(methods: Mapping[str, What] | Sequence[What] | What | None) -> t
         return ()
     if isinstance(methods, Mapping):
         return tuple((str(name), what) for name, what in methods.items())
-    return tuple(("", what) for what in (methods if isinstance(methods, list | tuple) else [methods]))
+    if isinstance(methods, str) or not isinstance(methods, Sequence):
+        return (("", methods),)
+    return tuple(("", what) for what in methods)
