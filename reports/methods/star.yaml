@@ -1,0 +1,8 @@
+name: star
+title: STAR
+venue: ''
+link: ''
+parameters: null
+kind: published
+ran_by: others; the outputs are those of a web page, which each table names
+note: ''
