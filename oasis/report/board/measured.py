@@ -194,7 +194,7 @@ class _ScoredSet:
         for name, measure in main.items():
             reason = next((text for key, text in self._reasons.items() if key[2] == measure.name), "")
             if name not in filled and reason:
-                yield f"{name} is empty: {reason}"
+                yield f"{name} is empty: {reason.replace('`', '')}"  # tables show texts as they are
 
 
 def _is_ranked(mean: Mapping[Any, Any]) -> bool:
