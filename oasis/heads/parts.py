@@ -64,7 +64,7 @@ def order_of(axis: Axis) -> Order | None:
     if not axis:
         return None
     if len(pieces := pieces_of(axis)) > 1:
-        return "sorted" if any(order_of(piece) == "sorted" for piece in pieces) else None
+        return "sorted" if _are_any_sorted(pieces) else None
     runs = [[part.place for part in run] for run in runs_of(axis)]
     apart = len({run[0][:2] for run in runs}) < len(runs)  # other axes lie between the parts of one
     roles = [part.role for part in axis if part.role in SIDES]
@@ -78,6 +78,12 @@ def order_of(axis: Axis) -> Order | None:
     if any(part.place[0] < 0 for part in axis):
         return None
     return "raster" if len(runs) > 1 else "row"
+
+
+def _are_any_sorted(pieces: Sequence[tuple[Part, ...]]) -> bool:
+    """Return whether joined sequences were sorted; words that are picked beside a whole grid, as by a mask, are not."""
+    with_sides = [piece for piece in pieces if len(piece) > 1]
+    return any(order_of(piece) == "sorted" for piece in with_sides or pieces)
 
 
 def runs_of(parts: Sequence[Part]) -> Iterator[list[Part]]:

@@ -414,6 +414,8 @@ class Watcher:
         """Return whether a sequence is that of another argument, though it may be as long as the video's."""
         if isinstance(self.tokens, str) or not is_other_input(axis):
             return False
+        if self.running[0].path:  # a pipeline calls a block, whose arguments do not say which is the video
+            return False
         return len(self.first_shape) > 3 or count in self.first_shape  # else the video may be that argument
 
     def _number_of(self, path: str, again: bool) -> int | None:
