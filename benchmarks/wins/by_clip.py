@@ -8,9 +8,9 @@ from typing import NamedTuple
 import numpy as np
 import pandas as pd
 from numpy.typing import NDArray
+from wins import spreads
 
 from oasis import files
-from wins import spreads
 
 METRICS = {"psnr@y": "PSNR", "ssim@y": "SSIM", "lpips@alex": "LPIPS", "dists@pyiqa": "DISTS"}
 """What papers call our measures, whether these see every frame or not."""

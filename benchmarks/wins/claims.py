@@ -4,7 +4,6 @@ from collections.abc import Iterator, Mapping
 from typing import NamedTuple
 
 import pandas as pd
-
 from wins import printed
 
 ONE_STEP = ("DOVE", "FlashVSR", "OASIS", "SeedVR2")

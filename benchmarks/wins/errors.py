@@ -4,12 +4,12 @@ import numpy as np
 import pandas as pd
 from numpy.typing import NDArray
 from scipy import stats
-
-from oasis.score import leads
-from oasis.score.verdict import ALPHA
 from wins import spreads
 from wins.by_clip import POOR, Scores
 from wins.printed import least_printed_lead
+
+from oasis.score import leads
+from oasis.score.verdict import ALPHA
 
 CLIPS = (4, 10, 15, 30, 50)
 DRAWS = 20_000

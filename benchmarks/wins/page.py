@@ -8,11 +8,11 @@ import numpy as np
 import pandas as pd
 from jinja2 import Environment, StrictUndefined
 from scipy import stats
+from wins import by_clip, choices, claims, errors, printed, spreads
 
 from oasis import files
 from oasis.score import leads
 from oasis.score.verdict import ALPHA
-from wins import by_clip, choices, claims, errors, printed, spreads
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -6,12 +6,12 @@ from collections.abc import Iterator, Mapping
 import numpy as np
 import pandas as pd
 from numpy.typing import ArrayLike, NDArray
+from wins.spreads import SOURCES
 
 from oasis.data import cards
 from oasis.data.cards.reported import card_of_reported_dataset
 from oasis.score.leads import least_lead
 from oasis.score.verdict import ALPHA
-from wins.spreads import SOURCES
 
 PAPERS = ("DOVE", "FLASHVSR", "OASIS", "SEEDVR", "SEEDVR2", "STAR")
 """Protocols of the printed rows that are whole tables of a paper on generative upscaling, named after its method."""
