@@ -13,6 +13,7 @@ from oasis.cli.options import DEVICE_OPTION, PUBLISHED_NETWORKS, Commands, add_c
 from oasis.data import weights
 from oasis.files import existing_path
 from oasis.runs.places import default_folder
+from oasis.runs.wording import format_duration
 
 if TYPE_CHECKING:
     from oasis.compare.excerpt import Excerpt
@@ -107,18 +108,18 @@ def _check_names(brought: Collection[str], timed: Collection[str], taken: Collec
 
 def _plan_times(loaded: "Mapping[str, LoadedNetwork]", clip: "Excerpt", *, may_leave_out: bool) -> dict[str, float]:
     """Return the models that are to run with the seconds that they will take, and say so."""
-    from oasis.compare import page, upscalers
+    from oasis.compare import upscalers
 
     times = {
         name: 0.0 if upscalers.output_path(name, clip).exists() else upscalers.estimate_seconds(each.model, clip)
         for name, each in loaded.items()
     }
     if may_leave_out and (slow_models := _slowest_models(times)):
-        listed = ", ".join(f"{name} ({page.format_duration(seconds)})" for name, seconds in slow_models.items())
+        listed = ", ".join(f"{name} ({format_duration(seconds)})" for name, seconds in slow_models.items())
         _print_note(f"left out, as they take long on this machine: {listed}; --models takes any by name")
         times = {name: seconds for name, seconds in times.items() if name not in slow_models}
     if any(times.values()):
-        duration = page.format_duration(sum(times.values()))
+        duration = format_duration(sum(times.values()))
         _print_note(f"{', '.join(times)}: about {duration}, and some seconds each to be measured")
     return times
 

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 
 from oasis import files
 from oasis.cli.options import DEVICE_OPTION, ClipBatch, Commands, add_command, choose_device
+from oasis.runs.wording import runs_of
 
 if TYPE_CHECKING:
     from oasis.model.checkpoint import Loaded
@@ -133,7 +134,7 @@ def _choose_frames(
     source: "Source", found: Mapping[int, str], missing: Sequence[int], wishes: Wishes
 ) -> tuple[dict[int, str], dict[int, str]]:
     """Return the frames to make anew, in order, and the damaged ones that stay, each with what is wrong."""
-    from oasis.repair.find import DAMAGED, LONGEST_DEFECT, MISSING, runs_of
+    from oasis.repair.find import DAMAGED, LONGEST_DEFECT, MISSING
 
     defects = dict(found) | dict.fromkeys(missing, MISSING) | dict.fromkeys(source.broken, DAMAGED)
     too_long = {number for run in runs_of(source.broken) if len(run) > LONGEST_DEFECT for number in run}

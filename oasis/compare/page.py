@@ -14,6 +14,7 @@ from oasis.data.weights import WEIGHTS
 from oasis.report.board import tables
 from oasis.report.board.tables import BoardTable, Cell, Column, Line
 from oasis.report.html import TEMPLATES, link_address, render_template
+from oasis.runs.wording import format_duration
 from oasis.score import measures
 from oasis.upscale.job import format_time
 
@@ -76,13 +77,6 @@ def write_page(excerpt: Excerpt, outputs: Sequence[UpscaledExcerpt], answer: str
 def upscale_command(film: Path, model: str) -> str:
     """Return what upscales a whole film, as a shell takes it."""
     return shlex.join(["oasis", "upscale", str(film), "--model", model])
-
-
-def format_duration(seconds: float) -> str:
-    """Return a length of time in the unit that people would take."""
-    units = (("days", 86400), ("hours", 3600), ("min", 60))
-    name, length = next(((name, length) for name, length in units if seconds >= 2 * length), ("s", 1))
-    return f"{seconds / length:.0f} {name}"
 
 
 def _write_scripts_and_styles(site: Path) -> None:

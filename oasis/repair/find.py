@@ -14,6 +14,7 @@ from jaxtyping import Bool, Float32
 from numpy import ndarray
 
 from oasis.repair.quality import FrameQuality, measure_quality
+from oasis.runs.wording import runs_of as runs_of  # it was defined here
 from oasis.video import cuts, folders, pixels
 from oasis.video.source import Pixels, Source, describe_source, with_missing_pictures
 
@@ -108,17 +109,6 @@ class Survey:
             if all(number in bad for number in range(first, stop)):
                 left_out |= {first, stop} if first in self._interruptions or not first else {first}
         return [cut for cut in self.cuts if cut not in left_out]
-
-
-def runs_of(numbers: Iterable[int]) -> list[range]:
-    """Return numbers, which are in order, as ranges without gaps."""
-    runs: list[range] = []
-    for number in numbers:
-        if runs and number == runs[-1].stop:
-            runs[-1] = range(runs[-1].start, number + 1)
-        else:
-            runs.append(range(number, number + 1))
-    return runs
 
 
 def survey_film(frames: Iterable[Pixels], broken: Container[int] = ()) -> Survey:

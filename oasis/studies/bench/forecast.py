@@ -5,7 +5,7 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from oasis.report.board.columns import family
-from oasis.runs import limits
+from oasis.runs import limits, wording
 from oasis.score import measures
 from oasis.score.metrics import kept_features
 from oasis.studies.bench.entrants import Entrant, NetworkEntrant
@@ -122,7 +122,5 @@ def _kept_bytes(steps: Sequence[Step]) -> float:
 
 
 def format_duration(seconds: float) -> str:
-    """Return a duration in words: "about 4 minutes"."""
-    if seconds < 90:
-        return "about a minute" if seconds > 40 else "less than a minute"
-    return f"about {seconds / 60:.0f} minutes" if seconds < 3600 else f"about {seconds / 3600:.1f} hours"
+    """Return a duration that is only estimated: "about 4 min"."""
+    return f"about {wording.format_duration(seconds)}"
