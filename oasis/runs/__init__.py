@@ -1,4 +1,4 @@
-"""A run's folder, in which finished work is kept (`store`), its processes (`dist`), and how long things take."""
+"""A run's folder, in which finished work is kept (`store`), its processes (`dist`, `torchrun`), and its times."""
 
 import json
 import platform

@@ -2,7 +2,6 @@
 
 import contextlib
 import datetime
-import os
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, replace
@@ -20,6 +19,7 @@ from oasis.model.oasis import Oasis
 from oasis.model.tiling import Tiling, latent_grid
 from oasis.networks.base import Recurrent, SingleImage
 from oasis.routing import GLOBAL, Pattern
+from oasis.runs import torchrun
 from oasis.upscale.chunks import Chunk, blend_chunk, check_output, retry_in_smaller_tiles, upscale_chunk
 from oasis.upscale.job import FinishedSegments, Job, Segment, frame_range
 from oasis.upscale.memory import tiles_that_fit
@@ -75,7 +75,7 @@ SINGLE_PROCESS = ProcessRank(rank=0, world=1)
 @contextlib.contextmanager
 def join_processes(device: str, *, share_segments: bool = False) -> Iterator[ProcessRank]:
     """Join the processes that `torchrun` started, if any; `device` is "cpu" or "cuda"."""
-    world = int(os.environ.get("WORLD_SIZE", "1"))
+    world = torchrun.process_count()
     if world == 1:
         yield SINGLE_PROCESS
         return
@@ -83,11 +83,8 @@ def join_processes(device: str, *, share_segments: bool = False) -> Iterator[Pro
     backend = "cpu:gloo,cuda:nccl" if share_segments and device == "cuda" else "gloo"
     # Processes with segments of their own only wait for one another at the end, and the slowest may be hours behind.
     timeout = datetime.timedelta(minutes=10) if share_segments else datetime.timedelta(days=7)
-    torch.distributed.init_process_group(backend, timeout=timeout)
-    try:
-        yield ProcessRank(rank=torch.distributed.get_rank(), world=world, shares_segments=share_segments)
-    finally:
-        torch.distributed.destroy_process_group()
+    with torchrun.process_group(backend, timeout) as rank:
+        yield ProcessRank(rank=rank, world=world, shares_segments=share_segments)
 
 
 class SegmentWorker:
