@@ -88,7 +88,8 @@ def psnr(
     difference = np.subtract(output, reference, dtype=np.float64)
     if weights is not None:
         difference = difference @ weights  # luma is linear; in float64, because differences in luma can be tiny
-    error = float(np.vdot(difference, difference)) / difference.size / 255**2 + eps
+    squares = np.square(difference, out=difference)  # not np.vdot, whose sum depends on the number of BLAS threads
+    error = float(squares.sum()) / squares.size / 255**2 + eps
     return -10 * math.log10(error) if error else math.inf
 
 

@@ -16,6 +16,7 @@ from safetensors.numpy import load_file
 from scipy import ndimage
 from scipy.ndimage import correlate1d
 from skimage.metrics import peak_signal_noise_ratio, structural_similarity
+from threadpoolctl import threadpool_limits
 
 from oasis.score.measures import WITH_CROP, measures_of_family, split_name
 from oasis.score.metrics import pixel
@@ -424,3 +425,12 @@ def test_psnr_y_of_tensors_equals_skimage_on_matlabs_luma() -> None:
 def test_luma_of_white_and_black_is_limited_range() -> None:
     ends = torch.tensor([0, 255], dtype=torch.uint8).view(2, 1, 1, 1).expand(2, 3, 1, 1)
     assert pixel.luma(ends).flatten().tolist() == pytest.approx([16, 235], abs=1e-9)
+
+
+def test_psnr_has_the_same_bits_with_any_number_of_blas_threads() -> None:
+    output, reference = pair(0, height=240, width=320, frames=8)  # small sums take one thread anyway
+    series = []
+    for threads in (1, 2):
+        with threadpool_limits(threads, user_api="blas"):
+            series.append(measured(["psnr@y"], output, reference)["psnr@y"].series)
+    assert series[0] == series[1]
