@@ -41,12 +41,8 @@ def choose_device(name: str | None) -> str:
 
 @contextlib.contextmanager
 def undisturbed_torch() -> Iterator[None]:
-    """Give the caller its threads and random numbers back: scoring takes one thread, and builds networks."""
+    """Give the caller its random numbers back: scoring builds networks."""
     import torch
 
-    threads = torch.get_num_threads()
-    try:
-        with torch.random.fork_rng(devices=[]):
-            yield
-    finally:
-        torch.set_num_threads(threads)
+    with torch.random.fork_rng(devices=[]):
+        yield

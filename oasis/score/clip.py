@@ -68,10 +68,9 @@ class ClipScores:
 
 def score_clip(job: ClipJob) -> ClipScores:
     """Return all values of a clip; an error becomes the reason of results without a value and is never raised."""
-    torch.set_num_threads(job.threads)  # their number decides the order of sums, and so the last digits
     values: dict[str, Result] = {}
     # Whatever is wrong with one clip must not stop the others.
-    with _errors_as_results(job.measures, values), _aligned_clips(job) as clips:
+    with _torch_threads(job.threads), _errors_as_results(job.measures, values), _aligned_clips(job) as clips:
         return clips.scores()
     return ClipScores(values=values)
 
@@ -82,11 +81,22 @@ def compared_frames(job: ClipJob) -> Iterator[tuple[Setting, Iterator[tuple[Fram
 
     ValueError if the gate refuses the clip, or there is nothing to compare it with.
     """
-    with _aligned_clips(job) as clips:
+    with _torch_threads(job.threads), _aligned_clips(job) as clips:
         clips.settle_by_all_frames()
         if clips.fit.seen is None:
             raise ValueError("there is no ground truth for this clip")
         yield clips.setting(), clips.pairs()
+
+
+@contextlib.contextmanager
+def _torch_threads(count: int) -> Iterator[None]:
+    """Give torch so many threads for a while: their number decides the order of sums, and so the last digits."""
+    before = torch.get_num_threads()
+    torch.set_num_threads(count)
+    try:
+        yield
+    finally:
+        torch.set_num_threads(before)
 
 
 @contextlib.contextmanager

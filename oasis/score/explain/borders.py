@@ -12,7 +12,6 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field, replace
 
 import numpy as np
-import torch
 from jaxtyping import Float32, Float64
 from numpy import ndarray
 from numpy.typing import NDArray
@@ -66,7 +65,6 @@ def try_clips(plan: Plan, workers: int, **changes: object) -> list[TriedClip]:
 
 def try_clip(job: ClipJob) -> TriedClip:
     """Read a clip once, and score it by every protocol; what is wrong with it becomes its `problem`."""
-    torch.set_num_threads(job.threads)
     try:
         with clip.compared_frames(job) as (setting, pairs):
             scores = _score_pairs(setting, pairs)
