@@ -21,8 +21,8 @@ from oasis import files
 from oasis.cli.options import check_result_file
 from oasis.files import cells, tables
 from oasis.score.measures import find
-from oasis.score.request import ScoreRequest, plan
-from oasis.score.run import run
+from oasis.score.request import ScoreRequest
+from oasis.score.scoring import score_method
 
 FULL = "psnr@rgb,psnr@y,ssim@rgb,ssim@y,sharpness@laplacian,ewarp_excess@dis-full-occ-x1000"
 BLIND = "sharpness@laplacian,ewarp@dis-output-full-occ-x1000,colour@shift,colour@drift"
@@ -91,18 +91,11 @@ def score_peers(out: Path, data: Path) -> None:
 
 
 def _score_case(folder: Path) -> Iterator[tuple[str, ...]]:
-    reference, has_gt, size, policies = CASES[folder.name]
+    reference, *_ = CASES[folder.name]
     for path in sorted(folder.iterdir()):
         if path.name in (reference, "input.mp4", "gt.mp4", "gt.mkv"):
             continue
-        with tempfile.TemporaryDirectory() as name:
-            root = Path(name)
-            for part, source in (("outputs", path), ("reference", folder / reference)):
-                (root / part).mkdir()
-                (root / part / f"{folder.name}{source.suffix}").symlink_to(source.resolve())
-            (root / "card.yaml").write_text(CARD.format(clip=folder.name, size=size))
-            strict_rows = _score(root, has_gt, "none")
-            aligned_rows = _score(root, has_gt, policies[path.stem]) if path.stem in policies else strict_rows
+        strict_rows, aligned_rows = _score_without_and_with_policy(path)
         refused = {row.measure for row in strict_rows if row.status != "ok"}
         for row in aligned_rows:
             value = "" if row.value is None else f"{row.value:.{find(row.measure).digits}f}"
@@ -113,6 +106,21 @@ def _score_case(folder: Path) -> Iterator[tuple[str, ...]]:
             strict_rows[0].reason[:150],
             flush=True,
         )
+
+
+def _score_without_and_with_policy(output: Path) -> tuple[list[tables.Score], list[tables.Score]]:
+    """Return the rows of CASE/METHOD.mp4 twice, as the one clip of a data set."""
+    case = output.parent.name
+    reference, has_gt, size, policies = CASES[case]
+    with tempfile.TemporaryDirectory() as name:
+        root = Path(name)
+        for part, source in (("outputs", output), ("reference", output.parent / reference)):
+            (root / part).mkdir()
+            (root / part / f"{case}{source.suffix}").symlink_to(source.resolve())
+        (root / "card.yaml").write_text(CARD.format(clip=case, size=size))
+        strict_rows = _score(root, has_gt, "none")
+        aligned_rows = _score(root, has_gt, policies[output.stem]) if output.stem in policies else strict_rows
+    return strict_rows, aligned_rows
 
 
 def _score(root: Path, has_gt: bool, policy: str) -> list[tables.Score]:
@@ -126,8 +134,7 @@ def _score(root: Path, has_gt: bool, policy: str) -> list[tables.Score]:
         gt=reference if has_gt else None,
         lq=None if has_gt else reference,
     )
-    run(plan(request), root / f"out-{policy[:4]}")
-    return tables.read_rows(root / f"out-{policy[:4]}" / "scores.csv", tables.Score)[0]
+    return list(score_method(request, root / f"out-{policy[:4]}").scores)
 
 
 if __name__ == "__main__":

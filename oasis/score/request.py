@@ -28,7 +28,8 @@ class ScoreRequest:
     `generated`: `gt` are generated videos, too, from which others drift apart, so that nothing is aligned. `opencv`:
     clips are read by OpenCV, as most published scripts do; its colours differ where chroma is stored at half size.
     `mean`: over clips, or over all frames, whatever clip they are of. `metrics` may name measures of one's own, as
-    `own.resolve` reads them, and those in `functions`.
+    `own.resolve` reads them, and those in `functions`. `scale`: how many times as large as `lq` the outputs are, by
+    default as the data set says.
     """
 
     outputs: Path
@@ -46,6 +47,19 @@ class ScoreRequest:
     device: str = "cpu"
     threads: int = 1
     functions: tuple[OwnMeasure, ...] = ()
+    scale: int | None = None
+
+
+@dataclass(frozen=True, kw_only=True)
+class KnownClip:
+    """A clip whose files need not be looked for, as in `ClipJob`; `frames` is its length."""
+
+    name: str
+    output: Path | None
+    truth: Path | None
+    lq: Path | None
+    scale: int
+    frames: int
 
 
 class Region(NamedTuple):
@@ -137,6 +151,46 @@ def plan_all_methods(request: ScoreRequest) -> tuple[Plan, ...]:
     return side_by_side([_plan_of_method(request, found, method) for method in found.outputs])
 
 
+def plan_known_clips(
+    method: str, card: DatasetCard, known: Sequence[KnownClip], names: tuple[str, ...], *, align: str, device: str
+) -> Plan:
+    """Return the plan for some clips of a data set, or pieces of them: their lengths and sizes may not be the card's.
+
+    Of the measures `names`, a clip of one frame gets those that need no motion, if there are any.
+    """
+    without_motion = tuple(name for name in names if measures.find(name).single_frames) or names
+
+    def job_of(clip: KnownClip) -> ClipJob:
+        return ClipJob(
+            clip=clip.name,
+            output=clip.output,
+            reference=clip.truth,
+            has_reference=clip.truth is not None,
+            rendered=False,
+            lq=clip.lq,
+            lengths=(),
+            native=None,
+            scale=clip.scale,
+            measures=names if clip.frames > 1 else without_motion,
+            policy=align,
+            generated=False,
+            device=device,
+            threads=1,
+        )
+
+    return Plan(
+        method=method,
+        card=card,
+        jobs=tuple(map(job_of, known)),
+        measures=names,
+        profile=None,
+        clips="all" if len(known) == card.clips.count else f"{len(known)} of {card.clips.count}",
+        notes=(),
+        device=device,
+        threads=1,
+    )
+
+
 def side_by_side(plans: Sequence[Plan]) -> tuple[Plan, ...]:
     """Return the plans of several methods, whose jobs know the others' outputs if only what all show is scored."""
     outputs = [{job.clip: job.output for job in each.jobs} for each in plans]
@@ -187,7 +241,7 @@ def _job_of_clip(
         lq=found.inputs.get(name),
         lengths=() if "clips" in card.uncertain else card.clips.lengths(name),
         native=card.size("hr_size", name),
-        scale=card.scale or 1,
+        scale=request.scale or card.scale or 1,
         measures=measure_names,
         policy=str(policy.parse_policy(request.align or "none")),
         generated=request.generated,

@@ -33,7 +33,7 @@ class ScoreOutcome:
     """The files that a run wrote and the lines that it prints.
 
     `complete` if every measure has a value for every clip. `scores`: the rows of scores.csv, `means` those of
-    summary.csv with their intervals.
+    summary.csv with their intervals. `fingerprint`: what scores.csv says of how its values came about.
     """
 
     lines: tuple[str, ...]
@@ -41,6 +41,7 @@ class ScoreOutcome:
     complete: bool
     scores: tuple[Score, ...] = ()
     means: tuple[summary.MeasureMean, ...] = field(default=(), compare=False)  # NaN equals nothing
+    fingerprint: dict[str, Any] = field(default_factory=dict, compare=False)
 
 
 def run(
@@ -269,6 +270,7 @@ class _RunState:
         return ScoreOutcome(
             scores=tuple(scores),
             means=tuple(means),
+            fingerprint=self.fingerprint(),
             lines=(
                 *summary.format_means(means),
                 *(f"{name}: {compared}" for name, compared in parts if compared.endswith(pairing.BY_NAME)),

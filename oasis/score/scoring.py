@@ -1,4 +1,8 @@
-"""Scores outputs from the request to the rows: what `oasis score`, `oasis verify` and `oasis.evaluate` call."""
+"""Scores outputs, from the request to the rows.
+
+`score_method` does it for one method, and all else calls it: studies, benches, `oasis verify`, and `score_outputs`,
+which adds what people need of `oasis score` and `oasis.evaluate`: folders, care for their files, and files to share.
+"""
 
 import contextlib
 import itertools
@@ -17,6 +21,7 @@ from oasis.runs import dist
 from oasis.runs.places import default_folder
 from oasis.score import fetch, run, sharing
 from oasis.score.request import Plan, ScoreRequest, plan_all_methods, side_by_side
+from oasis.score.request import plan as plan_one_method
 
 EARLIER = "earlier"
 """The folder, beside the tables, in which those of other runs lie by number."""
@@ -30,6 +35,22 @@ class ScoredMethod:
     folder: Path
     outcome: run.ScoreOutcome
     shared: tuple[Path, ...]
+
+
+def score_method(
+    asked: ScoreRequest | Plan,
+    folder: Path,
+    *,
+    workers: int = 1,
+    engine: dist.Engine = "local",
+    per_frame: bool = False,
+) -> run.ScoreOutcome:
+    """Score one method into a folder, and return its rows; values that the folder holds are not measured again.
+
+    The folder's tables are replaced without a word. Errors as in `score_outputs`, and for outputs of several methods.
+    """
+    plan = asked if isinstance(asked, Plan) else plan_one_method(asked)
+    return run.run(plan, folder, workers=workers, engine=engine, per_frame=per_frame)
 
 
 def score_outputs(
@@ -61,7 +82,7 @@ def score_outputs(
     for plan, folder in planned:
         with keeping_other_runs(folder, table, per_frame=per_frame):
             sharing.remove_results(folder)
-            outcome = run.run(plan, folder, workers=workers, engine=engine, per_frame=per_frame)
+            outcome = score_method(plan, folder, workers=workers, engine=engine, per_frame=per_frame)
             if table:
                 table.parent.mkdir(parents=True, exist_ok=True)
                 files.write_text(table, outcome.paths[0].read_text(encoding="utf-8"))

@@ -9,7 +9,7 @@ from oasis.data import clips
 from oasis.score import listing, measures, pairing, run
 from oasis.score.own import OwnMeasure
 from oasis.score.request import Plan, ScoreRequest, plan, side_by_side
-from oasis.score.scoring import keeping_other_runs
+from oasis.score.scoring import keeping_other_runs, score_method
 
 
 def default_measures(*, truth: bool) -> str:
@@ -60,7 +60,7 @@ def score_variants(
         run.refuse_overwriting(method_plan, out / name, any_scores=True)
     for name, method_plan in zip(plans, side_by_side(list(plans.values())), strict=True):
         with keeping_other_runs(out / name):
-            run.run(method_plan, out / name, workers=workers)
+            score_method(method_plan, out / name, workers=workers)
     return {name: out / name / "scores.csv" for name in outputs}
 
 

@@ -5,6 +5,7 @@ from pathlib import Path
 
 import numpy as np
 import pytest
+import torch
 import yaml
 from huggingface_hub import ModelCard
 from PIL import Image
@@ -12,6 +13,9 @@ from PIL import Image
 from oasis import files
 from oasis.cli import main
 from oasis.data import builtin
+from oasis.files import tables
+from oasis.score.request import ScoreRequest
+from oasis.score.scoring import score_method
 
 NOISE = {"gt": 0, "good": 2, "poor": 8}
 
@@ -157,3 +161,18 @@ def test_the_leaderboard_takes_what_is_written_for_it(truth: np.ndarray, capsys:
     capsys.readouterr()
     assert main(["report", "--check"]) == 0
     assert "mine on vid4-bi, measured by others: 1 of 1 measures have all 4 clips" in capsys.readouterr().out
+
+
+def test_one_method_gives_the_rows_that_it_wrote_and_the_caller_its_threads(truth: np.ndarray) -> None:
+    write("mine/car", truth, 2)
+    write("lq/car", truth[:, ::2, ::2], 0)
+    threads = torch.get_num_threads()
+    request = ScoreRequest(
+        outputs=Path("mine"), lq=Path("lq"), scale=2, metrics="colour@shift", align="as-is", threads=threads + 1
+    )
+    outcome = score_method(request, Path("out"))
+    rows, fingerprint = tables.read_rows(Path("out/scores.csv"), tables.Score)
+    assert outcome.complete and list(outcome.scores) == rows
+    assert outcome.fingerprint == {name: fingerprint[name] for name in fingerprint.keys() - {"format", "kind"}}
+    assert sorted(path.name for path in Path("out").iterdir()) == ["clips.csv", "rows", "scores.csv", "summary.csv"]
+    assert torch.get_num_threads() == threads

@@ -1,6 +1,7 @@
 """The built-in clips of a study: prepared, upscaled by every arm, and scored like anybody's outputs."""
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import TypeAlias
 
@@ -13,8 +14,8 @@ from oasis.data import builtin
 from oasis.data.clips import LoadedClip
 from oasis.files import tables
 from oasis.runs import dist
-from oasis.score import request
-from oasis.score.run import run
+from oasis.score.request import ScoreRequest
+from oasis.score.scoring import score_method
 from oasis.upscale.network import Network
 
 FRAMES = 17
@@ -55,15 +56,8 @@ def score_arms(
 
     `clips`: their number. `align`: as for `oasis score`.
     """
-    jobs = [
-        (
-            request.ScoreRequest(
-                outputs=folder / arm, dataset=DATASET, lq=lq, metrics=METRICS, method=arm, align=align, limit=clips
-            ),
-            out / arm,
-        )
-        for arm in arms
-    ]
+    every_arm = ScoreRequest(outputs=folder, dataset=DATASET, lq=lq, metrics=METRICS, align=align, limit=clips)
+    jobs = [(replace(every_arm, outputs=folder / arm, method=arm), out / arm) for arm in arms]
     rows = {}
     with tqdm(total=len(jobs), desc="scoring", unit="arm", disable=None, dynamic_ncols=True) as progress:
         for number, answer in dist.run_jobs(_score_arm, jobs, workers=max(1, min(workers, len(jobs)))):
@@ -74,7 +68,5 @@ def score_arms(
     return {arm: rows[arm] for arm in arms}
 
 
-def _score_arm(job: tuple[request.ScoreRequest, Path]) -> list[tables.Score]:
-    scoring, out = job
-    run(request.plan(scoring), out)
-    return tables.read_rows(out / "scores.csv", tables.Score)[0]
+def _score_arm(job: tuple[ScoreRequest, Path]) -> list[tables.Score]:
+    return list(score_method(*job).scores)

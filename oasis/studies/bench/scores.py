@@ -4,16 +4,14 @@ import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
-from pathlib import Path
 from typing import Any
-
-import torch
 
 from oasis.files import tables
 from oasis.report.board.columns import measures_of_set
-from oasis.score import measures, run
+from oasis.score import measures
 from oasis.score.align.policy import Policy
-from oasis.score.request import ClipJob, Plan
+from oasis.score.request import KnownClip, plan_known_clips
+from oasis.score.scoring import score_method
 from oasis.studies.bench.entrants import Entrant, Output
 from oasis.studies.bench.material import Clip, Material
 from oasis.studies.bench.request import BenchRequest, Say
@@ -75,57 +73,22 @@ def _score(
     workers: int,
     allowed: Policy,
 ) -> Scored:
-    benched, names = material.benched, measures_for(material.benched, request)
-    jobs = tuple(
-        ClipJob(
-            clip=clip.name,
-            output=output.path,
-            reference=clip.truth,
-            has_reference=clip.truth is not None,
-            rendered=False,
-            lq=clip.lq if entrant.gets_input or clip.truth is None else None,
-            lengths=(),
-            native=None,
-            scale=clip.size.scale,
-            measures=_measures_of_clip(clip, names),
-            policy=str(allowed),
-            generated=False,
-            device=request.device,
-            threads=1,
-        )
-        for clip, output in zip(material.clips, outputs, strict=True)
-    )
-    count = benched.card.clips.count
-    plan = Plan(
-        method=entrant.name,
-        card=replace(benched.card, name=material.dataset),
-        jobs=jobs,
-        measures=names,
-        profile=None,
-        clips="all" if len(jobs) == count else f"{len(jobs)} of {count}",
-        notes=(),
-        device=request.device,
-        threads=1,
-    )
+    known = [_known_clip(entrant, clip, output) for clip, output in zip(material.clips, outputs, strict=True)]
+    card = replace(material.benched.card, name=material.dataset)
+    names = measures_for(material.benched, request)
+    plan = plan_known_clips(entrant.name, card, known, names, align=str(allowed), device=request.device)
     out = material.work / "scores" / material.dataset / entrant.name
     pixels = sum(size.frames * size.height * size.width * size.scale**2 for size in material.sizes.values())
-    _run_with_threads_kept(plan, out, workers if pixels > PIXELS_FOR_A_WORKER else 1)
-    return Scored(*tables.read_rows(out / "scores.csv", tables.Score))
+    outcome = score_method(plan, out, workers=workers if pixels > PIXELS_FOR_A_WORKER else 1)
+    return Scored(list(outcome.scores), outcome.fingerprint)
 
 
-def _measures_of_clip(clip: Clip, names: tuple[str, ...]) -> tuple[str, ...]:
-    """Return the measures that a clip can have: a single frame has no motion."""
-    return (
-        names if clip.size.frames > 1 else tuple(name for name in names if measures.find(name).single_frames) or names
+def _known_clip(entrant: Entrant, clip: Clip, output: Output) -> KnownClip:
+    """Return the files of a clip; outputs that were brought get our input only where there is no truth."""
+    lq = clip.lq if entrant.gets_input or clip.truth is None else None
+    return KnownClip(
+        name=clip.name, output=output.path, truth=clip.truth, lq=lq, scale=clip.size.scale, frames=clip.size.frames
     )
-
-
-def _run_with_threads_kept(plan: Plan, out: Path, workers: int) -> None:
-    threads = torch.get_num_threads()
-    try:
-        run.run(plan, out, workers=workers)
-    finally:
-        torch.set_num_threads(threads)  # scoring in this process takes one
 
 
 def with_reasons(scored: Scored, by_clip: Mapping[str, str], by_measure: Mapping[str, str]) -> Scored:
