@@ -6,9 +6,11 @@ Every kind of row that several parts of the project read is defined here.
 import csv
 import json
 import math
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, fields
+from functools import partial
 from pathlib import Path
+from types import NoneType
 from typing import Any, Literal, TypeVar, get_args, get_origin, get_type_hints
 
 from oasis import files
@@ -53,11 +55,11 @@ def read_rows(path: Path, row_type: type[Row]) -> tuple[list[Row], dict[str, Any
 
 def parse_rows(path: Path, row_type: type[Row], table: TextTable) -> list[Row]:
     """Return the rows that `read_texts` found in a file; errors as in `read_rows`."""
-    hints = list(get_type_hints(row_type).items())
+    parsers = {name: _cell_parser(name, hint) for name, hint in get_type_hints(row_type).items()}
     rows = []
     for line, texts in zip(table.lines, table.rows, strict=True):
         try:
-            values = {name: _parse_cell(name, hint, text) for (name, hint), text in zip(hints, texts, strict=True)}
+            values = {name: parse(text) for (name, parse), text in zip(parsers.items(), texts, strict=True)}
             rows.append(row_type(**values))
         except ValueError as error:
             raise ValueError(f"{path}, line {line}: {error}") from error
@@ -102,27 +104,49 @@ def read_texts(path: Path, row_type: type) -> tuple[dict[str, Any], TextTable]:
     return fingerprint, table
 
 
-def _parse_cell(name: str, hint: Any, text: str) -> Any:
-    if get_origin(hint) is Literal:
-        if text.strip() not in get_args(hint):
-            raise ValueError(f"{name} is {text!r}; allowed: {', '.join(get_args(hint))}")
-        return text.strip()
+def _cell_parser(name: str, hint: Any) -> Callable[[str], Any]:
+    """Return what reads the cells of a column; its ValueError names the column, the text and what is allowed."""
     types = get_args(hint) or (hint,)
-    if text in ("", "NA") and type(None) in types:  # as R writes it
-        return None
-    if str in types:
-        return text
-    if bool in types:
-        if text.lower() not in ("true", "false"):
-            raise ValueError(f"{name} is {text!r}; allowed: true, false")
-        return text.lower() == "true"
-    try:
-        number = records.parse_integer(text) if int in types else float(text)
-    except ValueError:
-        number = math.nan
-    if math.isnan(number):
-        raise ValueError(f"{name} is {text!r}; allowed: a {'whole number' if int in types else 'number'}")
+    parse: Callable[[str], Any]
+    if get_origin(hint) is Literal:
+        parse, allowed = partial(_parse_choice, types), ", ".join(types)
+    else:
+        parse, allowed = next(parser for kind, parser in _PARSERS.items() if kind in types)
+    texts_of_none = ("", "NA") if NoneType in types else ()  # the second as R writes it
+
+    def parse_cell(text: str) -> Any:
+        try:
+            return None if text in texts_of_none else parse(text)
+        except ValueError:
+            raise ValueError(f"{name} is {text!r}; allowed: {allowed}") from None
+
+    return parse_cell
+
+
+def _parse_choice(choices: Sequence[str], text: str) -> str:
+    if text.strip() not in choices:
+        raise ValueError(text)
+    return text.strip()
+
+
+def _parse_boolean(text: str) -> bool:
+    if text.lower() not in ("true", "false"):
+        raise ValueError(text)
+    return text.lower() == "true"
+
+
+def _parse_number(text: str) -> float:
+    if math.isnan(number := float(text)):
+        raise ValueError(text)
     return number
+
+
+_PARSERS: dict[type, tuple[Callable[..., Any], str]] = {
+    str: (str, "a text"),
+    bool: (_parse_boolean, "true, false"),
+    int: (records.parse_integer, "a whole number"),
+    float: (_parse_number, "a number"),
+}
 
 
 def _check_limits(row: Any, **limits: tuple[float, float]) -> None:
