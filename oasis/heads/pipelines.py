@@ -29,6 +29,7 @@ from oasis.heads.description import (
 from oasis.heads.routed import Family, attend_by, attention_modules, find_family
 from oasis.heads.watching import watch
 from oasis.model import tensors
+from oasis.model.text_encoder import load_text_encoder
 from oasis.routing import RoutingTable
 from oasis.routing.grid import Grid
 
@@ -440,27 +441,17 @@ def _read_embedding(file: Path) -> Float[Tensor, "1 l e"]:
     return embedding if embedding.ndim == 3 else embedding[None]
 
 
-@torch.no_grad()
 def _embed_empty_prompt(folder: Path, family: Family, length: int, variant: str | None) -> Float[Tensor, "1 l e"]:
     """Return the text encoder's embedding of an empty prompt, computed on the CPU in the dtype of its files."""
+    with contextlib.suppress(OSError, ValueError):  # loading says what is missing
+        _, variant = find_weights(folder / "text_encoder", variant)
     try:
-        import transformers
+        encoder = load_text_encoder(folder, family.encoder, variant=variant)
     except ImportError as error:
         raise ValueError(
             f"{folder / 'text_encoder'} needs the package transformers; pip install transformers"
         ) from error
-    try:
-        tokenizer: Any = transformers.AutoTokenizer.from_pretrained(folder / "tokenizer", local_files_only=True)
-        _, variant = find_weights(folder / "text_encoder", variant)
-        encoder: Any = getattr(transformers, family.encoder).from_pretrained(
-            folder / "text_encoder", local_files_only=True, use_safetensors=True, dtype="auto", variant=variant
-        )
-    except (OSError, ValueError, RuntimeError, KeyError) as error:
-        raise ValueError(
-            f"{folder}: no whole text encoder with its tokenizer ({str(error).splitlines()[0]})"
-        ) from error
-    padded = tokenizer("", padding="max_length", max_length=length, truncation=True, return_tensors="pt")
+    padded = encoder.tokenizer("", padding="max_length", max_length=length, truncation=True, return_tensors="pt")
     if not family.padding_is_zero:
-        return encoder.eval()(input_ids=padded.input_ids).last_hidden_state.float()
-    states = encoder.eval()(input_ids=padded.input_ids, attention_mask=padded.attention_mask).last_hidden_state
-    return states.float() * padded.attention_mask[..., None]
+        return encoder.embed(padded.input_ids)
+    return encoder.embed(padded.input_ids, padded.attention_mask) * padded.attention_mask[..., None]

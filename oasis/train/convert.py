@@ -7,7 +7,6 @@ from typing import Any, Literal, NamedTuple
 
 import torch
 from jaxtyping import Float
-from safetensors import SafetensorError
 from torch import Tensor
 
 from oasis import __version__, files
@@ -17,6 +16,7 @@ from oasis.model.checkpoint import Foreign, read_published, save
 from oasis.model.configs import DiTConfig, OasisConfig
 from oasis.model.loading import route
 from oasis.model.oasis import Oasis, network_without_values
+from oasis.model.text_encoder import TextEncoder, folders_of_text_encoder, load_text_encoder
 from oasis.model.wan_decoder import WAN_MEAN, WAN_STD
 from oasis.report.html import render_template
 from oasis.routing import RoutingTable
@@ -219,7 +219,6 @@ def _check_config(path: Path, config: OasisConfig) -> None:
         parse_file(path, check_fields)
 
 
-@torch.no_grad()
 def embed_prompt(folder: Path, text: str, config: DiTConfig, device: str = "cpu") -> Prompt:
     """Return the last hidden states of UMT5's encoder at the prompt's tokens, its end token included, in float32.
 
@@ -228,36 +227,19 @@ def embed_prompt(folder: Path, text: str, config: DiTConfig, device: str = "cpu"
     token and needs no computing, and `DiT.condition` adds the zeros. White space counts once, as in Wan2.1. ValueError
     and FileNotFoundError say what is missing or does not fit; nothing is downloaded.
     """
-    try:
-        from transformers import AutoTokenizer, UMT5EncoderModel
-    except ImportError as error:
-        raise ValueError(
-            "--text-encoder needs the package transformers; pip install transformers sentencepiece"
-        ) from error
-    encoder_folder, tokenizer_folder = (
-        (folder / "text_encoder", folder / "tokenizer") if (folder / "text_encoder").is_dir() else (folder, folder)
-    )
-    _check_text_encoder(encoder_folder)
+    encoder_folder, tokenizer_folder = folders_of_text_encoder(folder)
+    encoder = _load_umt5(folder)
     text = " ".join(text.split())
-    try:
-        tokenizer: Any = AutoTokenizer.from_pretrained(tokenizer_folder, local_files_only=True)
-        encoder, loading_info = _load_text_encoder(UMT5EncoderModel, encoder_folder)
-    except (OSError, ValueError, RuntimeError, KeyError, SafetensorError) as error:
-        raise ValueError(f"{folder}: no whole UMT5 with its tokenizer ({str(error).splitlines()[0]})") from error
-    for problem in ("missing", "unexpected"):
-        if loading_info[f"{problem}_keys"]:
-            raise ValueError(
-                f"{encoder_folder}: weights do not fit: {problem} tensor {min(loading_info[f'{problem}_keys'])!r}"
-            )
-    ids: Tensor = tokenizer(text, return_tensors="pt").input_ids
+    ids: Tensor = encoder.tokenizer(text, return_tensors="pt").input_ids
     if ids.shape[1] > config.text_len:
         raise ValueError(f"--prompt has {ids.shape[1]} tokens; allowed: at most {config.text_len}")
-    if int(ids.max()) >= encoder.config.vocab_size or encoder.config.d_model != config.text_dim:
+    sizes = encoder.network.config
+    if int(ids.max()) >= sizes.vocab_size or sizes.d_model != config.text_dim:
         raise ValueError(
-            f"{encoder_folder}: {encoder.config.vocab_size} tokens of width {encoder.config.d_model} do not fit: "
+            f"{encoder_folder}: {sizes.vocab_size} tokens of width {sizes.d_model} do not fit: "
             f"the tokenizer knows a token {int(ids.max())}, the network reads a width of {config.text_dim}"
         )
-    embedding = encoder.eval().to(device)(input_ids=ids.to(device)).last_hidden_state.float().cpu()
+    embedding = encoder.embed(ids, device=device)
     if not bool(torch.isfinite(embedding).all()):
         raise ValueError(f"{encoder_folder}: the prompt's embedding holds NaN or infinity")
     tokenizer_hashes = {
@@ -266,24 +248,20 @@ def embed_prompt(folder: Path, text: str, config: DiTConfig, device: str = "cpu"
     return Prompt(text, embedding, _hashes_of_files(encoder_folder) | tokenizer_hashes)
 
 
-def _check_text_encoder(folder: Path) -> None:
-    path = folder / "config.json"
+def _load_umt5(folder: Path) -> TextEncoder:
+    encoder_folder, _ = folders_of_text_encoder(folder)
+    path = encoder_folder / "config.json"
     if not path.is_file():
         raise FileNotFoundError(
             f"{path}: no such file; --text-encoder is a folder with UMT5, or with text_encoder/ and tokenizer/"
         )
     parse_file(path, lambda file: file.mapping().get("model_type", Field("model_type", None)).one_of("umt5"))
-
-
-def _load_text_encoder(encoder_class: Any, folder: Path) -> tuple[Any, dict[str, Any]]:
-    """Load an encoder in the dtype of its file; return it with what did not fit, which would be printed otherwise."""
-    from transformers.utils import logging
-
-    verbosity = logging.get_verbosity()
-    logging.set_verbosity_error()
     try:
-        return encoder_class.from_pretrained(
-            folder, local_files_only=True, use_safetensors=True, dtype="auto", output_loading_info=True
-        )
-    finally:
-        logging.set_verbosity(verbosity)
+        encoder = load_text_encoder(folder, "UMT5EncoderModel", title="UMT5")
+    except ImportError as error:
+        raise ValueError(
+            "--text-encoder needs the package transformers; pip install transformers sentencepiece"
+        ) from error
+    if encoder.unexpected:
+        raise ValueError(f"{encoder_folder}: weights do not fit: unexpected tensor {min(encoder.unexpected)!r}")
+    return encoder

@@ -203,6 +203,11 @@ def test_the_folders_text_encoder_says_the_empty_prompt_as_the_pipeline_does(
     assert found.source == "the empty prompt, by the folder's text encoder"
     torch.testing.assert_close(found.embedding, expected, rtol=0, atol=1e-6)
     assert bool(found.embedding[0, 1:].any()) == (kind != "wan")
+    weights = folder / "text_encoder" / "model.safetensors"
+    norm = "encoder.final_layer_norm.weight"
+    save_file({name: tensor.clone() for name, tensor in tensors.read(weights).items() if name != norm}, weights)
+    with pytest.raises(ValueError, match=f"weights do not fit: missing tensor '{norm}'"):
+        load(folder)
 
 
 def edited(folder: Path, name: str, **changes: Any) -> Path:

@@ -1,0 +1,77 @@
+"""The text encoder of a pipeline with its tokenizer, from folders as transformers saves them; nothing is downloaded."""
+
+import contextlib
+from collections.abc import Iterator
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+import torch
+from jaxtyping import Float, Int
+from safetensors import SafetensorError
+from torch import Tensor
+
+
+@dataclass(frozen=True)
+class TextEncoder:
+    """A tokenizer and its network. `unexpected`: names of tensors in the files that the network has no place for."""
+
+    tokenizer: Any
+    network: Any
+    unexpected: frozenset[str]
+
+    @torch.no_grad()
+    def embed(
+        self, ids: Int[Tensor, "1 l"], mask: Int[Tensor, "1 l"] | None = None, device: str = "cpu"
+    ) -> Float[Tensor, "1 l e"]:
+        """Return the last hidden states, in float32 on the CPU; tokens where `mask` is 0 are hidden from all."""
+        mask = None if mask is None else mask.to(device)
+        output = self.network.to(device)(input_ids=ids.to(device), attention_mask=mask)
+        return output.last_hidden_state.float().cpu()
+
+
+def folders_of_text_encoder(folder: Path) -> tuple[Path, Path]:
+    """Return the folders of network and tokenizer: text_encoder/ and tokenizer/ of a pipeline, or the folder itself."""
+    if (folder / "text_encoder").is_dir():
+        return folder / "text_encoder", folder / "tokenizer"
+    return folder, folder
+
+
+def load_text_encoder(
+    folder: Path, class_name: str, *, variant: str | None = None, title: str = "text encoder"
+) -> TextEncoder:
+    """Load an encoder of a class of transformers in the dtype of its files; errors call it `title`.
+
+    ImportError without transformers. ValueError if a file or a tensor is missing, for which transformers would take
+    random values.
+    """
+    import transformers
+
+    network_folder, tokenizer_folder = folders_of_text_encoder(folder)
+    try:
+        tokenizer = transformers.AutoTokenizer.from_pretrained(tokenizer_folder, local_files_only=True)
+        with _errors_only(transformers.logging):
+            network, found = getattr(transformers, class_name).from_pretrained(
+                network_folder,
+                local_files_only=True,
+                use_safetensors=True,
+                dtype="auto",
+                variant=variant,
+                output_loading_info=True,
+            )
+    except (OSError, ValueError, RuntimeError, KeyError, SafetensorError) as error:
+        raise ValueError(f"{folder}: no whole {title} with its tokenizer ({str(error).splitlines()[0]})") from error
+    if found["missing_keys"]:
+        raise ValueError(f"{network_folder}: weights do not fit: missing tensor {min(found['missing_keys'])!r}")
+    return TextEncoder(tokenizer, network.eval(), frozenset(found["unexpected_keys"]))
+
+
+@contextlib.contextmanager
+def _errors_only(logging: Any) -> Iterator[None]:
+    """Keep transformers from printing a table of the tensors that do not fit."""
+    verbosity = logging.get_verbosity()
+    logging.set_verbosity_error()
+    try:
+        yield
+    finally:
+        logging.set_verbosity(verbosity)
