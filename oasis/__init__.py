@@ -21,7 +21,7 @@ from typing import Any
 
 from oasis import earlier as earlier
 
-__version__ = "0.1.0"
+__version__ = "0.2.0.dev0"
 __all__ = ["bench", "evaluate", "heads", "upscale_video", "verify"]
 
 _MODULES_OF_FUNCTIONS = {

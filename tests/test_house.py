@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
+from packaging.version import Version
 
 import oasis
 from oasis import cli
@@ -156,9 +157,12 @@ def test_links_between_pages_lead_somewhere(page: str) -> None:
     assert [target for target in targets if not (ROOT / page).parent.joinpath(target).exists()] == []
 
 
-def test_the_version_is_the_newest_of_the_changelog() -> None:
-    versions = re.findall(
-        r"^## \[(\d[^\]]*)\]", (ROOT / "CHANGELOG.md").read_text(encoding="utf-8"), flags=re.MULTILINE
-    )
-    assert versions[0] == oasis.__version__
-    assert f"\nversion: {oasis.__version__}\n" in (ROOT / "CITATION.cff").read_text(encoding="utf-8")
+def test_the_version_tells_unreleased_code_from_the_newest_release() -> None:
+    newest, *older = re.findall(r"^## \[(.*?)\]", (ROOT / "CHANGELOG.md").read_text(encoding="utf-8"), flags=re.M)
+    released = older[0] if newest == "Unreleased" else newest
+    version = Version(oasis.__version__)
+    if newest == "Unreleased":
+        assert version.is_devrelease and version > Version(released)
+    else:
+        assert version == Version(released)
+    assert f"\nversion: {released}\n" in (ROOT / "CITATION.cff").read_text(encoding="utf-8")

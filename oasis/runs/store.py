@@ -26,6 +26,8 @@ from oasis.runs.sources import hash_sources
 SETTINGS_FILE = "run.json"
 CHECKSUM = "checksum"
 """The name under which a record has the hash of all else in it."""
+_ANY_VERSION = {"oasis": None}
+"""Settings may name the version of OASIS. A later one goes on with the run: its changed sources give the warning."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -81,7 +83,7 @@ class Store:
             stored = json.loads(stored_path.read_text(encoding="utf-8"))
             if stored_path != path:  # it held the settings alone
                 stored, current["settings"] = {"settings": stored}, json.loads(json.dumps(earlier_settings or settings))
-            differences = _differing_settings(stored["settings"], current["settings"])
+            differences = _differing_settings(stored["settings"] | _ANY_VERSION, current["settings"] | _ANY_VERSION)
             changed = [name for name, _, _ in _differing_settings(stored.get("sources", {}), current["sources"])]
         except (ValueError, KeyError, TypeError, AttributeError) as error:
             raise ValueError(
@@ -94,7 +96,7 @@ class Store:
             )
             raise ValueError(f"{self.folder}: a run with {what} left this; remove the folder or name another")
         if changed:
-            what = changed[0] + f" and {len(changed) - 1} more" * (len(changed) > 1)
+            what = changed[0] if len(changed) == 1 else f"{changed[0]} and {len(changed) - 1} more"
             warnings.warn(
                 f"{self.folder}: what is there is kept, though {what} changed since; another folder measures anew",
                 stacklevel=3,
