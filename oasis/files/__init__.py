@@ -97,11 +97,9 @@ def read_csv(path: Path, **options: Any) -> Any:
     dataframe = pd.read_csv(path, skiprows=int(fingerprint_first), **options).drop(
         columns=cells.FINGERPRINT, errors="ignore"
     )
-    return (
-        dataframe
-        if fingerprint_first
-        else dataframe.apply(lambda column: column if column.dtype.kind in "biuf" else column.map(cells.unescape_cell))
-    )
+    if fingerprint_first:  # and texts as they were
+        return dataframe
+    return dataframe.apply(lambda column: column if column.dtype.kind in "biuf" else column.map(cells.unescape_cell))
 
 
 def existing_path(path: Path | str) -> Path:
@@ -136,24 +134,42 @@ def refuse_overwriting(
     A folder may be written into while it holds no more than hidden files. An output must not lie in an input, nor hold
     one.
     """
-    inputs = [path for path in inputs if os.path.exists(path)]  # a link may lead to nothing
-    input_ids = {_device_and_inode(path) for path in inputs}
-    ids_above_inputs = {
-        _device_and_inode(folder) for folder in {folder for path in inputs for folder in path.resolve().parents}
-    }
+    protected = _Inputs(inputs)
     seen = set[Path]()
     for path in outputs:
-        if os.path.exists(path) and _device_and_inode(path) in input_ids:
-            raise ValueError(f"{path}: IN and OUT are the same; the input would be lost")
-        if os.path.exists(path) and _device_and_inode(path) in ids_above_inputs and path.is_dir():
-            raise ValueError(f"{path}: holds an input; name another folder")
-        if any(_device_and_inode(folder) in input_ids for folder in path.resolve().parents if os.path.exists(folder)):
-            raise ValueError(f"{path}: lies within an input; name another place")
+        protected.refuse_as_output(path)
         if path in seen:
             raise ValueError(f"{path}: would be written twice; name a folder for each")
         seen.add(path)
-        if os.path.exists(path) and not (path.is_dir() and not any(path.glob("[!.]*"))) and not may_replace(path):
+        if _holds_something(path) and not may_replace(path):
             raise ValueError(f"{path}: is there already, and this command did not make it of this input; {advice}")
+
+
+class _Inputs:
+    """Files and folders that are read, known under all of their names."""
+
+    def __init__(self, paths: Iterable[Path]) -> None:
+        present = [path for path in paths if os.path.exists(path)]  # a link may lead to nothing
+        above = {folder for path in present for folder in path.resolve().parents}
+        self.ids = set(map(_device_and_inode, present))
+        self.ids_above = set(map(_device_and_inode, above))
+
+    def refuse_as_output(self, path: Path) -> None:
+        """ValueError if `path` is one of them, holds one, or lies in one."""
+        own_id = _device_and_inode(path) if os.path.exists(path) else None
+        if own_id in self.ids:
+            raise ValueError(f"{path}: IN and OUT are the same; the input would be lost")
+        if own_id in self.ids_above and path.is_dir():
+            raise ValueError(f"{path}: holds an input; name another folder")
+        if any(_device_and_inode(folder) in self.ids for folder in path.resolve().parents if os.path.exists(folder)):
+            raise ValueError(f"{path}: lies within an input; name another place")
+
+
+def _holds_something(path: Path) -> bool:
+    """Return whether there is a file, or a folder with more than hidden files."""
+    if not os.path.exists(path):
+        return False
+    return not path.is_dir() or any(path.glob("[!.]*"))
 
 
 def _device_and_inode(path: Path) -> tuple[int, int]:

@@ -6,7 +6,7 @@ import io
 import json
 import re
 import reprlib
-from collections.abc import Callable, Collection, Hashable, Iterable, Mapping
+from collections.abc import Callable, Collection, Hashable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, is_dataclass
 from pathlib import Path
 from types import NoneType
@@ -119,10 +119,8 @@ class Field:
             return self.one_of(*inner)
         if kind is dict:
             return {key: item.as_type(inner[1]) for key, item in self.mapping().items()}
-        if kind is tuple and inner[-1] is Ellipsis:
-            return tuple(item.as_type(inner[0]) for item in self.items())
         if kind is tuple:
-            return tuple(item.as_type(each) for item, each in zip(self.items(len(inner)), inner, strict=True))
+            return self._as_tuple(inner)
         plain: dict[Any, Callable[[], Any]] = {
             bool: self.boolean,
             int: self.integer,
@@ -130,6 +128,11 @@ class Field:
             str: self.text,
         }
         return plain[hint]()
+
+    def _as_tuple(self, hints: tuple[Any, ...]) -> tuple[Any, ...]:
+        if hints[-1] is Ellipsis:
+            return tuple(item.as_type(hints[0]) for item in self.items())
+        return tuple(item.as_type(hint) for item, hint in zip(self.items(len(hints)), hints, strict=True))
 
     def _path_of(self, key: str) -> str:
         return f"{self.name}.{key}" if self.name else key
@@ -199,28 +202,37 @@ def read_csv_texts(path: Path, columns: Mapping[str, object], optional: Collecti
     comment = _find_comment(above, separator)
     read_cell: Callable[[str], str] = str if comment.startswith("# {") else cells.unescape_cell
     decimal = [at for at, name in enumerate(known) if columns[name] and separator != ","]
-    table = csv.reader(io.StringIO(body), delimiter=separator, skipinitialspace=f"{separator} " in line, strict=True)
-    result, last = TextTable(known, [], []), ["?"]
-    try:
-        for number, row in enumerate(table, top + 2):
-            if len(row) == 1 < len(header):  # a spreadsheet that expects another separator keeps a line in one cell
-                row = next(csv.reader(row, delimiter=separator))
-            if not any(map(str.strip, row)):
-                continue
-            row += _cells_left_out(len(header) - len(row), last)
-            if len(row) != len(header):
-                raise ValueError(f"line {number}: another number of fields than the header has")
-            last = row
-            row = [read_cell(row[position]) for position in positions.values()]
-            for position in decimal:
-                row[position] = row[position].replace(",", ".")
-            result.lines.append(number)
-            result.rows.append(row)
-    except csv.Error as error:
-        raise csv.Error(f"line {table.line_num + top + 1}: {error}") from error
+    result = TextTable(known, [], [])
+    for number, row in _rows_below_header(body, separator, len(header), top + 1, spaced=f"{separator} " in line):
+        texts = [read_cell(row[position]) for position in positions.values()]
+        for position in decimal:
+            texts[position] = texts[position].replace(",", ".")
+        result.lines.append(number)
+        result.rows.append(texts)
     if cells.FINGERPRINT not in positions:
         return result._replace(fingerprint=comment.removeprefix("# "))
     return _split_off_fingerprint(result)
+
+
+def _rows_below_header(
+    body: str, separator: str, width: int, header_line: int, *, spaced: bool
+) -> Iterator[tuple[int, list[str]]]:
+    """Yield the line number and the `width` cells of each row that is not empty; `spaced`: blanks follow separators."""
+    table = csv.reader(io.StringIO(body), delimiter=separator, skipinitialspace=spaced, strict=True)
+    row_before = ["?"]
+    try:
+        for number, row in enumerate(table, header_line + 1):
+            if len(row) == 1 < width:  # a spreadsheet that expects another separator keeps a line in one cell
+                row = next(csv.reader(row, delimiter=separator))
+            if not any(map(str.strip, row)):
+                continue
+            row += _cells_left_out(width - len(row), row_before)
+            if len(row) != width:
+                raise ValueError(f"line {number}: another number of fields than the header has")
+            row_before = row
+            yield number, row
+    except csv.Error as error:
+        raise csv.Error(f"line {table.line_num + header_line}: {error}") from error
 
 
 def _cells_left_out(missing: int, row_before: list[str]) -> list[str]:
