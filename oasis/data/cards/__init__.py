@@ -92,23 +92,31 @@ def _summary_row(card: DatasetCard) -> dict[str, str]:
         "size": ", ".join(sorted(sizes)),
         "licence": card.licence,
     }
-    uncertain_field = {"frames": "clips", "size": side}
-    return {key: text + "?" * (uncertain_field.get(key, key) in card.uncertain) for key, text in cells.items()}
+    field_of_column = {"frames": "clips", "size": side}
+    for column in cells:
+        if field_of_column.get(column, column) in card.uncertain:
+            cells[column] += "?"
+    return cells
 
 
 def describe_card(card: DatasetCard) -> str:
     """Return a card as plain text of at most 110 columns; uncertain fields are marked "(unconfirmed)"."""
     lines = [f"{card.title} ({card.name})"]
-    for field in fields(card)[2:]:
-        if field.name != "uncertain":
-            label = field.name.replace("_", " ") + " (unconfirmed)" * (field.name in card.uncertain)
-            parts = _texts_of_value(getattr(card, field.name)) or ["none"]
-            paragraphs = (
-                [f"  {label}: {parts[0]}"] if len(parts) == 1 else [f"  {label}:", *(f"    - {part}" for part in parts)]
-            )
-            for text in paragraphs:
-                lines += textwrap.wrap(text, 110, subsequent_indent="      ", break_on_hyphens=False)
+    for field in fields(card):
+        if field.name not in ("name", "title", "uncertain"):
+            for paragraph in _paragraphs_of_field(card, field.name):
+                lines += textwrap.wrap(paragraph, 110, subsequent_indent="      ", break_on_hyphens=False)
     return "\n".join(lines)
+
+
+def _paragraphs_of_field(card: DatasetCard, name: str) -> list[str]:
+    label = name.replace("_", " ")
+    if name in card.uncertain:
+        label += " (unconfirmed)"
+    parts = _texts_of_value(getattr(card, name)) or ["none"]
+    if len(parts) == 1:
+        return [f"  {label}: {parts[0]}"]
+    return [f"  {label}:", *(f"    - {part}" for part in parts)]
 
 
 def _texts_of_value(value: Any) -> list[str]:
@@ -119,6 +127,12 @@ def _texts_of_value(value: Any) -> list[str]:
         return [f"{name}: {', '.join(_texts_of_value(part))}" for name, part in value.items()]
     if isinstance(value, tuple) and not isinstance(value, FrameSize):
         return ["; ".join(_texts_of_value(part)) for part in value]
+    return [_text_of_plain_value(value)]
+
+
+def _text_of_plain_value(value: Any) -> str:
+    if value is None:
+        return "not stated"
     if isinstance(value, bool):
-        return ["yes" if value else "no"]
-    return ["not stated" if value is None else str(value)]
+        return "yes" if value else "no"
+    return str(value)

@@ -190,27 +190,36 @@ def _parse_card(file: Field) -> DatasetCard:
 
 
 def _check_clips(card: DatasetCard, file_fields: dict[str, Field]) -> None:
-    names, lengths, clip_fields = card.clips.names, card.clips.frames, file_fields["clips"].mapping()
-    if names is not None and card.clips.count != len(names):
-        clip_fields["count"].refuse(f"{len(names)}, the number of names")
-    for each in (
-        clip_fields["frames"],
-        file_fields["hr_size"],
-        file_fields["lr_size"],
-        *([file_fields["sha256"]] if card.sha256 else []),
-    ):
-        if isinstance(each.value, dict):
-            if names is None:
-                each.refuse("no mapping, as the names of the clips are not known")
-            each.record(names)
-    if isinstance(lengths, dict) or len(lengths) == 1:
-        total = sum(lengths.values()) if isinstance(lengths, dict) else card.clips.count * lengths[0]
-        if card.clips.total_frames != total:
-            clip_fields["total_frames"].refuse(f"{total}, the sum of the clips' frames")
+    clips, clip_fields = card.clips, file_fields["clips"].mapping()
+    if clips.names is not None and clips.count != len(clips.names):
+        clip_fields["count"].refuse(f"{len(clips.names)}, the number of names")
+    for each in (clip_fields["frames"], file_fields["hr_size"], file_fields["lr_size"]):
+        _check_mapping_by_clip(each, clips.names)
+    if card.sha256:
+        _check_mapping_by_clip(file_fields["sha256"], clips.names)
+    if (total := _sum_of_frames(clips)) not in (None, clips.total_frames):
+        clip_fields["total_frames"].refuse(f"{total}, the sum of the clips' frames")
+    may_rename = clips.names is not None and not isinstance(clips.frames, dict)
     for layout, item in zip(card.layouts, file_fields["layouts"].items(), strict=True):
-        if layout.names and (len(layout.names) != card.clips.count or isinstance(lengths, dict) or names is None):
-            allowed = f"{card.clips.count} names, where clips have names and frames are not given for each"
+        if layout.names and not (may_rename and len(layout.names) == clips.count):
+            allowed = f"{clips.count} names, where clips have names and frames are not given for each"
             item.mapping()["names"].refuse(allowed)
+
+
+def _check_mapping_by_clip(value: Field, names: tuple[str, ...] | None) -> None:
+    """Refuse a mapping whose keys are not the names of the clips; other values hold for all clips."""
+    if not isinstance(value.value, dict):
+        return
+    if names is None:
+        value.refuse("no mapping, as the names of the clips are not known")
+    value.record(names)
+
+
+def _sum_of_frames(clips: Clips) -> int | None:
+    """Return the frames of all clips together, None if the length of one is not known."""
+    if isinstance(clips.frames, dict):
+        return sum(clips.frames.values())
+    return clips.count * clips.frames[0] if len(clips.frames) == 1 else None
 
 
 def _check_ground_truth(card: DatasetCard, file_fields: dict[str, Field]) -> None:
