@@ -115,7 +115,8 @@ def reproduce(
             failed.append("{} on {}: not measured, see above".format(*pair))
     files.write_text(out / "reproduced.md", "\n".join(table_lines(out / "results")) + "\n")
     print(out / "reproduced.md")
-    print(*failed, sep="\n", end="\n" * bool(failed), file=sys.stderr)
+    for failure in failed:
+        print(failure, file=sys.stderr)
     return int(bool(failed))
 
 

@@ -20,7 +20,10 @@ from oasis.model.vae import upscale_bicubically
 from oasis.routing.grid import Grid
 from oasis.runs.sections import section
 
-SCALE, LATENTS, PATCH, FREQUENCIES = 4, 16, (1, 2, 2), 256
+SCALE = 4
+LATENTS = 16
+PATCH = (1, 2, 2)
+FREQUENCIES = 256
 Cell = tuple[slice, slice, slice]
 """Latent frames, rows and columns of tokens that attend to each other."""
 

@@ -108,7 +108,8 @@ class Parser(argparse.ArgumentParser):
     """A parser that raises ValueError where argparse would exit, and suggests an option for a misspelled one."""
 
     def __init__(self, **options: Any) -> None:
-        super().__init__(**{"formatter_class": _HelpFormatter, **options})
+        options.setdefault("formatter_class", _HelpFormatter)
+        super().__init__(**options)
 
     def add_usage(self, text: str) -> None:
         """Add arguments that are written as a help page shows them, with two spaces or more before what they mean.
@@ -300,7 +301,7 @@ def dataclass_from_arguments(kind: type[T], args: argparse.Namespace, **more_val
     values = {field.name: getattr(args, field.name) for field in fields(kind) if hasattr(args, field.name)}  # type: ignore[arg-type]
     if "device" in values:
         values["device"] = choose_device(args.device)
-    return kind(**{**values, **more_values})
+    return kind(**values | more_values)
 
 
 def diffusers_options(args: argparse.Namespace) -> "DiffusersOptions | None":

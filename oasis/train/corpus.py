@@ -142,8 +142,12 @@ class Corpus(IterableDataset[Batch]):
         for size in sizes:
             if size.batch % world:
                 raise ValueError(f"a batch of {size.batch} crops cannot be shared equally by {world} processes")
-        self.source, self.sizes, self.seed, self.start = source, tuple(sizes), seed, start
-        self.probability, self.rank, self.world = probability, rank, world
+        self.source = source
+        self.sizes = tuple(sizes)
+        self.seed = seed
+        self.start = start
+        self.probability = probability
+        self.rank, self.world = rank, world
         self.pixels = pixels
 
     def __iter__(self) -> Iterator[Batch]:
@@ -207,7 +211,9 @@ class ClipCrops:
     ) -> None:
         if family not in FAMILIES:
             raise ValueError(f"degradation {family!r} is unknown; allowed: {', '.join(FAMILIES)}")
-        self.names, self.clips, self.family, self.motions = list(clips), list(clips.values()), family, motions
+        self.names, self.clips = list(clips), list(clips.values())
+        self.family = family
+        self.motions = motions
 
     def check(self, sizes: Sequence[CropSize]) -> None:
         """Raise ValueError if a clip is too small for a crop."""
@@ -336,20 +342,32 @@ def training_videos(folder: Path) -> list[Path]:
 
 def _test_clips(paths: Sequence[Path]) -> set[Path]:
     """Return the clips that lists beside them name (Vimeo-90K's sep_testlist.txt), or cards of test sets (REDS4)."""
-    places = {folder for path in {path.absolute().parent for path in paths} for folder in (path, *path.parents[:3])}
-    lists = [file for place in places for file in (*place.glob("*testlist*.txt"), *place.glob("meta_info*test*.txt"))]
-    lines = [line.split()[0] for file in lists for line in records.read_text(file).splitlines() if line.strip()]
-    lines += [
-        place.format(clip=name)
-        for card in map(cards.load, cards.card_names())
-        for layout in card.layouts
-        if layout.with_others
-        for place in layout.gt
-        for name in layout.names or card.clips.names or ()
-    ]
-    ends = {tuple(Path(line).with_suffix("").parts) for line in lines if "/" in line}
+    named = [*_clips_in_test_lists(paths), *_clips_on_cards()]
+    ends = {Path(clip).with_suffix("").parts for clip in named if "/" in clip}
     lengths = {len(end) for end in ends}
-    return {path for path in paths if any(path.absolute().with_suffix("").parts[-size:] in ends for size in lengths)}
+
+    def is_named(path: Path) -> bool:
+        parts = path.absolute().with_suffix("").parts
+        return any(parts[-length:] in ends for length in lengths)
+
+    return set(filter(is_named, paths))
+
+
+def _clips_in_test_lists(paths: Sequence[Path]) -> Iterator[str]:
+    """Yield the first word of each line of the lists that lie beside clips, or up to three folders above."""
+    parents = {path.absolute().parent for path in paths}
+    for folder in {folder for parent in parents for folder in (parent, *parent.parents[:3])}:
+        for file in (*folder.glob("*testlist*.txt"), *folder.glob("meta_info*test*.txt")):
+            yield from (line.split()[0] for line in records.read_text(file).splitlines() if line.strip())
+
+
+def _clips_on_cards() -> Iterator[str]:
+    """Yield the places of test clips that lie among the training clips of their data set."""
+    for card in map(cards.load, cards.card_names()):
+        for layout in card.layouts:
+            if layout.with_others:
+                names = layout.names or card.clips.names or ()
+                yield from (place.format(clip=name) for place in layout.gt for name in names)
 
 
 class Motions(dict[str, Motion]):

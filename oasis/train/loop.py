@@ -105,7 +105,10 @@ class Trainer:
     def __init__(
         self, model: Oasis, run: TrainingRun, index: int, stage: Stage, state: states.TrainingState | None
     ) -> None:
-        self.model, self.run, self.index, self.stage, self.processes = model, run, index, stage, run.processes
+        self.model = model
+        self.run = run
+        self.index, self.stage = index, stage
+        self.processes = run.processes
         self.objective = Objective(model, stage, run.features, run.encoder).to(self.processes.device)
         self.module = self.processes.wrap_for_training(self.objective)
         self.trained = nn.ModuleDict(self.objective.trained_parts())

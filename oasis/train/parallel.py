@@ -130,7 +130,8 @@ def gather_tensors(values: Any) -> Any:
     """Return a tensor, or nested dictionaries and lists of them, whole and on the CPU; all processes must call it."""
 
     def gather(tensor: Tensor) -> Tensor:
-        return (tensor.full_tensor() if isinstance(tensor, DTensor) else tensor).detach().cpu()
+        whole = tensor.full_tensor() if isinstance(tensor, DTensor) else tensor
+        return whole.detach().cpu()
 
     return tree_map_only(Tensor, gather, values)
 

@@ -143,20 +143,24 @@ def read_stages(path: Path) -> tuple[Stage, ...]:
 def _parse_stages(file: Field) -> tuple[Stage, ...]:
     items = Field("stages", file.value).items()
     stages = tuple(item.as_dataclass(Stage) for item in items)
-    for stage, fields in zip(stages, map(Field.mapping, items), strict=True):
-        if not stage.losses or (stage.trains == "decoder" and "latent" in stage.losses):
-            fields["losses"].refuse(f"weights of {', '.join(LOSSES)}; not of latent for the decoder, which writes none")
-        if not stage.sizes:
-            fields["sizes"].refuse("at least one size of crops")
-        for size, size_field in zip(stage.sizes, fields["sizes"].items(), strict=True):
-            if size.frames % 4 != 1 or size.height % 8 or size.width % 8:
-                size_field.refuse("4k+1 frames, sides that 8 divides")
-            if size.batch % stage.accumulate:
-                size_field.mapping()["batch"].refuse(f"a multiple of {stage.accumulate}, as 'accumulate' says")
+    for stage, item in zip(stages, items, strict=True):
+        _check_stage(stage, item.mapping())
     names = [stage.name for stage in stages]
     if not names or len(set(names)) < len(names):  # the log knows stages by name
         Field("stages", names).refuse("at least one stage, each with a name of its own")
     return stages
+
+
+def _check_stage(stage: Stage, fields: Mapping[str, Field]) -> None:
+    if not stage.losses or (stage.trains == "decoder" and "latent" in stage.losses):
+        fields["losses"].refuse(f"weights of {', '.join(LOSSES)}; not of latent for the decoder, which writes none")
+    if not stage.sizes:
+        fields["sizes"].refuse("at least one size of crops")
+    for size, size_field in zip(stage.sizes, fields["sizes"].items(), strict=True):
+        if size.frames % 4 != 1 or size.height % 8 or size.width % 8:
+            size_field.refuse("4k+1 frames, sides that 8 divides")
+        if size.batch % stage.accumulate:
+            size_field.mapping()["batch"].refuse(f"a multiple of {stage.accumulate}, as 'accumulate' says")
 
 
 @dataclass(frozen=True, kw_only=True)
