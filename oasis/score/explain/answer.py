@@ -10,7 +10,7 @@ from oasis.files import tables
 from oasis.score import measures
 from oasis.score.explain import by_ffmpeg, search
 from oasis.score.explain.printed import Printed
-from oasis.score.explain.question import Outcome
+from oasis.score.explain.question import OtherMeasure, Outcome
 from oasis.score.explain.search import Finding, Try
 from oasis.score.request import Plan
 
@@ -22,7 +22,7 @@ def answer(plan: Plan, outcome: Outcome, command: Sequence[str], made: str = "")
     finding = outcome.finding
     if outcome.by_ffmpeg and outcome.explained:
         return _answer_of_ffmpeg(plan, outcome)
-    chosen = None if finding is None else finding.fitting[0] if finding.explained else finding.nearest
+    chosen = finding.best if finding else None
     names = [*(chosen.measures if chosen else ()), *(each.name for each in outcome.others if not each.problem)]
     words = [*command, "--metrics", ",".join(dict.fromkeys(names))]
     if chosen:
@@ -68,41 +68,43 @@ def _answer_of_ffmpeg(plan: Plan, outcome: Outcome) -> list[str]:
 
 
 def _verdict(outcome: Outcome, chosen: Try | None, made: str) -> Iterator[str]:
-    finding = outcome.finding
-    if finding and chosen:
-        wanted = _list_values(finding.printed)
-        if finding.explained:
-            yield f"{wanted} {'is' if len(finding.printed) == 1 else 'are'} {_describe(chosen)}."
-            yield (
-                f"By luck, {_share(finding.luck)} wrong values would have fitted a protocol as usual as this "
-                f"({finding.tried} were tried)."
-            )
-        else:
-            yield f"None: no protocol explains {wanted}."
-            if finding.fitting:
-                yield (
-                    f"{finding.others} of {finding.tried} tries fit, first {_describe(finding.fitting[0])}; but "
-                    f"by luck {_share(finding.luck)} wrong values fit tries as unusual as that, too. More digits, "
-                    "another measure or the values of single clips would tell."
-                )
-            yield f"Nearest of the usual ones is {_describe(chosen)}. {_left(finding, chosen)}"
-            yield "What is left comes of other outputs: other weights, another input, or a lossy file in between."
-    for each in outcome.others:
-        text = f"{each.printed}"
-        if each.problem:
-            yield f"{text}: not tried, because {each.problem}."
-        else:
-            times = f" times {each.factor}" if each.factor > 1 else ""
-            value = f"{each.value * each.factor:.{_digits(each.printed.unit) + 2}f}"
-            yield (
-                f"{text} is {each.name}{times}."
-                if each.fits
-                else (f"{text} is none of ours; nearest is {each.name}{times}, which gives {value}.")
-            )
+    if outcome.finding:
+        yield from _verdict_on_psnr_and_ssim(outcome.finding)
+    yield from map(_verdict_on_other_measure, outcome.others)
     if made:
         yield f"{made[0].upper()}{made[1:]}."
     if outcome.refused and chosen and chosen.reading.options:
         yield f"As they are, outputs were refused: {outcome.refused.rstrip('.')}."
+
+
+def _verdict_on_psnr_and_ssim(finding: Finding) -> Iterator[str]:
+    wanted = _list_values(finding.printed)
+    if finding.explained:
+        yield f"{wanted} {'is' if len(finding.printed) == 1 else 'are'} {_describe(finding.best)}."
+        yield (
+            f"By luck, {_share(finding.luck)} wrong values would have fitted a protocol as usual as this "
+            f"({finding.tried} were tried)."
+        )
+        return
+    yield f"None: no protocol explains {wanted}."
+    if finding.fitting:
+        yield (
+            f"{finding.others} of {finding.tried} tries fit, first {_describe(finding.fitting[0])}; but "
+            f"by luck {_share(finding.luck)} wrong values fit tries as unusual as that, too. More digits, "
+            "another measure or the values of single clips would tell."
+        )
+    yield f"Nearest of the usual ones is {_describe(finding.nearest)}. {_left(finding, finding.nearest)}"
+    yield "What is left comes of other outputs: other weights, another input, or a lossy file in between."
+
+
+def _verdict_on_other_measure(other: OtherMeasure) -> str:
+    if other.problem:
+        return f"{other.printed}: not tried, because {other.problem}."
+    times = f" times {other.factor}" if other.factor > 1 else ""
+    if other.fits:
+        return f"{other.printed} is {other.name}{times}."
+    value = f"{other.value * other.factor:.{_digits(other.printed.unit) + 2}f}"
+    return f"{other.printed} is none of ours; nearest is {other.name}{times}, which gives {value}."
 
 
 def _describe(found: Try) -> str:
@@ -141,15 +143,9 @@ def _table(outcome: Outcome, chosen: Try | None) -> list[str]:
             (each.clip or "mean", names[each.family], each.text, f"{value:.{max(4, _digits(each.unit) + 1)}f}")
             for each, value in zip(outcome.finding.printed, chosen.values, strict=True)
         ]
-    rows += [
-        (
-            each.printed.clip or "mean",
-            each.name,
-            each.printed.text,
-            "-" if each.problem else f"{each.value * each.factor:.4f}",
-        )
-        for each in outcome.others
-    ]
+    for other in outcome.others:
+        measured = "-" if other.problem else f"{other.value * other.factor:.4f}"
+        rows.append((other.printed.clip or "mean", other.name, other.printed.text, measured))
     return [f"  {line}" for line in tables.align_columns(rows)]
 
 
@@ -199,7 +195,9 @@ def _list_values(printed: Sequence[Printed]) -> str:
 
 
 def _share(luck: float) -> str:
-    return "less than one in 1000" if luck < 0.001 else f"one in {round(1 / luck)}" if luck < 0.4 else "most"
+    if luck < 0.001:
+        return "less than one in 1000"
+    return f"one in {round(1 / luck)}" if luck < 0.4 else "most"
 
 
 def _digits(unit: float) -> int:

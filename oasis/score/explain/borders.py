@@ -86,9 +86,10 @@ def _score_pairs(
     if not found:
         raise ValueError("it has no frames")
     scores = {name: np.stack([frame[name] for frame in found]) for name in PROTOCOLS}
-    for name, result in (tecogan.result() if tecogan else {}).items():
-        scores[name] = np.full((len(result.series), len(BORDERS)), np.nan)
-        scores[name][:, 0] = result.series
+    if tecogan:
+        for name, result in tecogan.result().items():
+            scores[name] = np.full((len(result.series), len(BORDERS)), np.nan)
+            scores[name][:, 0] = result.series
     return scores
 
 
@@ -147,16 +148,22 @@ def _all_ssim(output: Frame, reference: Frame) -> Scores:
     found: Scores = {}
     names = (name for name in PROTOCOLS if pixel.PROTOCOLS[name].compare is pixel.ssim)
     for _, group in itertools.groupby(sorted(names, key=_shared_part), key=_shared_part):
-        members = list(group)
-        variants = [pixel.PROTOCOLS[name].options for name in members]
-        shared = {name: value for name, value in variants[0].items() if name in ("taps", "beyond")}
-        shown, seen = map(pixel.PROTOCOLS[members[0]].view, (output, reference))
-        stripes = pixel.ssim_stripes(shown, seen, variants, **shared, blur=_filter())
-        products = ([luminance * contrast for contrast in contrasts] for luminance, contrasts in stripes)
-        for name, parts in zip(members, zip(*products, strict=True), strict=True):
-            scores = _means_inside(np.moveaxis(np.concatenate(parts, axis=1), 0, -1)).mean(axis=1)
-            # Cutting a frame first moves the edge over which windows reach, which one map cannot show.
-            found[name] = np.where(np.array(BORDERS) > 0, math.nan, scores) if "beyond" in shared else scores
+        found |= _ssim_of_one_window(list(group), output, reference)
+    return found
+
+
+def _ssim_of_one_window(names: list[str], output: Frame, reference: Frame) -> Scores:
+    """Return SSIM by protocols that share a view and a window."""
+    variants = [pixel.PROTOCOLS[name].options for name in names]
+    shared = {name: value for name, value in variants[0].items() if name in ("taps", "beyond")}
+    shown, seen = map(pixel.PROTOCOLS[names[0]].view, (output, reference))
+    stripes = pixel.ssim_stripes(shown, seen, variants, **shared, blur=_filter())
+    products = ([luminance * contrast for contrast in contrasts] for luminance, contrasts in stripes)
+    found: Scores = {}
+    for name, parts in zip(names, zip(*products, strict=True), strict=True):
+        scores = _means_inside(np.moveaxis(np.concatenate(parts, axis=1), 0, -1)).mean(axis=1)
+        # Cutting a frame first moves the edge over which windows reach, which one map cannot show.
+        found[name] = np.where(np.array(BORDERS) > 0, math.nan, scores) if "beyond" in shared else scores
     return found
 
 

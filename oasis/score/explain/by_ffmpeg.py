@@ -6,7 +6,7 @@ import math
 import re
 import shlex
 import statistics
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
@@ -36,15 +36,17 @@ def find_parts(plan: Plan, printed: Sequence[Printed]) -> tuple[FilterValue, ...
         succeeded, text = ffmpeg.run_ffmpeg(*_arguments(job.output, job.reference))
         lines[job.clip] = _read_lines(text if succeeded else "")
     for place in range(2):  # all planes for all measures, or luma for all
-        found = []
-        for each in printed:
-            part = PARTS[each.family][place]
-            clips = [each.clip] if each.clip else lines
-            values = [lines[clip].get(f"{each.family} {part}", math.nan) for clip in clips]
-            found.append(FilterValue(each, part, statistics.fmean(values)))
+        found = tuple(_filter_value(each, PARTS[each.family][place], lines) for each in printed)
         if all(abs(value - each.value) <= each.unit / 2 + _DIGITS for each, _, value in found):
-            return tuple(found)
+            return found
     return ()
+
+
+def _filter_value(printed: Printed, part: str, lines: Mapping[str, Mapping[str, float]]) -> FilterValue:
+    """Return a part of ffmpeg's lines for the clip of a printed value, or its mean over all clips."""
+    clips = [printed.clip] if printed.clip else list(lines)
+    values = [lines[clip].get(f"{printed.family} {part}", math.nan) for clip in clips]
+    return FilterValue(printed, part, statistics.fmean(values))
 
 
 def _arguments(output: Path, reference: Path) -> list[str]:

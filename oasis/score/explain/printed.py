@@ -87,8 +87,11 @@ def parse_value(name: str, text: str, where: str = "--printed") -> Printed:
     if match is None or not re.search(r"\d", match[1]):
         raise ValueError(f"{where}: {name} is {text!r}; allowed: a number as printed, such as 27.24")
     number = match[1].replace(",", ".")
-    digits = len(number.partition(".")[2]) + 2 * (match[2] == "%")
-    value = float(number) / (100 if match[2] == "%" else 1)
+    digits = len(number.partition(".")[2])
+    value = float(number)
+    if match[2] == "%":
+        value /= 100
+        digits += 2
     return Printed(family=family, protocol=protocol, value=value, unit=10.0**-digits, text=text.strip(" *"))
 
 

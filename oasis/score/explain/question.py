@@ -16,7 +16,7 @@ from oasis.score.explain.by_ffmpeg import FilterValue
 from oasis.score.explain.printed import Printed
 from oasis.score.explain.search import Finding, Reading, Try
 from oasis.score.metrics.meter import Result
-from oasis.score.request import Plan, has_coarse_chroma
+from oasis.score.request import ClipJob, Plan, has_coarse_chroma
 
 POLICIES = ("common", "as-is", "crop:left=0,top=0", "resize")
 """How outputs may have been compared that do not fit their ground truth: what both show, as they are, cut, resized."""
@@ -63,23 +63,39 @@ class Outcome:
 def find_protocol(plan: Plan, printed: Sequence[Printed], workers: int) -> Outcome:
     """Try protocols until one gives the printed values; ValueError if clips are missing or cannot be compared."""
     quick = [each for each in printed if each.family in search.PROTOCOLS]
+    slow = [each for each in printed if each not in quick]
     plan = _needed_clips(plan, printed, truth=bool(quick))
+    if not quick:
+        return Outcome(finding=None, others=_other_measures(plan, slow, None, workers), readings=())
+    finding, readings, refused = _search_readings(plan, quick, workers)
+    return Outcome(
+        finding=finding,
+        others=_other_measures(plan, slow, finding.best, workers),
+        readings=readings,
+        refused=refused,
+        by_ffmpeg=() if finding.explained else by_ffmpeg.find_parts(plan, quick),
+    )
+
+
+def _search_readings(plan: Plan, printed: Sequence[Printed], workers: int) -> tuple[Finding, tuple[Reading, ...], str]:
+    """Read the clips in one way after another, until PSNR and SSIM are explained; ValueError if no way will do.
+
+    Return what was found, the readings that could be scored, and why the first that could not was refused.
+    """
     readings: list[Reading] = []
-    finding, refused = None, ""
-    for reading in _read_clips(plan, workers) if quick else ():
+    finding = None
+    refused = ""
+    for reading in _read_clips(plan, workers):
         if problems := [each for each in reading.clips if each.problem]:
             refused = refused or f"{problems[0].clip}: {problems[0].problem}"
             continue
         readings.append(reading)
-        finding = search.search(readings, quick)
+        finding = search.search(readings, printed)
         if finding.explained:
             break
-    if quick and not readings:
+    if finding is None:
         raise ValueError(refused)
-    best = None if finding is None else finding.fitting[0] if finding.explained else finding.nearest
-    others = tuple(_other_measures(plan, [each for each in printed if each not in quick], best, workers))
-    filtered = by_ffmpeg.find_parts(plan, quick) if finding and not finding.explained else ()
-    return Outcome(finding=finding, others=others, readings=tuple(readings), refused=refused, by_ffmpeg=filtered)
+    return finding, tuple(readings), refused
 
 
 def _needed_clips(plan: Plan, printed: Sequence[Printed], *, truth: bool) -> Plan:
@@ -105,47 +121,76 @@ def _read_clips(plan: Plan, workers: int) -> Iterator[Reading]:
     """Yield the ways in which the clips may have been read and aligned, each read when it is asked for."""
     first = borders.try_clips(plan, workers)
     yield Reading(first)
-    refused = any(each.problem for each in first)
     opencv = not plan.jobs[0].opencv and any(
         has_coarse_chroma(path) for job in plan.jobs for path in (job.output, job.reference) if path
     )
-    for policy in POLICIES if refused and plan.jobs[0].policy == "none" else ():
+    refused = any(each.problem for each in first)
+    if refused and plan.jobs[0].policy == "none":
+        yield from _read_aligned_clips(plan, workers, opencv=opencv)
+    if opencv and not refused:
+        yield Reading(borders.try_clips(plan, workers, opencv=True), ("--opencv",), 0)
+
+
+def _read_aligned_clips(plan: Plan, workers: int, *, opencv: bool) -> Iterator[Reading]:
+    """Yield the clips under each of `POLICIES`; with `opencv` also as that reads them, where the policy fits."""
+    for policy in POLICIES:
         aligned = borders.try_clips(plan, workers, policy=policy)
         cost = 0 if policy == "common" else 1
         yield Reading(aligned, ("--align", policy), cost)
         if opencv and not any(each.problem for each in aligned):
             both = borders.try_clips(plan, workers, policy=policy, opencv=True)
             yield Reading(both, ("--align", policy, "--opencv"), cost)
-    if opencv and not refused:
-        yield Reading(borders.try_clips(plan, workers, opencv=True), ("--opencv",), 0)
 
 
-def _other_measures(plan: Plan, printed: Sequence[Printed], best: Try | None, workers: int) -> Iterator[OtherMeasure]:
-    """Yield what measures that take longer give, read and averaged as the quick ones say."""
-    options = best.reading.options if best else ()
-    changes = {"opencv": "--opencv" in options or plan.jobs[0].opencv}
-    if "--align" in options:
-        changes["policy"] = options[1]  # type: ignore[assignment]
+def _other_measures(plan: Plan, printed: Sequence[Printed], best: Try | None, workers: int) -> tuple[OtherMeasure, ...]:
+    """Return what measures that take longer give, read and averaged as the quick ones say."""
+    jobs = [_read_as(job, best.reading) if best else job for job in plan.jobs]
+    found: list[OtherMeasure] = []
     for family in dict.fromkeys(each.family for each in printed):
-        members = [each for each in printed if each.family == family]
-        named = {each.protocol for each in members}
-        names = [each.name for each in measures.measures_of_family(family) if named <= {"", each.name}]
-        names.sort(key=lambda name: not measures.find(name).usual)
-        found: dict[Printed, list[OtherMeasure]] = {each: [] for each in members}
-        for name in names:  # the usual one first: others may take much longer
-            jobs = [replace(job, measures=(name,), **changes) for job in plan.jobs]  # type: ignore[arg-type]
-            answers = dict(dist.run_jobs(clip.score_clip, jobs, workers=max(1, min(workers, len(jobs)))))
-            results = {
-                job.clip: answer.values[name]
-                for number, job in enumerate(jobs)
-                if not isinstance(answer := answers[number], dist.LostJob)
-            }
-            for each in members:
-                found[each].append(_compare(each, name, results, best))
-            if all(any(other.fits for other in answers_of) for answers_of in found.values()):
-                break
-        for each in members:
-            yield min(found[each], key=lambda other: (not other.fits, bool(other.problem), _distance(other)))
+        found += _try_family(jobs, [each for each in printed if each.family == family], best, workers)
+    return tuple(found)
+
+
+def _read_as(job: ClipJob, reading: Reading) -> ClipJob:
+    """Return a job that reads and aligns its clip as a reading did."""
+    policy = reading.options[1] if "--align" in reading.options else job.policy
+    return replace(job, policy=policy, opencv=job.opencv or "--opencv" in reading.options)
+
+
+def _try_family(
+    jobs: Sequence[ClipJob], printed: Sequence[Printed], best: Try | None, workers: int
+) -> list[OtherMeasure]:
+    """Try the protocols of one family until all its printed values are found, and return the nearest for each."""
+    tried: dict[Printed, list[OtherMeasure]] = {each: [] for each in printed}
+    for name in _protocols_to_try(printed):
+        results = _score_clips(jobs, name, workers)
+        for each in printed:
+            tried[each].append(_compare(each, name, results, best))
+        if all(_nearest(candidates).fits for candidates in tried.values()):
+            break
+    return [_nearest(tried[each]) for each in printed]
+
+
+def _protocols_to_try(printed: Sequence[Printed]) -> list[str]:
+    """Return the measures that values of one family may be of, the usual one first: others may take much longer."""
+    stated = {each.protocol for each in printed}
+    possible = [each for each in measures.measures_of_family(printed[0].family) if stated <= {"", each.name}]
+    return [each.name for each in sorted(possible, key=lambda each: not each.usual)]
+
+
+def _score_clips(jobs: Sequence[ClipJob], name: str, workers: int) -> dict[str, Result]:
+    """Return the results of one measure by clip, without those whose worker was lost."""
+    jobs = [replace(job, measures=(name,)) for job in jobs]
+    answers = dict(dist.run_jobs(clip.score_clip, jobs, workers=max(1, min(workers, len(jobs)))))
+    return {
+        job.clip: answer.values[name]
+        for number, job in enumerate(jobs)
+        if not isinstance(answer := answers[number], dist.LostJob)
+    }
+
+
+def _nearest(candidates: Sequence[OtherMeasure]) -> OtherMeasure:
+    return min(candidates, key=lambda other: (not other.fits, bool(other.problem), _distance(other)))
 
 
 def _distance(other: OtherMeasure) -> float:
@@ -164,8 +209,7 @@ def _compare(printed: Printed, name: str, results: Mapping[str, Result], best: T
         values.append(statistics.fmean(series) if series else result.value)
         lengths.append(max(1, len(series)))
     mean = statistics.fmean(values, lengths if best and best.mean == "frames" else None)
-    candidates = [OtherMeasure(printed=printed, name=name, value=mean, factor=factor) for factor in FACTORS]
-    return min(candidates, key=lambda other: (not other.fits, _distance(other)))
+    return _nearest([OtherMeasure(printed=printed, name=name, value=mean, factor=factor) for factor in FACTORS])
 
 
 def describe_input(plan: Plan) -> str:

@@ -135,6 +135,11 @@ class Finding:
         """Whether a protocol gives the values, and hardly by luck."""
         return bool(self.fitting) and self.luck <= LUCK
 
+    @property
+    def best(self) -> Try:
+        """The try that explains the values, or else the nearest."""
+        return self.fitting[0] if self.explained else self.nearest
+
 
 class _Table(NamedTuple):
     """All tries as arrays; `rows` counts borders: the first of them are those of the first of the `settings`."""
@@ -186,23 +191,29 @@ def search(readings: Sequence[Reading], printed: Sequence[Printed]) -> Finding:
 
 
 def _table(readings: Sequence[Reading], printed: Sequence[Printed]) -> _Table:
-    protocols = []
-    for family in dict.fromkeys(each.family for each in printed):
-        named = {each.protocol for each in printed if each.family == family} - {""}
-        protocols.append([name for name in PROTOCOLS[family] if not named or name in named])
+    protocols = [_possible_protocols(family, printed) for family in dict.fromkeys(each.family for each in printed)]
     border_costs = np.array([USUAL_BORDERS.get(border, 2) for border in BORDERS])
     settings, costs, values = [], [], []
     for reading, frames, mean in itertools.product(readings, FRAMES, MEANS):
         shared = reading.cost + FRAMES[frames] + MEANS[mean]
-        columns = _values_of_protocols(reading.clips, printed, protocols, frames, mean) if shared <= MOST else []
-        for chosen in itertools.product(*map(dict.items, columns)) if columns else ():
-            names = tuple(name for name, _ in chosen)
+        if shared > MOST:
+            continue
+        columns = _values_of_protocols(reading.clips, printed, protocols, frames, mean)
+        if not columns:
+            continue
+        for names in itertools.product(*columns):
             settings.append((reading, frames, mean, names))
             costs.append(shared + _cost_of_names(names) + border_costs)
-            values.append(np.concatenate([each for _, each in chosen], axis=-1))
+            values.append(np.concatenate([column[name] for column, name in zip(columns, names, strict=True)], axis=-1))
     every_cost, every_value = np.concatenate(costs), np.concatenate(values)
     rows = np.flatnonzero(np.isfinite(every_value).all(axis=1) & (every_cost <= MOST))
     return _Table(settings, rows, every_cost[rows], every_value[rows])
+
+
+def _possible_protocols(family: str, printed: Sequence[Printed]) -> list[str]:
+    """Return the protocols of a family that printed values name, or all if they name none."""
+    named = {each.protocol for each in printed if each.family == family} - {""}
+    return [name for name in PROTOCOLS[family] if not named or name in named]
 
 
 def _values_of_protocols(
@@ -286,21 +297,16 @@ def _chance(
     )
     drawn = np.round(drawn / units) * units
     hit = np.zeros(len(drawn), bool)
-    for points, width in ((cost, 0.5), (cost - 1, 1.5)):
+    for points, within in ((cost, 0.5 * units + room), (cost - 1, 1.5 * units)):
         reached = np.unique(np.round(table.values[table.costs <= points] / units, 1), axis=0) * units
-        for part in np.array_split(reached, max(1, len(reached) // 500)) if len(reached) else ():
-            off = np.abs(drawn[:, None] - part)
-            hit |= (off <= width * units + room * (width < 1)).all(axis=2).any(axis=1)
+        for part in np.array_split(reached, max(1, len(reached) // 500)):
+            hit |= (np.abs(drawn[:, None] - part) <= within).all(axis=2).any(axis=1)
     return float(hit.mean())
 
 
 def value_of(found: Try, asked: Sequence[Printed]) -> list[float]:
     """Return what a try gives for other values: NaN for measures that it has no protocol of."""
-    names = {name.partition("@")[0]: name for name in found.names}
-    for one, two in TOGETHER:
-        if len(names) == 1 and found.names[0] in (one, two) and PROTOCOLS["psnr"][one] + PROTOCOLS["ssim"][two] < 2:
-            names = {"psnr": one, "ssim": two}
-            break
+    names = _protocols_by_family(found)
     protocols = [[names[family]] for family in PROTOCOLS if family in names]
     inside = [each for each in asked if each.family in names]
     columns = _values_of_protocols(found.reading.clips, inside, protocols, found.frames, found.mean)
@@ -308,3 +314,12 @@ def value_of(found: Try, asked: Sequence[Printed]) -> list[float]:
     values = [value for column in columns for each in column.values() for value in each[border]]
     by_value = dict(zip([each for family in names for each in inside if each.family == family], values, strict=True))
     return [float(by_value.get(each, math.nan)) for each in asked]
+
+
+def _protocols_by_family(found: Try) -> dict[str, str]:
+    """Return the protocols of a try; one of a single measure gets the other that a usual script computes with it."""
+    if len(found.names) == 1:
+        for psnr, ssim in TOGETHER:
+            if found.names[0] in (psnr, ssim) and PROTOCOLS["psnr"][psnr] + PROTOCOLS["ssim"][ssim] < 2:
+                return {"psnr": psnr, "ssim": ssim}
+    return {name.partition("@")[0]: name for name in found.names}
