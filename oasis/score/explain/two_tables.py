@@ -1,12 +1,14 @@
 """Compares somebody else's values of clips or frames with ours: which differ, and by what offset, order or factor."""
 
+import itertools
 import math
 import re
 import statistics
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
+from oasis.runs import wording
 from oasis.score.comparability import shorten_list
 from oasis.score.explain.printed import MEANS, is_measure, parse_value, read_cells
 
@@ -34,10 +36,10 @@ def compare_tables(mine: Path, theirs: Path) -> tuple[bool, list[str]]:
     share nothing.
     """
     ours, others = read_values(mine), read_values(theirs)
-    lines, agree = [], True
+    lines = []
+    agree = True
     for name, their_values in others.items():
-        family = [each for each in ours if _family(each) == _family(name)]
-        found = {each: _compare(ours[each], their_values) for each in ([name] if name in ours else family)}
+        found = {each: _compare(ours[each], their_values) for each in _counterparts(name, ours)}
         if not found:
             continue
         best = min(found, key=lambda each: found[each].distance)
@@ -50,42 +52,77 @@ def compare_tables(mine: Path, theirs: Path) -> tuple[bool, list[str]]:
     return agree, lines
 
 
+def _counterparts(name: str, ours: Collection[str]) -> list[str]:
+    """Return which of our measures one of theirs may be: that of its name, or else any of its family."""
+    return [name] if name in ours else [each for each in ours if _family(each) == _family(name)]
+
+
 def read_values(path: Path) -> dict[str, Clips]:
     """Return the values of a table by measure, as the table calls it; its mean rows are left out."""
-    rows = read_cells(path)
-    long = {"measure", "value"}
-    tops = (at for at, row in enumerate(rows) if any(map(is_measure, row)) or long <= set(map(str.casefold, row)))
-    top = next(tops, None)
-    if top is None:
+    rows = list(itertools.dropwhile(lambda row: not _is_header(row), read_cells(path)))
+    if not rows:
         raise ValueError(f"{path}: no column is a measure; allowed: a header such as clip,psnr,ssim")
-    header = [cell.casefold() for cell in rows[top]]
-
-    def column(pattern: str) -> int | None:
-        return next((at for at, name in enumerate(header) if re.fullmatch(pattern, name)), None)
-
-    clip_at = column("clip|video|name|sequence|folder|file")
-    frame_at = column("frame|frames?[ _]?(no|number|id)|n|index")
-    if clip_at is None and frame_at is None and not is_measure(header[0]):
-        clip_at = 0
+    columns = _Columns(rows[0], path)
     table: dict[str, Clips] = {}
-    for number, row in enumerate(rows[top + 1 :]):
-        row = row + [""] * (len(header) - len(row))
-        clip = "" if clip_at is None else row[clip_at]
+    for number, written in enumerate(rows[1:]):
+        row = columns.filled(written)
+        clip = columns.clip(row)
         if MEANS.fullmatch(clip):
             continue
-        frame = number if clip_at is None else None
-        if frame_at is not None:
-            frame = _whole(path, row[frame_at])
-        if long <= {*header}:
-            cells = [(row[header.index("measure")], row[header.index("value")])]
-        else:
-            cells = [(rows[top][at], row[at]) for at, name in enumerate(header) if at != clip_at and is_measure(name)]
-        for name, text in cells:
-            if text:
-                value = parse_value(name, _shorten(text), str(path))
-                clips = table.setdefault(value.protocol or name, {})
-                clips.setdefault(clip, {})[frame] = Value(value.value, value.unit)
+        frame = columns.frame(row, number)
+        for name, text in columns.values(row):
+            value = parse_value(name, _shorten(text), str(path))
+            clips = table.setdefault(value.protocol or name, {})
+            clips.setdefault(clip, {})[frame] = Value(value.value, value.unit)
     return table
+
+
+def _is_header(row: Sequence[str]) -> bool:
+    return any(map(is_measure, row)) or _is_long(row)
+
+
+def _is_long(header: Sequence[str]) -> bool:
+    """Return whether a table has a row for each value, as ours have, and not a column for each measure."""
+    return {"measure", "value"} <= set(map(str.casefold, header))
+
+
+class _Columns:
+    """Where the rows of a table have their clip, their frame and their values, by its header."""
+
+    def __init__(self, header: Sequence[str], path: Path) -> None:
+        self._header = header
+        self._path = path
+        self._names = [cell.casefold() for cell in header]
+        self._clip = self._find("clip|video|name|sequence|folder|file")
+        self._frame = self._find("frame|frames?[ _]?(no|number|id)|n|index")
+        if self._clip is None and self._frame is None and not is_measure(self._names[0]):
+            self._clip = 0
+
+    def filled(self, row: list[str]) -> list[str]:
+        """Return a row with the empty cells that were left out at its end."""
+        return row + [""] * (len(self._header) - len(row))
+
+    def clip(self, row: Sequence[str]) -> str:
+        """Return the clip of a row, "" in a table of one."""
+        return "" if self._clip is None else row[self._clip]
+
+    def frame(self, row: Sequence[str], number: int) -> int | None:
+        """Return the frame of a row, None for a whole clip; where neither has a column, it is the row's `number`."""
+        if self._frame is not None:
+            return _whole(self._path, row[self._frame])
+        return number if self._clip is None else None
+
+    def values(self, row: Sequence[str]) -> list[tuple[str, str]]:
+        """Return the measures that a row has a value of, each with its text."""
+        if _is_long(self._header):
+            cells = [(row[self._names.index("measure")], row[self._names.index("value")])]
+        else:
+            places = [at for at, name in enumerate(self._names) if at != self._clip and is_measure(name)]
+            cells = [(self._header[at], row[at]) for at in places]
+        return [(name, text) for name, text in cells if text]
+
+    def _find(self, pattern: str) -> int | None:
+        return next((at for at, name in enumerate(self._names) if re.fullmatch(pattern, name)), None)
 
 
 def _shorten(text: str) -> str:
@@ -115,26 +152,39 @@ class _Found(NamedTuple):
 
 def _compare(ours: Clips, theirs: Clips) -> _Found:
     """Compare the values of one measure."""
-    texts = [
-        f"only {whose} table has {shorten_list(names)}"
-        for whose, one, two in (("our", ours, theirs), ("their", theirs, ours))
-        if (names := one.keys() - two.keys()) and len(names) < len(one)
-    ]
     clips = sorted(ours.keys() & theirs.keys())
-    if clips and not any(None in frames for frames in (*ours.values(), *theirs.values())):
-        distances = []
-        for clip in clips:
-            distance, text = _compare_frames(*(_count_from_0(table[clip]) for table in (ours, theirs)))
-            distances.append(distance)
-            texts += [f"{clip}: {text}" if clip else text] if text else []
-        return _Found(not texts, statistics.fmean(distances), texts or ["all frames agree"])
-    one, two = _means(ours), _means(theirs)
     if not clips:
-        text = _same_under_other_names(one, two)
+        text = _same_under_other_names(_means(ours), _means(theirs))
         return _Found(False, 0.0 if text else math.inf, [text or "no clip is in both tables under the same name"])
-    text = _difference_of_clips({clip: (one[clip], two[clip]) for clip in clips})
-    distance = statistics.fmean(abs(two[clip].number - one[clip].number) for clip in clips)
-    return _Found(not (texts or text), distance, [*texts, text or f"all {len(clips)} clips agree"])
+    unpaired = [
+        f"only {whose} table has {shorten_list(names)}"
+        for whose, names in (("our", ours.keys() - theirs.keys()), ("their", theirs.keys() - ours.keys()))
+        if names
+    ]
+    if any(None in frames for frames in (*ours.values(), *theirs.values())):
+        return _compare_means(_means(ours), _means(theirs), clips, unpaired)
+    return _compare_series(ours, theirs, clips, unpaired)
+
+
+def _compare_means(
+    ours: Mapping[str, Value], theirs: Mapping[str, Value], clips: Sequence[str], unpaired: Sequence[str]
+) -> _Found:
+    """Compare `clips`, which both have, by a value for each; `unpaired` says which others there are."""
+    text = _difference_of_clips({clip: (ours[clip], theirs[clip]) for clip in clips})
+    distance = statistics.fmean(abs(theirs[clip].number - ours[clip].number) for clip in clips)
+    return _Found(not (unpaired or text), distance, [*unpaired, text or f"all {len(clips)} clips agree"])
+
+
+def _compare_series(ours: Clips, theirs: Clips, clips: Sequence[str], unpaired: Sequence[str]) -> _Found:
+    """Compare `clips`, which both have, frame by frame; `unpaired` says which others there are."""
+    texts = list(unpaired)
+    distances = []
+    for clip in clips:
+        distance, text = _compare_frames(_count_from_0(ours[clip]), _count_from_0(theirs[clip]))
+        distances.append(distance)
+        if text:
+            texts.append(f"{clip}: {text}" if clip else text)
+    return _Found(not texts, statistics.fmean(distances), texts or ["all frames agree"])
 
 
 def _difference_of_clips(pairs: Mapping[str, tuple[Value, Value]]) -> str:
@@ -191,7 +241,8 @@ def _constant(pairs: Sequence[tuple[Value, Value]]) -> str:
     if len(pairs) < 2:
         return ""
     off = [two.number - one.number for one, two in pairs]
-    mean, room = statistics.fmean(off), max(max(one.unit, two.unit) for one, two in pairs) * 1.01
+    mean = statistics.fmean(off)
+    room = max(max(one.unit, two.unit) for one, two in pairs) * 1.01
     if max(abs(each - mean) for each in off) <= room:
         ranges = abs(abs(mean) - LIMITED_TO_FULL) <= room
         why = ": one took luma of limited range, the other of full range" if ranges else ""
@@ -236,7 +287,4 @@ def _means(clips: Clips) -> dict[str, Value]:
 
 
 def _ranges(numbers: Sequence[int]) -> str:
-    """Return "3, 7 to 9"."""
-    firsts = [number for number in numbers if number - 1 not in numbers]
-    lasts = [number for number in numbers if number + 1 not in numbers]
-    return ", ".join(str(one) if one == last else f"{one} to {last}" for one, last in zip(firsts, lasts, strict=True))
+    return wording.format_ranges(numbers, to=" to ", comma=", ")
