@@ -143,17 +143,27 @@ def _truth_among_versions(versions: dict[str, Path], outputs: Collection[str], f
     Examples: CLIP/original beside CLIP/bicubic, truth/CLIP beside blur4/CLIP. If the other versions have `outputs`,
     too, all clips are ground truth. A clip without another name has that of the outputs' `folder`.
     """
-    for place in (-1, 0):
-        parts = {name: name.split("/") for name in versions}
-        kept = {name: "/".join(parts[name]) for name in versions if TRUTH_NAMES.fullmatch(parts[name].pop(place))}
-        if not 0 < len(kept) < len(versions) or len(set(kept.values())) < len(kept):
-            continue
-        if any(name in versions and name not in kept for name in outputs):
-            return versions
-        if not kept.keys().isdisjoint(outputs):
-            return {name: versions[name] for name in kept}
-        return {short or clips.clip_name(folder): versions[name] for name, short in kept.items()}
-    return versions
+    truths = _named_as_truth(versions, -1) or _named_as_truth(versions, 0)
+    if not truths or any(name in versions and name not in truths for name in outputs):
+        return versions
+    if not truths.keys().isdisjoint(outputs):
+        return {name: versions[name] for name in truths}
+    return {clip or clips.clip_name(folder): versions[name] for name, clip in truths.items()}
+
+
+def _named_as_truth(names: Collection[str], place: int) -> dict[str, str]:
+    """Return the names whose part at `place` is one of `TRUTH_NAMES`, each with its rest, the name of its clip.
+
+    Nothing if all are, or if a clip would have two.
+    """
+    truths = {}
+    for name in names:
+        parts = name.split("/")
+        if TRUTH_NAMES.fullmatch(parts.pop(place)):
+            truths[name] = "/".join(parts)
+    if len(truths) == len(names) or len(set(truths.values())) < len(truths):
+        return {}
+    return truths
 
 
 def _truth_of_dataset(

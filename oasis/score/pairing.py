@@ -2,7 +2,7 @@
 
 import itertools
 import re
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Mapping, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
@@ -33,22 +33,38 @@ def pair_frames_by_name(output: Path, other: Path) -> list[PairedFrames]:
     One clip may count from 0 and the other from 1. The offset that pairs most frames wins; of several that pair equally
     many, all are returned, and the pictures decide.
     """
-    numbered_files = [folders.find_frame_sequence(path).frames if path.is_dir() else None for path in (output, other)]
-    steps = [
-        {1} if pairings is None else {after - before for before, after in itertools.pairwise(pairings)}
-        for pairings in numbered_files
-    ]
-    if steps[0] == steps[1] and len(steps[0]) < 2:
+    output_files, other_files = _numbered_files(output), _numbered_files(other)
+    steps = _steps(output_files), _steps(other_files)
+    evenly_spaced = max(map(len, steps)) < 2
+    if evenly_spaced and steps[0] == steps[1]:
         return []
-    one, two = (
-        list(pairings or range(video.count_frames(path)))
-        for pairings, path in zip(numbered_files, (output, other), strict=True)
-    )
-    if len(one) == len(two) and max(map(len, steps)) < 2:
+    one = list(output_files or range(video.count_frames(output)))
+    two = list(other_files or range(video.count_frames(other)))
+    if evenly_spaced and len(one) == len(two):
         return []
     if len(one) == 1:  # a single name does not show which of its numbers counts frames
-        stems = {path.stem: number for number, path in (numbered_files[1] or {}).items()}
-        one = [stems.get(path.stem, -2) for path in (numbered_files[0] or {}).values()]
+        one = _numbers_of_namesakes(output_files or {}, other_files or {})
+    return _best_pairings(one, two)
+
+
+def _numbered_files(clip: Path) -> Mapping[int, Path] | None:
+    """Return the frames of a folder by the numbers in their names; None for a video."""
+    return folders.find_frame_sequence(clip).frames if clip.is_dir() else None
+
+
+def _steps(files: Mapping[int, Path] | None) -> set[int]:
+    """Return by how much the numbers of frames rise from one to the next."""
+    return {1} if files is None else {after - before for before, after in itertools.pairwise(files)}
+
+
+def _numbers_of_namesakes(files: Mapping[int, Path], others: Mapping[int, Path]) -> list[int]:
+    """Return for each file the number of the other one of its name, or a number that no offset pairs."""
+    number_by_stem = {path.stem: number for number, path in others.items()}
+    return [number_by_stem.get(path.stem, -2) for path in files.values()]
+
+
+def _best_pairings(one: Sequence[int], two: Sequence[int]) -> list[PairedFrames]:
+    """Return the pairings of numbers, as they are or off by one, that pair the most."""
     shifts = (0,) if one[0] == two[0] == 0 else (0, 1, -1)
     pairings = [PairedFrames(tuple(n + by in two for n in one), tuple(n - by in one for n in two)) for by in shifts]
     most = max(sum(kept.output) for kept in pairings)
@@ -68,19 +84,39 @@ def pair_clips_by_name(names: Collection[str], others: Collection[str]) -> dict[
     Generated videos are often named by prompt and by what differs from run to run: the time, a running number, a random
     id or the seed. What is left without that must be another text for every clip of a run.
     """
-    known = [{word for name in each for word in _words(name)} for each in (names, others)]
-    readings: list[Callable[[str], tuple[str, ...]]] = [
-        lambda name: _words(_MOMENT.sub(" ", name)),
-        lambda name: tuple(word for word in _words(_MOMENT.sub(" ", name)) if not re.fullmatch(r"[0-9a-f]{6,}", word)),
-        lambda name: tuple(word for word in _words(name) if word in known[0] & known[1]),
-        lambda name: tuple(word for word in _words(name) if not word.isdecimal()),
-    ]
-    for read in readings:
-        one, two = ({read(name): name for name in each} for each in (names, others))
-        shared = one.keys() & two.keys() - {()}
-        if (len(one), len(two)) == (len(names), len(others)) and len(shared) == min(len(one), len(two)):
-            return {one[key]: two[key] for key in shared}
+    in_both_runs = set(_words(" ".join(names))) & set(_words(" ".join(others)))
+
+    def words_in_both_runs(name: str) -> tuple[str, ...]:
+        return tuple(word for word in _words(name) if word in in_both_runs)
+
+    for read in (_without_time, _without_time_and_id, words_in_both_runs, _without_numbers):
+        if pairs := _pair_by_reading(names, others, read):
+            return pairs
     return {}
+
+
+def _pair_by_reading(
+    names: Collection[str], others: Collection[str], read: Callable[[str], tuple[str, ...]]
+) -> dict[str, str]:
+    """Pair names that read the same; nothing unless each reads unlike the rest of its run, and one run is used up."""
+    one = {read(name): name for name in names}
+    two = {read(name): name for name in others}
+    shared = (one.keys() & two.keys()) - {()}
+    if len(one) < len(names) or len(two) < len(others) or len(shared) < min(len(one), len(two)):
+        return {}
+    return {one[key]: two[key] for key in shared}
+
+
+def _without_time(name: str) -> tuple[str, ...]:
+    return _words(_MOMENT.sub(" ", name))
+
+
+def _without_time_and_id(name: str) -> tuple[str, ...]:
+    return tuple(word for word in _without_time(name) if not re.fullmatch(r"[0-9a-f]{6,}", word))
+
+
+def _without_numbers(name: str) -> tuple[str, ...]:
+    return tuple(word for word in _words(name) if not word.isdecimal())
 
 
 def _words(name: str) -> tuple[str, ...]:
