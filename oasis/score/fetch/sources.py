@@ -68,8 +68,10 @@ def download_checked(sources: Sequence[Source], path: Path, sha256: str | None, 
     """
     part = path.with_name(f".{path.name}.part")
     mirror = os.environ.get("OASIS_MIRROR", "").rstrip("/")
+    if mirror:
+        sources = (f"{mirror}/{path.name}", *sources)
     reasons = []
-    for source in (f"{mirror}/{path.name}", *sources) if mirror else sources:
+    for source in sources:
         if sha256 is None:
             part.unlink(missing_ok=True)
         try:
