@@ -15,6 +15,7 @@ ground truth, 16 against a low-quality input) and those of faulty ones:
 
 import math
 import shlex
+from collections.abc import Iterator
 from dataclasses import dataclass, replace
 
 from oasis.score.align.colour import ColourFit
@@ -69,32 +70,41 @@ def mismatches(inspection: Inspection, policy: Policy) -> list[str]:
     """Return the differences that `policy` does not cover, in words; empty if the clips can be compared."""
     if policy.unregistered:
         return []
-    problems, reference = [], inspection.reference
-    if inspection.output.frames != reference.frames and not policy.frames:
-        problems.append(f"the output has {inspection.output.frames} frames, the reference {reference.frames}")
-        reference = replace(reference, frames=inspection.output.frames)
-    try:
-        policy.fit(inspection.output, reference)
-    except ValueError as error:
-        problems.append(str(error))
+    problems = list(_mismatches_of_size(inspection, policy))
     if policy.as_is:
         return problems
-    where = inspection.where
-    if where and (problems or _is_misplaced(inspection, policy)):
-        problems.append(where)
-    start = policy.frames.start if policy.frames else 0
-    compared = _compared_outputs(policy, inspection.output.frames, reference.frames)
-    if inspection.runs:
-        off = (run for run in inspection.runs if run.lag != start)
-        if any(min(run.last + 1, compared.stop) - max(run.first, compared.start) > 1 for run in off):
-            problems.append(f"{inspection.jumps}, so frames do not belong together (one was repeated or lost)")
-    elif inspection.lag not in (None, start):
-        problems.append(f"output frame i shows reference frame i{inspection.lag:+d}")
-    if inspection.move and inspection.move.frame in compared[1:]:
-        problems.append(inspection.moved)
+    if inspection.where and (problems or _is_misplaced(inspection, policy)):
+        problems.append(inspection.where)
+    problems += _mismatches_in_time(inspection, policy)
     if inspection.colour and _is_discoloured(inspection.colour, _limits(inspection)):
         problems.append(str(inspection.colour))
     return problems
+
+
+def _mismatches_of_size(inspection: Inspection, policy: Policy) -> Iterator[str]:
+    """Say that the clips have other numbers of frames or of pixels, if the policy does not make them fit."""
+    output, reference = inspection.output, inspection.reference
+    if output.frames != reference.frames and not policy.frames:
+        yield f"the output has {output.frames} frames, the reference {reference.frames}"
+        reference = replace(reference, frames=output.frames)
+    try:
+        policy.fit(output, reference)
+    except ValueError as error:
+        yield str(error)
+
+
+def _mismatches_in_time(inspection: Inspection, policy: Policy) -> Iterator[str]:
+    """Say that compared frames show other moments than the policy states, or that their picture moves away."""
+    start = policy.frames.start if policy.frames else 0
+    compared = _compared_outputs(policy, inspection.output.frames)
+    if inspection.runs:
+        off = (run for run in inspection.runs if run.lag != start)
+        if any(min(run.last + 1, compared.stop) - max(run.first, compared.start) > 1 for run in off):
+            yield f"{inspection.jumps}, so frames do not belong together (one was repeated or lost)"
+    elif inspection.lag not in (None, start):
+        yield f"output frame i shows reference frame i{inspection.lag:+d}"
+    if inspection.move and inspection.move.frame in compared[1:]:
+        yield inspection.moved
 
 
 def suggest_policy(inspection: Inspection, assumed: Matrix = UNSTATED, stated: Matrix = UNSTATED) -> Policy | None:
@@ -140,10 +150,10 @@ def _resolve_common(policy: Policy, inspection: Inspection) -> Policy:
     return exact if whole else replace(exact, shift=Shift(x=x, y=y))
 
 
-def _compared_outputs(policy: Policy, outputs: int, references: int) -> range:
+def _compared_outputs(policy: Policy, outputs: int) -> range:
     """Return the output frames that are compared."""
     if policy.frames is None:
-        return range(min(outputs, references))
+        return range(outputs)
     first = max(0, -policy.frames.start)
     return range(first, outputs if policy.frames.count is None else first + policy.frames.count)
 
@@ -153,7 +163,8 @@ def _limits(inspection: Inspection) -> Limits:
 
 
 def _is_misplaced(inspection: Inspection, policy: Policy) -> bool:
-    place, limits = inspection.place, _limits(inspection)
+    place = inspection.place
+    limits = _limits(inspection)
     if place is None:
         return False
     other_size = (inspection.output.height, inspection.output.width) != (

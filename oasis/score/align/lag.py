@@ -69,7 +69,8 @@ class SketchingFrames:
         self._frames, self._scale, self._native = iter(frames), scale, native
         self._thumbnails: list[UInt8[ndarray, "v u"]] = []
         self._kept: dict[int, KeptFrame] = {}
-        self._stride, self._sides = 1, (0, 0)
+        self._stride = 1
+        self._sides = (0, 0)
 
     def __iter__(self) -> Iterator[UInt8[ndarray, "h w 3"]]:
         """Yield the frames."""
@@ -216,7 +217,8 @@ _JUMP_RATIO = 1.5
 
 def _cheapest_path(costs: Float[ndarray, "t lags"], change: float) -> Int[ndarray, "t"]:
     """Return a column for each row, so that the sum of costs and of `change` for each change of column is least."""
-    total, origins = costs[0], list[ndarray]()
+    total = costs[0]
+    origins: list[ndarray] = []
     for row in costs[1:]:
         best = int(np.argmin(total))
         stays = total <= total[best] + change

@@ -1,5 +1,6 @@
 """The policy `--align`: which differences between two clips a user allows. It is written into every row."""
 
+import itertools
 import re
 from dataclasses import dataclass, fields, replace
 from typing import Any
@@ -174,11 +175,10 @@ class Policy:
         parts = [part for name in _PARTS if name != "matrix" and (part := getattr(self, name))]
         if self.unregistered and (parts or self.as_is or self.common):
             raise ValueError(f"--align {self}: unregistered compares nothing with a reference and allows no other part")
-        for part in parts:
-            for field, least in _MINIMA.items():
-                value = getattr(part, field, None)
-                if value is not None and value < least:
-                    raise ValueError(f"--align {self}: {field} is {value}; allowed: {least} or more")
+        for part, (field, least) in itertools.product(parts, _MINIMA.items()):
+            value = getattr(part, field, None)
+            if value is not None and value < least:
+                raise ValueError(f"--align {self}: {field} is {value}; allowed: {least} or more")
 
     def __str__(self) -> str:
         """Return the policy as `parse_policy` reads it, "none" if nothing is allowed."""
@@ -198,20 +198,7 @@ class Policy:
             return Fit(
                 resize=None, shown=whole, seen=None, output_frames=range(output.frames), reference_frames=range(0)
             )
-        crop = self.crop or Crop(width=reference.width, height=reference.height)
-        width, height = crop.width or resized.width, crop.height or resized.height
-        if crop.left + width > reference.width or crop.top + height > reference.height:
-            raise ValueError(
-                f"--align {self}: the crop reaches to column {crop.left + width} and row {crop.top + height}, "
-                f"the reference has"
-                f" {_size_text(reference)} pixels"
-            )
-        if self.shift is None and (width, height) != (resized.width, resized.height):
-            resize_text = f", resized to {_size_text(resized)}" if self.resize else ""
-            part = f", the crop {width}x{height}" if self.crop else ""
-            raise ValueError(
-                f"frames are {_size_text(output)}{resize_text}, the reference {_size_text(reference)}{part}"
-            )
+        crop, width, height = self._cropped(output, resized, reference)
         x, y = (self.shift.x, self.shift.y) if self.shift else (0, 0)
         rows = _overlap(resized.height, crop.top, height, y)
         columns = _overlap(resized.width, crop.left, width, x)
@@ -225,6 +212,26 @@ class Policy:
             output_frames=output_frames,
             reference_frames=reference_frames,
         )
+
+    def _cropped(self, output: ClipSize, resized: ClipSize, reference: ClipSize) -> tuple[Crop, int, int]:
+        """Return the part of the reference that the output shows, with its width and height.
+
+        ValueError if it reaches beyond the reference, or, without a shift, is not as large as the `resized` output.
+        """
+        crop = self.crop or Crop(width=reference.width, height=reference.height)
+        width, height = crop.width or resized.width, crop.height or resized.height
+        if crop.left + width > reference.width or crop.top + height > reference.height:
+            raise ValueError(
+                f"--align {self}: the crop reaches to column {crop.left + width} and row {crop.top + height}, "
+                f"the reference has {_size_text(reference)} pixels"
+            )
+        if self.shift is None and (width, height) != (resized.width, resized.height):
+            resize_text = f", resized to {_size_text(resized)}" if self.resize else ""
+            part = f", the crop {width}x{height}" if self.crop else ""
+            raise ValueError(
+                f"frames are {_size_text(output)}{resize_text}, the reference {_size_text(reference)}{part}"
+            )
+        return crop, width, height
 
 
 NONE = Policy()
