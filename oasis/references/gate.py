@@ -161,7 +161,9 @@ def _size(runs: Sequence[Sketch]) -> tuple[Any, ...]:
 
 def _describe_size(run: Sketch) -> str:
     frames, height, width, channels = run.shape
-    kind = f" latents of {channels} channels" if run.latent else "" if channels == 3 else " in grey"
+    kind = "" if channels == 3 else " in grey"
+    if run.latent:
+        kind = f" latents of {channels} channels"
     return f"{frames} {'frame' if frames == 1 else 'frames'} of {width}x{height}{kind}"
 
 
@@ -273,14 +275,7 @@ def _judge_together(findings: Sequence[Finding], ways: Mapping[str, Way]) -> tup
     if changed := by_answer["changed"]:
         verb = "differs" if len(changed) == 1 else "differ"
         return "changed", f"{len(changed)} of {_prompts(len(findings))} {verb} by more than noise ({_names(changed)})"
-    scored = [
-        np.array(list(each.deviations.values()))
-        for each in findings
-        if each.deviations and each.references >= noise.LEAST
-    ]
-    together = np.sum(scored, axis=0) / math.sqrt(len(scored)) if len(scored) > 1 else np.zeros(len(ways))
-    if together.max() > noise.SURE:
-        way = list(ways.values())[int(together.argmax())]
+    if way := _way_that_all_differ_in(findings, ways):
         return "changed", f"no prompt differs by more than noise, but all of them together do, by {way.what}"
     if few := by_answer["too few references"]:
         more = max(each.more for each in findings)
@@ -289,6 +284,15 @@ def _judge_together(findings: Sequence[Finding], ways: Mapping[str, Way]) -> tup
         return "noise", f"{_prompts(len(findings))} {'is' if len(findings) == 1 else 'are'} identical to a reference"
     verb = "differs" if len(findings) == 1 else "differ"
     return "noise", f"{_prompts(len(findings))} {verb} from the references as these do from each other"
+
+
+def _way_that_all_differ_in(findings: Sequence[Finding], ways: Mapping[str, Way]) -> Way | None:
+    """Return the way in which prompts with enough references together lie furthest beyond the noise, if they do."""
+    scored = [list(each.deviations.values()) for each in findings if each.deviations and each.references >= noise.LEAST]
+    if len(scored) < 2:
+        return None
+    together = np.sum(scored, axis=0) / math.sqrt(len(scored))
+    return list(ways.values())[int(together.argmax())] if together.max() > noise.SURE else None
 
 
 def _prompts(count: int) -> str:

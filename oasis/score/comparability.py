@@ -75,6 +75,7 @@ def find_differences(one: ScoreTable, two: ScoreTable) -> list[Reason]:
     return [
         *_differences_of_rows(one.rows, two.rows),
         *_differences_of_regions(one, two),
+        *_differences_of_inputs(one, two),
         *_differences_of_fingerprints(one, two),
     ]
 
@@ -82,7 +83,9 @@ def find_differences(one: ScoreTable, two: ScoreTable) -> list[Reason]:
 def summarize(reasons: list[Reason]) -> str:
     """Return one word for all reasons: comparable, unknown or different."""
     kinds = {reason.kind for reason in reasons}
-    return "different" if "different" in kinds else "unknown" if "unknown" in kinds else "comparable"
+    if "different" in kinds:
+        return "different"
+    return "unknown" if "unknown" in kinds else "comparable"
 
 
 def is_identical(one: ScoreTable, two: ScoreTable, *, to_reference: bool = False) -> bool:
@@ -113,7 +116,8 @@ def losses_by_clip(one: ScoreTable, two: ScoreTable) -> dict[str, dict[str, floa
 
 def describe_difference(name: str, losses: Sequence[float], names: tuple[str, str]) -> str:
     """Return which of two is better by one measure, from how much worse the second is on every clip."""
-    measure, mean = measures.find(name), statistics.fmean(losses)
+    measure = measures.find(name)
+    mean = statistics.fmean(losses)
     if not mean:
         return f"{name}: equal on {len(losses)} clips"
     clips_won = sum(loss * mean > 0 for loss in losses)
@@ -179,9 +183,8 @@ def _differences_of_regions(one: ScoreTable, two: ScoreTable) -> Iterator[Reason
             for table in (one, two)
         ]
     first, second = parts  # "none": scored without a reference, by an earlier version
-    differing = {
-        clip for clip in first if "none" not in (part := {first[clip], second.get(clip, first[clip])}) and len(part) > 1
-    }
+    pairs = {clip: (first[clip], second[clip]) for clip in first if clip in second}
+    differing = {clip for clip, pair in pairs.items() if pair[0] != pair[1] and "none" not in pair}
     if differing:
         clip = min(differing)
         yield Reason(
@@ -196,15 +199,19 @@ _MOVES_NOTHING = re.compile(r"(^|;)(none|matrix:[^;]*|as-is)")
 """Parts of a policy that leave pixels and frames where they are."""
 
 
-def _differences_of_fingerprints(one: ScoreTable, two: ScoreTable) -> Iterator[Reason]:
+def _differences_of_inputs(one: ScoreTable, two: ScoreTable) -> Iterator[Reason]:
     first, second = (table.fingerprint.get("lq_sha256") or {} for table in (one, two))
     if changed := [clip for clip in first if clip in second and first[clip] != second[clip]]:
         yield Reason(kind="different", text=f"the low-quality input differs for {shorten_list(changed)}")
-    if not (first and second):
-        which = "the first result" if second else "the second result" if first else "both results"
-        yield Reason(
-            kind="unknown", text=f"{which} did not record the low-quality input (score with --lq): it may differ"
-        )
+    if first and second:
+        return
+    which = "both results"
+    if first or second:
+        which = "the second result" if first else "the first result"
+    yield Reason(kind="unknown", text=f"{which} did not record the low-quality input (score with --lq): it may differ")
+
+
+def _differences_of_fingerprints(one: ScoreTable, two: ScoreTable) -> Iterator[Reason]:
     flat = [records.flatten_record(table.fingerprint) for table in (one, two)]
     scored = [{row.measure for row in table.rows if row.status == "ok"} for table in (one, two)]
     for name in sorted({*flat[0], *flat[1]}):

@@ -147,13 +147,19 @@ def describe_leads(score_files: Mapping[str, Path]) -> list[str]:
             if reason.kind == "different":
                 return [f"no leads, as {base} and {method} are not comparable: {reason.text}"]
         table_by_method |= {base: tables[0], method: tables[1]}
+    values = _values_by_measure(table_by_method)
+    complete = {name: each for name, each in values.items() if len(each) == len(score_files) and _have_all_clips(each)}
+    return [str(judge_lead(name, each)) for name, each in complete.items()]
+
+
+def _values_by_measure(tables: Mapping[str, comparability.ScoreTable]) -> dict[str, dict[str, list[float]]]:
+    """Return values by measure and method, in the order of the clips' names; NaN where a row has none."""
     values: dict[str, dict[str, list[float]]] = {}
-    for method, table in table_by_method.items():
+    for method, table in tables.items():
         for row in sorted(table.rows, key=lambda row: row.clip):
             value = math.nan if row.value is None else row.value
             values.setdefault(row.measure, {}).setdefault(method, []).append(value)
-    complete = {name: each for name, each in values.items() if len(each) == len(score_files) and _have_all_clips(each)}
-    return [str(judge_lead(name, each)) for name, each in complete.items()]
+    return values
 
 
 def _have_all_clips(values: ValuesByMethod) -> bool:

@@ -72,7 +72,9 @@ class Verdict:
         """Say how many more clips would tell."""
         if self.clips < 2:
             return f"at least {LEAST_FOR_SAME - self.clips} more clips"
-        return f"about {self.more} more clip{'s' * (self.more > 1)}" if self.more else f"more than {MOST_CLIPS:,} clips"
+        if not self.more:
+            return f"more than {MOST_CLIPS:,} clips"
+        return f"about {self.more} more {'clips' if self.more > 1 else 'clip'}"
 
 
 def with_unit(measure: str, number: float) -> str:
@@ -144,7 +146,8 @@ def answers_from_losses(
     clips that differ more than any here: often a few clips lose, or gain, nearly everything, and a small sample holds
     one of them too few. Intervals are Student's, Bonferroni-corrected for the number of `arms`.
     """
-    count, mean = losses.shape[1], losses.mean(axis=1)
+    count = losses.shape[1]
+    mean = losses.mean(axis=1)
     enough = count >= intervals.LEAST_CLIPS
     reach = _quantile(count, arms) * stats.sem(losses, axis=1) if enough else np.full(len(losses), np.nan)
     low, high = mean - reach, mean + reach
@@ -177,7 +180,8 @@ def count_missing_clips(losses: NDArray[np.float64], margin: float, arms: int = 
     """Return how many more clips of the same spread would tell on which side of the margin the mean lies."""
     if len(losses) < 2:
         return None
-    mean, (alike, rare) = losses.mean(), _reserves(losses[None])
+    mean = losses.mean()
+    alike, rare = _reserves(losses[None])
     if abs(mean) < margin:
         count = count_clips(losses.std(ddof=1), margin - abs(mean), float((alike + rare).max()), arms)
     else:
@@ -221,14 +225,7 @@ class ClipPlan:
 def plan_clips(margins: Mapping[str, float], pilots: Sequence["Comparison"] = ()) -> list[ClipPlan]:
     """Return how many clips a comparison takes, by the spread in pilots or, without them, in published comparisons."""
     if not pilots:
-        names = [measures.parse_names(name)[0] for name in margins or ("psnr", "ssim", "lpips")]
-        known = {name: spread for name in names if (spread := measures.find(name).spread)}
-        if missing := set(names) - known.keys():
-            raise ValueError(
-                f"--plan: nobody published how much {', '.join(missing)} varies; compare a few clips first"
-            )
-        # the furthest of some tens of losses is 2.5 standard deviations off
-        return [_plan(name, margins, spread, 2.5 * RESERVED_CLIPS * spread, 1) for name, spread in known.items()]
+        return _plan_by_published_spreads(margins)
     losses = [(each.measure, np.array(each.losses)) for pilot in pilots for each in pilot.verdicts]
     if not losses or min(len(values) for _, values in losses) < intervals.LEAST_CLIPS:
         raise ValueError(f"--plan: the spread takes at least {intervals.LEAST_CLIPS} comparable clips, and a margin")
@@ -236,6 +233,15 @@ def plan_clips(margins: Mapping[str, float], pilots: Sequence["Comparison"] = ()
         _plan(name, margins, float(values.std(ddof=1)), float(np.add(*_reserves(values[None])).max()), len(pilots))
         for name, values in losses
     ]
+
+
+def _plan_by_published_spreads(margins: Mapping[str, float]) -> list[ClipPlan]:
+    names = [measures.parse_names(name)[0] for name in margins or ("psnr", "ssim", "lpips")]
+    known = {name: spread for name in names if (spread := measures.find(name).spread)}
+    if missing := set(names) - known.keys():
+        raise ValueError(f"--plan: nobody published how much {', '.join(missing)} varies; compare a few clips first")
+    # the furthest of some tens of losses is 2.5 standard deviations off
+    return [_plan(name, margins, spread, 2.5 * RESERVED_CLIPS * spread, 1) for name, spread in known.items()]
 
 
 def _plan(measure: str, margins: Mapping[str, float], spread: float, reserve: float, arms: int) -> ClipPlan:
@@ -315,7 +321,8 @@ class Comparison:
 
     def lines(self) -> Iterator[str]:
         """Yield a sentence on every measure, and the answer."""
-        for verdict in () if self.identical else self.verdicts:
+        verdicts = [] if self.identical else self.verdicts
+        for verdict in verdicts:
             sentence = str(verdict).replace("worse", "different") if self.against == "base" else str(verdict)
             yield f"{self._describe_loss(verdict)}: {sentence}"
         yield from self.others
@@ -377,9 +384,7 @@ def compare_score_files(
     """
     tables = comparability.match_clips(base, fast)
     reruns = comparability.match_clips(base, again) if again else None
-    reasons = [*comparability.find_differences(*tables), *_differences_of_reruns(reruns, names[0])]
-    if ours:
-        reasons = [reason for reason in reasons if reason.kind != "unknown"]
+    reasons = [*_differences_of_variant(tables, ours=ours), *_differences_of_reruns(reruns, names[0])]
     if _is_rerun_identical(tables[0], reruns, against):
         text = f"the second run of {names[0]} is identical, bit for bit: it shows no chance, so there is no noise floor"
         reasons.append(Reason(kind="caution", text=f"{text}; take another dense kernel or seed"))
@@ -404,18 +409,26 @@ def compare_score_files(
             score = _score_of_rerun(tables[0], name, against)
             verdicts.append(judge_measure(name, observed, margin, noise=score, arms=arms))
     identical = comparability.is_identical(*tables, to_reference=against != "truth")
-    if identical:  # it takes no further clips to tell that
-        verdicts = [replace(each, answer="same", more=None) for each in verdicts]
     return Comparison(
         base=names[0],
         fast=names[1],
         against=against,
         reasons=reasons,
-        verdicts=verdicts,
+        verdicts=_called_same(verdicts) if identical else verdicts,
         others=others,
         identical=identical,
         judged=judged,
     )
+
+
+def _called_same(verdicts: Iterable[Verdict]) -> list[Verdict]:
+    """Return the verdicts on identical outputs: it takes no further clips to tell that they are the same."""
+    return [replace(each, answer="same", more=None) for each in verdicts]
+
+
+def _differences_of_variant(tables: TwoTables, *, ours: bool) -> list[Reason]:
+    """Return why a variant may not be comparable with its base; of files that are `ours` nothing is unknown."""
+    return [reason for reason in comparability.find_differences(*tables) if not (ours and reason.kind == "unknown")]
 
 
 def _differences_of_reruns(reruns: TwoTables | None, base: str) -> list[Reason]:

@@ -60,7 +60,8 @@ def compare_variants(request: VerifyRequest) -> "list[Comparison]":
     """Return what is known of each variant and the base; ValueError for input that does not fit."""
     from oasis.score import verdict  # SciPy, which the gate of references does without
 
-    videos, inputs = request.of_videos, request.inputs
+    videos = request.of_videos
+    inputs = request.inputs
     score_files, against = _score_videos(request) if videos else (request.score_files, "truth")
     judged = videos or bool(request.margins) or len(inputs) > 2 or any(path.is_dir() for path in inputs.values())
     labels = {name: request.labels.get(name, str(path)) for name, path in inputs.items()}
@@ -94,8 +95,9 @@ def _score_videos(request: VerifyRequest) -> "tuple[dict[str, Path], Against]":
                 "--metrics, or fetch its weights first"
             )
     inputs = request.inputs
-    against: Against = "truth" if has_truth else "repeat" if request.again else "base"
-    if against == "repeat":  # the second run is scored against the first, as the variants are
+    against: Against = "truth" if has_truth else "base"
+    if request.again and not has_truth:  # the second run is scored against the first, as the variants are
+        against = "repeat"
         inputs["base"] = inputs.pop("again")
     variants = list(request.variants.values())
     made_of = list(filter(None, (request.base, *variants, request.truth)))
