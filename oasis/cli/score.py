@@ -138,25 +138,17 @@ def _score(args: argparse.Namespace) -> int:
     how to compare them.
     """
     if args.explain:
-        from oasis.score.explain import two_tables
-
-        agree, lines = two_tables.compare_tables(*map(Path, args.explain))
-        print("\n".join(lines))
-        return 0 if agree else 1
+        return _explain_tables(Path(args.explain[0]), Path(args.explain[1]))
     requests = _score_requests(args)
-
-    from oasis.score import rivals, run, scoring
-    from oasis.score.request import plan_all_methods
-
     if args.printed:
-        return _explain([plan for request in requests for plan in plan_all_methods(request)], args)
+        return _explain_printed(requests, args)
+
+    from oasis.score import rivals, scoring
+
     if args.table:
         rivals.check_table_path(args.table)
     if args.dry_run:
-        planned = scoring.plan_with_folders(requests, args.out, claim=False)
-        _print_notes([plan for plan, _ in planned])
-        print("\n".join(line for plan, folder in planned for line in run.preview(plan, folder)))
-        return 0
+        return _print_preview(requests, args.out)
     printer = _ScorePrinter(scoring.table_path(args.out))
     scored = scoring.score_outputs(
         *requests,
@@ -174,6 +166,15 @@ def _score(args: argparse.Namespace) -> int:
         rivals.write_table(scored, args.table)
         print(args.table)
     return 0 if all(each.outcome.complete for each in scored) else 1
+
+
+def _print_preview(requests: "Sequence[ScoreRequest]", out: Path | None) -> int:
+    from oasis.score import run, scoring
+
+    planned = scoring.plan_with_folders(requests, out, claim=False)
+    _print_notes([plan for plan, _ in planned])
+    print("\n".join(line for plan, folder in planned for line in run.preview(plan, folder)))
+    return 0
 
 
 def _score_requests(args: argparse.Namespace) -> "list[ScoreRequest]":
@@ -221,11 +222,22 @@ class _ScorePrinter:
         print(*scored.outcome.lines, *self.tables, *scored.outcome.paths, *scored.shared, sep="\n")
 
 
-def _explain(method_plans: "Sequence[Plan]", args: argparse.Namespace) -> int:
+def _explain_tables(mine: Path, theirs: Path) -> int:
+    """Print where two tables differ; return 1 if they do."""
+    from oasis.score.explain import two_tables
+
+    agree, lines = two_tables.compare_tables(mine, theirs)
+    print("\n".join(lines))
+    return 0 if agree else 1
+
+
+def _explain_printed(requests: "Sequence[ScoreRequest]", args: argparse.Namespace) -> int:
     """Print which protocol gives printed values; return 1 if none does."""
     from oasis.score.explain import answer, question
     from oasis.score.explain.printed import read_printed
+    from oasis.score.request import plan_all_methods
 
+    method_plans = [plan for request in requests for plan in plan_all_methods(request)]
     if len(method_plans) > 1:
         names = ", ".join(plan.method for plan in method_plans)
         raise ValueError(f"--printed is about one method; allowed as outputs: the folder of one of {names}")
@@ -472,7 +484,8 @@ def _print_stale_files(report_rows: "Rows", out: Path, frames: Path) -> int:
     from oasis.report.leaderboard import write_leaderboard, write_tables
 
     with tempfile.TemporaryDirectory() as name:
-        new, page = Path(name), (out / "index.html").exists()
+        new = Path(name)
+        page = (out / "index.html").exists()
         written = write_leaderboard(report_rows, new, frames, out) if page else write_tables(report_rows, new)
         paths = {path.relative_to(new) for path in written}
         folders = {path.parts[0] for path in paths if len(path.parts) > 1}

@@ -200,20 +200,11 @@ class _AlignedClips:
     """
 
     def __init__(self, job: ClipJob, path: Path, stated: Policy, kept: PairedFrames | None) -> None:
-        self.job, self.stated, self.kept = job, stated, kept
-        self.rendered = rendered = builtin.render_clip(job.clip, degraded=False) if job.rendered else None
-        self.clips = {"output": _decoded_clip(path, stated.matrix.output, kept and kept.output, job.opencv)}
-        if rendered is not None:
-            self.clips["reference"] = _DecodedClip(lambda: iter(rendered.hr))
-        elif job.has_reference:
-            if job.reference is None:
-                raise ValueError("there is no ground truth for this clip")
-            self.clips["reference"] = _decoded_clip(
-                job.reference, stated.matrix.reference, kept and kept.other, job.opencv
-            )
-        if job.lq:
-            matrix = None if "reference" in self.clips else stated.matrix.reference
-            self.clips["lq"] = _decoded_clip(job.lq, matrix, kept and kept.other, job.opencv)
+        self.job = job
+        self.stated = stated
+        self.kept = kept
+        self.rendered = builtin.render_clip(job.clip, degraded=False) if job.rendered else None
+        self.clips = self._open_clips(path)
         self.other = next(name for name in ("reference", "lq", "output") if name in self.clips)
         self.settled = self.clips["output"].whole and self.clips[self.other].whole
         try:
@@ -222,6 +213,22 @@ class _AlignedClips:
             if self.settled:
                 raise
             self.settle_by_all_frames()
+
+    def _open_clips(self, output: Path) -> dict[str, _DecodedClip]:
+        """Return the clips "output", "reference" and "lq", as far as the job has them."""
+        job, matrices, rendered = self.job, self.stated.matrix, self.rendered
+        kept_of_output, kept_of_other = self.kept or (None, None)
+        clips = {"output": _decoded_clip(output, matrices.output, kept_of_output, job.opencv)}
+        if rendered is not None:
+            clips["reference"] = _DecodedClip(lambda: iter(rendered.hr))
+        elif job.has_reference:
+            if job.reference is None:
+                raise ValueError("there is no ground truth for this clip")
+            clips["reference"] = _decoded_clip(job.reference, matrices.reference, kept_of_other, job.opencv)
+        if job.lq:
+            matrix = None if "reference" in clips else matrices.reference
+            clips["lq"] = _decoded_clip(job.lq, matrix, kept_of_other, job.opencv)
+        return clips
 
     def settle_by_all_frames(self) -> None:
         """Let the gate see both clips whole, if it has not."""
@@ -233,7 +240,8 @@ class _AlignedClips:
     def scores(self) -> ClipScores:
         """Return the results of all measures."""
         values, hashed = self._measure_all()
-        about, size = self.clips["output"].about, self.sizes[0]
+        size = self.sizes[0]
+        about = self.clips["output"].about
         assert about  # it is a file
         facts = ClipFacts(
             frames=size.frames,
@@ -361,7 +369,8 @@ class _AlignedClips:
             what = "the input" if measure.needs == "input" else "a reference"
             raise Unavailable(f"it needs {what}, and the policy is unregistered")
         if measure.needs == "input":
-            lq, expected = self.clips["lq"], self.sizes[1].frames
+            lq = self.clips["lq"]
+            expected = self.sizes[1].frames
             if lq.frames != expected and (frames := sum(1 for _ in lq())) != expected:
                 raise ValueError(f"the input has {frames} frames, the ground truth {expected}")
 
@@ -380,20 +389,13 @@ class _AlignedClips:
 
     def _measure_all(self) -> tuple[dict[str, Result], dict[str, HashingFrames]]:
         """Return results by measure, and the clips, hashed to their ends."""
-        fit, setting = self.fit, self.setting()
+        fit = self.fit
+        setting = self.setting()
         groups, values = self._make_meters(setting)
         frames: dict[str, Iterable[Rgb]] = {name: clip() for name, clip in self.clips.items()}
         sketching: dict[str, SketchingFrames] = {} if self.settled else self._sketching(frames)
         hashed = {name: HashingFrames(each) for name, each in (frames | sketching).items()}
-        of_input = {names for names, _ in groups if measures.find(names[0]).needs == "input"}
-        with tqdm(
-            total=setting.frames, desc=setting.clip, unit="frame", leave=False, delay=2, disable=None
-        ) as progress:
-            for output, truth, lq in self._frames_to_measure(hashed, with_input=bool(of_input)):
-                for names, meter in _still_measuring(groups, values):
-                    with _errors_as_results(names, values):
-                        meter.add(output, lq if names in of_input else truth)
-                progress.update()
+        self._feed_meters(groups, hashed, values, setting)
         for each in hashed.values():
             collections.deque(each, maxlen=0)
         if not self.settled:
@@ -405,6 +407,24 @@ class _AlignedClips:
             with _errors_as_results(names, values):
                 values |= _limit_frame_values(meter.result())
         return values, hashed
+
+    def _feed_meters(
+        self,
+        groups: Sequence[MeterGroup],
+        clips: Mapping[str, Iterable[Rgb]],
+        failed: dict[str, Result],
+        setting: Setting,
+    ) -> None:
+        """Show every compared frame to all meters; one that raises an error goes into `failed`, and sees no more."""
+        of_input = {names for names, _ in groups if measures.find(names[0]).needs == "input"}
+        with tqdm(
+            total=setting.frames, desc=setting.clip, unit="frame", leave=False, delay=2, disable=None
+        ) as progress:
+            for output, truth, lq in self._frames_to_measure(clips, with_input=bool(of_input)):
+                for names, meter in _still_measuring(groups, failed):
+                    with _errors_as_results(names, failed):
+                        meter.add(output, lq if names in of_input else truth)
+                progress.update()
 
     def _frames_to_measure(
         self, clips: Mapping[str, Iterable[Rgb]], *, with_input: bool

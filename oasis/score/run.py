@@ -56,31 +56,45 @@ def run(
     jobs = [job for job in map(state.missing_job, plan.jobs) if job is not None]
     total = sum(len(job.measures) for job in plan.jobs)
     runs.say_what_was_there(out, total - sum(len(job.measures) for job in jobs), total)
-    for path in {path for job in jobs for path in _paths_of_job(job).values() if path is not None and path.is_file()}:
-        if containers.has_several_videos(path):
-            warnings.warn(f"{path}: holds several videos; the one that players show is taken", stacklevel=2)
+    _warn_of_several_videos(jobs)
     if engine == "ray":  # its workers have another working directory
         jobs = [_with_absolute_paths(job) for job in jobs]
     jobs = _with_regions(jobs, state.hashes, workers, engine)
-    total, written = sum(map(_progress_length, jobs)), 0
-    unit = "frame" if all(job.lengths for job in jobs) else "clip"
     results = dist.run_jobs(
         clip.score_clip, jobs, workers=max(1, min(workers, len(jobs))), engine=engine, device=plan.device
     )
     try:
-        with tqdm(total=total, desc=f"scoring {plan.method}", unit=unit, disable=None, dynamic_ncols=True) as progress:
-            for number, scores in results:
-                job = jobs[number]
-                if isinstance(scores, dist.LostJob):
-                    scores = ClipScores(values=dict.fromkeys(job.measures, Result(status="failed", reason=str(scores))))
-                state.add(job, scores)
-                if len(state.found) >= 2 * written:  # whole tables, so at every doubling: linear in the clips
-                    state.write()
-                    written = len(state.found)
-                progress.update(_progress_length(job))
+        _collect(results, jobs, state)
     finally:
         state.write()
     return state.done()
+
+
+def _warn_of_several_videos(jobs: Sequence[ClipJob]) -> None:
+    paths = {path for job in jobs for path in _paths_of_job(job).values() if path is not None and path.is_file()}
+    for path in filter(containers.has_several_videos, paths):
+        warnings.warn(f"{path}: holds several videos; the one that players show is taken", stacklevel=3)
+
+
+def _collect(
+    results: Iterable[tuple[int, ClipScores | dist.LostJob]], jobs: Sequence[ClipJob], state: "_RunState"
+) -> None:
+    """Keep the results of jobs as they come, show the progress, and write the tables now and then."""
+    total = sum(map(_progress_length, jobs))
+    unit = "frame" if all(job.lengths for job in jobs) else "clip"
+    written = 0
+    with tqdm(
+        total=total, desc=f"scoring {state.plan.method}", unit=unit, disable=None, dynamic_ncols=True
+    ) as progress:
+        for number, scores in results:
+            job = jobs[number]
+            if isinstance(scores, dist.LostJob):
+                scores = ClipScores(values=dict.fromkeys(job.measures, Result(status="failed", reason=str(scores))))
+            state.add(job, scores)
+            if len(state.found) >= 2 * written:  # whole tables, so at every doubling: linear in the clips
+                state.write()
+                written = len(state.found)
+            progress.update(_progress_length(job))
 
 
 _regions: dict[str, Region | None] = {}
@@ -91,32 +105,37 @@ def _with_regions(
     jobs: Sequence[ClipJob], hashes: Mapping[str, Mapping[str, str]], workers: int, engine: dist.Engine
 ) -> list[ClipJob]:
     """Return jobs with what the outputs of other methods show, which is found once for all methods."""
-    keys: dict[int, list[str]] = {}
-    missing: dict[str, ClipJob] = {}
-    for number, job in enumerate(jobs):
-        if job.others and job.clip in hashes:
-            same = repr(replace(job, output=None, others=(), measures=()))
-            of_clip = hashes[job.clip]
-            keys[number] = [
-                f"{same} {of_clip[f'other {place}']} {of_clip['reference']} {of_clip['lq']}"
-                for place in range(len(job.others))
-            ]
-            missing |= {
-                key: replace(job, output=path, others=())
-                for key, path in zip(keys[number], job.others, strict=True)
-                if key not in _regions
-            }
-    found = dist.run_jobs(
-        clip.find_region, [*missing.values()], workers=max(1, min(workers, len(missing))), engine=engine
-    )
-    for number, region in tqdm(
-        found, desc="what all outputs show", total=len(missing), unit="clip", delay=1, disable=None
-    ):
-        _regions[[*missing][number]] = None if isinstance(region, dist.LostJob) else region
+    others = [_jobs_of_others(job, hashes.get(job.clip)) for job in jobs]
+    missing = {key: other for each in others for key, other in each if key not in _regions}
+    _find_regions(missing, workers, engine)
     return [
-        replace(job, regions=tuple(_regions[key] for key in keys[number])) if number in keys else job
-        for number, job in enumerate(jobs)
+        replace(job, regions=tuple(_regions[key] for key, _ in each)) if each else job
+        for job, each in zip(jobs, others, strict=True)
     ]
+
+
+def _jobs_of_others(job: ClipJob, hashes: Mapping[str, str] | None) -> list[tuple[str, ClipJob]]:
+    """Return a job for the output of each other method, with its key in `_regions`; none for unreadable files."""
+    if hashes is None:
+        return []
+    same = repr(replace(job, output=None, others=(), measures=()))
+    return [
+        (
+            f"{same} {hashes[f'other {place}']} {hashes['reference']} {hashes['lq']}",
+            replace(job, output=path, others=()),
+        )
+        for place, path in enumerate(job.others)
+    ]
+
+
+def _find_regions(jobs: Mapping[str, ClipJob], workers: int, engine: dist.Engine) -> None:
+    """Put what the outputs of jobs show into `_regions`, under the jobs' keys."""
+    keys = list(jobs)
+    found = dist.run_jobs(clip.find_region, [*jobs.values()], workers=max(1, min(workers, len(jobs))), engine=engine)
+    for number, region in tqdm(
+        found, desc="what all outputs show", total=len(jobs), unit="clip", delay=1, disable=None
+    ):
+        _regions[keys[number]] = None if isinstance(region, dist.LostJob) else region
 
 
 FILES = ("scores.csv", "summary.csv", "clips.csv", "frames.csv")
@@ -154,7 +173,9 @@ def preview(plan: Plan, out: Path) -> list[str]:
 
 class _RunState:
     def __init__(self, plan: Plan, out: Path, per_frame: bool) -> None:
-        self.plan, self.out, self.per_frame = plan, out, per_frame
+        self.plan = plan
+        self.out = out
+        self.per_frame = per_frame
         self.store = runs.Store(out / "rows")
         self.machine = _environment(plan.device, plan.threads)
         self.protocol = _measure_versions(plan.measures)
@@ -215,9 +236,10 @@ class _RunState:
     def scores(self) -> Iterator[Score]:
         """Yield the rows so far, in the order of the plan."""
         for name, clip_scores in self._scored_clips():
-            for measure, result in (
-                (each, clip_scores.values[each]) for each in self.plan.measures if each in clip_scores.values
-            ):
+            for measure in self.plan.measures:
+                result = clip_scores.values.get(measure)
+                if result is None:
+                    continue
                 yield Score(
                     method=self.plan.method,
                     dataset=self.plan.card.name,
@@ -278,7 +300,7 @@ class _RunState:
                 *_say_copies_of_truth(scores),
                 *self.plan.caveats,
             ),
-            paths=tuple(self.out / name for name in FILES[: 3 + self.per_frame]),
+            paths=tuple(self.out / name for name in FILES if self.per_frame or name != "frames.csv"),
             complete=all(score.status == "ok" for score in scores),
         )
 

@@ -226,7 +226,8 @@ IRREPRODUCIBLE: list[dict[str, Any]] = _PROFILES["irreproducible"]
 _FAMILIES = {name.partition("@")[0] for name in MEASURES}
 WITH_CROP = tuple(name for name in MEASURES if name.startswith(("psnr@", "ssim@")) and not name.endswith("@tecogan"))
 """Measures that can leave out a border, as in "psnr@y-crop4"."""
-ALL_FRAMES, THREE_FRAMES = slice(None), (0, 50, 99)
+ALL_FRAMES = slice(None)
+THREE_FRAMES = (0, 50, 99)
 
 
 def find(name: str) -> Measure:
@@ -252,18 +253,19 @@ def find(name: str) -> Measure:
         what = f"{measure.what}; of the mean squared error of all frames"
         measure = dataclasses.replace(measure, what=what, most=math.inf)
     if frames != ALL_FRAMES:
-        suffix = name.removeprefix(split_frames(name)[0])
-        if base.endswith("@tecogan"):
-            raise ValueError(f"{name}: TecoGAN's protocol has a rule of its own for frames; {suffix} cannot be added")
-        if not measure.single_frames:
-            allowed = ", ".join(
-                sorted({each.name.partition("@")[0] for each in MEASURES.values() if each.single_frames})
-            )
-            raise ValueError(
-                f"{name}: it looks at frames in a row, and {suffix} leaves none; allowed with it: {allowed}"
-            )
+        _refuse_part_of_frames(name, measure)
         measure = dataclasses.replace(measure, what=f"{measure.what}; {_describe_frames(frames)} only")
     return dataclasses.replace(measure, name=name)
+
+
+def _refuse_part_of_frames(name: str, measure: Measure) -> None:
+    """Raise ValueError if a measure cannot take only the frames that the last suffix of `name` leaves."""
+    suffix = name.removeprefix(split_frames(name)[0])
+    if measure.name.endswith("@tecogan"):
+        raise ValueError(f"{name}: TecoGAN's protocol has a rule of its own for frames; {suffix} cannot be added")
+    if not measure.single_frames:
+        allowed = ", ".join(sorted({each.name.partition("@")[0] for each in MEASURES.values() if each.single_frames}))
+        raise ValueError(f"{name}: it looks at frames in a row, and {suffix} leaves none; allowed with it: {allowed}")
 
 
 def suggest(word: str, known: Iterable[str]) -> str:

@@ -40,24 +40,20 @@ def make_meters(names: Sequence[str], setting: Setting) -> tuple[list[MeterGroup
             )
         else:
             groups.setdefault(_group_key(name), []).append(name)
+    made = [group for members in groups.values() for group in _make_together(members, setting, refused)]
+    return made, refused
 
-    def make(members: list[str]) -> list[MeterGroup]:
-        try:
-            meter = importlib.import_module(module_of(members[0])).make(members, setting)
-        except (
-            Unavailable,
-            weights.MissingWeights,
-            ValueError,
-            ImportError,
-            RuntimeError,
-        ) as error:  # also of packages
-            if len(members) > 1:
-                return [group for name in members for group in make([name])]
-            refused[members[0]] = error
-            return []
-        return [MeterGroup(tuple(members), meter)]
 
-    return [group for members in groups.values() for group in make(members)], refused
+def _make_together(names: list[str], setting: Setting, refused: dict[str, Exception]) -> list[MeterGroup]:
+    """Return one meter for all measures, or else one for each that has one; errors of the others go into `refused`."""
+    try:
+        meter = importlib.import_module(module_of(names[0])).make(names, setting)
+    except (Unavailable, weights.MissingWeights, ValueError, ImportError, RuntimeError) as error:  # also of packages
+        if len(names) > 1:
+            return [group for name in names for group in _make_together([name], setting, refused)]
+        refused[names[0]] = error
+        return []
+    return [MeterGroup(tuple(names), meter)]
 
 
 def module_of(name: str) -> str:
