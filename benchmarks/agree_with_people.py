@@ -114,46 +114,58 @@ def agreement(pairs: Sequence[Pair], column: str) -> dict[str, float]:
 
 
 def compare_with_people(file: Path | None, write: bool) -> None:
+    """Print how often measures agree with people, and people's scores of upscalers; `write` keeps both in `OUT`."""
     ratings = json.loads((file or weights.find_weights("ratings")).read_text(encoding="utf-8"))
     video_pairs = pairs_from_one_input(ratings)
     apart = sum(pair.apart for pair in video_pairs)
-    alike_count = len(video_pairs) - apart
-    good_count = len(pairs_of_good_upscalers(video_pairs))
+    print("\n".join(tables.align_columns(_rows_of_agreement(video_pairs))))
+    print(f"of {apart} pairs that people tell apart; they rate {len(video_pairs) - apart} others alike. 50 % is chance")
+    print(f"good ones: {', '.join(TITLES[name] for name in GOOD)}")
+    people = _mean_opinions(ratings)
+    print("\n".join(["", "mean opinion scores, 1 to 5:", *(f"  {name}: {score}" for name, score in people.items())]))
+    if write:
+        _write_numbers(video_pairs, people, sources=len({video["source"] for video in ratings}))
+
+
+def _rows_of_agreement(pairs: list[Pair]) -> list[tuple[str, ...]]:
+    """Return a header and a row for each column of the ratings, the one that agrees most first."""
+    good_count = len(pairs_of_good_upscalers(pairs))
     measure_by_column = {column: name for name, (column, _) in COLUMNS_OF_MEASURES.items()}
-    columns = sorted((*measure_by_column, *OTHER_COLUMNS), key=lambda column: -agreement(video_pairs, column)["share"])
-    rows = [
+    agreements = {column: agreement(pairs, column) for column in (*measure_by_column, *OTHER_COLUMNS)}
+    rows: list[tuple[str, ...]] = [
         ("column", "our measure", "agrees with people", "among good ones", "median difference of pairs rated alike")
     ]
-    for column in columns:
-        agreed = agreement(video_pairs, column)
-        alike = np.median([abs(pair.one[column] - pair.two[column]) for pair in video_pairs if not pair.apart])
+    for column, agreed in sorted(agreements.items(), key=lambda each: -each[1]["share"]):
+        alike = np.median([abs(pair.one[column] - pair.two[column]) for pair in pairs if not pair.apart])
         share = f"{agreed['share']:.1%} ({agreed['low']:.0%} to {agreed['high']:.0%})"
         among_good = f"{agreed['among_good']} of {good_count}"
         rows.append((column, measure_by_column.get(column, "-"), share, among_good, f"{alike:.3g}"))
-    print("\n".join(tables.align_columns(rows)))
-    print(f"of {apart} pairs that people tell apart; they rate {alike_count} others alike. 50 % is chance")
-    print(f"good ones: {', '.join(TITLES[name] for name in GOOD)}")
-    # Every upscaler's mean over sources, best first.
+    return rows
+
+
+def _mean_opinions(ratings: list[dict[str, Any]]) -> dict[str, intervals.Mean]:
+    """Return every upscaler's mean over sources, best first."""
     opinions = pd.DataFrame(ratings).groupby(["method", "source"])["mos"].mean()
     scores = ((title, intervals.mean_with_interval(opinions[name])) for name, title in TITLES.items())
-    people = dict(sorted(scores, key=lambda each: -each[1].value))
-    print("\n".join(["", "mean opinion scores, 1 to 5:", *(f"  {name}: {score}" for name, score in people.items())]))
-    if write:
-        data = {
-            "source": "Herb et al., QoMEX 2026 (arXiv 2605.25940)",
-            "address": weights.WEIGHTS["ratings"].sources[0],
-            "pairs": apart,
-            "good": [TITLES[name] for name in GOOD],
-            "pairs_of_good": good_count,
-            "sources": len({video["source"] for video in ratings}),
-            "measures": {
-                name: agreement(video_pairs, column) | ({"of": note} if note else {})
-                for name, (column, note) in COLUMNS_OF_MEASURES.items()
-            },
-            "methods": {name: [round(number, 2) for number in score] for name, score in people.items()},
-        }
-        text = yaml.safe_dump(data, sort_keys=False, default_flow_style=None, width=160)
-        files.write_text(OUT, f"# Written by benchmarks/agree_with_people.py, which says what the numbers are.\n{text}")
+    return dict(sorted(scores, key=lambda each: -each[1].value))
+
+
+def _write_numbers(pairs: list[Pair], people: dict[str, intervals.Mean], *, sources: int) -> None:
+    data = {
+        "source": "Herb et al., QoMEX 2026 (arXiv 2605.25940)",
+        "address": weights.WEIGHTS["ratings"].sources[0],
+        "pairs": sum(pair.apart for pair in pairs),
+        "good": [TITLES[name] for name in GOOD],
+        "pairs_of_good": len(pairs_of_good_upscalers(pairs)),
+        "sources": sources,
+        "measures": {
+            name: agreement(pairs, column) | ({"of": note} if note else {})
+            for name, (column, note) in COLUMNS_OF_MEASURES.items()
+        },
+        "methods": {name: [round(number, 2) for number in score] for name, score in people.items()},
+    }
+    text = yaml.safe_dump(data, sort_keys=False, default_flow_style=None, width=160)
+    files.write_text(OUT, f"# Written by benchmarks/agree_with_people.py, which says what the numbers are.\n{text}")
 
 
 if __name__ == "__main__":

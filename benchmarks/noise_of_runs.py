@@ -63,7 +63,8 @@ PUBLISHED = (26.0, 30.0)
 """PSNR to the dense video that Sparse VideoGen2 prints for Wan 2.1 and HunyuanVideo (arXiv 2505.18875, abstract)."""
 EVERY = 5
 """PSNR is that of one frame in so many."""
-DRAWS, SEED = 400, 45
+DRAWS = 400
+SEED = 45
 COUNTS = (2, 3, 4, 6)
 """Numbers of references that are tried."""
 KEYS = ["case", "one", "other", "fault"]
@@ -84,7 +85,8 @@ def _tile(frames: Frames, levels: int) -> Frames:
 
 
 def _cover(frame: UInt8[ndarray, "h w 3"]) -> UInt8[ndarray, "h w 3"]:
-    frame, (height, width) = frame.copy(), frame.shape[:2]
+    height, width = frame.shape[:2]
+    frame = frame.copy()
     frame[height // 8 : height // 8 + height // 10, width // 8 : width // 8 + width // 10] = 0
     return frame
 
@@ -219,7 +221,16 @@ def mean_psnr(prompt: Prompt, one: str, other: str) -> intervals.Mean:
 def page_lines(rows: pd.DataFrame) -> Iterator[str]:
     """Yield the chapter."""
     prompts = [Prompt(case, rows) for case in CASES]
-    chosen = " of ".join(reversed(CHOSEN_ON))
+    yield from _how_far_runs_lie_apart(prompts)
+    yield ""
+    yield from _how_often_the_gate_is_right(prompts)
+    yield ""
+    yield from _faults_put_in(prompts)
+    yield ""
+    yield from _limits()
+
+
+def _how_far_runs_lie_apart(prompts: Sequence[Prompt]) -> Iterator[str]:
     yield "# How far two runs of one prompt lie apart"
     yield ""
     yield (
@@ -243,14 +254,20 @@ def page_lines(rows: pd.DataFrame) -> Iterator[str]:
     for prompt in prompts:
         names = list(prompt.runs)
         for one, other in [(name, name) for name in names] + list(itertools.pairwise(names)):
-            pairs = {
-                frozenset(pair) for pair in itertools.product(prompt.runs[one], prompt.runs[other]) if len({*pair}) > 1
-            }
-            values = [prompt.psnr[tuple(pair)] for pair in pairs]  # type: ignore[index]
-            what = f"dense, {one}" if one == other else f"{one} against {other}"
-            psnr = format(mean_psnr(prompt, one, other), ".1f dB")
-            yield f"| {prompt.case} | {what} | {len(values)} | {psnr} | {min(values):.1f} to {max(values):.1f} |"
-    yield ""
+            yield _row_of_psnr(prompt, one, other)
+
+
+def _row_of_psnr(prompt: Prompt, one: str, other: str) -> str:
+    """Return the table's row for the runs of two pipelines, or of one."""
+    pairs = {tuple(sorted(pair)) for pair in itertools.product(prompt.runs[one], prompt.runs[other])}
+    values = [prompt.psnr[first, second] for first, second in pairs if first != second]
+    what = f"dense, {one}" if one == other else f"{one} against {other}"
+    psnr = format(mean_psnr(prompt, one, other), ".1f dB")
+    return f"| {prompt.case} | {what} | {len(values)} | {psnr} | {min(values):.1f} to {max(values):.1f} |"
+
+
+def _how_often_the_gate_is_right(prompts: Sequence[Prompt]) -> Iterator[str]:
+    chosen = " of ".join(reversed(CHOSEN_ON))
     yield "## How often the gate is right"
     yield ""
     yield (
@@ -262,19 +279,29 @@ def page_lines(rows: pd.DataFrame) -> Iterator[str]:
     yield "| Prompt | Runs | References | called changed | too few references | noise |"
     yield "|---|---|---:|---:|---:|---:|"
     for prompt in prompts:
-        for name, count in itertools.product(prompt.runs, COUNTS):
-            if answers := prompt.shares(name, name, count):
-                mark = " (chosen on)" if (prompt.case, name) == CHOSEN_ON else ""
-                yield f"| {prompt.case} | same: {name}{mark} | {count} | {_cells(answers)} |"
+        yield from _rows_of_same_pipeline(prompt)
     yield ""
     yield "| Prompt | What changed | References | called changed | too few references | noise |"
     yield "|---|---|---:|---:|---:|---:|"
     for prompt in prompts:
-        for pair in itertools.pairwise(prompt.runs):
-            for (one, other), count in itertools.product((pair, pair[::-1]), (2, 3)):
-                if answers := prompt.shares(one, other, count):
-                    yield f"| {prompt.case} | {one} to {other} | {count} | {_cells(answers)} |"
-    yield ""
+        yield from _rows_of_changed_pipeline(prompt)
+
+
+def _rows_of_same_pipeline(prompt: Prompt) -> Iterator[str]:
+    for name, count in itertools.product(prompt.runs, COUNTS):
+        if answers := prompt.shares(name, name, count):
+            mark = " (chosen on)" if (prompt.case, name) == CHOSEN_ON else ""
+            yield f"| {prompt.case} | same: {name}{mark} | {count} | {_cells(answers)} |"
+
+
+def _rows_of_changed_pipeline(prompt: Prompt) -> Iterator[str]:
+    for pair in itertools.pairwise(prompt.runs):
+        for (one, other), count in itertools.product((pair, pair[::-1]), (2, 3)):
+            if answers := prompt.shares(one, other, count):
+                yield f"| {prompt.case} | {one} to {other} | {count} | {_cells(answers)} |"
+
+
+def _faults_put_in(prompts: Sequence[Prompt]) -> Iterator[str]:
     yield "## Faults put in by hand"
     yield ""
     yield f"Called changed, with 3 references, of {DRAWS} draws; the videos differ in how much noise hides."
@@ -282,14 +309,19 @@ def page_lines(rows: pd.DataFrame) -> Iterator[str]:
     yield f"| Fault | {' | '.join(f'{Path(each).parent} ({Path(each).name[:10]})' for each in FAULTY)} |"
     yield f"|---|{'---:|' * len(FAULTY)}"
     for fault in FAULTS:
-        cells = []
-        for path in map(Path, FAULTY):
-            prompt = next(each for each in prompts if each.case == str(path.parent))
-            name = next(name for name, runs in prompt.runs.items() if path.stem in runs)
-            answers = prompt.shares(name, name, 3, fault, path.stem)
-            cells.append(f"{answers['changed'] / DRAWS:.0%}" if answers else "")
+        cells = [_share_caught(prompts, Path(video), fault) for video in FAULTY]
         yield f"| {fault} | {' | '.join(cells)} |"
-    yield ""
+
+
+def _share_caught(prompts: Sequence[Prompt], video: Path, fault: str) -> str:
+    """Return how often a video with a fault is called changed, "" if its pipeline has too few other runs."""
+    prompt = next(each for each in prompts if each.case == str(video.parent))
+    pipeline = next(name for name, runs in prompt.runs.items() if video.stem in runs)
+    answers = prompt.shares(pipeline, pipeline, 3, fault, video.stem)
+    return f"{answers['changed'] / DRAWS:.0%}" if answers else ""
+
+
+def _limits() -> Iterator[str]:
     yield "## Limits"
     yield ""
     yield (
