@@ -108,12 +108,14 @@ def _ways(args: argparse.Namespace, prompts: "Sequence[Prompt]", sketched: "Sequ
     from oasis.references import arrays, runs
     from oasis.score.metrics.perceptual import distances_between_files
 
-    paths, lengths = dict[str, Path](), dict[Path, int]()
+    paths: dict[str, Path] = {}
+    lengths: dict[Path, int] = {}
     for prompt, checked in zip(prompts, sketched, strict=True):
         for path, run in zip((*prompt.references, prompt.new), (*checked.references, checked.new), strict=True):
             if run.latent or path.name.endswith(runs.SKETCH) or path.suffix.lower() in arrays.SUFFIXES:
                 raise ValueError(f"--metrics {args.metrics}: {path} is no video; allowed: videos and pictures alone")
-            paths[run.sha256], lengths[path] = path, run.shape[0]
+            paths[run.sha256] = path
+            lengths[path] = run.shape[0]
     ways = dict(WAYS)
     for name, distance in distances_between_files(args.metrics, lengths, choose_device(args.device)).items():
 

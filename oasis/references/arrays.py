@@ -83,7 +83,9 @@ def content_of_object(video: Any) -> Content:
 def _to_numpy(video: Any) -> ndarray:
     if hasattr(video, "detach"):  # a tensor of torch, perhaps on a GPU, perhaps in bfloat16, which NumPy lacks
         video = video.detach().cpu()
-        video = (video.float() if video.is_floating_point() else video).numpy()
+        if video.is_floating_point():
+            video = video.float()
+        video = video.numpy()
     array = np.asarray(video)
     if array.dtype == object:
         raise ValueError(
@@ -138,7 +140,8 @@ def _content_of_floats(frames: Shaped[ndarray, "t h w c"]) -> Content:
         return Content(frames.astype(np.float32) * LATENT_SCALE, True, {})
     black, white = 0, 255
     if high < 2:
-        black, white = (-1 if low < -0.25 else 0), 1  # networks overshoot a little, so a few below 0 say nothing
+        black = -1 if low < -0.25 else 0  # networks overshoot a little, so a few below 0 say nothing
+        white = 1
     scale = 255 / (white - black)
     levels = np.clip((frames.astype(np.float32) - black) * scale, 0, 255)
     return Content(levels, False, {RANGE: f"{black} to {white}"}, scale * max(black - low, high - white, 0))

@@ -14,7 +14,10 @@ CELL = 4
 """Side of the squares of small pictures, in their pixels, of which the one that differs most counts as `place`."""
 _BESIDE = 4
 """Columns on either side whose median a seam stands out from."""
-COLOUR, CONTRAST, SHARPNESS, STEP = 0.13, 0.075, 0.0055, 0.0075
+COLOUR = 0.13
+CONTRAST = 0.075
+SHARPNESS = 0.0055
+STEP = 0.0075
 """By how much runs of one prompt usually differ in what `Sketch.looks` holds: measured on Wan2.1, see reports/noise."""
 
 
@@ -48,7 +51,7 @@ OPACITY_WAYS = {name: WAYS[name] for name in ("pixels", "place")}
 
 def usual_differences(channels: int) -> Float[ndarray, "looks"]:
     """Return by how much the numbers of `Sketch.looks` usually differ."""
-    return np.array([*[COLOUR] * channels, CONTRAST, *[SHARPNESS] * 3 * SCALES, STEP])
+    return np.repeat([COLOUR, CONTRAST, SHARPNESS, STEP], [channels, 1, 3 * SCALES, 1])
 
 
 def log_distances(one: Sketch, other: Sketch, ways: Mapping[str, Way] = WAYS) -> Float[ndarray, "ways"]:

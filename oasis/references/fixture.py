@@ -76,7 +76,8 @@ class References:
         parts = PurePosixPath(prompt).parts
         if not parts or ".." in parts or prompt.startswith("/"):
             raise ValueError(f"the prompt is called {prompt!r}; allowed: a name, or several with '/' between them")
-        new, paths = runs.sketch_video(video), runs.runs_in(self.folder / prompt)
+        new = runs.sketch_video(video)
+        paths = runs.runs_in(self.folder / prompt)
         checked = gate.Sketched(
             name=prompt,
             references=[runs.sketch_run(path) for path in paths],
@@ -103,7 +104,8 @@ class References:
         """Add a run to the references, and return a line that says so."""
         from oasis.references import gate, runs
 
-        new, place = checked.new, self.folder / checked.name
+        new = checked.new
+        place = self.folder / checked.name
         for name, reference in zip(checked.names, checked.references, strict=True):
             if reference.fingerprint == new.fingerprint:
                 return f"{place / name} is identical to the new run, which passes and adds nothing: not recorded"

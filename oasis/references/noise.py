@@ -96,7 +96,8 @@ def _weight_and_deviation(count: int, usual: Usual) -> tuple[Float[ndarray, "way
 
     The weight is the one that leaves least.
     """
-    prompt, odd = usual.spread**2, (ODD * usual.oddness) ** 2
+    prompt = usual.spread**2
+    odd = (ODD * usual.oddness) ** 2
     pairs = count * (count - 1) / 2
     chance = (CHANCE * usual.oddness) ** 2
     if count == 1:

@@ -68,7 +68,8 @@ def _write_clip(clip: Any, folder: Path) -> None:
 
 
 def _frames(clip: Any) -> Iterator[UInt8[ndarray, "h w 3"]]:
-    for part in clip if isinstance(clip, list | tuple) else [clip]:
+    parts = clip if isinstance(clip, list | tuple) else [clip]
+    for part in parts:
         pixels = _channels_last(_to_numpy(part))
         _check_range(pixels)
         for frame in pixels:
@@ -80,7 +81,9 @@ def _to_numpy(clip: Any) -> ndarray:
         return np.asarray(clip if clip.mode.startswith("I;16") else clip.convert("RGB"))
     if hasattr(clip, "detach"):  # a tensor, perhaps on a GPU, perhaps in bfloat16, which NumPy lacks
         clip = clip.detach().cpu()
-        return (clip.float() if clip.is_floating_point() else clip).numpy()
+        if clip.is_floating_point():
+            clip = clip.float()
+        return clip.numpy()
     if not hasattr(clip, "__array__"):
         raise ValueError(f"a {type(clip).__name__} is no clip; allowed: a path, an array, a tensor, a list of pictures")
     return np.asarray(clip)

@@ -174,7 +174,8 @@ def basic_interval(
     here: if all resamples lie below the estimate, its correction is infinite.
     """
     low, middle, high = _quantiles(resampled)
-    stretch, centre = _few_clips_factor(clips), 2 * estimate - middle
+    stretch = _few_clips_factor(clips)
+    centre = 2 * estimate - middle
     bounds = centre - stretch * (high - middle), centre + stretch * (middle - low)
     lower, upper = (np.clip(bound, least, most) for bound in bounds)
     return Interval(np.minimum(lower, estimate), np.maximum(upper, estimate))
@@ -234,7 +235,8 @@ def signed_rank_test(differences: Float[np.ndarray, "pairs clips"]) -> tuple[Val
     differs.
     """
     size = np.abs(differences)
-    ordered, zeros = np.sort(size, axis=1), (size == 0).sum(axis=1, keepdims=True)
+    ordered = np.sort(size, axis=1)
+    zeros = (size == 0).sum(axis=1, keepdims=True)
     distinct = (ordered[:, 0] > 0) & (ordered[:, 1:] > ordered[:, :-1]).all(axis=1)
     p = np.ones(len(differences))
     if distinct.any():

@@ -86,7 +86,9 @@ def _describe_measure(name: str) -> list[str]:
 def weights_state(measure: Measure) -> str:
     """Return "yes" if the weights of a measure are on this machine, else what is wrong."""
     states = {weights.weights_state(name) for name in measure.weights}
-    return "wrong weights" if "wrong" in states else "no weights" if "missing" in states else "yes"
+    if "wrong" in states:
+        return "wrong weights"
+    return "no weights" if "missing" in states else "yes"
 
 
 def _wrap(*paragraphs: str) -> list[str]:

@@ -29,7 +29,7 @@ class BoundaryMeter:
 
     def __init__(self, names: Sequence[str], setting: Setting) -> None:
         self._places = {
-            name: (_seam_places if len(boundary_sizes(name)) == 2 else _frame_pair_places)(name, setting)
+            name: _seam_places(name, setting) if len(boundary_sizes(name)) == 2 else _frame_pair_places(name, setting)
             for name in names
         }
         self._axes = {axis for places in self._places.values() for axis in places}

@@ -86,7 +86,8 @@ class ViewCollector:
     """
 
     def __init__(self, setting: Setting, views: Iterable[View]) -> None:
-        self._setting, self._seen = setting, 0
+        self._setting = setting
+        self._seen = 0
         self._pictures = {view: np.empty((len(view.frames), SIDE, SIDE, 3), dtype=np.uint8) for view in views}
 
     def add(self, output: Frame, reference: Frame | None) -> None:
@@ -159,7 +160,9 @@ class FasterVqaMeter(ViewCollector):
 
 def make(names: Sequence[str], setting: Setting) -> ViewCollector:
     """Return the meter of `dover@...` or of `fastervqa@official`."""
-    return (FasterVqaMeter if names[0].startswith("fastervqa") else DoverMeter)(names, setting)
+    if names[0].startswith("fastervqa"):
+        return FasterVqaMeter(names, setting)
+    return DoverMeter(names, setting)
 
 
 def middle_frames(frames: int) -> list[int]:

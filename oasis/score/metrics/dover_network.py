@@ -96,7 +96,9 @@ class FragmentAttention(ShiftedWindowAttention3d):
         """Attend within windows; tokens that the cyclic shift brought together do not see each other."""
         length, height, width, _ = x.shape
         a, b, c = window = [min(sides) for sides in zip(x.shape, self.window_size, strict=False)]
-        shift = [step * (side > inner) for step, side, inner in zip(self.shift_size, x.shape, window, strict=False)]
+        shift = [
+            step if side > inner else 0 for step, side, inner in zip(self.shift_size, x.shape, window, strict=False)
+        ]
         x = F.pad(x, (0, 0, 0, -width % c, 0, -height % b, 0, -length % a))
         t, h, w, _ = x.shape
 
@@ -156,7 +158,8 @@ class SwinTransformer3D(nn.Module):
         self.patch_embed = PatchEmbed3d([2, 4, 4], embed_dim=dim, norm_layer=nn.LayerNorm)
         self.layers = nn.Sequential()
         for number, depth in enumerate(depths):
-            wide, fragments = dim * 2**number, number < last
+            wide = dim * 2**number
+            fragments = number < last
             shifts = ([side // 2 if block % 2 else 0 for side in window] for block in range(depth))
             blocks = [SwinBlock(wide, heads[number], list(window), shift, fragments=fragments) for shift in shifts]
             stage = nn.Sequential(OrderedDict(blocks=nn.Sequential(*blocks)))

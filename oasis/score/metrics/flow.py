@@ -120,9 +120,9 @@ def farneback_flow(first: UInt8[ndarray, "h w"], second: UInt8[ndarray, "h w"]) 
     ValueError if a side is below 32 pixels.
     """
     check_frame_size("OpenCV's flow", OPENCV_SIDE, *first.shape)
-    pyramid, levels, window, iterations, neighbours, sigma, flags = 0.5, 3, 15, 3, 5, 1.2, 0
-    calculate = opencv.load_opencv().calcOpticalFlowFarneback
-    return calculate(first, second, None, pyramid, levels, window, iterations, neighbours, sigma, flags)
+    return opencv.load_opencv().calcOpticalFlowFarneback(
+        first, second, None, pyr_scale=0.5, levels=3, winsize=15, iterations=3, poly_n=5, poly_sigma=1.2, flags=0
+    )
 
 
 def check_frame_size(what: str, least: int, height: int, width: int) -> None:

@@ -128,7 +128,9 @@ class Framewise:
     """The mean over frames of one score per measure; a text instead of a score says why a frame does not count."""
 
     def __init__(self, scores: Mapping[str, Callable[..., float | str]], setting: Setting, first: int = 0) -> None:
-        self._scores, self._clip, self._seen = scores, setting.clip, 0
+        self._scores = scores
+        self._clip = setting.clip
+        self._seen = 0
         self._frames = {name: scored_frames(name, setting)[first:] for name in scores}
         self._values: dict[str, dict[int, float]] = {name: {} for name in scores}
         self._reasons = dict.fromkeys(scores, "it takes other frames than these")

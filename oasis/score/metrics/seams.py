@@ -45,7 +45,8 @@ class SeamMeter:
     """Changes of the output and of its input between neighbouring frames (0), rows (1) and columns (2)."""
 
     def __init__(self, names: Sequence[str], setting: Setting) -> None:
-        self._names, self._seen = names, 0
+        self._names = names
+        self._seen = 0
         self._before: tuple[Int16[ndarray, "h w 3"], ...] | None = None
         self._changes = [np.zeros((2, side - 1)) for side in (setting.frames, setting.height, setting.width)]
 
@@ -68,7 +69,8 @@ class SeamMeter:
         results = {}
         for name in self._names:
             ratios, texts = [1.0], []
-            for axis in (0,) if name == "seams@chunk" else (1, 2):
+            axes = (0,) if name == "seams@chunk" else (1, 2)
+            for axis in axes:
                 seams = find_seams(self._changes[axis], LEAST_TILE if axis else LEAST_CHUNK, GRIDS[axis])
                 if seams:
                     ratios.append(seams.ratio)
@@ -104,7 +106,8 @@ def find_seams(changes: Float[ndarray, "2 n"], least: int, grid: int) -> Seams |
     for phase in range(grid):
         excess[phase::grid] -= np.median(excess[phase::grid])
     scores = np.clip(excess / max(1.4826 * float(np.median(np.abs(excess))), 1e-3), -CLEAR, 3 * CLEAR)
-    best, clearest, second = None, CLEAR, np.sort(scores)[-2]
+    second = np.sort(scores)[-2]
+    best, clearest = None, CLEAR
     is_raised = scores > 1
     for distance in _likely_distances(scores, least):
         whole = (0, -len(scores) % distance)

@@ -30,7 +30,8 @@ class Vmaf:
     """
 
     def __init__(self, names: Sequence[str], setting: Setting) -> None:
-        self._clip, self._frames = setting.clip, 0
+        self._clip = setting.clip
+        self._frames = 0
         self._folder = tempfile.TemporaryDirectory(prefix="oasis-vmaf-")
         # The log's path is relative, because a full one may contain separators of filter options.
         self._log = Path(self._folder.name) / "vmaf.json"
