@@ -72,6 +72,12 @@ class Excerpt:
         return path if path.exists() else None
 
 
+def enlarged(region: Region, scale: int) -> Region:
+    """Return where a part of a film lies in one that is so many times as large."""
+    rows, columns = region
+    return slice(scale * rows.start, scale * rows.stop), slice(scale * columns.start, scale * columns.stop)
+
+
 def is_comparison_folder(folder: Path) -> bool:
     """Return whether a folder is one of a comparison, whose contents may be replaced."""
     return (folder / RECORD).is_file()

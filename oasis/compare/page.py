@@ -3,12 +3,13 @@
 import shlex
 from collections.abc import Sequence
 from pathlib import Path
+from typing import Any
 
 import numpy as np
 from PIL import Image
 
-from oasis import files, video
-from oasis.compare.excerpt import PICTURES, SCALE, Excerpt, busiest_region
+from oasis import files, runs, video
+from oasis.compare.excerpt import PICTURES, SCALE, Excerpt, Region, busiest_region, enlarged
 from oasis.compare.upscalers import DRIFT, FLICKER, SHIFT, UpscaledExcerpt
 from oasis.data.weights import WEIGHTS
 from oasis.report.board import tables
@@ -17,6 +18,7 @@ from oasis.report.html import TEMPLATES, link_address, render_template
 from oasis.runs.wording import format_duration
 from oasis.score import measures
 from oasis.upscale.job import format_time
+from oasis.video.source import Pixels
 
 DETAIL = (48, 64)
 """Rows and columns of the film that all show beside each other."""
@@ -43,6 +45,12 @@ def write_page(excerpt: Excerpt, outputs: Sequence[UpscaledExcerpt], answer: str
     if excerpt.truth:
         images_by_name[TRUTH] = _frame_images(folder, excerpt.truth, SCALE, numbers, detail)
     times = [format_time(float((excerpt.first + number) / film.fps)) for number in numbers]
+    moments = []
+    for place, (number, time) in enumerate(zip(numbers, times, strict=True)):
+        shots = [(name, name, {"frame": images[place], "slice": ""}) for name, images in images_by_name.items()]
+        moments.append(
+            {"dataset": film.path.name, "title": "", "name": f"frame {number + 1}, at {time}", "shots": shots}
+        )
     height, width = pictures[0].shape[:2]
     page = render_template(
         "comparison.html.j2",
@@ -50,17 +58,7 @@ def write_page(excerpt: Excerpt, outputs: Sequence[UpscaledExcerpt], answer: str
         answer=answer,
         shown=f"{len(pictures)} frames from {times[0]} on, cropped to the {width}x{height} pixels with most detail and "
         "motion.",
-        clips=[
-            {
-                "dataset": film.path.name,
-                "title": "",
-                "name": f"frame {number + 1}, at {time}",
-                "shots": [
-                    (name, name, {"frame": images[place], "slice": ""}) for name, images in images_by_name.items()
-                ],
-            }
-            for place, (number, time) in enumerate(zip(numbers, times, strict=True))
-        ],
+        clips=moments,
         best={film.path.name: best},
         details=[(name, images[-1]) for name, images in images_by_name.items()],
         table=_score_table(outputs, film.frames),
@@ -88,20 +86,30 @@ def _write_scripts_and_styles(site: Path) -> None:
     files.write_text(site / "style.css", "".join(styles))
 
 
-def _frame_images(
-    folder: Path, clip: Path, scale: int, numbers: Sequence[int], detail: tuple[slice, slice]
-) -> list[str]:
+def _frame_images(folder: Path, clip: Path, scale: int, numbers: Sequence[int], detail: Region) -> list[str]:
     """Write frames of a clip and a detail of the middle one, unless they are there; return their addresses."""
-    images_folder = folder / PICTURES / clip.parent.name
-    images_folder.mkdir(parents=True, exist_ok=True)
-    paths = [images_folder / f"{name}.png" for name in (*numbers, "detail")]
-    if not all(path.exists() and path.stat().st_mtime_ns > clip.stat().st_mtime_ns for path in paths):
+    store = runs.Store(folder / PICTURES / clip.parent.name)
+    paths = [store.folder / f"{name}.png" for name in (*numbers, "detail")]
+    rows, columns = enlarged(detail, scale)
+    corners = [rows.start, rows.stop, columns.start, columns.stop]
+    made_of = runs.hash_of_values(clip=files.sha256(clip), frames=list(numbers), detail=corners)
+
+    def record() -> dict[str, Any]:
+        return {"made_of": made_of, "sha256": {path.name: files.sha256(path) for path in paths if path.exists()}}
+
+    if store.get("pictures") != record():
         frames = [frame for number, frame in enumerate(video.frame_arrays(clip)) if number in numbers]
-        rows, columns = (slice(scale * side.start, scale * side.stop) for side in detail)
-        for path, frame in zip(paths, [*frames, frames[len(frames) // 2][rows, columns]], strict=True):
-            with files.replacing_file(path) as temporary:
-                Image.fromarray(np.ascontiguousarray(frame)).save(temporary)
+        middle = frames[len(frames) // 2]
+        for path, picture in zip(paths, [*frames, middle[rows, columns]], strict=True):
+            _write_picture(path, picture)
+        store.put("pictures", record())
     return [link_address(*path.relative_to(folder).parts) for path in paths]
+
+
+def _write_picture(path: Path, picture: Pixels) -> None:
+    path.parent.mkdir(parents=True, exist_ok=True)
+    with files.replacing_file(path) as temporary:
+        Image.fromarray(np.ascontiguousarray(picture)).save(temporary)
 
 
 def _score_table(outputs: Sequence[UpscaledExcerpt], frames: int) -> BoardTable:

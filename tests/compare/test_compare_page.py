@@ -56,6 +56,14 @@ def test_a_page_shows_the_film_and_is_made_once(film: Path, tmp_path: Path, caps
     assert cli.main(arguments) == 0
     assert made == {path: path.stat().st_mtime_ns for path in made}
     assert "about" not in capsys.readouterr().err  # how long it will take
+    damaged, removed, *_ = sorted(path for path in made if path.suffix == ".png")
+    pictures = {path: path.read_bytes() for path in (damaged, removed)}
+    damaged.write_bytes(b"")  # as a power failure leaves it, and newer than its clip
+    assert cli.main(arguments) == 0
+    assert damaged.read_bytes() == pictures[damaged]
+    removed.unlink()
+    assert cli.main(arguments) == 0
+    assert removed.read_bytes() == pictures[removed]
 
 
 def test_what_does_not_fit_is_refused(film: Path) -> None:
