@@ -54,7 +54,8 @@ class Excerpt:
         film = self.film
         rows, columns = self.within or (slice(0, film.height), slice(0, film.width))
         allowed = [picture[rows, columns] for picture in pictures or read_frames(film, self.first)]
-        down, across = busiest_region(allowed, *(SIDES if film.height <= film.width else SIDES[::-1]))
+        height, width = SIDES if film.height <= film.width else SIDES[::-1]
+        down, across = busiest_region(allowed, height, width)
         return (
             slice(rows.start + down.start, rows.start + down.stop),
             slice(columns.start + across.start, columns.start + across.stop),
@@ -119,42 +120,75 @@ def cut_excerpt(
     If the same excerpt is there already, it is kept, else all that was made of the one before is removed, and `log`
     is told.
     """
-    paths = [each.path for each in (film, truth) if each]
-    settings: dict[str, Any] = {
-        "format": _FORMAT,
-        "first": first,
-        "files": [[str(path.resolve()), path.stat().st_mtime_ns] for path in paths],
-    }
-    if within is not None:
-        settings["within"] = [[side.start, side.stop] for side in within]
-    record = json.loads((folder / RECORD).read_text(encoding="utf-8")) if is_comparison_folder(folder) else {}
-    if record.get("asked") == settings and record.get("sha256") in (None, _hash_clips(folder)):
-        return Excerpt(film=film, folder=folder, first=record["first"], within=within)
+    excerpt = Excerpt(film=film, folder=folder, first=liveliest(previews) if first is None else first, within=within)
+    clips = _cut_clips(excerpt, truth)
+    asked = _describe_request(film, truth, first, within)
+    if _is_there(excerpt, asked, clips):
+        return excerpt
     if before := compared_film(folder):
         log(f"{folder}: held other frames, of {before}; that comparison is replaced, and --out would keep both")
     files.write_text(folder / RECORD, "{}\n")  # marks the folder as ours before anything else is in it
     for name in RESULTS:
         shutil.rmtree(folder / name, ignore_errors=True)
-    first = liveliest(previews) if first is None else first
-    excerpt = Excerpt(film=film, folder=folder, first=first, within=within)
-    pictures = read_frames(film, first)
-    rows, columns = excerpt.region(pictures)
-    _write_clip(folder / "input", film, [picture[rows, columns] for picture in pictures])
-    if truth is not None:
-        rows, columns = (slice(SCALE * side.start, SCALE * side.stop) for side in (rows, columns))
-        _write_clip(folder / "truth", film, [picture[rows, columns] for picture in read_frames(truth, first)])
-    record = {"asked": settings, "first": first, "sha256": _hash_clips(folder)}
+    for name, pictures in clips.items():
+        write_pictures(folder / name / CLIP, pictures, film)
+    record = {"asked": asked, "first": excerpt.first, "sha256": _hash_clips(folder)}
     files.write_text(folder / RECORD, json.dumps(record, indent=1) + "\n")
     return excerpt
+
+
+def _cut_clips(excerpt: Excerpt, truth: Source | None) -> dict[str, list[Pixels]]:
+    """Return the frames of an excerpt, and of its truth if there is one, by the folders that they belong in."""
+    pictures = read_frames(excerpt.film, excerpt.first)
+    region = excerpt.region(pictures)
+    clips = {"input": [picture[region] for picture in pictures]}
+    if truth is not None:
+        clips["truth"] = [picture[enlarged(region, SCALE)] for picture in read_frames(truth, excerpt.first)]
+    return clips
+
+
+def _describe_request(film: Source, truth: Source | None, first: int | None, within: Region | None) -> dict[str, Any]:
+    paths = [each.path for each in (film, truth) if each]
+    asked: dict[str, Any] = {
+        "format": _FORMAT,
+        "first": first,
+        "files": [[str(path.resolve()), path.stat().st_mtime_ns] for path in paths],
+    }
+    if within is not None:
+        asked["within"] = [[side.start, side.stop] for side in within]
+    return asked
+
+
+def _is_there(excerpt: Excerpt, asked: Mapping[str, Any], clips: Mapping[str, Sequence[Pixels]]) -> bool:
+    """Return whether an excerpt's folder holds these clips, cut for the same request.
+
+    Pixels are compared, too: the time of a folder stays when one of its pictures is written anew.
+    """
+    folder = excerpt.folder
+    record = json.loads((folder / RECORD).read_text(encoding="utf-8")) if is_comparison_folder(folder) else {}
+    return (
+        record.get("asked") == asked
+        and record.get("sha256") in (None, _hash_clips(folder))
+        and all(holds_pictures(folder / name / CLIP, pictures) for name, pictures in clips.items())
+    )
 
 
 def _hash_clips(folder: Path) -> dict[str, str]:
     return {path.parent.name: files.sha256(path) for path in sorted(folder.glob(f"*/{CLIP}"))}
 
 
-def _write_clip(folder: Path, film: Source, pictures: list[Pixels]) -> None:
-    folder.mkdir(parents=True)
-    video.write_clip(folder / CLIP, (video.frames_to_tensor(picture.copy()) for picture in pictures), film.fps)
+def write_pictures(path: Path, pictures: Sequence[Pixels], film: Source) -> None:
+    """Write pictures as a clip with the frame rate of a film; its folder is made."""
+    path.parent.mkdir(parents=True, exist_ok=True)
+    video.write_clip(path, (video.frames_to_tensor(picture.copy()) for picture in pictures), film.fps)
+
+
+def holds_pictures(path: Path, pictures: Sequence[Pixels]) -> bool:
+    """Return whether a clip is there, and is made of these pictures."""
+    try:
+        return np.array_equal(list(video.frame_arrays(path)), pictures)
+    except (OSError, ValueError):
+        return False
 
 
 def read_previews(film: Source) -> dict[int, list[Pixels]]:

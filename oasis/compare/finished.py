@@ -7,10 +7,8 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-import numpy as np
-
 from oasis import video
-from oasis.compare.excerpt import SCALE, Excerpt, Region, liveliest
+from oasis.compare.excerpt import SCALE, Excerpt, Region, holds_pictures, liveliest, write_pictures
 from oasis.compare.placing import LARGEST_LAG, Placement, find_placement
 from oasis.compare.upscalers import UpscaledExcerpt, output_path
 from oasis.video.film import FRAMES, describe_film, read_frames
@@ -97,9 +95,8 @@ def cut_output(output: FinishedOutput, placement: Placement, excerpt: Excerpt) -
     region = excerpt.region()
     pictures = [placement.cut(frame, region, SCALE) for frame in frames]
     path = output_path(f"with-{output.name}", excerpt)
-    if not _holds(path, pictures):
-        path.parent.mkdir(parents=True, exist_ok=True)
-        video.write_clip(path, (video.frames_to_tensor(picture.copy()) for picture in pictures), excerpt.film.fps)
+    if not holds_pictures(path, pictures):
+        write_pictures(path, pictures, excerpt.film)
     return UpscaledExcerpt(
         name=output.name,
         clip=path,
@@ -107,13 +104,6 @@ def cut_output(output: FinishedOutput, placement: Placement, excerpt: Excerpt) -
         seconds=None if output.seconds is None else output.seconds / output.clip.frames,
         origin=f"{output.clip.path.name}, {describe_placement(placement, excerpt.film)}",
     )
-
-
-def _holds(path: Path, pictures: Sequence[Pixels]) -> bool:
-    try:
-        return np.array_equal(list(video.frame_arrays(path)), pictures)
-    except (OSError, ValueError):
-        return False
 
 
 def describe_placement(placement: Placement, film: Source) -> str:

@@ -102,6 +102,20 @@ def test_the_comparison_of_another_film_is_never_replaced_without_a_word(
     assert len(said) == 1 and f"held other frames, of {film}; that comparison is replaced" in said[0]
 
 
+def test_an_excerpt_is_cut_anew_when_a_picture_of_its_film_has_changed(tmp_path: Path) -> None:
+    film, folder = tmp_path / "film", tmp_path / "out"
+    video.write_clip(film, moving(2, 16, 16), 25)
+    folder.mkdir()
+    said: list[str] = []
+    for _ in range(2):
+        excerpt.cut_excerpt(describe_film(film), folder, {}, 0, log=said.append)
+    assert not said
+    first, second = sorted(film.iterdir())
+    second.write_bytes(first.read_bytes())  # the time of the folder stays
+    cut = excerpt.cut_excerpt(describe_film(film), folder, {}, 0, log=said.append)
+    assert len(said) == 1 and np.array_equal(*video.frame_arrays(cut.clip))
+
+
 def test_the_best_network_for_film_is_not_left_out_as_slow() -> None:
     times = {"bicubic": 1.0, "tiny-routed": 170.0, "imdn": 0.0}
     assert compare._slowest_models(times) == {}
