@@ -260,9 +260,9 @@ class PreparedClip:
 def degrade_clip(job: PrepareJob) -> PreparedClip:
     """Write the degraded clip and then its record, each whole or not at all, unless both exist already.
 
-    The record holds the recipe with all values of all frames, the seeds, versions, and hashes (`clips.hash_pixels`) of
-    the cropped source and of the decoded output. Draws and noise depend only on the clip's name (`clips.clip_name`) and
-    on `seed`.
+    The record holds the recipe with all values of all frames, the seeds, the frame rate of a file, versions, and
+    hashes (`clips.hash_pixels`) of the cropped source and of the decoded output. Draws and noise depend only on the
+    clip's name (`clips.clip_name`) and on `seed`.
 
     FileNotFoundError or ValueError if the clip cannot be read, is smaller than 4 pixels, does not fit the recipe or
     would be overwritten.
@@ -279,20 +279,31 @@ def degrade_clip(job: PrepareJob) -> PreparedClip:
         "source_sha256": clean.content.sha256,
         "recipe": recipe,
     }
-    earlier = DEGRADED_OUTPUTS.read_record(job.out)
-    if earlier is not None and record.items() <= earlier.items() and _has_pixels(job.out, earlier["lq_sha256"]):
+    fps = video.clip_info(job.source).fps
+    if job.out.suffix:  # a folder of PNG has none
+        record["fps"] = str(fps)
+    if earlier := _finished_record(job.out, record):
         return PreparedClip(job=job, record=dict(earlier), new=False)
     record |= {
         "lq_sha256": None,
         "versions": library_versions(),
         "source_path": relative_source_path(job.out, job.source),
     }
-    video.write_clip(job.out, map(video.frames_to_tensor, lq), video.clip_info(job.source).fps)
+    video.write_clip(job.out, map(video.frames_to_tensor, lq), fps)
     # Before hashing, which takes long: only what has a record may be replaced by the run that follows a stopped one.
     files.write_text(job.record, json.dumps(record, allow_nan=False) + "\n")
     record["lq_sha256"] = hash_pixels(video.frame_tensors(job.out)).sha256
     files.write_text(job.record, json.dumps(record, allow_nan=False) + "\n")
     return PreparedClip(job=job, record=record, new=True)
+
+
+def _finished_record(out: Path, settings: Mapping[str, Any]) -> Mapping[str, Any] | None:
+    """Return the record of a degraded clip if that is still what these settings made, else None."""
+    record = DEGRADED_OUTPUTS.read_record(out)
+    if record is None:
+        return None
+    recorded = {"fps": settings.get("fps"), **record}  # earlier versions noted none
+    return record if settings.items() <= recorded.items() and _has_pixels(out, record["lq_sha256"]) else None
 
 
 def first_frame_after_each_stage(prepared: PreparedClip) -> list[tuple[Stage, UInt8[ndarray, "h w 3"]]]:

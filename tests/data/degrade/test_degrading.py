@@ -95,6 +95,19 @@ def test_several_clips_in_worker_processes_are_those_of_one_and_are_not_made_aga
     assert not set(stored(tmp_path / "one").values()) & set(again.values())
 
 
+def test_a_copy_follows_the_frame_rate_of_its_clip(tmp_path, capsys):
+    clip, out, record = write(tmp_path / "a.mkv"), tmp_path / "lq.mkv", tmp_path / "lq.mkv.json"
+    assert run(clip, out) == 0
+    video.write_clip(clip, video.read_clip(clip).frames, 30)
+    assert run(clip, out) == 0
+    assert video.clip_info(out).fps == 30 and "was there already" not in capsys.readouterr().out
+    earlier = json.loads(record.read_text())
+    del earlier["fps"]
+    record.write_text(json.dumps(earlier))
+    assert run(clip, out) == 0
+    assert "was there already" in capsys.readouterr().out
+
+
 def colours(image):
     return set((image.reshape(-1, 3) @ np.array([1 << 16, 1 << 8, 1])).tolist())
 
