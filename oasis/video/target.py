@@ -18,7 +18,7 @@ from numpy import ndarray
 from torch import Tensor
 
 from oasis import files
-from oasis.video import containers, ffmpeg, spherical
+from oasis.video import ffmpeg, spherical
 from oasis.video.colour import MATRICES, UNSPECIFIED_MATRICES
 from oasis.video.source import PROFILE, STEREO, Pixels, Source, Tags
 from oasis.video.stills import encode_png_chunk
@@ -95,26 +95,13 @@ def choose_target(
     ValueError, in one sentence, if this cannot be written; `oasis.data.outputs` has checked the place.
     """
     path = Path(path)
-    suffix = path.suffix.lower()
-    if suffix == ".png" and source.frames == 1:
-        suffix = ""
-    if suffix not in _CODECS:
-        allowed = ".mp4, .mkv, .mov, or a folder, whose name has no suffix; for one picture .png, too"
-        raise ValueError(f"{path}: cannot write {suffix!r}; allowed: {allowed}")
+    suffix = _choose_container(path, source)
     if codec is None:
         codec = next(name for name in _CODECS[suffix] if not lossless or name in _LOSSLESS)
-    length, longest = len(os.fsencode(path.name)), os.pathconf(path.parent, "PC_NAME_MAX") - _RESERVED_NAME_LENGTH
-    reasons = {
-        f"the name has {length} bytes; allowed: {longest}": length > longest,
-        f"codec {codec!r} is not written here; allowed: {', '.join(_CODECS[suffix])}": codec not in _CODECS[suffix],
-        f"{codec} is never lossless; .mkv with ffv1 and a folder of PNG are": lossless and codec not in _LOSSLESS,
-    }
+    _check_name_and_codec(path, suffix, codec, lossless)
     lossless = lossless or codec not in _LOSSY
-    if crf is not None:
-        unused = f"crf {crf} has no meaning for {codec}{' without loss' if lossless else ''}; leave it out"
-        reasons |= {unused: lossless or codec == "prores", f"crf is {crf}; allowed: 0 to 51": not 0 <= crf <= 51}
-    containers.refuse_first(path, reasons)
-    encoder, formats = (_LOSSLESS if lossless else _LOSSY)[codec]
+    crf = _choose_crf(path, codec, lossless, crf)
+    encoder, formats = _LOSSLESS[codec] if lossless else _LOSSY[codec]
     bits = min((depth for depth in formats if depth >= source.bits), default=max(formats))
     if lossless and bits < source.bits:
         reason = f"{source.bits} bits per sample do not fit {codec} without loss, which holds {bits}"
@@ -123,23 +110,15 @@ def choose_target(
     pixels = _pixel_format_for_size(formats[bits], height, width)
     carried, notes = choose_other_streams(source, suffix, streams)
     if suffix and source.times:
-        container_timestamps(path, suffix, source, source.times)
+        container_timestamps(path, suffix, source, source.times)  # refuses times that the container cannot hold
     if bits < source.bits:
         notes = (*notes, f"{source.bits} bits per sample: rounded to {bits}, the most that {codec} holds")
-    lost: dict[str, object] = {
-        PROFILE: source.profile and suffix,
-        "the light levels of HDR10": (source.display or source.light) and not suffix,
-        "the projection of a spherical video": source.projection
-        and (not suffix or (suffix == ".mov" and not spherical.covers_whole_sphere(source.projection))),
-        STEREO: source.stereo not in viewing_elements(source, suffix),
-        **dict.fromkeys(source.lost, True),
-    }
     result = Target(
         suffix=suffix,
         codec=encoder,
         pixels=pixels,
         bits=bits,
-        crf=_CRF if crf is None and encoder in ("libx264", "libx265") and not lossless else crf,
+        crf=crf,
         lossless=lossless,
         tags=_choose_colour_tags(source, pixels, codec),
         height=height,
@@ -149,7 +128,7 @@ def choose_target(
         display=source.display,
         light=source.light,
         carried=carried,
-        notes=(*notes, *(f"{name}: lost, because it cannot be written" for name, gone in lost.items() if gone)),
+        notes=(*notes, *_notes_on_lost_side_data(source, suffix)),
     )
     if suffix and not _encoder_accepts_size(path, result):
         size = f"{width}x{height} pixels of {pixels}"
@@ -157,6 +136,54 @@ def choose_target(
             f"{path}: {encoder} does not take {size}; allowed: {_describe_alternatives(path, result, scale)}"
         )
     return result
+
+
+def _choose_container(path: Path, source: Source) -> str:
+    """Return the suffix of a path's container, "" for PNG; ValueError if it is not written here."""
+    suffix = path.suffix.lower()
+    if suffix == ".png" and source.frames == 1:
+        return ""
+    if suffix not in _CODECS:
+        allowed = ".mp4, .mkv, .mov, or a folder, whose name has no suffix; for one picture .png, too"
+        raise ValueError(f"{path}: cannot write {suffix!r}; allowed: {allowed}")
+    return suffix
+
+
+def _check_name_and_codec(path: Path, suffix: str, codec: str, lossless: bool) -> None:
+    length = len(os.fsencode(path.name))
+    longest = os.pathconf(path.parent, "PC_NAME_MAX") - _RESERVED_NAME_LENGTH
+    if length > longest:
+        raise ValueError(f"{path}: the name has {length} bytes; allowed: {longest}")
+    if codec not in _CODECS[suffix]:
+        raise ValueError(f"{path}: codec {codec!r} is not written here; allowed: {', '.join(_CODECS[suffix])}")
+    if lossless and codec not in _LOSSLESS:
+        raise ValueError(f"{path}: {codec} is never lossless; .mkv with ffv1 and a folder of PNG are")
+
+
+def _choose_crf(path: Path, codec: str, lossless: bool, asked: int | None) -> int | None:
+    """Return the rate factor, None where there is none; ValueError if the one that is asked for does not fit."""
+    has_factor = not lossless and codec != "prores"
+    if asked is None:
+        return _CRF if has_factor else None
+    if not has_factor:
+        encoding = f"{codec} without loss" if lossless else codec
+        raise ValueError(f"{path}: crf {asked} has no meaning for {encoding}; leave it out")
+    if not 0 <= asked <= 51:
+        raise ValueError(f"{path}: crf is {asked}; allowed: 0 to 51")
+    return asked
+
+
+def _notes_on_lost_side_data(source: Source, suffix: str) -> list[str]:
+    """Return a sentence on everything that says how a source is shown, and has no place in a container."""
+    holds_projection = suffix and (suffix != ".mov" or spherical.covers_whole_sphere(source.projection))
+    is_lost: dict[str, object] = {
+        PROFILE: source.profile and suffix,
+        "the light levels of HDR10": (source.display or source.light) and not suffix,
+        "the projection of a spherical video": source.projection and not holds_projection,
+        STEREO: source.stereo not in viewing_elements(source, suffix),
+    }
+    is_lost |= dict.fromkeys(source.lost, True)
+    return [f"{name}: lost, because it cannot be written" for name in is_lost if is_lost[name]]
 
 
 def viewing_elements(source: Source, suffix: str) -> bytes:
@@ -185,7 +212,8 @@ def write_clip(
     first = next(frames, None)
     if first is None:
         raise ValueError(f"{path}: a clip without frames cannot be written")
-    (height, width), (codec, formats) = first.shape[-2:], codecs[path.suffix]
+    height, width = first.shape[-2:]
+    codec, formats = codecs[path.suffix]
     lossy = path.suffix == ".mp4"
     target = Target(
         suffix=path.suffix,
@@ -314,6 +342,7 @@ def _ffmpeg_encoder_options(target: Target) -> list[str]:
         f"setparams={tags}:chroma_location=unspecified",
         f"setsar={target.pixel_aspect.numerator}/{target.pixel_aspect.denominator}",
     ]
+    slices = ["-slices", "1"] if target.width == 1 else []  # FFV1's default of 4 fails for a single column
     quality = "lossless=1" if target.lossless else f"crf={target.crf}"
     options = {
         "libx264": ["-crf", str(target.crf)],
@@ -321,8 +350,7 @@ def _ffmpeg_encoder_options(target: Target) -> list[str]:
         # One thread, because with more the output depends on the number of cores.
         "libx265": ["-x265-params", f"{quality}:bframes=0:open-gop=0:frame-threads=1:pools=none:log-level=none"],
         "prores_ks": ["-profile:v", "4444" if "444" in target.pixels else "hq", "-vendor", "apl0"],
-        # Its default of 4 slices fails for a single column.
-        "ffv1": ["-level", "3", "-slicecrc", "1", *(["-slices", "1"] if target.width == 1 else [])],
+        "ffv1": ["-level", "3", "-slicecrc", "1", *slices],
     }
     bits = target.bits if target.lossless else 16
     size = ["-video_size", f"{target.width}x{target.height}", "-r", str(encoder_frame_rate(target))]
@@ -371,20 +399,18 @@ def _pixel_format_for_size(pixels: str, height: int, width: int) -> str:
 
 
 def _choose_colour_tags(source: Source, pixels: str, codec: str) -> Tags:
-    matrix, primaries, transfer, _ = tags = source.tags
+    tags = source.tags
     if codec == "png":
-        if primaries in _SRGB_CODES[0] and transfer in _SRGB_CODES[1]:
-            return Tags()
-        return Tags(
-            0,
-            1 if primaries in UNSPECIFIED_MATRICES else primaries,
-            1 if transfer in UNSPECIFIED_MATRICES else transfer,
-            2,
-        )
+        is_srgb = tags.primaries in _SRGB_CODES[0] and tags.transfer in _SRGB_CODES[1]
+        return Tags() if is_srgb else _with_bt709_where_untagged(tags)._replace(matrix=0, range=2)
     if VideoFormat(pixels).is_rgb:
         return tags._replace(matrix=0, range=2)
-    if matrix in UNSPECIFIED_MATRICES or matrix not in MATRICES:  # grey may have any
-        matrix = 1
-        primaries, transfer = (1 if code in UNSPECIFIED_MATRICES else code for code in (primaries, transfer))
+    if tags.matrix not in MATRICES:  # grey may have any
+        tags = _with_bt709_where_untagged(tags)._replace(matrix=1)
     full = source.colour.full_range and source.colour.matrix is not None and codec != "prores"
-    return Tags(matrix, primaries, transfer, 2 if full else 1)
+    return tags._replace(range=2 if full else 1)
+
+
+def _with_bt709_where_untagged(tags: Tags) -> Tags:
+    primaries, transfer = (1 if code in UNSPECIFIED_MATRICES else code for code in (tags.primaries, tags.transfer))
+    return tags._replace(primaries=primaries, transfer=transfer)
