@@ -2,7 +2,7 @@
 
 import itertools
 from collections import defaultdict
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Literal
@@ -61,30 +61,46 @@ def find_in_every_layout(
         clips_by_name = None
     else:
         raise FileNotFoundError(f"{root}: no such folder")
-    fitting: list[DatasetClips] = []
     # Archives often unpack into a folder or two above the ones that layouts begin with.
     searched = [root] if clips_by_name else folders_that_may_hold_sets(root)
     for _, level in itertools.groupby(searched, key=lambda folder: len(folder.parts)):
-        for folder in level:
-            fitting += [
-                replace(match, place=(folder.relative_to(root) / match.place).as_posix())
-                for match in layouts_of_folder(card, folder, role, clips_by_name)
-                if (match.layout or folder == root) and all(match.clips != other.clips for other in fitting)
-            ]
-        if fitting:
-            break
-    if not fitting:
-        expected = ", ".join((card.clips.names or ())[:6]) + ", ..." * (card.clips.count > 6)
-        where = ", ".join(dict.fromkeys(place for _, places in _places(card, role) for place in places))
-        present = "the folder holds " + clips.summarise_names(
-            clips_by_name.values() if clips_by_name else folders.visible_entries(root)
-        )
-        advice = " (are they called otherwise? rename them, or say by --names which is which)" if clips_by_name else ""
-        raise FileNotFoundError(
-            f"{root}: none of the {card.clips.count} clips of {card.name} ({expected}) is there; looked for folders of "
-            f"frames and videos at {where}; {unusable.describe(root) or present}{advice}"
-        )
-    return fitting
+        matches = (match for folder in level for match in _layouts_below(root, folder, card, role, clips_by_name))
+        if fitting := _first_of_equal(matches):
+            return fitting
+    raise FileNotFoundError(_describe_absence(card, root, role, clips_by_name))
+
+
+def _layouts_below(
+    root: Path, folder: Path, card: DatasetCard, role: Role, clips_by_name: dict[str, Path] | None
+) -> Iterator[DatasetClips]:
+    """Yield the layouts that begin with a folder, with their places from `root` on; the plain one only of `root`."""
+    for match in layouts_of_folder(card, folder, role, clips_by_name):
+        if match.layout or folder == root:
+            yield replace(match, place=(folder.relative_to(root) / match.place).as_posix())
+
+
+def _first_of_equal(matches: Iterable[DatasetClips]) -> list[DatasetClips]:
+    """Return matches without those that have the same clips as one before."""
+    distinct: list[DatasetClips] = []
+    for match in matches:
+        if all(match.clips != other.clips for other in distinct):
+            distinct.append(match)
+    return distinct
+
+
+def _describe_absence(card: DatasetCard, root: Path, role: Role, clips_by_name: dict[str, Path] | None) -> str:
+    """Return in words what was looked for in a folder, where, and what is there instead."""
+    expected = ", ".join((card.clips.names or ())[:6])
+    if card.clips.count > 6:
+        expected += ", ..."
+    where = ", ".join(dict.fromkeys(place for _, places in _places(card, role) for place in places))
+    present = clips.summarise_names(clips_by_name.values() if clips_by_name else folders.visible_entries(root))
+    found = unusable.describe(root) or f"the folder holds {present}"
+    advice = " (are they called otherwise? rename them, or say by --names which is which)" if clips_by_name else ""
+    return (
+        f"{root}: none of the {card.clips.count} clips of {card.name} ({expected}) is there; looked for folders of "
+        f"frames and videos at {where}; {found}{advice}"
+    )
 
 
 def folders_that_may_hold_sets(top: Path) -> Iterator[Path]:
@@ -113,10 +129,9 @@ def layouts_of_folder(
                 _match_names(place, clips_by_name or clips.find_clips_at(root, place), wanted, layout)
                 for place in places
             )
-            match = next(filter(None, matches), None)
-            if match and all(match.clips != other.clips for other in fitting):
+            if match := next(filter(None, matches), None):
                 fitting.append(match)
-    return fitting
+    return _first_of_equal(fitting)
 
 
 def fetched_ground_truth_folder(name: str) -> Path:
@@ -150,26 +165,35 @@ def _candidate_clip_names(card: DatasetCard, layout: Layout | None) -> list[tupl
 def _match_names(
     place: str, clips_by_name: dict[str, Path], names: tuple[str, ...] | None, layout: Layout | None
 ) -> DatasetClips | None:
-    spelling = {normalize("NFC", name): name for name in names or ()}  # macOS writes accents as signs of their own
-    clips_by_name = {spelling.get(normalize("NFC", name), name): path for name, path in clips_by_name.items()}
-    if names and len(names) == len(clips_by_name) == 1:
-        clips_by_name = dict(zip(names, clips_by_name.values(), strict=True))
-    paths_by_name = defaultdict(list)
-    for key, path in clips_by_name.items():  # keys include the suffix if names would be equal without
-        for name in {key, path.stem if key == path.name else key}:
-            paths_by_name[name].append(path)
-    for name in names or ():
-        if len(paths := paths_by_name[name]) > 1:
-            raise ValueError(
-                f"{paths[0].parent}: {' and '.join(path.name for path in paths)} would both be the clip {name!r}"
-            )
-    clips_of_card = {name: clips_by_name[name] for name in names or clips_by_name if name in clips_by_name}
+    """Return the clips at a place, divided by the names of a card, None if none is on it; without names all are."""
+    names = names or ()
+    found = _named_as_on_card(clips_by_name, names)
+    _refuse_clips_of_one_name(found, names)
+    clips_of_card = {name: found[name] for name in names or found if name in found}
     if not clips_of_card:
         return None
-    extra = (
-        {}
-        if layout and layout.with_others
-        else {name: path for name, path in clips_by_name.items() if name not in clips_of_card}
-    )
-    missing = tuple(name for name in names or () if name not in clips_by_name)
+    missing = tuple(name for name in names if name not in found)
+    others = {name: path for name, path in found.items() if name not in clips_of_card}
+    extra = {} if layout and layout.with_others else others
     return DatasetClips(clips=clips_of_card, missing=missing, extra=extra, place=place, layout=layout)
+
+
+def _named_as_on_card(clips_by_name: dict[str, Path], names: Sequence[str]) -> dict[str, Path]:
+    """Return clips in the spelling of a card's names; the only clip gets the only name."""
+    spelling = {normalize("NFC", name): name for name in names}  # macOS writes accents as signs of their own
+    spelled = {spelling.get(normalize("NFC", name), name): path for name, path in clips_by_name.items()}
+    if len(names) == len(spelled) == 1:
+        return dict(zip(names, spelled.values(), strict=True))
+    return spelled
+
+
+def _refuse_clips_of_one_name(clips_by_name: dict[str, Path], names: Sequence[str]) -> None:
+    paths_by_name = defaultdict(list)
+    for key, path in clips_by_name.items():
+        paths_by_name[key].append(path)
+        if key == path.name != path.stem:  # it has kept its suffix, because another clip is called alike
+            paths_by_name[path.stem].append(path)
+    for name in names:
+        if len(paths := paths_by_name[name]) > 1:
+            listed = " and ".join(path.name for path in paths)
+            raise ValueError(f"{paths[0].parent}: {listed} would both be the clip {name!r}")
