@@ -346,14 +346,13 @@ def read_packets(
     cut_off, elements = damage.matroska_elements(path)
     if cut_off:
         _raise_or_report(path, cut_off, say)
-    protected, unread = set(), deque(elements)
+    unread = deque(elements)
+    protected = set()  # whether frames of FFV1 have right checksums, or none: all must be alike
     for number, packet in enumerate(_packets_up_to_damage(path, container, video, say)):
         if packet.has_sidedata("encryption_info"):
             raise ValueError(f"{path}: {_PROTECTED}")
-        while unread and (packet.pos is None or unread[0].start <= packet.pos):  # the last packet has no place
-            if wrong := damage.describe_wrong_checksum(path, unread.popleft()):
-                unread.clear()
-                _raise_or_report(path, wrong, say)
+        if wrong := damage.describe_first_wrong_checksum(path, unread, packet.pos):  # the last packet has no place
+            _raise_or_report(path, wrong, say)
         if packet.size and video.codec_context.name == "ffv1":
             protected.add(damage.ffv1_checksums_match(bytes(packet)))
             packet.is_corrupt = packet.is_corrupt or False in protected or len(protected) > 1

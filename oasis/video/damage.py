@@ -5,6 +5,7 @@ FFmpeg checks neither the checksums of Matroska nor those of frames in FFV1, nor
 
 import re
 import zlib
+from collections import deque
 from fractions import Fraction
 from pathlib import Path
 from typing import BinaryIO, NamedTuple
@@ -28,6 +29,23 @@ class Checked(NamedTuple):
     start: int
     content: int
     stop: int
+
+
+class _Head(NamedTuple):
+    """The head of a Matroska element: where it and the content start; for `length` see `read_matroska_element`."""
+
+    start: int
+    content: int
+    identifier: int
+    length: int | None
+
+    def describe_flaw(self, end: int) -> str:
+        """Return in words why it cannot be a whole element of a file that ends there, "" if it can."""
+        if self.start and self.identifier not in _PARTS:
+            return f"damaged or cut off at byte {self.start}: no element of Matroska is there"
+        if self.length is not None and not 0 <= self.length <= end - self.content:
+            return f"cut off: the element at byte {self.start} goes on after the end, byte {end}"
+        return ""
 
 
 def describe_missing_end(
@@ -82,10 +100,8 @@ def _is_whole_hevc_frame(packet: bytes, parameters: bytes | None) -> bool:
     pictures = []
     for following in (b"", b"\xff" * 64):
         decoder = av.CodecContext.create("hevc", "r")
-        decoder.extradata, decoder.options = (
-            parameters,
-            {"flags": "+output_corrupt"},
-        )  # its reference frames are missing
+        decoder.extradata = parameters
+        decoder.options = {"flags": "+output_corrupt"}  # its reference frames are missing
         try:
             frames = [*decoder.decode(av.Packet(packet + following)), *decoder.decode(None)]
         except av.FFmpegError:
@@ -103,24 +119,34 @@ def matroska_elements(path: Path) -> tuple[str, list[Checked]]:
     checked: list[Checked] = []
     end = stop = path.stat().st_size
     with path.open("rb") as file:
+        if read_matroska_element(file)[0] != _HEADER:
+            return "", []
+        file.seek(0)
         while (start := file.tell()) < min(stop, end):
             identifier, length = read_matroska_element(file)
-            if start == 0 and identifier != _HEADER:
-                return "", []
-            if identifier == _SEGMENT:
-                stop = end if length is None else file.tell() + length
+            head = _Head(start, file.tell(), identifier, length)
+            if identifier == _SEGMENT:  # the other elements lie within it
+                stop = end if length is None else head.content + length
                 continue
-            if start and identifier not in _PARTS:
-                return f"damaged or cut off at byte {start}: no element of Matroska is there", checked
-            if length is None:
-                return "", checked
-            content = file.tell()
-            if length < 0 or content + length > end:
-                return f"cut off: the element at byte {start} goes on after the end, byte {end}", checked
+            flaw = head.describe_flaw(end)
+            if flaw or length is None:
+                return flaw, checked
             if length >= _CRC_SIZE and file.read(_CRC_SIZE).startswith(_CRC):
-                checked.append(Checked(start, content, content + length))
-            file.seek(content + length)
+                checked.append(Checked(start, head.content, head.content + length))
+            file.seek(head.content + length)
     return (f"cut off: {stop} bytes are announced, {end} are there" if end < stop else ""), checked
+
+
+def describe_first_wrong_checksum(path: Path, unread: deque[Checked], place: int | None) -> str:
+    """Take the elements that begin up to a place, None for all, from `unread`, and compare their checksums.
+
+    Return in words the first that is wrong, after which no others are looked at; "" if all are right.
+    """
+    while unread and (place is None or unread[0].start <= place):
+        if wrong := describe_wrong_checksum(path, unread.popleft()):
+            unread.clear()
+            return wrong
+    return ""
 
 
 def describe_wrong_checksum(path: Path, element: Checked) -> str:
