@@ -20,7 +20,7 @@ from av.container import OutputContainer
 from av.video.stream import VideoStream
 
 from oasis import files
-from oasis.video import containers, ffmpeg, mending, spherical, stills, streams
+from oasis.video import containers, decoding, ffmpeg, mending, spherical, stills, streams
 from oasis.video.source import CLOCK_RESTARTED, Source
 from oasis.video.streams import Way
 from oasis.video.target import Target, encoder_frame_rate, ffmpeg_hdr_options, remove_stale_frames, viewing_elements
@@ -239,7 +239,7 @@ def _segment_packets(parts: list[Path], video: VideoStream) -> Iterator[av.Packe
         with containers.open_video(part) as (container, stream):
             if stream.codec_context.extradata != extradata or stream.codec_context.name != video.codec_context.name:
                 raise ValueError(f"{part}: encoded with other settings than {parts[0].name}; make all segments again")
-            yield from (packet for packet in containers.read_packets(part, container, stream) if packet.size)
+            yield from (packet for packet in decoding.read_packets(part, container, stream) if packet.size)
 
 
 def _link_pictures(out: Path, parts: list[Path], count: int, target: Target, source: Source) -> None:

@@ -24,7 +24,7 @@ from av.video.stream import VideoStream
 from jaxtyping import UInt8, UInt16
 from numpy import ndarray
 
-from oasis.video import containers, folders, spherical, stills
+from oasis.video import containers, decoding, folders, spherical, stills
 from oasis.video.colour import UNSPECIFIED_MATRICES, Colour, colour_of_frame, frame_to_rgb, rgb_frame
 
 Film: TypeAlias = tuple[InputContainer, VideoStream]
@@ -367,7 +367,7 @@ def _decode_clip(
     broken: set[int] | None = None,
 ) -> Iterator[VideoFrame]:
     return (
-        containers.decode_frames(path, *film, say, broken)
+        decoding.decode_frames(path, *film, say, broken)
         if film
         else folders.decode_pictures(pictures, say or (lambda text: None))
     )
@@ -414,7 +414,7 @@ def _decode_with_times(
 ) -> Iterator[tuple[VideoFrame, int, int]]:
     """Yield every frame with its time and usual duration in ticks; `say` gets a sentence on all that was repaired.
 
-    `broken` gets the numbers of damaged frames, as in `containers.decode_frames`.
+    `broken` gets the numbers of damaged frames, as in `decoding.decode_frames`.
 
     Frames without stored times, as in folders and raw streams, are numbered from 0. A clock that starts again within a
     recording is continued, and a frame without a time after the previous one gets one.

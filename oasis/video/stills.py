@@ -30,7 +30,7 @@ from PIL.TiffImagePlugin import (
     TiffImageFile,
 )
 
-from oasis.video import containers, heif
+from oasis.video import containers, decoding, heif
 from oasis.video.colour import UNSPECIFIED_MATRICES
 
 _TIFF = (b"II*\0", b"II+\0", b"MM\0*", b"MM\0+")  # byte order, then 42, or 43 for BigTIFF
@@ -82,8 +82,8 @@ def decode_picture(picture: Path, kind: str, say: Callable[[str], Any] = lambda 
         decoder = av.CodecContext.create(kind, "r")
         assert isinstance(decoder, VideoCodecContext)
         decoder.thread_count = 1
-        decoder.options = containers.CHECKS[kind]
-        frames = decoder.decode(av.Packet(containers.hide_png_profile(content)))
+        decoder.options = decoding.CHECKS[kind]
+        frames = decoder.decode(av.Packet(decoding.hide_png_profile(content)))
     except OSError as error:
         raise ValueError(f"{picture}: cannot be read ({error.strerror})") from error
     except (KeyError, IndexError, struct.error) as error:  # from missing boxes

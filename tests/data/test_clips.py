@@ -12,7 +12,7 @@ from PIL import Image
 from oasis import video
 from oasis.data import builtin, clips
 from oasis.data.clips import ClipSelection
-from oasis.video import containers, source
+from oasis.video import decoding, source
 
 
 @pytest.fixture
@@ -72,10 +72,10 @@ def test_of_a_long_film_only_the_first_frames_are_read(tmp_path, monkeypatch, na
     decoded = []
     pixels_of = source.frame_to_rgb
     monkeypatch.setattr(source, "frame_to_rgb", lambda frame, top: decoded.append(frame) or pixels_of(frame, top))
-    read_packets = containers.read_packets
+    read_packets = decoding.read_packets
     packets = []
     monkeypatch.setattr(
-        containers, "read_packets", lambda *film: (packets.append(each) or each for each in read_packets(*film))
+        decoding, "read_packets", lambda *film: (packets.append(each) or each for each in read_packets(*film))
     )
     clip = next(clips.load_clips(tmp_path / name, frames=3))
     assert torch.equal(clip.lq, whole.lq[:3]) and clip.fps == whole.fps == 30

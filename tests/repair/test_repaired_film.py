@@ -20,7 +20,7 @@ from oasis.model.oasis import Oasis
 from oasis.repair import run
 from oasis.repair.find import COLOURLESS, NOISY, REPEATED, RUINED
 from oasis.repair.restore import restore_frames
-from oasis.video import containers, ffmpeg, pixels
+from oasis.video import decoding, ffmpeg, pixels
 
 BAD = [11, 12]
 
@@ -54,9 +54,9 @@ def test_all_but_bad_frames_keep_their_samples(
     film: Path, model: str, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     decoded: list[Path] = []
-    decode = containers.decode_frames
+    decode = decoding.decode_frames
     monkeypatch.setattr(
-        containers, "decode_frames", lambda path, *rest: (decoded.append(path) or each for each in decode(path, *rest))
+        decoding, "decode_frames", lambda path, *rest: (decoded.append(path) or each for each in decode(path, *rest))
     )
     assert main(["repair", str(film), "--model", model, "--frames", "11-12"]) == 0
     monkeypatch.undo()
