@@ -1,10 +1,11 @@
 """Reads and writes clips; the only room that knows codecs, containers, colour matrices, ranges and channel order.
 
-`source` reads: frames come from `containers` (films) or `stills` (pictures, also those of `folders`, which `numbering`
-orders), colours from `colour`; `film` reads a few from any place. `target` writes with the program `ffmpeg`: a whole
-clip, or segments, which `joining` puts together with the `streams` of the source; `mending` holds the `contents` of the
-result against the source's. `cuts` finds scene cuts. `tensors` has clips for networks. Names are loaded when they are
-asked for: reading needs no torch, and watching the heads of a model no PyAV.
+`source` reads. Frames of films come from `decoding`, of files that `containers` opens; pictures from `stills`, also
+those of `folders`, which `numbering` orders. `clock` gives them their times, `upright` their pixels, by `colour`.
+`film` reads a few from any place. `target` writes with the program `ffmpeg`: a whole clip, or segments, which `joining`
+puts together with the `streams` of the source; `mending` holds the `contents` of the result against the source's.
+`cuts` finds scene cuts. `tensors` has clips for networks. Names are loaded when they are asked for: reading needs no
+torch, and watching the heads of a model no PyAV.
 """
 
 from importlib import import_module

@@ -7,7 +7,7 @@ import tempfile
 import threading
 from collections.abc import Iterator, Mapping
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeAlias
 
 import av
 import numpy as np
@@ -21,6 +21,8 @@ from av.video.stream import VideoStream
 from oasis.video import ffmpeg
 from oasis.video.filters import apply_ffmpeg_filters as apply_ffmpeg_filters  # it was defined here
 
+Film: TypeAlias = tuple[InputContainer, VideoStream]
+"""An opened file, and its video."""
 UPRIGHT = (1, 0, 0, 1)
 CHROMA_PLACES = ("left", "center", "topleft", "top", "bottomleft", "bottom")
 """FFmpeg's names of the places where colours may lie among the pixels that share them."""

@@ -21,7 +21,8 @@ from av.video.stream import VideoStream
 
 from oasis import files
 from oasis.video import containers, decoding, ffmpeg, mending, spherical, stills, streams
-from oasis.video.source import CLOCK_RESTARTED, Source
+from oasis.video.clock import CLOCK_RESTARTED
+from oasis.video.source import Source
 from oasis.video.streams import Way
 from oasis.video.target import Target, encoder_frame_rate, ffmpeg_hdr_options, remove_stale_frames, viewing_elements
 

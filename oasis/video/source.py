@@ -8,48 +8,28 @@ to 16 bits. Both turn films upright.
 import contextlib
 import itertools
 from collections import deque
-from collections.abc import Callable, Container, Iterable, Iterator
+from collections.abc import Callable, Container, Iterator
 from dataclasses import dataclass, field, replace
 from fractions import Fraction
 from pathlib import Path
-from statistics import median
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 
 import av
-import numpy as np
-from av.container import InputContainer
-from av.format import Flags
 from av.video.frame import VideoFrame
-from av.video.stream import VideoStream
-from jaxtyping import UInt8, UInt16
+from jaxtyping import UInt8
 from numpy import ndarray
 
-from oasis.video import containers, decoding, folders, spherical, stills
-from oasis.video.colour import UNSPECIFIED_MATRICES, Colour, colour_of_frame, frame_to_rgb, rgb_frame
-
-Film: TypeAlias = tuple[InputContainer, VideoStream]
-Pixels: TypeAlias = UInt8[ndarray, "h w 3"] | UInt16[ndarray, "h w 3"]
-"""A frame in RGB, 0..255, or 0..65535 if its samples have more than 8 bits."""
-FPS = Fraction(25)
-PROFILE = "the colour profile (ICC)"
-STEREO = "how the two pictures of a stereoscopic video lie"
-# The note on a recording whose times go back, or leap without sound in between.
-CLOCK_RESTARTED = "its clock starts anew on the way; the parts are joined"
-# Side data of frames that no output can hold.
-_LOST_SIDE_DATA = {
-    "DYNAMIC_HDR_PLUS": "HDR10+",
-    "DYNAMIC_HDR_VIVID": "HDR Vivid",
-    "DOVI_METADATA": "Dolby Vision",
-    "DOVI_RPU_BUFFER": "Dolby Vision",
-    "SPHERICAL": "the projection of a spherical video",
-    "STEREO3D": STEREO,
-    "ICC_PROFILE": PROFILE,
-}
-# Steps in time, in seconds, beyond which ffmpeg assumes a new clock; the video must follow, because ffmpeg copies the
-# sound.
-_MAX_STEP_BACK, _MAX_STEP_AHEAD = Fraction(-1, 10), 10
-# The same for a film without sound, where a long step is rather a pause.
-_MAX_SILENT_PAUSE = 3600
+from oasis.video import clock, containers, decoding, folders, stills
+from oasis.video.clock import CLOCK_RESTARTED as CLOCK_RESTARTED  # these were defined here
+from oasis.video.clock import FPS as FPS
+from oasis.video.colour import UNSPECIFIED_MATRICES, Colour, colour_of_frame, rgb_frame
+from oasis.video.containers import Film
+from oasis.video.side_data import PROFILE as PROFILE
+from oasis.video.side_data import STEREO as STEREO
+from oasis.video.side_data import read_side_data
+from oasis.video.upright import Pixels as Pixels
+from oasis.video.upright import sample_bits, top_level, turn_upright, turned_alike
+from oasis.video.upright import upright_pixels as upright_pixels
 
 _MOST_REORDERED = 16  # frames that codecs store, at most, before one that is shown earlier
 
@@ -141,8 +121,8 @@ def clip_info(path: Path | str, *, fps: Fraction = FPS, frames: int | None = Non
         stored = list(itertools.islice(shown, None if frames is None else frames + _MOST_REORDERED))
         times = sorted(pts for pts in stored if pts is not None)[:frames]
         tick = Fraction(video.time_base or 1)
-    rate = _frame_rate(info_of_first.fps, [after - before for before, after in itertools.pairwise(times)], tick)
-    return replace(info_of_first, fps=rate, frames=len(stored[:frames]), constant_rate=_is_constant_rate(times))
+    rate = clock.frame_rate(info_of_first.fps, [after - before for before, after in itertools.pairwise(times)], tick)
+    return replace(info_of_first, fps=rate, frames=len(stored[:frames]), constant_rate=clock.is_constant_rate(times))
 
 
 def frame_arrays(path: Path | str, *, untagged: int | None = None) -> Iterator[UInt8[ndarray, "h w 3"]]:
@@ -160,12 +140,12 @@ def frame_arrays(path: Path | str, *, untagged: int | None = None) -> Iterator[U
     """
     path = Path(path)
     with _open_clip(path) as (pictures, film):
-        for number, frame in enumerate(_turned_alike(path, _decode_clip(path, pictures, film))):
+        for number, frame in enumerate(turned_alike(path, _decode_clip(path, pictures, film))):
             if pictures and containers.display_directions(frame) != containers.UPRIGHT:
                 raise ValueError(f"{path}: to be turned or mirrored for display; store its frames upright")
             if untagged is not None and frame.colorspace in UNSPECIFIED_MATRICES:
                 frame.colorspace = untagged
-            yield _upright_pixels(path, number, frame, 255)
+            yield upright_pixels(path, number, frame, 255)
 
 
 def count_frames(path: Path | str) -> int:
@@ -192,14 +172,15 @@ def describe_source(
     with _open_clip(path) as (pictures, film):
         size = path.stat().st_size
         metadata = (dict(film[0].metadata), dict(film[1].metadata)) if film else ({}, {})
-        origin, start = _start_of_clock(film)
-        timed = _decode_with_times(path, pictures, film, seen.notes.append, seen.broken)
+        origin, start = clock.start_of_clock(film)
+        times = clock.Clock(path, origin, seen.notes.append)
+        timed = map(times.time, _decode_clip(path, pictures, film, seen.notes.append, seen.broken))
         decoded = itertools.starmap(seen.add, itertools.islice(timed, None if frames is None else frames + 1))
         if observe is not None:
-            observe(_turn_upright(path, decoded), seen.broken)
+            observe(turn_upright(path, decoded), seen.broken)
         deque(decoded, maxlen=0)
         typical = seen.typical
-        assert typical is not None  # `_decode_with_times` raises if there are no frames
+        assert typical is not None  # decoding raises if there are no frames
         info = _info_from_first_frame(path, pictures, film, typical, fps)
     upright_pixels(path, 0, typical)  # refuses colours that are not read
     has_times = not pictures and typical.pts is not None and typical.time_base
@@ -207,16 +188,16 @@ def describe_source(
     durations = seen.durations()
     info = replace(
         info,
-        fps=info.fps if pictures else _frame_rate(info.fps, durations, tick),
+        fps=info.fps if pictures else clock.frame_rate(info.fps, durations, tick),
         frames=len(seen.starts),
-        constant_rate=_is_constant_rate(seen.starts),
+        constant_rate=clock.is_constant_rate(seen.starts),
     )
     matrix, range_ = (2, 0) if pictures else (typical.colorspace, typical.color_range)  # viewers show pictures as RGB
     return Source(
         **vars(info),
-        **_read_side_data(seen.side_data, pictures[seen.number_of_typical] if pictures else path),
+        **read_side_data(seen.side_data, pictures[seen.number_of_typical] if pictures else path),
         path=path,
-        bits=_sample_bits(typical),
+        bits=sample_bits(typical),
         time_base=tick,
         tags=Tags(matrix, typical.color_primaries, typical.color_trc, range_),
         times=tuple(zip(seen.starts, durations, strict=True)),
@@ -262,28 +243,7 @@ class _SeenFrames:
 
 
 def _richness(frame: VideoFrame) -> tuple[int, bool]:
-    return _sample_bits(frame), len(frame.format.components) >= 3
-
-
-def _read_side_data(side_data: dict[str, bytes], file: Path) -> dict[str, Any]:
-    """Return the fields of a `Source` that the side data of its frames give; `file` may hold a colour profile, too."""
-    profile = side_data.get("ICC_PROFILE") or stills.read_picture_tags(file).get("icc_profile") or b""
-    written = {
-        "ICC_PROFILE": profile if profile[16:20] == b"RGB " else b"",  # others do not apply to the RGB that is written
-        "SPHERICAL": spherical.projection_for_matroska(side_data.get("SPHERICAL", b"")),
-        "STEREO3D": spherical.stereo_mode_for_matroska(side_data.get("STEREO3D", b"")),
-    }
-    present = {*side_data, "ICC_PROFILE"} if profile else set(side_data)
-    lost = (name for kind, name in _LOST_SIDE_DATA.items() if kind in present and not written.get(kind))
-    return {
-        "display": _format_mastering_display(side_data.get("MASTERING_DISPLAY_METADATA", bytes(88))),
-        "light": ",".join(map(str, np.frombuffer(side_data.get("CONTENT_LIGHT_LEVEL", b""), np.uint32)[:2])),
-        "projection": written["SPHERICAL"],
-        "stereo": written["STEREO3D"],
-        "captions": "A53_CC" in side_data,
-        "profile": written["ICC_PROFILE"],
-        "lost": tuple(dict.fromkeys(lost)),
-    }
+    return sample_bits(frame), len(frame.format.components) >= 3
 
 
 def _only_count(pictures: list[Path]) -> bool:
@@ -310,24 +270,7 @@ def upright_frames(path: Path | str | Source) -> Iterator[Pixels]:
     Errors as in `frame_arrays`, but damage is repaired as players do it: frames before the first whole one are left
     out. ValueError if frames must be turned by an angle that is no multiple of 90 degrees, or not all by the same.
     """
-    return _turn_upright(path.path if isinstance(path, Source) else Path(path), decoded_frames(path))
-
-
-def _turn_upright(path: Path, frames: Iterable[VideoFrame]) -> Iterator[Pixels]:
-    """Yield decoded frames as players show them; `path` is for messages."""
-    for number, frame in enumerate(_turned_alike(path, frames)):
-        yield upright_pixels(path, number, frame)
-
-
-def _turned_alike(path: Path, frames: Iterable[VideoFrame]) -> Iterator[VideoFrame]:
-    """Yield frames; ValueError if they are not all to be turned the same way."""
-    first = None
-    for number, frame in enumerate(frames):
-        placement = containers.display_directions(frame)
-        first = first or placement
-        if placement != first:
-            raise ValueError(f"{path}: frame {number} is to be turned otherwise than those before it")
-        yield frame
+    return turn_upright(path.path if isinstance(path, Source) else Path(path), decoded_frames(path))
 
 
 def decoded_frames(path: Path | str | Source) -> Iterator[VideoFrame]:
@@ -336,9 +279,9 @@ def decoded_frames(path: Path | str | Source) -> Iterator[VideoFrame]:
     Pictures of a source that `is_mixed` all come in RGB of its depth, and upright.
     """
     if isinstance(path, Source) and path.path.is_dir():
-        top = 255 if path.bits == 8 else 65535
+        top = top_level(path.bits)
         for number, frame in enumerate(folders.decode_pictures(path.pictures)):
-            yield rgb_frame(_upright_pixels(path.path, number, frame, top)) if path.is_mixed else frame
+            yield rgb_frame(upright_pixels(path.path, number, frame, top)) if path.is_mixed else frame
         return
     path = path.path if isinstance(path, Source) else Path(path)
     with _open_clip(path) as opened:
@@ -391,136 +334,13 @@ def _info_from_first_frame(
         video = film[1]
         info = replace(
             info,
-            fps=_stated_rate(film, fps),
+            fps=clock.stated_rate(film, fps),
             pixel_aspect=Fraction(video.sample_aspect_ratio or 1),
             interlaced=first.interlaced_frame or video.codec_context.field_order > 1,  # 0 unknown, 1 progressive
         )
     if containers.display_directions(first)[0]:
         return info
     return replace(info, height=info.width, width=info.height, pixel_aspect=1 / info.pixel_aspect)  # it lies
-
-
-def _stated_rate(film: Film, fps: Fraction) -> Fraction:
-    """Return the frames per second that a film states; `fps` for a raw stream that does not."""
-    container, video = film
-    # For a raw stream average_rate is always 25. Where it is unknown, the times of the frames will tell.
-    if container.format.flags & Flags.no_timestamps.value:  # type: ignore[operator]  # PyAV's stub has no numbers
-        return Fraction(video.codec_context.framerate or fps)
-    return Fraction(video.average_rate or 1 / (video.time_base or 1))
-
-
-def _decode_with_times(
-    path: Path, pictures: list[Path], film: Film | None, say: Callable[[str], Any], broken: set[int]
-) -> Iterator[tuple[VideoFrame, int, int]]:
-    """Yield every frame with its time and usual duration in ticks; `say` gets a sentence on all that was repaired.
-
-    `broken` gets the numbers of damaged frames, as in `decoding.decode_frames`.
-
-    Frames without stored times, as in folders and raw streams, are numbered from 0. A clock that starts again within a
-    recording is continued, and a frame without a time after the previous one gets one.
-    """
-    before: int | None = None
-    origin, _ = _start_of_clock(film)
-    numbered = False
-    step = shift = 0
-    for number, frame in enumerate(_decode_clip(path, pictures, film, say, broken)):
-        numbered = numbered or (number == 0 and frame.pts is None)
-        # The only frame of a video may not state its duration: then it is shown as at 25 per second.
-        tick = Fraction(frame.time_base or 1)
-        step = 1 if numbered else frame.duration or step or max(1, round(1 / (FPS * tick)))
-        pts = number if numbered else frame.pts
-        if before is None:
-            shift = -round((origin or 0) / tick)
-            pts = (pts or 0) + shift
-        else:
-            pts = before + step if pts is None else pts + shift
-            if origin is not None and _clock_restarts(path, *((time - shift) * tick for time in (before, pts))):
-                say(CLOCK_RESTARTED)
-                shift, pts = shift + before + step - pts, before + step
-            elif pts <= before:
-                say("frames that are to be shown no later than the one before are shown shortly after it")
-                pts = before + max(1, step // 2)
-        yield frame, pts, step
-        before = pts
-
-
-def _clock_restarts(path: Path, before: Fraction, after: Fraction) -> bool:
-    """Return whether a recording's clock starts anew between frames at these seconds; not if sound lies between."""
-    if after - before <= _MAX_STEP_AHEAD:
-        return after - before < _MAX_STEP_BACK
-    with containers.open_video(path) as (container, _):
-        if not container.streams.audio:
-            return after - before > _MAX_SILENT_PAUSE
-        sound = (packet for packet in container.demux() if packet.stream.type == "audio" and packet.pts is not None)
-        # It is stored near its picture, not exactly beside it.
-        return not any(before + 3 < (packet.pts or 0) * packet.time_base < after - 3 for packet in sound)
-
-
-def _start_of_clock(film: Film | None) -> tuple[Fraction | None, Fraction]:
-    """Return `origin` and `start` of a source.
-
-    Of recordings ffmpeg joins the parts where their clock starts anew. Live streams in other containers go on counting,
-    so their start is that of a clock if nothing is there for a second; and outputs could not show what lies before 0.
-    """
-    if film is None or film[0].start_time is None:
-        return None, Fraction(0)
-    start = Fraction(film[0].start_time, av.time_base)
-    if film[0].format.name in ("mpeg", "mpegts"):
-        return start, Fraction(0)
-    return None, start if start >= 1 or (film[1].start_time or 0) < 0 else Fraction(0)
-
-
-def _format_mastering_display(stored: bytes) -> str:
-    """Convert FFmpeg's AVMasteringDisplayMetadata to HEVC's units: 0.00002 for coordinates, 0.0001 cd/m2 for light."""
-    top, bottom = np.frombuffer(stored[:80], np.int32).reshape(10, 2).T
-    if not bottom.all() or not np.frombuffer(stored[80:88], np.int32).all():
-        return ""
-    numbers = np.rint(top / bottom * ([50000] * 8 + [10000] * 2)).astype(int)
-    return "G({2},{3})B({4},{5})R({0},{1})WP({6},{7})L({9},{8})".format(*numbers)
-
-
-def upright_pixels(path: Path, number: int, frame: VideoFrame) -> Pixels:
-    """Return the pixels of a decoded frame as players show them; path and number are for messages."""
-    return _upright_pixels(path, number, frame, 255 if _sample_bits(frame) == 8 else 65535)
-
-
-def _upright_pixels(path: Path, number: int, frame: VideoFrame, top: int) -> ndarray:
-    right, down_right, right_down, down = placement = containers.display_directions(frame)
-    if sorted(map(abs, placement)) != [0, 0, 1, 1] or right * down == down_right * right_down:
-        reason = "to be turned by an angle that is no multiple of 90 degrees, or to be skewed, for display"
-        raise ValueError(f"{path}: frame {number}: {reason}")
-    pixels = _rgb_pixels(path, number, frame, top)
-    if not right:  # rows are shown as columns
-        pixels, right, down = pixels.swapaxes(0, 1), right_down, down_right
-    return np.ascontiguousarray(pixels[::down, ::right])
-
-
-def _rgb_pixels(path: Path, number: int, frame: VideoFrame, top: int) -> ndarray:
-    try:
-        return frame_to_rgb(frame, top)
-    except ValueError as error:
-        raise ValueError(f"{path}: frame {number}: {error}") from error
-
-
-def _sample_bits(frame: VideoFrame) -> int:
-    return max(8, frame.format.components[0].bits)  # 1 for black and white
-
-
-def _frame_rate(stated: Fraction, durations: list[int], tick: Fraction) -> Fraction:
-    """Return frames per second: as stated, or the mean if half of the frames last more than twice as long as that says.
-
-    It is n * 1000/1001 if within 1e-6 of it: Matroska rounds the duration of a frame to nanoseconds.
-    """
-    if durations and stated * tick * median(durations) > 2:
-        stated = len(durations) / (sum(durations) * tick)
-    ntsc = Fraction(round(stated * 1001 / 1000) * 1000, 1001)
-    return ntsc if abs(stated - ntsc) < stated / 10**6 else stated
-
-
-def _is_constant_rate(times: list[int]) -> bool:
-    """Return whether times, in order, are equally far apart, except for rounding to whole ticks."""
-    steps = len(times) - 1
-    return all(abs((time - times[0]) * steps - (times[-1] - times[0]) * n) <= steps for n, time in enumerate(times))
 
 
 def __getattr__(name: str) -> Any:

@@ -20,7 +20,8 @@ from torch import Tensor
 from oasis import files
 from oasis.video import ffmpeg, spherical
 from oasis.video.colour import MATRICES, UNSPECIFIED_MATRICES
-from oasis.video.source import PROFILE, STEREO, Pixels, Source, Tags
+from oasis.video.side_data import PROFILE, STEREO
+from oasis.video.source import Pixels, Source, Tags
 from oasis.video.stills import encode_png_chunk
 from oasis.video.streams import choose_other_streams, container_timestamps
 

@@ -12,7 +12,7 @@ from PIL import Image
 from oasis import video
 from oasis.data import builtin, clips
 from oasis.data.clips import ClipSelection
-from oasis.video import decoding, source
+from oasis.video import decoding, upright
 
 
 @pytest.fixture
@@ -70,8 +70,8 @@ def test_of_a_long_film_only_the_first_frames_are_read(tmp_path, monkeypatch, na
     video.write_clip(tmp_path / name, film, 30)
     whole = next(clips.load_clips(tmp_path / name))
     decoded = []
-    pixels_of = source.frame_to_rgb
-    monkeypatch.setattr(source, "frame_to_rgb", lambda frame, top: decoded.append(frame) or pixels_of(frame, top))
+    pixels_of = upright.frame_to_rgb
+    monkeypatch.setattr(upright, "frame_to_rgb", lambda frame, top: decoded.append(frame) or pixels_of(frame, top))
     read_packets = decoding.read_packets
     packets = []
     monkeypatch.setattr(

@@ -1,0 +1,119 @@
+"""When the frames of a clip are shown, and at which rate."""
+
+from collections.abc import Callable
+from fractions import Fraction
+from pathlib import Path
+from statistics import median
+from typing import Any
+
+import av
+from av.format import Flags
+from av.video.frame import VideoFrame
+
+from oasis.video import containers
+
+FPS = Fraction(25)
+# The note on a recording whose times go back, or leap without sound in between.
+CLOCK_RESTARTED = "its clock starts anew on the way; the parts are joined"
+# Steps in time, in seconds, beyond which ffmpeg assumes a new clock; the video must follow, because ffmpeg copies the
+# sound.
+_MAX_STEP_BACK, _MAX_STEP_AHEAD = Fraction(-1, 10), 10
+# The same for a film without sound, where a long step is rather a pause.
+_MAX_SILENT_PAUSE = 3600
+
+
+class Clock:
+    """Gives the frames of a clip their times, one after the other; `say` gets a sentence on all that was repaired.
+
+    Frames without stored times, as in folders and raw streams, are numbered from 0. A clock that starts again within a
+    recording is continued, and a frame without a time after the previous one gets one. For `origin` see `Source`.
+    """
+
+    def __init__(self, path: Path, origin: Fraction | None, say: Callable[[str], Any]) -> None:
+        self.path = path
+        self.origin = origin
+        self.say = say
+        self._count = 0
+        self._is_numbered = False
+        # In ticks:
+        self._start = 0  # of the last frame
+        self._duration = 0
+        self._shift = 0  # from stored times to those that are given
+
+    def time(self, frame: VideoFrame) -> tuple[VideoFrame, int, int]:
+        """Return the next frame with its start and its usual duration, in ticks."""
+        tick = Fraction(frame.time_base or 1)
+        if not self._count:
+            self._is_numbered = frame.pts is None
+            self._shift = -round((self.origin or 0) / tick)
+        stored = self._count if self._is_numbered else frame.pts
+        # The only frame of a video may not state its duration: then it is shown as at 25 per second.
+        self._duration = 1 if self._is_numbered else frame.duration or self._duration or max(1, round(1 / (FPS * tick)))
+        self._start = self._start_after_last(stored, tick) if self._count else (stored or 0) + self._shift
+        self._count += 1
+        return frame, self._start, self._duration
+
+    def _start_after_last(self, stored: int | None, tick: Fraction) -> int:
+        expected = self._start + self._duration
+        start = expected if stored is None else stored + self._shift
+        before, after = ((time - self._shift) * tick for time in (self._start, start))
+        if self.origin is not None and _clock_restarts(self.path, before, after):
+            self.say(CLOCK_RESTARTED)
+            self._shift += expected - start
+            return expected
+        if start <= self._start:
+            self.say("frames that are to be shown no later than the one before are shown shortly after it")
+            return self._start + max(1, self._duration // 2)
+        return start
+
+
+def _clock_restarts(path: Path, before: Fraction, after: Fraction) -> bool:
+    """Return whether a recording's clock starts anew between frames at these seconds; not if sound lies between."""
+    if after - before <= _MAX_STEP_AHEAD:
+        return after - before < _MAX_STEP_BACK
+    with containers.open_video(path) as (container, _):
+        if not container.streams.audio:
+            return after - before > _MAX_SILENT_PAUSE
+        sound = (packet for packet in container.demux() if packet.stream.type == "audio" and packet.pts is not None)
+        # It is stored near its picture, not exactly beside it.
+        return not any(before + 3 < (packet.pts or 0) * packet.time_base < after - 3 for packet in sound)
+
+
+def start_of_clock(film: containers.Film | None) -> tuple[Fraction | None, Fraction]:
+    """Return `origin` and `start` of a source.
+
+    Of recordings ffmpeg joins the parts where their clock starts anew. Live streams in other containers go on counting,
+    so their start is that of a clock if nothing is there for a second; and outputs could not show what lies before 0.
+    """
+    if film is None or film[0].start_time is None:
+        return None, Fraction(0)
+    start = Fraction(film[0].start_time, av.time_base)
+    if film[0].format.name in ("mpeg", "mpegts"):
+        return start, Fraction(0)
+    return None, start if start >= 1 or (film[1].start_time or 0) < 0 else Fraction(0)
+
+
+def stated_rate(film: containers.Film, fps: Fraction) -> Fraction:
+    """Return the frames per second that a film states; `fps` for a raw stream that does not."""
+    container, video = film
+    # For a raw stream average_rate is always 25. Where it is unknown, the times of the frames will tell.
+    if container.format.flags & Flags.no_timestamps.value:  # type: ignore[operator]  # PyAV's stub has no numbers
+        return Fraction(video.codec_context.framerate or fps)
+    return Fraction(video.average_rate or 1 / (video.time_base or 1))
+
+
+def frame_rate(stated: Fraction, durations: list[int], tick: Fraction) -> Fraction:
+    """Return frames per second: as stated, or the mean if half of the frames last more than twice as long as that says.
+
+    It is n * 1000/1001 if within 1e-6 of it: Matroska rounds the duration of a frame to nanoseconds.
+    """
+    if durations and stated * tick * median(durations) > 2:
+        stated = len(durations) / (sum(durations) * tick)
+    ntsc = Fraction(round(stated * 1001 / 1000) * 1000, 1001)
+    return ntsc if abs(stated - ntsc) < stated / 10**6 else stated
+
+
+def is_constant_rate(times: list[int]) -> bool:
+    """Return whether times, in order, are equally far apart, except for rounding to whole ticks."""
+    steps = len(times) - 1
+    return all(abs((time - times[0]) * steps - (times[-1] - times[0]) * n) <= steps for n, time in enumerate(times))
