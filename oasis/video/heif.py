@@ -17,6 +17,7 @@ from numpy import ndarray
 
 from oasis.video import containers
 from oasis.video.colour import TRANSPARENCY_MESSAGE, UNSPECIFIED_MATRICES, frame_to_rgb
+from oasis.video.filters import apply_ffmpeg_filters
 
 # Brands of still pictures; those of image sequences are hevc, msf1 and avis.
 _BRANDS = (b"heic", b"heix", b"heim", b"heis", b"mif1", b"mif2", b"miaf", b"avif")
@@ -37,7 +38,8 @@ class _Items:
         self.layered = self.main.to_bytes(2) + b"\0\0iovl" in meta[b"iinf"]
         said = dict(_read_boxes(meta[b"iprp"]))
         known, uses = list(_read_boxes(said[b"ipco"])), io.BytesIO(said[b"ipma"])
-        wide, long = uses.read(1)[0], uses.read(3)[2] & 1
+        wide = uses.read(1)[0]  # the version: numbers of pictures have 4 bytes
+        long = uses.read(3)[2] & 1  # a flag: those of properties have 2
         self.properties = {}
         for _ in range(int.from_bytes(uses.read(4))):
             item, count = int.from_bytes(uses.read(4 if wide else 2)), uses.read(1)[0]
@@ -70,29 +72,49 @@ class _Items:
 def read_heif_metadata(content: bytes) -> dict[str, bytes]:
     """Return colour profile, Exif and XMP data under the names that Pillow gives them."""
     meta = dict(_read_boxes(dict(_read_boxes(content))[b"meta"][4:]))
-    entries = [entry for _, entry in _read_boxes(meta[b"iinf"][8 if meta[b"iinf"][0] else 6 :])]
-    ends = [8 if entry[0] > 2 else 6 for entry in entries]  # of their numbers, before 2 bytes and the kind
-    kinds = {int.from_bytes(entry[4:end]): entry[end + 2 : end + 6] for entry, end in zip(entries, ends, strict=True)}
-    items, places = dict[bytes, bytes](), io.BytesIO(meta[b"iloc"])
-    version, _, _, _, sizes, others = places.read(6)
-
-    def read_number(size: int) -> int:
-        return int.from_bytes(places.read(size))
-
-    for _ in range(read_number(4 if version == 2 else 2)):
-        kind, inside = kinds.get(read_number(4 if version == 2 else 2), b""), read_number(2) if version else 0
-        _, start = read_number(2), read_number(others >> 4)  # the first says in which file, always this one
-        parts = [
-            (read_number(others & 15 if version else 0), read_number(sizes >> 4), read_number(sizes & 15))
-            for _ in range(read_number(2))
-        ]
-        stored = meta[b"idat"] if inside else content
-        items[kind] = b"".join(stored[start + place : start + place + length] for _, place, length in parts)
+    kinds = _read_item_kinds(meta[b"iinf"])
+    items = {}
+    for number, is_inside, parts in _read_item_places(meta[b"iloc"]):
+        stored = meta[b"idat"] if is_inside else content
+        items[kinds.get(number, b"")] = b"".join(stored[part] for part in parts)
     return {
         "icc_profile": _Items(content).colour(b"prof", b"rICC"),
         "exif": items.get(b"Exif", b"")[4:],
         "xmp": items.get(b"mime", b""),
     }
+
+
+def _read_item_kinds(box: bytes) -> dict[int, bytes]:
+    """Return the kinds of a file's items, such as "Exif", by number, from its box "iinf"."""
+    kinds = {}
+    for _, entry in _read_boxes(box[8 if box[0] else 6 :]):
+        end = 8 if entry[0] > 2 else 6  # of the number, before 2 bytes and the kind
+        kinds[int.from_bytes(entry[4:end])] = entry[end + 2 : end + 6]
+    return kinds
+
+
+def _read_item_places(box: bytes) -> Iterator[tuple[int, bool, list[slice]]]:
+    """Yield from a box "iloc" each item's number, whether it lies in "idat" instead of the file, and its parts."""
+    places = io.BytesIO(box)
+    version, _, _, _, sizes, others = places.read(6)
+    number_size = 4 if version == 2 else 2
+    place_size, length_size = divmod(sizes, 16)
+    start_size, index_size = divmod(others, 16)
+
+    def read_number(size: int) -> int:
+        return int.from_bytes(places.read(size))
+
+    for _ in range(read_number(number_size)):
+        number = read_number(number_size)
+        is_inside = bool(version and read_number(2))
+        read_number(2)  # in which file: always this one
+        start = read_number(start_size)
+        parts = []
+        for _ in range(read_number(2)):
+            read_number(index_size if version else 0)
+            first = start + read_number(place_size)
+            parts.append(slice(first, first + read_number(length_size)))
+        yield number, is_inside, parts
 
 
 def decode_heif(path: Path, content: bytes) -> VideoFrame:
@@ -134,12 +156,7 @@ def _item_pixels(
     pixels = frame_to_rgb(joined, 255 if joined.format.components[0].bits == 8 else 65535)
     for kind, values in properties:  # transformations apply in the stored order
         if kind == b"clap":
-            columns, rows, right, down = (top / bottom for top, bottom in struct.iter_unpack(">iI", values))
-            left, top = (
-                round((available - shown) / 2 + by)
-                for available, shown, by in ((width, columns, right), (height, rows, down))
-            )
-            pixels = pixels[top : top + round(rows), left : left + round(columns)]
+            pixels = pixels[_clean_aperture(values, height, width)]
         elif kind == b"irot":
             pixels = np.rot90(pixels, values[0] & 3)
         elif kind == b"imir":
@@ -147,10 +164,17 @@ def _item_pixels(
     return np.ascontiguousarray(pixels)
 
 
+def _clean_aperture(values: bytes, height: int, width: int) -> tuple[slice, slice]:
+    """Return the rows and columns of a picture that its property "clap" shows: a size, and a shift from the middle."""
+    columns, rows, right, down = (top / bottom for top, bottom in struct.iter_unpack(">iI", values))
+    top, left = round((height - rows) / 2 + down), round((width - columns) / 2 + right)
+    return slice(top, top + round(rows)), slice(left, left + round(columns))
+
+
 def _join_tiles(tiles: list[VideoFrame], height: int, width: int) -> VideoFrame:
     # Before their chroma is scaled, which would leave seams.
     columns, rows = -(-width // tiles[0].width), -(-height // tiles[0].height)
-    return containers.apply_ffmpeg_filters(tiles, tile=f"{columns}x{rows}", crop=f"{width}:{height}:0:0:exact=1")
+    return apply_ffmpeg_filters(tiles, tile=f"{columns}x{rows}", crop=f"{width}:{height}:0:0:exact=1")
 
 
 def _read_boxes(content: bytes) -> Iterator[tuple[bytes, bytes]]:
