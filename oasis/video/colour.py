@@ -89,32 +89,43 @@ def frame_to_rgb(frame: VideoFrame, top: int = 255) -> UInt8[ndarray, "h w 3"] |
     matrix is not supported.
     """
     colour = colour_of_frame(frame)
-    if frame.format.components[0].bits < 8 and not frame.format.name.startswith(
-        "bayer"
-    ):  # 1-bit, or 5 and 6 bits per colour
-        frame = frame.reformat(format="rgb24" if frame.format.is_rgb else "gray")
+    frame = _in_readable_format(frame)
     bits = frame.format.components[0].bits
-    packed = frame.format.is_rgb and bits > 8 and not frame.format.name.startswith(("gbr", "rgb48", "rgba64"))
-    if not 8 <= bits <= 16 or packed or frame.format.name.startswith("xyz"):
-        raise ValueError(
-            f"the pixel format {frame.format.name} is not read; allowed: whole numbers of 8 to 16 bits, as in PNG"
-        )
     alpha = frame.format.has_palette or any(component.is_alpha for component in frame.format.components)
     if bits == 8 and not _is_grey_format(frame.format):
         samples = convert_pixel_format(frame, colour, "rgba" if alpha else "rgb24").to_ndarray()
     elif colour.matrix is None:
         samples = _stored_samples(frame)
     else:
-        samples = _stored_samples(convert_pixel_format(frame, colour, f"yuv{'a' * alpha}444p{bits}le"))
+        planes = "yuva" if alpha else "yuv"
+        samples = _stored_samples(convert_pixel_format(frame, colour, f"{planes}444p{bits}le"))
     if alpha:
-        if (samples[..., -1] != 2**bits - 1).any():
-            raise ValueError(TRANSPARENCY_MESSAGE)
-        samples = samples[..., :-1]
+        samples = _without_alpha(samples, bits)
     if bits > 8 or (colour.matrix is None and not colour.full_range):
         samples = _levels_to_rgb(samples, colour, bits, top)
     elif top > 255:
         samples = samples.astype(np.uint16) * 257
     return np.ascontiguousarray(samples) if samples.shape[2] == 3 else np.repeat(samples, 3, axis=2)
+
+
+def _in_readable_format(frame: VideoFrame) -> VideoFrame:
+    """Return a frame with samples of at least 8 bits; ValueError if its pixel format is not read."""
+    pixels, bits = frame.format, frame.format.components[0].bits
+    if bits < 8 and not pixels.name.startswith("bayer"):  # 1-bit, or 5 and 6 bits per colour
+        return frame.reformat(format="rgb24" if pixels.is_rgb else "gray")
+    packed = pixels.is_rgb and bits > 8 and not pixels.name.startswith(("gbr", "rgb48", "rgba64"))
+    if not 8 <= bits <= 16 or packed or pixels.name.startswith("xyz"):
+        raise ValueError(
+            f"the pixel format {pixels.name} is not read; allowed: whole numbers of 8 to 16 bits, as in PNG"
+        )
+    return frame
+
+
+def _without_alpha(samples: ndarray, bits: int) -> ndarray:
+    """Return samples without their last channel; ValueError unless that says that all are opaque."""
+    if (samples[..., -1] != 2**bits - 1).any():
+        raise ValueError(TRANSPARENCY_MESSAGE)
+    return samples[..., :-1]
 
 
 def rgb_frame(pixels: UInt8[ndarray, "h w 3"] | UInt16[ndarray, "h w 3"]) -> VideoFrame:
@@ -146,7 +157,8 @@ def convert_pixel_format(frame: VideoFrame, colour: Colour, target: str) -> Vide
 def _stored_samples(frame: VideoFrame) -> UInt8[ndarray, "h w c"] | UInt16[ndarray, "h w c"]:
     """Return the stored samples; channels are in the order of FFmpeg's components: RGB, YCbCr or grey, then alpha."""
     components = frame.format.components
-    kind = np.dtype(np.uint8 if components[0].bits == 8 else ">u2" if frame.format.is_big_endian else "<u2")
+    two_bytes = ">u2" if frame.format.is_big_endian else "<u2"
+    kind = np.dtype("u1" if components[0].bits == 8 else two_bytes)
     planes = [np.frombuffer(memoryview(plane), kind).reshape(frame.height, -1) for plane in frame.planes]
     if len(planes) == 1:
         return planes[0][:, : frame.width * len(components)].reshape(frame.height, frame.width, len(components))

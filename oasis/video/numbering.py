@@ -89,13 +89,21 @@ def _number_frames(folder: Path, named: Sequence[_Named]) -> tuple[dict[int, Pat
     if len(named) == 1:
         return {columns[-1][0] if columns else 0: named[0].path}, True
     if _are_named_by_a_clock(named):
-        digits = {place: len(str(max(columns[place]))) for place in changing}
-        joined = ("".join(f"{each.numbers[place]:0{digits[place]}d}" for place in changing) for each in named)
-        return {int(number): each.path for number, each in zip(joined, named, strict=True)}, False
+        moments = _join_digits([columns[place] for place in changing])
+        return {moment: each.path for moment, each in zip(moments, named, strict=True)}, False
     for before, after in itertools.pairwise(named):
         if not changing or any(before.numbers[place] >= after.numbers[place] for place in changing):
             raise ValueError(f"{folder}: no one number in their names orders {before.path.name} and {after.path.name}")
     return {each.numbers[changing[0]]: each.path for each in named}, True
+
+
+def _join_digits(columns: Sequence[Sequence[int]]) -> list[int]:
+    """Return the numbers of every row written as one, each with as many digits as the largest of its column."""
+    joined = [0] * len(columns[0])
+    for column in columns:
+        base = 10 ** len(str(max(column)))
+        joined = [base * before + number for before, number in zip(joined, column, strict=True)]
+    return joined
 
 
 def _are_named_by_a_clock(named: Sequence[_Named]) -> bool:

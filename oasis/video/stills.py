@@ -124,13 +124,7 @@ def _read_tiff(picture: Path, content: bytes, say: Callable[[str], Any]) -> Vide
         deep = tags.get(BITSPERSAMPLE, (1,))[0] == 16
         if deep and STRIPOFFSETS in tags and b"*" in content[:4] and not opened.tell():
             return None
-        if opened.mode.startswith("I;16"):
-            pixels = np.asarray(opened).astype(np.uint16)
-            pixels = pixels if tags.get(PHOTOMETRIC_INTERPRETATION) else 65535 - pixels  # 0 means that 0 is white
-        elif opened.mode in _MODES and not (
-            deep and tags.get(PLANAR_CONFIGURATION) == 2
-        ):  # Pillow mixes up separate planes of 16 bits
-            pixels = np.asarray(opened.convert("RGBA" if opened.mode[-1] == "A" else "RGB"))
+        pixels = _tiff_pixels(opened, deep)
     if pixels is None:
         reasons = "not a TIFF, damaged, cut off, a camera's raw picture, or of a kind that is not read"
         raise ValueError(f"{picture}: {reasons}; save it as PNG")
@@ -138,9 +132,20 @@ def _read_tiff(picture: Path, content: bytes, say: Callable[[str], Any]) -> Vide
         say(f"the first of its {pages} pages is taken, the others are left out")
     if deep and pixels.ndim == 3:
         say("a TIFF in tiles: of its 16 bits per sample 8 are read; saved as PNG it keeps them")
-    return VideoFrame.from_ndarray(
-        pixels, format="gray16le" if pixels.ndim == 2 else "rgb24" if pixels.shape[2] == 3 else "rgba"
-    )
+    if pixels.ndim == 2:
+        return VideoFrame.from_ndarray(pixels, format="gray16le")
+    return VideoFrame.from_ndarray(pixels, format="rgb24" if pixels.shape[2] == 3 else "rgba")
+
+
+def _tiff_pixels(page: TiffImageFile, deep: bool) -> np.ndarray | None:
+    """Return grey of 16 bits, or RGB of 8 with its alpha; None for other kinds. `deep`: samples have 16 bits."""
+    if page.mode.startswith("I;16"):
+        grey = np.asarray(page).astype(np.uint16)
+        return grey if page.tag_v2.get(PHOTOMETRIC_INTERPRETATION) else 65535 - grey  # 0 means that 0 is white
+    has_deep_planes = deep and page.tag_v2.get(PLANAR_CONFIGURATION) == 2  # which Pillow mixes up
+    if page.mode not in _MODES or has_deep_planes:
+        return None
+    return np.asarray(page.convert("RGBA" if page.mode[-1] == "A" else "RGB"))
 
 
 def read_picture_tags(picture: Path) -> dict[str, Any]:
