@@ -7,7 +7,7 @@ from collections.abc import Callable, Container, Iterable, Iterator, Sequence, S
 from dataclasses import dataclass, field
 from pathlib import Path
 from statistics import fmean
-from typing import TypeAlias
+from typing import NamedTuple, TypeAlias
 
 import numpy as np
 from jaxtyping import Bool, Float32
@@ -54,6 +54,13 @@ Neighbourhood: TypeAlias = Sequence[FrameQuality | None]
 """The frames around one, which is in the middle; None where there are none, or those of another scene."""
 
 
+class _Seen(NamedTuple):
+    """A frame that was looked at, and the number of its scene."""
+
+    scene: int
+    quality: FrameQuality
+
+
 @dataclass(kw_only=True)
 class Survey:
     """What one look at a film tells: bad frames with what is wrong, and those that start a new scene, all by number."""
@@ -67,14 +74,15 @@ class Survey:
 
     def observe(self, film: Iterable[tuple[Pixels, bool]]) -> Iterator[tuple[Pixels, bool]]:
         """Yield all that comes, frames with whether they start a scene, and note what is found, a few frames later."""
-        window: deque[tuple[int, FrameQuality] | None] = deque(
-            [None] * (2 * LONGEST_DEFECT + 1), maxlen=2 * LONGEST_DEFECT + 1
-        )
+        length = 2 * LONGEST_DEFECT + 1
+        window: deque[_Seen | None] = deque([None] * length, maxlen=length)
         number = -1
         for number, (frame, starts_scene) in enumerate(film):
             if starts_scene:
                 self.cuts.append(number)
-            window.append(None if number in self.broken else (len(self.cuts), measure_quality(pixels.to_8_bits(frame))))
+            window.append(
+                None if number in self.broken else _Seen(len(self.cuts), measure_quality(pixels.to_8_bits(frame)))
+            )
             self._judge_frame(window, number - LONGEST_DEFECT)
             yield frame, starts_scene
         for last_number in range(number + 1 - LONGEST_DEFECT, number + 1):
@@ -82,20 +90,19 @@ class Survey:
             self._judge_frame(window, last_number)
         self.cuts = self.scenes_without(self.bad, number + 1)
 
-    def _judge_frame(self, window: Sequence[tuple[int, FrameQuality] | None], number: int) -> None:
+    def _judge_frame(self, window: Sequence[_Seen | None], number: int) -> None:
         """Judge the frame in the middle of a window, which has this number."""
         middle = window[LONGEST_DEFECT]
         if middle is None:
             return
-        neighbourhood = [other[1] if other and other[0] == middle[0] else None for other in window]
-        others = [other if other and other[0] != middle[0] else None for other in window]
-        before = next((other[1] for other in reversed(others[:LONGEST_DEFECT]) if other), None)
-        after = next((other[1] for other in others[LONGEST_DEFECT:] if other), None)
-        length = sum(each is not None for each in neighbourhood)
+        neighbourhood = [other.quality if other and other.scene == middle.scene else None for other in window]
         defect = defect_of_frame(neighbourhood)
-        if before and after and length <= LONGEST_DEFECT and _is_same_scene(before, after):
-            self._interruptions.add(self.cuts[middle[0] - 1])
-            defect = defect or _defect_between_scenes(middle[1], before, after)
+        is_short_scene = sum(each is not None for each in neighbourhood) <= LONGEST_DEFECT
+        before = _nearest_of_another_scene(middle, list(window)[:LONGEST_DEFECT][::-1])
+        after = _nearest_of_another_scene(middle, list(window)[LONGEST_DEFECT:])
+        if is_short_scene and before and after and _is_same_scene(before, after):
+            self._interruptions.add(self.cuts[middle.scene - 1])
+            defect = defect or _defect_between_scenes(middle.quality, before, after)
         if defect:
             self.bad[number] = defect
 
@@ -109,6 +116,10 @@ class Survey:
             if all(number in bad for number in range(first, stop)):
                 left_out |= {first, stop} if first in self._interruptions or not first else {first}
         return [cut for cut in self.cuts if cut not in left_out]
+
+
+def _nearest_of_another_scene(frame: _Seen, others: Iterable[_Seen | None]) -> FrameQuality | None:
+    return next((other.quality for other in others if other and other.scene != frame.scene), None)
 
 
 def survey_film(frames: Iterable[Pixels], broken: Container[int] = ()) -> Survey:
@@ -371,16 +382,11 @@ def _defect_between_scenes(frame: FrameQuality, before: FrameQuality, after: Fra
 
 def _share_ruined_by_motion(neighbourhood: Neighbourhood) -> float:
     """Return the largest part of a frame, some way from the one in the middle, that is unlike its neighbours."""
-    shares = (
-        ruined_share(frame, before, after)
-        for place, (before, frame, after) in enumerate(
-            zip(neighbourhood, neighbourhood[1:], neighbourhood[2:], strict=False), 1
-        )
-        if abs(place - LONGEST_DEFECT) > _LONGEST_RUIN + 1
-        and before is not None
-        and frame is not None
-        and after is not None
-    )
+    shares = []
+    for place in range(1, len(neighbourhood) - 1):
+        before, frame, after = neighbourhood[place - 1 : place + 2]
+        if abs(place - LONGEST_DEFECT) > _LONGEST_RUIN + 1 and before and frame and after:
+            shares.append(ruined_share(frame, before, after))
     return max(shares, default=0.0)
 
 
