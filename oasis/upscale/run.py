@@ -142,23 +142,27 @@ def _check_disk_space(job: Job, parts: FinishedSegments) -> None:
 
 def _settings(loaded: LoadedNetwork, job: Job) -> dict[str, Any]:
     """Return everything that decides the output, as JSON holds it: all fields of the job except paths."""
-    model, options = loaded.model, {field.name: getattr(job, field.name) for field in fields(job)}
-    source, _, tiling, target = (options.pop(name) for name in ("source", "out", "tiling", "target"))
-    settings = {
+    model = loaded.model
+    settings: dict[str, Any] = {
         "format": FORMAT,
-        "source_sha256": folders.hash_clip_files(source.path, source.size),
-        **({} if source.path.is_dir() else {"source_size": source.size}),  # that of a folder says nothing
-        "model": model.name,
-        "weights_sha256": loaded.weights_sha256,
-        **(_oasis_settings(model) if isinstance(model, Oasis) else {}),
+        "source_sha256": folders.hash_clip_files(job.source.path, job.source.size),
+    }
+    if not job.source.path.is_dir():  # the size of a folder says nothing
+        settings["source_size"] = job.source.size
+    settings |= {"model": model.name, "weights_sha256": loaded.weights_sha256}
+    if isinstance(model, Oasis):
+        settings |= _oasis_settings(model)
+    settings |= {
         "dtype": str(model.dtype).removeprefix("torch."),
         "device": "cpu" if model.device.type == "cpu" else f"cuda: {torch.cuda.get_device_name(model.device)}",
-        "tile": str(tiling),
-        "overlap": [tiling.overlap_frames, tiling.overlap],
-        "limit": options.pop("frames"),
-        **options,
-        "target": {name: value for name, value in asdict(target).items() if name != "notes"},  # sentences for people
+        "tile": str(job.tiling),
+        "overlap": [job.tiling.overlap_frames, job.tiling.overlap],
+        "limit": job.frames,
     }
+    noted_otherwise = ("source", "out", "tiling", "frames", "target")
+    settings |= {field.name: getattr(job, field.name) for field in fields(job) if field.name not in noted_otherwise}
+    settings["target"] = asdict(job.target)
+    del settings["target"]["notes"]  # sentences for people
     return json.loads(json.dumps(settings, default=str))
 
 

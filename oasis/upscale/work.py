@@ -110,7 +110,9 @@ class SegmentWorker:
             assert isinstance(model, Recurrent)
             self.whole_clip = WholeClipUpscaler(model, job.source, len(job.times), parts.folder, log)
         self.model, self.job, self.parts, self.ranks, self.progress, self.log = model, job, parts, ranks, progress, log
-        self.tiling, self.made, self.fits = job.tiling, 0, False
+        self.tiling = job.tiling
+        self.made = 0  # frames of the segment at hand
+        self.fits = False  # whether the tiles were held against the free memory
         self.notes = parts.intact_notes()  # read once: segments that others finish meanwhile must not change the plan
         self.before: Chunk[Pixels] | None = None
         self.tail: Tensor | None = None  # of the chunk before; None if this process did not make it
@@ -120,22 +122,22 @@ class SegmentWorker:
         """Make this process's segments that are missing; return the number of all segments."""
         number = -1
         for number, segment in enumerate(segments):
-            note, frames = self.notes.get(number), frame_range(segment)
-            if note is not None and note.get("frames") != [frames.start, frames.stop]:
-                note = None  # an earlier version cut the clip otherwise
-            if note is not None:
-                self.tiling = self.job.tiling
-                if note["tile"] != str(self.tiling):  # memory ran out: as `Tiling.halved` leaves it
-                    _, height, width = map(int, note["tile"].split("x"))
-                    overlap = min(self.tiling.overlap, height // 4, width // 4)
-                    self.tiling = replace(self.tiling, height=height, width=width, overlap=overlap)
+            if note := self._note_if_finished(number, segment):
+                self.tiling = _as_noted(self.job.tiling, note["tile"])
                 self.progress(sum(chunk.final_count for chunk in segment))
-            if note is None and (self.ranks.shares_segments or number % self.ranks.world == self.ranks.rank):
+                self.tail = None
+            elif self.ranks.shares_segments or number % self.ranks.world == self.ranks.rank:
                 self._make_segment(number, segment)
             else:
                 self.tail = None
             self.before = segment[-1]
         return number + 1
+
+    def _note_if_finished(self, number: int, segment: Segment) -> dict[str, Any] | None:
+        """Return the note of a finished segment, unless an earlier version cut the clip otherwise."""
+        note = self.notes.get(number, {})
+        frames = frame_range(segment)
+        return note if note.get("frames") == [frames.start, frames.stop] else None
 
     def _make_segment(self, number: int, segment: Segment) -> None:
         if isinstance(self.model, SingleImage) and not self.fits:
@@ -174,9 +176,7 @@ class SegmentWorker:
                 computed_share=lambda: upscaler.computed_share if upscaler else 1.0,
             )
         else:
-            deque(
-                self._upscaled_frames(segment), maxlen=0
-            )  # shares the work on each frame; the first process writes them
+            deque(self._upscaled_frames(segment), maxlen=0)  # shares the work on frames; the first process writes them
         self.made = 0
 
     def _upscaled_frames(self, segment: Segment) -> Iterator[Pixels]:
@@ -239,6 +239,15 @@ class SegmentWorker:
         return output
 
 
+def _as_noted(tiling: Tiling, tile: str) -> Tiling:
+    """Return a job's tiling with the tiles that a segment was made in: smaller ones, if memory ran out."""
+    if tile == str(tiling):
+        return tiling
+    _, height, width = map(int, tile.split("x"))
+    overlap = min(tiling.overlap, height // 4, width // 4)  # as `Tiling.halved` leaves it
+    return replace(tiling, height=height, width=width, overlap=overlap)
+
+
 def downscale(frame: Float[Tensor, "1 3 y x"], factor: int) -> Float[Tensor, "1 3 h w"]:
     """Shrink a frame by a whole factor: bicubic, antialiased."""
     if factor == 1:
@@ -271,9 +280,8 @@ def fastest_kernels(model: Network, job: Job) -> dict[Pattern, str]:
         )
 
     place = f"{job.source.path}: out of memory"
-    kernels, _ = retry_in_smaller_tiles(
-        time_kernels, job.tiling, model, place, lambda text: None
-    )  # the run itself will report it
+    # Nothing is said of smaller tiles: the run itself will report them.
+    kernels, _ = retry_in_smaller_tiles(time_kernels, job.tiling, model, place, lambda text: None)
     if model.prompt.is_cuda:
         torch.cuda.empty_cache()
         torch.cuda.reset_peak_memory_stats(model.prompt.device)
