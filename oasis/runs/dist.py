@@ -6,7 +6,7 @@ import multiprocessing
 import os
 import threading
 import warnings
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import FIRST_COMPLETED, Future, ProcessPoolExecutor, ThreadPoolExecutor, wait
 from concurrent.futures.process import BrokenProcessPool
@@ -51,35 +51,43 @@ def run_jobs(
 def _run_in_processes(
     function: Callable[[Job], Answer], jobs: Sequence[Job], workers: int
 ) -> Iterator[tuple[int, Answer | LostJob]]:
-    # Each worker is a pool of its own, so that one that dies takes no other job with it.
-    idle = [process_pool(1) for _ in range(min(workers, len(jobs)))]
+    waiting = deque(range(len(jobs)))
+    tries = Counter[int]()
+    running: dict[Future[Answer | LostJob], int] = {}
+    with contextlib.closing(_Workers(min(workers, len(jobs)))) as processes, ThreadPoolExecutor(workers) as threads:
+        while waiting or running:
+            while waiting and len(running) < workers:  # no more, because jobs and answers may be large
+                number = waiting.popleft()
+                tries[number] += 1
+                running[threads.submit(processes.run, function, jobs[number])] = number
+            for done in wait(running, return_when=FIRST_COMPLETED).done:
+                number = running.pop(done)
+                answer = done.result()
+                if isinstance(answer, LostJob) and tries[number] < MAX_TRIES:
+                    waiting.append(number)  # not tried again in the thread: Ctrl-C ends workers, too
+                else:
+                    yield number, answer
 
-    def run_in_idle_worker(job: Job) -> Answer | LostJob:
-        process = idle.pop()
+
+class _Workers:
+    """Worker processes, each a pool of its own, so that one that dies takes no other job with it."""
+
+    def __init__(self, count: int) -> None:
+        self._idle = [process_pool(1) for _ in range(count)]
+
+    def run(self, function: Callable[[Job], Answer], job: Job) -> Answer | LostJob:
+        """Wait for a job's answer from an idle worker, of which there must be one; one that dies is replaced."""
+        process = self._idle.pop()
         try:
             return process.submit(function, job).result()
         except BrokenProcessPool:
             process = process_pool(1)
             return LostJob(_LOST_MESSAGE)
         finally:
-            idle.append(process)
+            self._idle.append(process)
 
-    waiting = deque((number, 1) for number in range(len(jobs)))
-    running = dict[Future[Answer | LostJob], tuple[int, int]]()
-    try:
-        with ThreadPoolExecutor(workers) as threads:
-            while waiting or running:
-                while waiting and len(running) < workers:  # no more, because jobs and answers may be large
-                    number, tries = waiting.popleft()
-                    running[threads.submit(run_in_idle_worker, jobs[number])] = number, tries
-                for done in wait(running, return_when=FIRST_COMPLETED).done:
-                    (number, tries), answer = running.pop(done), done.result()
-                    if isinstance(answer, LostJob) and tries < MAX_TRIES:  # not in the thread: Ctrl-C ends workers, too
-                        waiting.append((number, tries + 1))
-                    else:
-                        yield number, answer
-    finally:
-        for process in idle:
+    def close(self) -> None:
+        for process in self._idle:
             process.shutdown()
 
 

@@ -109,7 +109,7 @@ def kernel_names(function: Callable[[], Any], device: torch.device | str = "cpu"
     On CUDA these are the device's kernels, on the CPU torch's operators by their self time.
     """
     on_cuda = torch.device(device).type == "cuda"
-    activities = [ProfilerActivity.CPU, *([ProfilerActivity.CUDA] if on_cuda else [])]
+    activities = [ProfilerActivity.CPU, ProfilerActivity.CUDA] if on_cuda else [ProfilerActivity.CPU]
     with torch.profiler.profile(activities=activities) as profiler:
         function()
         if on_cuda:

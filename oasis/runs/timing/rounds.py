@@ -104,31 +104,36 @@ def measure(
     run first and not counted. `clock`: by default the CPU's or, on CUDA, that of events on the current stream.
     """
     clock = clock or device_clock(device)
-    before_call = before_call or (lambda: None)
     seconds_of_calls: dict[str, list[dict[str, float]]] = {name: [] for name in functions}
     stopped: Stopped | None = None
-    with tqdm(
-        total=rounds if isinstance(rounds, int) else None, desc="timing", unit="round", disable=None, leave=False
-    ) as bar:
+    total = rounds if isinstance(rounds, int) else None
+    with tqdm(total=total, desc="timing", unit="round", disable=None, leave=False) as bar:
         for _ in range(warm_up):
-            for function in functions.values():
-                before_call()
-                clock(function)
+            _time_round(functions, clock, before_call)
         while stopped is None:
-            for name, function in functions.items():
-                before_call()
-                seconds_of_calls[name].append(clock(function))
+            for name, phases in _time_round(functions, clock, before_call).items():
+                seconds_of_calls[name].append(phases)
             bar.update()
-            stopped = _stop_reason(
-                rounds, {name: [phases[TOTAL] for phases in calls] for name, calls in seconds_of_calls.items()}
-            )
+            totals = {name: [phases[TOTAL] for phases in calls] for name, calls in seconds_of_calls.items()}
+            stopped = _stop_reason(rounds, totals)
     first = next(iter(seconds_of_calls.values()))
-    return {
-        name: {
-            phase: _summarise_phase(phase, calls, first, stopped) for phase in dict.fromkeys(itertools.chain(*calls))
-        }
-        for name, calls in seconds_of_calls.items()
-    }
+    measurements = {}
+    for name, calls in seconds_of_calls.items():
+        names_of_phases = dict.fromkeys(itertools.chain(*calls))
+        measurements[name] = {phase: _summarise_phase(phase, calls, first, stopped) for phase in names_of_phases}
+    return measurements
+
+
+def _time_round(
+    functions: Mapping[str, Callable[[], Any]], clock: Clock, before_call: Callable[[], None] | None
+) -> dict[str, dict[str, float]]:
+    """Call every function once; return the seconds by name and phase."""
+    seconds = {}
+    for name, function in functions.items():
+        if before_call:
+            before_call()
+        seconds[name] = clock(function)
+    return seconds
 
 
 def median_spread(values: list[float]) -> float:
