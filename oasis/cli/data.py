@@ -103,26 +103,20 @@ def _check(args: argparse.Namespace) -> int:
     for finding in findings:
         where = f" {finding.clip}" if finding.clip else ""
         print(f"{finding.role}{where}: {finding.kind}: {finding.message}")
-    count = f"{len(findings)} finding{'s' * (len(findings) > 1)}"
+    count = "1 finding" if len(findings) == 1 else f"{len(findings)} findings"
     print(f"{args.card.name}: {count if findings else 'nothing is missing, extra or of another size'}")
     return 1 if findings else 0
 
 
 def _prepare(args: argparse.Namespace) -> None:
     """Make a test set's low-quality input from its ground truth, reproducibly, with hashes."""
-    from oasis.data import layout
     from oasis.data.prepare import RECORD_FILE, prepare_builtin_clips, prepare_dataset, recipe_of_prepared_folder
 
-    card, truth = args.card, dict[str, Path]()
-    if card.task == "built-in":
-        if args.gt or args.recipe:
-            raise ValueError(f"--gt and --recipe have no meaning with the data set {card.name}, which brings its own")
-    else:
-        root = args.gt or layout.fetched_ground_truth_folder(card.name)
-        copy = layout.find_dataset_clips(card, root, "gt")
-        if copy.missing:
-            raise ValueError(f"{root}: clips are missing: {', '.join(copy.missing)}; `oasis datasets check` says more")
-        truth = dict(copy.clips)
+    card = args.card
+    is_built_in = card.task == "built-in"
+    if is_built_in and (args.gt or args.recipe):
+        raise ValueError(f"--gt and --recipe have no meaning with the data set {card.name}, which brings its own")
+    truth = {} if is_built_in else _find_ground_truth(card, args.gt)
     written = {args.out / part / name for part in ("lq", "gt") for name in truth or card.clips.names or ()}
     files.refuse_overwriting(
         sorted(written.difference(truth.values())),
@@ -130,7 +124,7 @@ def _prepare(args: argparse.Namespace) -> None:
         may_replace=lambda path: (args.out / RECORD_FILE).is_file(),
     )
     truth_before = _hashes_of_prepared_truth(args.out / RECORD_FILE)
-    if card.task == "built-in":
+    if is_built_in:
         record = prepare_builtin_clips(args.out, dataset=card.name, names=card.clips.names)
     else:
         recipe = args.recipe or recipe_of_prepared_folder(args.out) or next(iter(card.recipes.values()), "bi")
@@ -140,6 +134,17 @@ def _prepare(args: argparse.Namespace) -> None:
     replaced = [name for name, sha256 in truth_before.items() if record["clips"][name]["gt_sha256"] != sha256]
     if replaced:
         print(f"replaced, because they were made of other ground truth: {', '.join(replaced)}")
+
+
+def _find_ground_truth(card: cards.DatasetCard, folder: Path | None) -> dict[str, Path]:
+    """Return all clips of a card, in a folder or where `oasis fetch` put them; ValueError if some are missing."""
+    from oasis.data import layout
+
+    root = folder or layout.fetched_ground_truth_folder(card.name)
+    copy = layout.find_dataset_clips(card, root, "gt")
+    if copy.missing:
+        raise ValueError(f"{root}: clips are missing: {', '.join(copy.missing)}; `oasis datasets check` says more")
+    return dict(copy.clips)
 
 
 def _hashes_of_prepared_truth(record: Path) -> dict[str, str]:

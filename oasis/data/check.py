@@ -45,8 +45,8 @@ def check_dataset_copy(card: DatasetCard, root: Path, role: Role | None = None) 
         raise FileNotFoundError(f"{root}: no such folder")
     flaws: list[Flaw] = []
     copies: dict[Role, list[dict[str, ClipFiles]]] = {"gt": [], "lq": [], "outputs": []}
-    roles: tuple[Role, ...] = (role,) if role else ("gt", "lq") if card.has_gt else ("lq",)
-    for each in roles:
+    roles_of_card: tuple[Role, ...] = ("gt", "lq") if card.has_gt else ("lq",)
+    for each in (role,) if role else roles_of_card:
         try:
             matches = layout.find_in_every_layout(card, root, each)
         except FileNotFoundError as error:
@@ -59,11 +59,7 @@ def check_dataset_copy(card: DatasetCard, root: Path, role: Role | None = None) 
         if each == "gt" and not any(copy.layout and copy.layout.lq for copy in matches):
             break  # a copy of the ground truth alone
     reported = {(flaw.clip, flaw.kind) for flaw in flaws}
-    pairs = (
-        Flaw(role="lq", clip=name, kind=kind, message=message)
-        for gt, lq in itertools.product(copies["gt"], copies["lq"])
-        for name, kind, message in _mismatched_pairs(card, gt, lq)
-    )
+    pairs = _flaws_of_pairs(card, copies["gt"], copies["lq"])
     return [*flaws, *(flaw for flaw in pairs if (flaw.clip, flaw.kind) not in reported)]
 
 
@@ -122,6 +118,15 @@ def _flaws_of_clip(card: DatasetCard, role: Role, name: str, clip: ClipFiles) ->
     return flaws
 
 
+def _flaws_of_pairs(
+    card: DatasetCard, truths: list[dict[str, ClipFiles]], inputs: list[dict[str, ClipFiles]]
+) -> Iterator[Flaw]:
+    """Yield where a copy of the LQ does not fit one of the ground truth."""
+    for gt, lq in itertools.product(truths, inputs):
+        for name, kind, message in _mismatched_pairs(card, gt, lq):
+            yield Flaw(role="lq", clip=name, kind=kind, message=message)
+
+
 def _mismatched_pairs(
     card: DatasetCard, gt: dict[str, ClipFiles], lq: dict[str, ClipFiles]
 ) -> Iterator[tuple[str, Kind, str]]:
@@ -137,7 +142,8 @@ def _mismatched_pairs(
 
 
 def _card_says(card: DatasetCard, field: str, value: object) -> str:
-    return f"the card says {value}{' (unconfirmed)' * (field in card.uncertain)}"
+    doubt = " (unconfirmed)" if field in card.uncertain else ""
+    return f"the card says {value}{doubt}"
 
 
 def inspect_clip(path: Path) -> ClipFiles:
@@ -151,7 +157,8 @@ def inspect_clip(path: Path) -> ClipFiles:
         if path.is_dir():
             return _inspect_frame_folder(path)
         for frame in video.frame_tensors(path):
-            frames, sizes = frames + 1, sizes or (FrameSize(frame.shape[2], frame.shape[1]),)
+            frames += 1
+            sizes = sizes or (FrameSize(frame.shape[2], frame.shape[1]),)
     except OSError as error:
         return ClipFiles(path, flaws=(("damaged", f"{path}: cannot be read ({error.strerror or error})"),))
     except ValueError as error:

@@ -154,12 +154,11 @@ def photographs_in_folder(folder: Path) -> list[Path]:
 
 def _size_and_is_photograph(picture: Path) -> tuple[tuple[int, int] | None, bool]:
     """Return a picture's size, None if Pillow cannot read it, and whether it has a camera's metadata or a record."""
-    size, is_photograph = None, picture.suffix.lower() in (".heic", ".heif") or Path(f"{picture}.json").exists()
+    size = None
+    is_photograph = picture.suffix.lower() in (".heic", ".heif") or Path(f"{picture}.json").exists()
     with contextlib.suppress(OSError, ValueError, SyntaxError), Image.open(picture) as image:
-        size, is_photograph = (
-            image.size,
-            is_photograph or ("exif" in image.info and ExifTags.Base.Model in image.getexif()),
-        )
+        is_photograph = is_photograph or ("exif" in image.info and ExifTags.Base.Model in image.getexif())
+        size = image.size
     return size, is_photograph
 
 
@@ -219,7 +218,7 @@ def rename_clips(clips: dict[str, Path], rules: Iterable[str]) -> dict[str, Path
 def summarise_names(paths: Collection[Path]) -> str:
     """Return the names of up to six paths, and the number of the others, as text."""
     names = ", ".join(sorted(path.name for path in paths)[:6])
-    return (names + f" and {len(paths) - 6} more" * (len(paths) > 6)) or "nothing"
+    return f"{names} and {len(paths) - 6} more" if len(paths) > 6 else names or "nothing"
 
 
 def read_clip(name: str, path: Path, frames: int | None = None) -> LoadedClip:
@@ -258,17 +257,24 @@ def _name_clips(folder: Path, paths: Collection[Path]) -> dict[str, Path]:
 
     A file keeps its suffix only if names would be equal without; a film among pictures of its name loses it.
     """
-    groups, names = defaultdict[Path, list[Path]](list), dict[tuple[str, ...], Path]()
+    namesakes = defaultdict[Path, list[Path]](list)
     for path in paths:
-        groups[path if path.is_dir() else path.with_suffix("")].append(path)
-    for short, group in groups.items():
+        namesakes[path if path.is_dir() else path.with_suffix("")].append(path)
+    names: dict[tuple[str, ...], Path] = {}
+    for short, group in namesakes.items():
         films = [path for path in group if not folders.is_picture(path)]
-        names |= {(short if [path] in (group, films) else path).relative_to(folder).parts: path for path in group}
-    parts = list(names)
-    for end in (0, -1):
-        while parts and min(map(len, parts)) > 1 and len({each[end] for each in parts}) == 1:
-            parts = [each[1:] if end == 0 else each[:-1] for each in parts]
-    return dict(sorted(zip(map("/".join, parts), names.values(), strict=True)))
+        for path in group:
+            name = short if [path] in (group, films) else path
+            names[name.relative_to(folder).parts] = path
+    return dict(sorted(zip(map("/".join, _without_shared_ends(list(names))), names.values(), strict=True)))
+
+
+def _without_shared_ends(names: list[tuple[str, ...]]) -> list[tuple[str, ...]]:
+    """Return the parts of paths without the first, then the last ones that all share; one part of each stays."""
+    for end, rest in ((0, slice(1, None)), (-1, slice(None, -1))):
+        while names and min(map(len, names)) > 1 and len({parts[end] for parts in names}) == 1:
+            names = [parts[rest] for parts in names]
+    return names
 
 
 def _warn_of_left_out_files(

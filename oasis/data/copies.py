@@ -5,7 +5,7 @@ told apart by the names of their folders.
 """
 
 import re
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -47,9 +47,7 @@ def find_copies(folder: Path) -> list[DatasetCopy]:
         raise FileNotFoundError(f"{folder}: no such folder")
     known = [card for card in map(cards.load, cards.card_names()) if card.task != "built-in"]
     found: dict[str, DatasetCopy] = {}
-    for number, place in enumerate(layout.folders_that_may_hold_sets(folder)):
-        if number == MOST_FOLDERS:
-            raise ValueError(f"{folder}: holds more than {MOST_FOLDERS} folders; name one nearer to the test sets")
+    for place in _folders_to_open(folder):
         for card in known:
             if card.name not in found and (copy := _copy_at(card, place, folder)):
                 found[card.name] = copy
@@ -60,6 +58,14 @@ def find_copies(folder: Path) -> list[DatasetCopy]:
             "folder of its name, or with the names of its clips (`oasis datasets show NAME` says which)"
         )
     return [found[card.name] for card in known if card.name in found]
+
+
+def _folders_to_open(top: Path) -> Iterator[Path]:
+    """Yield the folders that may hold sets; ValueError after `MOST_FOLDERS`."""
+    for number, place in enumerate(layout.folders_that_may_hold_sets(top)):
+        if number == MOST_FOLDERS:
+            raise ValueError(f"{top}: holds more than {MOST_FOLDERS} folders; name one nearer to the test sets")
+        yield place
 
 
 def _copy_at(card: DatasetCard, place: Path, top: Path) -> DatasetCopy | None:
