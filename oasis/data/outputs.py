@@ -3,7 +3,7 @@
 import json
 import os
 from collections import Counter
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -83,11 +83,7 @@ def assign_output_paths(
     listed = _without_records([Path(path) for path in paths], naming)
     inputs, out = _split_inputs_and_output(listed, naming, overwrite)
     clips_by_input = _find_inputs(inputs, naming, into_film=out is not None and _has_file_suffix(out))
-    if out is None:
-        defaults = _default_output_paths(list(clips_by_input), naming)
-        groups = [(place, list(clips_by_input[each].items())) for each, place in defaults]
-    else:
-        groups = [(out, _names_in_shared_folder(clips_by_input))]
+    groups = _group_by_place(clips_by_input, out, naming)
     sources = {path.resolve() for _, named in groups for _, path in named}
     into_folder = str(paths[-1]).endswith("/")
     pairs: dict[Path, Path] = {}
@@ -100,9 +96,8 @@ def assign_output_paths(
         else:
             _check_folder_for_clips(place, len(named), list(clips_by_input))
             pairs |= {path: _path_in_folder(place, name, path, naming, sources) for name, path in named}
-    _check_output_paths(
-        pairs, naming, overwrite, advise=naming.beside is not None and (out is not None or len(listed) == 1)
-    )
+    may_advise = naming.beside is not None and (out is not None or len(listed) == 1)
+    _check_output_paths(pairs, naming, overwrite, advise=may_advise)
     _make_folders({to.parent for to in pairs.values()})
     return pairs
 
@@ -125,6 +120,16 @@ def _find_inputs(inputs: Sequence[Path], naming: OutputNaming, *, into_film: boo
         each: clips.find_clips(each, photos=photos, is_own_output=lambda path: naming.read_record(path) is not None)
         for each in clips.without_camera_previews(_without_earlier_outputs(inputs, naming))
     }
+
+
+def _group_by_place(
+    clips_by_input: Mapping[Path, Mapping[str, Path]], out: Path | None, naming: OutputNaming
+) -> list[tuple[Path, list[tuple[str, Path]]]]:
+    """Return places with the clips that go there, each with its name: all to `out`, or beside their inputs."""
+    if out is not None:
+        return [(out, _names_in_shared_folder(clips_by_input))]
+    defaults = _default_output_paths(list(clips_by_input), naming)
+    return [(place, list(clips_by_input[each].items())) for each, place in defaults]
 
 
 def _check_place_of_one_clip(place: Path) -> None:
@@ -160,9 +165,8 @@ def _split_inputs_and_output(
 ) -> tuple[Sequence[Path], Path | None]:
     *inputs, last = paths
     if naming.beside and len(paths) == 2 and last.is_file() and not naming.read_record(last):
-        *inputs, last = _without_earlier_outputs(
-            paths, naming
-        )  # film-x4.mp4 is an earlier output of film.mp4, even if it is to be replaced
+        # film-x4.mp4 is an earlier output of film.mp4, even if it is to be replaced.
+        *inputs, last = _without_earlier_outputs(paths, naming)
     if not inputs:
         return [last], None
     if naming.beside is None or not last.exists() or any(each.exists() and each.samefile(last) for each in inputs):
@@ -189,21 +193,22 @@ def _names_in_shared_folder(clips_by_input: Mapping[Path, Mapping[str, Path]]) -
     """Return the clips of all paths with names for one folder; if there are several paths, their names come first."""
     if len(clips_by_input) == 1:
         return [pair for clips_of_input in clips_by_input.values() for pair in clips_of_input.items()]
-    # A name has its suffix or folder only if others would be equal to it.
-    candidates = {
-        each: (clips.clip_name(each), each.name, f"{each.absolute().parent.name}/{clips.clip_name(each)}")
-        for each in clips_by_input
-    }
-    counts = Counter(name for names in candidates.values() for name in set(names))
-    names = {
-        each: next((name for name in names_of_path if counts[name] == 1), names_of_path[-1])
-        for each, names_of_path in candidates.items()
-    }
+    names = _distinct_names(clips_by_input)
     return [
         (names[each] if path == each else f"{names[each]}/{name}", path)
         for each, clips_of_input in clips_by_input.items()
         for name, path in clips_of_input.items()
     ]
+
+
+def _distinct_names(paths: Iterable[Path]) -> dict[Path, str]:
+    """Return a name for each path, which has its suffix or its folder only if others would be equal to it."""
+    candidates = {}
+    for path in paths:
+        name = clips.clip_name(path)
+        candidates[path] = (name, path.name, f"{path.absolute().parent.name}/{name}")
+    counts = Counter(name for names in candidates.values() for name in set(names))
+    return {path: next((name for name in names if counts[name] == 1), names[-1]) for path, names in candidates.items()}
 
 
 def _default_output_paths(inputs: Sequence[Path], naming: OutputNaming) -> list[tuple[Path, Path]]:
@@ -242,7 +247,7 @@ def _check_output_paths(pairs: Mapping[Path, Path], naming: OutputNaming, overwr
         )
 
     # With several clips and no OUT, --overwrite would turn the last clip into OUT.
-    advice = "name another place" + ", or replace it by --overwrite" * advise
+    advice = "name another place, or replace it by --overwrite" if advise else "name another place"
     # Paths with an unknown suffix are refused later, when they are written.
     written = [to for to in pairs.values() if not to.suffix or to.is_dir() or _has_file_suffix(to)]
     files.refuse_overwriting(

@@ -67,7 +67,9 @@ def _repeat_strengths(recipe: Recipe, frames: int) -> dict[str, Any]:
 def draw_strengths(generator: np.random.Generator, frames: int, *, inconsistent: bool) -> dict[str, Any]:
     """Draw moderate strengths: those of `draw_recipe` for all frames, or random walks from there if `inconsistent`."""
     strengths = _repeat_strengths(draw_recipe(generator), frames)
-    for name, limits in LIMITS.items() if inconsistent else ():
+    if not inconsistent:
+        return strengths
+    for name, limits in LIMITS.items():
         if strengths[name] is not None:
             digits = DIGITS[name]
             values = random_walk(
@@ -113,11 +115,8 @@ def draw_damaged_strengths(generator: np.random.Generator, frames: int, height: 
         bad[-1] = False  # there is nothing after it
     elif kind != "soft":
         bad[0] = False  # there is nothing before it
-    for name, limits in DAMAGED.items() if kind == "soft" else ():
-        strength = round(generator.uniform(*limits), 3)
-        strengths[name] = [
-            max(strength, value) if is_bad else value for is_bad, value in zip(bad, strengths[name], strict=True)
-        ]
+    if kind == "soft":
+        strengths |= _soften_bad_frames(generator, strengths, bad)
     blended = [round(generator.uniform(0.3, 0.7), 3) if is_bad and kind == "blended" else 0.0 for is_bad in bad]
     torn = [_draw_lost_rows(generator, height // SCALE) if is_bad and kind == "torn" else [0, 0] for is_bad in bad]
     return strengths | {
@@ -185,6 +184,19 @@ def _draw_damaged_frames(generator: np.random.Generator, frames: int) -> list[bo
     if all(flags):
         flags[int(generator.integers(frames))] = False
     return flags
+
+
+def _soften_bad_frames(
+    generator: np.random.Generator, strengths: Mapping[str, Any], bad: list[bool]
+) -> dict[str, list[float]]:
+    """Return the strengths of `DAMAGED`, each raised in bad frames to one value that is drawn."""
+    raised = {}
+    for name, limits in DAMAGED.items():
+        least = round(generator.uniform(*limits), 3)
+        raised[name] = [
+            max(least, value) if is_bad else value for is_bad, value in zip(bad, strengths[name], strict=True)
+        ]
+    return raised
 
 
 def _draw_lost_rows(generator: np.random.Generator, height: int) -> list[int]:
