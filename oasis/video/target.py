@@ -131,11 +131,7 @@ def choose_target(
         carried=carried,
         notes=(*notes, *_notes_on_lost_side_data(source, suffix)),
     )
-    if suffix and not _encoder_accepts_size(path, result):
-        size = f"{width}x{height} pixels of {pixels}"
-        raise ValueError(
-            f"{path}: {encoder} does not take {size}; allowed: {_describe_alternatives(path, result, scale)}"
-        )
+    _check_size(path, result, scale)
     return result
 
 
@@ -272,6 +268,14 @@ def encoder_frame_rate(target: Target) -> Fraction:
     return min(max(target.fps.limit_denominator(1001), Fraction(1, 1001)), Fraction(1000))
 
 
+def _check_size(path: Path, target: Target, scale: int) -> None:
+    """ValueError, with what would do instead, if the encoder does not take a target's size; PNG takes any."""
+    if target.suffix and not _encoder_accepts_size(path, target):
+        size = f"{target.width}x{target.height} pixels of {target.pixels}"
+        allowed = _describe_alternatives(path, target, scale)
+        raise ValueError(f"{path}: {target.codec} does not take {size}; allowed: {allowed}")
+
+
 def _encoder_accepts_size(path: Path, target: Target) -> bool:
     """Return whether the encoder accepts the size, by opening it; sizes that all encoders accept are not tried."""
     if 64 <= min(target.height, target.width) <= max(target.height, target.width) <= 4096:
@@ -286,16 +290,15 @@ def _encoder_accepts_size(path: Path, target: Target) -> bool:
 def _describe_alternatives(path: Path, target: Target, scale: int) -> str:
     """Return, in words, alternatives to a target whose size the encoder does not accept; they are tried, except PNG."""
     lossless = replace(target, codec="ffv1", pixels="bgr0", bits=8, lossless=True)
-    smaller = (
-        (f"--scale {less}", replace(target, height=target.height // scale * less, width=target.width // scale * less))
-        for less in range(scale - 1, 0, -1)
-        if scale % less == 0
-    )
-    accepted = (
-        next((name for name, other in others if _encoder_accepts_size(path, other)), "")
-        for others in (smaller, [(".mkv", lossless)])
-    )
-    return ", ".join(filter(None, [*accepted, "a folder of PNG"]))
+    alternatives = []
+    for less in range(scale - 1, 0, -1):
+        smaller = replace(target, height=target.height // scale * less, width=target.width // scale * less)
+        if scale % less == 0 and _encoder_accepts_size(path, smaller):
+            alternatives.append(f"--scale {less}")
+            break
+    if _encoder_accepts_size(path, lossless):
+        alternatives.append(".mkv")
+    return ", ".join([*alternatives, "a folder of PNG"])
 
 
 def _write_png(path: Path, pixels: ndarray, target: Target) -> None:
