@@ -246,7 +246,8 @@ def _degrade_or_return_error(job: "PrepareJob") -> "PreparedClip | Exception":
 
 
 def _summarise_clip(result: "PreparedClip", copy_before: str) -> str:
-    recipe, cropped = result.record["recipe"], result.record["cropped_from"]
+    recipe = result.record["recipe"]
+    cropped = result.record["cropped_from"]
     size = f"{recipe['width'] // 4}x{recipe['height'] // 4}"
     words = [f"{recipe['name']}, seed {result.record['seed']}", f"{recipe['frames']} frames of {size}"]
     if cropped:

@@ -163,7 +163,8 @@ def _print_estimates(args: argparse.Namespace) -> int:
     from oasis.video.film import describe_film
 
     loaded, pairs = _network_and_outputs(args)
-    wanted, args.frames = args.frames, min(args.frames or SAMPLE, SAMPLE)
+    wanted = args.frames
+    args.frames = min(args.frames or SAMPLE, SAMPLE)
     jobs, batch = _plan_jobs(args, loaded.model, pairs)
     for job in jobs:
         frames = len(job.times) if len(job.source.times) <= SAMPLE else describe_film(job.source.path).frames
@@ -289,9 +290,7 @@ def _summary_line(args: argparse.Namespace, job: "Job", finished: "UpscaledClip"
     size = f"{job.source.width * job.scale}x{job.source.height * job.scale}"
     words = [f"{what} of {size}{' as one clip' if job.source.path.is_dir() else ''}", record["model"]]
     if "heads" in record:
-        dense = all(set(layer.split(", ")) == {"global"} for layer in record["heads"])
-        kind = f"routed by {args.routing}" if args.routing else "dense" if dense else "on its own routing"
-        words[-1] += f", {kind}, attention {record['backend']}"
+        words[-1] += f", {_describe_routing(args.routing, record['heads'])}, attention {record['backend']}"
     if record.get("computed", 1) < 0.95:
         words.append(f"{record['computed']:.0%} of the picture had to be computed, the rest stood still")
     if len(record["tiles"]) > 1:
@@ -299,3 +298,10 @@ def _summary_line(args: argparse.Namespace, job: "Job", finished: "UpscaledClip"
     if not finished.new:
         words.append("was there already")
     return f"{job.out}  {'; '.join(words)}; {job.record}"
+
+
+def _describe_routing(table: Path | None, layers: list[str]) -> str:
+    """Return in words where the heads of a model, as a record lists them by layer, have their patterns from."""
+    if table:
+        return f"routed by {table}"
+    return "dense" if all(set(layer.split(", ")) == {"global"} for layer in layers) else "on its own routing"

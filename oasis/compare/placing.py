@@ -66,14 +66,16 @@ def find_placement(film: Source, output: Source, first: int) -> Placement:
     ours = _read_lumas(film, first)
     start = max(first - LARGEST_LAG, 0)
     theirs = _read_lumas(output, start) | _read_lumas(output, start + FRAMES)
-    best, least = None, math.inf
+    best = None
+    least = math.inf
     for geometry in _usual_geometries(film, output):
         region = geometry.covered(film)
         reduced = {number: geometry.cut(luma, region, 1) for number, luma in theirs.items()}
         for lag in sorted(range(-LARGEST_LAG, LARGEST_LAG + 1), key=abs):
             pairs = [(luma[region], reduced[number + lag]) for number, luma in ours.items() if number + lag in reduced]
             if 2 * len(pairs) >= len(ours) and (mismatch := _mismatch(pairs)) < _CLEARLY_BETTER * least:
-                best, least = replace(geometry, lag=lag), mismatch
+                best = replace(geometry, lag=lag)
+                least = mismatch
     if best is None or least > _LARGEST_MISMATCH:
         raise ValueError(
             f"{output.path}: does not show {film.path} around frame {first}; allowed: an output of that film, whole or "

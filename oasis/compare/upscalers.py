@@ -89,7 +89,9 @@ def upscale_excerpt(
 
     `previews`: frames of some moments of the film, which tell how much of it stands still and costs nothing.
     """
-    model, source, film = loaded.model, describe_source(excerpt.clip), excerpt.film
+    model = loaded.model
+    source = describe_source(excerpt.clip)
+    film = excerpt.film
     out = output_path(name, excerpt)
     finished = upscale_file(loaded, excerpt.clip, out, UpscaleOptions(find_cuts=False), progress=progress, log=log)
     frames = len(source.times)

@@ -131,7 +131,8 @@ def _render_scene(
 ) -> tuple[NDArray[np.uint8], NDArray[np.float32], NDArray[np.bool_]]:
     """Return `hr`, `flow` and `occluded` of a clip."""
     steps = (shape.frames - 1, shape.height, shape.width)
-    hr, flow = np.empty((*shape, 3), np.uint8), np.zeros((*steps, 2), np.float32)
+    hr = np.empty((*shape, 3), np.uint8)
+    flow = np.zeros((*steps, 2), np.float32)
     occluded = np.ones(steps, np.bool_)  # at a cut nothing moves, and all is hidden
     for t, (picture, px, py, hidden) in enumerate(_render_frames(spec, generator, shape, cut)):
         hr[t] = np.rint(np.clip(picture, 0, 255)).astype(np.uint8).transpose(1, 2, 0)
@@ -194,7 +195,9 @@ def _render_stereo_photo(generator: np.random.Generator, shape: Shape) -> Iterat
     )
     px, py = shape.offsets_from_centre
     for t in range(shape.frames):
-        x, y, following = px + middle_x[t], py + middle_y[t], shape.next_frame(t)
+        x = px + middle_x[t]
+        y = py + middle_y[t]
+        following = shape.next_frame(t)
         rows = photos.interpolate_rows(field, y[:, 0])
         u = photos.find_visible_position(rows, viewpoint[t], x)
         next_u = u - viewpoint[following] * photos.interpolate_within_rows(rows, u)

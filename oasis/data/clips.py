@@ -241,7 +241,8 @@ def _contains_clips(folder: Path) -> bool:
 
 def _clips_below(folder: Path, photos: bool, folders_above: tuple[Path, ...] = ()) -> Iterator[Path]:
     """Yield the clips in a folder and in all below it; links back to one of `folders_above` are not followed."""
-    folders_above, album = (*folders_above, folder.resolve()), photos and is_clip(folder)
+    folders_above = (*folders_above, folder.resolve())
+    album = photos and is_clip(folder)
     for path in folders.visible_entries(folder):
         if folders.is_picture(path) and not path.is_dir():
             if album or (photos and _size_and_is_photograph(path)[1]):
@@ -384,13 +385,17 @@ class HashingFrames:
     """
 
     def __init__(self, frames: Iterable[UInt8[ndarray, "h w 3"]]) -> None:
-        self._frames, self._digest, self._count, self._size = frames, hashlib.sha256(), 0, (0, 0)
+        self._frames = frames
+        self._digest = hashlib.sha256()
+        self._count = 0
+        self._size = (0, 0)
 
     def __iter__(self) -> Iterator[UInt8[ndarray, "h w 3"]]:
         """Yield the frames, which have one size."""
         for frame in self._frames:
             self._digest.update(np.ascontiguousarray(frame).data)
-            self._count, self._size = self._count + 1, (frame.shape[0], frame.shape[1])
+            self._count = self._count + 1
+            self._size = (frame.shape[0], frame.shape[1])
             yield frame
 
     def content(self) -> PixelHash:

@@ -54,10 +54,10 @@ def prepare_dataset(clips: Mapping[str, Source], out: Path, *, dataset: str, rec
     for name, source in tqdm(clips.items(), desc="preparing", unit="clip", disable=None):
         if truth := prepared.clip_to_prepare(name, source):
             drawn, noise_seed, lq = truth.degrade(recipe, dataset, name, seed)
-            prepared.add(
-                name, truth, lq, None if recipe in named.FIXED else {"recipe": drawn, "noise_seed": noise_seed}
-            )
-        kept += truth is None
+            noted = None if recipe in named.FIXED else {"recipe": drawn, "noise_seed": noise_seed}
+            prepared.add(name, truth, lq, noted)
+        else:
+            kept += 1
     runs.say_what_was_there(out, kept, len(clips))
     return prepared.record
 
@@ -91,7 +91,8 @@ class _CleanClip:
 
     @classmethod
     def read(cls, source: Source, name: str) -> "_CleanClip":
-        height, width, _ = (next(video.frame_arrays(source)) if isinstance(source, Path) else source[0]).shape
+        first = next(video.frame_arrays(source)) if isinstance(source, Path) else source[0]
+        height, width, _ = first.shape
         if min(height, width) < named.SCALE:
             raise ValueError(f"{name}: {width}x{height} pixels; allowed: at least {named.SCALE}x{named.SCALE}")
         content = _hash_cropped_pixels(source)
@@ -147,7 +148,9 @@ class _PreparedFolder:
             raise ValueError(f"a clip cannot be called {name!r}: that is no plain name of a folder")
         truth = _CleanClip.read(source, f"clip {name!r}")
         listed = self.record["clips"].get(name, {})
-        hashes = {"lq": listed.get("lq_sha256")} | ({"gt": truth.content.sha256} if truth.is_new else {})
+        hashes = {"lq": listed.get("lq_sha256")}
+        if truth.is_new:
+            hashes["gt"] = truth.content.sha256
         is_same = listed.get("gt_sha256") == truth.content.sha256 and self._has_recipe(name, listed)
         if is_same and all(_has_pixels(self.out / part / name, sha256) for part, sha256 in hashes.items()):
             return None
@@ -159,7 +162,8 @@ class _PreparedFolder:
         return sha256 is None or (path.is_file() and files.sha256(path) == sha256)
 
     def add(self, name: str, truth: _CleanClip, lq: Iterable[Pixels], drawn: Mapping[str, Any] | None) -> None:
-        parts = ({"gt": _cropped_frames(truth.source)} if truth.is_new else {}) | {"lq": iter(lq)}
+        parts = {"gt": _cropped_frames(truth.source)} if truth.is_new else {}
+        parts["lq"] = iter(lq)
         for part in parts:
             place = (self.out / part / name).resolve()
             if isinstance(truth.source, Path) and truth.source.resolve().is_relative_to(place):
@@ -268,7 +272,8 @@ def degrade_clip(job: PrepareJob) -> PreparedClip:
     would be overwritten.
     """
     torch.set_num_threads(1)  # each core has its own worker
-    clean, name = _CleanClip.read(job.source, str(job.source)), clips.clip_name(job.source)
+    clean = _CleanClip.read(job.source, str(job.source))
+    name = clips.clip_name(job.source)
     recipe, noise_seed, lq = clean.degrade(job.recipe, name, job.seed)
     record = {
         "format": FORMAT,

@@ -88,11 +88,13 @@ def _read_weight_lists() -> Iterator[Weight]:
 
 
 def _parse_sources(about: dict[str, Any]) -> dict[str, Any]:
-    sources = (
-        each if isinstance(each, str) else PublishedTensors(**each) if "address" in each else Packaged(**each)
-        for each in about["sources"]
-    )
-    return about | {"sources": tuple(sources)}
+    return about | {"sources": tuple(map(_parse_source, about["sources"]))}
+
+
+def _parse_source(source: str | dict[str, Any]) -> Source:
+    if isinstance(source, str):
+        return source
+    return PublishedTensors(**source) if "address" in source else Packaged(**source)
 
 
 WEIGHTS = {weight.name: weight for weight in _read_weight_lists()}

@@ -24,7 +24,9 @@ class PublishedNetwork(nn.Module):
 
     def __init__(self, name: str, scale: int, network: nn.Module) -> None:
         super().__init__()
-        self.name, self.scale, self.network = name, scale, network
+        self.name = name
+        self.scale = scale
+        self.network = network
         self.register_buffer("place", torch.zeros(()), persistent=False)  # bicubic has no weights that are somewhere
 
     @property

@@ -45,7 +45,8 @@ class BasicVSR(nn.Module):
 
     def features_ahead(self, frames: Iterable[Frame]) -> Iterator[Features]:
         """Yield for every frame the features of itself and of all that follow it, and forget them."""
-        frames, features = [_to_unit_range(frame) for frame in frames], list[Features]()
+        frames = [_to_unit_range(frame) for frame in frames]
+        features = list[Features]()
         for number in reversed(range(len(frames))):
             carried = self._warp_features(features[-1], frames[number], frames[number + 1]) if features else None
             features.append(self.backward_trunk(frames[number], carried))

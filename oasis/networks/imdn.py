@@ -52,7 +52,8 @@ class _Distillation(nn.Module):
         self.conv1x1 = nn.Conv2d(4 * self.kept, width, 1)
 
     def forward(self, x: Float[Tensor, "b c h w"]) -> Float[Tensor, "b c h w"]:
-        kept, rest = [], x
+        kept = []
+        rest = x
         for conv in (self.conv1, self.conv2, self.conv3):
             refined = F.leaky_relu(conv(rest), SLOPE)
             kept.append(refined[:, : self.kept])

@@ -19,7 +19,8 @@ HALF = (0x01306B47).to_bytes(4, "little")
 
 def read_weights(path: Path, network: nn.Module) -> dict[str, Tensor]:
     """Return the weights of a network that a file of ncnn holds; ValueError if they are those of other layers."""
-    content, state = io.BytesIO(path.read_bytes()), {}
+    content = io.BytesIO(path.read_bytes())
+    state = {}
 
     def read_tensor(tensor: Tensor, kind: str) -> Tensor:
         numbers = content.read(tensor.numel() * np.dtype(kind).itemsize)

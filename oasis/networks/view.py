@@ -25,7 +25,8 @@ def measure_view(model: SingleImage) -> int | None:
 
 def _view_along_strip(model: SingleImage, turned: bool) -> int | None:
     def upscale(strip: Float[Tensor, "3 h w"]) -> Float[Tensor, "3 y x"]:
-        output = model((strip.mT if turned else strip)[None, :, None].to(model.device, model.dtype))[0, :, 0]
+        picture = strip.mT if turned else strip
+        output = model(picture[None, :, None].to(model.device, model.dtype))[0, :, 0]
         return output.mT if turned else output
 
     strip = torch.rand(3, *_STRIP, generator=torch.Generator().manual_seed(0)) * 2 - 1

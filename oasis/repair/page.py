@@ -22,7 +22,8 @@ class RepairPage:
     """The page of a repaired film, which gets its pictures while the film is written, or else from both films."""
 
     def __init__(self, job: RepairJob) -> None:
-        self.job, bad = job, sorted(job.bad)
+        self.job = job
+        bad = sorted(job.bad)
         places = np.linspace(0, len(bad) - 1, min(MOST_PICTURES, len(bad))).round().astype(int)
         self._pictures: dict[int, tuple[str, str] | None] = {bad[place]: None for place in places}
 

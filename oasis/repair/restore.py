@@ -194,7 +194,8 @@ def _network_estimate(
 
     choose_tiling = model.tiling if model.device.type == "cuda" else cheapest_tiling
     tiling = choose_tiling(-(-clip.shape[3] // 2), -(-clip.shape[4] // 2))
-    size, overlap = (2 * tiling.height, 2 * tiling.width), 2 * tiling.overlap
+    size = (2 * tiling.height, 2 * tiling.width)
+    overlap = 2 * tiling.overlap
     return run_in_tiles(estimate_tile, torch.cat([clip, certain], dim=2), size, overlap, 1, frames=len(places))
 
 
@@ -256,7 +257,9 @@ def _interpolate(clip: Sequence[Picture], first: int, last: int, place: int) -> 
 
     The motion is estimated in both directions; around every pixel that one counts after which the two are more alike.
     """
-    before, after, share = clip[first], clip[last], (place - first) / (last - first)
+    before = clip[first]
+    after = clip[last]
+    share = (place - first) / (last - first)
     there, back = _optical_flow(before, after), _optical_flow(after, before)
     one = _warp(before, -share * there), _warp(after, (1 - share) * there)
     other = _warp(before, share * back), _warp(after, (share - 1) * back)
@@ -270,7 +273,8 @@ def _extrapolate(clip: Sequence[Picture], good: Sequence[int], place: int) -> Gu
     It stays as it is if that was nearer to the truth one frame earlier, or if there are too few good frames to tell.
     """
     near, *others = sorted(good, key=lambda each: abs(each - place))
-    picture, distance = clip[near], abs(place - near)
+    picture = clip[near]
+    distance = abs(place - near)
     unknown = torch.full_like(picture[:, :1], _NOISE**2)
     if len(others) < 2:
         return Guess(picture, unknown, unknown)

@@ -136,7 +136,8 @@ def _restored_film(
 
     `restore` gets the number of each stretch, in order, and the frames that it needs.
     """
-    decoded, held = enumerate(decoded_frames(job.source)), dict[int, VideoFrame]()
+    decoded = enumerate(decoded_frames(job.source))
+    held = dict[int, VideoFrame]()
 
     def frame_at(number: int) -> VideoFrame:
         while number not in held:

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import FIRST_COMPLETED, Future, ProcessPoolExecutor, ThreadPoolExecutor, wait
 from concurrent.futures.process import BrokenProcessPool
 from pathlib import Path
-from typing import Literal, TypeVar
+from typing import Generic, Literal, TypeVar
 
 Job = TypeVar("Job")
 Answer = TypeVar("Answer")
@@ -54,12 +54,13 @@ def _run_in_processes(
     waiting = deque(range(len(jobs)))
     tries = Counter[int]()
     running: dict[Future[Answer | LostJob], int] = {}
-    with contextlib.closing(_Workers(min(workers, len(jobs)))) as processes, ThreadPoolExecutor(workers) as threads:
+    processes = _Workers(function, min(workers, len(jobs)))
+    with contextlib.closing(processes), ThreadPoolExecutor(workers) as threads:
         while waiting or running:
             while waiting and len(running) < workers:  # no more, because jobs and answers may be large
                 number = waiting.popleft()
                 tries[number] += 1
-                running[threads.submit(processes.run, function, jobs[number])] = number
+                running[threads.submit(processes.run, jobs[number])] = number
             for done in wait(running, return_when=FIRST_COMPLETED).done:
                 number = running.pop(done)
                 answer = done.result()
@@ -69,17 +70,18 @@ def _run_in_processes(
                     yield number, answer
 
 
-class _Workers:
+class _Workers(Generic[Job, Answer]):
     """Worker processes, each a pool of its own, so that one that dies takes no other job with it."""
 
-    def __init__(self, count: int) -> None:
+    def __init__(self, function: Callable[[Job], Answer], count: int) -> None:
+        self._function = function
         self._idle = [process_pool(1) for _ in range(count)]
 
-    def run(self, function: Callable[[Job], Answer], job: Job) -> Answer | LostJob:
+    def run(self, job: Job) -> Answer | LostJob:
         """Wait for a job's answer from an idle worker, of which there must be one; one that dies is replaced."""
         process = self._idle.pop()
         try:
-            return process.submit(function, job).result()
+            return process.submit(self._function, job).result()
         except BrokenProcessPool:
             process = process_pool(1)
             return LostJob(_LOST_MESSAGE)
@@ -200,7 +202,8 @@ def start_local_ray(workers: int) -> None:
 
     # On Linux Ray listens on all interfaces, even if told to use 127.0.0.1, unless it thinks that there is no other
     # machine.
-    cluster_allowed, ray_constants.ENABLE_RAY_CLUSTER = ray_constants.ENABLE_RAY_CLUSTER, False
+    cluster_allowed = ray_constants.ENABLE_RAY_CLUSTER
+    ray_constants.ENABLE_RAY_CLUSTER = False
     try:
         ray.init("local", num_cpus=workers, include_dashboard=False, log_to_driver=False)
     finally:

@@ -22,7 +22,8 @@ def report_sections_to(listener: Listener | None) -> Iterator[None]:
     Nobody may listen while a CUDA graph is captured, because a clock's events would become part of it.
     """
     global _listener
-    previous, _listener = _listener, listener
+    previous = _listener
+    _listener = listener
     try:
         yield
     finally:

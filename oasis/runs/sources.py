@@ -21,7 +21,8 @@ def hash_sources(*modules: str) -> dict[str, str]:
     assert spec is not None and spec.origin is not None
     root = Path(spec.origin).parents[1 if spec.submodule_search_locations else 0]
     hashes: dict[str, str] = {}
-    todo, seen = set(names), set()
+    todo = set(names)
+    seen = set()
     while todo:
         name = todo.pop()
         seen.add(name)

@@ -82,7 +82,8 @@ class Store:
         try:
             stored = json.loads(stored_path.read_text(encoding="utf-8"))
             if stored_path != path:  # it held the settings alone
-                stored, current["settings"] = {"settings": stored}, json.loads(json.dumps(earlier_settings or settings))
+                stored = {"settings": stored}
+                current["settings"] = json.loads(json.dumps(earlier_settings or settings))
             differences = _differing_settings(stored["settings"] | _ANY_VERSION, current["settings"] | _ANY_VERSION)
             changed = [name for name, _, _ in _differing_settings(stored.get("sources", {}), current["sources"])]
         except (ValueError, KeyError, TypeError, AttributeError) as error:

@@ -66,7 +66,8 @@ def chunks(frames: Iterable[tuple[_Frame, bool]], tiling: Tiling) -> Iterator[Ch
                 scene=scene, first=first, frames=tuple(pending), overlap_before=overlap, overlap_after=overlap_after
             )
             yield chunk
-            first, overlap = first + chunk.final_count, overlap_after
+            first = first + chunk.final_count
+            overlap = overlap_after
             pending = pending[chunk.final_count :]
             scene += starts_scene
         pending.append(frame)
@@ -84,9 +85,8 @@ def blend_chunk(
         assert tail is not None and tail.shape[2] == chunk.overlap_before
         ramp = linear_ramp(chunk.overlap_before).to(output)[:, None, None]
         output[:, :, : chunk.overlap_before] = tail * (1 - ramp) + output[:, :, : chunk.overlap_before] * ramp
-    return output[:, :, : chunk.final_count], output[
-        :, :, chunk.final_count :
-    ].clone()  # a view would keep the whole chunk in memory
+    passed_on = output[:, :, chunk.final_count :].clone()  # a view would keep the whole chunk in memory
+    return output[:, :, : chunk.final_count], passed_on
 
 
 def upscale(
@@ -120,10 +120,12 @@ def upscale(
 def _upscale_frame_by_frame(
     model: SingleImage, frames: Iterable[UInt8[Tensor, "3 h w"]], tiling: Tiling
 ) -> Iterator[UInt8[Tensor, "3 y x"]]:
-    upscaler, levels = FrameUpscaler(model), None
+    upscaler = FrameUpscaler(model)
+    levels = None
     for number, frame in enumerate(frames):
         lq = video.to_network(frame[None]).to(model.device, model.dtype)
-        attempt, place = partial(upscaler.upscale, lq), f"out of memory at frame {number}"
+        attempt = partial(upscaler.upscale, lq)
+        place = f"out of memory at frame {number}"
         output, tiling = retry_in_smaller_tiles(attempt, tiling, model, place, partial(warnings.warn, stacklevel=3))
         if output is not None:
             check_output(output[:, :, None], lq[:, :, None], "the video", range(number, number + 1))
@@ -152,7 +154,8 @@ def retry_in_smaller_tiles(
             if not graphed.is_out_of_memory(error):
                 raise
         # Outside the except block, where the error no longer keeps tensors alive.
-        failure, smaller_tiling = f"{failed_at} in tiles of {tiling}", next_smaller(tiling)
+        failure = f"{failed_at} in tiles of {tiling}"
+        smaller_tiling = next_smaller(tiling)
         if smaller_tiling is None:
             raise ValueError(f"{failure}, and smaller ones are not made; try fewer frames, such as --tile 9x16x16")
         log(f"{failure}; going on in tiles of {smaller_tiling}")

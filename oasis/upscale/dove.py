@@ -40,7 +40,8 @@ class Dove(PublishedNetwork):
     ) -> None:
         super().__init__("dove", SCALE, transformer)
         self.weights_sha256 = weights_sha256
-        self.vae, self.scheduler = vae, scheduler
+        self.vae = vae
+        self.scheduler = scheduler
         self.vae.enable_tiling()  # mixes tiles, so it changes pixels; the published results were made with it
         self.register_buffer("prompt", prompt)
 
@@ -68,7 +69,8 @@ class Dove(PublishedNetwork):
 
     def _denoise(self, latents: Float[Tensor, "1 c f i j"]) -> Float[Tensor, "1 c f i j"]:
         inputs = CogVideoX(self.network, self.vae, {}).arguments(latents, latents, self.prompt, TIMESTEP)
-        noised, velocity = inputs["hidden_states"], self.network(**inputs, return_dict=False)[0]
+        noised = inputs["hidden_states"]
+        velocity = self.network(**inputs, return_dict=False)[0]
         # sqrt(a) noised - sqrt(1 - a) velocity: the formula of a velocity, with these two in the places of noise and
         # clip
         clean = self.scheduler.get_velocity(velocity, noised, inputs["timestep"])

@@ -84,13 +84,16 @@ def estimate(
     frames = frames or len(job.times)
     longer = frames / len(job.times)  # than what is read here
     start = time.perf_counter()
-    lengths, first, scenes = Counter[int](), 0, 0
+    lengths = Counter[int]()
+    first = 0
+    scenes = 0
     for segment in segments(job):
         first = first or segment[-1].span.stop
         lengths.update(len(chunk.frames) for chunk in segment)
         scenes = segment[-1].scene + 1
     reading_seconds = (time.perf_counter() - start) / len(job.times)
-    size, computed = (job.source.height, job.source.width), 1.0
+    size = (job.source.height, job.source.width)
+    computed = 1.0
     first = min(first, max(2, _WRITTEN_PIXELS // (size[0] * size[1])))
     if isinstance(model, SingleImage) or (isinstance(model, Recurrent) and job.whole_clip):
         part = _try_piece(model, job, first, log)
@@ -112,7 +115,7 @@ def estimate(
         network_seconds=network_seconds * longer,
         # A run reads a film twice: at first to its end, to find damage.
         other_seconds=(reading_seconds + max(part.writing_seconds, reading_seconds)) * frames,
-        host_mib=part.host_mib + feature_mib * on_cpu,
+        host_mib=part.host_mib + feature_mib if on_cpu else part.host_mib,
         device_mib=None if on_cpu else part.device_mib + feature_mib,
         memory_grows=feature_mib > 0,
         computed=computed,
@@ -125,24 +128,28 @@ def _try_piece(model: PublishedNetwork, job: Job, first: int, log: Callable[[str
 
     What whole frames take of memory is known without computing them.
     """
-    size, device, tiling = (job.source.height, job.source.width), model.device, job.tiling
+    size = (job.source.height, job.source.width)
+    device = model.device
+    tiling = job.tiling
     if isinstance(model, SingleImage):
         tiling = tiles_that_fit(model, job.source.path, size, tiling)
     stand_in = SingleImage(model.name, model.scale, nn.Upsample(scale_factor=model.scale)).to(device, model.dtype)
     writing_seconds, _ = _write_frames(stand_in, replace(job, whole_clip=False), first, log)
-    tiles, frames = tiling.calls((1, *size)), 1 if isinstance(model, SingleImage) else FEW
+    tiles = tiling.calls((1, *size))
+    frames = 1 if isinstance(model, SingleImage) else FEW
     _, height, width = max(tiles)
     sides = [min(side, _PIECE) if device.type == "cpu" else side for side in (height, width)]
     piece = (torch.rand(1, 3, frames, *sides) * 2 - 1).to(device, model.dtype)
     seconds = _time_calls(partial(model, piece), device)
     pixels = sum(rows * columns * count for (_, rows, columns), count in tiles.items())
-    needed_mib, peaks = network_bytes(model, (height, width), frames) / 2**20, peak_memory_mib(device)
+    needed_mib = network_bytes(model, (height, width), frames) / 2**20
+    peaks = peak_memory_mib(device)
     used_mib = psutil.Process().memory_info().rss / 2**20
     return _Part(
         tiling=tiling,
         network_seconds=seconds * pixels / (piece.numel() / 3),
         writing_seconds=writing_seconds,
-        host_mib=max(peaks["host"], used_mib + needed_mib * (device.type == "cpu")),
+        host_mib=max(peaks["host"], used_mib + needed_mib if device.type == "cpu" else used_mib),
         device_mib=max(peaks.get("device", 0.0), needed_mib),
     )
 
@@ -152,7 +159,8 @@ def _try_tiles(model: Network, job: Job, first: int, lengths: Counter[int], log:
 
     Their memory is that of the whole run, whose chunks may be longer.
     """
-    timed, used_mib = _TimedNetwork(model), psutil.Process().memory_info().rss / 2**20
+    timed = _TimedNetwork(model)
+    used_mib = psutil.Process().memory_info().rss / 2**20
     with sdpa.use_backends(fastest_kernels(model, job)):
         writing_seconds, tiling = _write_frames(timed, job, first, log)
         calls = Counter[tuple[int, int, int]]()
@@ -186,7 +194,8 @@ def _write_frames(model: Network, job: Job, first: int, log: Callable[[str], Any
 
 def _share_of_film(model: SingleImage, job: Job, frames: int) -> float:
     """Return how much of a film a network has to compute, by some moments of it."""
-    view, film = view_for_parts(model), replace(job.source, frames=frames)
+    view = view_for_parts(model)
+    film = replace(job.source, frames=frames)
     numbers = sorted({frames * (2 * moment + 1) // (2 * _MOMENTS) for moment in range(_MOMENTS)})
     moments = [read_frames(film, number) for number in numbers]
     shares = [share_to_compute(moment, view) for moment in moments if len(moment) > 1]

@@ -164,7 +164,8 @@ class FinishedSegments(runs.Store):
         settings = settings_of_frames(settings)
         with files.locked_folder(self.folder):
             try:
-                notes, path = self.notes(), self.folder / runs.SETTINGS_FILE
+                notes = self.notes()
+                path = self.folder / runs.SETTINGS_FILE
                 if not notes:
                     path.unlink(missing_ok=True)
                 earlier.upgrade_stopped_run(path, settings, source, video.count_frames, folders.hash_clip_files)

@@ -17,7 +17,8 @@ def tiles_that_fit(model: SingleImage, name: object, size: tuple[int, int], tili
     """
     if model.device.type != "cpu":
         return tiling
-    free, output = limits.available_memory(), output_bytes(model, size)
+    free = limits.available_memory()
+    output = output_bytes(model, size)
     if output > free:
         raise ValueError(
             f"{name}: a frame of {size[1]}x{size[0]} takes {output / 1e9:.1f} GB once it is {model.scale} times as "

@@ -63,7 +63,11 @@ class WholeClipUpscaler:
     """
 
     def __init__(self, model: Recurrent, clip: Source, frames: int, folder: Path, log: Callable[[str], Any]) -> None:
-        self.model, self.clip, self.frames, self.folder, self.log = model, clip, frames, folder, log
+        self.model = model
+        self.clip = clip
+        self.frames = frames
+        self.folder = folder
+        self.log = log
         self.features_ahead: Iterator[tuple[Frame, Features]] | None = None
         self.next = 0  # the frame that `features_ahead` gives next
 
@@ -71,7 +75,8 @@ class WholeClipUpscaler:
     def upscale(self, span: range) -> Iterator[Float[Tensor, "1 3 y x"]]:
         """Yield the frames with these numbers enlarged; spans must come in order, but finished ones may be skipped."""
         if self.features_ahead is None:
-            self.features_ahead, self.next = self._frames_with_features(span.start), span.start
+            self.features_ahead = self._frames_with_features(span.start)
+            self.next = span.start
         frames, following = zip(
             *islice(self.features_ahead, span.start - self.next, span.stop - self.next), strict=True
         )

@@ -124,7 +124,8 @@ def _check_disk_space(job: Job, parts: FinishedSegments) -> None:
     Some codecs store all frames so, others one in each segment. Their size is that of the first frame, enlarged without
     new detail.
     """
-    count, free = len(job.times), shutil.disk_usage(parts.folder).free
+    count = len(job.times)
+    free = shutil.disk_usage(parts.folder).free
     if free > 2 * count * job.target.height * job.target.width * 6:  # twice as much as raw frames of 16 bits
         return
     frame = next(upright_frames(job.source.path))

@@ -109,7 +109,12 @@ class SegmentWorker:
                 )
             assert isinstance(model, Recurrent)
             self.whole_clip = WholeClipUpscaler(model, job.source, len(job.times), parts.folder, log)
-        self.model, self.job, self.parts, self.ranks, self.progress, self.log = model, job, parts, ranks, progress, log
+        self.model = model
+        self.job = job
+        self.parts = parts
+        self.ranks = ranks
+        self.progress = progress
+        self.log = log
         self.tiling = job.tiling
         self.made = 0  # frames of the segment at hand
         self.fits = False  # whether the tiles were held against the free memory
@@ -164,7 +169,8 @@ class SegmentWorker:
 
     def _try_tiling(self, number: int, segment: Segment, tiling: Tiling) -> None:
         self.progress(-self.made)  # take back the frames of a failed attempt
-        self.tiling, self.made = tiling, 0
+        self.tiling = tiling
+        self.made = 0
         if self.ranks.is_first or not self.ranks.shares_segments:
             upscaler = self.frame_upscaler
             self.parts.add(

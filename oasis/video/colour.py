@@ -59,7 +59,8 @@ def colour_of_frame(frame: VideoFrame) -> Colour:
     Untagged RGB, grey and FFmpeg's yuvj formats have full range, all others limited range. ValueError if the matrix is
     not supported.
     """
-    pixels, matrix = frame.format, frame.colorspace
+    pixels = frame.format
+    matrix = frame.colorspace
     if pixels.is_rgb or pixels.has_palette:
         return Colour(pixels=pixels.name, matrix=None, full_range=True)
     full = frame.color_range == ColorRange.JPEG or (
@@ -110,7 +111,8 @@ def frame_to_rgb(frame: VideoFrame, top: int = 255) -> UInt8[ndarray, "h w 3"] |
 
 def _in_readable_format(frame: VideoFrame) -> VideoFrame:
     """Return a frame with samples of at least 8 bits; ValueError if its pixel format is not read."""
-    pixels, bits = frame.format, frame.format.components[0].bits
+    pixels = frame.format
+    bits = frame.format.components[0].bits
     if bits < 8 and not pixels.name.startswith("bayer"):  # 1-bit, or 5 and 6 bits per colour
         return frame.reformat(format="rgb24" if pixels.is_rgb else "gray")
     packed = pixels.is_rgb and bits > 8 and not pixels.name.startswith(("gbr", "rgb48", "rgba64"))

@@ -89,7 +89,8 @@ def announced_frame_count(container: InputContainer, video: VideoStream) -> int:
 def ffmpeg_description(container: Any) -> str:  # Any, because PyAV's stub lacks dumps_format
     """Return the description that `ffmpeg -i` prints, which has facts that PyAV does not offer."""
     with _LOGGING:
-        level, skips = av.logging.get_level(), av.logging.get_skip_repeated()
+        level = av.logging.get_level()
+        skips = av.logging.get_skip_repeated()
         av.logging.set_level(av.logging.VERBOSE)
         av.logging.set_libav_level(av.logging.VERBOSE)  # else the place of chroma is left out
         av.logging.set_skip_repeated(False)
@@ -145,7 +146,8 @@ def _first_bytes_of_video(path: Path) -> bytes:
         raise FileNotFoundError(f"{path}: no such file or folder")
     if not path.is_file():
         raise ValueError(f"{path}: neither a file nor a folder")
-    begin, suffix = read_first_bytes(path), path.suffix.lower()
+    begin = read_first_bytes(path)
+    suffix = path.suffix.lower()
     reasons = {
         "not a video: the file is empty": not begin,
         "a playlist, which only names the parts of a film; allowed: the film that they make, by "

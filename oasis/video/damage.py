@@ -60,7 +60,8 @@ def describe_missing_end(
     unstated = (last.duration or 0) * last.time_base * rate < Fraction(1, 10)  # as by browsers
     if end and end < _announced_end(container, video) - Fraction(1 + 2 * unstated, 2) / rate:
         return f"it ends after {float(end):.2f} s, before its announced end"
-    kind, size = container.format.name, path.stat().st_size
+    kind = container.format.name
+    size = path.stat().st_size
     match kind:
         case "dv" | "obu" | "yuv4mpegpipe":  # nothing but frames
             whole = (last.pos or 0) + last.size == size

@@ -157,7 +157,7 @@ def read_packets(
     if cut_off:
         _raise_or_report(path, cut_off, say)
     unread = deque(elements)
-    protected = set()  # whether frames of FFV1 have right checksums, or none: all must be alike
+    protected = set[bool | None]()  # whether frames of FFV1 have right checksums, or none: all must be alike
     for number, packet in enumerate(_packets_up_to_damage(path, container, video, say)):
         if packet.has_sidedata("encryption_info"):
             raise ValueError(f"{path}: {containers.PROTECTED}")

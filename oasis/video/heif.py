@@ -37,12 +37,14 @@ class _Items:
         self.main = int.from_bytes(meta[b"pitm"][4:])
         self.layered = self.main.to_bytes(2) + b"\0\0iovl" in meta[b"iinf"]
         said = dict(_read_boxes(meta[b"iprp"]))
-        known, uses = list(_read_boxes(said[b"ipco"])), io.BytesIO(said[b"ipma"])
+        known = list(_read_boxes(said[b"ipco"]))
+        uses = io.BytesIO(said[b"ipma"])
         wide = uses.read(1)[0]  # the version: numbers of pictures have 4 bytes
         long = uses.read(3)[2] & 1  # a flag: those of properties have 2
         self.properties = {}
         for _ in range(int.from_bytes(uses.read(4))):
-            item, count = int.from_bytes(uses.read(4 if wide else 2)), uses.read(1)[0]
+            item = int.from_bytes(uses.read(4 if wide else 2))
+            count = uses.read(1)[0]
             places = [int.from_bytes(uses.read(1 + long)) & (0x7FFF if long else 0x7F) for _ in range(count)]
             self.properties[item] = [known[place - 1] for place in places if place]
         references = meta.get(b"iref", bytes(4))
@@ -183,7 +185,8 @@ def _read_boxes(content: bytes) -> Iterator[tuple[bytes, bytes]]:
         size, kind = struct.unpack_from(">I4s", content)
         start = 8
         if size == 1:
-            size, start = int.from_bytes(content[8:16]), 16
+            size = int.from_bytes(content[8:16])
+            start = 16
         size = max(size, start) if size else len(content)
         yield kind, content[start:size]
         content = content[size:]

@@ -46,7 +46,8 @@ def join_segments(
     linked, or copied if the disk has no links. ValueError if segments are damaged, were encoded with different
     settings, or have another number of frames than `times`.
     """
-    out, paths = Path(out), [Path(part) for part in parts]
+    out = Path(out)
+    paths = [Path(part) for part in parts]
     if not target.suffix:
         _link_pictures(out, paths, len(times), target, source)
         return list(target.notes)
@@ -134,7 +135,8 @@ class _Joining:
                 raise ValueError(f"{self.out}: the segments do not hold the {len(self.times)} frames that have a time")
             if pipe.is_broken:
                 return
-            packet.stream, packet.time_base = video, self.tick
+            packet.stream = video
+            packet.time_base = self.tick
             packet.pts = packet.dts = time[0]
             packet.duration = time[1]
             container.mux(packet)

@@ -42,7 +42,8 @@ def shrink_by_area(image: NDArray[Any], height: int, width: int) -> Float[ndarra
 
 
 def _area_weights(old: int, new: int) -> Float[ndarray, "new old"]:
-    edges, pixels = np.linspace(0, old, new + 1)[:, None], np.arange(old)
+    edges = np.linspace(0, old, new + 1)[:, None]
+    pixels = np.arange(old)
     return np.clip(np.minimum(edges[1:], pixels + 1) - np.maximum(edges[:-1], pixels), 0, 1) * (new / old)
 
 

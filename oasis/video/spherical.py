@@ -49,7 +49,8 @@ def stream_template_with_element(segment: Path, element: bytes) -> VideoStream:
 
 def _insert_element(content: bytes, path: Sequence[int], added: bytes) -> bytes:
     """Return elements, with another `added` to the one at this path."""
-    file, result = io.BytesIO(content), b""
+    file = io.BytesIO(content)
+    result = b""
     while file.tell() < len(content):
         name, length = damage.read_matroska_element(file)
         inner = file.read(length)

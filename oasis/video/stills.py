@@ -110,7 +110,9 @@ def _has_jpeg_end(jpeg: bytes) -> bool:
 
 def _read_tiff(picture: Path, content: bytes, say: Callable[[str], Any]) -> VideoFrame | None:
     """Return the first page of a TIFF, read by Pillow; None if FFmpeg reads it better: 16 bits in strips."""
-    pixels, pages, deep = None, 1, False
+    pixels = None
+    pages = 1
+    deep = False
     with (
         contextlib.suppress(*_NO_PICTURE),
         warnings.catch_warnings(action="ignore"),
@@ -120,7 +122,8 @@ def _read_tiff(picture: Path, content: bytes, say: Callable[[str], Any]) -> Vide
         # Raw pictures begin with a small copy, which Canon and Phase One do not mark; Pillow reads no other page.
         while opened.tag_v2.get(ExifTags.Base.NewSubfileType, 0) & 1 or content[8:10] in (b"CR", b"II", b"MM"):
             opened.seek(opened.tell() + 1)
-        tags, pages = opened.tag_v2, opened.n_frames - opened.tell()
+        tags = opened.tag_v2
+        pages = opened.n_frames - opened.tell()
         deep = tags.get(BITSPERSAMPLE, (1,))[0] == 16
         if deep and STRIPOFFSETS in tags and b"*" in content[:4] and not opened.tell():
             return None
@@ -156,7 +159,8 @@ def read_picture_tags(picture: Path) -> dict[str, Any]:
         with Image.open(file) as opened:
             info: dict[Any, Any] = opened.info | {"text": getattr(opened, "text", {})}
             if isinstance(opened, TiffImageFile):  # most of its tags are about the file
-                tags, exif = opened.getexif(), Image.Exif()
+                tags = opened.getexif()
+                exif = Image.Exif()
                 exif.update(
                     {tag: tags.get_ifd(tag) for tag in (ExifTags.IFD.Exif, ExifTags.IFD.GPSInfo) if tag in tags}
                 )
@@ -175,7 +179,8 @@ def read_pixel_aspect(picture: Path) -> Fraction:
 
 def tags_as_png_chunks(picture: Path, height: int = 0, width: int = 0) -> dict[str, bytes]:
     """Return Exif, XMP and texts of a picture by name, as chunks for a PNG of this size."""
-    info, texts = read_picture_tags(picture), PngInfo()
+    info = read_picture_tags(picture)
+    texts = PngInfo()
     if info.get("xmp"):
         texts.add_itxt(_XMP, re.sub(rb"""(tiff:Orientation(?:=["']|>))\d""", rb"\g<1>1", info["xmp"]))
     for key, text in info.get("text", {}).items():

@@ -28,7 +28,8 @@ def write_with_changed_frames(
         files.replacing_file(path) as temporary,
         av.open(str(temporary.absolute()), "w", format="matroska") as container,
     ):
-        stream, place = None, chroma_place_of_clip(clip)
+        stream = None
+        place = chroma_place_of_clip(clip)
         for number, (frame, pixels) in enumerate(frames):
             stored_frame = _in_stored_format(frame, place)
             if pixels is not None:
@@ -45,7 +46,8 @@ def write_with_changed_frames(
                 context = stream.codec_context
                 context.colorspace, context.color_range = stored_frame.colorspace, stored_frame.color_range
                 context.color_primaries, context.color_trc = frame.color_primaries, frame.color_trc
-            stored_frame.pts, stored_frame.time_base = number, 1 / rate
+            stored_frame.pts = number
+            stored_frame.time_base = 1 / rate
             container.mux(stream.encode(stored_frame))
         if stream is not None:
             container.mux(stream.encode(None))

@@ -179,7 +179,9 @@ def describe_stream(stream: Stream) -> str:
     parts = [f"stream {stream.index}: {stream.type} {name}"]
     if isinstance(stream, AudioStream) and context is not None:
         parts += [f"{stream.codec_context.sample_rate} Hz", stream.codec_context.layout.name]
-    return ", ".join([*parts, *([stream.language] if stream.language and stream.language != "und" else [])])
+    if stream.language and stream.language != "und":
+        parts = [*parts, stream.language]
+    return ", ".join(parts)
 
 
 def container_timestamps(
@@ -191,7 +193,8 @@ def container_timestamps(
     even again. Matroska stores milliseconds, so times are rounded, and a frame that would get the time of the one
     before comes a millisecond later. ValueError if frames come faster than that throughout.
     """
-    tick, step = source.time_base, 1 / source.fps
+    tick = source.time_base
+    step = 1 / source.fps
     shown = [(pts * tick, duration * tick) for pts, duration in times]
     even = [(shown[0][0] + number * step, step) for number in range(len(shown))]
     if (

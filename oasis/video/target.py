@@ -240,7 +240,8 @@ def write_segment(
     whatever the target, because its checksums tell whether a segment is whole; a target without suffix gives a folder
     of PNG. ValueError if there is no frame, or one of another size.
     """
-    path, count = Path(path), 0
+    path = Path(path)
+    count = 0
     if not target.suffix:
         with files.replacing_folder(path) as folder:
             for count, pixels in enumerate(_check_frames(path, frames, target), 1):

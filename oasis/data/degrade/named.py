@@ -75,7 +75,8 @@ def apply_recipe(
     Equal arguments give equal bytes on any machine. `seed` is that of the noise; `observe` sees the frames after every
     step. ValueError if number or size of the frames differ from the recipe's.
     """
-    name, pixels = recipe["name"], _check_clip_size(recipe, frames)
+    name = recipe["name"]
+    pixels = _check_clip_size(recipe, frames)
     if name in FIXED:
         return observe({"op": name}, map(FIXED[name], pixels))
     degrade_frames = second_order.degrade_frames if name in VARIANTS else strengths.degrade_frames
@@ -101,7 +102,9 @@ def _parse_recipe(file: Field) -> dict[str, Any]:
     recipe = Field("recipe", file.value["recipe"]) if isinstance(file.value, dict) and "recipe" in file.value else file
     fields = recipe.record(("format", "name", "frames", "height", "width", "drawn"))
     fields["format"].require(FORMAT)
-    kind, frames, drawn = fields["name"].one_of(*NAMES), fields["frames"].integer(1, 10**7), fields["drawn"]
+    kind = fields["name"].one_of(*NAMES)
+    frames = fields["frames"].integer(1, 10**7)
+    drawn = fields["drawn"]
     for side in (fields["height"], fields["width"]):
         if side.integer(SCALE, MAX_SIDE) % SCALE:
             side.refuse(f"a multiple of {SCALE}")

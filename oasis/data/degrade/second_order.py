@@ -188,7 +188,9 @@ class _StageDraws:
     variant: PipelineForm
 
     def draw_blur(self, sigma: tuple[float, float]) -> dict[str, Any]:
-        steps, family, size = self.variant.walk, self.draw_choice(FAMILIES), int(self.generator.choice(SIZES))
+        steps = self.variant.walk
+        family = self.draw_choice(FAMILIES)
+        size = int(self.generator.choice(SIZES))
         if family == "sinc":
             return self.draw_sinc_blur(size, lowest=math.pi / (3 if size < 13 else 5))
         beta = (
@@ -221,7 +223,8 @@ class _StageDraws:
         return {"op": "resize", "interpolation": interpolation, "height": height, "width": width}
 
     def draw_noise(self, ranges: Round) -> dict[str, Any]:
-        steps, grey = self.variant.walk, bool(self.generator.uniform() < GREY_NOISE_PROBABILITY)
+        steps = self.variant.walk
+        grey = bool(self.generator.uniform() < GREY_NOISE_PROBABILITY)
         if self.generator.uniform() < 0.5:
             step = {"op": "gaussian_noise", "grey": grey, "sigma": self.draw_walk(ranges.gaussian, steps.gaussian)}
         else:
@@ -236,7 +239,8 @@ class _StageDraws:
 
     def draw_video(self, size: tuple[int, int]) -> dict[str, Any]:
         """The size is recorded, because the bit rate does not depend on it."""
-        codec, bitrate = self.draw_choice(CODECS), int(self.generator.integers(*BITRATES, endpoint=True))
+        codec = self.draw_choice(CODECS)
+        bitrate = int(self.generator.integers(*BITRATES, endpoint=True))
         return {
             "op": "video",
             "codec": codec,

@@ -102,7 +102,8 @@ def _apply_stage(frames: Frames, stage: Stage, noise: Callable[[int], np.random.
 def _degrade_frame(
     frame: Frame, stage: Stage, t: int, noise: Callable[[int], np.random.Generator]
 ) -> Float32[ndarray, "y x 3"]:
-    grey, noise_frame = stage.get("grey", False), 0 if stage.get("frozen") else t
+    grey = stage.get("grey", False)
+    noise_frame = 0 if stage.get("frozen") else t
     match stage:
         case {"op": "light", "factor": factor}:
             frame = round_to_uint8(frame * np.float32(factor[t])).astype(np.float32)
@@ -178,7 +179,8 @@ def downscale(frame: NDArray[np.float32], scale: int, resize: str) -> NDArray[np
 
 def _weighted_sum(parts: list[NDArray[np.float32]], weights: NDArray[np.float32]) -> NDArray[np.float32]:
     # In the order of the parts, because another order would round differently.
-    total, share = parts[0] * weights[0], np.empty_like(parts[0])
+    total = parts[0] * weights[0]
+    share = np.empty_like(parts[0])
     for part, weight in zip(parts[1:], weights[1:], strict=True):
         np.multiply(part, weight, out=share)
         np.add(total, share, out=total)
@@ -326,14 +328,16 @@ def _encode_mp4(
                 height, width, _ = frame.shape
                 stream = container.add_stream(codec, rate=1, options=_CODEC_OPTIONS[codec])
                 stream.height, stream.width = height + height % 2, width + width % 2
-                stream.pix_fmt, stream.bit_rate = "yuv420p", bitrate
+                stream.pix_fmt = "yuv420p"
+                stream.bit_rate = bitrate
                 stream.codec_context.thread_count = 1
             if frame.shape != (height, width, 3):
                 cv2 = opencv.load_opencv()
                 frame = cv2.resize(frame, (width, height), interpolation=cv2.INTER_CUBIC)
             even = np.pad(frame, ((0, height % 2), (0, width % 2), (0, 0)), mode="reflect")
             picture = _convert_pixel_format(VideoFrame.from_ndarray(even, format="rgb24"), "yuv420p")
-            picture.pts, picture.time_base = number, Fraction(1)
+            picture.pts = number
+            picture.time_base = Fraction(1)
             container.mux(stream.encode(picture))
             number += 1
         container.mux(stream.encode(None))

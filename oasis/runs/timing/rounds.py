@@ -144,7 +144,8 @@ def median_spread(values: list[float]) -> float:
     """
     if len(values) == 1:
         return math.inf
-    ordered, n = sorted(values), len(values)
+    ordered = sorted(values)
+    n = len(values)
     half = 1.96 * math.sqrt(n) / 2
     low, high = max(math.floor(n / 2 - half) - 1, 0), min(math.ceil(n / 2 + half), n - 1)
     middle = statistics.median(ordered)
