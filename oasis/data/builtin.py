@@ -182,9 +182,8 @@ def _render_object_over_background(
 def _render_stereo_photo(generator: np.random.Generator, shape: Shape) -> Iterator[View]:
     """Move the viewpoint in front of `motorcycle`, the photograph whose disparity is known."""
     height, width = photos.photo_size("motorcycle")
-    side = VIEWPOINT_SWAY * float(
-        np.abs(photos.motorcycle_disparity(1.0, (height, width))).max()
-    )  # room for the moving viewpoint
+    largest_disparity = float(np.abs(photos.motorcycle_disparity(1.0, (height, width))).max())
+    side = VIEWPOINT_SWAY * largest_disparity  # room for the moving viewpoint
     path = camera.draw_camera_path(generator, "slide", (height, round(width - 2 * side)), shape[1:], shape.frames)
     shrink = float(path.scale[0])
     image = photos.photo_planes("motorcycle", shrink)

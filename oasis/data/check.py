@@ -135,7 +135,7 @@ def _mismatched_pairs(
         if clip.frames and truth.frames and clip.frames != truth.frames:
             yield name, "frames", f"{clip.path}: {clip.frames} frames, its ground truth has {truth.frames}"
         if clip.sizes and truth.sizes and card.scale:
-            (width, height) = clip.sizes[0]
+            width, height = clip.sizes[0]
             scale = card.scale
             if truth.sizes[0] != (width * scale, height * scale):
                 sizes = f"frames of {clip.sizes[0]}, x{scale} of that is not the {truth.sizes[0]} of its ground truth"

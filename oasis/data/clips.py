@@ -394,7 +394,7 @@ class HashingFrames:
         """Yield the frames, which have one size."""
         for frame in self._frames:
             self._digest.update(np.ascontiguousarray(frame).data)
-            self._count = self._count + 1
+            self._count += 1
             self._size = (frame.shape[0], frame.shape[1])
             yield frame
 

@@ -22,7 +22,7 @@ def hash_sources(*modules: str) -> dict[str, str]:
     root = Path(spec.origin).parents[1 if spec.submodule_search_locations else 0]
     hashes: dict[str, str] = {}
     todo = set(names)
-    seen = set()
+    seen = set[str]()
     while todo:
         name = todo.pop()
         seen.add(name)

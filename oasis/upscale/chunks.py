@@ -66,7 +66,7 @@ def chunks(frames: Iterable[tuple[_Frame, bool]], tiling: Tiling) -> Iterator[Ch
                 scene=scene, first=first, frames=tuple(pending), overlap_before=overlap, overlap_after=overlap_after
             )
             yield chunk
-            first = first + chunk.final_count
+            first += chunk.final_count
             overlap = overlap_after
             pending = pending[chunk.final_count :]
             scene += starts_scene

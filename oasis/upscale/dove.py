@@ -74,9 +74,8 @@ class Dove(PublishedNetwork):
         # sqrt(a) noised - sqrt(1 - a) velocity: the formula of a velocity, with these two in the places of noise and
         # clip
         clean = self.scheduler.get_velocity(velocity, noised, inputs["timestep"])
-        return rearrange(clean, "b f c i j -> b c f i j")[
-            :, :, -latents.shape[2] :
-        ]  # without what filled the first patch
+        clean = rearrange(clean, "b f c i j -> b c f i j")
+        return clean[:, :, -latents.shape[2] :]  # without what filled the first patch
 
 
 def _pad(lq: Float[Tensor, "1 3 t h w"]) -> Float[Tensor, "1 3 f i j"]:

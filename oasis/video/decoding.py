@@ -208,9 +208,7 @@ def hide_png_profile(png: bytes) -> bytes:
     """Return a PNG with its colour profile hidden from FFmpeg: PyAV frees the profile twice, which ends the program."""
     start = png.find(b"iCCP", 0, png.find(b"IDAT"))
     end = start + 4 + int.from_bytes(png[start - 4 : start], "big")
-    if (
-        start < 0 or zlib.crc32(png[start:end]).to_bytes(4, "big") != png[end : end + 4]
-    ):  # none, or damaged, which is an error
-        return png
+    if start < 0 or zlib.crc32(png[start:end]).to_bytes(4, "big") != png[end : end + 4]:
+        return png  # none, or damaged, which is an error
     passed = b"icCP" + png[start + 4 : end]
     return png[:start] + passed + zlib.crc32(passed).to_bytes(4, "big") + png[end + 4 :]

@@ -20,7 +20,7 @@ from jaxtyping import UInt8
 from numpy import ndarray
 
 from oasis.video import clock, containers, decoding, folders, stills
-from oasis.video.clock import CLOCK_RESTARTED as CLOCK_RESTARTED  # these were defined here
+from oasis.video.clock import CLOCK_RESTARTED as CLOCK_RESTARTED  # names with "as" were defined here
 from oasis.video.clock import FPS as FPS
 from oasis.video.colour import UNSPECIFIED_MATRICES, Colour, colour_of_frame, rgb_frame
 from oasis.video.containers import Film

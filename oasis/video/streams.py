@@ -180,7 +180,7 @@ def describe_stream(stream: Stream) -> str:
     if isinstance(stream, AudioStream) and context is not None:
         parts += [f"{stream.codec_context.sample_rate} Hz", stream.codec_context.layout.name]
     if stream.language and stream.language != "und":
-        parts = [*parts, stream.language]
+        parts.append(stream.language)
     return ", ".join(parts)
 
 
