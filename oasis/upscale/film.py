@@ -1,4 +1,8 @@
-"""Upscale a file: from a network, two paths and what was asked for to a job, and to the finished output."""
+"""Upscale a file: from a network, two paths and what was asked for to a job, and to the finished output.
+
+`upscale_file` is `plan_job`, the only place where a `Job` is put together, and then `run.upscale_clip`. `oasis upscale`
+calls the two itself, because it plans all its clips before the first is begun.
+"""
 
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass

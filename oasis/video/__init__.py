@@ -1,4 +1,4 @@
-"""Reads and writes clips; the only room that knows codecs, containers, colour matrices, ranges and channel order.
+"""Reads and writes clips: their codecs, containers, colour matrices, ranges and channel order.
 
 `source` reads. Frames of films come from `decoding`, of files that `containers` opens; pictures from `stills`, also
 those of `folders`, which `numbering` orders. `clock` gives them their times, `upright` their pixels, by `colour`.

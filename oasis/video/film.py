@@ -1,4 +1,4 @@
-"""Read a few frames from any place of a film without decoding all before them."""
+"""Read a few frames from any place of a film; where ffmpeg can seek, without decoding all before them."""
 
 import tempfile
 from dataclasses import replace
