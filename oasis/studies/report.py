@@ -15,10 +15,11 @@ from typing import Any
 
 import oasis
 from oasis import files, heads, runs, studies
-from oasis.data.clips import ClipSelection
+from oasis.data.clips import BUILTIN, ClipSelection, find_clips
 from oasis.heads.dit import require_dense
 from oasis.report.chapters import CHAPTER_FILE, read_chapter, write_report
 from oasis.studies import folders
+from oasis.video.folders import hash_clip_files
 
 CHAPTER_ORDER = ("profile", "gallery", "stability", "harm", "frontier", "reach", "redundancy", "published")
 """How studies and their chapters follow one another; others come last."""
@@ -75,13 +76,10 @@ def write_study(report: Report) -> Path:
     """
     settings = _study_settings(report.request)
     path = report.out / "study.json"
-    if path.exists() and (earlier := json.loads(path.read_text(encoding="utf-8"))) != settings:
-        name = next(name for name in {**earlier, **settings} if earlier.get(name) != settings.get(name))
-        raise ValueError(
-            f"{path}: {name} is {earlier.get(name)!r}, asked for is {settings.get(name)!r}; name another folder"
-        )
     names = find_studies()
-    if not path.exists():
+    if path.exists():
+        _refuse_other_study(path, settings)
+    else:
         _refuse_chapters_of_other_weights(report, names, settings["weights_sha256"])
     with runs.Store(report.work).opened(settings, __name__):
         report.out.mkdir(parents=True, exist_ok=True)
@@ -144,6 +142,16 @@ def _names_of_model(out: Path, records: Iterable[Mapping[str, Any]]) -> list[str
     return [next((str(record["model"]) for record in records if "model" in record), "the model")]
 
 
+def _refuse_other_study(path: Path, settings: Mapping[str, Any]) -> None:
+    """ValueError if a study.json has other settings; a study that an earlier version began goes on."""
+    stored = json.loads(path.read_text(encoding="utf-8"))
+    for name in {**stored, **settings}:
+        if name != "oasis" and stored.get(name) != settings.get(name):
+            raise ValueError(
+                f"{path}: {name} is {stored.get(name)!r}, asked for is {settings.get(name)!r}; name another folder"
+            )
+
+
 def _refuse_chapters_of_other_weights(report: Report, names: Iterable[str], weights_sha256: str) -> None:
     """ValueError if a chapter that the study would take for its own was measured on other weights."""
     for name in names:
@@ -165,7 +173,9 @@ def _study_settings(request: StudyRequest) -> dict[str, Any]:
         require_dense(subject.loaded.model)
     about = subject.about
     settings = {
-        **{"name": about.name, "weights_sha256": about.weights_sha256, "trained": about.trained},
+        "name": about.name,
+        "weights_sha256": about.weights_sha256,
+        "trained": about.trained,
         "model": request.model,
         "cut": {"frames": request.cut.frames, "crop": request.cut.crop, "clips": request.cut.clips},
         "seed": request.seed,
@@ -173,4 +183,13 @@ def _study_settings(request: StudyRequest) -> dict[str, Any]:
         "device": runs.device_name(request.device),
         "oasis": oasis.__version__,
     }
+    if request.data != StudyRequest.data:
+        settings["data"] = _identity_of_clips(request.data)
     return dict(json.loads(json.dumps(settings)))
+
+
+def _identity_of_clips(data: str) -> str:
+    """Return the name of built-in clips, and of others a hash of their names and files."""
+    if data in BUILTIN:
+        return data
+    return runs.hash_of_values(clips={name: hash_clip_files(path) for name, path in find_clips(Path(data)).items()})

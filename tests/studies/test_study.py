@@ -123,13 +123,23 @@ def test_chapters_of_other_clips_join_the_page_and_the_most_clips_answer(studied
         assert (report / "harm" / path.name).read_bytes() == path.read_bytes()
 
 
-def test_only_what_is_missing_is_made_again_and_another_study_is_refused(studied: Studied) -> None:
+def test_only_what_is_missing_is_made_again_and_another_study_is_refused(studied: Studied, tmp_path: Path) -> None:
     (studied.report / "gallery" / CHAPTER_FILE).unlink()
     first, *others = studied.again()
     assert first.startswith("gallery: ") and (studied.report / "gallery" / CHAPTER_FILE).is_file()
     assert others == []
     with pytest.raises(ValueError, match=r"study\.json: seed is 0, asked for is 1; name another folder"):
         studied.again(seed=1)
+    video.write_clip(tmp_path / "mine.mkv", moving(5, 24, 24), 25)
+    for data in ("builtin-test", str(tmp_path / "mine.mkv")):
+        with pytest.raises(ValueError, match=r"study\.json: data is None, asked for is"):
+            studied.again(data=data)
+
+
+def test_a_study_that_an_earlier_version_began_goes_on(studied: Studied) -> None:
+    for path in (studied.report / "study.json", studied.work / "run.json"):
+        path.write_text(re.sub(r'"oasis": "[^"]+"', '"oasis": "0.0.1"', path.read_text(encoding="utf-8")))
+    assert studied.again() == []
 
 
 def whole_forward(model: str, lq: Tensor, layers: Sequence[str]) -> tuple[Tensor, Tensor]:
