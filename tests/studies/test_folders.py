@@ -91,11 +91,17 @@ def test_pages_need_chapters_but_no_study(capsys) -> None:
     assert "runs/study-tiny/profile: is about weights" in capsys.readouterr().err
 
 
-def test_a_profile_is_found_again() -> None:
+@pytest.mark.filterwarnings("ignore:kept held results")
+def test_a_profile_is_found_again_unless_its_routing_has_changed() -> None:
     find_or_write_profile(REQUEST, Path("kept"))
     written = Path("kept/run.json").stat().st_ino
     assert find_or_write_profile(replace(REQUEST, command="another"), Path("kept")) == Path("kept/heads.csv")
     assert Path("kept/run.json").stat().st_ino == written
+    routing = Path("kept/routing.json").read_bytes()
+    assert oasis("route kept/heads.csv --rule uniform:pattern=global") == 0
+    assert Path("kept/routing.json").read_bytes() != routing
+    find_or_write_profile(REQUEST, Path("kept"))
+    assert Path("kept/routing.json").read_bytes() == routing
 
 
 @pytest.mark.filterwarnings("ignore:kept held results")
@@ -113,6 +119,7 @@ def test_the_profile_of_something_else_is_never_found(other: str) -> None:
         Path("kept/heads.csv").write_text("")
     if other == "earlier":
         Path("kept/run.json").write_text(json.dumps({"model": "little"}))
+        Path("kept/kept.json").unlink()
     request = replace(request, rule="uniform:pattern=global") if other == "frames" else request
     found, wanted = (find_or_write_profile(request, Path(folder)) for folder in ("kept", "new"))
     assert found.read_bytes() == wanted.read_bytes()

@@ -88,7 +88,8 @@ def write_harm_tables(
     """
     subject = load_subject(request)
     loaded_clips = clips.load_selected_clips(request.data, request.cut, clean=subject.about.clean)
-    grid = subjects.common_grid(subject, [(clip.name, clip.lq) for clip in loaded_clips])
+    named_clips = [(clip.name, clip.lq) for clip in loaded_clips]
+    grid = subjects.common_grid(subject, named_clips)
     patterns = subjects.parse_local_patterns(request.patterns, subject.about.text)
     for pattern in patterns:
         if attended_pairs(pattern, grid) == attended_pairs(replace(GLOBAL, text=pattern.text), grid):
@@ -98,7 +99,9 @@ def write_harm_tables(
             )
     settings = {
         **fingerprint(subject, loaded_clips, request.data, request.cut, request.device),
-        **{"patterns": [pattern.name for pattern in patterns], "pairs": request.pairs, "seed": request.seed},
+        "patterns": [pattern.name for pattern in patterns],
+        "pairs": request.pairs,
+        "seed": request.seed,
         "backend": request.backend,
     }
     if request.diffusers is not None:  # `oasis frontier` runs the model in the same way
@@ -109,7 +112,11 @@ def write_harm_tables(
     results = run_parts(_measure_layer, request, (clip_count, layers), store, workers=workers, engine=engine)
     settings |= {"grid": [grid.t, grid.h, grid.w]}
     use_one_thread()
-    heads = measure_heads(subject, [(clip.name, clip.lq) for clip in loaded_clips], patterns).heads
+
+    def measure_all_heads() -> dict[str, str]:
+        return {"csv": files.csv_of_dataframe(measure_heads(subject, named_clips, patterns).heads, 9)}
+
+    heads_csv = store.record("heads", measure_all_heads)["csv"]
     changes = [tables.OutputChange(**row) for part in results for row in part["changes"]]
     # Each job has returned the rows of its clip and layer in the order of `planned`.
     rows = [iter(part["harms"]) for part in results]
@@ -119,7 +126,7 @@ def write_harm_tables(
     ]
     with replacing_results(out, "harm") as folder:
         tables.write_rows(folder / "changes.csv", tables.OutputChange, changes, settings)
-        files.write_csv(folder / "heads.csv", heads, 9)
+        files.write_text(folder / "heads.csv", heads_csv)
         tables.write_rows(folder / "harms.csv", tables.Harm, harms, settings)
     return grid
 
@@ -162,14 +169,16 @@ def fingerprint(
     return {
         **subject.about.record,
         "model": subject.about.name,
-        **{name: getattr(subject.about, name) for name in ("trained", "weights_sha256", "dtype")},
-        **{
-            "data": data,
-            "clips": {clip.name: sha256_of_clip(clip) for clip in loaded_clips},
-            "frames": cut.frames,
-            "crop": list(cut.crop),
-        },
-        **{"device": device, "oasis": oasis.__version__, "torch": torch.__version__},
+        "trained": subject.about.trained,
+        "weights_sha256": subject.about.weights_sha256,
+        "dtype": subject.about.dtype,
+        "data": data,
+        "clips": {clip.name: sha256_of_clip(clip) for clip in loaded_clips},
+        "frames": cut.frames,
+        "crop": list(cut.crop),
+        "device": device,
+        "oasis": oasis.__version__,
+        "torch": torch.__version__,
     }
 
 
@@ -250,10 +259,8 @@ def _measure_layer(job: runs.ClipPart) -> dict[str, Any]:
     """Run one job; return its rows of harms.csv and changes.csv as JSON values."""
     use_one_thread()
     request, subject = job.request, load_subject(job.request)
-    patterns, (clip, judge) = (
-        subjects.parse_local_patterns(request.patterns, subject.about.text),
-        dense_run_of_clip(request, job.clip),
-    )
+    patterns = subjects.parse_local_patterns(request.patterns, subject.about.text)
+    clip, judge = dense_run_of_clip(request, job.clip)
     rows = []
     for variant in plan_head_changes(subject.about.shape, patterns, pairs=request.pairs, seed=request.seed):
         if variant.first_layer == job.part:

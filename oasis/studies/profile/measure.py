@@ -40,6 +40,8 @@ SMALL = 512
 """Channels of a network up to which clips are probed side by side, each in one thread: torch's own
 threads would mostly wait for one another."""
 _RECORDED = ("torch", "numpy", "pandas", "diffusers", "av", "scikit-image", "scikit-learn")
+_KEPT = "kept"
+"""The record by which `find_or_write_profile` knows a profile again."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -102,10 +104,14 @@ def profile(request: ProfileRequest, out: Path, pool: ThreadPoolExecutor | None 
 
 
 def find_or_write_profile(request: ProfileRequest, folder: Path) -> Path:
-    """Return heads.csv of a folder, profiled now unless it is of the same weights, pixels and settings."""
-    plan = _plan(request, None)
-    if not _holds_profile(folder, plan):
+    """Return heads.csv of a folder, profiled now unless it is of the same weights, pixels and settings.
+
+    The same holds for routing.json beside it. Either is made again if it is not as it was written.
+    """
+    plan, store = _plan(request, None), runs.Store(folder)
+    if store.get(_KEPT) != _kept_record(plan, folder):
         _write_profile(plan, folder, None)
+        store.put(_KEPT, _kept_record(plan, folder))
     return folder / "heads.csv"
 
 
@@ -135,6 +141,7 @@ class _Plan:
             "steps": [request.steps, list(self.run_timesteps)],
             "device": runs.device_name(request.device),
             "oasis": oasis.__version__,
+            "torch": torch.__version__,
         }
         return files.sha256_of_text(json.dumps(settings, default=str))
 
@@ -169,14 +176,10 @@ def _plan(request: ProfileRequest, pool: ThreadPoolExecutor | None) -> _Plan:
     )
 
 
-def _holds_profile(folder: Path, plan: _Plan) -> bool:
-    """Return whether a folder has the profile of a plan, with heads.csv as it was written."""
-    try:
-        record = json.loads((folder / "run.json").read_text(encoding="utf-8"))
-        stored = (record["settings_sha256"], record["heads_csv_sha256"])
-        return stored == (plan.settings_sha256, files.sha256(folder / "heads.csv"))
-    except (OSError, ValueError, KeyError, TypeError):
-        return False
+def _kept_record(plan: _Plan, folder: Path) -> dict[str, str]:
+    """Return the hashes of all that a profile depends on, and of those of its tables that lie in a folder."""
+    paths = (folder / "heads.csv", folder / "routing.json")
+    return {"settings": plan.settings_sha256} | {path.name: files.sha256(path) for path in paths if path.is_file()}
 
 
 def _write_profile(plan: _Plan, out: Path, pool: ThreadPoolExecutor | None) -> RoutingTable:
