@@ -125,6 +125,21 @@ def test_a_stopped_bench_goes_on_to_the_same_bytes_and_makes_only_what_is_missin
     assert everything() == before and (outputs / "bicubic" / "walk.mkv").stat().st_mtime_ns == kept
 
 
+def test_routings_are_judged_again_where_their_rows_are_damaged_or_of_other_costs(
+    ran: Ran, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    work = ran.out / "work"
+    (heads_csv,) = work.glob("heads/*/heads.csv")
+    path = fidelity.measure_fidelity("little", "cpu", heads_csv, work)
+    whole = path.read_text(encoding="utf-8")
+    path.write_text("".join(whole.splitlines(keepends=True)[:-1]), encoding="utf-8")
+    assert fidelity.measure_fidelity("little", "cpu", heads_csv, work).read_text(encoding="utf-8") == whole
+    monkeypatch.setattr(fidelity, "RATIOS", (0.8,))
+    monkeypatch.setattr(builtin, "builtin_clip_names", lambda split: ["chelsea-zoom"])
+    rows, _ = tables.read_rows(fidelity.measure_fidelity("little", "cpu", heads_csv, work), tables.Fidelity)
+    assert min(row.attention_flops_ratio for row in rows) > 0.6
+
+
 def test_a_folder_where_a_bench_is_at_work_is_refused(ran: Ran) -> None:
     with files.locked_folder(ran.out / "work"), pytest.raises(ValueError, match="another program is writing here"):
         ran.again()

@@ -4,6 +4,7 @@ They are judged where it shows: by how near the output stays to the dense one, o
 for which heads must look at other frames.
 """
 
+import functools
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -42,7 +43,6 @@ def profile_heads(model: str, device: str, folder: Path) -> Path:
 
 def measure_fidelity(model: str, device: str, heads_csv: Path, work: Path) -> Path:
     """Run routings of a model on the held-out built-in clips, unless that was done, and return the file of rows."""
-    path = work / "fidelity.csv"
     subject = subjects.load(model, device=device)
     about = {
         "weights_sha256": subject.about.weights_sha256,
@@ -53,19 +53,26 @@ def measure_fidelity(model: str, device: str, heads_csv: Path, work: Path) -> Pa
         "oasis": oasis.__version__,
         "torch": torch.__version__,
     }
-    if path.exists() and about.items() <= tables.read_rows(path, tables.Fidelity)[1].items():
-        return path
+    key = runs.hash_of_values(**about, device=runs.device_name(device), ratios=RATIOS, seeds=SEEDS)
+    store = runs.Store(work / "fidelity" / key[:16])
+
+    def write(path: Path) -> None:
+        tables.write_rows(path, tables.Fidelity, list(_rows(subject, heads_csv, store)), about)
+
+    return store.file("fidelity.csv", write)
+
+
+def _rows(subject: subjects.Subject, heads_csv: Path, store: runs.Store) -> Iterator[tables.Fidelity]:
+    """Yield the rows of all clips; the store keeps those of each."""
     routings = list(_routings(heads_csv))
-    store = runs.Store(work / "fidelity" / runs.hash_of_values(**about)[:16])
 
-    def rows_of_clip(name: str) -> Iterator[tables.Fidelity]:
-        record = store.record(name, lambda: {"rows": list(_effects(subject, name, routings))})
-        return (tables.Fidelity(model=subject.about.name, clip=name, **row) for row in record["rows"])
+    def measure(name: str) -> dict[str, object]:
+        return {"rows": list(_effects(subject, name, routings))}
 
-    names = tqdm(builtin.builtin_clip_names("test"), desc="routings", unit="clip", disable=None, dynamic_ncols=True)
-    rows = [row for name in names for row in rows_of_clip(name)]
-    tables.write_rows(path, tables.Fidelity, rows, about)
-    return path
+    names = builtin.builtin_clip_names("test")
+    for name in tqdm(names, desc="routings", unit="clip", disable=None, dynamic_ncols=True):
+        for row in store.record(name, functools.partial(measure, name))["rows"]:
+            yield tables.Fidelity(model=subject.about.name, clip=name, **row)
 
 
 def _routings(heads_csv: Path) -> Iterator[tuple[dict[str, object], RoutingTable]]:

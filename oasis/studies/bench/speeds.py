@@ -18,6 +18,7 @@ from typing import Any
 import numpy as np
 import torch
 
+import oasis
 from oasis import files, runs
 from oasis.files import tables
 from oasis.networks.base import Recurrent, SingleImage
@@ -73,8 +74,10 @@ def time_networks(networks: Sequence[NetworkEntrant], device: str, work: Path, *
         "turns": TURNS,
     }
     machine = processor_name(device), torch.get_num_threads(), torch.__version__
-    key = runs.hash_of_values(weights=[each.identity for each in ours_first], machine=machine, **wanted)
-    store, name = runs.Store(work / "times"), f"{key[:16]}.csv"
+    weights = [each.identity for each in ours_first]
+    key = runs.hash_of_values(weights=weights, machine=machine, oasis=oasis.__version__, **wanted)
+    store = runs.Store(work / "times")
+    name = f"{key[:16]}.csv"
     path = store.folder / name
     if path.exists() and _was_busy(path):
         path.unlink()
@@ -124,7 +127,9 @@ def _write_times(wanted: dict[str, Any], work: Path, path: Path) -> None:
 
 
 def _run_pytest_benchmark(wanted: dict[str, Any], work: Path) -> dict[str, Any]:
-    request, stored, settings = work / "timed.json", work / "speeds.json", work / "pytest.ini"
+    request = work / "timed.json"
+    stored = work / "speeds.json"
+    settings = work / "pytest.ini"
     files.write_text(request, json.dumps(wanted, indent=1) + "\n")
     files.write_text(settings, "[pytest]\n")  # not those of a project that lies above
     command = [
