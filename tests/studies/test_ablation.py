@@ -2,9 +2,11 @@
 
 import functools
 import json
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
+from little import moving
 
 from oasis import video
 from oasis.cli import main
@@ -83,6 +85,9 @@ def test_routings_are_scored_before_and_after_training(
     assert (place / "work" / "routing.csv").read_bytes() == before
     assert ablate(place, "schedule") == 2
     assert "a run with study 'routing', not 'schedule'" in capsys.readouterr().err
+    monkeypatch.setattr(ablation, "routing_arms", lambda path: [replace(every(path)[1], name="uniform-frame")])
+    assert ablate(place, "routing") == 2
+    assert "the arm uniform-frame had another routing" in capsys.readouterr().err
 
 
 @pytest.mark.slow
@@ -122,6 +127,19 @@ def test_schedules_are_judged_on_real_videos_good_and_bad_frames_apart(
     assert "uneven-good: early beside reversed: " in capsys.readouterr().out
     before = (place / "work" / "schedule.csv").read_bytes()
     assert ablate(place, "schedule", *options) == 0 and (place / "work" / "schedule.csv").read_bytes() == before
+    assert ablate(place, "schedule", *options, "--clips", "1") == 0  # the same networks, and no score of other clips
+    fewer, _ = tables.read_rows(place / "work" / "schedule.csv", tables.Ablation)
+    assert fewer == [row for row in rows if row.clip == "chelsea-zoom"]
+
+
+def test_videos_that_are_too_small_are_refused_before_anything_is_trained(
+    place: Path, capsys: pytest.CaptureFixture
+) -> None:
+    (place / "videos").mkdir()
+    video.write_clip(place / "videos" / "small.mkv", moving(5, 32, 48), builtin.FPS)
+    assert ablate(place, "schedule", "--videos", str(place / "videos")) == 2
+    assert "small has 5 frames of 48x32; needed: 5 of 192x128" in capsys.readouterr().err
+    assert not (place / "work").exists()
 
 
 def test_rules_are_compared_at_the_cost_of_their_controls() -> None:

@@ -1,5 +1,6 @@
 """Quality of networks on real videos that are degraded here, good and bad frames apart."""
 
+import hashlib
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import NamedTuple
@@ -59,6 +60,16 @@ def degrade_videos(videos: Path, recipes: Sequence[str], frames: int, limit: int
             bad = np.array(flags, dtype=bool)
             by_quality = {f"{name}-bad": bad, f"{name}-good": ~bad} if flags else {name: np.ones(frames, dtype=bool)}
             yield DegradedClip(clip.name, lq, truth, by_quality)
+
+
+def hash_of_clips(degraded: Sequence[DegradedClip]) -> str:
+    """Return a SHA-256 of all that scores depend on but the network: names, qualities of frames, and pixels."""
+    digest = hashlib.sha256(repr(MEASURES).encode())
+    for clip in degraded:
+        digest.update(repr((clip.name, list(clip.frames))).encode())
+        for array in (clip.lq.numpy(), clip.truth, *clip.frames.values()):
+            digest.update(array.tobytes())
+    return digest.hexdigest()
 
 
 def score_upscaler(upscale: Upscale, degraded: Sequence[DegradedClip], store: runs.Store, name: str) -> list[ClipScore]:
