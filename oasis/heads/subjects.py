@@ -1,32 +1,90 @@
 """Models whose heads commands measure and change, by name: ours, diffusers' pipelines, and upscalers of single images.
 
-Start with `dit`, the shortest: the others have classes with the same methods.
+`Subject` and `Dense` say what studies may ask of one. Of the three kinds, `dit` is the easiest to read.
 """
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import AbstractContextManager
 from dataclasses import replace
 from pathlib import Path
+from typing import Protocol
 
-from jaxtyping import UInt8
+from jaxtyping import Float, UInt8
 from torch import Tensor
 
 from oasis.heads import pipelines, upscalers
-from oasis.heads.dit import DenseOasis, OasisSubject
-from oasis.heads.pipelines import DensePipeline, DiffusersOptions, DiffusersSubject
-from oasis.heads.upscalers import DenseUpscaler, UpscalerSubject
+from oasis.heads.calls import Observer
+from oasis.heads.description import AttentionLayer, Changes, SubjectDescription, WatchedLayer
+from oasis.heads.dit import OasisSubject
+from oasis.heads.pipelines import DiffusersOptions
 from oasis.model.loading import find_config, load_model
-from oasis.routing import Pattern, parse_pattern
+from oasis.routing import Pattern, RoutingTable, parse_pattern
 from oasis.routing.grid import Grid
-
-Subject = OasisSubject | DiffusersSubject | UpscalerSubject
-"""A dense model."""
-Dense = DenseOasis | DensePipeline | DenseUpscaler
-"""The dense forward of one clip, from which heads can be changed."""
 
 PATTERNS = ("frame", "window-8x8")
 """Patterns that every head of a video model is held against, unless others are named."""
 PREFIX = "diffusers:"
 """Marks a model's name as the folder of a diffusers pipeline."""
+
+
+class Subject(Protocol):
+    """A dense model whose heads can be watched and changed. `frames` are RGB, 0..255, as `about.clean` asks for them.
+
+    What a kind of model lacks, such as timesteps, it refuses with a ValueError of one sentence.
+    """
+
+    @property
+    def about(self) -> SubjectDescription:
+        """Its name, weights and sizes, for tables and run.json."""
+
+    @property
+    def blocks(self) -> list[WatchedLayer]:
+        """Its layers in their order, with the modules that add to the tokens."""
+
+    def grid(self, frames: UInt8[Tensor, "t 3 h w"]) -> Grid:
+        """Return the grid of the tokens that attend to each other, without running the model."""
+
+    def pictures(self, frames: UInt8[Tensor, "t 3 h w"]) -> list[UInt8[Tensor, "3 h w"]]:
+        """Return a picture for each frame of that grid, on which attention can be drawn."""
+
+    def run(self, frames: UInt8[Tensor, "t 3 h w"], observe: Observer | None = None) -> Tensor:
+        """Run one forward and return its latents, the same for equal frames.
+
+        `observe` sees every layer once, and what it returns takes the place of that attention.
+        """
+
+    def dense(self, frames: UInt8[Tensor, "t 3 h w"]) -> "Dense":
+        """Return the dense forward of a clip, from which heads can be changed."""
+
+    def routed(self, frames: UInt8[Tensor, "t 3 h w"], table: RoutingTable | None) -> Callable[[], Tensor]:
+        """Return a function that runs one forward, routed by a table or dense, to be timed."""
+
+    def at_timestep(self, timestep: float) -> AbstractContextManager["Subject"]:
+        """Return the subject at another timestep, for a `with` block."""
+
+    def run_timesteps(self, count: int) -> list[float]:
+        """Return the timesteps of a run of so many steps."""
+
+
+class Dense(Protocol):
+    """The dense forward of one clip, from which heads can be changed."""
+
+    @property
+    def grid(self) -> Grid:
+        """The grid of its tokens."""
+
+    @property
+    def latents(self) -> Tensor:
+        """What the model returns while no head is changed."""
+
+    def changed(self, changes: Changes) -> Tensor:
+        """Return the latents with the patterns of some heads changed."""
+
+    def layer(self, number: int) -> AttentionLayer:
+        """Return the inputs and outputs of one layer's self-attention."""
+
+    def pixels(self, latents: Tensor) -> Float[Tensor, "t 3 y x"]:
+        """Return the clip that latents stand for, in [0, 1]."""
 
 
 def load(
