@@ -8,13 +8,13 @@ import functools
 import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from types import FunctionType
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, Protocol
 
 import torch
 from torch import Tensor
 from torch.overrides import TorchFunctionMode
 
-from oasis.heads.axes import Step
+from oasis.heads.axes import Axes, ByTensor, Step
 from oasis.heads.parts import Axis
 from oasis.heads.sequences import is_other_input
 
@@ -46,10 +46,27 @@ class Origin(NamedTuple):
     axis: Axis
 
 
+class Audience(Protocol):
+    """What `Mode` reports to, and where it notes what becomes of tensors: a `Watcher`."""
+
+    name: str
+    """Of the model's class."""
+    axes: Axes
+    from_clip: ByTensor[bool]
+    """The tensors that the forward computed from its first argument."""
+    from_layer: ByTensor[bool]
+    """Those computed from what the last layer returned."""
+
+    def show(
+        self, query: Tensor, key: Tensor, value: Tensor, compute: Callable[[], Tensor], origin: Origin, **facts: Any
+    ) -> Tensor | None:
+        """See an attention, and return what takes the place of its output, if anything."""
+
+
 class Mode(TorchFunctionMode):
     """Finds the attention among all torch functions that a forward calls, and what becomes of its sequences."""
 
-    def __init__(self, watcher: Any) -> None:  # a Watcher, whose module imports this one
+    def __init__(self, watcher: Audience) -> None:
         super().__init__()
         self.watcher = watcher
         self.product: tuple[Tensor, Tensor, Origin] | None = None
@@ -70,7 +87,7 @@ class Mode(TorchFunctionMode):
         caller = sys._getframe(1).f_globals.get("__name__", "")
         if caller.startswith(OTHER_KERNELS):
             raise ValueError(
-                f"{type(self.watcher.model).__name__} attends by {caller}, whose kernels show no queries and keys; "
+                f"{self.watcher.name} attends by {caller}, whose kernels show no queries and keys; "
                 "let it attend by torch's scaled_dot_product_attention"
             )
         handler, named = HANDLERS.get(getattr(function, "__name__", "")), named or {}
@@ -120,10 +137,8 @@ class Mode(TorchFunctionMode):
         output = function(scores, *args, **named)
         if self.product is not None:
             query, key, origin = self.product
-            if scores.shape[-2:] == (query.shape[-2], key.shape[-2]) and named.get("dim", args[0] if args else 0) in (
-                -1,
-                scores.ndim - 1,
-            ):
+            axis = named.get("dim", args[0] if args else 0)
+            if scores.shape[-2:] == (query.shape[-2], key.shape[-2]) and axis in (-1, scores.ndim - 1):
                 self.softmax = query, key, origin, scores
         return output
 
@@ -215,29 +230,35 @@ def _products(left: Tensor, right: Tensor) -> list[Product]:
 
 def _products_of_einsum(equation: Any, *operands: Any) -> list[Product]:
     """Return the matrix product that an einsum stands for, and the same transposed; nothing for other sums."""
+    if not isinstance(equation, str):
+        return []
     if operands and isinstance(operands[0], list | tuple):
         operands = tuple(operands[0])
-    inputs, _, output = equation.replace(" ", "").partition("->") if isinstance(equation, str) else ("", "", "")
+    inputs, _, output = equation.replace(" ", "").partition("->")
     sides = list(zip(inputs.split(","), operands, strict=False))
     if len(sides) != 2 or "." in inputs or len(output) < 3:
         return []
-    products = []
-    for (letters, left), (others, right) in (sides, sides[::-1]):
-        batch = "".join(letter for letter in output if letter in letters and letter in others)
-        row, column = ("".join(set(a) - set(b)) for a, b in ((letters, others), (others, letters)))
-        inner = "".join(set(letters) & set(others) - set(output))
-        in_order = [letter for letter in letters if letter in batch] == list(batch)
-        if not in_order or [len(row), len(column), len(inner)] != [1, 1, 1] or {*batch, row, column} != set(output):
-            return []
-        products.append(
-            Product(
-                torch.einsum(f"{letters}->{batch}{row}{inner}", left),
-                torch.einsum(f"{others}->{batch}{inner}{column}", right),
-                [f"{batch}{row}{column}".index(letter) for letter in output],
-                (letters.index(row), others.index(column)),
-            )
-        )
-    return products
+    product = _product_of_sides(sides[0], sides[1], output)
+    transposed = _product_of_sides(sides[1], sides[0], output)
+    return [] if product is None or transposed is None else [product, transposed]
+
+
+def _product_of_sides(first: tuple[str, Tensor], second: tuple[str, Tensor], output: str) -> Product | None:
+    """Return the matrix product of two operands, each with the letters of its axes; None if their sum is none."""
+    (letters, left), (others, right) = first, second
+    batch = "".join(letter for letter in output if letter in letters and letter in others)
+    row = "".join(set(letters) - set(others))
+    column = "".join(set(others) - set(letters))
+    inner = "".join(set(letters) & set(others) - set(output))
+    in_order = [letter for letter in letters if letter in batch] == list(batch)
+    if not in_order or [len(row), len(column), len(inner)] != [1, 1, 1] or {*batch, row, column} != set(output):
+        return None
+    return Product(
+        torch.einsum(f"{letters}->{batch}{row}{inner}", left),
+        torch.einsum(f"{others}->{batch}{inner}{column}", right),
+        [f"{batch}{row}{column}".index(letter) for letter in output],
+        (letters.index(row), others.index(column)),
+    )
 
 
 @functools.cache

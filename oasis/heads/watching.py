@@ -1,12 +1,10 @@
 """Watch and change the attention of any PyTorch model while it runs, whatever its class.
 
-`functions` finds the attention; here it becomes layers. Every module of the model says when it is called, so that it
-does not matter who calls it: the model's forward, a pipeline that runs blocks one by one, or a checkpoint that runs
-them again for gradients.
+`entrances` says when a module is called, `functions` finds the attention in it, `grids` what lies in its sequence, and
+`counting` which layer of which forward it is. Here these become calls that an observer sees.
 """
 
 import contextlib
-import functools
 import inspect
 import logging
 import sys
@@ -22,18 +20,13 @@ from torch import Tensor, nn
 
 from oasis.heads.axes import Axes, ByTensor
 from oasis.heads.calls import AttentionCall, Contents, Observer, Together, Tokens
+from oasis.heads.counting import Clock, LayerNumbers
+from oasis.heads.entrances import Entrances, owner_of
+from oasis.heads.entrances import unwrap as unwrap
 from oasis.heads.functions import Mode, Origin, tensors_in
+from oasis.heads.grids import GridFinder
 from oasis.heads.layouts import SLICES, Facts, by_head, heads_of, join_parts
-from oasis.heads.parts import Axis, order_of
-from oasis.heads.sequences import Sequences, is_other_input
-from oasis.routing.grid import Grid
 
-WRAPPERS = ("_orig_mod", "module", "_fsdp_wrapped_module")
-"""Names under which torch.compile, (Fully Sharded) Data Parallel and engines for training keep the model itself."""
-TIMES = ("timestep", "timesteps", "t", "sigma", "sigmas", "time")
-"""What forwards call the timestep."""
-EMBEDDED_TIMES = ("temb", "t_mod", "t_emb", "time_emb", "e")
-"""What blocks call that which a pipeline has made of the timestep before it calls them."""
 NUMBERED_BY_NAME = ("WanTransformer3DModel", "WanVACETransformer3DModel", "CogVideoXTransformer3DModel")
 """Classes of diffusers whose layers have the order of their names, as in stored tables; VACE runs them in another."""
 logger = logging.getLogger("oasis")
@@ -91,7 +84,7 @@ class Layer:
 
 
 class Watcher:
-    """Shows every attention of a model to an observer between `start` and `stop`."""
+    """Shows every attention of a model to an observer between `start` and `stop`; arguments as of `watch`."""
 
     def __init__(
         self,
@@ -109,45 +102,20 @@ class Watcher:
         self.name = type(self.model).__name__
         if layers is None and self.name in NUMBERED_BY_NAME:
             layers = list(attention_modules(self.model))
-        self.observe, self.layers = observe, layers
+        self.observe = observe
         self.needed: int = getattr(observe, "layers", 0)
-        self.tokens: Tokens | str | None = tokens if tokens is None or isinstance(tokens, str) else Tokens.of(tokens)
-        if order is not None:
-            if not isinstance(self.tokens, Tokens):
-                raise ValueError("order= says how tokens of a grid are sorted; tokens= must name the grid")
-            self.tokens = self.tokens.sorted_as(order)
-        self.calls, self.forwards, self.step = 0, 0, -1
-        self.time: Any = None
-        """The timestep as the last forward got it."""
-        self.timestep: float | None = None
-        """The same as a number."""
-        self.numbers: dict[tuple[str, int], int] = {}
-        """Of layers, by their module and how many it had before in the same forward."""
-        self.seen: list[int] = []
-        """The layers of this forward, in order."""
-        self.attended: Counter[str] = Counter()
-        """How many layers each module has had in this forward."""
+        self.clock = Clock()
+        self.numbering = LayerNumbers(self.name, layers)
+        self.grids = GridFinder(self.name, tokens, order)
+        self.axes = Axes(self.grids.sequences.note)
+        self.from_clip = ByTensor[bool]()
+        self.from_layer = ByTensor[bool]()
+        self.calls = 0
         self.sizes: Counter[str] = Counter()
         """Heads and grids of all layers so far, in words."""
-        self.sequences = Sequences()
-        self.axes = Axes(self.sequences.note)
-        self.first_shape: Sequence[int] = ()
-        """That of the first tensor that the forward got."""
-        self.lengths: set[int] = set()
-        """Of the sequences whose tokens attended to each other."""
-        self.without_grid: dict[str, tuple[int, Axis]] = {}
-        """Modules whose tokens attended to each other in this forward on no known grid: how many, and their axis."""
-        self.sorting: set[str] = set()
-        """Modules that sort tokens before they attend."""
         self.before_changes: set[str] = set()
         """Modules that others called before the observer answered in the place of these."""
-        self.from_clip = ByTensor[bool]()
-        """The tensors that the forward computed from its first argument."""
-        self.from_layer = ByTensor[bool]()
-        """Those computed from what the last layer returned."""
         self.running: list[Running] = []
-        self.ran: Counter[str] = Counter()
-        """How often the modules of `layers` were called in this forward."""
         self.blocks: set[str] | None = None
         """What attended in this forward, if a pipeline calls the model's parts itself."""
         self.last: Layer | None = None
@@ -155,6 +123,21 @@ class Watcher:
         """Those of the part that a pipeline calls, until it attends."""
         self.active = False
         self._undo = contextlib.ExitStack()
+
+    @property
+    def numbers(self) -> Mapping[tuple[str, int], int]:
+        """The layers that were seen, by their module and how many it had before in the same forward."""
+        return self.numbering.numbers
+
+    @property
+    def forwards(self) -> int:
+        """How many forwards have begun."""
+        return self.clock.forwards
+
+    @property
+    def step(self) -> int:
+        """The number of the last step, from 0."""
+        return self.clock.step
 
     def start(self) -> None:
         """Take the place of the calls of all modules; ValueError if another watcher has."""
@@ -168,27 +151,7 @@ class Watcher:
         self._undo.callback(setattr, self, "active", False)
         # The compiler is slow to import, and a model that is compiled has done so.
         run = torch.compiler.disable(self._run) if "torch._dynamo" in sys.modules else self._run
-        for path, module in self.model.named_modules():
-            # Not `forward`: offloading replaces that before and after every prompt.
-            self._replace(module, "_call_impl", Entrance(run, self, path, module, module._call_impl))
-            if module._compiled_call_impl is not None:
-                self._replace(module, "_compiled_call_impl", None)
-        # Some call `model.forward` itself.
-        self._replace(self.model, "forward", Entrance(run, self, "", self.model, self.model.forward))
-
-    def _replace(self, module: nn.Module, name: str, value: "Entrance | None") -> None:
-        own = vars(module)  # compiled modules pass attributes on
-        before, call = {name: own[name]} if name in own else {}, getattr(value, "call", None)
-
-        def restore() -> None:
-            if name in own and own[name] is value:
-                del own[name]
-                own.update(before)
-            elif call is not None and own.get("_old_forward") is value:  # offloading keeps it there
-                own["_old_forward"] = call
-
-        own[name] = value
-        self._undo.callback(restore)
+        Entrances(self.model, run, owner=self).install(self._undo)
 
     def stop(self) -> None:
         """Give the model its own calls back."""
@@ -212,7 +175,7 @@ class Watcher:
         if self.running:
             self.running[-1].called.append(path)
             self.running.append(Running(path, module, []))
-            self.ran[path] += 1
+            self.numbering.ran[path] += 1
             try:
                 return call(*args, **named)
             finally:
@@ -230,7 +193,8 @@ class Watcher:
                 self._end(path)
             return output
         finally:
-            self.running, self.last = [], None
+            self.running = []
+            self.last = None
 
     def _begin(self, path: str, module: nn.Module, args: Sequence[Any], named: Mapping[str, Any]) -> None:
         """Begin a forward, or go on with one of which a pipeline calls the parts."""
@@ -240,100 +204,77 @@ class Watcher:
                 "changed; let torch.utils.checkpoint call the module itself, or disable it"
             )
         self.running = [Running(path, module, [])]
-        self.ran[path] += 1
+        self.numbering.ran[path] += 1
         forward = inspect.signature(type(module).forward)
         self.arguments = {**forward.bind_partial(module, *args, **named).arguments, **named}
         self.from_clip.clear()
         self.from_layer.clear()
-        first: list[Tensor] = next(filter(None, ([*tensors_in([x])] for x in self.arguments.values())), [])
+        first = _first_tensors(self.arguments)
         for tensor in first:
             self.from_clip.put(tensor, True)
-            self.first_shape = tensor.shape
+            self.grids.first_shape = tensor.shape
         if path == "" and not computes_gradients():
             self._begin_forward(self.arguments)
             self.blocks = None
             self.axes.clear()
-            self.sequences.begin_forward()
+            self.grids.sequences.begin_forward()
         self.axes.begin(first)
         self.axes.begin(tensors_in(self.arguments.values()), "other input")
 
     def _begin_forward(self, arguments: Mapping[str, Any]) -> None:
-        # Some call a number of frames `t`.
-        kinds = {name: Tensor if name == "t" else (Tensor, int, float) for name in TIMES}
-        time = next((arguments[name] for name, kind in kinds.items() if isinstance(arguments.get(name), kind)), None)
-        numbers = time.flatten().tolist() if isinstance(time, Tensor) else [time] if time is not None else []
-        self.timestep = max(map(float, numbers), default=None)
-        if time is None:
-            time = next((arguments[name] for name in EMBEDDED_TIMES if isinstance(arguments.get(name), Tensor)), None)
-        if isinstance(time, Tensor) and isinstance(self.time, Tensor):
-            same = torch.equal(time, self.time)
-        else:
-            same = type(time) is type(self.time) and time == self.time
-        self.step, self.time = self.step + (time is None or not same), time
-        self.forwards += 1
-        self.seen, self.without_grid, self.attended = [], {}, Counter()
-        self.ran = Counter(path for path, *_ in self.running)
+        self.clock.begin_forward(arguments)
+        self.numbering.begin_forward(running.path for running in self.running)
+        self.grids.without_grid.clear()
 
     def _end(self, path: str) -> None:
         """Check a forward, or a part of one that a pipeline calls."""
         if path:
-            if self.needed and self.tokens is None and self.without_grid and not self.seen:
-                (module, (length, _)), *_ = self.without_grid.items()
-                raise ValueError(
-                    f"this pipeline calls {path} and not the forward of {self.name}, which would show how the {length} "
-                    f"tokens of {module} lie; " + self._remedy
-                )
+            self._check_part(path)
             return
         if not self.calls:
             raise ValueError(f"no attention was seen in {self.name}; kernels that torch does not call are not seen")
-        for module, (length, axis) in self.without_grid.items():
-            if module in self.sorting or self.layers is not None:
-                continue
-            if (tokens := self._tokens_of(module, axis, length)) is not None:
-                raise ValueError(
-                    f"the grid of the {length} tokens of {module} became known only after it had attended; say it: "
-                    f"tokens={tokens.contents}"
-                )
-        self._check_layers()
+        if self.numbering.names is None:
+            self.grids.refuse_late_grids()
+        else:
+            self._check_named_layers()
         self._check_number()
 
-    @property
-    def _remedy(self) -> str:
-        counts = f"{' and '.join(map(str, sorted(self.lengths)))} seen"
-        if isinstance(self.tokens, Tokens):
-            counts = f"{self.tokens.count} tokens named, {counts}"
-        example = '"text" or {"text": 256, "video": (13, 30, 45)}'
-        order = "; order= says how the model sorts them" if self.sorting else ""
-        return f"tokens= says what its sequences hold, such as {example} ({counts}){order}"
-
-    def _check_layers(self) -> None:
-        """Raise ValueError unless every module of `layers` attended once, or was skipped after it had done so."""
-        names = self.layers or ()
-        counts = Counter(names[number] for number in self.seen if names)
-        # Guidance skips layers, and caches answer for those that have attended before.
-        skipped = {name for name in names if not counts[name] and (not self.ran[name] or (name, 0) in self.numbers)}
-        wrong = [name for name in names if counts[name] != 1 and name not in skipped]
-        if wrong and wrong[0] in self.without_grid:
-            count, _ = self.without_grid[wrong[0]]
-            raise ValueError(f"{wrong[0]} attends to {count} tokens that lie on no known grid; {self._remedy}")
-        if wrong:
+    def _check_part(self, path: str) -> None:
+        """Raise ValueError if layers are needed, and a part that a pipeline calls has shown the grid of none."""
+        if self.needed and self.grids.named is None and self.grids.without_grid and not self.numbering.seen:
+            (module, (length, _)), *_ = self.grids.without_grid.items()
             raise ValueError(
-                f"{wrong[0]} attended {counts[wrong[0]]} times in one forward, not once ({len(wrong)} of {len(names)} "
-                "layers), so its heads cannot be measured or routed"
+                f"this pipeline calls {path} and not the forward of {self.name}, which would show how the {length} "
+                f"tokens of {module} lie; {self.grids.remedy}"
             )
 
-    def _check_number(self) -> None:
-        skipped = [name for name in self.layers or () if not self.ran[name] and (name, 0) not in self.numbers]
-        if len(self.numbers) + (len(skipped) if self.numbers else 0) >= self.needed:
+    def _check_named_layers(self) -> None:
+        """Raise ValueError unless every module that was named as a layer attended once, or was skipped."""
+        wrong = self.numbering.miscounted()
+        if not wrong:
             return
-        if not self.lengths:
+        module, times = wrong[0]
+        if module in self.grids.without_grid:
+            count, _ = self.grids.without_grid[module]
+            raise ValueError(f"{module} attends to {count} tokens that lie on no known grid; {self.grids.remedy}")
+        raise ValueError(
+            f"{module} attended {times} times in one forward, not once ({len(wrong)} of "
+            f"{len(self.numbering.names or ())} layers), so its heads cannot be measured or routed"
+        )
+
+    def _check_number(self) -> None:
+        """Raise ValueError if there are fewer layers than the observer has to see."""
+        if self.numbering.count >= self.needed:
+            return
+        if not self.grids.lengths:
             raise ValueError(
                 f"{self.name} has 0 layers whose tokens attend to each other by torch's scaled_dot_product_attention "
                 f"or by a softmax between two matrix products; at least {self.needed} needed"
             )
+        skipping = "; no forward may skip layers before a whole one has run" if self.numbers else ""
         raise ValueError(
             f"{self.name} has {len(self.numbers)} layers whose tokens lie on a known grid; at least {self.needed} "
-            f"needed; {self._remedy}" + "; no forward may skip layers before a whole one has run" * bool(self.numbers)
+            f"needed; {self.grids.remedy}{skipping}"
         )
 
     def show(
@@ -362,13 +303,14 @@ class Watcher:
 
     def _layer_of(self, query: Tensor, key: Tensor, origin: Origin, again: bool) -> tuple[Layer, bool]:
         """Return the layer of a call, and whether it has attended before, as to another window."""
-        running, site, last = self.running[-1], _lines_of_code(), self.last
+        running, last = self.running[-1], self.last
+        site = _lines_of_code()
         if last is not None and running is last.running and site == last.site and not origin.follows:
             return last, True
         self._finish_layer()
         self.from_layer.clear()
         tokens = self._tokens_for(running.path, query, key, origin)
-        number = None if tokens is None else self._number_of(running.path, again)
+        number = None if tokens is None else self.numbering.number_of(running.path, forward=self.forwards, again=again)
         self.last = Layer(running, site, number, tokens)
         return self.last, False
 
@@ -390,59 +332,10 @@ class Watcher:
         count = query.shape[-2]
         if count != key.shape[-2]:
             return None
-        is_named = self.layers is not None and path in self.layers
-        if not is_named and (origin.crosses or self._is_prompt(origin.axis, count)):
+        is_named = self.numbering.is_named(path)
+        if not is_named and self.grids.is_prompt(origin, count, in_block=bool(self.running[0].path)):
             return None
-        self.lengths.add(count)
-        order = order_of(origin.axis)
-        tokens = self._tokens_of(path, origin.axis, count)
-        has_sides = tokens is not None and _axes_of(tokens.grid) > 1
-        if order == "sorted":
-            self.sorting.add(path)
-        if order == "sorted" and has_sides and isinstance(self.tokens, Tokens) and self.tokens.order is None:
-            raise ValueError(
-                f"{path or self.name} sorts its {count} tokens before they attend, as into windows; order= says how, "
-                "such as (2, 8, 8) for windows of 2 frames, 8 rows and 8 columns"
-            )
-        if order == "row" and has_sides:
-            return None  # such as all frames at one place, which may be as many as the tokens of a frame
-        if tokens is None and (order != "row" or is_named):
-            self.without_grid[path] = count, origin.axis
-        return tokens
-
-    def _is_prompt(self, axis: Axis, count: int) -> bool:
-        """Return whether a sequence is that of another argument, though it may be as long as the video's."""
-        if isinstance(self.tokens, str) or not is_other_input(axis):
-            return False
-        if self.running[0].path:  # a pipeline calls a block, whose arguments do not say which is the video
-            return False
-        return len(self.first_shape) > 3 or count in self.first_shape  # else the video may be that argument
-
-    def _number_of(self, path: str, again: bool) -> int | None:
-        """Return the number of a layer; those of a module that attends several times follow each other."""
-        if self.layers is not None and path not in self.layers:
-            return None
-        if again:
-            if (path, 0) not in self.numbers or (path, 1) in self.numbers:
-                raise ValueError(
-                    f"{path or self.name} runs again for gradients, and which of its layers that is cannot be told; "
-                    "disable gradient checkpointing"
-                )
-            return self.numbers[path, 0]
-        place = path, self.attended[path]
-        self.attended[path] += 1
-        if place not in self.numbers:
-            number = len(self.numbers)
-            if self.layers is not None:
-                number = self.layers.index(path)
-            elif self.forwards > 1 and max(self.seen, default=-1) < number - 1:
-                raise ValueError(
-                    f"{path or self.name} attends for the first time in forward {self.forwards}, between layers that "
-                    "have numbers; where guidance or a cache skips layers, a whole forward must come first"
-                )
-            self.numbers[place] = number
-        self.seen.append(self.numbers[place])
-        return self.numbers[place]
+        return self.grids.tokens_of_layer(path, origin.axis, count, is_named=is_named)
 
     def _finish_layer(self) -> None:
         """Show the layer that attended last to an observer that waits for all its parts."""
@@ -462,57 +355,15 @@ class Watcher:
             tokens=layer.tokens,
             forward=self.forwards - 1,
             step=self.step,
-            timestep=self.timestep,
+            timestep=self.clock.timestep,
             **facts,
-        )
-
-    def _tokens_of(self, path: str, axis: Axis, count: int) -> Tokens | None:
-        if isinstance(self.tokens, str):
-            return Tokens.of({self.tokens: (1, 1, count)})
-        if self.tokens is not None:
-            return self.tokens if self.tokens.count == count else None
-        try:
-            return self.sequences.tokens_of(axis, count, rows=path in (self.layers or ()))
-        except ValueError as error:
-            raise ValueError(f"{path or self.name}: {error}; {self._remedy}") from error
-
-
-class Entrance:
-    """Stands in the place of a module's call, and lets a watcher run it."""
-
-    def __init__(
-        self, run: Callable[..., Any], watcher: Watcher, path: str, module: nn.Module, call: Callable[..., Any]
-    ) -> None:
-        functools.update_wrapper(self, call)
-        self.run, self.watcher, self.path, self.module, self.call = run, watcher, path, module, call
-
-    def __call__(self, *args: Any, **named: Any) -> Any:
-        """Call the module."""
-        return self.run(self.path, self.module, self.call, args, named)
-
-    def __reduce__(self) -> Any:
-        """Raise ValueError: a copy would run the weights of the first model."""
-        raise ValueError(
-            f"this {self.watcher.name} is routed or watched; oasis.adapters.unroute it before it is copied"
         )
 
 
 def watcher_of(model: nn.Module) -> Watcher | None:
     """Return what watches or routes a model."""
-    entrance = vars(model).get("_call_impl")
-    if not isinstance(entrance, Entrance) or entrance.path or not entrance.watcher.active:
-        return None
-    return entrance.watcher
-
-
-def unwrap(model: nn.Module) -> nn.Module:
-    """Return the model inside of what compiles it or spreads it over devices."""
-    while type(model).__module__.startswith(("torch.", "deepspeed.", "accelerate.")):
-        inner = next((model._modules[name] for name in WRAPPERS if model._modules.get(name) is not None), None)
-        if inner is None:
-            break
-        model = inner
-    return model
+    owner = owner_of(model)
+    return owner if isinstance(owner, Watcher) and owner.active else None
 
 
 def attention_modules(transformer: nn.Module) -> dict[str, Any]:
@@ -534,5 +385,9 @@ def _lines_of_code() -> tuple[tuple[types.CodeType, int], ...]:
     return tuple(lines)
 
 
-def _axes_of(grid: Grid) -> int:
-    return sum(side > 1 for side in (grid.t, grid.h, grid.w))
+def _first_tensors(arguments: Mapping[str, Any]) -> list[Tensor]:
+    """Return the tensors of the first argument that has any: the clip, or a list of clips."""
+    for argument in arguments.values():
+        if tensors := list(tensors_in([argument])):
+            return tensors
+    return []

@@ -1,0 +1,103 @@
+"""Decides whether an attention is a self-attention over a grid, and what lies in its sequence."""
+
+from collections.abc import Sequence
+
+from oasis.heads.calls import Contents, Tokens
+from oasis.heads.functions import Origin
+from oasis.heads.parts import Axis, order_of
+from oasis.heads.sequences import Sequences, is_other_input
+from oasis.routing.grid import Grid
+
+
+class GridFinder:
+    """Finds the tokens of sequences: as they were `named`, else from what `sequences` has seen of the forward.
+
+    `model`: its name, for messages. `tokens` and `order`: see `watch`.
+    """
+
+    def __init__(self, model: str, tokens: Contents | None, order: Sequence[int] | None) -> None:
+        self.model = model
+        self.named: Tokens | str | None = tokens if tokens is None or isinstance(tokens, str) else Tokens.of(tokens)
+        if order is not None:
+            if not isinstance(self.named, Tokens):
+                raise ValueError("order= says how tokens of a grid are sorted; tokens= must name the grid")
+            self.named = self.named.sorted_as(order)
+        self.sequences = Sequences()
+        self.first_shape: Sequence[int] = ()
+        """That of the first tensor that the forward got."""
+        self.lengths: set[int] = set()
+        """Of the sequences whose tokens attended to each other."""
+        self.without_grid: dict[str, tuple[int, Axis]] = {}
+        """Modules whose tokens attended to each other in this forward on no known grid: how many, and their axis."""
+        self.sorting: set[str] = set()
+        """Modules that sort tokens before they attend."""
+
+    @property
+    def remedy(self) -> str:
+        """What to do where no grid is found, in words."""
+        counts = f"{' and '.join(map(str, sorted(self.lengths)))} seen"
+        if isinstance(self.named, Tokens):
+            counts = f"{self.named.count} tokens named, {counts}"
+        example = '"text" or {"text": 256, "video": (13, 30, 45)}'
+        order = "; order= says how the model sorts them" if self.sorting else ""
+        return f"tokens= says what its sequences hold, such as {example} ({counts}){order}"
+
+    def is_prompt(self, origin: Origin, count: int, *, in_block: bool) -> bool:
+        """Return whether an attention is to or within another argument, though that may be as long as the video.
+
+        `in_block`: whether a pipeline calls a block itself, whose arguments do not say which is the video.
+        """
+        if origin.crosses:
+            return True
+        if isinstance(self.named, str) or not is_other_input(origin.axis) or in_block:
+            return False
+        return len(self.first_shape) > 3 or count in self.first_shape  # else the video may be that argument
+
+    def tokens_of_layer(self, path: str, axis: Axis, count: int, *, is_named: bool) -> Tokens | None:
+        """Return what lies in the sequence of a self-attention, None unless that is a grid.
+
+        `is_named`: whether its module was named as a layer. ValueError if it sorts its tokens and nobody said how.
+        """
+        self.lengths.add(count)
+        order = order_of(axis)
+        tokens = self._tokens_of(path, axis, count, rows=is_named)
+        if order == "sorted":
+            self.sorting.add(path)
+        if tokens is None:
+            if order != "row" or is_named:
+                self.without_grid[path] = count, axis
+            return None
+        if _axes_of(tokens.grid) <= 1:
+            return tokens
+        if order == "sorted" and isinstance(self.named, Tokens) and self.named.order is None:
+            raise ValueError(
+                f"{path or self.model} sorts its {count} tokens before they attend, as into windows; order= says how, "
+                "such as (2, 8, 8) for windows of 2 frames, 8 rows and 8 columns"
+            )
+        # A row, such as all frames at one place, may be as long as the tokens of a frame.
+        return None if order == "row" else tokens
+
+    def refuse_late_grids(self) -> None:
+        """Raise ValueError if the grid of a module became known in this forward only after it had attended."""
+        for module, (length, axis) in self.without_grid.items():
+            if module in self.sorting:
+                continue
+            if (tokens := self._tokens_of(module, axis, length, rows=False)) is not None:
+                raise ValueError(
+                    f"the grid of the {length} tokens of {module} became known only after it had attended; say it: "
+                    f"tokens={tokens.contents}"
+                )
+
+    def _tokens_of(self, path: str, axis: Axis, count: int, *, rows: bool) -> Tokens | None:
+        if isinstance(self.named, str):
+            return Tokens.of({self.named: (1, 1, count)})
+        if self.named is not None:
+            return self.named if self.named.count == count else None
+        try:
+            return self.sequences.tokens_of(axis, count, rows=rows)
+        except ValueError as error:
+            raise ValueError(f"{path or self.model}: {error}; {self.remedy}") from error
+
+
+def _axes_of(grid: Grid) -> int:
+    return sum(side > 1 for side in (grid.t, grid.h, grid.w))
