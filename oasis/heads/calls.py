@@ -50,7 +50,8 @@ class Tokens:
 
     def sorted_as(self, order: Sequence[int]) -> "Tokens":
         """Return the same tokens in another order; `order`: see `watch`; ValueError unless it has every token once."""
-        numbers, sides = torch.arange(self.grid.tokens), (self.grid.t, self.grid.h, self.grid.w)
+        numbers = torch.arange(self.grid.tokens)
+        sides = (self.grid.t, self.grid.h, self.grid.w)
         found = torch.as_tensor(order)
         if len(found) == 3 != self.grid.tokens and bool((found > 0).all()):
             cells = [place // size for place, size in zip(torch.unravel_index(numbers, sides), found, strict=True)]
@@ -328,21 +329,24 @@ def change(patterns: Mapping[tuple[int, int], Pattern], *, backend: str = "folde
 
     def observe(call: AttentionCall) -> Tensor | None:
         heads = {head: pattern for (layer, head), pattern in patterns.items() if layer == call.layer}
-        count = call.query.shape[1]
         if all(pattern.kind == GLOBAL.kind for pattern in heads.values()):
             return None
-        if max(heads) >= count:
-            raise ValueError(
-                f"layer {call.layer} ({call.module}) has {count} heads, but head {max(heads)} is to change"
-            )
-        output = torch.empty_like(call.value) if len(heads) == count else call.output().clone()
-        for pattern in set(heads.values()):
-            same = [head for head in heads if heads[head] == pattern]
-            output[:, same] = call.attend(pattern, same, backend=backend)
-        return output
+        return _output_under(call, heads, backend)
 
     observe.layers = max((layer + 1 for layer, _ in patterns), default=0)  # type: ignore[attr-defined]
     return observe
+
+
+def _output_under(call: AttentionCall, heads: Mapping[int, Pattern], backend: str) -> Float[Tensor, "b heads n e"]:
+    """Return the output of a layer in which some heads have a pattern; ValueError if it lacks one of these."""
+    count = call.query.shape[1]
+    if max(heads) >= count:
+        raise ValueError(f"layer {call.layer} ({call.module}) has {count} heads, but head {max(heads)} is to change")
+    output = torch.empty_like(call.value) if len(heads) == count else call.output().clone()
+    for pattern in set(heads.values()):
+        same = [head for head in heads if heads[head] == pattern]
+        output[:, same] = call.attend(pattern, same, backend=backend)
+    return output
 
 
 def _precision(tensor: Tensor) -> torch.dtype:

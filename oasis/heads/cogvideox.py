@@ -24,7 +24,8 @@ class CogVideoX:
         self.transformer, self.vae, self.scheduler = transformer, vae, scheduler
         self.patch = config.patch_size_t or 1, config.patch_size, config.patch_size
         self.strides = int(vae.config.temporal_compression_ratio), 2 ** (len(vae.config.block_out_channels) - 1)
-        self.text, self.prompt = config.max_text_seq_length, (config.max_text_seq_length, config.text_embed_dim)
+        self.text = config.max_text_seq_length
+        self.prompt = (config.max_text_seq_length, config.text_embed_dim)
         if config.in_channels != vae.config.latent_channels or config.ofs_embed_dim is not None:
             raise ValueError(
                 f"the transformer reads {config.in_channels} channels, the VAE makes {vae.config.latent_channels};"

@@ -156,11 +156,8 @@ class DenseOasis:
         if self._layer is None or self._layer[0] != number:
             self._layer = None  # before the next is made, so that two never share the memory
             dit = self.model.dit
-            block, condition, tokens = (
-                dit.blocks[number],
-                dit.condition_of_layer(self.condition, number),
-                self.inputs[number],
-            )
+            block, tokens = dit.blocks[number], self.inputs[number]
+            condition = dit.condition_of_layer(self.condition, number)
             rotation = rotary_table(self.grid, dit.config.head_dim, like=tokens)
             projections = block.project_qkv(tokens, condition, rotation)
             columns = rearrange(block.self_attention.output.weight, "c (heads d) -> heads c d", heads=dit.config.heads)

@@ -48,16 +48,17 @@ def _with_axis_of_heads(tensor: Tensor, heads: int) -> Float[Tensor, "b heads n 
 
 def join_parts(parts: Sequence[Facts], heads: int, name: str) -> Facts:
     """Return the calls of a layer that attends to windows or slices of its heads one after the other as one call."""
-    first, queries = parts[0], [part["query"] for part in parts]
-    has_whole_heads = queries[0].ndim > 3 or (queries[0].ndim == 3 and len(queries[0]) % heads == 0)
-    if len(parts) == 1 and has_whole_heads:
+    first = parts[0]
+    queries = [part["query"] for part in parts]
+    if len(parts) == 1 and _has_whole_heads(queries[0], heads):
         return first
     if len(sizes := dict.fromkeys(query.shape[-2] for query in queries)) > 1:
         raise ValueError(
             f"{name} attends to windows of {' and '.join(map(str, sizes))} tokens, which no table can hold; take a "
             "size of the video that its windows divide"
         )
-    axis, order = _axis_of_parts(queries, heads, name), _order_of_rows(queries, heads, name)
+    axis = _axis_of_parts(queries, heads, name)
+    order = _order_of_rows(queries, heads, name)
 
     def join(tensors: list[Tensor]) -> Tensor:
         whole = torch.cat(tensors, dim=axis)
@@ -71,6 +72,10 @@ def join_parts(parts: Sequence[Facts], heads: int, name: str) -> Facts:
     if first.get("mask") is not None:
         joined["mask"] = join([part["mask"].expand(*part["query"].shape[:-1], part["key"].shape[-2]) for part in parts])
     return {**first, **joined, "compute": compute}
+
+
+def _has_whole_heads(query: Tensor, heads: int) -> bool:
+    return query.ndim > 3 or (query.ndim == 3 and len(query) % heads == 0)
 
 
 def _axis_of_parts(queries: Sequence[Tensor], heads: int, name: str) -> int:

@@ -65,19 +65,24 @@ def order_of(axis: Axis) -> Order | None:
         return None
     if len(pieces := pieces_of(axis)) > 1:
         return "sorted" if _are_any_sorted(pieces) else None
-    runs = [[part.place for part in run] for run in runs_of(axis)]
-    apart = len({run[0][:2] for run in runs}) < len(runs)  # other axes lie between the parts of one
-    roles = [part.role for part in axis if part.role in SIDES]
-    frames_inside = "t" in roles and roles[0] != "t"
-    if axis[0].place[0] < 0 and len(axis) == 1:
+    if len(axis) == 1 and axis[0].place[0] < 0:
         return None
-    if any(part.place[0] == PICKED[0] for part in axis) or apart or frames_inside:
-        return "sorted"
-    if any(run != sorted(run) for run in runs):
+    if _is_sorted(axis):
         return "sorted"
     if any(part.place[0] < 0 for part in axis):
         return None
-    return "raster" if len(runs) > 1 else "row"
+    return "raster" if len(list(runs_of(axis))) > 1 else "row"
+
+
+def _is_sorted(parts: Sequence[Part]) -> bool:
+    """Return whether the tokens of one sequence come otherwise than frame by frame and row by row."""
+    runs = [[part.place for part in run] for run in runs_of(parts)]
+    roles = [part.role for part in parts if part.role in SIDES]
+    picked = any(part.place[0] == PICKED[0] for part in parts)
+    apart = len({run[0][:2] for run in runs}) < len(runs)  # other axes lie between the parts of one
+    frames_inside = "t" in roles and roles[0] != "t"
+    swapped = any(run != sorted(run) for run in runs)
+    return picked or apart or frames_inside or swapped
 
 
 def _are_any_sorted(pieces: Sequence[tuple[Part, ...]]) -> bool:

@@ -159,7 +159,8 @@ class DiffusersSubject(VideoSubject):
 
     def routed(self, frames: UInt8[Tensor, "t 3 h w"], table: RoutingTable | None) -> Callable[[], Tensor]:
         """Return a function that runs the transformer once on the latents of a clip."""
-        arguments, observe = self.arguments(frames), None if table is None else attend_by(table)
+        arguments = self.arguments(frames)
+        observe = None if table is None else attend_by(table)
         return lambda: self.forward(arguments, observe)
 
     def forward(self, arguments: dict[str, Any], observe: Observer | None = None) -> Float[Tensor, "1 a b h w"]:
@@ -185,7 +186,9 @@ class DensePipeline:
     """The dense forward of a clip; every change runs the transformer again. `latents`: its prediction."""
 
     def __init__(self, model: DiffusersSubject, frames: UInt8[Tensor, "t 3 h w"]) -> None:
-        self.model, self.size, self.grid = model, (len(frames), *frames.shape[2:]), model.grid(frames)
+        self.model = model
+        self.size = (len(frames), *frames.shape[2:])
+        self.grid = model.grid(frames)
         with torch.inference_mode():
             self.given = model.arguments(frames)
         self.latents = self.changed({})
@@ -406,10 +409,8 @@ def load_prompt(folder: Path, family: Family, file: Path | None, variant: str | 
     if file is not None:
         embedding, source = _read_embedding(file), f"{file} (sha256 {files.sha256(file)})"
     elif (folder / "text_encoder").is_dir():
-        embedding, source = (
-            _embed_empty_prompt(folder, family, tokens, variant),
-            "the empty prompt, by the folder's text encoder",
-        )
+        embedding = _embed_empty_prompt(folder, family, tokens, variant)
+        source = "the empty prompt, by the folder's text encoder"
     else:
         return PromptEmbedding(torch.zeros(1, tokens, width), "no prompt: zeros")
     if (

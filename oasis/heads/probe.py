@@ -16,10 +16,10 @@ from torch import Tensor, nn
 
 from oasis import files
 from oasis.heads.calls import MASKED, AttentionCall, Observer
+from oasis.heads.entrances import unwrap
 from oasis.heads.notebook import html_of_needs
 from oasis.heads.routed import weights_sha256
 from oasis.heads.subjects import PATTERNS, Subject, parse_local_patterns
-from oasis.heads.watching import unwrap
 from oasis.model.attention.biased import Bias
 from oasis.model.attention.lse import attention_lse, attention_of_query, attention_statistics, pattern_lse
 from oasis.model.attention.masked import pattern_mask
@@ -86,10 +86,7 @@ class HeadProbe:
             return None
         layer, grid = call.layer, call.grid
         query, key, value, bias = call.for_kernels()
-        same = bias is None and all(
-            x.data_ptr() == own.data_ptr() for x, own in ((query, call.query), (value, call.value))
-        )
-        same = same and query.device.type == "cpu"  # neither scaled, widened nor reordered
+        stands_in = self.returns_output and bias is None and _may_stand_in(call, query, value)
         query, key, value = (x.contiguous() for x in (query, key, value))  # which kernels read faster, to the same bits
         _refuse_not_finite(layer, query=query, key=key, value=value)
         if self.beside is not None:
@@ -106,17 +103,13 @@ class HeadProbe:
         for pattern in (replace(pattern, text=text) for pattern in self.patterns):
             local = pattern_lse(query, key, value, pattern, grid, bias)
             kl = (dense.lse - local.lse)[:, :, video].double()
-            if kl.min() < BUG_KL:
-                raise AssertionError(
-                    f"layer {layer}, {pattern.name}: a divergence of {kl.min():.4g} nats; the log-sum-exps disagree"
-                )
+            _check_divergence(kl, layer, pattern)
             error = _norm_per_head((dense.out - local.out)[:, :, video]) / size
             about = {"layer": layer, "pattern": pattern.name, "dtype": str(call.query.dtype).removeprefix("torch.")}
             self._add(about, heads, kl.clamp_min(0), _kl_of_uniform_head(call, pattern, bias), error, moments)
         self._add_offsets(layer, heads, moments.frame_mass.double().mean(0))
         self.tick()
-        trains = any(x.requires_grad for x in (call.query, call.key, call.value))  # no gradient passes through here
-        return dense.out if same and self.returns_output and not trains else None
+        return dense.out if stands_in else None
 
     def sorted(self, kind: str) -> list[dict[str, Any]]:
         """Return the rows of a kind by layer: layers need not run in the order of their numbers."""
@@ -153,6 +146,21 @@ class HeadProbe:
                     DENSITY: moments.density[:, index].double().mean().item(),
                 }
             )
+
+
+def _may_stand_in(call: AttentionCall, query: Tensor, value: Tensor) -> bool:
+    """Return whether a model can go on with the probe's attention over these tensors, to the same bits."""
+    # Neither scaled, widened nor reordered.
+    are_own = query.data_ptr() == call.query.data_ptr() and value.data_ptr() == call.value.data_ptr()
+    trains = any(x.requires_grad for x in (call.query, call.key, call.value))  # no gradient passes through the probe
+    return are_own and query.device.type == "cpu" and not trains
+
+
+def _check_divergence(kl: Tensor, layer: int, pattern: Pattern) -> None:
+    if kl.min() < BUG_KL:
+        raise AssertionError(
+            f"layer {layer}, {pattern.name}: a divergence of {kl.min():.4g} nats; the log-sum-exps disagree"
+        )
 
 
 def _refuse_not_finite(layer: int, **tensors: Tensor) -> None:
@@ -405,10 +413,8 @@ def _kl_of_uniform_head(call: AttentionCall, pattern: Pattern, bias: Bias | None
     if call.is_plain or (call.masks_keys_alone and not call.is_masked_text):
         return uniform_kl(pattern, call.grid)
     if bias is not None:  # where all scores are 0, a log-sum-exp counts the keys
-        zeros, bias = (
-            torch.zeros(len(call.query), 1, call.query.shape[2], 8, device=call.query.device),
-            bias.visibility(),
-        )
+        zeros = torch.zeros(len(call.query), 1, call.query.shape[2], 8, device=call.query.device)
+        bias = bias.visibility()
         everywhere = attention_lse(zeros, zeros, zeros, bias.of_queries(slice(None), zeros.dtype)).lse
         within = pattern_lse(zeros, zeros, zeros, pattern, call.grid, bias).lse
         return (everywhere.clamp(min=0) - within.clamp(min=0))[:, :, pattern.text :].mean().item()

@@ -115,19 +115,23 @@ def weights_sha256(model: nn.Module, weights: Path | str | None = None) -> str:
     model = unwrap(model)
     state = state_of(model)
     location = weights or getattr(getattr(model, "config", None), "_name_or_path", None)
-    if location:
-        # Wan2.2 has two transformers, and diffusers keeps the pipeline's folder of both.
-        places = [Path(location), *sorted(Path(location).glob("transformer*/"))]
-        places = [path for path in places if path.is_file() or any(path.glob("*.safetensors"))]
-        for path in places:
-            if not (different := _different_tensor(state, path)):
-                return tensors.sha256(path)
-        if weights:
-            name = type(model).__name__
-            if places:
-                raise ValueError(f"{places[-1]} has other weights than this {name}, in which {different} differs")
-            raise ValueError(f"the weights of this {name} are not at {weights}")
-    return tensors.sha256_of_state(state)
+    places = _places_of_weights(Path(location)) if location else []
+    different = None
+    for path in places:
+        if not (different := _different_tensor(state, path)):
+            return tensors.sha256(path)
+    if not weights:
+        return tensors.sha256_of_state(state)
+    name = type(model).__name__
+    if places:
+        raise ValueError(f"{places[-1]} has other weights than this {name}, in which {different} differs")
+    raise ValueError(f"the weights of this {name} are not at {weights}")
+
+
+def _places_of_weights(location: Path) -> list[Path]:
+    """Return where weights lie at a location: Wan2.2 has two transformers, and diffusers keeps the folder of both."""
+    places = [location, *sorted(location.glob("transformer*/"))]
+    return [path for path in places if path.is_file() or any(path.glob("*.safetensors"))]
 
 
 def state_of(model: nn.Module) -> dict[str, Tensor]:

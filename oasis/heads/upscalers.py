@@ -126,7 +126,9 @@ class DenseUpscaler:
     """
 
     def __init__(self, model: UpscalerSubject, frames: UInt8[Tensor, "t 3 h w"]) -> None:
-        self.model, self.frames, self.grid = model, frames, model.window
+        self.model = model
+        self.frames = frames
+        self.grid = model.window
         self._layers: list[AttentionLayer] = []
         self._outputs: dict[str, Any] = {}
         network = model.network.network
