@@ -24,7 +24,8 @@ SMALLEST_HARM = 1e-12
 def write_page(folder: Path) -> Chapter:
     """Read a run's rows in `folder`, and write correlations.csv, additivity.csv and the chapter there."""
     measured = tables.read_harm_arrays(folder)
-    correlations, sums = tables.correlation_table(measured), tables.joint_and_summed_harm(measured.rows, "latent_mse")
+    correlations = tables.correlation_table(measured)
+    sums = tables.joint_and_summed_harm(measured.rows, "latent_mse")
     additivity = tables.additivity_table(sums)
     indexed = correlations.set_index(["harm", "pattern", "control", "statistic"]).sort_index()
 
@@ -75,7 +76,7 @@ def draw_harm_map(measured: tables.HarmArrays) -> Figure:
         {f"one head sees only: {name}": pd.DataFrame(means[..., i]) for i, name in enumerate(measured.patterns)},
         norm=Normalize(0, max(float(means.max()), SMALLEST_HARM)),
         label="loss of PSNR to the true video (dB)" if to_truth else "latent MSE to dense",
-        form=("{:z.2f}" if to_truth else "{:.0e}").format,
+        form="{:z.2f}".format if to_truth else "{:.0e}".format,
         xlabel="head",
         ylabel="layer",
     )

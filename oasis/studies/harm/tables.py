@@ -1,6 +1,7 @@
 """Which statistic of a head predicts its harm, and whether harms add up: tables from the files of `oasis harm`."""
 
-from collections.abc import Mapping, Sequence
+import itertools
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -19,6 +20,7 @@ from oasis.score import intervals, measures, verdict
 from oasis.studies import resampling
 
 ClipHeadArray = Float[np.ndarray, "clips layers heads patterns"]
+Draws = Float[np.ndarray, "draws layers heads patterns"]
 KL = "kl_mean"
 STATISTICS = {
     "kl_mean": "KL",
@@ -57,9 +59,8 @@ def read_harm_arrays(folder: Path) -> HarmArrays:
     heads = read_heads(folder / "heads.csv")
     rows, record = tables.read_rows(folder / "harms.csv", tables.Harm)
     change_rows, change_record = tables.read_rows(folder / "changes.csv", tables.OutputChange)
-    if {**change_record, "kind": record["kind"]} != record or record["weights_sha256"] != heads["weights_sha256"].iloc[
-        0
-    ]:
+    same_record = {**change_record, "kind": record["kind"]} == record
+    if not same_record or record["weights_sha256"] != heads["weights_sha256"].iloc[0]:
         raise ValueError(f"{folder}: heads.csv, changes.csv and harms.csv are not of one run; measure again")
     axes = ["clip", *KEY_COLUMNS[:3]]
     frame = heads.merge(pd.DataFrame(change_rows), on=axes).sort_values(axes)
@@ -141,51 +142,55 @@ def rank_correlations(
     others. All statistics share the resamples.
     """
     generator = np.random.default_rng(0)
-    weights, heads = (
-        resampling.bootstrap_weights(resampling.bootstrap_indices(generator, len(harm))),
-        resampling.bootstrap_indices(generator, *harm.shape[1:3]),
-    )
+    weights = resampling.bootstrap_weights(resampling.bootstrap_indices(generator, len(harm)))
+    heads = resampling.bootstrap_indices(generator, *harm.shape[1:3])
 
-    def drawn(cube: ClipHeadArray) -> Float[np.ndarray, "draws layers heads patterns"]:
+    def drawn(cube: ClipHeadArray) -> Draws:
         means = np.einsum("rc,clhp->rlhp", weights, cube, optimize=True)
         return np.take_along_axis(means, heads[..., None], axis=2)
 
     statistic_draws = {name: drawn(cube) for name, cube in statistics.items()}
     statistic_draws["random"] = np.random.default_rng([0, 1]).random((resampling.RESAMPLES, *harm.shape[1:]))
     harm_draws = drawn(harm)
-    rows: list[dict[str, object]] = []
     groups = {name: [number] for number, name in enumerate(names)}
-    for pattern, numbers in groups.items() if len(names) == 1 else {**groups, "all": list(range(len(names)))}.items():
-        for control in ("none", "within"):
-            grouped_harm = _group_heads(harm_draws[..., numbers], control)
-            correlation_draws = {
-                name: intervals.spearman_within(_group_heads(cube[..., numbers], control), grouped_harm)
-                for name, cube in statistic_draws.items()
-            }
-            for name, draws in correlation_draws.items():
-                random = name == "random"  # new in every resample, and independent of clips
-                rho = intervals.interval_of_resamples(
-                    draws, 1 if random else len(harm), draws.mean() if random else None, least=-1.0, most=1.0
-                )
-                more_than_kl = intervals.interval_of_resamples(
-                    draws - correlation_draws[KL], len(harm), rho.value - correlation_draws[KL][0]
-                )
-                mean_points = [cube[0][..., numbers].ravel() for cube in (statistic_draws[name], harm_draws)]
-                tau = float(intervals.kendall(*mean_points)) if control == "none" and not random else None
-                rows.append(
-                    {
-                        **{"pattern": pattern, "control": control, "statistic": name},
-                        **{"spearman": rho.value, "low": rho.low, "high": rho.high, "kendall": tau},
-                        **{f"more{end}": value for end, value in zip(resampling.ENDS, more_than_kl, strict=True)},
-                        **{"clips": harm.shape[0], "points": len(mean_points[0])},
-                    }
-                )
+    if len(names) != 1:
+        groups["all"] = list(range(len(names)))
+    rows: list[dict[str, object]] = []
+    for (pattern, numbers), control in itertools.product(groups.items(), ("none", "within")):
+        of_patterns = {name: cube[..., numbers] for name, cube in statistic_draws.items()}
+        for row in _correlation_rows(of_patterns, harm_draws[..., numbers], control, clips=len(harm)):
+            rows.append({"pattern": pattern, "control": control, **row})
     return rows
 
 
-def _group_heads(
-    cube: Float[np.ndarray, "draws layers heads patterns"], control: str
-) -> Float[np.ndarray, "draws groups points"]:
+def _correlation_rows(
+    statistics: Mapping[str, Draws], harm: Draws, control: str, *, clips: int
+) -> Iterator[dict[str, object]]:
+    """Yield a row for every statistic, from its resamples and those of harm; the first of each is the sample itself."""
+    grouped_harm = _group_heads(harm, control)
+    spearman = {
+        name: intervals.spearman_within(_group_heads(cube, control), grouped_harm) for name, cube in statistics.items()
+    }
+    for name, draws in spearman.items():
+        if name == "random":  # new in every resample, and independent of clips
+            rho = intervals.interval_of_resamples(draws, 1, draws.mean(), least=-1.0, most=1.0)
+        else:
+            rho = intervals.interval_of_resamples(draws, clips, None, least=-1.0, most=1.0)
+        more_than_kl = intervals.interval_of_resamples(draws - spearman[KL], clips, rho.value - spearman[KL][0])
+        has_kendall = control == "none" and name != "random"
+        yield {
+            "statistic": name,
+            "spearman": rho.value,
+            "low": rho.low,
+            "high": rho.high,
+            "kendall": float(intervals.kendall(statistics[name][0].ravel(), harm[0].ravel())) if has_kendall else None,
+            **{f"more{end}": value for end, value in zip(resampling.ENDS, more_than_kl, strict=True)},
+            "clips": clips,
+            "points": harm[0].size,
+        }
+
+
+def _group_heads(cube: Draws, control: str) -> Float[np.ndarray, "draws groups points"]:
     return rearrange(cube, "r l h p -> r 1 (l h p)" if control == "none" else "r l h p -> r (l p) h")
 
 
@@ -202,8 +207,11 @@ def joint_and_summed_harm(rows: Sequence[tables.Harm], statistic: str) -> pd.Dat
         group = GROUPS[2] if row.kind == "layer" else GROUPS[len(set(layers)) - 1]
         sum_rows.append(
             {
-                **{"group": group, "what": f"{row.layers}:{row.heads}:{row.patterns}", "clip": row.clip},
-                **{"together": getattr(row, statistic), "apart": sum(single[row.clip, *part] for part in parts)},
+                "group": group,
+                "what": f"{row.layers}:{row.heads}:{row.patterns}",
+                "clip": row.clip,
+                "together": getattr(row, statistic),
+                "apart": sum(single[row.clip, *part] for part in parts),
             }
         )
     return pd.DataFrame(sum_rows, columns=["group", "what", "clip", "together", "apart"])
