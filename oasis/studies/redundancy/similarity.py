@@ -52,7 +52,8 @@ def record_forward(subject: Subject, frames: UInt8[Tensor, "t 3 h w"]) -> Record
         stream.append((*given, *named.values())[0][0])
 
     def behind(_: Any, __: Any, output: Any) -> None:
-        stream.append((output if isinstance(output, Tensor) else output[0])[0])
+        tokens = output if isinstance(output, Tensor) else output[0]
+        stream.append(tokens[0])
 
     def found(_: Any, given: tuple[Tensor, ...]) -> None:
         order = torch.tensor(description.head_order[len(heads)]).argsort()
@@ -85,18 +86,26 @@ def similarity_rows(clip: str, seen: RecordedForward, *, seed: int) -> Iterator[
     }
     for of, features in kinds.items():
         tensors = [x.to(torch.promote_types(x.dtype, torch.float32)) for x in features]
-        # Layer by layer, to keep products of features small.
-        similarities, null = (
-            torch.cat([torch.cat([cka(a, b[order]) for b in tensors], dim=1) for a in tensors]).tolist()
-            for order in (slice(None), shuffled)
-        )
-        names = [
-            (layer, head if of == "head" else None) for layer, x in enumerate(tensors) for head in range(x.shape[1])
-        ]
+        similarities = _cka_of_all(tensors, slice(None))
+        null = _cka_of_all(tensors, shuffled)
+        names = _layers_and_heads(tensors, has_heads=of == "head")
         for i, (layer, head) in enumerate(names):
             for j, (other_layer, other_head) in enumerate(names[:i]):
                 place = {"layer": layer, "head": head, "other_layer": other_layer, "other_head": other_head}
                 yield {"clip": clip, "of": of, **place, "cka": similarities[i][j], "null": null[i][j]}
+
+
+def _layers_and_heads(layers: Sequence[Tensor], *, has_heads: bool) -> list[tuple[int, int | None]]:
+    """Return where every feature set is from, in the order of `_cka_of_all`."""
+    if not has_heads:
+        return [(layer, None) for layer in range(len(layers))]
+    return [(layer, head) for layer, features in enumerate(layers) for head in range(features.shape[1])]
+
+
+def _cka_of_all(layers: Sequence[Float[Tensor, "n _ d"]], order: slice | Int[Tensor, "n"]) -> list[list[float]]:
+    """Return the CKA of every two feature sets of all layers, the tokens of the second in an `order`."""
+    # Layer by layer, to keep products of features small.
+    return torch.cat([torch.cat([cka(a, b[order]) for b in layers], dim=1) for a in layers]).tolist()
 
 
 def cka(first: Float[Tensor, "n a d"], second: Float[Tensor, "n b e"]) -> Float[Tensor, "a b"]:
@@ -218,28 +227,32 @@ def group_heads(heads: pd.DataFrame, table: RoutingTable, *, seed: int) -> tuple
     for k in (k for k in GROUP_COUNTS if k < distinct_heads):
         groupings[k] = _cluster_heads(points, k, seed)
         resampled_groupings = [_cluster_heads(sample, k, seed) for sample in resampled_features]
-        shuffle = np.random.default_rng([seed, k])
-        chance = [adjusted_rand_score(shuffle.permutation(patterns), groupings[k]) for _ in range(PERMUTATIONS)]
-        low, high = np.quantile(
-            [adjusted_rand_score(patterns, grouping) for grouping in resampled_groupings], [0.025, 0.975]
-        )
-        rows.append(
-            {
-                "k": k,
-                "silhouette": silhouette_score(points, groupings[k]),
-                "rand": adjusted_rand_score(patterns, groupings[k]),
-                "rand_low": low,
-                "rand_high": high,
-                "rand_chance": np.quantile(chance, 0.95),
-                "steady": np.mean([adjusted_rand_score(groupings[k], grouping) for grouping in resampled_groupings]),
-            }
-        )
+        agreement = _agreement(groupings[k], resampled_groupings, patterns, np.random.default_rng([seed, k]))
+        rows.append({"k": k, "silhouette": silhouette_score(points, groupings[k]), **agreement})
     clusters = pd.DataFrame(rows)
     best = pd.DataFrame(heads_in_order, columns=["layer", "head"]).assign(
         group=groupings[clusters.loc[clusters["silhouette"].idxmax(), "k"]],
         pattern=[table.patterns[kind].name for kind in patterns],
     )
     return clusters, best
+
+
+def _agreement(
+    groups: Int[np.ndarray, "n"],
+    resampled: Sequence[Int[np.ndarray, "n"]],
+    patterns: np.ndarray,
+    shuffle: np.random.Generator,
+) -> dict[str, Any]:
+    """Return the columns of `group_heads` that say how groups agree with patterns, and with their resamples."""
+    chance = [adjusted_rand_score(shuffle.permutation(patterns), groups) for _ in range(PERMUTATIONS)]
+    low, high = np.quantile([adjusted_rand_score(patterns, grouping) for grouping in resampled], [0.025, 0.975])
+    return {
+        "rand": adjusted_rand_score(patterns, groups),
+        "rand_low": low,
+        "rand_high": high,
+        "rand_chance": np.quantile(chance, 0.95),
+        "steady": np.mean([adjusted_rand_score(groups, grouping) for grouping in resampled]),
+    }
 
 
 def head_features(heads: pd.DataFrame, clips: Sequence[str]) -> Float[np.ndarray, "n features"]:

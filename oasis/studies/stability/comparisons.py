@@ -80,7 +80,8 @@ def compare_pairs(tables: Sequence[HeadStatistics]) -> pd.DataFrame:
             min(pair, key=lambda each: each.value if each.measure.startswith("spearman") else -each.value)
             for pair in zip(chances[a.name], chances[b.name], strict=True)
         ]
-        unlimited, shared = a.unlimited_patterns | b.unlimited_patterns, len({*a.clips} & {*b.clips})
+        unlimited = a.unlimited_patterns | b.unlimited_patterns
+        shared = len({*a.clips} & {*b.clips})
         for one, other, measures in (
             (a, b, (*_pair_measures(a, b), *less_alike, *_regret_measures(a, b))),
             (b, a, _regret_measures(b, a)),
@@ -93,7 +94,8 @@ def compare_pairs(tables: Sequence[HeadStatistics]) -> pd.DataFrame:
 def _pair_measures(a: HeadStatistics, b: HeadStatistics) -> Iterator[PairMeasure]:
     clips = min(len(a.clips), len(b.clips))
     for number, pattern in enumerate(a.local):
-        means, resampled = (a.mean[number], b.mean[number]), (a.resampled[number], b.resampled[number])
+        means = (a.mean[number], b.mean[number])
+        resampled = (a.resampled[number], b.resampled[number])
         for measure, value, draws in (
             ("spearman", intervals.spearman(*means), intervals.spearman(*resampled)),
             ("kendall", intervals.kendall(*means), intervals.kendall(*(draws[:FEW_RESAMPLES] for draws in resampled))),
@@ -111,7 +113,8 @@ def _pair_measures(a: HeadStatistics, b: HeadStatistics) -> Iterator[PairMeasure
 def _distance_of_routings(
     a: HeadStatistics, b: HeadStatistics, distance: Callable[[HeadPatterns, HeadPatterns], HeadValues], most: float
 ) -> intervals.Mean:
-    value, draws = distance(a.routing.chosen, b.routing.chosen), distance(a.resampled_patterns, b.resampled_patterns)
+    value = distance(a.routing.chosen, b.routing.chosen)
+    draws = distance(a.resampled_patterns, b.resampled_patterns)
     basic = intervals.distance_interval(value, draws, min(len(a.clips), len(b.clips)), most=most)
     return intervals.Mean(float(value), *map(float, intervals.widen_to_resamples(basic, draws)))
 
@@ -147,7 +150,8 @@ def changed_share(one: HeadPatterns, other: HeadPatterns) -> Float[np.ndarray, "
 
 def kappa(one: HeadPatterns, other: HeadPatterns) -> Float[np.ndarray, "*resamples"]:
     """Return Cohen's kappa, the agreement beyond that of independent choices; 1 where nothing differs."""
-    agreed, kinds = (one == other).mean(axis=-1), np.arange(1 + max(one.max(), other.max()))
+    agreed = (one == other).mean(axis=-1)
+    kinds = np.arange(1 + max(one.max(), other.max()))
     by_chance = np.prod([(chosen[..., None] == kinds).mean(axis=-2) for chosen in (one, other)], axis=0).sum(axis=-1)
     return np.divide(agreed - by_chance, 1 - by_chance, out=np.ones(agreed.shape), where=agreed < 1)
 
@@ -222,19 +226,24 @@ def transfer_to_grids(tables: Sequence[HeadStatistics], reference: HeadStatistic
     grid of a table are left out.
     """
     rows: list[tuple[object, ...]] = []
-    for table in (table for table in tables if table.grid != reference.grid):
-        unlimited = reference.unlimited_patterns | table.unlimited_patterns
-        groups = {name: [number] for number, name in enumerate(table.local) if name not in unlimited}
-        if groups:
-            groups[ALL] = [*itertools.chain.from_iterable(groups.values())]
-        clips = len(reference.clips), len(table.clips)
-        for pattern, numbers in groups.items():
-            for (statistic, measure), values in _transfer_measures(reference, table, numbers).items():
-                most = 1 if measure == "spearman" and statistic in GRID_STATISTICS else math.inf
-                bounds = intervals.basic_interval(values[-1], values[:-1], min(clips), least=-most, most=most)
-                rows.append((reference.name, table.name, pattern, statistic, measure, values[-1], *bounds, *clips))
+    for table in tables:
+        if table.grid != reference.grid:
+            rows += _transfer_rows(reference, table)
     columns = ["a", "b", "pattern", "statistic", "measure", "value", "low", "high", "clips_a", "clips_b"]
     return pd.DataFrame(rows, columns=columns)
+
+
+def _transfer_rows(a: HeadStatistics, b: HeadStatistics) -> Iterator[tuple[object, ...]]:
+    unlimited = a.unlimited_patterns | b.unlimited_patterns
+    groups = {name: [number] for number, name in enumerate(b.local) if name not in unlimited}
+    if groups:
+        groups[ALL] = [*itertools.chain.from_iterable(groups.values())]
+    clips = len(a.clips), len(b.clips)
+    for pattern, numbers in groups.items():
+        for (statistic, measure), values in _transfer_measures(a, b, numbers).items():
+            most = 1 if measure == "spearman" and statistic in GRID_STATISTICS else math.inf
+            bounds = intervals.basic_interval(values[-1], values[:-1], min(clips), least=-most, most=most)
+            yield a.name, b.name, pattern, statistic, measure, values[-1], *bounds, *clips
 
 
 def _transfer_measures(

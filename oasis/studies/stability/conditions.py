@@ -174,7 +174,8 @@ def _cut_clip(
     frames = (
         frames_to_tensor(hr) if subject.about.clean else degrade(hr, condition.degradation, name, condition.seed)[0]
     )
-    size, clip_size = (condition.frames, *condition.crop), (len(frames), *(side // scale for side in frames.shape[2:]))
+    size = (condition.frames, *condition.crop)
+    clip_size = (len(frames), *(side // scale for side in frames.shape[2:]))
     if any(not 1 <= size <= most for size, most in zip(size, clip_size, strict=True)):
         raise ValueError(
             f"condition {condition.table!r} takes {'x'.join(map(str, size))} (frames, height, width) of LQ clips of "

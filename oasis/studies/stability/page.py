@@ -156,31 +156,47 @@ def compare_axes(
     pairs: pd.DataFrame, others: Sequence[HeadStatistics], reference: HeadStatistics
 ) -> Iterator[dict[str, Any]]:
     """Yield for every axis the least alike pair of tables by each measure, with what chance gives that pair."""
-    axes: dict[str, list[tuple[str, str]]] = {}
-    for table in others:
-        # A part of the reference's clips agrees with the whole by construction; it is held against the other parts.
-        parts = [part.name for part in others if part.axis == table.axis and not {*table.clips} & {*part.clips}]
-        is_part = {*table.clips} < {*reference.clips}
-        axes.setdefault(table.axis, []).extend(
-            (name, table.name) for name in (parts if is_part and parts else [reference.name])
-        )
     values = pairs.dropna(subset="value").set_index(["a", "b", "pattern", "measure"]).sort_index()
-    for axis, wanted in axes.items():
+    for axis, wanted in _pairs_by_axis(others, reference).items():
         names = dict.fromkeys(name.removeprefix(f"{axis}/") for _, name in wanted)
         found: dict[str, Any] = {"about": f"{axis or 'Tables'} ({', '.join(names)})"}
-        for name, sign in (("spearman", 1), ("changed", -1), ("regret_share", -1)):
-            rows = values[values.index.get_level_values("measure") == name]
-            directed = [*wanted, *(() if name == "regret_share" else ((b, a) for a, b in wanted))]
-            rows = rows[[key[:2] in directed for key in rows.index]]
-            if len(rows):
-                a, b, pattern, _ = worst = (sign * rows["value"]).idxmin()
-                chance = (a, b, pattern, name + comparisons.CHANCE)
-                found[name] = {
-                    "mean": mean_from_row(rows.loc[worst], "value"),
-                    "pair": f"{a} and {b}",
-                    "chance": mean_from_row(values.loc[chance], "value") if chance in values.index else None,
-                }
+        for measure in ("spearman", "changed", "regret_share"):
+            if worst := _least_alike(values, wanted, measure):
+                found[measure] = worst
         yield found
+
+
+def _pairs_by_axis(others: Sequence[HeadStatistics], reference: HeadStatistics) -> dict[str, list[tuple[str, str]]]:
+    """Return the names of the tables that are compared on each axis: every one with the reference.
+
+    A part of the reference's clips agrees with the whole by construction; it is held against the other parts.
+    """
+    axes: dict[str, list[tuple[str, str]]] = {}
+    for table in others:
+        parts = [part.name for part in others if part.axis == table.axis and not {*table.clips} & {*part.clips}]
+        is_part = {*table.clips} < {*reference.clips}
+        partners = parts if is_part and parts else [reference.name]
+        axes.setdefault(table.axis, []).extend((name, table.name) for name in partners)
+    return axes
+
+
+def _least_alike(values: pd.DataFrame, wanted: Sequence[tuple[str, str]], measure: str) -> dict[str, Any] | None:
+    """Return the pair that differs most by a measure, its value, and what chance gives it; None if none has a value."""
+    directed = set(wanted)
+    if measure != "regret_share":  # which alone has a direction
+        directed |= {(b, a) for a, b in wanted}
+    rows = values[values.index.get_level_values("measure") == measure]
+    rows = rows[[key[:2] in directed for key in rows.index]]
+    if not len(rows):
+        return None
+    sign = 1 if measure == "spearman" else -1
+    a, b, pattern, _ = worst = (sign * rows["value"]).idxmin()
+    chance = (a, b, pattern, measure + comparisons.CHANCE)
+    return {
+        "mean": mean_from_row(rows.loc[worst], "value"),
+        "pair": f"{a} and {b}",
+        "chance": mean_from_row(values.loc[chance], "value") if chance in values.index else None,
+    }
 
 
 def _draw_heads(means: pd.DataFrame, label: str) -> Figure:

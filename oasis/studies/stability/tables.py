@@ -87,7 +87,9 @@ class HeadStatistics:
 
     def __init__(self, name: str, path: Path, comparison: ComparisonSettings) -> None:
         heads = read_heads(path)
-        self.name, self.comparison, self.timestep = name, comparison, float(heads["timestep"].iloc[0])
+        self.name = name
+        self.comparison = comparison
+        self.timestep = float(heads["timestep"].iloc[0])
         self.axis = name.partition("/")[0] if "/" in name else ""
         self.choices = rules.Choices.of(heads, comparison.statistic, files.sha256(path))
         self.grid = self.choices.grid
@@ -98,7 +100,8 @@ class HeadStatistics:
             statistic: column_array(heads, statistic, self.local, KEY_COLUMNS)
             for statistic in {comparison.statistic, *GRID_STATISTICS}
         }
-        self.mean, self.resampled = self.means(comparison.statistic), self.resampled_means(comparison.statistic)
+        self.mean = self.means(comparison.statistic)
+        self.resampled = self.resampled_means(comparison.statistic)
         self.routing = self._route(self.mean)
         self.resampled_routings = [self._route(means) for means in self.resampled[:, :FEW_RESAMPLES].swapaxes(0, 1)]
         self.resampled_patterns = np.stack([routing.chosen for routing in self.resampled_routings])
