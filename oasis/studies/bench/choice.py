@@ -44,7 +44,7 @@ def _entrants(title: str, what: What, request: BenchRequest, work: Path, heads: 
     if not isinstance(what, str | Path):
         raise ValueError(f"the method {title!r} is a {type(what).__name__}; allowed: a function, a text or a path")
     text = os.path.expanduser(what)
-    if methods.is_known(text) and (isinstance(what, str) or not text.isidentifier() or not os.path.isdir(text)):
+    if _is_network(what):
         known = methods.choose_methods([text], request.model, heads)
         return [NetworkEntrant(each, request.device) for each in _renamed(known, title)]
     if INPUT in text or OUTPUT in text:
@@ -61,6 +61,13 @@ def _entrants(title: str, what: What, request: BenchRequest, work: Path, heads: 
         f"the method {text!r} is not there, or of no known kind; allowed: a folder of outputs, FILE.py:FUNCTION, a "
         f"command with {INPUT} {OUTPUT}, the folder or file of a model, or {known_names}"
     )
+
+
+def _is_network(what: str | Path) -> bool:
+    """Return whether something names a network; a `Path` to a folder that is merely called like one does not."""
+    text = os.path.expanduser(what)
+    is_namesake = isinstance(what, Path) and text.isidentifier() and os.path.isdir(text)
+    return methods.is_known(text) and not is_namesake
 
 
 def _renamed(known: list[methods.Method], title: str) -> list[methods.Method]:

@@ -55,7 +55,9 @@ def _rows_of_network(entrant: NetworkEntrant, *, with_fvcore: bool) -> Iterator[
     Others than ours are followed on a small clip and counted up by its pixels: convolutions, and attention inside
     windows, cost the same for each.
     """
-    name, network, size = entrant.name, entrant.loaded.model, speeds.SIZE
+    name = entrant.name
+    network = entrant.loaded.model
+    size = speeds.SIZE
     if not isinstance(network, Oasis):
         yield from _fvcore_row(name, network, size, math.prod(size) / math.prod(SMALL))
         return

@@ -137,10 +137,13 @@ class OutputsEntrant(Entrant):
                 f"are named like the clips, such as {self.folder / example}.mkv"
             )
         for benched in sets:
-            missing = [clip for clip in benched.clips if clip not in self.paths[benched.name]]
-            if missing:
-                lacking = f"{', '.join(missing)} of" if self.takes_part(benched) else "all of"
-                yield f"{self.title} has no output for {lacking} {benched.card.title} in {self.folder}"
+            if lacking := self._lacking(benched):
+                yield f"{self.title} has no output for {lacking} of {benched.card.title} in {self.folder}"
+
+    def _lacking(self, benched: BenchedSet) -> str:
+        """Return the clips of a set of which it has no output, in words; "" if it has all."""
+        missing = [clip for clip in benched.clips if clip not in self.paths[benched.name]]
+        return "all" if missing and not self.takes_part(benched) else ", ".join(missing)
 
     def _outputs_of_set(self, benched: BenchedSet, shared: set[str]) -> dict[str, Path]:
         inside = folders.visible_entries(self.folder) if self.folder.is_dir() else []
@@ -200,7 +203,8 @@ class CalledEntrant(Entrant):
     def output(self, clip: Clip, say: Say) -> Output:
         """Return the output that is kept, else a new one."""
         folder = clip.output_path(self.name).parent
-        store, made_of = runs.Store(folder / "checked"), [self.identity, hash_if_there(clip.lq)]
+        store = runs.Store(folder / "checked")
+        made_of = [self.identity, hash_if_there(clip.lq)]
         record = store.get(clip.stem)
         if record and record["of"] == made_of and record["made"] == hash_if_there(folder / record["path"]):
             return Output(folder / record["path"], Lap(*record["lap"]), kept=True)

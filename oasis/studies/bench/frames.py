@@ -26,7 +26,8 @@ def write_pictures(clip: Path, folder: Path, name: str, checked: runs.Store) -> 
     top.
     """
     paths = folder / f"{name}.png", folder / f"{name}{SLICE}.png"
-    key, shown = runs.hash_of_values(picture=paths[0].parts[-3:]), {"of": hash_if_there(clip)}
+    key = runs.hash_of_values(picture=paths[0].parts[-3:])
+    shown = {"of": hash_if_there(clip)}
     if all(path.exists() for path in paths) and checked.get(key) == shown:
         return
     parts = []

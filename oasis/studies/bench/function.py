@@ -96,7 +96,8 @@ class FunctionEntrant(CalledEntrant):
 
 def _check_memory(clip: Clip, title: str) -> None:
     size = clip.size
-    needed, free = 4 * 3 * size.frames * size.height * size.width * size.scale**2, limits.available_memory()
+    needed = 4 * 3 * size.frames * size.height * size.width * size.scale**2
+    free = limits.available_memory()
     if needed > free:
         raise ValueError(
             f"{title}: its output of {clip.name} takes {needed / 1e9:.0f} GB of memory, and {free / 1e9:.0f} GB are "

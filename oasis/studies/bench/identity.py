@@ -38,17 +38,22 @@ def hashes_of_named_files(words: Iterable[str], beside: Path = Path()) -> list[s
     while todo:
         word, folder = todo.pop()
         for path in _files_called(word, folder):
-            if str(path) in hashes:
-                continue
-            status = path.stat()
-            hashes[str(path)] = (
-                files.sha256(path) if status.st_size < MOST_HASHED else f"{status.st_size} {status.st_mtime_ns}"
-            )
-            if path.suffix in SCRIPTS:
-                todo += [
-                    (each, path.parent) for each in set(re.findall(r"[\w./~-]+", path.read_text(errors="replace")))
-                ]
+            if str(path) not in hashes:
+                hashes[str(path)] = _identity_of_file(path)
+                todo += [(each, path.parent) for each in _words_in_script(path)]
     return sorted(hashes.values())
+
+
+def _identity_of_file(path: Path) -> str:
+    status = path.stat()
+    return files.sha256(path) if status.st_size < MOST_HASHED else f"{status.st_size} {status.st_mtime_ns}"
+
+
+def _words_in_script(path: Path) -> set[str]:
+    """Return all in a script that may be a path or the name of a module; nothing for other files."""
+    if path.suffix not in SCRIPTS:
+        return set()
+    return set(re.findall(r"[\w./~-]+", path.read_text(errors="replace")))
 
 
 def _files_called(word: str, beside: Path) -> Iterator[Path]:
@@ -64,7 +69,9 @@ def _files_called(word: str, beside: Path) -> Iterator[Path]:
 
 def hash_of_object(value: object) -> str:
     """Return a hash of a function or a module with all that it refers to; installed packages count by name alone."""
-    digest, seen, todo = hashlib.sha256(), {}, [value]
+    digest = hashlib.sha256()
+    seen: dict[int, object] = {}
+    todo = [value]
     while todo:
         each = todo.pop()
         if (plain := _bytes_of(each)) is not None:

@@ -158,7 +158,9 @@ class Material:
 
     def _degraded(self, truth: Path, stem: str, folder: Path) -> tuple[Path, Path]:
         """Return the input that the recipe makes of a clip, and its truth, cropped if 4 does not divide its sides."""
-        lq, cropped, store = folder / "lq" / stem, folder / "gt" / stem, runs.Store(folder / "checked")
+        lq = folder / "lq" / stem
+        cropped = folder / "gt" / stem
+        store = runs.Store(folder / "checked")
         made_of = self.benched.hashes.get(truth) or folders.hash_clip_files(truth)
         if store.get(stem) != {"of": made_of, "made": _hashes(lq, cropped)}:
             shutil.rmtree(cropped, ignore_errors=True)
@@ -171,7 +173,9 @@ class Material:
 
 def _rendered(name: str, folder: Path) -> tuple[Path, Path]:
     """Return input and truth of a built-in clip."""
-    lq, truth, store = folder / "lq" / name, folder / "gt" / name, runs.Store(folder / "checked")
+    lq = folder / "lq" / name
+    truth = folder / "gt" / name
+    store = runs.Store(folder / "checked")
     if store.get(name) != {"made": _hashes(lq, truth)}:
         prepare.prepare_builtin_clips(folder, dataset=BUILTIN, names=[name])
         store.put(name, {"made": _hashes(lq, truth)})
@@ -189,7 +193,8 @@ def first_frames(path: Path, count: int, place: Path, matrix: int | None = None)
         for picture in itertools.islice(folders.find_frame_sequence(path).frames.values(), count):
             (place / picture.name).symlink_to(picture.resolve())
         return place
-    film, store = place.with_name(f"{place.name}.mkv"), runs.Store(place.parent / "checked")
+    film = place.with_name(f"{place.name}.mkv")
+    store = runs.Store(place.parent / "checked")
     made_of = [folders.hash_clip_files(path), matrix]
     if store.get(place.name) != {"of": made_of, "made": _hashes(film)}:
         film.parent.mkdir(parents=True, exist_ok=True)

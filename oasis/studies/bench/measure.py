@@ -59,7 +59,8 @@ class Bench:
     def __post_init__(self) -> None:
         """Find sets and methods, so that what does not fit is refused before anything is written."""
         asked = self.request
-        self.results, self.forecast = ResultsFolder(self.out, self.say), Forecast(asked.device, self.workers)
+        self.results = ResultsFolder(self.out, self.say)
+        self.forecast = Forecast(asked.device, self.workers)
         self.results.check()
         self.entrants = choose_entrants(asked, self.work, self.heads)
         given = [Path(what) for _, what in asked.named if not callable(what) and os.path.isdir(what)]

@@ -4,6 +4,7 @@ import os
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
+from typing import Literal
 
 from oasis import networks
 from oasis.data import weights
@@ -67,17 +68,26 @@ class Method:
         venue, link = next((about for start, about in PUBLICATIONS.items() if self.model.startswith(start)), ("", ""))
         classic = self.model == networks.BICUBIC
         parameters = count_parameters(loaded.model) if loaded else None
-        known = weights.WEIGHTS.get(self.model)
         return MethodCard(
             name=self.name,
             title=self.title,
             venue=venue,
             link=link,
             parameters=0 if classic else parameters,
-            kind="classic" if classic else "ours" if self.ours else "published",
+            kind=self._kind(),
             ran_by="oasis bench",
-            note=known.what if known else _describe_ours(loaded) if self.ours else "",
+            note=self._note(loaded),
         )
+
+    def _kind(self) -> Literal["classic", "ours", "published"]:
+        if self.model == networks.BICUBIC:
+            return "classic"
+        return "ours" if self.ours else "published"
+
+    def _note(self, loaded: LoadedNetwork | None) -> str:
+        if known := weights.WEIGHTS.get(self.model):
+            return known.what
+        return _describe_ours(loaded) if self.ours else ""
 
 
 def count_parameters(network: Network) -> int:

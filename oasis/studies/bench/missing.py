@@ -24,7 +24,8 @@ def download_weights(names: Iterable[str], say: Say) -> set[str]:
 
 def missing_weights(name: str) -> list[str]:
     """Return the weights of a measure or a network that are not on this machine."""
-    needed = measures.find(name).weights if "@" in name else [name] if name in weights.WEIGHTS else []
+    of_network = [name] if name in weights.WEIGHTS else []
+    needed = measures.find(name).weights if "@" in name else of_network
     return [each for each in needed if weights.weights_state(each) != "here"]
 
 

@@ -123,13 +123,17 @@ def find_sets(
     input.
     """
     found = [_builtin_set()] if data is None else _sets_in(data, inputs, names or (), ignored)
-    for name in names or ():
+    _refuse_absent_sets(names or (), found, data)
+    wanted = set(map(plain_name, names or ()))
+    return [_first_clips(each, count) for each in found if not wanted or wanted & each.spellings]
+
+
+def _refuse_absent_sets(names: Sequence[str], found: Sequence[BenchedSet], data: Path | None) -> None:
+    for name in names:
         if not any(plain_name(name) in each.spellings for each in found):
             there = ", ".join(each.name for each in found)
             place = f"in {data}" if data else "without --data"
             raise ValueError(f"--sets names {name!r}; allowed: what is there {place}: {there}")
-    wanted = set(map(plain_name, names or ()))
-    return [_first_clips(each, count) for each in found if not wanted or wanted & each.spellings]
 
 
 def _builtin_set() -> BenchedSet:
