@@ -62,9 +62,8 @@ class FrontierRequest:
         harm_record = tables.read_rows(self.harms / "harms.csv", tables.Harm)[1]
         options = harm_record.get("asked")
         if options is not None:
-            options = DiffusersOptions(
-                **{**options, "prompt_embeds": options["prompt_embeds"] and Path(options["prompt_embeds"])}
-            )
+            prompt = options["prompt_embeds"]
+            options = replace(DiffusersOptions(**options), prompt_embeds=Path(prompt) if prompt else None)
         return harm.HarmRequest(
             model=self.model,
             data=self.data,
@@ -108,7 +107,8 @@ def write_frontier_table(
     loaded_clips = clips.load_selected_clips(request.data, request.cut, clean=subject.about.clean)
     settings = fingerprint(request, subject, loaded_clips)
     routings_by_step.cache_clear()  # since the last call, `oasis harm` may have written other files
-    shape, store = (len(loaded_clips), len(routings_by_step(request))), runs.Store(work / "frontier-chunks")
+    shape = (len(loaded_clips), len(routings_by_step(request)))
+    store = runs.Store(work / "frontier-chunks")
     store.check_settings(settings, __name__)
     results = harm.run_parts(_run_step_on_clip, request, shape, store, workers=workers, engine=engine)
     rows = [tables.ExecutedRouting(**row) for part in results for row in part["rows"]]
@@ -135,13 +135,12 @@ def fingerprint(request: FrontierRequest, subject: Subject, loaded_clips: list[c
         raise ValueError(
             f"clip {seen_clips[0]!r} is one that the harms were measured on; routings must be judged on others"
         )
-    return {
-        **record,
-        **{name: harm_record[name] for name in ("backend", "patterns", "grid")},
-        **{f"{name}_sha256": files.sha256(request.harms / f"{name}.csv") for name in ("heads", "harms", "changes")},
-        **{"seeds": request.seeds, "decided_on": sorted(harm_record["clips"])},
-        **({} if request.ratios == LADDER else {"ratios": list(request.ratios)}),
-    }
+    record |= {name: harm_record[name] for name in ("backend", "patterns", "grid")}
+    record |= {f"{name}_sha256": files.sha256(request.harms / f"{name}.csv") for name in ("heads", "harms", "changes")}
+    record |= {"seeds": request.seeds, "decided_on": sorted(harm_record["clips"])}
+    if request.ratios != LADDER:
+        record["ratios"] = list(request.ratios)
+    return record
 
 
 Candidate = tuple[RoutingTable, dict[str, Any]]
@@ -218,14 +217,12 @@ def _candidate_routing(
     by_statistic: Mapping[str, rules.Choices], choices: rules.Choices, rule: Rule, name: str, **columns: Any
 ) -> Candidate:
     table = decide.route(choices, rule)
-    return table, {
-        **{"arm": name, "control": 0, "seed": None, "ratio": None, "attention_flops_ratio": table.ratio, **columns},
-        **{"heads": table.spread, "layers": "/".join(table.layers)},
-        **{
-            f"{statistic}_total": decide.total_loss(choices_there, table)
-            for statistic, choices_there in by_statistic.items()
-        },
-    }
+    row: dict[str, Any] = {"arm": name, "control": 0, "seed": None, "ratio": None, "attention_flops_ratio": table.ratio}
+    row |= columns
+    row |= {"heads": table.spread, "layers": "/".join(table.layers)}
+    for statistic, choices_there in by_statistic.items():
+        row[f"{statistic}_total"] = decide.total_loss(choices_there, table)
+    return table, row
 
 
 def _run_step_on_clip(job: runs.ClipPart) -> dict[str, Any]:

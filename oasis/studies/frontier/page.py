@@ -42,7 +42,9 @@ def write_page(folder: Path) -> Chapter:
     """Read frontier.csv, fronts.csv and seconds.csv in `folder`; write the tables that follow, and the chapter."""
     executed, record = tables.read_rows(folder / "frontier.csv", tables.ExecutedRouting)
     rows = pd.DataFrame(executed)
-    means, differences, predicted = means_by_arm(rows), paired_differences(rows), prediction_quality(rows)
+    means = means_by_arm(rows)
+    differences = paired_differences(rows)
+    predicted = prediction_quality(rows)
     overall = differences[differences["ratio"].isna()].set_index(["measure", "first", "second"]).sort_index()
 
     def advantage(first: str, second: str, measure: str = "psnr_to_dense") -> Mean:

@@ -59,7 +59,9 @@ def means_by_arm(rows: pd.DataFrame, seed: int = 0) -> pd.DataFrame:
         losses = -measured["gain"][part.index].groupby(part["clip"]).mean()
         mean_rows.append(
             {
-                **{"arm": arm, "control": part["control"].iloc[0], "ratio": ratio},
+                "arm": arm,
+                "control": part["control"].iloc[0],
+                "ratio": ratio,
                 "attention_flops_ratio": part["attention_flops_ratio"].mean(),
                 **interval_columns(
                     {name: _bootstrap_means(values, seed)[:, 0] for name, values in draws.items()},

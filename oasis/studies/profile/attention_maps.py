@@ -15,7 +15,8 @@ MAX_FRAMES = 7
 GAP = 2
 """Pixels around each picture of a mosaic."""
 DARK = {
-    **{"figure.facecolor": "#17191c", "axes.facecolor": "#17191c"},
+    "figure.facecolor": "#17191c",
+    "axes.facecolor": "#17191c",
     **dict.fromkeys(("text.color", "axes.labelcolor", "xtick.labelcolor", "ytick.labelcolor"), "#e4e6ea"),
 }
 """Heat maps over photographs have a dark background on light pages, too."""
@@ -24,7 +25,8 @@ Picture = Float[np.ndarray, "y x 3"]
 
 def draw_attention_maps(maps: AttentionMaps) -> Figure:
     """Draw what typical heads look at from one token: a row per head, a column per latent frame."""
-    query, columns = maps["query"].tolist(), shown_frames(len(maps["frames"]), int(maps["query"][0]))
+    query = maps["query"].tolist()
+    columns = shown_frames(len(maps["frames"]), int(maps["query"][0]))
     panels = [[maps["frames"][frame] / 255 for frame in columns]]
     for attention in maps["attention"]:
         heat = attention / peak_attention(attention)
@@ -35,7 +37,9 @@ def draw_attention_maps(maps: AttentionMaps) -> Figure:
         for label, (layer, head), mass in zip(maps["labels"], maps["heads"], maps["attention"], strict=True)
     ]
     return draw_mosaic(
-        panels, ["clip", *rows], [f"frame {frame}" + " (query)" * (frame == query[0]) for frame in columns]
+        panels,
+        ["clip", *rows],
+        [f"frame {frame} (query)" if frame == query[0] else f"frame {frame}" for frame in columns],
     )
 
 

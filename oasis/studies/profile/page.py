@@ -27,10 +27,12 @@ def write_page(folder: Path) -> Chapter:
     ValueError names a file that is missing or invalid, and then nothing is written.
     """
     run = read_run(folder)
-    grid, patterns = token_grid(run.heads), [str(name) for name in run.heads["pattern"].unique()]
+    grid = token_grid(run.heads)
+    patterns = [str(name) for name in run.heads["pattern"].unique()]
     means = mean_statistics(run.heads, run.table)
     by_clip = run.heads.groupby(["clip", "pattern"], as_index=False, sort=False)[MEAN_COLUMNS].mean()
-    maps, uniform = run.attention_maps, {name: uniform_kl(parse_pattern(name), grid) for name in patterns}
+    maps = run.attention_maps
+    uniform = {name: uniform_kl(parse_pattern(name), grid) for name in patterns}
     typical = {str(label): tuple(head) for label, head in zip(maps["labels"], maps["heads"].tolist(), strict=True)}
     figures: dict[str, charts.Drawing] = {
         "looks": partial(draw_attention_maps, maps),

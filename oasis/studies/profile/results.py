@@ -66,11 +66,13 @@ def read_run(folder: Path) -> ProfiledRun:
     """Read the files of a run's folder; ValueError names one that is missing or invalid."""
     if missing := [name for name in RUN_FILES if not (folder / name).is_file()]:
         raise ValueError(f"{folder}: {missing[0]} is missing; a run's folder holds {', '.join(RUN_FILES)}")
-    heads, table = read_heads(folder / "heads.csv"), RoutingTable.load(folder / "routing.json")
+    heads = read_heads(folder / "heads.csv")
+    table = RoutingTable.load(folder / "routing.json")
     for name in heads["pattern"].unique():
         if uniform_kl(parse_pattern(name), token_grid(heads)) == 0:  # it includes every token: kl_rel would be 0 / 0
             heads.loc[heads["pattern"] == name, "kl_rel"] = np.nan
-    profiles, maps = _read_rows(folder / "profiles.csv", OffsetMass), _read_attention_maps(folder / "looks.npz")
+    profiles = _read_rows(folder / "profiles.csv", OffsetMass)
+    maps = _read_attention_maps(folder / "looks.npz")
     measured, others = ({*zip(rows["layer"], rows["head"], strict=True)} for rows in (heads, profiles))
     if not measured == {*np.ndindex(len(table.layers), table.heads)} == others | {*map(tuple, maps["heads"].tolist())}:
         raise ValueError(f"{folder}: heads.csv, routing.json, profiles.csv and looks.npz have different heads")

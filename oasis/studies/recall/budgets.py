@@ -3,7 +3,7 @@
 import itertools
 import json
 import math
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -11,6 +11,7 @@ import pandas as pd
 
 from oasis import files
 from oasis.routing import densities
+from oasis.runs.wording import format_ranges
 from oasis.studies.recall import schedules
 from oasis.studies.recall.schedules import DENSE, SERVED, Needs
 
@@ -197,10 +198,3 @@ def _write_settings(path: Path, reader: Reader, needs: Needs) -> Mapping[str, st
         settings["tried_with"] = reader.tried_with
     files.write_text(path, json.dumps(settings, indent=1) + "\n")
     return {"engine": reader.engine, "file": path.name, "use": reader.use, "tried_with": reader.tried_with}
-
-
-def format_ranges(numbers: Iterable[int]) -> str:
-    """Return whole numbers in rising order as text, such as `0-1,47`."""
-    runs = itertools.groupby(enumerate(numbers), key=lambda pair: pair[1] - pair[0])
-    ends = [[int(number) for _, number in run] for _, run in runs]
-    return ",".join(str(run[0]) if len(run) == 1 else f"{run[0]}-{run[-1]}" for run in ends)

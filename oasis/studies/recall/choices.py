@@ -176,7 +176,9 @@ def _choose_by_mask(
     mask: Bool[Tensor, "... q k"], name: str, call: AttentionCall, blocks: Blocks, queries: Sequence[int]
 ) -> Iterator[Tensor]:
     """Read a mask over blocks or tokens, the same for all heads, or for each head, or for each layer and head."""
-    of_blocks, tokens, heads = (blocks.queries.count, blocks.count), len(blocks.of_token), call.query.shape[1]
+    of_blocks = (blocks.queries.count, blocks.count)
+    tokens = len(blocks.of_token)
+    heads = call.query.shape[1]
     layer = call.layer or 0
     own = mask[0] if mask.ndim == 4 and len(mask) == 1 else mask  # a batch of one, as kernels take it
     own = own[layer] if own.ndim == 4 and layer < len(own) else own

@@ -88,7 +88,9 @@ class RecallTable:
         self.kernel = None if kernel is None else UserFunction.named("kernel", kernel, kernels.ALLOWED)
         if self.kernel:
             self.record["kernel"] = self.kernel.name
-        self.blocks, self.share, self.run_steps = blocks, share, run_steps
+        self.blocks = blocks
+        self.share = share
+        self.run_steps = run_steps
         self.clip = "clip"
         self.rows: list[dict[str, Any]] = []
         self.first_steps: dict[str, int] = {}  # by clip: a model that is watched counts on
