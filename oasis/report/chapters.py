@@ -34,7 +34,9 @@ Verdict = Literal["shown", "not shown", "against", "limit"]
 
 def interval_verdict(low: float, high: float, bound: float = 0.0) -> Verdict:
     """Return whether the interval supports that a number lies above a bound."""
-    return "shown" if low > bound else "against" if high < bound else "not shown"
+    if low > bound:
+        return "shown"
+    return "against" if high < bound else "not shown"
 
 
 _SENTENCES = Environment(undefined=StrictUndefined, trim_blocks=True, lstrip_blocks=True)
@@ -120,7 +122,9 @@ def write_chapter(
             files.write_csv(path, rows, digits)
         else:
             path.unlink(missing_ok=True)  # of an earlier run
-    texts, answers, sentences = read_texts(name), list[str](), list[Finding]()
+    texts = read_texts(name)
+    answers = list[str]()
+    sentences = list[Finding]()
     with charts.errors_as_warnings(f"{name}: some sentences"):
         answers += fill_paragraphs(texts.get("answer", ""), values)
         answers.extend(answer)

@@ -133,7 +133,7 @@ def interval_dots(
     for panel, part, style, offset in _series(rows, styles):
         places = part["row"].map(labels.index) + 0.5 * offset
         panels[panel].hlines(places, part["low"], part["high"], color=style["color"], linewidth=1.2)
-        panels[panel].plot(part["value"], places, **{**style, "linestyle": ""})
+        panels[panel].plot(part["value"], places, **(style | {"linestyle": ""}))
     for axes in panels.values():
         axes.set(**settings)
         if zero:
@@ -241,13 +241,19 @@ def heat_maps(
         _name_cells(axes, [str(name) for name in table.columns], [str(name) for name in table.index])
         axes.set(**settings)
         if len(table.columns) * beside <= MAX_NUMBERS:
-            for (row, column), value in np.ndenumerate(cells):
-                ink = "black" if np.dot(colors(scale(value))[:3], (0.299, 0.587, 0.114)) > 0.5 else "white"
-                text = form(value) if np.isfinite(value) else ""
-                axes.text(column, row, text, ha="center", va="center", color=ink, fontsize=7)
-    for group in [[axes] for axes in panels.values()] if norm is None else [list(panels.values())]:
+            _write_numbers(axes, cells, colors(scale(cells)), form)
+    with_one_scale = [[axes] for axes in panels.values()] if norm is None else [list(panels.values())]
+    for group in with_one_scale:
         figure.colorbar(group[0].images[0], ax=group, label=label, aspect=40, pad=0.01)
     return figure
+
+
+def _write_numbers(axes: Axes, cells: np.ndarray, grounds: np.ndarray, form: Callable[[float], str]) -> None:
+    """Write its number into every cell of a heat map, black on light `grounds` (RGBA by cell) and white on dark."""
+    for (row, column), value in np.ndenumerate(cells):
+        ink = "black" if np.dot(grounds[row, column, :3], (0.299, 0.587, 0.114)) > 0.5 else "white"
+        text = form(value) if np.isfinite(value) else ""
+        axes.text(column, row, text, ha="center", va="center", color=ink, fontsize=7)
 
 
 def pair_matrices(

@@ -6,6 +6,7 @@ from pathlib import Path
 import matplotlib
 import pandas as pd
 from matplotlib.figure import Figure
+from matplotlib.text import Text
 
 from oasis import files
 from oasis.report.charts import STYLE, WIDTH, render_figure
@@ -61,17 +62,22 @@ def draw_table(printed: pd.DataFrame, colors: Mapping[str, str]) -> Figure:
         axes.text(-0.6, row, f"{metric} {'↑' if higher[dataset, metric] else '↓'}", ha="right", va="center", fontsize=8)
         for column, (value, rank) in enumerate(zip(values.iloc[row], ranks.iloc[row], strict=True)):
             text = "" if pd.isna(value) else f"{value:.{digits[metric]}f}"
-            cell = axes.text(column, row, text, ha="center", va="center", fontsize=8)
-            if rank <= 2:
-                ground = colors["first" if rank == 1 else "second"]
-                cell.set_bbox({"facecolor": ground, "edgecolor": "none", "boxstyle": "round,pad=0.15"})
-            if rank == 1:
-                cell.set_color(colors["page"])
+            _mark_rank(axes.text(column, row, text, ha="center", va="center", fontsize=8), rank, colors)
     first, second = ((ranks[PROTOCOL] == rank).sum() for rank in (1, 2))
     axes.set_title(f"By its authors' numbers, OASIS is first in {first} of {len(values)} rows and second in {second}")
     axes.set(xlim=(-2.2, len(values.columns) - 0.5), ylim=(len(values) - 0.5, -1.6))
     axes.axis("off")
     return figure
+
+
+def _mark_rank(cell: Text, rank: float, colors: Mapping[str, str]) -> None:
+    """Put the best and the second value of a row on a coloured ground."""
+    box = {"edgecolor": "none", "boxstyle": "round,pad=0.15"}
+    if rank == 1:
+        cell.set_bbox({"facecolor": colors["first"], **box})
+        cell.set_color(colors["page"])
+    elif rank == 2:
+        cell.set_bbox({"facecolor": colors["second"], **box})
 
 
 def draw_teaser(printed: pd.DataFrame, runtimes: pd.DataFrame, colors: Mapping[str, str]) -> Figure:

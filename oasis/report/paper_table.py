@@ -2,7 +2,7 @@
 
 import math
 import textwrap
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
@@ -26,6 +26,7 @@ CSV_COLUMNS = (
     *("clips", "clips_of", "frames", "status", "reason"),
 )
 _WIDTH = 120
+_ColumnWithCells = tuple[Column, list[Cell]]
 
 
 def paper_tables(rows: Rows, *, every_measure: bool = False) -> list[BoardTable]:
@@ -37,18 +38,37 @@ def paper_tables(rows: Rows, *, every_measure: bool = False) -> list[BoardTable]
 
 
 def _for_paper(table: BoardTable, every_measure: bool) -> BoardTable:
-    cells_of = {column.key: [line.cells[at] for line in table.lines] for at, column in enumerate(table.columns)}
-    filled = {column.key: column for column in table.columns if any(cell.text for cell in cells_of[column.key])}
-    scores = [column for column in filled.values() if column.measure and (column.main or every_measure)]
-    shown = [(column, cells_of[column.key]) for column in sorted(scores, key=_place_in_papers)]
-    for key, name, unit in (("parameters", "Params (M)", 1e6), ("time", "s/frame", 1.0)):
-        if key in filled:
-            shown.append((filled[key]._replace(name=name, better=""), [_in_unit(cell, unit) for cell in cells_of[key]]))
-    shown.append((Column("Clips"), [Cell(f"{line.clips}/{_clips_of(table)}") for line in table.lines]))
-    shown.append((Column("Frames"), [Cell(str(line.frames)) for line in table.lines]))
+    filled = _filled_columns(table)
+    scores = [(column, own) for column, own in filled.values() if column.measure and (column.main or every_measure)]
+    scores.sort(key=lambda each: _place_in_papers(each[0]))
+    shown = [*scores, *_columns_of_costs(filled), *_columns_of_extent(table)]
     lines = [line._replace(cells=tuple(own[at] for _, own in shown)) for at, line in enumerate(table.lines)]
     narrowed = replace(table, columns=tuple(column for column, _ in shown), lines=tuple(lines))
     return replace(narrowed, caveats=tuple(_caption(narrowed)))
+
+
+def _filled_columns(table: BoardTable) -> dict[str, _ColumnWithCells]:
+    """Return the columns in which any cell has a text, by key."""
+    filled = {}
+    for at, column in enumerate(table.columns):
+        own = [line.cells[at] for line in table.lines]
+        if any(cell.text for cell in own):
+            filled[column.key] = column, own
+    return filled
+
+
+def _columns_of_costs(filled: Mapping[str, _ColumnWithCells]) -> Iterator[_ColumnWithCells]:
+    """Yield parameters and time, where they are known, in the units of papers."""
+    for key, name, unit in (("parameters", "Params (M)", 1e6), ("time", "s/frame", 1.0)):
+        if key in filled:
+            column, own = filled[key]
+            yield column._replace(name=name, better=""), [_in_unit(cell, unit) for cell in own]
+
+
+def _columns_of_extent(table: BoardTable) -> Iterator[_ColumnWithCells]:
+    """Yield how many clips and frames of each method were scored."""
+    yield Column("Clips"), [Cell(f"{line.clips}/{_clips_of(table)}") for line in table.lines]
+    yield Column("Frames"), [Cell(str(line.frames)) for line in table.lines]
 
 
 def _place_in_papers(column: Column) -> int:
@@ -111,15 +131,21 @@ def _plain_line(line: Line) -> list[str]:
     return [line.title, *(f"{cell.text or '-'}{mark:2}" for cell, mark in zip(line.cells, marks, strict=True))]
 
 
+def _form_of_rank(cell: Cell, *, best: str, second: str) -> str:
+    if cell.best:
+        return best
+    return second if cell.second else "{}"
+
+
 def markdown_cell(cell: Cell) -> Markup:
     """Return a cell in Markdown: the best bold, the second underlined."""
-    form = "**{}**" if cell.best else "<ins>{}</ins>" if cell.second else "{}"
+    form = _form_of_rank(cell, best="**{}**", second="<ins>{}</ins>")
     return Markup(form.format(escape_markdown(cell.text)) + cell.sign)
 
 
 def latex_cell(cell: Cell) -> Markup:
     """Return a cell in LaTeX: the best bold, the second underlined."""
-    form = r"\textbf{{{}}}" if cell.best else r"\underline{{{}}}" if cell.second else "{}"
+    form = _form_of_rank(cell, best=r"\textbf{{{}}}", second=r"\underline{{{}}}")
     sign = rf"\rlap{{{escape_latex(cell.sign)}}}" if cell.sign else ""
     return Markup(form.format(escape_latex(cell.text) or "--") + sign)
 
@@ -146,7 +172,9 @@ def value_rows(rows: Rows) -> list[dict[str, Any]]:
 
 def _value_row(scores: pd.DataFrame, expected: int) -> dict[str, Any]:
     """Return the row of one method and measure on a set, of which `expected` clips were benched."""
-    first, scored, failed = scores.iloc[0], scores[scores["status"] == "ok"], scores[scores["status"] != "ok"]
+    first = scores.iloc[0]
+    scored = scores[scores["status"] == "ok"]
+    failed = scores[scores["status"] != "ok"]
     card, name = clips.card_of(first["dataset"]), clips.set_name(first["dataset"])
     measure, _, protocol = first["measure"].partition("@")
     if len(scored) == expected:

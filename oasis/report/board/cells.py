@@ -82,9 +82,12 @@ class BoardTable:
 
 def three_digits(value: float) -> str:
     """Return a number in three digits with a true minus sign."""
-    if not math.isfinite(value):
-        return "–" if math.isnan(value) else "∞" if value > 0 else "\u2212∞"  # noqa: RUF001
-    return (f"{value:.0f}" if abs(value) >= 100 or value == 0 else f"{value:#.3g}").replace("-", "\u2212")
+    if math.isnan(value):
+        return "–"  # noqa: RUF001
+    if math.isinf(value):
+        return "∞" if value > 0 else "\u2212∞"
+    text = f"{value:.0f}" if abs(value) >= 100 or value == 0 else f"{value:#.3g}"
+    return text.replace("-", "\u2212")
 
 
 def fixed_decimals(value: float, digits: int) -> str:

@@ -43,7 +43,9 @@ def sort_key(dataset: str) -> tuple[bool, int, int, str, bool]:
 
     A provisional table, which has every method, stands before the one that will replace it.
     """
-    known, card, whole = [*_cards_by_dataset()], card_of(dataset), set_name(dataset)
+    known = [*_cards_by_dataset()]
+    card = card_of(dataset)
+    whole = set_name(dataset)
     return (
         card is not None and card.task == "built-in",
         MISSION.index(whole) if whole in MISSION else len(MISSION),

@@ -124,13 +124,15 @@ class _ScoredSet:
 
     def _parts_of_title(self) -> Iterator[str]:
         yield clips.title(self.dataset)
-        count, listed = int(self.means["n_expected"].max()), len(clips.clip_names(self.dataset) or ())
+        count = int(self.means["n_expected"].max())
+        listed = len(clips.clip_names(self.dataset) or ())
         if count < listed:
             yield f"{count} of {listed} clips"
         yield from dict.fromkeys(each.part for each in self.conditions.values() if each.part)
 
     def _cells_of_measure(self, name: str) -> dict[Entry, Cell]:
-        measure, records = measures.find(name), self.means[self.means["measure"] == name].to_dict("records")
+        measure = measures.find(name)
+        records = self.means[self.means["measure"] == name].to_dict("records")
         cells = {}
         for row in records:
             entry = row["method"], row["kind"]

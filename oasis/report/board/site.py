@@ -2,7 +2,7 @@
 
 import json
 import shutil
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
@@ -73,15 +73,7 @@ def _row_pages(rows: Rows, methods: dict[str, str], datasets: dict[str, str], pa
         sheets = []
         for (kind, file), sheet in part.groupby(["kind", "file"], observed=True, sort=True):
             sheet_measures = [measures.find(str(name)) for name in sheet["measure"].unique()]
-            cells: dict[str, dict[str, Cell]] = {}
-            columns = (sheet[name].tolist() for name in ("clip", "measure", "status", "value", "reason"))
-            for clip, measure, status, value, reason in zip(*columns, strict=True):
-                cells.setdefault(clip, {})[measure] = (
-                    Cell(tables.fixed_decimals(value, measures.find(measure).digits), "", value)
-                    if status == "ok"
-                    else Cell(f"{status}: {reason}")
-                )
-            sheets.append({"kind": kind, "file": file, "measures": sheet_measures, "clips": cells})
+            sheets.append({"kind": kind, "file": file, "measures": sheet_measures, "clips": _cells_by_clip(sheet)})
         text = render_template(
             "rows.html.j2",
             card=rows.cards[str(method)],
@@ -90,6 +82,19 @@ def _row_pages(rows: Rows, methods: dict[str, str], datasets: dict[str, str], pa
             site=f"../../{parent}site",
         )
         yield f"rows/{methods[str(method)]}/{datasets[str(dataset)]}.html", text
+
+
+def _cells_by_clip(scores: pd.DataFrame) -> dict[str, dict[str, Cell]]:
+    """Return the cell of every clip and measure: its value, or why it has none."""
+    cells: dict[str, dict[str, Cell]] = {}
+    columns = (scores[name].tolist() for name in ("clip", "measure", "status", "value", "reason"))
+    for clip, measure, status, value, reason in zip(*columns, strict=True):
+        if status == "ok":
+            cell = Cell(tables.fixed_decimals(value, measures.find(measure).digits), "", value)
+        else:
+            cell = Cell(f"{status}: {reason}")
+        cells.setdefault(clip, {})[measure] = cell
+    return cells
 
 
 def _data_scripts(rows: Rows) -> Iterator[tuple[str, str]]:
@@ -105,22 +110,29 @@ def _data_scripts(rows: Rows) -> Iterator[tuple[str, str]]:
         place = {entry: number for number, entry in enumerate(entries)}
         by_measure = {}
         for measure, part in scores.groupby("measure", observed=True, sort=True):
-            values: list[list[float | None]] = [[] for _ in entries]
-            for method, kind, value in zip(part["method"], part["kind"], part["value"], strict=True):
-                values[place[method, kind]].append(_json_value(value))
-            compared = pairs.get((dataset, measure), rows.comparisons[:0])
-            sides = (zip(compared[f"method_{side}"], compared[f"kind_{side}"], strict=True) for side in "ab")
-            numbers = zip(*(compared[name].tolist() for name in (*PAIR, "better")), strict=True)
             by_measure[str(measure)] = {
                 "digits": measures.find(str(measure)).digits,
-                "values": values,
-                "pairs": {
-                    f"{place[a]},{place[b]}": [_json_value(x) for x in row]
-                    for a, b, row in zip(*sides, numbers, strict=True)
-                },
+                "values": _values_by_entry(part, place),
+                "pairs": _numbers_by_pair(pairs.get((dataset, measure), rows.comparisons[:0]), place),
             }
         text = json.dumps({"entries": entries, "measures": by_measure}, allow_nan=False, separators=(",", ":"))
-        yield str(dataset), f"oasisData({text.replace('<', chr(92) + 'u003c')});\n"
+        without_tags = text.replace("<", "\\u003c")
+        yield str(dataset), f"oasisData({without_tags});\n"
+
+
+def _values_by_entry(scores: pd.DataFrame, place: Mapping[tuple[str, str], int]) -> list[list[float | None]]:
+    """Return the values of all clips, a list for every entry (method, kind) at its `place`."""
+    values: list[list[float | None]] = [[] for _ in place]
+    for method, kind, value in zip(scores["method"], scores["kind"], scores["value"], strict=True):
+        values[place[method, kind]].append(_json_value(value))
+    return values
+
+
+def _numbers_by_pair(compared: pd.DataFrame, place: Mapping[tuple[str, str], int]) -> dict[str, list[Any]]:
+    """Return the numbers of every comparison by "a,b", the places of its two entries."""
+    sides = (zip(compared[f"method_{side}"], compared[f"kind_{side}"], strict=True) for side in "ab")
+    numbers = zip(*(compared[name].tolist() for name in (*PAIR, "better")), strict=True)
+    return {f"{place[a]},{place[b]}": list(map(_json_value, row)) for a, b, row in zip(*sides, numbers, strict=True)}
 
 
 def _json_value(value: Any) -> Any:
