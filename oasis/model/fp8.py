@@ -73,7 +73,8 @@ class Scaled(Fp8Linear):
 
     def forward(self, x: Float[Tensor, "*rows i"]) -> Float[Tensor, "*rows o"]:
         """Map the last axis; the output is bfloat16."""
-        rows = (_compiled_quantise_rows() if x.is_cuda else quantise_rows)(x.flatten(0, -2))
+        quantise = _compiled_quantise_rows() if x.is_cuda else quantise_rows
+        rows = quantise(x.flatten(0, -2))
         product = torch._scaled_mm(
             rows.values,
             self.weight.t(),  # column-major, as the hardware needs it

@@ -45,7 +45,9 @@ class SpandrelNetwork(nn.Module):
             raise ValueError(
                 f"{path}: a network of kind {descriptor.architecture.name}, which does not take and give RGB images"
             )
-        self.network, self.call, self.scale = descriptor.model, descriptor, descriptor.scale
+        self.network = descriptor.model
+        self.call = descriptor
+        self.scale = descriptor.scale
 
     def forward(self, image: Float[Tensor, "1 3 h w"]) -> Float[Tensor, "1 3 y x"]:
         """Return an image in [0, 1], `scale` times as large."""

@@ -22,7 +22,8 @@ from oasis.files.records import Field, parse_file
 WEIGHTS, INDEX = "model.safetensors", "model.safetensors.index.json"
 SHARD_BYTES = 5 * 10**9
 """Largest file that is written; some file systems and model hosts refuse larger ones."""
-_INDICES, _SHARDS = "*.safetensors.index.json", re.compile(r"model-\d{5}-of-\d{5}\.safetensors")
+_INDICES = "*.safetensors.index.json"
+_SHARDS = re.compile(r"model-\d{5}-of-\d{5}\.safetensors")
 _KINDS = ("*.safetensors", "*.pth", "*.pt")
 _READABLE = ".safetensors, .safetensors.index.json or .pth"
 
@@ -53,18 +54,23 @@ def read(path: Path) -> dict[str, Tensor]:
     file_of_tensor, hashes = parse_file(first, _parse_index)
     state: dict[str, Tensor] = {}
     for shard in shards:
-        if not shard.is_file():
-            raise FileNotFoundError(f"{shard}: no such file, but {first.name} names it")
-        if shard.name in hashes and (digest := files.sha256(shard)) != hashes[shard.name]:
-            raise ValueError(f"{shard}: its sha256 is {digest}, but {first.name} names {hashes[shard.name]}")
-        tensors = _read_safetensors(shard)
         expected = {name for name, file in file_of_tensor.items() if file == shard.name}
-        if missing := expected - set(tensors):
-            raise ValueError(f"{shard}: lacks tensor {min(missing)!r}, which {first.name} puts there")
-        if unexpected := set(tensors) - expected:
-            raise ValueError(f"{shard}: holds tensor {min(unexpected)!r}, which {first.name} does not put there")
-        state |= tensors
+        state |= _read_shard(shard, first.name, expected, hashes.get(shard.name))
     return state
+
+
+def _read_shard(shard: Path, index: str, expected: set[str], named_sha256: str | None) -> dict[str, Tensor]:
+    """Read a shard, which must have the tensors, and the hash if any, that the file `index` names."""
+    if not shard.is_file():
+        raise FileNotFoundError(f"{shard}: no such file, but {index} names it")
+    if named_sha256 is not None and (digest := files.sha256(shard)) != named_sha256:
+        raise ValueError(f"{shard}: its sha256 is {digest}, but {index} names {named_sha256}")
+    tensors = _read_safetensors(shard)
+    if missing := expected - set(tensors):
+        raise ValueError(f"{shard}: lacks tensor {min(missing)!r}, which {index} puts there")
+    if unexpected := set(tensors) - expected:
+        raise ValueError(f"{shard}: holds tensor {min(unexpected)!r}, which {index} does not put there")
+    return tensors
 
 
 def sha256(path: Path) -> str:

@@ -109,10 +109,8 @@ def _attend_in_equal_cells(
     if columns is not None:
         rows, above = (a * b for a, b in zip(t.sizes, h.sizes, strict=True))
         mask = repeat(columns, "q k -> (rows q) (above k)", rows=rows, above=above)
-    from_cells, sizes = (
-        "(b i j k) heads (t h w) d -> b heads (i t) (j h) (k w) d",
-        {"t": t.sizes.queries, "h": h.sizes.queries},
-    )
+    from_cells = "(b i j k) heads (t h w) d -> b heads (i t) (j h) (k w) d"
+    sizes = {"t": t.sizes.queries, "h": h.sizes.queries}
     return tuple(rearrange(x, from_cells, **cells, **sizes) for x in attention(queries, keys, values, mask))
 
 

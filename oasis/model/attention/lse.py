@@ -206,9 +206,8 @@ def _statistics_of_queries(
     text = log_p.shape[-1] - grid.tokens
     p = log_p.exp()
     # NumPy sorts with the processor's vector instructions, 20 times as fast as torch.
-    cumulative = (torch.from_numpy(np.sort(p.numpy())) if p.device.type == "cpu" else p.sort(dim=-1).values).cumsum_(
-        dim=-1
-    )
+    rising = torch.from_numpy(np.sort(p.numpy())) if p.device.type == "cpu" else p.sort(dim=-1).values
+    cumulative = rising.cumsum_(dim=-1)
     uncounted = torch.searchsorted(cumulative, (1 - COVERED_MASS) * cumulative[..., -1:], right=True)[..., 0]
     density = 1 - uncounted.to(p.dtype) / p.shape[-1]
     video = p[..., text:].unflatten(-1, (grid.t, grid.frame))

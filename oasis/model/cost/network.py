@@ -106,7 +106,9 @@ class _Counter(TorchFunctionMode):
 
     def __init__(self, model: Oasis, tile: Tile) -> None:
         super().__init__()
-        self.tile, self.calls, self.phase = tile, 1, "setup"
+        self.tile = tile
+        self.calls = 1
+        self.phase = "setup"
         self.tensors = model.state_dict(keep_vars=True)
         self.places = {id(tensor): _level_of_tensor(name) for name, tensor in self.tensors.items()}
         self.place = SumLevel("setup")
@@ -165,7 +167,9 @@ class _Counter(TorchFunctionMode):
         self.add(self.place, work)
 
     def _add_attention(self, query: Tensor, key: Tensor, value: Tensor) -> None:
-        place, (*batch, queries, d), keys = self.place, query.shape, key.shape[-2]
+        place = self.place
+        *batch, queries, d = query.shape
+        keys = key.shape[-2]
         if place.phase == "dit":
             place = place._replace(part=CROSS_ATTENTION)
         else:
