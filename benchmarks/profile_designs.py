@@ -69,7 +69,9 @@ def network_with_quarter_of_tokens() -> Oasis:
     """Return the network with a token for each 2x2 latents: at first their mean, and the same answer for all four."""
     plain = trained_network()
     model = Oasis(replace(plain.config, dit=replace(plain.config.dit, patch=(1, 2, 2))))
-    state, embedding, head = plain.state_dict(), "dit.patch_embedding.weight", "dit.head.projection"
+    state = plain.state_dict()
+    embedding = "dit.patch_embedding.weight"
+    head = "dit.head.projection"
     state[embedding] = repeat(state[embedding] / 4, "o i 1 1 1 -> o i 1 2 2")
     for part in ("weight", "bias"):
         state[f"{head}.{part}"] = torch.cat(4 * [state[f"{head}.{part}"]])
@@ -92,21 +94,10 @@ def profile_designs(timings: Profile, steps: int, runs: Path, figure: Path | Non
         train_designs(models, steps, runs, timings.setting.device)
     for model in models.values():
         model.eval().requires_grad_(False).fold_constants()
-    first, pairs = next(iter(models)), list(publish.held_out_pairs(None))
-    judged = {
-        name: publish.upscaling_method(model)
-        for name, model in models.items()
-        if steps or model.config == models[first].config  # other patches know nothing yet
-    }
-    gained = pd.DataFrame(
-        {
-            name: {
-                pair.name: psnr_y(upscale(pair), pair.hr) - psnr_y(publish.upscale_bicubically(pair), pair.hr)
-                for pair in pairs
-            }
-            for name, upscale in judged.items()
-        }
-    )
+    first = next(iter(models))
+    # Without training, other patches know nothing yet.
+    judged = {name: model for name, model in models.items() if steps or model.config == models[first].config}
+    gained = gains_over_bicubic(judged)
     timings.time(
         {name: upscaling_call(model, CLIP, timings.setting, sdpa.PLAIN) for name, model in models.items()},
         {name: {"subject": name} for name in models},
@@ -124,13 +115,28 @@ def profile_designs(timings: Profile, steps: int, runs: Path, figure: Path | Non
         against = f"{difference.value:+.3f} ({difference.low:+.3f} .. {difference.high:+.3f}) over the first"
         lines.append(f"{name}: {gain.mean():+.3f} dB PSNR-Y over bicubic, {against}, {trained}")
     if figure:
-        times = {row.subject: 1000 * row.p50 / row.frames for row in timings.rows}
-        points = pd.DataFrame({"x": times, "value": gained.mean()}).dropna().rename_axis("series").reset_index()
-        picture = charts.scatter_chart(
-            points, xlabel="ms per frame", ylabel="PSNR-Y over bicubic, dB", xlim=(0, None), ylim=(0, None)
-        )
-        figure.write_bytes(charts.render_figure(picture, "png"))
+        draw_gain_against_time(gained, timings, figure)
     return lines
+
+
+def gains_over_bicubic(models: dict[str, Oasis]) -> pd.DataFrame:
+    """Return the PSNR-Y that networks (columns) gain on the held-out clips (rows)."""
+    pairs = list(publish.held_out_pairs(None))
+    bicubic = {pair.name: psnr_y(publish.upscale_bicubically(pair), pair.hr) for pair in pairs}
+    gains = {}
+    for name, model in models.items():
+        upscale = publish.upscaling_method(model)
+        gains[name] = {pair.name: psnr_y(upscale(pair), pair.hr) - bicubic[pair.name] for pair in pairs}
+    return pd.DataFrame(gains)
+
+
+def draw_gain_against_time(gained: pd.DataFrame, timings: Profile, figure: Path) -> None:
+    times = {row.subject: 1000 * row.p50 / row.frames for row in timings.rows}
+    points = pd.DataFrame({"x": times, "value": gained.mean()}).dropna().rename_axis("series").reset_index()
+    picture = charts.scatter_chart(
+        points, xlabel="ms per frame", ylabel="PSNR-Y over bicubic, dB", xlim=(0, None), ylim=(0, None)
+    )
+    figure.write_bytes(charts.render_figure(picture, "png"))
 
 
 def train_designs(models: dict[str, Oasis], steps: int, folder: Path, device: str) -> None:
