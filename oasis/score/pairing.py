@@ -42,8 +42,8 @@ def pair_frames_by_name(output: Path, other: Path) -> list[PairedFrames]:
     two = list(other_files or range(video.count_frames(other)))
     if evenly_spaced and len(one) == len(two):
         return []
-    if len(one) == 1:  # a single name does not show which of its numbers counts frames
-        one = _numbers_of_namesakes(output_files or {}, other_files or {})
+    if output_files and len(one) == 1:  # a single name does not show which of its numbers counts frames
+        one = _numbers_of_namesakes(output_files, other_files or {})
     return _best_pairings(one, two)
 
 

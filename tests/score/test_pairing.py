@@ -1,7 +1,9 @@
 from pathlib import Path
 
 import pytest
+import torch
 
+from oasis import video
 from oasis.score import pairing
 
 
@@ -42,6 +44,12 @@ def test_frames_pair_by_the_numbers_in_their_names(
 def test_a_number_that_counts_nothing_pairs_nothing(tmp_path: Path) -> None:
     output = clip(tmp_path / "output", [4], "calendar_x{}.png")
     assert pairing.pair_frames_by_name(output, clip(tmp_path / "truth", list(range(8)))) == []
+
+
+def test_a_video_of_one_frame_pairs_with_the_first_of_a_folder_with_gaps(tmp_path: Path) -> None:
+    video.write_clip(tmp_path / "output.mkv", torch.zeros(1, 3, 16, 16, dtype=torch.uint8), 25)
+    found = pairing.pair_frames_by_name(tmp_path / "output.mkv", clip(tmp_path / "truth", [0, 5, 10]))
+    assert found == [pairing.PairedFrames((True,), (True, False, False))]
 
 
 PROMPTS = ("A red boat on a lake", "A red boat on the sea", "The street at night")
