@@ -1,8 +1,5 @@
 """Run a plan: reuse stored results, let workers measure the rest, and store the results of each clip as they come."""
 
-import functools
-import importlib.metadata
-import platform
 import warnings
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass, field, fields, replace
@@ -13,19 +10,15 @@ from tqdm import tqdm
 
 import oasis
 from oasis import files, runs
-from oasis.data import weights
 from oasis.files import cells, tables
 from oasis.files.tables import Score
 from oasis.runs import dist
-from oasis.score import clip, listing, measures, own_meter, pairing, summary
+from oasis.score import clip, listing, measures, pairing, provenance, summary
 from oasis.score.clip import ClipFacts, ClipScores
 from oasis.score.comparability import shorten_list
-from oasis.score.metrics import groups
 from oasis.score.metrics.meter import Result
 from oasis.score.request import ClipJob, Plan, Region
 from oasis.video import containers, folders
-
-PACKAGES = ("av", "lpips", "numpy", "opencv-python-headless", "pillow", "pyiqa", "scikit-image", "torch", "torchvision")
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -177,8 +170,8 @@ class _RunState:
         self.out = out
         self.per_frame = per_frame
         self.store = runs.Store(out / "rows")
-        self.machine = _environment(plan.device, plan.threads)
-        self.protocol = _measure_versions(plan.measures)
+        self.machine = provenance.environment(plan.device, plan.threads)
+        self.protocol = provenance.versions_of_measures(plan.measures)
         self.found: dict[str, ClipScores] = {}
         self.hashes: dict[str, dict[str, str]] = {}
 
@@ -275,7 +268,7 @@ class _RunState:
             },
             "environment": {
                 "oasis": oasis.__version__,
-                "source_sha256": runs.hash_of_values(**runs.hash_sources(clip.__name__)),
+                "source_sha256": provenance.hash_of_all_code(),
                 **self.machine,
             },
             **self.protocol,
@@ -323,14 +316,13 @@ class _RunState:
     def _record_key(self, job: ClipJob, name: str) -> str:
         """Return the key of a stored record: a hash of everything that its value depends on."""
         measure = measures.find(name)
-        module = own_meter.__name__ if measures.find_own(name) else groups.module_of(name)
         return runs.hash_of_values(
             measure=name,
             version=measure.version,
             weights={weight: self.protocol["weights"][weight] for weight in measure.weights},
             job=repr(replace(job, output=None, others=(), regions=None, reference=None, lq=None, measures=())),
             hashes=self.hashes[job.clip],
-            code=_hash_of_code(clip.__name__, module),
+            code=provenance.hash_of_code(name),
             own=[each.sha256 for each in job.own if each.name == name],
             machine=self.machine,
         )
@@ -340,53 +332,6 @@ def _say_copies_of_truth(scores: Sequence[Score]) -> Iterator[str]:
     copies = {row.clip for row in scores if row.output_sha256 and row.output_sha256 == row.reference_sha256}
     if copies:
         yield f"{shorten_list(copies)}: the output is a copy of its ground truth, pixel for pixel"
-
-
-@functools.cache
-def _hash_of_code(scoring: str, measure: str) -> str:
-    """Return a hash of the sources that scoring a clip runs; of the modules of measures only `measure`."""
-    measure_sources = runs.hash_sources(measure)
-    sources = {
-        path: digest
-        for path, digest in runs.hash_sources(scoring).items()
-        if path in measure_sources or not path.startswith("oasis/score/metrics/")
-    }
-    return runs.hash_of_values(**sources)
-
-
-def _environment(device: str, threads: int) -> dict[str, Any]:
-    """Return what values may depend on beside our code: packages and hardware."""
-    if device == "cuda":
-        import torch
-
-        device = f"cuda: {torch.cuda.get_device_name()}"
-    return {
-        "python": platform.python_version(),
-        "machine": platform.machine(),
-        "packages": {name: _installed_version(name) for name in PACKAGES},
-        "device": device,
-        "threads": threads,
-    }
-
-
-def _installed_version(package: str) -> str | None:
-    try:
-        return importlib.metadata.version(package)
-    except importlib.metadata.PackageNotFoundError:  # a small installation has only what its measures need
-        return None
-
-
-def _measure_versions(names: Iterable[str]) -> dict[str, Any]:
-    """Return versions of measures and hashes of their weights, None for weights that are not here."""
-    measure_by_name = {name: measures.find(name) for name in names}
-    weight_names = sorted({weight for measure in measure_by_name.values() for weight in measure.weights})
-    return {
-        "measures": {name: measure.version for name, measure in measure_by_name.items()},
-        "weights": {
-            name: None if weights.weights_state(name) == "missing" else weights.hash_weights(name)
-            for name in weight_names
-        },
-    }
 
 
 def _progress_length(job: ClipJob) -> int:

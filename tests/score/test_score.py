@@ -16,10 +16,10 @@ from oasis.data import builtin, cards
 from oasis.data.degrade.named import FIXED
 from oasis.files import tables
 from oasis.files.tables import Score
-from oasis.score import clip, measures
+from oasis.score import clip, measures, provenance
 from oasis.score.clip import ClipScores
 from oasis.score.request import ScoreRequest, plan
-from oasis.score.run import ScoreOutcome, _hash_of_code, preview, run
+from oasis.score.run import ScoreOutcome, preview, run
 from oasis.video import frames_to_tensor
 
 METRICS = "psnr@rgb,psnr@y-crop4,ssim@y"
@@ -93,9 +93,9 @@ def test_a_clip_that_a_measure_cannot_score_is_not_decoded_again(
     with monkeypatch.context() as patched:
         patched.setattr(video, "frame_arrays", lambda path, **_: pytest.fail(f"{path} is decoded"))
         assert scored(pairs, tmp_path, metrics=metrics, lq=pairs / "lq") == (first, rows)
-    monkeypatch.setattr(clip, "_align_output", lambda *_: 1 / 0)  # an error of the program, which may be gone
-    _, lost = scored(pairs, tmp_path, metrics="ssim@y")
-    monkeypatch.undo()
+    with monkeypatch.context() as patched:
+        patched.setattr(video, "frame_arrays", lambda path, **_: 1 / 0)  # an error of the program, which may be gone
+        _, lost = scored(pairs, tmp_path, metrics="ssim@y")
     assert [row.status for row in lost + scored(pairs, tmp_path, metrics="ssim@y")[1]] == ["failed"] * 3 + ["ok"] * 3
 
 
@@ -103,13 +103,11 @@ def test_a_clip_that_a_measure_cannot_score_is_not_decoded_again(
 def test_what_other_code_measured_is_measured_again(
     pairs: Path, whole: Path, monkeypatch: pytest.MonkeyPatch, changed: str, left: int
 ) -> None:
-    real = runs.hash_sources
+    def sources_of(module: str) -> dict[str, str]:
+        real = runs.hash_sources(module)
+        return {path: "changed" if path == f"oasis/{changed}" else digest for path, digest in real.items()}
 
-    def sources(*modules: str) -> dict[str, str]:
-        return {path: "changed" if path == f"oasis/{changed}" else digest for path, digest in real(*modules).items()}
-
-    monkeypatch.setattr(runs, "hash_sources", sources)
-    monkeypatch.setattr("oasis.score.run._hash_of_code", _hash_of_code.__wrapped__)
+    monkeypatch.setattr(provenance, "sources_of", sources_of)
     assert f"{left} of 9 values are to be measured" in preview(plan(planned(pairs)), whole)[1]
 
 
@@ -188,7 +186,7 @@ def test_a_part_of_a_data_set_is_refused_until_the_policy_says_so(pairs: Path, t
 @pytest.mark.parametrize("faster", ["outputs", "gt"])
 def test_a_clip_of_twice_the_frame_rate_is_refused_with_the_cause(tmp_path: Path, faster: str) -> None:
     """Of a nearly still clip: its frames with equal numbers look alike, and would score as if they were right."""
-    clip = np.repeat(builtin.render_clip("chelsea-zoom", frames=1, height=96, width=128).hr, 6, axis=0)
+    clip = np.repeat(builtin.render_clip("chelsea-zoom", frames=1, height=96, width=128, degraded=False).hr, 6, axis=0)
     clip[:, 40:44, 40:44] += np.arange(6, dtype=np.uint8)[:, None, None, None]
     paths = {name: tmp_path / f"{name}.mkv" for name in ("outputs", "gt")}
     for name, path in paths.items():
@@ -253,7 +251,9 @@ def test_colours_are_compared_with_the_input(pairs: Path, tmp_path: Path) -> Non
 def test_the_builtin_set_knows_its_motion(tmp_path: Path) -> None:
     (tmp_path / "ours").mkdir()
     video.write_clip(
-        tmp_path / "ours" / "astronaut-zoom.mkv", frames_to_tensor(builtin.render_clip("astronaut-zoom").hr), 25
+        tmp_path / "ours" / "astronaut-zoom.mkv",
+        frames_to_tensor(builtin.render_clip("astronaut-zoom", degraded=False).hr),
+        25,
     )
     request = ScoreRequest(
         outputs=tmp_path / "ours", dataset="builtin", metrics="psnr@rgb,ewarp_excess@true-flow-x1000", limit=1
@@ -377,7 +377,7 @@ def test_the_matrix_of_untagged_video_is_advised_stated_and_recorded(tmp_path: P
 
 def test_a_frame_that_equals_its_reference_counts_60_db(tmp_path: Path) -> None:
     """One black frame in both clips: the mean stays finite, and whoever is off by a level there does not lose by it."""
-    clip = builtin.render_clip("chelsea-zoom", frames=3, height=48, width=64).hr.copy()
+    clip = builtin.render_clip("chelsea-zoom", frames=3, height=48, width=64, degraded=False).hr.copy()
     clip[0] = 0
     video.write_clip(tmp_path / "gt.mkv", frames_to_tensor(clip), 25)
     near, far = clip.astype(int), clip.astype(int)

@@ -1,0 +1,75 @@
+"""What a value depends on beside its clips: our code, packages, hardware, and the versions and weights of measures.
+
+Code and packages are looked at once: a process goes on with what it has imported, whatever becomes of the files.
+"""
+
+import functools
+import importlib.metadata
+import platform
+from collections.abc import Iterable
+from typing import Any
+
+from oasis import runs
+from oasis.data import weights
+from oasis.score import clip, measures, own_meter
+from oasis.score.metrics import groups
+
+PACKAGES = ("av", "lpips", "numpy", "opencv-python-headless", "pillow", "pyiqa", "scikit-image", "torch", "torchvision")
+
+
+def hash_of_all_code() -> str:
+    """Return a hash of all sources that scoring a clip may run."""
+    return runs.hash_of_values(**sources_of(clip.__name__))
+
+
+def hash_of_code(measure: str) -> str:
+    """Return a hash of the sources that scoring a clip by one measure runs: other measures may change."""
+    of_measure = sources_of(own_meter.__name__ if measures.find_own(measure) else groups.module_of(measure))
+    sources = {
+        path: digest
+        for path, digest in sources_of(clip.__name__).items()
+        if path in of_measure or not path.startswith("oasis/score/metrics/")
+    }
+    return runs.hash_of_values(**sources)
+
+
+@functools.cache
+def sources_of(module: str) -> dict[str, str]:
+    """Return the hashes of the sources that a module may run, by path."""
+    return runs.hash_sources(module)
+
+
+def environment(device: str, threads: int) -> dict[str, Any]:
+    """Return the packages and the hardware."""
+    if device == "cuda":
+        import torch
+
+        device = f"cuda: {torch.cuda.get_device_name()}"
+    return {
+        "python": platform.python_version(),
+        "machine": platform.machine(),
+        "packages": {name: _installed_version(name) for name in PACKAGES},
+        "device": device,
+        "threads": threads,
+    }
+
+
+@functools.cache
+def _installed_version(package: str) -> str | None:
+    try:
+        return importlib.metadata.version(package)
+    except importlib.metadata.PackageNotFoundError:  # a small installation has only what its measures need
+        return None
+
+
+def versions_of_measures(names: Iterable[str]) -> dict[str, Any]:
+    """Return versions of measures and hashes of their weights, None for weights that are not here."""
+    measure_by_name = {name: measures.find(name) for name in names}
+    weight_names = sorted({weight for measure in measure_by_name.values() for weight in measure.weights})
+    return {
+        "measures": {name: measure.version for name, measure in measure_by_name.items()},
+        "weights": {
+            name: None if weights.weights_state(name) == "missing" else weights.hash_weights(name)
+            for name in weight_names
+        },
+    }
