@@ -8,7 +8,7 @@ from jaxtyping import UInt8
 from numpy import ndarray
 
 from oasis.references.sketch import Content
-from oasis.video import containers, folders
+from oasis.video import containers, decoding, folders
 from oasis.video.colour import TRANSPARENCY_MESSAGE, colour_of_frame, convert_pixel_format, frame_to_rgb
 from oasis.video.source import clip_info
 
@@ -43,7 +43,7 @@ def _decode(path: Path) -> Iterator[VideoFrame]:
         yield from folders.decode_pictures(pictures)
     else:
         with containers.open_video(path) as film:
-            yield from containers.decode_frames(path, *film)
+            yield from decoding.decode_frames(path, *film)
 
 
 def _frames(path: Path) -> Iterator[UInt8[ndarray, "h w c"]]:
