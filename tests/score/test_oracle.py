@@ -18,10 +18,9 @@ from faults import FAULTS, WHOLE, Film, Part, cut, film, noisy, save
 from skimage.metrics import peak_signal_noise_ratio, structural_similarity
 
 from oasis.cli import main
-from oasis.files import tables
 from oasis.files.tables import Score
-from oasis.score.request import ScoreRequest, plan
-from oasis.score.run import run
+from oasis.score.request import ScoreRequest
+from oasis.score.scoring import score_method
 
 Picture = np.ndarray
 Judge = Callable[[Picture, Picture], float]
@@ -71,8 +70,7 @@ def scored(output: Film, truth: Film, folder: Path, measures: Sequence[str], ali
     request = ScoreRequest(
         outputs=save(output, folder / "out"), gt=save(truth, folder / "gt"), metrics=",".join(measures), align=align
     )
-    run(plan(request), folder / "scores")
-    return tables.read_rows(folder / "scores/scores.csv", Score)[0]
+    return list(score_method(request, folder / "scores").scores)
 
 
 def wrong(rows: list[Score], cause: str, output: Film, truth: Film, judges: dict[str, Judge]) -> str:

@@ -1,5 +1,6 @@
 """Whole sets, as people have them: clips of several sizes and lengths, several methods, single pictures, any names."""
 
+import functools
 import os
 import shutil
 from collections import Counter
@@ -9,13 +10,12 @@ import numpy as np
 import pytest
 from PIL import Image
 
+from oasis import video
 from oasis.cli import main
 from oasis.data import builtin
 from oasis.files import tables
 from oasis.files.tables import Score
 from oasis.runs import dist
-from oasis.score import clip as scoring
-from oasis.score import run
 from oasis.score.request import ScoreRequest, plan
 
 SIZES = {"car": (4, 94, 126), "park": (6, 78, 110)}
@@ -28,8 +28,11 @@ def save(folder: Path, frames: np.ndarray) -> None:
         Image.fromarray(frame).save(folder / f"{number:08d}.png")
 
 
+@functools.cache
 def frames_of(clip: str) -> np.ndarray:
-    return builtin.render_clip("coffee-turn" if clip == "car" else "flower-turn", frames=8, height=96, width=128).hr
+    return builtin.render_clip(
+        "coffee-turn" if clip == "car" else "flower-turn", frames=8, height=96, width=128, degraded=False
+    ).hr
 
 
 def truth(root: Path) -> Path:
@@ -93,20 +96,19 @@ def test_several_methods_are_scored_on_what_all_of_them_show(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     results, gt = tmp_path / "results", truth(tmp_path / "gt")
-    (
-        outputs(results / "whole"),
-        outputs(results / "eight", multiple=8, noise=6),
-        outputs(results / "late", first=1, noise=8),
-    )
+    outputs(results / "whole")
+    outputs(results / "eight", multiple=8, noise=6)
+    outputs(results / "late", first=1, noise=8)
     assert score(results, gt, "--out", tmp_path / "each") == 1  # two are refused, as they are alone
     assert scored(tmp_path / "each" / "whole")["car"].value == pytest.approx(
         psnr(results / "whole" / "car", gt / "car")
     )
-    aligned: list[Path] = []
-    align = scoring._align_output
-    monkeypatch.setattr(scoring, "_align_output", lambda job, path: aligned.append(path) or align(job, path))
+    decoded: list[Path] = []
+    decode = video.frame_arrays
+    monkeypatch.setattr(video, "frame_arrays", lambda path, **options: decoded.append(path) or decode(path, **options))
     assert score(results, gt, "--align", "common", "--out", tmp_path / "all") == 0
-    assert {*Counter(aligned).values()} == {2}  # to know what it shows, and to be scored, however many there are
+    times = Counter(path for path in decoded if results in path.parents)
+    assert [*times.values()] == [2] * 6  # to know what it shows, and to be scored, however many there are
     rows, columns = slice(88), slice(120)
     found = scored(tmp_path / "all" / "late")["car"]
     assert found.value == pytest.approx(psnr(results / "late" / "car", gt / "car", rows, columns, first=1))
@@ -163,9 +165,7 @@ def test_scores_keep_their_hashes_where_a_later_job_loses_its_worker(
     assert score(ours, gt, "--out", out) == 0
     before = scored(out)
     lost = dist.LostJob("its worker died")
-    monkeypatch.setattr(
-        run.dist, "run_jobs", lambda _, jobs, **options: ((number, lost) for number in range(len(jobs)))
-    )
+    monkeypatch.setattr(dist, "run_jobs", lambda _, jobs, **options: ((number, lost) for number in range(len(jobs))))
     assert score(ours, gt, "--out", out, metrics="psnr@rgb,ssim@rgb") == 1
     rows, about = tables.read_rows(out / "scores.csv", Score)
     assert [row for row in rows if row.measure == "psnr@rgb"] == list(before.values())

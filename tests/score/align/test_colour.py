@@ -9,7 +9,7 @@ from oasis.score.align import colour
 
 cv2 = pytest.importorskip("cv2", exc_type=ImportError)
 
-FRAME = builtin.render_clip("coffee-turn", frames=1, height=192, width=320).hr[0]
+FRAME = builtin.render_clip("coffee-turn", frames=1, height=192, width=320, degraded=False).hr[0]
 REFERENCE = reduce(FRAME.astype(np.float64), "(v y) (u x) c -> (v u) c", "mean", y=8, x=8)
 
 

@@ -17,7 +17,7 @@ cv2 = pytest.importorskip("cv2", exc_type=ImportError)
 
 @cache
 def clip():
-    return builtin.render_clip("coffee-turn", frames=20, height=192, width=320)
+    return builtin.render_clip("coffee-turn", frames=20, height=192, width=320, degraded=False)
 
 
 def inspect(output, reference, *, degraded=False, **grid):
@@ -128,7 +128,7 @@ def test_a_wrong_range_is_refused_against_ground_truth_only():
 
 
 def test_other_content_is_unregistered():
-    other = builtin.render_clip("chelsea-zoom", frames=5, height=192, width=320).hr
+    other = builtin.render_clip("chelsea-zoom", frames=5, height=192, width=320, degraded=False).hr
     found = inspect(other, clip().hr[:5])
     assert is_advised(found, "unregistered")
     gate.check_gate(found, parse_policy("as-is"))

@@ -21,7 +21,7 @@ def sketch(frames, **grid):
 
 @cache
 def frames(name):
-    return builtin.render_clip(name, frames=32, height=96, width=160).hr
+    return builtin.render_clip(name, frames=32, height=96, width=160, degraded=False).hr
 
 
 def told(output, reference, place=HERE):

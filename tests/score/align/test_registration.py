@@ -17,7 +17,7 @@ TEXTURED = ("chelsea-zoom", "coffee-turn", "ihc-pan")
 def lumas(name, frames=3, height=240, width=400):
     return [
         cv2.cvtColor(frame, cv2.COLOR_RGB2GRAY)
-        for frame in builtin.render_clip(name, frames=frames, height=height, width=width).hr
+        for frame in builtin.render_clip(name, frames=frames, height=height, width=width, degraded=False).hr
     ]
 
 

@@ -150,7 +150,7 @@ def test_what_opencv_reads_of_coarse_chroma_is_explained(
     aligned: bool, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """Also where the output is cut, so that it must be aligned, too."""
-    truth = builtin.render_clip("chelsea-zoom", frames=4, height=144, width=192).hr
+    truth = builtin.render_clip("chelsea-zoom", frames=4, height=144, width=192, degraded=False).hr
     noisy = np.clip(truth + np.random.default_rng(0).normal(0, 9, truth.shape), 0, 255).astype(np.uint8)
     frames = {"out": noisy if aligned else noisy[:, :136, :184], "gt": truth}
     read = {}
