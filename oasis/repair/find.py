@@ -216,8 +216,7 @@ def _lost_part(frame: FrameQuality, before: FrameQuality, after: FrameQuality) -
     if usual_spread < _LEAST_COLOUR or frame.colour_spread > _COLOUR_LEFT * usual_spread:
         return ""
     light_stays = all(
-        _difference_of_levels(frame.thumbnail[..., None], other.thumbnail[..., None]) < _LIGHT_LEFT / 2
-        for other in (before, after)
+        _difference_of_levels(frame.grey_levels, other.grey_levels) < _LIGHT_LEFT / 2 for other in (before, after)
     )
     return COLOURLESS if light_stays else ""
 
@@ -290,8 +289,7 @@ def _is_in_two_tones(frame: FrameQuality, neighbours: Iterable[FrameQuality]) ->
 
 def _is_flat(frame: FrameQuality) -> bool:
     """Return whether a frame is of one colour, but for a few pixels."""
-    lowest, highest = np.percentile(frame.colours, [2, 98], axis=(0, 1))
-    return bool((highest - lowest).max() < _FLAT)
+    return frame.contrast < _FLAT
 
 
 def _is_noisy(frame: FrameQuality, before: FrameQuality, after: FrameQuality) -> bool:
@@ -345,24 +343,23 @@ def _shows_nothing(frame: FrameQuality, before: FrameQuality, after: FrameQualit
 
     Pictures are compared by how often they have each level, which motion does not change.
     """
-    if _difference_of_levels(before.colours, after.colours) > _ALIKE or _is_flat(before):
+    if _difference_of_levels(before.colour_levels, after.colour_levels) > _ALIKE or _is_flat(before):
         return False
     if _is_flat(frame):
         return frame.brightness < _LIGHT_SHARES[1] * max(before.brightness, after.brightness)  # else it is a flash
-    light_stays = _difference_of_levels(frame.thumbnail[..., None], before.thumbnail[..., None]) < _LIGHT_LEFT / 2
-    return light_stays and _difference_of_levels(frame.colours, before.colours) > _LIGHT_LEFT
+    light_stays = _difference_of_levels(frame.grey_levels, before.grey_levels) < _LIGHT_LEFT / 2
+    return light_stays and _difference_of_levels(frame.colour_levels, before.colour_levels) > _LIGHT_LEFT
 
 
-def _difference_of_levels(one: Float32[ndarray, "h w c"], other: Float32[ndarray, "h w c"]) -> float:
-    levels = (np.sort(each.reshape(-1, each.shape[-1]), axis=0) for each in (one, other))
-    return float(np.abs(np.subtract(*levels)).mean())
+def _difference_of_levels(one: Float32[ndarray, "n c"], other: Float32[ndarray, "n c"]) -> float:
+    return float(np.abs(one - other).mean())
 
 
 def _is_same_scene(before: FrameQuality, after: FrameQuality) -> bool:
     """Return whether two frames that are a few apart show the same scene."""
     return (
         float((_largest_difference(before, after) < _UNLIKE).mean()) > _SAME_SCENE
-        or _difference_of_levels(before.colours, after.colours) < _ALIKE
+        or _difference_of_levels(before.colour_levels, after.colour_levels) < _ALIKE
     )
 
 

@@ -1,6 +1,7 @@
 """What a frame shows about its quality: details, noise, and a small picture to compare with those around it."""
 
 from dataclasses import dataclass
+from functools import cached_property
 
 import numpy as np
 from jaxtyping import Float, Float32, UInt8
@@ -34,6 +35,24 @@ class FrameQuality:
     brightness: float
     colour_spread: float
     field_balance: float
+
+    # These are kept, because a frame is held against dozens of pairs of its neighbours.
+
+    @cached_property
+    def colour_levels(self) -> Float32[ndarray, "n 3"]:
+        """The levels of `colours`, each colour sorted."""
+        return np.sort(self.colours.reshape(-1, 3), axis=0)
+
+    @cached_property
+    def grey_levels(self) -> Float32[ndarray, "n 1"]:
+        """The levels of `thumbnail`, sorted."""
+        return np.sort(self.thumbnail.reshape(-1, 1), axis=0)
+
+    @cached_property
+    def contrast(self) -> float:
+        """How many levels lie between the lowest and the highest of a colour at most, a few pixels aside."""
+        lowest, highest = np.percentile(self.colours, [2, 98], axis=(0, 1))
+        return float((highest - lowest).max())
 
 
 def measure_quality(rgb: UInt8[ndarray, "h w 3"]) -> FrameQuality:
