@@ -10,13 +10,13 @@ import torch
 
 from oasis.compare.excerpt import CLIP, Excerpt
 from oasis.data import weights
-from oasis.files.tables import Score, read_rows
 from oasis.networks.base import SingleImage
 from oasis.report.board import tables
 from oasis.report.html import file_names
 from oasis.runs.timing import TOTAL, wall_clock
-from oasis.score import measures, request
-from oasis.score import run as scoring
+from oasis.score import measures
+from oasis.score.request import ScoreRequest
+from oasis.score.scoring import score_method
 from oasis.upscale.choice import REASON, RECOMMENDED
 from oasis.upscale.film import UpscaleOptions, upscale_file
 from oasis.upscale.network import LoadedNetwork, Network
@@ -112,20 +112,17 @@ def with_scores(upscaled: UpscaledExcerpt, excerpt: Excerpt) -> UpscaledExcerpt:
         if all(weights.weights_state(weight) == "here" for weight in measures.find(name).weights)
     ]
     method = upscaled.clip.parent
-    plan = request.plan(
-        request.ScoreRequest(
-            outputs=method,
-            gt=excerpt.truth and excerpt.truth.parent,
-            lq=excerpt.clip.parent,
-            metrics=" ".join((*available, FLICKER, SHIFT, DRIFT)),
-            method=method.name,
-            align="as-is",  # they were made here: nothing is shifted, and other colours are what is to be measured
-            threads=torch.get_num_threads(),
-        )
+    request = ScoreRequest(
+        outputs=method,
+        gt=excerpt.truth and excerpt.truth.parent,
+        lq=excerpt.clip.parent,
+        scale=upscaled.scale,
+        metrics=" ".join((*available, FLICKER, SHIFT, DRIFT)),
+        method=method.name,
+        align="as-is",  # they were made here: nothing is shifted, and other colours are what is to be measured
+        threads=torch.get_num_threads(),
     )
-    scores = excerpt.folder / "scores" / method.name
-    scoring.run(replace(plan, jobs=tuple(replace(job, scale=upscaled.scale) for job in plan.jobs)), scores)
-    rows = read_rows(scores / "scores.csv", Score)[0]
+    rows = score_method(request, excerpt.folder / "scores" / method.name).scores
     return replace(upscaled, values={row.measure: row.value for row in rows if row.value is not None})
 
 
