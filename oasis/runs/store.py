@@ -132,12 +132,22 @@ class Store:
     def file(self, name: str, write: Callable[[Path], object]) -> Path:
         """Return the path of a file, which is written now if there is none, or not as it was; a record has its hash."""
         path = self.folder / name
-        if not path.exists() or (self.get(name) or {}).get("sha256", sha256 := files.sha256(path)) != sha256:
+        if not self._is_intact(name):
             path.parent.mkdir(parents=True, exist_ok=True)
             with files.replacing_file(path) as temporary:
                 write(temporary)
             self.put(name, {"sha256": files.sha256(path)})
         return path
+
+    def _is_intact(self, name: str) -> bool:
+        """Return whether a file is as its record says; one without a record is, since earlier versions wrote none."""
+        path = self.folder / name
+        if not path.exists():
+            return False
+        if not (self.folder / f"{name}.json").exists():
+            return True
+        record = self.get(name)
+        return record is not None and record.get("sha256") in (None, files.sha256(path))
 
     def run_jobs(
         self,

@@ -66,6 +66,21 @@ def test_a_later_version_goes_on_with_a_run_whose_other_settings_are_the_same(tm
         store.check_settings({"seed": 1, "oasis": "0.2.0"})
 
 
+def test_a_file_is_made_again_if_it_or_its_record_is_damaged(tmp_path: Path) -> None:
+    def kept() -> str:
+        return runs.Store(tmp_path).file("a.csv", lambda path: path.write_text("whole")).read_text()
+
+    file, record = tmp_path / "a.csv", tmp_path / "a.csv.json"
+    file.write_text("of a version that wrote no record")
+    assert kept() == "of a version that wrote no record"
+    file.unlink()
+    assert kept() == "whole"
+    for damaged in ([file], [file, record]):
+        for path in damaged:
+            path.write_text("")
+        assert kept() == "whole"
+
+
 SCRIPT = """
 from pathlib import Path
 from oasis.runs import Store
