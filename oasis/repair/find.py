@@ -20,8 +20,12 @@ from oasis.video.source import Pixels, Source, describe_source, with_missing_pic
 
 LONGEST_DEFECT = 8
 """Frames, at most, that are bad one after another; longer stretches are how the film is."""
-SOFT, NOISY, RUINED, REPEATED = "details are lost", "noise", "the picture is ruined", "the frame before is shown again"
-DAMAGED, MISSING = "damaged in the file", "there is no such picture"
+SOFT = "details are lost"
+NOISY = "noise"
+RUINED = "the picture is ruined"
+REPEATED = "the frame before is shown again"
+DAMAGED = "damaged in the file"
+MISSING = "there is no such picture"
 COLOURLESS = "its colours are lost"
 SOFT_SHARE = 0.2
 """Share of the energy of details around it that a soft frame has, at most."""
