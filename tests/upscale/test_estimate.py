@@ -14,7 +14,7 @@ from oasis.upscale import memory
 from oasis.upscale.estimate import SAMPLE, estimate
 from oasis.upscale.job import Job
 from oasis.upscale.run import upscale_clip
-from oasis.video import source
+from oasis.video import decoding
 from oasis.video.source import describe_source
 from oasis.video.target import choose_target
 
@@ -77,8 +77,10 @@ def test_it_says_whether_memory_grows_with_the_clip(
 def test_a_long_film_is_not_read_to_its_end(tmp_path: Path, monkeypatch, capsys) -> None:
     video.write_clip(tmp_path / "in.mkv", moving(1, 16, 24).repeat(3 * SAMPLE, 1, 1, 1), 24)
     decoded = []
-    decode = source._decode_clip
-    monkeypatch.setattr(source, "_decode_clip", lambda *args: (decoded.append(1) or frame for frame in decode(*args)))
+    decode = decoding.decode_frames
+    monkeypatch.setattr(
+        decoding, "decode_frames", lambda *args: (decoded.append(1) or frame for frame in decode(*args))
+    )
     assert main(["estimate", str(tmp_path / "in.mkv"), "--model", "bicubic"]) == 0
     printed = capsys.readouterr().out
     assert f"{3 * SAMPLE} frames, about 1 scenes" not in printed and f"{3 * SAMPLE} frames, about" in printed

@@ -31,7 +31,7 @@ from oasis.routing.grid import Grid
 from oasis.upscale import upscale, work
 from oasis.upscale.job import FinishedSegments, Job
 from oasis.upscale.run import UpscaledClip, upscale_clip
-from oasis.upscale.work import SegmentWorker, fastest_kernels
+from oasis.upscale.work import fastest_kernels
 from oasis.video import cuts
 from oasis.video.source import describe_source
 from oasis.video.target import choose_target
@@ -151,16 +151,23 @@ def stopped(loaded: Loaded, work: Job, after: int) -> None:
         upscale_clip(loaded, work, progress=tick)
 
 
+def segments_begun(monkeypatch: pytest.MonkeyPatch) -> list[int]:
+    """Return a list that gets the number of every segment that is begun from now on."""
+    numbers: list[int] = []
+    add = FinishedSegments.add
+
+    def noting(self: FinishedSegments, number: int, *rest, **named) -> None:
+        numbers.append(number)
+        add(self, number, *rest, **named)
+
+    monkeypatch.setattr(FinishedSegments, "add", noting)
+    return numbers
+
+
 def test_a_stopped_run_goes_on_and_ends_alike(loaded: Loaded, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     source = clip(tmp_path / "in.mkv", two_scenes(13, 14))
     upscale_clip(loaded, job(source, tmp_path / "whole.mkv"))
-    made = []
-    original = SegmentWorker._make_segment
-    monkeypatch.setattr(
-        SegmentWorker,
-        "_make_segment",
-        lambda self, number, segment: (made.append(number), original(self, number, segment)),
-    )
+    made = segments_begun(monkeypatch)
     for after in (1, 9, 17, 26):
         stopped(loaded, job(source, tmp_path / "out.mkv"), after)
         assert not (tmp_path / "out.mkv").exists()
@@ -175,19 +182,14 @@ def test_segments_of_a_version_that_cut_the_clip_otherwise_are_made_again(
     source, out = clip(tmp_path / "in.mkv", two_scenes(13, 8)), tmp_path / "out.mkv"
     upscale_clip(loaded, job(source, tmp_path / "whole.mkv"))
     with monkeypatch.context() as earlier:
-        earlier.setattr(cuts, "_is_scene_cut", lambda before, after: False)
+        earlier.setattr(cuts, "mark_scene_cuts", lambda frames, _, mark=cuts.mark_scene_cuts: mark(frames, None))
         stopped(loaded, job(source, out), after=14)
     parts = FinishedSegments.beside(out)
     for number, note in parts.notes().items():  # of 6 frames each; today the second has 7
         parts.path(number).with_suffix(".json").write_text(
             json.dumps({name: note[name] for name in ("tile", "sha256")})
         )
-    original, made = SegmentWorker._make_segment, []
-    monkeypatch.setattr(
-        SegmentWorker,
-        "_make_segment",
-        lambda self, number, segment: (made.append(number), original(self, number, segment)),
-    )
+    made = segments_begun(monkeypatch)
     upscale_clip(loaded, job(source, out))
     assert out.read_bytes() == (tmp_path / "whole.mkv").read_bytes() and made == [1, 2]
 
@@ -217,12 +219,7 @@ def test_what_an_earlier_version_left_without_loss_is_not_made_again(
         frames = video.count_frames(FinishedSegments(folder).path(number))
         FinishedSegments(folder).path(number).rename(folder / f"segment-{number:06d}{suffix}")
         (folder / f"segment-{number:06d}.json").write_text(json.dumps({"frames": frames, "tile": "5x12x16"}))
-    original, made = SegmentWorker._make_segment, []
-    monkeypatch.setattr(
-        SegmentWorker,
-        "_make_segment",
-        lambda self, number, segment: (made.append(number), original(self, number, segment)),
-    )
+    made = segments_begun(monkeypatch)
     with pytest.raises(ValueError, match=r"a run with .*left this"):  # and no warning before
         upscale_clip(loaded, job(source, out, scale=2))
     with nullcontext() if suffix == ".mkv" else pytest.warns(match="encoded with loss are made again"):

@@ -16,8 +16,8 @@ from imageio_ffmpeg import get_ffmpeg_exe
 from made import beside, filmed, packets, seconds, upscaled
 
 from oasis.cli import main
-from oasis.upscale.work import SegmentWorker
-from oasis.video import ffmpeg, joining
+from oasis.upscale.job import FinishedSegments
+from oasis.video import ffmpeg
 
 SUFFIXES = (".mp4", ".mkv", ".mov")
 CHANNELS = {
@@ -202,16 +202,26 @@ def test_lines_that_hide_each_other_are_named(tmp_path: Path, capsys) -> None:
     assert "its lines are shown for 0.8 s, not 2.4 s" in capsys.readouterr().err
 
 
+def join_with(monkeypatch: pytest.MonkeyPatch, *options: str) -> None:
+    """Give ffmpeg further options for its output where it joins segments, for which alone it gets a folder."""
+    run = ffmpeg.ffmpeg_with_pipe
+
+    def with_options(path: Path, arguments: list[str], folder: Path | None = None):
+        return run(path, [*arguments[:-1], *options, arguments[-1]] if folder else arguments, folder)
+
+    monkeypatch.setattr(ffmpeg, "ffmpeg_with_pipe", with_options)
+
+
 @pytest.mark.parametrize("name", ["o.mkv", "o.mp4"])
 def test_another_choice_of_streams_uses_all_finished_frames(tmp_path: Path, name: str, monkeypatch, capsys) -> None:
     film = filmed(tmp_path / "a.mp4", *picture(1), *tones("stereo", 1))
     out = tmp_path / name
     with monkeypatch.context() as failing:
-        failing.setattr(joining._Joining, "_container_options", lambda self: ["-f", "no such muxer"])
+        join_with(failing, "-f", "no such muxer")
         assert main(["upscale", str(film), str(out), "--model", "bicubic"]) == 2
     said = capsys.readouterr().err
     assert "ffmpeg failed" in said and "--streams` chooses fewer" in said and "are kept in" in said
-    monkeypatch.setattr(SegmentWorker, "_make_segment", None)
+    monkeypatch.setattr(FinishedSegments, "add", None)
     frames = played(upscaled(film, out, "--no-streams"), "-f", "rawvideo")
     assert beside(out) == [] and len(seconds(out)) == 5
     assert played(upscaled(film, out), "-f", "rawvideo") == frames
@@ -221,11 +231,6 @@ def test_another_choice_of_streams_uses_all_finished_frames(tmp_path: Path, name
 
 def test_a_film_that_ffmpeg_ends_early_is_no_output(tmp_path: Path, monkeypatch, capsys) -> None:
     film = filmed(tmp_path / "a.mp4", *picture(1))
-    run = ffmpeg.ffmpeg_with_pipe
-
-    def ending_early(path: Path, arguments: list[str], folder: Path | None = None):
-        return run(path, [*arguments[:-1], "-frames:v", "2", arguments[-1]] if folder else arguments, folder)
-
-    monkeypatch.setattr(ffmpeg, "ffmpeg_with_pipe", ending_early)
+    join_with(monkeypatch, "-frames:v", "2")
     assert main(["upscale", str(film), str(tmp_path / "o.mkv"), "--model", "bicubic"]) == 2
     assert "ffmpeg wrote 2 of 5 frames" in capsys.readouterr().err and not (tmp_path / "o.mkv").exists()
