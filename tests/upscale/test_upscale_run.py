@@ -1,16 +1,22 @@
 """A file becomes a larger file: the frames of the library, whole or absent, and the same after any stop."""
 
+import io
 import json
 import multiprocessing
+import os
 import random
 import resource
 import signal
+import socket
 import subprocess
 import sys
 import time
-from contextlib import nullcontext
+from collections.abc import Callable
+from concurrent.futures import ProcessPoolExecutor
+from contextlib import nullcontext, redirect_stderr, redirect_stdout
 from fractions import Fraction
 from pathlib import Path
+from typing import Any
 
 import av
 import numpy as np
@@ -470,25 +476,51 @@ def test_killed_at_random_points_it_ends_where_an_uninterrupted_run_does(tmp_pat
     ]
 
 
+def under_torchrun(*command: str) -> tuple[int, str, str]:
+    """Return status, output and errors of a command that `torchrun` starts twice."""
+    launch = [sys.executable, "-m", "torch.distributed.run", "--standalone", "--nproc-per-node", "2", "-m", "oasis"]
+    done = subprocess.run([*launch, *command], capture_output=True, text=True, check=False)
+    return done.returncode, done.stdout, done.stderr
+
+
+def in_two_forks(*command: str) -> tuple[int, str, str]:
+    """Return the same as `under_torchrun`, without importing torch three times."""
+    statuses, outputs, errors = zip(*in_two_processes(run_command, *command), strict=True)
+    return max(statuses), "".join(outputs), "".join(errors)
+
+
+def run_command(*command: str) -> tuple[int, str, str]:
+    with redirect_stdout(io.StringIO()) as output, redirect_stderr(io.StringIO()) as errors:
+        return main(list(command)), output.getvalue(), errors.getvalue()
+
+
+def in_two_processes(function: Callable[..., Any], *arguments: str) -> list[Any]:
+    """Return what a function returns in two processes, which find each other as those of `torchrun` do."""
+    with socket.create_server(("127.0.0.1", 0)) as probe:
+        free_port = probe.getsockname()[1]
+    with ProcessPoolExecutor(2, mp_context=CLEAN) as pool:  # one call in each, because they wait for one another
+        calls = [pool.submit(as_rank, rank, free_port, function, *arguments) for rank in range(2)]
+        return [call.result() for call in calls]
+
+
+def as_rank(rank: int, port: int, function: Callable[..., Any], *arguments: str) -> Any:
+    os.environ.update(WORLD_SIZE="2", RANK=str(rank), MASTER_ADDR="127.0.0.1", MASTER_PORT=str(port))
+    torch.set_num_threads(1)
+    return function(*arguments)
+
+
 @pytest.mark.slow
-@pytest.mark.parametrize("shared", ["segments", "context"])
-def test_two_processes_make_what_one_makes(tmp_path: Path, shared: str) -> None:
+@pytest.mark.parametrize(("shared", "start"), [("segments", under_torchrun), ("context", in_two_forks)])
+def test_two_processes_make_what_one_makes(tmp_path: Path, shared: str, start: Callable[..., Any]) -> None:
     model, source = checkpoint(tmp_path / "little"), clip(tmp_path / "in.mkv", two_scenes(15, 14))
     alone(model, source, tmp_path / "one.mkv")
     options = ["upscale", str(source), str(tmp_path / "two.mkv"), "--model", str(model), "--tile", "5x12x16"]
-    done = launched("-m", "oasis", *options, "--parallel", shared)
-    assert done.returncode == 0, done.stderr
-    assert done.stdout.count("29 frames of 80x56") == 1
+    status, output, errors = start(*options, "--parallel", shared)
+    assert status == 0, errors
+    assert output.count("29 frames of 80x56") == 1
     one, two = (pixels(tmp_path / f"{name}.mkv").int() for name in ("one", "two"))
-    assert (one - two).abs().max() <= (
-        1 if shared == "context" else 0
-    )  # other sums, so a level may round the other way
-
-
-def launched(*command: str) -> subprocess.CompletedProcess[str]:
-    """Run Python in two processes that know of each other."""
-    launch = [sys.executable, "-m", "torch.distributed.run", "--standalone", "--nproc-per-node", "2"]
-    return subprocess.run([*launch, *command], capture_output=True, text=True, check=False)
+    levels = 1 if shared == "context" else 0  # other sums, so a level may round the other way
+    assert (one - two).abs().max() <= levels
 
 
 @pytest.mark.slow
@@ -504,35 +536,31 @@ def test_two_processes_go_on_after_a_clip_that_fails_in_its_middle(tmp_path: Pat
         for frame in frames:
             container.mux(stream.encode(av.VideoFrame.from_ndarray(frame, format="rgba").reformat(format="bgra")))
         container.mux(stream.encode(None))
-    done = launched("-m", "oasis", "upscale", str(tmp_path / "in"), str(tmp_path / "out"), "--model", "bicubic")
-    assert done.returncode
-    assert f"error: {tmp_path}/in/b.mkv: frame 25: it has transparent pixels" in done.stderr
-    assert "error: 1 of 3 clips failed" in done.stderr
+    status, _, errors = in_two_forks("upscale", str(tmp_path / "in"), str(tmp_path / "out"), "--model", "bicubic")
+    assert status
+    assert f"error: {tmp_path}/in/b.mkv: frame 25: it has transparent pixels" in errors
+    assert "error: 1 of 3 clips failed" in errors
     assert [path.name for path in sorted((tmp_path / "out").glob("*.mkv"))] == ["a.mkv", "c.mkv"]
 
 
+def three_turns_of_which_one_fails_in_the_second_process() -> list[str]:
+    said = []
+    with work.join_processes("cpu") as here:
+        for turn in range(3):
+            try:
+                with here.wait_for_all():
+                    if turn == 1 and not here.is_first:
+                        raise OSError("the disk of one is full")
+                said.append("done")
+            except (OSError, ValueError) as error:
+                said.append(str(error))
+    return said
+
+
 @pytest.mark.slow
-def test_what_fails_in_one_process_fails_in_all_with_the_same_words(tmp_path: Path) -> None:
-    (tmp_path / "program.py").write_text(
-        "import os, pathlib\n"
-        "from oasis.upscale.work import join_processes\n"
-        "said = []\n"
-        "with join_processes('cpu') as here:\n"
-        "    for turn in range(3):\n"
-        "        try:\n"
-        "            with here.wait_for_all():\n"
-        "                if turn == 1 and not here.is_first:\n"
-        "                    raise OSError('the disk of one is full')\n"
-        "            said.append(f'{turn}: done')\n"
-        "        except (OSError, ValueError) as error:\n"
-        "            said.append(f'{turn}: {error}')\n"
-        "pathlib.Path(__file__).with_name('said' + os.environ['RANK']).write_text(', '.join(said))\n",
-        encoding="utf-8",
-    )
-    done = launched(str(tmp_path / "program.py"))
-    assert done.returncode == 0, done.stderr
-    for rank in range(2):
-        assert (tmp_path / f"said{rank}").read_text() == "0: done, 1: the disk of one is full, 2: done"
+def test_what_fails_in_one_process_fails_in_all_with_the_same_words() -> None:
+    first, second = in_two_processes(three_turns_of_which_one_fails_in_the_second_process)
+    assert first == second == ["done", "the disk of one is full", "done"]
 
 
 def test_only_exchanged_tensors_need_nccl(monkeypatch: pytest.MonkeyPatch) -> None:
