@@ -43,7 +43,9 @@ def test_motion_and_detail_tell_and_a_cut_does_not() -> None:
     assert excerpt.busiest_region(list(flat), 10, 20) == (slice(10, 20), slice(30, 50))
 
 
-def test_a_page_shows_the_film_and_is_made_once(film: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_page_shows_the_film_and_is_made_once(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    film = tmp_path / "a <b>film.mp4"
+    video.write_clip(film, moving(FRAMES + 1, 32, 48), 1)  # so short that one moment of it is looked at, not twelve
     arguments = ["compare", str(film), "--models", "bicubic", "--at", "0:01", "--out", str(tmp_path / "out")]
     assert cli.main(arguments) == 0
     page = (tmp_path / "out" / "index.html").read_text(encoding="utf-8")

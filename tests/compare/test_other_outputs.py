@@ -61,9 +61,11 @@ def test_an_output_is_cut_to_the_pixels_of_the_truth(film: Path, truth: np.ndarr
     assert said in made.origin and made.seconds is None
 
 
-def test_the_page_scores_it_and_says_what_it_cost(film: Path, truth: np.ndarray, tmp_path: Path, capsys) -> None:
+def test_the_page_scores_it_and_says_what_it_cost(truth: np.ndarray, tmp_path: Path, capsys) -> None:
+    truth = truth[:17]  # so short that one moment of it is looked at
+    film = write(tmp_path / "film.mkv", resized(truth, 52, 40))
     theirs, gt = write(tmp_path / "theirs.mp4", truth[:, 16:-16]), write(tmp_path / "gt.mkv", truth)
-    Path(f"{theirs}.json").write_text(json.dumps({"seconds": 44}), encoding="utf-8")
+    Path(f"{theirs}.json").write_text(json.dumps({"seconds": 34}), encoding="utf-8")
     options = ["--models", "bicubic", "--gt", str(gt), "--out", str(tmp_path / "out")]
     assert cli.main(["compare", str(film), "--with", f"<b>big={theirs}", *options]) == 0
     said, page = capsys.readouterr().out, (tmp_path / "out/index.html").read_text(encoding="utf-8")

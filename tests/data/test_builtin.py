@@ -4,6 +4,7 @@ import sys
 
 import numpy as np
 import pytest
+import torch
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -105,19 +106,11 @@ for name in ("motorcycle-parallax", "chelsea-over-flower"):
     clip = builtin.render_clip(name, frames=2)
     print(hashlib.sha256(b"".join(part.tobytes() for part in clip[1:5])).hexdigest())
 """
-    outputs = [
-        subprocess.run(
-            [sys.executable, "-c", script],
-            env={"OMP_NUM_THREADS": threads, "PYTHONPATH": ":".join(sys.path)},
-            capture_output=True,
-            text=True,
-            check=True,
-        ).stdout
-        for threads in ("1", "3")
-    ]
+    environment = {"OMP_NUM_THREADS": str(torch.get_num_threads() + 2), "PYTHONPATH": ":".join(sys.path)}
+    other = subprocess.run([sys.executable, "-c", script], env=environment, capture_output=True, text=True, check=True)
     here = [builtin.render_clip(name, frames=2) for name in ("motorcycle-parallax", "chelsea-over-flower")]
     digests = [hashlib.sha256(b"".join(part.tobytes() for part in clip[1:5])).hexdigest() for clip in here]
-    assert outputs[0].split() == outputs[1].split() == digests
+    assert other.stdout.split() == digests
 
 
 def test_another_seed_moves_the_same_photograph_differently():

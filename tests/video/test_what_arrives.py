@@ -3,10 +3,12 @@
 Every channel of the sound holds a tone of its own, so that mixing shows.
 """
 
+import functools
 import itertools
 import json
 import random
 import subprocess
+from collections.abc import Callable
 from pathlib import Path
 
 import av
@@ -83,13 +85,25 @@ def marked_slow(cases: list[tuple], quick: list[tuple]) -> list:
     return [case if case in quick else pytest.param(*case, marks=pytest.mark.slow) for case in cases]
 
 
+@pytest.fixture(scope="module")
+def film_with_tones(tmp_path_factory: pytest.TempPathFactory) -> Callable[[str, str, str], tuple[Path, np.ndarray]]:
+    """Return a function that gives a film and its sound, made once for all outputs."""
+
+    @functools.cache
+    def make(container: str, codec: str, layout: str) -> tuple[Path, np.ndarray]:
+        encoders = ["-c:v", "mpeg4" if container in (".avi", ".wmv") else "libx264", "-c:a", codec, "-strict", "-2"]
+        if codec == "pcm_bluray":  # ffmpeg writes noise for 24 bits
+            encoders += ["-sample_fmt", "s16"]
+        film = filmed(tmp_path_factory.mktemp("tones") / f"a{container}", *picture(0.8), *tones(layout, 0.8), *encoders)
+        return film, sound(film, CHANNELS[layout])
+
+    return make
+
+
 @pytest.mark.parametrize(("container", "codec", "layout", "suffix"), marked_slow(COMBINATIONS, SAMPLE))
-def test_every_channel_arrives_in_its_place(tmp_path: Path, container: str, codec: str, layout: str, suffix: str):
-    encoders = ["-c:v", "mpeg4" if container in (".avi", ".wmv") else "libx264", "-c:a", codec, "-strict", "-2"]
-    if codec == "pcm_bluray":  # ffmpeg writes noise for 24 bits
-        encoders += ["-sample_fmt", "s16"]
-    film = filmed(tmp_path / f"a{container}", *picture(0.8), *tones(layout, 0.8), *encoders)
-    before, after = (sound(path, CHANNELS[layout]) for path in (film, upscaled(film, tmp_path / f"o{suffix}")))
+def test_every_channel_arrives_in_its_place(tmp_path: Path, film_with_tones, container, codec, layout, suffix) -> None:
+    film, before = film_with_tones(container, codec, layout)
+    after = sound(upscaled(film, tmp_path / f"o{suffix}"), CHANNELS[layout])
     assert all(len(each) == 1 for each in pitches(before))
     order = sorted if layout == "6.1" else list  # ALAC has the same channels, the one behind last
     assert order(pitches(after)) == order(pitches(before))
