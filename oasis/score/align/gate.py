@@ -114,12 +114,8 @@ def suggest_policy(inspection: Inspection, assumed: Matrix = UNSTATED, stated: M
     """
     if inspection.place and not inspection.registered:
         return Policy(unregistered=True, matrix=stated)
-    policy = Policy(matrix=stated, resize=Resize() if inspection.resized else None)
-    mixed = inspection.colour and _MATRICES_OF_MISTAKE.get(inspection.colour.mistake or "")
-    if mixed and assumed.output == mixed[1]:
-        policy = replace(policy, matrix=replace(stated, output=mixed[0]))
-    elif mixed and assumed.reference == mixed[0]:
-        policy = replace(policy, matrix=replace(stated, reference=mixed[1]))
+    matrix = _matrix_for_colours(inspection.colour, assumed, stated)
+    policy = Policy(matrix=matrix, resize=Resize() if inspection.resized else None)
     if policy.matrix != stated:
         inspection = replace(inspection, colour=None)
     if _resolve_common(common := replace(policy, common=True), inspection) != policy:
@@ -131,6 +127,18 @@ def suggest_policy(inspection: Inspection, assumed: Matrix = UNSTATED, stated: M
     if mismatches(inspection, _resolve_common(policy, inspection)):
         policy = replace(policy, as_is=True)
     return None if mismatches(inspection, _resolve_common(policy, inspection)) else policy
+
+
+def _matrix_for_colours(colour: ColourFit | None, assumed: Matrix, stated: Matrix) -> Matrix:
+    """Return the `stated` matrices, with the right one for a clip without a tag whose colours show a wrong one."""
+    if colour is None or colour.mistake not in _MATRICES_OF_MISTAKE:
+        return stated
+    encoded, decoded = _MATRICES_OF_MISTAKE[colour.mistake]
+    if assumed.output == decoded:
+        return replace(stated, output=encoded)
+    if assumed.reference == encoded:
+        return replace(stated, reference=decoded)
+    return stated
 
 
 def _resolve_common(policy: Policy, inspection: Inspection) -> Policy:

@@ -194,7 +194,12 @@ def find_runs(output: Sketch, reference: Sketch, place: Place, *, degraded: bool
     if not np.isfinite(least).all():
         return Runs([], np.inf)
     path = _cheapest_path(errors / np.maximum(least, np.median(least))[:, None], _JUMP_COST[degraded])
-    ends = [*(np.flatnonzero(np.diff(path)) + 1).tolist(), first]
+    return Runs(_runs_along(path, lags, errors), float(errors[np.arange(first), path].mean()))
+
+
+def _runs_along(path: Int[ndarray, "t"], lags: Int[ndarray, "lags"], errors: Float[ndarray, "t lags"]) -> list[Run]:
+    """Return the stretches of a path through `errors`, without single frames and changes of lag that are not clear."""
+    ends = [*(np.flatnonzero(np.diff(path)) + 1).tolist(), len(path)]
     runs = list[Run]()
     for start, stop in itertools.pairwise([0, *ends]):
         column = int(path[start])
@@ -202,12 +207,16 @@ def find_runs(output: Sketch, reference: Sketch, place: Place, *, degraded: bool
         if runs and lag == runs[-1].lag:
             runs[-1] = runs[-1]._replace(last=stop - 1)
         elif stop - start > 1:
-            known = errors[start:stop, lags == (runs[-1].lag if runs else lag)][:, 0]
-            both = np.isfinite(known)  # a frame behind the reference's end shows something else, and is no jump
-            clear = both.sum() > 1 and known[both].mean() >= _JUMP_RATIO * errors[start:stop, column][both].mean()
-            if clear or not runs:
+            stretch = errors[start:stop]
+            if not runs or _is_clear_jump(stretch[:, lags == runs[-1].lag][:, 0], stretch[:, column]):
                 runs.append(Run(start, stop - 1, lag))
-    return Runs(runs, float(errors[np.arange(first), path].mean()))
+    return runs
+
+
+def _is_clear_jump(before: Float[ndarray, "t"], after: Float[ndarray, "t"]) -> bool:
+    """Return whether frames have clearly smaller errors at a new lag than at the one `before`."""
+    both = np.isfinite(before)  # a frame behind the reference's end shows something else, and is no jump
+    return bool(both.sum() > 1 and before[both].mean() >= _JUMP_RATIO * after[both].mean())
 
 
 _JUMP_COST = {False: 3.0, True: 8.0}
