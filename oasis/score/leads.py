@@ -17,7 +17,8 @@ from scipy import stats
 from oasis.files import records
 from oasis.score import comparability, measures
 from oasis.score.intervals import LEAST_CLIPS
-from oasis.score.verdict import ALPHA, MOST_CLIPS, POWER, Comparison, with_unit
+from oasis.score.judging import ALPHA, MOST_CLIPS, POWER, with_unit
+from oasis.score.verdict import Comparison
 
 ValuesByMethod = Mapping[str, Sequence[float] | NDArray[np.float64]]
 SPREADS_FILE = Path(__file__).with_name("spreads.yaml")

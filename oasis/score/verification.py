@@ -176,7 +176,7 @@ def verify(
         return _hold_against_references(base, references)
     if fast is None:
         raise ValueError("nothing to compare is given: verify(BASE, FAST), or verify(NEW, references=FOLDER)")
-    from oasis.score.verdict import parse_margins
+    from oasis.score.judging import parse_margins
 
     text, functions = parse_metrics(metrics, workers)
     stated = margin if isinstance(margin, str) else ",".join(f"{name}={size}" for name, size in margin.items())
