@@ -16,8 +16,6 @@ from pathlib import Path
 from typing import Any
 
 import torch
-from jaxtyping import UInt8
-from numpy import ndarray
 from tqdm import tqdm
 
 from oasis import video
@@ -28,16 +26,14 @@ from oasis.score.align import gate, policy
 from oasis.score.align.inspection import FrameReader, Inspection, measure_alignment
 from oasis.score.align.lag import SketchingFrames
 from oasis.score.align.policy import MATRICES, Matrix, Policy
+from oasis.score.decoded import CACHED_BYTES as CACHED_BYTES
+from oasis.score.decoded import DecodedClip, Rgb
 from oasis.score.measures import Measure
 from oasis.score.metrics.groups import MeterGroup, make_meters
 from oasis.score.metrics.meter import Frame, NoScore, Result, Setting, Unavailable
 from oasis.score.pairing import PairedFrames
 from oasis.score.request import ClipJob, Region
 from oasis.video import cuts, pixels
-
-Rgb = UInt8[ndarray, "h w 3"]
-CACHED_BYTES = 300_000_000
-"""As much of a clip stays in memory: 100 frames of 1280x720, as REDS4 has them."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -127,50 +123,14 @@ def _find_region(job: ClipJob) -> Region | None:
     return Region(aligned.kept, aligned.fit)
 
 
-class _DecodedClip:
-    """The frames of a clip, as often as they are asked for, in bounded memory.
-
-    The `beginning` stays in memory: the `whole` clip, if it is not larger than `CACHED_BYTES`. The first pass goes on
-    with the decoder that read the beginning, so that a look at the beginning takes no further decoding.
-    """
-
-    def __init__(self, read: FrameReader, path: Path | None = None) -> None:
-        self._read, self._path = read, path
-        self._rest: Iterator[Rgb] | None = read()
-        self.beginning: list[Rgb] = []
-        size = 0
-        for frame in self._rest:
-            self.beginning.append(frame)
-            size += frame.nbytes
-            if size > CACHED_BYTES:
-                break
-        self.whole = size <= CACHED_BYTES
-
-    def __call__(self) -> Iterator[Rgb]:
-        if self.whole:
-            return iter(self.beginning)
-        rest, self._rest = self._rest, None
-        return itertools.chain(self.beginning, rest) if rest else self._read()
-
-    @functools.cached_property
-    def about(self) -> video.Info | None:
-        """The properties of the file; None for a clip that was made in memory."""
-        return video.clip_info(self._path) if self._path else None
-
-    @property
-    def frames(self) -> int:
-        """The number of frames, as the file states it if the clip is larger than `CACHED_BYTES`."""
-        return len(self.beginning) if self.whole or self.about is None else self.about.frames
-
-
 @functools.lru_cache(maxsize=3)  # output, ground truth and input
-def _decoded_clip(path: Path, matrix: int | None, kept: tuple[bool, ...] | None, by_opencv: bool) -> _DecodedClip:
+def _decoded_clip(path: Path, matrix: int | None, kept: tuple[bool, ...] | None, by_opencv: bool) -> DecodedClip:
     """Return the frames of a file that are `kept`, None for all."""
     untagged = None if matrix is None else MATRICES[matrix]
     every = functools.partial(video.frame_arrays, path, untagged=untagged)
     if by_opencv:
         every = functools.partial(opencv.read_frames, path)
-    return _DecodedClip(every if kept is None else lambda: itertools.compress(every(), kept), path)
+    return DecodedClip(every if kept is None else lambda: itertools.compress(every(), kept), path)
 
 
 def _align_output(job: ClipJob, output: Path) -> "_AlignedClips":
@@ -214,13 +174,13 @@ class _AlignedClips:
                 raise
             self.settle_by_all_frames()
 
-    def _open_clips(self, output: Path) -> dict[str, _DecodedClip]:
+    def _open_clips(self, output: Path) -> dict[str, DecodedClip]:
         """Return the clips "output", "reference" and "lq", as far as the job has them."""
         job, matrices, rendered = self.job, self.stated.matrix, self.rendered
         kept_of_output, kept_of_other = self.kept or (None, None)
         clips = {"output": _decoded_clip(output, matrices.output, kept_of_output, job.opencv)}
         if rendered is not None:
-            clips["reference"] = _DecodedClip(lambda: iter(rendered.hr))
+            clips["reference"] = DecodedClip(lambda: iter(rendered.hr))
         elif job.has_reference:
             if job.reference is None:
                 raise ValueError("there is no ground truth for this clip")

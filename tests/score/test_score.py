@@ -16,7 +16,7 @@ from oasis.data import builtin, cards
 from oasis.data.degrade.named import FIXED
 from oasis.files import tables
 from oasis.files.tables import Score
-from oasis.score import clip, measures, provenance
+from oasis.score import measures, provenance
 from oasis.score.clip import ClipScores
 from oasis.score.request import ScoreRequest, plan
 from oasis.score.run import ScoreOutcome, preview, run
@@ -406,7 +406,7 @@ def test_clips_larger_than_memory_are_decoded_once(
         frames = list(video.frame_tensors(root / "gt" / "000.mkv"))
         video.write_clip(root / "outputs" / "000.mkv", [*frames[:2], *(frame.flip(1) for frame in frames[2:])], 25)
     monkeypatch.setattr(video, "frame_arrays", frame_arrays)
-    monkeypatch.setattr(clip, "CACHED_BYTES", 96 * 128 * 3)
+    monkeypatch.setattr("oasis.score.decoded.CACHED_BYTES", 96 * 128 * 3)
     _, rows = scored(root, tmp_path / "out", lq=root / "lq")
     same = [row for row in rows if row.clip != "000" or not late]
     before = {(row.clip, row.measure): row for row in tables.read_rows(whole / "scores.csv", Score)[0]}

@@ -1,0 +1,53 @@
+"""A clip that is read several times, and decoded once if it fits into memory."""
+
+import functools
+import itertools
+from collections.abc import Iterator
+from pathlib import Path
+
+from jaxtyping import UInt8
+from numpy import ndarray
+
+from oasis import video
+from oasis.score.align.inspection import FrameReader
+
+Rgb = UInt8[ndarray, "h w 3"]
+CACHED_BYTES = 300_000_000
+"""As much of a clip stays in memory: 100 frames of 1280x720, as REDS4 has them."""
+
+
+class DecodedClip:
+    """The frames of a clip, as often as they are asked for, in bounded memory.
+
+    The `beginning` stays in memory: the `whole` clip, if it is not larger than `CACHED_BYTES`. The first pass goes on
+    with the decoder that read the beginning, so that a look at the beginning takes no further decoding.
+    """
+
+    def __init__(self, read: FrameReader, path: Path | None = None) -> None:
+        self._read, self._path = read, path
+        self._rest: Iterator[Rgb] | None = read()
+        self.beginning: list[Rgb] = []
+        size = 0
+        for frame in self._rest:
+            self.beginning.append(frame)
+            size += frame.nbytes
+            if size > CACHED_BYTES:
+                break
+        self.whole = size <= CACHED_BYTES
+
+    def __call__(self) -> Iterator[Rgb]:
+        """Return the frames from the first on."""
+        if self.whole:
+            return iter(self.beginning)
+        rest, self._rest = self._rest, None
+        return itertools.chain(self.beginning, rest) if rest else self._read()
+
+    @functools.cached_property
+    def about(self) -> video.Info | None:
+        """The properties of the file; None for a clip that was made in memory."""
+        return video.clip_info(self._path) if self._path else None
+
+    @property
+    def frames(self) -> int:
+        """The number of frames, as the file states it if the clip is larger than `CACHED_BYTES`."""
+        return len(self.beginning) if self.whole or self.about is None else self.about.frames
