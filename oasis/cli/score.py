@@ -1,39 +1,22 @@
-"""The commands score, verify, metrics and report."""
+"""The commands score and metrics, with which verify and report are listed."""
 
 import argparse
-import filecmp
-import json
-import re
 import sys
-import tempfile
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from oasis import files
-from oasis.cli import references
+from oasis.cli import report, verify
 from oasis.cli.options import DEVICE_OPTION, Commands, add_command, dataclass_from_arguments
+from oasis.cli.verify import DEFAULT_MARGINS as DEFAULT_MARGINS
 from oasis.data import cards
-from oasis.files import existing_path, records
+from oasis.files import existing_path
 from oasis.runs.limits import available_cpus
 
 if TYPE_CHECKING:
-    from oasis.report.board.rows import Rows
     from oasis.score.request import Plan, ScoreRequest
     from oasis.score.scoring import ScoredMethod
-    from oasis.score.verdict import Comparison
-
-COMPARABLE = {
-    "comparable": "comparable: same data, same protocol",
-    "unknown": "comparable as far as is known: nothing differs, but not everything was recorded",
-    "different": "not comparable",
-}
-"""First line that `oasis verify` prints about two score files."""
-
-
-DEFAULT_MARGINS = "psnr=0.1,ssim=0.002,lpips=0.005,dists=0.005"
-"""Of the usual measures, copied from `oasis.score.measures` for the help; a test compares them."""
 
 
 def add(commands: Commands) -> None:
@@ -82,53 +65,11 @@ def add(commands: Commands) -> None:
         --engine local|ray=local  run on this machine or on a Ray cluster
         {DEVICE_OPTION}
     """)
-    add_command(commands, _verify).add_usage(f"""
-        first [BASE]        what the base made: a video, a folder of videos, or the scores.csv of `oasis score`
-        second [FAST]       what the variant made, of the same kind
-        --gt PATH           ground truth of the videos (default: none, FAST is compared with BASE)
-        --again BASE        what a second run of the base made, by another dense kernel or seed: how far both runs lie
-                            apart counts as chance
-        --margin MARGINS    how far means may lie apart and still be the same (default: {DEFAULT_MARGINS})
-        --arm ARM...        NAME=PATH, what a further variant made; repeatable, and corrected for their number
-        --references PATH   good runs of generated videos, a folder for each prompt; BASE is a folder with one new
-                            video for each. Says noise, changed, or how many more runs it takes
-        --faults            with --references: put graded faults into good videos, those of BASE or else one reference
-                            of each prompt, and say which of them are caught
-        --plan              say how many clips it takes to tell, by how much BASE and FAST vary between clips, or
-                            without them published comparisons
-        --lead LEADS        plan for a claimed lead of one method over another, as psnr=0.3,lpips=0.01, and not for "the
-                            same"; without BASE and FAST by how much published upscalers vary
-        [either]
-        --json              print one JSON object instead of sentences
-        --markdown          print a table for a pull request instead of sentences
-        [for videos]
-        --metrics NAMES     measures to compare by (default: PSNR and SSIM, and LPIPS and DISTS if their weights are
-                            here; without --gt LPIPS, DISTS, colours and flicker)
-        --align POLICY      common compares the part of each clip that all outputs show; others as for `oasis score`
-        --names PAIR...     VIDEO=CLIP for a video that is not named like that of BASE (or PATH), or '{{clip}}_x4' for
-                            all; repeatable (default: by what names share but for times, numbers and ids)
-        --out OUT           folder for the scores (default: runs/verify-FAST)
-        --workers N={available_cpus()}       clips at a time
-        {DEVICE_OPTION}
-    """)
+    verify.add(commands)
     add_command(commands, _metrics).add_usage("""
         names [NAME...]     measures or profiles to explain (default: list them all)
     """)
-    add_command(commands, _report).add_usage("""
-        --folder FOLDER     folder with rows in results/, cards in methods/ and pictures in
-                            frames/DATASET/CLIP/METHOD.png (default: reports)
-        --out OUT           folder to write into (default: that of --folder)
-        [either]
-        --check [PLACE...]  write nothing; say what is wrong with a new CARD.yaml and its SCORES.csv, or without a path
-                            with all that is there
-        --compare A B       write nothing; compare two methods clip by clip
-        --stale             write nothing; list files in --out that differ from what the rows give, with exit status 1
-                            if there are any
-        [for parts in other places]
-        --results PLACE     in place of results/
-        --methods PLACE     in place of methods/
-        --frames PLACE      in place of frames/
-    """)
+    report.add(commands)
 
 
 def _score(args: argparse.Namespace) -> int:
@@ -305,108 +246,6 @@ def _two_numbers(option: str, text: str, separator: str) -> tuple[int, int]:
         raise ValueError(f"{option} is {text!r}; allowed: two whole numbers with {separator!r} between them") from error
 
 
-def _verify(args: argparse.Namespace) -> int:
-    """Say whether a variant is as good as its base: same, worse, better or cannot tell.
-
-    Both are videos, folders of videos, or score files of `oasis score`. Exit status: 0 same or better, 1 worse, 2
-    cannot tell, 3 not comparable; for two score files without --margin or --again 0 comparable, 3 not. With
-    --references: 0 noise, 1 changed, 2 too few references.
-    """
-    _refuse_mixed_questions(args)
-    if args.references:
-        return references.verify_references(args)
-    from oasis.score import verdict, verification
-
-    margin_option = "--lead" if args.lead else "--margin"
-    margins = verdict.parse_margins(args.lead or args.margin, margin_option)
-    planning = args.plan or bool(args.lead)
-    variants = _variants(args)
-    if not variants and planning:
-        return _print_plans(margins, (), args)
-    if args.first is None or not variants:
-        raise ValueError("nothing to compare is given: oasis verify BASE FAST, or oasis verify BASE --arm NAME=PATH")
-    request = verification.VerifyRequest(
-        base=args.first,
-        variants=variants,
-        labels={name: name if args.arm else str(path) for name, path in variants.items()},
-        truth=args.gt,
-        again=args.again,
-        margins=margins,
-        margin_option=margin_option,
-        metrics=args.metrics,
-        align=args.align or "",
-        names=tuple(args.names),
-        out=args.out,
-        workers=args.workers,
-        device=args.device,
-    )
-    comparisons = verification.compare_variants(request)
-    if planning:
-        return _print_plans(margins, comparisons, args)
-    status = verdict.overall_status(comparisons)
-    _print_comparisons(comparisons, status, request.of_videos, args)
-    return status
-
-
-def _refuse_mixed_questions(args: argparse.Namespace) -> None:
-    if args.references and args.lead:
-        raise ValueError("--references compares with good runs alone; leave out --lead")
-    if args.faults and not args.references:
-        raise ValueError("--faults tries the gate of good runs; name them: oasis verify --references FOLDER --faults")
-    if args.lead and args.margin:
-        raise ValueError("--lead and --margin ask different questions; allowed: one of them")
-
-
-def _variants(args: argparse.Namespace) -> dict[str, Path]:
-    """Return what the variants made, by name."""
-    arms = dict(map(_parse_arm, args.arm))
-    if len(arms) < len(args.arm):
-        raise ValueError(f"--arm {' '.join(args.arm)}: a name is given twice; allowed: another name for each")
-    return ({"fast": args.second} if args.second else {}) | arms
-
-
-def _print_comparisons(
-    comparisons: "Sequence[Comparison]", status: int, videos: bool, args: argparse.Namespace
-) -> None:
-    if args.json:
-        records = [comparison.record() for comparison in comparisons]
-        print(json.dumps(records[0] if len(records) == 1 else {"status": status, "arms": records}, indent=1))
-    elif args.markdown:
-        from oasis.report.board.terminal import verdict_table
-
-        print(verdict_table(comparisons), end="")
-    else:
-        print("\n".join(line for comparison in comparisons for line in _describe_comparison(comparison, videos)))
-
-
-def _print_plans(margins: dict[str, float], pilots: "Sequence[Comparison]", args: argparse.Namespace) -> int:
-    """Print how many clips it takes to tell a variant within these margins, or with --lead a lead of their size."""
-    from oasis.score import leads, verdict
-
-    plans: Sequence[object] = leads.plan_leads(margins, pilots) if args.lead else verdict.plan_clips(margins, pilots)
-    print(json.dumps([vars(each) for each in plans], indent=1) if args.json else "\n".join(map(str, plans)))
-    return 0
-
-
-def _parse_arm(text: str) -> tuple[str, Path]:
-    """Return name and path of a variant; the name becomes that of a folder."""
-    name, _, path = text.partition("=")
-    if not re.fullmatch(r"\w[\w.+-]*", name) or name in ("base", "fast", "again") or not path:
-        raise ValueError(f"--arm is {text!r}; allowed: NAME=PATH, with a name of letters and digits such as sparse")
-    return name, existing_path(path)
-
-
-def _describe_comparison(comparison: "Comparison", videos: bool) -> Iterator[str]:
-    if videos and comparison.comparable == "different":
-        yield str(comparison)
-        return
-    if not videos:
-        yield COMPARABLE[comparison.comparable]
-    yield from (f"{reason.kind}: {reason.text}" for reason in comparison.reasons)
-    if comparison.comparable != "different":
-        yield from comparison.lines()
-
-
 def _metrics(args: argparse.Namespace) -> None:
     """List what can be measured, and explain each number.
 
@@ -420,86 +259,3 @@ def _metrics(args: argparse.Namespace) -> None:
         print(*listing.describe(word if word in measures.PROFILES else measures.parse_names(word)[0]), sep="\n")
     if not names:
         print(*listing.list_measures(), sep="\n")
-
-
-def _report(args: argparse.Namespace) -> int:
-    """Write the leaderboard and its page from rows of scores.
-
-    It can also check and compare rows.
-    """
-    from oasis.report.board import rows, terminal
-    from oasis.report.leaderboard import write_leaderboard
-
-    folder = args.folder or Path("reports")
-    places = (args.results or folder / "results", args.methods or folder / "methods")
-    out, frames = args.out or folder, args.frames or folder / "frames"
-    if args.check is not None:
-        card, *scores = args.check or [None]
-        report_lines = terminal.check_contribution(card, scores, *places) if card else terminal.check_folder(*places)
-        print("\n".join([*report_lines, "nothing is refused"]))
-        return 0
-    report_rows = rows.load(*places)
-    if args.compare:
-        print("\n".join(terminal.compare_methods(report_rows, *args.compare)))
-        return 0
-    if args.stale:
-        return _print_stale_files(report_rows, out, frames)
-    _refuse_overwriting(out, frames)
-    for problem in report_rows.problems:
-        print("note:", problem)
-    written = write_leaderboard(report_rows, out, frames)
-    for path in written:
-        if path.parent == out:
-            print(path)
-    print(f"{len(written)} files in all")
-    return 0
-
-
-def _refuse_overwriting(out: Path, frames: Path) -> None:
-    leaderboard = out / "leaderboard.csv"
-    is_ours = leaderboard.is_file() and records.read_text(leaderboard).startswith("kind,dataset,measure,")
-    names = [
-        "leaderboard.md",
-        "leaderboard.csv",
-        "leaderboard.tex",
-        "comparisons.csv",
-        "printed.md",
-        "index.html",
-        "rows",
-        "data",
-        "site",
-        "oasis-paper",
-        "pictures",
-    ]
-    if frames.resolve() != (out / "frames").resolve():
-        names.append("frames")
-    files.refuse_overwriting([out / name for name in names], may_replace=lambda path: is_ours)
-
-
-def _print_stale_files(report_rows: "Rows", out: Path, frames: Path) -> int:
-    """Print which files in `out` differ from what the rows give, are missing, or are left over in generated folders.
-
-    Without index.html only the tables are compared, because the page was never made there.
-    """
-    from oasis.report.leaderboard import write_leaderboard, write_tables
-
-    with tempfile.TemporaryDirectory() as name:
-        new = Path(name)
-        page = (out / "index.html").exists()
-        written = write_leaderboard(report_rows, new, frames, out) if page else write_tables(report_rows, new)
-        paths = {path.relative_to(new) for path in written}
-        folders = {path.parts[0] for path in paths if len(path.parts) > 1}
-        paths |= {path.relative_to(out) for name in folders for path in (out / name).rglob("*") if path.is_file()}
-        problems = {path: problem for path in sorted(paths) if (problem := _compare_files(out / path, new / path))}
-    for path, problem in problems.items():
-        print(f"{out / path}: {problem}; `oasis report` writes it anew")
-    return int(bool(problems))
-
-
-def _compare_files(present: Path, new: Path) -> str:
-    """Return how a file differs from the one that is written now, "" if it does not."""
-    if not new.exists():
-        return "is not generated any more"
-    if not present.exists():
-        return "is missing"
-    return "" if present.is_file() and filecmp.cmp(present, new, shallow=False) else "differs"

@@ -1,0 +1,116 @@
+"""The command report."""
+
+import argparse
+import filecmp
+import tempfile
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from oasis import files
+from oasis.cli.options import Commands, add_command
+from oasis.files import records
+
+if TYPE_CHECKING:
+    from oasis.report.board.rows import Rows
+
+
+def add(commands: Commands) -> None:
+    """Add the subcommand."""
+    add_command(commands, _report).add_usage("""
+        --folder FOLDER     folder with rows in results/, cards in methods/ and pictures in
+                            frames/DATASET/CLIP/METHOD.png (default: reports)
+        --out OUT           folder to write into (default: that of --folder)
+        [either]
+        --check [PLACE...]  write nothing; say what is wrong with a new CARD.yaml and its SCORES.csv, or without a path
+                            with all that is there
+        --compare A B       write nothing; compare two methods clip by clip
+        --stale             write nothing; list files in --out that differ from what the rows give, with exit status 1
+                            if there are any
+        [for parts in other places]
+        --results PLACE     in place of results/
+        --methods PLACE     in place of methods/
+        --frames PLACE      in place of frames/
+    """)
+
+
+def _report(args: argparse.Namespace) -> int:
+    """Write the leaderboard and its page from rows of scores.
+
+    It can also check and compare rows.
+    """
+    from oasis.report.board import rows, terminal
+    from oasis.report.leaderboard import write_leaderboard
+
+    folder = args.folder or Path("reports")
+    places = (args.results or folder / "results", args.methods or folder / "methods")
+    out, frames = args.out or folder, args.frames or folder / "frames"
+    if args.check is not None:
+        card, *scores = args.check or [None]
+        report_lines = terminal.check_contribution(card, scores, *places) if card else terminal.check_folder(*places)
+        print("\n".join([*report_lines, "nothing is refused"]))
+        return 0
+    report_rows = rows.load(*places)
+    if args.compare:
+        print("\n".join(terminal.compare_methods(report_rows, *args.compare)))
+        return 0
+    if args.stale:
+        return _print_stale_files(report_rows, out, frames)
+    _refuse_overwriting(out, frames)
+    for problem in report_rows.problems:
+        print("note:", problem)
+    written = write_leaderboard(report_rows, out, frames)
+    for path in written:
+        if path.parent == out:
+            print(path)
+    print(f"{len(written)} files in all")
+    return 0
+
+
+def _refuse_overwriting(out: Path, frames: Path) -> None:
+    leaderboard = out / "leaderboard.csv"
+    is_ours = leaderboard.is_file() and records.read_text(leaderboard).startswith("kind,dataset,measure,")
+    names = [
+        "leaderboard.md",
+        "leaderboard.csv",
+        "leaderboard.tex",
+        "comparisons.csv",
+        "printed.md",
+        "index.html",
+        "rows",
+        "data",
+        "site",
+        "oasis-paper",
+        "pictures",
+    ]
+    if frames.resolve() != (out / "frames").resolve():
+        names.append("frames")
+    files.refuse_overwriting([out / name for name in names], may_replace=lambda path: is_ours)
+
+
+def _print_stale_files(report_rows: "Rows", out: Path, frames: Path) -> int:
+    """Print which files in `out` differ from what the rows give, are missing, or are left over in generated folders.
+
+    Without index.html only the tables are compared, because the page was never made there.
+    """
+    from oasis.report.leaderboard import write_leaderboard, write_tables
+
+    with tempfile.TemporaryDirectory() as name:
+        new = Path(name)
+        page = (out / "index.html").exists()
+        written = write_leaderboard(report_rows, new, frames, out) if page else write_tables(report_rows, new)
+        paths = {path.relative_to(new) for path in written}
+        folders = {path.parts[0] for path in paths if len(path.parts) > 1}
+        paths |= {path.relative_to(out) for name in folders for path in (out / name).rglob("*") if path.is_file()}
+        problems = {path: problem for path in sorted(paths) if (problem := _compare_files(out / path, new / path))}
+    for path, problem in problems.items():
+        print(f"{out / path}: {problem}; `oasis report` writes it anew")
+    return int(bool(problems))
+
+
+def _compare_files(present: Path, new: Path) -> str:
+    """Return how a file differs from the one that is written now, "" if it does not."""
+    if not new.exists():
+        return "is not generated any more"
+    if not present.exists():
+        return "is missing"
+    return "" if present.is_file() and filecmp.cmp(present, new, shallow=False) else "differs"
