@@ -37,10 +37,9 @@ def answer(plan: Plan, outcome: Outcome, command: Sequence[str], made: str = "")
     read = outcome.readings[0].clips if outcome.readings else plan.jobs
     clips = "1 clip" if len(read) == 1 else f"{len(read)} clips"
     frames = f", {sum(clip.frames for clip in outcome.readings[0].clips)} frames" if outcome.readings else ""
-    paragraph = (
-        f"I scored the outputs ({clips}{frames}) with oasis-vsr {oasis.__version__}. {' '.join(verdict)} "
-        f"Command: `{line}`"
-    )
+    paragraph = f"I scored the outputs ({clips}{frames}) with oasis-vsr {oasis.__version__}. {' '.join(verdict)}"
+    if names:
+        paragraph += f" Command: `{line}`"
     return [*lines, "", "To paste into an issue:", *_wrap(paragraph, indent="  ")]
 
 

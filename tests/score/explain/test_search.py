@@ -198,3 +198,10 @@ def test_bad_values_are_refused_before_anything_is_read(
 ) -> None:
     assert main(["score", str(pairs / "outputs"), str(pairs / "gt"), *arguments]) == 2
     assert problem in capsys.readouterr().err
+
+
+def test_no_command_is_offered_where_nothing_could_be_tried(pairs: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    places = [str(pairs / part / "000.mkv") for part in ("outputs", "gt")]
+    assert main(["score", *places, "--printed", "dists=0.1", "--workers", "1"]) == 1
+    said = " ".join(capsys.readouterr().out.split())
+    assert "dists 0.1: not tried" in said and "--metrics" not in said
