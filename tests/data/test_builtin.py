@@ -35,33 +35,21 @@ def test_a_third_is_held_out_and_shares_no_photograph():
     assert len({spec.seed for spec in builtin.CLIPS.values()}) == len(builtin.CLIPS)
 
 
-def errors(clip, *, factor=1.0, shift=(0.0, 0.0), steps=(2, 6)):
-    """Grey levels between frames and their successors warped back, at the visible points of some steps.
+def test_flow_brings_the_next_frame_back_to_a_fraction_of_a_pixel(clip):
+    # Blurred a little: what lies near the Nyquist frequency (the trees of `china`) no warping can bring back.
+    blurred = {t: blur_gaussian(clip.hr[t].astype(np.float32), 1.0).astype(np.float64) for t in (2, 3, 6, 7)}
 
-    Both are blurred a little first: what lies near the Nyquist frequency (the trees of `china`) no warping can bring
-    back.
-    """
-    found = []
-    for t in steps:
-        now, following = (
-            blur_gaussian(frame.astype(np.float32), 1.0).astype(np.float64) for frame in clip.hr[t : t + 2]
-        )
-        back = warped_back(following, factor * clip.flow[t] + np.float32(shift))
-        found.append(np.abs(back - now).mean(axis=-1)[~clip.occluded[t]])
-    return np.concatenate(found)
+    def errors(t, back):
+        """Grey levels between a frame and its successor warped back, at the visible points."""
+        return np.abs(back - blurred[t]).mean(axis=-1)[~clip.occluded[t]]
 
-
-def test_flow_brings_the_next_frame_back(clip):
-    error = errors(clip)
+    by_flow = {t: errors(t, warped_back(blurred[t + 1], clip.flow[t])) for t in (2, 6)}
+    error = np.concatenate(list(by_flow.values()))
     assert np.median(error) < 0.5
     assert np.quantile(error, 0.95) < 3
-    assert error.mean() < 0.12 * errors(clip, factor=0.0).mean()
-
-
-def test_flow_is_exact_to_a_fraction_of_a_pixel(clip):
-    error = errors(clip, steps=(2,)).mean()
+    assert error.mean() < 0.12 * np.concatenate([errors(t, blurred[t + 1]) for t in by_flow]).mean()
     for shift in ((0.15, 0), (-0.15, 0), (0, 0.15), (0, -0.15)):
-        assert 1.3 * error < errors(clip, shift=shift, steps=(2,)).mean()
+        assert 1.3 * by_flow[2].mean() < errors(2, warped_back(blurred[3], clip.flow[2] + np.float32(shift))).mean()
 
 
 def test_speeds_are_those_of_real_footage(clip):
@@ -153,12 +141,12 @@ def test_bad_names_and_sizes_are_refused():
 def test_no_path_leaves_the_photograph(seed, motion, photo, frames):
     path = camera.draw_camera_path(np.random.default_rng(seed), motion, photo, (192, 320), frames)
     corners = np.array([-159.5, 159.5, -159.5, 159.5]), np.array([-95.5, -95.5, 95.5, 95.5])
-    for t in range(frames):
-        x, y = path.to_photo(t, *corners)
-        assert x.min() >= 0 and x.max() <= photo[1] - 1
-        assert y.min() >= 0 and y.max() <= photo[0] - 1
-        back = path.to_frame(t, x, y)
-        np.testing.assert_allclose(back, corners, atol=1e-9)
+    places = np.array([path.to_photo(t, *corners) for t in range(frames)])
+    x, y = places[:, 0], places[:, 1]
+    assert x.min() >= 0 and x.max() <= photo[1] - 1
+    assert y.min() >= 0 and y.max() <= photo[0] - 1
+    back = [path.to_frame(t, x[t], y[t]) for t in range(frames)]
+    np.testing.assert_allclose(back, [corners] * frames, atol=1e-9)
 
 
 def nearest(row, viewpoint, x):

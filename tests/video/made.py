@@ -1,5 +1,7 @@
 """Videos of many kinds, made for tests, and what a video is to become without a file behind it."""
 
+import contextlib
+import gc
 import struct
 from fractions import Fraction
 
@@ -160,3 +162,15 @@ def beside(path):
     with av.open(str(path)) as container:
         streams = [stream for stream in container.streams if stream.type in ("audio", "subtitle", "attachment")]
         return [(stream.type, stream.codec_context and stream.codec_context.codec.canonical_name) for stream in streams]
+
+
+@contextlib.contextmanager
+def uncollected():
+    """Stop the garbage collector; yield a function that counts the packets and frames that are new since, and alive."""
+    gc.freeze()  # hides what other tests hold: to look through it takes seconds
+    gc.disable()
+    try:
+        yield lambda: sum(type(each) in (av.Packet, av.VideoFrame) for each in gc.get_objects())
+    finally:
+        gc.enable()
+        gc.unfreeze()

@@ -1,4 +1,3 @@
-import gc
 import itertools
 from fractions import Fraction
 
@@ -7,7 +6,7 @@ import numpy as np
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from made import FINE, GREY, beside, encode, noise, repacked
+from made import FINE, GREY, beside, encode, noise, repacked, uncollected
 from odd import BROKEN, READ, REFUSED
 
 from oasis import video
@@ -127,17 +126,11 @@ def test_10_bits_stay_apart(tmp_path):
 @pytest.mark.parametrize("read", [source.upright_frames, video.frame_arrays])
 def test_frames_that_were_passed_do_not_wait_for_the_garbage_collector(tmp_path, read):
     path = encode(tmp_path / "clip.mp4", np.repeat(GREY, 8, axis=0))
-    gc.collect()
-    before = sum(type(each) is av.VideoFrame for each in gc.get_objects())  # what other tests still hold
-    gc.disable()
-    try:
+    with uncollected() as alive:
         frames = read(path)
         for _ in range(25):
             next(frames)
-        # A decoder may give several at a time.
-        assert sum(type(each) is av.VideoFrame for each in gc.get_objects()) <= before + 8
-    finally:
-        gc.enable()
+        assert 0 < alive() <= 8  # a decoder may give several at a time
 
 
 @pytest.mark.parametrize("name", READ)

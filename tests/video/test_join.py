@@ -1,5 +1,4 @@
 import dataclasses
-import gc
 import itertools
 import threading
 from fractions import Fraction
@@ -9,7 +8,7 @@ import numpy as np
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from made import FINE, beside, encode, noise, packets, plain, seconds, smooth
+from made import FINE, beside, encode, noise, packets, plain, seconds, smooth, uncollected
 
 from oasis import video
 from oasis.video import joining, source
@@ -368,18 +367,8 @@ def test_memory_does_not_grow_with_the_number_of_frames(tmp_path, name):
         )
         assert sum(1 for _ in source.upright_frames(tmp_path / name)) == 100 * parts
 
-    def alive():
-        return sum(isinstance(each, (av.Packet, av.VideoFrame)) for each in gc.get_objects())
-
     once(1)
-    gc.collect()
-    before = alive()  # what other tests still hold
-    gc.disable()
-    try:
-        with Resident() as watched:
-            once(10)
-        # 1,000 frames are 12 MB as pixels.
-        assert watched.most < 8e6
-        assert alive() <= before + 16
-    finally:
-        gc.enable()
+    with uncollected() as alive, Resident() as watched:
+        once(10)
+        assert alive() <= 16
+    assert watched.most < 8e6  # 1,000 frames are 12 MB as pixels
