@@ -257,7 +257,7 @@ def test_what_cannot_end_well_is_refused_before_the_first_frame(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture
 ) -> None:
     film = made(tmp_path / "x.mp4", *PICTURE)
-    monkeypatch.setattr("oasis.upscale.work.SegmentWorker._make_segment", None)
+    monkeypatch.setattr("oasis.upscale.job.FinishedSegments.add", None)
     long = "x" * (os.pathconf(tmp_path, "PC_NAME_MAX") - 4) + ".mkv"
     assert main(["upscale", str(film), str(tmp_path / long), "--model", "bicubic"]) == 2
     assert "the name has 255 bytes; allowed: 239" in capsys.readouterr().err
