@@ -181,6 +181,8 @@ def _correlation_map(field: Float32[ndarray, "y x"], patch: Float32[ndarray, "h 
 
 
 def _shrink(luma: UInt8[ndarray, "h w"], factor: int) -> Float32[ndarray, "v u"]:
+    if factor == 1:
+        return luma.astype(np.float32, order="F")  # as `shrink_by_area` leaves it: sums depend on the order
     rows, columns = (max(1, side // factor) for side in luma.shape)
     return pixels.shrink_by_area(luma[: rows * factor, : columns * factor], rows, columns)
 
@@ -278,11 +280,19 @@ def _interpolated_crop(
 ) -> Float32[ndarray, "h w"]:
     """Return the part of `shape` from `corner` (column, row) on, linearly interpolated; borders are repeated."""
     starts = np.floor(corner).astype(int)
-    columns, rows = (np.arange(length + 1) + start for length, start in zip(shape[::-1], starts, strict=True))
-    part = image[np.ix_(rows.clip(0, len(image) - 1), columns.clip(0, image.shape[1] - 1))]
+    left, top = starts.tolist()
+    part = _crop(image, range(top, top + shape[0] + 1), range(left, left + shape[1] + 1))
     x, y = (corner - starts).tolist()
     part = part[:-1] + y * np.diff(part, axis=0)
     return part[:, :-1] + x * np.diff(part, axis=1)
+
+
+def _crop(image: Float32[ndarray, "y x"], rows: range, columns: range) -> Float32[ndarray, "h w"]:
+    """Return rows and columns of an image; beyond its borders these are repeated."""
+    height, width = image.shape
+    if min(rows.start, columns.start) >= 0 and rows.stop <= height and columns.stop <= width:  # much faster
+        return np.ascontiguousarray(image[rows.start : rows.stop, columns.start : columns.stop])
+    return image[np.ix_(np.clip(rows, 0, height - 1), np.clip(columns, 0, width - 1))]
 
 
 def _fit_line(positions: Float[ndarray, "n"], values: Float[ndarray, "n"], sloped: bool) -> tuple[float, float]:
