@@ -169,13 +169,6 @@ def test_a_measure_in_a_file_resumes_until_it_changes(
     assert "nothing shows that error@own-lower was the same code" in capsys.readouterr().out
 
 
-@pytest.mark.slow
-def test_workers_find_a_measure_in_a_file(pairs: Path) -> None:
-    Path("mine.py").write_text(OWN, encoding="utf-8")
-    one, two = (oasis.evaluate(pairs / "outputs", pairs / "gt", "mine.py:error", workers=count) for count in (1, 2))
-    pd.testing.assert_frame_equal(one, two)
-
-
 def test_a_package_names_its_measure_by_an_entry_point(
     clips: dict[str, np.ndarray], capsys: pytest.CaptureFixture[str]
 ) -> None:

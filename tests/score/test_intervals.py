@@ -18,7 +18,7 @@ REPETITIONS, RESAMPLES = 300, 200
 
 
 @cache
-def _weights(clips: int, of: str = "clip") -> np.ndarray:
+def _weights(clips: int, of: str) -> np.ndarray:
     """Return weights for every repetition, "repetitions resamples clips"; those of the same clips are the same."""
     drawn = intervals.clip_weights([f"{of}-{number}" for number in range(clips)], REPETITIONS * RESAMPLES, 0)
     return drawn.reshape(REPETITIONS, RESAMPLES, clips)
@@ -27,7 +27,7 @@ def _weights(clips: int, of: str = "clip") -> np.ndarray:
 def _covered(draw, truth: float, clips: int, method) -> float:
     """Return how often the interval of the mean of `clips` numbers holds the truth."""
     hits = 0
-    for weights in _weights(clips):
+    for weights in _weights(clips, "clip"):
         values = draw(clips)
         low, high = method(values.mean(), weights @ values, clips)
         hits += low <= truth <= high
@@ -58,7 +58,7 @@ def test_plain_percentiles_are_too_narrow_at_few_clips() -> None:
 def test_intervals_of_differences_hold_95_percent(clips: int, paired: bool) -> None:
     generator = np.random.default_rng([clips, paired])
     hits = 0
-    for weights, others in zip(_weights(clips), _weights(clips, "clip" if paired else "other"), strict=True):
+    for weights, others in zip(_weights(clips, "clip"), _weights(clips, "clip" if paired else "other"), strict=True):
         shared = generator.normal(size=clips) if paired else np.zeros(clips)
         one, other = (generator.normal(shared + shift, 0.5) for shift in (0.0, 0.3))
         low, high = intervals.percentile_interval(other.mean() - one.mean(), others @ other - weights @ one, clips)
@@ -72,7 +72,7 @@ def _shares_held(
     """Return how often each interval holds a statistic of two tables with 48 heads; `other` makes the second."""
     generator = np.random.default_rng(seed)
     hits = dict.fromkeys(methods, 0)
-    for weights, others in zip(_weights(clips), _weights(clips, "other"), strict=True):
+    for weights, others in zip(_weights(clips, "clip"), _weights(clips, "other"), strict=True):
         one, more = generator.normal(size=(2, 48))
         two = other(one, more)
         noisy = [each + generator.normal(size=(clips, 48)) for each in (one, two)]

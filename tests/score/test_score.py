@@ -10,6 +10,7 @@ import pytest
 import yaml
 from av.video.reformatter import ColorRange
 
+import oasis
 from oasis import runs, video
 from oasis.cli import main
 from oasis.data import builtin, cards
@@ -68,9 +69,14 @@ def test_values_are_those_of_the_definition(pairs: Path, whole: Path) -> None:
 
 
 @pytest.mark.slow
-def test_two_workers_write_the_same_bytes(pairs: Path, whole: Path, tmp_path: Path) -> None:
-    scored(pairs, tmp_path, workers=2)
-    assert same_bytes(tmp_path, whole)
+def test_two_workers_write_the_same_bytes(pairs: Path, tmp_path: Path) -> None:
+    """Also of a measure of one's own, which each of them has to find in its file."""
+    own = tmp_path / "mine.py"
+    own.write_text("def error(output, truth): return (output - truth).abs().mean()", encoding="utf-8")
+    asked = pairs / "outputs", pairs / "gt", f"{METRICS},{own}:error"
+    one, two = (oasis.evaluate(*asked, per="frame", out=tmp_path / str(count), workers=count) for count in (1, 2))
+    assert one["measure"].nunique() == 4 and one.equals(two)
+    assert same_bytes(tmp_path / "1", tmp_path / "2")
 
 
 def test_a_changed_clip_is_the_only_one_scored_again(pairs: Path, whole: Path, tmp_path: Path) -> None:
