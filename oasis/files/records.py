@@ -205,10 +205,8 @@ def read_csv_texts(path: Path, columns: Mapping[str, object], optional: Collecti
     result = TextTable(known, [], [])
     for number, row in _rows_below_header(body, separator, len(header), top + 1, spaced=f"{separator} " in line):
         texts = [read_cell(row[position]) for position in positions.values()]
-        for position in decimal:
-            texts[position] = texts[position].replace(",", ".")
         result.lines.append(number)
-        result.rows.append(texts)
+        result.rows.append(_with_decimal_points(texts, decimal))
     if cells.FINGERPRINT not in positions:
         return result._replace(fingerprint=comment.removeprefix("# "))
     return _split_off_fingerprint(result)
@@ -233,6 +231,12 @@ def _rows_below_header(
             yield number, row
     except csv.Error as error:
         raise csv.Error(f"line {table.line_num + header_line}: {error}") from error
+
+
+def _with_decimal_points(texts: list[str], positions: Iterable[int]) -> list[str]:
+    for position in positions:
+        texts[position] = texts[position].replace(",", ".")
+    return texts
 
 
 def _cells_left_out(missing: int, row_before: list[str]) -> list[str]:
