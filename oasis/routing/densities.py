@@ -58,7 +58,8 @@ def is_density_table(path: Path) -> bool:
 
 def _first_line(path: Path) -> bytes:
     with open(path, "rb") as file:
-        return file.readline().replace(b"\0", b"")  # as of ASCII in UTF-16, in which spreadsheets save text
+        line = file.readline(2**20)  # a file that is no table may have no line ends
+    return line.replace(b"\0", b"")  # as of ASCII in UTF-16, in which spreadsheets save text
 
 
 def write(path: Path, steps: Densities) -> None:
