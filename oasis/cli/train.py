@@ -186,6 +186,7 @@ def _train(args: argparse.Namespace) -> int | None:
 def _train_and_publish(args: argparse.Namespace, settings: "TrainingSettings", out: Path) -> None:
     import torch
 
+    from oasis.runs.torchrun import process_count
     from oasis.train import publish, stages
     from oasis.train.encoder import read_encoder
     from oasis.train.run import run_training
@@ -205,7 +206,7 @@ def _train_and_publish(args: argparse.Namespace, settings: "TrainingSettings", o
     print(folder)
     if args.preset == "tiny" and args.start is None and args.stages is None:
         routing, routed = folder / "routing.json", out / "routed"
-        if os.environ.get("WORLD_SIZE", "1") != "1":  # the other processes have ended
+        if process_count() > 1:  # the other processes have ended
             start = f"--start {folder} --routing {routing} --schedule constant"
             print(f"next, to train it routed: oasis train --out {routed} {start} ...")
             return

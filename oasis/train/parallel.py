@@ -15,6 +15,8 @@ from torch.distributed.tensor import DTensor, distribute_tensor
 from torch.nn.parallel import DistributedDataParallel
 from torch.utils._pytree import tree_map_only
 
+from oasis.runs.torchrun import process_count as process_count
+from oasis.runs.torchrun import process_group
 from oasis.train.losses import Objective
 from oasis.train.stages import Stage
 
@@ -100,11 +102,6 @@ class Processes:
 SINGLE_PROCESS = Processes()
 
 
-def process_count() -> int:
-    """Return how many processes `torchrun` started, 1 without it."""
-    return int(os.environ.get("WORLD_SIZE", "1"))
-
-
 def device_of_process(device: str) -> str:
     """Return the device of this process; under `torchrun` every process takes the CUDA device of its local number."""
     return f"cuda:{os.environ['LOCAL_RANK']}" if device == "cuda" and "LOCAL_RANK" in os.environ else device
@@ -114,16 +111,10 @@ def device_of_process(device: str) -> str:
 def join_processes(device: str, parallel: Parallel) -> Iterator[Processes]:
     """Join the processes that `torchrun` started, if it did; each computes at its `device_of_process`."""
     world, device = process_count(), device_of_process(device)
-    if world == 1:
-        yield Processes(device=device, parallel=parallel)
-        return
-    if device != "cpu":
+    if world > 1 and device != "cpu":
         torch.cuda.set_device(device)
-    dist.init_process_group("gloo" if device == "cpu" else "nccl")
-    try:
-        yield Processes(rank=dist.get_rank(), world=world, device=device, parallel=parallel)
-    finally:
-        dist.destroy_process_group()
+    with process_group("gloo" if device == "cpu" else "nccl") as rank:
+        yield Processes(rank=rank, world=world, device=device, parallel=parallel)
 
 
 def gather_tensors(values: Any) -> Any:
