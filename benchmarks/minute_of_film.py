@@ -26,10 +26,8 @@ from oasis.data import builtin
 from oasis.runs.timing import machine
 from oasis.upscale import choice
 from oasis.upscale.estimate import estimate
-from oasis.upscale.job import Job
+from oasis.upscale.film import UpscaleOptions, plan_job
 from oasis.upscale.network import load_network
-from oasis.video.source import describe_source
-from oasis.video.target import choose_target
 
 SIZES = ((360, 640), (1080, 1920))
 FRAMES = 60 * 25
@@ -65,16 +63,9 @@ def write_film(path: Path, height: int, width: int) -> None:
 
 def try_network(name: str, film: Path, device: str | None) -> dict[str, float]:
     """Return the seconds that a minute of film takes, and the memory."""
-    model, source = load_network(name, choose_device(device)).model, describe_source(film)
-    out, size = film.with_name("out.mp4"), (source.height, source.width)
-    routed = name == choice.BUILT_IN and model.device.type == "cpu"
-    job = Job(
-        source=source,
-        target=choose_target(out, source, scale=model.scale),
-        out=out,
-        scale=model.scale,
-        tiling=choice.cheapest_tiling(*size) if routed else model.tiling(*size),
-    )
+    model = load_network(name, choose_device(device)).model
+    options = UpscaleOptions(cheapest_tiles=name == choice.BUILT_IN)
+    job = plan_job(model, film, film.with_name("out.mp4"), options, print)
     found = estimate(model, job)
     seconds = (found.network_seconds + found.other_seconds) / found.frames * FRAMES
     return {"seconds": seconds, "mib": found.device_mib or found.host_mib}
