@@ -1,6 +1,7 @@
 """Earlier versions: where what they had is now, and how what people stored with them is opened.
 
-Nothing else knows their names. A module or function that is renamed gets a line here, and works under both names.
+A module or function that is renamed gets a line here, and works under both names. A few modules and readers keep an
+earlier name or field themselves.
 """
 
 import contextlib
