@@ -107,8 +107,9 @@ def _ablation_rows(
     else:
         scores = _scores_on_videos(videos, all_arms, work, request.device)
     seconds = _relative_seconds(request, untrained, work) if request.study == "routing" else {}
+    model = load_model(request.studied_model).model.config.name
     for arm in all_arms:
-        yield from _rows_of_arm(request, arm, scores[arm.folder], seconds.get(arm.name), work)
+        yield from _rows_of_arm(request, arm, scores[arm.folder], work, model=model, seconds=seconds.get(arm.name))
 
 
 def _arms_of_routings(request: AblationRequest, work: Path) -> tuple[list[Arm], list[Arm]]:
@@ -140,9 +141,15 @@ def _refuse_other_routings(arms: Sequence[Arm], work: Path) -> None:
 
 
 def _rows_of_arm(
-    request: AblationRequest, arm: Arm, scores: Sequence[quality.ClipScore], seconds_ratio: float | None, work: Path
+    request: AblationRequest,
+    arm: Arm,
+    scores: Sequence[quality.ClipScore],
+    work: Path,
+    *,
+    model: str,
+    seconds: float | None,
 ) -> Iterator[tables.Ablation]:
-    model = load_model(request.studied_model).model.config.name
+    """Yield a row for every score of an arm; `seconds`: its time relative to the first arm."""
     all_steps = sum(stage.steps for stage in request.training_stages())
     steps = 0 if arm.seed is None else arm.steps or all_steps
     kl = _kl_of_routing(request, arm, work)
@@ -157,7 +164,7 @@ def _rows_of_arm(
             steps=steps,
             attention_flops_ratio=1.0 if arm.table is None else arm.table.ratio,
             kl_total=kl,
-            seconds_ratio=seconds_ratio,
+            seconds_ratio=seconds,
             lq=score.quality,
             clip=score.clip,
             measure=score.measure,
