@@ -1,7 +1,7 @@
 """Models of others, run in all the ways in which people run them, against `plain_runs`.
 
 A combination gives the answer of a plain run, or is refused in a sentence that names the cause. `WAYS` and the models
-in `plain_runs` grow by a line each; `pytest -m slow` takes the whole grid, and the default tests a few of it.
+in `plain_runs` grow by a line each; the default tests take a few of the grid, `pytest -m slow` the others.
 """
 
 import contextlib
@@ -37,9 +37,12 @@ def pattern_for(spec: Model) -> Pattern:
 
 
 @functools.cache
-def answer_of(name: str) -> Answer:
+def answer_of(name: str, reads: Callable[[str, Any], Any], narrowed: bool) -> Answer:
+    """Return the answer of a model as it was made, which most ways share; `reads`: what becomes of its inputs."""
+    spec = MODELS[name]
+    given = {key: reads(key, value) for key, value in spec.given.items()}
     with torch.no_grad():
-        return run_plainly(fresh(name), MODELS[name], pattern_for(MODELS[name]))
+        return run_plainly(fresh(name), spec, pattern_for(spec), given, narrowed)
 
 
 def other_half(name: str, value: Any) -> Any:
@@ -93,9 +96,9 @@ class Way:
 
     def answers(self, name: str, narrowed: bool) -> list[Answer]:
         """Return the answer for every whole forward; if `narrowed`, heads of odd numbers see the pattern alone."""
-        if not narrowed and not self.trains and self.reads == (as_given,):
-            return [answer_of(name)]
-        spec, model = MODELS[name], self.prepare(fresh(name)) if self.trains else fresh(name)
+        if not self.trains:
+            return [answer_of(name, reads, narrowed) for reads in self.reads]
+        spec, model = MODELS[name], self.prepare(fresh(name))
         with torch.no_grad():
             return [run_plainly(model, spec, pattern_for(spec), given, narrowed) for given in self.inputs(spec.given)]
 
@@ -265,12 +268,13 @@ def order_in(name: str) -> Callable[[tuple[str, Tensor]], Any]:
 def check_routed(name: str, way: Way, dense: list[Tensor]) -> None:
     spec, pattern = MODELS[name], replace(pattern_for(MODELS[name]), text=MODELS[name].text)
     model = way.prepare(fresh(name))
-    count = len(answer_of(name).layers[0][1])
+    layers = answer_of(name, as_given, False).layers
+    count = len(layers[0][1])
     table = RoutingTable(
         model="any",
         weights_sha256=weights_sha256(model),
         patterns={"G": replace(GLOBAL, text=spec.text), "P": pattern},
-        layers=("GP" * count,) * len(answer_of(name).layers),
+        layers=("GP" * count,) * len(layers),
     )
     table = replace(table, layers=tuple(letters[:count] for letters in table.layers))
     adapters.route(model, table, tokens=way.tokens(spec))
@@ -314,16 +318,12 @@ def leave_no_process_group() -> Iterator[None]:
         torch.distributed.destroy_process_group()
 
 
-QUICK = [(name, way) for name, way in GRID if not name.startswith("UNet")]
+QUICK = random.Random(3).sample([(name, way) for name, way in GRID if not name.startswith("UNet")], 12)
 
 
-@pytest.mark.parametrize(("name", "way"), random.Random(3).sample(QUICK, 12))
-def test_a_few_models_give_the_answer_of_a_plain_run(name: str, way: str) -> None:
-    check(name, way)
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize(("name", "way"), GRID)
+@pytest.mark.parametrize(
+    ("name", "way"), [pytest.param(*case, marks=() if case in QUICK else pytest.mark.slow) for case in GRID]
+)
 def test_models_give_the_answer_of_a_plain_run_or_say_why_not(name: str, way: str) -> None:
     check(name, way)
 

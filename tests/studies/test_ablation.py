@@ -13,11 +13,12 @@ from oasis.cli import main
 from oasis.data import builtin
 from oasis.files import tables
 from oasis.model.loading import load_model
-from oasis.studies.ablation import heldout
+from oasis.studies.ablation import heldout, quality
 from oasis.studies.ablation import measure as ablation
 from oasis.train import shards
 from oasis.train.corpus import ClipCrops, CropSize
 
+pytestmark = pytest.mark.usefixtures("undrawn")  # test_ablation_page.py draws
 SIZE = {"batch": 2, "frames": 5, "height": 32, "width": 32}
 STAGE = {
     "name": "pixel",
@@ -54,6 +55,7 @@ def ablate(place: Path, study: str, *options: str) -> int:
 def test_routings_are_scored_before_and_after_training(
     place: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture
 ) -> None:
+    monkeypatch.setattr("oasis.studies.profile.page.write_page", lambda folder: None)  # nothing here reads it
     every = ablation.routing_arms
     monkeypatch.setattr(
         ablation, "routing_arms", lambda path: [a for a in every(path) if a.name in ("dense", "uniform-frame")]
@@ -108,12 +110,12 @@ def test_schedules_start_anew_and_meet_both_kinds_of_clips(place: Path) -> None:
 
 @pytest.mark.slow
 def test_schedules_are_judged_on_real_videos_good_and_bad_frames_apart(
-    place: Path, capsys: pytest.CaptureFixture
+    place: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture
 ) -> None:
+    monkeypatch.setattr(quality, "LQ_SIZE", (16, 16))
     (place / "videos").mkdir()
-    for name in ("coffee-turn", "chelsea-zoom", "ihc-pan"):
-        clean = builtin.render_clip(name, frames=5, height=136, width=200).hr
-        video.write_clip(place / "videos" / f"{name}.mkv", video.frames_to_tensor(clean), builtin.FPS)
+    for seed, name in enumerate("abc"):
+        video.write_clip(place / "videos" / f"{name}.mkv", moving(5, 72, 72, seed=seed), builtin.FPS)
     given = ["--model", "tiny", "--videos", str(place / "videos"), "--steps", "4", "--arms", "reversed,early"]
     options = [*given, "--clips", "3", "--seeds", "2"]
     assert ablate(place, "schedule", *options) == 0
@@ -129,7 +131,7 @@ def test_schedules_are_judged_on_real_videos_good_and_bad_frames_apart(
     assert ablate(place, "schedule", *options) == 0 and (place / "work" / "schedule.csv").read_bytes() == before
     assert ablate(place, "schedule", *options, "--clips", "1") == 0  # the same networks, and no score of other clips
     fewer, _ = tables.read_rows(place / "work" / "schedule.csv", tables.Ablation)
-    assert fewer == [row for row in rows if row.clip == "chelsea-zoom"]
+    assert fewer == [row for row in rows if row.clip == "a"]
 
 
 def test_videos_that_are_too_small_are_refused_before_anything_is_trained(

@@ -27,6 +27,12 @@ def place(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         video.write_clip(Path(name), moving(5, 16, 16, seed=seed), 25)
 
 
+@pytest.fixture
+def no_page(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Leave out the page of a profile, which takes most of its time."""
+    monkeypatch.setattr("oasis.studies.profile.page.write_page", lambda folder: None)
+
+
 def oasis(words: str) -> int:
     return main(words.split())
 
@@ -35,6 +41,7 @@ def contents(folder: str) -> dict[str, bytes]:
     return {path.name: path.read_bytes() for path in Path(folder).iterdir() if path.is_file()}
 
 
+@pytest.mark.usefixtures("no_page")
 def test_other_clips_get_a_folder_of_their_own() -> None:
     assert [oasis(f"profile {SMALL} --data {name}.mkv") for name in "aba"] == [0, 0, 0]
     clips = [read_heads(path)["clip"][0] for path in sorted(Path("runs").rglob("heads.csv"))]
@@ -74,6 +81,7 @@ def test_results_of_another_command_are_refused(command: str, capsys) -> None:
     assert contents("mine") == {"recall.csv": b"kept", "chapter.json": b"kept"}
 
 
+@pytest.mark.usefixtures("no_page")
 def test_route_says_that_it_replaces_another_routing(capsys) -> None:
     assert oasis(f"profile {SMALL} --data a.mkv --rule uniform:pattern=frame --out mine") == 0
     assert oasis("route mine/heads.csv --rule uniform:pattern=frame") == 0
@@ -92,6 +100,7 @@ def test_pages_need_chapters_but_no_study(capsys) -> None:
 
 
 @pytest.mark.filterwarnings("ignore:kept held results")
+@pytest.mark.usefixtures("no_page")
 def test_a_profile_is_found_again_unless_its_routing_has_changed() -> None:
     find_or_write_profile(REQUEST, Path("kept"))
     written = Path("kept/run.json").stat().st_ino
@@ -106,6 +115,7 @@ def test_a_profile_is_found_again_unless_its_routing_has_changed() -> None:
 
 @pytest.mark.filterwarnings("ignore:kept held results")
 @pytest.mark.parametrize("other", ["weights", "pixels", "frames", "queries", "patterns", "damaged", "earlier"])
+@pytest.mark.usefixtures("no_page")
 def test_the_profile_of_something_else_is_never_found(other: str) -> None:
     find_or_write_profile(REQUEST, Path("kept"))
     changes = {"frames": {"frames": 1}, "queries": {"queries": 2}, "patterns": {"patterns": ("window-2x2",)}}

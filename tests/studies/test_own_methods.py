@@ -19,7 +19,7 @@ from PIL import Image
 from oasis import bench, video
 from oasis.cli import main
 from oasis.data.degrade import named
-from oasis.studies.bench import identity, load, material, speeds
+from oasis.studies.bench import identity, library, load, material, speeds
 
 LENGTHS = {"beach": 5, "my city": 3, "night.v2": 4, "still": 1, "walk": 2}
 MY_VSR = """
@@ -235,7 +235,7 @@ def test_bicubic_on_reds4_has_its_known_psnr(empty_folder: None, shared, monkeyp
     Path("REDS4/011").mkdir(parents=True)
     film = shared("data/testsets/reds4/011_truth.mp4")
     subprocess.run([imageio_ffmpeg.get_ffmpeg_exe(), "-i", film, "-frames:v", "9", "REDS4/011/%08d.png"], check=True)
-    monkeypatch.setattr("oasis.studies.bench.measure.Bench._time_networks", lambda self: None)
+    monkeypatch.setattr(library, "BenchRequest", functools.partial(library.BenchRequest, timed=False))
     table = str(bench("bicubic", data=".", limit=8, metrics="psnr@rgb"))
     assert " 26.26 " in table and "1 of 4 clips, first 8 frames" in table
 

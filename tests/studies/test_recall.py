@@ -74,6 +74,7 @@ def test_planted_heads_get_their_answer_and_their_budgets(tmp_path: Path, capsys
     assert "layer 0 head 2 (keeps 25%" in page and "budget for SGLang, sliding tiles" in page
 
 
+@pytest.mark.usefixtures("undrawn")
 def test_a_folder_holds_one_run_and_keeps_the_others(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -139,6 +140,7 @@ def test_masks_are_read_as_programs_keep_them(tmp_path: Path, monkeypatch: pytes
         assert rows_of(call, "returning:keep", 64, 32) == expected
 
 
+@pytest.mark.usefixtures("undrawn")
 def test_budgets_fit_a_run_of_which_some_steps_were_measured(tmp_path: Path) -> None:
     stored = planted()
     for step, sharpness in {1: 1.0, 3: 0.0}.items():  # which looks everywhere equally

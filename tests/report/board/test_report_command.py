@@ -24,7 +24,7 @@ def pair(folder: Path, method: str, **more: object) -> tuple[str, str]:
     return str(card), str(board_rows.scores(folder, "s.csv", board_rows.of_values(method, [31.0] * 8, **more)))
 
 
-def test_report_writes_its_files_and_is_then_not_stale(board: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_report_writes_its_files_and_knows_which_are_stale(board: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert run(board) == 0
     printed = capsys.readouterr().out.split()
     assert [Path(line).name for line in printed if "leaderboard" in line or "comparisons" in line] == [
@@ -36,26 +36,21 @@ def test_report_writes_its_files_and_is_then_not_stale(board: Path, capsys: pyte
     assert run(board, "--stale") == 0
     assert capsys.readouterr().out == ""
 
+    # No path of this machine gets into what is committed.
+    texts = [path for path in (board / "out").rglob("*") if path.is_file() and path.suffix != ".png"]
+    assert {path.suffix for path in texts} >= {".md", ".csv", ".tex", ".html"}
+    for path in texts:
+        text = path.read_text(encoding="utf-8")
+        assert str(board) not in text and "/tmp" not in text
 
-def test_tables_without_the_page_are_not_stale(board: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    run(board)
+    # Tables without the page are not stale, but a page without its parts is.
     for name in ("rows", "data", "site"):
         shutil.rmtree(board / "out" / name)
     assert run(board, "--stale") == 1
     (board / "out" / "index.html").unlink()
     assert run(board, "--stale") == 0
 
-
-def test_rows_and_cards_may_lie_in_folders_of_other_names(board: Path, tmp_path: Path) -> None:
-    shutil.copytree(board / "results", tmp_path / "mine" / "rows")
-    shutil.copytree(board / "methods", tmp_path / "mine" / "cards")
-    places = ("--results", str(tmp_path / "mine" / "rows"), "--methods", str(tmp_path / "mine" / "cards"))
-    assert main(["report", *places, "--out", str(tmp_path / "out")]) == run(board) == 0
-    assert (tmp_path / "out" / "leaderboard.csv").read_bytes() == (board / "out" / "leaderboard.csv").read_bytes()
-
-
-def test_a_changed_and_a_missing_file_are_stale(board: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    run(board)
+    # A changed and a missing file are named, and left as they are.
     (board / "out" / "leaderboard.md").write_text("edited", encoding="utf-8")
     (board / "out" / "leaderboard.tex").unlink()
     capsys.readouterr()
@@ -66,6 +61,14 @@ def test_a_changed_and_a_missing_file_are_stale(board: Path, capsys: pytest.Capt
         "leaderboard.tex: is missing",
     ]
     assert (board / "out" / "leaderboard.md").read_text(encoding="utf-8") == "edited"
+
+
+def test_rows_and_cards_may_lie_in_folders_of_other_names(board: Path, tmp_path: Path) -> None:
+    shutil.copytree(board / "results", tmp_path / "mine" / "rows")
+    shutil.copytree(board / "methods", tmp_path / "mine" / "cards")
+    places = ("--results", str(tmp_path / "mine" / "rows"), "--methods", str(tmp_path / "mine" / "cards"))
+    assert main(["report", *places, "--out", str(tmp_path / "out")]) == run(board) == 0
+    assert (tmp_path / "out" / "leaderboard.csv").read_bytes() == (board / "out" / "leaderboard.csv").read_bytes()
 
 
 def test_a_report_replaces_no_folder_that_it_did_not_write(board: Path, capsys: pytest.CaptureFixture[str]) -> None:
@@ -152,12 +155,3 @@ def test_compare_prints_both_ways_alike(board: Path, capsys: pytest.CaptureFixtu
     name, measure, difference, low, _, high, *rest = one.splitlines()[1].split()
     assert (name, measure, difference, rest) == ("own-set", "psnr@y", "-4.3500", ["8", "0.00781", "two"])
     assert -4.6 < float(low) < -4.35 < float(high) < -4.1
-
-
-def test_no_path_and_no_date_gets_into_what_is_committed(board: Path) -> None:
-    run(board)
-    texts = [path for path in (board / "out").rglob("*") if path.is_file() and path.suffix != ".png"]
-    assert {path.suffix for path in texts} >= {".md", ".csv", ".tex", ".html"}
-    for path in texts:
-        text = path.read_text(encoding="utf-8")
-        assert str(board) not in text and "/tmp" not in text

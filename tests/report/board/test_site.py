@@ -5,14 +5,14 @@ from html import unescape
 from pathlib import Path
 from urllib.parse import unquote
 
+import board_rows
 import numpy as np
 import pytest
-from hostile import METHODS
+from hostile import METHODS, load, write_frames
 from hypothesis import given
 from hypothesis import strategies as st
 
 from oasis import files
-from oasis.report.board import site as pages
 from oasis.report.board import tables
 from oasis.report.board.site import write_site
 from oasis.report.html import file_names
@@ -74,12 +74,16 @@ def test_printed_numbers_share_no_table_with_measured_ones_or_with_another_sourc
     assert printed == len(rows.reported) and set(papers) == set(rows.reported["source"])
 
 
-def test_a_failure_leaves_the_old_page_whole(site: Path, rows, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    (tmp_path / "index.html").write_text("old", encoding="utf-8")
-    monkeypatch.setattr(pages, "_source_hashes", lambda *args: 1 / 0)
+def test_a_failure_leaves_the_old_page_whole(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    few = load(board_rows.board(tmp_path, {"one": [30.0] * 8}))
+    write_frames(tmp_path / "frames")
+    out = tmp_path / "out"
+    out.mkdir()
+    (out / "index.html").write_text("old", encoding="utf-8")
+    monkeypatch.setattr("shutil.copytree", lambda *args: 1 / 0)  # of the frames, when all else is written
     with pytest.raises(ZeroDivisionError):
-        write_site(rows, tmp_path, site / "frames", tmp_path)
-    assert [path.name for path in tmp_path.iterdir()] == ["index.html"]
+        write_site(few, out, tmp_path / "frames", out)
+    assert {path.name: path.read_text(encoding="utf-8") for path in out.iterdir()} == {"index.html": "old"}
 
 
 def test_a_page_of_printed_numbers_alone_or_of_infinite_values_is_written(rows, tmp_path: Path) -> None:
