@@ -15,6 +15,7 @@ from oasis.cli import main
 from oasis.data import builtin
 from oasis.data.cards import methods as cards
 from oasis.files import tables
+from oasis.report.board import pictures
 from oasis.runs import Store
 from oasis.studies.bench import fidelity, load, measure, speeds
 
@@ -58,6 +59,8 @@ def ran(tmp_path_factory: pytest.TempPathFactory):  # type: ignore[no-untyped-de
         patch.setattr(fidelity, "FRAMES", 5)
         patch.setattr(builtin, "render_clip", functools.cache(builtin.render_clip))
         patch.setattr(speeds, "_was_busy", lambda path: False)  # else it is timed again, and gives other bytes
+        draw = pictures.write_pictures  # seconds after every step; test_own_methods.py has those of a bench half done
+        patch.setattr(pictures, "write_pictures", lambda rows, out: [] if rows.fidelity.empty else draw(rows, out))
         little.checkpoint(folder / "little")
         patch.chdir(folder)  # paths are relative, as people type them
         request = measure.BenchRequest(data=Path("sets"), model="little", methods=("oasis", "bicubic", "imdn"))

@@ -1,11 +1,11 @@
 """A folder of reports with every kind of row and names that try to break out of a page."""
 
-import shutil
 from collections.abc import Iterator
 from pathlib import Path
 
 import board_rows
 import numpy as np
+import pandas as pd
 from PIL import Image
 
 from oasis.files import tables
@@ -34,7 +34,9 @@ def write_reports(folder: Path) -> None:
             rows = list(_scores(number, dataset))
             board_rows.scores(folder, f"{number}-{place}.csv", rows, kind=kind, fingerprint={"machine": "<b>fast</b>"})
     reported = ROOT / "reports" / "results" / "reported"
-    shutil.copy(reported / "published.csv", folder / "results" / "reported")
+    published = pd.read_csv(reported / "published.csv", dtype=str, keep_default_na=False)
+    one_set_of_each = published[published["dataset"] == published.groupby("source")["dataset"].transform("first")]
+    one_set_of_each.to_csv(folder / "results" / "reported" / "published.csv", index=False)
     printed = (reported / "efficiency.csv").read_text(encoding="utf-8").splitlines(keepends=True)
     one_table = [line for line in printed if line.startswith("method,") or "DOVE supplementary" in line]
     (folder / "results" / "reported" / "efficiency.csv").write_text("".join(one_table), encoding="utf-8")

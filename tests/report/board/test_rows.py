@@ -10,6 +10,7 @@ from hypothesis import strategies as st
 
 from oasis.files import tables
 from oasis.report.board import rows
+from oasis.report.board.published import published_tables
 from oasis.report.leaderboard import write_tables
 
 
@@ -184,8 +185,12 @@ def test_reported_numbers_say_what_they_mean(tmp_path: Path) -> None:
     assert found["measure"].isna().tolist() == [True, False]
 
 
-def test_the_committed_rows_load() -> None:
-    assert len(load(Path(__file__).parents[3] / "reports").reported) > 1000
+def test_the_committed_rows_load_and_every_printed_number_has_its_cell() -> None:
+    committed = load(Path(__file__).parents[3] / "reports")
+    papers = published_tables(committed)
+    lines = [line for found in papers.values() for table in found for line in table.lines]
+    assert sum(bool(cell.text) for line in lines for cell in line.cells) == len(committed.reported) > 1000
+    assert set(papers) == set(committed.reported["source"])
 
 
 def test_a_routing_that_is_no_number_is_refused(tmp_path: Path) -> None:
