@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import replace
 from pathlib import Path
-from typing import Protocol
+from typing import Protocol, runtime_checkable
 
 from jaxtyping import Float, UInt8
 from torch import Tensor
@@ -27,6 +27,7 @@ PREFIX = "diffusers:"
 """Marks a model's name as the folder of a diffusers pipeline."""
 
 
+@runtime_checkable
 class Subject(Protocol):
     """A dense model whose heads can be watched and changed. `frames` are RGB, 0..255, as `about.clean` asks for them.
 
@@ -66,6 +67,7 @@ class Subject(Protocol):
         """Return the timesteps of a run of so many steps."""
 
 
+@runtime_checkable
 class Dense(Protocol):
     """The dense forward of one clip, from which heads can be changed."""
 
