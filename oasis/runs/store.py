@@ -26,8 +26,8 @@ from oasis.runs.sources import hash_sources
 SETTINGS_FILE = "run.json"
 CHECKSUM = "checksum"
 """The name under which a record has the hash of all else in it."""
-_ANY_VERSION = {"oasis": None}
-"""Settings may name the version of OASIS. A later one goes on with the run: its changed sources give the warning."""
+VERSIONS = ("oasis", "torch")
+"""Settings that an update changes: a run goes on under others, with a warning."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -68,7 +68,8 @@ class Store:
 
         `modules` do the work; name your own with `__name__`. `notes` are recorded for a new run and compared with
         nothing. ValueError if a run with other settings left something there; a warning if its results are kept
-        although a source has changed since. `earlier_settings`: the settings by the names that they had in 0.1.0.
+        although a source or one of `VERSIONS` has changed since. `earlier_settings`: the settings by the names that
+        they had in 0.1.0.
         """
         path = self.folder / SETTINGS_FILE
         current = json.loads(
@@ -84,16 +85,17 @@ class Store:
             if stored_path != path:  # it held the settings alone
                 stored = {"settings": stored}
                 current["settings"] = json.loads(json.dumps(earlier_settings or settings))
-            differences = _differing_settings(stored["settings"] | _ANY_VERSION, current["settings"] | _ANY_VERSION)
+            differences = _differing_settings(stored["settings"], current["settings"])
             changed = [name for name, _, _ in _differing_settings(stored.get("sources", {}), current["sources"])]
         except (ValueError, KeyError, TypeError, AttributeError) as error:
             raise ValueError(
                 f"{stored_path}: not the settings of a run ({error!r}); remove the folder or name another"
             ) from error
-        if differences:
+        changed = [name for name, _, _ in differences if name in VERSIONS] + changed
+        if refused := [difference for difference in differences if difference[0] not in VERSIONS]:
             what = "; ".join(
                 f"{name} {reprlib.repr(stored_value)}, not {reprlib.repr(current_value)}"
-                for name, stored_value, current_value in differences
+                for name, stored_value, current_value in refused
             )
             raise ValueError(f"{self.folder}: a run with {what} left this; remove the folder or name another")
         if changed:

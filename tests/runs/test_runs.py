@@ -56,14 +56,15 @@ def test_a_stopped_run_goes_on_after_an_update_and_says_when_a_source_that_it_us
     assert [str(each.message).endswith(wanted) for each in said] == [True] * (name in USED)
 
 
-def test_a_later_version_goes_on_with_a_run_whose_other_settings_are_the_same(tmp_path: Path) -> None:
+@pytest.mark.parametrize("updated", ["oasis", "torch"])
+def test_a_run_goes_on_after_an_update_of_a_package_and_says_so(updated: str, tmp_path: Path) -> None:
     store = runs.Store(tmp_path)
-    store.check_settings({"seed": 0, "oasis": "0.1.0"})
+    store.check_settings({"seed": 0, updated: "1.0"})
     store.put("clip", {"value": 1})
-    with store.opened({"seed": 0, "oasis": "0.2.0"}):
+    with pytest.warns(UserWarning, match=f"though {updated} changed since"), store.opened({"seed": 0, updated: "2.0"}):
         assert store.get("clip") == {"value": 1}
     with pytest.raises(ValueError, match="a run with seed 0, not 1 left this"):
-        store.check_settings({"seed": 1, "oasis": "0.2.0"})
+        store.check_settings({"seed": 1, updated: "2.0"})
 
 
 def test_a_file_is_made_again_if_it_or_its_record_is_damaged(tmp_path: Path) -> None:
