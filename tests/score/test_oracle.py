@@ -115,11 +115,9 @@ SEEDS = range(4)
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", FAULTS)
-def test_every_fault_in_several_films_and_in_one_by_all_judges(name: str, tmp_path: Path) -> None:
-    """Further films try the gate, and that the right frames and pixels meet: the quick judges see that as well."""
+def test_every_fault_in_several_films_by_all_judges(name: str, tmp_path: Path) -> None:
     judges = {measure: make() for measure, make in ALL.items()}
-    by_all = SEEDS[list(FAULTS).index(name) % len(SEEDS)]
-    problems = {seed: problems_of(name, seed, judges if seed == by_all else QUICK, tmp_path) for seed in SEEDS}
+    problems = {seed: problems_of(name, seed, judges, tmp_path) for seed in SEEDS}
     assert not any(any(each.values()) for each in problems.values()), json.dumps(problems, indent=1)
 
 
