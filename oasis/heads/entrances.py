@@ -65,7 +65,7 @@ def _replace(module: nn.Module, name: str, value: Entrance | None, undo: context
         if name in own and own[name] is value:
             del own[name]
             own.update(before)
-        elif value is not None and own.get("_old_forward") is value:  # offloading keeps it there
+        elif own.get("_old_forward") is value and value is not None:  # offloading keeps it there
             own["_old_forward"] = value.call
 
     own[name] = value
