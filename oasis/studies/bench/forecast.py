@@ -54,9 +54,16 @@ class Step(NamedTuple):
     @property
     def frames(self) -> float:
         """Its outputs in frames of `FRAME`."""
-        return (
-            sum(each.frames * each.height * each.width * each.scale**2 for each in self.material.sizes.values()) / FRAME
-        )
+        return self._count_frames(slice(None))
+
+    def measured_frames(self, measure: str) -> float:
+        """Return how many of them a measure looks at; one of every tenth frame takes the first of any clip."""
+        taken = measures.split_frames(measure)[1]
+        return self._count_frames(taken if isinstance(taken, slice) else slice(None))
+
+    def _count_frames(self, taken: slice) -> float:
+        sizes = self.material.sizes.values()
+        return sum(len(range(each.frames)[taken]) * each.height * each.width * each.scale**2 for each in sizes) / FRAME
 
 
 @dataclass
@@ -81,8 +88,9 @@ class Forecast:
         """Return how long steps take, without methods of which nothing tells."""
         total = 0.0
         for step in steps:
-            scoring = sum(map(_seconds_of_measure, step.measures)) / min(self.workers, len(step.material.sizes))
-            total += step.frames * ((self.seconds_for_frame(step.entrant) or 0.0) + FILE_SECONDS + scoring)
+            making = step.frames * ((self.seconds_for_frame(step.entrant) or 0.0) + FILE_SECONDS)
+            scoring = sum(_seconds_of_measure(step, name) for name in step.measures)
+            total += making + scoring / min(self.workers, len(step.material.sizes))
         return total
 
     def describe(self, steps: Sequence[Step], *, studies_heads: bool, free_bytes: int) -> Iterator[str]:
@@ -102,22 +110,15 @@ class Forecast:
             yield "the disk will be full before the end; --work names another, --limit and --clips take less"
 
 
-def _share_of_frames(measure: str) -> float:
-    frames = measures.split_frames(measure)[1]
-    return 1 / frames.step if isinstance(frames, slice) and frames.step else 1.0
-
-
-def _seconds_of_measure(name: str) -> float:
-    return MEASURE_SECONDS.get(family(name), OTHER_MEASURE_SECONDS) * _share_of_frames(name)
+def _seconds_of_measure(step: Step, name: str) -> float:
+    return MEASURE_SECONDS.get(family(name), OTHER_MEASURE_SECONDS) * step.measured_frames(name)
 
 
 def _kept_bytes(steps: Sequence[Step]) -> float:
     """Return the most that is kept of the truth at a time."""
     if len({step.entrant for step in steps}) < 2:
         return 0.0
-    frames = (
-        step.frames * _share_of_frames(name) for step in steps for name in step.measures if family(name) == "dists"
-    )
+    frames = (step.measured_frames(name) for step in steps for name in step.measures if family(name) == "dists")
     return max(frames, default=0.0) * FRAME * kept_features.BYTES_PER_PIXEL
 
 
