@@ -136,7 +136,6 @@ PARTS = {
         words="clip 044",
         files={"VideoLQ/044.mkv": "testsets/videolq/044.mkv"},
         networks=("bicubic", "realesr-general-x4v3"),
-        limit=10,
         caveats=("Lossless, from djdll/RealBasicVSR@158e0a21",),
     ),
 }
