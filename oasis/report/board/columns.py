@@ -34,7 +34,9 @@ BLIND_LABELS = {
 }
 """The main columns of a set without ground truth, by family."""
 WON_BY_BLUR = ("ewarp", "flicker")
-"""Families that never order a table."""
+"""Families that blur lowers, where lower is better."""
+_NEVER_LEADING = (*WON_BY_BLUR, "clipiqa")
+"""Families that never order a table. CLIP-IQA puts bicubic above Real-ESRGAN on the leaderboard's clips of VideoLQ."""
 _DECIMALS = {"psnr": 2, "musiq": 2, "niqe": 2, "brisque": 2, "vmaf": 2, "ewarp": 2, "ewarp_excess": 2, "sharpness": 1}
 
 
@@ -88,5 +90,5 @@ def _label(measure: Measure) -> str:
 
 def leading_column(columns: Sequence[Column], filled: Collection[str]) -> Column | None:
     """Return the first main column of the measures in `filled` that blur does not win, None if there is none."""
-    able = (one for one in columns if one.main and one.key in filled and family(one.key) not in WON_BY_BLUR)
+    able = (one for one in columns if one.main and one.key in filled and family(one.key) not in _NEVER_LEADING)
     return next(able, None)

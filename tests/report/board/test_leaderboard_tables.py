@@ -109,6 +109,7 @@ def test_a_lead_that_the_clips_cannot_carry_is_marked(
             [None, 1, 2],
             "Sharpness",
         ),
+        ("videolq", {"clipiqa@pyiqa": 0.27, "niqe@pyiqa": 5.6}, [0.3, 7.7], "NIQE"),
         ("reds4-bi", {"lpips@alex": None, "psnr@y": 28, "psnr@rgb": 27}, [None, 29, 26], "PSNR (RGB)"),
     ],
 )
