@@ -1,29 +1,38 @@
-"""Argument parsing shared by all subcommands: a parser built from usage texts, and argument validation."""
+"""Options that several subcommands share. Also re-exports the parser, the value parsers and `exit_status`."""
 
 import argparse
 import contextlib
-import copy
-import difflib
-import functools
-import inspect
-import re
-import textwrap
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable
 from dataclasses import fields
-from fractions import Fraction
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Literal, NoReturn, TypeAlias, TypeVar, overload
+from typing import TYPE_CHECKING, Any, TypeVar
 
-from oasis import data
 from oasis.cli.failures import ClipBatch as ClipBatch
 from oasis.cli.failures import exit_status as exit_status
-from oasis.data import cards
-from oasis.data.weights import WEIGHTS
+from oasis.cli.parser import Commands as Commands
+from oasis.cli.parser import Parser as Parser
+from oasis.cli.parser import add_command as add_command
+from oasis.cli.values import ARGUMENT_PARSERS as ARGUMENT_PARSERS
+from oasis.cli.values import DTYPES as DTYPES
+from oasis.cli.values import EARLIER_DTYPES as EARLIER_DTYPES
+from oasis.cli.values import PUBLISHED_NETWORKS as PUBLISHED_NETWORKS
+from oasis.cli.values import check_rule as check_rule
+from oasis.cli.values import parse_any_model as parse_any_model
+from oasis.cli.values import parse_clips as parse_clips
+from oasis.cli.values import parse_dtype as parse_dtype
+from oasis.cli.values import parse_frame_rate as parse_frame_rate
+from oasis.cli.values import parse_model as parse_model
+from oasis.cli.values import parse_network_names as parse_network_names
+from oasis.cli.values import parse_numbers as parse_numbers
+from oasis.cli.values import parse_output_path as parse_output_path
+from oasis.cli.values import parse_pattern_names as parse_pattern_names
+from oasis.cli.values import parse_sizes as parse_sizes
+from oasis.cli.values import parse_time as parse_time
+from oasis.cli.values import suggest_word as suggest_word
 from oasis.errors import UserError
-from oasis.files import check_file_or_folder, existing_path, refuse_overwriting
+from oasis.files import refuse_overwriting
 from oasis.files.ownership import holds_results
-from oasis.model.configs import BACKENDS, MODELS
-from oasis.routing import parse_pattern
+from oasis.model.configs import BACKENDS
 from oasis.runs.places import default_folder
 from oasis.runs.user_code import split_reference
 
@@ -31,15 +40,9 @@ if TYPE_CHECKING:
     from oasis.heads import DiffusersOptions
 
 T = TypeVar("T")
-Commands: TypeAlias = "argparse._SubParsersAction[Parser]"
 
-DTYPES = ("float32", "bfloat16", "float16")
-EARLIER_DTYPES = {"fp32": "float32", "bf16": "bfloat16", "fp16": "float16"}
-"""Words that some commands of earlier versions had for them."""
 NETWORK_BACKENDS = (*BACKENDS, "ordered")
 """Attention backends of a whole network: "ordered" keeps its tokens window by window, which a single call cannot do."""
-PUBLISHED_NETWORKS = ("bicubic", *(name for name, weight in WEIGHTS.items() if weight.network))
-"""Names of published networks that `oasis upscale --model` takes."""
 DATA_HELP = "builtin, builtin-train, builtin-test, a video, a folder of frames, or a folder of such clips"
 PATTERNS_HELP = """comma-separated local attention patterns to try: frame (the query's own frame), window-8x8 (the
     same 8x8 tokens in every frame), window-3x5x5 (fixed cells of 3 frames by 5x5 tokens), sliding-r1x2x2 (the same
@@ -64,171 +67,6 @@ DIFFUSERS_OPTIONS = """
     --variant NAME        which weights to load if the folder has several, such as fp16
 """
 """Options that `diffusers_options` reads."""
-
-
-class _HelpFormatter(argparse.HelpFormatter):
-    """Shows what a newcomer needs.
-
-    The usage has only what must be given and may stand without an option. Paragraphs stay, and so do lists, whose items
-    begin with "- ". Defaults are stated where the help does not mention them, and all routing rules in place of RULES.
-    """
-
-    def _format_usage(
-        self, usage: str | None, actions: Iterable[argparse.Action], groups: Iterable[Any], prefix: str | None
-    ) -> str:
-        shown = [action for action in actions if action.required or not action.option_strings]
-        text = super()._format_usage(usage, shown, [], prefix)
-        return text if prefix == "" else f"{text.rstrip()} [options]\n\n"  # without a prefix it names a subcommand
-
-    def _format_action_invocation(self, action: argparse.Action) -> str:
-        if not action.option_strings or action.option_strings[0] == "-h":
-            return super()._format_action_invocation(action)
-        shown = copy.copy(action)
-        shown.option_strings = action.option_strings[:1]  # the others are earlier spellings
-        return super()._format_action_invocation(shown)
-
-    def _split_lines(self, text: str, width: int) -> list[str]:
-        wrap = functools.partial(textwrap.wrap, width=width, break_on_hyphens=False)  # names and paths stay whole
-        items = re.split(r"\s(?=- )", text)
-        return [line for item in items for line in wrap(item, subsequent_indent="  " if item.startswith("- ") else "")]
-
-    def _fill_text(self, text: str, width: int, indent: str) -> str:
-        fill = super()._fill_text
-        return "\n\n".join(fill(paragraph, width, indent) for paragraph in text.strip().split("\n\n"))
-
-    def _get_help_string(self, action: argparse.Action) -> str:
-        text = action.help or ""
-        if text.endswith("RULES"):
-            from oasis.routing.rules import RULES  # takes NumPy
-
-            text = text.removesuffix(" RULES") + "".join(f" - {rule.help}" for rule in RULES.values())
-        hide_default = action.default in (None, "", [], argparse.SUPPRESS) or action.nargs == 0 or "default" in text
-        return text if hide_default or not action.option_strings else f"{text} (default: %(default)s)"
-
-
-class Parser(argparse.ArgumentParser):
-    """A parser that raises ValueError where argparse would exit, and suggests an option for a misspelled one."""
-
-    def __init__(self, **options: Any) -> None:
-        options.setdefault("formatter_class", _HelpFormatter)
-        super().__init__(**options)
-
-    def add_usage(self, text: str) -> None:
-        """Add arguments that are written as a help page shows them, with two spaces or more before what they mean.
-
-            film IN             a positional argument; `KINDS` says how IN is read
-            names [NAME...]     "[NAME]" may be left out, "NAME..." can be several, or an option that may be repeated
-            --frames N=17       an option with its default
-            --device cpu|cuda   an option with a choice of words
-            --fetch             a switch
-            --dtype,--precision DTYPE  an option with an earlier spelling, which works and is not shown
-            [for experts]       a heading; under [required] all must be given, under [either] one at most, and what is
-                                under [earlier] works and is not shown
-
-        A line without two spaces continues the one before.
-        """
-        entries: list[list[str]] = []
-        for line in filter(None, map(str.strip, text.splitlines())):
-            usage, separator, meaning = line.partition("  ")
-            if separator or line.startswith("["):
-                entries.append([usage, meaning.strip()])
-            else:
-                entries[-1].append(line)
-        group: argparse._ActionsContainer = self
-        heading = ""
-        for usage, *lines in entries:
-            if usage.startswith("["):
-                heading = usage.strip("[]")
-                group = self.add_mutually_exclusive_group() if heading == "either" else self.add_argument_group(heading)
-            else:
-                name, *words = usage.split()
-                action = group.add_argument(
-                    *name.split(","),
-                    help=argparse.SUPPRESS if heading == "earlier" else " ".join(lines),
-                    **_argparse_options(words, option=name.startswith("-")),
-                )
-                action.required |= heading == "required"
-
-    def hide(self, *names: str) -> None:
-        """Leave options out of the help that work, but change nothing here."""
-        for action in self._actions:
-            if set(names) & set(action.option_strings):
-                action.help = argparse.SUPPRESS
-
-    def _get_value(self, action: argparse.Action, arg_string: str) -> Any:
-        """Convert an argument, but keep the words of our own checks; ValueError if a number N is less than 1."""
-        try:
-            value = super()._get_value(action, arg_string)
-        except argparse.ArgumentError as error:
-            if isinstance(action.type, type):  # int and the like
-                raise
-            raise argparse.ArgumentError(action, str(error.__context__)) from error
-        if action.metavar == "N" and value < 1:
-            raise UserError(f"{action.option_strings[0]} is {value}; allowed: a whole number of at least 1")
-        return value
-
-    def parse_known_args(self, args: Any = None, namespace: Any = None) -> Any:
-        """Parse as usual, but refuse unknown options here: the outer parser could not suggest those of a subcommand."""
-        arguments, unknown = super().parse_known_args(args, namespace)
-        # argparse misses optional positionals that are separated from the others by options.
-        for action in self._actions:
-            if not action.option_strings and action.nargs in ("?", "*"):
-                self._fill_positional(action, arguments, unknown)
-        if unknown:
-            options = [option for action in self._actions for option in action.option_strings]
-            self.error(
-                f"unrecognized arguments: {' '.join(unknown)}{suggest_word(unknown[0].partition('=')[0], options)}"
-            )
-        return arguments, unknown
-
-    def _fill_positional(self, action: argparse.Action, arguments: Any, unknown: list[str]) -> None:
-        """Move words from the beginning of `unknown` into an optional positional argument, as many as it takes."""
-        while unknown and not unknown[0].startswith("-"):
-            previous = getattr(arguments, action.dest)
-            if action.nargs == "?" and previous != action.default:
-                return
-            value = self._get_values(action, [unknown.pop(0)])
-            setattr(arguments, action.dest, value if action.nargs == "?" else [*(previous or ()), *value])
-
-    def error(self, message: str) -> NoReturn:
-        """Raise ValueError instead of exiting."""
-        raise UserError(f"{message}; see {self.prog} --help")
-
-
-def _argparse_options(words: Sequence[str], *, option: bool) -> dict[str, Any]:
-    """Return in argparse's terms what stands behind the name of an argument in `Parser.add_usage`."""
-    if not words:
-        return {"action": "store_true"}
-    if len(words) > 1:
-        return {"nargs": len(words), "metavar": tuple(words)}
-    word, _, default = words[0].partition("=")
-    kind, is_repeated = word.strip("[]").removesuffix("..."), "..." in word
-    options: dict[str, Any] = {"default": default} if default else {}
-    options |= (
-        {"choices": kind.split("|")} if kind.islower() else {"metavar": kind, "type": ARGUMENT_PARSERS.get(kind, str)}
-    )
-    if word.startswith("["):
-        options |= {"nargs": "*", "default": None} if is_repeated else {"nargs": "?", "const": default or None}
-    elif is_repeated:
-        options |= {"action": "append", "default": []} if option else {"nargs": "+"}
-    return options
-
-
-def suggest_word(word: str, words: Iterable[str]) -> str:
-    """Return " (did you mean ...?)" with the known word that is most similar, "" if none is."""
-    matches = difflib.get_close_matches(word, words, n=1)
-    return f" (did you mean {matches[0]}?)" if matches else ""
-
-
-def add_command(commands: Commands, run: Callable[[argparse.Namespace], int | None]) -> Parser:
-    """Add a subcommand named like `run`, with its docstring as help; lists of commands show the first line of that."""
-    description = inspect.getdoc(run) or ""
-    summary = description.partition("\n")[0].removesuffix(".")
-    parser = commands.add_parser(
-        run.__name__.strip("_"), help=summary[:1].lower() + summary[1:], description=description
-    )
-    parser.set_defaults(run=run)
-    return parser
 
 
 def dataclass_from_arguments(kind: type[T], args: argparse.Namespace, **more_values: Any) -> T:
@@ -267,25 +105,6 @@ def choose_device(name: str | None) -> str:
     if name == "cuda" and not torch.cuda.is_available():
         raise UserError("--device is cuda, but torch finds no CUDA device; allowed here: cpu")
     return name or ("cuda" if torch.cuda.is_available() else "cpu")
-
-
-@overload
-def parse_sizes(option: str, text: str, count: Literal[2]) -> tuple[int, int]: ...
-@overload
-def parse_sizes(option: str, text: str, count: Literal[3]) -> tuple[int, int, int]: ...
-def parse_sizes(option: str, text: str, count: int) -> tuple[int, ...]:
-    """Parse `count` whole numbers with "x" between them."""
-    parts = text.split("x")
-    if len(parts) != count or not all(part.isdecimal() and int(part) > 0 for part in parts):
-        raise UserError(
-            f"{option} is {text!r}; allowed: {count} whole numbers with 'x' between them, "
-            f"such as {'x'.join(['16'] * count)}"
-        )
-    return tuple(int(part) for part in parts)
-
-
-# The functions below check arguments while they are parsed, so that bad ones are refused before anything slow is
-# imported.
 
 
 def check_result_folder(path: Path, *result_names: str) -> Path:
@@ -330,115 +149,3 @@ def check_result_file(path: Path, read: Callable[[Path], object]) -> Path:
 
     refuse_overwriting([path], may_replace=is_readable)
     return path
-
-
-def parse_output_path(text: str, *, folder: bool) -> Path:
-    """Return the path of a folder or file to write; ValueError if the other is there."""
-    check_file_or_folder(Path(text), folder=folder)
-    return Path(text)
-
-
-def parse_clips(text: str) -> str:
-    """Return the name of built-in clips or an existing path."""
-    if text not in data.BUILTIN and not Path(text).exists():
-        raise FileNotFoundError(f"{text}: no such file or folder, and not one of {', '.join(data.BUILTIN)}")
-    return text
-
-
-def parse_model(text: str, others: Sequence[str] = ()) -> str:
-    """Return the name of an OASIS model or one of `others`, an existing path, or `diffusers:` and an existing path."""
-    names = (*MODELS, *others)
-    if text.startswith("diffusers:"):
-        existing_path(text.removeprefix("diffusers:"))
-    elif text not in names and not Path(text).exists():
-        allowed = f"{', '.join(names)}, or the path of one"
-        raise UserError(f"model {text!r} is unknown{suggest_word(text, names)}; allowed: {allowed}")
-    return text
-
-
-def parse_any_model(text: str) -> str:
-    """Check anything that `oasis.networks.loader` takes, without importing torch or user code."""
-    if (parts := split_reference(text)) is not None:
-        if parts[0].endswith(".py"):
-            existing_path(Path(parts[0]).expanduser())
-        return text
-    try:
-        return parse_model(text, PUBLISHED_NETWORKS)
-    except UserError as error:
-        raise UserError(f"{error}, or your own code as file.py:Name") from None
-
-
-def parse_pattern_names(text: str) -> tuple[str, ...]:
-    """Parse names of attention patterns with commas between them."""
-    names = tuple(text.split(","))
-    for name in names:
-        parse_pattern(name)
-    return names
-
-
-def check_rule(text: str) -> str:
-    """Return a routing rule as typed, if it can be parsed."""
-    from oasis.routing.rules import parse_rule
-
-    parse_rule(text)
-    return text
-
-
-def parse_network_names(text: str) -> tuple[str, ...]:
-    """Parse names of networks with commas between them."""
-    return tuple(dict.fromkeys(parse_model(name.strip(), PUBLISHED_NETWORKS) for name in text.split(",")))
-
-
-def parse_time(text: str) -> float:
-    """Return a time as players show it."""
-    if not re.fullmatch(r"(\d+:){0,2}\d+(\.\d+)?", text):
-        raise UserError(f"{text!r} is no time; allowed: seconds, or as players show it, such as 1:23")
-    return functools.reduce(lambda before, part: 60 * before + float(part), text.split(":"), 0.0)
-
-
-def parse_dtype(text: str) -> str:
-    """Return the precision of numbers by torch's name."""
-    name = EARLIER_DTYPES.get(text, text)
-    if name not in DTYPES:
-        raise UserError(f"{text!r} is no precision{suggest_word(text, DTYPES)}; allowed: {', '.join(DTYPES)}")
-    return name
-
-
-def parse_frame_rate(text: str) -> Fraction:
-    """Return frames per second, a number or a fraction."""
-    with contextlib.suppress(ValueError, ZeroDivisionError):
-        if (rate := Fraction(text)) > 0:
-            return rate
-    raise UserError(f"{text!r} is no frame rate; allowed: a number above 0, such as 25 or 30000/1001")
-
-
-def parse_numbers(text: str, most: float) -> tuple[float, ...]:
-    """Parse numbers from 0 to `most` with commas between them."""
-    with contextlib.suppress(ValueError):
-        numbers = tuple(map(float, text.split(",")))
-        if all(0 <= number <= most for number in numbers):
-            return numbers
-    raise UserError(f"{text!r} is not allowed; allowed: numbers from 0 to {most:g} with ',' between them")
-
-
-ARGUMENT_PARSERS: dict[str, Callable[[str], Any]] = {
-    **dict.fromkeys(("IN", "PATH", "FILE", "FOLDER", "BASE", "FAST"), existing_path),
-    **dict.fromkeys(("OUT", "WORK"), functools.partial(parse_output_path, folder=True)),
-    **dict.fromkeys(("OUT.csv", "OUT.json"), functools.partial(parse_output_path, folder=False)),
-    "PLACE": Path,
-    **dict.fromkeys(("N", "INT"), int),
-    "NUMBER": float,
-    "DTYPE": parse_dtype,
-    "FPS": parse_frame_rate,
-    "TIME": parse_time,
-    "TIMESTEPS": functools.partial(parse_numbers, most=1000),
-    "RATIOS": functools.partial(parse_numbers, most=1),
-    "CARD": cards.load,
-    "CLIPS": parse_clips,
-    "MODEL": functools.partial(parse_model, others=("dat-light",)),  # the published network whose heads are studied
-    "NETWORK": parse_any_model,
-    "NETWORKS": parse_network_names,
-    "PATTERNS": parse_pattern_names,
-    "RULE": check_rule,
-}
-"""How words in usage texts (`Parser.add_usage`) are read; all others stay text. N must be at least 1."""

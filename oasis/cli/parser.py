@@ -1,0 +1,174 @@
+"""An argument parser that is built from usage texts and raises errors instead of exiting."""
+
+import argparse
+import copy
+import functools
+import inspect
+import re
+import textwrap
+from collections.abc import Callable, Iterable, Sequence
+from typing import Any, NoReturn, TypeAlias
+
+from oasis.cli.values import ARGUMENT_PARSERS, suggest_word
+from oasis.errors import UserError
+
+Commands: TypeAlias = "argparse._SubParsersAction[Parser]"
+
+
+class _HelpFormatter(argparse.HelpFormatter):
+    """Shows what a newcomer needs.
+
+    The usage has only what must be given and may stand without an option. Paragraphs stay, and so do lists, whose items
+    begin with "- ". Defaults are stated where the help does not mention them, and all routing rules in place of RULES.
+    """
+
+    def _format_usage(
+        self, usage: str | None, actions: Iterable[argparse.Action], groups: Iterable[Any], prefix: str | None
+    ) -> str:
+        shown = [action for action in actions if action.required or not action.option_strings]
+        text = super()._format_usage(usage, shown, [], prefix)
+        return text if prefix == "" else f"{text.rstrip()} [options]\n\n"  # without a prefix it names a subcommand
+
+    def _format_action_invocation(self, action: argparse.Action) -> str:
+        if not action.option_strings or action.option_strings[0] == "-h":
+            return super()._format_action_invocation(action)
+        shown = copy.copy(action)
+        shown.option_strings = action.option_strings[:1]  # the others are earlier spellings
+        return super()._format_action_invocation(shown)
+
+    def _split_lines(self, text: str, width: int) -> list[str]:
+        wrap = functools.partial(textwrap.wrap, width=width, break_on_hyphens=False)  # names and paths stay whole
+        items = re.split(r"\s(?=- )", text)
+        return [line for item in items for line in wrap(item, subsequent_indent="  " if item.startswith("- ") else "")]
+
+    def _fill_text(self, text: str, width: int, indent: str) -> str:
+        fill = super()._fill_text
+        return "\n\n".join(fill(paragraph, width, indent) for paragraph in text.strip().split("\n\n"))
+
+    def _get_help_string(self, action: argparse.Action) -> str:
+        text = action.help or ""
+        if text.endswith("RULES"):
+            from oasis.routing.rules import RULES  # takes NumPy
+
+            text = text.removesuffix(" RULES") + "".join(f" - {rule.help}" for rule in RULES.values())
+        hide_default = action.default in (None, "", [], argparse.SUPPRESS) or action.nargs == 0 or "default" in text
+        return text if hide_default or not action.option_strings else f"{text} (default: %(default)s)"
+
+
+class Parser(argparse.ArgumentParser):
+    """A parser that raises ValueError where argparse would exit, and suggests an option for a misspelled one."""
+
+    def __init__(self, **options: Any) -> None:
+        options.setdefault("formatter_class", _HelpFormatter)
+        super().__init__(**options)
+
+    def add_usage(self, text: str) -> None:
+        """Add arguments that are written as a help page shows them, with two spaces or more before what they mean.
+
+            film IN             a positional argument; `KINDS` says how IN is read
+            names [NAME...]     "[NAME]" may be left out, "NAME..." can be several, or an option that may be repeated
+            --frames N=17       an option with its default
+            --device cpu|cuda   an option with a choice of words
+            --fetch             a switch
+            --dtype,--precision DTYPE  an option with an earlier spelling, which works and is not shown
+            [for experts]       a heading; under [required] all must be given, under [either] one at most, and what is
+                                under [earlier] works and is not shown
+
+        A line without two spaces continues the one before.
+        """
+        entries: list[list[str]] = []
+        for line in filter(None, map(str.strip, text.splitlines())):
+            usage, separator, meaning = line.partition("  ")
+            if separator or line.startswith("["):
+                entries.append([usage, meaning.strip()])
+            else:
+                entries[-1].append(line)
+        group: argparse._ActionsContainer = self
+        heading = ""
+        for usage, *lines in entries:
+            if usage.startswith("["):
+                heading = usage.strip("[]")
+                group = self.add_mutually_exclusive_group() if heading == "either" else self.add_argument_group(heading)
+            else:
+                name, *words = usage.split()
+                action = group.add_argument(
+                    *name.split(","),
+                    help=argparse.SUPPRESS if heading == "earlier" else " ".join(lines),
+                    **_argparse_options(words, option=name.startswith("-")),
+                )
+                action.required |= heading == "required"
+
+    def hide(self, *names: str) -> None:
+        """Leave options out of the help that work, but change nothing here."""
+        for action in self._actions:
+            if set(names) & set(action.option_strings):
+                action.help = argparse.SUPPRESS
+
+    def _get_value(self, action: argparse.Action, arg_string: str) -> Any:
+        """Convert an argument, but keep the words of our own checks; ValueError if a number N is less than 1."""
+        try:
+            value = super()._get_value(action, arg_string)
+        except argparse.ArgumentError as error:
+            if isinstance(action.type, type):  # int and the like
+                raise
+            raise argparse.ArgumentError(action, str(error.__context__)) from error
+        if action.metavar == "N" and value < 1:
+            raise UserError(f"{action.option_strings[0]} is {value}; allowed: a whole number of at least 1")
+        return value
+
+    def parse_known_args(self, args: Any = None, namespace: Any = None) -> Any:
+        """Parse as usual, but refuse unknown options here: the outer parser could not suggest those of a subcommand."""
+        arguments, unknown = super().parse_known_args(args, namespace)
+        # argparse misses optional positionals that are separated from the others by options.
+        for action in self._actions:
+            if not action.option_strings and action.nargs in ("?", "*"):
+                self._fill_positional(action, arguments, unknown)
+        if unknown:
+            options = [option for action in self._actions for option in action.option_strings]
+            self.error(
+                f"unrecognized arguments: {' '.join(unknown)}{suggest_word(unknown[0].partition('=')[0], options)}"
+            )
+        return arguments, unknown
+
+    def _fill_positional(self, action: argparse.Action, arguments: Any, unknown: list[str]) -> None:
+        """Move words from the beginning of `unknown` into an optional positional argument, as many as it takes."""
+        while unknown and not unknown[0].startswith("-"):
+            previous = getattr(arguments, action.dest)
+            if action.nargs == "?" and previous != action.default:
+                return
+            value = self._get_values(action, [unknown.pop(0)])
+            setattr(arguments, action.dest, value if action.nargs == "?" else [*(previous or ()), *value])
+
+    def error(self, message: str) -> NoReturn:
+        """Raise ValueError instead of exiting."""
+        raise UserError(f"{message}; see {self.prog} --help")
+
+
+def _argparse_options(words: Sequence[str], *, option: bool) -> dict[str, Any]:
+    """Return in argparse's terms what stands behind the name of an argument in `Parser.add_usage`."""
+    if not words:
+        return {"action": "store_true"}
+    if len(words) > 1:
+        return {"nargs": len(words), "metavar": tuple(words)}
+    word, _, default = words[0].partition("=")
+    kind, is_repeated = word.strip("[]").removesuffix("..."), "..." in word
+    options: dict[str, Any] = {"default": default} if default else {}
+    options |= (
+        {"choices": kind.split("|")} if kind.islower() else {"metavar": kind, "type": ARGUMENT_PARSERS.get(kind, str)}
+    )
+    if word.startswith("["):
+        options |= {"nargs": "*", "default": None} if is_repeated else {"nargs": "?", "const": default or None}
+    elif is_repeated:
+        options |= {"action": "append", "default": []} if option else {"nargs": "+"}
+    return options
+
+
+def add_command(commands: Commands, run: Callable[[argparse.Namespace], int | None]) -> Parser:
+    """Add a subcommand named like `run`, with its docstring as help; lists of commands show the first line of that."""
+    description = inspect.getdoc(run) or ""
+    summary = description.partition("\n")[0].removesuffix(".")
+    parser = commands.add_parser(
+        run.__name__.strip("_"), help=summary[:1].lower() + summary[1:], description=description
+    )
+    parser.set_defaults(run=run)
+    return parser

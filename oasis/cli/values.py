@@ -1,0 +1,161 @@
+"""Convert and validate the values of command-line arguments.
+
+This happens during parsing, so that invalid values are rejected before anything slow is imported.
+"""
+
+import contextlib
+import difflib
+import functools
+import re
+from collections.abc import Callable, Iterable, Sequence
+from fractions import Fraction
+from pathlib import Path
+from typing import Any, Literal, overload
+
+from oasis import data
+from oasis.data import cards
+from oasis.data.weights import WEIGHTS
+from oasis.errors import UserError
+from oasis.files import check_file_or_folder, existing_path
+from oasis.model.configs import MODELS
+from oasis.routing import parse_pattern
+from oasis.runs.user_code import split_reference
+
+DTYPES = ("float32", "bfloat16", "float16")
+EARLIER_DTYPES = {"fp32": "float32", "bf16": "bfloat16", "fp16": "float16"}
+"""Words that some commands of earlier versions had for them."""
+PUBLISHED_NETWORKS = ("bicubic", *(name for name, weight in WEIGHTS.items() if weight.network))
+"""Names of published networks that `oasis upscale --model` takes."""
+
+
+def suggest_word(word: str, words: Iterable[str]) -> str:
+    """Return " (did you mean ...?)" with the known word that is most similar, "" if none is."""
+    matches = difflib.get_close_matches(word, words, n=1)
+    return f" (did you mean {matches[0]}?)" if matches else ""
+
+
+@overload
+def parse_sizes(option: str, text: str, count: Literal[2]) -> tuple[int, int]: ...
+@overload
+def parse_sizes(option: str, text: str, count: Literal[3]) -> tuple[int, int, int]: ...
+def parse_sizes(option: str, text: str, count: int) -> tuple[int, ...]:
+    """Parse `count` whole numbers with "x" between them."""
+    parts = text.split("x")
+    if len(parts) != count or not all(part.isdecimal() and int(part) > 0 for part in parts):
+        raise UserError(
+            f"{option} is {text!r}; allowed: {count} whole numbers with 'x' between them, "
+            f"such as {'x'.join(['16'] * count)}"
+        )
+    return tuple(int(part) for part in parts)
+
+
+def parse_output_path(text: str, *, folder: bool) -> Path:
+    """Return the path of a folder or file to write; ValueError if the other is there."""
+    check_file_or_folder(Path(text), folder=folder)
+    return Path(text)
+
+
+def parse_clips(text: str) -> str:
+    """Return the name of built-in clips or an existing path."""
+    if text not in data.BUILTIN and not Path(text).exists():
+        raise FileNotFoundError(f"{text}: no such file or folder, and not one of {', '.join(data.BUILTIN)}")
+    return text
+
+
+def parse_model(text: str, others: Sequence[str] = ()) -> str:
+    """Return the name of an OASIS model or one of `others`, an existing path, or `diffusers:` and an existing path."""
+    names = (*MODELS, *others)
+    if text.startswith("diffusers:"):
+        existing_path(text.removeprefix("diffusers:"))
+    elif text not in names and not Path(text).exists():
+        allowed = f"{', '.join(names)}, or the path of one"
+        raise UserError(f"model {text!r} is unknown{suggest_word(text, names)}; allowed: {allowed}")
+    return text
+
+
+def parse_any_model(text: str) -> str:
+    """Check anything that `oasis.networks.loader` takes, without importing torch or user code."""
+    if (parts := split_reference(text)) is not None:
+        if parts[0].endswith(".py"):
+            existing_path(Path(parts[0]).expanduser())
+        return text
+    try:
+        return parse_model(text, PUBLISHED_NETWORKS)
+    except UserError as error:
+        raise UserError(f"{error}, or your own code as file.py:Name") from None
+
+
+def parse_pattern_names(text: str) -> tuple[str, ...]:
+    """Parse names of attention patterns with commas between them."""
+    names = tuple(text.split(","))
+    for name in names:
+        parse_pattern(name)
+    return names
+
+
+def check_rule(text: str) -> str:
+    """Return a routing rule as typed, if it can be parsed."""
+    from oasis.routing.rules import parse_rule
+
+    parse_rule(text)
+    return text
+
+
+def parse_network_names(text: str) -> tuple[str, ...]:
+    """Parse names of networks with commas between them."""
+    return tuple(dict.fromkeys(parse_model(name.strip(), PUBLISHED_NETWORKS) for name in text.split(",")))
+
+
+def parse_time(text: str) -> float:
+    """Return a time as players show it."""
+    if not re.fullmatch(r"(\d+:){0,2}\d+(\.\d+)?", text):
+        raise UserError(f"{text!r} is no time; allowed: seconds, or as players show it, such as 1:23")
+    return functools.reduce(lambda before, part: 60 * before + float(part), text.split(":"), 0.0)
+
+
+def parse_dtype(text: str) -> str:
+    """Return the precision of numbers by torch's name."""
+    name = EARLIER_DTYPES.get(text, text)
+    if name not in DTYPES:
+        raise UserError(f"{text!r} is no precision{suggest_word(text, DTYPES)}; allowed: {', '.join(DTYPES)}")
+    return name
+
+
+def parse_frame_rate(text: str) -> Fraction:
+    """Return frames per second, a number or a fraction."""
+    with contextlib.suppress(ValueError, ZeroDivisionError):
+        if (rate := Fraction(text)) > 0:
+            return rate
+    raise UserError(f"{text!r} is no frame rate; allowed: a number above 0, such as 25 or 30000/1001")
+
+
+def parse_numbers(text: str, most: float) -> tuple[float, ...]:
+    """Parse numbers from 0 to `most` with commas between them."""
+    with contextlib.suppress(ValueError):
+        numbers = tuple(map(float, text.split(",")))
+        if all(0 <= number <= most for number in numbers):
+            return numbers
+    raise UserError(f"{text!r} is not allowed; allowed: numbers from 0 to {most:g} with ',' between them")
+
+
+ARGUMENT_PARSERS: dict[str, Callable[[str], Any]] = {
+    **dict.fromkeys(("IN", "PATH", "FILE", "FOLDER", "BASE", "FAST"), existing_path),
+    **dict.fromkeys(("OUT", "WORK"), functools.partial(parse_output_path, folder=True)),
+    **dict.fromkeys(("OUT.csv", "OUT.json"), functools.partial(parse_output_path, folder=False)),
+    "PLACE": Path,
+    **dict.fromkeys(("N", "INT"), int),
+    "NUMBER": float,
+    "DTYPE": parse_dtype,
+    "FPS": parse_frame_rate,
+    "TIME": parse_time,
+    "TIMESTEPS": functools.partial(parse_numbers, most=1000),
+    "RATIOS": functools.partial(parse_numbers, most=1),
+    "CARD": cards.load,
+    "CLIPS": parse_clips,
+    "MODEL": functools.partial(parse_model, others=("dat-light",)),  # the published network whose heads are studied
+    "NETWORK": parse_any_model,
+    "NETWORKS": parse_network_names,
+    "PATTERNS": parse_pattern_names,
+    "RULE": check_rule,
+}
+"""How words in usage texts (`Parser.add_usage`) are read; all others stay text. N must be at least 1."""
