@@ -27,13 +27,13 @@ from oasis.data import clips
 from oasis.heads import adapters
 from oasis.heads.description import narrowed_heads
 from oasis.heads.probe import measure_heads
+from oasis.redundancy.effect import EffectMeter
 from oasis.report import charts
 from oasis.routing import decide
 from oasis.routing.rules import Rule
 from oasis.score import intervals
 from oasis.score.metrics.flow import dis_flow
 from oasis.studies.ablation.quality import degrade_videos
-from oasis.studies.effect import EffectMeter
 from oasis.video import pixels
 
 WINDOWS = ("window-3x5x5", "window-1x5x5", "window-3x3x3", "window-5x5", "window-8x8", "sliding-r1x2x2")

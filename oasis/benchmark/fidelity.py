@@ -17,10 +17,10 @@ from oasis.data import builtin
 from oasis.files import tables
 from oasis.heads import adapters
 from oasis.heads.description import narrowed_heads
+from oasis.redundancy.effect import EffectMeter
 from oasis.routing import RoutingTable, decide
 from oasis.routing.rules import Choices, Rule
 from oasis.studies.degraded import degrade
-from oasis.studies.effect import EffectMeter
 from oasis.studies.profile import measure as profiling
 
 RATIOS = (0.4, 0.6, 0.8)

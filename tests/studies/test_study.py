@@ -27,10 +27,10 @@ from oasis.data import builtin
 from oasis.data.clips import ClipSelection, load_selected_clips
 from oasis.files import tables
 from oasis.model.loading import load_model
+from oasis.redundancy.effect import psnr_y
 from oasis.report.chapters import CHAPTER_FILE, read_chapter
 from oasis.routing import FRAME, GLOBAL, RoutingTable, window
 from oasis.studies import report as run
-from oasis.studies.effect import psnr_y
 from oasis.studies.frontier import measure as frontier
 from oasis.studies.frontier.tables import ARM_PAIRS, BUDGETS, RANDOM
 from oasis.studies.harm import measure as harm

@@ -30,13 +30,13 @@ from oasis.heads import adapters
 from oasis.heads.probe import measure_heads
 from oasis.model.attention import attend
 from oasis.model.cost import attended_pairs
+from oasis.redundancy.effect import EffectMeter
 from oasis.report.chapters import Chapter
 from oasis.routing import GLOBAL, Pattern
 from oasis.routing.grid import Grid
 from oasis.runs import dist
 from oasis.runs.timing import Until
 from oasis.runs.timing.results import time_functions
-from oasis.studies.effect import EffectMeter
 from oasis.studies.folders import replacing_results
 from oasis.studies.harm import page as harm_page
 from oasis.studies.report import Report, StudyRequest

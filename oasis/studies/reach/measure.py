@@ -15,10 +15,10 @@ from oasis import files, heads
 from oasis.data import builtin, clips
 from oasis.errors import UserError
 from oasis.files import records
+from oasis.redundancy.effect import psnr_y
 from oasis.report.chapters import Chapter
 from oasis.routing import FRAME
 from oasis.studies.degraded import degrade
-from oasis.studies.effect import psnr_y
 from oasis.studies.reach import page
 from oasis.studies.report import Report
 from oasis.video import frames_to_tensor

@@ -18,11 +18,11 @@ from oasis import files, runs
 from oasis import heads as subjects
 from oasis.data import clips
 from oasis.model.oasis import Oasis
+from oasis.redundancy.effect import EffectMeter
 from oasis.report import charts
 from oasis.report.chapters import read_chapter, write_report
 from oasis.routing import RoutingTable
 from oasis.routing.heads import read_heads
-from oasis.studies.effect import EffectMeter
 from oasis.studies.folders import replacing_results
 from oasis.studies.profile import measure as profiling
 from oasis.studies.redundancy import page as redundancy_page
