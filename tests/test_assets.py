@@ -2,6 +2,7 @@
 
 import importlib.resources
 import json
+import re
 import shutil
 from dataclasses import replace
 from pathlib import Path
@@ -11,6 +12,7 @@ import numpy as np
 import pandas as pd
 import pytest
 import torch
+from messages import raises_about
 
 from oasis import files
 from oasis.data import builtin
@@ -68,12 +70,10 @@ def test_earlier_weights_are_found_where_the_package_came_from_or_where_the_user
     monkeypatch.setattr(loading.metadata, "distribution", lambda distribution: note)
     assert loading._packaged_folder(name) == checkout / "earlier" / name
     note.read_text = lambda file: None  # it came from an index
-    with pytest.raises(
-        FileNotFoundError, match=rf"copy the folder earlier/{name} of a checkout of OASIS to {tmp_path}"
-    ):
+    with raises_about(f"earlier/{name} {tmp_path}", FileNotFoundError):
         load_model(name)
     save(Oasis(TINY), tmp_path / name, trained=True)
-    with pytest.raises(ValueError, match="holds other weights"):
+    with raises_about(f"{tmp_path / name} weights"):
         load_model(name)
     shutil.rmtree(tmp_path / name)
     shutil.copytree(checkout / "earlier" / name, tmp_path / name)
@@ -104,7 +104,7 @@ def test_the_routed_model_was_trained_on_the_routing_of_the_dense_one() -> None:
 def test_the_card_states_the_share_of_specialised_heads(name: str) -> None:
     share = share_of_specialised_heads(read_heads(ASSETS / name / "heads.csv"))
     text = " ".join((ASSETS / name / "README.md").read_text().split())
-    assert f"{100 * share:.0f} % of the heads have a KL below 0.7" in text
+    assert re.search(rf"\b{100 * share:.0f} %[^.]* KL[^.]* 0\.7\b", text)
 
 
 @BOTH

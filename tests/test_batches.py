@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 import torch
 from little import moving
+from messages import assert_mentions
 from PIL import Image
 
 from oasis import video
@@ -35,13 +36,13 @@ def test_a_clip_that_fails_does_not_stop_the_others(folder, tmp_path, capsys, co
     said = capsys.readouterr()
     assert [Path(line.split()[0]).name for line in said.out.splitlines()] == ["a.mkv", "c.mkv"]
     lines = [line for line in said.err.splitlines() if line.startswith(("error", "warning"))]
-    assert lines[0] == f"warning: {folder}: left out, pictures beside clips: thumb 1.png"
+    assert lines[0].startswith(f"warning: {folder}: ") and "thumb 1.png" in lines[0]
     assert lines[1].startswith(f"error: {folder}/b.mp4: ")
     assert len(lines) == 3 and lines[2].startswith("error: 1 of 3 clips failed")
     made = {name: (tmp_path / "out" / name).stat().st_mtime_ns for name in ("a.mkv", "c.mkv")}
     video.write_clip(folder / "b.mp4", moving(5, 32, 32), 25)
     assert main(arguments) == 0
-    assert [line.count("was there already") for line in capsys.readouterr().out.splitlines()] == [1, 0, 1]
+    assert [line.count(" already") for line in capsys.readouterr().out.splitlines()] == [1, 0, 1]
     assert made == {name: (tmp_path / "out" / name).stat().st_mtime_ns for name in made}
 
 
@@ -72,7 +73,7 @@ def test_an_animation_that_is_cut_off_is_refused(tmp_path, name, kept):
     assert video.count_frames(tmp_path / name) == 4
     content = (tmp_path / name).read_bytes()
     (tmp_path / name).write_bytes(content[: int(kept * len(content))])
-    with pytest.raises(ValueError, match=r"cut off"):
+    with pytest.raises(ValueError, match=r"cut off|truncated"):
         video.count_frames(tmp_path / name)
 
 
@@ -80,7 +81,7 @@ def test_a_transparent_animation_is_refused(tmp_path, capsys):
     pictures = [Image.new("RGBA", (32, 24), (9, 9, 9, 99 + number)) for number in range(2)]
     pictures[0].save(tmp_path / "a.webp", save_all=True, append_images=pictures[1:], lossless=True)
     assert main(["upscale", "--model", "bicubic", str(tmp_path / "a.webp"), str(tmp_path / "out.mp4")]) == 2
-    assert "a.webp: frame 0: it has transparent pixels" in capsys.readouterr().err
+    assert_mentions(capsys.readouterr().err, "a.webp frame 0 transparen")
 
 
 def test_of_several_videos_in_a_file_the_main_one_is_scored_which_is_said(tmp_path, capsys):
@@ -97,7 +98,8 @@ def test_of_several_videos_in_a_file_the_main_one_is_scored_which_is_said(tmp_pa
         "psnr@rgb",
     ]
     assert main([*command, "--workers", "1", "--out", str(tmp_path / "runs")]) == 0
-    assert capsys.readouterr().err.count(f"{tmp_path}/two.mkv: has several video streams") == 1
+    (warning,) = (line for line in capsys.readouterr().err.splitlines() if "video streams" in line)
+    assert f"{tmp_path}/two.mkv" in warning
 
 
 def test_clips_are_scored_alone_and_under_other_names(tmp_path):

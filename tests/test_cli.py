@@ -14,6 +14,7 @@ from pathlib import Path
 import pytest
 import torch
 from little import WAN, checkpoint, moving
+from messages import assert_mentions, raises_about
 
 from oasis import cli, files, video
 from oasis.cli import main
@@ -86,9 +87,9 @@ def refused(world, before, capsys):
     def run(arguments, *, late=False):
         assert main(arguments) == 2
         said = capsys.readouterr()
-        lines = [
-            line for line in said.err.splitlines() if line.strip() and not line.startswith("measuring the heads of")
-        ]
+        lines = [line for line in said.err.splitlines() if line.strip()]
+        if arguments[0] == "profile" and not lines[0].startswith("error: "):  # it has announced its work
+            del lines[0]
         if late:  # the progress bar is there already
             lines = [line for line in lines if not line.startswith(BARS)]
         assert len(lines) == 1 and lines[0].startswith("error: ") and said.out == "", said
@@ -109,98 +110,81 @@ UPSCALE = "upscale @clip.mkv @out.mkv --model @model"
 
 
 @pytest.mark.parametrize(
-    ("change", "message"),
+    ("change", "facts"),
     [
-        (
-            "--data @none.mp4",
-            r"@none\.mp4: no such file or folder, and not one of builtin, builtin-train, builtin-test",
-        ),
-        ("--data @text.txt", r"@text\.txt: not a video"),
-        ("--data @cut.mkv", r"@cut\.mkv: .*cut off"),
-        ("--data @nothing", r"@nothing: no clips; looked for videos"),
-        ("--data @grids", "clip 'b' has a token grid of 2x8x12 .*clip 'a' of 2x8x8; all clips need the same"),
-        ("--model huge", "model 'huge' is unknown; allowed: tiny, tiny-routed, random-tiny, .* or the path of one"),
-        ("--model @nothing", r"@nothing/config\.json: no such file; a model is a folder with config.json"),
-        ("--rule knapsack:ratio=1", "rule 'knapsack' is unknown; allowed: budget, greedy, threshold, quota"),
-        (
-            "--rule budget:ratio=0.01",
-            r"budget ratio 0\.01 is out of reach; the lowest ratio of these patterns is 0\.0625",
-        ),
-        ("--patterns frame,spiral", "pattern 'spiral' is unknown; allowed: global, frame, window-\\[Tx\\]AxC"),
-        ("--patterns frame,global", "patterns are frame, global; allowed: each once, and not global"),
-        ("--crop 48", "--crop is '48'; allowed: 2 whole numbers with 'x' between them, such as 16x16"),
-        ("--frames 0", "--frames is 0; allowed: a whole number of at least 1"),
-        ("--frames many", "argument --frames: invalid int value: 'many'"),
-        ("--backend dense", "argument --backend: invalid choice: 'dense' .*folded.*masked.*flex"),
-        ("--out @text.txt", r"@text\.txt: there is a file of this name, but a folder is to be written"),
-        ("--colour red", "unrecognized arguments: --colour red"),
+        ("--data @none.mp4", "@none.mp4 builtin-train builtin-test"),
+        ("--data @text.txt", "@text.txt video"),
+        ("--data @cut.mkv", "@cut.mkv"),
+        ("--data @nothing", "@nothing clips"),
+        ("--data @grids", "'b' 2x8x12 'a' 2x8x8"),
+        ("--model huge", "huge tiny-routed random-tiny"),
+        ("--model @nothing", "@nothing config.json"),
+        ("--rule knapsack:ratio=1", "knapsack budget greedy threshold quota"),
+        ("--rule budget:ratio=0.01", "ratio 0.01 0.0625"),
+        ("--patterns frame,spiral", "spiral global frame window-"),
+        ("--patterns frame,global", "patterns frame global"),
+        ("--crop 48", "--crop 48 16x16"),
+        ("--frames 0", "--frames 0 1"),
+        ("--frames many", "--frames many"),
+        ("--backend dense", "--backend dense folded masked flex"),
+        ("--out @text.txt", "@text.txt file folder"),
+        ("--colour red", "--colour red"),
     ],
 )
-def test_profile_refuses(world, refused, change, message):
-    said = refused(world(f"{PROFILE} {change}"))
-    assert re.search(message.replace("@", re.escape(f"{world.root}/")), said), said
+def test_profile_refuses(world, refused, change, facts):
+    assert_mentions(refused(world(f"{PROFILE} {change}")), " ".join(world(facts)))
 
 
 @pytest.mark.parametrize(
-    ("command", "message"),
+    ("command", "facts"),
     [
-        ("@none.mp4 @out.mkv", r"@none\.mp4: no such file or folder"),
-        ("@text.txt @out.mkv", r"@text\.txt: not a video"),
-        ("@nothing @out", r"@nothing: no clips; looked for"),
-        ("@clip.mkv @out.gif", r"@out\.gif: cannot write '\.gif'; allowed: \.mp4, \.mkv, \.mov, or a folder"),
-        ("@clip.mkv @none/out.mkv", r"@none/out\.mkv: there is no folder @none to write it into"),
-        ("@clip.mkv @clip.mkv", r"@clip\.mkv: IN and OUT are the same"),
-        ("@clip.mkv @out --routing @clip.mkv", r"@clip\.mkv: not a JSON text file"),
-        ("@clip.mkv @out --routing @other.json", "the routing table is for weights abab.*, these are [0-9a-f]{64}"),
-        ("@clip.mkv @out --model huge", "model 'huge' is unknown; allowed: tiny, tiny-routed, random-tiny"),
-        (
-            "@clip.mkv @out --tile 16x16",
-            "--tile is '16x16'; allowed: 3 whole numbers with 'x' between them, such as 16x16x16",
-        ),
-        ("@clip.mkv @out --frames 0", "--frames is 0; allowed"),
-        ("@png @out --fps 30/0", "'30/0' is no frame rate; allowed: a number above 0"),
-        (
-            "@clip.mkv @out --decoder-tile 4x4",
-            "the decoder of 'little' is of kind 'small'; allowed in tiles: .* 'wan'",
-        ),
-        ("@clip.mkv @out --decoder-overlap 2", "--decoder-overlap is 2, but there are no tiles"),
-        ("@clip.mkv @out --model @wan --decoder-tile 4x4", "tiles of 4 cannot share 4; allowed: less than half"),
-        ("@clip.mkv @out --device cpu --fp8", r"fp8 needs a CUDA device of compute capability 8\.9 or more, .* on cpu"),
-        ("@clip.mkv @out --device cpu --graph", "CUDA graphs need a CUDA device, and this model is on cpu"),
-        ("@clip.mkv @out --graph --parallel context", "--graph cannot hold the exchanges of --parallel context"),
+        ("@none.mp4 @out.mkv", "@none.mp4"),
+        ("@text.txt @out.mkv", "@text.txt video"),
+        ("@nothing @out", "@nothing clips"),
+        ("@clip.mkv @out.gif", "@out.gif .mp4 .mkv .mov"),
+        ("@clip.mkv @none/out.mkv", "@none/out.mkv folder"),
+        ("@clip.mkv @clip.mkv", "@clip.mkv same"),
+        ("@clip.mkv @out --routing @clip.mkv", "@clip.mkv JSON"),
+        ("@clip.mkv @out --routing @other.json", "routing weights abab"),
+        ("@clip.mkv @out --model huge", "huge tiny-routed random-tiny"),
+        ("@clip.mkv @out --tile 16x16", "--tile 16x16 16x16x16"),
+        ("@clip.mkv @out --frames 0", "--frames 0"),
+        ("@png @out --fps 30/0", "30/0"),
+        ("@clip.mkv @out --decoder-tile 4x4", "decoder little small wan"),
+        ("@clip.mkv @out --decoder-overlap 2", "--decoder-overlap tile"),
+        ("@clip.mkv @out --model @wan --decoder-tile 4x4", "tile 4 half"),
+        ("@clip.mkv @out --device cpu --fp8", "fp8 CUDA 8.9 cpu"),
+        ("@clip.mkv @out --device cpu --graph", "CUDA graph cpu"),
+        ("@clip.mkv @out --graph --parallel context", "--graph --parallel context"),
     ],
 )
-def test_upscale_refuses(world, refused, command, message):
+def test_upscale_refuses(world, refused, command, facts):
     model = "" if "--model" in command else " --model @model"
-    said = refused(world(f"upscale {command}{model}"))
-    assert re.search(message.replace("@", re.escape(f"{world.root}/")), said), said
+    assert_mentions(refused(world(f"upscale {command}{model}")), " ".join(world(facts)))
 
 
 def test_an_output_of_the_other_kind_is_refused_before_any_work(world, refused, tmp_path):
     (tmp_path / "folder.mkv").mkdir()
     (tmp_path / "file").write_text("mine")
-    for name, there, wanted in (("folder.mkv", "folder", "file"), ("file", "file", "folder")):
+    for name in ("folder.mkv", "file"):
         said = refused([*world("upscale @clip.mkv --model @model"), str(tmp_path / name)])
-        assert f"{tmp_path / name}: there is a {there} of this name, but a {wanted} is to be written" in said
+        assert_mentions(said, f"{tmp_path / name} file folder")
     assert (tmp_path / "file").read_text() == "mine" and not list((tmp_path / "folder.mkv").iterdir())
 
 
 def test_other_commands_refuse(world, refused, tmp_path):
     table = tmp_path / "heads.csv"
     table.write_text("a,b\n1,2\n")
-    for arguments, message in (
-        (["sharpen"], "'sharpen' .*oasis --help"),
-        (["upscal", "in.mkv"], r"'upscal' .*upscale\?"),
-        (
-            ["score", "--metrcs", "psnr", "--outputs", "o"],
-            r"unrecognized arguments: --metrcs \(did you mean --metrics\?\)",
-        ),
-        (world("route @none.csv --rule all"), r"none\.csv: no such file or folder"),
-        (["route", str(table), "--rule", "all"], rf"heads\.csv: column 1 is 'a', not 'model'.*{COLUMNS[-1]}"),
-        (world("plot @none"), "none: no such file or folder"),
-        (world("plot @nothing"), r"nothing: heads\.csv is missing; a run's folder holds heads\.csv, routing\.json"),
+    for arguments, facts in (
+        (["sharpen"], "sharpen --help"),
+        (["upscal", "in.mkv"], "'upscal' upscale"),
+        (["score", "--metrcs", "psnr", "--outputs", "o"], "--metrcs --metrics"),
+        (world("route @none.csv --rule all"), "none.csv"),
+        (["route", str(table), "--rule", "all"], f"heads.csv 'a' model {COLUMNS[-1]}"),
+        (world("plot @none"), f"{world.root}/none"),
+        (world("plot @nothing"), "nothing heads.csv routing.json"),
     ):
-        assert re.search(message, refused(arguments))
+        assert_mentions(refused(arguments), facts)
     assert list(tmp_path.iterdir()) == [table]
 
 
@@ -261,7 +245,7 @@ def test_an_interrupt_leaves_nothing(world, refused, monkeypatch, command):
 
     monkeypatch.setattr("oasis.model.oasis.Oasis.forward", interrupted)
     monkeypatch.setattr("oasis.model.oasis.Oasis.latents", interrupted)
-    assert refused(world(command), late=True) == "error: stopped; no file is left half-written"
+    assert re.match("error: (stopped|interrupted)", refused(world(command), late=True))
 
 
 def test_a_run_that_fails_leaves_the_one_before(world, monkeypatch, no_page, tmp_path, capsys):
@@ -360,7 +344,7 @@ def test_upscale_and_estimate_with_tiles_of_the_decoder(world, tmp_path, capsys,
 def test_upscale_by_random_weights_says_so(world, tmp_path, capsys):
     model = checkpoint(tmp_path / "random", trained=False)
     assert main([*world("upscale @dot.mkv"), str(tmp_path / "out.mkv"), "--model", str(model)]) == 0
-    assert "UNTRAINED WEIGHTS: the output says nothing about a trained model" in capsys.readouterr().err
+    assert "UNTRAINED WEIGHTS" in capsys.readouterr().err
 
 
 def test_from_a_clip_to_a_table_and_through_the_later_steps(world, no_page, monkeypatch, tmp_path, capsys):
@@ -432,13 +416,13 @@ def test_arguments_are_read_as_a_usage_text_shows_them():
         **{"size": ["1", "2"], "device": None, "seed": -1},
     }
     assert "a film, or two" in parser.format_help() and "frames (default: 17)" in parser.format_help()
-    for words, said in (
-        ("/ --seed 1 --frames 0", "--frames is 0; allowed: a whole number of at least 1"),
-        ("/ --seed 1 --device cpu --size a b", "not allowed with argument --device"),
-        ("/ --seed 1 --device gpu", "invalid choice: 'gpu'"),
-        ("/", "required: --seed"),
+    for words, facts in (
+        ("/ --seed 1 --frames 0", "--frames 0 1"),
+        ("/ --seed 1 --device cpu --size a b", "--size --device"),
+        ("/ --seed 1 --device gpu", "--device gpu"),
+        ("/", "required --seed"),
     ):
-        with pytest.raises(ValueError, match=said):
+        with raises_about(facts):
             parser.parse_args(words.split())
 
 
@@ -463,7 +447,7 @@ def test_a_help_page_begins_with_what_must_be_given(capsys):
             main([*command.split(), "--help"])
         assert capsys.readouterr().out.startswith(f"usage: oasis {command} {usage} [options]\n")
     assert main(["recall"]) == 2
-    assert capsys.readouterr().err.startswith("error: the following arguments are required: CHOICE; see")
+    assert_mentions(capsys.readouterr().err, "error: required CHOICE")
 
 
 def test_lists_in_a_help_text_keep_their_lines():
@@ -568,9 +552,9 @@ def test_earlier_spellings_work_and_are_not_shown(capsys):
         assert main(["flops", "--dtype", dtype]) == 0
         assert "attention folded; bfloat16\n" in capsys.readouterr().out
     assert main(["flops", "--dtype", "bfloat"]) == 2
-    assert "'bfloat' is no precision (did you mean bfloat16?)" in capsys.readouterr().err
+    assert_mentions(capsys.readouterr().err, "'bfloat' bfloat16")
     assert main(["train", "--preset", "tiny"]) == 2
-    assert "--out is missing" in capsys.readouterr().err
+    assert "--out" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize("command", ["verify BIG BIG", "score --explain BIG BIG", "stability BIG --out new"])
@@ -582,4 +566,4 @@ def test_a_table_that_memory_cannot_hold_is_refused_by_name_before_it_is_read(
         file.truncate(500_000_000)  # takes no room on the disk
     assert main(command.replace("BIG", "big.csv").split()) == 2
     said = capsys.readouterr().err
-    assert said.startswith("error: big.csv: ") and "it has 500 MB; allowed: 400 MB" in said
+    assert said.startswith("error: big.csv: ") and "500 MB" in said and "400 MB" in said

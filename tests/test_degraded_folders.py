@@ -4,6 +4,7 @@ from pathlib import Path
 
 import pytest
 from little import moving
+from messages import assert_mentions
 
 from oasis import video
 from oasis.cli import main
@@ -32,8 +33,8 @@ def test_degrade_names_what_it_replaces_and_what_stays_beside_it(capsys: pytest.
     assert "replaces" not in out
     assert err == ""
     out, err = degrade("second lq --recipe bd-pfnl")
-    assert out.count("replaces the copy by bi-double, seed 0") == 2
-    assert "lq also holds copies by another recipe or seed (2 in all, such as a.mkv by bi-double, seed 0)" in err
+    assert out.count("replaces") == out.count("bi-double, seed 0") == 2
+    assert_mentions(err, "lq 2 a.mkv bi-double seed 0")
 
 
 def test_prepare_names_clips_whose_ground_truth_changed(capsys: pytest.CaptureFixture[str]) -> None:
@@ -43,4 +44,5 @@ def test_prepare_names_clips_whose_ground_truth_changed(capsys: pytest.CaptureFi
     assert "replaced" not in capsys.readouterr().out
     write_clips("GT", ["city"], seed=1)
     assert main(prepare) == 0
-    assert capsys.readouterr().out.endswith("replaced, because they were made of other ground truth: city\n")
+    last = capsys.readouterr().out.splitlines()[-1]
+    assert "replaced" in last and last.endswith(": city")

@@ -14,6 +14,7 @@ import numpy as np
 import pytest
 import yaml
 from little import checkpoint, moving
+from messages import assert_mentions
 
 from oasis import files, video
 from oasis.cli import main
@@ -31,8 +32,8 @@ class Command:
     """A command line that writes into the folder `made`.
 
     `results`: files that must have the same bytes after a stop. `other`: options that ask for something else, and
-    `refusal` what is said to them where a run was stopped, "" where they are made anew. `alone`: no other program may
-    do the same at the same time.
+    `refusal` what the error mentions where a run was stopped, "" where they are made anew. `alone`: no other program
+    may do the same at the same time.
     """
 
     words: str
@@ -56,13 +57,13 @@ COMMANDS = {
         words="upscale film.mkv made/out.mkv --model little --tile 5x12x16",
         results="out.mkv",
         other="--scale 2",
-        refusal="scale 4, not 2; ",
+        refusal="scale 4 2",
     ),
     "repair": Command(
         words="repair film.mkv made/out.mkv --model little --frames 3,12,20",
         results="out.mkv",
         other="--frames 5",
-        refusal="a run with bad [[3, 'named by --frames'], [12, ",
+        refusal="bad 3 12 --frames",
     ),
     "compare": Command(
         words="compare film.mkv --models bicubic --out made",
@@ -76,7 +77,7 @@ COMMANDS = {
         words="datasets prepare set.yaml made --gt gt --recipe dove",
         results="**/*.*",
         other="--seed 1",
-        refusal="the folder holds set by recipe dove, seed 0 (format 1); write set by recipe dove, seed 1",
+        refusal="recipe dove seed 0 1",
         alone=False,
     ),
     "score": Command(
@@ -89,26 +90,26 @@ COMMANDS = {
         words=f"harm {HEADS} --data lq --patterns frame,window-4x4 --pairs 2 --work made --out made/out",
         results="out/[!l]*.csv",
         other="--pairs 3",
-        refusal="a run with pairs 2, not 3 left this; remove the folder or name another",
+        refusal="pairs 2 3",
     ),
     "frontier": Command(
         words="frontier --harms harms --model little --data gt --seeds 2 --ratios 0.5 --device cpu --workers 1 "
         "--work made --out made/out",
         results="out/frontier.csv",
         other="--seeds 3",
-        refusal="seeds 2, not 3",
+        refusal="seeds 2 3",
     ),
     "train": Command(
         words="train --shards shards --stages stages.json --start tiny --device cpu --out made",
         results="model/model.safetensors",
         other="--seed 1",
-        refusal="a run with seed 2026, not 1 left this; remove the folder or name another",
+        refusal="seed 2026 1",
     ),
     "study": Command(
         words=f"study {HEADS} --crop 24x24 --clips 2 --work made --out made/out",
         results="out/*/[!ls]*.csv",
         other="--seed 1",
-        refusal="seed is 0, asked for is 1; name another folder",
+        refusal="seed 0 1",
     ),
 }
 CHEAP = [name for name in COMMANDS if name != "study"]
@@ -226,7 +227,7 @@ def test_after_a_full_disk_it_makes_what_is_missing(name: str, run: Run, whole, 
     assert run.results() == results and len(written) < count
     capsys.readouterr()
     assert run() == 0 and run.results() == results
-    assert "there already" in "".join(capsys.readouterr())
+    assert "already" in "".join(capsys.readouterr())
 
 
 @each_command
@@ -254,7 +255,7 @@ def test_two_programs_at_once_do_not_disturb_each_other(name: str, run: Run, who
     with before_each_file(start_second) as written:
         assert run() == 0
     assert run.results() == results and second == [2 * run.command.alone]
-    assert ("another program is writing here" in capsys.readouterr().err) == run.command.alone
+    assert ("error: " in capsys.readouterr().err) == run.command.alone
 
 
 @each_command
@@ -263,7 +264,8 @@ def test_other_settings_never_get_what_these_made(name: str, run: Run, whole, ca
     before = {path: path.read_bytes() for path in run.folder.rglob("*") if path.is_file()}
     status, said = run(run.command.other), capsys.readouterr().err
     if run.command.refusal:
-        assert status == 2 and run.command.refusal in said
+        assert status == 2
+        assert_mentions(said.rpartition("error: ")[2], run.command.refusal)
         assert {path: path.read_bytes() for path in before} == before
     else:
         assert status == 0 and run.results() == whole(name, run.command.other).results

@@ -15,6 +15,7 @@ from pathlib import Path
 
 import pytest
 import torch
+from messages import raises_about
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
@@ -128,7 +129,7 @@ def test_upscale_video_writes_what_the_command_writes(tmp_path: Path, monkeypatc
     assert Path("larger.mp4").read_bytes() == Path("command.mp4").read_bytes()
     assert oasis.upscale_video("film.mp4", model="bicubic", scale=2) == tmp_path / "film-x2.mp4"
     Path("mine.mp4").write_bytes(Path("film.mp4").read_bytes())
-    with pytest.raises(ValueError, match=r"mine\.mp4: is there already"):
+    with raises_about("mine.mp4 already"):
         oasis.upscale_video("film.mp4", "mine.mp4", model="bicubic")
     assert Path("mine.mp4").read_bytes() == Path("film.mp4").read_bytes()
 

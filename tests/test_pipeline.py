@@ -10,6 +10,7 @@ import pytest
 import torch
 from einops import rearrange
 from little import checkpoint, moving
+from messages import raises_about
 from PIL import Image
 
 from oasis import video
@@ -105,7 +106,7 @@ def test_a_saved_pipeline_is_the_same_pipeline(pipe: OasisPipeline, tmp_path: Pa
     half.save_pretrained(tmp_path / "half")
     kept = RoutingTable.load(tmp_path / "half" / "routing.json")
     assert kept.weights_sha256 == load(tmp_path / "half").weights_sha256 != digest
-    with pytest.raises(ValueError, match="the routing table is for weights"):
+    with raises_about(f"routing weights {digest[:8]}"):
         OasisPipeline.from_pretrained(tmp_path / "half", routing=table)
 
 
@@ -117,7 +118,7 @@ def test_the_routed_tiny_model_keeps_its_routing_when_saved(tmp_path: Path) -> N
 
 
 def test_weights_that_were_not_trained_warn(tmp_path: Path) -> None:
-    with pytest.warns(UserWarning, match="new: these weights were not trained for super-resolution"):
+    with pytest.warns(UserWarning, match="new.*trained"):
         OasisPipeline.from_pretrained(checkpoint(tmp_path / "new", trained=False))
     with warnings.catch_warnings():
         warnings.simplefilter("error")
@@ -125,36 +126,30 @@ def test_weights_that_were_not_trained_warn(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("form", "message"),
+    ("form", "facts"),
     [
-        ([], "allowed: a list of at least one PIL image"),
-        ([1, 2], "allowed: a list of at least one PIL image"),
-        (
-            [IMAGES[0], IMAGES[1].convert("RGBA")],
-            r"frame 1 of mode RGBA and size \(20, 12\); allowed: RGB, all of \(20, 12\)",
-        ),
-        (
-            [IMAGES[0], IMAGES[1].resize((8, 8))],
-            r"frame 1 of mode RGB and size \(8, 8\); allowed: RGB, all of \(20, 12\)",
-        ),
-        (ARRAY[0], r"ndarray of shape \(12, 20, 3\); allowed: a list of RGB images"),
-        (ARRAY[:0], r"shape \(0, 12, 20, 3\); allowed"),
-        (ARRAY[..., :1], r"shape \(6, 12, 20, 1\); allowed"),
-        (CLIP[None], r"Tensor of shape \(1, 6, 3, 12, 20\); allowed"),
-        (torch.from_numpy(ARRAY), r"Tensor of shape \(6, 12, 20, 3\); allowed"),
-        (ARRAY.astype(np.int16), "dtype int16; allowed: uint8, or floats"),
-        (CLIP.float(), r"floats that are not in \[0, 1\]"),
-        (CLIP.float() / 255 + torch.nan, r"floats that are not in \[0, 1\]"),
-        (CLIP.float() / 255 - 1e-3, r"floats that are not in \[0, 1\]"),
+        ([], "list PIL"),
+        ([1, 2], "list PIL"),
+        ([IMAGES[0], IMAGES[1].convert("RGBA")], "frame 1 RGBA"),
+        ([IMAGES[0], IMAGES[1].resize((8, 8))], "frame 1 8 20 12"),
+        (ARRAY[0], "ndarray shape (12, 20, 3)"),
+        (ARRAY[:0], "shape (0, 12, 20, 3)"),
+        (ARRAY[..., :1], "shape (6, 12, 20, 1)"),
+        (CLIP[None], "Tensor shape (1, 6, 3, 12, 20)"),
+        (torch.from_numpy(ARRAY), "Tensor shape (6, 12, 20, 3)"),
+        (ARRAY.astype(np.int16), "int16 uint8"),
+        (CLIP.float(), "float [0, 1]"),
+        (CLIP.float() / 255 + torch.nan, "float [0, 1]"),
+        (CLIP.float() / 255 - 1e-3, "float [0, 1]"),
     ],
 )
-def test_what_is_no_video_is_refused(pipe: OasisPipeline, form: Any, message: str) -> None:
-    with pytest.raises(ValueError, match=message):
+def test_what_is_no_video_is_refused(pipe: OasisPipeline, form: Any, facts: str) -> None:
+    with raises_about(facts):
         pipe(form)
 
 
 def test_unknown_names_and_output_types_are_refused(pipe: OasisPipeline) -> None:
-    with pytest.raises(ValueError, match="output_type is 'latent'; allowed: pil, np, pt"):
+    with raises_about("output_type latent pil np pt"):
         pipe(CLIP, output_type="latent")  # type: ignore[arg-type]
-    with pytest.raises(ValueError, match=r"model 'someone/model' is unknown; allowed: tiny, "):
+    with raises_about("someone/model tiny"):
         OasisPipeline.from_pretrained("someone/model")

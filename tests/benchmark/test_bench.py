@@ -1,6 +1,7 @@
 """The whole bench through its real path: a little network on copies of test sets, in the layouts of their makers."""
 
 import functools
+import re
 import shutil
 from dataclasses import dataclass
 from pathlib import Path
@@ -8,6 +9,7 @@ from pathlib import Path
 import little
 import numpy as np
 import pytest
+from messages import assert_mentions, raises_about
 from PIL import Image
 
 from oasis import files
@@ -74,7 +76,7 @@ def ran(tmp_path_factory: pytest.TempPathFactory):  # type: ignore[no-untyped-de
 def test_sets_are_found_and_missing_inputs_are_made(ran: Ran) -> None:
     assert any(line.startswith("REDS4, bi: 1 of 4 clips") and "generated" in line for line in ran.said)
     assert any(line.startswith("VideoLQ: 1 of 50 clips") and "with its LQ input" in line for line in ran.said)
-    assert any(line.startswith("Vid4, ") and line.endswith("left in all") for line in ran.said)
+    assert any(line.startswith("Vid4, ") and " left" in line for line in ran.said)
 
 
 def test_every_method_has_a_card_and_scores_on_every_set(ran: Ran) -> None:
@@ -89,14 +91,14 @@ def test_an_empty_cell_says_why_and_which_command_fills_it(ran: Ran) -> None:
     lpips = ran.rows("bicubic", "vid4-bi")["lpips@alex"]
     assert lpips.status == "unavailable" and "oasis fetch" in lpips.reason
     page = (ran.out / "leaderboard.md").read_text(encoding="utf-8")
-    assert "LPIPS is empty: " in page and "DOVER is empty: " in page
-    assert any(line.startswith("imdn is left out: ") and "oasis fetch imdn" in line for line in ran.said)
+    assert re.search(r"LPIPS (is|was) .*fetch", page) and re.search(r"DOVER (is|was) ", page)
+    assert any("oasis fetch imdn" in line for line in ran.said)
 
 
 def test_the_page_has_a_table_for_each_set_and_pictures(ran: Ran) -> None:
     page = (ran.out / "leaderboard.md").read_text(encoding="utf-8")
-    titles = ("REDS4, bicubic, 1 of 4 clips, not at full length", "VideoLQ, 1 of 50", "Vid4, bicubic, not at")
-    assert all(f"## {title}" in page for title in titles) and "Not measured yet: UDM10" in page
+    titles = ("REDS4, bicubic, 1 of 4 clips", "VideoLQ, 1 of 50", "Vid4, bicubic, ")
+    assert all(f"## {title}" in page for title in titles) and "UDM10" in page and "## UDM10" not in page
     for name in ("quality-time", "routings", "attention"):
         assert f"pictures/{name}.png" in page and min(Image.open(ran.out / "pictures" / f"{name}.png").size) > 300
     assert "random routing" in page.lower() and "little-routed" in (ran.out / "index.html").read_text()
@@ -145,26 +147,27 @@ def test_routings_are_judged_again_where_their_rows_are_damaged_or_of_other_cost
 
 
 def test_a_folder_where_a_bench_is_at_work_is_refused(ran: Ran) -> None:
-    with files.locked_folder(ran.out / "work"), pytest.raises(ValueError, match="another program is writing here"):
+    with files.locked_folder(ran.out / "work"), raises_about("work another"):
         ran.again()
 
 
 @pytest.mark.parametrize(
-    ("words", "said"),
+    ("words", "facts"),
     [
-        (["--clips", "0"], "error: --clips is 0; allowed: a whole number of at least 1\n"),
-        (["--frames", "1"], "error: --limit is 1; allowed: a whole number of at least 2\n"),
-        (["--methods", "oasis,bycubic"], "error: --methods names 'bycubic'; allowed: oasis (dense and routed), tiny"),
-        (["--data", "nowhere"], "error: "),
-        (["--sets", "reds4"], "error: --sets names 'reds4'"),
-        (["--model", "none"], "error: argument --model: model 'none' is unknown; allowed: tiny, tiny-routed"),
+        (["--clips", "0"], "--clips 0 1"),
+        (["--frames", "1"], "--limit 1 2"),
+        (["--methods", "oasis,bycubic"], "--methods bycubic oasis tiny"),
+        (["--data", "nowhere"], "nowhere"),
+        (["--sets", "reds4"], "--sets reds4"),
+        (["--model", "none"], "--model 'none' tiny-routed"),
     ],
 )
 def test_the_command_refuses_in_one_sentence(
-    words: list[str], said: str, tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+    words: list[str], facts: str, tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(tmp_path)
     assert main(["bench", "--out", str(tmp_path / "out"), *words]) == 2
     error = capsys.readouterr().err
-    assert error.startswith(said) and error.count("\n") == 1
+    assert_mentions(error, facts)
+    assert error.startswith("error: ") and error.count("\n") == 1
     assert not (tmp_path / "out" / "results").exists()

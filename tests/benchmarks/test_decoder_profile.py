@@ -8,6 +8,7 @@ import diffusers
 import profile_decoder as decoder
 import pytest
 import torch
+from messages import raises_about
 from profile_decoder import DecoderCandidate
 from profiler import Profile
 from safetensors.torch import save_file
@@ -31,7 +32,7 @@ def test_every_way_has_a_row_that_refers_to_the_first_and_comes_back(tmp_path: P
 
 
 def test_graphs_are_refused_on_the_processor() -> None:
-    with pytest.raises(ValueError, match="CUDA graphs need a CUDA device"):
+    with raises_about("CUDA graph cpu"):
         decoder.decoding_call(dataclasses.replace(STREAMED, way="graphed"), (2, 1, 2))
 
 

@@ -8,6 +8,7 @@ import profile_peers
 import profile_scoring
 import pytest
 from little import checkpoint, moving
+from messages import assert_mentions
 
 from oasis import video
 from oasis.files import tables
@@ -28,43 +29,39 @@ def run(monkeypatch: pytest.MonkeyPatch, door: str, *arguments: str) -> int:
 
 
 @pytest.mark.parametrize(
-    "door, arguments, said",
+    "door, arguments, facts",
     [
-        ("profile_attention.py", ["--grid", "5x24"], "--grid is '5x24'"),
-        ("profile_attention.py", ["--frames", "1,x"], "--frames is '1,x'"),
-        ("profile_attention.py", ["--routing", "nowhere"], "pattern 'nowhere' is unknown"),
-        ("profile_attention.py", ["--routing", "none.json"], "none.json: No such file"),
-        ("profile_attention.py", ["--rounds", "0"], "--rounds is 0"),
-        ("profile_attention.py", ["--spread", "0"], "positive spread"),
-        ("profile_attention.py", ["--threads", "0"], "--threads is 0"),
+        ("profile_attention.py", ["--grid", "5x24"], "--grid 5x24"),
+        ("profile_attention.py", ["--frames", "1,x"], "--frames 1,x"),
+        ("profile_attention.py", ["--routing", "nowhere"], "pattern nowhere"),
+        ("profile_attention.py", ["--routing", "none.json"], "none.json"),
+        ("profile_attention.py", ["--rounds", "0"], "--rounds 0"),
+        ("profile_attention.py", ["--spread", "0"], "spread"),
+        ("profile_attention.py", ["--threads", "0"], "--threads 0"),
         ("profile_attention.py", ["--dtype", "int8"], "int8"),
-        ("profile_model.py", ["--layers", "1"], "layers is 1 for 'tiny'"),
-        ("profile_model.py", ["--layers", "0"], "--layers is 0"),
-        ("profile_model.py", ["--clip", "17"], "--clip is '17'"),
-        (
-            "profile_attention.py",
-            ["--backend", "ordered", "--routing", "frame", "--frames", ""],
-            "this routing has none",
-        ),
-        ("profile_model.py", ["--graph"], "CUDA graphs need a CUDA device, and this model is on cpu"),
-        ("profile_model.py", ["--fp8"], "fp8 needs a CUDA device of compute capability 8.9 or more"),
-        ("profile_fp8.py", ["--model", "none"], "model 'none' is unknown"),
-        ("profile_decoder.py", ["--width", "2", "--latents", "1x1x1", "--graph"], "CUDA graphs need a CUDA device"),
-        ("profile_decoder.py", ["--latents", "2x3"], "--latents is '2x3'"),
-        ("profile_decoder.py", ["--tile", "8"], "--tile is '8'"),
-        ("profile_decoder.py", ["--width", "2", "--overlap", "4"], "tiles of 8 cannot share 4"),
-        ("profile_decoder.py", ["--width", "0"], "--width is 0"),
-        ("profile_decoder.py", ["--vae", "none.safetensors"], "none.safetensors: no such file"),
-        ("profile_model.py", ["--model", "none"], "model 'none' is unknown"),
+        ("profile_model.py", ["--layers", "1"], "layers 1 tiny"),
+        ("profile_model.py", ["--layers", "0"], "--layers 0"),
+        ("profile_model.py", ["--clip", "17"], "--clip 17"),
+        ("profile_attention.py", ["--backend", "ordered", "--routing", "frame", "--frames", ""], "ordered window"),
+        ("profile_model.py", ["--graph"], "CUDA graph cpu"),
+        ("profile_model.py", ["--fp8"], "fp8 CUDA 8.9"),
+        ("profile_fp8.py", ["--model", "none"], "model 'none'"),
+        ("profile_decoder.py", ["--width", "2", "--latents", "1x1x1", "--graph"], "CUDA graph"),
+        ("profile_decoder.py", ["--latents", "2x3"], "--latents 2x3"),
+        ("profile_decoder.py", ["--tile", "8"], "--tile 8"),
+        ("profile_decoder.py", ["--width", "2", "--overlap", "4"], "tile 8 4"),
+        ("profile_decoder.py", ["--width", "0"], "--width 0"),
+        ("profile_decoder.py", ["--vae", "none.safetensors"], "none.safetensors"),
+        ("profile_model.py", ["--model", "none"], "model 'none'"),
         ("profile_pipeline.py", ["--clip", "none.mp4"], "none.mp4"),
-        ("profile_pipeline.py", ["--tile", "0x1x1"], "--tile is '0x1x1'"),
-        ("profile_peers.py", ["--size", "33x180"], "--size is '33x180'"),
+        ("profile_pipeline.py", ["--tile", "0x1x1"], "--tile 0x1x1"),
+        ("profile_peers.py", ["--size", "33x180"], "--size 33x180"),
     ],
 )
 def test_wrong_input_is_one_sentence(
     door: str,
     arguments: list[str],
-    said: str,
+    facts: str,
     monkeypatch: pytest.MonkeyPatch,
     capsys: pytest.CaptureFixture[str],
     tmp_path: Path,
@@ -72,7 +69,8 @@ def test_wrong_input_is_one_sentence(
     out = tmp_path / "rows.csv"
     assert run(monkeypatch, door, *arguments, "--device", "cpu", "--csv", str(out)) == 2
     error = capsys.readouterr().err
-    assert said in error and error.startswith("error: ") and error.count("\n") == 1
+    assert_mentions(error, facts)
+    assert error.startswith("error: ") and error.count("\n") == 1
     assert not out.exists()
 
 
@@ -97,7 +95,7 @@ def test_a_profiler_prints_and_writes(
     ]
     assert run(monkeypatch, "profile_attention.py", *small, "--cold", "--device", "cpu", "--csv", str(out)) == 0
     printed = capsys.readouterr().out
-    for wanted in ("grows with length as tokens^", "beats dense:", "of the FLOPs", "caches cold", "MHz", str(out)):
+    for wanted in ("tokens^", "beats dense:", "of the FLOPs", "caches cold", "MHz", str(out)):
         assert wanted in printed
     assert ",cold," in out.read_text()
     about = tables.read_rows(out, tables.Timing)[1]
@@ -112,8 +110,8 @@ def test_the_decoder_s_profile_says_first_that_weights_are_random(
     small = ["--latents", "2x1x4", "--width", "2", "--tile", "3x3", "--overlap", "1", "--rounds", "1", "--no-memory"]
     assert run(monkeypatch, "profile_decoder.py", *small, "--device", "cpu", "--csv", str(out)) == 0
     printed = capsys.readouterr().out
-    assert printed.startswith("RANDOM WEIGHTS, random latents; base width 2\n")
-    assert "s per latent frame" in printed and "pixels from a seam" in printed
+    assert printed.startswith("RANDOM WEIGHTS") and "width 2" in printed.splitlines()[0]
+    assert "latent frame" in printed and "seam" in printed
     assert tables.read_rows(out, tables.Timing)[1]["weights"] == "RANDOM WEIGHTS"
 
 

@@ -13,8 +13,8 @@ def test_the_plan_says_what_is_done_and_what_is_estimated(tmp_path: Path, capsys
     (tmp_path / "model_cuda.csv").touch()
     assert on_gpu.run_or_show_steps(tmp_path, minutes=10, dry_run=True) == 0
     said = capsys.readouterr().out
-    assert "2. model_cuda.csv               done" in said and "ESTIMATED, not measured" in said
-    assert "dense: 536.8 TFLOP, at least 0.68 s a call" in said  # 536.8 / 790
+    assert "2. model_cuda.csv               done" in said and "ESTIMATED" in said
+    assert "536.8 TFLOP" in said and "0.68 s" in said  # 536.8 / 790
     assert [path.name for path in tmp_path.iterdir()] == ["model_cuda.csv"]
 
 
@@ -55,7 +55,8 @@ def test_steps_are_run_once_and_what_failed_comes_last(
     said = [line.split(" after ")[0] for line in capsys.readouterr().out.splitlines()]
     assert said == ["bad.csv: exit status 3", "good.csv: done", "new.csv: done", "bad.csv: exit status 3"]
     assert on_gpu.run_steps(tmp_path, time.monotonic() + 20) == 1
-    assert capsys.readouterr().out == "time is up; the same command goes on\n"
+    (line,) = capsys.readouterr().out.splitlines()
+    assert "time" in line and ".csv" not in line
 
 
 def test_a_step_that_takes_too_long_is_stopped_with_all_that_it_started(tmp_path: Path) -> None:

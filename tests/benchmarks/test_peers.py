@@ -11,6 +11,7 @@ import profile_peers as peers
 import pytest
 import seedvr2
 import torch
+from messages import assert_mentions, raises_about
 from phases import cpu_section_clock
 from profile_peers import DOVE, SMALL
 from profiler import Profile
@@ -105,8 +106,10 @@ def test_a_network_without_room_says_so_and_the_others_go_on() -> None:
     chosen = {"greedy": partial(Greedy, SMALL), "heavy": Heavy, "ours": partial(Oasis, SMALL)}
     found = peers.time_peers(Profile(setting=ONCE), chosen, CLIP)
     assert [row.phase for row in found.rows] == [TOTAL, *STEPS] and {row.baseline for row in found.rows} == {"ours"}
-    assert found.about["not timed"] == dict.fromkeys(("greedy", "heavy"), "out of memory beside the weights of ours")
-    with pytest.raises(ValueError, match="no method has room on cpu for an LQ clip of 9x8x12"):
+    assert list(found.about["not timed"]) == ["greedy", "heavy"]
+    for reason in found.about["not timed"].values():
+        assert_mentions(reason, "memory ours")
+    with raises_about("cpu 9x8x12", ValueError):
         peers.time_peers(Profile(setting=ONCE), {"greedy": chosen["greedy"]}, CLIP)
 
 

@@ -12,6 +12,7 @@ import pytest
 import torch
 import trends
 from little import checkpoint, moving
+from messages import raises_about
 from profiler import Profile
 from torch import Tensor
 from trends import fit_growth
@@ -54,7 +55,7 @@ def test_ordered_tokens_are_a_backend_of_attention_and_of_networks(tmp_path: Pat
     small = {"heads": 3, "d": 8, "backends": ["folded", "ordered"]}
     found = attention.time_attention(Profile(setting=ONCE), [Grid(2, 4, 6)], routed, **small)
     assert [row.backend for row in found.rows][1:3] == ["folded", "ordered"]
-    with pytest.raises(ValueError, match="this routing has none"):
+    with raises_about("ordered window"):
         attention.time_attention(Profile(setting=ONCE), [Grid(2, 4, 6)], [patterns_by_shares("frame", 3)], **small)
     network = model.build_network(model.TimedNetwork(model="random-tiny", layers=1, routing=THIRDS, backend="ordered"))
     assert network.dit.backend == "ordered"
@@ -149,5 +150,5 @@ def test_designs_that_were_trained_for_other_steps_are_refused(tmp_path: Path, m
     monkeypatch.setattr(designs.builtin, "builtin_clip_names", lambda split: ())
     for _ in range(2):
         designs.train_designs({}, 2, tmp_path, "cpu")
-    with pytest.raises(ValueError, match="a run with steps 2, not 3 left this"):
+    with raises_about("steps 2 3"):
         designs.train_designs({}, 3, tmp_path, "cpu")

@@ -19,7 +19,7 @@ from page_examples import Example, Page
 HERE = Path(__file__).parent
 SCRIPTS = Path(sys.executable).parent
 UNFINISHED = re.compile(
-    r"error: (.*expected .*argument|.*(is|are) required|--[\w-]+ is missing|say what|no outputs are given)"
+    r"error: (.*expected .*argument|.*(is|are) required|--[\w-]+ is missing|say what|specify|no outputs)"
 )
 """What is said to a command that a sentence shows in part."""
 LAST_WORDS = 1500

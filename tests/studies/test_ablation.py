@@ -2,11 +2,13 @@
 
 import functools
 import json
+import re
 from dataclasses import replace
 from pathlib import Path
 
 import pytest
 from little import moving
+from messages import assert_mentions
 
 from oasis import video
 from oasis.cli import main
@@ -77,19 +79,16 @@ def test_routings_are_scored_before_and_after_training(
     trained = load_model(place / "work" / "trained" / "uniform-frame-seed-0" / "model")
     assert trained.trained and trained.weights_sha256 != load_model("tiny").weights_sha256
     printed = capsys.readouterr().out
-    assert (
-        str(place / "work" / "routing-kl.png") in printed
-        and "no rows of ewarp@true-flow-x1000: chelsea-zoom" in printed
-    )
+    assert str(place / "work" / "routing-kl.png") in printed and "ewarp@true-flow-x1000: chelsea-zoom" in printed
 
     before = (place / "work" / "routing.csv").read_bytes()
     assert ablate(place, "routing") == 0
     assert (place / "work" / "routing.csv").read_bytes() == before
     assert ablate(place, "schedule") == 2
-    assert "a run with study 'routing', not 'schedule'" in capsys.readouterr().err
+    assert_mentions(capsys.readouterr().err, "error: study 'routing' 'schedule'")
     monkeypatch.setattr(ablation, "routing_arms", lambda path: [replace(every(path)[1], name="uniform-frame")])
     assert ablate(place, "routing") == 2
-    assert "the arm uniform-frame had another routing" in capsys.readouterr().err
+    assert_mentions(capsys.readouterr().err.rpartition("error: ")[2], "uniform-frame routing")
 
 
 @pytest.mark.slow
@@ -126,7 +125,7 @@ def test_schedules_are_judged_on_real_videos_good_and_bad_frames_apart(
     }
     assert {row.lq for row in rows} == {"standard", "uneven-bad", "uneven-good"}
     assert [stage["name"] for stage in about["stages"]] == ["first-pixel", "second-pixel"]
-    assert "uneven-good: early beside reversed: " in capsys.readouterr().out
+    assert re.search(r"uneven-good: early .+ reversed: ", capsys.readouterr().out)
     before = (place / "work" / "schedule.csv").read_bytes()
     assert ablate(place, "schedule", *options) == 0 and (place / "work" / "schedule.csv").read_bytes() == before
     assert ablate(place, "schedule", *options, "--clips", "1") == 0  # the same networks, and no score of other clips
@@ -140,7 +139,7 @@ def test_videos_that_are_too_small_are_refused_before_anything_is_trained(
     (place / "videos").mkdir()
     video.write_clip(place / "videos" / "small.mkv", moving(5, 32, 48), builtin.FPS)
     assert ablate(place, "schedule", "--videos", str(place / "videos")) == 2
-    assert "small has 5 frames of 48x32; needed: 5 of 192x128" in capsys.readouterr().err
+    assert_mentions(capsys.readouterr().err, "small 48x32 192x128")
     assert not (place / "work").exists()
 
 
@@ -158,17 +157,18 @@ def test_rules_are_compared_at_the_cost_of_their_controls() -> None:
 
 
 @pytest.mark.parametrize(
-    ("study", "option", "value", "said"),
+    ("study", "option", "value", "facts"),
     [
-        ("routing", "--seeds", "0", "seeds is 0"),
-        ("routing", "--clips", "0", "clips is 0"),
-        ("routing", "--frames", "0", "frames is 0"),
-        ("schedule", "--steps", "3", "steps is 3; allowed: an even number of at least 2"),
-        ("schedule", "--arms", "early,late", "arm 'late'; allowed: progressive"),
+        ("routing", "--seeds", "0", "seeds 0"),
+        ("routing", "--clips", "0", "clips 0"),
+        ("routing", "--frames", "0", "frames 0"),
+        ("schedule", "--steps", "3", "steps 3 even"),
+        ("schedule", "--arms", "early,late", "'late' progressive"),
     ],
 )
 def test_bad_requests_are_one_sentence(
-    place: Path, capsys: pytest.CaptureFixture, study: str, option: str, value: str, said: str
+    place: Path, capsys: pytest.CaptureFixture, study: str, option: str, value: str, facts: str
 ) -> None:
     assert ablate(place, study, option, value) == 2
-    assert said in capsys.readouterr().err and not (place / "work").exists()
+    assert_mentions(capsys.readouterr().err, facts)
+    assert not (place / "work").exists()

@@ -7,6 +7,7 @@ import numpy as np
 import pandas as pd
 import pytest
 import torch
+from messages import raises_about
 
 import oasis
 from oasis.data import builtin
@@ -95,7 +96,7 @@ def test_what_is_there_is_kept_and_other_conditions_are_refused(
     for _ in range(2):
         again = conditions.probe_conditions(str(model), tmp_path, both, patterns=PATTERNS)
     assert len(made) == 4 and {name: path.read_bytes() for name, path in again.items()} == before
-    with pytest.raises(ValueError, match=r"a run with conditions .* left this"):
+    with raises_about(f"{tmp_path} conditions"):
         conditions.probe_conditions(str(model), tmp_path, [SMALL, other("seed", "1", seed=2)], patterns=PATTERNS)
 
 

@@ -1,6 +1,7 @@
 """Tables of how many keys heads need: read, written, compared, and those that are published."""
 
 import json
+import re
 from pathlib import Path
 
 import numpy as np
@@ -8,6 +9,7 @@ import pandas as pd
 import pytest
 from head_tables import drawn
 from head_tables import write as write_heads
+from messages import assert_mentions, raises_about
 
 from oasis.cli import main
 from oasis.report.chapters import read_chapter
@@ -33,25 +35,25 @@ def test_a_table_comes_back_as_people_save_it(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("old", "new", "message"),
+    ("old", "new", "facts"),
     [
-        ("1,0,0,0.1\n", "", "has 11 rows for 2 x 3 x 2; allowed: every Step x Layer x Head once"),
-        ("1,0,0,0.1\n", "1,0,0,1.5\n", "line 2: Sparsity is 1.5; allowed: a share of the keys, 0 to 1"),
-        ("1,0,0,0.1\n", "1,0,0,much\n", "line 2: Sparsity is 'much'; allowed: a number"),
-        ("Sparsity", "Density", "columns are Step, Layer, Head, Density; allowed: Step, Layer, Head, Sparsity"),
+        ("1,0,0,0.1\n", "", "11 rows Step Layer Head"),
+        ("1,0,0,0.1\n", "1,0,0,1.5\n", "line 2 Sparsity 1.5"),
+        ("1,0,0,0.1\n", "1,0,0,much\n", "line 2 Sparsity much"),
+        ("Sparsity", "Density", "columns Density Sparsity"),
     ],
 )
-def test_tables_that_do_not_fit_are_refused(tmp_path: Path, old: str, new: str, message: str) -> None:
+def test_tables_that_do_not_fit_are_refused(tmp_path: Path, old: str, new: str, facts: str) -> None:
     path = tmp_path / "density.csv"
     densities.write(path, STEPS)
     path.write_text(path.read_text().replace(old, new))
-    with pytest.raises(ValueError, match=message):
+    with raises_about(facts):
         densities.read(path)
 
 
 def test_head_statistics_hold_densities_unless_they_are_old(tmp_path: Path) -> None:
     path = write_heads(tmp_path / "heads.csv", drawn(0, 3))
-    with pytest.raises(ValueError, match="has no column 'density'"):
+    with raises_about("column 'density'"):
         densities.read(path)
     heads = pd.read_csv(path)
     heads[DENSITY] = 0.1 * (1 + heads["layer"]) + 0.01 * heads["clip"].rank(method="dense")
@@ -73,7 +75,7 @@ def test_tables_are_compared_beside_the_windows_of_one(tmp_path: Path, monkeypat
     assert main(["stability", "heads", "--out", str(tmp_path / "out")]) == 0
     chapter = read_chapter(tmp_path / "out")
     assert [picture["name"] for picture in chapter.pictures] == ["needs", "steps", "matrix", "windows"]
-    assert "67% window: a small window of every frame (heads that need 20%)" in chapter.findings[5].text
+    assert re.search(r"67 ?% [^%]*window[^%]* 20 ?%", chapter.findings[5].text)
     pairs = pd.read_csv(tmp_path / "out" / "pairs.csv")
     assert list(pairs) == ["a", "b", "pattern", "measure", "value"]  # as `oasis stability` writes it of heads.csv
     assert set(pairs["pattern"]) == {"density"} and set(pairs["measure"]) == {"spearman"}
@@ -87,7 +89,7 @@ def test_layers_that_lose_most_stay_dense() -> None:
     loss[..., 1] = [[1, 1], [0, 5], [2, 1]]
     choices = Choices(patterns=(GLOBAL, FRAME), pairs=np.array([4, 2]), loss=loss)
     assert decide.most_sensitive_layers(choices, 2) == [1, 2]
-    with pytest.raises(ValueError, match="4 layers are to stay dense; allowed: 1 to 3"):
+    with raises_about("4 layers dense 1 3"):
         decide.most_sensitive_layers(choices, 4)
 
 
@@ -95,5 +97,5 @@ def test_options_that_densities_do_not_know_are_refused(tmp_path: Path, capsys: 
     densities.write(tmp_path / "density.csv", STEPS)
     arguments = ["--reference", "a", "--rule", "greedy:ratio=0.5", "--seed", "1"]
     assert main(["stability", f"a={tmp_path / 'density.csv'}", "--out", str(tmp_path / "out"), *arguments]) == 2
-    assert "error: --reference, --rule, --seed: without meaning for densities" in capsys.readouterr().err
+    assert_mentions(capsys.readouterr().err, "error: --reference --rule --seed densit")
     assert not (tmp_path / "out").exists()

@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 from little import checkpoint, moving
+from messages import assert_mentions
 
 from oasis import video
 from oasis.cli import main
@@ -53,7 +54,7 @@ def test_what_a_run_replaces_is_kept_whole_and_nothing_of_it_stays(capsys) -> No
     before = contents("mine")
     Path("mine/notes.txt").write_text("mine")
     assert oasis(f"profile {SMALL} --data b.mkv --out mine") == 0
-    assert "warning: mine held results of another run (heads.csv differs)" in capsys.readouterr().err
+    assert_mentions(capsys.readouterr().err, "warning: heads.csv mine/replaced-1")
     assert contents("mine/replaced-1") == before
     assert set(contents("mine")) == set(before) - {"density.csv"} | {"notes.txt"}
 
@@ -62,7 +63,7 @@ def test_harm_measured_elsewhere_does_not_meet_the_routing_of_the_run_before(cap
     harm = f"harm {SMALL} --pairs 0 --out mine"
     assert oasis(f"{harm} --data a.mkv --work a") == oasis("route mine/heads.csv") == 0
     assert oasis(f"{harm} --data b.mkv --work b") == 0
-    assert "they are now in mine/replaced-1" in capsys.readouterr().err
+    assert "mine/replaced-1" in capsys.readouterr().err
     assert "routing.json" in contents("mine/replaced-1") and "routing.json" not in contents("mine")
     assert oasis("plot mine") == 0
 
@@ -77,7 +78,7 @@ def test_results_of_another_command_are_refused(command: str, capsys) -> None:
     for name in ("recall.csv", "chapter.json"):
         Path("mine", name).write_text("kept")
     assert oasis(f"{command} --out mine") == 2
-    assert "mine: holds results of `oasis recall`" in capsys.readouterr().err
+    assert_mentions(capsys.readouterr().err, "mine `oasis recall`")
     assert contents("mine") == {"recall.csv": b"kept", "chapter.json": b"kept"}
 
 
@@ -85,9 +86,9 @@ def test_results_of_another_command_are_refused(command: str, capsys) -> None:
 def test_route_says_that_it_replaces_another_routing(capsys) -> None:
     assert oasis(f"profile {SMALL} --data a.mkv --rule uniform:pattern=frame --out mine") == 0
     assert oasis("route mine/heads.csv --rule uniform:pattern=frame") == 0
-    assert "replaces" not in capsys.readouterr().err
+    assert "replac" not in capsys.readouterr().err
     assert oasis("route mine/heads.csv --rule uniform:pattern=global") == 0
-    assert "replaces another routing" in capsys.readouterr().err
+    assert_mentions(capsys.readouterr().err, "replac routing")
 
 
 def test_pages_need_chapters_but_no_study(capsys) -> None:
@@ -96,10 +97,10 @@ def test_pages_need_chapters_but_no_study(capsys) -> None:
     assert oasis(f"profile {SMALL} --data a.mkv --out runs/study-tiny/profile") == 0
     assert oasis("study --pages") == 0 and Path("runs/study-tiny/index.html").exists()
     assert oasis("study") == 2
-    assert "runs/study-tiny/profile: is about weights" in capsys.readouterr().err
+    assert_mentions(capsys.readouterr().err, "runs/study-tiny/profile weights")
 
 
-@pytest.mark.filterwarnings("ignore:kept held results")
+@pytest.mark.filterwarnings("ignore:kept.*replaced-")
 @pytest.mark.usefixtures("no_page")
 def test_a_profile_is_found_again_unless_its_routing_has_changed() -> None:
     find_or_write_profile(REQUEST, Path("kept"))
@@ -113,7 +114,7 @@ def test_a_profile_is_found_again_unless_its_routing_has_changed() -> None:
     assert Path("kept/routing.json").read_bytes() == routing
 
 
-@pytest.mark.filterwarnings("ignore:kept held results")
+@pytest.mark.filterwarnings("ignore:kept.*replaced-")
 @pytest.mark.parametrize("other", ["weights", "pixels", "frames", "queries", "patterns", "damaged", "earlier"])
 @pytest.mark.usefixtures("no_page")
 def test_the_profile_of_something_else_is_never_found(other: str) -> None:

@@ -8,6 +8,7 @@ from pathlib import Path
 import numpy as np
 import pandas as pd
 import pytest
+from messages import raises_about
 
 from oasis import files
 from oasis.model import cost
@@ -134,29 +135,28 @@ def _looks(path: Path, **arrays) -> None:
 
 
 BROKEN = {
-    "heads.csv: column 11 is 'kl_p50', not 'kl_mean'": lambda f: _heads(f, lambda rows: rows.drop(columns="kl_mean")),
-    "profiles.csv and looks.npz have different heads": lambda f: _heads(f, lambda rows: rows[rows["layer"] == 0]),
-    "belongs to weights 00": lambda f: _json(f / "routing.json", weights_sha256="00"),
-    "profiles.csv: there are no rows": lambda f: (f / "profiles.csv").write_text("clip,layer,head,dt,mass\n"),
-    "profiles.csv, line 2: dt is 'x'; allowed: a whole number": lambda f: (f / "profiles.csv").write_text(
-        "clip,layer,head,dt,mass\na,0,0,x,1\n"
-    ),
-    "field 'trained' is 'yes'; allowed: true or false": lambda f: _json(f / "run.json", trained="yes"),
-    "run.json: not a JSON text file": lambda f: (f / "run.json").write_text("{"),
-    "looks.npz: not a file of attention maps": lambda f: (f / "looks.npz").write_bytes(b"PK\x03\x04"),
-    "looks.npz: shapes do not fit": lambda f: _looks(f / "looks.npz", heads=np.zeros((9, 2), int)),
-    r"looks.npz: query \[0, 99, 0\] lies outside": lambda f: _looks(f / "looks.npz", query=np.array([0, 99, 0])),
-    "looks.npz have different heads": lambda f: _looks(f / "looks.npz", heads=np.array([(0, 0), (7, 0), (1, 1)])),
-    **{f"{name} is missing": lambda f, name=name: (f / name).unlink() for name in RUN_FILES},
+    "heads.csv kl_p50 kl_mean": lambda f: _heads(f, lambda rows: rows.drop(columns="kl_mean")),
+    "profiles.csv looks.npz heads": lambda f: _heads(f, lambda rows: rows[rows["layer"] == 0]),
+    "weights 00": lambda f: _json(f / "routing.json", weights_sha256="00"),
+    "profiles.csv rows": lambda f: (f / "profiles.csv").write_text("clip,layer,head,dt,mass\n"),
+    "profiles.csv line 2 dt 'x'": lambda f: (f / "profiles.csv").write_text("clip,layer,head,dt,mass\na,0,0,x,1\n"),
+    "trained 'yes' true false": lambda f: _json(f / "run.json", trained="yes"),
+    "run.json JSON": lambda f: (f / "run.json").write_text("{"),
+    "looks.npz attention maps": lambda f: (f / "looks.npz").write_bytes(b"PK\x03\x04"),
+    "looks.npz shapes": lambda f: _looks(f / "looks.npz", heads=np.zeros((9, 2), int)),
+    "looks.npz query [0, 99, 0]": lambda f: _looks(f / "looks.npz", query=np.array([0, 99, 0])),
+    "looks.npz heads": lambda f: _looks(f / "looks.npz", heads=np.array([(0, 0), (7, 0), (1, 1)])),
+    **{f"{name} missing": lambda f, name=name: (f / name).unlink() for name in RUN_FILES},
 }
+"""What the error mentions, and how a run is damaged."""
 
 
-@pytest.mark.parametrize("message", BROKEN)
-def test_what_does_not_fit_is_said_and_nothing_is_written(make_run, message: str) -> None:
+@pytest.mark.parametrize("facts", BROKEN)
+def test_what_does_not_fit_is_said_and_nothing_is_written(make_run, facts: str) -> None:
     folder = make_run()
-    BROKEN[message](folder)
+    BROKEN[facts](folder)
     before = sorted(folder.iterdir())
-    with pytest.raises(ValueError, match=message):
+    with raises_about(facts):
         page.write_page(folder)
     assert sorted(folder.iterdir()) == before
 

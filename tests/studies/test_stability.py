@@ -12,6 +12,7 @@ import pytest
 from head_tables import GRID, drawn, write
 from hypothesis import given
 from hypothesis import strategies as st
+from messages import assert_mentions
 from scipy import stats
 
 from oasis.cli import main
@@ -351,25 +352,26 @@ OTHERS = {
 
 
 @pytest.mark.parametrize(
-    ("arguments", "message"),
+    ("arguments", "facts"),
     [
-        (["a={}", "b=layers.csv"], "table 'b' has 2 layers of 4 heads, 'a' has 3 of 4"),
-        (["a={}", "b=one.csv"], "table 'b' has the patterns frame, 'a' has frame, window-8x8"),
-        (["a={}", "b=patterns.csv"], "only tables of equal patterns"),
-        (["a={}", "b=small.csv", "--rule", "budget:ratio=0.4"], "table 'b': budget ratio 0.4 is out of reach"),
-        (["a={}", "a={}"], "is there twice"),
-        (["={}"], "is empty"),
-        (["a={}", "--reference", "c"], "reference 'c' is none of the tables; allowed: a"),
-        (["a={}", "--statistic", "entropy_mean"], "statistic 'entropy_mean' is unknown"),
-        (["a={}", "--rule", "budget"], "needs the parameter"),
-        (["a={}", "--resamples", "3"], "resamples is 3; allowed"),
-        (["a={}", "--seed", "-1"], "seed is -1; allowed"),
+        (["a={}", "b=layers.csv"], "'b' 2 layers 4 heads 'a' 3"),
+        (["a={}", "b=one.csv"], "'b' patterns frame 'a' window-8x8"),
+        (["a={}", "b=patterns.csv"], "'b' patterns window-4x4 window-8x8"),
+        (["a={}", "b=small.csv", "--rule", "budget:ratio=0.4"], "'b' ratio 0.4"),
+        (["a={}", "a={}"], "name a=heads.csv"),
+        (["={}"], "name empty"),
+        (["a={}", "--reference", "c"], "reference 'c'"),
+        (["a={}", "--statistic", "entropy_mean"], "statistic entropy_mean"),
+        (["a={}", "--rule", "budget"], "budget ratio"),
+        (["a={}", "--resamples", "3"], "resamples 3"),
+        (["a={}", "--seed", "-1"], "seed -1"),
         (["a=nothing.csv"], "nothing.csv"),
     ],
 )
-def test_what_does_not_fit_is_refused(tmp_path: Path, capsys, monkeypatch, arguments: list[str], message: str) -> None:
+def test_what_does_not_fit_is_refused(tmp_path: Path, capsys, monkeypatch, arguments: list[str], facts: str) -> None:
     monkeypatch.chdir(tmp_path)
     for name, table in {"heads": {"kl": drawn(0, 3)}, **OTHERS}.items():
         write(Path(f"{name}.csv"), **table)
     assert main(["stability", *(text.format("heads.csv") for text in arguments), "--out", "out"]) == 2
-    assert message in capsys.readouterr().err and not Path("out").exists()
+    assert_mentions(capsys.readouterr().err, facts)
+    assert not Path("out").exists()

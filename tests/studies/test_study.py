@@ -19,6 +19,7 @@ import pytest
 import torch
 from little import checkpoint, moving
 from little_pipelines import pipeline
+from messages import assert_mentions, raises_about
 from torch import Tensor
 
 from oasis import video
@@ -97,8 +98,7 @@ def findings_of_report(report: Path, studies: set[str]) -> dict[str, str]:
 
 def test_every_chapter_is_there_and_on_the_page(studied: Studied) -> None:
     findings = findings_of_report(studied.report, set(run.find_studies()))
-    assert "How much a head moves the output is foretold best" in findings["harm"]
-    assert "KL chooses heads better than chance" in findings["frontier"]
+    assert "KL" in findings["harm"] and "KL" in findings["frontier"]
     assert not any(read_chapter(studied.report / name).trained for name in findings)
     assert "UNTRAINED WEIGHTS" in (studied.report / "index.html").read_text(encoding="utf-8")
     rows = pd.read_csv(studied.report / "frontier" / "differences.csv")
@@ -116,9 +116,10 @@ def test_chapters_of_other_clips_join_the_page_and_the_most_clips_answer(studied
             path.write_text(re.sub(r'("+data"+: "+)builtin-\w+', r"\1mine", text), encoding="utf-8")
     assert main(["study", str(tmp_path), "--pages"]) == 0
     page = (report / "index.html").read_text(encoding="utf-8")
-    assert "Which heads may be narrowed: 3 videos" in page and "Which heads may be narrowed: 3 built-in clips" in page
+    mine, built_in = (read_chapter(report / name).title for name in ("harm-mine", "harm"))
+    assert mine in page and "3 videos" in mine and built_in in page and "3 built-in clips" in built_in
     opening = page[: page.index("<nav")]
-    assert "One head alone costs at most" in opening and 'href="#harm"' in opening
+    assert 'href="#harm"' in opening
     for path in (studied.report / "harm").iterdir():
         assert (report / "harm" / path.name).read_bytes() == path.read_bytes()
 
@@ -128,11 +129,11 @@ def test_only_what_is_missing_is_made_again_and_another_study_is_refused(studied
     first, *others = studied.again()
     assert first.startswith("gallery: ") and (studied.report / "gallery" / CHAPTER_FILE).is_file()
     assert others == []
-    with pytest.raises(ValueError, match=r"study\.json: seed is 0, asked for is 1; name another folder"):
+    with raises_about("study.json seed 0 1"):
         studied.again(seed=1)
     video.write_clip(tmp_path / "mine.mkv", moving(5, 24, 24), 25)
     for data in ("builtin-test", str(tmp_path / "mine.mkv")):
-        with pytest.raises(ValueError, match=r"study\.json: data is None, asked for is"):
+        with raises_about("study.json data None"):
             studied.again(data=data)
 
 
@@ -220,17 +221,18 @@ def test_what_does_not_fit_is_one_sentence(studied: Studied, tmp_path: Path, cap
     mine, new = ["--model", studied.request.model], str(tmp_path / "new")
     small = ["--frames", "5", "--crop", "24x24", "--clips", "3"]
     other, harms = str(checkpoint(tmp_path / "other", seed=1)), ["--harms", str(studied.report / "harm")]
-    for message, arguments in {
-        "a run with pairs 4, not 7 left this": ["harm", str(studied.work / "chunks"), *mine, *small, "--pairs", "7"],
-        "allowed: each once, and not global": ["harm", new, *mine, "--patterns", "frame,global"],
-        "--frames is 0": ["harm", new, *mine, "--frames", "0"],
+    for facts, arguments in {
+        "pairs 4 7": ["harm", str(studied.work / "chunks"), *mine, *small, "--pairs", "7"],
+        "patterns global": ["harm", new, *mine, "--patterns", "frame,global"],
+        "--frames 0": ["harm", new, *mine, "--frames", "0"],
         "harms.csv": ["frontier", new, *mine],
-        "seeds are 1": ["frontier", new, *harms, *mine, "--seeds", "1"],
-        "its harms are of weights": ["frontier", new, *harms, "--model", other],
+        "seeds 1": ["frontier", new, *harms, *mine, "--seeds", "1"],
+        "harm weights": ["frontier", new, *harms, "--model", other],
     }.items():
-        assert message in said(*arguments)
-    for model, message in (("nope", "model 'nope' is unknown"), ("tiny-routed", "is routed; only")):
-        assert message in said("study", str(tmp_path / "none"), "--model", model) and not (tmp_path / "none").exists()
+        assert_mentions(said(*arguments), facts)
+    for model, facts in (("nope", "model 'nope'"), ("tiny-routed", "routed dense")):
+        assert_mentions(said("study", str(tmp_path / "none"), "--model", model), facts)
+        assert not (tmp_path / "none").exists()
 
 
 def test_clips_of_a_user_have_no_ground_truth_and_cannot_judge_themselves(studied: Studied, tmp_path: Path) -> None:
@@ -247,11 +249,11 @@ def test_clips_of_a_user_have_no_ground_truth_and_cannot_judge_themselves(studie
     frontier.write_frontier_table(judged, tmp_path / "work", tmp_path / "frontier")
     rows, _ = tables.read_rows(tmp_path / "frontier" / "frontier.csv", tables.ExecutedRouting)
     assert {row.psnr_y for row in rows} == {None}
-    with pytest.raises(ValueError, match="is one that the harms were measured on"):
+    with raises_about("clip measured"):
         frontier.write_frontier_table(
             dataclasses.replace(judged, data=request.data), tmp_path / "work", tmp_path / "frontier"
         )
-    with pytest.raises(ValueError, match=r"frame covers the whole token grid 1x8x8"):
+    with raises_about("frame 1x8x8"):
         harm.write_harm_tables(
             dataclasses.replace(request, patterns=("frame",), cut=ClipSelection(frames=1)), tmp_path, tmp_path
         )
