@@ -206,16 +206,10 @@ def test_a_folder_that_may_not_be_written_is_told_before_any_work(world, refused
 @pytest.mark.parametrize(
     ("command", "name"), [(PROFILE, "out"), (UPSCALE, "out.mkv"), ("upscale @clip.mkv @out --model @model", "out")]
 )
-def test_a_write_that_fails_leaves_nothing(world, refused, monkeypatch, no_page, command, name):
+def test_a_write_that_fails_leaves_nothing(world, refused, file_size_limit, no_page, command, name):
     """The system refuses every byte of a file after the first few, as a full disk does, wherever it is written from."""
-    resource = pytest.importorskip("resource")
-    arguments, (soft, hard) = world(command), resource.getrlimit(resource.RLIMIT_FSIZE)
-    monkeypatch.setattr("sys.dont_write_bytecode", True)
-    resource.setrlimit(resource.RLIMIT_FSIZE, (600, hard))
-    try:
-        said = refused(arguments, late=True)
-    finally:
-        resource.setrlimit(resource.RLIMIT_FSIZE, (soft, hard))
+    with file_size_limit(600):
+        said = refused(world(command), late=True)
     place = f".{name}.parts/run.json" if command.startswith("upscale") else name
     assert said == f"error: {world.root / place}: {os.strerror(errno.EFBIG)}"
 
