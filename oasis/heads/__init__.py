@@ -1,6 +1,6 @@
-"""Attention heads: watch and change those of any PyTorch model while it runs.
+"""Record and modify the attention heads of any PyTorch model while it runs.
 
-Start with `watching` and `calls`. `subjects` has the models that commands take by name.
+Start with `watching` and `calls`. `adapters` loads the models that commands accept by name.
 """
 
 from oasis.heads.adapters import PREFIX, Dense, Subject, common_grid, default_patterns, load, parse_local_patterns

@@ -1,6 +1,6 @@
 """Model adapters for attention analysis: OASIS, diffusers pipelines, and super-resolution transformers.
 
-`Subject` and `Dense` say what studies may ask of one. Of the three kinds, `dit` is the easiest to read.
+`Subject` and `Dense` define the interface that studies use. `dit` is the simplest of the three implementations.
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -26,16 +26,17 @@ from oasis.routing import Pattern, RoutingTable, parse_pattern
 from oasis.routing.grid import Grid
 
 PATTERNS = ("frame", "window-8x8")
-"""Patterns that every head of a video model is held against, unless others are named."""
+"""The default candidate patterns for the heads of a video model."""
 PREFIX = "diffusers:"
 """Marks a model's name as the folder of a diffusers pipeline."""
 
 
 @runtime_checkable
 class Subject(Protocol):
-    """A dense model whose heads can be watched and changed. `frames` are RGB, 0..255, as `about.clean` asks for them.
+    """Model adapter: a dense model whose heads can be observed and restricted.
 
-    What a kind of model lacks, such as timesteps, it refuses with a ValueError of one sentence.
+    `frames` are RGB in 0..255; `about.clean` says whether they are GT or LQ. Operations that do not apply to a model,
+    such as timesteps for an image upscaler, raise UserError.
     """
 
     @property
@@ -50,12 +51,12 @@ class Subject(Protocol):
         """Return the grid of the tokens that attend to each other, without running the model."""
 
     def pictures(self, frames: UInt8[Tensor, "t 3 h w"]) -> list[UInt8[Tensor, "3 h w"]]:
-        """Return a picture for each frame of that grid, on which attention can be drawn."""
+        """Return one background image per frame of the token grid, for attention maps."""
 
     def run(self, frames: UInt8[Tensor, "t 3 h w"], observe: Observer | None = None) -> Tensor:
-        """Run one forward and return its latents, the same for equal frames.
+        """Run one deterministic forward pass and return the latents.
 
-        `observe` sees every layer once, and what it returns takes the place of that attention.
+        `observe` is called once per layer; a tensor that it returns replaces that layer's attention output.
         """
 
     def dense(self, frames: UInt8[Tensor, "t 3 h w"]) -> "Dense":
@@ -65,10 +66,10 @@ class Subject(Protocol):
         """Return a function that runs one forward, routed by a table or dense, to be timed."""
 
     def at_timestep(self, timestep: float) -> AbstractContextManager["Subject"]:
-        """Return the subject at another timestep, for a `with` block."""
+        """Return the adapter at another timestep, for a `with` block."""
 
     def run_timesteps(self, count: int) -> list[float]:
-        """Return the timesteps of a run of so many steps."""
+        """Return the timesteps of a sampling run with `count` steps."""
 
 
 @runtime_checkable
@@ -81,7 +82,7 @@ class Dense(Protocol):
 
     @property
     def latents(self) -> Tensor:
-        """What the model returns while no head is changed."""
+        """The model's output with all heads unchanged."""
 
     def changed(self, changes: Changes) -> Tensor:
         """Return the latents with the patterns of some heads changed."""
@@ -90,7 +91,7 @@ class Dense(Protocol):
         """Return the inputs and outputs of one layer's self-attention."""
 
     def pixels(self, latents: Tensor) -> Float[Tensor, "t 3 y x"]:
-        """Return the clip that latents stand for, in [0, 1]."""
+        """Decode latents to a clip in [0, 1]."""
 
 
 def load(
@@ -99,10 +100,13 @@ def load(
     """Load a model whose attention heads are to be analysed.
 
     Args:
-        model: Any source that `oasis.networks.loader` takes, a `ModelSpec`, or its `to_text()`.
+        model: Any source that `oasis.load_model` accepts, a `ModelSpec`, or its `to_text()`.
         options: How to run a diffusers pipeline.
         backend: The attention kernel of an OASIS model.
         device: Where the model runs.
+
+    Returns:
+        The model adapter.
 
     Raises:
         UserError: If an option does not apply to this kind of model, or if it has no attention that can be analysed.
@@ -110,13 +114,19 @@ def load(
     spec = model if isinstance(model, ModelSpec) else ModelSpec.from_text(model)
     kind, name = loader.kind_of(spec.source), spec.source
     if kind != "oasis" and backend != "folded":
-        raise UserError(f"--backend {backend} has no meaning for {name}, which is measured dense")
+        raise UserError(f"--backend {backend} only applies to OASIS models; remove it for {name}")
     if kind == "diffusers":
         if spec != ModelSpec(name):
-            raise UserError(f"--weights and the calling convention do not apply to {name}; leave them out")
+            raise UserError(
+                f"--weights and the calling convention options do not apply to the diffusers pipeline {name}; remove "
+                "them"
+            )
         return pipelines.load(Path(name.removeprefix(PREFIX)), options or DiffusersOptions(), device)
     if options is not None:
-        raise UserError(f"model {name!r} takes no --timestep, --clean, --prompt-embeds or --dtype")
+        raise UserError(
+            "--timestep, --clean, --prompt-embeds and --dtype only apply to diffusers pipelines; remove them for "
+            f"{name!r}"
+        )
     if kind != "oasis":
         return upscalers.load(spec, device)
     network, weights_sha256, trained = loader.load(spec, device=device)
@@ -135,7 +145,7 @@ def default_patterns(model: str | ModelSpec) -> tuple[str, ...]:
 
 
 def parse_local_patterns(names: Sequence[str], text: int = 0) -> tuple[Pattern, ...]:
-    """Return patterns by name, with a model's number of text tokens; ValueError unless each is local and there once."""
+    """Parse pattern names and add the model's text tokens; UserError unless all are local and distinct."""
     patterns = [parse_pattern(name) for name in names]
     if (
         not patterns
@@ -143,8 +153,8 @@ def parse_local_patterns(names: Sequence[str], text: int = 0) -> tuple[Pattern, 
         or any(pattern.kind == "global" or pattern.text for pattern in patterns)
     ):
         raise UserError(
-            f"patterns are {', '.join(names)}; allowed: each once, and not global, which changes nothing, nor with "
-            "+text, which is the model's"
+            f"invalid patterns {', '.join(names)!r}; list at least one local pattern, each only once, without "
+            "'global' (always the baseline) or a +text suffix (set by the model)"
         )
     return tuple(replace(pattern, text=text) for pattern in patterns)
 
@@ -155,7 +165,7 @@ def common_grid(subject: Subject, clips: Iterable[tuple[str, UInt8[Tensor, "t 3 
     for name, other in others:
         if other != grid:
             raise UserError(
-                f"clip {name!r} has a token grid of {other} (t, h, w), clip {first!r} of {grid};"
-                " all clips need the same (--frames and --crop cut them)"
+                f"clip {name!r} has a token grid of {other} (t, h, w), but clip {first!r} has {grid}; use --frames "
+                "and --crop to give all clips the same size"
             )
     return grid

@@ -1,4 +1,4 @@
-"""Follows the axes of clips through the functions of a forward, so that it is known what a sequence consists of."""
+"""Track tensor axes through a forward pass, to infer which frames, rows and columns a token sequence holds."""
 
 import itertools
 import weakref
@@ -17,7 +17,7 @@ Shape: TypeAlias = tuple[Axis, ...]
 
 
 class ByTensor(Generic[Value]):
-    """What is known of tensors, by their identity, until they are freed."""
+    """A mapping from tensors, by identity, to values. It holds only weak references to the tensors."""
 
     def __init__(self) -> None:
         self._values: dict[int, tuple[weakref.ref[Tensor], Value]] = {}
@@ -26,12 +26,12 @@ class ByTensor(Generic[Value]):
         return self.get(tensor) is not None
 
     def get(self, tensor: Tensor) -> Value | None:
-        """Return what is known of a tensor; identities of freed ones come again."""
+        """Return the value of a tensor, or None. The id of a freed tensor may have been reused."""
         known = self._values.get(id(tensor))
         return known[1] if known is not None and known[0]() is tensor else None
 
     def put(self, tensor: Tensor, value: Value | None) -> None:
-        """Note something of a tensor, or with None that nothing is known."""
+        """Set the value of a tensor; None removes it."""
         if value is None:
             self._values.pop(id(tensor), None)
         else:
@@ -43,7 +43,7 @@ class ByTensor(Generic[Value]):
 
 
 class Step(NamedTuple):
-    """A call of a torch function: its arguments, the tensors among them, and those that it made."""
+    """A call of a torch function, with its input tensors (`given`) and output tensors (`made`)."""
 
     function: Callable[..., Any]
     args: Sequence[Any]
@@ -58,10 +58,10 @@ class Step(NamedTuple):
 
 
 class Axes:
-    """Knows what the axes of the tensors of a forward consist of.
+    """Tracks the origin of every axis of the tensors in a forward pass.
 
-    Lengths alone do not say it: attention over 16 frames looks like that over 4 x 4 places, and 4 heads of 128 channels
-    like 512 tokens. `merged` is told of all axes that a change of shape or a concatenation makes.
+    Lengths alone are ambiguous: attention over 16 frames looks like attention over 4 x 4 positions, and 4 heads of 128
+    channels look like 512 tokens. `merged` is called with the axes that each reshape or concatenation produces.
     """
 
     def __init__(self, merged: Callable[[Shape], None] = lambda _: None) -> None:
@@ -70,7 +70,7 @@ class Axes:
         self._merged = merged
 
     def begin(self, tensors: Iterable[Tensor], role: Role = "") -> None:
-        """Take in what a forward gets, or a part of a model that a pipeline calls; `role` is not for clips."""
+        """Register the inputs of a forward pass, or of a submodule that a pipeline calls. Clips ignore `role`."""
         for tensor in tensors:
             if tensor in self._axes:
                 continue
@@ -89,7 +89,7 @@ class Axes:
         return axes if axes is not None and len(axes) == tensor.ndim else (None,) * tensor.ndim
 
     def follow(self, step: Step) -> None:
-        """Note the axes of the tensors that a function made of others."""
+        """Propagate axes from the inputs of a function to its outputs."""
         if not step.given or not step.made or step.given[0].is_nested:
             return
         name = getattr(step.function, "__name__", "").strip("_")
@@ -118,7 +118,7 @@ class Axes:
         return (Part(self._unknown(), length),) if axis is None else axis
 
     def _by_lengths(self, step: Step) -> list[Shape]:
-        """Functions without a rule keep the axes of their largest tensor, as far as lengths say so."""
+        """Fallback rule: keep the axes of the largest input, wherever the lengths match."""
         known = [tensor for tensor in step.given if tensor in self._axes]
         if not known:
             return [(None,) * tensor.ndim for tensor in step.made]
@@ -151,13 +151,13 @@ class Axes:
 
     def _permuted(self, step: Step) -> list[Shape]:
         axes = self.of(step.given[0])
-        # Torch itself says where axes go, as each has a length of its own here.
+        # Apply the function to a meta tensor with distinct lengths to see where each axis goes.
         lengths = torch.empty(tuple(range(2, len(axes) + 2)), device="meta")
         named = {name: value for name, value in step.named.items() if not isinstance(value, Tensor)}
         return [tuple(axes[length - 2] for length in step.function(lengths, *step.args[1:], **named).shape)]
 
     def _convolved(self, step: Step) -> list[Shape]:
-        """A convolution says which axes are frames, rows and columns, unless one before it has."""
+        """Infer frames, rows and columns from a convolution, unless they are already known."""
         made, clip = step.made[0], next(self._numbers)
         roles: tuple[Role, ...] = ("", "channels", "t", "h", "w") if made.ndim == 5 else ("t", "channels", "h", "w")
         if made.ndim != len(roles):
@@ -268,14 +268,14 @@ def _for_every_axis(index: Any, ndim: int) -> list[Any] | None:
     if any(
         isinstance(each, slice) and isinstance(each.start, Tensor) | isinstance(each.stop, Tensor) for each in entries
     ):
-        return None  # to read the number would wait for the device
+        return None  # reading the value would synchronise with the device
     missing = [slice(None)] * (ndim - sum(each is not None and each is not Ellipsis for each in entries))
     place = next((number for number, each in enumerate(entries) if each is Ellipsis), len(entries))
     return entries[:place] + missing + entries[place + 1 :]
 
 
 def _fitting(axes: Shape, tensor: Tensor) -> Shape | None:
-    """Return the axes that have the tensor's lengths, so that no rule can say what is not so; None if none is known."""
+    """Keep only the axes whose lengths match the tensor, as a guard against wrong rules; None if none remain."""
     if tensor.is_nested or len(axes) != tensor.ndim:
         return None
     pairs = zip(axes, tensor.shape, strict=True)
@@ -324,4 +324,4 @@ _NAMES_BY_RULE: dict[Callable[[Axes, Step], list[Shape]], str] = {
     Axes._indexed: "getitem",
 }
 _RULES = {name: rule for rule, names in _NAMES_BY_RULE.items() for name in names.split()}
-"""What torch's functions do to axes, by their names without underscores around them."""
+"""The propagation rule of each torch function, by its name without surrounding underscores."""

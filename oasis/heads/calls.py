@@ -23,14 +23,28 @@ from oasis.routing.grid import Grid
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class AttentionCall:
-    """One attention of a forward. Its tensors are the model's own: read them, and do not write into them.
+    """One intercepted attention call, as an observer receives it.
 
-    `layer`: number among the self-attentions over a grid in this forward, None for others (to a prompt, over channels).
-    `step`: neighbouring forwards with an equal timestep share one; `timestep`: the largest that the forward got, None
-    without any. Keys and values of grouped queries are repeated; windows lie in the batch, or come one after the other
-    with the same `layer`. `tokens`: None where no grid is known. `mask`: as torch's kernel takes it. `logits`: the
-    scores of models that compute them. `compute`: returns the model's own output, in any shape. `dropout`: the
-    model's attention dropout, which applies to global heads only.
+    The tensors belong to the model and must not be modified in place.
+
+    Attributes:
+        module: The name of the attention module.
+        layer: The index among the self-attention layers over a token grid, or None for other attention, such as
+            cross-attention or channel attention. Windows are either in the batch axis or arrive as consecutive calls
+            with the same `layer`.
+        forward: The index of the forward pass.
+        step: The index of the sampling step. Consecutive forward passes with the same timestep share a step.
+        query: The queries, (batch, heads, tokens, channels).
+        key: The keys. For grouped-query attention they are repeated for every head.
+        value: The values, repeated in the same way.
+        tokens: The layout of the sequence, or None if no grid is known.
+        scale: The factor applied to the scores.
+        compute: Returns the model's own output, in any shape.
+        mask: The attention mask, as for `scaled_dot_product_attention`.
+        causal: Whether the attention is causal.
+        logits: The scores before the softmax, if the model computes them explicitly.
+        timestep: The largest timestep that the forward pass received, if any.
+        dropout: The model's attention dropout, which applies to global heads only.
     """
 
     module: str
@@ -50,7 +64,7 @@ class AttentionCall:
     dropout: float = 0.0
 
     def part(self, layer: int, heads: slice) -> "AttentionCall":
-        """Return the call of some of the heads, as a layer of their own."""
+        """Return the call restricted to a slice of its heads, renumbered as `layer`."""
         tensors = {name: getattr(self, name)[:, heads] for name in ("query", "key", "value")}
         logits = None if self.logits is None else self.logits[:, heads]
         mask = self._mask_of(heads)
@@ -64,14 +78,14 @@ class AttentionCall:
 
     @property
     def known_tokens(self) -> Tokens:
-        """What lies in the sequence; ValueError if no grid is known."""
+        """The layout of the sequence. Raises UserError if no grid is known."""
         if self.tokens is None:
-            raise UserError(f"{self.module}: its tokens lie on no known grid; name it by tokens=")
+            raise UserError(f"the token grid of {self.module} is unknown; pass it as tokens=")
         return self.tokens
 
     @property
     def grid(self) -> Grid:
-        """The grid on which tokens lie; ValueError if none is known."""
+        """The token grid. Raises UserError if it is unknown."""
         return self.known_tokens.grid
 
     def output(self) -> Float[Tensor, "b heads n e"]:
@@ -91,7 +105,15 @@ class AttentionCall:
     def scores(
         self, rows: slice | Int[Tensor, "r"] = slice(None), heads: slice | list[int] = slice(None)
     ) -> Float[Tensor, "b h r m"]:
-        """Return what the softmax reads, for some queries and heads, in float32 at least; all of them may be many."""
+        """Return the scores before the softmax, in at least float32.
+
+        Args:
+            rows: The queries to include. The full matrix can be large.
+            heads: The heads to include.
+
+        Returns:
+            The scores of shape (batch, heads, rows, keys), with bias and masks applied.
+        """
         if self.logits is not None:
             return self.logits[:, heads][:, :, rows].to(_precision(self.logits))
         query, key = (x[:, heads].to(_precision(x)) for x in (self.query, self.key))
@@ -106,17 +128,17 @@ class AttentionCall:
 
     @property
     def is_masked_text(self) -> bool:
-        """Whether tokens lie in one row, as those of text and sound, and do not see all others."""
+        """Whether this is masked attention over a 1D sequence, such as text or audio."""
         return not self.is_plain and self.tokens is not None and self.tokens.grid == Grid(1, 1, self.tokens.count)
 
     def visible_keys(self, rows: slice | Int[Tensor, "r"] = slice(None)) -> Bool[Tensor, "b m"]:
-        """Return which keys the mask of the first head leaves to any of some queries."""
+        """Return the keys that the first head's mask leaves visible to at least one of the queries in `rows`."""
         if self.is_plain:
             return torch.ones(len(self.key), self.key.shape[2], dtype=torch.bool, device=self.key.device)
         return (self.scores(rows, [0]) > MASKED / 2).any(dim=(1, 2))
 
     def texts(self, name: str) -> Iterator[tuple[str, "AttentionCall"]]:
-        """Yield a name and the call, or if it holds padded texts, one for each, without the padding."""
+        """Yield (name, call). A padded batch of texts yields one unpadded call per text."""
         if not self.is_masked_text or bool((visible := self.visible_keys()).all()):
             yield name, self
             return
@@ -126,7 +148,7 @@ class AttentionCall:
             yield f"{name}, text {item}", self._picked(slice(item, item + 1), places, tokens)
 
     def _picked(self, items: slice, places: Int[Tensor, "n"], tokens: Tokens) -> "AttentionCall":
-        """Return the attention of some texts or videos among some of their tokens, in any order."""
+        """Return the call for some batch items and some tokens, in the given order."""
         tensors = {name: getattr(self, name)[items][:, :, places] for name in ("query", "key", "value")}
         picked = replace(self, tokens=tokens, compute=lambda: self.output()[items][:, :, places], **tensors)
         if self.logits is not None:
@@ -138,7 +160,7 @@ class AttentionCall:
         return replace(picked, mask=mask.masked_fill(mask <= MASKED, -torch.inf), causal=False)
 
     def in_raster(self) -> "AttentionCall":
-        """Return the same attention with the tokens of the grid frame by frame and row by row."""
+        """Return the same call with the grid's tokens in raster order."""
         if self.tokens is None or self.tokens.order is None:
             return self
         places = torch.arange(self.query.shape[2], device=self.query.device)
@@ -146,9 +168,9 @@ class AttentionCall:
         return self._picked(slice(None), places, replace(self.tokens, order=None))
 
     def products(self, heads: slice | list[int] = slice(None)) -> tuple[Heads, Heads, Heads]:
-        """Return q, k and v of which softmax(q k^T / sqrt(d)) v is this attention, bias and masks included.
+        """Return q, k and v such that softmax(q k^T / sqrt(d)) v equals this attention, including bias and masks.
 
-        Where there are any, or where values are narrower than keys, values have further channels, which are 0.
+        The values are padded with zero channels if there is a bias or mask, or if they are narrower than the keys.
         """
         query, key, value = (x[:, heads] for x in (self.query, self.key, self.value))
         if self.is_plain:
@@ -156,26 +178,26 @@ class AttentionCall:
         value = value.to(_precision(value))
         if self.masks_keys_alone:
             assert self.mask is not None
-            # A mask over keys is one more channel, of which every query has 1.
+            # Encode a key mask as an extra channel, in which every query is 1.
             masked = self.mask.logical_not() * MASKED if self.mask.dtype == torch.bool else self.mask.clamp(min=MASKED)
             masked = masked.expand(*self.query.shape[:2], 1, -1)[:, heads].mT
             key = torch.cat([key.to(value), masked.to(value)], dim=-1)
             query = torch.cat(
                 [query.to(value) * self.scale, torch.ones_like(query[..., :1], dtype=value.dtype)], dim=-1
             )
-        else:  # any scores are the products of themselves and the unit vectors
+        else:  # arbitrary scores are the product of themselves and the identity
             query = self.scores(heads=heads).clamp(min=MASKED).to(value)
             key = torch.eye(query.shape[-1]).to(value).expand(*query.shape[:2], -1, -1)
         width = max(query.shape[-1], value.shape[-1])
         return _widen(query, width) * width**0.5, _widen(key, width), _widen(value, width)
 
     def ordered(self, heads: slice | list[int] = slice(None)) -> tuple[Heads, Heads, Heads]:
-        """Return `products` with the tokens of the grid last, as patterns know them; ValueError if no grid is known."""
+        """Return `products` with the grid's tokens last, as patterns expect. The grid must be known."""
         query, key, value = map(self.in_order, self.products(heads))
         return query, key, value
 
     def for_kernels(self, heads: slice | list[int] = slice(None)) -> tuple[Heads, Heads, Heads, Bias | None]:
-        """Return `ordered`, but a mask apart, as fused kernels take it: heads stay as wide as they are."""
+        """Like `ordered`, but return the mask separately for fused kernels, instead of as extra channels."""
         if self.is_plain or self.logits is not None:
             return *self.ordered(heads), None
         query, key, value = (self.in_order(x[:, heads]) for x in (self.query, self.key, self.value))
@@ -202,9 +224,18 @@ class AttentionCall:
     def attend(
         self, pattern: Pattern, heads: slice | list[int] = slice(None), *, backend: str = "folded"
     ) -> Float[Tensor, "b h n e"]:
-        """Return the attention of some heads under a pattern; tokens outside the grid see all and are seen by all.
+        """Recompute some heads under a pattern. Tokens outside the grid keep global attention in both directions.
 
-        ValueError if no grid is known.
+        Args:
+            pattern: The attention pattern.
+            heads: The heads to compute.
+            backend: The kernel for local patterns, one of `oasis.model.attention.BACKENDS`.
+
+        Returns:
+            The output of shape (batch, heads, tokens, channels of values).
+
+        Raises:
+            UserError: If the pattern is local and no grid is known.
         """
         if pattern.kind == GLOBAL.kind:
             return self._attend_densely(heads)
@@ -229,7 +260,7 @@ class AttentionCall:
         return F.scaled_dot_product_attention(query, key, value, mask, self.dropout, self.causal, scale=self.scale)
 
     def _attend_to_logits(self, pattern: Pattern, heads: slice | list[int]) -> Float[Tensor, "b h n e"]:
-        """Apply a pattern as a mask: a model that writes its attention out has computed all scores already."""
+        """Apply a pattern as a mask, because a model with explicit attention has already computed all scores."""
         allowed = pattern_mask(pattern, self.grid, self.query.device)
         if (order := self._video_last) is not None:
             place = order.argsort()
@@ -249,26 +280,28 @@ class AttentionCall:
 
 
 Observer = Callable[[AttentionCall], Tensor | None]
-"""Sees an attention, and may return the output "b heads n e" that takes the place of the model's own.
+"""A callable that receives each attention call and may return a replacement output, "b heads n e".
 
 It may have three attributes:
 
-- `layers`: how many a forward must have at least.
-- `whole_layers`: if true, a layer that attends in parts, such as windows, comes as one call when it is through, and
-  what the observer returns changes nothing.
-- `begin_watch(model)`: is called before anything is seen, and raises ValueError if that model will not do.
+- `layers`: the minimum number of layers that a forward pass must have.
+- `whole_layers`: if true, a layer that attends in parts, such as windows, arrives as one call after its last part,
+  and the observer's return value is ignored.
+- `begin_watch(model)`: called before the first attention call; it may raise UserError to reject the model.
 """
 
 
 class Together:
-    """Several observers of one run, each of which sees the model's own attention; one at most may answer a call."""
+    """Combines observers. Each sees the model's own attention, and at most one may replace a call's output."""
 
     def __init__(self, observers: Sequence[Observer]) -> None:
         if not isinstance(observers, list | tuple) or not observers or not all(map(callable, observers)):
-            raise UserError(f"{observers!r} cannot observe; allowed: a function, a table, or a list of these")
+            raise UserError(f"{observers!r} is not an observer; pass a function, a HeadTable, or a list of these")
         kinds = {bool(getattr(observer, "whole_layers", False)) for observer in observers}
         if len(kinds) > 1:
-            raise UserError("tables and other observers cannot watch together; allowed: tables alone, or none")
+            raise UserError(
+                "a HeadTable cannot be combined with other kinds of observers; use a separate watch() for each kind"
+            )
         self.observers = observers
         self.whole_layers = kinds.pop()
         self.layers = max(getattr(observer, "layers", 0) for observer in observers)
@@ -280,10 +313,13 @@ class Together:
                 begin(model)
 
     def __call__(self, call: AttentionCall) -> Tensor | None:
-        """Show a call to all."""
+        """Pass a call to all observers."""
         outputs = [output for observer in self.observers if (output := observer(call)) is not None]
         if len(outputs) > 1:
-            raise UserError(f"{len(outputs)} observers change the output of {call.module}; allowed: one")
+            raise UserError(
+                f"{len(outputs)} observers replace the output of {call.module}; at most one may return a tensor for a "
+                "call"
+            )
         return outputs[0] if outputs else None
 
 
@@ -306,9 +342,11 @@ def change(patterns: Mapping[tuple[int, int], Pattern], *, backend: str = "folde
         if all(pattern.kind == GLOBAL.kind for pattern in heads.values()):
             return None
         if wrong := [head for head in heads if not -count <= head < count]:
-            raise UserError(f"layer {call.layer} ({call.module}) has {count} heads, but head {max(wrong)} is to change")
+            raise UserError(
+                f"cannot change head {max(wrong)}, because layer {call.layer} ({call.module}) has only {count} heads"
+            )
         by_head = [heads.get(head, heads.get(head - count, GLOBAL)) for head in range(count)]
-        # For values of another width torch has no fused kernel, and its fallback rounds otherwise with fewer heads.
+        # torch has no fused kernel for values of another width, and its fallback rounds differently with fewer heads.
         return attend_by_head(call, by_head, backend, reuse_output=call.value.shape[-1] != call.query.shape[-1])
 
     observe.layers = max((layer + 1 for layer, _ in patterns), default=0)  # type: ignore[attr-defined]
@@ -357,7 +395,7 @@ def _precision(tensor: Tensor) -> torch.dtype:
 def _of_one_width(query: Tensor, key: Tensor, value: Tensor, scale: float) -> tuple[Tensor, Tensor, Tensor]:
     """Return q, k and v of one width and type, as fused kernels need them, whose scale is 1/sqrt(width)."""
     width = max(query.shape[-1], value.shape[-1])
-    dtype = torch.promote_types(torch.promote_types(query.dtype, key.dtype), value.dtype)  # others under autocast
+    dtype = torch.promote_types(torch.promote_types(query.dtype, key.dtype), value.dtype)  # mixed under autocast
     factor = scale * width**0.5
     query = query if abs(factor - 1) < 1e-6 else query * factor
     query, key, value = (_widen(x.to(dtype), width) for x in (query, key, value))
@@ -365,5 +403,5 @@ def _of_one_width(query: Tensor, key: Tensor, value: Tensor, scale: float) -> tu
 
 
 def _widen(tensor: Tensor, width: int) -> Tensor:
-    """Return a tensor with zeros behind its channels; the same one if it has as many."""
+    """Zero-pad the channels of a tensor to `width`."""
     return tensor if tensor.shape[-1] == width else F.pad(tensor, (0, width - tensor.shape[-1]))

@@ -1,4 +1,4 @@
-"""Adapter for diffusers' CogVideoX 1.0 and 1.5: one self-attention over text and video tokens, the text first."""
+"""Adapter for diffusers' CogVideoX 1.0 and 1.5, which use joint self-attention over text and video tokens."""
 
 from collections.abc import Mapping, Sequence
 from typing import Any
@@ -14,7 +14,7 @@ from oasis.routing.grid import Grid
 
 
 class CogVideoX:
-    """A text-to-video transformer, or a one-step upscaler of the same form, such as DOVE, as `Wan` has them."""
+    """Adapter for a text-to-video transformer or a one-step upscaler such as DOVE, with the interface of `Wan`."""
 
     vae_class = "AutoencoderKLCogVideoX"
     encoder = "T5EncoderModel"
@@ -29,8 +29,9 @@ class CogVideoX:
         self.prompt = (config.max_text_seq_length, config.text_embed_dim)
         if config.in_channels != vae.config.latent_channels or config.ofs_embed_dim is not None:
             raise UserError(
-                f"the transformer reads {config.in_channels} channels, the VAE makes {vae.config.latent_channels};"
-                " image-to-video has no adapter"
+                f"the transformer takes {config.in_channels} input channels and the VAE produces "
+                f"{vae.config.latent_channels}; image-to-video models are not supported, so use a text-to-video "
+                "pipeline"
             )
 
     def blocks(self) -> list[WatchedLayer]:
@@ -49,7 +50,7 @@ class CogVideoX:
         """Raise ValueError if the schedule lacks this timestep."""
         steps = self.scheduler.get("num_train_timesteps", 1000)
         if timestep not in range(steps):
-            raise UserError(f"--timestep is {timestep:g}; allowed: whole numbers from 0 to {steps - 1}")
+            raise UserError(f"--timestep is {timestep:g}; it must be an integer from 0 to {steps - 1}")
 
     def encode(self, clip: Float[Tensor, "1 3 t h w"]) -> Float[Tensor, "1 c f y x"]:
         """Return the mode of the latents, times the VAE's scaling factor."""
@@ -100,7 +101,7 @@ def _load_scheduler(config: Mapping[str, Any]) -> Any:
 
     kind = config.get("_class_name")
     if kind not in ("CogVideoXDDIMScheduler", "CogVideoXDPMScheduler"):
-        raise UserError(f"scheduler {kind} has no adapter; allowed: CogVideoXDDIMScheduler, CogVideoXDPMScheduler")
+        raise UserError(f"the scheduler {kind} is not supported; use CogVideoXDDIMScheduler or CogVideoXDPMScheduler")
     return getattr(diffusers, kind).from_config(dict(config))
 
 

@@ -1,4 +1,4 @@
-"""Counts what a watched model does: its forwards and steps, and which layer an attention is."""
+"""Count the forward passes and sampling steps of a hooked model, and number its attention layers."""
 
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
@@ -10,9 +10,9 @@ from torch import Tensor
 from oasis.errors import UserError
 
 TIMES = ("timestep", "timesteps", "t", "sigma", "sigmas", "time")
-"""What forwards call the timestep."""
+"""Common argument names of the timestep."""
 EMBEDDED_TIMES = ("temb", "t_mod", "t_emb", "time_emb", "e")
-"""What blocks call that which a pipeline has made of the timestep before it calls them."""
+"""Common argument names of the timestep embedding, for blocks that a pipeline calls directly."""
 Time = Tensor | float | None
 """A timestep as a forward gets it, None without one."""
 
@@ -24,7 +24,7 @@ class Clock:
         self.forwards = 0
         self.step = -1
         self.timestep: float | None = None
-        """The largest that the last forward got."""
+        """The largest timestep of the last forward pass."""
         self._time: Time = None
 
     def begin_forward(self, arguments: Mapping[str, Any]) -> None:
@@ -42,7 +42,7 @@ class Clock:
 def _plain_time(arguments: Mapping[str, Any]) -> Time:
     for name in TIMES:
         value = arguments.get(name)
-        # Some call a number of frames `t`.
+        # Some models use `t` for the number of frames.
         if isinstance(value, Tensor) or (isinstance(value, int | float) and name != "t"):
             return value
     return None
@@ -65,16 +65,16 @@ def _are_equal(one: Time, other: Time) -> bool:
 
 
 class LayerNumbers:
-    """Gives every self-attention over a grid its number: by the `names` of modules, else in the order of the calls.
+    """Numbers the self-attention layers over a grid, in the order of `names` or else in call order.
 
-    `model`: its name, for messages.
+    `model` is the model's name, for messages.
     """
 
     def __init__(self, model: str, names: Sequence[str] | None) -> None:
         self.model = model
         self.names = names
         self.numbers: dict[tuple[str, int], int] = {}
-        """Of layers, by their module and how many it had before in the same forward."""
+        """Layer numbers, keyed by module and by the index of the call within a forward pass."""
         self.seen: list[int] = []
         """The layers of this forward, in order."""
         self.attended: Counter[str] = Counter()
@@ -83,7 +83,7 @@ class LayerNumbers:
         """How often each module was called in this forward."""
 
     def begin_forward(self, running: Iterable[str]) -> None:
-        """Forget the forward before; `running`: the modules that have been called already."""
+        """Reset the per-forward state. `running` lists the modules that have already been entered."""
         self.seen = []
         self.attended = Counter()
         self.ran = Counter(running)
@@ -111,8 +111,8 @@ class LayerNumbers:
     def _only_number(self, path: str) -> int:
         if (path, 0) not in self.numbers or (path, 1) in self.numbers:
             raise UserError(
-                f"{path or self.model} runs again for gradients, and which of its layers that is cannot be told; "
-                "disable gradient checkpointing"
+                f"gradient checkpointing recomputes {path or self.model}, which cannot be matched to a single "
+                "attention layer; disable gradient checkpointing"
             )
         return self.numbers[path, 0]
 
@@ -122,8 +122,8 @@ class LayerNumbers:
         number = len(self.numbers)
         if forward > 1 and max(self.seen, default=-1) < number - 1:
             raise UserError(
-                f"{path or self.model} attends for the first time in forward {forward}, between layers that "
-                "have numbers; where guidance or a cache skips layers, a whole forward must come first"
+                f"{path or self.model} first ran in forward pass {forward}, between layers that are already numbered; "
+                "if guidance or a cache skips layers, run one complete forward pass first"
             )
         return number
 
@@ -131,7 +131,7 @@ class LayerNumbers:
         """Return the named modules that were not skipped in this forward and did not attend once, with how often."""
         names = self.names or ()
         counts = Counter(names[number] for number in self.seen if names)
-        # Guidance skips layers, and caches answer for those that have attended before.
+        # Guidance may skip layers, and a cache may replace layers that ran earlier.
         skipped = {name for name in names if not counts[name] and (not self.ran[name] or (name, 0) in self.numbers)}
         return [(name, counts[name]) for name in names if counts[name] != 1 and name not in skipped]
 

@@ -1,4 +1,4 @@
-"""What studies know of a model, ours or not: its description, its layers, and the patterns of its heads."""
+"""Types that describe a model adapter, its attention layers and the patterns of its heads."""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
@@ -17,7 +17,7 @@ Changes = Mapping[tuple[int, int], Pattern]
 
 
 class VideoSubject:
-    """What models of clips have in common: a token stands for pixels of some frames."""
+    """Shared methods of the model adapters, whose tokens each cover a patch of one or more frames."""
 
     def pictures(self: Any, frames: UInt8[Tensor, "t 3 h w"]) -> list[UInt8[Tensor, "3 h w"]]:
         """Return the first frame of every token frame."""
@@ -25,13 +25,15 @@ class VideoSubject:
         return [frames[min(self.first_frame_of_token(t, length), length - 1)] for t in range(grid.t)]
 
     def run_timesteps(self: Any, count: int) -> list[float]:
-        """Return the timesteps of a run of so many steps; ValueError unless it is a pipeline's."""
-        raise UserError(f"{self.about.name} has one step, so there is no run of {count}")
+        """Raise UserError; only adapters of diffusion pipelines have multi-step schedules."""
+        raise UserError(
+            f"{self.about.name} is a one-step model and cannot run {count} sampling steps; use a diffusers pipeline"
+        )
 
 
 @dataclass(frozen=True, kw_only=True)
 class SubjectDescription:
-    """Description of a subject for tables and run.json.
+    """Description of a model adapter, for tables and run.json.
 
     `text`: number of prompt tokens before the video's in its self-attention. `head_order`: the checkpoint's number of
     every head, by layer. `token`: rows and columns of clip pixels per token. `clean`: whether it reads clean clips
@@ -94,7 +96,7 @@ class WatchedLayer(NamedTuple):
 
 
 def narrowed_heads(table: RoutingTable) -> dict[tuple[int, int], Pattern]:
-    """Return the pattern of every head that a routing changes."""
+    """Return the pattern of every head that a routing restricts to a local pattern."""
     return {head: pattern for head, pattern in table.pattern_by_head.items() if pattern.kind != GLOBAL.kind}
 
 

@@ -124,7 +124,9 @@ def install(model: Any, settings: RoutingSettings) -> None:
 def _check_module(name: str, module: Any, kind: type[RoutedProcessor], heads: int) -> None:
     processor = type(getattr(module, "processor", None))
     if processor.__name__ not in kind.replaces or not processor.__module__.startswith("diffusers."):
-        raise NoProcessorError(f"{name} has a custom processor, {processor.__name__}, which would be lost")
+        raise NoProcessorError(
+            f"{name} has a custom attention processor, {processor.__name__}, which routing would overwrite"
+        )
     if module.heads != heads:
         raise NoProcessorError(f"the table has {heads} heads per layer, but {name} has {module.heads}")
 

@@ -1,4 +1,4 @@
-"""A network of this package as a subject. It must be dense: statistics of a routed head would describe the routing."""
+"""Model adapter for OASIS. The model must be dense, or head statistics would only reflect its routing."""
 
 import contextlib
 import copy
@@ -36,13 +36,13 @@ from oasis.routing.grid import Grid
 
 @dataclass(frozen=True)
 class OasisSubject(VideoSubject):
-    """A model of this package; ValueError if it is run or changed while routed."""
+    """Model adapter for OASIS. Running or changing a routed model raises UserError."""
 
     loaded: Loaded
 
     @property
     def about(self) -> SubjectDescription:
-        """Its description for tables and run.json."""
+        """The model's description, for tables and run.json."""
         model = self.loaded.model
         fold, (_, rows, columns) = 8 // model.config.scale, model.config.dit.patch
         return SubjectDescription(
@@ -94,7 +94,7 @@ class OasisSubject(VideoSubject):
         return TEMPORAL_STRIDE * t
 
     def run(self, frames: UInt8[Tensor, "t 3 h w"], observe: Observer | None = None) -> Float[Tensor, "1 c t4 h8 w8"]:
-        """Return the latents of an LQ clip; `observe` sees every layer."""
+        """Return the latents of an LQ clip; `observe` is called for every layer."""
         model = self.loaded.model
         require_dense(model)
         lq = network_input(model, frames)
@@ -116,9 +116,9 @@ class OasisSubject(VideoSubject):
 
 
 class DenseOasis:
-    """The dense forward of one clip. It keeps the input of every layer: a change runs only from its first layer on.
+    """The dense forward pass of one clip. Layer inputs are cached, so a change reruns only the affected layers.
 
-    Memory: layers x tokens x width numbers, and the queries, keys, values and outputs of one layer.
+    Memory: layers x tokens x width values, plus the queries, keys, values and outputs of one layer.
     """
 
     def __init__(self, model: Oasis, frames: UInt8[Tensor, "t 3 h w"]) -> None:
@@ -139,7 +139,7 @@ class DenseOasis:
     def layer(self, number: int) -> AttentionLayer:
         """Return the inputs and outputs of one layer's self-attention; the last one is cached."""
         if self._layer is None or self._layer[0] != number:
-            self._layer = None  # before the next is made, so that two never share the memory
+            self._layer = None  # free it first, so that only one layer is in memory
             dit = self.model.dit
             block, tokens = dit.blocks[number], self.inputs[number]
             condition = dit.condition_of_layer(self.condition, number)
@@ -191,7 +191,7 @@ class DenseOasis:
 
 
 def as_probe(observe: Observer, grid: Grid, backend: str) -> Probe:
-    """Return a probe for a dense OASIS transformer that shows each self-attention to an observer."""
+    """Return a probe for a dense OASIS transformer that passes each self-attention to an observer."""
 
     def show(layer: int, query: Tensor, key: Tensor, value: Tensor) -> Tensor | None:
         call = AttentionCall(
@@ -224,6 +224,8 @@ def token_grid(model: Oasis, lq: Float[Tensor, "b 3 t h w"]) -> Grid:
 
 
 def require_dense(model: Oasis) -> None:
-    """Raise ValueError if the model is routed."""
+    """Raise UserError if the model is routed."""
     if any(pattern != GLOBAL for layer in model.dit.patterns for pattern in layer):
-        raise UserError("the model is routed; only a dense model can be probed, and its heads changed one at a time")
+        raise UserError(
+            "the model is routed, but head profiling and ablation need a dense model; load it without a routing"
+        )

@@ -1,7 +1,7 @@
-"""Finds attention among the functions of torch that a forward calls.
+"""Detect attention among the torch functions that a forward pass calls.
 
-A model attends by `scaled_dot_product_attention`, or by a softmax between two matrix products. A mode that every torch
-function asks first sees both.
+Attention is either `scaled_dot_product_attention` or a softmax between two matrix products. A `TorchFunctionMode`
+intercepts both.
 """
 
 import functools
@@ -32,7 +32,7 @@ OTHER_KERNELS = (
     "natten",
     "torch.nn.attention.flex_attention",
 )
-"""Modules whose fused kernels show neither queries nor keys."""
+"""Modules with fused kernels whose queries and keys cannot be intercepted."""
 INPUTS = ("input", "x", "a", "x1")
 """Keywords of torch's first argument, with the NumPy spellings that it accepts."""
 OPERANDS = (*INPUTS, "tensors", "query", "key", "value", "other", "x2", "mat1", "batch1", "mat2", "batch2", "weight")
@@ -40,10 +40,10 @@ OPERANDS = (*INPUTS, "tensors", "query", "key", "value", "other", "x2", "mat1", 
 
 
 class Origin(NamedTuple):
-    """Where the queries of an attention come from.
+    """The origin of the queries of an attention call.
 
-    `crosses`: they look at another sequence, such as a prompt, which may be as long. `follows`: they were computed from
-    the output of the layer before. `axis`: what their sequence consists of.
+    `crosses`: they attend to another sequence, such as a prompt, which may have the same length. `follows`: they were
+    computed from the previous layer's output. `axis`: the composition of their sequence.
     """
 
     crosses: bool
@@ -52,24 +52,24 @@ class Origin(NamedTuple):
 
 
 class Audience(Protocol):
-    """What `Mode` reports to, and where it notes what becomes of tensors: a `Watcher`."""
+    """The interface of `Watcher` that `Mode` reports to."""
 
     name: str
-    """Of the model's class."""
+    """The name of the model's class."""
     axes: Axes
     from_clip: ByTensor[bool]
     """The tensors that the forward computed from its first argument."""
     from_layer: ByTensor[bool]
-    """Those computed from what the last layer returned."""
+    """The tensors that were computed from the last layer's output."""
 
     def show(
         self, query: Tensor, key: Tensor, value: Tensor, compute: Callable[[], Tensor], origin: Origin, **facts: Any
     ) -> Tensor | None:
-        """See an attention, and return what takes the place of its output, if anything."""
+        """Receive an attention call, and return a replacement for its output, if any."""
 
 
 class Mode(TorchFunctionMode):
-    """Finds the attention among all torch functions that a forward calls, and what becomes of its sequences."""
+    """Intercepts the torch functions of a forward pass to detect attention and to track tensor axes."""
 
     def __init__(self, watcher: Audience) -> None:
         super().__init__()
@@ -92,13 +92,13 @@ class Mode(TorchFunctionMode):
         caller = sys._getframe(1).f_globals.get("__name__", "")
         if caller.startswith(OTHER_KERNELS):
             raise UserError(
-                f"{self.watcher.name} attends by {caller}, whose kernels show no queries and keys; "
-                "let it attend by torch's scaled_dot_product_attention"
+                f"{self.watcher.name} computes attention with {caller}, whose queries and keys cannot be intercepted; "
+                "switch the model to torch's scaled_dot_product_attention"
             )
         handler, named = HANDLERS.get(getattr(function, "__name__", "")), _in_signature_order(named or {})
         output = function(*args, **named) if handler is None else handler(self, function, *args, **named)
         if handler is Mode.project_and_attend:
-            return output  # what it called has been followed
+            return output  # its inner calls were already tracked
         given = list(tensors_in([*args, *(value for name, value in named.items() if name != "out")]))
         changed = [args[0] if output is None and args else output]  # an assignment returns nothing
         made = list(tensors_in(changed))
@@ -130,7 +130,7 @@ class Mode(TorchFunctionMode):
         scale: float | None = None,
         enable_gqa: bool = False,
     ) -> Tensor:
-        """Show a call of torch's attention."""
+        """Handle a call of `scaled_dot_product_attention`."""
         call = functools.partial(
             function, query, key, value, attn_mask, dropout_p, is_causal, scale=scale, enable_gqa=enable_gqa
         )
@@ -150,7 +150,7 @@ class Mode(TorchFunctionMode):
         return output
 
     def multiply(self, function: Callable[..., Tensor], *args: Any, **named: Any) -> Tensor:
-        """Show the attention whose values a product mixes, or keep its two sides."""
+        """Report the attention that a matrix product completes, or else remember the product's factors."""
         call = functools.partial(function, *args, **named)
         factors = list(tensors_in([*args, *(value for name, value in named.items() if name in OPERANDS)]))[-2:]
         products = _products_of_einsum(*args) if function.__name__ == "einsum" else _products(*factors)
@@ -202,7 +202,7 @@ HANDLERS: Mapping[str, Callable[..., Any]] = {
     **dict.fromkeys(("matmul", "__matmul__", "linalg_matmul", "bmm", "baddbmm", "einsum"), Mode.multiply),
     "multi_head_attention_forward": Mode.project_and_attend,
 }
-"""Methods by the names of the torch functions that they stand in for."""
+"""The handler of each intercepted torch function, by name."""
 
 
 def _in_signature_order(named: Mapping[str, Any]) -> Mapping[str, Any]:
@@ -274,6 +274,6 @@ def _product_of_sides(first: tuple[str, Tensor], second: tuple[str, Tensor], out
 
 @functools.cache
 def _without_override(function: FunctionType) -> FunctionType:
-    """Return a function of torch that does not ask modes before it runs."""
+    """Return a copy of a torch function that bypasses `__torch_function__` dispatch."""
     names = {**function.__globals__, "has_torch_function": lambda _: False}
     return FunctionType(function.__code__, names, function.__name__, function.__defaults__, function.__closure__)

@@ -1,4 +1,4 @@
-"""Decides whether an attention is a self-attention over a grid, and what lies in its sequence."""
+"""Decide whether an attention call is self-attention over a token grid, and infer the layout of its sequence."""
 
 from collections.abc import Sequence
 
@@ -11,9 +11,9 @@ from oasis.routing.grid import Grid
 
 
 class GridFinder:
-    """Finds the tokens of sequences: as they were `named`, else from what `sequences` has seen of the forward.
+    """Finds the token layout of a sequence: the one that the user `named`, or else the one that `sequences` infers.
 
-    `model`: its name, for messages. `tokens` and `order`: see `watch`.
+    `model` is the model's name, for messages. `tokens` and `order` are as in `watch`.
     """
 
     def __init__(self, model: str, tokens: Contents | None, order: Sequence[int] | None) -> None:
@@ -21,13 +21,13 @@ class GridFinder:
         self.named: Tokens | str | None = tokens if tokens is None or isinstance(tokens, str) else Tokens.of(tokens)
         if order is not None:
             if not isinstance(self.named, Tokens):
-                raise UserError("order= says how tokens of a grid are sorted; tokens= must name the grid")
+                raise UserError("order= requires the token grid; also pass tokens=, such as {'video': (13, 30, 45)}")
             self.named = self.named.sorted_as(order)
         self.sequences = Sequences()
         self.first_shape: Sequence[int] = ()
-        """That of the first tensor that the forward got."""
+        """The shape of the first input tensor of the forward pass."""
         self.lengths: set[int] = set()
-        """Of the sequences whose tokens attended to each other."""
+        """The sequence lengths of all self-attention calls."""
         self.without_grid: dict[str, tuple[int, Axis]] = {}
         """Modules whose tokens attended to each other in this forward on no known grid: how many, and their axis."""
         self.sorting: set[str] = set()
@@ -35,13 +35,13 @@ class GridFinder:
 
     @property
     def remedy(self) -> str:
-        """What to do where no grid is found, in words."""
-        counts = f"{' and '.join(map(str, sorted(self.lengths)))} seen"
+        """The advice that error messages give when no grid is found."""
+        counts = f"sequence lengths seen: {' and '.join(map(str, sorted(self.lengths)))}"
         if isinstance(self.named, Tokens):
-            counts = f"{self.named.count} tokens named, {counts}"
+            counts = f"tokens= describes {self.named.count} tokens; {counts}"
         example = '"text" or {"text": 256, "video": (13, 30, 45)}'
-        order = "; order= says how the model sorts them" if self.sorting else ""
-        return f"tokens= says what its sequences hold, such as {example} ({counts}){order}"
+        order = ", and pass order= because the model reorders its tokens" if self.sorting else ""
+        return f"describe the sequence with tokens=, such as {example} ({counts}){order}"
 
     def is_prompt(self, origin: Origin, count: int, *, in_block: bool) -> bool:
         """Return whether an attention is to or within another argument, though that may be as long as the video.
@@ -55,9 +55,9 @@ class GridFinder:
         return len(self.first_shape) > 3 or count in self.first_shape  # else the video may be that argument
 
     def tokens_of_layer(self, path: str, axis: Axis, count: int, *, is_named: bool) -> Tokens | None:
-        """Return what lies in the sequence of a self-attention, None unless that is a grid.
+        """Return the token layout of a self-attention call, or None if it has no grid.
 
-        `is_named`: whether its module was named as a layer. ValueError if it sorts its tokens and nobody said how.
+        `is_named` says whether `layers=` lists its module. Raises UserError if it reorders its tokens without `order=`.
         """
         self.lengths.add(count)
         order = order_of(axis)
@@ -72,8 +72,8 @@ class GridFinder:
             return tokens
         if order == "sorted" and isinstance(self.named, Tokens) and self.named.order is None:
             raise UserError(
-                f"{path or self.model} sorts its {count} tokens before they attend, as into windows; order= says how, "
-                "such as (2, 8, 8) for windows of 2 frames, 8 rows and 8 columns"
+                f"{path or self.model} reorders its {count} tokens before attention, for example into windows; pass "
+                "order=, such as (2, 8, 8) for windows of 2 frames, 8 rows and 8 columns"
             )
         # A row, such as all frames at one place, may be as long as the tokens of a frame.
         return None if order == "row" else tokens
@@ -85,8 +85,8 @@ class GridFinder:
                 continue
             if (tokens := self._tokens_of(module, axis, length, rows=False)) is not None:
                 raise UserError(
-                    f"the grid of the {length} tokens of {module} became known only after it had attended; say it: "
-                    f"tokens={tokens.contents}"
+                    f"the grid of the {length} tokens of {module} could only be inferred after its attention had run; "
+                    f"pass tokens={tokens.contents}"
                 )
 
     def _tokens_of(self, path: str, axis: Axis, count: int, *, rows: bool) -> Tokens | None:

@@ -17,7 +17,7 @@ from torch import nn
 from oasis.errors import UserError
 
 WRAPPERS = ("_orig_mod", "module", "_fsdp_wrapped_module")
-"""Names under which torch.compile, (Fully Sharded) Data Parallel and engines for training keep the model itself."""
+"""Attributes in which torch.compile, DDP, FSDP and training engines store the wrapped model."""
 PROCESSORS = "_oasis_processors"
 """Attribute of a model that is routed by attention processors instead of the hook."""
 HOOK_LIMITS = (
@@ -31,14 +31,14 @@ Run = Callable[[str, nn.Module, Callable[..., Any], Sequence[Any], Mapping[str, 
 
 @dataclass(frozen=True, eq=False)
 class Entrances:
-    """Leads every call of a module of `model` through `run`, for an `owner` whom `owner_of` finds again."""
+    """Redirects every module call of `model` to `run`. `owner_of` returns the `owner`."""
 
     model: nn.Module
     run: Run
     owner: object
 
     def install(self, undo: contextlib.ExitStack) -> None:
-        """Take the place of all calls, until `undo` is closed."""
+        """Patch all calls until `undo` is closed."""
         for path, module in self.model.named_modules():
             # Not `forward`: offloading replaces that before and after every prompt.
             _replace(module, "_call_impl", Entrance(self, path, module, module._call_impl), undo)
@@ -49,7 +49,7 @@ class Entrances:
 
 
 class Entrance:
-    """Stands in the place of a module's call."""
+    """Replaces the call of one module."""
 
     def __init__(self, entrances: Entrances, path: str, module: nn.Module, call: Callable[..., Any]) -> None:
         functools.update_wrapper(self, call)
@@ -70,9 +70,12 @@ class Entrance:
         return inspect.unwrap(self.call).__code__
 
     def __reduce__(self) -> Any:
-        """Raise ValueError: a copy would run the weights of the first model."""
+        """Raise UserError, because a copy would run with the weights of the original."""
         name = type(self.entrances.model).__name__
-        raise UserError(f"this {name} is routed or watched; oasis.adapters.unroute it before it is copied")
+        raise UserError(
+            f"this {name} cannot be copied or pickled while it is routed through the hook or watched; call "
+            "oasis.adapters.unroute or leave the watch() block first"
+        )
 
 
 def _replace(module: nn.Module, name: str, value: Entrance | None, undo: contextlib.ExitStack) -> None:
@@ -91,7 +94,7 @@ def _replace(module: nn.Module, name: str, value: Entrance | None, undo: context
 
 
 def owner_of(model: nn.Module) -> object | None:
-    """Return who has taken the place of a model's calls; None if nobody has, or only for a model around it."""
+    """Return the owner of a model's patched calls; None if it is unpatched, or patched only through a parent."""
     entrance = vars(model).get("_call_impl")
     if not isinstance(entrance, Entrance) or entrance.path:
         return None
@@ -99,7 +102,7 @@ def owner_of(model: nn.Module) -> object | None:
 
 
 def unwrap(model: nn.Module) -> nn.Module:
-    """Return the model inside of what compiles it or spreads it over devices."""
+    """Return the model inside any compilation or data-parallel wrappers."""
     while type(model).__module__.startswith(("torch.", "deepspeed.", "accelerate.")):
         inner = next((model._modules[name] for name in WRAPPERS if model._modules.get(name) is not None), None)
         if inner is None:

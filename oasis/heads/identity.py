@@ -46,8 +46,13 @@ def weights_sha256(model: nn.Module, weights: Path | str | None = None) -> str:
         return tensors.sha256_of_state(state)
     name = type(model).__name__
     if places:
-        raise UserError(f"{places[-1]} has other weights than this {name}, in which {different} differs")
-    raise UserError(f"the weights of this {name} are not at {weights}")
+        raise UserError(
+            f"{places[-1]} does not hold the weights of this {name} (tensor {different} differs); set weights= to the "
+            "folder that the model was loaded from"
+        )
+    raise UserError(
+        f"no weights were found at {weights}; set weights= to the file or folder that this {name} was loaded from"
+    )
 
 
 def check_weights_match(model: nn.Module, expected: str, weights: Path | str | None) -> None:
@@ -60,8 +65,9 @@ def check_weights_match(model: nn.Module, expected: str, weights: Path | str | N
             if expected == weights_sha256(model, location):
                 return
     raise UserError(
-        f"the routing table is for weights {expected}, these are {found}; weights= names the folder that the model "
-        "was loaded from. To apply the routing to fine-tuned, merged or cast weights, pass check_weights=False"
+        f"the routing table is for weights {expected}, but this model has {found}. Set weights= to the folder that "
+        "the model was loaded from. To apply the routing to fine-tuned, merged or cast weights, pass "
+        "check_weights=False"
     )
 
 
@@ -96,13 +102,13 @@ def _as_transformers_saves(
 
 
 def _places_of_weights(location: Path) -> list[Path]:
-    """Return where weights lie at a location: Wan2.2 has two transformers, and diffusers keeps the folder of both."""
+    """Return the candidate weight locations; for Wan2.2, diffusers records the parent of both transformers."""
     places = [location, *sorted(location.glob("transformer*/"))]
     return [path for path in places if path.is_file() or any(path.glob("*.safetensors"))]
 
 
 def state_of(model: nn.Module) -> dict[str, Tensor]:
-    """Return the tensors of a model by name, wherever offloading keeps them; ValueError if that is not known."""
+    """Return a model's tensors by name, including offloaded ones; UserError if one cannot be found."""
     state = dict(itertools.chain.from_iterable(itertools.starmap(_plain_tensors, model.state_dict().items())))
     for name, tensor in state.items():
         if tensor.is_meta:
@@ -111,8 +117,8 @@ def state_of(model: nn.Module) -> dict[str, Tensor]:
             kept = [getattr(each, "weights_map", None) for each in getattr(hook, "hooks", [hook])]
             if not any(kept):
                 raise UserError(
-                    f"{name} of this {type(model).__name__} has no values, so its weights cannot be told from others; "
-                    "load it whole, or begin before it is offloaded"
+                    f"{name} of this {type(model).__name__} is on the meta device, so the weights cannot be "
+                    "identified; load the model fully, or offload it only after this call"
                 )
             state[name] = next(filter(None, kept))[own]
     return {name.replace("_orig_mod.", ""): tensor for name, tensor in state.items()}  # of compiled blocks
@@ -140,7 +146,7 @@ def _different_tensor(state: Mapping[str, Tensor], stored: Mapping[str, Tensor])
         own = state.get(name)
         if own is None:
             return name
-        # Weights that were packed into a few bits say nothing, but biases and norms beside them do.
+        # Packed quantised weights cannot be compared, but the biases and norms next to them can.
         packed = tensor.is_floating_point() and not own.is_floating_point()
         if not packed and not torch.equal(own.cpu(), tensor.to(own.dtype)):
             return name

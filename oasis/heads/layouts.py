@@ -1,4 +1,4 @@
-"""How models lay out the heads and windows of an attention, and how these become one call "b heads n d"."""
+"""Normalise the layouts that models use for heads and windows to one call of shape "b heads n d"."""
 
 import math
 from collections.abc import Mapping, Sequence
@@ -11,8 +11,8 @@ from torch import Tensor, nn
 from oasis.errors import UserError
 
 SLICES = (
-    "{} attends to parts of its heads one after the other, so heads cannot be told apart; disable attention slicing "
-    "(pipe.disable_attention_slicing())"
+    "{} computes its heads in slices, so they cannot be told apart; disable attention slicing with "
+    "pipe.disable_attention_slicing()"
 )
 _TENSORS = ("query", "key", "value", "logits")
 Facts = Mapping[str, Any]
@@ -56,8 +56,8 @@ def join_parts(parts: Sequence[Facts], heads: int, name: str) -> Facts:
         return first
     if len(sizes := dict.fromkeys(query.shape[-2] for query in queries)) > 1:
         raise UserError(
-            f"{name} attends to windows of {' and '.join(map(str, sizes))} tokens, which no table can hold; take a "
-            "size of the video that its windows divide"
+            f"{name} attends to windows of different sizes ({' and '.join(map(str, sizes))} tokens), which a "
+            "HeadTable does not support; use an input size that is a multiple of the window size"
         )
     axis = _axis_of_parts(queries, heads, name)
     order = _order_of_rows(queries, heads, name)

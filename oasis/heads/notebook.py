@@ -1,11 +1,11 @@
-"""How a table of heads shows itself in a notebook: HTML that needs no plotting library."""
+"""Render a head table as HTML for notebooks, without a plotting library."""
 
 from html import escape
 
 from oasis.routing.needs import TAU, Needs
 
 COLORS = ("#e0e0e0", "#8ec5e6", "#f5c777", "#86d3bb", "#f0a878", "#e3b8da", "#dfc3a9")
-"""Of global, and of the other patterns in turn; light, for black letters."""
+"""Cell colours: global first, then the local patterns. They are light enough for black text."""
 
 
 def html_of_needs(needs: Needs) -> str:
@@ -24,6 +24,7 @@ def html_of_needs(needs: Needs) -> str:
         rows.append(f"<th>{layer}</th>{''.join(cells)}")
     legend = [f'<span style="{style}">{escape(name)}</span>' for style, name in zip(styles, needs.names, strict=True)]
     return (
-        f"<p>{escape(str(needs))}</p><table>{''.join(f'<tr>{row}</tr>' for row in rows)}</table>"
-        f"<p>{' '.join(legend)} The cheapest pattern with a KL below {TAU}, and the percent of attention in it.</p>"
+        f"<p>{escape(str(needs))}</p><table>{''.join(f'<tr>{row}</tr>' for row in rows)}</table><p>{' '.join(legend)} "
+        f"Colours show each head's cheapest pattern with a KL divergence below {TAU}; numbers are the percentage of "
+        "its attention mass inside that pattern.</p>"
     )

@@ -1,4 +1,4 @@
-"""What an axis of a tensor consists of: parts of the axes of clips, which a model cuts, merges and joins."""
+"""Represent a tensor axis as parts of the axes of a clip, which a model may split, merge and concatenate."""
 
 import itertools
 import math
@@ -6,13 +6,14 @@ from collections.abc import Iterator, Sequence
 from typing import Literal, NamedTuple, TypeAlias
 
 Order: TypeAlias = Literal["row", "raster", "sorted"]
-"""Of the tokens of a sequence: one axis of a clip, as frames at one place; several, one after the other; or tokens that
-were sorted, as into windows."""
+"""The order of a token sequence: along one axis of a clip (`row`), along several (`raster`), or rearranged, for
+example into windows (`sorted`).
+"""
 Role: TypeAlias = Literal["", "t", "h", "w", "channels", "other input"]
 """What an axis counts, as far as a convolution, a linear layer or the arguments of a forward say it."""
 SIDES = ("t", "h", "w")
 PICKED = (0, 0)
-"""The place of tokens that were picked by their numbers."""
+"""The `place` of tokens that were gathered by index."""
 
 
 class Part(NamedTuple):
@@ -75,7 +76,7 @@ def order_of(axis: Axis) -> Order | None:
 
 
 def _is_sorted(parts: Sequence[Part]) -> bool:
-    """Return whether the tokens of one sequence come otherwise than frame by frame and row by row."""
+    """Return whether the tokens of a sequence are out of raster order."""
     runs = [[part.place for part in run] for run in runs_of(parts)]
     roles = [part.role for part in parts if part.role in SIDES]
     picked = any(part.place[0] == PICKED[0] for part in parts)

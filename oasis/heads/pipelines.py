@@ -1,4 +1,4 @@
-"""A diffusers pipeline as a subject: loaded strictly and offline; clips are prepared for its transformer."""
+"""Model adapter for diffusers pipelines: load one strictly and offline, and prepare clips for its transformer."""
 
 import contextlib
 import inspect
@@ -45,11 +45,14 @@ SEED = 0
 
 @dataclass(frozen=True, kw_only=True)
 class DiffusersOptions:
-    """How to run a diffusers model: `timestep` of its schedule, at which latents are noised unless `clean`.
+    """Options for running a diffusers pipeline.
 
-    One-step upscalers read clean latents at the one timestep of their training. `prompt_embeds`: a file, see `prompt`.
-    `dtype`: of the transformer; the VAE always computes in float32. `variant`: of the weights, where a folder holds
-    several (`fp16`).
+    Attributes:
+        timestep: The timestep of its schedule, at which the latents are noised.
+        clean: Add no noise. One-step upscalers take clean latents at the timestep that they were trained for.
+        prompt_embeds: A .safetensors file with the prompt embedding; see `load_prompt`.
+        dtype: The dtype of the transformer. The VAE always runs in float32.
+        variant: The weight variant, such as `fp16`, if the folder has several.
     """
 
     timestep: float = 500.0
@@ -68,7 +71,7 @@ class PromptEmbedding(NamedTuple):
 
 @dataclass(frozen=True, kw_only=True)
 class DiffusersSubject(VideoSubject):
-    """A pipeline's transformer and VAE as a subject; `part`: the transformer's folder."""
+    """Model adapter for a pipeline's transformer and VAE. `part` is the transformer's folder."""
 
     name: str
     part: Path
@@ -239,17 +242,18 @@ class DensePipeline:
 def load(folder: Path, options: DiffusersOptions, device: str = "cpu") -> DiffusersSubject:
     """Load a pipeline's folder with transformer/, vae/, scheduler/ and perhaps text_encoder/ and tokenizer/.
 
-    It may also be that in which Hugging Face's cache keeps the pipeline.
+    It may also be the pipeline's folder in the Hugging Face cache.
 
     If there are two transformers, the one for the timestep is loaded. ValueError and FileNotFoundError name the file
     that is missing or does not fit; nothing is downloaded.
     """
     if options.dtype not in DTYPES:
-        raise UserError(f"--dtype is {options.dtype!r}; allowed: {', '.join(DTYPES)}")
+        raise UserError(f"--dtype is {options.dtype!r}; choose from {', '.join(DTYPES)}")
     name, folder = folder.resolve().name, find_snapshot(folder)
     if (folder / "config.json").is_file() and not any(folder.glob("transformer*/")):
         raise UserError(
-            f"{folder}: a transformer alone cannot read clips; name a pipeline's folder with transformer/ and vae/"
+            f"{folder} holds a transformer without a VAE, so it cannot encode clips; pass the pipeline's folder, "
+            "which contains transformer/ and vae/"
         )
     part = find_transformer_folder(folder, options.timestep)
     config = read_config(part / "config.json")
@@ -257,13 +261,15 @@ def load(folder: Path, options: DiffusersOptions, device: str = "cpu") -> Diffus
     vae_class = read_config(folder / "vae" / "config.json").get("_class_name")
     if vae_class != family_class.vae_class:
         raise UserError(
-            f"{folder / 'vae'}: the VAE is {vae_class}; allowed for this transformer: {family_class.vae_class}"
+            f"{folder / 'vae'}: the VAE is {vae_class}, but this transformer needs {family_class.vae_class}"
         )
     schedule = folder / SCHEDULE
     scheduler = {} if options.clean and not schedule.exists() else read_config(schedule)
     weights, variant = find_weights(part, options.variant)
     if options.variant not in (None, variant):
-        raise UserError(f"{part}: --variant is {options.variant!r}, but its weights are {weights.name}")
+        raise UserError(
+            f"{part} has no weights for --variant {options.variant!r}, only {weights.name}; remove or correct --variant"
+        )
     vae = _load_model(vae_class, folder / "vae", torch.float32, options.variant)
     transformer = _load_model(config["_class_name"], part, DTYPES[options.dtype], options.variant)
     try:
@@ -286,9 +292,9 @@ def load(folder: Path, options: DiffusersOptions, device: str = "cpu") -> Diffus
 
 
 def find_snapshot(folder: Path) -> Path:
-    """Return the files of a pipeline in Hugging Face's cache, those of its branch main; any other folder as it is.
+    """Return the snapshot of the main branch if `folder` is in the Hugging Face cache, and otherwise `folder`.
 
-    ValueError if several are there, and none is main's.
+    Raises UserError if the snapshot is ambiguous.
     """
     snapshots, main = folder / "snapshots", folder / "refs" / "main"
     if not snapshots.is_dir():
@@ -298,7 +304,10 @@ def find_snapshot(folder: Path) -> Path:
         return wanted
     if len(commits) != 1:
         names = ", ".join(path.name for path in commits) or "nothing"
-        raise UserError(f"{folder}: is a cache, whose snapshots/ holds {names}; name the folder of one of them")
+        raise UserError(
+            f"{folder} is a Hugging Face cache without a unique snapshot (found: {names}); pass the folder of one "
+            "snapshot"
+        )
     return commits[0]
 
 
@@ -310,9 +319,7 @@ def find_transformer_folder(folder: Path, timestep: float) -> Path:
         return folder / "transformer"
     schedule = read_config(folder / SCHEDULE) if (folder / SCHEDULE).is_file() else {}
     name = "transformer_2" if timestep < share * schedule.get("num_train_timesteps", 1000) else "transformer"
-    warnings.warn(
-        f"{folder}: at timestep {timestep:g} this pipeline runs {name}, so that one is measured", stacklevel=2
-    )
+    warnings.warn(f"{folder}: this pipeline uses {name} at timestep {timestep:g}, so {name} is measured", stacklevel=2)
     return folder / name
 
 
@@ -338,7 +345,9 @@ def find_weights(folder: Path, variant: str | None) -> tuple[Path, str | None]:
 def read_config(path: Path) -> dict[str, Any]:
     """Read the configuration of a part of a pipeline; ValueError and FileNotFoundError name the file."""
     if not path.is_file():
-        raise FileNotFoundError(f"{path}: no such file; a pipeline's folder has transformer/, vae/ and scheduler/")
+        raise FileNotFoundError(
+            f"{path} does not exist; a pipeline folder must contain transformer/, vae/ and scheduler/"
+        )
 
     def named(file: Field) -> dict[str, Any]:
         file.mapping().get("_class_name", Field("_class_name", None)).text()
@@ -359,13 +368,19 @@ def _load_model(name: str, folder: Path, dtype: torch.dtype, variant: str | None
                 folder, torch_dtype=dtype, variant=variant, **options
             )
     except (OSError, ValueError, RuntimeError, TypeError, KeyError) as error:
-        raise UserError(f"{folder}: not a whole {name} ({str(error).strip().splitlines()[0]})") from error
+        raise UserError(
+            f"{folder} cannot be loaded as {name} ({str(error).strip().splitlines()[0]}); check that the download is "
+            "complete"
+        ) from error
     computed = {
         name for name, _ in model.named_buffers()
     }  # the model computes these itself, whether or not a file holds them
     for problem in ("missing", "unexpected", "mismatched"):
         if names := set(map(str, loading_info[f"{problem}_keys"])) - computed:
-            raise UserError(f"{folder}: weights do not fit: {problem} tensor {min(names)}")
+            raise UserError(
+                f"the weights in {folder} do not match its config.json ({problem} tensor {min(names)}); check that "
+                "both come from the same model"
+            )
     return model.eval().requires_grad_(False)
 
 
@@ -421,14 +436,15 @@ def load_prompt(folder: Path, family: Family, file: Path | None, variant: str | 
     ):
         least = "at most " if family.padding_is_zero else ""
         raise UserError(
-            f"{file or folder}: the prompt is {tuple(embedding.shape[1:])}; allowed: {least}{tokens} x {width}"
+            f"{file or folder}: the prompt embedding has shape {tuple(embedding.shape[1:])}, but this model needs "
+            f"{least}{tokens} tokens of width {width}"
         )
     return PromptEmbedding(F.pad(embedding, (0, 0, 0, tokens - embedding.shape[1])), source)
 
 
 def _read_embedding(file: Path) -> Float[Tensor, "1 l e"]:
     if file.suffix != ".safetensors":
-        raise UserError(f"{file}: --prompt-embeds reads a .safetensors file with one tensor")
+        raise UserError(f"--prompt-embeds must be a .safetensors file with one tensor, got {file}")
     stored_tensors = list(tensors.read(file).values())
     if (
         len(stored_tensors) != 1
@@ -436,10 +452,15 @@ def _read_embedding(file: Path) -> Float[Tensor, "1 l e"]:
         or (stored_tensors[0].ndim == 3 and len(stored_tensors[0]) != 1)
     ):
         shapes = ", ".join(str(tuple(tensor.shape)) for tensor in stored_tensors) or "nothing"
-        raise UserError(f"{file}: holds {shapes}; allowed: one tensor (tokens, width) or (1, tokens, width)")
+        raise UserError(
+            f"{file} must contain exactly one tensor of shape (tokens, width) or (1, tokens, width), but contains "
+            f"{shapes}"
+        )
     embedding = stored_tensors[0].float()
     if not bool(torch.isfinite(embedding).all()):
-        raise UserError(f"{file}: the prompt holds NaN or infinity")
+        raise UserError(
+            f"the prompt embedding in {file} contains NaN or infinity; compute it again, for example in float32"
+        )
     return embedding if embedding.ndim == 3 else embedding[None]
 
 
@@ -451,7 +472,7 @@ def _embed_empty_prompt(folder: Path, family: Family, length: int, variant: str 
         encoder = load_text_encoder(folder, family.encoder, variant=variant)
     except ImportError as error:
         raise UserError(
-            f"{folder / 'text_encoder'} needs the package transformers; pip install transformers"
+            f"{folder / 'text_encoder'} needs the transformers package; run `pip install transformers`"
         ) from error
     padded = encoder.tokenizer("", padding="max_length", max_length=length, truncation=True, return_tensors="pt")
     if not family.padding_is_zero:

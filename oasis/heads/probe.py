@@ -1,4 +1,4 @@
-"""Run a model over clips and record, exactly and for every query, where each attention head looks."""
+"""Compute per-head attention statistics (KL divergence, entropy, distances) while a model runs on clips."""
 
 import warnings
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -43,20 +43,23 @@ if TYPE_CHECKING:
     from matplotlib.figure import Figure
 
 PICTURES = (".png", ".svg", ".pdf", ".jpg", ".jpeg")
-"""Names that ask for a picture; the last two are refused, and get no CSV."""
+"""File suffixes that request a figure. JPEG is listed so that it is rejected rather than written as CSV."""
 QUERIES = 48
-"""Queries of each latent frame at which what no rule decides by is measured, unless another number is asked for."""
+"""Queries sampled per latent frame for diagnostics (entropy, distance). Routing statistics use all queries."""
 LARGE_FRAME = 192
 """Tokens per frame from which dense attention is computed one key frame at a time."""
 BUG_KL = -1e-3
-"""Nats below zero at which a divergence is no longer rounding of two log-sum-exps."""
+"""A KL divergence below this value (in nats) indicates a bug rather than rounding error."""
 
 
 class HeadTables(NamedTuple):
-    """`heads`: the rows of heads.csv. `profiles`: attention mass by frame offset (clip, layer, head, dt, mass).
+    """The tables that `measure_heads` returns.
 
-    `text`: attention mass on text keys (clip, layer, head, text_mass), the mean over the video queries; no rows where
-    the self-attention sees the video alone.
+    Attributes:
+        heads: The rows of heads.csv.
+        profiles: Attention mass by frame offset (clip, layer, head, dt, mass).
+        text: Attention mass on text keys (clip, layer, head, text_mass), averaged over the video queries. It is empty
+            if the self-attention has no text tokens.
     """
 
     heads: pd.DataFrame
@@ -66,20 +69,20 @@ class HeadTables(NamedTuple):
 
 @dataclass
 class HeadProbe:
-    """Collects statistics of every layer of one forward, as an observer of its attention.
+    """An observer that collects the head statistics of every layer in one forward pass.
 
-    `patterns` are those to measure against full attention; `head_order` gives, for each layer, the checkpoint's number
-    of every head (by default their order).
+    Each of `patterns` is compared with global attention. `head_order` gives each head's index in the checkpoint, per
+    layer (default: their current order).
 
-    KL, mass and out_err are means over every query. The other numbers, which no rule decides by, are means over
-    `queries` of each frame (None: all). Where a sequence has other tokens than the grid's, queries are the grid's, and
-    other keys belong to every pattern and to `density`. Entropy, distances, self mass and frame mass are those of the
-    attention to the grid's keys, renormalised to 1: they say where in the video a head looks, and compare with heads
-    that see no text; how much they leave out is `text_rows`.
+    KL, mass and out_err are means over all queries. The diagnostics are means over `queries` samples per frame (None:
+    all). If the sequence has tokens outside the grid, such as text, only grid tokens count as queries, and the other
+    keys belong to every pattern and to `density`. Entropy, distances, self mass and frame mass use the attention to
+    grid keys, renormalised to 1, so they are comparable with those of heads without text. `text_rows` holds the
+    excluded mass.
 
-    On a CPU the probe's attention has the bits of `scaled_dot_product_attention`, so it is returned for the model to go
-    on with, unless `returns_output` is false because the model takes another kernel. `beside` sees the same calls.
-    With `bit_identical` false, the probe may use a faster kernel whose results differ by rounding.
+    On a CPU the probe's attention is bit-identical to `scaled_dot_product_attention`, so it is returned for the model
+    to reuse. Set `returns_output` to False if the model uses another kernel. `beside` is a second observer of the same
+    calls. If `bit_identical` is False, the probe may use a faster kernel whose results differ by rounding.
     """
 
     patterns: Sequence[Pattern]
@@ -95,13 +98,13 @@ class HeadProbe:
 
     @torch.no_grad()
     def __call__(self, call: AttentionCall) -> Float[Tensor, "b heads n d"] | None:
-        """Record one layer; other attention than that over a grid is passed by."""
+        """Record one layer; attention that is not over a grid is ignored."""
         if call.layer is None:
             return None
         layer, grid = call.layer, call.grid
         query, key, value, bias = call.for_kernels()
         stands_in = self.returns_output and bias is None and _may_stand_in(call, query, value)
-        query, key, value = (x.contiguous() for x in (query, key, value))  # which kernels read faster, to the same bits
+        query, key, value = (x.contiguous() for x in (query, key, value))  # faster, with bit-identical results
         _refuse_not_finite(layer, query=query, key=key, value=value)
         if self.beside is not None:
             self.beside(call)
@@ -176,7 +179,7 @@ class HeadProbe:
 
 
 def _may_stand_in(call: AttentionCall, query: Tensor, value: Tensor) -> bool:
-    """Return whether a model can go on with the probe's attention over these tensors, to the same bits."""
+    """Return whether the probe's output can replace the model's own, bit for bit."""
     # Neither scaled, widened nor reordered.
     are_own = query.data_ptr() == call.query.data_ptr() and value.data_ptr() == call.value.data_ptr()
     trains = any(x.requires_grad for x in (call.query, call.key, call.value))  # no gradient passes through the probe
@@ -186,14 +189,18 @@ def _may_stand_in(call: AttentionCall, query: Tensor, value: Tensor) -> bool:
 def _check_divergence(kl: Tensor, layer: int, pattern: Pattern) -> None:
     if kl.min() < BUG_KL:
         raise AssertionError(
-            f"layer {layer}, {pattern.name}: a divergence of {kl.min():.4g} nats; the log-sum-exps disagree"
+            f"layer {layer}, {pattern.name}: the KL divergence is negative ({kl.min():.4g} nats), so the dense and "
+            "local log-sum-exps disagree"
         )
 
 
 def _refuse_not_finite(layer: int, **tensors: Tensor) -> None:
     for name, tensor in tensors.items():
         if not torch.isfinite(torch.stack(tensor.aminmax())).all():  # both are NaN if one value is
-            raise UserError(f"layer {layer}: the {name} holds NaN or infinity; the statistics would mean nothing")
+            raise UserError(
+                f"the {name} of layer {layer} contains NaN or infinity; check the input and weights, or run the model "
+                "in float32"
+            )
 
 
 def measure_heads(
@@ -205,10 +212,10 @@ def measure_heads(
     queries: int | None = QUERIES,
     beside: Mapping[str, Observer] | None = None,
 ) -> HeadTables:
-    """Probe a model on clips (name, RGB 0..255) as it reads them; `tick` is called after every layer of every clip.
+    """Run a model on clips (name, RGB 0..255) and return its head statistics.
 
-    `patterns` have the subject's text tokens. All clips must give one token grid. `queries`: see `HeadProbe`. `beside`:
-    what else watches the forward of a clip, by its name.
+    `patterns` must include the model's text tokens, and all clips must have the same token grid. `tick` is called after
+    every layer of every clip. `queries` is as in `HeadProbe`. `beside` maps clip names to additional observers.
     """
     about = subject.about
     dense = about.backend in ("folded", "sdpa")
@@ -236,15 +243,20 @@ def _axes(grid: Grid) -> dict[str, int]:
 
 
 class HeadTable:
-    """Collects heads.csv, as `oasis profile` writes it, from a model of yours that runs: pass it to `watch`.
+    """An observer for `watch` that collects the head statistics of your own model, as `oasis profile` does.
 
-    Every forward counts as a clip, and of padded texts every text. `patterns`: names, or one text with commas between
-    them. `weights`: see `route`. `queries`: see `HeadProbe`.
+    Each forward pass counts as one clip; in a padded batch of texts, each text does. Printing the table shows how many
+    heads are local, and a notebook shows which.
 
-    Printing it says how many heads are local; in a notebook it shows which.
+    Args:
+        model: The model to profile.
+        patterns: The local patterns to compare with global attention, as names or one comma-separated string.
+        weights: The file or folder that the model was loaded from; by default the one that its config names.
+        queries: Queries sampled per frame for diagnostics (entropy, distance); None uses all.
 
-    ValueError if other weights are watched than the model's, or these have changed; or if a layer has another number of
-    heads or another grid than those before, which no table can hold.
+    Raises:
+        UserError: While the model is watched, if its weights differ from those at construction, or if layers differ in
+            their number of heads or token grid.
     """
 
     layers = 1  # at least, see `Observer`
@@ -265,25 +277,25 @@ class HeadTable:
         self.changes, self.places = _changes_of(self.model), _places_of(self.model)
         self.rows: list[dict[str, Any]] = []
         self.first: tuple[str, int, Grid] | None = None
-        """Module, heads and grid of the first layer."""
+        """Module name, number of heads and grid of the first layer."""
         self.forwards = 0
         self.forward: tuple[int, set[int]] = (-1, set())
-        """The number that `watch` gave to the last forward, and its layers so far."""
+        """The index that `watch` gave to the last forward pass, and its layers so far."""
 
         self.path = ""
         """The name of the table's model inside the one that is watched."""
 
     def begin_watch(self, watched: nn.Module) -> None:
-        """Raise ValueError unless a model is the table's, a part of it, holds it, or has equal weights."""
+        """Raise UserError unless `watched` is the table's model, its parent or child, or has the same weights."""
         self.path = next((path for path, module in watched.named_modules() if module is self.model), "")
         if self.path or any(module is watched for module in self.model.modules()):
-            places = _places_of(self.model)  # tensors that were replaced count no changes
+            places = _places_of(self.model)  # replacing a tensor does not bump its version counter
             self._check_weights(always=places != self.places)
             self.places = places
         elif (found := weights_sha256(watched)) != (own := self.columns["weights_sha256"]):
             raise UserError(
-                f"the table is for the {self.columns['model']} of weights {own[:12]}, the {type(watched).__name__} "
-                f"that is watched has {found[:12]}; begin a table for each model"
+                f"this HeadTable was created for a {self.columns['model']} with weights {own[:12]}, but the watched "
+                f"{type(watched).__name__} has weights {found[:12]}; create one HeadTable per model"
             )
 
     def __call__(self, call: AttentionCall) -> None:
@@ -291,7 +303,10 @@ class HeadTable:
         if call.layer is None:
             return
         if self.path and not f"{call.module}.".startswith(f"{self.path}."):
-            raise UserError(f"{call.module} is no part of {self.path}, which the table is for; watch that alone")
+            raise UserError(
+                f"{call.module} is outside {self.path}, the submodule that this HeadTable was created for; pass that "
+                "submodule to watch()"
+            )
         if call.forward != self.forward[0] or call.layer in self.forward[1]:  # every `watch` counts its own from 0
             self.forward, self.forwards = (call.forward, set()), self.forwards + 1
             self._check_weights()
@@ -310,12 +325,15 @@ class HeadTable:
         module, others, known = self.first
         pairs = {"numbers of heads": (others, heads), "grids": (known, known if call.is_masked_text else grid)}
         if module == call.module and self.forwards > 1 and len(self.forward[1]) == 1 and len({*pairs["grids"]}) > 1:
-            raise UserError(f"the table has a grid of {known}, this forward of {grid}; begin a table for each size")
+            raise UserError(
+                f"this forward pass has a token grid of {grid}, but earlier ones had {known}; create one HeadTable "
+                "per input size"
+            )
         for what, (one, other) in pairs.items():
             if one != other:
                 raise UserError(
-                    f"{module} and {call.module} have different {what}, {one} and {other}, which no table can hold; "
-                    "layers= of heads.watch names those that are alike"
+                    f"{module} and {call.module} have different {what} ({one} and {other}), but all layers of a "
+                    "HeadTable must match; select matching layers with heads.watch(..., layers=[...])"
                 )
 
     def _check_weights(self, always: bool = False) -> None:
@@ -323,22 +341,28 @@ class HeadTable:
             self.changes = changes
             if weights_sha256(self.model, self.weights) != self.columns["weights_sha256"]:
                 raise UserError(
-                    f"the weights of this {self.columns['model']} have changed since its table was begun; "
-                    "begin one for each of its states"
+                    f"the weights of this {self.columns['model']} changed after its HeadTable was created; create a "
+                    "new HeadTable"
                 )
 
     def dataframe(self) -> pd.DataFrame:
-        """Return the rows of heads.csv; ValueError if they are not whole, as when no tokens on a grid were seen.
+        """Return the statistics in the format of heads.csv.
 
-        Forwards in which guidance or a cache skipped layers are left out, with a warning.
+        Forward passes in which guidance or a cache skipped layers are excluded, with a warning.
+
+        Returns:
+            One row per clip, layer, head and pattern.
+
+        Raises:
+            UserError: If the table is empty or incomplete.
         """
         if not self.rows:
-            raise UserError("the table has no rows; let the model run within `with heads.watch(model, table):`")
+            raise UserError("the table has no rows; run the model inside `with heads.watch(model, table):`")
         heads = pd.DataFrame(self.rows, columns=[*COLUMNS, DENSITY])
         layers = heads.groupby("clip", sort=False)["layer"].nunique()
         if (short := layers[layers < heads["layer"].nunique()]).size:
             warnings.warn(
-                f"{len(short)} of {len(layers)} forwards are left out, because layers were skipped in them: "
+                f"{len(short)} of {len(layers)} forward passes were excluded because they skipped layers: "
                 f"{', '.join(short.index[:3])}{', ...' if len(short) > 3 else ''}",
                 stacklevel=3,
             )
@@ -347,9 +371,11 @@ class HeadTable:
         return heads
 
     def save(self, path: Path | str) -> None:
-        """Write `dataframe` as heads.csv, or to a name that ends in .png, .svg or .pdf what `draw` returns.
+        """Save the table as CSV, or as a figure.
 
-        The folder is made if need be.
+        Args:
+            path: The output file; its folder is created if needed. The suffixes .png, .svg and .pdf select the figure
+                of `draw`.
         """
         path, heads = Path(path), self.dataframe()
         if path.suffix.lower() in PICTURES:
@@ -359,7 +385,7 @@ class HeadTable:
             files.write_csv(path, heads, 9)
 
     def draw(self) -> "Figure":
-        """Return a figure of matplotlib: which heads, in which layer, need which pattern."""
+        """Return a matplotlib figure of the pattern that each head needs, by layer."""
         return _head_map().draw(Needs.of(self.dataframe()))
 
     def __repr__(self) -> str:
@@ -376,9 +402,9 @@ class HeadTable:
 
 
 def _head_map() -> ModuleType:
-    """Return the module that draws; ValueError without matplotlib."""
+    """Import the plotting module; UserError if matplotlib is missing."""
     if find_spec("matplotlib") is None:
-        raise UserError("plotting needs matplotlib: pip install matplotlib; heads.csv can be saved without it")
+        raise UserError("plotting needs matplotlib; run `pip install matplotlib`, or save the table as CSV")
     from oasis.report import head_map
 
     return head_map
@@ -386,9 +412,9 @@ def _head_map() -> ModuleType:
 
 @dataclass
 class QueryAttention:
-    """The attention of one video token, (t, y, x) of the grid, in every head, as an observer of a model's attention.
+    """An observer that records the attention map of one query token, (t, y, x) on the grid, in every head.
 
-    Of attention inside windows it is the mean over these.
+    For window attention, the map is the mean over all windows.
     """
 
     subject: Subject
@@ -397,11 +423,11 @@ class QueryAttention:
     rows: dict[int, Float[Tensor, "heads n"]] = field(default_factory=dict)
 
     def __call__(self, call: AttentionCall) -> None:
-        """Keep what one layer looks at; mass on text keys is left out."""
+        """Record the maps of one layer, without the mass on text keys."""
         if call.layer is not None:
             t, y, x = self.query
             grid = call.grid
-            lies = (grid.h, grid.w) != (self.grid.h, self.grid.w)  # a window across those of other layers
+            lies = (grid.h, grid.w) != (self.grid.h, self.grid.w)  # this layer's window is transposed
             place = (t * grid.h + x) * grid.w + y if lies else (t * grid.h + y) * grid.w + x
             query, key, _ = (tensor[:, :, self.subject.about.text :] for tensor in call.ordered())
             rows = attention_of_query(query, key, place).mean(0).float().cpu()
@@ -425,7 +451,7 @@ def attention_maps(
 
 
 def _changes_of(model: nn.Module) -> int:
-    """Return how often torch has written into a model's parameters, as far as it counts."""
+    """Return the sum of the version counters of a model's parameters, which count in-place updates."""
     return sum(0 if tensor.is_inference() else tensor._version for tensor in model.parameters())
 
 
@@ -435,7 +461,7 @@ def _places_of(model: nn.Module) -> list[int]:
 
 
 def _kl_of_uniform_head(call: AttentionCall, pattern: Pattern, bias: Bias | None) -> float:
-    """Return the KL of a head that looks alike at all tokens that it may see, such as those of earlier frames.
+    """Return the KL of a head that attends uniformly to all keys that its mask allows.
 
     Masks that hide the same keys from every query, such as padding behind a text, do not count.
     """

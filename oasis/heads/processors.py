@@ -1,4 +1,4 @@
-"""The state that the attention processors of one routed model share: its routing and its current token grid.
+"""State shared by the attention processors of a routed model: the routing and the current token grid.
 
 `diffusers_processors` and `transformers_attention` build on it. Everything that runs in a forward must stay traceable
 by Dynamo, and everything that is stored must survive `copy.deepcopy` and pickling.
@@ -154,8 +154,8 @@ class ProcessorRouting:
         fitting = [each for each in self._awaiting_backward if each[0] + each[1] * each[2] * each[3] + each[4] == count]
         if len(fitting) > 1:
             raise UserError(
-                f"gradient checkpointing repeats {layer.name}, and forwards on {len(fitting)} different grids of "
-                f"{count} tokens await their backward pass; call backward() after each forward"
+                f"gradient checkpointing recomputes {layer.name}, but forward passes on {len(fitting)} different "
+                f"grids of {count} tokens await their backward pass; call backward() after each forward pass"
             )
         return fitting[0] if fitting else self.layout
 
@@ -164,13 +164,17 @@ class ProcessorRouting:
         grid = "text" if self.is_text else "an unknown grid"
         if self.layout is not None:
             grid = "x".join(map(str, self.layout[1:4]))
-        return f"{self.name}: {len(table.layers)} layers ({table.heads} heads over {grid}), {self.forwards} forwards"
+        return (
+            f"{self.name}: {len(table.layers)} layers ({table.heads} heads over {grid}), {self.forwards} forward passes"
+        )
 
 
 def named_layers(model: nn.Module, found: Mapping[str, nn.Module], names: Sequence[str] | None) -> dict[str, nn.Module]:
     """Return the modules that `layers=` names, which must be among those `found`; all of these without names."""
     if unknown := [name for name in names or () if name not in found]:
-        raise NoProcessorError(f"layers= names {unknown[0]!r}, which is no attention module of {type(model).__name__}")
+        raise NoProcessorError(
+            f"layers= names {unknown[0]!r}, which is not an attention module of {type(model).__name__}"
+        )
     return {name: found[name] for name in (found if names is None else names)}
 
 

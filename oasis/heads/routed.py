@@ -41,7 +41,9 @@ __all__ = ["FAMILIES", "Family", "attend_by", "attention_modules", "find_family"
 def find_family(name: str, where: str) -> type[Family]:
     """Return the adapter for a transformer's class; UserError lists the known classes."""
     if name not in FAMILIES:
-        raise UserError(f"{where}: transformer {name!r} has no adapter; allowed: {', '.join(FAMILIES)}")
+        raise UserError(
+            f"{where}: the transformer class {name!r} is not supported; supported classes are {', '.join(FAMILIES)}"
+        )
     return FAMILIES[name]
 
 
@@ -84,7 +86,7 @@ def route(
     if table is not None and not isinstance(table, RoutingTable):
         raise UserError(f"table is a {type(table).__name__}; pass a RoutingTable, such as RoutingTable.load(path)")
     if method not in get_args(Method):
-        raise UserError(f"method {method!r} is unknown; allowed: {', '.join(get_args(Method))}")
+        raise UserError(f"unknown method {method!r}; choose from {', '.join(get_args(Method))}")
     model = unwrap(transformer)
     refuse_if_routed(model)
     if table is None:
@@ -92,7 +94,7 @@ def route(
     else:
         settings = RoutingSettings(table, backend, tokens, layers, order)
     if settings.backend not in BACKENDS:
-        raise UserError(f"attention backend {settings.backend!r} is unknown; allowed: {', '.join(BACKENDS)}")
+        raise UserError(f"unknown attention backend {settings.backend!r}; choose from {', '.join(BACKENDS)}")
     if table is not None and check_weights:
         check_weights_match(model, table.weights_sha256, weights)
     _install(model, settings, method)
@@ -110,7 +112,9 @@ def _install(model: nn.Module, settings: RoutingSettings, method: Method) -> Non
             elif is_transformers_model(model):
                 importlib.import_module("oasis.heads.transformers_attention").install(model, settings)
             else:
-                raise processors.NoProcessorError(f"there are processors for transformers and {', '.join(FAMILIES)}")
+                raise processors.NoProcessorError(
+                    f"processors are only available for Hugging Face transformers models and for {', '.join(FAMILIES)}"
+                )
             return
         except processors.NoProcessorError as reason:
             if method == "processor":
@@ -128,8 +132,8 @@ def attend_by(table: RoutingTable, backend: str = "folded") -> Observer:
         heads = call.query.shape[1]
         if call.layer >= len(table.layers) or heads != table.heads:
             raise UserError(
-                f"the routing table has {len(table.layers)} layers of {table.heads} heads, {call.module} is layer "
-                f"{call.layer} with {heads}"
+                f"the routing table has {len(table.layers)} layers of {table.heads} heads, but {call.module} is layer "
+                f"{call.layer} with {heads} heads; use a table that was profiled for this model"
             )
         check_text_tokens(table.text, call.query.shape[2] - call.grid.tokens)
         patterns = table.layer_patterns(call.layer)
@@ -179,8 +183,8 @@ class HookRouting:
             )
         if keys == queries and self._is_new(queries):
             warnings.warn(
-                f"{call.module} runs dense, because its {queries} tokens lie on no known grid in this forward. Route "
-                "the model again with tokens= for this size.",
+                f"{call.module} runs dense, because the grid of its {queries} tokens is unknown in this forward pass. "
+                "Route the model again with tokens= for this size.",
                 stacklevel=1,
             )
 
@@ -211,10 +215,10 @@ def unroute(transformer: nn.Module, *, warn: bool = True) -> str:
         watcher.stop()
         summary, has_run = str(watcher), bool(watcher.numbers)
     else:
-        raise UserError(f"this {type(model).__name__} is not routed")
+        raise UserError(f"this {type(model).__name__} is not routed, so there is nothing to undo")
     stored.erase(model)
     if warn and not has_run:
-        warnings.warn(f"no head was routed: {summary}", stacklevel=2)
+        warnings.warn(f"unroute was called before any routed head had run ({summary})", stacklevel=2)
     logger.info("routed %s", summary)
     return summary
 
@@ -237,5 +241,5 @@ def routing_of(transformer: nn.Module) -> RoutingTable:
     routing = vars(model).get(PROCESSORS) or getattr(watcher_of(model), "observe", None)
     settings = getattr(routing, "settings", None)
     if not isinstance(settings, RoutingSettings):
-        raise UserError(f"this {type(model).__name__} is not routed")
+        raise UserError(f"this {type(model).__name__} is not routed; call oasis.adapters.route first")
     return replace(settings.table, weights_sha256=weights_sha256(model))

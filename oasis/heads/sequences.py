@@ -1,4 +1,4 @@
-"""Which tokens of a sequence lie on a grid, worked out from where its axis comes from."""
+"""Infer which tokens of a sequence form a grid, from the origin of the sequence axis."""
 
 from collections.abc import Sequence
 
@@ -11,19 +11,19 @@ Parts = tuple[Part, ...]
 
 
 class Sequences:
-    """Says what lies in a sequence: by the parts of its axis, such as (frames, rows, columns) behind a text.
+    """Infers the layout of a sequence from the parts of its axis, such as text followed by (frames, rows, columns).
 
-    Only where these were lost, as in kernels of other packages, or where a model gets flat tokens, a length decides:
-    if the model has merged one grid of that length, and no other.
+    If the parts were lost (in a third-party kernel, or because the model receives flat tokens), the length decides,
+    provided that the model has flattened exactly one grid of that length.
     """
 
     def __init__(self) -> None:
         self._now: dict[int, list[Parts]] = {}
         self._before: dict[int, list[Parts]] = {}
-        """Of earlier forwards: positions are often computed once."""
+        """Grids from earlier forward passes, because position embeddings are often computed only once."""
 
     def begin_forward(self) -> None:
-        """Let what is merged from now on count before what was."""
+        """Start a forward pass, whose grids take precedence over earlier ones."""
         for length, found in self._now.items():
             self._before[length] = _distinct([*self._before.get(length, ()), *found])
         self._now = {}
@@ -60,7 +60,7 @@ class Sequences:
         found = [each for each in found if _is_of_clip(each)] or found
         if len(found) > 1:
             ways = " or ".join(map(_describe, found))
-            raise UserError(f"its {length} tokens may be {ways}, and where they come from was not seen")
+            raise UserError(f"the grid of its {length} tokens is ambiguous ({ways})")
         return (*parts[:-1], *found[0]) if found else parts
 
 

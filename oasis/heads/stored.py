@@ -1,4 +1,4 @@
-"""Keep a routing in the config of a diffusers or transformers model, where `save_pretrained` saves it."""
+"""Store a routing in the config of a diffusers or transformers model, where `save_pretrained` saves it."""
 
 import json
 from collections.abc import Mapping, Sequence

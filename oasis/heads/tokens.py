@@ -15,14 +15,18 @@ from oasis.routing.grid import Grid
 FAR = 2
 """A grid is far from the profiled one if a side or the number of tokens differs by this factor or more."""
 Contents: TypeAlias = Mapping[str, int | Sequence[int]] | str
-"""What lies in a sequence, such as {"text": 256, "video": (13, 30, 45)}, or "text" alone, of any length."""
+"""The layout of a sequence, such as {"text": 256, "video": (13, 30, 45)}, or "text" for any length."""
 
 
 @dataclass(frozen=True)
 class Tokens:
-    """What lies in a sequence, in order: the number of tokens of each kind, and the grid of the kind `on_grid`.
+    """The layout of a token sequence.
 
-    `order`: the numbers of the grid's tokens as they come, None if frame follows frame, and row follows row.
+    Attributes:
+        parts: The number of tokens of each kind, in sequence order.
+        on_grid: The kind whose tokens form the grid.
+        grid: The frames, rows and columns of that kind.
+        order: The indices of the grid's tokens in sequence order, or None for raster order.
     """
 
     parts: Mapping[str, int]
@@ -37,8 +41,8 @@ class Tokens:
         numbers = {kind: size for kind, size in sizes.items() if isinstance(size, int) and size >= 0}
         if len(grids) != 1 or len(numbers) + 1 < len(sizes):
             raise UserError(
-                f"tokens are {dict(sizes)}; allowed: one kind with (frames, rows, columns), and numbers of others, "
-                'such as {"text": 256, "video": (13, 30, 45)}'
+                f"invalid tokens={dict(sizes)}; give (frames, rows, columns) for exactly one entry and a token count "
+                'for the others, such as {"text": 256, "video": (13, 30, 45)}'
             )
         ((kind, grid),) = grids.items()
         return cls({name: numbers.get(name, grid.tokens) for name in sizes}, kind, grid)
@@ -54,14 +58,14 @@ class Tokens:
             found = ((cells[0] * counts[1] + cells[1]) * counts[2] + cells[2]).argsort(stable=True)
         if not torch.equal(found.sort().values, numbers):
             raise UserError(
-                f"order has {len(found)} numbers; allowed: each from 0 to {self.grid.tokens - 1} once, or the "
-                "frames, rows and columns of windows"
+                f"order= has {len(found)} entries; it must be a permutation of 0 to {self.grid.tokens - 1}, or the "
+                "(frames, rows, columns) of a window"
             )
         return replace(self, order=tuple(found.tolist()))
 
     @property
     def contents(self) -> dict[str, int | tuple[int, int, int]]:
-        """The form in which people say it."""
+        """The layout in the form that `tokens=` accepts."""
         return {**self.parts, self.on_grid: (self.grid.t, self.grid.h, self.grid.w)}
 
     @property
@@ -108,6 +112,6 @@ def check_text_tokens(expected: int, found: int) -> None:
     """Raise UserError unless a call has as many tokens outside the grid as the routing table."""
     if found != expected:
         raise UserError(
-            f"the routing table has {expected} text tokens, this call {found}; allowed: as many. Pad the prompt to "
-            "the profiled length, or profile the heads again"
+            f"the routing table has {expected} text tokens, but this call has {found}; pad the prompt to the profiled "
+            "length, or profile the heads again"
         )

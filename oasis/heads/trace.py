@@ -1,4 +1,4 @@
-"""Keeps a trace of what every attention of a run gave, small enough to lie beside its video."""
+"""Record a compact trace of a run's attention outputs, for regression tests of generated videos."""
 
 import functools
 from pathlib import Path
@@ -13,20 +13,20 @@ from oasis.errors import UserError
 from oasis.heads.calls import AttentionCall
 
 SIGNS = 8
-"""A trace of an attention has the square of so many numbers."""
+"""Each attention output is projected to SIGNS x SIGNS values."""
 STEPS = 4
-"""Later steps differ by all that came before."""
+"""The number of steps traced; later steps mostly reflect accumulated differences."""
 
 
 class AttentionTrace:
-    """Observes attention as `watch` shows it, and writes a trace that `oasis verify --references` compares.
+    """An observer for `watch` that writes a trace, which `oasis verify --references` compares.
 
         trace = heads.AttentionTrace()
         with heads.watch(pipe.transformer, trace):
             video = pipe(prompt, generator=seeded).frames[0]
         trace.write("new/PROMPT.attention.npz")
 
-    Outputs are projected onto random signs that are the same everywhere, which keeps how far two of them lie apart.
+    Outputs are projected onto fixed random signs, which approximately preserves the distance between them.
     Only the first `STEPS` timesteps are kept.
     """
 
@@ -36,7 +36,7 @@ class AttentionTrace:
 
     @torch.no_grad()
     def __call__(self, call: AttentionCall) -> Tensor | None:
-        """Keep the trace of one attention over the video, and let the model go on with its own output."""
+        """Trace one attention call over the video; the model's output is unchanged."""
         if call.layer is None or call.step >= STEPS:
             return None
         output = call.output()
@@ -49,9 +49,19 @@ class AttentionTrace:
         return None
 
     def write(self, path: Path | str) -> None:
-        """Write the trace, whole or not at all; ValueError if no attention over the video was seen."""
+        """Write the trace atomically.
+
+        Args:
+            path: The .npz file.
+
+        Raises:
+            UserError: If no attention over a video was recorded.
+        """
         if not self.values:
-            raise UserError(f"{path}: no attention over a video was seen; is it written after the model ran?")
+            raise UserError(
+                f"cannot write {path}, because no attention over a video was recorded; run the model inside `with "
+                "heads.watch(model, trace):` first"
+            )
         with files.replacing_file(Path(path)) as temporary, temporary.open("wb") as file:
             np.savez_compressed(file, names=np.array(self.names), values=np.stack(self.values))
 

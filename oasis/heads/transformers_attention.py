@@ -1,4 +1,4 @@
-"""Route a model of transformers through that library's attention interface."""
+"""Route a Hugging Face transformers model through that library's attention interface."""
 
 import copy
 import inspect

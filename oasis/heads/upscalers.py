@@ -32,11 +32,11 @@ from oasis.routing import RoutingTable
 from oasis.routing.grid import Grid
 
 PATTERNS = ("window-4x4", "window-1x1")
-"""Patterns to try, unless others are asked for; a window of 1x1 is a pixel that sees itself alone."""
+"""Default candidate patterns. With a 1x1 window, a pixel attends only to itself."""
 
 
 class HeadGroup(NamedTuple):
-    """Heads that tables call a layer: the module that attends, and which of its heads."""
+    """A slice of the heads of one attention module, which tables list as one layer."""
 
     module: str
     heads: slice
@@ -44,7 +44,7 @@ class HeadGroup(NamedTuple):
 
 @dataclass(frozen=True, kw_only=True)
 class UpscalerSubject(VideoSubject):
-    """An upscaler of single images, which takes a clip as a batch; `window`: the tokens that attend to each other."""
+    """Model adapter for an image upscaler, which takes a clip as a batch. `window` is its attention window."""
 
     name: str
     weights_sha256: str
@@ -57,7 +57,7 @@ class UpscalerSubject(VideoSubject):
 
     @property
     def about(self) -> SubjectDescription:
-        """Its description for tables and run.json."""
+        """The model's description, for tables and run.json."""
         heads = self.layers[0].heads
         return SubjectDescription(
             name=self.name,
@@ -79,13 +79,19 @@ class UpscalerSubject(VideoSubject):
 
     @property
     def blocks(self) -> list[WatchedLayer]:
-        """Raise ValueError: layers of these networks have no common form."""
-        raise UserError(f"{self.name}: redundancy of layers is measured in video transformers only")
+        """Raise UserError, because the layers of these networks share no common structure."""
+        raise UserError(
+            f"layer redundancy can only be measured for video transformers, and {self.name} is not one; use `oasis "
+            "redundancy --axes blocks` instead"
+        )
 
     @contextlib.contextmanager
     def at_timestep(self, timestep: float) -> Iterator["UpscalerSubject"]:
-        """Raise ValueError: there are no timesteps."""
-        raise UserError(f"{self.name} has no timesteps, but --steps names {timestep:g}")
+        """Raise UserError, because these networks have no timesteps."""
+        raise UserError(
+            f"{self.name} is not a diffusion model and has no timesteps, so it cannot run at timestep {timestep:g}; "
+            "remove --steps"
+        )
         yield self
 
     def grid(self, frames: UInt8[Tensor, "t 3 h w"]) -> Grid:
@@ -93,12 +99,12 @@ class UpscalerSubject(VideoSubject):
         return self.window
 
     def pictures(self, frames: UInt8[Tensor, "t 3 h w"]) -> list[UInt8[Tensor, "3 h w"]]:
-        """Return the mean of all windows of the first frame: windows attend alike, and are drawn as one."""
+        """Return the mean of all windows of the first frame, as the background of attention maps."""
         windows = frames[0].unfold(1, self.window.h, self.window.h).unfold(2, self.window.w, self.window.w)
         return [windows.float().mean(dim=(1, 2)).to(torch.uint8)]
 
     def run(self, frames: UInt8[Tensor, "t 3 h w"], observe: Observer | None = None) -> Float[Tensor, "t 3 y x"]:
-        """Return the enlarged frames in [0, 1]; `observe` sees every layer."""
+        """Return the upscaled frames in [0, 1]; `observe` is called for every layer."""
         with watch(self.network.network, self._by_layer(observe or change({}))):
             return self.network(frames.to(next(self.network.parameters()).device) / 255)
 
@@ -107,7 +113,7 @@ class UpscalerSubject(VideoSubject):
         return DenseUpscaler(self, frames)
 
     def routed(self, frames: UInt8[Tensor, "t 3 h w"], table: RoutingTable | None) -> Callable[[], Tensor]:
-        """Return a function that enlarges the frames."""
+        """Return a function that upscales the frames with a routing, or densely."""
         return lambda: self.run(frames, None if table is None else attend_by(table))
 
     def _by_layer(self, observe: Observer) -> Observer:
@@ -126,9 +132,9 @@ class UpscalerSubject(VideoSubject):
 
 
 class DenseUpscaler:
-    """The dense forward of a clip. `latents`: the enlarged frames.
+    """The dense forward pass of a clip. `latents` holds the upscaled frames.
 
-    It keeps what every block returned: a change runs only from its first block on.
+    Block outputs are cached, so a change recomputes only the first affected block and those after it.
     """
 
     def __init__(self, model: UpscalerSubject, frames: UInt8[Tensor, "t 3 h w"]) -> None:
@@ -148,11 +154,11 @@ class DenseUpscaler:
             self.latents = model.run(frames)
 
     def _record_output(self, name: str, _: nn.Module, __: Any, output: Any) -> None:
-        self._outputs[name] = None if name in self._outputs else (output,)  # what runs twice must run again
+        self._outputs[name] = None if name in self._outputs else (output,)  # a block that runs twice is not cached
 
     @torch.inference_mode()
     def changed(self, changes: Changes) -> Float[Tensor, "t 3 y x"]:
-        """Return the enlarged frames with some heads' patterns changed."""
+        """Return the upscaled frames with some heads' patterns changed."""
         if not changes:
             return self.latents
         changed = {self.model.layers[layer].module for layer, _ in changes}
@@ -172,10 +178,10 @@ class DenseUpscaler:
 
     @torch.inference_mode()
     def layer(self, number: int) -> AttentionLayer:
-        """Return the inputs and outputs of one layer, and where it writes them.
+        """Return the inputs and outputs of one layer, with its output projection and residual stream.
 
-        That is the next linear layer that reads as many channels as the heads before it have made, and the input of the
-        nearest module around the attention that normalises it.
+        The projection is the next linear layer whose input width equals the width of the preceding heads. The residual
+        stream is the input of the nearest enclosing module that has a norm.
         """
         if not self._layers:
             self._layers = self._record_layers()
@@ -267,13 +273,16 @@ def load(model: str | ModelSpec, device: str = "cpu") -> UpscalerSubject:
     except UserError as error:
         raise UserError(f"{error}; {remedy}") from error
     if not windows:
-        raise UserError(f"{loaded.name}: its attention is not over windows of pixels; {remedy}")
+        raise UserError(f"{loaded.name} does not use spatial window attention, which this command requires; {remedy}")
     if isinstance(loaded.model, CustomNetwork):
         longer = _window_attention(network, loaded.model.convention.padded_length(1) + 1, device)
         shapes = [[(call.module, call.query.shape[1:]) for call in calls] for calls in (windows, longer)]
         if shapes[0] != shapes[1] or loaded.model.convention.stateful:
-            raise UserError(f"{loaded.name}: its attention layers or windows change with the clip length; {remedy}")
-    # Patterns have one cost in all layers, so those of the usual window count.
+            raise UserError(
+                f"the attention layers or windows of {loaded.name} change with the clip length, which this command "
+                f"does not support; {remedy}"
+            )
+    # A pattern must cost the same in all layers, so only layers with the most common window size are used.
     (tokens, _), *_ = Counter(call.query.shape[2] for call in windows).most_common(1)
     windows = [call for call in windows if call.query.shape[2] == tokens]
     size = math.gcd(*(call.query.shape[1] for call in windows))
@@ -295,7 +304,7 @@ def load(model: str | ModelSpec, device: str = "cpu") -> UpscalerSubject:
 
 
 def _block_name(network: nn.Module, name: str) -> str:
-    """Return the nearest module around another that has a norm: its input is what the other's output is added to."""
+    """Return the nearest enclosing module that has a norm; its input is the residual stream."""
     while name:
         name = name.rpartition(".")[0]
         if any("norm" in type(child).__name__.lower() for child in network.get_submodule(name).children()):

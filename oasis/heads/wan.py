@@ -1,4 +1,4 @@
-"""Adapter for diffusers' transformers of Wan2.1 and VACE: where they attend, and what their forward reads."""
+"""Adapter for diffusers' Wan2.1 and VACE transformers: their attention layers and forward arguments."""
 
 from collections.abc import Mapping, Sequence
 from typing import Any
@@ -37,15 +37,16 @@ class Wan:
         channels = vae.config.z_dim
         if config.in_channels != channels or config.image_dim is not None:
             raise UserError(
-                f"the transformer reads {config.in_channels} channels, the VAE makes {channels}; "
-                "image-to-video has no adapter"
+                f"the transformer takes {config.in_channels} input channels and the VAE produces {channels}; "
+                "image-to-video models are not supported, so use a text-to-video or VACE pipeline"
             )
         if self.patch[0] != 1:
-            raise UserError(f"patch_size is {tuple(self.patch)}; allowed: patches of one latent frame")
+            raise UserError(f"patch_size is {tuple(self.patch)}, but only a temporal patch size of 1 is supported")
         control = 2 * channels + self.strides[1] ** 2
         if getattr(config, "vace_in_channels", control) != control:
             raise UserError(
-                f"vace_in_channels is {config.vace_in_channels}; {control} are twice the latents' and the mask's"
+                f"vace_in_channels is {config.vace_in_channels}, but this VAE needs {control} (twice the latent "
+                "channels plus the mask channels)"
             )
 
     def blocks(self) -> list[WatchedLayer]:
@@ -66,7 +67,7 @@ class Wan:
         """Raise ValueError if the schedule lacks this timestep."""
         steps = self.scheduler.get("num_train_timesteps", 1000)
         if not 0 <= timestep <= steps:
-            raise UserError(f"--timestep is {timestep:g}; allowed: 0 to {steps}")
+            raise UserError(f"--timestep is {timestep:g}; it must be between 0 and {steps}")
 
     def encode(self, clip: Float[Tensor, "1 3 t h w"]) -> Float[Tensor, "1 c f y x"]:
         """Return the mode of the latents, normalised per channel by the statistics of Wan's training clips."""
@@ -97,7 +98,10 @@ class Wan:
         """Return s, the share of noise in the latents at a timestep."""
         kind = self.scheduler.get("_class_name")
         if "FlowMatch" not in str(kind) and self.scheduler.get("prediction_type") != "flow_prediction":
-            raise UserError(f"scheduler {kind} predicts no flow, as Wan's do")
+            raise UserError(
+                f"the scheduler {kind} does not use flow prediction, which Wan requires; use the pipeline's original "
+                "scheduler"
+            )
         return timestep / self.scheduler.get("num_train_timesteps", 1000)
 
     def residual_stream(

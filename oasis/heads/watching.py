@@ -74,7 +74,7 @@ def watch(
 
 
 class Running(NamedTuple):
-    """A module that runs: its name, and the modules that it has called; it is told from other calls by its identity."""
+    """A running module, with its name and the submodules that it has called. Calls are compared by identity."""
 
     path: str
     module: nn.Module
@@ -83,7 +83,7 @@ class Running(NamedTuple):
 
 @dataclass(eq=False)
 class Layer:
-    """The layer that attended last. `site`: the lines of code from which it did; `parts`: shown to those who wait."""
+    """The last layer that attended. `site` is its call stack; `parts` are buffered for `whole_layers` observers."""
 
     running: Running
     site: tuple[Any, ...]
@@ -93,7 +93,7 @@ class Layer:
 
 
 class Watcher:
-    """Shows every attention of a model to an observer between `start` and `stop`; arguments as of `watch`."""
+    """Passes every attention call of a model to an observer between `start` and `stop`; see `watch`."""
 
     def __init__(
         self,
@@ -105,7 +105,7 @@ class Watcher:
     ) -> None:
         if not isinstance(model, nn.Module):
             raise UserError(
-                f"a {type(model).__name__} cannot be watched; allowed: a torch module, such as pipe.transformer"
+                f"a {type(model).__name__} cannot be watched; pass a torch module, such as pipe.transformer"
             )
         self.model = unwrap(model)
         self.name = type(self.model).__name__
@@ -123,13 +123,13 @@ class Watcher:
         self.sizes: Counter[str] = Counter()
         """Heads and grids of all layers so far, in words."""
         self.before_changes: set[str] = set()
-        """Modules that others called before the observer answered in the place of these."""
+        """Modules called by a module whose attention output the observer then replaced."""
         self.running: list[Running] = []
         self.blocks: set[str] | None = None
-        """What attended in this forward, if a pipeline calls the model's parts itself."""
+        """The blocks that attended in this forward pass, if a pipeline calls them directly."""
         self.last: Layer | None = None
         self.arguments: dict[str, Any] | None = None
-        """Those of the part that a pipeline calls, until it attends."""
+        """The arguments of the block that a pipeline calls, until it attends."""
         self.active = False
         self._undo = contextlib.ExitStack()
 
@@ -149,10 +149,13 @@ class Watcher:
         return self.clock.step
 
     def start(self) -> None:
-        """Take the place of the calls of all modules; ValueError if another watcher has."""
+        """Patch the calls of all modules; UserError if the model is already routed or watched."""
         refuse_if_routed(self.model)
         if any(isinstance(module, torch.jit.ScriptModule) for module in self.model.modules()):
-            raise UserError(f"this {self.name} is compiled by torch.jit, which shows no calls; load it as Python code")
+            raise UserError(
+                f"this {self.name} is compiled with torch.jit, so its attention cannot be intercepted; load the model "
+                "from its Python code"
+            )
         if (begin := getattr(self.observe, "begin_watch", None)) is not None:
             begin(self.model)
         self.active = True
@@ -162,17 +165,17 @@ class Watcher:
         Entrances(self.model, run, owner=self).install(self._undo)
 
     def stop(self) -> None:
-        """Give the model its own calls back."""
+        """Restore the model's own calls."""
         self._undo.close()
 
     def __str__(self) -> str:
         layers = f"{len(self.numbers)} layers ({', '.join(self.sizes)})" if self.numbers else "no layer over a grid"
-        return f"{self.name}: {layers}, {self.forwards} forwards at {self.step + 1} steps"
+        return f"{self.name}: {layers}, {self.forwards} forward passes in {self.step + 1} steps"
 
     def check_seen(self) -> None:
-        """Say what was seen; ValueError if it was nothing."""
+        """Log a summary; UserError if the model did not run or has too few layers."""
         if not self.forwards:
-            raise UserError(f"nothing was seen, because this {self.name} did not run")
+            raise UserError(f"nothing was recorded, because this {self.name} did not run inside the watch() block")
         self._check_number()
         logger.info("%s", self)
 
@@ -221,11 +224,12 @@ class Watcher:
                     self.from_clip.put(tensor, True)
 
     def _begin(self, path: str, module: nn.Module, args: Sequence[Any], named: Mapping[str, Any]) -> None:
-        """Begin a forward, or go on with one of which a pipeline calls the parts."""
+        """Begin a forward pass, or continue one whose blocks a pipeline calls directly."""
         if computes_gradients() and path in self.before_changes:
             raise UserError(
-                f"a function of {self.name} that calls {path} runs again for gradients, and its attention would not be "
-                "changed; let torch.utils.checkpoint call the module itself, or disable it"
+                f"gradient checkpointing recomputes a function of {self.name} that calls {path}, and the recomputed "
+                "attention would not be changed; pass the module itself to torch.utils.checkpoint, or disable "
+                "checkpointing"
             )
         self.running = [Running(path, module, [])]
         self.numbering.ran[path] += 1
@@ -256,7 +260,10 @@ class Watcher:
             self._check_part(path)
             return
         if not self.calls:
-            raise UserError(f"no attention was seen in {self.name}; kernels that torch does not call are not seen")
+            raise UserError(
+                f"no attention was found in {self.name}; only scaled_dot_product_attention and a softmax between two "
+                "matrix products are detected, not custom kernels"
+            )
         if self.numbering.names is None:
             self.grids.refuse_late_grids()
         else:
@@ -268,8 +275,8 @@ class Watcher:
         if self.needed and self.grids.named is None and self.grids.without_grid and not self.numbering.seen:
             (module, (length, _)), *_ = self.grids.without_grid.items()
             raise UserError(
-                f"this pipeline calls {path} and not the forward of {self.name}, which would show how the {length} "
-                f"tokens of {module} lie; {self.grids.remedy}"
+                f"this pipeline calls {path} directly instead of the forward of {self.name}, so the grid of the "
+                f"{length} tokens of {module} cannot be inferred; {self.grids.remedy}"
             )
 
     def _check_named_layers(self) -> None:
@@ -280,10 +287,11 @@ class Watcher:
         module, times = wrong[0]
         if module in self.grids.without_grid:
             count, _ = self.grids.without_grid[module]
-            raise UserError(f"{module} attends to {count} tokens that lie on no known grid; {self.grids.remedy}")
+            raise UserError(f"the grid of the {count} tokens of {module} is unknown; {self.grids.remedy}")
         raise UserError(
-            f"{module} attended {times} times in one forward, not once ({len(wrong)} of "
-            f"{len(self.numbering.names or ())} layers), so its heads cannot be measured or routed"
+            f"{module} computed attention {times} times in one forward pass ({len(wrong)} of "
+            f"{len(self.numbering.names or ())} layers are affected); each module in layers= must attend exactly once "
+            "to be measured or routed"
         )
 
     def _check_number(self) -> None:
@@ -292,21 +300,21 @@ class Watcher:
             return
         if not self.grids.lengths:
             raise UserError(
-                f"{self.name} has 0 layers whose tokens attend to each other by torch's scaled_dot_product_attention "
-                f"or by a softmax between two matrix products; at least {self.needed} needed"
+                f"{self.name} has 0 self-attention layers, but needs at least {self.needed}; only "
+                "scaled_dot_product_attention and a softmax between two matrix products are detected"
             )
-        skipping = "; no forward may skip layers before a whole one has run" if self.numbers else ""
+        skipping = ". The first forward pass must not skip any layers" if self.numbers else ""
         raise UserError(
-            f"{self.name} has {len(self.numbers)} layers whose tokens lie on a known grid; at least {self.needed} "
-            f"needed; {self.grids.remedy}{skipping}"
+            f"{self.name} has {len(self.numbers)} layers with a known token grid, but needs at least {self.needed}; "
+            f"{self.grids.remedy}{skipping}"
         )
 
     def show(
         self, query: Tensor, key: Tensor, value: Tensor, compute: Callable[[], Tensor], origin: Origin, **facts: Any
     ) -> Tensor | None:
-        """Show a call to the observer, and return what it puts in the place of the output, if anything."""
+        """Pass a call to the observer, and return its replacement output, if any."""
         self.calls += 1
-        again = computes_gradients()  # a layer runs once more, because a checkpoint kept nothing of it
+        again = computes_gradients()  # gradient checkpointing is recomputing this layer
         if self.running[0].path and not again:
             self._go_on()
         running = self.running[-1]
@@ -339,7 +347,7 @@ class Watcher:
         return self.last, False
 
     def _go_on(self) -> None:
-        """Begin another forward if a part of the model attends that has done so."""
+        """Begin a new forward pass if the block that attends has already attended in this one."""
         if self.arguments is None:
             return
         path = self.running[0].path
@@ -352,7 +360,7 @@ class Watcher:
         self.arguments = None
 
     def _tokens_for(self, path: str, query: Tensor, key: Tensor, origin: Origin) -> Tokens | None:
-        """Return what lies in the sequence of a new layer, None unless it is a self-attention over a grid."""
+        """Return the token layout of a new layer, or None unless it is self-attention over a grid."""
         count = query.shape[-2]
         if count != key.shape[-2]:
             return None
@@ -362,14 +370,14 @@ class Watcher:
         return self.grids.tokens_of_layer(path, origin.axis, count, is_named=is_named)
 
     def _finish_layer(self) -> None:
-        """Show the layer that attended last to an observer that waits for all its parts."""
+        """Pass the buffered parts of the last layer to a `whole_layers` observer as one call."""
         last, self.last = self.last, None
         if last is not None and last.parts:
             facts = join_parts(last.parts, heads_of(last.running.module), last.running.path or "the model")
             self.observe(self._make_call(last, facts).in_raster())
 
     def _make_call(self, layer: Layer, facts: Facts) -> AttentionCall:
-        """Return an attention as observers know it."""
+        """Build the `AttentionCall` that observers receive."""
         facts = by_head(facts, heads_of(layer.running.module))
         if layer.number is not None and layer.tokens is not None:
             self.sizes[f"{facts['query'].shape[1]} heads over {layer.tokens.grid}"] += 1
@@ -393,7 +401,10 @@ def watcher_of(model: nn.Module) -> Watcher | None:
 def refuse_if_routed(model: nn.Module) -> None:
     """Raise UserError if a model is routed or watched."""
     if watcher_of(model) is not None or any(PROCESSORS in vars(module) for module in model.modules()):
-        raise UserError(f"this {type(model).__name__} is routed or watched already; oasis.adapters.unroute it first")
+        raise UserError(
+            f"this {type(model).__name__} is already routed or watched; call oasis.adapters.unroute or leave the "
+            "watch() block first"
+        )
 
 
 def attention_modules(transformer: nn.Module) -> dict[str, Any]:

@@ -1,7 +1,8 @@
-"""Patterns (which keys a query may see) and the routing table (which head uses which pattern).
+"""Attention patterns (which keys a query attends to) and the routing table (which head uses which pattern).
 
-The OASIS paper has three patterns: global, frame and window. Its public reviews name windows of 3x5x5 tokens (frames,
-rows, columns). A second-hand summary centres them on the query (`sliding-r1x2x2`); fixed cells are `window-3x5x5`.
+The OASIS paper has three patterns: global, frame and window. Its public reviews mention windows of 3x5x5 tokens
+(frames, rows, columns). A second-hand summary centres them on the query (`sliding-r1x2x2`); non-overlapping windows are
+`window-3x5x5`.
 """
 
 import json
@@ -19,29 +20,37 @@ from oasis.files.records import Field
 FORMAT = 1
 Kind = Literal["global", "frame", "window", "neighbour", "sliding"]
 _NUMBERS_OF_KIND = {"window": ("size", (2, 3), 1), "neighbour": ("frames", (1,), 0), "sliding": ("radius", (2, 3), 0)}
-"""The field that a kind needs, how many whole numbers it may hold, and their least value; other kinds need none."""
+"""For each kind with parameters: the field name, the allowed numbers of integers, and their minimum."""
 Sides = tuple[int, int] | tuple[int, int, int]
-"""Tokens along rows and columns, which hold for every frame, or along frames, rows and columns."""
+"""A size in tokens: (rows, columns), which spans all frames, or (frames, rows, columns)."""
 
 
 def _check_integers(name: str, values: Any, counts: tuple[int, ...], least: int) -> None:
     valid = isinstance(values, tuple) and len(values) in counts
     if not valid or any(type(value) is not int or value < least for value in values):
         allowed = " or ".join(map(str, counts))
-        raise UserError(f"pattern field {name!r} must be {allowed} whole number(s) of at least {least}, got {values!r}")
+        raise UserError(f"pattern field {name!r} must be {allowed} integer(s) of at least {least}, got {values!r}")
 
 
 @dataclass(frozen=True, kw_only=True)
 class Pattern:
-    """The set of keys that a query at (t, y, x) may attend to.
+    """An attention pattern: the set of keys that a query at (t, y, x) attends to.
 
-    `global`: every token. `frame`: equal t. `window`: tokens in the same cell of `size`, cells moved by half a cell if
-    `shift`. `neighbour`: |dt| <= `frames`. `sliding`: tokens that are at most `radius` away along each axis. Size and
-    radius are (rows, columns), and then every frame is seen, or (frames, rows, columns). Windows at the border are
-    smaller, never padded.
+    `parse_pattern` builds one from a name such as `window-8x8`. Sizes and radii are (rows, columns), which spans all
+    frames, or (frames, rows, columns). Windows at the border are smaller, never padded.
 
-    `text` tokens of a prompt stand in front of the video's in models that attend to both jointly: every query sees
-    them, and they see everything.
+    Attributes:
+        kind: `global` (all tokens), `frame` (the same frame), `window` (the same non-overlapping window), `neighbour`
+            (nearby frames) or `sliding` (a window centred on the query).
+        size: The size of a `window`, in tokens.
+        shift: Whether to shift a `window` by half its size.
+        frames: The largest frame distance of `neighbour`.
+        radius: The largest distance along each axis of `sliding`.
+        text: The number of prompt tokens before the video tokens, in models with joint attention. They attend to all
+            tokens, and all tokens attend to them.
+
+    Raises:
+        UserError: If a field is invalid or does not apply to `kind`.
     """
 
     kind: Kind
@@ -53,15 +62,15 @@ class Pattern:
 
     def __post_init__(self) -> None:
         if self.kind not in get_args(Kind):
-            raise UserError(f"pattern kind {self.kind!r} is unknown; allowed: {', '.join(get_args(Kind))}")
+            raise UserError(f"unknown pattern kind {self.kind!r}; choose from {', '.join(get_args(Kind))}")
         needed_field = _NUMBERS_OF_KIND.get(self.kind, ("",))[0]
         for name in ("size", "frames", "radius"):
             value = getattr(self, name)
             if (value is not None) != (name == needed_field):
-                state = "needs" if name == needed_field else "takes no"
+                state = "needs" if name == needed_field else "does not take"
                 raise UserError(f"pattern kind {self.kind!r} {state} {name!r}, got {value!r}")
         if self.shift and self.kind != "window":
-            raise UserError(f"pattern kind {self.kind!r} takes no 'shift'")
+            raise UserError(f"pattern kind {self.kind!r} does not take 'shift'; only 'window' does")
         if needed_field:
             numbers = getattr(self, needed_field)
             _check_integers(
@@ -71,17 +80,17 @@ class Pattern:
 
     @property
     def numbers(self) -> tuple[int, ...]:
-        """The numbers of its kind: size, radius or frames."""
+        """The parameters of the pattern: its size, radius or frame distance."""
         return self.size or self.radius or (() if self.frames is None else (self.frames,))
 
     @property
     def shifts(self) -> tuple[int, ...]:
-        """Tokens by which the cells of a window move along the axes of its size."""
+        """The offset of a window along each axis, in tokens."""
         return tuple(side // 2 if self.shift else 0 for side in self.size or (0, 0))
 
     @property
     def name(self) -> str:
-        """A short name that carries the numbers, such as `window-3x5x5`, `sliding-r2x2` or `frame+text226`."""
+        """A short name with the parameters, such as `window-3x5x5`, `sliding-r2x2` or `frame+text226`."""
         numbers = "x".join(map(str, self.numbers))
         shape = f"-{'r' if self.radius else ''}{numbers}" if numbers else ""
         return self.kind + shape + ("-shift" if self.shift else "") + (f"+text{self.text}" if self.text else "")
@@ -97,7 +106,7 @@ class Pattern:
 
     @classmethod
     def read(cls, file: Field) -> "Pattern":
-        """Read the form that `to_json` writes; ValueError names the field that does not fit."""
+        """Parse the output of `to_json`; UserError names an invalid field."""
         entries = file.record(("kind",), ("size", "shift", "frames", "radius", "text"))
         if "shift" in entries:
             entries["shift"].boolean()
@@ -111,7 +120,7 @@ FRAME = Pattern(kind="frame")
 
 
 def window(rows: int, columns: int, *, frames: int | None = None, shift: bool = False) -> Pattern:
-    """Return the window pattern with cells of `rows` by `columns` tokens, of every frame or of `frames` neighbours."""
+    """Return a window of `rows` x `columns` tokens that spans all frames, or groups of `frames` frames."""
     return Pattern(kind="window", size=(rows, columns) if frames is None else (frames, rows, columns), shift=shift)
 
 
@@ -121,10 +130,19 @@ def _parse_sides(text: str) -> Any:
 
 @dataclass(frozen=True, kw_only=True)
 class RoutingTable:
-    """One pattern for every head of every layer, and where the decision came from.
+    """One attention pattern per head of a model, as stored in routing.json.
 
-    `layers` holds one string per layer, one letter per head in the order of the checkpoint's heads; each letter is a
-    key of `patterns`.
+    Attributes:
+        model: The name of the profiled model.
+        weights_sha256: The hash of the profiled weights.
+        patterns: The patterns, keyed by a single letter.
+        layers: One string per layer, with one letter of `patterns` per head, in checkpoint order.
+        rule: The rule that chose the patterns, with its parameters and the resulting FLOPs ratio.
+        probe: The clips, token grid and statistic that the decision was based on.
+        made_with: The versions of the software.
+
+    Raises:
+        UserError: If the layers are empty, differ in length, or use an undefined letter.
     """
 
     model: str
@@ -143,24 +161,31 @@ class RoutingTable:
             raise UserError("a routing table needs at least one layer")
         for number, letters in enumerate(self.layers):
             if len(letters) != len(self.layers[0]) or not letters:
-                raise UserError(f"layer {number} has {len(letters)} heads, layer 0 has {len(self.layers[0])}")
+                raise UserError(
+                    f"layer {number} has {len(letters)} heads, but layer 0 has {len(self.layers[0])}; all layers need "
+                    "the same number of heads"
+                )
             unknown = sorted(set(letters) - set(self.patterns))
             if unknown:
                 raise UserError(
-                    f"layer {number} names pattern {unknown[0]!r}; allowed: {', '.join(sorted(self.patterns))}"
+                    f"layer {number} uses the undefined pattern {unknown[0]!r}; the table defines "
+                    f"{', '.join(sorted(self.patterns))}"
                 )
         texts = sorted({pattern.text for pattern in self.patterns.values()})
         if len(texts) > 1:
-            raise UserError(f"patterns have {texts[0]} and {texts[1]} text tokens; allowed: one number per table")
+            raise UserError(
+                f"the patterns have different numbers of text tokens ({texts[0]} and {texts[1]}); all patterns of a "
+                "table need the same"
+            )
 
     @property
     def heads(self) -> int:
-        """Heads of each layer."""
+        """The number of heads per layer."""
         return len(self.layers[0])
 
     @property
     def text(self) -> int:
-        """Text tokens in front of the video's, the same for every head."""
+        """The number of text tokens before the video tokens."""
         return next(iter(self.patterns.values())).text
 
     def layer_patterns(self, layer: int) -> tuple[Pattern, ...]:
@@ -174,13 +199,26 @@ class RoutingTable:
         return {(layer, head): self.patterns[self.layers[layer][head]] for layer, head in places}
 
     def check(self, model: str, layers: int, heads: int) -> None:
-        """Raise ValueError unless the table fits a model of this size, whose self-attention sees the video alone."""
+        """Check that the table fits a model whose self-attention has no text tokens.
+
+        Args:
+            model: The model's name, for the error message.
+            layers: Its number of layers.
+            heads: Its number of heads per layer.
+
+        Raises:
+            UserError: If the sizes differ, or the table has text tokens.
+        """
         if (len(self.layers), self.heads) != (layers, heads):
             raise UserError(
-                f"the routing table has {len(self.layers)} layers of {self.heads} heads, {model} {layers} of {heads}"
+                f"the routing table has {len(self.layers)} layers of {self.heads} heads, but {model} has {layers} "
+                f"layers of {heads} heads; use a table that was profiled for this model"
             )
         if self.text:
-            raise UserError(f"the routing table has {self.text} text tokens; {model} attends to the video alone")
+            raise UserError(
+                f"the routing table has {self.text} text tokens, but the self-attention of {model} has none; use a "
+                "table that was profiled for this model"
+            )
 
     def counts(self) -> dict[str, int]:
         """Return how many heads use each pattern, by letter."""
@@ -198,7 +236,11 @@ class RoutingTable:
         return float(self.rule["attention_flops_ratio"])
 
     def save(self, path: Path) -> None:
-        """Write the table as JSON that diffs well: a line for each pattern and layer; its folder is made."""
+        """Write the table as JSON, with one line per pattern and layer.
+
+        Args:
+            path: The output file. Its folder is created if needed.
+        """
         patterns = [f"{json.dumps(letter)}: {json.dumps(each.to_json())}" for letter, each in self.patterns.items()]
         plain = {"format": FORMAT, **vars(self), "patterns": None}
         texts = {name: json.dumps(value, ensure_ascii=False, allow_nan=False) for name, value in plain.items()}
@@ -208,19 +250,29 @@ class RoutingTable:
 
     @classmethod
     def load(cls, path: Path) -> "RoutingTable":
-        """Read a table; ValueError names the file and the field that does not fit."""
+        """Read a routing table.
+
+        Args:
+            path: A routing.json.
+
+        Returns:
+            The table.
+
+        Raises:
+            UserError: If the file is invalid. The message names the field.
+        """
         return records.parse_file(path, lambda file: cls.from_json(file.value))
 
     @classmethod
     def from_json(cls, data: Any) -> "RoutingTable":
-        """Return the table that parsed JSON holds; ValueError names the field that does not fit."""
+        """Build a table from parsed JSON; UserError names an invalid field."""
         entries = Field("", data).mapping()
         entries.pop("format", Field("format", None)).require(FORMAT)
         return cls.read(Field("", {name: field.value for name, field in entries.items()}))
 
     @classmethod
     def read(cls, file: Field) -> "RoutingTable":
-        """Return the table of a file without its format."""
+        """Build a table from the fields of a file, without its `format` entry."""
         entries = file.record(tuple(field.name for field in fields(cls)))
         arguments: dict[str, Any] = {name: entries[name].text("(?s).*") for name in ("model", "weights_sha256")}
         arguments |= {name: entries[name].mapping() and entries[name].value for name in ("rule", "probe", "made_with")}
@@ -243,8 +295,8 @@ def parse_pattern(name: str) -> Pattern:
         if match and (not separator or re.fullmatch("[1-9][0-9]*", text)):
             return replace(build(match), text=int(text or 0))
     raise UserError(
-        f"pattern {name!r} is unknown; allowed: global, frame, window-[Tx]AxC[-shift], neighbour-K, sliding-r[Tx]RxS, "
-        "each also +textL"
+        f"unknown pattern {name!r}; use global, frame, window-[Tx]AxC[-shift], neighbour-K or sliding-r[Tx]RxS, "
+        "optionally followed by +textL"
     )
 
 

@@ -1,4 +1,4 @@
-"""An attention pattern as one rule per grid axis, and the cells or tiles into which kernels cut each axis."""
+"""Express an attention pattern as one rule per grid axis, and split the axes into the cells or tiles of a kernel."""
 
 import itertools
 from collections import Counter
@@ -49,7 +49,7 @@ class Axis(NamedTuple):
     @property
     def cells(self) -> list[int]:
         """Number of the cell that holds each position."""
-        size = int(self.size)  # while torch traces a network, sizes are tensors, of which no two are equal
+        size = int(self.size)  # under tracing, sizes are tensors and never compare equal
         return [(position + self.shift) // size for position in range(self.length)]
 
     @property

@@ -1,4 +1,4 @@
-"""The keys that a pattern shows to queries, token by token and in blocks; from shapes, no tensors."""
+"""Compute which keys a pattern allows, per token and per FlexAttention block, without torch."""
 
 import functools
 
@@ -23,7 +23,7 @@ def needed_blocks(
     What lies past the last token is not allowed. ValueError for patterns with text tokens, which `flex` does not take.
     """
     if pattern.text:
-        raise UserError("attention backend 'flex' takes no patterns with text tokens; use 'folded'")
+        raise UserError("attention backend 'flex' does not support patterns with text tokens; use 'folded'")
     frames, rows, columns = (visible_positions(axis) for axis in pattern_axes(pattern, grid))
     count = -(-grid.tokens // BLOCK)
     any_allowed, all_allowed = np.zeros((2, count, count * BLOCK), bool)

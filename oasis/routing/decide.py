@@ -1,4 +1,4 @@
-"""From head statistics to a routing table: losses and costs of heads, a rule, and the record of a decision."""
+"""Build a routing table from head statistics by applying a rule to per-head losses and costs."""
 
 import bisect
 import importlib.metadata
@@ -23,16 +23,16 @@ from oasis.routing import Kind, Pattern, RoutingTable, rules
 from oasis.routing.heads import check_complete, column_array, read_heads
 from oasis.routing.rules import STATISTICS, Choices, Rule, default_rule, parse_rule, random_like
 
-__all__ = ["STATISTICS", "Rule", "default_rule", "parse_rule", "random_like", "read_heads"]  # others find them here
+__all__ = ["STATISTICS", "Rule", "default_rule", "parse_rule", "random_like", "read_heads"]  # re-exported
 HARM_STATISTICS = ("latent_mse", "latent_mse_rel", "pixel_mse", "psnr_y_loss")
-"""Columns of harm that a routing can minimise."""
+"""The head importance columns that a routing can minimise."""
 
 
 def with_measured_loss(choices: Choices, path: Path, statistic: str) -> Choices:
     """Return the same choices with a column of harms.csv or changes.csv as the loss, averaged over its clips.
 
-    `write_change` is that of changes.csv, all others are harms of single heads. ValueError if the file is of other
-    weights or another grid, or lacks a head or pattern.
+    `write_change` is read from changes.csv; all other statistics are single-head ablations from harms.csv. Raises
+    UserError if the file was measured with other weights or on another grid, or lacks a head or pattern.
     """
     row_type: type[Harm | OutputChange] = OutputChange if statistic == "write_change" else Harm
     rows, fingerprint = tables.read_rows(path, row_type)
@@ -40,7 +40,8 @@ def with_measured_loss(choices: Choices, path: Path, statistic: str) -> Choices:
     for name, own in (("weights_sha256", choices.weights_sha256), ("grid", [grid.t, grid.h, grid.w])):
         if fingerprint.get(name) != own:
             raise UserError(
-                f"{path}: its {name} is {fingerprint.get(name)}, that of the head statistics {own}; they must agree"
+                f"{path} was measured with {name} {fingerprint.get(name)}, but the head statistics with {own}; "
+                "measure both with the same weights and clip size"
             )
     clips = sorted({row.clip for row in rows})
     names = [pattern.name for pattern in choices.patterns[1:]]
@@ -55,21 +56,23 @@ def with_measured_loss(choices: Choices, path: Path, statistic: str) -> Choices:
 def with_seconds(choices: Choices, path: Path) -> Choices:
     """Return the same choices with costs in nanoseconds per head, from timing rows of attention at the same grid.
 
-    The subject of a row is a pattern. Its time is its ratio, which slow drifts of the machine do not change, times the
-    median of its baseline. It is that of several heads together; the fingerprint's `heads` says how many.
+    Each row times one pattern. Its time is computed as its ratio times the median of its baseline, because ratios are
+    robust to drift in machine speed. A row times several heads together; the fingerprint's `heads` gives their number.
     """
     rows, fingerprint = tables.read_rows(path, Timing)
     heads = fingerprint.get("heads")
     if not isinstance(heads, int) or heads < 1:
         raise UserError(
-            f"{path}: its fingerprint says heads {heads!r}; allowed: how many heads share the seconds of a row"
+            f"the fingerprint of {path} has heads={heads!r}; it must be a positive integer, the number of heads timed "
+            "per row"
         )
     timings = {row.subject: row for row in rows if row.what == "attention" and row.case == str(choices.grid)}
     names = [pattern.name for pattern in choices.patterns]
     missing = [name for name in names if name not in timings or timings[name].baseline not in timings]
     if missing:
         raise UserError(
-            f"{path}: no attention timing of {missing[0]} at the grid {choices.grid}; needed: {', '.join(names)}"
+            f"{path} has no attention timing for {missing[0]} on the token grid {choices.grid}; time these patterns "
+            f"on that grid: {', '.join(names)}"
         )
     seconds = [timings[name].ratio * timings[timings[name].baseline].p50 for name in names]
     nanoseconds = np.array([round(1e9 * each / heads) for each in seconds], np.int64)
@@ -84,9 +87,9 @@ def loss_array(
     shape: tuple[int, int],
     patterns: Sequence[str],
 ) -> Float[np.ndarray, "clips layers heads patterns"]:
-    """Return a column of the rows of single heads as an array; ValueError unless every combination is there once."""
+    """Return one column of the single-head rows as an array; UserError if a row is missing or duplicated."""
     if not rows:
-        raise UserError("there are no rows; every layer x head x pattern x clip must be there")
+        raise UserError("the table has no rows; it needs one for every combination of layer, head, pattern and clip")
     single_heads = [row for row in rows if not isinstance(row, Harm) or row.kind == "head"]
     columns = {"layers": "layer", "heads": "head", "patterns": "pattern"}
     table = pd.DataFrame(single_heads, columns=[field.name for field in fields(type(rows[0]))]).rename(columns=columns)
@@ -94,7 +97,10 @@ def loss_array(
     check_complete(table, shape, patterns, clips)
     if (without_value := table[statistic].isna()).any():
         clip = table["clip"][without_value].iloc[0]
-        raise UserError(f"the harm {statistic} of clip {clip} has no value (a clip without ground truth)")
+        raise UserError(
+            f"{statistic} is missing for clip {clip}, which has no ground truth; use clips with ground truth, or "
+            "another statistic"
+        )
     return column_array(table, statistic, patterns, ["clip", "layer", "head", "pattern"])
 
 
@@ -130,20 +136,21 @@ def route(choices: Choices, rule: Rule) -> RoutingTable:
 
 
 def most_sensitive_layers(choices: Choices, count: int) -> list[int]:
-    """Return the layers to keep dense: those that lose most when every head gets its best local pattern."""
+    """Return the layers to keep dense: those with the highest loss when every head gets its best local pattern."""
     layers = len(choices.loss)
     if not 0 < count <= layers:
-        raise UserError(f"{count} layers are to stay dense; allowed: 1 to {layers}")
+        raise UserError(f"cannot keep {count} layers dense; choose a number from 1 to {layers}")
     lost = choices.loss[..., 1:].min(axis=-1).sum(axis=-1)
     return sorted(np.argsort(-lost, kind="stable")[:count].tolist())
 
 
 def total_loss(choices: Choices, table: RoutingTable) -> float:
-    """Return the sum of the loss over all heads, each under its pattern in `table`; ValueError if that has others."""
+    """Return the total loss of all heads under their patterns in `table`; UserError if the table does not fit."""
     layers, heads = choices.loss.shape[:2]
     if (len(table.layers), table.heads) != (layers, heads):
         raise UserError(
-            f"the table has {len(table.layers)} layers of {table.heads} heads, the head statistics {layers} of {heads}"
+            f"the routing table has {len(table.layers)} layers of {table.heads} heads, but the head statistics have "
+            f"{layers} layers of {heads} heads; use files from the same model"
         )
     indices = [[choices.index(pattern.name) for pattern in table.layer_patterns(layer)] for layer in range(layers)]
     return choices.total(np.array(indices))
@@ -166,10 +173,10 @@ def compare_rules(heads: pd.DataFrame, *, statistic: str = "kl_mean") -> pd.Data
 
 
 def rules_to_compare(choices: Choices) -> list[Rule]:
-    """Return rules to compare: all at the cost of equal shares, then the uniform ones.
+    """Return the rules to compare: cost-matched ones, followed by the uniform ones.
 
-    The quota of equal shares sets the cost. `budget` and `threshold` (tau in steps of 0.001) may not exceed it; the
-    random controls have its numbers of heads.
+    A quota with equal shares sets the cost, which `budget` and `threshold` (tau in steps of 0.001) may not exceed. The
+    random baselines use the same number of heads per pattern.
     """
     size = choices.loss[..., 0].size
     share, remainder = divmod(size, len(choices.patterns))

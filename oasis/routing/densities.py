@@ -31,7 +31,7 @@ class Density:
 
     def __post_init__(self) -> None:
         if not 0 <= self.Sparsity <= 1:
-            raise UserError(f"Sparsity is {self.Sparsity}; allowed: a share of the keys, 0 to 1")
+            raise UserError(f"Sparsity is {self.Sparsity}; it must be a fraction of the keys, between 0 and 1")
 
 
 COLUMNS = [field.name for field in fields(Density)]
@@ -40,13 +40,13 @@ COLUMNS = [field.name for field in fields(Density)]
 def read(path: Path) -> Densities:
     """Return the densities of a table `Step,Layer,Head,Sparsity`, or of a heads.csv, with clips in place of steps.
 
-    ValueError, one sentence, says what does not fit.
+    Raises UserError if the file is invalid.
     """
     if b"kl_mean" not in _first_line(path):
         return _complete_array(path, pd.DataFrame(tables.read_rows(path, Density)[0], columns=COLUMNS), COLUMNS)
     heads = read_heads(path)
     if DENSITY not in heads:
-        raise UserError(f"{path}: has no column {DENSITY!r}; `oasis profile` of this version writes it")
+        raise UserError(f"{path} has no column {DENSITY!r}; run `oasis profile` again to add it")
     return _complete_array(
         path, heads[heads["pattern"] == heads["pattern"].iloc[0]], ["clip", "layer", "head", DENSITY]
     )
@@ -59,8 +59,8 @@ def is_density_table(path: Path) -> bool:
 
 def _first_line(path: Path) -> bytes:
     with open(path, "rb") as file:
-        line = file.readline(2**20)  # a file that is no table may have no line ends
-    return line.replace(b"\0", b"")  # as of ASCII in UTF-16, in which spreadsheets save text
+        line = file.readline(2**20)  # a binary file may have no line breaks
+    return line.replace(b"\0", b"")  # spreadsheets may save text as UTF-16
 
 
 def write(path: Path, steps: Densities) -> None:
@@ -73,9 +73,9 @@ def write(path: Path, steps: Densities) -> None:
 def for_run(
     values: Float[np.ndarray, "measured *rest"], measured: Sequence[float], run: Sequence[float]
 ) -> Float[np.ndarray, "run *rest"]:
-    """Return values for every step of a run, of which some were measured: the larger of those before and after it.
+    """Extend values measured at some steps to all steps of a run, taking the larger of the two neighbours.
 
-    `measured` and `run`: timesteps or numbers of steps, both rising or both falling.
+    `measured` and `run` are timesteps or step indices, both ascending or both descending.
     """
     sign = -1 if len(run) > 1 and run[0] > run[-1] else 1
     places, wanted = sign * np.asarray(measured, float), sign * np.asarray(run, float)
@@ -95,6 +95,7 @@ def _complete_array(path: Path, rows: pd.DataFrame, columns: list[str]) -> Densi
     sizes = [rows[place].nunique() for place in axes]
     if rows.empty or len(rows) != np.prod(sizes) or rows.duplicated(axes).any():
         raise UserError(
-            f"{path}: has {len(rows)} rows for {' x '.join(map(str, sizes))}; allowed: every {' x '.join(axes)} once"
+            f"{path} has {len(rows)} rows, but needs exactly one for every {' x '.join(axes)} "
+            f"({' x '.join(map(str, sizes))})"
         )
     return rows.sort_values(axes)[value].to_numpy(np.float64).reshape(sizes)

@@ -1,4 +1,4 @@
-"""The file of head statistics, heads.csv: its columns, and a reader that refuses whatever does not fit."""
+"""Read and validate heads.csv, the table of per-head attention statistics."""
 
 import csv
 import itertools
@@ -28,9 +28,9 @@ _OPTIONAL = (DENSITY, IMPORTANCE)
 KEY_COLUMNS = ["layer", "head", "pattern", "clip"]
 CONSTANT_COLUMNS = ("model", "weights_sha256", "T", "H", "W", "dtype")
 SPECIALISED_KL_REL = 0.7
-"""Heads below this prefer a pattern: they keep more inside it than a uniform head, perhaps far less than half."""
+"""A head with a lower `kl_rel` is specialised: it puts more mass inside a pattern than a uniform head does."""
 MOSTLY = 0.5
-"""Heads with more of their attention than this inside a pattern look mostly inside it."""
+"""The fraction of attention mass above which a head attends mostly inside a pattern."""
 KL_ROUNDING = 1e-4
 """How far below zero, in nats, the difference of two float32 log-sum-exps may fall."""
 
@@ -39,13 +39,15 @@ def read_heads(path: Path) -> pd.DataFrame:
     """Read heads.csv: one row per (clip, layer, head, pattern), every combination once.
 
     Raises:
-        ValueError: One sentence with the file, the line or combination, and what is allowed.
+        UserError: If the file is invalid. The message names the line or the combination.
     """
     numbers = {name: _COLUMN_FORMS.get(name, (float,))[0] is not str for name in COLUMNS}
     try:
         sheet = records.read_csv_texts(path, numbers | dict.fromkeys(_OPTIONAL, True), optional=_OPTIONAL)
     except (csv.Error, ValueError) as error:
-        raise UserError(f"{path}: not a CSV text file ({error})") from error
+        raise UserError(
+            f"{path} is not a readable CSV file ({error}); pass a heads.csv written by `oasis profile`"
+        ) from error
     try:
         texts = zip(sheet.header, zip(*sheet.rows, strict=True), strict=True) if sheet.rows else ()
         heads = pd.DataFrame(
@@ -73,7 +75,7 @@ def check_heads(heads: pd.DataFrame) -> None:
     """Raise ValueError unless `heads` is one model on one grid, with each combination of its key exactly once."""
     _check_columns(list(heads.columns))
     if heads.empty:
-        raise UserError("there are no rows; at least one head is needed")
+        raise UserError("the table has no rows; it needs at least one head")
     missing = heads.isna()
     if missing.any(axis=None):
         name = missing.any().idxmax()
@@ -83,13 +85,19 @@ def check_heads(heads: pd.DataFrame) -> None:
     for name in CONSTANT_COLUMNS:
         values = heads[name].unique()
         if len(values) > 1:
-            raise UserError(f"column {name!r} holds {values[0]!s} and {values[1]!s}; allowed: one value per file")
+            raise UserError(
+                f"column {name!r} contains both {values[0]!s} and {values[1]!s}, but must be constant; keep separate "
+                "runs in separate files"
+            )
     if (several := heads.groupby("clip")["timestep"].nunique().gt(1)).any():
-        raise UserError(f"column 'timestep' holds several values for clip {several.idxmax()}; allowed: one for a clip")
+        raise UserError(
+            f"column 'timestep' has several values for clip {several.idxmax()}; each clip must have a single timestep"
+        )
     text_counts = sorted({parse_pattern(name).text for name in heads["pattern"].unique()})
     if len(text_counts) > 1:
         raise UserError(
-            f"column 'pattern' has {text_counts[0]} and {text_counts[1]} text tokens; allowed: one number per file"
+            f"the patterns have different numbers of text tokens ({text_counts[0]} and {text_counts[1]}); keep "
+            "separate runs in separate files"
         )
     shape = (int(heads["layer"].max()) + 1, int(heads["head"].max()) + 1)
     check_complete(heads, shape, sorted(set(heads["pattern"])), sorted(set(heads["clip"])))
@@ -100,9 +108,11 @@ def check_complete(rows: pd.DataFrame, shape: tuple[int, int], patterns: Sequenc
     present = pd.MultiIndex.from_frame(rows[KEY_COLUMNS])
     expected = pd.MultiIndex.from_product([range(shape[0]), range(shape[1]), patterns, clips])
     problems = {
-        "is there twice; allowed: once": present[present.duplicated()],
-        "is missing; every layer x head x pattern x clip must be there": expected.difference(present, sort=False),
-        f"is not among the {shape[0]} layers of {shape[1]} heads": present.difference(expected, sort=False),
+        "appears twice; remove the duplicate row": present[present.duplicated()],
+        "is missing; the table needs a row for every combination of layer, head, pattern and clip": expected.difference(
+            present, sort=False
+        ),
+        f"is outside the model's {shape[0]} layers of {shape[1]} heads": present.difference(expected, sort=False),
     }
     for problem, places in problems.items():
         if len(places):
@@ -136,7 +146,7 @@ def _check_columns(header: list[str]) -> None:
     for number, (name, expected) in enumerate(itertools.zip_longest(header, columns), 1):
         if name != expected:
             raise UserError(
-                f"column {number} is {name!r}, not {expected!r}; the columns are, in order: {', '.join(columns)}"
+                f"column {number} is {name!r}, but should be {expected!r}; the required order is {', '.join(columns)}"
             )
 
 
@@ -150,21 +160,20 @@ def _is_local_pattern(name: str) -> bool:
 
 
 _COLUMN_FORMS: dict[str, tuple[Callable[[str], Any], Callable[[Any], object], str]] = {
-    **dict.fromkeys(
-        ("model", "weights_sha256", "clip", "dtype", "backend"), (str, str.strip, "a text of at least one character")
-    ),
-    **dict.fromkeys(("T", "H", "W", "queries"), (records.parse_integer, (0).__lt__, "a whole number of at least 1")),
-    **dict.fromkeys(("layer", "head"), (records.parse_integer, (-1).__lt__, "a whole number of at least 0")),
+    **dict.fromkeys(("model", "weights_sha256", "clip", "dtype", "backend"), (str, str.strip, "a non-empty string")),
+    **dict.fromkeys(("T", "H", "W", "queries"), (records.parse_integer, (0).__lt__, "a positive integer")),
+    **dict.fromkeys(("layer", "head"), (records.parse_integer, (-1).__lt__, "a non-negative integer")),
     **dict.fromkeys(
         ("kl_mean", "kl_p50", "kl_p95", "kl_rel"),
-        (float, lambda value: -KL_ROUNDING <= value < math.inf, "a finite number of at least 0"),
+        (float, lambda value: -KL_ROUNDING <= value < math.inf, "a finite, non-negative number"),
     ),
-    IMPORTANCE: (float, lambda value: 0 <= value < math.inf, "a finite number of at least 0"),
+    IMPORTANCE: (float, lambda value: 0 <= value < math.inf, "a finite, non-negative number"),
     DENSITY: (float, lambda value: 0 < value <= 1, "a number above 0 and at most 1"),
     "pattern": (
         str,
         _is_local_pattern,
-        "frame, window-[Tx]AxC[-shift], neighbour-K or sliding-r[Tx]RxS, each also +textL (global has no rows)",
+        "a local pattern (frame, window-[Tx]AxC[-shift], neighbour-K or sliding-r[Tx]RxS, optionally followed by "
+        "+textL)",
     ),
 }
-"""How a column is read, which values it may hold, and the same in words; by default finite numbers."""
+"""For each column, a parser, a validator and a description of the valid values. The default is a finite number."""

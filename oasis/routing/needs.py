@@ -13,21 +13,21 @@ from oasis.routing.heads import KEY_COLUMNS, column_array
 from oasis.routing.rules import Choices, PatternIndices
 
 TAU = 0.5
-"""A head is local if its KL to a cheaper pattern is below this; it then keeps at least 61 % of its attention mass."""
+"""A head is local if its KL to a cheaper pattern is below this, and then keeps at least 61 % of its attention mass."""
 SAFE_RULE = f"threshold:tau={TAU}"
 """The rule that restricts the local heads and no others."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Needs:
-    """The heads of a heads.csv: their `choices` by KL, and the attention that each keeps under every pattern."""
+    """The pattern that each head needs: its `choices` by KL, and the attention mass `kept` under every pattern."""
 
     choices: Choices
     kept: Float[np.ndarray, "layers heads patterns"]
 
     @classmethod
     def of(cls, heads: pd.DataFrame) -> Self:
-        """Return the needs of the heads in the rows of a heads.csv, in the mean over its clips."""
+        """Build from the rows of heads.csv, averaged over clips."""
         choices = Choices.of(heads)
         local = [pattern.name for pattern in choices.patterns[1:]]
         kept = column_array(heads, "mass_mean", local, KEY_COLUMNS).mean(axis=-1).clip(0, 1)
@@ -56,7 +56,10 @@ class Needs:
     def __str__(self) -> str:
         needed = self.needed
         if not needed.any():
-            return f"{self.choices.model}: none of {needed.size} heads is local (tried: {', '.join(self.names[1:])})"
+            return (
+                f"{self.choices.model}: none of the {needed.size} heads is local (patterns tried: "
+                f"{', '.join(self.names[1:])})"
+            )
         kinds = [f"{count} {name}" for name, count in self.local_counts.items() if count]
         return (
             f"{self.choices.model}: {np.count_nonzero(needed)} of {needed.size} heads are local "
@@ -64,7 +67,7 @@ class Needs:
         )
 
     def cost_of(self, table: RoutingTable) -> "RoutingCost":
-        """Return what a routing of these heads takes from them."""
+        """Return the attention mass that a routing removes from these heads."""
         layers = map(table.layer_patterns, range(len(table.layers)))
         chosen = np.array([[self.choices.index(pattern.name) for pattern in patterns] for patterns in layers])
         return RoutingCost(needs=self, chosen=chosen, letters=table.layers)
@@ -72,7 +75,7 @@ class Needs:
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class RoutingCost:
-    """What a routing takes from the heads; `letters`: those of their patterns, layer by layer."""
+    """The attention mass that a routing removes. `letters` are the routing table's layers."""
 
     needs: Needs
     chosen: PatternIndices
@@ -92,7 +95,7 @@ class RoutingCost:
         """Return a table of layers by heads: the letter of each restricted head, and the percent that it loses."""
         if not self.chosen.any():
             return []
-        lines = ["attention mass that each restricted head loses (F12: pattern F, 12 %)"]
+        lines = ["percentage of attention mass lost by each restricted head (F12 means pattern F, 12 % lost)"]
         lines.append("head    " + "".join(f"{head:>5}" for head in range(self.chosen.shape[1])))
         for layer, rows in enumerate(zip(self.letters, self.chosen, self.lost, strict=True)):
             cells = [f"{letter}{100 * lost:.0f}" if chosen else "." for letter, chosen, lost in zip(*rows, strict=True)]
@@ -111,9 +114,9 @@ class RoutingCost:
             ]
         if self.forced and needed.any():
             said.append(
-                f"{self.forced} of them have a KL of {TAU} or more; --rule {SAFE_RULE} restricts only the "
-                f"{np.count_nonzero(needed)} local heads, at {self.needs.choices.ratio(needed):.4f} of the dense "
-                "attention FLOPs"
+                f"{self.forced} of them are not local (KL divergence of {TAU} or more); --rule {SAFE_RULE} would "
+                f"restrict only the {np.count_nonzero(needed)} local heads, at {self.needs.choices.ratio(needed):.4f} "
+                "of the dense attention FLOPs"
             )
         return said
 
@@ -124,8 +127,9 @@ class RoutingCost:
             return None
         patterns = " or ".join(self.needs.names[1:])
         return (
-            f"no head of {self.needs.choices.model} is local (KL below {TAU} to {patterns}), but this rule restricts "
-            f"{self.forced}; try other --patterns, or --rule {SAFE_RULE}, which restricts only local heads"
+            f"no head of {self.needs.choices.model} is local (none has a KL divergence below {TAU} under {patterns}), "
+            f"but this rule restricts {self.forced} heads; try other --patterns, or --rule {SAFE_RULE}, which "
+            "restricts only local heads"
         )
 
 

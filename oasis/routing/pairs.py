@@ -1,4 +1,4 @@
-"""Which (query, key) pairs a pattern allows, and which ones a backend multiplies; from shapes, no tensors."""
+"""Count the (query, key) pairs that a pattern allows and that a backend computes, without torch."""
 
 import itertools
 import math
@@ -25,7 +25,7 @@ def attended_pairs(pattern: Pattern, grid: Grid) -> int:
 
 
 def uniform_kl(pattern: Pattern, grid: Grid) -> float:
-    """Return the mean over queries of log(N / |S_i|), nats: the KL divergence of a head that looks everywhere equally.
+    """Return the mean over queries of log(N / |S_i|), in nats: the KL divergence of a head with uniform attention.
 
     Text tokens count in N and in every S_i; the mean is over the video queries, because text queries lose nothing.
     """

@@ -1,7 +1,7 @@
-"""Rules that choose a pattern for every head: arrays in, one pattern number per head out.
+"""Routing rules, which choose one attention pattern per head from arrays of losses and costs.
 
-All are this project's own: the OASIS paper groups heads by their KL, but does not say which KL decides, or how many
-heads of a layer get each pattern. `quota` with `per_layer` is the nearest to its figure.
+All rules are this project's own: the OASIS paper groups heads by their KL divergence, but does not say which KL
+decides, or how many heads of a layer get each pattern. `quota` with `per_layer` is closest to the paper's figure.
 """
 
 import math
@@ -23,20 +23,26 @@ from oasis.routing.heads import IMPORTANCE, KEY_COLUMNS, check_heads, column_arr
 from oasis.routing.pairs import attended_pairs
 
 STATISTICS = ("kl_mean", "kl_p50", "kl_p95", "kl_rel", "out_err")
-"""Columns of every heads.csv that can be minimised: 0 for a global head, more for a head that loses more."""
+"""Columns of heads.csv that can serve as the loss: 0 for a global head, and higher for a larger error."""
 
 PatternIndices = Int[np.ndarray, "layers heads"]
-"""The number of the pattern of every head, an index into `Choices.patterns`."""
+"""For every head, the index of its pattern in `Choices.patterns`."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Choices:
-    """The patterns that every head can get, with their losses and costs: the input of every rule.
+    """The candidate patterns of every head, with their losses and costs. This is the input of every rule.
 
-    `patterns`: global first, then by kind and size; this order is the last tie-break of every rule, so that global wins
-    where a pattern covers the whole grid. `pairs`: (query, key) pairs that one head of each pattern attends to. `loss`:
-    the statistic, averaged over the clips; 0 for global. `nanoseconds`: time of one head of each pattern, for rules
-    that keep to a time instead of FLOPs. `model`, `weights_sha256`, `grid` and `record` say where the losses come from.
+    Attributes:
+        patterns: Global first, then sorted by kind and size. Every rule breaks remaining ties in this order, so global
+            wins if a pattern covers the whole grid.
+        pairs: The number of (query, key) pairs that one head attends to under each pattern.
+        loss: The statistic, averaged over the clips; 0 for global.
+        nanoseconds: The time of one head under each pattern, to budget latency instead of FLOPs.
+        model: The name of the profiled model.
+        weights_sha256: The hash of the profiled weights.
+        grid: The profiled token grid.
+        record: Further provenance, which is stored in the routing table.
     """
 
     patterns: tuple[Pattern, ...]
@@ -52,7 +58,7 @@ class Choices:
     def of(cls, heads: pd.DataFrame, statistic: str = "kl_mean", heads_csv_sha256: str = "") -> "Choices":
         """Return the choices by a column of heads.csv, averaged over clips; the order of rows does not matter."""
         if statistic not in (allowed := (*STATISTICS, IMPORTANCE)):
-            raise UserError(f"statistic {statistic!r} is unknown; allowed: {', '.join(allowed)}")
+            raise UserError(f"unknown statistic {statistic!r}; choose from {', '.join(allowed)}")
         if statistic == IMPORTANCE and IMPORTANCE not in heads:
             raise UserError(f"heads.csv has no column {IMPORTANCE!r}; run `oasis profile --importance` to add it")
         check_heads(heads)
@@ -60,7 +66,7 @@ class Choices:
         mean = column_array(heads, statistic, [pattern.name for pattern in local], KEY_COLUMNS).mean(axis=-1)
         first = heads.iloc[0]
         grid = Grid(*(int(first[axis]) for axis in ("T", "H", "W")))
-        # Rounding may leave a KL a hair below zero; it must not look better than global.
+        # Rounding can make a KL slightly negative, which must not look better than global.
         return replace(
             cls.of_patterns(local, grid, mean.clip(min=0)),
             model=str(first["model"]),
@@ -85,22 +91,22 @@ class Choices:
 
     @property
     def cost(self) -> Int[np.ndarray, "patterns"]:
-        """Cost of one head of each pattern, attended pairs or time; whole numbers, so that sums are exact."""
+        """The cost of one head under each pattern (attended pairs or time), as integers so that sums are exact."""
         return self.pairs if self.nanoseconds is None else self.nanoseconds
 
     def limit(self, ratio: float) -> int:
-        """Return the highest cost of a whole choice that is at most `ratio` of dense."""
+        """Return the highest total cost that is at most `ratio` of the dense cost."""
         return math.floor(Fraction(str(ratio)) * int(self.cost[0]) * self.loss[..., 0].size)
 
     def index(self, name: str) -> int:
-        """Return the number of a pattern by its name, with or without its text, or by a kind that it alone has."""
+        """Return the index of a pattern, given its name (`+text` is optional) or an unambiguous kind."""
         same_name = [i for i, p in enumerate(self.patterns) if name in (p.name, replace(p, text=0).name)]
         matches = same_name or [i for i, p in enumerate(self.patterns) if p.kind == name]
         if not matches and name == "window":  # a sliding window is a window, too
             matches = [i for i, p in enumerate(self.patterns) if p.kind == "sliding"]
         if len(matches) != 1:
-            problem = "stands for several patterns" if matches else "is not in the head statistics"
-            raise UserError(f"pattern {name!r} {problem}; allowed: {', '.join(p.name for p in self.patterns)}")
+            problem = "matches several patterns" if matches else "is not in the head statistics"
+            raise UserError(f"pattern {name!r} {problem}; choose from {', '.join(p.name for p in self.patterns)}")
         return matches[0]
 
     def ratio(self, chosen: PatternIndices) -> float:
@@ -108,7 +114,7 @@ class Choices:
         return int(self.pairs[chosen].sum()) / (int(self.pairs[0]) * chosen.size)
 
     def cost_ratio(self, chosen: PatternIndices) -> float:
-        """Return the cost of a choice as a share of dense attention, the ratio that rules keep to."""
+        """Return the cost of a choice as a fraction of dense attention; budgets limit this ratio."""
         return int(self.cost[chosen].sum()) / (int(self.cost[0]) * chosen.size)
 
     def total(self, chosen: PatternIndices) -> float:
@@ -117,7 +123,7 @@ class Choices:
 
 
 def threshold(choices: Choices, tau: float) -> PatternIndices:
-    """Choose the cheapest pattern whose loss is below `tau`, else global; at equal cost the one that loses less."""
+    """Choose the cheapest pattern whose loss is below `tau`, else global; ties go to the lower loss."""
     allowed = choices.loss < tau
     allowed[..., 0] = True
     chosen = np.zeros(choices.loss.shape[:2], np.int64)
@@ -129,8 +135,8 @@ def threshold(choices: Choices, tau: float) -> PatternIndices:
 def quota(choices: Choices, shares: Mapping[str, float], *, per_layer: bool = False) -> PatternIndices:
     """Give each pattern its share of the heads, of the network or of every layer.
 
-    The cheapest pattern goes first and takes the heads that lose least by it; the next takes of the others those that
-    lose least by *it*; global, the dearest, keeps the rest. So the most local heads get the cheapest pattern.
+    Patterns are assigned from the cheapest up, each to the remaining heads with the lowest loss under it. The rest stay
+    global. The most local heads therefore get the cheapest pattern.
     """
     loss = choices.loss if per_layer else choices.loss.reshape(1, -1, len(choices.patterns))
     counts = _head_counts(choices, shares, loss.shape[1])
@@ -156,7 +162,7 @@ def budget(choices: Choices, ratio: float) -> PatternIndices:
     cost, _ = steps[-1]
     if not len(cost):
         raise _unreachable_ratio_error(choices, ratio)
-    remaining = cost[-1]  # undominated, so the dearest loses least
+    remaining = cost[-1]  # among undominated states, the most expensive has the lowest loss
     chosen = []
     for cost, choice in reversed(steps):
         chosen.append(int(choice[np.searchsorted(cost, remaining)]))
@@ -175,7 +181,7 @@ def pareto_front(choices: Choices) -> list[tuple[int, float]]:
 def greedy(choices: Choices, ratio: float) -> PatternIndices:
     """Start from dense and repeat the change that adds the least loss per saved cost, until `ratio` is met.
 
-    The usual knapsack heuristic, as a control of `budget`. Ties go to the first head, then to the first pattern.
+    The usual knapsack heuristic, as a baseline for `budget`. Ties go to the first head, then to the first pattern.
     """
     loss, limit = choices.loss.reshape(-1, len(choices.patterns)), choices.limit(ratio)
     chosen = np.zeros(len(loss), np.int64)
@@ -235,14 +241,19 @@ def _undominated_states(choices: Choices, limit: int) -> Iterator[tuple[np.ndarr
         order = order[: np.searchsorted(cost[order], limit - number * choices.cost.min(), side="right")]
         best_before = np.minimum.accumulate(np.concatenate([[np.inf], value[order]]))[:-1]
         order = order[value[order] < best_before]
-        order = order[np.diff(cost[order], append=limit + 1) > 0]  # of equal costs the last, which loses least
+        order = order[
+            np.diff(cost[order], append=limit + 1) > 0
+        ]  # among equal costs keep the last, which has the lowest loss
         costs, loss = cost[order], value[order]
         yield costs, loss, (order // (len(cost) // len(choices.patterns))).astype(np.uint8)
 
 
 def _unreachable_ratio_error(choices: Choices, ratio: float) -> ValueError:
     least = math.ceil(1e4 * int(choices.cost.min()) / int(choices.cost[0])) / 1e4
-    return UserError(f"budget ratio {ratio} is out of reach; the lowest ratio of these patterns is {least}")
+    return UserError(
+        f"the budget ratio {ratio} cannot be reached with these patterns; use at least {least}, or profile cheaper "
+        "patterns"
+    )
 
 
 def _head_counts(choices: Choices, shares: Mapping[str, float], heads: int) -> list[int]:
@@ -252,7 +263,9 @@ def _head_counts(choices: Choices, shares: Mapping[str, float], heads: int) -> l
         exact_shares[choices.index(name)] += Fraction(str(share))
     total = sum(exact_shares, Fraction(0))
     if total != heads and abs(total - 1) > 1e-6:
-        raise UserError(f"shares must add up to 1, or to the {heads} heads, got {float(total):g}")
+        raise UserError(
+            f"the shares add up to {float(total):g}; they must add up to 1, or to the number of heads ({heads})"
+        )
     return apportion(exact_shares, heads)
 
 
@@ -285,36 +298,42 @@ _SHARES = "PATTERN"
 _OPTIONAL = (_SHARES, "per_layer")
 PARAMETERS: dict[str, tuple[Callable[[Any], bool], str]] = {
     "ratio": (lambda value: _is_number(value) and 0 < value <= 1, "a number above 0 and at most 1"),
-    "tau": (_is_number, "a number of at least 0"),
-    "seed": (lambda value: type(value) is int and value >= 0, "a whole number of at least 0"),
+    "tau": (_is_number, "a non-negative number"),
+    "seed": (lambda value: type(value) is int and value >= 0, "a non-negative integer"),
     "per_layer": (lambda value: type(value) is bool, "true or false"),
     "pattern": (lambda value: isinstance(value, str), "a pattern's name"),
-    _SHARES: (_is_number, "a number of at least 0"),
+    _SHARES: (_is_number, "a non-negative number"),
 }
-"""The parameters of all rules: which values they may have, and the same in words."""
+"""For each rule parameter, a validator and a description of the valid values."""
 RULES = {
-    "budget": RuleEntry(budget, ("ratio",), "budget:ratio=R, the least loss at R times the dense cost or less"),
-    "greedy": RuleEntry(greedy, ("ratio",), "greedy:ratio=R, the same by the usual heuristic"),
-    "threshold": RuleEntry(threshold, ("tau",), "threshold:tau=T, the cheapest pattern that loses less than T"),
+    "budget": RuleEntry(budget, ("ratio",), "budget:ratio=R minimises the loss at no more than R times the dense cost"),
+    "greedy": RuleEntry(greedy, ("ratio",), "greedy:ratio=R approximates budget with a greedy heuristic"),
+    "threshold": RuleEntry(threshold, ("tau",), "threshold:tau=T picks the cheapest pattern with a loss below T"),
     "quota": RuleEntry(
-        quota, (_SHARES, "per_layer"), "quota:global=S,frame=S,window=S[,per_layer=true], shares of the heads"
+        quota,
+        (_SHARES, "per_layer"),
+        "quota:global=S,frame=S,window=S[,per_layer=true] gives each pattern a share S of the heads",
     ),
     "random": RuleEntry(
-        random, ("seed", _SHARES), "random:seed=N,global=S,... or random:seed=N,like=FILE, shares by chance"
+        random,
+        ("seed", _SHARES),
+        "random:seed=N,global=S,... or random:seed=N,like=FILE assigns the shares to random heads",
     ),
     "random-within": RuleEntry(
-        random_within, ("seed", "ratio"), "random-within:seed=N,ratio=R, by chance until the cost is met"
+        random_within,
+        ("seed", "ratio"),
+        "random-within:seed=N,ratio=R restricts random heads until the cost ratio is R",
     ),
-    "uniform": RuleEntry(uniform, ("pattern",), "uniform:pattern=NAME, the same for every head"),
+    "uniform": RuleEntry(uniform, ("pattern",), "uniform:pattern=NAME gives every head the same pattern"),
 }
-"""Every rule by its name; a new one is a function above and an entry here."""
+"""All rules by name. To add one, write a function above and register it here."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class Rule:
-    """A rule's name and parameters; ValueError lists the known ones.
+    """A rule's name and parameters; invalid ones raise UserError.
 
-    `threshold` tau (nats), `quota` shares and optionally per_layer, `budget` ratio, and as controls `greedy` ratio,
+    `threshold` tau (nats), `quota` shares and optionally per_layer, `budget` ratio, and as baselines `greedy` ratio,
     `random` seed and shares, `random-within` seed and ratio, `uniform` pattern. Shares are given as PATTERN=SHARE, by
     the pattern's name or by a kind that only one pattern is of; they add up to 1, or to the number of heads.
     """
@@ -324,12 +343,14 @@ class Rule:
 
     def __post_init__(self) -> None:
         if self.name not in RULES:
-            raise UserError(f"rule {self.name!r} is unknown; allowed: {', '.join(RULES)}")
+            raise UserError(f"unknown rule {self.name!r}; choose from {', '.join(RULES)}")
         allowed = RULES[self.name].parameters
         for name, value in self.parameters.items():
             parameter = _SHARES if _is_pattern_name(name) else name
             if parameter not in allowed or name == _SHARES:
-                raise UserError(f"rule {self.name!r} has no parameter {name!r}; allowed: {', '.join(allowed)}")
+                raise UserError(
+                    f"rule {self.name!r} has no parameter {name!r}; its parameters are {', '.join(allowed)}"
+                )
             is_valid, meaning = PARAMETERS[parameter]
             if not is_valid(value):
                 raise UserError(f"parameter {name!r} of rule {self.name!r} must be {meaning}, got {value!r}")
@@ -368,7 +389,9 @@ def parse_rule(text: str) -> Rule:
     for item in rest.split(",") if rest else []:
         key, _, value = item.partition("=")
         if not value or key in parameters:
-            raise UserError(f"rule {text!r}: {item!r} must have the form name=value, each name once")
+            raise UserError(
+                f"invalid parameter {item!r} in rule {text!r}; write name=value, and give each name only once"
+            )
         parameters[key] = value
     if name == "random" and set(parameters) == {"seed", "like"}:
         return random_like(RoutingTable.load(Path(parameters["like"])), seed=parse_value(parameters["seed"]))
@@ -376,7 +399,7 @@ def parse_rule(text: str) -> Rule:
 
 
 def random_like(table: RoutingTable, *, seed: int) -> Rule:
-    """Return the random control with as many heads of each pattern as `table`."""
+    """Return the random baseline with as many heads of each pattern as `table`."""
     numbers = Counter[str]()
     for letter, count in table.counts().items():
         numbers[table.patterns[letter].name] += count
@@ -391,7 +414,7 @@ def _is_pattern_name(name: str) -> bool:
 
 
 def parse_value(text: str) -> Any:
-    """Return a number, a truth value as JSON has it, or else the text itself."""
+    """Return a number, a JSON boolean, or else the text itself."""
     for convert in (int, float):
         try:
             return convert(text)

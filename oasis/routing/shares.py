@@ -22,7 +22,10 @@ def patterns_by_shares(text: str, heads: int) -> tuple[Pattern, ...]:
         name, _, number = item.partition("=")
         pattern, weight = parse_pattern(name), parse_value(number or "1")
         if pattern in weights or type(weight) not in (int, float) or not 0 < weight < float("inf"):
-            raise UserError(f"routing {text!r}: {item!r} must name a pattern once, with a share above 0")
+            raise UserError(
+                f"invalid entry {item!r} in routing {text!r}; write PATTERN=SHARE with a positive share, and list "
+                "each pattern only once"
+            )
         weights[pattern] = weight
     counts = apportion([Fraction(weight) for weight in weights.values()], heads)
     return tuple(pattern for pattern, count in zip(weights, counts, strict=True) for _ in range(count))

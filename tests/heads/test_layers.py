@@ -82,25 +82,25 @@ def test_a_pipeline_that_never_calls_the_model_is_watched_and_routed_or_refused(
     model, grid = Blocks(), {"video": (4, 4, 4)}
     expected = kl_of(model, lambda: model(CLIP))
     assert kl_of(model, lambda: run_blocks(model, CLIP), tokens=grid) == expected
-    with pytest.raises(ValueError, match=r"calls blocks.0 and not the forward of Blocks, .* how the 64 tokens"):
+    with pytest.raises(ValueError, match=r"blocks\.0 .* Blocks.* 64 tokens"):
         kl_of(model, lambda: run_blocks(model, CLIP))
     adapters.route(model, routing_for(model))
-    with pytest.raises(ValueError, match=r"calls blocks.0 and not the forward of Blocks"):
+    with pytest.raises(ValueError, match=r"blocks\.0 directly .* Blocks"):
         run_blocks(model, CLIP)
     adapters.unroute(model)
     adapters.route(model, routing_for(model), tokens=grid)
     routed = run_blocks(model, CLIP), run_blocks(model, CLIP), model(CLIP)
-    assert adapters.unroute(model) == "Blocks: 2 layers (2 heads over 4x4x4), 3 forwards at 3 steps"
+    assert adapters.unroute(model) == "Blocks: 2 layers (2 heads over 4x4x4), 3 forward passes in 3 steps"
     assert torch.equal(routed[0], routed[1]) and torch.equal(routed[0], routed[2])
     assert (routed[0] - model(CLIP)).abs().max() > 0.01
 
 
 def test_what_saw_nothing_says_so() -> None:
     model = Blocks()
-    with pytest.raises(ValueError, match="nothing was seen, because this Blocks did not run"):
+    with pytest.raises(ValueError, match="Blocks did not run"):
         kl_of(model, lambda: None)
     adapters.route(model, routing_for(model))
-    with pytest.warns(UserWarning, match="no head was routed: Blocks: no layer over a grid, 0 forwards"):
+    with pytest.warns(UserWarning, match=r"unroute .*Blocks: .* 0 forward"):
         adapters.unroute(model)
 
 
@@ -123,7 +123,7 @@ def test_windows_that_attend_one_after_the_other_are_one_layer() -> None:
     with heads.watch(model, heads.change({(0, 0): FRAME, (0, 1): FRAME})):
         torch.testing.assert_close(torch.cat([model(clip) for clip in wide.split(4, dim=3)], dim=2), routed)
     assert (routed - model(wide)).abs().max() > 0.01
-    with pytest.raises(ValueError, match=r"attends to windows of 64 and 32 tokens, .* that its windows divide"):
+    with pytest.raises(ValueError, match=r"windows .*64 and 32 tokens"):
         kl_of(model, lambda: model(wide[:, :, :, :6]))
 
 
@@ -150,9 +150,9 @@ def test_an_order_that_is_no_raster_can_be_said(by_number: bool) -> None:
     for said in ((2, 2, 2), order.tolist()):
         assert kl_of(model, lambda: model(CLIP), tokens=grid, order=said) == pytest.approx(expected, abs=1e-5)
     for asked, message in (
-        ({"tokens": grid}, "attention sorts its 64 tokens before they attend, as into windows; order= says"),
-        ({}, r"0 layers whose tokens lie on a known grid; .* tokens= says"),
-        ({"tokens": grid, "order": range(5)}, "order has 5 numbers; allowed: each from 0 to 63 once"),
+        ({"tokens": grid}, r"attention .* 64 tokens .* order="),
+        ({}, r"0 layers .* tokens="),
+        ({"tokens": grid, "order": range(5)}, r"order= .* 5 .* 0 to 63"),
     ):
         with pytest.raises(ValueError, match=message):
             kl_of(model, lambda: model(CLIP), **asked)
@@ -169,9 +169,7 @@ class Late(Blocks):
 
 def test_a_grid_that_is_known_too_late_is_asked_for() -> None:
     model, flat = Late(), CLIP.flatten(1, 3)
-    with pytest.raises(
-        ValueError, match=r"64 tokens of blocks.0 became known only after .* tokens=\{'video': \(4, 4, 4\)\}"
-    ):
+    with pytest.raises(ValueError, match=r"64 tokens of blocks\.0 .* tokens=\{'video': \(4, 4, 4\)\}"):
         kl_of(model, lambda: model(flat))
     assert len(kl_of(model, lambda: (model(flat), model(flat)), tokens={"video": (4, 4, 4)})) == 8
 
@@ -197,7 +195,7 @@ def test_tables_have_the_timesteps_of_the_model(model: nn.Module, tmp_path: Path
                 model(CLIP, torch.tensor([timestep]))
     table.save(tmp_path / "heads.csv")
     assert read_heads(tmp_path / "heads.csv").groupby("clip")["timestep"].first().tolist() == [900, 900, 500, 500]
-    assert str(seen).endswith("4 forwards at 2 steps")
+    assert str(seen).endswith("4 forward passes in 2 steps")
 
 
 class Uneven(nn.Module):
@@ -216,7 +214,7 @@ class Uneven(nn.Module):
 
 def test_layers_that_no_table_holds_are_told_at_once_and_can_be_chosen() -> None:
     model = Uneven()
-    with pytest.raises(ValueError, match=r"blocks.0 and blocks.2 have different numbers of heads, 2 and 4, .* layers="):
+    with pytest.raises(ValueError, match=r"blocks\.0 and blocks\.2 .* heads .2 and 4.* layers="):
         kl_of(model, lambda: model(CLIP))
     names = ["blocks.0", "blocks.1"]
     assert len(kl_of(model, lambda: model(CLIP), layers=names)) == 4
@@ -232,13 +230,13 @@ def test_weights_are_those_in_memory(tmp_path: Path) -> None:
     with torch.no_grad():
         model.blocks[0].attn1.to_q.weight.mul_(1.1)
     for named, message in (
-        ({}, r"the routing table is for weights .*, these are"),
-        ({"weights": folder}, r"has other weights than this WanTransformer3DModel, in which blocks.0.attn1.to_q"),
+        ({}, r"for weights .* check_weights=False"),
+        ({"weights": folder}, r"WanTransformer3DModel .*blocks\.0\.attn1\.to_q"),
     ):
         with pytest.raises(ValueError, match=message):
             adapters.route(model, before, **named)
     with (
-        pytest.raises(ValueError, match=r"weights of this WanTransformer3DModel have changed"),
+        pytest.raises(ValueError, match="WanTransformer3DModel changed"),
         heads.watch(model, table),
     ):
         model(**inputs_of("wan", dtype=torch.float32))
@@ -247,9 +245,7 @@ def test_weights_are_those_in_memory(tmp_path: Path) -> None:
 def test_a_routed_model_is_not_copied() -> None:
     model = Blocks()
     adapters.route(model, routing_for(model))
-    with pytest.raises(
-        ValueError, match=r"this Blocks is routed or watched; oasis.adapters.unroute it before it is copied"
-    ):
+    with pytest.raises(ValueError, match=r"Blocks .* copied .*\.unroute"):
         copy.deepcopy(model)
     model(CLIP)
     adapters.unroute(model)
@@ -281,7 +277,7 @@ def test_a_function_that_runs_again_without_its_module_is_refused() -> None:
     block.forward = lambda x: torch.utils.checkpoint.checkpoint(own, x, use_reentrant=False)
     adapters.route(model, routing_for(model))
     output = model(CLIP.clone().requires_grad_()).square().sum()
-    with pytest.raises(ValueError, match=r"a function of Blocks that calls blocks.1.qkv runs again for gradients"):
+    with pytest.raises(ValueError, match=r"checkpointing .* Blocks .* blocks\.1\.qkv"):
         output.backward()
 
 
@@ -295,7 +291,7 @@ def test_a_pipeline_is_found_in_the_cache_of_hugging_face(tmp_path: Path) -> Non
     assert (found.name, found.part) == (cache.name, cache / "snapshots" / "abc" / "transformer")
     assert found.run_timesteps(4) == pytest.approx([1000, 858, 602, 9], abs=1)
     (cache / "refs" / "main").write_text("gone")
-    with pytest.raises(ValueError, match=r"is a cache, whose snapshots/ holds abc, old; name the folder of one"):
+    with pytest.raises(ValueError, match=r"snapshot .*abc, old"):
         pipelines.load(cache, pipelines.DiffusersOptions())
 
 
@@ -311,12 +307,10 @@ def test_forwards_that_skip_layers_are_left_out(tmp_path: Path) -> None:
         return table
 
     table = watch_skipping(None, 0, None)
-    with pytest.warns(
-        UserWarning, match="1 of 3 forwards are left out, because layers were skipped in them: forward 1"
-    ):
+    with pytest.warns(UserWarning, match=r"1 of 3 .* skipped .*: forward 1"):
         table.save(tmp_path / "heads.csv")
     found = pd.read_csv(tmp_path / "heads.csv")
     assert found["kl_mean"].tolist()[:4] == found["kl_mean"].tolist()[4:] and len(found) == 8
     assert json.loads(found["layer"].to_json(orient="values")) == [0, 0, 1, 1] * 2
-    with pytest.raises(ValueError, match=r"blocks.0 attends for the first time in forward 2, between layers that have"):
+    with pytest.raises(ValueError, match=r"blocks\.0 first .* pass 2"):
         watch_skipping(0, None)

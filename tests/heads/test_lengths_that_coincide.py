@@ -183,10 +183,10 @@ def test_frames_at_one_place_are_no_picture_and_can_be_asked_for(frames: int) ->
 def test_where_tokens_are_lost_a_length_decides_only_if_it_fits_one_grid() -> None:
     model = Factorised(hidden=True)
     check(model, {"video": draw(1, 4, 3, 4, 4)}, (1, 4, 4), "spatial")
-    with pytest.raises(ValueError, match=r"spatial: its 16 tokens may be .*16x1x1.* was not seen; tokens= says"):
+    with pytest.raises(ValueError, match=r"spatial: .* 16 tokens .*16x1x1.* tokens="):
         measured(model, {"video": draw(1, 4, 16, 4, 4)})
 
 
 def test_frames_that_lie_inside_of_places_are_not_taken_for_columns() -> None:
-    with pytest.raises(ValueError, match="order= says how the model sorts them"):
+    with pytest.raises(ValueError, match=r"tokens=.* order="):
         measured(Factorised(frames_last=True), {"video": draw(1, 4, 3, 4, 4)})

@@ -67,7 +67,7 @@ def test_patterns_that_no_table_can_hold_are_refused_before_the_model_runs() -> 
         == HeadTable(Causal(), ["frame", "window-2x2"]).patterns
     )
     for names in (("global", "frame"), ("frame", "frame"), ("frame+text5",)):
-        with pytest.raises(ValueError, match="allowed: each once, and not global"):
+        with pytest.raises(ValueError, match="invalid patterns"):
             HeadTable(Causal(), patterns=names)
 
 

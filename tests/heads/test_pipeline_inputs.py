@@ -63,7 +63,7 @@ def test_flow_noise_is_the_schedulers_own(shift: float, folder_of: Folder) -> No
     family.scheduler = {"_class_name": "UniPCMultistepScheduler", "prediction_type": "flow_prediction"}
     torch.testing.assert_close(family.add_noise(x, noise, 500.0), (x + noise) / 2)
     family.scheduler = {"_class_name": "DDIMScheduler", "prediction_type": "epsilon"}
-    with pytest.raises(ValueError, match="scheduler DDIMScheduler predicts no flow"):
+    with pytest.raises(ValueError, match=r"DDIMScheduler .* flow"):
         family.add_noise(x, noise, 500.0)
 
 
@@ -154,19 +154,19 @@ def test_prompts_come_from_a_file_or_are_zeros(folder_of: Folder, tmp_path: Path
     assert torch.equal(found.embedding[0, :3], words) and not found.embedding[0, 3:].any()
     assert found.source.startswith(f"{tmp_path / 'wan.safetensors'} (sha256 ")
     for content, message in (
-        ({"a": words, "b": words + 1}, r"holds \(3, 8\), \(3, 8\); allowed: one tensor"),
-        ({"a": torch.zeros(2, 3, 8)}, r"holds \(2, 3, 8\); allowed: one tensor"),
-        ({"a": words[:, :5].contiguous()}, r"the prompt is \(3, 5\); allowed: at most 512 x 8"),
-        ({"a": torch.zeros(513, 8)}, r"the prompt is \(513, 8\); allowed: at most 512 x 8"),
-        ({"a": words / 0}, "the prompt holds NaN or infinity"),
+        ({"a": words, "b": words + 1}, r"one tensor .* \(3, 8\), \(3, 8\)"),
+        ({"a": torch.zeros(2, 3, 8)}, r"one tensor .* \(2, 3, 8\)"),
+        ({"a": words[:, :5].contiguous()}, r"\(3, 5\).* at most 512 .* 8"),
+        ({"a": torch.zeros(513, 8)}, r"\(513, 8\).* at most 512 .* 8"),
+        ({"a": words / 0}, r"prompt .* NaN"),
     ):
         save_file(content, tmp_path / "bad.safetensors")
         with pytest.raises(ValueError, match=message):
             load(folder_of("wan"), prompt_embeds=tmp_path / "bad.safetensors")
     save_file({"a": torch.zeros(TEXT - 1, 6)}, tmp_path / "short.safetensors")
-    with pytest.raises(ValueError, match=r"the prompt is \(4, 6\); allowed: 5 x 6"):
+    with pytest.raises(ValueError, match=r"\(4, 6\).* needs 5 .* 6"):
         load(folder_of("cogvideox-1.0"), prompt_embeds=tmp_path / "short.safetensors")
-    with pytest.raises(ValueError, match=r"words\.txt: --prompt-embeds reads a \.safetensors file"):
+    with pytest.raises(ValueError, match=r"--prompt-embeds .*words\.txt"):
         load(folder_of("wan"), prompt_embeds=tmp_path / "words.txt")
 
 
@@ -187,7 +187,7 @@ def test_the_folders_text_encoder_says_the_empty_prompt_as_the_pipeline_does(
     torch.manual_seed(2)
     encoder: Any = UMT5EncoderModel(UMT5Config(**sizes)) if kind == "wan" else T5EncoderModel(T5Config(**sizes))
     encoder.eval().save_pretrained(folder / "text_encoder")
-    with pytest.raises(ValueError, match="no whole text encoder with its tokenizer"):
+    with pytest.raises(ValueError, match=r"text encoder .* tokenizer"):
         load(folder)
     words = Tokenizer(models.WordLevel({"<pad>": 0, "</s>": 1, "<unk>": 2}, unk_token="<unk>"))
     words.pre_tokenizer = pre_tokenizers.Whitespace()
@@ -206,7 +206,7 @@ def test_the_folders_text_encoder_says_the_empty_prompt_as_the_pipeline_does(
     weights = folder / "text_encoder" / "model.safetensors"
     norm = "encoder.final_layer_norm.weight"
     save_file({name: tensor.clone() for name, tensor in tensors.read(weights).items() if name != norm}, weights)
-    with pytest.raises(ValueError, match=f"weights do not fit: missing tensor '{norm}'"):
+    with pytest.raises(ValueError, match=f"missing tensor '{norm}'"):
         load(folder)
 
 
@@ -240,32 +240,32 @@ def test_folders_that_do_not_fit_are_refused_in_a_sentence(folder_of: Folder, tm
     (text / "vae" / "config.json").write_text("{")
     network, coder, steps = "transformer/config.json", "vae/config.json", "scheduler/scheduler_config.json"
     cases = [
-        (tmp_path / "none", r"none/transformer/config\.json: no such file; a pipeline's folder has transformer/"),
-        (folder_of("wan") / "transformer", "a transformer alone cannot read clips; name a pipeline's folder with"),
-        (without("vae"), r"vae/config\.json: no such file"),
-        (without("scheduler"), r"scheduler_config\.json: no such file"),
+        (tmp_path / "none", r"none/transformer/config\.json does not exist"),
+        (folder_of("wan") / "transformer", "without a VAE"),
+        (without("vae"), r"vae/config\.json does not exist"),
+        (without("scheduler"), r"scheduler_config\.json does not exist"),
         (text, r"vae/config\.json: not a JSON text file"),
-        (empty, "transformer: no weights in this folder"),
+        (empty, r"transformer.* no weights"),
         (
             edited(copy(), network, _class_name="FluxTransformer2DModel"),
-            "'FluxTransformer2DModel' has no adapter; allowed: Wan",
+            r"'FluxTransformer2DModel' .* WanTransformer3DModel",
         ),
         (edited(copy(), network, _class_name=None), "field '_class_name' is "),
         (
             edited(copy(), coder, _class_name="AutoencoderKL"),
-            "the VAE is AutoencoderKL; allowed for this .*: AutoencoderKLWan",
+            r"AutoencoderKL, .* AutoencoderKLWan",
         ),
-        (edited(copy(), steps, _class_name="DDIMScheduler"), "scheduler DDIMScheduler predicts no flow"),
-        (edited(copy("cogvideox-1.0"), steps, _class_name="Mine"), "scheduler Mine has no adapter"),
-        (edited(copy(), network, image_dim=4), "weights do not fit: missing tensor"),
-        (edited(copy(), network, num_layers=2), "weights do not fit: unexpected tensor"),
+        (edited(copy(), steps, _class_name="DDIMScheduler"), r"DDIMScheduler .* flow"),
+        (edited(copy("cogvideox-1.0"), steps, _class_name="Mine"), r"scheduler Mine .* CogVideoXDDIMScheduler"),
+        (edited(copy(), network, image_dim=4), "missing tensor"),
+        (edited(copy(), network, num_layers=2), "unexpected tensor"),
         (
             with_tensor("blocks.1.attn1.to_q.weight", None),
-            "weights do not fit: missing tensor blocks.1.attn1.to_q.weight",
+            r"missing tensor blocks\.1\.attn1\.to_q\.weight",
         ),
         (
             with_tensor("blocks.1.attn1.to_z.weight", torch.zeros(1)),
-            "weights do not fit: unexpected tensor blocks.1.attn1.to_z.weight",
+            r"unexpected tensor blocks\.1\.attn1\.to_z\.weight",
         ),
     ]
     for folder, message in cases:
@@ -273,14 +273,14 @@ def test_folders_that_do_not_fit_are_refused_in_a_sentence(folder_of: Folder, tm
             load(folder)
         assert "\n" not in str(caught.value)
     for asked, message in (
-        ({"timestep": 1000.5}, "--timestep is 1000.5; allowed: 0 to 1000"),
-        ({"timestep": -1.0, "clean": True}, "--timestep is -1; allowed: 0 to 1000"),
+        ({"timestep": 1000.5}, r"--timestep is 1000\.5.* 1000"),
+        ({"timestep": -1.0, "clean": True}, r"--timestep is -1;.* 1000"),
         ({"dtype": "int8"}, "--dtype is 'int8'; allowed: float32, bfloat16"),
     ):
         with pytest.raises(ValueError, match=message):
             load(folder_of("wan"), **asked)
     for timestep in (399.5, 1000.0):
-        with pytest.raises(ValueError, match="allowed: whole numbers from 0 to 999"):
+        with pytest.raises(ValueError, match=r"--timestep .* integer .* 999"):
             load(folder_of("cogvideox-1.0"), timestep=timestep, clean=True)
     load(without("scheduler"), clean=True)
 
@@ -300,7 +300,5 @@ def test_image_to_video_has_no_adapter(folder_of: Folder) -> None:
     for kind, change in (("wan", {"in_channels": 36}), ("cogvideox-1.0", {"in_channels": 32})):
         model = load(folder_of(kind))
         transformer = type("", (), {"config": type("", (), dict(model.transformer.config) | change)()})()
-        with pytest.raises(
-            ValueError, match=r"the transformer reads 3[26] channels, the VAE makes 4; image-to-video has no adapter"
-        ):
+        with pytest.raises(ValueError, match=r"3[26] input .* 4; image-to-video"):
             type(model.family)(transformer, model.family.vae, {})

@@ -27,7 +27,7 @@ def write_other(weights: Path, to: Path) -> str:
     return files.sha256(to)
 
 
-@pytest.mark.filterwarnings("ignore:.*this pipeline runs transformer")
+@pytest.mark.filterwarnings("ignore:.*this pipeline uses transformer")
 def test_of_two_transformers_the_one_that_runs_at_the_timestep_is_measured(wan: Path) -> None:
     first = files.sha256(wan / "transformer" / WEIGHTS)
     copytree(wan / "transformer", wan / "transformer_2")
@@ -52,7 +52,7 @@ def test_each_of_two_transformers_takes_the_table_of_its_own_weights(wan: Path) 
             model="wan", weights_sha256=digest, patterns={"F": parse_pattern("frame")}, layers=("FFF",) * 3
         )
         adapters.route(model, table)
-        with pytest.raises(ValueError, match=f"the routing table is for weights {digest}, these are"):
+        with pytest.raises(ValueError, match=rf"{digest}.* check_weights=False"):
             adapters.route(other, table)
         adapters.unroute(model)
 
@@ -65,9 +65,7 @@ def test_a_variant_is_read_where_it_is_alone_or_asked_for(wan: Path) -> None:
     chosen = load(wan, variant="fp16")
     assert chosen.weights_sha256 == other
     assert (chosen.transformer.patch_embedding.weight == 1.5 * load(wan).transformer.patch_embedding.weight).all()
-    with pytest.raises(
-        ValueError, match=r"--variant is 'bf16', but its weights are diffusion_pytorch_model\.safetensors"
-    ):
+    with pytest.raises(ValueError, match=r"--variant 'bf16'.* diffusion_pytorch_model\.safetensors"):
         load(wan, variant="bf16")
     plain.unlink()
     assert load(wan).weights_sha256 == other

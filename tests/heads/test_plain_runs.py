@@ -193,7 +193,7 @@ WAYS: dict[str, Way] = {
     "plain": Way(),
     "in inference mode": Way(run=infer),
     "by its forward": Way(run=lambda model, given: model.forward(**given)),  # which passes hooks by
-    "in parts": Way(run=call_in_parts, refusal="not the forward of|needed; tokens= says"),
+    "in parts": Way(run=call_in_parts, refusal="calls .* directly|known token grid.* tokens="),
     "in parts, with tokens": Way(run=call_in_parts, tokens=say_tokens),
     "offloaded": Offloaded(prepare=lambda model: accelerate.cpu_offload_with_hook(model, CPU)[0]),
     "offloaded layer by layer": Way(prepare=lambda model: accelerate.cpu_offload(model, execution_device=CPU)),

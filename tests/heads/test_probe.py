@@ -87,7 +87,7 @@ def test_nan_is_refused_with_the_layer(loaded: Loaded) -> None:
 def test_a_routed_model_is_refused(loaded: Loaded) -> None:
     table = RoutingTable(model="small", weights_sha256="0" * 64, patterns={"F": FRAME}, layers=("FFFF", "FFFF"))
     loaded.model.dit.route(table)
-    with pytest.raises(ValueError, match="only a dense model"):
+    with pytest.raises(ValueError, match=r"routed.* dense"):
         probe.measure_heads(OasisSubject(loaded), [("clip", clip())], PATTERNS)
 
 

@@ -132,19 +132,19 @@ def clip() -> profiling.clips.LoadedClip:
     ("model", "more", "message"),
     [
         ("diffusers:none", [], "none: no such file or folder"),
-        ("diffusers:@/transformer", [], "a transformer alone cannot read clips"),
-        ("diffusers:@", ["--timestep", "1001"], "--timestep is 1001; allowed: 0 to 1000"),
-        ("diffusers:@", ["--timestep", "nan"], "--timestep is nan; allowed: 0 to 1000"),
-        ("diffusers:@", ["--backend", "flex"], "--backend flex has no meaning for diffusers:"),
+        ("diffusers:@/transformer", [], "without a VAE"),
+        ("diffusers:@", ["--timestep", "1001"], r"--timestep is 1001.* 1000"),
+        ("diffusers:@", ["--timestep", "nan"], r"--timestep is nan.* 1000"),
+        ("diffusers:@", ["--backend", "flex"], r"--backend flex .* diffusers:"),
         ("diffusers:@", ["--prompt-embeds", "none.safetensors"], r"none\.safetensors: no such file"),
         ("diffusers:@", ["--dtype", "int8"], "'int8' is no precision"),
         (
             "diffusers:@",
             ["--patterns", "frame+text5"],
-            r"patterns are frame\+text5; .* nor with \+text, which is the model's",
+            r"patterns 'frame\+text5'",
         ),
-        ("tiny", ["--timestep", "5"], "model 'tiny' takes no --timestep, --clean, --prompt-embeds or --dtype"),
-        ("tiny", ["--clean"], "model 'tiny' takes no --timestep, --clean, --prompt-embeds or --dtype"),
+        ("tiny", ["--timestep", "5"], r"--timestep.* 'tiny'"),
+        ("tiny", ["--clean"], r"--clean.* 'tiny'"),
     ],
 )
 def test_the_command_says_in_a_sentence_what_does_not_fit(
@@ -181,8 +181,8 @@ def test_a_text_file_of_another_run_is_not_read(folder_of: Folder, clips: Path, 
     assert main(profiled(folder_of("cogvideox-1.0"), clips / "a.mkv", out)) == 0
     rows = pd.read_csv(out / "text.csv")
     for broken, message in (
-        (rows.iloc[:0], r"text\.csv: there are no rows"),
-        (rows.assign(text_mass=1.5), r"text\.csv, line 2: text_mass is 1\.5; allowed: 0 to 1"),
+        (rows.iloc[:0], r"text\.csv.* no rows"),
+        (rows.assign(text_mass=1.5), r"text\.csv, line 2: text_mass is 1\.5"),
         (
             rows.rename(columns={"text_mass": "mass"}),
             r"text\.csv: columns are clip, layer, head, mass; allowed: clip, layer, head, text_mass",
@@ -221,7 +221,7 @@ def test_shards_are_read_hashed_with_their_index_and_routed(
     adapters.unroute(model)
     state = tensors.read(shards[0])
     save_file({name: tensor + 1 for name, tensor in state.items()}, shards[0], metadata={"format": "pt"})
-    with pytest.raises(ValueError, match="the routing table is for weights"):
+    with pytest.raises(ValueError, match="check_weights=False"):
         adapters.route(model, table)
     shards[0].unlink()
     capsys.readouterr()

@@ -199,7 +199,7 @@ def test_the_routing_is_saved_with_the_weights_and_copied_with_the_model(name: s
         adapters.unroute(each)
         torch.testing.assert_close(run(each, given), dense)
     model.save_pretrained(tmp_path / "dense")
-    with pytest.raises(UserError, match="not saved with a routing"):
+    with pytest.raises(UserError, match=r"RoutingTable\.load"):
         adapters.route(type(model).from_pretrained(tmp_path / "dense"))
 
 
@@ -298,7 +298,7 @@ def test_changes_after_routing_never_make_a_model_dense() -> None:
     routed = run(model, given)
     model.set_attn_implementation("eager")
     torch.testing.assert_close(run(model, given), routed)
-    with pytest.raises(UserError, match="routed or watched already"), heads.watch(model, print):
+    with pytest.raises(UserError, match="already routed"), heads.watch(model, print):
         pass
 
 
@@ -333,7 +333,7 @@ def test_the_folder_of_a_model_is_accepted_until_it_changes(
         adapters.unroute(model, warn=False)
     assert weights_sha256(model.bfloat16(), tmp_path) == by_folder.weights_sha256
     next(tensor for name, tensor in model.named_parameters() if "attention" in name).data += 1
-    with pytest.raises(UserError, match="has other weights"):
+    with pytest.raises(UserError, match=r"tensor .* differs"):
         adapters.route(model, by_folder, weights=tmp_path)
 
 

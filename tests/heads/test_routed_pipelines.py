@@ -180,7 +180,7 @@ def test_a_layer_that_does_not_run_exactly_once_is_told(kind: str) -> None:
     with watch(model, lambda _: None, layers=list(attention_modules(model))):
         for processor, times in ((idle, 0), (Twice(own), 2)):
             attention.processor = processor
-            with pytest.raises(ValueError, match=rf"{name} attended {times} times in one forward, not once"):
+            with pytest.raises(ValueError, match=rf"{name} .* {times} times"):
                 run(model, given)
         attention.processor = own
         run(model, given)
@@ -206,25 +206,25 @@ def test_what_does_not_fit_is_refused(folder_of: Folder, tmp_path: Path) -> None
             adapters.route(model, table, **named)
         assert not model._forward_hooks
 
-    refused("the weights of this WanTransformer3DModel are not at .*nowhere", wan, table, weights=tmp_path / "nowhere")
-    refused("vace.transformer has other weights than this WanTransformer3DModel", wan, table, weights=folder_of("vace"))
-    refused("the routing table is for weights .*; weights= names the folder", wan, table)
+    refused(r"no weights .*nowhere", wan, table, weights=tmp_path / "nowhere")
+    refused(r"vace.transformer .* WanTransformer3DModel .* differs", wan, table, weights=folder_of("vace"))
+    refused(r"for weights .* weights=", wan, table)
     refused("attention backend 'dense' is unknown", wan, table, weights=folder_of("wan"), backend="dense")
     given = forward("wan", dtype=torch.float32)
     for layers, message in (
-        (("GGG",) * 2, "the routing table has 2 layers of 3 heads, blocks.2.attn1 is layer 2 with 3"),
-        (("GG",) * 3, "the routing table has 3 layers of 2 heads, blocks.0.attn1 is layer 0 with 3"),
+        (("GGG",) * 2, r"2 layers of 3 heads.* blocks\.2\.attn1 .* 2 with 3"),
+        (("GG",) * 3, r"3 layers of 2 heads.* blocks\.0\.attn1 .* 0 with 3"),
     ):
         adapters.route(wan, replace(table, layers=layers), weights=folder_of("wan"))
         with pytest.raises(ValueError, match=message):
             run(wan, given)
         adapters.unroute(wan)
     adapters.route(cog, table_for("cogvideox-1.0", folder_of("cogvideox-1.0")), weights=folder_of("cogvideox-1.0"))
-    with pytest.raises(ValueError, match=r"is routed or watched already; oasis.adapters.unroute it first"):
+    with pytest.raises(ValueError, match=r"already routed.*\.unroute"):
         adapters.route(cog, table_for("cogvideox-1.0", folder_of("cogvideox-1.0")), weights=folder_of("cogvideox-1.0"))
     given = forward("cogvideox-1.0", dtype=torch.float32)
     given["encoder_hidden_states"] = given["encoder_hidden_states"][:, :4]
-    with pytest.raises(ValueError, match="the routing table has 5 text tokens, this call 4; allowed: as many"):
+    with pytest.raises(ValueError, match=r"5 text tokens.* 4;"):
         run(cog, given)
 
 

@@ -66,7 +66,7 @@ def test_route_names_the_rule_for_the_heads_that_can(capsys) -> None:
 def test_a_table_shows_itself() -> None:
     model = type("<b>", (Planted,), {})(0.0, 30.0)
     table = heads.HeadTable(model, "frame")
-    assert table._repr_html_() is None and "the table has no rows" in repr(table)
+    assert table._repr_html_() is None and "no rows" in repr(table)
     watched(model, table)
     assert re.match(r"<b>: 1 of 2 heads .*\(1 frame\).* 62%", repr(table))
     page = table._repr_html_() or ""
@@ -94,13 +94,13 @@ def test_a_table_draws_itself_as_the_command_does(capsys) -> None:
 def test_other_weights_of_the_same_class_are_refused() -> None:
     first, second = Planted(0.0, 1.0), Planted(0.0, 2.0)
     table = watched(first)
-    with pytest.raises(ValueError, match=r"the table is for the Planted of weights .*; begin a table for each model"):
+    with pytest.raises(ValueError, match=r"Planted with weights .* per model"):
         watched(second, table)
     assert len(watched(copy.deepcopy(first), table).rows) == 8
-    with pytest.raises(ValueError, match="the table has a grid of 4x4x4, this forward of 2x4x4"):
+    with pytest.raises(ValueError, match=r"2x4x4.* 4x4x4"):
         watched(first, table, CLIP[:, :, :2])
     first.load_state_dict(second.state_dict(), assign=True)
-    with pytest.raises(ValueError, match="have changed since its table was begun"):
+    with pytest.raises(ValueError, match=r"weights .* changed"):
         watched(first, table)
 
 
@@ -110,7 +110,7 @@ def test_a_model_that_holds_two_is_refused_for_the_table_of_one() -> None:
             return self["early"](clip) + self["late"](clip)
 
     both = Both({"early": Planted(1.0), "late": Planted(2.0)})
-    with pytest.raises(ValueError, match="late is no part of early, which the table is for"):
+    with pytest.raises(ValueError, match="late is outside early"):
         watched(both, heads.HeadTable(both["early"]))
 
 
@@ -122,9 +122,9 @@ def test_several_tables_watch_one_run() -> None:
     assert tables[0].rows == tables[1].rows == watched(model).rows
     narrow = heads.change({(0, 0): FRAME})
     for observers, message in (
-        ([tables[0], narrow], "cannot watch together"),
-        ([narrow, narrow], "2 observers change"),
-        ([heads.HeadTable(Planted(3.0))], "begin a table for each model"),
+        ([tables[0], narrow], "cannot be combined"),
+        ([narrow, narrow], "2 observers"),
+        ([heads.HeadTable(Planted(3.0))], "per model"),
     ):
         with pytest.raises(ValueError, match=message), heads.watch(model, observers):
             model(CLIP)

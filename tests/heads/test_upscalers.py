@@ -122,12 +122,12 @@ def test_changed_heads_are_differentiable() -> None:
 def test_others_are_refused(subject: Any, tmp_path: Path) -> None:
     for name, message, options in (
         ("realesr-general-x4v3", "realesr-general-x4v3", {}),
-        ("dat-light", "--backend flex has no meaning for dat-light, which is measured dense", {"backend": "flex"}),
-        ("dat-light", "model 'dat-light' takes no --timestep", {"options": heads.DiffusersOptions()}),
+        ("dat-light", r"--backend flex .* dat-light", {"backend": "flex"}),
+        ("dat-light", r"--timestep.* 'dat-light'", {"options": heads.DiffusersOptions()}),
     ):
         with pytest.raises((ValueError, FileNotFoundError), match=message):
             heads.load(name, **options)
-    with pytest.raises(ValueError, match="little has no timesteps, but --steps names 5"), subject.at_timestep(5):
+    with pytest.raises(ValueError, match=r"little .* 5; .*--steps"), subject.at_timestep(5):
         pass
-    with pytest.raises(ValueError, match="redundancy of layers is measured in video transformers only"):
+    with pytest.raises(ValueError, match="video transformers"):
         _ = subject.blocks

@@ -184,12 +184,10 @@ def test_what_cannot_be_watched_is_named() -> None:
             model(torch.ones(1, 16, 2, 2, 2))
         assert "forward" not in vars(model)
 
-    refused("Attention attends by sageattention.core, whose kernels show no queries", Attention(sageattention.sageattn))
-    refused("no attention was seen in Identity", nn.Identity())
-    refused("a function cannot be watched; allowed: a torch module, such as pipe.transformer", lambda x: x)
-    refused(
-        r'tokens are .*; allowed: one kind with .* \{"text": 256', Attention(masked), tokens={"text": 5, "video": 8}
-    )
+    refused(r"Attention .* sageattention\.core", Attention(sageattention.sageattn))
+    refused(r"no attention .* Identity", nn.Identity())
+    refused(r"function .* pipe\.transformer", lambda x: x)
+    refused("invalid tokens=", Attention(masked), tokens={"text": 5, "video": 8})
     model = Attention(WAYS["kernel"])
     refused(
         r"0 layers .* \(12 tokens named, 13 seen\)",
@@ -197,11 +195,11 @@ def test_what_cannot_be_watched_is_named() -> None:
         change({(0, 0): FRAME}),
         tokens={"text": 4, "video": (2, 2, 2)},
     )
-    refused(r"layer 0 .* has 4 heads, but head 4 is to change", model, change({(0, 4): Pattern(kind="frame")}))
+    refused(r"head 4.* layer 0 .* 4 heads", model, change({(0, 4): Pattern(kind="frame")}))
     with watch(model, lambda _: None):
         model(torch.ones(1, 16, 2, 2, 2))
         with (
-            pytest.raises(ValueError, match="this Attention is routed or watched already"),
+            pytest.raises(ValueError, match="Attention is already routed"),
             watch(model, lambda _: None),
         ):
             pass

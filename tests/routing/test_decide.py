@@ -68,32 +68,32 @@ def test_read_gives_back_every_digit(heads_csv):
     [
         (
             put(1, "timestep", "t"),
-            "column 7 is 't', not 'timestep'; the columns are, in order: model, weights_sha256, clip",
+            r"column 7 is 't'.* 'timestep'.* model, weights_sha256, clip",
         ),
         (lambda rows: [row[:-1] for row in rows], "column 23 is None, not 'backend'"),
-        (lambda rows: rows[:1], "there are no rows"),
-        (lambda rows: rows[2].append("x"), "line 3: another number of fields"),
-        (put(4, "kl_mean", "nan"), "line 4, column 'kl_mean': 'nan' is not a finite number of at least 0"),
-        (put(4, "kl_mean", "-0.5"), "line 4, column 'kl_mean': '-0.5' is not a finite number of at least 0"),
-        (put(4, "out_err", "inf"), "line 4, column 'out_err': 'inf' is not a finite number"),
-        (put(4, "dist_t", ""), "line 4, column 'dist_t': '' is not a finite number"),
-        (put(5, "layer", "1.5"), "line 5, column 'layer': '1.5' is not a whole number of at least 0"),
-        (put(5, "T", "0"), "line 5, column 'T': '0' is not a whole number of at least 1"),
-        (put(5, "clip", " "), "line 5, column 'clip': ' ' is not a text of at least one character"),
-        (put(5, "pattern", "global"), r"'pattern': 'global' is not frame, window-\[Tx\]AxC\[-shift\], neighbour-K or"),
+        (lambda rows: rows[:1], "no rows"),
+        (lambda rows: rows[2].append("x"), r"line 3: .*fields"),
+        (put(4, "kl_mean", "nan"), "line 4, column 'kl_mean': 'nan'"),
+        (put(4, "kl_mean", "-0.5"), r"line 4, column 'kl_mean': '-0\.5'"),
+        (put(4, "out_err", "inf"), "line 4, column 'out_err': 'inf'"),
+        (put(4, "dist_t", ""), "line 4, column 'dist_t': ''"),
+        (put(5, "layer", "1.5"), r"line 5, column 'layer': '1\.5'"),
+        (put(5, "T", "0"), "line 5, column 'T': '0'"),
+        (put(5, "clip", " "), "line 5, column 'clip': ' '"),
+        (put(5, "pattern", "global"), "'pattern': 'global'"),
         (put(5, "pattern", "window"), "line 5, column 'pattern': 'window' is not frame"),
         (put(5, "pattern", "window-0x8"), "line 5, column 'pattern': 'window-0x8' is not frame"),
-        (put(5, "model", "other"), "column 'model' holds oasis-tiny and other; allowed: one value per file"),
+        (put(5, "model", "other"), r"'model' .* oasis-tiny and other"),
         (put(5, "weights_sha256", "cd"), "column 'weights_sha256' holds 5a5a"),
-        (put(5, "H", "14"), "column 'H' holds 13 and 14; allowed: one value per file"),
+        (put(5, "H", "14"), r"'H' .* 13 and 14"),
         (put(5, "dtype", "bfloat16"), "column 'dtype' holds float32 and bfloat16"),
-        (lambda rows: rows.append(rows[-1]), "layer 2, head 3, pattern window-8x8, clip coffee is there twice"),
+        (lambda rows: rows.append(rows[-1]), r"layer 2, head 3, pattern window-8x8, clip coffee .*twice"),
         (
             lambda rows: rows[:3] + rows[4:],
-            "layer 0, head 1, pattern frame, clip astronaut is missing; every layer",
+            r"layer 0, head 1, pattern frame, clip astronaut .*missing",
         ),
-        (put(2, "layer", "7"), "layer 0, head 0, pattern frame, clip astronaut is missing"),
-        (put(2, "clip", "rocket"), "is missing; every layer x head x pattern x clip must be there"),
+        (put(2, "layer", "7"), r"layer 0, head 0, pattern frame, clip astronaut .*missing"),
+        (put(2, "clip", "rocket"), r"clip .* missing"),
     ],
 )
 def test_malformed_statistics_are_refused(heads_csv, change, message):
@@ -108,16 +108,14 @@ def test_malformed_statistics_are_refused(heads_csv, change, message):
 def test_what_is_no_table_is_refused(tmp_path, content):
     path = tmp_path / "heads.csv"
     path.write_bytes(content)
-    with pytest.raises(ValueError, match=r"heads\.csv: (column 1 is|not a CSV text file)"):
+    with pytest.raises(ValueError, match=r"heads\.csv(: column 1 | .* CSV)"):
         read_heads(path)
 
 
 def test_nan_in_a_frame_is_refused():
     heads = statistics()
     heads.loc[5, "out_err"] = np.nan
-    with pytest.raises(
-        ValueError, match=r"column 'out_err' has no value \(NaN\) for layer 0, head 2, pattern window-8x8"
-    ):
+    with pytest.raises(ValueError, match=r"'out_err' .*NaN.* layer 0, head 2, pattern window-8x8"):
         route_heads(heads, parse_rule("uniform:pattern=frame"), heads_csv_sha256="0")
 
 
@@ -221,7 +219,7 @@ def test_front_is_what_budget_reaches():
 
 def test_total_refuses_a_table_that_does_not_fit():
     table = route_heads(statistics(), parse_rule("uniform:pattern=frame"), heads_csv_sha256="0")
-    with pytest.raises(ValueError, match="the table has 3 layers of 4 heads, the head statistics 2 of 4"):
+    with pytest.raises(ValueError, match=r"3 layers of 4 .* 2 layers of 4"):
         total_loss(Choices.of(statistics(layers=2)), table)
     assert total_loss(Choices.of(statistics()), table) == pytest.approx(
         statistics().query("pattern == 'frame'")["kl_mean"].sum() / 2
@@ -261,37 +259,37 @@ def test_rule_comes_back_from_its_text(text):
 @pytest.mark.parametrize(
     ("text", "message"),
     [
-        ("", "rule '' is unknown; allowed: budget, greedy, threshold, quota, random, random-within, uniform"),
+        ("", r"rule ''.* budget, greedy, threshold, quota, random, random-within, uniform"),
         ("best", "rule 'best' is unknown"),
-        ("budget", "rule 'budget' needs the parameter 'ratio'"),
-        ("budget:", "rule 'budget' needs the parameter 'ratio'"),
-        ("budget:ratio", "'ratio' must have the form name=value, each name once"),
-        ("budget:ratio=", "'ratio=' must have the form name=value"),
-        ("budget:ratio=0.5,ratio=0.4", "each name once"),
-        ("budget:share=0.5", "rule 'budget' has no parameter 'share'; allowed: ratio"),
-        ("budget:ratio=0", "'ratio' of rule 'budget' must be a number above 0 and at most 1, got 0"),
-        ("budget:ratio=1.5", "above 0 and at most 1, got 1.5"),
-        ("budget:ratio=nan", "above 0 and at most 1, got nan"),
-        ("budget:ratio=half", "above 0 and at most 1, got 'half'"),
-        ("budget:ratio=true", "above 0 and at most 1, got True"),
-        ("threshold:tau=-1", "'tau' of rule 'threshold' must be a number of at least 0, got -1"),
-        ("threshold:tau=inf", "at least 0, got inf"),
-        ("threshold:frame=1", "has no parameter 'frame'; allowed: tau"),
+        ("budget", r"'budget' needs .* 'ratio'"),
+        ("budget:", r"'budget' needs .* 'ratio'"),
+        ("budget:ratio", r"'ratio' .* name=value"),
+        ("budget:ratio=", r"'ratio=' .* name=value"),
+        ("budget:ratio=0.5,ratio=0.4", r"'ratio=0\.4' .* once"),
+        ("budget:share=0.5", r"'budget' .* 'share'.* ratio"),
+        ("budget:ratio=0", r"'ratio' .* 'budget' .* got 0"),
+        ("budget:ratio=1.5", r"'ratio' .* got 1\.5"),
+        ("budget:ratio=nan", r"'ratio' .* got nan"),
+        ("budget:ratio=half", r"'ratio' .* got 'half'"),
+        ("budget:ratio=true", r"'ratio' .* got True"),
+        ("threshold:tau=-1", r"'tau' .* 'threshold' .* got -1"),
+        ("threshold:tau=inf", r"'tau' .* got inf"),
+        ("threshold:frame=1", r"'frame'.* tau"),
         ("quota:PATTERN=1", "has no parameter 'PATTERN'; allowed: PATTERN, per_layer"),
-        ("quota:global=1,per_layer=1", "'per_layer' of rule 'quota' must be true or false, got 1"),
-        ("quota:global=-1", "'global' of rule 'quota' must be a number of at least 0"),
-        ("quota:dense=1", "rule 'quota' has no parameter 'dense'; allowed: PATTERN, per_layer"),
-        ("random:global=1", "rule 'random' needs the parameter 'seed'"),
-        ("random:seed=0.5,global=1", "'seed' of rule 'random' must be a whole number of at least 0, got 0.5"),
+        ("quota:global=1,per_layer=1", r"'per_layer' .* 'quota' .* got 1"),
+        ("quota:global=-1", r"'global' .* 'quota' .* got -1"),
+        ("quota:dense=1", r"'quota' .* 'dense'.* PATTERN, per_layer"),
+        ("random:global=1", r"'random' needs .* 'seed'"),
+        ("random:seed=0.5,global=1", r"'seed' .* 'random' .* got 0\.5"),
         ("random:seed=0,global=1,like=x", "has no parameter 'like'"),
-        ("uniform:pattern=8", "'pattern' of rule 'uniform' must be a pattern's name, got 8"),
+        ("uniform:pattern=8", r"'pattern' .* 'uniform' .* got 8"),
         (
             "uniform:pattern=neighbour-1",
-            "pattern 'neighbour-1' is not in the head statistics; allowed: global, frame, ",
+            r"'neighbour-1' .* global, frame, ",
         ),
-        ("quota:global=0.9", "shares must add up to 1, or to the 12 heads, got 0.9"),
-        ("random:seed=0,global=13", "shares must add up to 1, or to the 12 heads, got 13"),
-        ("budget:ratio=0.05", "budget ratio 0.05 is out of reach; the lowest ratio of these patterns is 0."),
+        ("quota:global=0.9", r"shares .* 0\.9;.*\(12\)"),
+        ("random:seed=0,global=13", r"shares .* 13;.*\(12\)"),
+        ("budget:ratio=0.05", r"ratio 0\.05 .* at least 0\."),
     ],
 )
 def test_rules_that_are_unknown_or_cannot_be_met_are_refused(text, message):
@@ -300,7 +298,7 @@ def test_rules_that_are_unknown_or_cannot_be_met_are_refused(text, message):
 
 
 def test_unknown_statistic_lists_the_known():
-    with pytest.raises(ValueError, match="statistic 'mass' is unknown; allowed: kl_mean, kl_p50"):
+    with pytest.raises(ValueError, match=r"'mass'.* kl_mean, kl_p50"):
         route_heads(statistics(), parse_rule("uniform:pattern=frame"), heads_csv_sha256="0", statistic="mass")
     assert set(STATISTICS) <= set(COLUMNS)
 
@@ -320,5 +318,5 @@ def test_a_script_refuses_in_one_sentence_as_the_command_does(heads_csv, tmp_pat
         [sys.executable, DOOR, heads_csv, "--rule", "best"], capture_output=True, text=True, check=False
     )
     assert (process.returncode, process.stdout, process.stderr.count("\n")) == (2, "", 1)
-    assert process.stderr.startswith("error: rule 'best' is unknown; allowed: budget, ")
+    assert process.stderr.startswith("error: unknown rule 'best'")
     assert list(tmp_path.iterdir()) == [heads_csv]

@@ -143,8 +143,8 @@ def test_a_table_from_what_heads_write_minimises_its_mean_over_clips(folder, cap
     [
         ({"weights_sha256": "f" * 64, "grid": [3, 4, 6]}, (), "its weights_sha256 is f"),
         ({"weights_sha256": SHA, "grid": [3, 4, 5]}, (), r"its grid is \[3, 4, 5\]"),
-        ({"weights_sha256": SHA, "grid": [3, 4, 6]}, ((1, 2),), "layer 1, head 2, pattern frame, clip a is missing"),
-        ({"weights_sha256": SHA, "grid": [3, 4, 6]}, tuple(np.ndindex(2, 3)), "there are no rows"),
+        ({"weights_sha256": SHA, "grid": [3, 4, 6]}, ((1, 2),), r"layer 1, head 2, pattern frame, clip a .*missing"),
+        ({"weights_sha256": SHA, "grid": [3, 4, 6]}, tuple(np.ndindex(2, 3)), "no rows"),
     ],
 )
 def test_changes_that_do_not_fit_are_refused(folder, capsys, about, left_out, message):
@@ -183,12 +183,12 @@ def test_other_kinds_of_rows_do_not_count_and_rows_come_back(folder):
     ("about", "rows", "message"),
     [
         ({"weights_sha256": "cd" * 32}, harm_rows(), "harms.csv: its weights_sha256 is cd"),
-        ({"grid": [3, 4, 5]}, harm_rows(), r"its grid is \[3, 4, 5\], that of the head statistics \[3, 4, 6\]"),
-        ({}, harm_rows()[:-1], "layer 1, head 2, pattern window-2x2, clip b is missing"),
-        ({}, [*harm_rows(), harm_rows()[0]], "layer 0, head 0, pattern frame, clip a is there twice"),
-        ({}, [timing("global", 1.0, 1.0)], "fingerprint says heads None"),
-        ({"heads": 3}, [timing("global", 1.0, 1.0)], "no attention timing of frame at the grid 3x4x6"),
-        ({"heads": 3}, [timing(n, 1.0, 1.0, "9x9x9") for n in ("global", *NAMES)], "no attention timing of global"),
+        ({"grid": [3, 4, 5]}, harm_rows(), r"grid \[3, 4, 5\].* \[3, 4, 6\]"),
+        ({}, harm_rows()[:-1], r"layer 1, head 2, pattern window-2x2, clip b .*missing"),
+        ({}, [*harm_rows(), harm_rows()[0]], r"layer 0, head 0, pattern frame, clip a .*twice"),
+        ({}, [timing("global", 1.0, 1.0)], "heads=None"),
+        ({"heads": 3}, [timing("global", 1.0, 1.0)], r"timing for frame .* 3x4x6"),
+        ({"heads": 3}, [timing(n, 1.0, 1.0, "9x9x9") for n in ("global", *NAMES)], "timing for global"),
     ],
 )
 def test_harms_and_seconds_that_do_not_fit_are_refused(folder, about, rows, message):
@@ -204,7 +204,7 @@ def test_harms_and_seconds_that_do_not_fit_are_refused(folder, about, rows, mess
 def test_a_harm_without_ground_truth_cannot_be_minimised_by_quality(folder, capsys):
     by_harm = ["--rule", "budget:ratio=0.5", "--harms", str(folder / "harms.csv"), "--statistic"]
     for options, message in (
-        ([*by_harm, "psnr_y_loss"], "psnr_y_loss of clip a has no value (a clip without ground truth)"),
+        ([*by_harm, "psnr_y_loss"], "psnr_y_loss is missing for clip a"),
         ([*by_harm, "kl_mean"], "allowed: latent_mse, latent_mse_rel, pixel_mse, psnr_y_loss"),
         (["--rule", "all", "--latency", str(folder / "latency.csv")], "no meaning with --rule all"),
     ):

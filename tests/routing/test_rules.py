@@ -64,7 +64,7 @@ def test_budget_is_the_best_of_every_choice(some, percent):
     ]
     if not allowed:
         for rule in (rules.budget, rules.greedy, lambda c, r: rules.random_within(c, r, seed=0)):
-            with pytest.raises(ValueError, match="out of reach"):
+            with pytest.raises(ValueError, match=r"budget ratio .* at least"):
                 rule(some, percent / 100)
         return
     by_choice = {item[2]: item[:2] for item in allowed}
@@ -106,9 +106,7 @@ def test_budget_of_a_full_size_network_takes_seconds():
 
 
 def test_budget_names_the_lowest_ratio():
-    with pytest.raises(
-        ValueError, match=r"budget ratio 0.1 is out of reach; the lowest ratio of these patterns is 0.2$"
-    ):
+    with pytest.raises(ValueError, match=r"ratio 0\.1 .* at least 0\.2,"):
         rules.budget(choices([[[1.0], [2.0]]]), 0.1)
 
 
@@ -201,13 +199,13 @@ def test_random_depends_on_its_seed():
 @pytest.mark.parametrize(
     ("shares", "message"),
     [
-        ({"global": 0.5, "frame": 0.4}, r"shares must add up to 1, or to the 4 heads, got 0.9"),
+        ({"global": 0.5, "frame": 0.4}, r"shares .* 0\.9;.*\(4\)"),
         ({}, r"got 0"),
         (
             {"frame": 1.0, "neighbour-1": 0.0},
-            r"'neighbour-1' is not in the head statistics; allowed: global, frame, window-8x8",
+            r"'neighbour-1' .* global, frame, window-8x8",
         ),
-        ({"global": 0.5, "window": 0.5}, r"'window' stands for several patterns"),
+        ({"global": 0.5, "window": 0.5}, r"'window' .* several"),
     ],
 )
 def test_shares_that_do_not_fit(shares, message):

@@ -32,7 +32,7 @@ def test_every_head_gets_a_pattern_and_no_share_is_off_by_a_head(weights: list[f
     "text", ["", "somewhere", "global=x", "global=0", "global=-1", "global=inf", "frame,frame", "global=1,"]
 )
 def test_what_are_no_shares_is_refused(text: str) -> None:
-    with pytest.raises(ValueError, match=r"allowed|must name"):
+    with pytest.raises(ValueError, match=r"unknown pattern|invalid entry"):
         patterns_by_shares(text, 4)
 
 

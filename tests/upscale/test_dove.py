@@ -139,7 +139,7 @@ def test_what_is_not_dove_is_refused(folder: Path, tmp_path: Path) -> None:
         path.write_text(json.dumps(json.loads(path.read_text()) | {"patch_size_t": None}))
 
     cases = [
-        (tmp_path / "none", r"transformer/config\.json: no such file"),
+        (tmp_path / "none", r"transformer/config\.json does not exist"),
         (moved("a", of_1_0), "not DOVE, whose transformer is a CogVideoXTransformer3DModel with patch_size_t 2"),
         (
             moved("b", lambda copy: None),

@@ -1,9 +1,9 @@
-"""Routed self-attention: every head attends by its own pattern.
+"""Routed self-attention, in which every head uses its own pattern.
 
-One file per kernel, which says there what it takes: `masked` is the specification, `folded` the default. All read the
-same queries, keys and values and return the heads in the order they came. `ordered` needs its tokens in an order of its
-own, `sliding` is `folded`'s path for sliding windows, `lse` serves the probe, `biased` models with masks of their own;
-`limits` has what CUDA's kernels refuse.
+There is one module per backend: `masked` is the reference and `folded` the default. All take the same queries, keys and
+values, and keep the order of the heads; `ordered` needs its tokens in window order. `sliding` is the sliding-window
+path of `folded`, `lse` serves head profiling, `biased` supports models with their own masks, and `limits` handles the
+restrictions of CUDA kernels.
 """
 
 from collections.abc import Callable, Sequence
@@ -23,18 +23,20 @@ BACKENDS: dict[str, Callable[[Tensor, Tensor, Tensor, Sequence[Pattern], Grid], 
 
 
 def attend(q: Heads, k: Heads, v: Heads, patterns: Sequence[Pattern], grid: Grid, *, backend: str = "folded") -> Heads:
-    """Return attention with one pattern per head, scaled by 1/sqrt(d); the backend asked for runs or raises.
+    """Compute attention with one pattern per head, scaled by 1/sqrt(d). There is no fallback to another backend.
 
-    n counts the patterns' text tokens, which come first, and the grid's.
+    The sequence consists of the patterns' text tokens, followed by the grid's tokens.
     """
     if backend not in BACKENDS:
-        raise UserError(f"attention backend {backend!r} is unknown; allowed: {', '.join(BACKENDS)}")
+        raise UserError(f"unknown attention backend {backend!r}; choose from {', '.join(BACKENDS)}")
     if q.shape[1] != len(patterns):
-        raise UserError(f"attention has {q.shape[1]} heads but {len(patterns)} patterns; one per head is needed")
+        raise UserError(f"attention has {q.shape[1]} heads but {len(patterns)} patterns; pass one pattern per head")
     texts = sorted({pattern.text for pattern in patterns})
     if len(texts) > 1:
-        raise UserError(f"patterns have {texts[0]} and {texts[1]} text tokens; allowed: one number for all heads")
+        raise UserError(
+            f"the patterns have different numbers of text tokens ({texts[0]} and {texts[1]}); all heads need the same"
+        )
     if q.shape[2] != texts[0] + grid.tokens:
-        text_suffix = f" beside {texts[0]} text tokens" if texts[0] else ""
+        text_suffix = f" plus {texts[0]} text tokens" if texts[0] else ""
         raise UserError(f"attention has {q.shape[2]} tokens but the grid {grid} has {grid.tokens}{text_suffix}")
     return BACKENDS[backend](q, k, v, patterns, grid)

@@ -1,4 +1,4 @@
-"""A model's own mask or position bias under a pattern: each cell gets its part, so that fused kernels can take it."""
+"""Apply a model's own mask or position bias under a pattern, by passing each cell's slice to a fused kernel."""
 
 from dataclasses import dataclass, replace
 
@@ -12,7 +12,7 @@ from oasis.routing import Pattern
 from oasis.routing.grid import Grid
 
 MASKED = -1e4
-"""Score of a masked key: e^-10000 is 0, and 0 times it is a number, which it is not of -inf."""
+"""The score of a masked key. Its exponential is 0, but unlike -inf it can be multiplied by 0 without giving NaN."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
@@ -61,7 +61,7 @@ def _part_of_mask(mask: Tensor, items: Tensor, queries: Tensor, keys: Tensor) ->
     items = items if len(mask) > 1 else torch.zeros_like(items)
     if mask.shape[2] == 1:
         return rearrange(mask[:, :, 0][items[:, None], :, keys], "c k heads -> c heads 1 k")
-    # Rows, then columns: for both at once CUDA would make three numbers of 8 bytes for every pair.
+    # Index rows, then columns: indexing both at once would allocate three int64 values per pair on CUDA.
     rows = rearrange(mask[items[:, None], :, queries], "c q heads n -> c heads q n")
     return rows.gather(3, keys[:, None, None].expand(*rows.shape[:3], -1))
 

@@ -1,4 +1,4 @@
-"""FlexAttention: one fused kernel for any mix of patterns. Compiled always; it runs or raises, and never falls back."""
+"""FlexAttention backend: one compiled kernel for any mix of patterns. It raises instead of falling back."""
 
 import functools
 from collections.abc import Callable, Sequence
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from torch.nn.attention.flex_attention import BlockMask
 
 GRAPHS = 64
-"""Compiled kernels of one process, one for each new shape; past it, compilation raises."""
+"""The limit on compiled kernels per process (one per shape), beyond which compilation raises."""
 
 
 def flex(q: Heads, k: Heads, v: Heads, patterns: Sequence[Pattern], grid: Grid) -> Heads:
@@ -31,12 +31,17 @@ def flex(q: Heads, k: Heads, v: Heads, patterns: Sequence[Pattern], grid: Grid) 
     float64 on the CPU, or no C++ compiler there; and for patterns with text tokens.
     """
     if any(pattern.text for pattern in patterns):
-        raise UserError("attention backend 'flex' takes no patterns with text tokens; use 'folded'")
+        raise UserError("attention backend 'flex' does not support patterns with text tokens; use 'folded'")
     if q.device.type == "cpu":
         if q.dtype == torch.float64:
-            raise UserError("attention backend 'flex' takes no float64 on the CPU; allowed: float32, bfloat16, float16")
+            raise UserError(
+                "attention backend 'flex' does not support float64 on the CPU; use float32, bfloat16 or float16"
+            )
         if torch.is_grad_enabled() and any(x.requires_grad for x in (q, k, v)):
-            raise UserError("attention backend 'flex' has no gradients on the CPU; use 'folded', or torch.no_grad()")
+            raise UserError(
+                "attention backend 'flex' does not support gradients on the CPU; use 'folded', or run under "
+                "torch.no_grad()"
+            )
     mask = block_mask(tuple(patterns), grid, q.device)
     # Past its limit of recompilations torch would silently run the unfused path, which holds all scores at once.
     with torch._dynamo.config.patch(fail_on_recompile_limit_hit=True, recompile_limit=GRAPHS):
@@ -44,7 +49,10 @@ def flex(q: Heads, k: Heads, v: Heads, patterns: Sequence[Pattern], grid: Grid) 
             return _compiled_flex_attention()(q, k, v, block_mask=mask)
         except torch._inductor.exc.InductorError as error:
             reason = str(error).splitlines()[0]
-            raise UserError(f"attention backend 'flex' could not be compiled here: {reason}") from error
+            raise UserError(
+                f"attention backend 'flex' failed to compile ({reason}); check that a C++ compiler is installed, or "
+                "use 'folded'"
+            ) from error
 
 
 @cached(32)

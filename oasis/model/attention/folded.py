@@ -1,4 +1,4 @@
-"""The default fast path: fold tokens into cells of equal size, one dense attention per pattern group and cell size."""
+"""The default backend: fold tokens into equal cells, and run one dense attention per pattern and cell size."""
 
 from collections import Counter
 from collections.abc import Callable, Sequence
@@ -100,12 +100,12 @@ def _attend_in_equal_cells(
 
 
 def concatenate(tensors: list[Tensor] | tuple[Tensor, ...], dim: int) -> Tensor:
-    """Return tensors behind each other; a single one is not copied."""
+    """Concatenate tensors, without copying a single one."""
     return tensors[0] if len(tensors) == 1 else torch.cat(tensors, dim)
 
 
 def concatenate_each(tuples: Sequence[tuple[Tensor, ...]], dim: int) -> tuple[Tensor, ...]:
-    """Return the first tensors of all tuples behind each other, the second ones, and so on."""
+    """Concatenate tuples of tensors position by position."""
     return tuple(concatenate(tensors, dim) for tensors in zip(*tuples, strict=True))
 
 

@@ -1,4 +1,4 @@
-"""What the fused attention kernels of CUDA take, and how any attention is brought within that."""
+"""Pad and split attention calls to meet the restrictions of the fused CUDA kernels."""
 
 from collections.abc import Callable
 
@@ -24,7 +24,7 @@ def is_within_limits(q: Tensor, k: Tensor, v: Tensor) -> bool:
 def attend_within_limits(
     attention: ScaledAttention, q: Tensor, k: Tensor, v: Tensor, mask: Tensor | None
 ) -> tuple[Tensor, ...]:
-    """Return what `attention` does, called on heads that zeros have widened and on parts of a large batch."""
+    """Call `attention` with zero-padded head dimensions, splitting batches that are too large for one launch."""
     width = q.shape[-1]
     if not is_within_limits(q, k, v):
         q, k, v = (F.pad(x, (0, -width % WIDTH_STEP)).contiguous() for x in (q, k, v))

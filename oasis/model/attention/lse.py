@@ -1,4 +1,4 @@
-"""Log-sum-exps and expectations of attention for the probe; query blocks, never a matrix of all queries and keys."""
+"""Attention log-sum-exps and statistics for head profiling, computed without the full attention matrix."""
 
 import math
 from collections.abc import Callable
@@ -24,9 +24,9 @@ CPU_BLOCK = 600_000
 CUDA_BLOCK = 64_000_000
 """Probabilities at a time on a GPU: all heads of some queries, enough to fill it."""
 COVERED_MASS = 0.95
-"""How much of a query's attention the keys hold that `density` counts, as in the tables that others publish."""
+"""The attention mass that `density` must cover, as in published sparsity tables."""
 LOWEST_LOG_PROBABILITY = -80.0
-"""Logarithms of probabilities stop here: below, denormal numbers made a peaked head fourteen times slower."""
+"""The lower clamp of log-probabilities. Without it, denormal numbers made a peaked head 14 times slower."""
 PLAIN_ROWS = 256
 HALVINGS = 5
 """How often `_count_negligible` halves a row before it sorts the rest."""
@@ -44,7 +44,7 @@ LseKernel = Callable[[Tensor, Tensor, Tensor, Tensor | None], AttentionWithLse]
 
 
 class AttentionStatistics(NamedTuple):
-    """What attention says at m queries, those of `sample_queries`.
+    """Attention statistics at the m queries of `sample_queries`.
 
     `density` is the share of all keys, most attended first, that together hold `COVERED_MASS` of the attention (what
     published tables call "Sparsity"), `text_mass` the probability of text keys. The rest is about the attention to
@@ -72,7 +72,7 @@ def attention_lse(
     """Return attention and its log-sum-exp from the fused kernel of the device.
 
     `mask`: "n m" or "#b #heads #n m", which keys are seen, or what is added to their scores. On the CPU (every dtype)
-    the kernel is the one that `scaled_dot_product_attention` takes, so `out` has the same bits. On CUDA, 16-bit heads
+    the kernel is the one that `scaled_dot_product_attention` takes, so `out` is bit-identical. On CUDA, 16-bit heads
     up to 256 wide without a mask take the flash kernel and others the memory-efficient one; float64, which no fused
     kernel takes there, is written out in query blocks. Other devices raise ValueError.
     """
@@ -81,7 +81,7 @@ def attention_lse(
         out, lse = torch.ops.aten._scaled_dot_product_flash_attention_for_cpu(q, k, v, attn_mask=bias)
         return AttentionWithLse(out, lse)
     if q.device.type != "cuda":
-        raise UserError(f"no attention kernel with log-sum-exps for device {q.device.type!r}; allowed: cpu, cuda")
+        raise UserError(f"attention statistics are not implemented for device {q.device.type!r}; use cpu or cuda")
     if q.dtype == torch.float64:
         return attention_lse_plain(q, k, v, mask)
     return AttentionWithLse(*limits.attend_within_limits(_attend_on_cuda, q, k, v, bias))

@@ -1,4 +1,4 @@
-"""The specification of routed attention: one dense mask per head. For tests and small grids."""
+"""Reference implementation of routed attention, with one dense mask per head, for tests and small grids."""
 
 from collections.abc import Sequence
 from dataclasses import replace

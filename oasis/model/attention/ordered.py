@@ -1,7 +1,7 @@
-"""Attention to tokens in the order of a window's cells: heads of that window are views, others gather.
+"""Attention for tokens stored in window order, so that window heads need no copy and other heads gather.
 
-`folded` has it the other way round: there tokens lie frame by frame, frames are views and windows are copied into their
-cells. Which way copies less depends on how many heads a routing gives to either.
+`folded` does the opposite: its tokens are in raster order, so frames are views and windows are copied. Which backend
+copies less depends on how many heads use each pattern.
 """
 
 from collections import Counter
@@ -66,7 +66,9 @@ def single_window(patterns: Iterable[Pattern]) -> Pattern:
     windows = {pattern for pattern in patterns if pattern.kind == "window"}
     if len(windows) != 1:
         names = ", ".join(sorted(window.name for window in windows)) or "none"
-        raise UserError(f"attention backend 'ordered' needs one window for all window heads; this routing has {names}")
+        raise UserError(
+            f"attention backend 'ordered' needs exactly one window pattern, but this routing has {names}; use 'folded'"
+        )
     return windows.pop()
 
 

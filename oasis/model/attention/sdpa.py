@@ -1,4 +1,4 @@
-"""Dense attention: torch's backends by name, the fastest of them, and one for each pattern."""
+"""Select, time and prefer torch's `scaled_dot_product_attention` backends, per pattern."""
 
 import contextlib
 import functools
@@ -32,10 +32,10 @@ _backend_of_pattern: Mapping[Pattern, str] = {}
 
 @functools.cache
 def fix_kernel_order() -> None:
-    """Let torch fix the order in which it tries its kernels on CUDA, as it does at the first call of a process.
+    """Trigger torch's one-time initialisation of its CUDA kernel priority order.
 
-    Were that call one within `prefer_backend`, torch would put its own order in place of the preferred one, and go on
-    with another order afterwards: the process would round otherwise than one that timed the kernels before.
+    If the first call happened inside `prefer_backend`, torch would override the preferred order and keep a different
+    one afterwards. The process would then round differently from one that had timed the kernels first.
     """
     if torch.cuda.is_available():
         F.scaled_dot_product_attention(*torch.zeros(3, 1, 1, 8, 64, device="cuda", dtype=torch.bfloat16))

@@ -1,7 +1,7 @@
-"""All cells of all heads of a layer in one launch: sequences of different length, packed behind each other.
+"""Variable-length backend: pack the cells of all local heads of a layer into a single kernel launch.
 
-Global heads stay dense calls on what is there already; the tokens of all others are gathered cell by cell, the longest
-first, so that no head waits for the end of another's kernel. The kernel is torch's `varlen_attn`, on CUDA in 16 bits.
+Global heads remain dense calls without a copy. The tokens of the other heads are gathered cell by cell, longest first,
+so that no head waits for another's kernel. The kernel is torch's `varlen_attn`, which needs CUDA and 16-bit floats.
 """
 
 from collections.abc import Callable, Sequence
@@ -44,7 +44,7 @@ def varlen(q: Heads, k: Heads, v: Heads, patterns: Sequence[Pattern], grid: Grid
     in other dtypes than bfloat16 and float16, and for heads whose width is no multiple of 8.
     """
     if any(pattern.text for pattern in patterns):
-        raise UserError("attention backend 'varlen' takes no patterns with text tokens; use 'folded'")
+        raise UserError("attention backend 'varlen' does not support patterns with text tokens; use 'folded'")
     return attend_packed(_varlen_attention, q, k, v, patterns, grid)
 
 
@@ -54,7 +54,9 @@ def attend_packed(
     """Return routed attention by one call of `attention` for all heads but global ones, and a dense call for those."""
     sliding = [pattern.name for pattern in patterns if not is_partition(pattern, grid)]
     if sliding:
-        raise UserError(f"attention backend 'varlen' takes patterns that divide the grid into cells, not {sliding[0]}")
+        raise UserError(
+            f"attention backend 'varlen' only supports non-overlapping cells, not {sliding[0]}; use 'folded'"
+        )
     local_outputs = q[:, :0]
     if local_heads := sum(pattern != GLOBAL for pattern in patterns):
         packing = pack_cells(tuple(patterns), grid, q.shape[0], q.device)
@@ -94,10 +96,14 @@ def _varlen_attention(q: Tensor, k: Tensor, v: Tensor, bounds: Tensor, longest: 
     if not q.is_cuda or q.dtype not in (torch.bfloat16, torch.float16):
         dtype = str(q.dtype).removeprefix("torch.")
         raise UserError(
-            f"attention backend 'varlen' runs on CUDA in bfloat16 and float16, and this is {dtype} on {q.device.type}"
+            f"attention backend 'varlen' needs CUDA and bfloat16 or float16, got {dtype} on {q.device.type}; use "
+            "'folded'"
         )
     if q.shape[-1] % MULTIPLE:
-        raise UserError(f"attention backend 'varlen' takes heads whose width is a multiple of 8, got {q.shape[-1]}")
+        raise UserError(
+            f"attention backend 'varlen' needs a head dimension that is a multiple of 8, got {q.shape[-1]}; use "
+            "'folded'"
+        )
     from torch.nn.attention.varlen import varlen_attn  # registers operators, which nobody else needs
 
     out = varlen_attn(q, k, v, bounds, bounds, longest, longest)

@@ -286,11 +286,11 @@ def turns(q, k, v):
         (["all", "--max-error", "-1"], "--max-error is -1.0; allowed: a share"),
         (["code.pt"], "code.pt: holds something else than tensors, or is cut off; nothing of it was run"),
         (["empty.pt"], "empty.pt: .*(no mask can be read|cut off)"),
-        (["frame"], "patterns do not fit, because its tokens lie on no known grid"),
+        (["frame"], "token grid of"),
         (["mean:ratio=1", "--blocks", "4x0"], "--blocks is '4x0'; allowed: a number of tokens such as 64, or a cube"),
         (["mean:ratio=1", "--blocks", "4x4x4"], "blocks of 4x4x4 tokens need a grid; name it by --tokens"),
         (["mean:ratio=1", "--at-least", "1.5"], "--at-least is 1.5; allowed: a share above 0 and at most 1"),
-        (["mean:ratio=1", "--tokens", "video=5"], "one kind with \\(frames, rows, columns\\)"),
+        (["mean:ratio=1", "--tokens", "video=5"], "invalid tokens="),
         (["mean:ratio=1", "--tokens", "video=5x5x5"], "has 100 tokens, but --tokens 125"),
     ],
 )

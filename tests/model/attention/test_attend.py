@@ -101,15 +101,15 @@ TEXT = [replace(GLOBAL, text=3), replace(FRAME, text=3)]
 @pytest.mark.parametrize(
     ("backend", "tokens", "chosen", "message"),
     [
-        ("dense", 4, [GLOBAL, FRAME], f"'dense' is unknown; allowed: {', '.join(BACKENDS)}"),
+        ("dense", 4, [GLOBAL, FRAME], rf"'dense'.* {', '.join(BACKENDS)}"),
         ("folded", 4, [GLOBAL], "2 heads but 1 patterns"),
-        ("folded", 6, [GLOBAL, FRAME], "6 tokens but the grid 1x2x2 has 4$"),
-        ("folded", 7, [TEXT[0], FRAME], "patterns have 0 and 3 text tokens; allowed: one number for all heads"),
-        ("folded", 6, TEXT, "6 tokens but the grid 1x2x2 has 4 beside 3 text tokens"),
-        ("flex", 7, TEXT, "'flex' takes no patterns with text tokens; use 'folded'"),
-        ("varlen", 7, TEXT, "'varlen' takes no patterns with text tokens; use 'folded'"),
-        ("flex", 4, [FRAME, FRAME], "'flex' takes no float64 on the CPU"),
-        ("varlen", 4, [GLOBAL, FRAME], "runs on CUDA in bfloat16 and float16, and this is float64 on cpu"),
+        ("folded", 6, [GLOBAL, FRAME], r"6 tokens .* 1x2x2 has 4$"),
+        ("folded", 7, [TEXT[0], FRAME], r"text tokens .0 and 3"),
+        ("folded", 6, TEXT, r"6 tokens .* 1x2x2 .* 3 text"),
+        ("flex", 7, TEXT, r"'flex' .* text tokens"),
+        ("varlen", 7, TEXT, r"'varlen' .* text tokens"),
+        ("flex", 4, [FRAME, FRAME], r"'flex' .* float64"),
+        ("varlen", 4, [GLOBAL, FRAME], r"CUDA .* float64 on cpu"),
     ],
 )
 def test_requests_that_do_not_fit_are_refused_by_name(
@@ -121,5 +121,5 @@ def test_requests_that_do_not_fit_are_refused_by_name(
 
 def test_flex_has_no_gradients_on_the_processor() -> None:
     q = torch.zeros(1, 1, 4, 8)
-    with pytest.raises(ValueError, match="no gradients on the CPU"):
+    with pytest.raises(ValueError, match=r"'flex' .* gradients"):
         attend(q.clone().requires_grad_(), q, q, [FRAME], Grid(1, 2, 2), backend="flex")

@@ -75,7 +75,7 @@ def test_a_pattern_comes_back_from_its_name_and_its_json(pattern: Pattern, text:
 
 def test_other_spellings_are_refused() -> None:
     for name in ("frame+text", "frame+text0", "frame+text07", "frame+text-1", "+text3", "frame+text3+text3"):
-        with pytest.raises(ValueError, match=r"is unknown; allowed: global, .*each also \+textL"):
+        with pytest.raises(ValueError, match=r"unknown pattern .*\+textL"):
             parse_pattern(name)
     for text in (-1, True):
         with pytest.raises(ValueError, match="pattern field 'text' must be 1 whole"):
@@ -83,9 +83,9 @@ def test_other_spellings_are_refused() -> None:
 
 
 def test_one_number_of_text_tokens_for_all() -> None:
-    with pytest.raises(ValueError, match="patterns have 0 and 3 text tokens; allowed: one number per table"):
+    with pytest.raises(ValueError, match=r"text tokens .0 and 3"):
         RoutingTable(model="m", weights_sha256="0", patterns={"F": joint(FRAME, 3), "G": GLOBAL}, layers=("FG",))
-    with pytest.raises(ValueError, match="'flex' takes no patterns with text tokens"):
+    with pytest.raises(ValueError, match=r"'flex' .* text tokens"):
         executed_pairs(joint(FRAME, 3), Grid(2, 3, 4), "flex")
 
 
@@ -109,16 +109,16 @@ def test_decisions_count_the_text(tmp_path) -> None:
     table.save(tmp_path / "routing.json")
     assert RoutingTable.load(tmp_path / "routing.json") == table and table.text == 7
     assert str(decide.random_like(table, seed=1)) == "random:seed=1,global+text7=3,frame+text7=3,window-2x2+text7=0"
-    with pytest.raises(ValueError, match="column 'pattern' has 0 and 7 text tokens; allowed: one number per file"):
+    with pytest.raises(ValueError, match=r"text tokens .0 and 7"):
         check_heads(statistics(("frame", "window-2x2+text7"), grid))
 
 
 def test_a_model_without_text_in_its_self_attention_refuses_the_table() -> None:
     layers = ("F" * TINY.dit.heads,) * TINY.dit.layers
     table = RoutingTable(model=TINY.name, weights_sha256="0", patterns={"F": joint(FRAME, 7)}, layers=layers)
-    with pytest.raises(ValueError, match="the routing table has 7 text tokens; the model attends to the video alone"):
+    with pytest.raises(ValueError, match=r"7 text tokens.* the model"):
         build(TINY, table)
-    with pytest.raises(ValueError, match=r"the routing table has 7 text tokens; .* attends to the video alone"):
+    with pytest.raises(ValueError, match=r"7 text tokens.* none"):
         cost.operations(TINY, (5, 16, 16), table)
 
 

@@ -154,7 +154,7 @@ def test_a_pattern_that_sees_everything_has_no_divergence() -> None:
 
 def test_a_device_without_a_kernel_is_refused() -> None:
     q = torch.zeros(1, 1, 4, 8, device="meta")
-    with pytest.raises(ValueError, match="'meta'; allowed: cpu, cuda"):
+    with pytest.raises(ValueError, match=r"'meta'.* cpu or cuda"):
         attention_lse(q, q, q)
 
 

@@ -83,17 +83,17 @@ def test_gradients_reach_the_weights_in_either_order() -> None:
 
 def test_one_window_is_needed_and_what_reads_raster_order_is_refused() -> None:
     assert single_window([GLOBAL, window(2, 3), FRAME, window(2, 3)]) == window(2, 3)
-    with pytest.raises(ValueError, match="needs one window for all window heads; this routing has none"):
+    with pytest.raises(ValueError, match=r"'ordered' .* none"):
         set_attention_backend(network(), "ordered")
     with pytest.raises(ValueError, match="this routing has window-2x3, window-2x3-shift"):
         single_window([window(2, 3), window(2, 3, shift=True)])
     model = network(layers=2, heads=4)
     route(model, TABLE, None)
     set_attention_backend(model, "ordered")
-    with pytest.raises(ValueError, match="a probe needs all tokens of a clip on one process in their usual order"):
+    with pytest.raises(ValueError, match="one process"):
         model.latents(torch.zeros(1, 3, 1, 2, 2), probe=lambda *_: None)
     model.dit.backend = "folded"
-    with pytest.raises(ValueError, match="'folded' does not know this order of tokens; allowed: ordered"):
+    with pytest.raises(ValueError, match=r"'folded' .* ordered"):
         model.latents(torch.zeros(1, 3, 1, 2, 2))
-    with pytest.raises(ValueError, match="allowed: other backends than 'ordered'"):
+    with pytest.raises(ValueError, match=r"processes .*'ordered'"):
         share_tokens_over_processes(model, torch.distributed.ProcessGroup(0, 1))

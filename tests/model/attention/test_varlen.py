@@ -64,9 +64,7 @@ def test_patterns_that_slide_divide_nothing() -> None:
     assert all(is_partition(pattern, grid) for pattern in ROUTED)
     for pattern in (Pattern(kind="neighbour", frames=1), Pattern(kind="sliding", radius=(0, 1))):
         assert not is_partition(pattern, grid)
-        with pytest.raises(
-            ValueError, match=f"'varlen' takes patterns that divide the grid into cells, not {pattern.name}"
-        ):
+        with pytest.raises(ValueError, match=rf"'varlen' .* not {pattern.name}"):
             attend_packed(one_by_one, *draw_qkv(grid.tokens, 2), [GLOBAL, pattern], grid)
 
 

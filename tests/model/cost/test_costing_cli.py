@@ -67,7 +67,7 @@ def test_a_random_routing_has_its_shares(tmp_path: Path) -> None:
         ("--rule budget:ratio=0.5", "needs measured heads"),
         ("--rule uniform:pattern=window", "pattern 'window' is unknown"),
         ("--rule uniform:pattern=3", "must be a pattern's name"),
-        ("--rule random:seed=0,frame=0.5", "shares must add up to 1"),
+        ("--rule random:seed=0,frame=0.5", "shares add up to 0.5"),
         ("--routing missing.json", "missing.json"),
         ("--model huge", "model 'huge' is unknown"),
         ("--csv .", "there is a folder of this name"),
