@@ -7,7 +7,7 @@ from oasis.heads.adapters import PREFIX, Dense, Subject, common_grid, default_pa
 from oasis.heads.calls import AttentionCall, Observer, Tokens, change
 from oasis.heads.dit import OasisSubject
 from oasis.heads.pipelines import DiffusersOptions
-from oasis.heads.probe import HeadTable
+from oasis.heads.table import HeadTable
 from oasis.heads.trace import AttentionTrace
 from oasis.heads.watching import watch
 

@@ -1,0 +1,199 @@
+"""Compute the statistics of every head (KL divergence, entropy, distances) from one attention call."""
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field, replace
+from typing import Any
+
+import numpy as np
+import torch
+from jaxtyping import Float
+from torch import Tensor
+
+from oasis.errors import UserError
+from oasis.heads.calls import MASKED, AttentionCall, Observer
+from oasis.model.attention import narrow
+from oasis.model.attention.biased import Bias
+from oasis.model.attention.lse import (
+    AttentionWithLse,
+    attention_lse,
+    attention_statistics,
+    dense_and_frame_lse,
+    narrow_lse,
+    pattern_lse,
+)
+from oasis.model.attention.masked import pattern_mask
+from oasis.model.cost import uniform_kl
+from oasis.routing import FRAME, Pattern
+from oasis.routing.grid import Grid
+from oasis.routing.heads import DENSITY
+
+QUERIES = 48
+"""Queries sampled per latent frame for diagnostics (entropy, distance). Routing statistics use all queries."""
+LARGE_FRAME = 192
+"""Tokens per frame from which dense attention is computed one key frame at a time."""
+BUG_KL = -1e-3
+"""A KL divergence below this value (in nats) indicates a bug rather than rounding error."""
+
+
+@dataclass
+class HeadProbe:
+    """An observer that collects the head statistics of every layer in one forward pass.
+
+    Each of `patterns` is compared with global attention. `head_order` gives each head's index in the checkpoint, per
+    layer (default: their current order).
+
+    KL, mass and out_err are means over all queries. The diagnostics are means over `queries` samples per frame (None:
+    all). If the sequence has tokens outside the grid, such as text, only grid tokens count as queries, and the other
+    keys belong to every pattern and to `density`. Entropy, distances, self mass and frame mass use the attention to
+    grid keys, renormalised to 1, so they are comparable with those of heads without text. `text_rows` holds the
+    excluded mass.
+
+    On a CPU the probe's attention is bit-identical to `scaled_dot_product_attention`, so it is returned for the model
+    to reuse. Set `returns_output` to False if the model uses another kernel. `beside` is a second observer of the same
+    calls. If `bit_identical` is False, the probe may use a faster kernel whose results differ by rounding.
+    """
+
+    patterns: Sequence[Pattern]
+    head_order: Sequence[Sequence[int]] | None = None
+    tick: Callable[[], Any] = lambda: None
+    returns_output: bool = True
+    queries: int | None = None
+    beside: Observer | None = None
+    head_rows: list[dict[str, Any]] = field(default_factory=list)
+    profile_rows: list[dict[str, Any]] = field(default_factory=list)
+    text_rows: list[dict[str, Any]] = field(default_factory=list)
+    bit_identical: bool = True
+
+    @torch.no_grad()
+    def __call__(self, call: AttentionCall) -> Float[Tensor, "b heads n d"] | None:
+        """Record one layer; attention that is not over a grid is ignored."""
+        if call.layer is None:
+            return None
+        layer, grid = call.layer, call.grid
+        query, key, value, bias = call.for_kernels()
+        stands_in = self.returns_output and bias is None and _may_stand_in(call, query, value)
+        query, key, value = (x.contiguous() for x in (query, key, value))  # faster, with bit-identical results
+        _refuse_not_finite(layer, query=query, key=key, value=value)
+        if self.beside is not None:
+            self.beside(call)
+        heads = range(query.shape[1]) if self.head_order is None else self.head_order[layer]
+        text = query.shape[2] - grid.tokens
+        dense, attend_locally = self._attend(query, key, value, grid, bias)
+        video = slice(text, None)
+        size = _norm_per_head(dense.out[:, :, video])
+        moments = attention_statistics(query, key, dense.lse, grid, self.queries, bias)
+        if text:
+            masses = zip(heads, moments.text_mass.double().mean(dim=(0, 2)).tolist(), strict=True)
+            self.text_rows += [{"layer": layer, "head": head, "text_mass": mass} for head, mass in masses]
+        for pattern in (replace(pattern, text=text) for pattern in self.patterns):
+            local = attend_locally(pattern)
+            kl = (dense.lse - local.lse)[:, :, video].double()
+            _check_divergence(kl, layer, pattern)
+            error = _norm_per_head((dense.out - local.out)[:, :, video]) / size
+            about = {"layer": layer, "pattern": pattern.name, "dtype": str(call.query.dtype).removeprefix("torch.")}
+            self._add(about, heads, kl.clamp_min(0), _kl_of_uniform_head(call, pattern, bias), error, moments)
+        self._add_offsets(layer, heads, moments.frame_mass.double().mean(0))
+        self.tick()
+        return dense.out if stands_in else None
+
+    def _attend(
+        self, query: Tensor, key: Tensor, value: Tensor, grid: Grid, bias: Bias | None
+    ) -> tuple[AttentionWithLse, Callable[[Pattern], AttentionWithLse]]:
+        """Return dense attention, and a function that returns the attention under a pattern."""
+        fast = not self.bit_identical and bias is None and narrow.is_faster(query, key, value)
+        kernel = narrow_lse if fast else attention_lse
+        known = {}
+        if fast and FRAME in self.patterns and query.shape[2] == grid.tokens and grid.frame >= LARGE_FRAME:
+            dense, known[FRAME] = dense_and_frame_lse(query, key, value, grid, kernel)
+        else:
+            dense = kernel(query, key, value, None if bias is None else bias.of_queries(slice(None), query.dtype))
+        return dense, lambda pattern: known.get(pattern) or pattern_lse(query, key, value, pattern, grid, bias, kernel)
+
+    def sorted(self, kind: str) -> list[dict[str, Any]]:
+        """Return the rows of a kind by layer: layers need not run in the order of their numbers."""
+        return sorted(getattr(self, f"{kind}_rows"), key=lambda row: row["layer"])
+
+    def _add_offsets(self, layer: int, heads: Sequence[int], mass: Float[Tensor, "heads t t"]) -> None:
+        for head, by_frame in zip(heads, mass.cpu(), strict=True):
+            for dt in range(1 - len(by_frame), len(by_frame)):
+                row = {"layer": layer, "head": head, "dt": dt, "mass": by_frame.diagonal(dt).mean().item()}
+                self.profile_rows.append(row)
+
+    def _add(
+        self, about: dict[str, Any], heads: Sequence[int], kl: Tensor, uniform: float, error: Tensor, moments: Any
+    ) -> None:
+        for index, head in enumerate(heads):
+            values = kl[:, index].flatten()
+            middle, high = np.quantile(values.numpy(force=True), [0.5, 0.95])
+            mean = values.mean().item()
+            self.head_rows.append(
+                {
+                    **about,
+                    "head": head,
+                    "kl_mean": mean,
+                    "kl_p50": middle,
+                    "kl_p95": high,
+                    "kl_rel": mean / uniform if uniform else 0.0,
+                    "mass_mean": (-values).exp().mean().item(),
+                    "out_err": error[index].item(),
+                    "entropy_mean": moments.entropy[:, index].double().mean().item(),
+                    "dist_t": moments.dist_t[:, index].double().mean().item(),
+                    "dist_xy": moments.dist_xy[:, index].double().mean().item(),
+                    "self_mass": moments.self_mass[:, index].double().mean().item(),
+                    "queries": moments.entropy[:, index].numel(),
+                    DENSITY: moments.density[:, index].double().mean().item(),
+                }
+            )
+
+
+def _may_stand_in(call: AttentionCall, query: Tensor, value: Tensor) -> bool:
+    """Return whether the probe's output can replace the model's own, bit for bit."""
+    # Neither scaled, widened nor reordered.
+    are_own = query.data_ptr() == call.query.data_ptr() and value.data_ptr() == call.value.data_ptr()
+    trains = any(x.requires_grad for x in (call.query, call.key, call.value))  # no gradient passes through the probe
+    return are_own and query.device.type == "cpu" and not trains
+
+
+def _check_divergence(kl: Tensor, layer: int, pattern: Pattern) -> None:
+    if kl.min() < BUG_KL:
+        raise AssertionError(
+            f"layer {layer}, {pattern.name}: the KL divergence is negative ({kl.min():.4g} nats), so the dense and "
+            "local log-sum-exps disagree"
+        )
+
+
+def _refuse_not_finite(layer: int, **tensors: Tensor) -> None:
+    for name, tensor in tensors.items():
+        if not torch.isfinite(torch.stack(tensor.aminmax())).all():  # both are NaN if one value is
+            raise UserError(
+                f"the {name} of layer {layer} contains NaN or infinity; check the input and weights, or run the model "
+                "in float32"
+            )
+
+
+def _kl_of_uniform_head(call: AttentionCall, pattern: Pattern, bias: Bias | None) -> float:
+    """Return the KL of a head that attends uniformly to all keys that its mask allows.
+
+    Masks that hide the same keys from every query, such as padding behind a text, do not count.
+    """
+    if call.is_plain or (call.masks_keys_alone and not call.is_masked_text):
+        return uniform_kl(pattern, call.grid)
+    if bias is not None:  # where all scores are 0, a log-sum-exp counts the keys
+        zeros = torch.zeros(len(call.query), 1, call.query.shape[2], 8, device=call.query.device)
+        bias = bias.visibility()
+        everywhere = attention_lse(zeros, zeros, zeros, bias.of_queries(slice(None), zeros.dtype)).lse
+        within = pattern_lse(zeros, zeros, zeros, pattern, call.grid, bias).lse
+        return (everywhere.clamp(min=0) - within.clamp(min=0))[:, :, pattern.text :].mean().item()
+    visible = call.in_order(call.scores(heads=[0]) > MASKED / 2)
+    visible = call.in_order(visible.mT).mT[:, 0, pattern.text :]
+    inside = visible & pattern_mask(pattern, call.grid, visible.device)[pattern.text :]
+    return (visible.sum(dim=-1).clamp(min=1) / inside.sum(dim=-1).clamp(min=1)).log().mean().item()
+
+
+def _norm_per_head(values: Float[Tensor, "b heads n d"]) -> Float[Tensor, "heads"]:
+    return torch.linalg.vector_norm(values, dim=(0, 2, 3), dtype=torch.float64)
+
+
+def grid_columns(grid: Grid) -> dict[str, int]:
+    """Return a grid as the columns T, H and W of heads.csv."""
+    return {"T": grid.t, "H": grid.h, "W": grid.w}

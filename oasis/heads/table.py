@@ -1,0 +1,207 @@
+"""`HeadTable`: collect head statistics from any model while it runs, and save or plot them."""
+
+import warnings
+from collections.abc import Sequence
+from importlib.util import find_spec
+from pathlib import Path
+from types import ModuleType
+from typing import TYPE_CHECKING, Any
+
+import pandas as pd
+from torch import nn
+
+from oasis import files
+from oasis.errors import UserError
+from oasis.heads.adapters import PATTERNS, parse_local_patterns
+from oasis.heads.calls import AttentionCall
+from oasis.heads.hooks import unwrap
+from oasis.heads.notebook import html_of_needs
+from oasis.heads.recorder import QUERIES, HeadProbe, grid_columns
+from oasis.heads.routed import weights_sha256
+from oasis.routing.grid import Grid
+from oasis.routing.heads import COLUMNS, DENSITY, check_heads
+from oasis.routing.needs import Needs
+
+if TYPE_CHECKING:
+    from matplotlib.figure import Figure
+
+PICTURES = (".png", ".svg", ".pdf", ".jpg", ".jpeg")
+"""File suffixes that request a figure. JPEG is listed so that it is rejected rather than written as CSV."""
+
+
+class HeadTable:
+    """An observer for `watch` that collects the head statistics of your own model, as `oasis profile` does.
+
+    Each forward pass counts as one clip; in a padded batch of texts, each text does. Printing the table shows how many
+    heads are local, and a notebook shows which.
+
+    Args:
+        model: The model to profile.
+        patterns: The local patterns to compare with global attention, as names or one comma-separated string.
+        weights: The file or folder that the model was loaded from; by default the one that its config names.
+        queries: Queries sampled per frame for diagnostics (entropy, distance); None uses all.
+
+    Raises:
+        UserError: While the model is watched, if its weights differ from those at construction, or if layers differ in
+            their number of heads or token grid.
+    """
+
+    layers = 1  # at least, see `Observer`
+    whole_layers = True
+
+    def __init__(
+        self,
+        model: nn.Module,
+        patterns: Sequence[str] | str = PATTERNS,
+        *,
+        weights: Path | str | None = None,
+        queries: int | None = QUERIES,
+    ) -> None:
+        names = patterns.split(",") if isinstance(patterns, str) else patterns
+        self.patterns, self.queries = parse_local_patterns(names), queries
+        self.model, self.weights = unwrap(model), weights
+        self.columns = {"model": type(self.model).__name__, "weights_sha256": weights_sha256(model, weights)}
+        self.changes, self.places = _changes_of(self.model), _places_of(self.model)
+        self.rows: list[dict[str, Any]] = []
+        self.first: tuple[str, int, Grid] | None = None
+        """Module name, number of heads and grid of the first layer."""
+        self.forwards = 0
+        self.forward: tuple[int, set[int]] = (-1, set())
+        """The index that `watch` gave to the last forward pass, and its layers so far."""
+
+        self.path = ""
+        """The name of the table's model inside the one that is watched."""
+
+    def begin_watch(self, watched: nn.Module) -> None:
+        """Raise UserError unless `watched` is the table's model, its parent or child, or has the same weights."""
+        self.path = next((path for path, module in watched.named_modules() if module is self.model), "")
+        if self.path or any(module is watched for module in self.model.modules()):
+            places = _places_of(self.model)  # replacing a tensor does not bump its version counter
+            self._check_weights(always=places != self.places)
+            self.places = places
+        elif (found := weights_sha256(watched)) != (own := self.columns["weights_sha256"]):
+            raise UserError(
+                f"this HeadTable was created for a {self.columns['model']} with weights {own[:12]}, but the watched "
+                f"{type(watched).__name__} has weights {found[:12]}; create one HeadTable per model"
+            )
+
+    def __call__(self, call: AttentionCall) -> None:
+        """Add the rows of one layer."""
+        if call.layer is None:
+            return
+        if self.path and not f"{call.module}.".startswith(f"{self.path}."):
+            raise UserError(
+                f"{call.module} is outside {self.path}, the submodule that this HeadTable was created for; pass that "
+                "submodule to watch()"
+            )
+        if call.forward != self.forward[0] or call.layer in self.forward[1]:  # every `watch` counts its own from 0
+            self.forward, self.forwards = (call.forward, set()), self.forwards + 1
+            self._check_weights()
+        self.forward[1].add(call.layer)
+        self._check_size(call)
+        for clip, part in call.texts(f"forward {self.forwards - 1}"):
+            probe = HeadProbe(self.patterns, queries=self.queries, bit_identical=False)
+            probe(part)
+            columns = {**self.columns, "backend": "sdpa", "clip": clip, **grid_columns(part.grid)}
+            columns["timestep"] = call.timestep or 0.0
+            self.rows += [{**columns, **row} for row in probe.head_rows]
+
+    def _check_size(self, call: AttentionCall) -> None:
+        heads, grid = call.query.shape[1], call.grid
+        self.first = self.first or (call.module, heads, grid)
+        module, others, known = self.first
+        pairs = {"numbers of heads": (others, heads), "grids": (known, known if call.is_masked_text else grid)}
+        if module == call.module and self.forwards > 1 and len(self.forward[1]) == 1 and len({*pairs["grids"]}) > 1:
+            raise UserError(
+                f"this forward pass has a token grid of {grid}, but earlier ones had {known}; create one HeadTable "
+                "per input size"
+            )
+        for what, (one, other) in pairs.items():
+            if one != other:
+                raise UserError(
+                    f"{module} and {call.module} have different {what} ({one} and {other}), but all layers of a "
+                    "HeadTable must match; select matching layers with heads.watch(..., layers=[...])"
+                )
+
+    def _check_weights(self, always: bool = False) -> None:
+        if (changes := _changes_of(self.model)) != self.changes or always:
+            self.changes = changes
+            if weights_sha256(self.model, self.weights) != self.columns["weights_sha256"]:
+                raise UserError(
+                    f"the weights of this {self.columns['model']} changed after its HeadTable was created; create a "
+                    "new HeadTable"
+                )
+
+    def dataframe(self) -> pd.DataFrame:
+        """Return the statistics in the format of heads.csv.
+
+        Forward passes in which guidance or a cache skipped layers are excluded, with a warning.
+
+        Returns:
+            One row per clip, layer, head and pattern.
+
+        Raises:
+            UserError: If the table is empty or incomplete.
+        """
+        if not self.rows:
+            raise UserError("the table has no rows; run the model inside `with heads.watch(model, table):`")
+        heads = pd.DataFrame(self.rows, columns=[*COLUMNS, DENSITY])
+        layers = heads.groupby("clip", sort=False)["layer"].nunique()
+        if (short := layers[layers < heads["layer"].nunique()]).size:
+            warnings.warn(
+                f"{len(short)} of {len(layers)} forward passes were excluded because they skipped layers: "
+                f"{', '.join(short.index[:3])}{', ...' if len(short) > 3 else ''}",
+                stacklevel=3,
+            )
+            heads = heads[~heads["clip"].isin(short.index)]
+        check_heads(heads)
+        return heads
+
+    def save(self, path: Path | str) -> None:
+        """Save the table as CSV, or as a figure.
+
+        Args:
+            path: The output file; its folder is created if needed. The suffixes .png, .svg and .pdf select the figure
+                of `draw`.
+        """
+        path, heads = Path(path), self.dataframe()
+        if path.suffix.lower() in PICTURES:
+            _head_map().save(Needs.of(heads), path)
+        else:
+            path.parent.mkdir(parents=True, exist_ok=True)
+            files.write_csv(path, heads, 9)
+
+    def draw(self) -> "Figure":
+        """Return a matplotlib figure of the pattern that each head needs, by layer."""
+        return _head_map().draw(Needs.of(self.dataframe()))
+
+    def __repr__(self) -> str:
+        try:
+            return str(Needs.of(self.dataframe()))
+        except ValueError as error:
+            return f"HeadTable of {self.columns['model']}: {error}"
+
+    def _repr_html_(self) -> str | None:
+        try:
+            return html_of_needs(Needs.of(self.dataframe()))
+        except ValueError:
+            return None  # a notebook then shows the text, which says why
+
+
+def _head_map() -> ModuleType:
+    """Import the plotting module; UserError if matplotlib is missing."""
+    if find_spec("matplotlib") is None:
+        raise UserError("plotting needs matplotlib; run `pip install matplotlib`, or save the table as CSV")
+    from oasis.report import head_map
+
+    return head_map
+
+
+def _changes_of(model: nn.Module) -> int:
+    """Return the sum of the version counters of a model's parameters, which count in-place updates."""
+    return sum(0 if tensor.is_inference() else tensor._version for tensor in model.parameters())
+
+
+def _places_of(model: nn.Module) -> list[int]:
+    """Return the identities of a model's parameters."""
+    return [id(tensor) for tensor in model.parameters()]
