@@ -28,8 +28,8 @@ Sides = tuple[int, int] | tuple[int, int, int]
 def _check_integers(name: str, values: Any, counts: tuple[int, ...], least: int) -> None:
     valid = isinstance(values, tuple) and len(values) in counts
     if not valid or any(type(value) is not int or value < least for value in values):
-        allowed = " or ".join(map(str, counts))
-        raise UserError(f"pattern field {name!r} must be {allowed} integer(s) of at least {least}, got {values!r}")
+        allowed = "an integer" if counts == (1,) else f"{' or '.join(map(str, counts))} integers"
+        raise UserError(f"pattern field {name!r} must be {allowed} of at least {least}, got {values!r}")
 
 
 @dataclass(frozen=True, kw_only=True)

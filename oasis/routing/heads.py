@@ -46,7 +46,7 @@ def read_heads(path: Path) -> pd.DataFrame:
         sheet = records.read_csv_texts(path, numbers | dict.fromkeys(_OPTIONAL, True), optional=_OPTIONAL)
     except (csv.Error, ValueError) as error:
         raise UserError(
-            f"{path} is not a readable CSV file ({error}); pass a heads.csv written by `oasis profile`"
+            f"{path}: not a readable CSV file ({error}); pass a heads.csv written by `oasis profile`"
         ) from error
     try:
         texts = zip(sheet.header, zip(*sheet.rows, strict=True), strict=True) if sheet.rows else ()

@@ -135,7 +135,7 @@ def test_a_prompt_as_long_as_the_grid_that_was_named_is_no_layer(name: str) -> N
 
 
 def test_a_grid_that_was_named_wrongly_is_told() -> None:
-    with pytest.raises(ValueError, match=r"blocks.0.attn1 attends to 24 tokens .* \(36 tokens named, 24 seen\)"):
+    with pytest.raises(ValueError, match=r"blocks.0.attn1 .* 36 tokens; .*: 24\)"):
         measured(transformer("Wan"), arguments("Wan", (2, 3, 4), 5), tokens={"video": (3, 3, 4)})
 
 

@@ -275,7 +275,7 @@ def test_folders_that_do_not_fit_are_refused_in_a_sentence(folder_of: Folder, tm
     for asked, message in (
         ({"timestep": 1000.5}, r"--timestep is 1000\.5.* 1000"),
         ({"timestep": -1.0, "clean": True}, r"--timestep is -1;.* 1000"),
-        ({"dtype": "int8"}, "--dtype is 'int8'; allowed: float32, bfloat16"),
+        ({"dtype": "int8"}, "--dtype is 'int8'.* float32, bfloat16"),
     ):
         with pytest.raises(ValueError, match=message):
             load(folder_of("wan"), **asked)

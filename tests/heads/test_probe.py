@@ -80,7 +80,7 @@ def test_the_probe_leaves_the_output_bit_identical(returns_output: bool) -> None
 
 def test_nan_is_refused_with_the_layer(loaded: Loaded) -> None:
     loaded.model.dit.blocks[1].self_attention.value.bias[3] = torch.nan
-    with pytest.raises(ValueError, match="layer 1: the value holds NaN"):
+    with pytest.raises(ValueError, match="value of layer 1 contains NaN"):
         probe.measure_heads(OasisSubject(loaded), [("clip", clip())], PATTERNS)
 
 

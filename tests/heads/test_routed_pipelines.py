@@ -209,7 +209,7 @@ def test_what_does_not_fit_is_refused(folder_of: Folder, tmp_path: Path) -> None
     refused(r"no weights .*nowhere", wan, table, weights=tmp_path / "nowhere")
     refused(r"vace.transformer .* WanTransformer3DModel .* differs", wan, table, weights=folder_of("vace"))
     refused(r"for weights .* weights=", wan, table)
-    refused("attention backend 'dense' is unknown", wan, table, weights=folder_of("wan"), backend="dense")
+    refused("backend 'dense'", wan, table, weights=folder_of("wan"), backend="dense")
     given = forward("wan", dtype=torch.float32)
     for layers, message in (
         (("GGG",) * 2, r"2 layers of 3 heads.* blocks\.2\.attn1 .* 2 with 3"),

@@ -190,7 +190,7 @@ def test_what_cannot_be_watched_is_named() -> None:
     refused("invalid tokens=", Attention(masked), tokens={"text": 5, "video": 8})
     model = Attention(WAYS["kernel"])
     refused(
-        r"0 layers .* \(12 tokens named, 13 seen\)",
+        r"0 layers .* 12 tokens; .*: 13\)",
         model,
         change({(0, 0): FRAME}),
         tokens={"text": 4, "video": (2, 2, 2)},

@@ -258,8 +258,8 @@ def test_build_gives_random_weights_in_eval_mode_and_routes() -> None:
     [
         ({"model": "other"}, "the routing table is for model 'other', this is 'small'"),
         ({"weights_sha256": "b" * 64}, f"the routing table is for weights {'b' * 64}, these are {'a' * 64}"),
-        ({"layers": ("GFGF",)}, "the routing table has 1 layers of 4 heads, the model 2 of 4"),
-        ({"layers": ("GFG", "FFG")}, "the routing table has 2 layers of 3 heads, the model 2 of 4"),
+        ({"layers": ("GFGF",)}, "1 layers of 4 .* 2 layers of 4"),
+        ({"layers": ("GFG", "FFG")}, "2 layers of 3 .* 2 layers of 4"),
     ],
 )
 def test_a_table_that_does_not_fit_is_refused_and_nothing_moves(change: dict[str, object], message: str) -> None:

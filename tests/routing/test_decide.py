@@ -70,7 +70,7 @@ def test_read_gives_back_every_digit(heads_csv):
             put(1, "timestep", "t"),
             r"column 7 is 't'.* 'timestep'.* model, weights_sha256, clip",
         ),
-        (lambda rows: [row[:-1] for row in rows], "column 23 is None, not 'backend'"),
+        (lambda rows: [row[:-1] for row in rows], "column 23 is None.* 'backend'"),
         (lambda rows: rows[:1], "no rows"),
         (lambda rows: rows[2].append("x"), r"line 3: .*fields"),
         (put(4, "kl_mean", "nan"), "line 4, column 'kl_mean': 'nan'"),
@@ -81,12 +81,12 @@ def test_read_gives_back_every_digit(heads_csv):
         (put(5, "T", "0"), "line 5, column 'T': '0'"),
         (put(5, "clip", " "), "line 5, column 'clip': ' '"),
         (put(5, "pattern", "global"), "'pattern': 'global'"),
-        (put(5, "pattern", "window"), "line 5, column 'pattern': 'window' is not frame"),
-        (put(5, "pattern", "window-0x8"), "line 5, column 'pattern': 'window-0x8' is not frame"),
+        (put(5, "pattern", "window"), "line 5, column 'pattern': 'window'"),
+        (put(5, "pattern", "window-0x8"), "line 5, column 'pattern': 'window-0x8'"),
         (put(5, "model", "other"), r"'model' .* oasis-tiny and other"),
-        (put(5, "weights_sha256", "cd"), "column 'weights_sha256' holds 5a5a"),
+        (put(5, "weights_sha256", "cd"), "column 'weights_sha256' .* 5a5a"),
         (put(5, "H", "14"), r"'H' .* 13 and 14"),
-        (put(5, "dtype", "bfloat16"), "column 'dtype' holds float32 and bfloat16"),
+        (put(5, "dtype", "bfloat16"), "column 'dtype' .* float32 and bfloat16"),
         (lambda rows: rows.append(rows[-1]), r"layer 2, head 3, pattern window-8x8, clip coffee .*twice"),
         (
             lambda rows: rows[:3] + rows[4:],
@@ -108,7 +108,7 @@ def test_malformed_statistics_are_refused(heads_csv, change, message):
 def test_what_is_no_table_is_refused(tmp_path, content):
     path = tmp_path / "heads.csv"
     path.write_bytes(content)
-    with pytest.raises(ValueError, match=r"heads\.csv(: column 1 | .* CSV)"):
+    with pytest.raises(ValueError, match=r"heads\.csv: (column 1 |.* CSV)"):
         read_heads(path)
 
 
@@ -260,7 +260,7 @@ def test_rule_comes_back_from_its_text(text):
     ("text", "message"),
     [
         ("", r"rule ''.* budget, greedy, threshold, quota, random, random-within, uniform"),
-        ("best", "rule 'best' is unknown"),
+        ("best", "unknown rule 'best'"),
         ("budget", r"'budget' needs .* 'ratio'"),
         ("budget:", r"'budget' needs .* 'ratio'"),
         ("budget:ratio", r"'ratio' .* name=value"),
@@ -275,7 +275,7 @@ def test_rule_comes_back_from_its_text(text):
         ("threshold:tau=-1", r"'tau' .* 'threshold' .* got -1"),
         ("threshold:tau=inf", r"'tau' .* got inf"),
         ("threshold:frame=1", r"'frame'.* tau"),
-        ("quota:PATTERN=1", "has no parameter 'PATTERN'; allowed: PATTERN, per_layer"),
+        ("quota:PATTERN=1", "parameter 'PATTERN'.* PATTERN, per_layer"),
         ("quota:global=1,per_layer=1", r"'per_layer' .* 'quota' .* got 1"),
         ("quota:global=-1", r"'global' .* 'quota' .* got -1"),
         ("quota:dense=1", r"'quota' .* 'dense'.* PATTERN, per_layer"),

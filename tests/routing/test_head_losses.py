@@ -141,8 +141,8 @@ def test_a_table_from_what_heads_write_minimises_its_mean_over_clips(folder, cap
 @pytest.mark.parametrize(
     ("about", "left_out", "message"),
     [
-        ({"weights_sha256": "f" * 64, "grid": [3, 4, 6]}, (), "its weights_sha256 is f"),
-        ({"weights_sha256": SHA, "grid": [3, 4, 5]}, (), r"its grid is \[3, 4, 5\]"),
+        ({"weights_sha256": "f" * 64, "grid": [3, 4, 6]}, (), "weights_sha256 f"),
+        ({"weights_sha256": SHA, "grid": [3, 4, 5]}, (), r"grid \[3, 4, 5\]"),
         ({"weights_sha256": SHA, "grid": [3, 4, 6]}, ((1, 2),), r"layer 1, head 2, pattern frame, clip a .*missing"),
         ({"weights_sha256": SHA, "grid": [3, 4, 6]}, tuple(np.ndindex(2, 3)), "no rows"),
     ],
@@ -182,7 +182,7 @@ def test_other_kinds_of_rows_do_not_count_and_rows_come_back(folder):
 @pytest.mark.parametrize(
     ("about", "rows", "message"),
     [
-        ({"weights_sha256": "cd" * 32}, harm_rows(), "harms.csv: its weights_sha256 is cd"),
+        ({"weights_sha256": "cd" * 32}, harm_rows(), "harms.csv .* weights_sha256 cd"),
         ({"grid": [3, 4, 5]}, harm_rows(), r"grid \[3, 4, 5\].* \[3, 4, 6\]"),
         ({}, harm_rows()[:-1], r"layer 1, head 2, pattern window-2x2, clip b .*missing"),
         ({}, [*harm_rows(), harm_rows()[0]], r"layer 0, head 0, pattern frame, clip a .*twice"),

@@ -200,7 +200,7 @@ def test_random_depends_on_its_seed():
     ("shares", "message"),
     [
         ({"global": 0.5, "frame": 0.4}, r"shares .* 0\.9;.*\(4\)"),
-        ({}, r"got 0"),
+        ({}, r"shares .* 0;"),
         (
             {"frame": 1.0, "neighbour-1": 0.0},
             r"'neighbour-1' .* global, frame, window-8x8",

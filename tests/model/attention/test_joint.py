@@ -78,7 +78,7 @@ def test_other_spellings_are_refused() -> None:
         with pytest.raises(ValueError, match=r"unknown pattern .*\+textL"):
             parse_pattern(name)
     for text in (-1, True):
-        with pytest.raises(ValueError, match="pattern field 'text' must be 1 whole"):
+        with pytest.raises(ValueError, match="'text' must be"):
             Pattern.read(Field("", {"kind": "frame", "text": text}))
 
 

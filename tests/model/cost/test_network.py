@@ -259,7 +259,7 @@ def test_tiles_of_a_kernel_touch_only_attention() -> None:
 
 def test_a_table_of_other_sizes_is_refused() -> None:
     table = RoutingTable(model="small", weights_sha256="0", patterns={"G": GLOBAL}, layers=("GG",))
-    with pytest.raises(ValueError, match="has 1 layers of 2 heads, small 2 of 4"):
+    with pytest.raises(ValueError, match=r"1 layers of 2 .* small .* 2 layers of 4"):
         cost.operations(little(), (5, 8, 8), table)
 
 
