@@ -90,7 +90,7 @@ def test_a_variant_is_the_routed_network_up_to_rounding(kind):
 def test_a_routed_network_is_refused():
     model = copy.deepcopy(MODEL)
     model.dit.patterns = patterns_by_layer({(0, 0): FRAME}, (LAYERS, HEADS))
-    with pytest.raises(ValueError, match="only a dense model"):
+    with pytest.raises(ValueError, match="dense model"):
         DenseOasis(model, FRAMES)
 
 
