@@ -114,7 +114,7 @@ def compare_forwards(
         UserError: If `rounds` is less than 1, or a function returns no tensor.
     """
     if rounds < 1:
-        raise UserError(f"rounds is {rounds}; allowed: 1 or more")
+        raise UserError(f"rounds is {rounds}; it must be at least 1")
     flops, outputs = [], []
     for function in (dense, routed):
         before_call()

@@ -114,7 +114,7 @@ class OasisPipeline:
             UserError: If the video is empty or has another shape, dtype or value range.
         """
         if output_type not in ("pil", "np", "pt"):
-            raise UserError(f"output_type is {output_type!r}; allowed: pil, np, pt")
+            raise UserError(f"output_type is {output_type!r}; choose one of pil, np, pt")
         clip = _as_frames(video)
         tiling = tiling or self.model.tiling(*clip.shape[2:])
         frames = [frame.cpu() for frame in upscale(self.model, clip, tiling, find_cuts=True)]
@@ -140,27 +140,29 @@ def _as_frames(video: Video) -> UInt8[Tensor, "t 3 h w"]:
         clip = frames_to_tensor(np.ascontiguousarray(array)) if array.ndim == 4 else torch.empty(0)  # refused below
     if clip.ndim != 4 or clip.shape[1] != 3 or 0 in clip.shape:
         raise UserError(
-            f"video is {type(video).__name__} of shape {tuple(getattr(video, 'shape', ()))}; allowed: a list of RGB "
-            "images, an array 't h w c' or a tensor 't c h w' with 3 colours and at least one frame"
+            f"video is a {type(video).__name__} of shape {tuple(getattr(video, 'shape', ()))}; expected at least one "
+            "RGB frame, as a list of images, an array (T, H, W, 3) or a tensor (T, 3, H, W)"
         )
     if clip.is_floating_point():
         if not bool(((clip >= 0) & (clip <= 1)).all()):
-            raise UserError("video has floats that are not in [0, 1]; allowed: uint8, or floats from 0 to 1")
+            raise UserError("video has floats outside [0, 1]; pass uint8, or floats from 0 to 1")
         clip = (clip.float() * 255).round().to(torch.uint8)
     if clip.dtype is not torch.uint8:
         dtype = str(clip.dtype).removeprefix("torch.")
-        raise UserError(f"video is of dtype {dtype}; allowed: uint8, or floats from 0 to 1")
+        raise UserError(f"video has the dtype {dtype}; pass uint8, or floats from 0 to 1")
     return clip
 
 
 def _stack_images(images: Sequence[Image.Image]) -> np.ndarray:
     images = list(images)
     if not images or not all(isinstance(image, Image.Image) for image in images):
-        raise UserError(f"video is {type(images).__name__} of {len(images)}; allowed: a list of at least one PIL image")
+        raise UserError(
+            f"video is a {type(images).__name__} of {len(images)} items; expected a non-empty list of PIL images"
+        )
     for number, image in enumerate(images):
         if image.mode != "RGB" or image.size != images[0].size:
             raise UserError(
-                f"video has frame {number} of mode {image.mode} and size {image.size}; "
-                f"allowed: RGB, all of {images[0].size}"
+                f"video has frame {number} of mode {image.mode} and size {image.size}; all frames must be RGB and of "
+                f"size {images[0].size}"
             )
     return np.stack([np.asarray(image) for image in images])

@@ -95,8 +95,8 @@ def _score_videos(request: VerifyRequest) -> "tuple[dict[str, Path], Against]":
     for name in request.margins:
         if not any(name in (each, each.partition("@")[0]) for each in compared):
             raise UserError(
-                f"{request.margin_option} {name}: not among what is compared ({', '.join(compared)}); name it in "
-                "--metrics, or fetch its weights first"
+                f"{request.margin_option} {name}: this metric is not being compared (only {', '.join(compared)}); add "
+                "it to --metrics, or fetch its weights first"
             )
     inputs = request.inputs
     against: Against = "truth" if has_truth else "base"
@@ -192,10 +192,10 @@ def verify(
     truth = truth if gt is None else gt
     if references is not None:
         if any(each is not None for each in (fast, truth, again, metrics, out)) or margin or align:
-            raise UserError("references are compared with new videos alone; allowed: verify(NEW, references=FOLDER)")
+            raise UserError("references cannot be combined with other arguments; call verify(NEW, references=FOLDER)")
         return _hold_against_references(base, references)
     if fast is None:
-        raise UserError("nothing to compare is given: verify(BASE, FAST), or verify(NEW, references=FOLDER)")
+        raise UserError("there is nothing to compare; call verify(BASE, FAST) or verify(NEW, references=FOLDER)")
     from oasis.score.equivalence import parse_margins
 
     text, functions = parse_metrics(metrics, workers)
@@ -226,6 +226,6 @@ def _hold_against_references(new: Any, references: str | Path) -> "Report":
     from oasis.extras.references import gate, runs
 
     if not isinstance(new, str | Path):
-        raise UserError(f"the new videos are a {type(new).__name__}; allowed with references: their path")
+        raise UserError(f"the new videos are a {type(new).__name__}; with references, pass their path")
     prompts = runs.find_prompts(files.existing_path(references), files.existing_path(new))
     return gate.judge([gate.read_prompt(prompt) for prompt in prompts])

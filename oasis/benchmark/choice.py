@@ -40,10 +40,13 @@ def choose_entrants(request: BenchRequest, work: Path, heads: Path) -> list[Entr
     for entrant in entrants:
         entrant.uses_cache = request.cache
     if unused := dict(request.versions).keys() - {"", *(each.title for each in entrants)}:
-        raise UserError(f"version names {min(unused)!r}, but the methods are {', '.join(e.title for e in entrants)}")
+        raise UserError(
+            f"version has the key {min(unused)!r}, which is not a method; use one of "
+            f"{', '.join(e.title for e in entrants)}"
+        )
     counts = Counter([TRUTH, *(entrant.name.casefold() for entrant in entrants)])
     if twice := next((each for each in entrants if counts[each.name.casefold()] > 1), None):
-        raise UserError(f"the name {twice.title!r} is taken; give each method its own, as NAME=WHAT")
+        raise UserError(f"the name {twice.title!r} is already taken; give each method a unique name with NAME=WHAT")
     if not entrants:
         raise UserError("no method was given; name at least one")
     return entrants

@@ -45,7 +45,7 @@ class Place(NamedTuple):
         """Raise UserError if the frame or the box lies outside a clip."""
         height, width, box = size.height * size.scale, size.width * size.scale, self.box
         if self.frame is not None and self.frame >= size.frames:
-            raise UserError(f"--figure {self}: the clip has the frames 0 to {size.frames - 1}; choose one of them")
+            raise UserError(f"--figure {self}: the clip has frames 0 to {size.frames - 1}; choose one of them")
         if box and not (0 < box.width <= width - box.x and 0 < box.height <= height - box.y):
             raise UserError(f"--figure {self}: the box must lie inside the output frame of {width}x{height} pixels")
 

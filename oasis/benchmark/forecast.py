@@ -97,17 +97,22 @@ class Forecast:
         """Yield what steps will take, in sentences."""
         total = format_duration(self.seconds(steps) + (HEADS_SECONDS if studies_heads else 0))
         needed = STORED_BYTES * sum(step.frames for step in steps if step.entrant.gets_input)
-        yield f"estimated: {total}, and {max(needed / 1e9, 0.1):.1f} GB of disk ({free_bytes / 1e9:.0f} GB are free)"
+        yield (
+            f"estimated: {total} and {max(needed / 1e9, 0.1):.1f} GB of disk space ({free_bytes / 1e9:.0f} GB are free)"
+        )
         if first := [step for step in steps if step.material.provisional]:
-            yield f"a provisional table with every row after {format_duration(self.seconds(first))}"
+            yield f"a provisional table of all methods will be ready after {format_duration(self.seconds(first))}"
         untimed = dict.fromkeys(step.entrant.title for step in steps if self.seconds_for_frame(step.entrant) is None)
         if untimed:
-            yield f"on top comes the time that these take themselves: {', '.join(untimed)}"
+            yield f"the estimate excludes the run time of these methods, which is not known yet: {', '.join(untimed)}"
         if (kept := _kept_bytes(steps)) > 1e9 and self.device == "cpu":
             spared = feature_cache.SPARED_BYTES / 1e9
-            yield f"DISTS keeps up to {kept / 1e9:.0f} GB more for a while, as far as {spared:.0f} GB stay free"
+            yield f"DISTS temporarily caches up to {kept / 1e9:.0f} GB more, but leaves at least {spared:.0f} GB free"
         if needed > free_bytes:
-            yield "the disk will be full before the end; --work names another, --limit and --clips take less"
+            yield (
+                "the disk will fill up before the run ends; put --work on another disk, or use less data with "
+                "--limit or --clips"
+            )
 
 
 def _seconds_of_measure(step: Step, name: str) -> float:

@@ -130,7 +130,7 @@ class Bench:
         if is_default:
             self.entrants = choose_entrants(self.request, self.work, self.heads)
             for name in self.unreachable.intersection(RECOMMENDED):
-                self.say(f"{name} is left out: {missing.why_missing(name, was_tried=True)}")
+                self.say(f"{name} is skipped: {missing.why_missing(name, was_tried=True)}")
 
     @cached_property
     def without_weights(self) -> dict[str, str]:
@@ -147,7 +147,7 @@ class Bench:
                 reason = missing.why_missing(model, model in self.unreachable)
                 if len(self.entrants) == 1:
                     raise UserError(f"{model} cannot run: {reason}")
-                self.say(f"{model} is left out: {reason}")
+                self.say(f"{model} is skipped: {reason}")
                 self.entrants.remove(entrant)
         for material in self.materials:
             self.say(_describe(material))
@@ -236,7 +236,7 @@ class Bench:
         left = [each for each in all_steps[all_steps.index(step) :] if not self._is_published(each)]
         if step in left:
             what = ", ".join(filter(None, (title(step.material.dataset), step.material.part, step.entrant.title)))
-            self.say(f"{what}: {format_duration(self.forecast.seconds(left))} left in all")
+            self.say(f"{what}: {format_duration(self.forecast.seconds(left))} left in total")
         return self._outputs(step.entrant, step.material)
 
     def _record_step(self, step: Step, made: Outputs, scored: Scored) -> bool:

@@ -79,12 +79,12 @@ class Entrant(ABC):
         others = [(each, needed) for each, needed in scales if (scale % needed if may_downscale else scale != needed)]
         reasons = {each.name: f"{self.title} upscales x{scale}, but {each.card.title} is x{n}" for each, n in others}
         if reasons and len(reasons) == len(sets):
-            remedy = "give --data pairs of that scale in gt/ and lq/"
+            remedy = "pass --data with pairs of that scale in gt/ and lq/"
             if scale == 1:
-                remedy = f"if it expects upsampled input, pass --pre-upsample {others[0][1]}; else {remedy}"
+                remedy = f"if it expects upsampled input, pass --pre-upsample {others[0][1]}; otherwise {remedy}"
             raise UserError(f"{reasons[others[0][0].name]}; {remedy}")
         self.skipped_sets = frozenset(reasons)
-        yield from (f"{reason}; it is skipped there" for reason in reasons.values())
+        yield from (f"{reason}; it is skipped on that dataset" for reason in reasons.values())
 
     def caveats(self, benched: BenchedSet) -> list[str]:
         """Return what readers of its row must know."""
@@ -178,8 +178,8 @@ class OutputsEntrant(Entrant):
             first = sets[0]
             example = f"{first.name}/{first.clips[0]}" if len(sets) > 1 else first.clips[0]
             raise UserError(
-                f"{self.folder}: holds no output of a clip that is benched; allowed: videos or folders of frames that "
-                f"are named like the clips, such as {self.folder / example}.mkv"
+                f"{self.folder} contains no output for any benchmark clip; name the videos or folders of frames after "
+                f"the clips, such as {self.folder / example}.mkv"
             )
         for benched in sets:
             if lacking := self._lacking(benched):
@@ -210,7 +210,7 @@ class OutputsEntrant(Entrant):
         """Say so if its outputs are stored with loss, which the scores feel."""
         with contextlib.suppress(OSError, ValueError):  # its rows say what cannot be read
             if any(is_lossy(video.clip_info(path, frames=1).decoder) for path in self.paths[benched.name].values()):
-                return [f"Outputs of {self.title} are encoded with loss"]
+                return [f"The outputs of {self.title} are lossily compressed"]
         return []
 
     def output(self, clip: Clip, say: Say) -> Output:

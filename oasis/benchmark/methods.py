@@ -102,7 +102,7 @@ def count_parameters(network: Network) -> int:
 def _describe_ours(loaded: LoadedModel | None) -> str:
     if loaded is None or not loaded.trained:
         return "UNTRAINED WEIGHTS."
-    return "A demonstrator, no rival to published methods."
+    return "A demonstration model that does not compete with published methods."
 
 
 def choose_methods(named: Sequence[str] | None, model: str, heads: Path) -> list[Method]:
@@ -164,7 +164,9 @@ def _named(name: str) -> Method:
         title = f"{path.stem}-custom" if is_namesake else path.stem  # never the row of a published network
         return Method(name=title, title=title, model=str(path) if path.is_dir() and name not in MODELS else name)
     allowed = ", ".join(("oasis (dense and routed)", *OURS, *networks.NAMES))
-    raise UserError(f"--methods names {name!r}; allowed: {allowed}, or the folder or file of a model")
+    raise UserError(
+        f"--methods includes the unknown method {name!r}; choose from {allowed}, or pass the folder or file of a model"
+    )
 
 
 def _published(name: str) -> Method:

@@ -48,7 +48,7 @@ class BenchRequest:
     def __post_init__(self) -> None:
         for option, value, least in (("--clips", self.clips, 1), ("--limit", self.frames, 2)):
             if value is not None and (not isinstance(value, int) or value < least):
-                raise UserError(f"{option} is {value!r}; allowed: a whole number of at least {least}")
+                raise UserError(f"{option} is {value!r}; it must be an integer of at least {least}")
         measures.parse_names(self.metrics or "basic")
         policy.parse_policy(self.align or "none")
 

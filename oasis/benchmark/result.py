@@ -64,7 +64,7 @@ class BenchResult:
         suffix = path.suffix.lower()
         if suffix != ".csv" and suffix not in paper_table.WRITERS:
             raise UserError(
-                f"{path}: a table cannot be saved as {suffix or 'a file without suffix'}; allowed: .tex, .md, .csv"
+                f"{path}: a table cannot be saved as {suffix or 'a file without a suffix'}; use .tex, .md or .csv"
             )
         path.parent.mkdir(parents=True, exist_ok=True)
         files.write_text(

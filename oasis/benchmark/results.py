@@ -76,9 +76,13 @@ class ResultsFolder:
         path, stated = self.scores_path(method, dataset), self._conditions(dataset)
         other_clips = [each for each, said in stated.items() if said.material not in ("", conditions.material)]
         if other_clips:
-            self._set_aside([*other_clips, self.frames_folder(dataset)], f"rows of other clips or frames of {dataset}")
+            self._set_aside(
+                [*other_clips, self.frames_folder(dataset)], f"scores of different clips or frames of {dataset}"
+            )
         elif path in stated and stated[path].made_by != conditions.made_by:
-            self._set_aside([path], f"rows of another {method}, or by other measures, on {dataset}")
+            self._set_aside(
+                [path], f"scores of {method} on {dataset} from a different version or with different metrics"
+            )
         before = path.read_bytes() if path.exists() else None
         path.parent.mkdir(parents=True, exist_ok=True)
         tables.write_rows(path, tables.Score, scored.rows, conditions.added_to(scored.fingerprint))
@@ -94,7 +98,7 @@ class ResultsFolder:
             kept = self._replaced / path.relative_to(self.out)
             kept.parent.mkdir(parents=True, exist_ok=True)
             path.rename(kept)
-        self.say(f"{self.out} had {what}; they are now in {self._replaced}")
+        self.say(f"{self.out} contained {what}; they were moved to {self._replaced}")
 
     def drop_provisional(self, dataset: str) -> None:
         """Remove the provisional table of a set, whose scores stay in the folder of the work."""

@@ -46,12 +46,12 @@ class ScriptEntrant(CalledEntrant):
             status = subprocess.run(words, stdin=subprocess.DEVNULL, stdout=said, stderr=said, check=False).returncode
         lap = stopwatch.lap()
         if status:
-            raise UserError(f"{self.title} ended with status {status} on {clip.name}: {_last_words(log)}")
+            raise UserError(f"{self.title} exited with status {status} on {clip.name}: {_last_words(log)}")
         found = _clips_in(left)
         if len(found) != 1:
             raise UserError(
-                f"{self.title} left {len(found)} clips in {OUTPUT} for {clip.name}; allowed: numbered frames or one "
-                f"video in that folder; it said: {_last_words(log)}"
+                f"{self.title} wrote {len(found)} clips to {OUTPUT} for {clip.name}; it must write numbered frames or "
+                f"one video to that folder. It printed: {_last_words(log)}"
             )
         out = clip.output_path(self.name, suffix="")
         shutil.rmtree(out, ignore_errors=True)
@@ -65,17 +65,22 @@ def _words_of(command: str) -> list[str]:
     try:
         words = shlex.split(command)
     except ValueError as error:
-        raise UserError(f"the command {command!r} cannot be read ({error}); allowed: words as in a shell") from error
+        raise UserError(f"the command {command!r} cannot be parsed ({error}); check its quotes") from error
     if INPUT not in command or OUTPUT not in command:
-        raise UserError(f"the command {command!r} lacks {INPUT} or {OUTPUT}; allowed: a command with both")
+        raise UserError(f"the command {command!r} must contain both {INPUT} and {OUTPUT}")
     if operator := next((word for word in words if word in SHELL_WORDS), None):
-        raise UserError(f"the command {command!r} has {operator}, but no shell runs it; allowed: one program or script")
+        raise UserError(
+            f"the command {command!r} contains {operator}, but it is not run by a shell; put it into a script"
+        )
     program = Path(words[0]).expanduser()
     if shutil.which(os.path.expanduser(words[0])):
         return [os.path.expanduser(words[0]), *words[1:]]
     interpreter = {".py": sys.executable, ".sh": "bash"}.get(program.suffix)
     if interpreter is None or not program.is_file():
-        raise UserError(f"the command {command!r} begins with {words[0]!r}; allowed: a program, a .py or a .sh file")
+        raise UserError(
+            f"the command {command!r} begins with {words[0]!r}, which is not an executable or an existing .py or .sh "
+            "file"
+        )
     return [interpreter, str(program), *words[1:]]
 
 
@@ -90,4 +95,4 @@ def _clips_in(folder: Path) -> list[Path]:
 
 def _last_words(log: Path) -> str:
     lines = [line.strip() for line in log.read_bytes()[-2000:].decode(errors="replace").splitlines() if line.strip()]
-    return f"{' | '.join(lines[-LAST_LINES:])} (all in {log})" if lines else "nothing"
+    return f"{' | '.join(lines[-LAST_LINES:])} (full log: {log})" if lines else "nothing"

@@ -249,7 +249,7 @@ def _published_set(copy: DatasetCopy, name: str) -> BenchedSet:
         different=copy.different,
     )
     if copy.is_look_alike:
-        reason = f"These are not the videos of {card.title}: {', '.join(copy.different)} have other content"
+        reason = f"These are not the videos of {card.title}: the content of {', '.join(copy.different)} differs"
         return _renamed(benched, f"not-{card.name}", reason)
     if card.has_gt and not copy.truth:
         return _renamed(benched, f"{card.name}-lq-only", f"The ground truth of {card.title} was not found")
@@ -263,7 +263,11 @@ def _remark_on_input(card: cards.DatasetCard, name: str) -> str:
         return ""
     if name == "dove":
         return "The LQ input is assumed to be DOVE's because of its folder layout"
-    return "" if name else "The LQ input is none of the standard degradations, so published results are not comparable"
+    return (
+        ""
+        if name
+        else "The LQ input matches none of the standard degradations, so published results are not comparable"
+    )
 
 
 def _renamed(benched: BenchedSet, name: str, reason: str) -> BenchedSet:

@@ -195,7 +195,7 @@ def _run_pytest_benchmark(wanted: dict[str, Any], work: Path, scratch: Path) -> 
     run = subprocess.run(command, env=environment, cwd=work, capture_output=True, text=True, check=False)
     if run.returncode:
         last_words = " ".join((run.stdout + run.stderr).split()[-60:])
-        raise UserError(f"pytest-benchmark ended with status {run.returncode}: {last_words}")
+        raise UserError(f"pytest-benchmark exited with status {run.returncode}: {last_words}")
     return dict(json.loads(stored.read_text(encoding="utf-8")))
 
 

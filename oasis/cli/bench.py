@@ -41,7 +41,7 @@ def add(commands: Commands) -> None:
         [for the paper]
         --reported FILE    CSV of results from other papers (columns: method, dataset, then psnr, ssim, ...); they are
                            added to table.tex, marked, with their digits unchanged
-        --figure WHERE...  where the qualitative figure looks: CLIP[:FRAME[:X,Y,WxH]] in pixels of the output, once per
+        --figure WHERE...  region of the qualitative figure: CLIP[:FRAME[:X,Y,WxH]] in output pixels, once per
                            figure (default: where the methods differ most)
         [for experts]
         --metrics NAMES    metrics from `oasis metrics`, instead of those that papers report for each test set
@@ -96,7 +96,10 @@ def _bench(args: argparse.Namespace) -> int:
     for path in getattr(result, "figures", ()):
         print(path)
     if args.data is None:
-        print("These are built-in clips. For REDS4, VideoLQ, UDM10 or clips of your own: oasis bench --data FOLDER")
+        print(
+            "This run used the built-in clips. For REDS4, VideoLQ, UDM10 or your own clips, run: oasis bench --data "
+            "FOLDER"
+        )
     return 0 if result.complete else 1
 
 

@@ -81,7 +81,7 @@ def _compare(args: argparse.Namespace) -> None:
         answer, best = upscalers.recommend(outputs)
         answer += _bad_frames_note(film, previews)
         path = page.write_page(clip, outputs, answer, best)
-    print(f"{path}  opens in any browser. {answer}")
+    print(f"{path}  (open it in a browser) {answer}")
     print(_next_command(args.film, ours))
 
 
@@ -92,7 +92,7 @@ def _parse_pairs(option: str, texts: Sequence[str], parse: Callable[[str], T]) -
         name, _, value = text.partition("=")
         if not name or not value or name in values:
             example = {"--with": "seedvr2=theirs.mp4", "--took": "seedvr2=12:30"}[option]
-            raise UserError(f"{option} is {text!r}; allowed: a name of its own and a value, such as {example}")
+            raise UserError(f"{option} is {text!r}; expected NAME=VALUE with a unique name, such as {example}")
         values[name] = parse(os.path.expanduser(value))  # shells leave a ~ behind "="
     return values
 
@@ -101,10 +101,12 @@ def _check_names(brought: Collection[str], timed: Collection[str], taken: Collec
     """ValueError if an output is called like something else on the page, or a time belongs to no output."""
     for name in brought:
         if name in taken:
-            raise UserError(f"--with names {name!r}, which is on the page already; allowed: another name")
+            raise UserError(f"--with uses the name {name!r}, which is already on the page; choose another name")
     for name in timed:
         if name not in brought:
-            raise UserError(f"--took names {name!r}; allowed: a name of --with ({', '.join(brought) or 'none'})")
+            raise UserError(
+                f"--took uses the name {name!r}; it must be a name given to --with ({', '.join(brought) or 'none'})"
+            )
 
 
 def _plan_times(loaded: "Mapping[str, LoadedNetwork]", clip: "Excerpt", *, may_leave_out: bool) -> dict[str, float]:
@@ -173,9 +175,9 @@ def _available_models() -> tuple[str, ...]:
     available = [
         name for name in PUBLISHED_NETWORKS if name in weights.WEIGHTS and weights.weights_state(name) == "here"
     ]
-    _print_note(f"at hand: {', '.join((*BUILT_IN_MODELS, *available))}")
+    _print_note(f"available models: {', '.join((*BUILT_IN_MODELS, *available))}")
     if missing := [name for name in PUBLISHED_NETWORKS if name not in (*BUILT_IN_MODELS, *available)]:
-        _print_note(f"`oasis fetch NAME` adds: {', '.join(missing)}")
+        _print_note(f"more models can be downloaded with `oasis fetch NAME`: {', '.join(missing)}")
     return (*BUILT_IN_MODELS, *available)
 
 
@@ -187,9 +189,9 @@ def _bad_frames_note(film: "Source", previews: "Mapping[int, list[Pixels]]") -> 
     for first, pictures in previews.items():
         if bad := survey_film(pictures).bad:
             number, defect = min(bad.items())
-            where = f"number {first + number} at {format_time(float((first + number) / film.fps))} ({defect})"
+            where = f"frame {first + number} at {format_time(float((first + number) / film.fps))} ({defect})"
             command = shlex.join(["oasis", "repair", str(film.path)])
-            return f" It has degraded frames, such as {where}; run `{command}` first to restore them."
+            return f" The video has degraded frames, such as {where}; run `{command}` first to restore them."
     return ""
 
 

@@ -53,13 +53,13 @@ def add(commands: Commands) -> None:
         output PLACE     NAME.mkv (lossless), NAME.mp4 (H.264), or a folder (PNG); for several clips a folder, which
                          gets CLIP.mkv for each, or NAME.png for each photograph
         --recipe NAME|FILE=standard  the degradation, one of:
-                         - standard, blur, noise and JPEG, the same in all frames; standard-inconsistent, changing
-                         - uneven, groups of four frames are heavily degraded; damaged, arbitrary frames are
-                         - consistent, twice blur, noise, JPEG and a video codec, and its forms consistent-frozen,
+                         - standard: blur, noise and JPEG, equal in all frames; standard-inconsistent: varying in time
+                         - uneven: groups of four frames are heavily degraded; damaged: arbitrary frames are
+                         - consistent: two rounds of blur, noise, JPEG and a video codec; variants: consistent-frozen,
                          inconsistent, inconsistent-iid, realbasicvsr, dove, consistent-dove
-                         - bi-double, MATLAB's bicubic as in Vid4; bi-uint8 or bi, as in REDS
-                         - bd-mmagic or bd, blur and subsampling as in MMagic; bd-pfnl, as in PFNL
-                         - a stored recipe, a .json file
+                         - bi-double: MATLAB's bicubic as in Vid4; bi-uint8 or bi: as in REDS
+                         - bd-mmagic or bd: blur and subsampling as in MMagic; bd-pfnl: as in PFNL
+                         - a .json file with a stored recipe
         --seed INT=0     seed of random values, used together with the clip's name
         --workers N={available_cpus()}  clips to process in parallel
         --sheet PLACE    also draw the first clip after every step of the recipe, as a .png
@@ -71,9 +71,9 @@ def _fetch(args: argparse.Namespace) -> None:
     from oasis.score import fetch
 
     if args.list == bool(args.names):
-        raise UserError("say what to fetch, or --list to see what there is")
+        raise UserError("pass either the names to download, or --list to see what is available")
     if args.list:
-        rows = [("name", "state", "size", "licence", "what"), *fetch.list_downloads()]
+        rows = [("name", "state", "size", "licence", "description"), *fetch.list_downloads()]
         print("\n".join(tables.align_columns(rows)))
         print(f"folder: {weights.weights_folder()} (OASIS_WEIGHTS)")
         return
@@ -105,7 +105,7 @@ def _check(args: argparse.Namespace) -> int:
         where = f" {finding.clip}" if finding.clip else ""
         print(f"{finding.role}{where}: {finding.kind}: {finding.message}")
     count = "1 finding" if len(findings) == 1 else f"{len(findings)} findings"
-    print(f"{args.card.name}: {count if findings else 'nothing is missing, extra or of another size'}")
+    print(f"{args.card.name}: {count if findings else 'nothing is missing, extra or of the wrong size'}")
     return 1 if findings else 0
 
 
@@ -116,7 +116,10 @@ def _prepare(args: argparse.Namespace) -> None:
     card = args.card
     is_built_in = card.task == "built-in"
     if is_built_in and (args.gt or args.recipe):
-        raise UserError(f"--gt and --recipe have no meaning with the data set {card.name}, which brings its own")
+        raise UserError(
+            f"--gt and --recipe do not apply to the dataset {card.name}, which has its own ground truth and input; "
+            "leave them out"
+        )
     if card.name in cards.cards_of_lq_inputs() and not (card.recipes or args.recipe):
         raise UserError(f"The input of {card.name} cannot be generated. `oasis datasets show {card.name}` links to it.")
     truth = {} if is_built_in else _find_ground_truth(card, args.gt)
@@ -133,10 +136,13 @@ def _prepare(args: argparse.Namespace) -> None:
         recipe = args.recipe or recipe_of_prepared_folder(args.out) or next(iter(card.recipes.values()), "bi")
         dataset = cards.ground_truth_name(card.name)
         record = prepare_dataset(truth, args.out, dataset=dataset, recipe=recipe, seed=args.seed)
-    print(f"{args.out}: {len(record['clips'])} clips by {record['recipe']}, hashes in {args.out / RECORD_FILE}")
+    print(
+        f"{args.out}: {len(record['clips'])} clips degraded with the recipe {record['recipe']}; their hashes are in "
+        f"{args.out / RECORD_FILE}"
+    )
     replaced = [name for name, sha256 in truth_before.items() if record["clips"][name]["gt_sha256"] != sha256]
     if replaced:
-        print(f"replaced, because they were made of other ground truth: {', '.join(replaced)}")
+        print(f"regenerated because their ground truth changed: {', '.join(replaced)}")
 
 
 def _find_ground_truth(card: cards.DatasetCard, folder: Path | None) -> dict[str, Path]:
@@ -146,7 +152,7 @@ def _find_ground_truth(card: cards.DatasetCard, folder: Path | None) -> dict[str
     root = folder or layout.fetched_ground_truth_folder(card.name)
     copy = layout.find_dataset_clips(card, root, "gt")
     if copy.missing:
-        raise UserError(f"{root}: clips are missing: {', '.join(copy.missing)}; `oasis datasets check` says more")
+        raise UserError(f"{root}: clips are missing: {', '.join(copy.missing)}; run `oasis datasets check` for details")
     return dict(copy.clips)
 
 
@@ -181,7 +187,7 @@ def _degrade(args: argparse.Namespace) -> int:
         warnings.warn(f"{album} is not one video. If it holds photographs, pass that folder as IN.", stacklevel=2)
     batch = ClipBatch([job.source for job in jobs])
     if args.sheet and (args.sheet.suffix != ".png" or not args.sheet.parent.is_dir()):
-        raise UserError(f"--sheet is {args.sheet}; allowed: a name that ends in .png, in a folder that exists")
+        raise UserError(f"--sheet is {args.sheet}; it must be a .png file in an existing folder")
     if args.sheet:
         from oasis.report import charts as plots
 
@@ -228,8 +234,8 @@ def _warn_of_mixed_copies(folder: Path, wanted: str) -> None:
     others = [name for name, copy in copies.items() if copy not in ("", wanted)]
     if others:
         warnings.warn(
-            f"{folder} also holds copies by another recipe or seed ({len(others)} in all, such as {others[0]} by "
-            f"{copies[others[0]]}); remove them, or name another folder",
+            f"{folder} also contains clips degraded with another recipe or seed ({len(others)} in total, such as "
+            f"{others[0]} with {copies[others[0]]}); remove them or use another folder",
             stacklevel=2,
         )
 
@@ -241,7 +247,9 @@ def _parse_recipe(text: str) -> "str | Mapping[str, Any]":
     if text in named.NAMES:
         return text
     if not text.endswith(".json"):
-        raise UserError(f"--recipe is {text!r}; allowed: {', '.join(named.NAMES)}, or the path of a recipe, NAME.json")
+        raise UserError(
+            f"--recipe is {text!r}; choose one of {', '.join(named.NAMES)}, or pass a recipe file NAME.json"
+        )
     return named.load_recipe(Path(text))
 
 
@@ -262,11 +270,11 @@ def _summarise_clip(result: "PreparedClip", copy_before: str) -> str:
     words = [f"{recipe['name']}, seed {result.record['seed']}", f"{recipe['frames']} frames of {size}"]
     if cropped:
         kept = f"{recipe['width']}x{recipe['height']}"
-        words.append(f"of {cropped[1]}x{cropped[0]} pixels only {kept} were used, cropped at the right and bottom")
+        words.append(f"cropped from {cropped[1]}x{cropped[0]} to {kept} at the right and bottom")
     if not result.new:
-        words.append("was there already")
+        words.append("already done")
     elif copy_before:
-        words.append(f"replaces the copy by {copy_before}")
+        words.append(f"replaces the output made with {copy_before}")
     return f"{result.job.out}  {'; '.join(words)}; {result.job.record}"
 
 

@@ -95,7 +95,7 @@ class ClipBatch:
 def _describe_expected(error: BaseException) -> str | None:
     """Return the message for an error that the user can fix, or None for any other."""
     if isinstance(error, KeyboardInterrupt):
-        return "stopped; no file is left half-written"
+        return "stopped; no partly written file was left behind"
     if isinstance(error, ModuleNotFoundError):  # the light package leaves dependencies out on purpose
         with contextlib.suppress(ModuleNotFoundError):
             return describe_missing(error)

@@ -172,15 +172,16 @@ def _routing_of_arguments(args: argparse.Namespace, config: OasisConfig) -> Rout
         table = RoutingTable.load(args.routing)
         if table.model not in (config.name, f"random-{args.model}"):
             raise UserError(
-                f"{args.routing}: the routing table is for model {table.model!r}, --model is {config.name!r}"
+                f"{args.routing}: the routing table is for model {table.model!r}, but --model is {config.name!r}; "
+                "pass the matching model"
             )
         return table
     if args.rule is None:
         return _own_routing(args.model)
     rule = decide.parse_rule(args.rule)
     if rule.name not in UNMEASURED_RULES:
-        allowed = f"{', '.join(UNMEASURED_RULES)}, or --routing FILE"
-        raise UserError(f"--rule is {args.rule!r}, which needs measured heads; allowed: {allowed}")
+        allowed = f"{' or '.join(UNMEASURED_RULES)}, or pass --routing FILE"
+        raise UserError(f"--rule is {args.rule!r}, which needs head statistics; use {allowed}")
     names = [value if name == "pattern" else name for name, value in rule.parameters.items() if name != "seed"]
     local = [pattern for pattern in map(parse_pattern, names) if pattern != GLOBAL]
     loss = np.zeros((config.dit.layers, config.dit.heads, len(local)))

@@ -217,7 +217,8 @@ def _compare_rules(args: argparse.Namespace, heads: "pd.DataFrame", statistic: s
 
     if args.out or args.harms or args.changes or args.latency:
         raise UserError(
-            "--out, --harms, --changes and --latency have no meaning with --rule all, which compares by FLOPs"
+            "--out, --harms, --changes and --latency do not apply to --rule all, which only compares rules by FLOPs; "
+            "leave them out"
         )
     print(decide.compare_rules(heads, statistic=statistic).to_string(index=False, float_format="{:.4f}".format))
 
@@ -239,8 +240,11 @@ def _say_what_is_replaced(out: Path, table: RoutingTable) -> None:
     if not out.exists() or (before := RoutingTable.load(out)).pattern_by_head == table.pattern_by_head:
         return
     is_drawn = out.name == "routing.json" and out.with_name("profiles.csv").exists()
-    advice = f"; `oasis plot {out.parent}` draws the page again" if is_drawn else ""
-    print(f"{out}: replaces another routing, of {before.model} by {before.rule.get('name')}{advice}", file=sys.stderr)
+    advice = f"; run `oasis plot {out.parent}` to update the HTML page" if is_drawn else ""
+    print(
+        f"{out}: replacing a different routing (model {before.model}, rule {before.rule.get('name')}){advice}",
+        file=sys.stderr,
+    )
 
 
 def _plot(args: argparse.Namespace) -> None:
@@ -260,7 +264,7 @@ def _plot(args: argparse.Namespace) -> None:
         import_module(f"oasis.studies.{command}.page").write_page(args.folder)
     else:
         raise UserError(
-            f"{args.folder}: holds results of `oasis {command}`; allowed: those of profile, harm, frontier or study"
+            f"{args.folder} contains results of `oasis {command}`; pass the results of profile, harm, frontier or study"
         )
     print(args.folder / "index.html")
 

@@ -89,7 +89,7 @@ def diffusers_options(args: argparse.Namespace) -> "DiffusersOptions | None":
 def multiplies_in_bfloat16(args: argparse.Namespace) -> bool | None:
     """Return whether --dtype asks to train in bfloat16, None if it says nothing; ValueError for float16."""
     if args.dtype == "float16":
-        raise UserError("--dtype is float16; allowed in training: float32, bfloat16")
+        raise UserError("--dtype is float16, which training does not support; use float32 or bfloat16")
     return None if args.dtype is None else bool(args.dtype == "bfloat16")
 
 
@@ -103,7 +103,7 @@ def choose_device(name: str | None) -> str:
     import torch
 
     if name == "cuda" and not torch.cuda.is_available():
-        raise UserError("--device is cuda, but torch finds no CUDA device; allowed here: cpu")
+        raise UserError("--device is cuda, but torch finds no CUDA device; use --device cpu")
     return name or ("cuda" if torch.cuda.is_available() else "cpu")
 
 
@@ -134,7 +134,7 @@ def named_folder(args: argparse.Namespace) -> Path:
     """Return --out, which may also stand without its name, as in earlier versions; ValueError if there is none."""
     folder: Path | None = args.out or args.folder
     if folder is None:
-        raise UserError("--out is missing: the folder to write")
+        raise UserError("--out is missing; pass the output folder")
     return folder
 
 

@@ -34,6 +34,6 @@ def describe_missing(error: ModuleNotFoundError) -> str:
     if package is None or sys.modules.get(module):  # the second: it is there, and lacks a part
         raise error
     return (
-        f"this needs the package {package}, which is not installed: pip install {package}; docs/installation.md says "
-        "which line brings all that a command needs"
+        f"this needs the package {package}, which is not installed; run `pip install {package}`, or see "
+        "docs/installation.md for everything that a command needs"
     )

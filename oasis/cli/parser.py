@@ -113,7 +113,7 @@ class Parser(argparse.ArgumentParser):
                 raise
             raise argparse.ArgumentError(action, str(error.__context__)) from error
         if action.metavar == "N" and value < 1:
-            raise UserError(f"{action.option_strings[0]} is {value}; allowed: a whole number of at least 1")
+            raise UserError(f"{action.option_strings[0]} is {value}; it must be an integer of at least 1")
         return value
 
     def parse_known_args(self, args: Any = None, namespace: Any = None) -> Any:

@@ -69,14 +69,14 @@ def _recall(args: argparse.Namespace) -> int:
     sizes = tuple(int(side) if side.isdecimal() else 0 for side in args.blocks.split("x"))
     if len(sizes) > 3 or min(sizes) < 1:
         raise UserError(
-            f"--blocks is {args.blocks!r}; allowed: a number of tokens such as 64, or a cube such as 4x4x4, or "
-            "queries and keys such as 128x64"
+            f"--blocks is {args.blocks!r}; expected a number of tokens such as 64, queries x keys such as 128x64, or "
+            "a cube such as 4x4x4"
         )
     share = 0.9 if args.at_least is None else args.at_least
     if not 0 < share <= 1:
-        raise UserError(f"--at-least is {args.at_least}; allowed: a share above 0 and at most 1")
+        raise UserError(f"--at-least is {args.at_least}; it must be greater than 0 and at most 1")
     if args.max_error is not None and not args.max_error >= 0:
-        raise UserError(f"--max-error is {args.max_error}; allowed: a share of the output's length, such as 0.05")
+        raise UserError(f"--max-error is {args.max_error}; it must be a non-negative relative error, such as 0.05")
     out = check_result_folder(args.out, "recall.csv")
 
     from oasis.extras.recall import measure

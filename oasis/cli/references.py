@@ -30,11 +30,11 @@ OTHERS = ("second", "gt", "again", "arm", "margin", "plan", "align", "names")
 def verify_references(args: argparse.Namespace) -> int:
     """Print what is known of every prompt, and the answer; return its exit status."""
     if args.first is None and not args.faults:
-        raise UserError("no new videos are given: oasis verify --references REFERENCES NEW")
+        raise UserError("the new videos are missing; run: oasis verify --references REFERENCES NEW")
     for name in OTHERS:
         if getattr(args, name):
             option = f"a second path ({args.second})" if name == "second" else f"--{name}"
-            raise UserError(f"--references compares with good runs alone; leave out {option}")
+            raise UserError(f"--references compares new videos only with known-good runs; leave out {option}")
     if args.faults:
         return _try_faults(args)
     from oasis.extras.references import gate, runs

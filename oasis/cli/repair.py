@@ -74,7 +74,9 @@ def _repair(args: argparse.Namespace) -> int:
     pairs = outputs.assign_output_paths([args.input, *args.output], naming, overwrite=args.overwrite)
     if wishes.by_option() and len(pairs) > 1:
         option = next(iter(wishes.by_option()))
-        raise UserError(f"{option} names frames of one video, but there are {len(pairs)}; pass one at a time")
+        raise UserError(
+            f"{option} selects frames of a single video, but {len(pairs)} videos were given; pass one at a time"
+        )
 
     @functools.cache
     def load() -> "Loaded":
@@ -102,7 +104,7 @@ def _repair_film(path: Path, out: Path, wishes: Wishes, load: "Callable[[], Load
     from oasis.video.target import choose_target
 
     if path.is_file() and stills.is_still_picture(path):
-        raise UserError(f"{path}: is a single image; allowed: a video, or a folder of its frames")
+        raise UserError(f"{path} is a single image; pass a video or a folder of frames")
     source, survey, missing = survey_clip(path)
     target = choose_target(out, source, scale=1)
     _check_numbers(source, wishes)
@@ -110,11 +112,17 @@ def _repair_film(path: Path, out: Path, wishes: Wishes, load: "Callable[[], Load
         print(f"{path}: {note}", file=sys.stderr)
     bad, left = _choose_frames(source, survey.bad, missing, wishes)
     if left:
-        advice = f"more than {LONGEST_DEFECT} bad frames in a row stay as they are, unless --frames names them"
+        advice = (
+            f"runs of more than {LONGEST_DEFECT} degraded frames are left unchanged; select them with --frames to "
+            "repair them"
+        )
         print("\n".join(f"{path}: {line}" for line in [*describe_bad_frames(source, left), advice]))
     if not bad and not wishes.always:
-        which = "other bad frames" if left or wishes.kept else "bad frames"
-        print(f"{path}: no {which} found, nothing is written; --frames names some, --always writes it as it is")
+        which = "other degraded frames" if left or wishes.kept else "degraded frames"
+        print(
+            f"{path}: no {which} were found, so nothing was written; use --frames to select frames, or --always to "
+            "write the output anyway"
+        )
         return
     for line in describe_bad_frames(source, bad):
         print(line)
@@ -127,10 +135,10 @@ def _repair_film(path: Path, out: Path, wishes: Wishes, load: "Callable[[], Load
 def _check_numbers(source: "Source", wishes: Wishes) -> None:
     """ValueError if an option names a frame that a film does not have."""
     last = len(source.times) - 1
-    names = f", which are {source.names[0]} to {source.names[-1]}" if source.names else ""
+    names = f" ({source.names[0]} to {source.names[-1]})" if source.names else ""
     for option, frames in wishes.by_option().items():
         if max(frames) > last:
-            raise UserError(f"{option} names frame {max(frames)}; allowed for {source.path}: 0 to {last}{names}")
+            raise UserError(f"{option} includes frame {max(frames)}, but {source.path} has frames 0 to {last}{names}")
 
 
 def _choose_frames(
@@ -162,11 +170,11 @@ def _run_job(loaded: "Loaded", job: "RepairJob") -> None:
             repair_film(loaded, job, progress=bar.update, log=log, show=page.add)
     if not is_there or not job.page.exists():
         page.write()
-    others = "all others keep their pixels"
+    others = "all others are unchanged"
     if not job.target.lossless:
-        others = "all are re-encoded; .mkv would leave the others unchanged"
-    state = "; was there already" if is_there else ""
-    shown = f"; {job.page} shows them" if job.bad else ""
+        others = "all frames were re-encoded (a .mkv output would leave the others unchanged)"
+    state = "; already done" if is_there else ""
+    shown = f"; see {job.page}" if job.bad else ""
     print(f"{job.out}  {len(job.bad)} of {len(job.source.times)} frames restored, {others}{state}{shown}")
 
 
@@ -176,7 +184,7 @@ def parse_frame_ranges(text: str, option: str = "--frames") -> set[int]:
     for part in text.split(","):
         numbers = re.fullmatch(r"\s*(\d+)(?:-(\d+))?\s*", part)
         if numbers is None or int(numbers[2] or numbers[1]) < int(numbers[1]):
-            raise UserError(f"{option} is {text!r}; allowed: numbers of frames, such as 7,120-131")
+            raise UserError(f"{option} is {text!r}; expected frame numbers or ranges, such as 7,120-131")
         frames |= set(range(int(numbers[1]), int(numbers[2] or numbers[1]) + 1))
     return frames
 
@@ -207,10 +215,12 @@ def _default_output(film: Path) -> Path:
 def report_bad_frames(source: "Source", bad: Mapping[int, str], *, restored_by: str | None) -> list[str]:
     """Return lines about a film's bad frames: what restored them on the way, or what would."""
     outcome = (
-        f"{restored_by} restored them from their neighbours" if restored_by else "this network only sees what they show"
+        f"{restored_by} restored them from their neighbours"
+        if restored_by
+        else "this network upscaled them as they are"
     )
     advice = "" if restored_by else f"; run {shlex.join(['oasis', 'repair', str(source.path)])} first to restore them"
     return [
-        f"{source.path}: bad frames, {len(bad)} of {len(source.times)}; {outcome}{advice}",
+        f"{source.path}: {len(bad)} of {len(source.times)} frames are degraded; {outcome}{advice}",
         *describe_bad_frames(source, bad),
     ]

@@ -47,7 +47,7 @@ def _report(args: argparse.Namespace) -> int:
     if args.check is not None:
         card, *scores = args.check or [None]
         report_lines = terminal.check_contribution(card, scores, *places) if card else terminal.check_folder(*places)
-        print("\n".join([*report_lines, "nothing is refused"]))
+        print("\n".join([*report_lines, "all checks passed"]))
         return 0
     report_rows = rows.load(*places)
     if args.compare:
@@ -62,7 +62,7 @@ def _report(args: argparse.Namespace) -> int:
     for path in written:
         if path.parent == out:
             print(path)
-    print(f"{len(written)} files in all")
+    print(f"{len(written)} files in total")
     return 0
 
 
@@ -110,7 +110,7 @@ def _print_stale_files(report_rows: "Rows", out: Path, frames: Path) -> int:
 def _compare_files(present: Path, new: Path) -> str:
     """Return how a file differs from the one that is written now, "" if it does not."""
     if not new.exists():
-        return "is not generated any more"
+        return "is no longer generated"
     if not present.exists():
         return "is missing"
     return "" if present.is_file() and filecmp.cmp(present, new, shallow=False) else "differs"

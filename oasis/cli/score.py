@@ -219,7 +219,7 @@ def _outputs_and_truth(paths: list[Path], outputs: Path | None, gt: Path | None)
     """
     places = [outputs, *paths] if outputs else paths
     if not places:
-        raise UserError("no outputs are given: oasis score OUTPUTS GT, or oasis score --outputs PATH")
+        raise UserError("the outputs to score are missing; run: oasis score OUTPUTS GT, or oasis score --outputs PATH")
     if gt is None and len(places) > 2:
         raise UserError(
             f"{', '.join(map(str, places))}: expected two paths (outputs and ground truth); to score several methods, "
@@ -248,7 +248,7 @@ def _two_numbers(option: str, text: str, separator: str) -> tuple[int, int]:
         first, second = text.split(separator)
         return int(first), int(second)
     except ValueError as error:
-        raise UserError(f"{option} is {text!r}; allowed: two whole numbers with {separator!r} between them") from error
+        raise UserError(f"{option} is {text!r}; expected two integers separated by {separator!r}") from error
 
 
 def _metrics(args: argparse.Namespace) -> None:

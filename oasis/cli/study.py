@@ -282,7 +282,8 @@ def _stability(args: argparse.Namespace) -> None:
 
         if unused := [f"--{name}" for name, value in defaults.items() if getattr(args, name) != value]:
             raise UserError(
-                f"{', '.join(unused)}: without meaning for densities, which are compared without rules and resamples"
+                f"{', '.join(unused)} cannot be used with density tables, which are compared without routing rules or "
+                "resampling"
             )
         chapter.write_page(paths, args.out, windows=windows, command=args.command)
     else:
@@ -309,8 +310,8 @@ def _tables_by_name(texts: list[str]) -> dict[str, Path]:
         path = existing_path(rest if equals else text)
         name = name_typed if equals else path.resolve().parent.name
         if not name or name in paths:
-            problem = "is there twice" if name else "is empty"
-            raise UserError(f"the name of table {text!r} {problem}; write NAME=HEADS_CSV with another name for each")
+            problem = "is used twice" if name else "is empty"
+            raise UserError(f"the name of table {text!r} {problem}; give each table a unique name with NAME=HEADS_CSV")
         paths[name] = path
     return paths
 

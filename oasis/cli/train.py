@@ -98,7 +98,7 @@ def add(commands: Commands) -> None:
     add_command(commands, _pretrain).add_usage("""
         --vae-steps N=60       training steps of the full VAE; its linear core is trained first, for 50 times as many
         --steps N=1200         steps of the transformer
-        --pieces N=120         number of video segments on whose latents the transformer is trained
+        --pieces N=120         number of video segments to encode as training data for the transformer
         --seed INT=2026        seed of all random choices
         [required]
         --videos FOLDER        folder of training videos, with at least 17 frames of 160x160 pixels
@@ -117,9 +117,7 @@ def _parse_crops(text: str) -> int | dict[str, int]:
     if re.fullmatch(r"0*[1-9]\d*", text):
         return int(text)
     if not all(re.fullmatch(r"\d+x\d+x\d+=[1-9]\d*", part) for part in text.split(",")):
-        raise UserError(
-            f"--crops is {text}; allowed: a whole number of at least 1, or SIZE=NUMBER with commas between them"
-        )
+        raise UserError(f"--crops is {text}; expected a positive integer or comma-separated SIZE=NUMBER pairs")
     return {size: int(count) for size, _, count in (part.partition("=") for part in text.split(","))}
 
 
@@ -178,7 +176,7 @@ def _train(args: argparse.Namespace) -> int | None:
     )
     if args.dry_run:
         lines, lacking = forecast_run(settings, out)
-        print(*lines, *(f"too little: {sentence}" for sentence in lacking), sep="\n")
+        print(*lines, *(f"insufficient resources: {sentence}" for sentence in lacking), sep="\n")
         return 1 if lacking else 0
     if args.check:  # looked at now, not after hours of training
         warn_of_trained_videos(args.check, settings)
@@ -211,7 +209,7 @@ def _train_and_publish(args: argparse.Namespace, settings: "TrainingSettings", o
         routing, routed = folder / "routing.json", out / "routed"
         if process_count() > 1:  # the other processes have ended
             start = f"--start {folder} --routing {routing} --schedule constant"
-            print(f"next, to train it routed: oasis train --out {routed} {start} ...")
+            print(f"To continue training with routed attention, run: oasis train --out {routed} {start} ...")
             return
         model = run_training(replace(settings, start=str(folder), routing=routing, schedule="constant"), routed)
         print(publish.publish(model, routed, args.check, rule=rule, routing=routing, device=where.type))
@@ -230,7 +228,7 @@ def _convert(args: argparse.Namespace) -> None:
     request = dataclass_from_arguments(ConversionRequest, args, source=source, names=names, dtype=dtype)
     record = convert(request, named_folder(args))
     for part in ("transformer", "vae"):
-        print(f"{part}: {record[part]['names']} names, {', '.join(record[part]['files'])}")
+        print(f"{part}: {record[part]['names']} tensor names, from {', '.join(record[part]['files'])}")
     explained = record["embedding"]["r_squared_by_latent"]
     if explained is not None:
         mean = sum(explained) / len(explained)

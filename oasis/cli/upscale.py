@@ -48,14 +48,14 @@ OPTIONS = f"""
                             - NAME.png for one image
                             - for several clips a folder, which gets CLIP.mkv for each
     --overwrite             the last path is the output, and is replaced even if OASIS did not make it
-    --model NETWORK         the model (default: the one that made or began the outputs, else the best one for real video
-                            on this machine), one of:
+    --model NETWORK         the model (default: the one used for existing outputs, otherwise the best available
+                            one for real-world video), one of:
                             - bicubic, or a network from `oasis fetch NAME`: {", ".join(PUBLISHED_NETWORKS[1:])}
                             - tiny, tiny-routed, random-tiny, random-wan-1.3b[-fast], or the folder of an OASIS model
                             - your own code as file.py:Name or package.module:Name (see --weights)
                             - a weights file that spandrel supports, a reduced-model folder, or DOVE's folder
     --routing FILE          routing.json, which gives every attention head its pattern (default: none, all heads are
-                            dense; tiny-routed brings its own)
+                            dense; tiny-routed has its own)
     --scale INT             output scale: the model's scale or a divisor of it, such as 2 (default: the model's scale,
                             usually 4)
     --frames N              upscale only the first N frames
@@ -79,7 +79,7 @@ OPTIONS = f"""
                             OASIS models on CUDA); overlaps are always blended in float32
     --backend {"|".join(NETWORK_BACKENDS)}=folded  attention kernel; varlen needs CUDA and a 16-bit dtype
     {DEVICE_OPTION}
-    [experimental: not measured on a GPU yet, nor are --backend ordered and varlen]
+    [experimental: like --backend ordered and varlen, not yet measured on a GPU]
     --fp8                   compute the transformer's linear layers in 8-bit floating point; needs CUDA and --dtype
                             bfloat16
     --graph                 replay every step as a CUDA graph; needs CUDA
@@ -92,8 +92,8 @@ def add(commands: Commands) -> None:
     upscale.add_usage(OPTIONS)
     upscale.add_usage("""
         [for several processes, started by torchrun]
-        --parallel segments|context=segments  what they share: segments of a clip, with the same result as one process,
-                            or the tokens of every tile (context)
+        --parallel segments|context=segments  how the work is split: by segments of a clip, with the same result as
+                            one process, or by the tokens of every tile (context)
     """)
     add_model_options(upscale)
     estimate = add_command(commands, _estimate)
@@ -114,7 +114,10 @@ def _upscale(args: argparse.Namespace) -> int:
     from oasis.upscale.work import join_processes
 
     if args.graph and args.parallel == "context":
-        raise UserError("--graph cannot hold the exchanges of --parallel context; allowed with it: --parallel segments")
+        raise UserError(
+            "--graph cannot capture the communication of --parallel context; use --parallel segments or leave out "
+            "--graph"
+        )
     with join_processes(choose_device(args.device), share_segments=args.parallel == "context") as process:
         loaded, pairs = _network_and_outputs(args, process)
         jobs, batch = _plan_jobs(args, loaded.model, pairs)
@@ -150,9 +153,9 @@ def _run_job(args: argparse.Namespace, loaded: "LoadedNetwork", job: "Job", proc
 
 
 def _estimate(args: argparse.Namespace) -> int:
-    """Predict how long `oasis upscale` will take here, and how much memory.
+    """Estimate the run time and memory of `oasis upscale` on this machine.
 
-    It takes the same options, and tries a few frames and tiles to find out.
+    It takes the same options, and times a few frames and tiles.
     """
     from oasis.upscale.library import default_output
 
@@ -180,13 +183,16 @@ def _print_estimates(args: argparse.Namespace) -> int:
         counts = f"{prediction.scenes} scenes, {prediction.chunks} chunks, {prediction.tiles} tiles"
         print(f"{job.source.path}  {prediction.frames} frames, {'' if prediction.exact else 'about '}{counts}")
         if prediction.computed < 0.95:
-            print(f"still   {1 - prediction.computed:.0%} of the picture is as in the frame before, and costs nothing")
+            print(
+                f"static  {1 - prediction.computed:.0%} of the pixels repeat the previous frame and are not recomputed"
+            )
         parts = (
-            f"network {prediction.network_seconds:.1f} s, reading, mixing and encoding {prediction.other_seconds:.1f} s"
+            f"network {prediction.network_seconds:.1f} s; decoding, blending and encoding "
+            f"{prediction.other_seconds:.1f} s"
         )
         print(f"time    {minutes} min {seconds} s: {parts}")
         device_memory = "" if prediction.device_mib is None else f", {prediction.device_mib:.0f} MiB on the device"
-        growth = "more for longer clips" if prediction.memory_grows else "whatever the length"
+        growth = "more for longer clips" if prediction.memory_grows else "independent of the clip length"
         print(f"memory  {prediction.host_mib:.0f} MiB{device_memory}, {growth}")
     if jobs and args.dtype is None and (advice := precision.measured_gain(loaded.model)):
         print(advice, file=sys.stderr)
@@ -249,7 +255,7 @@ def _load_network(args: argparse.Namespace, name: str, process: "ProcessRank | N
         loaded.model.set_decoder_tiles((rows, columns), 4 if args.decoder_overlap is None else args.decoder_overlap)
     elif args.decoder_overlap is not None:
         raise UserError(
-            f"--decoder-overlap is {args.decoder_overlap}, but there are no tiles; allowed: with --decoder-tile"
+            f"--decoder-overlap is {args.decoder_overlap}, but the decoder is not tiled; also pass --decoder-tile"
         )
     if args.fp8:
         fp8.use_fp8(loaded.model)
@@ -286,7 +292,9 @@ def _plan_jobs(args: argparse.Namespace, model: "Network", pairs: dict[Path, Pat
         find_cuts=not args.no_cuts,
     )
     if args.cuts and sees_whole_clips(model, options):
-        raise UserError(f"--cuts, but {model.name} sees whole clips, scenes and all; allowed: --tile with it")
+        raise UserError(
+            f"--cuts has no effect because {model.name} processes whole clips; also pass --tile, or leave out --cuts"
+        )
     jobs = []
     batch = ClipBatch(pairs)
     for path, out in pairs.items():
@@ -298,17 +306,17 @@ def _plan_jobs(args: argparse.Namespace, model: "Network", pairs: dict[Path, Pat
 def _summary_line(args: argparse.Namespace, job: "Job", finished: "UpscaledClip") -> str:
     """Return the line that is printed for a finished clip."""
     record = finished.record
-    what = f"{record['frames']} frames" if job.out.suffix != ".png" else "a picture"
+    what = f"{record['frames']} frames" if job.out.suffix != ".png" else "an image"
     size = f"{job.source.width * job.scale}x{job.source.height * job.scale}"
     words = [f"{what} of {size}{' as one clip' if job.source.path.is_dir() else ''}", record["model"]]
     if "heads" in record:
         words[-1] += f", {_describe_routing(args.routing, record['heads'])}, attention {record['backend']}"
     if record.get("computed", 1) < 0.95:
-        words.append(f"{record['computed']:.0%} of the picture had to be computed, the rest stood still")
+        words.append(f"{record['computed']:.0%} of the pixels were computed, the rest were static")
     if len(record["tiles"]) > 1:
-        words.append(f"out of memory: tiles of {', then '.join(record['tiles'])}")
+        words.append(f"ran out of memory, so the tile size was reduced: {', then '.join(record['tiles'])}")
     if not finished.new:
-        words.append("was there already")
+        words.append("already done")
     return f"{job.out}  {'; '.join(words)}; {job.record}"
 
 
@@ -316,4 +324,4 @@ def _describe_routing(table: Path | None, layers: list[str]) -> str:
     """Return in words where the heads of a model, as a record lists them by layer, have their patterns from."""
     if table:
         return f"routed by {table}"
-    return "dense" if all(set(layer.split(", ")) == {"global"} for layer in layers) else "on its own routing"
+    return "dense" if all(set(layer.split(", ")) == {"global"} for layer in layers) else "with its built-in routing"

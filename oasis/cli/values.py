@@ -43,8 +43,8 @@ def parse_sizes(option: str, text: str, count: int) -> tuple[int, ...]:
     parts = text.split("x")
     if len(parts) != count or not all(part.isdecimal() and int(part) > 0 for part in parts):
         raise UserError(
-            f"{option} is {text!r}; allowed: {count} whole numbers with 'x' between them, "
-            f"such as {'x'.join(['16'] * count)}"
+            f"{option} is {text!r}; expected {count} positive integers separated by 'x', such as "
+            f"{'x'.join(['16'] * count)}"
         )
     return tuple(int(part) for part in parts)
 
@@ -68,7 +68,7 @@ def parse_model(text: str, others: Sequence[str] = ()) -> str:
     if text.startswith("diffusers:"):
         existing_path(text.removeprefix("diffusers:"))
     elif text not in names and not Path(text).exists():
-        allowed = f"{', '.join(names)}, or the path of one"
+        allowed = f"{', '.join(names)}, or the path of a model"
         raise UserError(f"model {text!r} is unknown{suggest_word(text, names)}; allowed: {allowed}")
     return text
 
@@ -109,7 +109,7 @@ def parse_network_names(text: str) -> tuple[str, ...]:
 def parse_time(text: str) -> float:
     """Return a time as players show it."""
     if not re.fullmatch(r"(\d+:){0,2}\d+(\.\d+)?", text):
-        raise UserError(f"{text!r} is no time; allowed: seconds, or as players show it, such as 1:23")
+        raise UserError(f"{text!r} is not a valid time; pass seconds or [HH:]MM:SS, such as 1:23")
     return functools.reduce(lambda before, part: 60 * before + float(part), text.split(":"), 0.0)
 
 
@@ -117,7 +117,9 @@ def parse_dtype(text: str) -> str:
     """Return the precision of numbers by torch's name."""
     name = EARLIER_DTYPES.get(text, text)
     if name not in DTYPES:
-        raise UserError(f"{text!r} is no precision{suggest_word(text, DTYPES)}; allowed: {', '.join(DTYPES)}")
+        raise UserError(
+            f"{text!r} is not a supported dtype{suggest_word(text, DTYPES)}; choose one of {', '.join(DTYPES)}"
+        )
     return name
 
 
@@ -126,7 +128,7 @@ def parse_frame_rate(text: str) -> Fraction:
     with contextlib.suppress(ValueError, ZeroDivisionError):
         if (rate := Fraction(text)) > 0:
             return rate
-    raise UserError(f"{text!r} is no frame rate; allowed: a number above 0, such as 25 or 30000/1001")
+    raise UserError(f"{text!r} is not a valid frame rate; pass a positive number, such as 25 or 30000/1001")
 
 
 def parse_numbers(text: str, most: float) -> tuple[float, ...]:
@@ -135,7 +137,7 @@ def parse_numbers(text: str, most: float) -> tuple[float, ...]:
         numbers = tuple(map(float, text.split(",")))
         if all(0 <= number <= most for number in numbers):
             return numbers
-    raise UserError(f"{text!r} is not allowed; allowed: numbers from 0 to {most:g} with ',' between them")
+    raise UserError(f"{text!r} is invalid; expected comma-separated numbers from 0 to {most:g}")
 
 
 ARGUMENT_PARSERS: dict[str, Callable[[str], Any]] = {

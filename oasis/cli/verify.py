@@ -84,7 +84,9 @@ def _verify(args: argparse.Namespace) -> int:
     if not variants and planning:
         return _print_plans(margins, (), args)
     if args.first is None or not variants:
-        raise UserError("nothing to compare is given: oasis verify BASE FAST, or oasis verify BASE --arm NAME=PATH")
+        raise UserError(
+            "there is nothing to compare; run: oasis verify BASE FAST, or oasis verify BASE --arm NAME=PATH"
+        )
     request = verification.VerifyRequest(
         base=args.first,
         variants=variants,
@@ -110,18 +112,18 @@ def _verify(args: argparse.Namespace) -> int:
 
 def _refuse_mixed_questions(args: argparse.Namespace) -> None:
     if args.references and args.lead:
-        raise UserError("--references compares with good runs alone; leave out --lead")
+        raise UserError("--references compares new videos only with known-good runs; leave out --lead")
     if args.faults and not args.references:
         raise UserError("--faults needs known-good runs: oasis verify --references FOLDER --faults")
     if args.lead and args.margin:
-        raise UserError("--lead and --margin ask different questions; allowed: one of them")
+        raise UserError("--lead and --margin cannot be combined; pass one of them")
 
 
 def _variants(args: argparse.Namespace) -> dict[str, Path]:
     """Return what the variants made, by name."""
     arms = dict(map(_parse_arm, args.arm))
     if len(arms) < len(args.arm):
-        raise UserError(f"--arm {' '.join(args.arm)}: a name is given twice; allowed: another name for each")
+        raise UserError(f"--arm {' '.join(args.arm)}: a name is used twice; give each variant a unique name")
     return ({"fast": args.second} if args.second else {}) | arms
 
 
@@ -154,7 +156,10 @@ def _parse_arm(text: str) -> tuple[str, Path]:
     """Return name and path of a variant; the name becomes that of a folder."""
     name, _, path = text.partition("=")
     if not re.fullmatch(r"\w[\w.+-]*", name) or name in ("base", "fast", "again") or not path:
-        raise UserError(f"--arm is {text!r}; allowed: NAME=PATH, with a name of letters and digits such as sparse")
+        raise UserError(
+            f"--arm is {text!r}; expected NAME=PATH, where NAME consists of letters and digits, such as sparse, and "
+            "is not base, fast or again"
+        )
     return name, existing_path(path)
 
 

@@ -90,7 +90,7 @@ def render_clip(
     or a size that is no multiple of 4.
     """
     if name not in CLIPS:
-        raise UserError(f"there is no built-in clip {name!r}; allowed: {', '.join(CLIPS)}")
+        raise UserError(f"there is no built-in clip {name!r}; choose one of {', '.join(CLIPS)}")
     spec = CLIPS[name]
     seed = spec.seed if seed is None else seed
     motion, strengths = (np.random.default_rng([seed, stream]) for stream in range(2))

@@ -84,16 +84,16 @@ def _flaws_of_copy(
     flaws: list[tuple[str, Kind, str]] = []
     for name in copy.missing:
         place = root / copy.place.format(clip=name)
-        reason = "a folder without PNG" if place.is_dir() else "no such folder, and no video of that name"
+        reason = "the folder contains no PNG files" if place.is_dir() else "no such folder, and no video of that name"
         flaws.append((name, "missing", f"{place}: {reason}"))
     flaws += [(name, "extra", f"{path}: {card.name} has no such clip") for name, path in copy.extra.items()]
     if card.clips.names is None and len(clips) != card.clips.count:
-        message = f"{root}: {len(clips)} clips at {copy.place}, {_card_says(card, 'clips', card.clips.count)}"
+        message = f"{root}: {len(clips)} clips at {copy.place}, but {_card_says(card, 'clips', card.clips.count)}"
         flaws.append(("", "missing" if len(clips) < card.clips.count else "extra", message))
     flaws += [(name, *flaw) for name, clip in clips.items() for flaw in _flaws_of_clip(card, role, name, clip)]
     total = sum(clip.frames for clip in clips.values())
     if card.clips.total_frames not in (None, total) and all(kind == "size" for _, kind, _ in flaws):
-        message = f"{root}: {total} frames at {copy.place}, {_card_says(card, 'clips', card.clips.total_frames)}"
+        message = f"{root}: {total} frames at {copy.place}, but {_card_says(card, 'clips', card.clips.total_frames)}"
         flaws.append(("", "frames", message))
     return [Flaw(role=role, clip=name, kind=kind, message=message) for name, kind, message in flaws]
 
@@ -103,19 +103,19 @@ def _flaws_of_clip(card: DatasetCard, role: Role, name: str, clip: ClipFiles) ->
     lengths = card.clips.lengths(name)
     if clip.frames and lengths and clip.frames + clip.gaps not in lengths:
         expected = _card_says(card, "clips", " or ".join(map(str, lengths)))
-        flaws.append(("frames", f"{clip.path}: {clip.frames} frames, {expected}"))
+        flaws.append(("frames", f"{clip.path}: {clip.frames} frames, but {expected}"))
     field: Literal["hr_size", "lr_size"] = "lr_size" if role == "lq" else "hr_size"
     size = card.size(field, name)
     if size and clip.sizes and clip.sizes[0] != size:
-        flaws.append(("size", f"{clip.path}: frames of {clip.sizes[0]}, {_card_says(card, field, size)}"))
+        flaws.append(("size", f"{clip.path}: frames of {clip.sizes[0]}, but {_card_says(card, field, size)}"))
     if role == "gt" and name in card.sha256 and not flaws:
         try:
             sha256 = hash_pixels(video.frame_tensors(clip.path)).sha256
         except ValueError as error:
             return [("damaged", str(error))]
         if sha256 != card.sha256[name]:
-            hashes = f"their sha256 is {sha256}, {_card_says(card, 'sha256', card.sha256[name])}"
-            flaws.append(("pixels", f"{clip.path}: not the original's pixels ({hashes})"))
+            hashes = f"their sha256 is {sha256}, but {_card_says(card, 'sha256', card.sha256[name])}"
+            flaws.append(("pixels", f"{clip.path}: the pixels differ from the original's ({hashes})"))
     return flaws
 
 
@@ -134,12 +134,12 @@ def _mismatched_pairs(
     for name in (name for name in lq if name in gt):
         clip, truth = lq[name], gt[name]
         if clip.frames and truth.frames and clip.frames != truth.frames:
-            yield name, "frames", f"{clip.path}: {clip.frames} frames, its ground truth has {truth.frames}"
+            yield name, "frames", f"{clip.path}: {clip.frames} frames, but its ground truth has {truth.frames}"
         if clip.sizes and truth.sizes and card.scale:
             width, height = clip.sizes[0]
             scale = card.scale
             if truth.sizes[0] != (width * scale, height * scale):
-                sizes = f"frames of {clip.sizes[0]}, x{scale} of that is not the {truth.sizes[0]} of its ground truth"
+                sizes = f"frames of {clip.sizes[0]} at x{scale} do not match its ground truth of {truth.sizes[0]}"
                 yield name, "size", f"{clip.path}: {sizes}"
 
 
@@ -175,20 +175,22 @@ def _inspect_frame_folder(path: Path) -> ClipFiles:
     except ValueError as error:
         return ClipFiles(path, flaws=(("extra", str(error)),))
     numbers, frames = list(frame_files.frames), list(frame_files.frames.values())
-    flaws: list[tuple[Kind, str]] = [("extra", f"{entry}: no frame") for entry in sorted({*present} - {*frames})]
+    flaws: list[tuple[Kind, str]] = [("extra", f"{entry}: not a frame") for entry in sorted({*present} - {*frames})]
     if frame_files.missing:
-        flaws.append(("frames", f"{path}: of frames {numbers[0]} to {numbers[-1]}, {frame_files.missing} missing"))
+        flaws.append(
+            ("frames", f"{path}: frames {numbers[0]} to {numbers[-1]} are incomplete; missing: {frame_files.missing}")
+        )
     sizes: dict[Path, FrameSize] = {}
     for file in frames:
         try:
             sizes[file] = _png_size(file)
         except _PNG_ERRORS as error:
             flaws.append(
-                ("damaged", f"{file}: not a PNG of 8 bits, damaged or cut off ({' '.join(str(error).split())})")
+                ("damaged", f"{file}: damaged, truncated or not an 8-bit PNG ({' '.join(str(error).split())})")
             )
     common_sizes = tuple(size for size, _ in Counter(sizes.values()).most_common())
     flaws += [
-        ("size", f"{file}: {size}, most frames of the clip are {common_sizes[0]}")
+        ("size", f"{file}: {size}, but most frames of the clip are {common_sizes[0]}")
         for file, size in sizes.items()
         if size != common_sizes[0]
     ]

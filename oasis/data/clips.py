@@ -65,7 +65,9 @@ def load_clips(
     """
     if source in BUILTIN:
         if Path(source).exists():
-            warnings.warn(f"{source}: the clips of this package are taken; ./{source} is what lies here", stacklevel=2)
+            warnings.warn(
+                f"{source}: using the built-in clips; to use the local path of that name, pass ./{source}", stacklevel=2
+            )
         return each(_load_builtin_clip, builtin.builtin_clip_names(BUILTIN[str(source)])[numbers])
     return (read_clip(name, path, frames) for name, path in list(find_clips(Path(source)).items())[numbers])
 
@@ -93,7 +95,7 @@ def find_clips(
         )
         if not clips_by_name:
             found = unusable.describe(source) or f"found {summarise_names(folders.visible_entries(source))}"
-            raise UserError(f"{source}: no clips; looked for videos and folders of pictures, {found}")
+            raise UserError(f"{source}: no clips (videos or folders of images); {found}")
         _warn_of_left_out_files(source, candidates, {*clips_by_name.values()}, is_own_output)
     unusable.refuse_unusable(clips_by_name.values())
     for path in filter(Path.is_dir, clips_by_name.values()):
@@ -102,7 +104,9 @@ def find_clips(
             if frames.missing:
                 warnings.warn(f"{path}: frames are missing: {frames.missing}", stacklevel=2)
             _warn_left_out(
-                path, "not among its frames", [*frames.others, *filter(Path.is_dir, folders.visible_entries(path))]
+                path,
+                "files that are not frames of the clip",
+                [*frames.others, *filter(Path.is_dir, folders.visible_entries(path))],
             )
     return clips_by_name
 
@@ -222,7 +226,7 @@ def rename_clips(clips: dict[str, Path], rules: Iterable[str]) -> dict[str, Path
                 name = (new or "{clip}").replace("{clip}", match.groupdict().get("clip", name))
                 break
         if name in names:
-            raise UserError(f"{names[name]} and {path} would both be the clip {name!r}")
+            raise UserError(f"{names[name]} and {path} would both get the clip name {name!r}; change the naming rules")
         names[name] = path
     return names
 
@@ -302,10 +306,10 @@ def _warn_of_left_out_files(
     copies = others.difference(without_camera_previews([*chosen, *others]))
     pictures = set(filter(folders.is_picture, others - copies))
     reasons = {
-        "made by an earlier run": own_outputs,
-        "a camera's small copies": copies,
-        "pictures beside clips": pictures,
-        "neither videos nor folders of frames": others - copies - pictures,
+        "outputs of an earlier run": own_outputs,
+        "camera preview or proxy files": copies,
+        "images next to clips": pictures,
+        "files that are neither videos nor folders of frames": others - copies - pictures,
     }
     for place, entries in places.items():
         for reason, left_out in reasons.items():
@@ -314,7 +318,7 @@ def _warn_of_left_out_files(
 
 def _warn_left_out(folder: Path, reason: str, left_out: Collection[Path]) -> None:
     if left_out:
-        warnings.warn(f"{folder}: left out, {reason}: {summarise_names(left_out)}", stacklevel=3)
+        warnings.warn(f"{folder}: skipped {reason}: {summarise_names(left_out)}", stacklevel=3)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -353,13 +357,13 @@ def _add_ground_truth(clip: LoadedClip, selection: ClipSelection) -> LoadedClip:
         return clip
     truth_clips = find_clips(Path(selection.truth))
     if clip.name not in truth_clips:
-        raise UserError(f"{selection.truth}: no clip {clip.name!r}; it has {', '.join(truth_clips)}")
+        raise UserError(f"{selection.truth} has no clip {clip.name!r}; its clips are {', '.join(truth_clips)}")
     hr = read_clip(clip.name, truth_clips[clip.name], len(clip.lq)).lq
     frames, _, height, width = clip.lq.shape
     if hr.shape != (frames, 3, SCALE * height, SCALE * width):
         raise UserError(
-            f"{truth_clips[clip.name]}: {len(hr)} frames of {hr.shape[3]}x{hr.shape[2]}; needed: {frames} of "
-            f"{SCALE * width}x{SCALE * height}, x{SCALE} the low-quality clip"
+            f"{truth_clips[clip.name]} has {len(hr)} frames of {hr.shape[3]}x{hr.shape[2]}; expected {frames} frames "
+            f"of {SCALE * width}x{SCALE * height} ({SCALE} times the size of the low-quality clip)"
         )
     return dataclasses.replace(clip, hr=hr)
 

@@ -46,7 +46,7 @@ def find_dataset_clips(
     matches = find_in_every_layout(card, root, role, names, clips_by_name)
     if len(matches) > 1:
         places = " and at ".join(match.place for match in matches)
-        raise UserError(f"{root}: clips of {card.name} lie at {places}; give the folder that is meant")
+        raise UserError(f"{root}: clips of {card.name} were found at {places}; pass the folder that you mean")
     return matches[0]
 
 
@@ -96,10 +96,10 @@ def _describe_absence(card: DatasetCard, root: Path, role: Role, clips_by_name: 
         expected += ", ..."
     where = ", ".join(dict.fromkeys(place for _, places in _places(card, role) for place in places))
     present = clips.summarise_names(clips_by_name.values() if clips_by_name else folders.visible_entries(root))
-    found = unusable.describe(root) or f"the folder holds {present}"
-    advice = " (are they called otherwise? rename them, or say by --names which is which)" if clips_by_name else ""
+    found = unusable.describe(root) or f"the folder contains {present}"
+    advice = " (if they have other names, rename them or map them with --names)" if clips_by_name else ""
     return (
-        f"{root}: none of the {card.clips.count} clips of {card.name} ({expected}) is there; looked for folders of "
+        f"{root}: none of the {card.clips.count} clips of {card.name} ({expected}) was found; looked for folders of "
         f"frames and videos at {where}; {found}{advice}"
     )
 
@@ -165,7 +165,8 @@ def fetched_ground_truth_folder(name: str) -> Path:
     folder = weights.weights_folder() / "testsets" / whole
     if not folder.is_dir():
         raise FileNotFoundError(
-            f"{folder}: no {name} here; say where yours lies, or, if `oasis fetch --list` has it, oasis fetch {whole}"
+            f"{folder}: {name} has not been downloaded; pass the folder of your copy or, if `oasis fetch --list` has "
+            f"it, run: oasis fetch {whole}"
         )
     return folder
 
@@ -217,4 +218,6 @@ def _refuse_clips_of_one_name(clips_by_name: dict[str, Path], names: Sequence[st
     for name in names:
         if len(paths := paths_by_name[name]) > 1:
             listed = " and ".join(path.name for path in paths)
-            raise UserError(f"{paths[0].parent}: {listed} would both be the clip {name!r}")
+            raise UserError(
+                f"{paths[0].parent}: {listed} would both be the clip {name!r}; remove or rename one of them"
+            )

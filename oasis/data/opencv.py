@@ -20,8 +20,8 @@ def load_opencv() -> ModuleType:
         import cv2
     except ImportError as error:
         raise OpenCVMissing(
-            f"OpenCV cannot be loaded here ({error}): `apt-get install libgl1` helps, or "
-            "`pip install --force-reinstall --no-deps opencv-python-headless`"
+            f"OpenCV cannot be loaded ({error}); run `apt-get install libgl1` or `pip install --force-reinstall "
+            "--no-deps opencv-python-headless`"
         ) from error
     import torch
 

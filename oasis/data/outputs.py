@@ -136,13 +136,13 @@ def _group_by_place(
 def _check_place_of_one_clip(place: Path) -> None:
     files.check_file_or_folder(place, folder=not place.suffix)
     if not place.parent.is_dir():
-        raise FileNotFoundError(f"{place}: there is no folder {place.parent} to write it into")
+        raise FileNotFoundError(f"{place} cannot be written because the folder {place.parent} does not exist")
 
 
 def _check_folder_for_clips(place: Path, count: int, inputs: Sequence[Path]) -> None:
     if _has_file_suffix(place):
-        advice = "; frames of one clip are named by their folder" if all(map(folders.is_picture, inputs)) else ""
-        raise UserError(f"{place}: is to hold {count} clips; allowed: a folder, whose name has no suffix{advice}")
+        advice = "; to pass the frames of one clip, pass their folder" if all(map(folders.is_picture, inputs)) else ""
+        raise UserError(f"{place} must be a folder (a name without a suffix), because there are {count} clips{advice}")
     files.check_file_or_folder(place, folder=True)
 
 
@@ -158,7 +158,7 @@ def _make_folders(wanted: set[Path]) -> None:
     for folder in wanted:
         folder.mkdir(parents=True, exist_ok=True)
         if not os.access(folder, os.W_OK):
-            raise UserError(f"{folder}: nothing may be written there; name an output elsewhere")
+            raise UserError(f"{folder} is not writable; choose another output path")
 
 
 def _split_inputs_and_output(
@@ -248,7 +248,7 @@ def _check_output_paths(pairs: Mapping[Path, Path], naming: OutputNaming, overwr
         )
 
     # With several clips and no OUT, --overwrite would turn the last clip into OUT.
-    advice = "name another place, or replace it by --overwrite" if advise else "name another place"
+    advice = "choose another output path, or replace it with --overwrite" if advise else "choose another output path"
     # Paths with an unknown suffix are refused later, when they are written.
     written = [to for to in pairs.values() if not to.suffix or to.is_dir() or _has_file_suffix(to)]
     files.refuse_overwriting(

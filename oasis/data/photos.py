@@ -45,7 +45,9 @@ def _path_in_package(package: str, path: str) -> Path:
     # Without importing it: scikit-learn takes seconds.
     spec = importlib.util.find_spec(package)
     if spec is None or not spec.submodule_search_locations:
-        raise FileNotFoundError(f"{package}: no such package here; the built-in clips are made of its photographs")
+        raise FileNotFoundError(
+            f"the package {package} is not installed; the built-in clips are rendered from its photographs"
+        )
     return Path(spec.submodule_search_locations[0], path)
 
 

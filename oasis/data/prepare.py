@@ -50,7 +50,7 @@ def prepare_dataset(clips: Mapping[str, Source], out: Path, *, dataset: str, rec
     if `out` belongs to another data set, recipe or seed.
     """
     if recipe not in named.NAMES:
-        raise UserError(f"there is no recipe {recipe!r}; allowed: {', '.join(named.NAMES)}")
+        raise UserError(f"there is no recipe {recipe!r}; choose one of {', '.join(named.NAMES)}")
     prepared = _PreparedFolder.open(out, dataset=dataset, recipe=recipe, seed=seed)
     kept = 0
     for name, source in tqdm(clips.items(), desc="preparing", unit="clip", disable=None):
@@ -96,7 +96,7 @@ class _CleanClip:
         first = next(video.frame_arrays(source)) if isinstance(source, Path) else source[0]
         height, width, _ = first.shape
         if min(height, width) < named.SCALE:
-            raise UserError(f"{name}: {width}x{height} pixels; allowed: at least {named.SCALE}x{named.SCALE}")
+            raise UserError(f"{name} is {width}x{height} pixels; it must be at least {named.SCALE}x{named.SCALE}")
         content = _hash_cropped_pixels(source)
         return cls(source, content, None if (height, width) == content[1:3] else [height, width])
 
@@ -118,7 +118,9 @@ class _CleanClip:
             recipe = named.draw_recipe(recipe, generator, frames, height, width)
         if (recipe["frames"], recipe["height"], recipe["width"]) != (frames, height, width):
             needed = f"{recipe['frames']} frames of {recipe['width']}x{recipe['height']}"
-            raise UserError(f"{self.source}: {frames} frames of {width}x{height} pixels; the recipe is for {needed}")
+            raise UserError(
+                f"{self.source} has {frames} frames of {width}x{height} pixels, but the recipe is for {needed}"
+            )
         return recipe, noise_seed, named.apply_recipe(recipe, _cropped_frames(self.source), noise_seed)
 
 
@@ -138,16 +140,18 @@ class _PreparedFolder:
             stored = {name: record[name] for name in settings}
             clips = dict(record["clips"])
         except (ValueError, KeyError, TypeError) as error:
-            raise UserError(f"{path}: not the record of a prepared data set ({error!r})") from error
+            raise UserError(
+                f"{path} is not the record of a prepared dataset ({error!r}); remove it or use another folder"
+            ) from error
         if stored != settings:
             held, wanted = _describe_record(stored), _describe_record(settings)
-            raise UserError(f"{path}: the folder holds {held}; write {wanted} to another folder")
+            raise UserError(f"{path}: the folder already contains {held}; write {wanted} to another folder")
         return cls(out, settings | {"clips": clips})
 
     def clip_to_prepare(self, name: str, source: Source) -> _CleanClip | None:
         """Return a clean clip whose files are not all there, None if they are."""
         if not name or name.startswith(".") or Path(name).name != name or Path(name).suffix:
-            raise UserError(f"a clip cannot be called {name!r}: that is no plain name of a folder")
+            raise UserError(f"the clip name {name!r} is invalid; it must be a plain folder name without '/' or '.'")
         truth = _CleanClip.read(source, f"clip {name!r}")
         listed = self.record["clips"].get(name, {})
         hashes = {"lq": listed.get("lq_sha256")}
@@ -225,7 +229,7 @@ def _has_pixels(path: Path, sha256: str) -> bool:
 
 
 def _describe_record(record: Mapping[str, Any]) -> str:
-    return f"{record['dataset']} by recipe {record['recipe']}, seed {record['seed']} (format {record['format']})"
+    return f"{record['dataset']} with recipe {record['recipe']}, seed {record['seed']} (format {record['format']})"
 
 
 def library_versions() -> dict[str, str]:

@@ -35,14 +35,16 @@ def refuse_unusable(clips: Iterable[Path]) -> None:
         if files != [clip] and (said := _describe_backslashes(files)):  # a single film may be called anything
             raise UserError(f"{clip}: {said}")
         if pointer := next(filter(is_pointer, files), None):
-            raise UserError(f"{pointer}: a Git LFS pointer, not the file itself; run `git lfs pull` in its repository")
+            raise UserError(
+                f"{pointer} is a Git LFS pointer, not the file itself; run `git lfs pull` in its repository"
+            )
 
 
 def _describe_backslashes(paths: Iterable[Path]) -> str:
     name = next((path.name for path in paths if "\\" in path.name.strip("\\")), "")
     return name and (
-        f"the backslashes in names such as {name} should be folders: the archive was made on Windows, and unpacked by "
-        "a program that does not know them; unzip and 7z do"
+        f"names such as {name} contain backslashes instead of folders, because the archive was made on Windows; "
+        "extract it again with unzip or 7z"
     )
 
 

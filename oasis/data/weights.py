@@ -106,11 +106,14 @@ def find_weights(name: str) -> Path:
     path, sha256 = _find_weight_file(name)
     if not path.is_file():
         raise MissingWeights(
-            f"the {name} weights, {WEIGHTS[name].file}, are not in {_shorten_home(weights_folder())}; "
-            f"this brings them: oasis fetch {name}"
+            f"the {name} weights ({WEIGHTS[name].file}) are missing from {_shorten_home(weights_folder())}; download "
+            f"them with: oasis fetch {name}"
         )
     if sha256 is not None and (actual := hash_weights(name)) != sha256:
-        raise UserError(f"{path}: not the {name} weights: its sha256 is {actual}, expected {sha256}")
+        raise UserError(
+            f"{path} is not the {name} weights file: its sha256 is {actual} instead of {sha256}; download it again "
+            f"with: oasis fetch {name}"
+        )
     return path
 
 

@@ -126,7 +126,7 @@ def existing_path(path: Path | str) -> Path:
     if not path.exists():
         advice = "; pipes are not supported, save the video to a file first" if str(path) == "-" else ""
         if re.search(r"%\d*d|[*?]|##", path.name) and path.parent.is_dir():
-            advice = f"; the frames of a clip are named by their folder, {path.parent}"
+            advice = f"; to pass the frames of a clip, pass their folder, {path.parent}"
         raise FileNotFoundError(f"{path}: no such file or folder{advice}")
     return path
 
@@ -134,10 +134,10 @@ def existing_path(path: Path | str) -> Path:
 def check_file_or_folder(out: Path, *, folder: bool) -> None:
     """ValueError if a folder would be written over a file, a file over a folder, or either into a pipe."""
     if str(out) == "-":
-        raise UserError("-: pipes are not written; name a file or a folder")
+        raise UserError("-: writing to a pipe is not supported; pass a file or a folder")
     if out.exists() and out.is_dir() != folder:
         needed, present = ("folder", "file") if folder else ("file", "folder")
-        raise UserError(f"{out}: there is a {present} of this name, but a {needed} is to be written")
+        raise UserError(f"{out} is an existing {present}, but the output is a {needed}; choose another path")
 
 
 def refuse_overwriting(
@@ -145,7 +145,7 @@ def refuse_overwriting(
     inputs: Collection[Path] = (),
     *,
     may_replace: Callable[[Path], bool] = lambda path: False,
-    advice: str = "name another place",
+    advice: str = "choose another output path",
 ) -> None:
     """ValueError if writing `outputs` would overwrite an input, under whatever name, or a file that nobody may replace.
 
@@ -157,10 +157,10 @@ def refuse_overwriting(
     for path in outputs:
         protected.refuse_as_output(path)
         if path in seen:
-            raise UserError(f"{path}: would be written twice; name a folder for each")
+            raise UserError(f"{path} would be written twice; use a separate folder for each output")
         seen.add(path)
         if _holds_something(path) and not may_replace(path):
-            raise UserError(f"{path}: is there already, and this command did not make it of this input; {advice}")
+            raise UserError(f"{path} already exists and was not made by this command from this input; {advice}")
 
 
 class _Inputs:
@@ -176,11 +176,13 @@ class _Inputs:
         """ValueError if `path` is one of them, holds one, or lies in one."""
         own_id = _device_and_inode(path) if os.path.exists(path) else None
         if own_id in self.ids:
-            raise UserError(f"{path}: IN and OUT are the same; the input would be lost")
+            raise UserError(
+                f"{path} is both an input and the output, so the input would be lost; choose another output path"
+            )
         if own_id in self.ids_above and path.is_dir():
-            raise UserError(f"{path}: holds an input; name another folder")
+            raise UserError(f"{path} contains an input; choose another output folder")
         if any(_device_and_inode(folder) in self.ids for folder in path.resolve().parents if os.path.exists(folder)):
-            raise UserError(f"{path}: lies within an input; name another place")
+            raise UserError(f"{path} is inside an input; choose another output path")
 
 
 def _holds_something(path: Path) -> bool:
@@ -214,13 +216,15 @@ def locked_folder(folder: Path) -> Iterator[bool]:
             is_locked = True
         except BlockingIOError as error:
             raise UserError(
-                f"{folder}: another program is writing here; wait for it, or name another folder"
+                f"{folder}: another process is writing to this folder; wait for it to finish, or use another folder"
             ) from error
         except OSError as error:
             if error.errno not in _LOCKS_UNSUPPORTED:
                 raise
             warnings.warn(
-                f"{folder}: this disk has no locks ({error.strerror}); let no other program write here", stacklevel=3
+                f"{folder}: this file system does not support locks ({error.strerror}); make sure that no other "
+                "process writes to this folder",
+                stacklevel=3,
             )
         _lock_files.add(file)
         try:

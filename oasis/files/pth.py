@@ -41,7 +41,7 @@ def read_pth(path: Path, *, mmap: bool = False) -> Any:
         if beginning == _BEGINNING:
             return _read_old_format(file, path.stat().st_size)
     if len(beginning) < len(_BEGINNING) or (beginning.startswith(b"PK") and not zipfile.is_zipfile(path)):
-        raise EOFError("it is empty or cut off")
+        raise EOFError("the file is empty or truncated")
     return torch.load(path, map_location="cpu", weights_only=True, mmap=mmap)
 
 
@@ -71,11 +71,13 @@ class _TensorsOnly(pickle.Unpickler):
             return lambda storage, offset, size, stride, *_: _View(storage, offset, tuple(size), tuple(stride))
         if (module, name) == ("torch._utils", "_rebuild_parameter"):
             return lambda tensor, *_: tensor
-        raise pickle.UnpicklingError(f"weights only are read, and it holds {module}.{name}")
+        raise pickle.UnpicklingError(f"it contains {module}.{name}, but only weights can be loaded")
 
     def persistent_load(self, saved: Any) -> str:
         if saved[0] != "storage" or not isinstance(saved[1], torch.dtype) or saved[5] is not None:
-            raise pickle.UnpicklingError("weights only are read, and it holds a whole module or a part of a storage")
+            raise pickle.UnpicklingError(
+                "it contains a whole module or a view of a storage, but only weights can be loaded"
+            )
         self.dtypes[saved[2]] = saved[1]
         return saved[2]
 
@@ -92,7 +94,7 @@ def _read_old_format(file: BinaryIO, file_size: int) -> Any:
 def _read_storage(file: BinaryIO, dtype: torch.dtype, file_size: int) -> torch.Tensor:
     size = int.from_bytes(file.read(8), "little") * dtype.itemsize
     if size > file_size - file.tell():
-        raise EOFError("it is cut off")
+        raise EOFError("the file is truncated")
     return torch.frombuffer(bytearray(file.read(size)), dtype=dtype) if size else torch.empty(0, dtype=dtype)
 
 
@@ -101,7 +103,7 @@ def _with_tensors(content: Any, storages: dict[str, torch.Tensor]) -> Any:
     if isinstance(content, _View):
         storage = storages[content.storage]
         if not storage.numel() and all(content.size):
-            raise EOFError("it is cut off")
+            raise EOFError("the file is truncated")
         return storage.as_strided(content.size, content.stride, content.offset)  # which refuses what lies outside
     if isinstance(content, dict):
         return {key: _with_tensors(value, storages) for key, value in content.items()}

@@ -37,7 +37,7 @@ class Field:
         where = f"field {self.name!r}" if self.name else "the whole file"
         raise UserError(f"{where} is {reprlib.repr(self.value)}; allowed: {allowed}")
 
-    def text(self, pattern: str = r"(?s).*\S.*", allowed: str = "a text") -> str:
+    def text(self, pattern: str = r"(?s).*\S.*", allowed: str = "a string") -> str:
         """Return a text that fits a regular expression."""
         if not isinstance(self.value, str) or not re.fullmatch(pattern, self.value):
             self.refuse(allowed)
@@ -63,9 +63,7 @@ class Field:
     def integer(self, least: int = 1, most: int = 10**12) -> int:
         """Return a whole number."""
         if type(self.value) is not int or not least <= self.value <= most:
-            self.refuse(
-                f"a whole number of at least {least}" if most == 10**12 else f"a whole number from {least} to {most}"
-            )
+            self.refuse(f"an integer of at least {least}" if most == 10**12 else f"an integer from {least} to {most}")
         return self.value
 
     def number(self, least: float = -1e9, most: float = 1e9) -> float:
@@ -83,7 +81,7 @@ class Field:
     def mapping(self) -> dict[str, "Field"]:
         """Return the values of a mapping from texts."""
         if not isinstance(self.value, dict) or not all(isinstance(key, str) for key in self.value):
-            self.refuse("a mapping from texts, quoted where they look like numbers")
+            self.refuse("a mapping with string keys, in quotes if they look like numbers")
         return {key: Field(self._path_of(key), value) for key, value in self.value.items()}
 
     def record(self, required: tuple[str, ...], optional: tuple[str, ...] = ()) -> dict[str, "Field"]:
@@ -92,10 +90,10 @@ class Field:
         allowed = ", ".join((*required, *optional))
         for key, field in fields.items():
             if key not in (*required, *optional):
-                raise UserError(f"field {field.name!r} is not known; allowed: {allowed}")
+                raise UserError(f"field {field.name!r} is unknown; allowed: {allowed}")
         for key in required:
             if key not in fields:
-                raise UserError(f"field {self._path_of(key)!r} is missing; needed: {', '.join(required)}")
+                raise UserError(f"field {self._path_of(key)!r} is missing; required: {', '.join(required)}")
         return fields
 
     def as_dataclass(self, kind: type[Record], optional: tuple[str, ...] = ()) -> Record:
@@ -165,8 +163,8 @@ def read_text(path: Path) -> str:
 
 def _read_text(path: Path) -> str:
     if (size := path.stat().st_size) > MOST_BYTES:
-        most = f"{MOST_BYTES // 10**6} MB, because a text is read into memory whole"
-        raise UserError(f"it has {size // 10**6} MB; allowed: {most}")
+        most = f"{MOST_BYTES // 10**6} MB, because text files are read into memory at once"
+        raise UserError(f"the file has {size // 10**6} MB; the limit is {most}")
     with open(path, "rb") as file:
         wide = file.read(2) in (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)
     try:
@@ -227,7 +225,7 @@ def _rows_below_header(
                 continue
             row += _cells_left_out(width - len(row), row_before)
             if len(row) != width:
-                raise UserError(f"line {number}: another number of fields than the header has")
+                raise UserError(f"line {number} has a different number of fields than the header")
             row_before = row
             yield number, row
     except csv.Error as error:
@@ -297,7 +295,7 @@ def parse_file(path: Path, parse: Callable[[Field], Record], version: int | None
             else json.loads(_read_text(path), object_pairs_hook=_dict_of_unique_keys)
         )
     except (yaml.YAMLError, ValueError, RecursionError) as error:
-        raise UserError(f"{path}: not a {syntax} text file ({' '.join(str(error).split())})") from error
+        raise UserError(f"{path} is not a valid {syntax} file ({' '.join(str(error).split())})") from error
     try:
         if version is not None:
             Field("", data).mapping().get("format", Field("format", None)).require(version)
@@ -311,7 +309,7 @@ def _dict_of_unique_keys(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
     result: dict[str, Any] = {}
     for key, value in pairs:
         if key in result:
-            raise UserError(f"the key {key!r} is there twice")
+            raise UserError(f"the key {key!r} occurs twice")
         result[key] = value
     return result
 
@@ -324,7 +322,7 @@ class _StrictYamlLoader(SafeLoader):
         for key, _ in node.value:
             if isinstance(key, yaml.ScalarNode) and key.value in seen:
                 raise yaml.constructor.ConstructorError(
-                    None, None, f"the key {key.value!r} is there twice", key.start_mark
+                    None, None, f"the key {key.value!r} occurs twice", key.start_mark
                 )
             seen.add(key.value if isinstance(key, yaml.ScalarNode) else id(key))
         return super().construct_mapping(node, deep)

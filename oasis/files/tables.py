@@ -87,21 +87,21 @@ def read_texts(path: Path, row_type: type) -> tuple[dict[str, Any], TextTable]:
     try:
         table = records.read_csv_texts(path, numbers)
     except (csv.Error, ValueError) as error:
-        raise UserError(f"{path}: not a table of this project ({error})") from error
+        raise UserError(f"{path} is not a valid OASIS table ({error})") from error
     if table.header != list(numbers):
-        raise UserError(f"{path}: columns are {', '.join(table.header)}; allowed: {', '.join(numbers)}")
+        raise UserError(f"{path} has the columns {', '.join(table.header)}; expected {', '.join(numbers)}")
     if not hasattr(row_type, "KIND"):
         return {}, table
     if not table.fingerprint:
-        place = f"no cell of the column {cells.FINGERPRINT!r}"
-        raise UserError(f"{path}: {place} says how it was made; tables of OASIS have one")
+        place = f"the column {cells.FINGERPRINT!r} is missing or empty"
+        raise UserError(f"{path}: {place}; OASIS tables record their provenance there, so use the original file")
     try:
         fingerprint = dict(json.JSONDecoder().raw_decode(table.fingerprint)[0])
     except (ValueError, TypeError) as error:
-        reason = "its fingerprint, the JSON in the last column, was changed"
-        raise UserError(f"{path}: {reason}; take the file as it was") from error
+        reason = "its fingerprint, the JSON in the last column, is corrupted"
+        raise UserError(f"{path}: {reason}; use the original file") from error
     if (fingerprint.get("format"), fingerprint.get("kind")) != (FORMAT, row_type.KIND):
-        raise UserError(f"{path}: not a file of {row_type.KIND or 'scores'} of format {FORMAT}")
+        raise UserError(f"{path} is not a table of {row_type.KIND or 'scores'} in format {FORMAT}")
     return fingerprint, table
 
 
@@ -143,9 +143,9 @@ def _parse_number(text: str) -> float:
 
 
 _PARSERS: dict[type, tuple[Callable[..., Any], str]] = {
-    str: (str, "a text"),
+    str: (str, "a string"),
     bool: (_parse_boolean, "true, false"),
-    int: (records.parse_integer, "a whole number"),
+    int: (records.parse_integer, "an integer"),
     float: (_parse_number, "a number"),
 }
 
@@ -182,8 +182,8 @@ class Score:
 
     def __post_init__(self) -> None:
         if (self.status == "ok") != (self.value is not None):
-            allowed = "a value where it is 'ok', and only there"
-            raise UserError(f"status is {self.status!r} with the value {self.value}; allowed: {allowed}")
+            allowed = "a row must have a value exactly if its status is 'ok'"
+            raise UserError(f"status is {self.status!r} with the value {self.value}; {allowed}")
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -218,7 +218,10 @@ class Timing:
 
     def __post_init__(self) -> None:
         if not 0 < self.p20 <= self.p50 <= self.p80 < float("inf"):
-            raise UserError(f"p20, p50, p80 are {self.p20}, {self.p50}, {self.p80}; allowed: rising seconds above 0")
+            raise UserError(
+                f"p20, p50, p80 are {self.p20}, {self.p50}, {self.p80}; they must be positive, finite and in "
+                "ascending order"
+            )
         _check_limits(self, rounds=(1, math.inf), frames=(0, math.inf), ratio=_POSITIVE)
 
 
@@ -335,7 +338,7 @@ class Ablation:
             _check_limits(self, kl_total=(0, math.inf))
         if (self.seed is None) != (self.steps == 0):
             raise UserError(
-                f"seed is {self.seed} after {self.steps} steps; allowed: a seed after training, and only there"
+                f"seed is {self.seed} after {self.steps} steps; a row must have a seed exactly if steps is not 0"
             )
 
 
@@ -367,7 +370,10 @@ class Harm:
         _check_limits(self, **dict.fromkeys(("latent_mse", "latent_mse_rel", "pixel_mse"), (0, math.inf)))
         counts = {len(text.split(",")) for text in (self.layers, self.heads, self.patterns)}
         if counts != {2 if self.kind == "pair" else 1}:
-            raise UserError(f"a {self.kind} has layers {self.layers}, heads {self.heads}, patterns {self.patterns}")
+            raise UserError(
+                f"a {self.kind} has layers {self.layers}, heads {self.heads}, patterns {self.patterns}; expected two "
+                "of each for a pair, otherwise one"
+            )
 
 
 @dataclass(frozen=True, kw_only=True)

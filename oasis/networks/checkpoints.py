@@ -46,7 +46,7 @@ def load_weights(module: nn.Module, path: Path, key: str | None = None) -> str:
         raise UserError(f"{path}: the model has no parameters to load these weights into")
     stored = _normalized(dict(_flatten(read_checkpoint(path))))
     if not stored:
-        raise UserError(f"{path} holds no tensors by name; save the model's state_dict(), not the model itself")
+        raise UserError(f"{path} contains no named tensors; save the model's state_dict(), not the model itself")
     candidates = dict(_candidates(stored, expected))
     fitting = {name: state for name, state in candidates.items() if not _mismatches(state, expected)}
     if not fitting:

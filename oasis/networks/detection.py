@@ -252,7 +252,10 @@ class _Trial:
         length, _, height, width = fit.inputs.shape
         longer = trial_clip(length + 2, height, width)
         if self.declared.window is None and self.again(fit, longer, window=length + 2):
-            raise UserError(f"{self.model.name} returns one frame for any number of frames; give --window FRAMES")
+            raise UserError(
+                f"{self.model.name} returns one frame for any number of input frames; set the window length with "
+                "--window N"
+            )
         if self.declared.window_target is not None:
             return fit
         scores = [max(fit.fidelity(window_target=at, output_range=name) for name in RANGES) for at in range(length)]

@@ -5,4 +5,4 @@ imdn:
   sources:
     - https://github.com/ofsoundof/NTIRE2022_ESR/raw/e95ba4a4916bb13d6348f7ee172827e2452e8a31/model_zoo/imdn_baseline.pth
   licence: MIT (ofsoundof/NTIRE2022_ESR)
-  what: "IMDN x4, DIV2K: for photographs and film without noise"
+  what: "IMDN x4, DIV2K: for noise-free photographs and video"

@@ -163,9 +163,9 @@ def _kind_of_folder(folder: Path) -> Kind:
     if isinstance(config, dict) and "format" not in config and config.keys() & {"model_type", "_class_name"}:
         library = "transformers" if "model_type" in config else "diffusers"
         raise UserError(
-            f"{folder} is a Hugging Face {library} model, not an OASIS model. Write a function that builds it and pass "
-            "--model file.py:build(); pass a whole diffusers pipeline as diffusers:PATH; or, if it is no upscaler, "
-            "record its attention in Python with oasis.heads.watch"
+            f"{folder} is a Hugging Face {library} model, not an OASIS model. Write a function that builds it and "
+            "pass --model file.py:build(); pass a whole diffusers pipeline as diffusers:PATH; or, if it is not an "
+            "upscaler, record its attention in Python with oasis.heads.watch"
         )
     return "oasis"
 
@@ -338,7 +338,7 @@ def _prepare(model: CustomNetwork, spec: ModelSpec, device: str | torch.device, 
     model.requires_grad_(False)
     lines.append(f"{model.name}: {describe(model.convention, declared)}")
     if not trained:
-        doubts.append(f"{model.name} has random weights; give a checkpoint with --weights")
+        doubts.append(f"{model.name} has random weights; pass a checkpoint with --weights")
     state = {name: value for name, value in network.state_dict().items() if _is_dense(value)}
     sha256 = tensors.sha256_of_state(state) if state else ""
     lines += [f"warning: {each}" for each in doubts]

@@ -27,7 +27,7 @@ def read_weights(path: Path, network: nn.Module) -> dict[str, Tensor]:
     def read_tensor(tensor: Tensor, kind: str) -> Tensor:
         numbers = content.read(tensor.numel() * np.dtype(kind).itemsize)
         if len(numbers) < tensor.numel() * np.dtype(kind).itemsize:
-            raise UserError(f"{path}: not the weights of this network: it ends too early")
+            raise UserError(f"{path} does not contain the weights of this network: the file is truncated")
         return torch.from_numpy(np.frombuffer(numbers, kind).astype(np.float32)).view(tensor.shape)
 
     for name, layer in network.named_modules():
@@ -35,7 +35,8 @@ def read_weights(path: Path, network: nn.Module) -> dict[str, Tensor]:
             start = content.tell()
             if content.read(len(HALF)) != HALF:
                 raise UserError(
-                    f"{path}: not the weights of this network: no convolution in half precision at byte {start}"
+                    f"{path} does not contain the weights of this network: expected a half-precision convolution at "
+                    f"byte {start}"
                 )
             state[f"{name}.weight"] = read_tensor(layer.weight, "<f2")
             content.seek(-content.tell() % 4, io.SEEK_CUR)
@@ -45,5 +46,5 @@ def read_weights(path: Path, network: nn.Module) -> dict[str, Tensor]:
             for key, tensor in layer.named_parameters(name, recurse=False):
                 state[key] = read_tensor(tensor, "<f4")
     if rest := content.read():
-        raise UserError(f"{path}: not the weights of this network: {len(rest)} bytes are left over")
+        raise UserError(f"{path} does not contain the weights of this network: {len(rest)} bytes are left over")
     return state

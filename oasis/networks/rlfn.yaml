@@ -5,4 +5,4 @@ rlfn:
   sources:
     - https://github.com/ofsoundof/NTIRE2022_ESR/raw/e95ba4a4916bb13d6348f7ee172827e2452e8a31/model_zoo/team04_rlfn.pth
   licence: MIT (ofsoundof/NTIRE2022_ESR)
-  what: "RLFN x4 (cut), DIV2K: small; for photographs and film without noise"
+  what: "RLFN x4 (cut), DIV2K: small; for noise-free photographs and video"

@@ -20,7 +20,7 @@ Answer = TypeVar("Answer")
 Engine = Literal["local", "ray"]
 # How often a job may lose its worker before it is given up.
 MAX_TRIES = 3
-_LOST_MESSAGE = f"its worker died {MAX_TRIES} times (killed from outside, or out of memory)"
+_LOST_MESSAGE = f"its worker process died {MAX_TRIES} times (killed or out of memory)"
 # A forked child of a process with threads (OpenCV, torch) can hang.
 _SPAWN = multiprocessing.get_context("spawn")
 
@@ -139,7 +139,7 @@ def _run_on_ray(
     gpus = int(device.startswith("cuda"))
     try:
         if gpus > ray.cluster_resources().get("GPU", 0):
-            warnings.warn("the Ray cluster has no GPU so far; --device cuda waits for one", stacklevel=2)
+            warnings.warn("the Ray cluster has no GPU yet; --device cuda will wait for one", stacklevel=2)
         # Without retries, because Ray would repeat a job that runs out of memory forever.
         remote = ray.remote(num_cpus=1, num_gpus=gpus, max_retries=0)(run_in_working_directory)
         tries = dict.fromkeys(range(len(jobs)), 1)
@@ -174,13 +174,15 @@ def join_or_start_ray(workers: int) -> None:
     except (ConnectionError, ray.exceptions.RayError) as error:
         if _wants_token(error):
             raise UserError(
-                "the Ray cluster wants a token: set RAY_AUTH_MODE=token and RAY_AUTH_TOKEN to what "
-                "`ray get-auth-token` prints on its head node, or RAY_AUTH_MODE=disabled if it was started without one"
+                "the Ray cluster requires a token: set RAY_AUTH_MODE=token and set RAY_AUTH_TOKEN to the output of "
+                "`ray get-auth-token` on its head node, or set RAY_AUTH_MODE=disabled if it was started without one"
             ) from error
         if not isinstance(error, ConnectionError):
             raise
         if address:
-            raise UserError(f"RAY_ADDRESS is {address!r}, but no Ray cluster answers there") from error
+            raise UserError(
+                f"RAY_ADDRESS is {address!r}, but no Ray cluster responds there; correct or unset it"
+            ) from error
         start_local_ray(workers)
 
 

@@ -96,7 +96,7 @@ class Store:
             changed = [name for name, _, _ in _differing_settings(stored.get("sources", {}), current["sources"])]
         except (ValueError, KeyError, TypeError, AttributeError) as error:
             raise UserError(
-                f"{stored_path}: not the settings of a run ({error!r}); remove the folder or name another"
+                f"{stored_path} is not a valid settings file ({error!r}); remove the folder or use another one"
             ) from error
         changed = [name for name, _, _ in differences if name in VERSIONS] + changed
         if refused := [difference for difference in differences if difference[0] not in VERSIONS]:
@@ -104,7 +104,9 @@ class Store:
                 f"{name} {reprlib.repr(stored_value)}, not {reprlib.repr(current_value)}"
                 for name, stored_value, current_value in refused
             )
-            raise UserError(f"{self.folder}: a run with {what} left this; remove the folder or name another")
+            raise UserError(
+                f"{self.folder} contains a run with different settings ({what}); remove the folder or use another one"
+            )
         if changed:
             what = changed[0] if len(changed) == 1 else f"{changed[0]} and {len(changed) - 1} more"
             warnings.warn(
@@ -135,7 +137,7 @@ class Store:
     def _read_back(self, name: str) -> dict[str, Any]:
         """Return a record that must be there; OSError if the disk has not kept it."""
         if (record := self.get(name)) is None:
-            raise OSError(f"{self.folder / name}.json: was written, and cannot be read again")
+            raise OSError(f"{self.folder / name}.json was written but cannot be read back; check the disk")
         return record
 
     def file(self, name: str, write: Callable[[Path], object]) -> Path:
@@ -189,7 +191,7 @@ def _checksum(record: Mapping[str, Any]) -> str:
 def say_what_was_there(place: Path, kept: int, total: int) -> None:
     """Tell the user, in the words of every command, how much of the work was finished before."""
     if kept:
-        tqdm.write(f"{place}: {kept} of {total} results were there already", file=sys.stderr)
+        tqdm.write(f"{place}: {kept} of {total} results were already cached", file=sys.stderr)
 
 
 def _differing_settings(stored: Mapping[str, Any], current: Mapping[str, Any]) -> list[tuple[str, Any, Any]]:

@@ -58,7 +58,7 @@ def as_path(clips: Any, folder: Path, declared: ArrayFormat | None = None) -> Pa
     folder.mkdir(parents=True)
     for name, clip in by_name.items():
         if not name or name.startswith(".") or "/" in name:
-            raise UserError(f"a clip is called {name!r}; allowed: a name without '/' that does not begin with '.'")
+            raise UserError(f"the clip name {name!r} is invalid; it must not be empty, contain '/' or begin with '.'")
         if isinstance(clip, str | os.PathLike):
             path = files.existing_path(Path(clip).expanduser()).resolve()
             (folder / (name if path.is_dir() else name + path.suffix)).symlink_to(path)
@@ -69,11 +69,11 @@ def as_path(clips: Any, folder: Path, declared: ArrayFormat | None = None) -> Pa
 
 def _clips_by_name(clips: Any) -> dict[str, Any]:
     if isinstance(clips, Mapping | list | tuple) and not clips:
-        raise UserError(f"an empty {type(clips).__name__} holds no clip")
+        raise UserError(f"the {type(clips).__name__} of clips is empty; pass at least one clip")
     if isinstance(clips, Mapping):
         return {str(name): clip for name, clip in clips.items()}
     if isinstance(clips, list | tuple) and isinstance(clips[0], str | os.PathLike):
-        raise UserError("a list of paths; allowed: their folder, or a dictionary of clips by name")
+        raise UserError("a list of paths is not supported; pass their folder, or a dictionary of clips by name")
     if _count_axes(clips) == 5:
         return {f"{number:03d}": clip for number, clip in enumerate(clips)}
     return {"clip": clips}
@@ -93,7 +93,9 @@ def _write_clip(clip: Any, folder: Path, declared: ArrayFormat) -> None:
         sizes.add(f"{frame.shape[1]}x{frame.shape[0]}")
     if len(sizes) != 1:
         found = f"frames of {' and '.join(sorted(sizes))}" if sizes else "no frames"
-        raise UserError(f"{folder.parent.name}: {folder.name} has {found}; allowed: frames of one size")
+        raise UserError(
+            f"{folder.parent.name}: {folder.name} has {found}; a clip needs one or more frames of the same size"
+        )
 
 
 def _frames(clip: Any, declared: ArrayFormat) -> Iterator[UInt8[ndarray, "h w 3"]]:
@@ -121,7 +123,7 @@ def _check_channels(count: int, channels: str | None) -> None:
             stacklevel=1,
         )
     elif channels is not None and count != (1 if channels in ("y", "gray") else 3):
-        raise UserError(f"channels is {channels!r}, but a clip has {count}")
+        raise UserError(f"channels is {channels!r}, but a clip has {count} channel(s)")
 
 
 @functools.cache
@@ -143,7 +145,7 @@ def _to_numpy(clip: Any) -> ndarray:
             clip = clip.float()
         return clip.numpy()
     if not hasattr(clip, "__array__"):
-        raise UserError(f"a {type(clip).__name__} is no clip; allowed: a path, an array, a tensor, a list of pictures")
+        raise UserError(f"a {type(clip).__name__} is not a clip; pass a path, an array, a tensor or a list of images")
     return np.asarray(clip)
 
 
@@ -163,7 +165,7 @@ def _channels_last(array: Shaped[ndarray, "..."], layout: str | None) -> Shaped[
             if pixels.shape[axis] in lengths:
                 return np.moveaxis(pixels, axis, -1)
     raise UserError(
-        f"a clip of the shape {array.shape}; allowed: (t, 3, h, w), (t, h, w, 3) or (3, t, h, w), and a batch of them"
+        f"a clip has the shape {array.shape}; expected (t, 3, h, w), (t, h, w, 3), (3, t, h, w), or a batch of these"
     )
 
 
@@ -182,14 +184,14 @@ def _check_range(pixels: Shaped[ndarray, "t h w c"], declared: ArrayFormat) -> N
     if pixels.dtype in (np.uint8, np.uint16):
         return
     if pixels.dtype.kind != "f":
-        raise UserError(f"a clip of {pixels.dtype}; allowed: uint8, uint16, or floats from 0 to 1")
+        raise UserError(f"a clip has the dtype {pixels.dtype}; expected uint8, uint16, or floats from 0 to 1")
     low, high = float(pixels.min()), float(pixels.max())
     if not (low >= -OVERSHOOT and high <= 1 + OVERSHOOT):  # NaN, too
         if declared.value_range is not None:
             raise UserError(f"value_range is {declared.value_range!r}, but a clip has NaN or values far outside it")
         raise UserError(
-            f"a clip of floats from {low:.3g} to {high:.3g}; allowed: 0 to 1, which is (x + 1) / 2 of -1 to 1, and "
-            "x / 255 of 0 to 255; or declare value_range='-1..1' or value_range='0..255'"
+            f"a clip has values from {low:.3g} to {high:.3g}, but floats must be in 0..1; rescale it, or declare "
+            "value_range='-1..1' or value_range='0..255'"
         )
     if declared.value_range is None and low < -0.1 and (share := float((pixels < -0.1).mean())) > 0.02:
         warnings.warn(

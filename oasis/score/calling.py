@@ -17,10 +17,12 @@ def parse_metrics(metrics: Metrics | None, workers: int) -> tuple[str | None, tu
         return None, ()
     given = _listed(metrics)
     if not given:
-        raise UserError('metrics is empty; allowed: names of `oasis metrics`, such as ["psnr", "ssim"]')
+        raise UserError("metrics is empty; pass names from `oasis metrics`, such as ['psnr', 'ssim']")
     functions = custom_metrics.unique(each for each in given if isinstance(each, custom_metrics.OwnMeasure))
     if functions and workers > 1:
-        raise UserError(f'workers is {workers}; allowed with a function in memory: 1, with "FILE.py:FUNCTION" more')
+        raise UserError(
+            f"workers is {workers}, but an in-memory metric needs workers=1; to use more, pass it as 'FILE.py:FUNCTION'"
+        )
     return ",".join(each if isinstance(each, str) else each.name for each in given), functions
 
 
@@ -38,9 +40,9 @@ def choose_device(name: str | None) -> str:
 
     present = ["cpu", "cuda"] if torch.cuda.is_available() else ["cpu"]
     if str(name) == "cuda" and "cuda" not in present:
-        raise UserError("--device is cuda, but torch finds no CUDA device; allowed here: cpu")
+        raise UserError("--device is cuda, but torch finds no CUDA device; use --device cpu")
     if name is not None and str(name) not in present:
-        raise UserError(f"device is {name!r}; allowed here: {', '.join(present)}")
+        raise UserError(f"device is {name!r}; available devices: {', '.join(present)}")
     return str(name or present[-1])
 
 

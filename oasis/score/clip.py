@@ -264,7 +264,7 @@ class _AlignedClips:
             _check_length(self.job, "the output", output_frames)
         elif not (self.stated.frames or self.stated.common):
             length = len(self.kept.other) if self.kept else other_frames
-            _check_length(self.job, "the reference", length, ": what is there is compared with --align common")
+            _check_length(self.job, "the reference", length, "; use --align common to compare the frames that exist")
 
     def _shown_by_all(self, fit: policy.Fit) -> policy.Fit:
         """Return the part of a fit that the outputs of the job's other methods show, too."""
@@ -276,7 +276,9 @@ class _AlignedClips:
             if region is None:
                 continue
             if region.kept != self.kept:
-                raise UserError(f"{path}: other frames are missing in between, so what all methods show cannot be told")
+                raise UserError(
+                    f"{path} lacks different frames than this output, so their common frames cannot be determined"
+                )
             fit = fit.within(region.fit)
         return fit
 
@@ -326,12 +328,12 @@ class _AlignedClips:
             raise Unavailable("it needs the low-quality input of this clip: pass it with --lq DIR")
         if measure.needs != "nothing" and self.fit.seen is None:
             what = "the input" if measure.needs == "input" else "a reference"
-            raise Unavailable(f"it needs {what}, and the policy is unregistered")
+            raise Unavailable(f"it needs {what}, which --align unregistered does not use")
         if measure.needs == "input":
             lq = self.clips["lq"]
             expected = self.sizes[1].frames
             if lq.frames != expected and (frames := sum(1 for _ in lq())) != expected:
-                raise UserError(f"the input has {frames} frames, the ground truth {expected}")
+                raise UserError(f"the input has {frames} frames, but the ground truth has {expected}")
 
     def _make_meters(self, setting: Setting) -> tuple[list[MeterGroup], dict[str, Result]]:
         """Return the meters of the job's measures, and the results of those that have none."""
@@ -429,8 +431,9 @@ def _refuse_other_frame_rates(clips: Sequence[video.Info | None], counts: Sequen
     if times > 1 and times.denominator == 1 and 0 <= times * counts[slow] - counts[fast] < times:
         names = "output", "reference"
         raise gate.Mismatch(
-            f"the {names[fast]} has {times} frames for each of the {names[slow]} ({float(rates[fast]):.6g} and "
-            f"{float(rates[slow]):.6g} frames per second): keep one in {times}, as `ffmpeg -vf framestep={times}` does"
+            f"the {names[fast]} has {times} frames for each frame of the {names[slow]} ({float(rates[fast]):.6g} and "
+            f"{float(rates[slow]):.6g} frames per second); keep one frame in {times}, for example with `ffmpeg -vf "
+            f"framestep={times}`"
         )
 
 
@@ -439,7 +442,8 @@ def _check_length(job: ClipJob, which: str, frames: int, remedy: str = "") -> No
     if job.lengths and frames not in job.lengths:
         allowed_lengths = " or ".join(map(str, job.lengths))
         raise UserError(
-            f"{which} has {frames} frames, the dataset specifies {allowed_lengths} (see `oasis datasets check`){remedy}"
+            f"{which} has {frames} frames, but the dataset specifies {allowed_lengths} (see `oasis datasets "
+            f"check`){remedy}"
         )
 
 

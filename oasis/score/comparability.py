@@ -56,14 +56,16 @@ def _read_table(path: Path) -> ScoreTable:
     header, *lines = records.read_text(path).splitlines() or [""]
     if header in lines:  # what the second was made with stands in its own first row
         raise UserError(
-            f"{path}: has its header again in line {lines.index(header) + 2}, as where tables were joined; allowed: "
-            "the table of one run, compared by itself or scored as a whole"
+            f"{path}: the header is repeated in line {lines.index(header) + 2}, so several tables seem to have been "
+            "concatenated; pass the table of a single run, or score all clips in one run"
         )
     table = ScoreTable(*tables.read_rows(path, Score))
     rows = dict[tuple[str, str], Score]()
     for row in table.rows:
         if rows.setdefault((row.clip, row.measure), row) != row:
-            raise UserError(f"{path}: clip {row.clip!r} has a second {row.measure}; allowed: the scores of one method")
+            raise UserError(
+                f"{path}: clip {row.clip!r} has two values of {row.measure}; pass the scores of a single method"
+            )
     return table
 
 
@@ -129,7 +131,7 @@ def describe_difference(name: str, losses: Sequence[float], names: tuple[str, st
 _MEANINGS = {
     "version": "the definition of the metric changed for",
     "reference_sha256": "the decoded ground truth differs for",
-    "frames": "another number of frames entered for",
+    "frames": "the number of scored frames differs for",
 }
 
 
@@ -141,7 +143,7 @@ def _differences_of_rows(one: list[Score], two: list[Score]) -> Iterator[Reason]
     if len(datasets) > 1 and not (pairs and all(left.reference_sha256 for left, _ in pairs)):
         yield Reason(kind="different", text=f"the datasets are {' and '.join(sorted(datasets))}")
     yield from _only_in_one("clips", {row.clip for row in one}, {row.clip for row in two})
-    yield from _only_in_one("measures", {row.measure for row in one}, {row.measure for row in two})
+    yield from _only_in_one("metrics", {row.measure for row in one}, {row.measure for row in two})
     yield from _differences_of_meaning([(left, right) for left, right in pairs if left.status == right.status == "ok"])
     yield from _missing_values(pairs)
 
@@ -190,9 +192,8 @@ def _differences_of_regions(one: ScoreTable, two: ScoreTable) -> Iterator[Reason
         clip = min(differing)
         yield Reason(
             kind="different",
-            text=f"other pixels or frames were scored for {shorten_list(differing)} ({clip}: {first[clip]}, and "
-            f"{second[clip]}); "
-            "what all show is scored with --align common and all outputs in one folder",
+            text=f"different pixels or frames were scored for {shorten_list(differing)} ({clip}: {first[clip]}, versus "
+            f"{second[clip]}); to score their common region, put all outputs in one folder and use --align common",
         )
 
 
@@ -209,7 +210,10 @@ def _differences_of_inputs(one: ScoreTable, two: ScoreTable) -> Iterator[Reason]
     which = "both results"
     if first or second:
         which = "the second result" if first else "the first result"
-    yield Reason(kind="unknown", text=f"{which} did not record the low-quality input (score with --lq): it may differ")
+    yield Reason(
+        kind="unknown",
+        text=f"{which} did not record the low-quality input, so it may differ (score with --lq to record it)",
+    )
 
 
 def _differences_of_fingerprints(one: ScoreTable, two: ScoreTable) -> Iterator[Reason]:
@@ -230,11 +234,13 @@ def _difference_of_entry(name: str, left: Any, right: Any, compared: Collection[
         if used and not {left, right} <= weights.accepted_hashes(member):  # else the same tensors in another file
             return Reason(kind="different", text=f"{name}: {left} and {right}")
     if group == "own" and member in compared:
-        return Reason(kind="caution", text=f"nothing shows that {member} was the same code for both")
+        return Reason(kind="caution", text=f"the custom metric {member} may have had different code in the two runs")
     if name == "read_by":
-        return Reason(kind="different", text="only one was read by OpenCV (--opencv), whose colours differ")
+        return Reason(
+            kind="different", text="only one result was decoded with OpenCV (--opencv), which gives different colours"
+        )
     if name == "card_sha256":  # clips, their lengths and their ground truth stand in the rows
-        return Reason(kind="caution", text="the dataset card differs, or another version read it")
+        return Reason(kind="caution", text="the dataset card differs, or was read by another version of OASIS")
     if group == "environment":
         return Reason(kind="caution", text=f"{member}: {left} and {right}")
     return None

@@ -50,8 +50,10 @@ class _Caller:
         try:
             return float(answer.item() if hasattr(answer, "item") else answer)
         except (TypeError, ValueError, RuntimeError) as error:
-            what = f"the shape {tuple(answer.shape)}" if hasattr(answer, "shape") else f"a {type(answer).__name__}"
-            raise UserError(f"{self.name} returned {what}; allowed: one number") from error
+            what = (
+                f"a tensor of shape {tuple(answer.shape)}" if hasattr(answer, "shape") else f"a {type(answer).__name__}"
+            )
+            raise UserError(f"{self.name} returned {what}; it must return a single number") from error
 
     def _tensor(self, frames: Sequence[Frame]) -> Float32[Tensor, "t 3 h w"]:
         """Return a copy, because other measures share the frames, and the function may change what it gets."""

@@ -85,7 +85,9 @@ def unique(found: Iterable[OwnMeasure]) -> tuple[OwnMeasure, ...]:
     for measure in found:
         first = by_name.setdefault(measure.name, measure)
         if first.source != measure.source:
-            raise UserError(f"{first.source} and {measure.source} would both be {measure.name}; rename one of them")
+            raise UserError(
+                f"{first.source} and {measure.source} would both be named {measure.name}; rename one of them"
+            )
     return tuple(by_name.values())
 
 
@@ -138,7 +140,9 @@ def _import(source: str) -> _Loaded:
     except (Exception, SystemExit) as error:  # of any kind, in somebody's code
         raise UserError(f"{source}: the metric cannot be loaded ({user_code.describe_error(error)})") from error
     if not callable(function):
-        raise UserError(f"{source}: is of type {type(function).__name__}; allowed: a function, a class or a module")
+        raise UserError(
+            f"{source} is of type {type(function).__name__}; a metric must be a function, a class or a torch module"
+        )
     own_file = filter(None, [getattr(module, "__file__", None)])
     return _Loaded(function, scope, _hashes_of([*map(Path, own_file), *scope.source_files()]))
 
@@ -172,5 +176,5 @@ def _takes_truth(name: str, function: Function) -> bool:
     open_ended = (inspect.Parameter.VAR_POSITIONAL, inspect.Parameter.VAR_KEYWORD)
     needed = [each.name for each in parameters if each.default is each.empty and each.kind not in open_ended]
     if len(needed) > 2:
-        raise UserError(f"the measure {name} takes ({', '.join(needed)}); allowed: (output, truth) or (output)")
+        raise UserError(f"the metric {name} takes ({', '.join(needed)}); it must take (output, gt) or (output)")
     return len(needed) != 1

@@ -53,12 +53,12 @@ class Verdict:
     def __str__(self) -> str:
         margin = with_unit(self.measure, self.margin)
         if self.noise == self.margin:
-            margin += ", which a second run of the base differs by"
+            margin += ", the difference between two runs of the baseline"
         if self.answer == "same":
-            return f"the same, as the difference is surely below {margin}"
+            return f"the same (the difference is significantly below {margin})"
         if self.answer != "cannot tell":
-            return f"{self.answer}, surely by more than {margin}"
-        return f"cannot tell whether by more than {margin}; {self.clips_advice} would do"
+            return f"{self.answer}, significantly by more than {margin}"
+        return f"cannot tell whether the difference exceeds {margin}; that needs {self.clips_advice}"
 
     @property
     def clips_advice(self) -> str:
@@ -93,7 +93,9 @@ def parse_margins(text: str, option: str = "--margin") -> dict[str, float]:
         except ValueError:
             margin_by_name[name] = math.nan
         if not 0 <= margin_by_name[name] < math.inf:
-            raise UserError(f"{option} {text}: {name} is {number!r}; allowed: a number of at least 0, such as psnr=0.1")
+            raise UserError(
+                f"{option} {text}: {name} is {number!r}; it must be a non-negative number, such as psnr=0.1"
+            )
     return margin_by_name
 
 

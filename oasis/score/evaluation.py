@@ -143,12 +143,12 @@ def _either(**aliases: Any) -> Any:
 
 def _check_choices(*, per: str, mean: str, limit: int | None, workers: int) -> None:
     if per not in ("method", "clip", "frame"):
-        raise UserError(f"per is {per!r}; allowed: method, clip, frame")
+        raise UserError(f"per is {per!r}; choose one of method, clip, frame")
     if mean not in ("clips", "frames"):
-        raise UserError(f"mean is {mean!r}; allowed: clips, frames")
+        raise UserError(f"mean is {mean!r}; choose one of clips, frames")
     for name, number in (("limit", limit), ("workers", workers)):
         if number is not None and number < 1:
-            raise UserError(f"{name} is {number}; allowed: a whole number of at least 1")
+            raise UserError(f"{name} is {number}; it must be an integer of at least 1")
 
 
 def _warn_of_left_out_clips(plans: Sequence[Plan]) -> None:

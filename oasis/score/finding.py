@@ -173,7 +173,7 @@ def _truth_of_dataset(
     """Return the ground truth by clip, None for a missing one; None for a set without ground truth."""
     if card.task == BUILTIN:
         if gt:
-            raise UserError("--gt has no meaning with the dataset builtin, whose ground truth is built in")
+            raise UserError("--gt does not apply to the dataset builtin, whose ground truth is built in; leave it out")
         return dict.fromkeys(card.clips.names or ())
     if not gt and not (card.has_gt and needs_truth):
         return None

@@ -11,7 +11,7 @@ from oasis.score.measures import Measure
 def list_measures() -> list[str]:
     """Return a table of all measures, the profiles, and the columns that nobody can reproduce."""
     rows = [
-        ("measure", "unit", "better", "needs", "here", "people agree", "among good", "licence"),
+        ("metric", "unit", "better", "needs", "available", "people agree", "among good", "licence"),
         *(
             (m.name, m.unit or "-", m.better, m.needs, weights_state(m), *m.agreement_cells, m.licence.split(",")[0])
             for m in measures.MEASURES.values()
@@ -27,19 +27,19 @@ def list_measures() -> list[str]:
             f"among good: the same for pairs of two good upscalers ({', '.join(measures.PEOPLE['good'])})",
         ),
         "",
-        f"weights are looked for in {weights.weights_folder()} (OASIS_WEIGHTS); download them with `oasis fetch NAME`",
+        f"weights are stored in {weights.weights_folder()} (OASIS_WEIGHTS); download them with `oasis fetch NAME`",
         "",
-        "suffixes, in this order: -cropN cuts N pixels off every border (psnr, ssim); -pooled is the PSNR of the mean "
-        "squared error;",
-        "-everyN is one frame in N, -firstN the first N, -skipN all but N at each end, -3f frames 0, 50, 99;",
-        "boundary@chunk-N and boundary@tile-HxW take the sizes that a method was run with",
+        "suffixes, in this order: -cropN crops N pixels from every border (psnr, ssim); -pooled is the PSNR of the "
+        "mean squared error;",
+        "-everyN scores every Nth frame, -firstN the first N, -skipN all but N at each end, -3f frames 0, 50 and 99;",
+        "boundary@chunk-N and boundary@tile-HxW take the chunk or tile size that the method was run with",
         "",
         "profiles:",
     ]
     for profile in measures.PROFILES.values():
         text += _wrap(f"{profile.name}: {', '.join(profile.measures)}", f"  = {profile.reproduces}")
     text += ["", "your own: --metrics FILE.py:FUNCTION, a function of (output, ground truth)"]
-    text += [f"{name}: {place}, of an installed package" for name, place in custom_metrics.entry_points().items()]
+    text += [f"{name}: {place}, from an installed package" for name, place in custom_metrics.entry_points().items()]
     text += ["", "published columns that cannot be reproduced and are never compared with ours:"]
     for column in measures.IRREPRODUCIBLE:
         text += _wrap(f"{column['column']} of {', '.join(column['papers'])}", f"  {column['reason']}")
@@ -64,7 +64,7 @@ def _describe_measure(name: str) -> list[str]:
     text = [
         *_wrap(name, f"  {m.what}"),
         f"  unit {m.unit or 'none'}; better {better}; needs {m.needs}; version {m.version}",
-        *(_wrap(f"  people: it {m.people.sentence}") if m.people else []),
+        *(_wrap(f"  human preference: it {m.people.sentence}") if m.people else []),
         f"  licence {m.licence}",
         f"  source {m.source}",
     ]
@@ -72,7 +72,7 @@ def _describe_measure(name: str) -> list[str]:
         place = weights.weights_folder() / weight.file
         text += [
             *_wrap(f"  weights {weight.name}: {weights.weights_state(weight.name)} ({place}), {weight.licence}"),
-            f"    from {' or '.join(map(str, weight.sources)) or 'nobody as one file'}",
+            f"    from {' or '.join(map(str, weight.sources)) or 'no direct download'}",
             f"    sha256 {weight.sha256 or 'not known'}",
         ]
     if m.weights:

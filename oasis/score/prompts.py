@@ -32,6 +32,6 @@ def mean_by_prompt(values: Mapping[str, float], prompt_by_clip: Mapping[str, str
 def describe_prompts(prompt_by_clip: Mapping[str, str]) -> str:
     """Return the sentence that says how clips were counted."""
     return (
-        f"by their names, the {len(prompt_by_clip)} videos are of {len(set(prompt_by_clip.values()))} prompts: those "
-        "of one prompt count as one clip, so more clips means more prompts"
+        f"judging by their names, the {len(prompt_by_clip)} videos come from {len(set(prompt_by_clip.values()))} "
+        "prompts; videos of the same prompt count as one clip, so add prompts to get more clips"
     )

@@ -130,7 +130,7 @@ def plan(request: ScoreRequest) -> Plan:
     method_plans = plan_all_methods(request)
     if len(method_plans) > 1:
         method_folders = ", ".join(str(request.outputs / each.method) for each in method_plans)
-        raise UserError(f"{request.outputs}: holds several methods; name one of them: {method_folders}")
+        raise UserError(f"{request.outputs} contains several methods; pass one of them: {method_folders}")
     return method_plans[0]
 
 
@@ -284,10 +284,10 @@ def _notes_on_measures(request: ScoreRequest) -> Iterator[str]:
 def _notes_on_clips(request: ScoreRequest, found: FoundClips, method: str) -> Iterator[str]:
     outputs = found.outputs[method]
     differing = [
-        (request.outputs, "not scored, they are the ground truth or the input", found.no_outputs),
-        (request.outputs, "not scored, not clips of the dataset", sorted(outputs.extra)),
-        (request.outputs, "without an output", [name for name in found.names if name not in outputs.clips]),
-        (request.lq, "without an input", [name for name in found.names if request.lq and name not in found.inputs]),
+        (request.outputs, "skipped because they are the ground truth or the input", found.no_outputs),
+        (request.outputs, "skipped because they are not clips of the dataset", sorted(outputs.extra)),
+        (request.outputs, "no output for", [name for name in found.names if name not in outputs.clips]),
+        (request.lq, "no input for", [name for name in found.names if request.lq and name not in found.inputs]),
     ]
     for place, what, names in differing:
         if names:

@@ -27,7 +27,7 @@ def check_table_path(path: Path) -> None:
     """ValueError unless `write_table` knows the suffix, and would replace nothing but such a table."""
     header = _HEADERS.get(path.suffix.lower())
     if header is None:
-        raise UserError(f"--table is {path}; allowed: a file that ends in .csv or .md")
+        raise UserError(f"--table is {path}; it must end in .csv or .md")
     files.check_file_or_folder(path, folder=False)
 
     def is_such_a_table(path: Path) -> bool:

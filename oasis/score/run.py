@@ -68,7 +68,7 @@ def run(
 def _warn_of_several_videos(jobs: Sequence[ClipJob]) -> None:
     paths = {path for job in jobs for path in _paths_of_job(job).values() if path is not None and path.is_file()}
     for path in filter(containers.has_several_videos, paths):
-        warnings.warn(f"{path}: has several video streams; using the one that players show", stacklevel=3)
+        warnings.warn(f"{path} has several video streams; using the default one", stacklevel=3)
 
 
 def _collect(
@@ -160,8 +160,9 @@ def preview(plan: Plan, out: Path) -> list[str]:
     without_output = [job.clip for job in plan.jobs if job.output is None]
     return [
         f"{plan.method} on {plan.card.name}: {len(plan.jobs)} clips ({plan.clips}), {len(plan.measures)} metrics",
-        f"{missing_values} of {len(plan.jobs) * len(plan.measures)} values are to be measured; the others are in {out}",
-        *([f"without an output: {', '.join(without_output)}"] if without_output else []),
+        f"{missing_values} of {len(plan.jobs) * len(plan.measures)} values need to be computed; the others are cached "
+        f"in {out}",
+        *([f"no output for: {', '.join(without_output)}"] if without_output else []),
         *(f"{name}: {listing.weights_state(measures.find(name))}" for name in plan.measures),
     ]
 
@@ -319,7 +320,7 @@ class _RunState:
 def _say_copies_of_truth(scores: Sequence[Score]) -> Iterator[str]:
     copies = {row.clip for row in scores if row.output_sha256 and row.output_sha256 == row.reference_sha256}
     if copies:
-        yield f"{shorten_list(copies)}: the output is a copy of its ground truth, pixel for pixel"
+        yield f"{shorten_list(copies)}: the output is a pixel-identical copy of its ground truth"
 
 
 def _progress_length(job: ClipJob) -> int:

@@ -105,7 +105,7 @@ def plan_with_folders(requests: Sequence[ScoreRequest], out: Path | None, *, cla
     if table_path(out) and len(plans) > 1:
         methods = ", ".join(plan.method for plan in plans)
         raise UserError(
-            f"--out is {out}; allowed for several methods ({methods}): a folder, which gets a folder for each"
+            f"--out is {out}, but several methods ({methods}) need a folder, which gets a subfolder for each"
         )
     if out and not table_path(out):
         return [(plan, out / plan.method if len(plans) > 1 else out) for plan in plans]
@@ -126,7 +126,7 @@ def _plan_requests(requests: Sequence[ScoreRequest]) -> list[tuple[Plan, ScoreRe
             f"{truths[0]}: the outputs are the ground truth itself; pass the outputs of a method first, then the "
             "ground truth (which may be in the same folder)"
         )
-    notes = tuple(f"{path}: not scored, it is the ground truth" for path in truths)
+    notes = tuple(f"{path}: skipped because it is the ground truth" for path in truths)
     names = _distinct_names(planned)
     return [
         (replace(plan, method=name, notes=plan.notes + notes, left_out=plan.left_out + notes), request)
@@ -147,7 +147,9 @@ def _distinct_names(planned: Sequence[tuple[Plan, ScoreRequest]]) -> list[str]:
     while twice := [number for number, name in enumerate(names) if Counter(names)[name] > 1]:
         for number in twice:
             if not above[number]:
-                raise UserError(f"{planned[number][1].outputs}: two methods would have one name; name each once")
+                raise UserError(
+                    f"{planned[number][1].outputs}: two methods would have the same name; pass each method only once"
+                )
             names[number] = f"{above[number].pop()}-{names[number]}"
     return names
 
@@ -197,7 +199,7 @@ def _keep(folder: Path, contents: dict[Path, bytes]) -> None:
     with files.replacing_folder(place) as new:
         for path, content in contents.items():
             (new / (path.name if path.parent == folder else f"copy-{path.name}")).write_bytes(content)
-    _say(f"{folder}: held the scores of another run, which were moved to {place}")
+    _say(f"{folder}: the scores of a previous run were moved to {place}")
 
 
 def _say(line: str) -> None:

@@ -86,7 +86,7 @@ class Lead:
 
     def __str__(self) -> str:
         if not math.isfinite(self.lead):
-            return f"{self.measure}: {self.first} and {self.second} cannot be compared, as a value is infinite"
+            return f"{self.measure}: {self.first} and {self.second} cannot be compared because a value is infinite"
         if self.lead <= 0:
             return f"{self.measure}: {self.first} and {self.second} have the same mean"
         form = f".{max(2 - math.floor(math.log10(self.lead)), 0)}f"  # three significant digits
@@ -98,7 +98,8 @@ class Lead:
         if self.carried:
             return f"{leads}; significant over {self.clips} clips (paired t-test)"
         return (
-            f"{leads}; not significant over {self.clips} clips (paired t-test); {_about(self.needed)} would be needed"
+            f"{leads}; not significant over {self.clips} clips (paired t-test); {_about(self.needed)} clips would be "
+            "needed"
         )
 
 
@@ -151,7 +152,7 @@ def describe_leads(score_files: Mapping[str, Path]) -> list[str]:
         tables = comparability.match_clips(base_file, path)
         for reason in comparability.find_differences(*tables):
             if reason.kind == "different":
-                return [f"no leads, as {base} and {method} are not comparable: {reason.text}"]
+                return [f"no significance test, because {base} and {method} are not comparable: {reason.text}"]
         table_by_method |= {base: tables[0], method: tables[1]}
     values = _values_by_measure(table_by_method)
     complete = {name: each for name, each in values.items() if len(each) == len(score_files) and _have_all_clips(each)}
@@ -195,8 +196,8 @@ class LeadPlan:
         fewest, most = (_about(count).removeprefix("about ") for count in (self.fewest, self.most))
         bounds = "" if fewest == most else f" ({fewest} to {most})"
         return (
-            f"{self.measure}: a lead of {lead} takes {_about(self.clips)} clips{bounds}, "
-            f"as differences between {self.among} vary by {spread} from clip to clip"
+            f"{self.measure}: detecting a lead of {lead} needs {_about(self.clips)} clips{bounds}, because per-clip "
+            f"differences between {self.among} have a standard deviation of {spread}"
         )
 
 
@@ -209,7 +210,9 @@ def plan_leads(claimed: Mapping[str, float], pilots: Sequence[Comparison] = ()) 
     plans = []
     for name, lead in claimed.items():
         if not lead:
-            raise UserError(f"--lead: {name} is 0, which no number of clips shows; allowed: more, such as psnr=0.3")
+            raise UserError(
+                f"--lead: {name} is 0, which no number of clips can detect; pass a positive value, such as psnr=0.3"
+            )
         if pilots:
             plans += [plan for pilot in pilots for plan in _plans_of_pilot(name, lead, pilot)]
         else:
@@ -222,8 +225,8 @@ def _plan_of_good_upscalers(measure: str, lead: float) -> LeadPlan:
     name = next((name for name in sorted(known, key=len, reverse=True) if _is_called(measure, name)), None)
     if name is None:
         raise UserError(
-            f"--lead: how much {measure} varies between clips is not known; allowed: {', '.join(known)}, or any "
-            "metric with two methods' outputs or scores on a few clips"
+            f"--lead: the variance of {measure} between clips is unknown; use one of {', '.join(known)}, or pass the "
+            "outputs or scores of two methods on a few clips"
         )
     return _plan(measure, lead, known[name], "unrelated good upscalers")
 
@@ -239,7 +242,8 @@ def _plans_of_pilot(name: str, lead: float, pilot: Comparison) -> list[LeadPlan]
     verdicts = [each for each in pilot.verdicts if name in (each.measure, each.measure.partition("@")[0])]
     if not verdicts or min(each.clips for each in verdicts) < LEAST_CLIPS:
         raise UserError(
-            f"--lead: the spread takes {name} of {pilot.base} and {pilot.fast} on at least {LEAST_CLIPS} clips"
+            f"--lead: estimating the variance needs {name} for {pilot.base} and {pilot.fast} on at least "
+            f"{LEAST_CLIPS} clips"
         )
     plans = []
     for each in verdicts:

@@ -62,7 +62,7 @@ def with_intervals(means: Iterable[MeasureMean], scores: Sequence[Score]) -> lis
 
 def format_means(measure_means: Sequence[MeasureMean]) -> list[str]:
     """Return the means as text for people."""
-    rows = [("measure", "mean", "95 % interval", "clips", "unit", "better", "people agree", "among good methods")]
+    rows = [("metric", "mean", "95 % CI", "clips", "unit", "better", "people agree", "among good methods")]
     for m in measure_means:
         measure = measures.find(m.measure)
         interval = "-" if math.isnan(m.low) else f"{m.low:.{measure.digits}f} to {m.high:.{measure.digits}f}"

@@ -87,7 +87,8 @@ def _guess_naming_rules(outputs: Path, truth: Path) -> tuple[str, ...]:
     if pairs:
         name, clip = next(iter(sorted(pairs.items())))
         warnings.warn(
-            f"{outputs}: its videos are paired with those of {truth} by what their names share, as {name} with {clip}",
+            f"{outputs}: its videos were paired with those of {truth} by the common parts of their names, such as "
+            f"{name} with {clip}",
             stacklevel=3,
         )
     return tuple(f"{name}={clip}" for name, clip in pairs.items()) or ((max(rules, key=rules.count),) if rules else ())

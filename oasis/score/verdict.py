@@ -48,7 +48,10 @@ class ClipPlan:
     def __str__(self) -> str:
         margin, spread = (with_unit(self.measure, number) for number in (self.margin, self.spread))
         clips = self.clips or f"more than {MOST_CLIPS:,}"
-        return f"{self.measure}: {clips} clips for a margin of {margin}, where losses vary by {spread} between clips"
+        return (
+            f"{self.measure}: {clips} clips for a margin of {margin}, if per-clip differences have a standard "
+            f"deviation of {spread}"
+        )
 
 
 def plan_clips(margins: Mapping[str, float], pilots: Sequence["Comparison"] = ()) -> list[ClipPlan]:
@@ -57,7 +60,10 @@ def plan_clips(margins: Mapping[str, float], pilots: Sequence["Comparison"] = ()
         return _plan_by_published_spreads(margins)
     losses = [(each.measure, np.array(each.losses)) for pilot in pilots for each in pilot.verdicts]
     if not losses or min(len(values) for _, values in losses) < intervals.LEAST_CLIPS:
-        raise UserError(f"--plan: the spread takes at least {intervals.LEAST_CLIPS} comparable clips, and a margin")
+        raise UserError(
+            f"--plan: estimating the variance needs at least {intervals.LEAST_CLIPS} comparable clips and a metric "
+            "with a margin"
+        )
     return [
         _plan(
             name,
@@ -74,7 +80,9 @@ def _plan_by_published_spreads(margins: Mapping[str, float]) -> list[ClipPlan]:
     names = [measures.parse_names(name)[0] for name in margins or ("psnr", "ssim", "lpips")]
     known = {name: spread for name in names if (spread := measures.find(name).spread)}
     if missing := set(names) - known.keys():
-        raise UserError(f"--plan: nobody published how much {', '.join(missing)} varies; compare a few clips first")
+        raise UserError(
+            f"--plan: no published variance is known for {', '.join(missing)}; pass BASE and FAST with a few clips"
+        )
     # the furthest of some tens of losses is 2.5 standard deviations off
     return [_plan(name, margins, spread, 2.5 * RESERVED_CLIPS * spread, 1) for name, spread in known.items()]
 
@@ -151,7 +159,8 @@ class Comparison:
             key=lambda verdict: (verdict.answer == self.answer, verdict.clips < 2, verdict.more or MOST_CLIPS),
         )
         return (
-            f"cannot tell whether {self.fast} is as good as {self.base} by {deciding}; {hardest.clips_advice} would do"
+            f"cannot tell whether {self.fast} is as good as {self.base} by {deciding}; that needs "
+            f"{hardest.clips_advice}"
         )
 
     def lines(self) -> Iterator[str]:
@@ -225,7 +234,7 @@ def compare_score_files(
             f"the second run of {names[0]} is identical, bit for bit: it shows no run-to-run variation, so there is "
             "no noise floor"
         )
-        reasons.append(Reason(kind="caution", text=f"{text}; take another dense kernel or seed"))
+        reasons.append(Reason(kind="caution", text=f"{text}; use another dense kernel or seed"))
         against = "truth" if against == "truth" else "base"
     prompt_by_clip = _prompts_of_clips(tables[0], against)
     if prompt_by_clip:

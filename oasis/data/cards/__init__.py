@@ -35,7 +35,7 @@ def card_names() -> list[str]:
     stems = sorted(path.stem for path in _cards_folder().glob("*.yaml"))
     if not stems:
         raise FileNotFoundError(
-            f"{_cards_folder()}: there are no dataset cards (*.yaml) here, the installation is not complete"
+            f"{_cards_folder()} contains no dataset cards (*.yaml); the installation is incomplete, so reinstall OASIS"
         )
     return stems
 
@@ -49,7 +49,7 @@ def load(name_or_path: str | Path) -> DatasetCard:
         path = _cards_folder() / f"{lowered}.yaml"
         card = read_card(path)
         if card.name != path.stem:
-            raise UserError(f"{path}: field 'name' is {card.name!r}; allowed: {path.stem!r}, as the file is called")
+            raise UserError(f"{path}: field 'name' is {card.name!r}; it must match the file name, {path.stem!r}")
         return card
     for card in map(load, available):
         if lowered in (alias.lower() for alias in card.aliases):
@@ -57,7 +57,7 @@ def load(name_or_path: str | Path) -> DatasetCard:
     if lowered in (variants := cards_of_lq_inputs()):
         return variants[lowered]
     allowed = ", ".join([*available, *variants, "or the path of a .yaml file"])
-    raise UserError(f"there is no data set {name_or_path!r}; allowed: {allowed}")
+    raise UserError(f"there is no dataset {name_or_path!r}; choose one of {allowed}")
 
 
 def cards_of_lq_inputs() -> dict[str, DatasetCard]:

@@ -23,14 +23,14 @@ class FrameSize(NamedTuple):
     @classmethod
     def read(cls, value: Field) -> "FrameSize":
         """Return the size that a text states."""
-        allowed = "a width and a height such as 1280x720, or null where it is not known"
+        allowed = "a width and a height such as 1280x720, or null if unknown"
         return cls(*map(int, value.text("[1-9][0-9]{0,4}x[1-9][0-9]{0,4}", allowed).split("x")))
 
 
 def _parse_clip_names(value: Field) -> tuple[str, ...]:
     if not isinstance(value.value, list) or not value.value:
         value.refuse(f"a list of names, or {FROM_FOLDER!r}")
-    allowed = 'a name of its own without / and \\, quoted where it looks like a number ("000")'
+    allowed = 'a unique name without / or \\, in quotes if it looks like a number ("000")'
     for number, item in enumerate(value.items()):
         if item.text(r"[^./\\{}\s][^/\\{}\x00-\x1f]*", allowed) in value.value[:number]:
             item.refuse(allowed)
@@ -45,7 +45,7 @@ def _parse_clip_lengths(value: Field) -> dict[str, int] | tuple[int, ...]:
     if isinstance(value.value, list):
         return tuple(sorted({item.integer() for item in value.items()}))
     if type(value.value) is not int:
-        value.refuse("a whole number, a list of those that occur, a mapping from each clip to its own, or null")
+        value.refuse("an integer, a list of the lengths that occur, a mapping from clip name to length, or null")
     return (value.integer(),)
 
 
@@ -58,7 +58,10 @@ def _parse_frame_sizes(value: Field) -> FrameSize | dict[str, FrameSize] | None:
 
 
 def _parse_clip_place(value: Field) -> str:
-    allowed = 'a list of places such as "GT/{clip}", relative to the folder of the set, where {clip} is one whole part'
+    allowed = (
+        'a list of paths such as "GT/{clip}", relative to the dataset\'s folder, in which {clip} is an entire path '
+        "component"
+    )
     parts = value.text(allowed=allowed).split("/")
     others = [part for part in parts if part != "{clip}"]
     if len(parts) != len(others) + 1 or any(not re.fullmatch(r"[^.\\{}:][^\\{}:]*", part) for part in others):
@@ -76,7 +79,7 @@ Name = Annotated[str, lambda value: value.text(r"[a-z0-9][a-z0-9_-]*", "lower-ca
 FrameName = Annotated[
     str,
     lambda value: value.text(
-        r"[^{}/\\]*\{:0[1-9]d\}\.png", 'the name of a frame such as "{:08d}.png", or null if unknown'
+        r"[^{}/\\]*\{:0[1-9]d\}\.png", 'a frame name pattern such as "{:08d}.png", or null if unknown'
     ),
 ]
 Hash = Annotated[str, lambda value: value.text("[0-9a-f]{64}", "64 hexadecimal digits in lower case")]
@@ -212,7 +215,7 @@ def _check_clips(card: DatasetCard, file_fields: dict[str, Field]) -> None:
     may_rename = clips.names is not None and not isinstance(clips.frames, dict)
     for layout, item in zip(card.layouts, file_fields["layouts"].items(), strict=True):
         if layout.names and not (may_rename and len(layout.names) == clips.count):
-            allowed = f"{clips.count} names, where clips have names and frames are not given for each"
+            allowed = f"{clips.count} names, and only if the card names its clips and gives no per-clip frame counts"
             item.mapping()["names"].refuse(allowed)
 
 
@@ -221,7 +224,7 @@ def _check_mapping_by_clip(value: Field, names: tuple[str, ...] | None) -> None:
     if not isinstance(value.value, dict):
         return
     if names is None:
-        value.refuse("no mapping, as the names of the clips are not known")
+        value.refuse("a single value, because the card does not name its clips")
     value.record(names)
 
 
@@ -238,8 +241,8 @@ def _check_ground_truth(card: DatasetCard, file_fields: dict[str, Field]) -> Non
     facts_about_it = {
         "hr_size": (card.hr_size, "null"),
         "sha256": (card.sha256, "{}"),
-        "layouts": (any(layout.gt for layout in card.layouts), "places for lq only"),
+        "layouts": (any(layout.gt for layout in card.layouts), "paths for lq only"),
     }
     for name, (stated, allowed) in facts_about_it.items():
         if stated and not card.has_gt:
-            file_fields[name].refuse(f"{allowed}, as there is no ground truth")
+            file_fields[name].refuse(f"{allowed}, because there is no ground truth")

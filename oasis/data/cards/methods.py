@@ -7,10 +7,8 @@ from typing import Annotated, Literal
 from oasis.errors import UserError
 from oasis.files import records
 
-Text = Annotated[str, lambda field: field.text("(?s).*", "a text or an empty one")]
-Link = Annotated[
-    str, lambda field: field.text("(https?://.*)?", "an address that begins with https://, or an empty text")
-]
+Text = Annotated[str, lambda field: field.text("(?s).*", "a string, which may be empty")]
+Link = Annotated[str, lambda field: field.text("(https?://.*)?", "a URL that starts with https://, or an empty string")]
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -43,7 +41,8 @@ def load_method_cards(folder: Path) -> dict[str, MethodCard]:
         card = load_method_card(path)
         if card.name in cards:
             raise UserError(
-                f"{path}: field 'name' is {card.name!r}, which {cards[card.name][0].name} has, too; allowed: a new name"
+                f"{path}: field 'name' is {card.name!r}, which {cards[card.name][0].name} already uses; choose a "
+                "unique name"
             )
         cards[card.name] = path, card
     return {name: card for name, (_, card) in sorted(cards.items())}

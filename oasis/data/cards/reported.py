@@ -65,7 +65,7 @@ def _check_reported_numbers(row: Reported | Efficiency, *numbers: float | None) 
     if not row.method.strip() or not row.source.strip():
         raise UserError(f"{'source' if row.method.strip() else 'method'} is empty; a reported number needs one")
     if any(number is not None and not math.isfinite(number) for number in numbers):
-        raise UserError("a number is infinite; allowed: finite ones")
+        raise UserError("a reported number is NaN or infinite; it must be finite")
 
 
 def measure_of_reported_column(metric: str, protocol: str) -> Comparable:

@@ -1,4 +1,4 @@
-# Measures and cards that correspond to columns and data sets of published tables. `metric`, `protocol` and `dataset` are regular expressions; the first match counts.
+# Metrics and cards that correspond to the columns and datasets of published tables. `metric`, `protocol` and `dataset` are regular expressions; the first match counts.
 # status: see `oasis.data.cards.reported.Comparable`.
 columns:
   - metric: PSNR

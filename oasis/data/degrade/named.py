@@ -58,11 +58,11 @@ def draw_recipe(name: str, generator: np.random.Generator, frames: int, height: 
     unknown name, or a side that is no multiple of 4.
     """
     if name not in NAMES:
-        raise UserError(f"there is no degradation {name!r}; allowed: {', '.join(NAMES)}")
+        raise UserError(f"there is no degradation {name!r}; choose one of {', '.join(NAMES)}")
     if frames < 1 or min(height, width) < SCALE or height % SCALE or width % SCALE:
         raise UserError(
-            f"a clip of {frames} frames of {width}x{height} pixels cannot be degraded: at least one frame and sides "
-            f"that are multiples of {SCALE} are needed; crop their right and bottom first"
+            f"a clip of {frames} frames of {width}x{height} pixels cannot be degraded: it needs at least one frame, "
+            f"and a width and height that are multiples of {SCALE}; crop it at the right and bottom first"
         )
     drawn = DRAWS[name](generator, frames, height, width)
     return {"format": FORMAT, "name": name, "frames": frames, "height": height, "width": width, "drawn": drawn}
@@ -211,4 +211,4 @@ def _check_clip_size(recipe: Mapping[str, Any], frames: Iterable[Pixels]) -> Ite
             raise UserError(f"the recipe is for {expected} frames of {width}x{height} pixels, but {actual}")
         yield frame
     if count < expected:
-        raise UserError(f"the recipe is for {expected} frames, the clip has {count}")
+        raise UserError(f"the recipe is for {expected} frames, but the clip has {count}")

@@ -309,7 +309,7 @@ def compress_as_video(frames: Iterable[Frame], codec: Codec, bitrate: int, *, wr
         for frame in container.decode(video=0):
             decoded += 1
             yield _convert_pixel_format(frame, "rgb24").to_ndarray()[:height, :width].astype(np.float32)
-    assert decoded == encoded, f"{codec} gave back {decoded} of {encoded} frames"
+    assert decoded == encoded, f"{codec} returned only {decoded} of {encoded} frames"
 
 
 def round_to_uint8(frame: Frame) -> UInt8[ndarray, "h w 3"]:
@@ -400,8 +400,8 @@ def check_divisible_size(clip: NDArray, scale: int) -> None:
     height, width = clip.shape[-3:-1]
     if height % scale or width % scale:
         raise UserError(
-            f"frames of {width}x{height} pixels cannot be reduced by {scale}: "
-            "crop right and bottom to multiples of it first"
+            f"frames of {width}x{height} pixels cannot be downscaled by {scale}; first crop them at the right and "
+            f"bottom to multiples of {scale}"
         )
 
 

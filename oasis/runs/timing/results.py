@@ -44,7 +44,7 @@ class Timings:
         """Append the row of a measurement and return it; `row_fields` are the other fields of Timing."""
         device = "cuda" if self.setting.device != "cpu" else "cpu"
         if measurement.ratio is None:
-            raise UserError(f"{row_fields['subject']}, {row_fields['phase']}: the baseline has no such phase")
+            raise UserError(f"{row_fields['subject']}: the baseline has no phase {row_fields['phase']}")
         row = Timing(
             **{name: getattr(measurement, name) for name in ("p20", "p50", "p80", "ratio", "rounds")},
             dtype=self.setting.dtype,

@@ -70,7 +70,7 @@ class Until:
 
     def __post_init__(self) -> None:
         if self.spread <= 0 or self.seconds <= 0 or self.least < 1:
-            raise UserError(f"repeating needs a positive spread, positive seconds and a round, got {self}")
+            raise UserError(f"spread and seconds must be positive and least must be at least 1, got {self}")
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -63,12 +63,12 @@ def check_gate(inspection: Inspection, policy: Policy, assumed: Matrix = UNSTATE
     """
     exact = _resolve_common(policy, inspection)
     if problems := mismatches(inspection, exact):
-        stated_policy = "" if policy == NONE else f" (not settled by --align {shlex.quote(str(policy))})"
+        stated_policy = "" if policy == NONE else f" (not resolved by --align {shlex.quote(str(policy))})"
         suggestion = suggest_policy(inspection, assumed, policy.matrix)
         remedy = (
             f"--align {shlex.quote(str(suggestion))}"
             if suggestion
-            else "the pictures do not tell which --align would help"
+            else "no suitable --align option could be inferred from the frames"
         )
         raise Mismatch(f"{'; '.join(problems)}{stated_policy}", remedy)
     return exact
@@ -93,7 +93,7 @@ def _mismatches_of_size(inspection: Inspection, policy: Policy) -> Iterator[str]
     """Say that the clips have other numbers of frames or of pixels, if the policy does not make them fit."""
     output, reference = inspection.output, inspection.reference
     if output.frames != reference.frames and not policy.frames:
-        yield f"the output has {output.frames} frames, the reference {reference.frames}"
+        yield f"the output has {output.frames} frames, but the reference has {reference.frames}"
         reference = replace(reference, frames=output.frames)
     try:
         policy.fit(output, reference)
@@ -108,7 +108,7 @@ def _mismatches_in_time(inspection: Inspection, policy: Policy) -> Iterator[str]
     if inspection.runs:
         off = (run for run in inspection.runs if run.lag != start)
         if any(min(run.last + 1, compared.stop) - max(run.first, compared.start) > 1 for run in off):
-            yield f"{inspection.jumps}, so frames do not belong together (one was repeated or lost)"
+            yield f"{inspection.jumps}, so the frames do not correspond (one was repeated or dropped)"
     elif inspection.lag not in (None, start):
         yield f"output frame i shows reference frame i{inspection.lag:+d}"
     if inspection.move and inspection.move.frame in compared[1:]:

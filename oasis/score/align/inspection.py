@@ -62,8 +62,8 @@ class Inspection:
         return self.place is not None and self.place.registered
 
     def __str__(self) -> str:
-        where = self.where or "the pictures are too flat to register"
-        when = "temporal offset " + ("cannot be told" if self.lag is None else f"{self.lag} frames")
+        where = self.where or "the frames have too little texture to be registered"
+        when = "temporal offset " + ("unknown" if self.lag is None else f"{self.lag} frames")
         parts = [where, when, self.jumps, self.moved, str(self.colour) if self.colour else ""]
         return "; ".join(filter(None, parts))
 
@@ -83,7 +83,8 @@ class Inspection:
             return ""
         frame, x, y = self.move
         return (
-            f"from about frame {frame} on the output's picture lies {x:+z.2f}, {y:+z.2f} px beside where it lay before"
+            f"from about frame {frame} on, the output is shifted by {x:+z.2f}, {y:+z.2f} px relative to its earlier "
+            "frames"
         )
 
     @property

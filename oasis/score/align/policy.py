@@ -13,8 +13,8 @@ from oasis.errors import UserError
 from oasis.video import pixels
 
 GRAMMAR = (
-    "none, or joined by ';': common  resize[:width=,height=]  crop:left=,top=,width=,height=  shift:x=,y=  "
-    "frames:start=,count=  matrix:output=,reference= (601, 709 or 2020)  as-is  unregistered"
+    "none, or any of these separated by ';': common  resize[:width=,height=]  crop:left=,top=,width=,height=  "
+    "shift:x=,y=  frames:start=,count=  matrix:output=,reference= (601, 709 or 2020)  as-is  unregistered"
 )
 
 
@@ -118,7 +118,9 @@ class Fit:
             (max(one[0], two[0]), min(one[1], two[1])) for one, two in zip(self._seen(), other._seen(), strict=True)
         ]
         if any(start >= stop for start, stop in both):
-            raise UserError(f"no part of the reference is shown by all: here {self}, elsewhere {other}")
+            raise UserError(
+                f"the outputs share no region of the reference: this one covers {self}, another covers {other}"
+            )
         shown = (self.shown[0].start, self.shown[1].start, self.output_frames.start)
         moved = [start - seen for start, (seen, _) in zip(shown, self._seen(), strict=True)]
         rows, columns, frames = ((start + by, stop + by) for (start, stop), by in zip(both, moved, strict=True))
@@ -172,14 +174,16 @@ class Policy:
     def __post_init__(self) -> None:
         for number in (self.matrix.output, self.matrix.reference):
             if number not in (None, *MATRICES):
-                raise UserError(f"--align {self}: the matrix is {number}; allowed: {', '.join(map(str, MATRICES))}")
+                raise UserError(
+                    f"--align {self}: the matrix is {number}; choose one of {', '.join(map(str, MATRICES))}"
+                )
         parts = [part for name in _PARTS if name != "matrix" and (part := getattr(self, name))]
         if self.unregistered and (parts or self.as_is or self.common):
-            raise UserError(f"--align {self}: unregistered compares nothing with a reference and allows no other part")
+            raise UserError(f"--align {self}: unregistered uses no reference, so it can be combined only with matrix")
         for part, (field, least) in itertools.product(parts, _MINIMA.items()):
             value = getattr(part, field, None)
             if value is not None and value < least:
-                raise UserError(f"--align {self}: {field} is {value}; allowed: {least} or more")
+                raise UserError(f"--align {self}: {field} is {value}; it must be at least {least}")
 
     def __str__(self) -> str:
         """Return the policy as `parse_policy` reads it, "none" if nothing is allowed."""
@@ -223,14 +227,14 @@ class Policy:
         width, height = crop.width or resized.width, crop.height or resized.height
         if crop.left + width > reference.width or crop.top + height > reference.height:
             raise UserError(
-                f"--align {self}: the crop reaches to column {crop.left + width} and row {crop.top + height}, "
-                f"the reference has {_size_text(reference)} pixels"
+                f"--align {self}: the crop extends to column {crop.left + width} and row {crop.top + height}, but the "
+                f"reference is only {_size_text(reference)} pixels"
             )
         if self.shift is None and (width, height) != (resized.width, resized.height):
             resize_text = f", resized to {_size_text(resized)}" if self.resize else ""
-            part = f", the crop {width}x{height}" if self.crop else ""
+            part = f" and the crop is {width}x{height}" if self.crop else ""
             raise UserError(
-                f"frames are {_size_text(output)}{resize_text}, the reference {_size_text(reference)}{part}"
+                f"the output is {_size_text(output)}{resize_text}, but the reference is {_size_text(reference)}{part}"
             )
         return crop, width, height
 
@@ -252,7 +256,7 @@ def parse_policy(text: str) -> Policy:
         elif name in _PARTS and (rest or part.strip() == "resize"):
             parts[name] = _parse_part(text, name, rest)
         else:
-            raise UserError(f"--align {text}: cannot read {part!r}; allowed: {GRAMMAR}")
+            raise UserError(f"--align {text}: cannot parse {part!r}; expected {GRAMMAR}")
     return Policy(**parts)
 
 
@@ -263,10 +267,12 @@ def _parse_part(text: str, name: str, rest: str) -> Part:
     for pair in rest.split(",") if rest else ():
         key, _, value = (word.strip() for word in pair.partition("="))
         if key not in field_names or key in numbers or not re.fullmatch(r"-?[0-9]+", value):
-            raise UserError(f"--align {text}: cannot read {pair!r} in {name}; allowed: {GRAMMAR}")
+            raise UserError(f"--align {text}: cannot parse {pair!r} in {name}; expected {GRAMMAR}")
         numbers[key] = int(value)
     if kind is Resize and len(numbers) == 1:
-        raise UserError(f"--align {text}: resize needs width and height, or neither for those of the reference")
+        raise UserError(
+            f"--align {text}: resize needs both width and height, or neither to use the size of the reference"
+        )
     return kind(**numbers)
 
 
@@ -284,15 +290,14 @@ def _overlap(output: int, start: int, length: int, shift: int) -> tuple[slice, s
 def _paired_frames(frames: Frames | None, outputs: int, references: int) -> tuple[range, range]:
     if frames is None:
         if outputs != references:
-            raise UserError(f"the output has {outputs} frames, the reference {references}")
+            raise UserError(f"the output has {outputs} frames, but the reference has {references}")
         return range(outputs), range(references)
     first, second = max(0, -frames.start), max(0, frames.start)
     count = outputs - first if frames.count is None else frames.count
     if count < 1 or first + count > outputs or second + count > references:
         raise UserError(
-            f"--align {_part_text('frames', frames)}: output frames {first} to {first + count - 1} of {outputs} "
-            f"and reference frames"
-            f" {second} to {second + count - 1} of {references} are not there"
+            f"--align {_part_text('frames', frames)} is out of range: it needs output frames {first} to "
+            f"{first + count - 1} of {outputs} and reference frames {second} to {second + count - 1} of {references}"
         )
     return range(first, first + count), range(second, second + count)
 

@@ -45,12 +45,12 @@ def answer(plan: Plan, outcome: Outcome, command: Sequence[str], made: str = "")
 
 def _answer_of_ffmpeg(plan: Plan, outcome: Outcome) -> list[str]:
     found = outcome.by_ffmpeg
-    parts = " and ".join(f'"{each.part}" of its filter {each.printed.family}' for each in found)
+    parts = " and ".join(f'"{each.part}" of its {each.printed.family} filter' for each in found)
     sentence = (
         f"{_list_values([each.printed for each in found])} {'is' if len(found) == 1 else 'are'} what ffmpeg prints: "
-        f"{parts}. It takes the planes as they are stored, and SSIM in windows of 8x8."
+        f"{parts}. ffmpeg uses the stored planes without conversion, and 8x8 windows for SSIM."
     )
-    rows = [("clip", "ffmpeg", "printed", "measured")]
+    rows = [("clip", "ffmpeg", "reported", "measured")]
     rows += [(each.printed.clip or "mean", each.part, each.printed.text, f"{each.value:.6g}") for each in found]
     line = by_ffmpeg.command(plan)
     return [
@@ -73,7 +73,7 @@ def _verdict(outcome: Outcome, chosen: Try | None, made: str) -> Iterator[str]:
     if made:
         yield f"{made[0].upper()}{made[1:]}."
     if outcome.refused and chosen and chosen.reading.options:
-        yield f"As they are, outputs were refused: {outcome.refused.rstrip('.')}."
+        yield f"Without alignment, the outputs were rejected: {outcome.refused.rstrip('.')}."
 
 
 def _verdict_on_psnr_and_ssim(finding: Finding) -> Iterator[str]:
@@ -81,18 +81,18 @@ def _verdict_on_psnr_and_ssim(finding: Finding) -> Iterator[str]:
     if finding.explained:
         yield f"{wanted} {'is' if len(finding.printed) == 1 else 'are'} {_describe(finding.best)}."
         yield (
-            f"By luck, {_share(finding.luck)} wrong values would have fitted a protocol as usual as this "
-            f"({finding.tried} were tried)."
+            f"By coincidence, {_share(finding.luck)} wrong values would match a protocol at least this common "
+            f"({finding.tried} protocols were tried)."
         )
         return
-    yield f"None: no protocol explains {wanted}."
+    yield f"No protocol explains {wanted}."
     if finding.fitting:
         yield (
-            f"{finding.others} of {finding.tried} tries fit, first {_describe(finding.fitting[0])}; but by luck "
-            f"{_share(finding.luck)} wrong values fit tries as unusual as that, too. More digits, another metric or "
-            "the values of single clips would tell."
+            f"{finding.others} of {finding.tried} protocols match, first {_describe(finding.fitting[0])}; but "
+            f"{_share(finding.luck)} wrong values would match such an uncommon protocol by coincidence. More digits, "
+            "another metric or per-clip values would settle it."
         )
-    yield f"Nearest of the usual ones is {_describe(finding.nearest)}. {_left(finding, finding.nearest)}"
+    yield f"The closest common protocol is {_describe(finding.nearest)}. {_left(finding, finding.nearest)}"
     yield "The remaining difference must come from the outputs: other weights, another input, or lossy compression."
 
 
@@ -103,7 +103,7 @@ def _verdict_on_other_measure(other: OtherMeasure) -> str:
     if other.fits:
         return f"{other.printed} is {other.name}{times}."
     value = f"{other.value * other.factor:.{_digits(other.printed.unit) + 2}f}"
-    return f"{other.printed} is none of ours; nearest is {other.name}{times}, which gives {value}."
+    return f"{other.printed} matches no known protocol; the closest is {other.name}{times}, which gives {value}."
 
 
 def _describe(found: Try) -> str:
@@ -129,13 +129,14 @@ def _left(finding: Finding, chosen: Try) -> str:
         unit = measures.measures_of_family(each.family)[0].unit
         size = f"{abs(each.value - value):.{digits}f}{f' {unit}' if unit else ''}"
         parts.append(
-            f"{each.family}{f' of {each.clip}' if each.clip else ''} {size} {'more' if each.value > value else 'less'}"
+            f"{each.family}{f' of {each.clip}' if each.clip else ''} {size} "
+            f"{'higher' if each.value > value else 'lower'}"
         )
-    return f"The reported value is {' and '.join(parts)}."
+    return f"Compared with it, the reported values have {' and '.join(parts)}."
 
 
 def _table(outcome: Outcome, chosen: Try | None) -> list[str]:
-    rows = [("clip", "measure", "printed", "measured")]
+    rows = [("clip", "metric", "reported", "measured")]
     if chosen and outcome.finding:
         names = dict(zip((name.partition("@")[0] for name in chosen.names), chosen.measures, strict=True))
         rows += [
@@ -153,14 +154,14 @@ def _alternatives(finding: Finding, chosen: Try) -> Iterator[str]:
     rivals = [each for each in finding.fitting[1:] if each.cost <= chosen.cost + 1][:3]
     same = [each for each in rivals if _difference(finding, chosen, each)[0] < 0.05]
     if same:
-        yield f"As good as the same: {'; '.join(map(_describe, same))}."
+        yield f"Practically identical: {'; '.join(map(_describe, same))}."
     for each in rivals:
         if each in same:
             continue
         _, where, one, two = _difference(finding, chosen, each)
         digits = min(6, max(2, math.ceil(-math.log10(abs(one - two) + 1e-9)) + 1))
-        verb = "fit" if len(each.names) > 1 else "fits"
-        yield f"{_describe(each)} {verb}, too. {where} tells them apart: {two:.{digits}f}, not {one:.{digits}f}."
+        verb = "match" if len(each.names) > 1 else "matches"
+        yield f"{_describe(each)} also {verb}. {where} distinguishes them: {two:.{digits}f} instead of {one:.{digits}f}."
 
 
 def _difference(finding: Finding, one: Try, two: Try) -> tuple[float, str, float, float]:

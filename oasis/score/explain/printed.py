@@ -52,10 +52,12 @@ def read_printed(text: str, clips: Sequence[str], method: str, dataset: str = ""
     printed = []
     for clip, name, number in cells:
         if clip and clip.casefold() not in known:
-            raise UserError(f"{where}: there is no clip {clip!r}; allowed: {', '.join(clips)}")
+            raise UserError(f"{where}: there is no clip {clip!r}; the clips are {', '.join(clips)}")
         printed.append(replace(parse_value(name, number, where), clip=known[clip.casefold()] if clip else ""))
     if not printed:
-        raise UserError(f"{where}: no value was found; allowed: psnr=27.24,ssim=0.8251 or a table with such columns")
+        raise UserError(
+            f"{where}: no value was found; pass values such as psnr=27.24,ssim=0.8251, or a table with such columns"
+        )
     seen: dict[tuple[str, str, str], Printed] = {}
     for each in printed:
         if seen.setdefault((each.clip, each.family, each.protocol), each) != each:
@@ -67,14 +69,14 @@ def _read_list(text: str) -> Iterator[tuple[str, str, str]]:
     """Yield clip, measure and number of each value; a decimal comma is no separator, because a name follows those."""
     pieces = text.split("=")
     if len(pieces) < 2:
-        raise UserError(f"--printed is {text!r}; allowed: values such as psnr=27.24,ssim=0.8251, or a table (.csv)")
+        raise UserError(f"--printed is {text!r}; expected values such as psnr=27.24,ssim=0.8251, or a table (.csv)")
     name = pieces[0]
     for number, piece in enumerate(pieces[1:], 2):
         value, following = piece, ""
         if number < len(pieces):
             match = re.fullmatch(r"\s*(.*?)[\s,;]+([^\s,;]+)\s*", piece)
             if match is None:
-                raise UserError(f"--printed {text}: there must be a comma between {name.strip()}={piece} and the next")
+                raise UserError(f"--printed {text}: separate the values in {name.strip()}={piece} with a comma")
             value, following = match.groups()
         clip, _, measure = name.strip().rpartition(":")
         yield clip.strip(), measure.strip(), value.strip()
@@ -86,7 +88,7 @@ def parse_value(name: str, text: str, where: str = "--printed") -> Printed:
     family, protocol = _family(name, where)
     match = re.fullmatch(r"[*\s]*([+-]?\d*(?:[.,]\d+)?)\s*(%|dB)?[*\s]*", text, re.IGNORECASE)
     if match is None or not re.search(r"\d", match[1]):
-        raise UserError(f"{where}: {name} is {text!r}; allowed: a number as reported, such as 27.24")
+        raise UserError(f"{where}: {name} is {text!r}; expected the number as it was reported, such as 27.24")
     number = match[1].replace(",", ".")
     digits = len(number.partition(".")[2])
     value = float(number)
@@ -106,7 +108,7 @@ def _family(name: str, where: str) -> tuple[str, str]:
     for family in families:
         if re.match(rf"{family.replace('_', '')}(?![a-z]{{3}})", word):
             return family, ""
-    suggestion = measures.suggest(word, families) or f"; allowed: {', '.join(sorted(families))}"
+    suggestion = measures.suggest(word, families) or f"; choose from {', '.join(sorted(families))}"
     raise UserError(f"{where}: {name!r} is not a metric{suggestion}")
 
 
@@ -126,7 +128,7 @@ def _put_right(printed: list[Printed]) -> tuple[list[Printed], list[str]]:
         by_clip.setdefault(each.clip, {})[each.family] = each
     pairs = [(row["psnr"], row["ssim"]) for row in by_clip.values() if row.keys() >= {"psnr", "ssim"}]
     if pairs and all(psnr.value <= 1 < ssim.value for psnr, ssim in pairs):
-        notes.append("PSNR and SSIM seem to have changed places: they are read the other way round")
+        notes.append("PSNR and SSIM seem to be swapped, so they are read the other way round")
         other = {"psnr": "ssim", "ssim": "psnr"}
         printed = [replace(each, family=other.get(each.family, each.family), protocol="") for each in printed]
     result = []
@@ -134,7 +136,9 @@ def _put_right(printed: list[Printed]) -> tuple[list[Printed], list[str]]:
         most = max(measures.find(name.name).bounds[1] for name in measures.measures_of_family(each.family))
         if each.value > most == 1:
             if each.value > 100:
-                raise UserError(f"--printed: {each.family} is {each.text}; allowed: up to 1, or to 100 in per cent")
+                raise UserError(
+                    f"--printed: {each.family} is {each.text}; it must be at most 1, or at most 100 as a percentage"
+                )
             notes.append(f"{each} is read as {each.value / 100:.6g}")
             each = replace(each, value=each.value / 100, unit=each.unit / 100)
         result.append(each)
@@ -161,8 +165,8 @@ def _read_table(path: Path, clips: Sequence[str], method: str, dataset: str) -> 
         top = 0
     if top is None:
         raise UserError(
-            f"{path}: no column names a metric or a clip; allowed: columns such as psnr, {clips[0]} or average, or "
-            f"the test set that --dataset names; it has {', '.join(rows[0][1:12])}"
+            f"{path}: none of the columns ({', '.join(rows[0][1:12])}) is a metric or a clip; expected columns such "
+            f"as psnr, {clips[0]} or average, or the test set given by --dataset"
         )
     for row in _rows_of_method(path, rows[top + 1 :], clips, method):
         yield from _read_row(rows[top], row, known)
@@ -188,7 +192,10 @@ def _part_of_test_set(path: Path, rows: list[list[str]], dataset: str, clips: Co
     if not places or not below:
         return rows
     if len({sets[at] for at in places}) > 1:
-        raise UserError(f"{path}: {' and '.join(sets[at] for at in places)} may be {dataset}; keep one of them")
+        raise UserError(
+            f"{path}: the columns {' and '.join(sets[at] for at in places)} could each be {dataset}; keep only one of "
+            "them"
+        )
     start = places[0]
     stop = next((at for at in range(start, len(sets)) if sets[at] not in ("", sets[start])), None)
     part = [[row[0], *row[start:stop]] for row in below]
@@ -207,7 +214,7 @@ def _rows_of_method(path: Path, body: list[list[str]], clips: Sequence[str], met
         return [_row_of_method(path, body, labels, method)] if len(body) > 1 else body
     for label in labels:
         if label.casefold() not in known and not MEANS.fullmatch(label):
-            raise UserError(f"{path}: there is no clip {label!r}; allowed: {', '.join(clips)}, or average")
+            raise UserError(f"{path}: there is no clip {label!r}; rows must be named {', '.join(clips)}, or average")
     return body
 
 
@@ -238,7 +245,7 @@ def _row_of_method(path: Path, body: list[list[str]], labels: list[str], method:
     same = [row for row, label in zip(body, letters[1:], strict=True) if label == letters[0]]
     if len(same) != 1:
         raise UserError(
-            f"{path}: {len(same) or 'none'} of its rows is called {method!r}; say by --method which one is meant: "
+            f"{path}: expected one row named {method!r}, but found {len(same)}; select a row with --method: "
             f"{', '.join(labels[:12])}"
         )
     return same[0]
@@ -251,7 +258,7 @@ def read_cells(path: Path) -> list[list[str]]:
     text = records.read_text(path)
     lines = [line for line in text.splitlines() if line.strip()]
     if not lines:
-        raise UserError(f"{path}: is empty; allowed: a table with columns such as psnr and ssim")
+        raise UserError(f"{path} is empty; expected a table with columns such as psnr and ssim")
     # Semicolons and tabs separate wherever they are; commas may belong to numbers.
     separator = next((each for each in ";\t" if all(each in line for line in lines[:2])), ",")
     table = csv.reader(io.StringIO(text), delimiter=separator, skipinitialspace=True)

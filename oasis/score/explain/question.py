@@ -104,7 +104,7 @@ def _needed_clips(plan: Plan, printed: Sequence[Printed], *, truth: bool) -> Pla
     wanted = {each.clip for each in printed}
     jobs = tuple(job for job in plan.jobs if "" in wanted or job.clip in wanted)
     if truth and not jobs[0].has_reference:
-        raise UserError("--printed: PSNR and SSIM need the ground truth: oasis score OUTPUTS TRUTH --printed VALUES")
+        raise UserError("--printed: PSNR and SSIM need the ground truth; run: oasis score OUTPUTS GT --printed VALUES")
     lacking = {
         "output": [job.clip for job in jobs if job.output is None],
         "ground truth": [job.clip for job in jobs if job.has_reference and not job.reference and not job.rendered],
@@ -112,8 +112,8 @@ def _needed_clips(plan: Plan, printed: Sequence[Printed], *, truth: bool) -> Pla
     for what, names in lacking.items():
         if names:
             raise UserError(
-                f"--printed: a mean takes all clips, and there is no {what} of {', '.join(names)}; allowed: values of "
-                f"the other clips, such as CLIP:{printed[0].family}={printed[0].text}"
+                f"--printed: a mean needs all clips, but there is no {what} for {', '.join(names)}; pass per-clip "
+                f"values for the other clips, such as CLIP:{printed[0].family}={printed[0].text}"
             )
     return replace(plan, jobs=jobs)
 
@@ -221,7 +221,7 @@ def describe_input(plan: Plan) -> str:
     truth, lq = (next(iter(video.frame_arrays(path))) for path in (job.reference, job.lq))
     scale = truth.shape[0] // lq.shape[0]
     if scale != named.SCALE or any(side % scale for side in truth.shape[:2]) or truth.shape[0] // scale != lq.shape[0]:
-        return f"the input is not the ground truth at a quarter of its size ({lq.shape[1]}x{lq.shape[0]})"
+        return f"the input ({lq.shape[1]}x{lq.shape[0]}) is not a quarter of the size of the ground truth"
     off = {
         name: float(np.abs(make(truth).astype(int) - lq).mean())
         for name, make in named.FIXED.items()
@@ -230,8 +230,11 @@ def describe_input(plan: Plan) -> str:
     name = min(off, key=off.__getitem__)
     others = ", ".join(each for each in off if each != name)
     if off[name] < 0.01:
-        return f"the input was made by {name}; a paper that made it otherwise ({others}) has other numbers"
+        return (
+            f"the input was generated with {name}; papers that use another degradation ({others}) report different "
+            "numbers"
+        )
     return (
-        f"the input is none that `oasis degrade` makes without noise: nearest is {name}, off by {off[name]:.2g} grey "
-        "levels; a paper's numbers hold for its own input"
+        f"the input matches no noise-free recipe of `oasis degrade` (the closest is {name}, off by {off[name]:.2g} "
+        "grey levels); a paper's numbers hold only for its own input"
     )

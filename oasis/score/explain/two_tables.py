@@ -45,11 +45,13 @@ def compare_tables(mine: Path, theirs: Path) -> tuple[bool, list[str]]:
             continue
         best = min(found, key=lambda each: found[each].distance)
         agree &= found[best].equal
-        called = name if name.casefold() == best.casefold() else f"{name} beside our {best}"
+        called = name if name.casefold() == best.casefold() else f"{name} against our {best}"
         lines += [f"{called}: {text}" for text in found[best].texts]
     if not lines:
         lists = ", ".join(ours) or "none", ", ".join(others) or "none"
-        raise UserError(f"{mine} has the metrics {lists[0]}, {theirs} has {lists[1]}; allowed: one that both have")
+        raise UserError(
+            f"{mine} has the metrics {lists[0]}, but {theirs} has {lists[1]}; the tables need a metric in common"
+        )
     return agree, lines
 
 
@@ -62,7 +64,7 @@ def read_values(path: Path) -> dict[str, Clips]:
     """Return the values of a table by measure, as the table calls it; its mean rows are left out."""
     rows = list(itertools.dropwhile(lambda row: not _is_header(row), read_cells(path)))
     if not rows:
-        raise UserError(f"{path}: no column names a metric; allowed: a header such as clip,psnr,ssim")
+        raise UserError(f"{path}: no column names a metric; expected a header such as clip,psnr,ssim")
     columns = _Columns(rows[0], path)
     table: dict[str, Clips] = {}
     for number, written in enumerate(rows[1:]):
@@ -137,7 +139,7 @@ def _shorten(text: str) -> str:
 def _whole(path: Path, text: str) -> int:
     match = re.fullmatch(r"\D*(\d+)(\.0|\.\D+)?", text)
     if match is None:
-        raise UserError(f"{path}: a frame is {text!r}; allowed: a whole number")
+        raise UserError(f"{path}: the frame number {text!r} is not an integer")
     return int(match[1])
 
 
@@ -201,7 +203,7 @@ def _difference_of_clips(pairs: Mapping[str, tuple[Value, Value]]) -> str:
     same = f"; the other {len(pairs) - len(off)} agree" if len(off) < len(pairs) else ""
     shown = ", ".join(f"{clip} {off[clip]:+.4g}" for clip in worst[:8])
     more = f" and {len(off) - 8} more" if len(off) > 8 else ""
-    return f"{len(off)} of {len(pairs)} clips differ (theirs less ours): {shown}{more}{same}"
+    return f"{len(off)} of {len(pairs)} clips differ (theirs minus ours): {shown}{more}{same}"
 
 
 def _compare_frames(ours: dict[int, Value], theirs: dict[int, Value]) -> tuple[float, str]:
@@ -220,7 +222,7 @@ def _difference_of_frames(
         return ""
     as_texts = dict(zip(range(len(ours)), (ours[n] for n in sorted(ours, key=str)), strict=True))
     if len(ours) == len(theirs) == _matches(as_texts, theirs, 0):
-        return "their frames are in the order of texts (1, 10, 11, 2): names need leading zeros"
+        return "their frames are sorted alphabetically (1, 10, 11, 2); the file names need leading zeros"
     offset = max(range(-MOST_OFFSET, MOST_OFFSET + 1), key=lambda by: (_matches(ours, theirs, by), -abs(by)))
     count = _matches(ours, theirs, offset)
     if offset and count > max(straight, 0.8 * min(len(ours), len(theirs)) - abs(offset)):
@@ -246,7 +248,7 @@ def _constant(pairs: Sequence[tuple[Value, Value]]) -> str:
     room = max(max(one.unit, two.unit) for one, two in pairs) * 1.01
     if max(abs(each - mean) for each in off) <= room:
         ranges = abs(abs(mean) - LIMITED_TO_FULL) <= room
-        why = ": one took luma of limited range, the other of full range" if ranges else ""
+        why = ", because one used limited-range luma and the other full-range luma" if ranges else ""
         return f"all values differ by {mean:+.4g}{why}"
     for factor in (100, 0.01, 10, 0.1, 1000, 0.001):
         if all(abs(two.number - one.number * factor) <= max(two.unit, one.unit * factor) for one, two in pairs):
@@ -263,7 +265,7 @@ def _same_under_other_names(ours: Mapping[str, Value], theirs: Mapping[str, Valu
             return ""
         partner[name] = same[0]
     pairs = ", ".join(f"their {one} is our {two}" for one, two in partner.items())
-    return f"values are the same under other names: {pairs}" if len(partner) > 1 else ""
+    return f"the values are the same, but the clip names differ: {pairs}" if len(partner) > 1 else ""
 
 
 def _same(one: Value, two: Value) -> bool:

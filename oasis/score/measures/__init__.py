@@ -202,14 +202,14 @@ def find_own(name: str) -> Measure | None:
         return None
     label, blind, whole_clip, lower = match.groups()
     better: Better = "lower" if lower else "higher"
-    how = "of the whole clip" if whole_clip else "its mean over frames"
-    advice = "" if lower else f" (else set {label}.lower_better = True)"
+    how = "computed on the whole clip" if whole_clip else "averaged over frames"
+    advice = "" if lower else f" (otherwise set {label}.lower_better = True)"
     return Measure(
         name=name,
         label=label,
         better=better,
         needs="nothing" if blind else "reference",
-        what=f"a function of one's own, {how}; {better} is better{advice}",
+        what=f"a custom metric, {how}; {better} is better{advice}",
         source="its author",
         licence="its author's",
         single_frames=not whole_clip,
@@ -243,14 +243,14 @@ def find(name: str) -> Measure:
     base, crop, pooled, frames = split_name(name)
     measure = MEASURES.get(base) or find_boundary(base)
     if measure is None:
-        raise UserError(f"there is no measure {name!r}; `oasis metrics` shows all of them{suggest(name, MEASURES)}")
+        raise UserError(f"unknown metric {name!r}; `oasis metrics` lists them all{suggest(name, MEASURES)}")
     if crop:
-        what = f"{measure.what}; {crop} pixels cut off every border"
+        what = f"{measure.what}; {crop} pixels cropped from every border"
         measure = dataclasses.replace(measure, what=what, smallest=measure.smallest + 2 * crop)
     if pooled:
         if not base.startswith("psnr@"):
-            raise UserError(f"{name}: only the errors of PSNR can be pooled; allowed before -pooled: psnr@...")
-        what = f"{measure.what}; of the mean squared error of all frames"
+            raise UserError(f"{name}: -pooled applies only to PSNR (psnr@...)")
+        what = f"{measure.what}; computed from the mean squared error of all frames"
         measure = dataclasses.replace(measure, what=what, most=math.inf)
     if frames != ALL_FRAMES:
         _refuse_part_of_frames(name, measure)
@@ -262,10 +262,10 @@ def _refuse_part_of_frames(name: str, measure: Measure) -> None:
     """Raise ValueError if a measure cannot take only the frames that the last suffix of `name` leaves."""
     suffix = name.removeprefix(split_frames(name)[0])
     if measure.name.endswith("@tecogan"):
-        raise UserError(f"{name}: TecoGAN's protocol has a rule of its own for frames; {suffix} cannot be added")
+        raise UserError(f"{name}: TecoGAN's protocol selects its own frames; remove {suffix}")
     if not measure.single_frames:
         allowed = ", ".join(sorted({each.name.partition("@")[0] for each in MEASURES.values() if each.single_frames}))
-        raise UserError(f"{name}: it looks at frames in a row, and {suffix} leaves none; allowed with it: {allowed}")
+        raise UserError(f"{name}: this metric needs consecutive frames; {suffix} applies only to {allowed}")
 
 
 def suggest(word: str, known: Iterable[str]) -> str:
@@ -311,9 +311,9 @@ def split_name(name: str) -> NameParts:
     stem, frames = split_frames(name)
     base, mark, border = stem.removesuffix("-pooled").partition("-crop")
     if mark and base not in WITH_CROP:
-        raise UserError(f"measure {name!r}: {base} cuts no border; allowed before -crop: {', '.join(WITH_CROP)}")
+        raise UserError(f"metric {name!r}: {base} does not support -crop, which applies only to {', '.join(WITH_CROP)}")
     if mark and not re.fullmatch("[1-9][0-9]*", border):
-        raise UserError(f"measure {name!r}: the border {border!r} must be a whole number of pixels from 1")
+        raise UserError(f"metric {name!r}: the border {border!r} must be a positive integer")
     return NameParts(base, int(border or 0), stem.endswith("-pooled"), frames)
 
 
@@ -373,12 +373,12 @@ def _measure_by_other_name(word: str) -> str | None:
     family = next((each for each in _FAMILIES if re.match(rf"{each}[^a-z]", word)), None)
     if family in (None, word) or word in _FAMILIES:
         if re.match(rf"({OTHERS_OF_PYIQA})(?![a-z])", word):
-            raise UserError(f"pyiqa's {word!r} is not among the measures of `oasis metrics`")
+            raise UserError(f"pyiqa's {word!r} is not supported; `oasis metrics` lists the available metrics")
         return None
     name = f"{family}@{word[len(family) + 1 :]}"
     if name not in MEASURES:
         present = ", ".join(measure.name for measure in measures_of_family(family))
-        raise UserError(f"there is no measure {word!r}, which is another than {family}; of that there is {present}")
+        raise UserError(f"unknown metric {word!r}; the available protocols of {family} are {present}")
     return name
 
 
@@ -389,9 +389,9 @@ def _measure_of_family(word: str) -> str:
             return measure.name
     if members:
         names = ", ".join(measure.name for measure in members)
-        raise UserError(f"{word!r} has several protocols and none that is usual; say which: {names}")
+        raise UserError(f"{word!r} has several protocols and no default; choose one of {names}")
     known = ", ".join(PROFILES)
     raise UserError(
-        f"{word!r} is neither a profile ({known}) nor a measure of `oasis metrics`"
-        f"{suggest(word, {*PROFILES, *_FAMILIES})}"
+        f"{word!r} is neither a profile ({known}) nor a metric from `oasis "
+        f"metrics`{suggest(word, {*PROFILES, *_FAMILIES})}"
     )

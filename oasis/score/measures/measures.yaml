@@ -1,9 +1,9 @@
-# All measures by family and protocol. Fields above `protocols` hold for the whole family.
+# All metrics by family and protocol. Fields above `protocols` apply to the whole family.
 # pyiqa's Y is luma of BT.601 in full range (.299, .587, .114), not MATLAB's; 0..255 it is rounded to whole grey levels. All are means over frames;
 # frames are not cropped or resized, unless stated otherwise.
-# `label`: what people call the measure; `place`: its column on the leaderboard, which shows the others on request.
-# `module`: where `make` is, if not in the module called like the family. `smallest`: the shortest side of frames, in pixels, that it can score.
-# `usual`: what the family's name alone stands for. PSNR and SSIM are of luma on Vid4, UDM10, SPMCS and Vimeo-90K; tables of REDS4 and of diffusion models print RGB.
+# `label`: the common name of the metric; `place`: its column on the leaderboard, which shows other metrics only on request.
+# `module`: the module with its `make`, if that is not named after the family. `smallest`: the shortest side of frames, in pixels, that it can score.
+# `usual`: the family's default protocol. Papers report PSNR and SSIM on luma for Vid4, UDM10, SPMCS and Vimeo-90K, and on RGB for REDS4 and diffusion models.
 # `single_frames`: each frame is scored by itself, so that some may be left out.
 # `bounds`: lowest and highest value by definition. `most`: the limit for a single frame in a clip's mean.
 # `margin`: the difference of two means that still counts as the same; at most a fifth of that between upscalers with equal ratings by people (medians of
@@ -35,8 +35,8 @@ psnr:
       what: BT.601 luma in limited range, rounded to integers, against a peak of 255
       source: psychopa4/PFNL@b575497 (MATLAB's rgb2ycbcr on uint8)
     y-full:
-      what: 'BT.601 luma in full range, 0..255, not rounded: psnr@y less 1.322 dB'
-      source: shared by many; pyiqa's without its 1e-8
+      what: 'BT.601 luma in full range, 0..255, not rounded: psnr@y minus 1.322 dB'
+      source: common in scripts; pyiqa's definition without its 1e-8
     pyiqa:
       what: 'RGB in [0, 1], 1e-8 added to the error: 80 dB for equal frames'
       source: chaofengc/IQA-PyTorch@01ae427 (pyiqa 0.1.16) `psnr`
@@ -50,14 +50,14 @@ psnr:
       source: zhengchen1999/DOVE@ad649cc --test_y_channel
       most: .inf
     y-bgr:
-      what: psnr@y with red and blue exchanged, as where a script takes OpenCV's BGR for RGB
+      what: psnr@y with red and blue swapped, as when a script mistakes OpenCV's BGR for RGB
       source: a common mistake; mmagic@0a560bb with its default channel order on RGB
     grey:
       what: OpenCV's grey, which is luma of BT.601 in full range, rounded
       source: cv2.cvtColor to grey, then any PSNR with a peak of 255
     vsreval:
-      what: psnr@pyiqa after a way through lossless 8-bit yuv444p, into which vsreval turns everything but such video
-      source: vsreval 0.1.0 on pictures and RGB video
+      what: psnr@pyiqa after a round trip through lossless 8-bit yuv444p, to which vsreval converts every other format
+      source: vsreval 0.1.0 on images and RGB video
       most: .inf
     tecogan:
       smallest: 48
@@ -90,14 +90,14 @@ ssim:
       what: ssim@rgb with contrast clamped at 0
       source: chaofengc/IQA-PyTorch@01ae427 (pyiqa 0.1.16) `ssimc`
     y-bgr:
-      what: ssim@y with red and blue exchanged, as where a script takes OpenCV's BGR for RGB
+      what: ssim@y with red and blue swapped, as when a script mistakes OpenCV's BGR for RGB
       source: a common mistake; mmagic@0a560bb with its default channel order on RGB
     dove-y:
       what: pyiqa's SSIM of DOVE's Y, rounded
       source: zhengchen1999/DOVE@ad649cc --test_y_channel
     vsreval:
-      what: ssim@pyiqa after a way through lossless 8-bit yuv444p, into which vsreval turns everything but such video
-      source: vsreval 0.1.0 on pictures and RGB video
+      what: ssim@pyiqa after a round trip through lossless 8-bit yuv444p, to which vsreval converts every other format
+      source: vsreval 0.1.0 on images and RGB video
     skimage:
       what: "mean over R, G and B; scikit-image's defaults: flat window 7, sample variances, whole windows only"
       source: skimage.metrics.structural_similarity(one, two, channel_axis=2)
@@ -105,10 +105,10 @@ ssim:
       what: OpenCV's grey; window as in ssim@skimage
       source: skimage.metrics.structural_similarity of cv2.cvtColor to grey
     torchmetrics:
-      what: mean over R, G and B; Gaussian window 11, sigma 1.5, also over the border, where the picture is mirrored
+      what: mean over R, G and B; Gaussian window 11, sigma 1.5, with reflection padding at the border
       source: torchmetrics 1.9 StructuralSimilarityIndexMeasure(data_range=1); StableVSR's eval.py
     pytorch-ssim:
-      what: mean over R, G and B; Gaussian window 11, sigma 1.5, also over the border, behind which all is black
+      what: mean over R, G and B; Gaussian window 11, sigma 1.5, with zero padding at the border
       source: Po-Hsun-Su/pytorch-ssim
     tecogan:
       smallest: 48
@@ -157,8 +157,8 @@ fsim:
   protocols:
     pyiqa:
       what: >-
-        FSIMc: phase congruency, Scharr gradients and the I and Q of YIQ, 0..255, not rounded; averaged down by the shorter side / 256 first. Equals piq's, of which
-        it is a relative
+        FSIMc: phase congruency, Scharr gradients and the I and Q of YIQ, 0..255, not rounded; averaged down by the shorter side / 256 first. Equals piq's, whose code
+        is related
       source: pyiqa 0.1.16 with its default options; Zhang et al. 2011
 
 vif:
@@ -172,7 +172,7 @@ vif:
     pyiqa:
       what: >-
         VIF in the wavelet domain (steerable pyramid, 8 subbands, 3x3 blocks) of pyiqa's Y (rounded, 0..255); above 1 where contrast was added, and 0 where the
-        reference frame is flat, though nothing was lost. Not VIFp; equals a NumPy version of the paper within 1e-4; not a number, and so a failed row, on some
+        reference frame is flat, though nothing was lost. Not VIFp; equals a NumPy version of the paper within 1e-4; NaN, which fails the clip, on some
         smooth frames
       source: pyiqa 0.1.16 with its default options; Sheikh and Bovik 2006
 
@@ -238,7 +238,7 @@ dists:
   protocols:
     pyiqa:
       what: >-
-        DISTS: RGB in [0, 1], full size; its authors advise to resize the shorter side to 256 first, which neither pyiqa nor the field does; 3.8 GiB at 1080p
+        DISTS: RGB in [0, 1], full size; its authors advise resizing the shorter side to 256 first, which neither pyiqa nor most papers do; 3.8 GiB at 1080p
       source: pyiqa 0.1.16 with its default options; Ding et al. 2020
       weights: [dists, vgg16]
       example:
@@ -282,7 +282,7 @@ musiq:
     pyiqa:
       what: >-
         MUSIQ trained on KonIQ-10k, about 0..100: all 32x32 patches of the full size and of copies with a longer side of 384 and 224 (bicubic). Equals a plain version
-        of the paper within 1e-4, on random weights; not compared with published values: no weights were at hand
+        of the paper within 1e-4, on random weights; not compared with published values: the weights were not available
       source: pyiqa 0.1.16 with its default options; Ke et al. 2021
       weights: [musiq_koniq]
       example:
@@ -290,7 +290,7 @@ musiq:
         within: 1.5  # pyiqa states 2 % between its port and the official code
         address: https://github.com/chaofengc/IQA-PyTorch/raw/01ae427f9afd66842031d3a7cb694dcad5b5cbb8/ResultsCalibra/dist_dir/I04.bmp
         sha256: f3d685983aacd76b2c131579ea60cee345205a1169a4bd2ff5f3039ecf81729e
-        source: google-research/musiq, as pyiqa's ResultsCalibra.md prints it
+        source: google-research/musiq, as pyiqa's ResultsCalibra.md reports it
 
 maniqa:
   module: perceptual
@@ -303,7 +303,7 @@ maniqa:
     pyiqa:
       what: >-
         MANIQA trained on KonIQ-10k, about 0..1: 20 crops of 224x224 from a regular 5x5 grid without its last row (frames below 225 are enlarged). Equals a plain
-        version of the paper on a crop, on random weights; not compared with published values: no weights were at hand
+        version of the paper on a crop, on random weights; not compared with published values: the weights were not available
       source: pyiqa 0.1.16 with its default options (KonIQ-10k, scale 0.8); Yang et al. 2022
       weights: [maniqa_koniq]
 
@@ -318,7 +318,7 @@ niqe:
     pyiqa:
       usual: true
       what: >-
-        NIQE of pyiqa's Y (rounded, 0..255): blocks of 96x96, scales 1 and 1/2, no border cut, LIVE's pristine parameters; up to 0.2 from niqe@basicsr
+        NIQE of pyiqa's Y (rounded, 0..255): blocks of 96x96, scales 1 and 1/2, no border crop, LIVE's pristine parameters; up to 0.2 from niqe@basicsr
       source: pyiqa 0.1.16 with its default options; Mittal et al. 2013
       weights: [niqe]
       example:
@@ -329,7 +329,7 @@ niqe:
         source: LIVE's MATLAB code, as reported in pyiqa's ResultsCalibra.md
     basicsr:
       what: >-
-        NIQE of BT.601 luma in limited range (rounded), BasicSR's parameters, no border cut: BasicSR's number within 1e-5, run by pyiqa's code; near MATLAB's but
+        NIQE of BT.601 luma in limited range (rounded), BasicSR's parameters, no border crop: BasicSR's number within 1e-5, run by pyiqa's code; near MATLAB's but
         not equal
       source: BasicSR 8d56e3a metrics/niqe.py with crop_border 0, convert_to y
       weights: [niqe_basicsr]
@@ -349,7 +349,7 @@ brisque:
       weights: [brisque]
     imquality:
       what: >-
-        BRISQUE with the regression of the package imquality on pyiqa's statistics of pyiqa's Y (rounded, 0..255): another model than brisque@pyiqa, not comparable
+        BRISQUE with the regression of the package imquality on pyiqa's statistics of pyiqa's Y (rounded, 0..255): a different model from brisque@pyiqa, not comparable
         with it, nor equal to imquality's own number, whose statistics differ
       source: ocampor/image-quality@faf6a94; pyiqa 0.1.16
       weights: [brisque_imquality]
@@ -364,8 +364,8 @@ nrqm:
   protocols:
     pyiqa:
       what: >-
-        NRQM (Ma et al.) of pyiqa's Y (rounded, 0..255), about 0..10, no border cut; a minute and 3 GiB for a frame of 960x540. Not compared with MATLAB's, nor
-        its statistics with a second implementation: neither was at hand
+        NRQM (Ma et al.) of pyiqa's Y (rounded, 0..255), about 0..10, no border crop; a minute and 3 GiB for a frame of 960x540. Not compared with MATLAB's, nor
+        its statistics with a second implementation: neither was available
       source: pyiqa 0.1.16 with its default options; Ma et al. 2017
       weights: [nrqm]
 
@@ -379,8 +379,8 @@ pi:
   protocols:
     pyiqa:
       what: >-
-        PI = ((10 - NRQM) + NIQE) / 2, both of BT.601 luma in limited range (rounded) with 4 pixels cut off every border, which is not how nrqm@pyiqa and niqe@pyiqa
-        take them
+        PI = ((10 - NRQM) + NIQE) / 2, both of BT.601 luma in limited range (rounded) with 4 pixels cropped from every border, unlike nrqm@pyiqa and
+        niqe@pyiqa
       source: pyiqa 0.1.16 with its default options; Blau et al. 2018
       weights: [nrqm, niqe]
 
@@ -412,8 +412,8 @@ dover:
       label: DOVER
       place: 6
       what: >-
-        sigmoid of 0.6104 technical + 0.3896 aesthetic, each standardised: what STAR prints. 0..1, mean over 5 draws of frames and fragments seeded by the clip's
-        name; resized without antialias, as with the pinned torch 1.13. DOVE's and OASIS's own DOVER column is another number and cannot be reproduced
+        sigmoid of 0.6104 technical + 0.3896 aesthetic, each standardised: as reported by STAR. 0..1, mean over 5 draws of frames and fragments seeded by the clip's
+        name; resized without antialias, as with the pinned torch 1.13. DOVE's and OASIS's own DOVER column is computed differently and cannot be reproduced
       example:
         # The README gives z-scores of this clip against five datasets. With the means and deviations of
         # dover_predictions/val-*.pkl all five lead to the raw scores -0.0788 (technical) and 0.1483 (aesthetic).
@@ -424,8 +424,8 @@ dover:
         source: VQAssessment/DOVER, demo/17734.mp4
     technical:
       what: >-
-        sigmoid of the standardised technical branch: times 100, what SeedVR2 and FlashVSR print. 0..1, mean over 5 draws of frames and fragments seeded by the
-        clip's name; resized without antialias, as with the pinned torch 1.13. DOVE's and OASIS's own DOVER column is another number and cannot be reproduced
+        sigmoid of the standardised technical branch: times 100, as reported by SeedVR2 and FlashVSR. 0..1, mean over 5 draws of frames and fragments seeded by the
+        clip's name; resized without antialias, as with the pinned torch 1.13. DOVE's and OASIS's own DOVER column is computed differently and cannot be reproduced
       example:
         value: 0.071
         within: 0.03  # each run of the official code draws other fragments
@@ -435,7 +435,7 @@ dover:
     aesthetic:
       what: >-
         sigmoid of the standardised aesthetic branch, which below 32 frames sees only the first. 0..1, mean over 5 draws of frames and fragments seeded by the clip's
-        name; resized without antialias, as with the pinned torch 1.13. DOVE's and OASIS's own DOVER column is another number and cannot be reproduced
+        name; resized without antialias, as with the pinned torch 1.13. DOVE's and OASIS's own DOVER column is computed differently and cannot be reproduced
       example:
         value: 0.998
         within: 0.02  # each run of the official code draws other fragments
@@ -454,8 +454,8 @@ fastervqa:
   protocols:
     official:
       what: >-
-        FasterVQA: fragments of 32 frames in a row from the middle, 0..1, mean over 5 draws of fragments seeded by the clip's name. Equals the official network on
-        random weights; not compared with published values: its weights could not be reached
+        FasterVQA: fragments of 32 consecutive frames from the middle, 0..1, mean over 5 draws of fragments seeded by the clip's name. Equals the official network on
+        random weights; not compared with published values: the weights were not available
       source: VQAssessment/FAST-VQA-and-FasterVQA@8db452e, vqa.py -m FasterVQA
 
 ewarp:
@@ -470,7 +470,7 @@ ewarp:
       what: >-
         mean squared error per channel, RGB 0..1, of frame t+1 warped to t against t, full size, without occluded pixels and motion boundaries; the pair across
         a scene cut counts, as in the source; flow of the reference by RAFT-large of torchvision, 20 updates (the original: FlowNet2, of the unprocessed input);
-        blur lowers it: read it beside sharpness@laplacian
+        blur lowers it, so read it together with sharpness@laplacian
       source: Lai et al. 2018, phoenix104104/fast_blind_video_consistency@bce0c7e
       licence: Apache-2.0; weights BSD-3-Clause
       weights: [raft_large_torchvision]
@@ -479,8 +479,8 @@ ewarp:
       needs: nothing
       what: >-
         mean squared error per channel, RGB 0..1, of frame t+1 warped to t against t, full size, without occluded pixels and motion boundaries; the pair across
-        a scene cut counts, as in the source; flow of the output by RAFT-large of torchvision, 20 updates; blur lowers it: read it beside sharpness@laplacian
-      source: Lai et al. 2018, phoenix104104/fast_blind_video_consistency@bce0c7e, of another video
+        a scene cut counts, as in the source; flow of the output by RAFT-large of torchvision, 20 updates; blur lowers it, so read it together with sharpness@laplacian
+      source: Lai et al. 2018, phoenix104104/fast_blind_video_consistency@bce0c7e, with the flow of the output
       licence: Apache-2.0; weights BSD-3-Clause
       weights: [raft_large_torchvision]
     dove-half-occ-x1000:
@@ -489,7 +489,7 @@ ewarp:
       what: >-
         squared error summed over RGB 0..1 of frame t+1 warped to t against t, half size, padded to multiples of 8 by repetition and the padding scored, without
         occluded pixels and motion boundaries; the pair across a scene cut counts, as in the source; flow of the output by RAFT-large of torchvision, 20 updates
-        (the original: RAFT-things), which sees [-1, 1] as it should; blur lowers it: read it beside sharpness@laplacian
+        (the original: RAFT-things), which sees [-1, 1] as it should; blur lowers it, so read it together with sharpness@laplacian
       source: evalcrafter/EvalCrafter@1275bda; used by STAR, inferred for DOVE and OASIS
       licence: Apache-2.0; weights BSD-3-Clause
       weights: [raft_large_torchvision]
@@ -499,7 +499,7 @@ ewarp:
       what: >-
         squared error summed over RGB 0..1 of frame t+1 warped to t against t, half size, padded to multiples of 8 by repetition and the padding scored, without
         occluded pixels and motion boundaries; the pair across a scene cut counts, as in the source; flow of the output by RAFT-things, 20 updates, with the source's
-        double division by 255, so that it sees [-1, -0.992]; blur lowers it: read it beside sharpness@laplacian
+        double division by 255, so that it sees [-1, -0.992]; blur lowers it, so read it together with sharpness@laplacian
       source: evalcrafter/EvalCrafter@1275bda; used by STAR, inferred for DOVE and OASIS
       licence: Apache-2.0; weights BSD-3-Clause
       weights: [raft_things_official]
@@ -509,7 +509,7 @@ ewarp:
       what: >-
         mean squared error per channel, RGB 0..1, of frame t+1 warped to t against t, full size, without occluded pixels and motion boundaries; the pair across
         a scene cut counts, as in the source; flow of the reference by OpenCV's DIS, preset medium: finest scale 1, patches of 8 every 3 pixels, 25 gradient steps,
-        5 variational iterations (alpha 20, delta 5, gamma 10), mean normalisation, spatial propagation; blur lowers it: read it beside sharpness@laplacian
+        5 variational iterations (alpha 20, delta 5, gamma 10), mean normalisation, spatial propagation; blur lowers it, so read it together with sharpness@laplacian
       source: Lai et al. 2018, phoenix104104/fast_blind_video_consistency@bce0c7e, with another flow
     dis-output-full-occ-x1000:
       label: Warping error
@@ -519,13 +519,13 @@ ewarp:
       what: >-
         mean squared error per channel, RGB 0..1, of frame t+1 warped to t against t, full size, without occluded pixels and motion boundaries; the pair across
         a scene cut counts, as in the source; flow of the output by OpenCV's DIS, preset medium: finest scale 1, patches of 8 every 3 pixels, 25 gradient steps,
-        5 variational iterations (alpha 20, delta 5, gamma 10), mean normalisation, spatial propagation; blur lowers it: read it beside sharpness@laplacian
+        5 variational iterations (alpha 20, delta 5, gamma 10), mean normalisation, spatial propagation; blur lowers it, so read it together with sharpness@laplacian
       source: Lai et al. 2018, phoenix104104/fast_blind_video_consistency@bce0c7e, with another flow
     true-flow-x1000:
       needs: true flow
       what: >-
-        mean squared error per channel, RGB 0..1, of frame t+1 warped to t against t, by the exact flow of a rendered clip, where t+1 shows the point; pairs across
-        a scene cut show none and are left out; blur lowers it: read it beside sharpness@laplacian
+        mean squared error per channel, RGB 0..1, of frame t+1 warped to t against t, by the exact flow of a rendered clip, without occluded pixels; pairs across
+        a scene cut are left out; blur lowers it, so read it together with sharpness@laplacian
       source: ours
 
 ewarp_excess:
@@ -542,7 +542,7 @@ ewarp_excess:
       what: >-
         mean squared error per channel, RGB 0..1, of frame t+1 warped to t against t, full size, without occluded pixels and motion boundaries; the pair across
         a scene cut counts, as in the source; flow of the reference by RAFT-large of torchvision, 20 updates (the original: FlowNet2, of the unprocessed input);
-        minus that of the reference under the same flow and mask: a blurred video has less of it than the reference
+        minus that of the reference under the same flow and mask: a blurred video gets a negative value
       licence: Apache-2.0; weights BSD-3-Clause
       weights: [raft_large_torchvision]
     dis-full-occ-x1000:
@@ -551,11 +551,11 @@ ewarp_excess:
         mean squared error per channel, RGB 0..1, of frame t+1 warped to t against t, full size, without occluded pixels and motion boundaries; the pair across
         a scene cut counts, as in the source; flow of the reference by OpenCV's DIS, preset medium: finest scale 1, patches of 8 every 3 pixels, 25 gradient steps,
         5 variational iterations (alpha 20, delta 5, gamma 10), mean normalisation, spatial propagation; minus that of the reference under the same flow and mask:
-        a blurred video has less of it than the reference
+        a blurred video gets a negative value
     true-flow-x1000:
       what: >-
-        mean squared error per channel, RGB 0..1, of frame t+1 warped to t against t, by the exact flow of a rendered clip, where t+1 shows the point; pairs across
-        a scene cut show none and are left out; minus that of the reference under the same flow and mask: a blurred video has less of it than the reference
+        mean squared error per channel, RGB 0..1, of frame t+1 warped to t against t, by the exact flow of a rendered clip, without occluded pixels; pairs across
+        a scene cut are left out; minus that of the reference under the same flow and mask: a blurred video gets a negative value
 
 tof:
   module: temporal
@@ -631,7 +631,7 @@ sharpness:
     laplacian:
       label: Sharpness
       what: >-
-        variance of OpenCV's Laplacian of grey frames, 0..255, to stand beside a warping error; noise and ringing raise it as detail does, so that higher is not
+        variance of OpenCV's Laplacian of grey frames, 0..255, to help interpret a warping error; noise and ringing raise it as detail does, so higher is not
         always better
       source: Pech-Pacheco et al. 2000
       digits: 2
@@ -646,12 +646,12 @@ colour:
   protocols:
     shift:
       what: >-
-        CIE L*a*b* (D65) of the mean sRGB colours of 8x8 cells of output minus input: mean length (CIE76) over cells and frames; 0: colours, brightness and contrast
-        are the input's; whatever the sizes and however sharp
+        CIE L*a*b* (D65) of the mean sRGB colours of 8x8 cells of output minus input: mean length (CIE76) over cells and frames; 0 means that colours, brightness and
+        contrast match the input; independent of resolution and sharpness
     drift:
       what: >-
         CIE L*a*b* (D65) of the mean sRGB colours of 8x8 cells of output minus input, averaged over cells and chunks of 8 frames: largest distance (CIE76) between
-        two chunks; 0: what colours are off by stays the same; a method that changes contrast also drifts with the content
+        two chunks; 0 means that the colour shift is constant; a method that changes contrast also drifts with the content
 
 boundary:
   unit: ratio
@@ -684,10 +684,10 @@ seams:
   protocols:
     chunk:
       what: >-
-        by how much more than at other frames the output changes beyond its input where its chunks meet; 1: no jump comes back. The length of the chunk is worked out
-        from 5 frames on, and stands in the row's reason; nothing but the input is needed
+        change of the residual (output minus input) at chunk boundaries, relative to other frames; 1 means no periodic jump. The chunk length (at least 5 frames) is
+        detected and given in the column `reason`; needs only the input
     tile:
       smallest: 128
       what: >-
-        by how much more than at other rows and columns the output steps beyond its input where its tiles meet; 1: no step comes back. Their distance is worked out
-        from 64 pixels on, and stands in the row's reason; nothing but the input is needed
+        step of the residual (output minus input) at tile boundaries, relative to other rows and columns; 1 means no periodic seam. The tile spacing (at least 64
+        pixels) is detected and given in the column `reason`; needs only the input

@@ -1,25 +1,25 @@
-# The measures behind the tables of papers, and published columns that cannot be reproduced.
+# Profiles (named groups of metrics, most of which reproduce a paper's table), and published columns that cannot be reproduced.
 profiles:
   basic:
     measures: [psnr@rgb, psnr@y, ssim@rgb, ssim@y, ms_ssim@pyiqa, gmsd@pyiqa, sharpness@laplacian, ewarp@dis-full-occ-x1000, ewarp_excess@dis-full-occ-x1000]
-    reproduces: "nobody's table: what needs no weights and a reference; the default where there is a reference"
+    reproduces: metrics that need no weights; the default with ground truth
   blind:
     measures: [sharpness@laplacian, ewarp@dis-output-full-occ-x1000]
-    reproduces: "nobody's table: what needs neither weights nor a reference; the default where there is none"
+    reproduces: no-reference metrics that need no weights; the default without ground truth
   leaderboard:
     measures: [psnr@y, ssim@y, lpips@alex, dists@pyiqa-every10, ewarp_excess@dis-full-occ-x1000, sharpness@laplacian]
-    reproduces: "nobody's table: the columns that this project's leaderboard shows first"
+    reproduces: the main columns of this project's leaderboard
   verify:
     measures: [psnr@y, ssim@y, lpips@alex, dists@pyiqa-every10]
-    reproduces: "nobody's table: what `oasis verify` compares videos by, as far as the weights are here"
+    reproduces: the metrics of `oasis verify`; those without downloaded weights are skipped
   generated:
     measures: [lpips@alex, dists@pyiqa-every10, ssim@y, musiq@pyiqa-every10, colour@shift, colour@drift, ewarp@dis-output-full-occ-x1000]
-    reproduces: "nobody's table: what `oasis verify` compares videos by where there is no ground truth, as far as the weights are here"
+    reproduces: the metrics of `oasis verify` without ground truth; those without downloaded weights are skipped
   dove:
     measures: [psnr@pyiqa, ssim@pyiqa, lpips@alex, dists@pyiqa, clipiqa@dove]
     reproduces: >-
-      DOVE and OASIS: PSNR (RGB), SSIM (full-range luma), LPIPS, DISTS, CLIP-IQA (after yuv444p); confirmed by two outsiders (DOVE issue 29). Their DOVER and E*_warp columns are
-      not in it: the code is not released
+      DOVE and OASIS: PSNR (RGB), SSIM (full-range luma), LPIPS, DISTS, CLIP-IQA (after yuv444p); confirmed by two independent users (DOVE issue 29). Their DOVER and E*_warp
+      columns are not included, because that code was not released
     clip_digits: 4
   mmagic-rgb:
     measures: [psnr@rgb, ssim@rgb]
@@ -30,28 +30,28 @@ profiles:
   videolq-3f:
     measures: [niqe@basicsr-3f, nrqm@pyiqa-3f, pi@pyiqa-3f, brisque@pyiqa-3f]
     reproduces: >-
-      RealBasicVSR on VideoLQ takes frames 0, 50, 99 of each clip and MATLAB code: these are Python ports, near but not equal; the four short clips have no frame
-      50 or 99, so that their rows fail
+      RealBasicVSR on VideoLQ, which scores frames 0, 50 and 99 of each clip with MATLAB code. These Python ports give close but not equal values. The four short
+      clips lack frame 50 or 99 and get no score
   tecogan:
     measures: [psnr@tecogan, ssim@tecogan, lpips@tecogan, tof@tecogan, tlp@tecogan]
     reproduces: "TecoGAN's metrics.py: its crop, its frames, its SSIM range"
   dover-official:
     measures: [dover@fused, dover@technical, dover@aesthetic]
-    reproduces: STAR prints dover@fused; SeedVR, SeedVR2 and FlashVSR print dover@technical times 100
+    reproduces: STAR reports dover@fused; SeedVR, SeedVR2 and FlashVSR report dover@technical times 100
   ewarp-evalcrafter:
     measures: [ewarp@dove-exact-half-occ-x1000, ewarp@dove-half-occ-x1000, sharpness@laplacian]
-    reproduces: EvalCrafter's E*_warp as STAR uses it, and DOVE and OASIS by inference; with and without its double division by 255
+    reproduces: EvalCrafter's E*_warp as used by STAR and probably by DOVE and OASIS; with and without its double division by 255
   ewarp-lai:
     measures: [ewarp@lai-full-occ-x1000, ewarp_excess@lai-full-occ-x1000, sharpness@laplacian]
     reproduces: the definition of Lai et al. 2018, with RAFT in place of FlowNet2
   stablevsr:
     measures: [psnr@rgb, lpips@alex, dists@pyiqa, tof@stablevsr, tlp@stablevsr]
-    reproduces: StableVSR on REDS4, as far as its definitions are those of these measures
+    reproduces: StableVSR on REDS4, for those of its metrics that are implemented here
 irreproducible:
   - papers: [DOVE, OASIS]
     column: DOVER
     reason: >-
-      its function was never released, and official DOVER on the same outputs gives .566 / .486 / .702 where .781 / .783 / .857 is printed (UDM10, SPMCS, YouHQ40;
+      its function was never released, and official DOVER on the same outputs gives .566 / .486 / .702 where .781 / .783 / .857 is reported (UDM10, SPMCS, YouHQ40;
       DOVE issue 29)
   - papers: [DOVE]
     column: FasterVQA

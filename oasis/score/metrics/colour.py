@@ -20,8 +20,8 @@ def make(names: Sequence[str], setting: Setting) -> "ColourMeter":
     """Return the meter of `colour@shift` and `colour@drift`; ValueError if a clip is too short for a drift."""
     if "colour@drift" in names and setting.frames < 2 * CHUNK_FRAMES:
         raise NoScore(
-            f"{setting.clip}: colour@drift compares chunks of {CHUNK_FRAMES} frames and needs two; the clip has "
-            f"{setting.frames}"
+            f"{setting.clip}: colour@drift needs at least two chunks of {CHUNK_FRAMES} frames, but the clip has "
+            f"{setting.frames} frames"
         )
     return ColourMeter(names)
 

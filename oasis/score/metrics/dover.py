@@ -106,7 +106,7 @@ class ViewCollector:
         with exact_inference():
             score = float(network(clip).mean())
         if not math.isfinite(score):
-            raise UserError(f"{self._setting.clip}: {what} gives {score}")
+            raise UserError(f"{self._setting.clip}: {what} returned {score}")
         return score
 
 

@@ -214,7 +214,7 @@ def load_dover(path: Path) -> Dover:
     ValueError if it is anything else.
     """
     network = empty_network()
-    with naming_wrong_file(path, "DOVER under the authors' names"):
+    with naming_wrong_file(path, "DOVER with the official parameter names"):
         fill_network(network, load_tensors(path))
     return network
 
@@ -237,7 +237,7 @@ def load_fastervqa(path: Path) -> nn.Module:
     """Return the network with the authors' weights (FAST_VQA_3D_1_1.pth); ValueError if it is anything else."""
     with torch.device("meta"):
         network = FasterVqa()
-    with naming_wrong_file(path, "FasterVQA under the authors' names"):
+    with naming_wrong_file(path, "FasterVQA with the official parameter names"):
         return fill_network(network, load_tensors(path)["state_dict"])
 
 

@@ -47,7 +47,9 @@ def naming_wrong_file(path: Path, what: str) -> Iterator[None]:
     try:
         yield
     except Exception as error:
-        raise UserError(f"{path}: not the weights of {what} ({textwrap.shorten(str(error), 300)})") from error
+        raise UserError(
+            f"{path} does not contain the weights of {what} ({textwrap.shorten(str(error), 300)})"
+        ) from error
 
 
 @contextlib.contextmanager

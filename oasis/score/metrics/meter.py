@@ -147,7 +147,7 @@ class Framewise:
         self._seen = 0
         self._frames = {name: scored_frames(name, setting)[first:] for name in scores}
         self._values: dict[str, dict[int, float]] = {name: {} for name in scores}
-        self._reasons = dict.fromkeys(scores, "it takes other frames than these")
+        self._reasons = dict.fromkeys(scores, "none of the clip's frames is selected")
 
     def add(self, output: Frame, reference: Frame | None) -> None:
         """Score the next frame. Raises `NoScore` if a score is NaN."""
@@ -170,7 +170,7 @@ class Framewise:
         """Return each metric's mean and per-frame values. Raises `NoScore` if no frame counts."""
         for name, values in self._values.items():
             if not values:
-                raise NoScore(f"{self._clip}: {name} counts no pair of frames: {self._reasons[name]}")
+                raise NoScore(f"{self._clip}: {name} has no usable pair of frames: {self._reasons[name]}")
         return {
             name: Result(value=self._mean(list(values.values())), series=tuple(values.values()), numbers=tuple(values))
             for name, values in self._values.items()
@@ -199,8 +199,12 @@ class Pairwise(Framewise):
         self._before: ShownFrames | None = None
         for name, numbers in self._frames.items():
             if not numbers:
-                few = f"{setting.frames}" if setting.frames < 2 else f"{setting.frames}, of which one counts"
-                raise NoScore(f"{setting.clip}: {name} compares neighbouring frames, the clip has {few}")
+                few = (
+                    f"{setting.frames}"
+                    if setting.frames < 2
+                    else f"{setting.frames} frames, of which only one is selected"
+                )
+                raise NoScore(f"{setting.clip}: {name} needs two consecutive frames, but the clip has {few}")
 
     def add(self, output: Frame, reference: Frame | None) -> None:
         """Score the next frame with the one before it."""
@@ -214,17 +218,21 @@ def scored_frames(name: str, setting: Setting) -> Sequence[int]:
     base, _, _, numbers = split_name(name)
     if isinstance(numbers, tuple):
         if setting.frames <= max(numbers):
-            raise NoScore(f"it has {setting.frames} frames; frames {', '.join(map(str, numbers))} are what is measured")
+            raise NoScore(
+                f"the metric scores frames {', '.join(map(str, numbers))}, but the clip has only {setting.frames} "
+                "frames"
+            )
         return numbers
     if base.endswith("@tecogan"):
         if setting.frames < 5:
             raise NoScore(
-                f"TecoGAN's protocol leaves out the first and last 2 frames: it needs 5, the clip has {setting.frames}"
+                "TecoGAN's protocol skips the first and last 2 frames, so it needs at least 5, but the clip has "
+                f"{setting.frames}"
             )
         numbers = slice(2, -2)
     kept = range(setting.frames)[numbers]
     if numbers.start and not kept:
-        raise NoScore(f"{name} leaves out {2 * numbers.start} frames, the clip has {setting.frames}")
+        raise NoScore(f"{name} skips {2 * numbers.start} frames, but the clip has only {setting.frames}")
     return kept
 
 

@@ -67,7 +67,9 @@ def distances_between_files(
     for name in compared:
         measure = measures.find(name)
         if measure.better != "lower" or measure.needs != "reference" or measure.module != "perceptual":
-            raise UserError(f"--metrics is {name}; allowed with --references: distances of frames: lpips, dists, gmsd")
+            raise UserError(
+                f"--metrics is {name}, but --references needs a distance between frames: lpips, dists or gmsd"
+            )
 
     @functools.cache
     def frames_of(path: Path) -> list[UInt8[ndarray, "h w 3"]]:
@@ -121,7 +123,7 @@ def _load_lpips(net: str, path: Path, device: str) -> nn.Module:
         network = lpips.LPIPS(net=net, pretrained=False, pnet_rand=True, verbose=False)
     # Its own way to read its linear layers fails from torch 2.16 on.
     network.load_state_dict(load_tensors(Path(lpips.__file__).parent / f"weights/v0.1/{net}.pth"), strict=False)
-    with naming_wrong_file(path, "LPIPS's trunk"):
+    with naming_wrong_file(path, "LPIPS's backbone"):
         fill_network(network.net, _trunk_tensors(path, network.net))
     return network.eval().requires_grad_(False).to(device)
 
@@ -135,8 +137,8 @@ def _load_dists(path: Path, trunk: Path, device: str) -> nn.Module:
     with naming_wrong_file(path, "DISTS"):
         parameters = load_tensors(path)
         if set(parameters) != {"alpha", "beta"}:
-            raise UserError(f"it holds {', '.join(parameters)}, expected alpha and beta")
-    with naming_wrong_file(trunk, "DISTS's trunk"):
+            raise UserError(f"it contains {', '.join(parameters)} instead of alpha and beta")
+    with naming_wrong_file(trunk, "DISTS's backbone"):
         return fill_network(network, state | parameters | _trunk_tensors(trunk, network)).to(device)
 
 

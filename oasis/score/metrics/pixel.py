@@ -208,7 +208,10 @@ def _y_pyiqa(frame: Frame) -> UInt8[ndarray, "h w"]:
 def _ssim_tecogan(output: Float[ndarray, "h w"], reference: Float[ndarray, "h w"]) -> float:
     peak = float(output.max() - output.min())
     if not peak:
-        raise NoScore("ssim@tecogan: its constants are shares of the output's range, and a frame's luma is constant")
+        raise NoScore(
+            "ssim@tecogan is undefined for a frame with constant luma, because its constants scale with the output's "
+            "range"
+        )
     return ssim(output, reference, taps=FLAT_WINDOW, peak=peak, sample=True)
 
 
@@ -263,6 +266,6 @@ def luma(frames: UInt8[Tensor, "t 3 h w"]) -> Float[Tensor, "t h w"]:
 def psnr_y(frames: UInt8[Tensor, "t 3 h w"], reference: UInt8[Tensor, "t 3 h w"]) -> float:
     """Return the mean over frames of the PSNR of limited-range luma in dB, against a peak of 255."""
     if frames.shape != reference.shape:
-        raise UserError(f"clips of {tuple(frames.shape)} and {tuple(reference.shape)} cannot be compared")
+        raise UserError(f"clips of shapes {tuple(frames.shape)} and {tuple(reference.shape)} cannot be compared")
     error = (luma(frames) - luma(reference)).square().mean(dim=(1, 2))
     return float((10 * torch.log10(255**2 / error)).mean())

@@ -47,7 +47,7 @@ def _flicker_of_static_pixels(name: str, setting: Setting) -> PairScore:
         calm = static_pixels(known(before.reference).rgb, known(now.reference).rgb)
         most = max(most, share := float(calm.mean()))
         if share < LEAST_STATIC_SHARE:
-            return f"at most {most:.3%} of the pixels stand still in the reference, {LEAST_STATIC_SHARE:.1%} are needed"
+            return f"at most {most:.3%} of the reference's pixels are static, but {LEAST_STATIC_SHARE:.1%} are needed"
         return float(_absolute_change(before.output.rgb, now.output.rgb)[calm].mean())
 
     return score

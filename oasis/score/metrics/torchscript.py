@@ -61,7 +61,7 @@ class _Unpickler(pickle.Unpickler):
             return lambda storage, offset, size, stride, *_: storage.as_strided(size, stride, offset)
         if module == "torch.jit._pickle":  # typed lists and dictionaries, such as a convolution's padding
             return lambda value, *_: value
-        raise pickle.UnpicklingError(f"only weights are read, and it holds {module}.{name}")
+        raise pickle.UnpicklingError(f"it contains {module}.{name}, but only weights can be loaded")
 
     def persistent_load(self, saved: Any) -> Tensor:
         _, dtype, key, *_ = saved

@@ -61,7 +61,10 @@ class Vmaf:
         series = tuple(float(frame["metrics"]["vmaf"]) for frame in frames)
         self._folder.cleanup()
         if len(series) != self._frames or not all(map(math.isfinite, series)):
-            raise UserError(f"{self._clip}: {NAME} gave {len(series)} scores for {self._frames} frames, or a NaN")
+            raise UserError(
+                f"{self._clip}: {NAME} returned a NaN or the wrong number of scores ({len(series)} for {self._frames} "
+                "frames)"
+            )
         return {NAME: Result(value=statistics.fmean(series), series=series, numbers=tuple(range(len(series))))}
 
 

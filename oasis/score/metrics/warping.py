@@ -135,7 +135,7 @@ def _make_scores(protocol: Protocol, key: str, setting: Setting) -> dict[str, Pa
         motion = follow(number, before, now)
         # A pair without a common point scores 0 in the published code, which here would count as perfect.
         if protocol.by == "true" and motion.hidden.all():
-            return "none shows a point twice"
+            return "every pixel is occluded in the next frame"
         return 1000 * protocol.error(before.output, now.output, motion)
 
     def excess(number: int, before: ShownFrames, now: ShownFrames) -> float | str:
@@ -152,7 +152,7 @@ def _make_scores(protocol: Protocol, key: str, setting: Setting) -> dict[str, Pa
 def _exact_motion(setting: Setting) -> Callable[[int, ShownFrames, ShownFrames], VisibleMotion]:
     true_flow = setting.true_flow
     if true_flow is None:
-        raise Unavailable(f"{setting.clip}: exact motion is known of the built-in clips only")
+        raise Unavailable(f"{setting.clip}: the exact optical flow is known only for the built-in clips")
     return lambda number, before, now: VisibleMotion(*true_flow(number - 1))
 
 
