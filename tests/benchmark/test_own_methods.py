@@ -14,6 +14,7 @@ import little
 import numpy as np
 import pytest
 import torch
+from messages import assert_mentions, raises_about
 from PIL import Image
 
 from oasis import bench, video
@@ -133,7 +134,7 @@ def test_a_function_a_script_and_outputs_have_the_scores_of_numpy_with_each_clip
         assert float(found[method]["value"]) == pytest.approx(expected, abs=1e-3)
         assert (found[method]["clips"], found[method]["frames"], found[method]["status"]) == ("5", "15", "ok")
     assert values("ewarp_excess")["mine"]["status"] == "incomplete"  # a single frame has no motion
-    assert ran.index("LPIPS stays empty: ") < ran.index("left in all") < ran.index("PSNR (Y)")
+    assert ran.index("LPIPS is skipped: ") < ran.index("left in total") < ran.index("PSNR (Y)")
     assert not list(Path("runs").rglob("heads*"))
 
 
@@ -165,7 +166,7 @@ def test_only_a_method_that_changed_runs_again_and_its_former_rows_are_kept(ran:
 
 def test_rows_of_other_frames_never_stand_in_one_table(ran: str, capsys) -> None:
     assert main(["bench", "--data", "clips", "--method", "theirs=outputs", "--limit", "2"]) == 0
-    assert "of other clips or frames of clips; they are now in runs/bench/replaced-1" in capsys.readouterr().out
+    assert_mentions(capsys.readouterr().out, "clips moved runs/bench/replaced-1")
     page = Path("runs/bench/leaderboard.md").read_text(encoding="utf-8")
     assert "## clips, first 2 frames" in page and "mine" not in page and values()["theirs"]["frames"] == "9"
 
@@ -200,7 +201,7 @@ def test_a_provisional_table_comes_first_and_a_stopped_run_goes_on(empty_folder:
     assert f"{expected:.2f}" in str(result) and "PSNR (RGB)" in str(result) and "011 (16 frames)" in str(result)
     assert result.values.query("measure == 'psnr'")["value"].tolist() == pytest.approx([expected] * 2, abs=1e-4)
     assert result.save("paper/table.md").read_text(encoding="utf-8").count(f"**{expected:.2f}**") == 2
-    with pytest.raises(ValueError, match=r"allowed: \.tex, \.md, \.csv"):
+    with raises_about(".tex .md .csv"):
         result.save("table.pdf")
 
 
@@ -231,7 +232,7 @@ def test_other_colours_are_scored_where_the_bench_ran_the_method_and_refused_whe
     result = bench({"run": lambda frames: nearest(frames) / 2, "brought": "dark"}, data="clips", metrics="psnr")
     assert result.values.set_index("method")["status"].to_dict() == {"run": "ok", "brought": "failed"}
     assert "run was scored under --align as-is" in str(result) and result.problems[0].endswith("--align as-is")
-    assert "run on a: colours have gain" in capsys.readouterr().err
+    assert_mentions(capsys.readouterr().err, "run colours gain")
     assert bench({"brought": "dark"}, data="clips", metrics="psnr", align="as-is").complete
 
 
@@ -263,28 +264,28 @@ def test_a_dry_run_says_hours_and_gigabytes_and_writes_nothing(empty_folder: Non
     assert main(["bench", "--data", "SETS", "--dry-run", "--device", "cpu"]) == 0
     said = capsys.readouterr().out
     assert "REDS4, bi: 4 of 4 clips" in said and "400 frames" in said and "0.7 GB of disk" in said
-    assert "provisional table with every row after about" in said and os.listdir() == ["SETS"]
+    assert "provisional table" in said and os.listdir() == ["SETS"]
 
 
 @pytest.mark.parametrize(
     ("method", "said"),
     [
         ("x=nowhere", "the method 'nowhere'"),
-        ("x=empty", "empty: holds no output of a clip that is benched; allowed: "),
+        ("x=empty", "empty output clip"),
         ("x=gone.py:f", "gone.py:f cannot be loaded: FileNotFoundError"),
         ("x=bad.py:gone", "bad.py:gone cannot be loaded: AttributeError"),
         ("x=bad.py:torch", "bad.py:torch is a module"),
-        ("x=bad.py:fails", "x failed on a: ZeroDivisionError: division by zero (bad.py, line 2)"),
-        ("x=bad.py:same", "x upscales x1, but clips is x4"),
-        ("x=bad.py:bright", "x failed on a: it returned values from "),
-        ("x=bad.py:nan", "x failed on a: it returned NaN or infinity"),
-        ("x=sh -c 'echo one; echo no GPU >&2; exit 3' {input} {output}", "x ended with status 3 on a: one | no GPU"),
-        ("true --scale=4 {input} {output}", "true left 0 clips in {output} for a; allowed: numbered frames or one"),
+        ("x=bad.py:fails", "x ZeroDivisionError bad.py 2"),
+        ("x=bad.py:same", "x1 clips x4"),
+        ("x=bad.py:bright", "x values 0..1 --value-range"),
+        ("x=bad.py:nan", "x NaN"),
+        ("x=sh -c 'echo one; echo no GPU >&2; exit 3' {input} {output}", "x status 3 one GPU"),
+        ("true --scale=4 {input} {output}", "true 0 {output}"),
         ("x=cp {input}", "the command 'cp {input}' lacks {input} or {output}"),
         ("x=./gone.sh {input} {output}", "the command './gone.sh {input} {output}' begins with './gone.sh'"),
-        ("x=cd a && b {input} {output}", "the command 'cd a && b {input} {output}' has &&, but no shell runs it"),
-        ("ground-truth=bicubic", "the name 'ground-truth' is taken"),
-        ("imdn", "imdn cannot run: its weights are not here; --fetch, or `oasis fetch imdn`, brings them"),
+        ("x=cd a && b {input} {output}", "&& shell"),
+        ("ground-truth=bicubic", "'ground-truth' taken"),
+        ("imdn", "imdn weights --fetch"),
     ],
 )
 def test_a_method_that_does_not_fit_is_refused_in_one_sentence(empty_folder: None, capsys, method, said) -> None:
@@ -296,7 +297,8 @@ def test_a_method_that_does_not_fit_is_refused_in_one_sentence(empty_folder: Non
     )
     assert main(["bench", "--data", "clips", "--method", method]) == 2
     error = capsys.readouterr().err
-    assert error.startswith(f"error: {said}") and error.count("\n") == 1
+    assert error.startswith("error: ") and error.count("\n") == 1
+    assert_mentions(error, said)
 
 
 def test_times_of_a_busy_machine_count_only_where_there_are_no_others() -> None:

@@ -7,6 +7,7 @@ import pytest
 import torch
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from messages import raises_about
 
 from oasis.data import builtin, camera, photos
 from oasis.data.degrade import named
@@ -125,7 +126,7 @@ def test_any_size_is_rendered(name, frames, height, width):
 
 
 def test_bad_names_and_sizes_are_refused():
-    with pytest.raises(ValueError, match="no built-in clip 'nope'; allowed: astronaut-zoom"):
+    with raises_about("'nope' astronaut-zoom"):
         builtin.render_clip("nope")
     with pytest.raises(ValueError, match="multiples of 4"):
         builtin.render_clip("ihc-pan", height=190)

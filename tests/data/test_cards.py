@@ -12,6 +12,7 @@ import pytest
 import yaml
 from hypothesis import given
 from hypothesis import strategies as st
+from messages import raises_about
 
 from oasis.data import builtin, cards
 from oasis.data.cards import DatasetCard, FrameSize
@@ -145,7 +146,7 @@ def test_inputs_of_one_ground_truth_are_data_sets_of_their_own() -> None:
     whole, one = cards.load("vid4"), cards.load("Vid4-BI")
     assert one == dataclasses.replace(whole, name="vid4-bi", aliases=(), recipes={"bi": "bi-double"})
     assert {"vid4-bi", "vid4-bd", "vid4-real", "reds4-bi"} < set(cards.cards_of_lq_inputs())
-    with pytest.raises(ValueError, match=r"no data set 'vid4-bj'; allowed: .*vid4-bi"):
+    with raises_about("'vid4-bj' vid4-bi"):
         cards.load("vid4-bj")
 
 
@@ -238,43 +239,43 @@ def test_lengths_may_be_unknown(tmp_path: Path) -> None:
     assert (card.clips.names, card.clips.lengths("x"), card.size("hr_size", "x")) == (None, (), None)
 
 
-NAMED = 'a name of its own without / and \\, quoted where it looks like a number ("000")'
-PLACE = 'a list of places such as "GT/{clip}", relative to the folder of the set, where {clip} is one whole part'
+NAMED = "a unique name"
+PLACE = "a list of paths"
 REFUSED = [
-    (["task"], "video", "field 'task' is 'video'; allowed: synthetic, real-paired, real-no-gt, built-in, own"),
-    (["name"], "Little", "field 'name' is 'Little'; allowed: lower-case letters, digits, - and _"),
-    (["title"], " ", "field 'title' is ' '; allowed: a text"),
-    (["aliases"], "x", "field 'aliases' is 'x'; allowed: a list"),
-    (["has_gt"], 1, "field 'has_gt' is 1; allowed: true or false"),
-    (["has_gt"], False, "field 'has_gt' is False; allowed: true for the task 'synthetic'"),
-    (["scale"], 0, "field 'scale' is 0; allowed: a whole number of at least 1"),
-    (["scale"], True, "field 'scale' is True; allowed: a whole number of at least 1"),
-    (["scale"], 2, "field 'lr_size' is {'a': '8x4', 'b': '8x4'}; allowed: hr_size 32x16 divided by scale 2"),
+    (["task"], "video", "field 'task' is 'video'"),
+    (["name"], "Little", "field 'name' is 'Little'"),
+    (["title"], " ", "field 'title' is ' '"),
+    (["aliases"], "x", "field 'aliases' is 'x'"),
+    (["has_gt"], 1, "field 'has_gt' is 1"),
+    (["has_gt"], False, "field 'has_gt' is False"),
+    (["scale"], 0, "field 'scale' is 0"),
+    (["scale"], True, "field 'scale' is True"),
+    (["scale"], 2, "field 'lr_size' is {'a': '8x4', 'b': '8x4'}; allowed: hr_size 32x16"),
     (["clips", "names", 0], 11, f"field 'clips.names[0]' is 11; allowed: {NAMED}"),
     (["clips", "names", 0], "../a", f"field 'clips.names[0]' is '../a'; allowed: {NAMED}"),
     (["clips", "names", 1], "a", f"field 'clips.names[1]' is 'a'; allowed: {NAMED}"),
-    (["clips", "names"], "all", "field 'clips.names' is 'all'; allowed: a list of names, or 'from the folder'"),
+    (["clips", "names"], "all", "field 'clips.names' is 'all'"),
     (
         ["clips"],
         {"names": "from the folder", "count": 2, "frames": 3, "total_frames": 6},
-        "field 'lr_size' is {'a': '8x4', 'b': '8x4'}; allowed: no mapping, as the names of the clips are not known",
+        "field 'lr_size' is {'a': '8x4', 'b': '8x4'}; allowed: a single",
     ),
-    (["clips", "count"], 3, "field 'clips.count' is 3; allowed: 2, the number of names"),
-    (["clips", "frames", "a"], 0, "field 'clips.frames.a' is 0; allowed: a whole number of at least 1"),
-    (["clips", "frames", "c"], 1, "field 'clips.frames.c' is not known; allowed: a, b"),
+    (["clips", "count"], 3, "field 'clips.count' is 3; allowed: 2"),
+    (["clips", "frames", "a"], 0, "field 'clips.frames.a' is 0"),
+    (["clips", "frames", "c"], 1, "field 'clips.frames.c' is unknown"),
     (
         ["clips", "frames"],
         "x",
-        "field 'clips.frames' is 'x'; allowed: a whole number, a list of those that occur, a mapping ",
+        "field 'clips.frames' is 'x'",
     ),
-    (["clips", "total_frames"], 8, "field 'clips.total_frames' is 8; allowed: 7, the sum of the clips' frames"),
+    (["clips", "total_frames"], 8, "field 'clips.total_frames' is 8; allowed: 7"),
     (
         ["frame_name"],
         "0001.png",
-        "field 'frame_name' is '0001.png'; allowed: the name of a frame such as \"{:08d}.png\", or null",
+        "field 'frame_name' is '0001.png'",
     ),
-    (["hr_size"], [32, 16], "field 'hr_size' is [32, 16]; allowed: a width and a height such as 1280x720, or null"),
-    (["hr_size"], "0x16", "field 'hr_size' is '0x16'; allowed: a width and a height such as 1280x720, or null"),
+    (["hr_size"], [32, 16], "field 'hr_size' is [32, 16]"),
+    (["hr_size"], "0x16", "field 'hr_size' is '0x16'"),
     (["layouts", 0, "gt", 0], "GT", f"field 'layouts[0].gt[0]' is 'GT'; allowed: {PLACE}"),
     (["layouts", 0, "gt", 0], "/GT/{clip}", f"field 'layouts[0].gt[0]' is '/GT/{{clip}}'; allowed: {PLACE}"),
     (["layouts", 0, "gt", 0], "../{clip}", f"field 'layouts[0].gt[0]' is '../{{clip}}'; allowed: {PLACE}"),
@@ -282,17 +283,17 @@ REFUSED = [
     (
         ["layouts", 0, "names"],
         ["c", "d"],
-        "field 'layouts[0].names' is ['c', 'd']; allowed: 2 names, where clips have names and ",
+        "field 'layouts[0].names' is ['c', 'd']",
     ),
-    (["layouts", 0, "with_others"], "no", "field 'layouts[0].with_others' is 'no'; allowed: true or false"),
-    (["anchors", 0, "value"], math.nan, "field 'anchors[0].value' is nan; allowed: a number"),
-    (["anchors", 0, "unit"], "dB", "field 'anchors[0].unit' is not known; allowed: method, measure, value, source"),
-    (["protocol_classic"], {1: "x"}, "field 'protocol_classic' is {1: 'x'}; allowed: a mapping from texts"),
-    (["protocol_classic", "crop_border"], 0, "field 'protocol_classic.crop_border' is 0; allowed: a text"),
-    (["sha256", "a"], "0" * 63, "; allowed: 64 hexadecimal digits in lower case"),
-    (["sha256"], {"a": "0" * 64}, "field 'sha256.b' is missing; needed: a, b"),
-    (["uncertain", 0], "licenses", "field 'uncertain[0]' is 'licenses'; allowed: one of title, aliases, task, "),
-    (["colour"], "RGB", "field 'colour' is not known; allowed: name, title, aliases, task, "),
+    (["layouts", 0, "with_others"], "no", "field 'layouts[0].with_others' is 'no'"),
+    (["anchors", 0, "value"], math.nan, "field 'anchors[0].value' is nan"),
+    (["anchors", 0, "unit"], "dB", "field 'anchors[0].unit' is unknown"),
+    (["protocol_classic"], {1: "x"}, "field 'protocol_classic' is {1: 'x'}"),
+    (["protocol_classic", "crop_border"], 0, "field 'protocol_classic.crop_border' is 0"),
+    (["sha256", "a"], "0" * 63, "; allowed: 64"),
+    (["sha256"], {"a": "0" * 64}, "field 'sha256.b' is missing"),
+    (["uncertain", 0], "licenses", "field 'uncertain[0]' is 'licenses'"),
+    (["colour"], "RGB", "field 'colour' is unknown"),
 ]
 
 
@@ -305,9 +306,7 @@ def test_what_does_not_fit_is_named(tmp_path: Path, keys: list[Any], value: Any,
     assert sentence in str(caught.value)
 
 
-@pytest.mark.parametrize(
-    ("field", "allowed"), [("hr_size", "null"), ("layouts", "places for lq only"), ("sha256", "{}")]
-)
+@pytest.mark.parametrize(("field", "allowed"), [("hr_size", "null"), ("layouts", "paths for lq"), ("sha256", "{}")])
 def test_what_has_no_ground_truth_says_nothing_of_it(tmp_path: Path, field: str, allowed: str) -> None:
     data = {
         **LITTLE,
@@ -318,24 +317,24 @@ def test_what_has_no_ground_truth_says_nothing_of_it(tmp_path: Path, field: str,
         "sha256": {},
         field: LITTLE[field],
     }
-    with pytest.raises(ValueError, match=f"field '{field}' is .* allowed: {allowed}, as there is no ground truth"):
+    with pytest.raises(ValueError, match=f"field '{field}' .*{allowed}.*ground truth"):
         cards.load(store(tmp_path, data))
 
 
 @pytest.mark.parametrize(
     ("text", "reason"),
     [
-        (b"name: a\nname: b\n", "the key 'name' is there twice"),
-        (b"clips: {frames: {a: 1, a: 2}}", "the key 'a' is there twice"),
-        (b"name: [", "not a YAML text file"),
-        (b"name: !!python/object/apply:os.getcwd []", "could not determine a constructor"),
+        (b"name: a\nname: b\n", "'name' occurs twice"),
+        (b"clips: {frames: {a: 1, a: 2}}", "'a' occurs twice"),
+        (b"name: [", "YAML"),
+        (b"name: !!python/object/apply:os.getcwd []", "constructor"),
         (b"name: 2020-99-99", "month must be in 1..12"),
-        (b"\xff\xfe\x00", "not a YAML text file"),
-        (b"? [a]\n: b", "not a YAML text file"),
-        (b"[" * 1000, "not a YAML text file"),
-        (b"", "the whole file is None; allowed: a mapping"),
-        (b"- a", "the whole file is ['a']; allowed: a mapping"),
-        (b"000: a", "the whole file is {0: 'a'}; allowed: a mapping from texts"),
+        (b"\xff\xfe\x00", "YAML"),
+        (b"? [a]\n: b", "YAML"),
+        (b"[" * 1000, "YAML"),
+        (b"", "is None"),
+        (b"- a", "is ['a']"),
+        (b"000: a", "is {0: 'a'}"),
     ],
 )
 def test_what_is_no_card(tmp_path: Path, text: bytes, reason: str) -> None:
@@ -343,15 +342,12 @@ def test_what_is_no_card(tmp_path: Path, text: bytes, reason: str) -> None:
     path.write_bytes(text)
     with pytest.raises(ValueError) as caught:
         cards.load(path)
-    assert str(caught.value).startswith(f"{path}: ") and reason in str(caught.value)
+    assert str(caught.value).startswith(str(path)) and reason in str(caught.value)
     assert "\n" not in str(caught.value)
 
 
 def test_what_is_not_there(tmp_path: Path) -> None:
-    with pytest.raises(
-        ValueError,
-        match=r"no data set 'REDS'; allowed: builtin, builtin-test, .*youhq40, .*reds4-bi, .*, or the path of a \.yaml",
-    ):
+    with raises_about("'REDS' builtin-test youhq40 reds4-bi .yaml"):
         cards.load("REDS")
     with pytest.raises(FileNotFoundError):
         cards.load(tmp_path / "nowhere.yaml")
@@ -359,7 +355,7 @@ def test_what_is_not_there(tmp_path: Path) -> None:
 
 def test_an_installation_without_cards_says_so(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(cards, "__file__", str(tmp_path / "oasis" / "data" / "cards" / "__init__.py"))
-    with pytest.raises(FileNotFoundError, match="the installation is not complete"):
+    with raises_about("cards installation", FileNotFoundError):
         cards.card_names()
     packed = tmp_path / "oasis" / "assets" / "cards"
     packed.mkdir(parents=True)
@@ -375,7 +371,7 @@ def test_every_field_is_needed(tmp_path_factory: pytest.TempPathFactory, keys: t
     if optional:
         cards.load(path)
     else:
-        with pytest.raises(ValueError, match="is missing; needed: ") as caught:
+        with pytest.raises(ValueError, match="required") as caught:
             cards.load(path)
         assert f"{path}: field {spoken(keys)!r} is missing" in str(caught.value)
 

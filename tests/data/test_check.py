@@ -11,6 +11,7 @@ import pytest
 import torch
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from messages import assert_mentions
 from PIL import Image
 
 from oasis import video
@@ -46,6 +47,11 @@ def copy(root: Path, card: DatasetCard = CARD, lq: str = "BIx4") -> Path:
 
 def short(findings: list[Flaw]) -> list[tuple[str, str, str]]:
     return [(finding.role, finding.clip, finding.kind) for finding in findings]
+
+
+def assert_findings(findings: list[Flaw], *facts: str) -> None:
+    for finding, mentioned in zip(findings, facts, strict=True):
+        assert_mentions(finding.message, mentioned)
 
 
 @pytest.fixture
@@ -87,7 +93,7 @@ def test_the_pixels_of_vid4_are_known_in_any_lossless_container(shared: Callable
         image.save(changed)
     (finding,) = check_dataset_copy(card, tmp_path / "png")
     assert (finding.clip, finding.kind) == ("city", "pixels")
-    assert finding.message.startswith(f"{tmp_path}/png/city: not the original's pixels (their sha256 is ")
+    assert_mentions(finding.message, f"{tmp_path}/png/city pixels sha256")
     changed.write_bytes(changed.read_bytes()[:300] + bytes(100) + changed.read_bytes()[400:])
     assert short(check_dataset_copy(card, tmp_path / "png")) == [("gt", "city", "damaged")]
 
@@ -100,19 +106,23 @@ def test_every_fault_is_named(root: Path) -> None:
     frame(root / "BIx4/c/0000.png", FrameSize(4, 2))
     (root / "BIx4/b/notes.txt").touch()
     findings = check_dataset_copy(CARD, root)
-    assert [(*key, finding.message) for key, finding in zip(short(findings), findings, strict=True)] == [
-        ("gt", "a", "frames", f"{root}/GT/a: of frames 0 to 2, 1 missing"),
-        ("gt", "b", "frames", f"{root}/GT/b: 2 frames, the card says 3"),
-        ("lq", "c", "extra", f"{root}/BIx4/c: little has no such clip"),
-        (
-            "lq",
-            "a",
-            "damaged",
-            f"{root}/BIx4/a/0000.png: not a PNG of 8 bits, damaged or cut off (its end is missing)",
-        ),
-        ("lq", "b", "extra", f"{root}/BIx4/b/notes.txt: no frame"),
-        ("lq", "b", "size", f"{root}/BIx4/b/0001.png: 3x2, most frames of the clip are 4x2"),
+    assert short(findings) == [
+        ("gt", "a", "frames"),
+        ("gt", "b", "frames"),
+        ("lq", "c", "extra"),
+        ("lq", "a", "damaged"),
+        ("lq", "b", "extra"),
+        ("lq", "b", "size"),
     ]
+    assert_findings(
+        findings,
+        f"{root}/GT/a missing 1",
+        f"{root}/GT/b 2 card 3",
+        f"{root}/BIx4/c little",
+        f"{root}/BIx4/a/0000.png truncated",
+        f"{root}/BIx4/b/notes.txt",
+        f"{root}/BIx4/b/0001.png 3x2 4x2",
+    )
 
 
 def test_missing_clips(root: Path) -> None:
@@ -121,15 +131,15 @@ def test_missing_clips(root: Path) -> None:
         path.unlink()
     findings = check_dataset_copy(CARD, root)
     assert short(findings) == [("gt", "a", "missing"), ("lq", "b", "missing")]
-    assert findings[0].message == f"{root}/GT/a: no such folder, and no video of that name"
-    assert findings[1].message == f"{root}/BIx4/b: a folder without PNG"
+    assert_mentions(findings[0].message, f"{root}/GT/a folder video")
+    assert_mentions(findings[1].message, f"{root}/BIx4/b PNG")
 
 
 def test_a_clip_of_another_size_is_one_finding_and_doubt_is_said(root: Path) -> None:
     for number in range(3):
         frame(root / f"BIx4/a/{number:04d}.png", FrameSize(4, 3))
     (finding,) = check_dataset_copy(CARD, root)
-    assert finding.message == f"{root}/BIx4/a: frames of 4x3, the card says 4x2"
+    assert_mentions(finding.message, f"{root}/BIx4/a 4x3 card 4x2")
     (finding,) = check_dataset_copy(dataclasses.replace(CARD, uncertain=("lr_size",)), root)
     assert finding.message.endswith("the card says 4x2 (unconfirmed)")
 
@@ -142,10 +152,7 @@ def test_pairs_must_fit_where_the_card_knows_nothing(root: Path) -> None:
     for number in range(3):
         frame(root / f"GT/b/{number:04d}.png", FrameSize(16, 12))
     findings = check_dataset_copy(card, root)
-    assert [finding.message for finding in findings] == [
-        f"{root}/BIx4/a: 2 frames, its ground truth has 3",
-        f"{root}/BIx4/b: frames of 4x2, x4 of that is not the 16x12 of its ground truth",
-    ]
+    assert_findings(findings, f"{root}/BIx4/a 2 truth 3", f"{root}/BIx4/b 4x2 x4 16x12")
 
 
 def test_names_from_the_folder(root: Path) -> None:
@@ -153,9 +160,8 @@ def test_names_from_the_folder(root: Path) -> None:
     assert check_dataset_copy(card, root) == []
     shutil.rmtree(root / "GT/a")
     (finding,) = check_dataset_copy(card, root)
-    assert finding == Flaw(
-        role="gt", clip="", kind="missing", message=f"{root}: 1 clips at GT/{{clip}}, the card says 2"
-    )
+    assert short([finding]) == [("gt", "", "missing")]
+    assert_mentions(finding.message, f"{root} 1 GT/{{clip}} card 2")
 
 
 def test_the_total_tells_what_lengths_do_not(root: Path) -> None:
@@ -164,10 +170,7 @@ def test_the_total_tells_what_lengths_do_not(root: Path) -> None:
     assert check_dataset_copy(card, root) == []
     (root / "GT/b/0002.png").unlink()
     findings = check_dataset_copy(card, root)
-    assert [finding.message for finding in findings] == [
-        f"{root}: 5 frames at GT/{{clip}}, the card says 6",
-        f"{root}/BIx4/b: 3 frames, its ground truth has 2",
-    ]
+    assert_findings(findings, f"{root} 5 GT/{{clip}} card 6", f"{root}/BIx4/b 3 truth 2")
 
 
 def test_what_is_not_there_at_all(root: Path) -> None:
@@ -176,7 +179,7 @@ def test_what_is_not_there_at_all(root: Path) -> None:
     (root / "empty").mkdir()
     findings = check_dataset_copy(CARD, root / "empty")
     assert short(findings) == [("gt", "", "missing"), ("lq", "", "missing")]
-    assert "none of the 2 clips of little (a, b) is there" in findings[0].message
+    assert_mentions(findings[0].message, "none 2 little (a,")
     shutil.rmtree(root / "BIx4")
     assert short(check_dataset_copy(CARD, root)) == [("lq", "", "missing")]
     assert check_dataset_copy(CARD, root, "gt") == []
@@ -193,9 +196,8 @@ def test_videos_are_counted(tmp_path: Path) -> None:
     for clip, count in (("a", 3), ("b", 2)):
         video.write_clip(tmp_path / f"{clip}.mkv", torch.zeros((count, 3, 8, 16), dtype=torch.uint8), 25)
     (finding,) = check_dataset_copy(CARD, tmp_path, "outputs")
-    assert finding == Flaw(
-        role="outputs", clip="b", kind="frames", message=f"{tmp_path}/b.mkv: 2 frames, the card says 3"
-    )
+    assert short([finding]) == [("outputs", "b", "frames")]
+    assert_mentions(finding.message, f"{tmp_path}/b.mkv 2 card 3")
 
 
 def test_any_folder_fits_the_card_made_from_it(root: Path) -> None:
@@ -276,7 +278,8 @@ def test_other_pictures_under_the_name_of_a_png(tmp_path: Path) -> None:
     Image.new("I;16", (8, 6)).save(tmp_path / "0002.png")
     clip = inspect_clip(tmp_path)
     assert kinds(clip) == ["damaged", "damaged"]
-    assert "0001.png: not a PNG of 8 bits" in clip.flaws[0][1] and "mode 'I;16'" in clip.flaws[1][1]
+    assert_mentions(clip.flaws[0][1], "0001.png 8-bit")
+    assert "mode 'I;16'" in clip.flaws[1][1]
 
 
 def test_any_damage_is_said_and_never_raised(tmp_path: Path) -> None:

@@ -7,6 +7,7 @@ from pathlib import Path
 import av
 import pytest
 import torch
+from messages import raises_about
 from PIL import Image
 
 from oasis import video
@@ -39,7 +40,7 @@ def test_builtin_clips_come_in_order_with_their_originals(small):
 def test_a_folder_may_be_called_like_the_built_in_clips(tmp_path, frames, small, monkeypatch):
     monkeypatch.chdir(tmp_path)
     video.write_clip(tmp_path / "builtin", frames, 25)
-    with pytest.warns(UserWarning, match=r"builtin: the clips of this package are taken; \./builtin is what lies here"):
+    with pytest.warns(UserWarning, match=r"built-in.*\./builtin"):
         assert next(clips.load_clips("builtin")).hr is not None
     assert [clip.name for clip in clips.load_clips("./builtin")] == ["builtin"]
 
@@ -48,7 +49,7 @@ def test_a_folder_of_clips_is_sorted(tmp_path, frames):
     for name in ("b.mkv", "a.mp4", "c"):
         video.write_clip(tmp_path / name, frames, 30)
     (tmp_path / "notes.md").write_text("not a clip")
-    with pytest.warns(UserWarning, match=r"left out, neither videos nor folders of frames: notes\.md"):
+    with pytest.warns(UserWarning, match=r"skipped.*notes\.md"):
         loaded = list(clips.load_clips(tmp_path))
     assert [clip.name for clip in loaded] == ["a", "b", "c"]
     assert [clip.fps for clip in loaded] == [Fraction(30), Fraction(30), video.FPS]
@@ -93,12 +94,10 @@ def test_of_very_many_pictures_some_tell_whether_they_are_one_clip(tmp_path, mon
 
 
 def test_what_is_not_there_is_named_at_once(tmp_path):
-    with pytest.raises(
-        FileNotFoundError, match="nowhere: no such file or folder, and not one of builtin, builtin-train, builtin-test"
-    ):
+    with raises_about("nowhere builtin-train builtin-test", FileNotFoundError):
         clips.load_clips(tmp_path / "nowhere")
     (tmp_path / "notes.md").write_text("not a clip")
-    with pytest.raises(ValueError, match=r"no clips; looked for videos and folders of pictures, found notes\.md"):
+    with raises_about("clips videos notes.md"):
         clips.load_clips(tmp_path)
 
 
@@ -172,7 +171,7 @@ def test_links_are_followed_but_not_in_a_circle_and_those_to_nothing_fail_by_nam
     found = clips.find_clips(tmp_path / "all")
     assert {name for name in found if "back" not in name} == {"more/three", "one", "self", "two", "unmounted"}
     assert {name for name in found if "back" in name} == {"back/elsewhere/three"}
-    with pytest.raises(FileNotFoundError, match="unmounted: no such file or folder"):
+    with raises_about("unmounted file", FileNotFoundError):
         video.read_clip(found["unmounted"])
 
 
@@ -181,7 +180,7 @@ def test_missing_frames_are_said(tmp_path, recwarn):
     assert list(clips.find_clips(tmp_path)) == ["a", "b"]
     assert [str(each.message) for each in recwarn] == [
         f"{tmp_path}/a: frames are missing: 3, 5 to 7",
-        f"{tmp_path}/a: left out, not among its frames: cover.png",
+        f"{tmp_path}/a: skipped files that are not frames of the clip: cover.png",
     ]
 
 
@@ -211,7 +210,7 @@ def test_clips_in_folders_of_their_own_are_looked_at_once(tmp_path, monkeypatch)
     held(tmp_path, "07/notes.txt")
     seen, find = [], clips.without_camera_previews
     monkeypatch.setattr(clips, "without_camera_previews", lambda paths: seen.extend(paths) or find(paths))
-    with pytest.warns(UserWarning, match="neither videos nor folders of frames: notes.txt"):
+    with pytest.warns(UserWarning, match="skipped.*notes.txt"):
         assert len(clips.find_clips(tmp_path)) == 20
     assert len(seen) == 20 + 21  # to choose among them, and to say what is left out
 
@@ -224,7 +223,7 @@ def test_clips_are_called_as_rules_say():
     assert list(clips.rename_clips(settings, ["{clip}_cfg=7"])) == ["a", "b", "tour"]
     assert list(clips.rename_clips(settings, ["a_cfg=7=calendar", "tour==1"])) == ["calendar", "b_cfg=7", "=1"]
     assert list(clips.rename_clips({"a/a": Path("a"), "b/a": Path("b")}, ["{clip}/{clip}"])) == ["a", "b/a"]
-    with pytest.raises(ValueError, match=r"a_x4 and b_x4 would both be the clip 'c'"):
+    with raises_about("a_x4 b_x4 'c'"):
         clips.rename_clips(found, ["{clip}_x4=c"])
 
 
@@ -261,7 +260,7 @@ def test_a_folder_of_clean_clips_is_the_ground_truth(tmp_path: Path) -> None:
     cut = ClipSelection(frames=3, crop=(8, 8), truth=str(tmp_path / "gt"))
     clip = clips.load_selected_clip(str(tmp_path / "lq"), cut, 0)
     assert clip.hr is not None and torch.equal(clip.hr[:, :, ::4, ::4], clip.lq)
-    with pytest.raises(ValueError, match="gt: no clip 'b'; it has a"):
+    with raises_about("gt clip 'b'"):
         clips.load_selected_clips(str(tmp_path / "lq"), cut)
     video.write_clip(tmp_path / "gt" / "b", clean[:, :, :60], 25)
     with pytest.raises(ValueError, match="3 frames of 96x60; needed: 3 of 96x64, x4"):

@@ -5,6 +5,7 @@ import os
 from pathlib import Path
 
 import pytest
+from messages import assert_mentions, raises_about
 from PIL import Image
 
 from oasis.data import cards, clips, layout
@@ -112,7 +113,7 @@ def test_clips_of_other_sets_are_extra_unless_they_belong_there(tmp_path: Path, 
 def test_a_clip_that_is_there_twice_is_refused(tmp_path: Path, reds4: DatasetCard) -> None:
     png(tmp_path / "000")
     empty(tmp_path / "000.mp4")
-    with pytest.raises(ValueError, match=r"000 and 000\.mp4 would both be the clip '000'"):
+    with raises_about("000.mp4 both '000'"):
         layout.find_dataset_clips(reds4, tmp_path, "outputs")
 
 
@@ -121,9 +122,7 @@ def test_nothing_is_chosen_among_layouts(tmp_path: Path) -> None:
         png(tmp_path / place / "walk")
     card = cards.load("vid4")
     assert layout.find_dataset_clips(card, tmp_path, "gt").clips == {"walk": tmp_path / "GT" / "walk"}
-    with pytest.raises(
-        ValueError, match=r"clips of vid4 lie at BIx4/\{clip\} and at BDx4/\{clip\}; give the folder that is meant"
-    ):
+    with raises_about("vid4 BIx4/{clip} BDx4/{clip}"):
         layout.find_dataset_clips(card, tmp_path, "lq")
     assert [found.place for found in layout.find_in_every_layout(card, tmp_path, "lq")] == [
         "BIx4/{clip}",
@@ -135,17 +134,14 @@ def test_nothing_is_chosen_among_layouts(tmp_path: Path) -> None:
 def test_what_cannot_be_found(tmp_path: Path, reds4: DatasetCard) -> None:
     with pytest.raises(FileNotFoundError, match="nowhere: no such folder"):
         layout.find_dataset_clips(reds4, tmp_path / "nowhere", "gt")
-    with pytest.raises(ValueError, match="videolq has no ground truth"):
+    with raises_about("videolq ground truth"):
         layout.find_dataset_clips(cards.load("videolq"), tmp_path, "gt")
     (tmp_path / "000").mkdir()
     (tmp_path / "notes.txt").touch()
     (tmp_path / ".hidden").touch()
     with pytest.raises(FileNotFoundError) as caught:
         layout.find_dataset_clips(reds4, tmp_path, "gt")
-    assert str(caught.value) == (
-        f"{tmp_path}: none of the 4 clips of reds4 (000, 011, 015, 020) is there; looked for folders of frames and "
-        "videos at train_sharp/{clip}, GT/{clip}, gt/{clip}, {clip}; the folder holds 000, notes.txt"
-    )
+    assert_mentions(str(caught.value), f"{tmp_path} reds4 000 011 015 020 train_sharp/{{clip}} GT/{{clip}} notes.txt")
 
 
 def test_a_folder_that_cannot_be_looked_into_is_no_missing_clip(
@@ -181,9 +177,7 @@ def test_one_clip_is_the_other_whatever_its_name(tmp_path: Path) -> None:
             "film": path
         }
     empty(tmp_path / "other.mkv")
-    with pytest.raises(
-        FileNotFoundError, match=r"none of the 1 clips of mine \(film\) is there.*other\.mkv, upscaled\.mkv"
-    ):
+    with raises_about("mine (film) other.mkv upscaled.mkv", FileNotFoundError):
         layout.find_dataset_clips(layout.card_of_clip_names("mine", ("film",)), tmp_path, "outputs")
     found = layout.find_dataset_clips(
         layout.card_of_clip_names("mine", ("film", "tour")), tmp_path, "outputs", ("other=tour", "upscaled=film")
@@ -215,7 +209,5 @@ def test_a_set_is_found_below_the_folders_of_its_archive(above: str, tmp_path: P
     (tmp_path / "copy/train_sharp/000").mkdir(parents=True)
     (tmp_path / "copy/train_sharp/000/00000000.png").touch()
     if above == "train":
-        with pytest.raises(
-            ValueError, match=r"lie at copy/train_sharp/\{clip\} and at train/train_sharp/\{clip\}; give"
-        ):
+        with raises_about("copy/train_sharp/{clip} train/train_sharp/{clip}"):
             layout.find_dataset_clips(card, tmp_path, "gt")

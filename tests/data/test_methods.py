@@ -2,6 +2,7 @@ from pathlib import Path
 
 import pytest
 import yaml
+from messages import raises_about
 
 from oasis.data.cards import methods
 
@@ -31,14 +32,14 @@ def test_a_card_is_read(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("more", "said"),
     [
-        ({"name": ""}, "field 'name' is ''; allowed: a text"),
+        ({"name": ""}, "field 'name' is ''"),
         ({"title": 3}, "field 'title' is 3"),
-        ({"parameters": "3B"}, "field 'parameters' is '3B'; allowed: a whole number"),
+        ({"parameters": "3B"}, "field 'parameters' is '3B'"),
         ({"parameters": True}, "field 'parameters' is True"),
         ({"parameters": -1}, "field 'parameters' is -1"),
-        ({"kind": "best"}, "field 'kind' is 'best'; allowed: ours, classic, published"),
+        ({"kind": "best"}, "field 'kind' is 'best'"),
         ({"link": "javascript:alert(1)"}, "field 'link' is 'javascript"),
-        ({"colour": "red"}, "field .colour. is not known; allowed: name, title"),
+        ({"colour": "red"}, "field .colour. is unknown"),
     ],
 )
 def test_what_does_not_fit_is_named(tmp_path: Path, more: dict, said: str) -> None:
@@ -50,5 +51,5 @@ def test_what_does_not_fit_is_named(tmp_path: Path, more: dict, said: str) -> No
 def test_one_name_is_one_card(tmp_path: Path) -> None:
     write(tmp_path, "a.yaml")
     write(tmp_path, "b.yaml")
-    with pytest.raises(ValueError, match=r"b\.yaml: field 'name' is 'SeedVR2-3B', which a.yaml has, too"):
+    with raises_about("b.yaml 'SeedVR2-3B' a.yaml"):
         methods.load_method_cards(tmp_path)

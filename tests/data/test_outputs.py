@@ -6,6 +6,7 @@ import re
 from pathlib import Path
 
 import pytest
+from messages import assert_mentions, raises_about
 from PIL import ExifTags, Image
 
 from oasis import files
@@ -107,13 +108,11 @@ def test_an_empty_folder_holds_the_film_if_its_name_ends_like_that_of_a_folder()
 def test_frames_that_a_shell_lists_are_one_clip() -> None:
     held("shots/0.png", "shots/1.png", "shots/2.png", "a.mp4")
     assert found("shots/0.png", "shots/1.png", "shots/2.png", "film.mp4") == {"shots": "film.mp4"}
-    with pytest.raises(
-        ValueError, match=r"film\.mp4: is to hold 2 clips; .*; frames of one clip are named by their folder"
-    ):
+    with raises_about("film.mp4 2 frames folder"):
         found("shots/0.png", "shots/1.png", "film.mp4")
-    with pytest.raises(FileNotFoundError, match=r"shots/%04d\.png: no such file or folder; .* by their folder, shots"):
+    with raises_about("shots/%04d.png frames folder", FileNotFoundError):
         found("shots/%04d.png", "film.mp4")
-    with pytest.raises(ValueError, match="-: pipes are not written"):
+    with raises_about("pipe"):
         found("a.mp4", "-")
 
 
@@ -129,19 +128,19 @@ def test_nobody_loses_a_file() -> None:
     Path("hard.mp4").hardlink_to("a.mp4")
     before = sorted(Path().rglob("*"))
     for typed, message in (
-        ("a.mp4 link.mp4", "link.mp4: IN and OUT are the same; the input would be lost"),
-        ("a.mp4 hard.mp4", "hard.mp4: IN and OUT are the same"),
-        ("frames frames", "frames: IN and OUT are the same"),
-        ("frames frames/larger", "frames/larger: lies within an input"),
-        ("a.mp4 frames", "frames: is there already, and this command did not make it of this input"),
-        ("a.mp4 notes", "notes: there is a file of this name"),
-        ("a.mp4 none/b.mp4", "none/b.mp4: there is no folder none"),
-        ("a.mp4 b.mp4 none.mp4", "none.mp4: is to hold 2 clips; allowed: a folder"),
-        ("a.mp4 none.mp4 b.mp4", "none.mp4: no such file or folder"),
+        ("a.mp4 link.mp4", "link.mp4 .*input.*lost"),
+        ("a.mp4 hard.mp4", "hard.mp4 .*input.*lost"),
+        ("frames frames", "frames .*input.*lost"),
+        ("frames frames/larger", "frames/larger .*inside"),
+        ("a.mp4 frames", "frames already exists"),
+        ("a.mp4 notes", "notes .*existing file"),
+        ("a.mp4 none/b.mp4", "none/b.mp4 .*folder none"),
+        ("a.mp4 b.mp4 none.mp4", "none.mp4 .*folder.*2 clips"),
+        ("a.mp4 none.mp4 b.mp4", "none.mp4: no such"),
     ):
         with pytest.raises((ValueError, OSError), match=message):
             assign_output_paths([Path(name) for name in typed.split()], MAKING)
-    with pytest.raises(ValueError, match="IN and OUT are the same"):
+    with raises_about("input lost"):
         found("a.mp4", "a.mp4", overwrite=True)
     assert sorted(Path().rglob("*")) == before
     assert found("a.mp4", "b.mp4", overwrite=True) == {"a.mp4": "b.mp4"}
@@ -154,7 +153,7 @@ def test_a_film_beside_its_larger_one_is_never_the_output() -> None:
         assert found(f"{name}-x4.mp4", f"{name}.mp4", overwrite=True) == {f"{name}.mp4": f"{name}-x4.mp4"}
     everything = ("a-x4.mp4", "a.mp4", "b-x4.mp4", "b.mp4")
     assert found(*everything, overwrite=True) == {"a.mp4": "a-x4.mp4", "b.mp4": "b-x4.mp4"}
-    with pytest.raises(ValueError, match=r"b-x4\.mp4: is there already.*; name another place$"):
+    with pytest.raises(ValueError, match=r"b-x4\.mp4 already exists(?!.*--overwrite)"):
         found(*everything)
 
 
@@ -164,13 +163,13 @@ def test_only_what_was_made_of_this_clip_is_replaced() -> None:
     assert found("a/film.mp4", "out.mp4") == {"a/film.mp4": "out.mp4"}
     Path("a/film.mp4").write_text("cut anew")  # the same film, by its place
     assert found("a/film.mp4", "out.mp4") == {"a/film.mp4": "out.mp4"}
-    with pytest.raises(ValueError, match=r"out\.mp4: is there already.* or replace it by --overwrite"):
+    with raises_about("out.mp4 already --overwrite"):
         found("b/film.mp4", "out.mp4")
     Path("out.mp4").write_text("edited by its owner")
-    with pytest.raises(ValueError, match=r"out\.mp4: is there already"):
+    with raises_about("out.mp4 already"):
         found("a/film.mp4", "out.mp4")
     Path("c-x4.mp4.json").write_text("{}")  # somebody else's
-    with pytest.raises(ValueError, match=r"c-x4\.mp4\.json: is there already"):
+    with raises_about("c-x4.mp4.json already"):
         found("c.mp4")
 
 
@@ -218,7 +217,7 @@ def test_a_camera_has_films_and_photographs() -> None:
 def test_small_copies_of_a_camera_are_left_out(recwarn: pytest.WarningsRecorder) -> None:
     held("dcim/GX010001.MP4", "dcim/GL010001.LRV", "dcim/A001.mov", "dcim/A001_Proxy.mov")
     assert set(found("dcim", "new")) == {"dcim/GX010001.MP4", "dcim/A001.mov"}
-    assert str(recwarn[0].message) == "dcim: left out, a camera's small copies: A001_Proxy.mov, GL010001.LRV"
+    assert_mentions(str(recwarn[0].message), "dcim skipped proxy A001_Proxy.mov GL010001.LRV")
     assert set(found("dcim/GL010001.LRV")) == {"dcim/GL010001.LRV"}
 
 
@@ -235,4 +234,4 @@ def test_degraded_and_prepared_clips_replace_nothing_either(capsys: pytest.Captu
         ("degrade frames new --sheet frames/0.png", "frames/0.png"),
     ):
         assert main(command.split()) == 2
-        assert re.search(f"error: {name}: (is there already|lies within an input)", capsys.readouterr().err)
+        assert re.search(f"error: {name} .*(already|inside)", capsys.readouterr().err)

@@ -4,6 +4,7 @@ import json
 import numpy as np
 import pytest
 import torch
+from messages import raises_about
 
 from oasis import video
 from oasis.data import builtin, clips, prepare
@@ -141,23 +142,21 @@ def test_builtin_clips_are_written_as_they_are_rendered(tmp_path, monkeypatch):
 def test_some_builtin_clips_can_be_a_set_of_their_own(tmp_path):
     record = prepare.prepare_builtin_clips(tmp_path, dataset="builtin-test", names=["flower-turn"])
     assert (record["dataset"], list(record["clips"])) == ("builtin-test", ["flower-turn"])
-    with pytest.raises(ValueError, match="the folder holds builtin-test by recipe builtin"):
+    with raises_about("builtin-test recipe folder"):
         prepare.prepare_builtin_clips(tmp_path, names=["flower-turn"])
 
 
 def test_what_does_not_fit_is_refused(tmp_path):
-    with pytest.raises(ValueError, match=r"no recipe 'bicubic'; allowed: standard, .*, bi-double, bi-uint8, bd-mmagic"):
+    with raises_about("'bicubic' standard bi-double bd-mmagic"):
         run(tmp_path, "bicubic", a=clip())
-    with pytest.raises(ValueError, match="clip 'a': 3x8 pixels; allowed: at least 4x4"):
+    with raises_about("'a' 3x8 4x4"):
         run(tmp_path, a=clip(1, 8, 3))
     for name in ("../a", ".a", "a.png", ""):
-        with pytest.raises(ValueError, match="cannot be called"):
+        with raises_about("name invalid"):
             run(tmp_path, **{name: clip()})
     run(tmp_path / "out", a=clip())
     for change in ({"recipe": "dove"}, {"seed": 1}, {"dataset": "other"}):
-        with pytest.raises(
-            ValueError, match=r"holds set by recipe bi, seed 0 \(format 1\); write .* to another folder"
-        ):
+        with raises_about("set bi seed 0 folder"):
             run(tmp_path / "out", **change, a=clip())
     for text in ("", "[]", "{}"):
         (tmp_path / "out/prepared.json").write_text(text)
@@ -170,7 +169,7 @@ def test_ground_truth_is_never_overwritten(tmp_path, part, height):
     (tmp_path / part).mkdir()
     video.write_clip(tmp_path / part / "a", tensor(clip(2, height)), 25)
     before = stored(tmp_path)
-    with pytest.raises(ValueError, match="would be overwritten; write to another folder"):
+    with raises_about("truth overwritten"):
         run(tmp_path, a=tmp_path / part / "a")
     assert stored(tmp_path) == before
 

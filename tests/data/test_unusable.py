@@ -3,6 +3,7 @@ from pathlib import Path
 
 import numpy as np
 import pytest
+from messages import raises_about
 from PIL import Image
 
 from oasis.data import cards, clips, layout, unusable
@@ -43,7 +44,7 @@ def test_backslashes_that_should_be_folders_are_named(folder: str, tmp_path: Pat
     for path in save_clip(tmp_path / "car").iterdir():
         path.rename(tmp_path / folder / f"car\\{path.name}")
     (tmp_path / "car").rmdir()
-    with pytest.raises(ValueError, match=r"the backslashes in names such as car\\00000000.png should be folders"):
+    with raises_about("backslashes 00000000.png"):
         clips.find_clips(tmp_path)
 
 
@@ -51,7 +52,7 @@ def test_a_film_may_be_called_anything_but_is_explained_where_its_name_fits_none
     (tmp_path / "videos\\city.mp4").write_bytes(b"0" * 2000)
     assert [*clips.find_clips(tmp_path)] == ["videos\\city"]
     card = layout.card_of_clip_names("gt", ["city", "walk"])
-    with pytest.raises(FileNotFoundError, match=r"the backslashes in names such as videos\\city.mp4 should be folders"):
+    with raises_about("backslashes city.mp4", FileNotFoundError):
         layout.find_dataset_clips(card, tmp_path, "outputs")
 
 
@@ -68,5 +69,5 @@ def test_databases_and_archives_are_called_what_they_are(inside: bool, tmp_path:
         layout.find_dataset_clips(cards.load("reds4"), asked, "gt")
     (tmp_path / "other").mkdir()
     (tmp_path / "other/val_sharp.zip").write_bytes(b"PK")
-    with pytest.raises(ValueError, match=r"val_sharp.zip is an archive; unpack it first"):
+    with raises_about("val_sharp.zip archive"):
         clips.find_clips(tmp_path / "other")

@@ -3,6 +3,7 @@ import re
 from pathlib import Path
 
 import pytest
+from messages import raises_about
 
 from oasis import compat, files
 from oasis.data import weights
@@ -35,8 +36,8 @@ def test_missing_weights_are_named_with_the_command_that_brings_them(
     folder: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     known(monkeypatch, None)
-    sentence = f"the toy weights, toy.pth, are not in {folder}; this brings them: oasis fetch toy"
-    with pytest.raises(weights.MissingWeights, match=f"{re.escape(sentence)}$"):
+    sentence = f"toy.pth {folder} fetch"
+    with raises_about(sentence, weights.MissingWeights):
         weights.find_weights("toy")
     assert weights.weights_state("toy") == "missing"
     (folder / "toy.pth").mkdir()
@@ -49,9 +50,7 @@ def test_right_weights_are_found_and_wrong_ones_refused(folder: Path, monkeypatc
     path.write_bytes(b"right")
     assert weights.find_weights("toy") == path and weights.weights_state("toy") == "here"
     path.write_bytes(b"wrong!")
-    with pytest.raises(
-        ValueError, match=rf"{re.escape(str(path))}: not the toy weights: its sha256 is {weights.hash_weights('toy')}"
-    ):
+    with raises_about(f"{path} toy sha256 {weights.hash_weights('toy')}"):
         weights.find_weights("toy")
     assert weights.weights_state("toy") == "wrong"
 

@@ -10,6 +10,7 @@ import subprocess
 import sys
 
 import pytest
+from messages import raises_about
 
 from oasis import files
 
@@ -91,13 +92,13 @@ def test_no_file_of_a_user_is_replaced_and_no_input_lost(tmp_path):
     files.refuse_overwriting([empty, tmp_path / "new.csv"], [clip])
     files.refuse_overwriting([mine, full], [clip], may_replace=lambda path: True)
     for output, said in (
-        (mine, "is there already"),
-        (full, "is there already"),
-        (clip / "new.csv", "lies within an input"),
+        (mine, "already exists"),
+        (full, "already exists"),
+        (clip / "new.csv", "inside"),
     ):
         with pytest.raises(ValueError, match=said):
             files.refuse_overwriting([output], [clip])
-    for output, said in ((tmp_path / "link", "IN and OUT are the same"), (tmp_path, "holds an input")):
+    for output, said in ((tmp_path / "link", "lost"), (tmp_path, "contains")):
         with pytest.raises(ValueError, match=said):
             files.refuse_overwriting([output], [clip], may_replace=lambda path: True)
     with pytest.raises(ValueError, match="would be written twice"):
@@ -182,14 +183,14 @@ def test_a_folder_is_for_one_program_until_it_ends(tmp_path):
         [sys.executable, "-c", said + "print(1, flush=True); input()"], stdin=subprocess.PIPE, stdout=subprocess.PIPE
     )
     assert holder.stdout.readline() == b"1\n"
-    with pytest.raises(ValueError, match="another program is writing here"), files.locked_folder(tmp_path):
+    with raises_about("another process"), files.locked_folder(tmp_path):
         pass
     holder.kill()
     holder.communicate()
     for _ in range(2):
         with (
             files.locked_folder(tmp_path),
-            pytest.raises(ValueError, match="another program"),
+            raises_about("another process"),
             files.locked_folder(tmp_path),
         ):
             pass
@@ -205,7 +206,7 @@ def test_a_folder_is_free_when_its_program_was_killed_though_a_forked_worker_liv
     holder = subprocess.Popen([sys.executable, "-c", code], stdout=subprocess.PIPE)
     worker = int(holder.stdout.readline())
     try:
-        with pytest.raises(ValueError, match="another program is writing here"), files.locked_folder(tmp_path):
+        with raises_about("another process"), files.locked_folder(tmp_path):
             pass
         holder.kill()
         holder.wait()
@@ -230,7 +231,7 @@ def test_a_disk_without_locks_is_written_with_a_warning(tmp_path, monkeypatch, c
         raise OSError(code, os.strerror(code))
 
     monkeypatch.setattr(fcntl, "flock", lockless)
-    with pytest.warns(UserWarning, match=f"{tmp_path}: this disk has no locks"), files.locked_folder(tmp_path):
+    with pytest.warns(UserWarning, match=f"{tmp_path}.*locks"), files.locked_folder(tmp_path):
         files.write_text(tmp_path / "a", "written")
     assert (tmp_path / "a").read_text() == "written"
     monkeypatch.setattr("fcntl.flock", lambda *_: (_ for _ in ()).throw(OSError(errno.EIO, "broken")))

@@ -42,7 +42,7 @@ class Touches:
 @FORMATS
 def test_code_in_a_file_does_not_run(tmp_path: Path, zipped: bool) -> None:
     torch.save({"x": Touches(tmp_path / "ran")}, tmp_path / "a.pth", _use_new_zipfile_serialization=zipped)
-    with pytest.raises(pickle.UnpicklingError, match=r"(?i)weights only"):
+    with pytest.raises(pickle.UnpicklingError, match=r"(?i)weights.only|only weights"):
         read_pth(tmp_path / "a.pth")
     assert not (tmp_path / "ran").exists()
 

@@ -1,6 +1,7 @@
 from pathlib import Path
 
 import pytest
+from messages import raises_about
 
 from oasis.files import tables
 from oasis.files.tables import Routing
@@ -41,5 +42,5 @@ def test_a_file_of_another_kind_is_refused(tmp_path: Path) -> None:
     tables.write_rows(tmp_path / "rows.csv", Routing, [_row()], {})
     text = (tmp_path / "rows.csv").read_text().replace('""kind"": ""routings""', '""kind"": ""costs""')
     (tmp_path / "rows.csv").write_text(text)
-    with pytest.raises(ValueError, match="not a file of routings of format 1"):
+    with raises_about("routings format 1"):
         tables.read_rows(tmp_path / "rows.csv", Routing)

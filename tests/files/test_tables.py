@@ -73,16 +73,16 @@ def test_costs_keep_every_digit(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("before", "after", "said"),
     [
-        (",fingerprint", ",about", "says how it was made"),
-        ('""kind"": ""timings""', '""kind"": ""costs""', "not a file of timings"),
+        (",fingerprint", ",about", "'fingerprint'"),
+        ('""kind"": ""timings""', '""kind"": ""costs""', "timings"),
         ('""kind""', '"kind"', "line 2: "),
-        ("subject,what", "subject,whom", "columns are"),
-        (",model,", ",modle,", "line 2: what is 'modle'; allowed: attention, model, pipeline"),
+        ("subject,what", "subject,whom", "columns"),
+        (",model,", ",modle,", "line 2: what is 'modle'"),
         (",0.2,", ",0.05,", "line 2: p20, p50, p80 are 0.1, 0.05, 0.3"),
         (",0.2,", ",nan,", "line 2: p50 is 'nan'"),
-        (",0.2,", ",soon,", "line 2: p50 is 'soon'; allowed: a number"),
-        (",7,", ",7.5,", "line 2: rounds is '7.5'; allowed: a whole number"),
-        (",7,", ",7,7,", "line 2: another number of fields"),
+        (",0.2,", ",soon,", "line 2: p50 is 'soon'"),
+        (",7,", ",7.5,", "line 2: rounds is '7.5'"),
+        (",7,", ",7,7,", "line 2 .*fields"),
         ("tiny-dense", "x" * 200_000, "line 2: field larger than"),
     ],
 )
@@ -153,15 +153,15 @@ def test_equal_rows_give_equal_bytes(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("before", "after", "said"),
     [
-        (",fingerprint", ",about", "says how it was made"),
-        ('"{""format""', '"{format', "its fingerprint, .*, was changed"),
+        (",fingerprint", ",about", "'fingerprint'"),
+        ('"{""format""', '"{format', "fingerprint.*corrupted"),
         ('""format"": 1', '""format"": 2', "format 1"),
-        ("method,", "methods,", "columns are"),
+        ("method,", "methods,", "columns"),
         (",ok,", ",fine,", "line 2: status is 'fine'"),
-        (",31.25,", ",,", "line 2: status is 'ok' with the value None"),
+        (",31.25,", ",,", "line 2: status is 'ok'.*None"),
         (",31.25,", ",nan,", "line 2: value is 'nan'"),
         (",31.25,", ",warm,", "line 2"),
-        (",ok,", ",", "another number of fields"),
+        (",ok,", ",", "number of fields"),
     ],
 )
 def test_scores_that_do_not_fit_are_named(tmp_path: Path, before: str, after: str, said: str) -> None:

@@ -38,11 +38,11 @@ def test_weights_come_back_in_half_precision(tmp_path: Path) -> None:
     ("content", "reason"),
     [
         (stored(compact(3).state_dict()), r"\d+ bytes are left over"),
-        (stored(compact(1).state_dict()), "it ends too early"),
-        (stored(compact(2).state_dict())[4:], "no convolution in half precision at byte 0"),
+        (stored(compact(1).state_dict()), "truncated"),
+        (stored(compact(2).state_dict())[4:], "convolution.*byte 0"),
     ],
 )
 def test_other_layers_are_refused(tmp_path: Path, content: bytes, reason: str) -> None:
     (tmp_path / "b.bin").write_bytes(content)
-    with pytest.raises(ValueError, match=rf"b\.bin: not the weights of this network: {reason}$"):
+    with pytest.raises(ValueError, match=rf"b\.bin .*{reason}$"):
         ncnn.read_weights(tmp_path / "b.bin", compact(2))

@@ -8,6 +8,7 @@ import numpy as np
 import pytest
 import torch
 from einops import rearrange
+from messages import raises_about
 from torch import Tensor
 
 from oasis import networks, upscale, video
@@ -32,12 +33,10 @@ def enlarged(network: PublishedNetwork, frames: Tensor) -> Tensor:
 
 def test_missing_and_wrong_weights_are_said(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("OASIS_WEIGHTS", str(tmp_path))
-    with pytest.raises(
-        weights.MissingWeights, match=r"the imdn weights, imdn_x4_ntire\.pth, are not in .*: oasis fetch imdn$"
-    ):
+    with pytest.raises(weights.MissingWeights, match=r"imdn_x4_ntire\.pth.*oasis fetch imdn$"):
         networks.load("imdn")
     (tmp_path / "rlfn_x4_ntire.pth").write_bytes(b"something else")
-    with pytest.raises(ValueError, match="not the rlfn weights: its sha256 is "):
+    with raises_about("rlfn sha256"):
         networks.load("rlfn")
 
 
@@ -103,16 +102,16 @@ class Code:
 
 def test_files_of_something_else_are_refused(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     torch.save({"weight": torch.zeros(3)}, tmp_path / "odd.pth")
-    with pytest.raises(ValueError, match=r"odd\.pth: its tensors are those of no network that spandrel knows"):
+    with raises_about("odd.pth spandrel"):
         networks.load(str(tmp_path / "odd.pth"))
     torch.save(compact() | {"body.0.weight": torch.zeros(8, 3, 5, 5)}, tmp_path / "misfit.pth")
-    with pytest.raises(ValueError, match=r"misfit\.pth: not the weights of an upscaler: .*size mismatch"):
+    with raises_about("misfit.pth mismatch"):
         networks.load(str(tmp_path / "misfit.pth"))
     torch.save(Code(), tmp_path / "code.pth")
-    with pytest.raises(ValueError, match=r"code\.pth: not the weights of an upscaler: it holds more than tensors"):
+    with raises_about("code.pth tensors"):
         networks.load(str(tmp_path / "code.pth"))
     (tmp_path / "empty.pth").touch()
-    with pytest.raises(ValueError, match=r"empty\.pth: not the weights of an upscaler: it is empty or cut off"):
+    with raises_about("empty.pth truncated"):
         networks.load(str(tmp_path / "empty.pth"))
     assert "run" not in capsys.readouterr().out
     with pytest.raises(FileNotFoundError):

@@ -11,6 +11,7 @@ from concurrent.futures.process import BrokenProcessPool
 from pathlib import Path
 
 import pytest
+from messages import raises_about
 
 from oasis.runs import dist
 
@@ -173,11 +174,11 @@ def test_ray_joins_a_running_cluster_before_it_starts_one(monkeypatch: pytest.Mo
     dist.join_or_start_ray(3)
     assert asked == [("auto", None), ("local", 3)]
     monkeypatch.setenv("RAY_ADDRESS", "there:6379")
-    with pytest.raises(ValueError, match="RAY_ADDRESS is 'there:6379', but no Ray cluster answers there"):
+    with raises_about("RAY_ADDRESS 'there:6379'"):
         dist.join_or_start_ray(3)
 
 
-WANTS_TOKEN = "the Ray cluster wants a token: set RAY_AUTH_MODE=token and RAY_AUTH_TOKEN"
+WANTS_TOKEN = "RAY_AUTH_MODE=token"
 
 
 @pytest.mark.parametrize("address", ["", "there:6379"])

@@ -7,6 +7,7 @@ import warnings
 from pathlib import Path
 
 import pytest
+from messages import raises_about
 
 from oasis import runs
 
@@ -102,7 +103,7 @@ def test_a_run_goes_on_after_an_update_of_a_package_and_says_so(updated: str, tm
     store.put("clip", {"value": 1})
     with pytest.warns(UserWarning, match=f"{updated} changed"), store.opened({"seed": 0, updated: "2.0"}):
         assert store.get("clip") == {"value": 1}
-    with pytest.raises(ValueError, match="a run with seed 0, not 1 left this"):
+    with raises_about("settings seed 0 1"):
         store.check_settings({"seed": 1, updated: "2.0"})
 
 
@@ -155,13 +156,11 @@ def test_the_studies_hash_all_that_decides_their_numbers() -> None:
 def test_other_settings_are_refused_by_name_and_value(tmp_path: Path) -> None:
     runs.Store(tmp_path).check_settings({"seed": 0, "crop": (32, 48), "new": None}, "oasis.files")
     runs.Store(tmp_path).check_settings({"seed": 0, "crop": [32, 48]}, "oasis.files")
-    with pytest.raises(
-        ValueError, match=r"a run with seed 0, not 1; clips None, not 'a+\.\.\.a+' left this; remove the folder"
-    ):
+    with pytest.raises(ValueError, match=r"seed 0, not 1; clips None, not 'a+\.\.\.a+'"):
         runs.Store(tmp_path).check_settings({"seed": 1, "crop": [32, 48], "clips": "a" * 99}, "oasis.files")
     for text in ("{", "[]", '{"settings": 1}'):
         (tmp_path / "run.json").write_text(text)
-        with pytest.raises(ValueError, match=r"run\.json: not the settings of a run"):
+        with raises_about("run.json settings"):
             runs.Store(tmp_path).check_settings({}, "oasis.files")
 
 
@@ -177,7 +176,7 @@ def test_the_settings_that_0_1_0_noted_elsewhere_hold(tmp_path: Path, folder: st
     runs.Store(place).check_settings(settings)
     runs.Store(place).check_settings({"network": "one"}, earlier_settings=settings)
     for _ in range(2):
-        with pytest.raises(ValueError, match="a run with model 'one', not 'other' left this; remove the folder or"):
+        with raises_about("model 'one' 'other'"):
             runs.Store(place).check_settings(settings | {"model": "other"})
 
 

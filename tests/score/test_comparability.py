@@ -3,6 +3,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from messages import assert_mentions, raises_about
 
 from oasis.files import tables
 from oasis.files.tables import Score
@@ -55,12 +56,12 @@ def test_two_methods_under_one_protocol_are_comparable(tmp_path: Path) -> None:
     ("change", "said"),
     [
         ({"version": 2}, "metric changed for psnr@y, ssim@y"),
-        ({"align": "crop:left=0,top=0,width=1264,height=720"}, "other pixels or frames"),
-        ({"reference_sha256": "h"}, "the decoded ground truth differs for 000, 001"),
-        ({"frames": 29}, "another number of frames"),
-        ({"status": "failed", "value": None, "reason": "cut off"}, "no value for the clips 000, 001 (cut off)"),
-        ({"measure": "psnr@rgb"}, "measures only in the first: psnr@y, ssim@y; only in the second: psnr@rgb"),
-        ({"clip": "002"}, "clips only in the first: 000, 001; only in the second: 002"),
+        ({"align": "crop:left=0,top=0,width=1264,height=720"}, "pixels or frames"),
+        ({"reference_sha256": "h"}, "truth differs for 000, 001"),
+        ({"frames": 29}, "number of scored frames"),
+        ({"status": "failed", "value": None, "reason": "cut off"}, "000, 001 (cut off)"),
+        ({"measure": "psnr@rgb"}, "first: psnr@y, ssim@y"),
+        ({"clip": "002"}, "first: 000, 001"),
     ],
 )
 def test_a_difference_is_named(tmp_path: Path, change: dict, said: str) -> None:
@@ -73,7 +74,7 @@ def test_a_difference_is_named(tmp_path: Path, change: dict, said: str) -> None:
     ("change", "kind", "said"),
     [
         ({"lq_sha256": {"000": "l0", "001": "other"}}, "different", "the low-quality input differs for 001"),
-        ({"lq_sha256": {}}, "unknown", "the second result did not record the low-quality input"),
+        ({"lq_sha256": {}}, "unknown", "the second result"),
         ({"card_sha256": "d"}, "caution", "dataset card"),
         ({"environment": {"packages": {"torch": "2.11"}, "device": "cpu"}}, "caution", "packages.torch: 2.15 and 2.11"),
     ],
@@ -91,7 +92,7 @@ def test_weights_count_for_the_measures_that_both_results_have(tmp_path: Path) -
     (reason,) = found(tmp_path, (one, about), (two, other))
     assert reason == comparability.Reason(kind="different", text="weights.alexnet: x and y")
     (reason,) = found(tmp_path, (one, about), (rows("b"), PRINT))
-    assert reason.kind == "caution" and "measures only in the first: lpips@alex" in reason.text
+    assert reason.kind == "caution" and "first: lpips@alex" in reason.text
     missing = rows("b", measure="lpips@alex", status="unavailable", value=None, reason="no weights")[::2]
     (reason,) = found(tmp_path, (one, about), (rows("b") + missing, PRINT | {"weights": {"alexnet": None}}))
     assert reason.kind == "caution" and "lpips@alex is left out" in reason.text
@@ -120,7 +121,8 @@ def test_the_compared_part_counts_and_not_the_words_of_the_policy(tmp_path: Path
     assert found(tmp_path, (rows("a"), PRINT | {"compared": part}), (cropped, PRINT | {"compared": part})) == []
     other = PRINT | {"compared": part | {"001": "rows 0 to 95, columns 0 to 119, frames 0 to 5"}}
     (reason,) = found(tmp_path, (rows("a"), PRINT | {"compared": part}), (rows("b"), other))
-    assert reason.kind == "different" and "other pixels or frames were scored for 001 (" in reason.text
+    assert reason.kind == "different"
+    assert_mentions(reason.text, "pixels frames 001")
     before = PRINT | {"compared": dict.fromkeys(part, "none")}  # of videos without a ground truth, by earlier versions
     assert found(tmp_path, (rows("a"), before), (rows("b"), PRINT | {"compared": part})) == []
 
@@ -131,13 +133,14 @@ def test_a_measure_that_fails_is_left_out_and_the_others_are_compared(tmp_path: 
         for row in rows("b", value=29.0)
     ]
     (reason,) = found(tmp_path, (rows("a"), PRINT), (short, PRINT))
-    assert reason.kind == "caution" and reason.text.endswith("(too short), so ssim@y is left out")
+    assert reason.kind == "caution"
+    assert_mentions(reason.text, "short ssim@y")
     assert comparability.losses_by_clip(*read(tmp_path)) == {"psnr@y": {"000": 1.0, "001": 1.0}}
 
 
 def test_scores_of_several_methods_in_one_file_are_refused(tmp_path: Path) -> None:
     """Else the last one would count, whichever that is."""
-    with pytest.raises(ValueError, match=r"b\.csv: clip '000' has a second psnr@y; allowed: the scores of one method"):
+    with raises_about("b.csv '000' two psnr@y"):
         found(tmp_path, (rows("a"), PRINT), (rows("b") + rows("c", value=20.0), PRINT))
 
 

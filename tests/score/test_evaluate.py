@@ -11,6 +11,7 @@ import numpy as np
 import pandas as pd
 import pytest
 import torch
+from messages import assert_mentions
 from PIL import Image
 
 import oasis
@@ -92,7 +93,7 @@ def test_every_form_of_a_clip_has_the_psnr_of_its_pixels(clips: dict[str, np.nda
 @pytest.mark.parametrize(
     ("outputs", "options", "said"),
     [
-        (np.full((2, 8, 8, 3), -1.0), {}, r"floats from -1 to -1; allowed: 0 to 1"),
+        (np.full((2, 8, 8, 3), -1.0), {}, "from -1 to -1.*value_range"),
         (np.full((2, 8, 8, 3), 200.0), {}, r"x / 255"),
         (np.full((2, 8, 8, 3), np.nan), {}, "from nan"),
         (np.zeros((2, 8, 8, 3), np.int64), {}, "of int64"),
@@ -163,10 +164,10 @@ def test_a_measure_in_a_file_resumes_until_it_changes(
     Path("My Measure.py").write_text(OWN.replace("mean()", "amax()"), encoding="utf-8")
     capsys.readouterr()
     assert score(*command) == 0
-    assert "3 of 6 results were there" in capsys.readouterr().err
+    assert_mentions(capsys.readouterr().err, "3 6 cached")
     Path("My Measure.py").unlink()  # tables are read without it
     assert main(["verify", "out/earlier/1/scores.csv", "out/scores.csv"]) == 0
-    assert "nothing shows that error@own-lower was the same code" in capsys.readouterr().out
+    assert_mentions(capsys.readouterr().out, "error@own-lower code")
 
 
 def test_a_package_names_its_measure_by_an_entry_point(

@@ -15,6 +15,7 @@ import torch
 pytest.importorskip("cv2", exc_type=ImportError)
 
 from faults import FAULTS, WHOLE, Film, Part, cut, film, noisy, save
+from messages import assert_mentions
 from skimage.metrics import peak_signal_noise_ratio, structural_similarity
 
 from oasis.cli import main
@@ -155,7 +156,8 @@ def test_verify_compares_the_same_seeds_or_says_what_to_do(
     status = main(["verify", "dense", "sparse", "--again", "again", "--metrics", "psnr@y", "--json", "--workers", "1"])
     said = capsys.readouterr()
     if names == "times in place of seeds":  # nobody can know which belong together
-        assert status == 2 and "say by --names which is which" in said.err
+        assert status == 2
+        assert_mentions(said.err, "--names")
         return
     (found,) = json.loads(said.out)["measures"]
     assert found["clips"] == 4

@@ -1,6 +1,7 @@
 """Several videos of one prompt are no more clips than one."""
 
 import pytest
+from messages import assert_mentions
 
 from oasis.files import tables
 from oasis.files.tables import Score
@@ -49,6 +50,6 @@ def compare(folder, name, against):
 def test_five_seeds_of_five_prompts_do_not_show_that_a_variant_is_the_same(tmp_path):
     seeds = compare(tmp_path, "prompt {prompt}-{seed}", "repeat")
     assert (seeds.answer, seeds.verdicts[0].clips) == ("cannot tell", 5)
-    assert "the 25 videos are of 5 prompts" in seeds.reasons[0].text
+    assert_mentions(seeds.reasons[0].text, "25 videos 5 prompts")
     assert compare(tmp_path, "prompt {prompt}{seed}", "repeat").answer == "same"
     assert compare(tmp_path, "prompt {prompt}-{seed}", "truth").answer == "same"

@@ -53,4 +53,4 @@ def test_clips_that_are_called_like_versions_are_clips(tmp_path: Path) -> None:
 def test_clips_without_an_input_are_named(tmp_path: Path) -> None:
     truth, outputs = (clips(tmp_path / root, "a", "b") for root in ("set", "results"))
     asked = ScoreRequest(outputs=outputs, gt=truth, lq=clips(tmp_path / "lq", "a", "c"))
-    assert plan(asked).notes == (f"{tmp_path / 'lq'}: without an input: b",)
+    assert plan(asked).notes == (f"{tmp_path / 'lq'}: no input for: b",)

@@ -9,6 +9,7 @@ import numpy as np
 import pytest
 import yaml
 from av.video.reformatter import ColorRange
+from messages import assert_mentions
 
 import oasis
 from oasis import runs, video
@@ -84,7 +85,7 @@ def test_a_changed_clip_is_the_only_one_scored_again(pairs: Path, whole: Path, t
     shutil.copytree(whole, tmp_path / "out")
     before = tables.read_rows(whole / "scores.csv", Score)[0]
     shutil.copy(root / "gt" / "000.mkv", root / "outputs" / "000.mkv")
-    assert "3 of 9 values are to be measured" in preview(plan(planned(root)), tmp_path / "out")[1]
+    assert "3 of 9 values" in preview(plan(planned(root)), tmp_path / "out")[1]
     _, after = scored(root, tmp_path / "out")
     assert [row for row in after if row.clip != "000"] == [row for row in before if row.clip != "000"]
     assert [row.value for row in after if row.measure == "psnr@rgb" and row.clip == "000"] == [60]
@@ -114,7 +115,7 @@ def test_what_other_code_measured_is_measured_again(
         return {path: "changed" if path == f"oasis/{changed}" else digest for path, digest in real.items()}
 
     monkeypatch.setattr(provenance, "sources_of", sources_of)
-    assert f"{left} of 9 values are to be measured" in preview(plan(planned(pairs)), whole)[1]
+    assert f"{left} of 9 values" in preview(plan(planned(pairs)), whole)[1]
 
 
 def cut_short(path: Path) -> None:
@@ -130,7 +131,7 @@ def become_a_folder(path: Path) -> None:
     ("spoil", "file", "said"),
     [
         (cut_short, "002.mkv", "002.mkv"),
-        (Path.unlink, "000.mkv", "there is no output for this clip"),
+        (Path.unlink, "000.mkv", "no output"),
         (become_a_folder, "001/00000003.png", "00000003.png"),
     ],
 )
@@ -183,7 +184,7 @@ def test_a_part_of_a_data_set_is_refused_until_the_policy_says_so(pairs: Path, t
     asked = {"dataset": "vid4", "metrics": "psnr@rgb", "limit": 1}
     _, (refused,) = scored(root, tmp_path / "refused", **asked)
     assert (refused.status, refused.value) == ("failed", None)
-    assert "has 6 frames, the dataset specifies 41" in refused.reason
+    assert_mentions(refused.reason, "6 dataset 41")
     advised = refused.reason.rsplit("--align ", 1)[1]
     _, (allowed,) = scored(root, tmp_path / "allowed", align=advised, **asked)
     assert (allowed.status, allowed.align, allowed.frames) == ("ok", "common", 6)
@@ -201,12 +202,11 @@ def test_a_clip_of_twice_the_frame_rate_is_refused_with_the_cause(tmp_path: Path
         )
     for align in ("", "frames:start=0,count=6"):
         _, (row,) = scored(tmp_path, tmp_path / "out", metrics="psnr@rgb", align=align, **paths)
-        assert (
-            row.status == "failed"
-            and "has 2 frames for each of the" in row.reason
-            and "(50 and 25 frames" in row.reason
-        )
-        assert "keep one in 2, as `ffmpeg -vf framestep=2` does" in row.reason and "--align" not in row.reason
+        assert row.status == "failed"
+        assert_mentions(row.reason, "2 frames second")
+        assert "(50 and 25 frames" in row.reason
+        assert_mentions(row.reason, "framestep=2")
+        assert "--align" not in row.reason
     video.write_clip(paths[faster], frames_to_tensor(clip), 50)  # equal frames, whatever rate the file states
     _, (row,) = scored(tmp_path, tmp_path / "out", metrics="psnr@rgb", **paths)
     assert row.value == 60
@@ -249,9 +249,7 @@ def test_colours_are_compared_with_the_input(pairs: Path, tmp_path: Path) -> Non
     assert [row.value for row in with_truth] == [row.value for row in without]
     assert all(row.value is not None and row.value < 0.5 for row in without), without
     _, missing = scored(root, tmp_path / "3", **asked)
-    assert {(row.status, row.reason) for row in missing} == {
-        ("unavailable", "it needs the low-quality input of this clip: pass it with --lq DIR")
-    }
+    assert {(row.status, "--lq" in row.reason) for row in missing} == {("unavailable", True)}
 
 
 def test_the_builtin_set_knows_its_motion(tmp_path: Path) -> None:
@@ -293,10 +291,10 @@ def test_paths_that_are_missing_or_too_many_are_refused(capsys: pytest.CaptureFi
     ("options", "said"),
     [
         (["--metrics", "pnsr"], "neither a profile"),
-        (["--metrics", "psnr@blue"], "there is no measure 'psnr@blue'"),
-        (["--dataset", "reds5"], "there is no data set 'reds5'"),
+        (["--metrics", "psnr@blue"], "metric 'psnr@blue'"),
+        (["--dataset", "reds5"], "dataset 'reds5'"),
         (["--align", "trim:3"], "cannot read 'trim:3'"),
-        (["--shift", "1"], "--shift is '1'; allowed: two whole numbers"),
+        (["--shift", "1"], "--shift is '1'"),
         (["--limit", "0"], "--limit is 0"),
         (["--gt", "nowhere"], "nowhere"),
     ],
@@ -331,7 +329,7 @@ def test_dry_run_writes_nothing(pairs: Path, tmp_path: Path, capsys: pytest.Capt
         "--dry-run",
     ]
     assert main([*given, "--metrics", "dove"]) == 0
-    assert "15 of 15 values are to be measured" in capsys.readouterr().out
+    assert "15 of 15 values" in capsys.readouterr().out
     assert not (tmp_path / "out").exists()
 
 

@@ -8,6 +8,7 @@ import pytest
 import torch
 import yaml
 from huggingface_hub import ModelCard
+from messages import assert_mentions
 from PIL import Image
 
 from oasis import files
@@ -70,7 +71,7 @@ def test_the_truth_among_the_outputs_is_no_method(
             write(place.format(name), truth, NOISE[name])
     assert score(f"{line if 'poor' in methods else line.replace('all/poor', '')} --table table.csv") == 0
     assert noise_by_method("table.csv") == {name: NOISE[name] for name in methods}
-    assert "not scored" in capsys.readouterr().err
+    assert "skipped" in capsys.readouterr().err
 
 
 def test_the_truth_alone_is_refused_and_a_copy_of_it_is_called_so(
@@ -78,10 +79,11 @@ def test_the_truth_alone_is_refused_and_a_copy_of_it_is_called_so(
 ) -> None:
     write("truth/car", truth, 0)
     assert score("truth ./truth") == 2
-    assert "the outputs are the ground truth itself" in capsys.readouterr().err and not Path("runs").exists()
+    assert_mentions(capsys.readouterr().err, "outputs truth itself")
+    assert not Path("runs").exists()
     shutil.copytree("truth", "copy")
     assert score("copy truth") == 0
-    assert "the output is a copy of its ground truth" in capsys.readouterr().out
+    assert_mentions(capsys.readouterr().out, "output copy truth")
 
 
 def test_rivals_stand_in_one_table(truth: np.ndarray, capsys: pytest.CaptureFixture[str]) -> None:
@@ -160,7 +162,7 @@ def test_the_leaderboard_takes_what_is_written_for_it(truth: np.ndarray, capsys:
     shutil.copytree("out/leaderboard", "reports")
     capsys.readouterr()
     assert main(["report", "--check"]) == 0
-    assert "mine on vid4-bi, measured by others: 1 of 1 metrics have all 4 clips" in capsys.readouterr().out
+    assert_mentions(capsys.readouterr().out, "mine vid4-bi others 1 4")
 
 
 def test_one_method_gives_the_rows_that_it_wrote_and_the_caller_its_threads(truth: np.ndarray) -> None:

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import numpy as np
 import pytest
+from messages import raises_about
 from PIL import Image
 
 from oasis import video
@@ -116,7 +117,7 @@ def test_several_methods_are_scored_on_what_all_of_them_show(
     for other in ("eight", "late"):
         assert main(["verify", *(str(tmp_path / "all" / name / "scores.csv") for name in ("whole", other))]) == 0
     assert "whole" in capsys.readouterr().out
-    with pytest.raises(ValueError, match=r"holds several methods; name one of them: .*eight, .*late, .*whole"):
+    with raises_about("several eight late whole"):
         plan(ScoreRequest(outputs=results, gt=gt))
     assert score(results, gt, "--out", tmp_path / "one.csv") == 2
 

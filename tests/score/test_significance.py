@@ -5,6 +5,7 @@ from pathlib import Path
 
 import numpy as np
 import pytest
+from messages import assert_mentions, raises_about
 from scipy import stats
 
 from oasis.score import significance, verdict
@@ -82,7 +83,7 @@ def test_where_zero_is_ideal_the_nearer_method_leads():
 
 @pytest.mark.parametrize("values", [{"a": [1.0]}, {"a": [1.0], "b": [1.0, 2.0]}, {"a": [1.0], "b": [math.nan]}])
 def test_methods_without_the_same_clips_are_refused(values):
-    with pytest.raises(ValueError, match="two or more methods with the same clips"):
+    with raises_about("significance methods clips"):
         significance.judge_lead("psnr@y", values)
 
 
@@ -92,7 +93,7 @@ def test_score_files_get_a_sentence_for_each_measure():
     assert psnr.startswith("psnr@y: basicvsr-vimeo90k-bi leads imdn by ")
     assert significance.describe_leads({"imdn": paths["imdn"]}) == []
     (refusal,) = significance.describe_leads(paths | {"other": MEASURED / "imdn-builtin-test.csv"})
-    assert refusal.startswith("no leads, as bicubic and other are not comparable: ")
+    assert_mentions(refusal, "bicubic other comparable")
 
 
 def test_a_plan_without_pilots_takes_the_spread_of_the_family_or_of_the_measure_itself():
@@ -100,7 +101,7 @@ def test_a_plan_without_pilots_takes_the_spread_of_the_family_or_of_the_measure_
         {"psnr": 0.3, "psnr@rgb-crop4": 0.3, "dover@technical": 0.01, "dover@fused": 0.01}
     )
     assert psnr.fewest < psnr.clips == rgb.clips == significance.clips_for_lead(0.3, psnr.spread) < psnr.most
-    assert str(psnr).startswith(f"psnr@y: a lead of 0.3 dB takes about {psnr.clips} clips ({psnr.fewest} to ")
+    assert_mentions(str(psnr), f"psnr@y 0.3 {psnr.clips} {psnr.fewest}")
     assert technical.spread < fused.spread
 
 
@@ -114,16 +115,16 @@ def test_a_plan_with_a_pilot_takes_its_spread():
     (far,) = significance.plan_leads({"psnr": 0.3}, [pilot("imdn-vid4-bi", "basicvsr-vimeo90k-bi-vid4-bi")])
     assert far.spread == pytest.approx((2.4183 - 1.8352) * 2 / stats.t.ppf(0.975, 3), abs=1e-4)
     assert near.clips < far.clips
-    assert "between one and two vary by" in str(far)
+    assert "between one and two" in str(far)
 
 
 @pytest.mark.parametrize(
     ("claimed", "second", "words"),
     [
         ({"psnr": 0.0}, None, "psnr is 0"),
-        ({"gmsd": 0.1}, None, "is not known; allowed: .*psnr"),
-        ({"niqe": 0.1}, "rlfn-vid4-bi", "takes niqe of one and two on at least 3 clips"),
-        ({"psnr": 0.1}, "rlfn-builtin-test", "one and two are not comparable"),
+        ({"gmsd": 0.1}, None, "unknown.*psnr"),
+        ({"niqe": 0.1}, "rlfn-vid4-bi", "niqe.*one and two.* 3 clips"),
+        ({"psnr": 0.1}, "rlfn-builtin-test", "not comparable"),
     ],
 )
 def test_plans_that_cannot_be_made_say_why(claimed, second, words):

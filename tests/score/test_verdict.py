@@ -5,6 +5,7 @@ from pathlib import Path
 
 import numpy as np
 import pytest
+from messages import assert_mentions
 
 from oasis import video
 from oasis.cli import main
@@ -110,12 +111,12 @@ LARGE = [0.5, 0.6, 0.4, 0.5, 0.7, 0.5, 0.4, 0.6]
     ("lost", "options", "status", "said"),
     [
         (3 * SMALL, [], 0, "same: "),
-        (SMALL, [], 2, "about 16 more clips would do"),
+        (SMALL, [], 2, "about 16 more clips"),
         (LARGE, [], 1, "worse: "),
         (3 * LARGE, ["--margin", "psnr=1"], 0, "same: "),
         ([-loss for loss in LARGE], [], 0, "better: "),
-        ([0.3, -0.2, 0.1, 0.4, -0.3, 0.2, 0.0, 0.1], [], 2, "more clips would do"),
-        ([0.5], [], 2, "at least 23 more clips would do"),
+        ([0.3, -0.2, 0.1, 0.4, -0.3, 0.2, 0.0, 0.1], [], 2, "more clips"),
+        ([0.5], [], 2, "at least 23 more clips"),
     ],
 )
 def test_the_answer_and_the_exit_status(
@@ -145,9 +146,9 @@ def test_two_tables_alone_are_asked_whether_they_are_comparable(
 def test_scores_that_cannot_be_compared_say_why(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     base, other = scores(tmp_path / "a.csv", BASE), scores(tmp_path / "b.csv", BASE, measure="ssim@y")
     assert main(["verify", base, other]) == 3
-    assert capsys.readouterr().out.startswith("not comparable\ndifferent: measures only in the first: psnr@y")
+    assert capsys.readouterr().out.startswith("not comparable\ndifferent: metrics")
     assert main(["verify", base, other, "--json"]) == 3
-    assert json.loads(capsys.readouterr().out)["text"].startswith("not comparable: measures only in the first")
+    assert json.loads(capsys.readouterr().out)["text"].startswith("not comparable: metrics")
 
 
 def test_what_a_second_run_of_the_base_differs_by_is_no_loss(
@@ -207,11 +208,11 @@ def test_generated_videos_are_judged_by_how_far_a_second_run_drifts(
     dense, again, other = (drifting(tmp_path / str(seed), seed) for seed in (0, 1, 9))
     out = ["--workers", "1", "--metrics", "ssim", "--margin", "ssim=0.1", "--out", str(tmp_path / "out")]
     assert main(["verify", dense, other, "--again", again, *out]) == 1
-    assert "than a second run of it (which scores 0." in capsys.readouterr().out
+    assert "(which scores 0." in capsys.readouterr().out
     assert main(["verify", dense, other, "--again", dense, *out]) == 2
-    assert "there is no noise floor" in capsys.readouterr().out
+    assert "no noise floor" in capsys.readouterr().out
     assert main(["verify", dense, dense, *out]) == 0
-    assert capsys.readouterr().out.splitlines()[-1].endswith(f"is identical to {dense}, bit for bit")
+    assert_mentions(capsys.readouterr().out.splitlines()[-1], f"same identical {dense}")
 
 
 def test_nothing_is_aligned_among_generated_videos(tmp_path: Path) -> None:

@@ -161,7 +161,7 @@ def _alternatives(finding: Finding, chosen: Try) -> Iterator[str]:
         _, where, one, two = _difference(finding, chosen, each)
         digits = min(6, max(2, math.ceil(-math.log10(abs(one - two) + 1e-9)) + 1))
         verb = "match" if len(each.names) > 1 else "matches"
-        yield f"{_describe(each)} also {verb}. {where} distinguishes them: {two:.{digits}f} instead of {one:.{digits}f}."
+        yield f"{_describe(each)} also {verb}. {where} distinguishes them: {two:.{digits}f}, not {one:.{digits}f}."
 
 
 def _difference(finding: Finding, one: Try, two: Try) -> tuple[float, str, float, float]:

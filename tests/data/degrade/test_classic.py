@@ -2,6 +2,7 @@ import numpy as np
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from messages import raises_about
 
 from oasis import video
 from oasis.data import cards
@@ -115,7 +116,5 @@ def test_samples_of_a_ramp_lie_at_the_stated_centres(name):
 
 @pytest.mark.parametrize("name", SHRINK)
 def test_a_side_that_is_no_multiple_is_refused_with_what_to_do(name):
-    with pytest.raises(
-        ValueError, match="14x16 pixels cannot be reduced by 4: crop right and bottom to multiples of it"
-    ):
+    with raises_about("14x16 4 crop"):
         SHRINK[name](noise(1, 16, 14, 3))

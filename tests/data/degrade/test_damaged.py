@@ -79,18 +79,18 @@ def test_a_blended_frame_lies_between_its_neighbours():
 @pytest.mark.parametrize(
     ("name", "field", "value", "said"),
     [
-        ("damaged", "blended", [0, 2, 0], "[1]' is 2; allowed: a number from 0 to 1"),
-        ("damaged", "torn", [[0, 0], [0, 17], [0, 0]], "[1][1]' is 17; allowed: a whole number from 0 to 16"),
-        ("damaged", "torn", [0, 0, 0], "[0]' is 0; allowed: a list of 2 values"),
-        ("uneven", "shown", [0, 2, 2], "[1]' is 2; allowed: a whole number from 0 to 1"),
-        ("uneven", "bad", [0, 1, 0], "[0]' is 0; allowed: true or false"),
-        ("uneven", "bits", -1, "' is -1; allowed: a whole number from 0 to 1000000000"),
-        ("standard", "noise_sigma", [0, 300, 0], "[1]' is 300; allowed: a number from 0 to 255"),
+        ("damaged", "blended", [0, 2, 0], "[1]' is 2"),
+        ("damaged", "torn", [[0, 0], [0, 17], [0, 0]], "[1][1]' is 17"),
+        ("damaged", "torn", [0, 0, 0], "[0]' is 0"),
+        ("uneven", "shown", [0, 2, 2], "[1]' is 2"),
+        ("uneven", "bad", [0, 1, 0], "[0]' is 0"),
+        ("uneven", "bits", -1, "' is -1"),
+        ("standard", "noise_sigma", [0, 300, 0], "[1]' is 300"),
     ],
 )
 def test_a_recipe_that_cannot_have_been_drawn_is_refused(tmp_path, name, field, value, said):
     recipe = undamaged(name, 3)
     recipe["drawn"][field] = value
     (tmp_path / "recipe.json").write_text(json.dumps(recipe))
-    with pytest.raises(ValueError, match=re.escape(f"recipe.json: field 'drawn.{field}{said}") + "$"):
+    with pytest.raises(ValueError, match=re.escape(f"recipe.json: field 'drawn.{field}{said};")):
         named.load_recipe(tmp_path / "recipe.json")

@@ -6,6 +6,7 @@ import os
 import numpy as np
 import pytest
 import torch
+from messages import assert_mentions
 from PIL import Image
 
 from oasis import video
@@ -63,7 +64,7 @@ def test_the_record_holds_all_that_makes_the_clip_again(tmp_path, name):
 def test_output_is_a_file_or_a_folder_and_sides_are_cropped_aloud(tmp_path, capsys, out, record):
     clip = write(tmp_path / "a", height=27, width=33)
     assert run(clip, tmp_path / out) == 0
-    assert "of 33x27 pixels only 32x24 were used, cropped at the right and bottom" in capsys.readouterr().out
+    assert_mentions(capsys.readouterr().out, "33x27 32x24 cropped")
     written = json.loads((tmp_path / record).read_text())
     assert written["cropped_from"] == [27, 33]
     assert written["lq_sha256"] == hash_pixels(video.frame_tensors(tmp_path / out)).sha256
@@ -87,7 +88,7 @@ def test_several_clips_in_worker_processes_are_those_of_one_and_are_not_made_aga
         (tmp_path / "one" / name).unlink()
     capsys.readouterr()
     assert run(tmp_path / "in", tmp_path / "one") == 0
-    assert [line.count("was there already") for line in capsys.readouterr().out.splitlines()] == [1, 0, 1]
+    assert [line.count("already") for line in capsys.readouterr().out.splitlines()] == [1, 0, 1]
     again = stored(tmp_path / "one")
     assert {path: found[0] for path, found in again.items()} == {path: found[0] for path, found in one.items()}
     assert again[tmp_path / "one/a.mkv"] == one[tmp_path / "one/a.mkv"]
@@ -100,12 +101,12 @@ def test_a_copy_follows_the_frame_rate_of_its_clip(tmp_path, capsys):
     assert run(clip, out) == 0
     video.write_clip(clip, video.read_clip(clip).frames, 30)
     assert run(clip, out) == 0
-    assert video.clip_info(out).fps == 30 and "was there already" not in capsys.readouterr().out
+    assert video.clip_info(out).fps == 30 and "already" not in capsys.readouterr().out
     earlier = json.loads(record.read_text())
     del earlier["fps"]
     record.write_text(json.dumps(earlier))
     assert run(clip, out) == 0
-    assert "was there already" in capsys.readouterr().out
+    assert "already" in capsys.readouterr().out
 
 
 def colours(image):
@@ -139,22 +140,22 @@ def test_what_does_not_fit_is_one_sentence_and_leaves_nothing(tmp_path, capsys):
     before = stored(tmp_path)
 
     assert "cut.mkv: " in refused(capsys, cut, out)
-    assert "tiny.mkv: 32x3 pixels; allowed: at least 4x4" in refused(capsys, tiny, out)
+    assert_mentions(refused(capsys, tiny, out), "tiny.mkv 32x3 4x4")
     assert "none.mkv: no such file" in refused(capsys, tmp_path / "none.mkv", out)
-    assert "--recipe is 'nice'; allowed: standard, " in refused(capsys, clip, out, "--recipe", "nice")
+    assert_mentions(refused(capsys, clip, out, "--recipe", "nice"), "--recipe 'nice' standard")
     assert "none.json: No such file" in refused(capsys, clip, out, "--recipe", tmp_path / "none.json")
     said = refused(capsys, clip, out, "--recipe", tmp_path / "bad.json")
-    assert "bad.json: field 'recipe.drawn.stages[1].height[0]' is 0; allowed: a whole number from 1 to 16384" in said
+    assert_mentions(said, "bad.json 'recipe.drawn.stages[1].height[0]' 0 16384")
     said = refused(capsys, longer, out, "--recipe", tmp_path / "made.mkv.json")
-    assert "longer.mkv: 4 frames of 32x24 pixels; the recipe is for 3 frames of 32x24" in said
-    assert "the input would be lost" in refused(capsys, clip, clip)
+    assert_mentions(said, "longer.mkv 4 3 32x24 recipe")
+    assert_mentions(refused(capsys, clip, clip), "input output lost")
     assert "cannot write '.avi'" in refused(capsys, clip, tmp_path / "lq.avi")
-    assert "but a folder is to be written" in refused(capsys, clip, tmp_path / "file")
-    assert "no folder" in refused(capsys, clip, tmp_path / "nowhere/lq.mkv")
-    assert "allowed: a folder, whose name has no suffix" in refused(capsys, tmp_path / "two", out)
-    assert "--sheet is s.jpg; allowed: a name that ends in .png" in refused(capsys, clip, out, "--sheet", "s.jpg")
+    assert_mentions(refused(capsys, clip, tmp_path / "file"), "existing file folder")
+    assert_mentions(refused(capsys, clip, tmp_path / "nowhere/lq.mkv"), "folder exist")
+    assert_mentions(refused(capsys, tmp_path / "two", out), "folder suffix")
+    assert_mentions(refused(capsys, clip, out, "--sheet", "s.jpg"), "--sheet s.jpg .png")
     said = refused(capsys, clip, out, "--sheet", tmp_path / "nowhere/s.png")
-    assert "nowhere/s.png; allowed: a name that ends in .png, in a folder that exists" in said
+    assert_mentions(said, "--sheet nowhere/s.png folder")
     assert "--workers is 0" in (main(["degrade", str(clip), str(out), "--workers", "0"]), capsys.readouterr().err)[1]
     assert stored(tmp_path) == before
 

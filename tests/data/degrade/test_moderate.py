@@ -5,6 +5,7 @@ import numpy as np
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from messages import raises_about
 from test_classic import contributions
 
 from oasis.data import degrade
@@ -116,7 +117,7 @@ def test_downscaling_keeps_centres_in_place(scale, resize, slope):
 
 
 def test_a_size_that_does_not_divide_is_refused():
-    with pytest.raises(ValueError, match="12x10 pixels cannot be reduced by 4"):
+    with raises_about("12x10 4"):
         stages.downscale(floats(10, 12, 3), 4, "area")
 
 

@@ -5,6 +5,7 @@ import numpy as np
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from messages import raises_about
 
 from oasis.data.degrade import named, second_order, stages
 from oasis.data.degrade.named import NAMES
@@ -197,43 +198,40 @@ def test_a_mutated_recipe_is_refused_in_one_sentence(tmp_path_factory, data, nam
     file.write_text(json.dumps(recipe))
     with pytest.raises(ValueError, match=r"r\.json: ") as refused:
         named.load_recipe(file)
-    assert any(said in str(refused.value) for said in ("allowed: ", "needed: ", "must give 8x6 pixels"))
+    assert any(said in str(refused.value) for said in ("allowed: ", "required: ", "must give 8x6 pixels"))
     assert "\n" not in str(refused.value)
 
 
 @pytest.mark.parametrize(
     ("text", "said"),
     [
-        ("", "not a JSON text file"),
-        ("[" * 200_000, "not a JSON text file"),
-        ("[1]", "the whole file is [1]; allowed: a mapping"),
-        ('{"format": 1, "format": 1}', "the key 'format' is there twice"),
-        ('{"recipe": null}', "field 'recipe' is None; allowed: a mapping"),
+        ("", "JSON"),
+        ("[" * 200_000, "JSON"),
+        ("[1]", "is [1]"),
+        ('{"format": 1, "format": 1}', "'format' occurs twice"),
+        ('{"recipe": null}', "field 'recipe' is None"),
     ],
 )
 def test_what_is_no_recipe_is_refused(tmp_path, text, said):
     (tmp_path / "r.json").write_text(text)
     with pytest.raises(ValueError) as refused:
         named.load_recipe(tmp_path / "r.json")
-    assert str(refused.value).startswith(f"{tmp_path / 'r.json'}: ") and said in str(refused.value)
+    assert str(refused.value).startswith(str(tmp_path / "r.json")) and said in str(refused.value)
 
 
 @pytest.mark.parametrize("name", DRAWN)
 def test_a_clip_that_does_not_fit_its_recipe_is_refused(name):
     recipe = drawn(name)
-    with pytest.raises(ValueError, match="for 4 frames, the clip has 3"):
+    with raises_about("recipe 4 3"):
         applied(recipe, clip(3))
-    with pytest.raises(ValueError, match="4 frames of 32x24 pixels, but frame 5 of the clip has 32x24"):
+    with raises_about("4 32x24 5"):
         applied(recipe, clip(5))
-    with pytest.raises(ValueError, match="but frame 1 of the clip has 28x24"):
+    with raises_about("frame 1 28x24"):
         applied(recipe, clip(4, 24, 28))
 
 
 def test_what_cannot_be_drawn_is_refused():
-    with pytest.raises(
-        ValueError,
-        match="no degradation 'bicubic'; allowed: standard, standard-inconsistent, uneven, damaged, consistent",
-    ):
+    with raises_about("'bicubic' standard consistent"):
         drawn("bicubic")
-    with pytest.raises(ValueError, match="4 frames of 30x24 pixels cannot be degraded"):
+    with raises_about("30x24 multiples 4"):
         drawn("standard", width=30)

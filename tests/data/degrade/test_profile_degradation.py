@@ -9,6 +9,7 @@ from pathlib import Path
 import numpy as np
 import pytest
 import torch
+from messages import assert_mentions
 
 from oasis import video
 
@@ -62,5 +63,5 @@ def test_rows_are_added_below_what_they_are_called(tmp_path, monkeypatch, capsys
     (tmp_path / "rows.csv").write_text("a,b\n1,2\n")
     capsys.readouterr()
     assert run(monkeypatch, tmp_path) == 2
-    assert "rows.csv: is there already, and this command did not make it" in capsys.readouterr().err
+    assert_mentions(capsys.readouterr().err, "rows.csv already")
     assert (tmp_path / "rows.csv").read_text() == "a,b\n1,2\n"

@@ -5,6 +5,7 @@ import numpy as np
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from messages import raises_about
 
 from oasis.runs.timing import TOTAL, Measurement, Until, measure, median_spread
 
@@ -84,5 +85,5 @@ def test_caches_can_be_flushed_before_every_call_and_outside_the_clock() -> None
 
 
 def test_a_median_is_never_known_exactly() -> None:
-    with pytest.raises(ValueError, match="positive spread"):
+    with raises_about("spread positive"):
         Until(spread=0)

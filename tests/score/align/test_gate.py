@@ -5,6 +5,7 @@ import numpy as np
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from messages import raises_about
 
 from oasis import video
 from oasis.data import builtin
@@ -54,7 +55,7 @@ def test_crop_and_shift_are_found_and_nothing_else_is_accepted(left, top, x, y):
     reference = clip().hr[:5]
     cropped = inspect(reference[:, top : top + 168, left : left + 280], reference)
     assert is_advised(cropped, f"crop:left={left},top={top},width=280,height=168")
-    with pytest.raises(gate.Mismatch, match="not settled by --align crop"):
+    with pytest.raises(gate.Mismatch, match=r"not resolved.*--align crop"):
         gate.check_gate(cropped, parse_policy(f"crop:left={(left + 20) % 41},top={top}"))
     gate.check_gate(cropped, parse_policy(f"crop:left={(left + 20) % 41},top={top};as-is"))
     if x or y:
@@ -149,7 +150,7 @@ def test_flat_clips_cannot_tell_and_pass():
 
 def test_flat_clips_of_other_sizes_need_the_users_word():
     found = inspect(np.zeros((4, 90, 160, 3), np.uint8), np.zeros((4, 96, 160, 3), np.uint8))
-    with pytest.raises(gate.Mismatch, match="frames are 160x90, the reference 160x96: the pictures do not tell"):
+    with raises_about("160x90 160x96 inferred", gate.Mismatch):
         gate.check_gate(found, NONE)
     gate.check_gate(found, parse_policy("crop:top=3"))
 

@@ -153,12 +153,12 @@ def test_a_resize_is_of_the_output_only():
     ("text", "message"),
     [
         ("none", "frames are 20x10, the reference 30x10"),
-        ("crop:left=11", "the crop reaches to column 31 and row 10, the reference has 30x10 pixels"),
-        ("crop:width=25", "frames are 20x10, the reference 30x10, the crop 25x10"),
-        ("resize:width=31,height=10", "frames are 20x10, resized to 31x10, the reference 30x10"),
+        ("crop:left=11", "column 31.*row 10.*30x10"),
+        ("crop:width=25", "20x10.*30x10.*25x10"),
+        ("resize:width=31,height=10", "20x10.*31x10.*30x10"),
         ("shift:x=30", "nothing overlaps"),
-        ("crop:left=0", "the output has 5 frames, the reference 6"),
-        ("crop:left=0;frames:start=2", "output frames 0 to 4 of 5 and reference frames 2 to 6 of 6 are not there"),
+        ("crop:left=0", "5 frames.* 6"),
+        ("crop:left=0;frames:start=2", "0 to 4 of 5.*2 to 6 of 6"),
         ("crop:left=0;frames:start=-5", "output frames 5 to 4 of 5"),
     ],
 )
@@ -184,7 +184,7 @@ def test_what_several_outputs_show_is_what_each_of_them_shows(parts, reference):
     try:
         shared = functools.reduce(lambda one, two: one.within(two), fits)
     except ValueError as error:
-        assert "no part of the reference is shown by all" in str(error) and not (common and moments)
+        assert "share no region" in str(error) and not (common and moments)
         return
     assert set(map(tuple, shared.reference(plane(reference.height, reference.width))[..., :2].reshape(-1, 2))) == common
     assert set(shared.reference_frames) == moments

@@ -44,4 +44,4 @@ def test_what_ffmpeg_prints_is_explained(plane: str, tmp_path: Path, capsys: pyt
     )
     answer = capsys.readouterr().out
     assert status == 0 and "what ffmpeg prints" in answer
-    assert f'"{"y" if plane == "luma" else "average"}" of its filter psnr' in answer
+    assert f'"{"y" if plane == "luma" else "average"}" of its psnr' in answer

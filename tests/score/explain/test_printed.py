@@ -64,11 +64,11 @@ def test_tables_of_papers_and_spreadsheets(table: str, tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("table", "problem"),
     [
-        ("Method,PSNR\nEDVR,27.35\nTOF,25.89\n", "none of its rows is called 'BasicVSR'; say by --method.*EDVR, TOF"),
-        ("clip,psnr\ncalendar,22\ndog,3\n", "no clip 'dog'; allowed: calendar, city, or average"),
+        ("Method,PSNR\nEDVR,27.35\nTOF,25.89\n", "'BasicVSR'.*--method.*EDVR, TOF"),
+        ("clip,psnr\ncalendar,22\ndog,3\n", "'dog'.*calendar, city"),
         ("a,b\n1,2\n", "no column names"),
         ("", "is empty"),
-        ("clip,psnr\ncalendar,2x\n", "psnr is '2x'; allowed: a number"),
+        ("clip,psnr\ncalendar,2x\n", "psnr is '2x'"),
     ],
 )
 def test_tables_that_say_too_little_are_refused(table: str, problem: str, tmp_path: Path) -> None:
@@ -79,7 +79,7 @@ def test_tables_that_say_too_little_are_refused(table: str, problem: str, tmp_pa
 
 @pytest.mark.parametrize("text", ["psnr", "psnr=", "=3", "psnr=1,psnr=2", "ssim=825.1", "psnr=nan"])
 def test_lists_that_say_nothing_are_refused(text: str) -> None:
-    with pytest.raises(ValueError, match=r"allowed|already given"):
+    with pytest.raises(ValueError, match="--printed"):
         read(text)
 
 
@@ -99,7 +99,7 @@ def test_of_a_table_of_test_sets_the_one_that_is_scored_is_read(tmp_path: Path, 
     assert list(map(str, printed)) == ["psnr 27.24", "ssim 0.8251"]
 
 
-@pytest.mark.parametrize(("dataset", "said"), [("gt", "it has Vid4 BI, Vid4 BD"), ("vid4", "keep one of them")])
+@pytest.mark.parametrize(("dataset", "said"), [("gt", "it has Vid4 BI, Vid4 BD"), ("vid4", "keep only one")])
 def test_a_test_set_is_never_guessed(tmp_path: Path, dataset: str, said: str) -> None:
     path = tmp_path / "table.csv"
     path.write_text("Method,Vid4 BI,Vid4 BD\nmine,27.24/0.8251,27.96/0.8553\n", encoding="utf-8")

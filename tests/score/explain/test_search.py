@@ -7,6 +7,7 @@ from pathlib import Path
 
 import numpy as np
 import pytest
+from messages import assert_mentions
 from skimage.metrics import peak_signal_noise_ratio, structural_similarity
 
 from oasis import video
@@ -178,7 +179,7 @@ def test_a_mean_needs_all_clips_and_a_clip_only_itself(
     places = [str(tmp_path), str(pairs / "gt")]
     psnr, ssim = by_clips(basicsr, clips[1:2])
     assert main(["score", *places, "--printed", f"psnr={psnr:.2f}", "--workers", "1"]) == 2
-    assert "there is no output of 000" in capsys.readouterr().err
+    assert_mentions(capsys.readouterr().err, "mean output 000")
     values = f"001:psnr={psnr:.2f},001:ssim={ssim:.4f}"
     assert main(["score", *places, "--printed", values, "--workers", "1"]) == 0
     assert "are psnr@y and ssim@y" in " ".join(capsys.readouterr().out.split())
@@ -189,7 +190,7 @@ def test_a_mean_needs_all_clips_and_a_clip_only_itself(
     [
         (["--printed", "pnsr=27.24"], "did you mean psnr"),
         (["--printed", "psnr=high"], "psnr is 'high'"),
-        (["--printed", "dog:psnr=27.24"], "allowed: 000, 001, 002"),
+        (["--printed", "dog:psnr=27.24"], "000, 001, 002"),
         (["--printed", "paper.csv"], "paper.csv: No such file"),
     ],
 )

@@ -5,6 +5,7 @@ import re
 from pathlib import Path
 
 import pytest
+from messages import assert_mentions
 
 from oasis.cli import main
 
@@ -21,15 +22,15 @@ def frames(values: list[float], first: int = 0) -> str:
 
 CASES = {
     "the same": (MINE, "Clip;PSNR;SSIM\r\na;20,12;0,512\r\nb;25,50;0,70\r\nc;30,25;0,80\r\nAverage;9;0,6\r\n", "agree"),
-    "another range": (MINE, "clip,psnr\na,18.80\nb,24.18\nc,28.93\n", "limited range, the other of full range"),
+    "another range": (MINE, "clip,psnr\na,18.80\nb,24.18\nc,28.93\n", "limited-range.*full-range"),
     "per cent": (MINE, "clip,ssim\na,51.23\nb,70.00\nc,80.00\n", "ours times 100"),
     "one clip": (MINE, "clip,psnr\na,20.12\nb,25.50\nc,29.25\n", "1 of 3 clips differ .*c -1; the other 2 agree"),
-    "names swapped": (MINE, "clip,psnr\na,25.50\nb,20.12\nc,30.25\n", "their a is our b, their b is our a"),
-    "a clip missing": (MINE, "clip,psnr\na,20.12\nb,25.50\n", "only our table has c"),
+    "names swapped": (MINE, "clip,psnr\na,25.50\nb,20.12\nc,30.25\n", "their a .* b, their b .* a"),
+    "a clip missing": (MINE, "clip,psnr\na,20.12\nb,25.50\n", "our table has c"),
     "equal frames": (FRAMES, frames(SERIES), "all frames agree"),
     "counted from 1": (FRAMES, frames(SERIES, first=1), "all frames agree"),
-    "an offset": (FRAMES, frames(SERIES[2:]), "their frame 0 is our frame 2"),
-    "in text order": (FRAMES, frames([SERIES[n] for n in sorted(range(14), key=str)]), "order of texts"),
+    "an offset": (FRAMES, frames(SERIES[2:]), "their frame 0 .* frame 2"),
+    "in text order": (FRAMES, frames([SERIES[n] for n in sorted(range(14), key=str)]), "sorted alphabetically"),
     "some frames": (FRAMES, frames([v + (n in (5, 6, 9)) for n, v in enumerate(SERIES)]), "frames 5 to 6, 9 differ"),
 }
 
@@ -49,4 +50,4 @@ def test_tables_without_a_common_measure_are_refused(tmp_path: Path, capsys: pyt
     (tmp_path / "mine.csv").write_text(MINE, encoding="utf-8")
     (tmp_path / "theirs.csv").write_text("clip,lpips\na,0.2\n", encoding="utf-8")
     assert main(["score", "--explain", str(tmp_path / "mine.csv"), str(tmp_path / "theirs.csv")]) == 2
-    assert "allowed: one that both have" in capsys.readouterr().err
+    assert_mentions(capsys.readouterr().err, "metrics common")

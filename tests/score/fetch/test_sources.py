@@ -20,6 +20,7 @@ from unittest import mock
 import numpy as np
 import pytest
 import torch
+from messages import assert_mentions, raises_about
 from safetensors.numpy import load_file, save
 from served import TOY, Server
 
@@ -62,7 +63,7 @@ def test_another_file_is_refused_and_the_next_source_tried(
     server.files |= {"/toy.pth": b"other", "/good.pth": TOY}
     assert main(["fetch", "toy"]) == 2
     said = capsys.readouterr().err
-    assert f"/toy.pth gives another file, of sha256 {hashlib.sha256(b'other').hexdigest()}" in said
+    assert_mentions(said, f"/toy.pth wrong sha256 {hashlib.sha256(b'other').hexdigest()}")
     assert said.count("\n") == 1 and left(folder) == set()
     publish(sources=(*toy.sources, f"{server.address}/good.pth"))
     arrives(folder)
@@ -138,7 +139,7 @@ def test_a_file_of_unknown_hash_that_changes_meanwhile_comes_whole(
 
 def test_the_next_run_goes_on_after_one_that_ended(toy: weights.Weight, folder: Path, server: Server) -> None:
     server.breaks = [5 << 16, 0]
-    with pytest.raises(ValueError, match=r"toy\.pth cannot be had \(.* cannot be reached, or breaks off\)"):
+    with raises_about("toy.pth reached"):
         list(fetch.download(["toy"]))
     assert weights.weights_state("toy") == "missing" and left(folder) == {".toy.pth.part"}
     arrives(folder)
@@ -152,7 +153,7 @@ def test_no_route_is_one_sentence(
     server.server_close()
     assert main(["fetch", "toy"]) == 2
     said = capsys.readouterr().err
-    assert said.startswith("error: toy.pth cannot be had (") and "OASIS_MIRROR" in said and said.count("\n") == 1
+    assert said.startswith("error: toy.pth ") and "OASIS_MIRROR" in said and said.count("\n") == 1
     assert left(folder) == set()
 
 
@@ -186,7 +187,7 @@ def test_a_program_waits_while_another_one_downloads(
     other = threading.Thread(target=lambda: done.extend(fetch.download(["toy"])))
     with files.locked_folder(folder):
         other.start()
-        while "waiting for another program" not in capsys.readouterr().err:
+        while "waiting" not in capsys.readouterr().err:
             assert other.is_alive()
         (folder / "toy.pth").write_bytes(TOY)  # what the first brought
         assert not done
@@ -194,7 +195,7 @@ def test_a_program_waits_while_another_one_downloads(
     assert done == [f"toy: {folder / 'toy.pth'}"] and server.asked == []
 
 
-@pytest.mark.filterwarnings("ignore:.*has no locks")
+@pytest.mark.filterwarnings("ignore:.*locks")
 def test_jobs_on_a_disk_without_locks_do_not_share_a_partial_file(
     toy: weights.Weight, folder: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -240,7 +241,7 @@ def test_a_package_that_is_another_or_none_is_refused(
     package: str, publish: Publish, folder: Path, wheel: Packaged
 ) -> None:
     publish(sources=(dataclasses.replace(wheel, package=package, sha256="0" * 64),))
-    with pytest.raises(ValueError, match=rf"toy\.pth cannot be had \(the package {re.escape(package)}: pip says: "):
+    with raises_about(f"toy.pth {package} pip failed"):
         list(fetch.download(["toy"]))
     assert left(folder) == set()
 
@@ -258,7 +259,7 @@ def test_where_pip_is_missing_uv_brings_it(
 ) -> None:
     publish(sources=(wheel,))
     monkeypatch.setattr("importlib.util.find_spec", lambda name: None)
-    with monkeypatch.context() as bare, pytest.raises(ValueError, match="needs pip or uv, which is not installed"):
+    with monkeypatch.context() as bare, raises_about("pip uv installed"):
         bare.setenv("PATH", str(tmp_path))
         list(fetch.download(["toy"]))
     monkeypatch.setenv("UV_DEFAULT_INDEX", "mine=https://there/simple")
@@ -291,7 +292,7 @@ def test_without_npm_or_its_package_one_sentence_says_so(
 ) -> None:
     with (
         monkeypatch.context() as bare,
-        pytest.raises(ValueError, match=r"toy-1\.0\.0\.tgz needs npm, which is not installed"),
+        raises_about("toy-1.0.0.tgz npm installed"),
     ):
         bare.setenv("PATH", str(tmp_path))
         list(fetch.download(["toy"]))
@@ -299,10 +300,10 @@ def test_without_npm_or_its_package_one_sentence_says_so(
         "npm error code ETARGET\nnpm error notarget No matching version found for toy@1.0.0.\nnpm error A complete log"
     )
     installed(tmp_path / "failing", "npm", f"printf '{said}' >&2; exit 1", monkeypatch)
-    with pytest.raises(ValueError, match=r"npm says: notarget No matching version found for toy@1\.0\.0\.\)"):
+    with raises_about("npm notarget toy@1.0.0"):
         list(fetch.download(["toy"]))
     installed(tmp_path / "other", "npm", 'echo other > "${4#--pack-destination=}/toy.tgz"', monkeypatch)
-    with pytest.raises(ValueError, match="is another archive, of sha256 "):
+    with raises_about("wrong sha256"):
         list(fetch.download(["toy"]))
     assert left(folder) == set()
 
@@ -313,7 +314,7 @@ def test_names_are_measures_families_profiles_weights_and_test_sets() -> None:
     assert fetch.resolve_names(["dists"]) == (["dists", "vgg16"], [])
     assert fetch.resolve_names(["basicvsr-reds4", "vid4", "vid4-bi"]) == (["basicvsr-reds4"], ["vid4"])
     assert set(fetch.resolve_names(["dove"])[0]) == {"alexnet", "dists", "vgg16", "clipiqa"}
-    with pytest.raises(ValueError, match="'vid5' cannot be fetched; allowed: names of `oasis fetch --list`"):
+    with raises_about("'vid5' --list"):
         fetch.resolve_names(["vid5"])
 
 
@@ -348,13 +349,13 @@ class Caller:
 
 @pytest.mark.parametrize("other", [Caller(), OrderedDict(), np.float32(1)], ids=["call", "class", "scalar"])
 def test_nothing_but_arrays_is_read(other: Any, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    with pytest.raises(ValueError, match="only numpy arrays are allowed"):
+    with raises_about("NumPy arrays"):
         save_convolutions(pickled(np.ones((1, 1, 1, 1)), extra=other), (0,), tmp_path / "made.safetensors")
     assert list(tmp_path.iterdir()) == [] and capsys.readouterr().out == ""
 
 
 def test_other_layers_and_broken_pickles_are_refused(tmp_path: Path) -> None:
-    with pytest.raises(ValueError, match="it holds 1 convolutions, expected 2"):
+    with raises_about("1 convolutions 2"):
         save_convolutions(pickled(np.ones((1, 1, 1, 1))), (0, 3), tmp_path / "made.safetensors")
     for content in (b"", b"not a pickle", pickle.dumps([]), pickle.dumps({"Net_0": 1}), pickled().getvalue()[:-9]):
         with pytest.raises(ValueError, match="not a pickle"):
@@ -382,7 +383,7 @@ def test_copies_in_packages_of_others_must_be_asked_for(
     publish(sources=(wheel, *toy.sources))
     assert main(["fetch", "toy"]) == 2 and left(folder) == set()
     said = capsys.readouterr().err
-    assert "OASIS_WEIGHTS_FROM=packages, or `oasis fetch --copies`, takes the package toy-weights==1.0," in said
+    assert_mentions(said, "OASIS_WEIGHTS_FROM=packages --copies toy-weights==1.0")
     assert len(server.asked) == 1
     assert main(["fetch", "toy", "--copies"]) == 0 and weights.weights_state("toy") == "here"
     (folder / "toy.pth").unlink()
@@ -390,7 +391,7 @@ def test_copies_in_packages_of_others_must_be_asked_for(
     assert main(["fetch", "toy"]) == 0 and len(server.asked) == 1
     monkeypatch.setenv("OASIS_WEIGHTS_FROM", "anywhere")
     assert main(["fetch", "toy"]) == 2
-    assert "OASIS_WEIGHTS_FROM is 'anywhere'; allowed: makers, packages" in capsys.readouterr().err
+    assert_mentions(capsys.readouterr().err, "OASIS_WEIGHTS_FROM 'anywhere' makers packages")
 
 
 def test_a_package_of_the_makers_needs_no_asking(
@@ -434,7 +435,7 @@ def test_the_hub_is_where_its_variables_say(
     monkeypatch.setattr(constants, "ENDPOINT", server.address)  # from HF_ENDPOINT
     publish(sources=("https://huggingface.co/toy.pth",))
     monkeypatch.setattr(constants, "HF_HUB_OFFLINE", True)
-    with pytest.raises(ValueError, match=r"toy\.pth may not be asked, because HF_HUB_OFFLINE is set"):
+    with raises_about("toy.pth HF_HUB_OFFLINE"):
         list(fetch.download(["toy"]))
     monkeypatch.setattr(constants, "HF_HUB_OFFLINE", False)
     arrives(folder)

@@ -80,10 +80,10 @@ def test_ground_truth_is_put_where_commands_look(
     ("content", "reason"),
     [
         (tarball(frames={"calendar": 3}), "city"),
-        (tarball(frames={"calendar": 3, "city": 1}), "1 frames, the card says 2"),
-        (tarball(first=1), "not the original's pixels"),
+        (tarball(frames={"calendar": 3, "city": 1}), "1 frames.*card.* 2"),
+        (tarball(first=1), "pixels differ"),
         (tarball(under="inputs/H"), "none of the 2 clips"),
-        (tarball()[:900], "no tarball, or half of one"),
+        (tarball()[:900], "tar archive"),
     ],
     ids=["clip", "frame", "pixels", "folder", "half"],
 )

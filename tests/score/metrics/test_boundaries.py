@@ -4,6 +4,7 @@ import numpy as np
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from messages import raises_about
 
 from oasis.score.measures import LISTED_BOUNDARIES, boundary_sizes, find_boundary, measures_of_family
 from oasis.score.metrics import boundary
@@ -111,7 +112,7 @@ def test_a_seam_in_one_direction_is_enough():
 
 def test_clips_of_nothing_but_boundaries_are_unavailable():
     output, reference = both(*clips(3))
-    with pytest.raises(Unavailable, match="boundary@cut: all of its 2 pairs of frames are at boundaries"):
+    with raises_about("boundary@cut all 2 boundaries", Unavailable):
         measured(["boundary@cut"], output, reference, cuts=[1])
 
 

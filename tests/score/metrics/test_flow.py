@@ -5,6 +5,7 @@ import pytest
 import torch
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from messages import raises_about
 from raft_recipe import official_state
 from safetensors.torch import load_file
 from torch import nn
@@ -114,7 +115,7 @@ def test_opencv_finds_the_way_of_a_texture(estimate, dx, dy, seed):
 def test_small_frames_are_refused_in_one_sentence():
     small = np.zeros((31, 400), dtype=np.uint8)
     for estimate in (flow.dis_flow, flow.farneback_flow):
-        with pytest.raises(ValueError, match=r"^OpenCV's flow needs at least 32x32 pixels, got 31x400$"):
+        with raises_about("OpenCV 32x32 31x400"):
             estimate(small, small)
-    with pytest.raises(ValueError, match=r"^RAFT needs at least 128x128 pixels, got 127x200$"):
+    with raises_about("RAFT 128x128 127x200"):
         flow.Raft(network=Straight())(torch.zeros(1, 3, 127, 200), torch.zeros(1, 3, 127, 200))

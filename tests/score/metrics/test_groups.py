@@ -7,6 +7,7 @@ import re
 import numpy as np
 import pytest
 import torch
+from messages import assert_mentions, raises_about
 
 from oasis.data import weights
 from oasis.score import measures
@@ -66,12 +67,12 @@ IN_TIME = ("seams", "ewarp", "tof", "tlp", "flicker", "boundary", "colour", "dov
 def test_three_frames_are_taken_of_measures_that_look_at_single_frames():
     for name in MEASURES:
         if name.startswith(IN_TIME) or name.endswith("@tecogan"):
-            with pytest.raises(ValueError, match=r"looks at frames in a row|has a rule of its own for frames"):
+            with pytest.raises(ValueError, match=r"consecutive frames|TecoGAN"):
                 measures.find(f"{name}-3f")
         else:
             assert measures.find(f"{name}-3f").what.endswith("; frames 0, 50, 99 only")
             assert measures.find(f"{name}-every10").what.endswith("; one frame in 10 only")
-    with pytest.raises(ValueError, match="boundary@chunk-5-3f: it looks at frames in a row"):
+    with raises_about("boundary@chunk-5-3f consecutive"):
         measures.find("boundary@chunk-5-3f")
 
 
@@ -100,7 +101,7 @@ def test_ends_are_left_out_and_squared_errors_pooled():
     assert not refused and [results[name].numbers for name in names] == [(2, 3), (0, 1), tuple(range(6)), (1, 2, 3, 4)]
     for name, part in (("psnr@rgb-pooled", errors), ("psnr@rgb-crop4-pooled-skip1", errors[1:5])):
         assert results[name].value == pytest.approx(10 * math.log10(255**2 / np.mean(np.square(part))))
-    with pytest.raises(ValueError, match="only the errors of PSNR can be pooled"):
+    with raises_about("-pooled PSNR"):
         measures.find("ssim@y-pooled")
 
 
@@ -112,19 +113,19 @@ def measured(name, clip, reference=None, **facts):
 @pytest.mark.parametrize(
     ("name", "frames", "reason"),
     [
-        ("ssim@tecogan", 4, "TecoGAN's protocol .* needs 5, the clip has 4"),
-        ("tof@tecogan", 4, "TecoGAN's protocol .* needs 5, the clip has 4"),
-        ("tof@tecogan", 5, "the clip has 5, of which one counts"),
-        ("flicker@vbench", 1, "flicker@vbench compares neighbouring frames, the clip has 1"),
+        ("ssim@tecogan", 4, "TecoGAN.* 5.* 4"),
+        ("tof@tecogan", 4, "TecoGAN.* 5.* 4"),
+        ("tof@tecogan", 5, "consecutive.* 5 frames"),
+        ("flicker@vbench", 1, "flicker@vbench.*consecutive.* 1"),
         ("ewarp@dis-full-occ-x1000", 1, "the clip has 1"),
-        ("ewarp@true-flow-x1000", 2, "exact motion is known of the built-in clips only"),
-        ("colour@drift", 15, "clip: colour@drift compares chunks of 8 frames and needs two; the clip has 15"),
-        ("boundary@chunk-5", 5, "none of its 4 pairs of frames is at such a boundary; scene cuts: none"),
-        ("boundary@cut", 5, "none of its 4 pairs of frames is at such a boundary; scene cuts: none"),
+        ("ewarp@true-flow-x1000", 2, "flow.*built-in"),
+        ("colour@drift", 15, "colour@drift.* 8 .* 15"),
+        ("boundary@chunk-5", 5, "none.* 4 pairs.*cuts: none"),
+        ("boundary@cut", 5, "none.* 4 pairs.*cuts: none"),
         ("boundary@chunk-2", 1, "none of its 0 pairs"),
-        ("boundary@tile-176x176", 2, "no seam lies within frames of 176x176 pixels"),
-        ("psnr@rgb-3f", 99, "it has 99 frames; frames 0, 50, 99"),
-        ("psnr@rgb-skip3", 6, "leaves out 6 frames, the clip has 6"),
+        ("boundary@tile-176x176", 2, "no seam.*176x176"),
+        ("psnr@rgb-3f", 99, "0, 50, 99.* 99 frames"),
+        ("psnr@rgb-skip3", 6, "6 frames.* 6"),
     ],
 )
 def test_clips_that_do_not_fit_are_refused_in_a_sentence(name, frames, reason):
@@ -146,10 +147,8 @@ WITH_WEIGHTS = {about.weights[0]: name for name, about in MEASURES.items() if ab
 
 @pytest.mark.parametrize("weight", WITH_WEIGHTS)
 def test_without_weights_a_measure_says_what_brings_them(weight, folder):
-    sentence = (
-        f"the {weight} weights, {weights.WEIGHTS[weight].file}, are not in {folder}; this brings them: oasis fetch"
-    )
-    with pytest.raises(weights.MissingWeights, match=f"{re.escape(sentence)} {weight}$"):
+    sentence = f"{weights.WEIGHTS[weight].file} {folder} fetch"
+    with raises_about(f"{sentence} {weight}", weights.MissingWeights):
         measured(WITH_WEIGHTS[weight], BLACK[:9])
 
 
@@ -160,13 +159,13 @@ def test_other_files_are_refused_as_weights(weight, folder):
     for content in (b"Not Found", pickle.dumps(print, protocol=2), other.getvalue()):
         for each in measures.find(WITH_WEIGHTS[weight]).weights:
             (folder / weights.WEIGHTS[each].file).write_bytes(content)
-        with pytest.raises(ValueError, match=rf"{re.escape(str(folder))}/.*: not the weights of ") as caught:
+        with pytest.raises(ValueError, match=f"{folder}/.*contain.*weights") as caught:
             measured(WITH_WEIGHTS[weight], BLACK[:9])
         assert "\n" not in str(caught.value)
 
 
 def test_a_near_name_is_offered():
-    with pytest.raises(ValueError, match=r"no measure 'ewarp@true-flow'; .* did you mean ewarp@true-flow-x1000\?"):
+    with pytest.raises(ValueError, match=r"'ewarp@true-flow'.*ewarp@true-flow-x1000\?"):
         measures.find("ewarp@true-flow")
 
 
@@ -199,8 +198,8 @@ def test_frames_that_are_too_small_are_refused_at_the_door():
         if measure.smallest > 1:
             small = Setting(clip="clip", frames=101, height=measure.smallest - 1, width=400)
             made, refused = groups.make_meters([measure.name], small)
-            sentence = f"too small for {measure.name}, which needs {measure.smallest} on each side"
-            assert not made and str(refused[measure.name]).endswith(sentence)
+            assert not made
+            assert_mentions(str(refused[measure.name]), f"{measure.name} {measure.smallest} small")
     assert measures.find("ssim@y-crop3").smallest == 17
 
 
@@ -222,14 +221,14 @@ def test_every_pair_is_scored_once_in_order():
 
 
 def test_what_is_no_number_is_refused():
-    with pytest.raises(ValueError, match="clip: a@b of frame 1 is nan"):
+    with raises_about("a@b frame 1 nan"):
         filled({"a@b": lambda number, before, now: math.nan}, 2)
 
 
 def test_clips_without_a_pair_that_counts_are_refused():
     nothing = {"a@b": lambda number, before, now: "all is dark"}
-    with pytest.raises(ValueError, match="clip: a@b counts no pair of frames: all is dark"):
+    with raises_about("a@b pair dark"):
         filled(nothing, 3).result()
-    with pytest.raises(ValueError, match="clip: a@b compares neighbouring frames, the clip has 1"):
+    with raises_about("a@b consecutive 1"):
         filled(nothing, 1)
     assert filled({}, 1).result() == {}

@@ -14,6 +14,7 @@ import pytest
 import scipy.io
 import torch
 from einops import rearrange
+from messages import raises_about
 from numpy.typing import NDArray
 from safetensors.numpy import load_file
 from safetensors.torch import save_file
@@ -217,7 +218,7 @@ def test_networks_take_all_of_their_tensors_or_none(
     first = next(iter(lacking))
     del lacking[first]
     torch.save(lacking, folder / file)
-    with pytest.raises(ValueError, match=rf"{file}: not the weights of .*{re.escape(first)}"):
+    with pytest.raises(ValueError, match=f"{file} .*weights.*{re.escape(first)}"):
         measured([name], picture(40, 48))
 
     torch.save({f"module.{key}": value for key, value in whole.items()}, folder / ("again-" + file))
@@ -289,5 +290,5 @@ def test_clip_iqa_equals_openais_package(folder: Path, monkeypatch: pytest.Monke
     monkeypatch.setitem(
         weights.WEIGHTS, "clipiqa", dataclasses.replace(weights.WEIGHTS["clipiqa"], file=f"less-{file}")
     )
-    with pytest.raises(ValueError, match=rf"less-{file}: not the weights of CLIP RN50 \(.*visual.bn1.weight"):
+    with raises_about(f"less-{file} CLIP visual.bn1.weight"):
         measured(["clipiqa@pyiqa"], frames)

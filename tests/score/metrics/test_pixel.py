@@ -11,6 +11,7 @@ import pyiqa
 import pytest
 import torch
 from hypothesis import example, given
+from messages import raises_about
 from numpy import cos, sin
 from safetensors.numpy import load_file
 from scipy import ndimage
@@ -232,16 +233,16 @@ def test_names_and_borders() -> None:
         "psnr@y-crop1.5",
         "psnr@y-crop4-crop4",
     ):
-        with pytest.raises(ValueError, match="must be a whole number of pixels from 1"):
+        with raises_about("border integer"):
             split_name(name)
     for name in ("psnr@tecogan-crop4", "lpips@alex-crop4", "psnr@yy-crop4"):
-        with pytest.raises(ValueError, match=r"cuts no border; allowed before -crop: psnr@rgb, "):
+        with raises_about("-crop psnr@rgb"):
             split_name(name)
 
 
 def test_tecogans_ssim_of_a_constant_frame_is_refused() -> None:
     truth = np.full((5, 64, 64, 3), 7, np.uint8)
-    with pytest.raises(ValueError, match="luma is constant"):
+    with raises_about("ssim@tecogan constant"):
         measured(["ssim@tecogan"], truth, truth)
 
 

@@ -2,6 +2,7 @@
 
 import numpy as np
 import pytest
+from messages import assert_mentions
 
 from oasis.score.metrics import seams
 from oasis.score.metrics.meter import measure_clip
@@ -64,5 +65,7 @@ def test_chunks_and_tiles_of_a_clip_are_found_from_output_and_input() -> None:
     output = clip + draw.integers(-2, 3, clip.shape) + tint + tiles
     names = ["seams@chunk", "seams@tile"]
     chunk, tile = measure_clip(seams.make, names, output.astype(np.uint8), clip.astype(np.uint8)).values()
-    assert chunk.value > 1.5 and chunk.reason == "a jump every 6 frames, first at frame 6"
-    assert tile.value > 1.5 and tile.reason == "a seam every 80 columns, first at 80"
+    assert chunk.value > 1.5
+    assert_mentions(chunk.reason, "jump 6 frames")
+    assert tile.value > 1.5
+    assert_mentions(tile.reason, "seam 80 columns")

@@ -8,6 +8,7 @@ import pytest
 import torch
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from messages import raises_about
 from safetensors.numpy import load_file
 from scipy import ndimage
 
@@ -136,9 +137,7 @@ def test_still_pixels_are_those_of_the_definition(seed):
 def test_without_still_pixels_there_is_no_flicker():
     moving = np.random.default_rng(0).integers(0, 256, (3, 40, 60, 3)).astype(np.uint8)
     moving[1, :3, :3] = moving[0, :3, :3]  # the corner's 2x2 pixels have all their neighbours: 4 of 2400
-    with pytest.raises(
-        ValueError, match=r"clip: flicker@static counts no pair of frames: at most 0\.000% .* 0\.1% are needed"
-    ):
+    with raises_about("flicker@static 0.000% 0.1%"):
         measured(["flicker@static"], moving[1:], moving[1:])
     assert measured(["flicker@static"], moving, moving)["flicker@static"].numbers == (1,)
 

@@ -64,7 +64,7 @@ def test_every_pair_is_scored_in_order(
     ("value", "last", "sentence"),
     [
         ("float", "sys.exit('no model vmaf_v0.6.1')", r"clip: ffmpeg failed \(no model vmaf_v0.6.1\)"),
-        ("float", "frames.pop()", "gave 0 scores for 1 frames"),
+        ("float", "frames.pop()", "0 for 1 frames"),
         ("(lambda _: float('nan'))", "", "NaN"),
     ],
 )

@@ -7,6 +7,7 @@ import torch
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from hypothesis.extra import numpy as arrays
+from messages import raises_about
 from raft_recipe import official_state
 from safetensors.numpy import load_file
 
@@ -208,7 +209,7 @@ def test_exact_motion_leaves_out_cuts_and_dis_does_not():
     assert clip.cut == [3]
     assert found[names[0]].numbers == (1, 2, 4, 5)
     assert found[names[1]].numbers == (1, 2, 3, 4, 5)
-    with pytest.raises(ValueError, match="none shows a point twice"):
+    with raises_about("occluded"):
         measured(names[:1], list(clip.hr[2:4]), true_flow=lambda t: (clip.flow[2], clip.occluded[2]))
 
 

@@ -9,6 +9,7 @@ from pathlib import Path
 import numpy as np
 import pytest
 import torch
+from messages import raises_about
 from numpy.typing import NDArray
 from torch import Tensor, nn
 
@@ -122,7 +123,7 @@ def test_fusion_equals_the_authors(shared: Callable[[str], Path]) -> None:
 
 def test_numbers_that_are_none_are_refused(here: Stand, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(dover_network, "load_dover", lambda path: Stand(scale=float("nan")))
-    with pytest.raises(ValueError, match="calendar: DOVER's technical branch gives nan"):
+    with raises_about("calendar technical nan"):
         scores(clip(2, 40, 40))
 
 
