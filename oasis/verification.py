@@ -215,7 +215,7 @@ def verify(
             metrics=text,
             functions=functions,
             align=align,
-            out=scratch / "scores" if out is None else Path(out),
+            out=scratch / "scores" if out is None else Path(out).expanduser(),
             workers=workers,
             device=device,
         )

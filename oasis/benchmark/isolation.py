@@ -13,6 +13,7 @@ import signal
 import subprocess
 import sys
 import tempfile
+import traceback
 from collections.abc import Callable, Hashable
 from dataclasses import dataclass
 from multiprocessing.connection import Connection, Pipe
@@ -22,7 +23,7 @@ from typing import Any, TypeVar
 import torch
 
 from oasis.errors import UserError
-from oasis.runs.user_code import describe_error
+from oasis.runs.user_code import describe_bug, describe_error
 
 T = TypeVar("T")
 _BOOTSTRAP = (
@@ -127,6 +128,7 @@ def call_isolated(context: str, function: Callable[..., T], *arguments: Any, kee
 
     Raises:
         UserError: If the function raises an exception or the process dies.
+        ValueError: If the exception looks like a bug in OASIS.
     """
     with tempfile.NamedTemporaryFile(prefix="oasis-", suffix=".log") as log:
         pickled = pickle.dumps((function, arguments))
@@ -175,7 +177,7 @@ def _answer_calls(connection: Connection) -> None:
         os._exit(status)
 
 
-def _answer(request: _Call) -> tuple[Any, UserError | None]:
+def _answer(request: _Call) -> tuple[Any, ValueError | None]:
     os.chdir(request.folder)
     os.environ.clear()
     os.environ.update(request.environment)
@@ -187,8 +189,18 @@ def _answer(request: _Call) -> tuple[Any, UserError | None]:
     try:
         function, arguments = pickle.loads(request.pickled)
         return function(*arguments), None
-    except Exception as error:  # the client cannot import the exception classes of user code
-        return None, UserError(str(error) if isinstance(error, OSError | ValueError) else describe_error(error))
+    except Exception as error:
+        return None, _picklable(error)
     finally:
         sys.stdout.flush()
         sys.stderr.flush()
+
+
+def _picklable(error: Exception) -> ValueError:
+    """Replace an exception by one that the client can unpickle: it cannot import the classes of user code."""
+    if bug := describe_bug(error):
+        copy = ValueError(bug)  # reported as unexpected, but like a UserError it fails only one clip
+    else:
+        copy = UserError(str(error) if isinstance(error, OSError | ValueError) else describe_error(error))
+    copy.add_note(f"In the child process:\n{''.join(traceback.format_exception(error))}")  # shown by --debug
+    return copy

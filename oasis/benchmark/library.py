@@ -5,12 +5,12 @@ from collections.abc import Mapping, Sequence
 from functools import partial
 from pathlib import Path
 
-import torch
 from tqdm import tqdm
 
 from oasis.benchmark.measure import Bench
 from oasis.benchmark.request import BenchRequest, What
 from oasis.benchmark.result import BenchResult
+from oasis.score.calling import choose_device
 
 
 def bench(
@@ -66,7 +66,7 @@ def bench(
         The table, which can be printed and saved.
 
     Raises:
-        ValueError: If a method, the data or an option is invalid.
+        UserError: If a method, the data or an option is invalid.
         FileNotFoundError: If a path does not exist.
     """
     versions = version if isinstance(version, Mapping) else {} if version is None else {"": version}
@@ -79,7 +79,7 @@ def bench(
         frames=limit,
         metrics=metrics if metrics is None or isinstance(metrics, str) else ",".join(metrics),
         align=align,
-        device=device or ("cuda" if torch.cuda.is_available() else "cpu"),
+        device=device if device and device != "cuda" else choose_device(device or None),
         may_download=fetch,
         cache=cache,
         versions=tuple((str(name), str(key)) for name, key in versions.items()),

@@ -60,7 +60,7 @@ class BenchResult:
 
     def save(self, path: Path | str) -> Path:
         """Write the tables as .tex or .md, or the values as .csv, and return the path."""
-        path = Path(path)
+        path = Path(path).expanduser()
         suffix = path.suffix.lower()
         if suffix != ".csv" and suffix not in paper_table.WRITERS:
             raise UserError(

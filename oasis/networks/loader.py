@@ -79,7 +79,7 @@ def load(
     *,
     weights: str | Path | None = None,
     device: str | torch.device = "cpu",
-    dtype: str | None = None,
+    dtype: str | torch.dtype | None = None,
     routing: RoutingTable | None = None,
     weights_key: str | None = None,
     name: str | None = None,
@@ -95,7 +95,7 @@ def load(
         weights: A checkpoint for a module or for a published architecture.
         device: Where the model runs.
         dtype: ``"float32"``, ``"bfloat16"`` or ``"float16"``. By default the model keeps its precision.
-        routing: A routing table for an OASIS model.
+        routing: A routing table for an OASIS model that is given by name or path.
         weights_key: Selects one of several state dicts in the checkpoint.
         name: What messages and tables call user code. Defaults to the name of its class or function.
         **convention: Fields of `Convention`, such as ``value_range="-1..1"``. The others are detected by a trial.
@@ -109,11 +109,14 @@ def load(
     """
     if unknown := convention.keys() - {each.name for each in fields(Convention)}:
         raise UserError(f"unknown option {min(unknown)!r}; choose from {', '.join(f.name for f in fields(Convention))}")
+    dtype = None if dtype is None else _dtype_name(dtype)
     given = {"weights": weights, "weights_key": weights_key, **convention}
     given = {key: value for key, value in given.items() if value is not None}
     if isinstance(model, str | Path | ModelSpec):
         spec = replace(model if isinstance(model, ModelSpec) else ModelSpec.from_text(str(model)), **given)
         loaded = _load_spec(spec, device, dtype, routing, name)
+    elif routing is not None:
+        raise UserError("routing needs an OASIS model given by name or path; route a module with oasis.adapters.route")
     else:
         loaded = _load_object(model, ModelSpec("", **given), device, name)
     if dtype is not None and not (loaded.spec and kind_of(loaded.spec.source) == "diffusers"):
@@ -123,6 +126,14 @@ def load(
             loaded = replace(loaded, model=copy_module(loaded.model))
         loaded.model.to(getattr(torch, dtype))
     return loaded
+
+
+def _dtype_name(dtype: str | torch.dtype) -> str:
+    name = str(dtype).removeprefix("torch.")
+    found = getattr(torch, name, None)
+    if not (isinstance(found, torch.dtype) and found.is_floating_point):
+        raise UserError(f"dtype is {dtype!r}; choose one of float32, bfloat16, float16")
+    return name
 
 
 def kind_of(source: str) -> Kind:

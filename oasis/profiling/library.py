@@ -109,7 +109,7 @@ class ModelProfile:
         Raises:
             UserError: If another kind of file is there.
         """
-        path = Path(path)
+        path = Path(path).expanduser()
         files.refuse_overwriting([path], may_replace=is_profile_file)
         measured = asdict(self.latency) if self.latency else {}
         rows = [(*self._total(), *measured.values()), *((*row, *[None] * len(measured)) for row in self.modules)]

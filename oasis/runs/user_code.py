@@ -25,9 +25,11 @@ from oasis.errors import UserError
 _REFERENCE = re.compile(r"(.+?\.py|[A-Za-z_][\w.]*):([A-Za-z_][\w.]*(?:\(.*\)[\w.]*)?)", re.DOTALL)
 _NEVER_SHADOWED = sys.stdlib_module_names | {"__main__", "oasis", "torch", "numpy"}
 _REPOSITORY_MARKERS = (".git", "setup.py", "pyproject.toml", "requirements.txt")
+_BUGS = (ArithmeticError, AssertionError, AttributeError, LookupError, NameError, TypeError)
+_PACKAGE = str(Path(__file__).parents[1]) + os.sep
 _LIBRARIES = (
     *(sysconfig.get_path(name) + os.sep for name in ("stdlib", "purelib", "platlib")),
-    str(Path(__file__).parents[1]) + os.sep,
+    _PACKAGE,
 )
 
 
@@ -233,6 +235,21 @@ def describe_error(error: BaseException) -> str:
     if isinstance(error, UserError):
         return message
     return f"{type(error).__name__}: {message[:300]}{places[-1] if places else ''}"
+
+
+def describe_bug(error: BaseException) -> str | None:
+    """Describe an exception that looks like a bug in OASIS, or return None for any other.
+
+    Such an exception was raised in OASIS's own code, never passed through user code, and is of a type that OASIS does
+    not use for invalid input.
+    """
+    frames = [frame for frame in traceback.extract_tb(error.__traceback__) if not frame.filename.startswith("<")]
+    if not frames or not isinstance(error, _BUGS) or not frames[-1].filename.startswith(_PACKAGE):
+        return None
+    if not all(is_library_file(frame.filename) for frame in frames):
+        return None
+    place = f"{Path(frames[-1].filename).name}:{frames[-1].lineno}"
+    return f"{describe_error(error)} (raised at {place})"
 
 
 @contextlib.contextmanager

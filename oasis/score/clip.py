@@ -22,6 +22,7 @@ from oasis import video
 from oasis.data import builtin, opencv, weights
 from oasis.data.clips import HashingFrames
 from oasis.errors import UserError
+from oasis.runs.user_code import describe_bug
 from oasis.score import custom_meter, measures, pairing
 from oasis.score.align import gate, policy
 from oasis.score.align.inspection import FrameReader, Inspection, measure_alignment
@@ -475,6 +476,8 @@ def _limit_frame_values(results: dict[str, Result]) -> dict[str, Result]:
 def _result_of_error(error: Exception) -> Result:
     is_explained = isinstance(error, Unavailable | ValueError | OSError)
     text = str(error) if is_explained and str(error) else f"{type(error).__name__}: {error}"
+    if bug := describe_bug(error):
+        text = f"unexpected {bug}; this may be a bug in OASIS"
     is_unavailable = isinstance(
         error, Unavailable | weights.MissingWeights | opencv.OpenCVMissing | ModuleNotFoundError
     )

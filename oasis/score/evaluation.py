@@ -91,7 +91,7 @@ def evaluate(
         One row per method, clip or frame, and metric.
 
     Raises:
-        ValueError: For invalid input. If a clip fails the alignment check, the message names an `align` that would do.
+        UserError: For invalid input. If a clip fails the alignment check, the message suggests a value for `align`.
         FileNotFoundError: If a path does not exist.
     """
     truth, rivals = _either(gt=gt, truth=truth), _either(baselines=baselines, rivals=rivals)
@@ -124,7 +124,7 @@ def evaluate(
         scored = score_outputs(
             request,
             *others,
-            out=scratch / "scores" if out is None else Path(out),
+            out=scratch / "scores" if out is None else Path(out).expanduser(),
             workers=workers,
             per_frame=per == "frame",
             fetch_weights=fetch,

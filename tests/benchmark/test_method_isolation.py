@@ -11,7 +11,7 @@ import torch.nn.functional as F
 from torch import Tensor
 
 from oasis import bench, video
-from oasis.benchmark import methods
+from oasis.benchmark import isolation, methods
 from oasis.benchmark.choice import choose_entrants
 from oasis.benchmark.inputs import Clip
 from oasis.benchmark.method_types import Entrant
@@ -20,6 +20,7 @@ from oasis.benchmark.sets import ClipSize
 from oasis.cli import main
 from oasis.errors import UserError
 from oasis.networks.spec import ModelSpec
+from oasis.runs.wording import format_duration
 
 HEADER = "import os, sys, torch\nup = lambda x: torch.nn.functional.interpolate(x, scale_factor=4)\n"
 
@@ -186,3 +187,17 @@ def test_conventions_and_checkpoints_give_the_psnr_of_plain_torch(clips: list[Cl
     assert len(rows) == len(grid)
     with pytest.raises(UserError, match=r"x2.*x4.*gt/ and lq/"):
         bench(lambda frames: F.interpolate(frames, scale_factor=2), data="data")
+
+
+def test_a_bug_of_oasis_in_a_child_process_is_not_a_user_error() -> None:
+    with pytest.raises(ValueError, match=r"TypeError.*wording\.py") as raised:
+        isolation.call_isolated("context", format_duration, "not a number")
+    assert not isinstance(raised.value, UserError)
+    assert "in format_duration" in raised.value.__notes__[0]
+
+
+@pytest.mark.skipif(torch.cuda.is_available(), reason="needs a machine without CUDA")
+def test_a_missing_cuda_device_is_rejected_before_anything_is_written(tmp_path: Path) -> None:
+    with pytest.raises(UserError, match="--device"):
+        bench("bicubic", device="cuda", out=tmp_path / "out")
+    assert not (tmp_path / "out").exists()

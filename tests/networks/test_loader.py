@@ -16,6 +16,7 @@ from torch import Tensor, nn
 
 from oasis import networks
 from oasis.errors import UserError
+from oasis.model.loading import packaged_routing
 from oasis.networks import custom, detection
 from oasis.networks.loader import LoadedModel, ModelSpec, load
 
@@ -238,3 +239,18 @@ def test_the_range_of_published_weights_is_detected(shared: Callable[[str], Path
         loaded = load(networks.build(name).network, weights=weights)
         assert loaded.model.convention.value_range == value_range
         assert_same(upscaled(loaded, clip), upscaled(load(name, weights=weights), clip))
+
+
+@pytest.mark.parametrize("dtype", ["fp16", "int8", "nn"])
+def test_an_invalid_dtype_is_a_user_error(dtype: str) -> None:
+    with pytest.raises(UserError, match=f"dtype is '{dtype}'"):
+        load("bicubic", dtype=dtype)
+
+
+def test_a_dtype_may_be_a_torch_dtype() -> None:
+    assert load("bicubic", dtype=torch.bfloat16).model.dtype == torch.bfloat16
+
+
+def test_a_routing_for_a_model_in_memory_is_not_silently_ignored() -> None:
+    with pytest.raises(UserError, match="routing"):
+        load(nn.Upsample(scale_factor=4), routing=packaged_routing("tiny-routed"))

@@ -220,3 +220,17 @@ def test_verify_says_what_the_command_says(
 def test_the_examples_in_the_help_run(module: Any) -> None:
     failed, attempted = doctest.testmod(module)
     assert attempted and not failed
+
+
+def test_a_tilde_in_out_is_the_home_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("HOME", str(tmp_path / "home"))
+    gt = np.random.default_rng(0).integers(0, 250, (2, 64, 64, 3), dtype=np.uint8)
+    oasis.evaluate(gt + 2, gt, "psnr", out="~/scores")
+    assert (tmp_path / "home/scores/scores.csv").is_file() and not Path("~").exists()
+
+
+def test_a_bug_in_a_metric_is_reported_as_one(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("oasis.score.metrics.pixel.PROTOCOLS", {})
+    gt = np.random.default_rng(0).integers(0, 250, (2, 64, 64, 3), dtype=np.uint8)
+    with pytest.raises(ValueError, match=r"KeyError.*pixel\.py.*bug"):
+        oasis.evaluate(gt + 2, gt, "psnr")

@@ -20,6 +20,7 @@ from tqdm import tqdm
 from oasis.data import opencv
 from oasis.errors import UserError
 from oasis.runs import dist
+from oasis.runs.user_code import describe_bug
 from oasis.score import clip
 from oasis.score.metrics import pixel
 from oasis.score.metrics.meter import Frame, Setting
@@ -70,6 +71,8 @@ def try_clip(job: ClipJob) -> TriedClip:
         with clip.compared_frames(job) as (setting, pairs):
             scores = _score_pairs(setting, pairs)
     except Exception as error:  # libraries raise exceptions of any type, and other clips may be fine
+        if bug := describe_bug(error):
+            return TriedClip(clip=job.clip, problem=f"unexpected {bug}; this may be a bug in OASIS")
         return TriedClip(clip=job.clip, problem=" ".join(str(error).split()) or type(error).__name__)
     return TriedClip(clip=job.clip, scores=scores, frames=len(scores["psnr@rgb"]))
 
