@@ -1,4 +1,4 @@
-"""Put heads under patterns and measure the harm: `python analysis/ablate_heads.py WORK [--model NAME|DIR] [--clips N]`.
+"""Measure head importance by ablation: `python analysis/ablate_heads.py WORK [--model NAME|DIR] [--clips N]`.
 
 Writes harms.csv, correlations, figures and index.html into WORK/harm. The same as `oasis harm`.
 """

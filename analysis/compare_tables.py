@@ -1,6 +1,7 @@
 """Compare head statistics: `python analysis/compare_tables.py [NAME=]HEADS_CSV ... --out FOLDER`.
 
-Writes intervals over clips, what changes between tables, figures and index.html. The same as `oasis stability`.
+Writes confidence intervals over clips, differences between tables, figures and index.html. The same as `oasis
+stability`.
 """
 
 import sys

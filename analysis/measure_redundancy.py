@@ -1,4 +1,4 @@
-"""Measure what else is redundant: heads and layers that are alike, layers left out, the prompt, tokens that repeat.
+"""Find where a network is redundant: `python analysis/measure_redundancy.py --model NAME`.
 
 The same as `oasis redundancy`.
 """

@@ -1,4 +1,4 @@
-"""Draw a run's page again from its files: `python analysis/plot_heads.py RUN_DIR`. The same as `oasis plot`."""
+"""Rebuild a run's HTML page from its files: `python analysis/plot_heads.py RUN_DIR`. The same as `oasis plot`."""
 
 import sys
 

@@ -1,7 +1,7 @@
-"""Measure every attention head and route it: `python analysis/profile_heads.py [--model NAME] [--data CLIPS]`.
+"""Profile and route every attention head: `python analysis/profile_heads.py [--model NAME] [--data CLIPS]`.
 
-Writes heads.csv, routing.json, pictures and index.html into --out (runs/profile-MODEL). The same as `oasis profile`.
-`--model diffusers:PATH` measures another's model: the folder of a Wan, VACE or CogVideoX pipeline.
+Writes heads.csv, routing.json, figures and index.html into --out (runs/profile-MODEL). The same as `oasis profile`.
+`--model diffusers:PATH` profiles the folder of a Wan, VACE or CogVideoX pipeline.
 """
 
 import sys

@@ -1,4 +1,4 @@
-"""Decide again from head statistics: `python analysis/route_heads.py runs/x/heads.csv --rule budget:ratio=0.35`.
+"""Route heads from stored statistics: `python analysis/route_heads.py runs/x/heads.csv --rule budget:ratio=0.35`.
 
 Writes routing.json beside HEADS_CSV, or to --out; `--rule all` compares the rules. The same as `oasis route`.
 """

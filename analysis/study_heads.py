@@ -1,4 +1,4 @@
-"""Ask everything about the heads of one model and write one linked report. The same as `oasis study`."""
+"""Run all experiments on a model's attention heads, and write one report. The same as `oasis study`."""
 
 import sys
 

@@ -178,21 +178,21 @@ def _find_name(module: ModuleType, names: Mapping[str, str], fallback: Callable[
 sys.meta_path.insert(0, _Finder())
 
 SETTINGS_FILES = ("study.json", "request.json", "bench.json")
-"""Where 0.1.0 noted the settings of a run's folder."""
+"""The files in which version 0.1.0 stored the settings of a run."""
 SETTINGS_BESIDE_FOLDERS = {"chunks": "request.json", "frontier-chunks": "frontier.json"}
 """The same for folders of chunks, by name; 0.1.0 put their settings beside them."""
 WEIGHTS = {
     "alexnet": [("alexnet-owt-7be5be79.pth", "7be5be791159472b1fbf3c69796f7cb30dca7ad8466c2df70058c37116cdee02")],
     "vgg16": [("vgg16-397923af.pth", "397923af8e79cdbb6a7127f12361acd7a2f83e06b05044ddf496e83de57a5bf0")],
 }
-"""Files that do as well as those that `oasis.data.weights` names, with their SHA-256: torchvision's whole networks."""
+"""Alternative weight files with their SHA-256: torchvision's complete networks. See `oasis.data.weights`."""
 
 
 def find_settings_file(path: Path) -> Path:
-    """Return the file that says what made the folder of `path`: that run.json, or what an earlier version wrote.
+    """Return the settings file of the folder that contains `path`: that run.json, or a legacy file.
 
-    A note beside a folder wins, because a version that did not know these notes wrote its own settings over the results
-    of others.
+    A legacy file next to the folder takes precedence, because a version that did not know such files may have written
+    its own settings over the results of another run.
     """
     folder = path.parent
     beside = folder.parent / SETTINGS_BESIDE_FOLDERS.get(folder.name, "")
@@ -204,14 +204,14 @@ def find_settings_file(path: Path) -> Path:
 
 
 def remove_unsure_tables(folder: Path) -> None:
-    """Remove tables of conditions that 0.1.0 wrote: each may be another model's."""
+    """Remove the condition tables that version 0.1.0 wrote, because they may belong to another model."""
     for key in folder.glob("*/*/key.json"):
         key.with_name("heads.csv").unlink(missing_ok=True)
         key.unlink()
 
 
 def with_recorded_values(record: Mapping[str, Any], settings: Mapping[str, Any]) -> dict[str, Any]:
-    """Return today's settings with the values that an earlier version recorded, where it had them."""
+    """Return the current settings, with each value replaced by the one in a legacy record if it has one."""
     return {
         name: with_recorded_values(record[name], value)
         if isinstance(value, dict) and isinstance(record.get(name), dict)
@@ -227,9 +227,9 @@ def upgrade_stopped_run(
     count_frames: Callable[[Path], int],
     hash_clip: Callable[[Path], str],
 ) -> None:
-    """Convert the folder of a clip that an earlier version began, or whose source has grown, to go on with it.
+    """Upgrade an interrupted upscaling run so that it can resume after an update, or after its source has grown.
 
-    `path`: its file of settings.
+    `path` is the run's settings file.
     """
     if not path.exists():
         return
@@ -247,7 +247,7 @@ def upgrade_stopped_run(
     has_grown = 0 < (size := recorded_settings.get("source_size", 0)) < settings.get("source_size", 0)
     if has_grown and files.sha256(source, size) == recorded_settings["source_sha256"]:
         recorded_settings = recorded_settings | {name: settings[name] for name in ("source_sha256", "source_size")}
-    if with_recorded_values(recorded_settings, settings) == settings:  # else it is refused, and must keep its own
+    if with_recorded_values(recorded_settings, settings) == settings:  # a mismatch keeps its settings and is rejected
         run_record = run_record | {"settings": dict(settings)}
     if run_record != json.loads(path.read_text(encoding="utf-8")):
         files.write_text(path, json.dumps(run_record, indent=1) + "\n")
@@ -255,7 +255,7 @@ def upgrade_stopped_run(
 
 
 def _adopt_segments(folder: Path, count_frames: Callable[[Path], int], hash_clip: Callable[[Path], str]) -> None:
-    """Give the segments of 0.1.0 today's names, and those that are whole a hash."""
+    """Rename the segments of version 0.1.0 to the current scheme, and add a hash to the complete ones."""
     for note in folder.glob("segment-*.json"):
         segment = note.with_suffix("")
         frames = json.loads(note.read_text(encoding="utf-8"))
@@ -266,7 +266,7 @@ def _adopt_segments(folder: Path, count_frames: Callable[[Path], int], hash_clip
 
 
 def _add_frame_numbers(folder: Path, count_frames: Callable[[Path], int]) -> None:
-    """Note which frames the first segments hold: they are kept where today's plan has the same."""
+    """Record the frame range of the first segments, so that they are reused if the current plan matches."""
     first = 0
     notes = (folder / f"segment-{number:06d}.json" for number in itertools.count())
     with contextlib.suppress(ValueError, OSError):  # damaged: it is made again, and so are those after it

@@ -88,11 +88,11 @@ class OasisPipeline:
 
     @property
     def dtype(self) -> torch.dtype:
-        """The type that the network computes in."""
+        """The dtype of the network."""
         return self.model.dtype
 
     def to(self, *place: Any, **options: Any) -> Self:
-        """Move or convert the network; arguments are those of `torch.nn.Module.to`."""
+        """Move or convert the network, with the arguments of `torch.nn.Module.to`, and return the pipeline."""
         self.model.to(*place, **options)
         return self
 
@@ -126,7 +126,11 @@ class OasisPipeline:
         return OasisPipelineOutput(clip if output_type == "pt" else rearrange(clip, "b t c y x -> b t y x c").numpy())
 
     def save_pretrained(self, folder: str | Path) -> None:
-        """Write the model's folder in its current dtype, with routing.json if it is routed."""
+        """Save the model in its current dtype, with routing.json if it is routed.
+
+        Args:
+            folder: The checkpoint folder to write, which `from_pretrained` can load.
+        """
         digest = save(self.model, Path(folder), trained=self.trained, dtype=self.dtype)
         if self.routing is not None:
             replace(self.routing, weights_sha256=digest).save(Path(folder) / "routing.json")

@@ -86,7 +86,7 @@ def compare_variants(request: VerifyRequest) -> "list[Comparison]":
 
 
 def _score_videos(request: VerifyRequest) -> "tuple[dict[str, Path], Against]":
-    """Return score files by the names of the inputs, and what they compare with."""
+    """Score the videos. Return the score file of each input by name, and what they were compared with."""
     from oasis.data import clips
     from oasis.score.variants import default_measures, score_variants
 

@@ -1,4 +1,4 @@
-"""Turn what the user names as methods into benchmark entrants."""
+"""Resolve the methods that the user specified into `Entrant` objects."""
 
 import contextlib
 import json
@@ -29,7 +29,7 @@ def choose_entrants(request: BenchRequest, work: Path, heads: Path) -> list[Entr
         heads: See `methods.choose_methods`.
 
     Raises:
-        UserError: If something is no method, or if two methods have the same name.
+        UserError: If something is not a method, or if two methods have the same name.
     """
     names = request.methods if request.methods is not None or not request.named else ()
     code = [name for name in names or () if split_reference(name) or _is_reduced_user_code(name)]
@@ -111,7 +111,7 @@ def _is_reduced_user_code(text: str) -> bool:
 
 
 def _is_network(what: str | Path) -> bool:
-    """Return whether something names a network; a `Path` to a folder that is merely called like one does not."""
+    """Return whether `what` names a network. A `Path` to a folder that merely has a network's name does not."""
     text = os.path.expanduser(what)
     is_namesake = isinstance(what, Path) and text.isidentifier() and os.path.isdir(text)
     return methods.is_known(text) and not is_namesake
@@ -125,5 +125,5 @@ def _renamed(known: list[methods.Method], title: str) -> list[methods.Method]:
 
 
 def _name(title: str) -> str:
-    """Return a name that files can have."""
+    """Return a version of the title that is safe as a file name."""
     return file_names([title])[title]

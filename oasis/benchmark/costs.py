@@ -37,7 +37,7 @@ SMALL = (5, 48, 80)
 FULL_SIZE_MODEL = "random-wan-1.3b"
 FULL_SIZE = (33, 180, 320)
 _TOLERANCE = 0.1
-"""A short piece stands for the whole clip only if their FLOPs per frame differ by less than this share."""
+"""A short piece is timed instead of the whole clip only if their FLOPs per frame differ by less than this fraction."""
 
 
 @dataclass(kw_only=True)

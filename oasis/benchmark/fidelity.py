@@ -1,7 +1,6 @@
 """Compare KL-based head routings with random routings of the same cost, by fidelity to the dense model.
 
-They are judged where it shows: by how near the output stays to the dense one, on clips of which some frames went bad,
-for which heads must look at other frames.
+The test clips contain heavily degraded frames, because restoring those requires heads that attend to other frames.
 """
 
 import functools
@@ -24,7 +23,7 @@ from oasis.studies.degraded import degrade
 from oasis.studies.profile import measure as profiling
 
 RATIOS = (0.4, 0.6, 0.8)
-"""Shares of the dense attention's FLOPs at which routings are compared."""
+"""FLOP budgets at which routings are compared, as fractions of dense attention."""
 SEEDS = 3
 CHOSEN, RANDOM = "chosen by KL", "chosen by chance"
 CROP, FRAMES = (32, 48), 17
@@ -32,7 +31,7 @@ RECIPE = "uneven"
 
 
 def profile_heads(model: str, device: str, folder: Path) -> Path:
-    """Measure the heads of a model on training clips, unless that was done, and return heads.csv."""
+    """Profile the heads of a model on the training clips (cached), and return the path of heads.csv."""
     return profiling.find_or_write_profile(
         profiling.ProfileRequest(
             model=model, data="builtin-train", frames=FRAMES, crop=CROP, device=device, command="oasis bench"
@@ -42,7 +41,7 @@ def profile_heads(model: str, device: str, folder: Path) -> Path:
 
 
 def measure_fidelity(model: str, device: str, heads_csv: Path, work: Path) -> Path:
-    """Run routings of a model on the held-out built-in clips, unless that was done, and return the file of rows."""
+    """Evaluate routings on the held-out built-in clips (cached), and return the path of the table."""
     subject = adapters.load(model, device=device)
     about = {
         "weights_sha256": subject.about.weights_sha256,
@@ -63,7 +62,7 @@ def measure_fidelity(model: str, device: str, heads_csv: Path, work: Path) -> Pa
 
 
 def _rows(subject: adapters.Subject, heads_csv: Path, store: runs.Store) -> Iterator[tables.Fidelity]:
-    """Yield the rows of all clips; the store keeps those of each."""
+    """Yield the rows of all clips, caching those of each clip in `store`."""
     routings = list(_routings(heads_csv))
 
     def measure(name: str) -> dict[str, object]:
@@ -76,7 +75,7 @@ def _rows(subject: adapters.Subject, heads_csv: Path, store: runs.Store) -> Iter
 
 
 def _routings(heads_csv: Path) -> Iterator[tuple[dict[str, object], RoutingTable]]:
-    """Yield at every cost the routing of least KL, and random ones with as many heads of each pattern."""
+    """For each budget, yield the routing with the lowest KL, and random routings with the same pattern counts."""
     choices = Choices.of(decide.read_heads(heads_csv), heads_csv_sha256=files.sha256(heads_csv))
     for ratio in RATIOS:
         chosen = decide.route(choices, Rule(name="budget", parameters={"ratio": ratio}))
@@ -90,7 +89,7 @@ def _routings(heads_csv: Path) -> Iterator[tuple[dict[str, object], RoutingTable
 def _effects(
     subject: adapters.Subject, name: str, routings: list[tuple[dict[str, object], RoutingTable]]
 ) -> Iterator[dict[str, object]]:
-    """Yield what each routing does to a built-in clip of which groups of frames went bad."""
+    """Yield the effect of each routing on a built-in clip with groups of heavily degraded frames."""
     clean = builtin.render_clip(name, degraded=False).hr
     height, width = (4 * side for side in CROP)
     top, left = ((side - kept) // 2 for side, kept in zip(clean.shape[1:3], (height, width), strict=True))

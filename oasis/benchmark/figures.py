@@ -1,4 +1,4 @@
-"""Choose the place of a qualitative figure, and read its crops and x-t slices from the outputs."""
+"""Choose the region of a qualitative figure, and read its crops and x-t slices from the outputs."""
 
 import re
 from collections.abc import Iterator, Mapping, Sequence
@@ -23,7 +23,7 @@ _STEP = 8  # pixels between the boxes that are tried
 
 
 class Place(NamedTuple):
-    """Where a figure looks; a frame or box that is None is chosen where the methods differ most."""
+    """The region of a figure. A frame or box that is None is chosen where the methods differ most."""
 
     clip: str
     frame: int | None = None

@@ -12,7 +12,7 @@ from oasis.score import measures
 from oasis.score.metrics import feature_cache
 
 FRAME = 720 * 1280
-"""Pixels of the output that the following numbers are for."""
+"""Output pixels per frame to which the following constants refer."""
 NETWORK_SECONDS = {
     "bicubic": 0.05,
     "tiny-routed": 5.0,
@@ -26,7 +26,7 @@ NETWORK_SECONDS = {
     "rlfn": 0.7,
     "span": 0.8,
 }
-"""On two cores, by what the names of networks begin with, until they are timed here."""
+"""Seconds per frame on two cores, by prefix of the network's name. Used until the network has been timed."""
 MEASURE_SECONDS = {
     "psnr": 0.04,
     "ssim": 0.15,
@@ -36,16 +36,16 @@ MEASURE_SECONDS = {
     "niqe": 1.1,
     "sharpness": 0.02,
 }
-"""On one core, by family; DISTS with the truth shared among a few methods."""
+"""Seconds per frame on one core, by metric family. For DISTS, a few methods share the ground-truth features."""
 OTHER_MEASURE_SECONDS = 0.5
 FILE_SECONDS = 0.1
-"""To write a frame, and to read it again."""
+"""Seconds to write a frame and read it back."""
 STORED_BYTES = 0.6 * FRAME
 HEADS_SECONDS = 150.0
 
 
 class Step(NamedTuple):
-    """One method on one material, with the measures that have their weights."""
+    """One method on one dataset, with the metrics whose weights are available."""
 
     entrant: Entrant
     material: Material
@@ -53,11 +53,11 @@ class Step(NamedTuple):
 
     @property
     def frames(self) -> float:
-        """Its outputs in frames of `FRAME`."""
+        """The amount of output, in frames of `FRAME` pixels."""
         return self._count_frames(slice(None))
 
     def measured_frames(self, measure: str) -> float:
-        """Return how many of them a measure looks at; one of every tenth frame takes the first of any clip."""
+        """Return how many of these frames a metric scores. An -everyN metric scores the first frame of every clip."""
         taken = measures.split_frames(measure)[1]
         return self._count_frames(taken if isinstance(taken, slice) else slice(None))
 
@@ -68,14 +68,14 @@ class Step(NamedTuple):
 
 @dataclass
 class Forecast:
-    """`measured`: seconds for `FRAME` on this machine, by method."""
+    """A time estimator. `measured` holds each method's seconds per frame of `FRAME` pixels on this machine."""
 
     device: str
     workers: int
     measured: dict[str, float] = field(default_factory=dict)
 
     def seconds_for_frame(self, entrant: Entrant) -> float | None:
-        """Return how long a method takes, None if nothing tells."""
+        """Return a method's seconds per frame, or None if unknown."""
         if entrant.name in self.measured or not entrant.gets_input:
             return self.measured.get(entrant.name, 0.0)
         if not isinstance(entrant, NetworkEntrant) or self.device != "cpu":
@@ -85,7 +85,7 @@ class Forecast:
         return on_two_cores and on_two_cores * (2 / limits.available_cpus()) ** 0.7  # cores help less and less
 
     def seconds(self, steps: Iterable[Step]) -> float:
-        """Return how long steps take, without methods of which nothing tells."""
+        """Return the estimated seconds of these steps, excluding the run time of methods whose speed is unknown."""
         total = 0.0
         for step in steps:
             making = step.frames * ((self.seconds_for_frame(step.entrant) or 0.0) + FILE_SECONDS)
@@ -94,7 +94,7 @@ class Forecast:
         return total
 
     def describe(self, steps: Sequence[Step], *, studies_heads: bool, free_bytes: int) -> Iterator[str]:
-        """Yield what steps will take, in sentences."""
+        """Yield sentences about the estimated time and disk space."""
         total = format_duration(self.seconds(steps) + (HEADS_SECONDS if studies_heads else 0))
         needed = STORED_BYTES * sum(step.frames for step in steps if step.entrant.gets_input)
         yield (
@@ -120,7 +120,7 @@ def _seconds_of_measure(step: Step, name: str) -> float:
 
 
 def _kept_bytes(steps: Sequence[Step]) -> float:
-    """Return the most that is kept of the truth at a time."""
+    """Return the peak size in bytes of the cached ground-truth features."""
     if len({step.entrant for step in steps}) < 2:
         return 0.0
     frames = (step.measured_frames(name) for step in steps for name in step.measures if family(name) == "dists")
@@ -128,5 +128,5 @@ def _kept_bytes(steps: Sequence[Step]) -> float:
 
 
 def format_duration(seconds: float) -> str:
-    """Return a duration that is only estimated: "about 4 min"."""
+    """Format an estimated duration, such as "about 4 min"."""
     return f"about {wording.format_duration(seconds)}"

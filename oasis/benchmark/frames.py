@@ -1,4 +1,4 @@
-"""Pictures of outputs for the page: the middle of a frame, and one row of pixels over time."""
+"""Preview images for the HTML report: the centre crop of a frame, and an x-t slice."""
 
 from itertools import islice
 from pathlib import Path
@@ -12,18 +12,18 @@ from oasis.benchmark.inputs import hash_if_there
 from oasis.report.board.site import SLICE
 
 SHOWN = (288, 480)
-"""Rows and columns of pictures of frames, at most."""
+"""Maximum height and width of a preview."""
 SLICE_HEIGHT = 4
 """Rows of pixels per frame in an x-t slice."""
 MOST_FRAMES = 32
-"""Of the beginning of a clip; no more are decoded."""
+"""Only this many frames at the start of a clip are decoded."""
 
 
 def write_pictures(clip: Path, folder: Path, name: str, checked: runs.Store) -> None:
-    """Write FOLDER/NAME.png and FOLDER/NAME-xt.png, unless `checked` says that they show this clip.
+    """Write FOLDER/NAME.png and FOLDER/NAME-xt.png, unless `checked` records that they are up to date.
 
-    The frame comes from the second half, because some clips have a cut in the middle. Rows of the first frame are on
-    top.
+    The frame comes from the second half, because some clips have a cut in the middle. In the slice, time runs
+    downwards.
     """
     paths = folder / f"{name}.png", folder / f"{name}{SLICE}.png"
     key = runs.hash_of_values(picture=paths[0].parts[-3:])

@@ -1,4 +1,4 @@
-"""fvcore's counter of FLOPs, on every version of torch."""
+"""Count FLOPs with fvcore, on any version of torch."""
 
 import math
 import warnings
@@ -37,6 +37,6 @@ def count_with_fvcore(network: nn.Module, size: tuple[int, int, int]) -> int:
 
 
 def _attention_multiply_adds(inputs: list[Any], outputs: list[Any]) -> int:
-    """Return those of q k^T and p v in one dense call."""
+    """Return the multiply-adds of q k^T and p v in one dense attention call."""
     (*batch, n, d), (*_, m, _) = (each.type().sizes() for each in inputs[:2])
     return 2 * math.prod(batch) * n * m * d

@@ -12,7 +12,7 @@ from oasis import files
 from oasis.runs.user_code import is_library_file
 
 SCRIPTS = (".py", ".sh", ".yaml", ".yml", ".toml")
-"""Files that may name others."""
+"""Suffixes of files that may refer to other files."""
 OTHER_FILES = (".pth", ".pt", ".ckpt", ".safetensors", ".bin", ".onnx", ".npz", ".npy", ".json", ".param", ".engine")
 MOST_HASHED = 200e6
 """Larger files are identified by their size and modification time."""
@@ -20,7 +20,7 @@ _SYSTEM = ("/proc/", "/sys/", "/dev/", "/etc/")
 
 
 def hashes_of_named_files(words: Iterable[str], beside: Path = Path()) -> list[str]:
-    """Return hashes of the files that words name, from here or from `beside`, and of those that scripts there name."""
+    """Hash the files that `words` refer to (relative to the working directory or `beside`), following scripts."""
     hashes: dict[str, str] = {}
     todo = [(word.rpartition("=")[2], beside) for word in words]
     while todo:
@@ -38,7 +38,7 @@ def _identity_of_file(path: Path) -> str:
 
 
 def _words_in_script(path: Path) -> set[str]:
-    """Return all in a script that may be a path or the name of a module; nothing for other files."""
+    """Return every token of a script that may be a path or module name, or nothing for other files."""
     if path.suffix not in SCRIPTS:
         return set()
     return set(re.findall(r"[\w./~-]+", path.read_text(errors="replace")))

@@ -19,17 +19,20 @@ from oasis.video import folders
 
 SEED = 0
 FIRST_FRAMES = 10
-"""Of each clip in a provisional table."""
+"""Frames per clip in a provisional table."""
 MOST_NAMED = 8
 """Clips that a caveat lists by name."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class Clip:
-    """A clip as it is benched.
+    """A clip of the benchmark.
 
-    `stem`: its name in files. `is_cut`: it has more frames than `size` says. `work`: the folder for what is made of it,
-    which is another for every length. `matrix`: the colour matrix of outputs that name none.
+    Attributes:
+        stem: The clip's name in file names.
+        is_cut: Whether the source has more frames than `size`.
+        work: The folder for derived files, which differs for each length.
+        matrix: The colour matrix of untagged outputs.
     """
 
     name: str
@@ -43,15 +46,17 @@ class Clip:
     matrix: int | None
 
     def output_path(self, method: str, suffix: str = ".mkv") -> Path:
-        """Return where the output of a method lies."""
+        """Return the path of a method's output for this clip."""
         return self.work / "outputs" / self.dataset / method / f"{self.stem}{suffix}"
 
 
 @dataclass(frozen=True)
 class Material:
-    """A set with at most `limit` frames of each clip; a `provisional` table of it makes way for a longer one.
+    """A dataset with each clip cut to at most `limit` frames.
 
-    `matrix`: of films that name none, as `--align` states it.
+    Attributes:
+        matrix: The colour matrices of untagged videos, from `--align`.
+        provisional: Whether its table will be replaced by one over more frames.
     """
 
     benched: BenchedSet
@@ -62,7 +67,7 @@ class Material:
 
     @property
     def dataset(self) -> str:
-        """Its name in rows."""
+        """The dataset's name in score files."""
         return self.benched.name + PROVISIONAL if self.provisional else self.benched.name
 
     @cached_property
@@ -78,18 +83,18 @@ class Material:
 
     @property
     def content(self) -> str:
-        """A hash of all that decides its frames."""
+        """A hash of everything that determines its frames."""
         frames = [size.frames for size in self.sizes.values()]
         return runs.hash_of_values(set=self.benched.content, frames=frames, matrix=self.matrix.reference)
 
     def beginning(self) -> "Material | None":
-        """Return the first frames for a provisional table, None if the rest would take hardly longer."""
+        """Return the first frames for a provisional table, or None if that would save little time."""
         first = replace(self, limit=FIRST_FRAMES, provisional=True)
         return first if self.benched.name != BUILTIN and 3 * first.frames <= 2 * self.frames else None
 
     @property
     def part(self) -> str:
-        """Words for the title of its table, "" if the clips are the published ones at full length."""
+        """A qualifier for the table's title, or "" if these are the published clips at full length."""
         length = "not at full length" if self._shortened() else ""
         if self.sizes != self.benched.sizes:
             length = f"first {self.limit} frames, provisional" if self.provisional else f"first {self.limit} frames"
@@ -112,7 +117,7 @@ class Material:
             yield f"The {what} of {_listed(lossy)} is lossily compressed, so published results are not comparable"
 
     def _shortened(self) -> list[str]:
-        """Return the clips that count with fewer frames than asked for because the copy has no more."""
+        """Return the clips that have fewer frames than requested because this copy of the dataset is incomplete."""
         shortened = []
         for clip, size in self.benched.sizes.items():
             published = self.benched.card.clips.lengths(clip)
@@ -122,7 +127,7 @@ class Material:
 
     @cached_property
     def clips(self) -> list[Clip]:
-        """Its clips, whose files are made now unless they are there."""
+        """The clips. Their files are generated on first access unless they are cached."""
         stems = file_names(clip.replace(".", "\0") for clip in self.sizes)  # what follows a dot would be a suffix
         return [self._clip(clip, stems[clip.replace(".", "\0")]) for clip in self.sizes]
 
@@ -142,7 +147,7 @@ class Material:
             truth = cut(benched.truths[name], "gt") if benched.truths else None
         elif benched.recipe in named.FIXED:
             lq, truth = self._degraded(cut(benched.truths[name], "gt"), stem, folder / "made")
-        else:  # what is drawn depends on the length, so the whole clip is degraded
+        else:  # sampled strengths depend on the length, so degrade the whole clip
             lq, truth = (
                 _rendered(name, whole)
                 if benched.name == BUILTIN
@@ -162,7 +167,7 @@ class Material:
         )
 
     def _degraded(self, truth: Path, stem: str, folder: Path) -> tuple[Path, Path]:
-        """Return the input that the recipe makes of a clip, and its truth, cropped if 4 does not divide its sides."""
+        """Return the generated LQ input of a clip, and its ground truth cropped to multiples of 4."""
         lq = folder / "lq" / stem
         cropped = folder / "gt" / stem
         store = runs.Store(folder / "checked")
@@ -177,7 +182,7 @@ class Material:
 
 
 def _rendered(name: str, folder: Path) -> tuple[Path, Path]:
-    """Return input and truth of a built-in clip."""
+    """Return the LQ input and ground truth of a built-in clip."""
     lq = folder / "lq" / name
     truth = folder / "gt" / name
     store = runs.Store(folder / "checked")
@@ -188,9 +193,9 @@ def _rendered(name: str, folder: Path) -> tuple[Path, Path]:
 
 
 def first_frames(path: Path, count: int, place: Path, matrix: int | None = None) -> Path:
-    """Return a clip of the first frames of another: at `place` a folder of links, or beside it a lossless film.
+    """Return a clip of the first `count` frames: a folder of symlinks at `place`, or a lossless video next to it.
 
-    `matrix`: 601, 709 or 2020, for a film that names no colour matrix.
+    `matrix` (601, 709 or 2020) is the colour matrix of an untagged video.
     """
     if path.is_dir():
         shutil.rmtree(place, ignore_errors=True)

@@ -34,7 +34,7 @@ _BOOTSTRAP = (
 
 @dataclass(frozen=True)
 class _Call:
-    """A pickled function with its arguments, and the caller's surroundings."""
+    """A pickled function with its arguments, and the caller's process state."""
 
     pickled: bytes
     folder: str

@@ -1,4 +1,4 @@
-"""A stopwatch that also tells whether other programs used the machine meanwhile."""
+"""A stopwatch that also detects CPU load from other processes."""
 
 import time
 from typing import NamedTuple
@@ -6,37 +6,37 @@ from typing import NamedTuple
 import psutil
 
 BUSY_SHARE = 0.2
-"""If others take more of all cores, times are not those of a machine at rest."""
+"""The machine counts as busy if other processes use more than this fraction of all cores."""
 _TICKS = 0.03
-"""Seconds that the counters of the system may be off."""
+"""Tolerance in seconds for the system's CPU counters."""
 
 
 class Lap(NamedTuple):
-    """Seconds that passed, and seconds of a core that other programs took in them."""
+    """Elapsed wall-clock seconds, and the CPU seconds that other processes used meanwhile."""
 
     seconds: float
     of_others: float
 
     @property
     def busy(self) -> bool:
-        """Whether other programs may have slowed it down."""
+        """Whether other processes may have distorted the measurement."""
         return self.of_others - _TICKS > BUSY_SHARE * self.seconds * (psutil.cpu_count() or 1)
 
 
 class Stopwatch:
-    """Runs from when it is made; child processes count as this program once they have ended."""
+    """Starts when it is created. Child processes count as this process once they have exited."""
 
     def __init__(self) -> None:
         self._start = _clocks()
 
     def lap(self) -> Lap:
-        """Return what has passed since the start."""
+        """Return the times since the start."""
         now = _clocks()
         return Lap(now.seconds - self._start.seconds, max(0.0, now.of_others - self._start.of_others))
 
 
 def machine_is_idle() -> bool:
-    """Watch the machine for a moment, and return whether a measurement would be undisturbed now."""
+    """Sample the CPU load briefly, and return whether a measurement would be undisturbed now."""
     stopwatch = Stopwatch()
     time.sleep(0.25)
     return not stopwatch.lap().busy

@@ -43,7 +43,7 @@ from oasis.report.board.site import TRUTH
 from oasis.score.metrics.feature_cache import keeping_features
 
 Outputs = tuple[list[Output], dict[str, str]]
-"""The outputs of a method for all clips, and why it failed on some, by clip."""
+"""A method's outputs for all clips, and the error message for each clip on which it failed."""
 
 
 def run_bench(request: BenchRequest, out: Path, work: Path, *, workers: int, say: Say = tqdm.write) -> bool:
@@ -53,7 +53,7 @@ def run_bench(request: BenchRequest, out: Path, work: Path, *, workers: int, say
 
 @dataclass
 class Bench:
-    """A bench: `out` receives results/, methods/, frames/ and the report of them; `work` keeps the rest."""
+    """A benchmark run. `out` receives results/, methods/, frames/ and the report; `work` holds the caches."""
 
     request: BenchRequest
     out: Path
@@ -65,7 +65,7 @@ class Bench:
     has_run: set[Entrant] = field(default_factory=set, init=False)
 
     def __post_init__(self) -> None:
-        """Find sets and methods, so that what does not fit is refused before anything is written."""
+        """Resolve datasets and methods, so that invalid ones are rejected before anything is written."""
         asked = self.request
         self.results = ResultsFolder(self.out, self.say)
         self.forecast = Forecast(asked.device, self.workers)
@@ -91,11 +91,11 @@ class Bench:
             yield f"Not recognised as a dataset, so skipped: {summarise_names(unused)}. Pass one as --data to use it."
 
     def dry_run(self) -> None:
-        """Say what a run would do and take; nothing is computed or written."""
+        """Print the plan and its estimated cost, without computing or writing anything."""
         self._announce()
 
     def run(self) -> BenchResult:
-        """Run all steps; ValueError if another bench is at work in the folder, or a method fails on its first clip."""
+        """Run all steps. Raises UserError if the folder is locked, or if a method fails on its first clip."""
         with using_folders(self.out, self.work):
             if self.request.may_download:
                 self._download_weights()
@@ -114,7 +114,7 @@ class Bench:
 
     @cached_property
     def heads(self) -> Path:
-        """The folder of the heads of the OASIS model, which is another for other weights."""
+        """The folder of the OASIS model's head profile, which depends on its weights."""
         config = Path(self.request.model, "config.json")  # it has the hash of the weights
         return self.work / "heads" / (files.sha256(config)[:16] if config.is_file() else Path(self.request.model).name)
 
@@ -134,14 +134,14 @@ class Bench:
 
     @cached_property
     def without_weights(self) -> dict[str, str]:
-        """Why measures will have no values, by name."""
+        """For each metric that will be skipped, the reason."""
         names = dict.fromkeys(itertools.chain(*self.measures.values()))
         return {
             name: missing.why_missing(name, name in self.unreachable) for name in names if missing.missing_weights(name)
         }
 
     def _announce(self) -> None:
-        """Say what was found, what is missing and what it will take; networks without weights are left out."""
+        """Print the datasets, methods and estimated cost, and drop the networks whose weights are missing."""
         for entrant in self.networks:
             if missing.missing_weights(model := entrant.method.model):
                 reason = missing.why_missing(model, model in self.unreachable)
@@ -162,7 +162,7 @@ class Bench:
 
     @cached_property
     def materials(self) -> list[Material]:
-        """The sets, as long as they were asked for."""
+        """The datasets, cut to the requested length."""
         return [Material(benched, self.request.frames, self.work, self.request.allowed.matrix) for benched in self.sets]
 
     def _with_beginnings(self, unfinished: Sequence[Material]) -> list[Material]:
@@ -173,7 +173,7 @@ class Bench:
         return [Step(entrant, material, names) for entrant in self.entrants if entrant.takes_part(material.benched)]
 
     def _steps(self) -> list[Step]:
-        """Return the work in its order: first frames before the rest, one's own methods first, then the quick ones."""
+        """Order the steps: provisional tables first, and within a table the user's methods, then the fastest."""
         networks = self.networks
         self.entrants.sort(
             key=lambda each: (self.forecast.seconds_for_frame(each) or 0.0) if each in networks else -1.0
@@ -192,7 +192,7 @@ class Bench:
         return self.results.has(step.entrant.name, step.material.dataset, step.material.content, self._made_by(step))
 
     def _time_networks(self) -> None:
-        """Time the networks, after the heads of one that gets its routing from them are measured."""
+        """Time the networks. If a network's routing comes from a head profile, that is computed first."""
         if not self.networks:
             return
         if any(each.method.routing == self.heads / "routing.json" for each in self.networks):
@@ -205,7 +205,7 @@ class Bench:
         self.forecast.measured |= speeds.seconds_per_frame(path)
 
     def _fill_table(self, material: Material, steps: Sequence[Step], all_steps: list[Step]) -> None:
-        """Run and score every method on a set, and write the tables anew after each."""
+        """Run and score every method on a dataset, updating the tables after each."""
         keeping = keeping_features(self.work) if len(steps) > 1 else contextlib.nullcontext()
         with keeping:
             for step, outputs, scored in self._scored_steps(material, steps, all_steps):
@@ -263,7 +263,7 @@ class Bench:
         return is_news
 
     def _outputs(self, entrant: Entrant, material: Material) -> Outputs:
-        """Return the outputs of all clips, and why some have none; a method that never worked ends the bench."""
+        """Return the outputs of all clips and the failures. A failure on the method's first clip is raised."""
         outputs, failures = [], {}
         for clip in tqdm(material.clips, desc=entrant.title, unit="clip", disable=None, leave=False):
             try:
@@ -280,7 +280,7 @@ class Bench:
         return outputs, failures
 
     def _note_failures(self, step: Step, scored: Scored) -> None:
-        """Say what failed, each reason once; the whole clips speak for their first frames."""
+        """Print each distinct failure. Those of full clips replace those of the provisional table."""
         failed = dict.fromkeys((row.clip, row.reason) for row in scored.rows if row.status == "failed")
         where = f"{step.material.benched.name}, {step.entrant.name}"
         self.problems[where] = [f"FAILED {where}, {clip}: {reason}" for clip, reason in failed]
@@ -327,7 +327,7 @@ def _describe(material: Material) -> str:
 
 
 def _total_time(outputs: Sequence[Output]) -> Lap | None:
-    """Return how long all outputs took, None unless it is known of each."""
+    """Return the total time of all outputs, or None if any is unknown."""
     laps = [output.lap for output in outputs if output.lap]
     if len(laps) < len(outputs):
         return None

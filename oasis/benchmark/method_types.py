@@ -27,7 +27,7 @@ RAN_BY = "oasis bench"
 
 
 class Output(NamedTuple):
-    """The output of a clip, None if there is none; how long it took, if that is known; whether it was there before."""
+    """A clip's output path (None if missing), its run time if known, and whether it came from the cache."""
 
     path: Path | None
     lap: Lap | None = None
@@ -35,10 +35,10 @@ class Output(NamedTuple):
 
 
 class Entrant(ABC):
-    """A method in a bench; `name` stands in rows and in the names of files, `title` in tables."""
+    """A benchmark method. `name` is used in score files and file names, `title` in tables."""
 
     gets_input = True
-    """Whether the bench runs it, and so knows what it was given."""
+    """Whether the benchmark runs the method itself, and therefore knows its input."""
     uses_cache = True
     """Whether outputs of an earlier run may be reused."""
     skipped_sets: frozenset[str] = frozenset()
@@ -48,14 +48,14 @@ class Entrant(ABC):
 
     @abstractmethod
     def identity_on(self, benched: BenchedSet) -> str:
-        """Return a hash that changes when its outputs of a set may."""
+        """Return a hash that changes whenever the method's outputs for a dataset may change."""
 
     @abstractmethod
     def output(self, clip: Clip, say: Say) -> Output:
-        """Return its output of a clip, which is made now unless it is there; ValueError if the method fails."""
+        """Return the output for a clip, computing it unless it is cached. Raises UserError if the method fails."""
 
     def prepare(self, sets: Sequence[BenchedSet]) -> Iterator[str]:
-        """Yield what the user should know before the work; ValueError if it can take part in none of these sets."""
+        """Yield notes for the user before the run. Raises UserError if the method suits none of the datasets."""
         return iter(())
 
     @property
@@ -67,7 +67,7 @@ class Entrant(ABC):
         """Free what was kept from one clip to the next."""
 
     def takes_part(self, benched: BenchedSet) -> bool:
-        """Return whether it gets a row in the table of a set."""
+        """Return whether the method gets a row in the dataset's table."""
         return benched.name not in self.skipped_sets
 
     def skip_other_scales(self, scale: int, sets: Sequence[BenchedSet], *, may_downscale: bool) -> Iterator[str]:
@@ -87,11 +87,11 @@ class Entrant(ABC):
         yield from (f"{reason}; it is skipped on that dataset" for reason in reasons.values())
 
     def caveats(self, benched: BenchedSet) -> list[str]:
-        """Return what readers of its row must know."""
+        """Return caveats for the caption of the dataset's table."""
         return []
 
     def card(self) -> MethodCard:
-        """Return its card."""
+        """Return the method card."""
         return MethodCard(name=self.name, title=self.title, parameters=None, kind="own", ran_by=RAN_BY, note="")
 
 
@@ -131,11 +131,11 @@ class NetworkEntrant(Entrant):
             yield from self.loaded.assumed
 
     def card(self) -> MethodCard:
-        """Return its card."""
+        """Return the method card."""
         return self.method.card(self.loaded)
 
     def output(self, clip: Clip, say: Say) -> Output:
-        """Upscale a clip without loss; one that an earlier run began has no time."""
+        """Upscale a clip losslessly. A clip that is resumed from an earlier run has no run time."""
         out, network = clip.output_path(self.name), self.loaded
         if not self.uses_cache:
             out.unlink(missing_ok=True)
@@ -152,7 +152,7 @@ class NetworkEntrant(Entrant):
 
 
 class OutputsEntrant(Entrant):
-    """A folder of finished outputs: SET/CLIP, or CLIP where that leaves no doubt about the set."""
+    """A folder of existing outputs, laid out as SET/CLIP, or as CLIP if the dataset is unambiguous."""
 
     gets_input = False
 
@@ -163,7 +163,7 @@ class OutputsEntrant(Entrant):
         self._hashes: dict[str, str] = {}
 
     def identity_on(self, benched: BenchedSet) -> str:
-        """Return a hash of its outputs of a set."""
+        """Return a hash of its outputs of a dataset."""
         if benched.name not in self._hashes:
             by_clip = {clip: hash_if_there(path) for clip, path in self.paths[benched.name].items()}
             self._hashes[benched.name] = runs.hash_of_values(outputs=by_clip)
@@ -186,7 +186,7 @@ class OutputsEntrant(Entrant):
                 yield f"{self.title} has no output for {lacking} of {benched.card.title} in {self.folder}"
 
     def _lacking(self, benched: BenchedSet) -> str:
-        """Return the clips of a set of which it has no output, in words; "" if it has all."""
+        """List the clips of a dataset that have no output, or return "" if there are none."""
         missing = [clip for clip in benched.clips if clip not in self.paths[benched.name]]
         return "all" if missing and not self.takes_part(benched) else ", ".join(missing)
 
@@ -203,25 +203,25 @@ class OutputsEntrant(Entrant):
         return {clip: path for clip, path in matched.items() if clip in benched.clips and (named or clip not in shared)}
 
     def takes_part(self, benched: BenchedSet) -> bool:
-        """Return whether it has any output of a set."""
+        """Return whether it has any output of a dataset."""
         return bool(self.paths[benched.name])
 
     def caveats(self, benched: BenchedSet) -> list[str]:
-        """Say so if its outputs are stored with loss, which the scores feel."""
-        with contextlib.suppress(OSError, ValueError):  # its rows say what cannot be read
+        """Return a caveat if the outputs are lossily compressed, which affects the scores."""
+        with contextlib.suppress(OSError, ValueError):  # unreadable clips are reported in their rows
             if any(is_lossy(video.clip_info(path, frames=1).decoder) for path in self.paths[benched.name].values()):
                 return [f"The outputs of {self.title} are lossily compressed"]
         return []
 
     def output(self, clip: Clip, say: Say) -> Output:
-        """Return the output, cut as the clip is."""
+        """Return the output, cut to the length of the clip."""
         path = self.paths[clip.dataset].get(clip.name)
         if path is not None and clip.is_cut:
             path = first_frames(path, clip.size.frames, clip.output_path(self.name, suffix=""), clip.matrix)
         return Output(path)
 
     def card(self) -> MethodCard:
-        """Return its card."""
+        """Return the method card."""
         return MethodCard(name=self.name, title=self.title, parameters=None, kind="own", ran_by="its user", note="")
 
 
@@ -246,7 +246,7 @@ class CalledEntrant(Entrant):
         """Produce the output for a clip; return its path and how long that took."""
 
     def output(self, clip: Clip, say: Say) -> Output:
-        """Return the output that is kept, else a new one."""
+        """Return the cached output, or compute a new one."""
         folder = clip.output_path(self.name).parent
         store = runs.Store(folder / "checked")
         made_of = [self.identity, hash_if_there(clip.lq)]

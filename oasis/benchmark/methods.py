@@ -20,9 +20,9 @@ from oasis.routing import RoutingTable
 from oasis.upscale.network import Network, load_network
 
 OURS = {"tiny": ("oasis-tiny-dense", "OASIS tiny"), "tiny-routed": ("oasis-tiny-trained-routed", "OASIS tiny, routed")}
-"""Names in rows, and titles, of the models in this package."""
+"""Row name and title of each built-in OASIS model."""
 RECOMMENDED = ("realesr-general-x4v3",)
-"""Small networks that a bench downloads if it may."""
+"""Small networks that the benchmark downloads with --fetch."""
 PUBLICATIONS = {
     "animesr": ("NeurIPS 2022", "https://arxiv.org/abs/2206.07038"),
     "basicvsr": ("CVPR 2021", "https://arxiv.org/abs/2012.02181"),
@@ -32,12 +32,12 @@ PUBLICATIONS = {
     "rlfn": ("CVPR Workshops 2022", "https://arxiv.org/abs/2205.07514"),
     "span": ("CVPR Workshops 2024", "https://arxiv.org/abs/2311.12770"),
 }
-"""Venue and address by what the names of weights begin with."""
+"""Venue and URL by prefix of the network's name."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class Method:
-    """A method: its name in rows, its title, and what `oasis upscale --model` and `--routing` take for it."""
+    """A built-in method: its row name, its title, and its `--model` and `--routing` for `oasis upscale`."""
 
     name: str
     title: str
@@ -51,18 +51,18 @@ class Method:
 
     @property
     def is_path(self) -> bool:
-        """Whether its model is a file or a folder, and no name."""
+        """Whether the model is given as a file or folder rather than by name."""
         return self.model not in (*networks.NAMES, *MODELS)
 
     @property
     def table(self) -> RoutingTable | None:
-        """Its routing, None for a dense model and for networks of others."""
+        """The routing table, or None for dense models and other networks."""
         if self.routing is not None:
             return RoutingTable.load(self.routing)
         return packaged_routing(self.model) if self.model == "tiny-routed" else None
 
     def load(self, device: str) -> LoadedModel:
-        """Return the network on a device; `MissingWeights` if its weights are not on this machine."""
+        """Load the network on a device. Raises `MissingWeights` if its weights were not downloaded."""
         return load_network(self.model, device, "float32" if self.ours else None, self.table)
 
     def card(self, loaded: LoadedModel | None) -> MethodCard:
@@ -94,7 +94,7 @@ class Method:
 
 
 def count_parameters(network: Network) -> int:
-    """Return how many numbers were fitted to data; an OASIS model holds some as buffers, fitted in closed form."""
+    """Return the number of parameters, including the buffers of an OASIS model, which are fitted in closed form."""
     tensors = network.state_dict().values() if isinstance(network, Oasis) else network.parameters()
     return sum(tensor.numel() for tensor in tensors)
 
@@ -106,10 +106,16 @@ def _describe_ours(loaded: LoadedModel | None) -> str:
 
 
 def choose_methods(named: Sequence[str] | None, model: str, heads: Path) -> list[Method]:
-    """Return bicubic, a model dense and routed, and the quick networks for film on this machine, or those `named`.
+    """Resolve names of built-in methods.
 
-    `heads`: the folder of the model's profiled heads, whose routing it gets if it has none of its own. ValueError for
-    an unknown name.
+    Args:
+        named: The names. None selects bicubic, `model` (dense and routed), and the downloaded networks that are fast
+            enough and suit real-world video.
+        model: The model that "oasis" stands for.
+        heads: The folder of its head profile, whose routing is used if the model has none of its own.
+
+    Raises:
+        UserError: If a name is unknown.
     """
     if named is None:
         here = [name for name in networks.NAMES[1:] if weights.weights_state(name) == "here"]
@@ -125,7 +131,7 @@ def choose_methods(named: Sequence[str] | None, model: str, heads: Path) -> list
 
 
 def _ours(model: str, heads: Path) -> list[Method]:
-    """Return a model of ours dense and routed: as it was trained on, else by its own table or the measured one."""
+    """Return the dense and routed variants of an OASIS model. The routing is its own, or else the profiled one."""
     if model == "tiny":
         return [Method(name=name, title=title, model=source) for source, (name, title) in OURS.items()]
     name, own = Path(model).resolve().name, Path(model) / "routing.json"

@@ -1,4 +1,4 @@
-"""Downloads the weights that a benchmark needs, and explains which metrics and networks have to be skipped."""
+"""Download the weights that a benchmark needs, and explain which metrics and networks have to be skipped."""
 
 import os
 from collections.abc import Iterable, Iterator, Mapping
@@ -50,7 +50,7 @@ def _failed_check(name: str) -> str | None:
 
 
 def why_missing(name: str, was_tried: bool) -> str:
-    """Return why a metric or a network cannot run and what helps; `was_tried`: a download has just failed."""
+    """Return why a metric or network cannot run, with advice. `was_tried` says that a download has just failed."""
     if failure := _failed_check(name):
         return failure
     missing = missing_weights(name)
@@ -70,7 +70,7 @@ def _other_ways(weight: weights.Weight) -> Iterator[str]:
 
 
 def empty_columns(reasons: Mapping[str, str]) -> Iterator[str]:
-    """Yield a sentence on each measure that will have no values."""
+    """Yield a sentence for each metric that is skipped."""
     for name, reason in reasons.items():
         label = measures.find(name).label or BLIND_LABELS.get(family(name), name)
         yield f"{label} is skipped: {reason}"

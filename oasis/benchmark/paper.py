@@ -1,4 +1,4 @@
-"""What a benchmark writes for a paper: the order and the reported rows of its table, and its figures as PDF."""
+"""Outputs for a paper: the table's row order and reported results, and PDF figures."""
 
 import warnings
 from collections.abc import Collection, Sequence

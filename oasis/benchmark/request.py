@@ -17,14 +17,26 @@ Say: TypeAlias = Callable[[str], Any]
 
 @dataclass(frozen=True, kw_only=True)
 class BenchRequest:
-    """What to compare on what: `data` is a folder with test sets or with plain clips, None for the built-in clips.
+    """The settings of a benchmark run.
 
-    `methods`: names, see `choose_methods`; `named`: methods under names of one's own, "" to name one by itself. Without
-    both the default ones run. `model`: the OASIS that "oasis" stands for. `sets`, `inputs`: see `find_sets`. `clips`
-    and `frames` of each set; None: all. `metrics`: in place of those of each set. `align`: as in `oasis score`.
-    `may_download`: missing weights first. `timed`: networks are timed. `cache`: reuse outputs of earlier runs.
-    `versions`: cache keys of in-memory methods by title, "" for all. `reported`: a CSV file of results from other
-    papers. `figure`: places for the qualitative figure.
+    Attributes:
+        data: A folder of test sets or plain clips, or None for the built-in clips.
+        model: The model that "oasis" stands for.
+        methods: Names of built-in methods; see `choose_methods`. If this is None and `named` is empty, the default
+            methods run.
+        named: Pairs of a name and a method. An empty name is derived from the method.
+        sets: See `find_sets`.
+        inputs: See `find_sets`.
+        clips: The number of clips per dataset, or None for all.
+        frames: The number of frames per clip, or None for all.
+        metrics: Replaces the standard metrics of each dataset.
+        align: As in `oasis score`.
+        may_download: Download missing weights first.
+        timed: Measure the run time of networks.
+        cache: Reuse the outputs of earlier runs.
+        versions: Cache keys of in-memory methods by title; "" applies to all.
+        reported: A CSV file of results from other papers.
+        figure: Regions for the qualitative figure.
     """
 
     data: Path | None = None
@@ -59,7 +71,7 @@ class BenchRequest:
 
     @property
     def studies_heads(self) -> bool:
-        """Whether the heads of OASIS are studied, too: if "oasis" is named, and by default on the built-in clips."""
+        """Whether OASIS's head routing is also evaluated: if "oasis" is named, or by default on the built-in clips."""
         if self.methods is None:
             return not self.named and self.data is None
         return "oasis" in self.methods

@@ -47,7 +47,7 @@ class BenchResult:
 
     @cached_property
     def tables(self) -> list[BoardTable]:
-        """The tables, with the columns that are filled."""
+        """The tables, without empty columns."""
         tables = paper_table.paper_tables(
             self.rows, every_measure=self.every_measure, order=self.order, reported=self.reported
         )
@@ -59,7 +59,17 @@ class BenchResult:
         return pd.DataFrame(paper_table.value_rows(self.rows), columns=list(paper_table.CSV_COLUMNS))
 
     def save(self, path: Path | str) -> Path:
-        """Write the tables as .tex or .md, or the values as .csv, and return the path."""
+        """Write the results to a file.
+
+        Args:
+            path: A .tex or .md file for the tables, or a .csv file for the values.
+
+        Returns:
+            The path.
+
+        Raises:
+            UserError: If the path has another suffix.
+        """
         path = Path(path).expanduser()
         suffix = path.suffix.lower()
         if suffix != ".csv" and suffix not in paper_table.WRITERS:

@@ -28,7 +28,7 @@ from oasis.report.leaderboard import write_leaderboard
 from oasis.report.reported_rows import ReportedRow
 
 TABLES = ("table.tex", "table.md", "table.csv")
-"""The methods of the last run, as a paper prints them."""
+"""The files with the paper-style table of the latest run."""
 
 
 @dataclass
@@ -50,15 +50,15 @@ class ResultsFolder:
         check_folders(self.out, self.out / "work")
 
     def scores_path(self, method: str, dataset: str) -> Path:
-        """Return where the rows of a method on a set lie."""
+        """Return the path of a method's score file for a dataset."""
         return self.out / "results" / "measured" / f"{method}-{dataset}.csv"
 
     def frames_folder(self, dataset: str) -> Path:
-        """Return where the pictures of a set's clips lie."""
+        """Return the folder of a dataset's preview images."""
         return self.out / "frames" / dataset
 
     def has(self, method: str, dataset: str, material: str, made_by: str) -> bool:
-        """Return whether it has the rows of this very method on these very clips."""
+        """Return whether the folder has scores of this version of the method on exactly these clips."""
         stated = self._conditions(dataset).get(self.scores_path(method, dataset))
         return stated is not None and (stated.material, stated.made_by) == (material, made_by)
 
@@ -71,7 +71,7 @@ class ResultsFolder:
         return found
 
     def put_scores(self, scored: Scored, conditions: Conditions) -> bool:
-        """Write the rows of a method on a set, and return whether they are news."""
+        """Write the scores of a method on a dataset, and return whether the file changed."""
         method, dataset = scored.fingerprint["method"], scored.fingerprint["dataset"]
         path, stated = self.scores_path(method, dataset), self._conditions(dataset)
         other_clips = [each for each, said in stated.items() if said.material not in ("", conditions.material)]
@@ -101,14 +101,14 @@ class ResultsFolder:
         self.say(f"{self.out} contained {what}; they were moved to {self._replaced}")
 
     def drop_provisional(self, dataset: str) -> None:
-        """Remove the provisional table of a set, whose scores stay in the folder of the work."""
+        """Remove a dataset's provisional table. Its scores stay cached in the work folder."""
         for path in self._conditions(dataset + PROVISIONAL):
             path.unlink()
             self.written.discard(path)
         shutil.rmtree(self.frames_folder(dataset + PROVISIONAL), ignore_errors=True)
 
     def put_card(self, card: MethodCard) -> None:
-        """Write the card of a method; one that is there stays as people wrote it, but for the number of parameters."""
+        """Write a method card. In an existing card, which the user may have edited, only `parameters` is updated."""
         path = self.out / "methods" / f"{card.name}.yaml"
         path.parent.mkdir(parents=True, exist_ok=True)
         present = load_method_cards(path.parent).get(card.name)
@@ -147,7 +147,7 @@ class ResultsFolder:
             path.unlink(missing_ok=True)
 
     def put_fidelity(self, source: Path, device: str) -> None:
-        """Write how near routings stay to the dense output."""
+        """Write the table of each routing's fidelity to the dense model."""
         path = self._path_of_kind(tables.Fidelity, device)
         if (
             path.exists()

@@ -1,4 +1,4 @@
-"""A command as a method: it is run for each clip, with folders of PNG in place of {input} and {output}."""
+"""Run a command as a benchmark method, once per clip, with folders of PNG files as {input} and {output}."""
 
 import os
 import shlex
@@ -22,7 +22,7 @@ LAST_LINES = 3
 
 
 class ScriptEntrant(CalledEntrant):
-    """A command that runs without a shell, in the folder where the bench was started."""
+    """A command that runs without a shell, in the folder where the benchmark was started."""
 
     def __init__(self, name: str, title: str, command: str) -> None:
         super().__init__(name, title)
@@ -33,7 +33,7 @@ class ScriptEntrant(CalledEntrant):
         return runs.hash_of_values(words=self.words, files=hashes_of_named_files(self.words))
 
     def write_output(self, clip: Clip) -> tuple[Path, Lap]:
-        """Run it on a copy of the input, and keep the one clip that it leaves: frames, or a video."""
+        """Run the command on a copy of the input, and return the clip that it wrote (frames or a video)."""
         scratch = (clip.work / ".oasis-script").absolute()  # without the clip's name, which a shell might read
         shutil.rmtree(scratch, ignore_errors=True)
         given, left = scratch / "input", scratch / "output"
@@ -61,7 +61,7 @@ class ScriptEntrant(CalledEntrant):
 
 
 def _words_of(command: str) -> list[str]:
-    """Return a command as words; ValueError if it cannot be run."""
+    """Split a command into arguments. Raises UserError if it cannot be run."""
     try:
         words = shlex.split(command)
     except ValueError as error:

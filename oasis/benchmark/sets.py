@@ -26,7 +26,7 @@ LOSSLESS = ("ffv1", "ffvhuff", "huffyuv", "png", "bmp", "tiff", "rawvideo", "utv
 
 
 class ClipSize(NamedTuple):
-    """The length of a clip, the sides of its input, and by how much it is to be enlarged."""
+    """The length of a clip, the size of its LQ input, and the upscaling factor."""
 
     frames: int
     height: int
@@ -62,12 +62,12 @@ class BenchedSet:
 
     @property
     def name(self) -> str:
-        """Its name in rows."""
+        """The dataset's name in score files."""
         return self.card.name
 
     @property
     def spellings(self) -> set[str]:
-        """What people call it, in the form of `plain_name`."""
+        """All names of the dataset, normalised by `plain_name`."""
         whole = cards.load(cards.ground_truth_name(self.name)) if card_of(self.name) else self.card
         names = (self.name, whole.name, whole.title, *whole.aliases, *(("builtin",) if self.name == BUILTIN else ()))
         return set(map(plain_name, names))
@@ -95,12 +95,12 @@ class BenchedSet:
 
     @cached_property
     def hashes(self) -> dict[Path, str]:
-        """The SHA-256 of its files; to hash them is quicker than to decode them."""
+        """The SHA-256 of each file. Hashing is faster than decoding."""
         return {path: folders.hash_clip_files(path) for path in (*self.truths.values(), *self.inputs.values())}
 
     @property
     def content(self) -> str:
-        """A hash of all that decides its clips."""
+        """A hash of everything that determines the clips."""
         by_role = [{clip: self.hashes[path] for clip, path in each.items()} for each in (self.truths, self.inputs)]
         return runs.hash_of_values(clips=self.clips, files=by_role, recipe=self.recipe)
 
@@ -129,12 +129,12 @@ def _is_lossless_x264(path: Path) -> bool:
 
 
 def is_lossy(decoder: str) -> bool:
-    """Return whether the decoder of a clip, as `video.Info` names it, is that of a format that loses something."""
+    """Return whether a decoder, as named by `video.Info`, belongs to a lossy format."""
     return not any(word in LOSSLESS for word in re.split(r"\W+", decoder.lower()))
 
 
 def plain_name(name: str) -> str:
-    """Return a name in lower case and without signs."""
+    """Return a name in lower case and without punctuation."""
     return re.sub(r"[\W_]", "", name.lower())
 
 

@@ -35,9 +35,9 @@ from oasis.runs.timing.machine import MachineState, machine_record, machine_stat
 from oasis.upscale.network import Network
 
 VARIABLE = "OASIS_TIMED"
-"""It names the file that tells `timed.py` what to time."""
+"""The environment variable with the path of the file that tells `timed.py` what to time."""
 SIZE = (32, 180, 320)
-"""Frames, rows and columns of the timed clip: to 1280x720, the usual size of test sets, and as long as UDM10's."""
+"""Frames, height and width of the timed input. The output is 1280x720 like most test sets, and as long as UDM10."""
 FRAME_PIECE, CLIP_PIECE = 2, 4
 """Frames that are timed on a CPU, for models that work frame by frame and for those that take a whole clip."""
 TURNS = 3
@@ -48,7 +48,7 @@ ATTENTION = {
     "a third each": THIRDS,
     **{name: name for name in ("frame", "window-8x8", "window-3x5x5")},
 }
-"""Patterns of the heads of a timed layer, by the name of the line in the picture."""
+"""Head patterns of each timed attention layer, by its label in the plot."""
 
 
 def describe_size() -> str:
@@ -103,7 +103,7 @@ def _was_busy(path: Path) -> bool:
     """Return whether cached timings were disturbed by other programs and could now be taken better."""
     try:
         return bool(tables.read_rows(path, tables.Timing)[1].get("busy")) and machine_is_idle()
-    except ValueError:  # damaged, and so no better
+    except ValueError:  # a damaged file is replaced too
         return True
 
 
@@ -177,7 +177,7 @@ def _write_times(wanted: dict[str, Any], work: Path, path: Path) -> None:
 def _run_pytest_benchmark(wanted: dict[str, Any], work: Path, scratch: Path) -> dict[str, Any]:
     request, stored, settings = (scratch / name for name in ("timed.json", "speeds.json", "pytest.ini"))
     files.write_text(request, json.dumps(wanted, indent=1) + "\n")
-    files.write_text(settings, "[pytest]\n")  # not those of a project that lies above
+    files.write_text(settings, "[pytest]\n")  # ignore the settings of an enclosing project
     command = [
         *(sys.executable, "-m", "pytest", "-q", "--tb=line", "-c", str(settings), "--noconftest"),
         *("-p", "no:cacheprovider", "-p", "pytest_benchmark.plugin", "--import-mode=importlib"),
@@ -208,9 +208,9 @@ class _Turn:
 
 
 def rows_of_benchmarks(results: dict[str, Any], device: str) -> tuple[list[tables.Timing], list[str]]:
-    """Return a row for everything in stored results, and the subjects that never found the machine at rest.
+    """Convert pytest-benchmark results to rows. Also return the subjects that were only timed on a busy machine.
 
-    Quantiles are over the turns at rest, if there are any. The ratio is to the first subject of a case, turn by turn.
+    Quantiles are over the undisturbed turns, if there are any. Ratios are to the first subject of a case, turn by turn.
     """
     turns = defaultdict[tuple[str, str, str], dict[int, _Turn]](dict)
     dtypes = {}

@@ -22,12 +22,12 @@ from oasis.routing.shares import patterns_by_shares
 from oasis.upscale.network import Network
 
 HEADS, HEAD_WIDTH = 12, 64
-"""Of the timed attention: those of Wan2.1-1.3B with half the width."""
+"""The timed attention layer has the heads of Wan2.1-1.3B at half their width."""
 
 
 @cache
 def _request() -> dict[str, Any]:
-    """Return what to time; nothing where somebody collects all tests of the package."""
+    """Return what to time, or nothing if pytest merely collects this file as part of the package."""
     if VARIABLE not in os.environ:
         return {"turns": 0, "methods": [], "pieces": [], "attention": []}
     return dict(json.loads(Path(os.environ[VARIABLE]).read_text(encoding="utf-8")))

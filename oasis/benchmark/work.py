@@ -1,4 +1,4 @@
-"""Keeps a benchmark from replacing or removing the user's files in its output and work folders."""
+"""Keep a benchmark from replacing or removing the user's files in its output and work folders."""
 
 import contextlib
 from collections.abc import Iterator

@@ -26,7 +26,7 @@ T = TypeVar("T")
 BUILT_IN_MODELS = ("bicubic", "tiny-routed")
 """Models that need no download."""
 MOST_SECONDS = 120.0
-"""Seconds that the models may take for an excerpt where nobody asked for them by name: the slowest are left out."""
+"""Time budget for the excerpt, in seconds. Unless --models is given, the slowest models are skipped to meet it."""
 
 
 def add(commands: Commands) -> None:
@@ -98,7 +98,7 @@ def _parse_pairs(option: str, texts: Sequence[str], parse: Callable[[str], T]) -
 
 
 def _check_names(brought: Collection[str], timed: Collection[str], taken: Collection[str]) -> None:
-    """ValueError if an output is called like something else on the page, or a time belongs to no output."""
+    """Raise UserError if a name of --with is already on the page, or a name of --took belongs to no output."""
     for name in brought:
         if name in taken:
             raise UserError(f"--with uses the name {name!r}, which is already on the page; choose another name")
@@ -110,7 +110,7 @@ def _check_names(brought: Collection[str], timed: Collection[str], taken: Collec
 
 
 def _plan_times(loaded: "Mapping[str, LoadedNetwork]", clip: "Excerpt", *, may_leave_out: bool) -> dict[str, float]:
-    """Return the models that are to run with the seconds that they will take, and say so."""
+    """Choose the models to run, print the plan, and return the estimated seconds of each."""
     from oasis.extras.compare import upscalers
 
     times = {
@@ -128,7 +128,7 @@ def _plan_times(loaded: "Mapping[str, LoadedNetwork]", clip: "Excerpt", *, may_l
 
 
 def _next_command(film: Path, ours: "Sequence[UpscaledExcerpt]") -> str:
-    """Return what upscales a whole film by the best of the models that were compared, or by the recommended one."""
+    """Return the command that upscales the whole video with the best compared model, or the recommended one."""
     from oasis.extras.compare import page, upscalers
     from oasis.upscale.choice import RECOMMENDED
 
@@ -140,22 +140,22 @@ def _next_command(film: Path, ours: "Sequence[UpscaledExcerpt]") -> str:
 
 
 def _default_folder(film: Path) -> Path:
-    """Return runs/compare-FILM, or the next such folder if that holds the comparison of another film."""
+    """Return runs/compare-VIDEO, numbered if that folder holds the comparison of another video."""
     from oasis.extras.compare.excerpt import compared_film
 
     if not os.access("runs" if Path("runs").is_dir() else ".", os.W_OK):
         raise UserError(f"{Path('runs').absolute()}: this folder is not writable; choose another with --out")
     name = f"compare-{film.absolute().stem}"
     holder = compared_film(default_folder(name, [film], claim=False))
-    if holder not in (None, film.resolve()):  # by --out or an earlier version, which leave no note of the owner
+    if holder not in (None, film.resolve()):  # written via --out or by an older version, so it has no marker
         default_folder(name, [str(holder)])
     return default_folder(name, [film])
 
 
 def _slowest_models(times: Mapping[str, float]) -> dict[str, float]:
-    """Return the slowest models with their times, as many as must be left out for `MOST_SECONDS`.
+    """Return the slowest models that must be skipped to stay within `MOST_SECONDS`, with their times.
 
-    Bicubic stays, and so does the best for film: the recommended network if it is here, else the built-in one.
+    Bicubic is never skipped, nor is the recommended network (or, if that is not downloaded, the built-in one).
     """
     from oasis.upscale.choice import BUILT_IN, RECOMMENDED
 
@@ -163,7 +163,7 @@ def _slowest_models(times: Mapping[str, float]) -> dict[str, float]:
     optional = sorted((seconds, name) for name, seconds in times.items() if name not in staying)
     slowest = {}
     total = sum(times.values())
-    while total > MOST_SECONDS and optional and optional[-1][0] > 0:  # what is there already costs nothing
+    while total > MOST_SECONDS and optional and optional[-1][0] > 0:  # cached outputs cost nothing
         seconds, name = optional.pop()
         slowest[name] = seconds
         total -= seconds
@@ -171,7 +171,7 @@ def _slowest_models(times: Mapping[str, float]) -> dict[str, float]:
 
 
 def _available_models() -> tuple[str, ...]:
-    """Return the models that need no download any more, and say which others there are."""
+    """Return the models that are available without a download, and print which others could be fetched."""
     available = [
         name for name in PUBLISHED_NETWORKS if name in weights.WEIGHTS and weights.weights_state(name) == "here"
     ]
@@ -182,7 +182,7 @@ def _available_models() -> tuple[str, ...]:
 
 
 def _bad_frames_note(film: "Source", previews: "Mapping[int, list[Pixels]]") -> str:
-    """Return a sentence for a film with bad frames, "" if none are found in some moments of it."""
+    """Return a sentence about degraded frames in the sampled parts of a video, or "" if there are none."""
     from oasis.extras.repair.find import survey_film
     from oasis.upscale.job import format_time
 
@@ -201,7 +201,7 @@ def _upscale_excerpts(
     times: dict[str, float],
     previews: "Mapping[int, list[Pixels]]",
 ) -> "list[UpscaledExcerpt]":
-    """Return what all models made of an excerpt, measured; the bar moves by the seconds that were expected."""
+    """Upscale the excerpt with every model and score the results. Progress is measured in estimated seconds."""
     from tqdm import tqdm
 
     from oasis.extras.compare import upscalers

@@ -146,7 +146,7 @@ def _prepare(args: argparse.Namespace) -> None:
 
 
 def _find_ground_truth(card: cards.DatasetCard, folder: Path | None) -> dict[str, Path]:
-    """Return all clips of a card, in a folder or where `oasis fetch` put them; ValueError if some are missing."""
+    """Return the ground-truth clips in `folder`, or those that `oasis fetch` downloaded; all must be present."""
     from oasis.data import layout
 
     root = folder or layout.fetched_ground_truth_folder(card.name)
@@ -157,11 +157,11 @@ def _find_ground_truth(card: cards.DatasetCard, folder: Path | None) -> dict[str
 
 
 def _hashes_of_prepared_truth(record: Path) -> dict[str, str]:
-    """Return by clip the hash of the ground truth that a folder was made of; nothing without a readable record."""
+    """Return the ground-truth hash of each clip in a prepared.json, or {} if it cannot be read."""
     try:
         clips = json.loads(record.read_text(encoding="utf-8"))["clips"]
         return {name: clip["gt_sha256"] for name, clip in clips.items()}
-    except (OSError, ValueError, KeyError, TypeError, AttributeError):  # preparing refuses a damaged one
+    except (OSError, ValueError, KeyError, TypeError, AttributeError):  # a damaged record is rejected later
         return {}
 
 
@@ -219,7 +219,7 @@ def _degrade_clips(jobs: "list[PrepareJob]", batch: ClipBatch, workers: int) -> 
 
 
 def _describe_copy(path: Path) -> str:
-    """Return recipe and seed of a degraded copy, "" of anything else."""
+    """Return the recipe and seed of a degraded clip as text, or "" for any other file."""
     from oasis.data.prepare import DEGRADED_OUTPUTS
 
     match DEGRADED_OUTPUTS.read_record(path):
@@ -229,7 +229,7 @@ def _describe_copy(path: Path) -> str:
 
 
 def _warn_of_mixed_copies(folder: Path, wanted: str) -> None:
-    """Warn if a folder also holds copies by another recipe or seed: commands that read it take them all."""
+    """Warn if a folder mixes recipes or seeds, because commands that read the folder use all of its clips."""
     copies = {path.name: _describe_copy(path) for path in sorted(folder.iterdir())}
     others = [name for name, copy in copies.items() if copy not in ("", wanted)]
     if others:

@@ -30,7 +30,7 @@ TOLERANCES = {torch.float32: 1e-2, torch.bfloat16: 1e-1}
 
 
 def check_machine() -> Iterator[str]:
-    """Run every check and yield a line for each; a failure is a line, too, not an exception."""
+    """Run every check and yield one line for each. Failures are reported in the line, not raised."""
     has_cuda = torch.cuda.is_available()
     compiler = shutil.which("g++") or shutil.which("c++")
     triton = importlib.util.find_spec("triton")
@@ -60,7 +60,7 @@ def _describe_codec(name: str) -> str:
 
 
 def _line(kind: str, name: str, check: Callable[[], str]) -> str:
-    """Return what a check says, or why it failed: any error of a package, driver or compiler is a result here."""
+    """Return the result of a check. Any exception of a package, driver or compiler counts as a result."""
     try:
         with warnings.catch_warnings():
             warnings.simplefilter("ignore")

@@ -44,7 +44,7 @@ if TYPE_CHECKING:
     from oasis.routing.rules import Choices
 
 COUNTED_PRESETS = "tiny|wan-1.3b|wan-1.3b-fast"
-"""Networks whose work is counted from their shapes."""
+"""Presets whose cost can be counted from their configuration."""
 
 
 def add(commands: Commands) -> None:
@@ -197,7 +197,7 @@ def _route(args: argparse.Namespace) -> None:
 
 
 def _statistic_of_arguments(args: argparse.Namespace) -> str:
-    """Return the loss to minimise; ValueError if the files that are named do not have it."""
+    """Return the name of the loss to minimise, after checking that the given files provide it."""
     from oasis.routing import decide
     from oasis.routing.heads import IMPORTANCE
 
@@ -224,7 +224,7 @@ def _compare_rules(args: argparse.Namespace, heads: "pd.DataFrame", statistic: s
 
 
 def _choices_of_arguments(args: argparse.Namespace, heads: "pd.DataFrame", statistic: str) -> "Choices":
-    """Return what every head loses and costs, by heads.csv or by the files of `oasis harm`."""
+    """Return the loss and cost of each head under each pattern, from heads.csv or the files of `oasis harm`."""
     from oasis.routing import decide
     from oasis.routing.rules import Choices
 
@@ -236,7 +236,7 @@ def _choices_of_arguments(args: argparse.Namespace, heads: "pd.DataFrame", stati
 
 
 def _say_what_is_replaced(out: Path, table: RoutingTable) -> None:
-    """Say so if the file holds another routing, and that a page beside it shows that one."""
+    """Print a note if `out` holds a different routing, and how to update the HTML page that shows it."""
     if not out.exists() or (before := RoutingTable.load(out)).pattern_by_head == table.pattern_by_head:
         return
     is_drawn = out.name == "routing.json" and out.with_name("profiles.csv").exists()

@@ -42,7 +42,7 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 NETWORK_BACKENDS = (*BACKENDS, "ordered")
-"""Attention backends of a whole network: "ordered" keeps its tokens window by window, which a single call cannot do."""
+"""Attention backends of a network. "ordered" stores tokens window by window, so it does not apply to single calls."""
 DATA_HELP = "builtin, builtin-train, builtin-test, a video, a folder of frames, or a folder of such clips"
 PATTERNS_HELP = """comma-separated local attention patterns to try: frame (the query's own frame), window-8x8 (the
     same 8x8 tokens in every frame), window-3x5x5 (fixed cells of 3 frames by 5x5 tokens), sliding-r1x2x2 (the same
@@ -87,7 +87,7 @@ def diffusers_options(args: argparse.Namespace) -> "DiffusersOptions | None":
 
 
 def multiplies_in_bfloat16(args: argparse.Namespace) -> bool | None:
-    """Return whether --dtype asks to train in bfloat16, None if it says nothing; ValueError for float16."""
+    """Return whether --dtype selects bfloat16 training, or None if it was not given. Rejects float16."""
     if args.dtype == "float16":
         raise UserError("--dtype is float16, which training does not support; use float32 or bfloat16")
     return None if args.dtype is None else bool(args.dtype == "bfloat16")
@@ -99,7 +99,7 @@ def crop_size(args: argparse.Namespace, ours: str, theirs: str) -> tuple[int, in
 
 
 def choose_device(name: str | None) -> str:
-    """Return the device to use, by default CUDA if available; ValueError if the requested one is not."""
+    """Return the device to use, by default CUDA if available. Raises UserError if CUDA is requested but missing."""
     import torch
 
     if name == "cuda" and not torch.cuda.is_available():
@@ -108,15 +108,15 @@ def choose_device(name: str | None) -> str:
 
 
 def check_result_folder(path: Path, *result_names: str) -> Path:
-    """Return the path of a folder for results; ValueError if it has files, but none of `result_names`."""
+    """Return `path`, or raise UserError if it is a non-empty folder that contains none of `result_names`."""
     refuse_overwriting([path], may_replace=lambda folder: holds_results(folder, result_names))
     return path
 
 
 def result_folders(args: argparse.Namespace, name: str, *result_names: str) -> tuple[Path, Path]:
-    """Return the folders for results and for measurements, as `RESULTS` says; checked as in `check_result_folder`.
+    """Return the result folder and the work folder (see `RESULTS`), validated by `check_result_folder`.
 
-    Earlier versions took one for measurements, with the results in its folder `name`.
+    The legacy positional argument is the work folder, with the results in its subfolder `name`.
     """
     if args.folder is not None:
         return check_result_folder(args.out or args.folder / name, *result_names), args.work or args.folder
@@ -131,7 +131,7 @@ def model_name(model: str) -> str:
 
 
 def named_folder(args: argparse.Namespace) -> Path:
-    """Return --out, which may also stand without its name, as in earlier versions; ValueError if there is none."""
+    """Return --out or its legacy positional form. Raises UserError if neither was given."""
     folder: Path | None = args.out or args.folder
     if folder is None:
         raise UserError("--out is missing; pass the output folder")
@@ -139,7 +139,7 @@ def named_folder(args: argparse.Namespace) -> Path:
 
 
 def check_result_file(path: Path, read: Callable[[Path], object]) -> Path:
-    """Return the path of a file to write; ValueError if there is one of another kind, which `read` refuses."""
+    """Return `path`, or raise UserError if it exists and `read` rejects it, which means that it is not our output."""
 
     def is_readable(existing_path: Path) -> bool:
         with contextlib.suppress(OSError, ValueError):

@@ -1,4 +1,4 @@
-"""What to say where the light package lacks something that a command needs."""
+"""Error messages for dependencies that the light package does not install."""
 
 import sys
 
@@ -24,11 +24,11 @@ PACKAGES_OF_MODULES = {
     "torch": "torch",
     "torchvision": "torchvision",
 }
-"""Dependencies of oasis-vsr that oasis-vsr-light does not bring, by the names that they are imported by."""
+"""Dependencies of oasis-vsr that oasis-vsr-light omits: the package name for each import name."""
 
 
 def describe_missing(error: ModuleNotFoundError) -> str:
-    """Return a sentence on the package that could not be imported; raise the error if it is no dependency of ours."""
+    """Return advice on installing the missing package. Re-raises the error if it is not one of our dependencies."""
     module = (error.name or "").partition(".")[0]
     package = PACKAGES_OF_MODULES.get(module)
     if package is None or sys.modules.get(module):  # the second: it is there, and lacks a part

@@ -16,10 +16,10 @@ Commands: TypeAlias = "argparse._SubParsersAction[Parser]"
 
 
 class _HelpFormatter(argparse.HelpFormatter):
-    """Shows what a newcomer needs.
+    """A compact help format.
 
-    The usage has only what must be given and may stand without an option. Paragraphs stay, and so do lists, whose items
-    begin with "- ". Defaults are stated where the help does not mention them, and all routing rules in place of RULES.
+    The usage line shows only required and positional arguments. Paragraphs and lists (items begin with "- ") are
+    preserved. Defaults are appended unless the help mentions them, and RULES expands to all routing rules.
     """
 
     def _format_usage(
@@ -48,7 +48,7 @@ class _HelpFormatter(argparse.HelpFormatter):
     def _get_help_string(self, action: argparse.Action) -> str:
         text = action.help or ""
         if text.endswith("RULES"):
-            from oasis.routing.rules import RULES  # takes NumPy
+            from oasis.routing.rules import RULES  # imports NumPy
 
             text = text.removesuffix(" RULES") + "".join(f" - {rule.help}" for rule in RULES.values())
         hide_default = action.default in (None, "", [], argparse.SUPPRESS) or action.nargs == 0 or "default" in text
@@ -56,7 +56,7 @@ class _HelpFormatter(argparse.HelpFormatter):
 
 
 class Parser(argparse.ArgumentParser):
-    """A parser that raises ValueError where argparse would exit, and suggests an option for a misspelled one."""
+    """A parser that raises UserError instead of exiting, and suggests corrections for misspelled options."""
 
     def __init__(self, **options: Any) -> None:
         options.setdefault("formatter_class", _HelpFormatter)
@@ -65,7 +65,7 @@ class Parser(argparse.ArgumentParser):
     def add_usage(self, text: str) -> None:
         """Add arguments that are written as a help page shows them, with two spaces or more before what they mean.
 
-            film IN             a positional argument; `KINDS` says how IN is read
+            film IN             a positional argument; `ARGUMENT_PARSERS` says how IN is read
             names [NAME...]     "[NAME]" may be left out, "NAME..." can be several, or an option that may be repeated
             --frames N=17       an option with its default
             --device cpu|cuda   an option with a choice of words
@@ -99,13 +99,13 @@ class Parser(argparse.ArgumentParser):
                 action.required |= heading == "required"
 
     def hide(self, *names: str) -> None:
-        """Leave options out of the help that work, but change nothing here."""
+        """Hide options from the help. They are still accepted."""
         for action in self._actions:
             if set(names) & set(action.option_strings):
                 action.help = argparse.SUPPRESS
 
     def _get_value(self, action: argparse.Action, arg_string: str) -> Any:
-        """Convert an argument, but keep the words of our own checks; ValueError if a number N is less than 1."""
+        """Convert an argument, keeping the messages of our validators. Values with the metavar N must be positive."""
         try:
             value = super()._get_value(action, arg_string)
         except argparse.ArgumentError as error:
@@ -117,7 +117,7 @@ class Parser(argparse.ArgumentParser):
         return value
 
     def parse_known_args(self, args: Any = None, namespace: Any = None) -> Any:
-        """Parse as usual, but refuse unknown options here: the outer parser could not suggest those of a subcommand."""
+        """Reject unknown options here, because the top-level parser cannot suggest the options of a subcommand."""
         arguments, unknown = super().parse_known_args(args, namespace)
         # argparse misses optional positionals that are separated from the others by options.
         for action in self._actions:
@@ -131,7 +131,7 @@ class Parser(argparse.ArgumentParser):
         return arguments, unknown
 
     def _fill_positional(self, action: argparse.Action, arguments: Any, unknown: list[str]) -> None:
-        """Move words from the beginning of `unknown` into an optional positional argument, as many as it takes."""
+        """Move as many leading words of `unknown` as possible into an optional positional argument."""
         while unknown and not unknown[0].startswith("-"):
             previous = getattr(arguments, action.dest)
             if action.nargs == "?" and previous != action.default:
@@ -140,12 +140,12 @@ class Parser(argparse.ArgumentParser):
             setattr(arguments, action.dest, value if action.nargs == "?" else [*(previous or ()), *value])
 
     def error(self, message: str) -> NoReturn:
-        """Raise ValueError instead of exiting."""
+        """Raise UserError instead of exiting."""
         raise UserError(f"{message}; see {self.prog} --help")
 
 
 def _argparse_options(words: Sequence[str], *, option: bool) -> dict[str, Any]:
-    """Return in argparse's terms what stands behind the name of an argument in `Parser.add_usage`."""
+    """Translate the words after an argument's name in `Parser.add_usage` into keywords for `add_argument`."""
     if not words:
         return {"action": "store_true"}
     if len(words) > 1:
@@ -164,7 +164,7 @@ def _argparse_options(words: Sequence[str], *, option: bool) -> dict[str, Any]:
 
 
 def add_command(commands: Commands, run: Callable[[argparse.Namespace], int | None]) -> Parser:
-    """Add a subcommand named like `run`, with its docstring as help; lists of commands show the first line of that."""
+    """Add a subcommand named after `run`. Its docstring is the help text, and the first line is the summary."""
     description = inspect.getdoc(run) or ""
     summary = description.partition("\n")[0].removesuffix(".")
     parser = commands.add_parser(

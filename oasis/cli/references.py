@@ -24,11 +24,11 @@ if TYPE_CHECKING:
 PICTURE = "changed.png"
 """The file in the folder of results that shows where changes begin."""
 OTHERS = ("second", "gt", "again", "arm", "margin", "plan", "align", "names")
-"""Arguments of `oasis verify` that ask for another comparison."""
+"""Arguments of `oasis verify` that cannot be combined with --references."""
 
 
 def verify_references(args: argparse.Namespace) -> int:
-    """Print what is known of every prompt, and the answer; return its exit status."""
+    """Print the result for each prompt and the overall answer, and return the exit status."""
     if args.first is None and not args.faults:
         raise UserError("the new videos are missing; run: oasis verify --references REFERENCES NEW")
     for name in OTHERS:
@@ -70,7 +70,7 @@ def _print_report(args: argparse.Namespace, report: "Report", picture: Path | No
 
 
 def _try_faults(args: argparse.Namespace) -> int:
-    """Print which faults the references of every prompt catch; status 2 where the good video itself does not pass."""
+    """Print which injected faults are detected. Returns 2 if a video fails even without a fault."""
     from oasis.extras.references import faults, gate, runs
 
     if args.metrics:
@@ -101,7 +101,7 @@ def _markdown_of_faults(trials: "Sequence[Trial]") -> str:
 
 
 def _ways(args: argparse.Namespace, prompts: "Sequence[Prompt]", sketched: "Sequence[Sketched]") -> "dict[str, Way]":
-    """Return in which ways videos are compared: as always, and by --metrics."""
+    """Return the distances used to compare videos: the built-in ones, plus those of --metrics."""
     from oasis.extras.references.distances import WAYS, Way
 
     if not args.metrics:
@@ -130,7 +130,7 @@ def _ways(args: argparse.Namespace, prompts: "Sequence[Prompt]", sketched: "Sequ
 def _write_picture(
     args: argparse.Namespace, prompts: "Sequence[Prompt]", sketched: "Sequence[Sketched]", report: "Report"
 ) -> Path | None:
-    """Write the picture of what changed, and return its path; None if nothing did."""
+    """Write the image of what changed, and return its path; None if nothing did."""
     from oasis.extras.references import picture
 
     rows = [
@@ -156,5 +156,5 @@ def _markdown(report: "Report") -> str:
 
 
 def _cell(text: str) -> str:
-    """Return a text that Markdown shows as it is: names of files are the user's."""
+    """Escape Markdown in a table cell, which may contain the user's file names."""
     return re.sub(r"([\\`*_{}\[\]<>|~#!&])", r"\\\1", " ".join(text.split()))

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, kw_only=True)
 class Wishes:
-    """What the options say: frames to repair (None: those that are found), frames to keep, and to write in any case."""
+    """The frames to repair (None: the detected ones), the frames to keep, and whether to always write the output."""
 
     named: set[int] | None
     kept: set[int]
@@ -91,13 +91,13 @@ def _repair(args: argparse.Namespace) -> int:
             may_replace = args.overwrite or naming.read_record(out) is not None
             _repair_film(path, out, wishes, load, may_replace=may_replace)
     for folder in {out.parent for out in pairs.values()} if not args.output else ():
-        if not any(folder.iterdir()):  # made for films of which none had bad frames
+        if not any(folder.iterdir()):  # made for videos of which none had bad frames
             folder.rmdir()
     return batch.status()
 
 
 def _repair_film(path: Path, out: Path, wishes: Wishes, load: "Callable[[], Loaded]", *, may_replace: bool) -> None:
-    """Repair one film, and say what was found and done."""
+    """Repair one video, and say what was found and done."""
     from oasis.extras.repair.find import LONGEST_DEFECT, survey_clip
     from oasis.extras.repair.run import RepairJob
     from oasis.video import stills
@@ -133,7 +133,7 @@ def _repair_film(path: Path, out: Path, wishes: Wishes, load: "Callable[[], Load
 
 
 def _check_numbers(source: "Source", wishes: Wishes) -> None:
-    """ValueError if an option names a frame that a film does not have."""
+    """Raise UserError if an option selects a frame beyond the end of the video."""
     last = len(source.times) - 1
     names = f" ({source.names[0]} to {source.names[-1]})" if source.names else ""
     for option, frames in wishes.by_option().items():
@@ -144,7 +144,7 @@ def _check_numbers(source: "Source", wishes: Wishes) -> None:
 def _choose_frames(
     source: "Source", found: Mapping[int, str], missing: Sequence[int], wishes: Wishes
 ) -> tuple[dict[int, str], dict[int, str]]:
-    """Return the frames to make anew, in order, and the damaged ones that stay, each with what is wrong."""
+    """Return the frames to restore, in order, and the damaged frames that are left as they are, with their defects."""
     from oasis.extras.repair.find import DAMAGED, LONGEST_DEFECT, MISSING
 
     defects = dict(found) | dict.fromkeys(missing, MISSING) | dict.fromkeys(source.broken, DAMAGED)
@@ -156,7 +156,7 @@ def _choose_frames(
 
 
 def _run_job(loaded: "Loaded", job: "RepairJob") -> None:
-    """Write a repaired film and its page, unless they are there, and say so."""
+    """Write the repaired video and its HTML page unless they exist, and print a summary."""
     from tqdm import tqdm
 
     from oasis.extras.repair.page import RepairPage
@@ -190,7 +190,7 @@ def parse_frame_ranges(text: str, option: str = "--frames") -> set[int]:
 
 
 def describe_bad_frames(source: "Source", bad: Mapping[int, str]) -> list[str]:
-    """Return a line for every stretch of bad frames: numbers, time, and what is wrong."""
+    """Return one line for each run of degraded frames: frame numbers, time and defect."""
     from oasis.upscale.job import format_time
 
     stretches: list[tuple[int, int, str]] = []
@@ -213,7 +213,7 @@ def _default_output(film: Path) -> Path:
 
 
 def report_bad_frames(source: "Source", bad: Mapping[int, str], *, restored_by: str | None) -> list[str]:
-    """Return lines about a film's bad frames: what restored them on the way, or what would."""
+    """Return lines that list a video's degraded frames and say whether they were restored."""
     outcome = (
         f"{restored_by} restored them from their neighbours"
         if restored_by

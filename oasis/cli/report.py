@@ -108,7 +108,7 @@ def _print_stale_files(report_rows: "Rows", out: Path, frames: Path) -> int:
 
 
 def _compare_files(present: Path, new: Path) -> str:
-    """Return how a file differs from the one that is written now, "" if it does not."""
+    """Return how an existing file differs from its regenerated version, or "" if they are equal."""
     if not new.exists():
         return "is no longer generated"
     if not present.exists():

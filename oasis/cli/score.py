@@ -152,7 +152,7 @@ def _print_notes(plans: "Sequence[Plan]") -> None:
 
 
 class _ScorePrinter:
-    """Prints what `oasis score` has found of each method, as soon as it has; `table`: that of --out."""
+    """Prints the results of each method as soon as it is scored. `table` is the CSV file given as --out, if any."""
 
     def __init__(self, table: Path | None) -> None:
         self.tables = [table] if table else []
@@ -178,7 +178,7 @@ def _explain_tables(mine: Path, theirs: Path) -> int:
 
 
 def _explain_printed(requests: "Sequence[ScoreRequest]", args: argparse.Namespace) -> int:
-    """Print which protocol gives printed values; return 1 if none does."""
+    """Print which protocol reproduces the reported values, and return 1 if none does."""
     from oasis.score.explain import answer, question
     from oasis.score.explain.printed import read_printed
     from oasis.score.request import plan_all_methods
@@ -198,7 +198,7 @@ def _explain_printed(requests: "Sequence[ScoreRequest]", args: argparse.Namespac
 
 
 def _scoring_command(args: argparse.Namespace) -> list[str]:
-    """Return the command that scores the same clips, without measures."""
+    """Return the command that scores the same clips, without metrics."""
     words = [
         "oasis",
         "score",
@@ -215,7 +215,7 @@ def _scoring_command(args: argparse.Namespace) -> list[str]:
 def _outputs_and_truth(paths: list[Path], outputs: Path | None, gt: Path | None) -> tuple[list[Path], Path | None]:
     """Return the outputs and the ground truth, given by option or by position.
 
-    ValueError for more than two paths, unless --gt says which is the ground truth.
+    Raises ValueError for more than two paths, unless --gt says which is the ground truth.
     """
     places = [outputs, *paths] if outputs else paths
     if not places:

@@ -180,7 +180,7 @@ def _study(args: argparse.Namespace) -> None:
 
 
 def _folder_of_report(args: argparse.Namespace) -> Path:
-    """Return the folder of a study that was measured; none is made."""
+    """Return the result folder of an existing study, without creating one."""
     folder: Path | None = args.folder
     if args.out or folder is None:
         out = args.out or default_folder(f"study-{Path(args.model).name}", [args.model], claim=False)
@@ -191,7 +191,7 @@ def _folder_of_report(args: argparse.Namespace) -> Path:
 
 
 def _folders(args: argparse.Namespace, command: str, *result_names: str) -> tuple[Path, Path]:
-    """Return the folders for results and for measurements; ValueError if the first holds those of another command."""
+    """Return the result folder and the work folder. Rejects a result folder of another command."""
     if args.out:
         refuse_other_commands(args.out, command)
     return result_folders(args, "report" if command == "study" and args.folder else command, *result_names)
@@ -293,7 +293,7 @@ def _stability(args: argparse.Namespace) -> None:
 
 
 def _published_tables() -> tuple[dict[str, Path], dict[str, Path]]:
-    """Return the tables of published models that `oasis fetch heads` brought, and the windows that one uses."""
+    """Return the tables of published models from `oasis fetch heads`, and the table of HunyuanVideo's windows."""
     tables = {
         name.partition("/")[2]: weights.find_weights(name)
         for name in weights.WEIGHTS
@@ -303,7 +303,7 @@ def _published_tables() -> tuple[dict[str, Path], dict[str, Path]]:
 
 
 def _tables_by_name(texts: list[str]) -> dict[str, Path]:
-    """Return the tables by name; ValueError if a name is empty or used twice."""
+    """Return the tables by name. Raises ValueError if a name is empty or used twice."""
     paths: dict[str, Path] = {}
     for text in texts:
         name_typed, equals, rest = text.partition("=")

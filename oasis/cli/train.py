@@ -178,7 +178,7 @@ def _train(args: argparse.Namespace) -> int | None:
         lines, lacking = forecast_run(settings, out)
         print(*lines, *(f"insufficient resources: {sentence}" for sentence in lacking), sep="\n")
         return 1 if lacking else 0
-    if args.check:  # looked at now, not after hours of training
+    if args.check:  # check now, not after hours of training
         warn_of_trained_videos(args.check, settings)
     _train_and_publish(args, settings, out)
     return None
@@ -197,7 +197,7 @@ def _train_and_publish(args: argparse.Namespace, settings: "TrainingSettings", o
         return
     where = torch.device(settings.device)
     if not model.config.dit.layers:
-        assert settings.encoder is not None  # its preset is refused without
+        assert settings.encoder is not None  # this preset requires an encoder
         print(publish.publish_decoder(model, out, args.check, read_encoder(settings.encoder).to(where)))
         return
     rule = stages.PRESETS[args.preset].rule

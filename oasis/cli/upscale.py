@@ -135,7 +135,7 @@ def _upscale(args: argparse.Namespace) -> int:
 
 
 def _run_job(args: argparse.Namespace, loaded: "LoadedNetwork", job: "Job", process: "ProcessRank") -> None:
-    """Upscale one clip, and say what was made, and which of its frames were bad."""
+    """Upscale one clip, then print a summary and its degraded frames."""
     from oasis.extras.repair.find import Survey
     from oasis.upscale.film import progress_bar
     from oasis.upscale.run import upscale_clip
@@ -161,7 +161,7 @@ def _estimate(args: argparse.Namespace) -> int:
 
     if args.output or os.access(args.input.absolute().parent, os.W_OK):
         return _print_estimates(args)
-    with tempfile.TemporaryDirectory() as folder:  # nothing is to be written yet, so its place is no reason to refuse
+    with tempfile.TemporaryDirectory() as folder:  # nothing is written, so a read-only folder is acceptable
         args.output = [str(Path(folder, default_output(args.input, args.scale or 4).name))]
         return _print_estimates(args)
 
@@ -202,7 +202,7 @@ def _print_estimates(args: argparse.Namespace) -> int:
 def _network_and_outputs(
     args: argparse.Namespace, process: "ProcessRank | None" = None
 ) -> "tuple[LoadedNetwork, dict[Path, Path]]":
-    """Return the network, and all clips with their outputs, which have a say in it where --model names none."""
+    """Return the network and the output path of each clip. Without --model, existing outputs decide the network."""
     from oasis.upscale import choice
 
     if args.model is None and model_options(args):
@@ -227,7 +227,7 @@ def _given_oasis_options(args: argparse.Namespace) -> list[str]:
 
 
 def _load_network(args: argparse.Namespace, name: str, process: "ProcessRank | None" = None) -> "LoadedNetwork":
-    """Load a network by the name that --model has for it, set up as the options say."""
+    """Load the network `name` and configure it from the options."""
     import torch
 
     from oasis.model import fp8, graphed
@@ -265,7 +265,7 @@ def _load_network(args: argparse.Namespace, name: str, process: "ProcessRank | N
 
 
 def _assign_outputs(args: argparse.Namespace, largest_scale: int, name: str) -> dict[Path, Path]:
-    """Return all clips with their outputs, which a network of this name and factor is to make."""
+    """Return the output path of each input clip, for a network with this name and scale."""
     from oasis.upscale.library import assign_outputs
 
     paths = [args.input, *args.output]
@@ -275,7 +275,7 @@ def _assign_outputs(args: argparse.Namespace, largest_scale: int, name: str) -> 
 
 
 def _plan_jobs(args: argparse.Namespace, model: "Network", pairs: dict[Path, Path]) -> "tuple[list[Job], ClipBatch]":
-    """Return a job for each clip that can be upscaled, and all clips, of which some may have failed."""
+    """Return a job for each clip that can be upscaled, and the batch that records the clips that cannot."""
     from oasis.model.tiling import Tiling
     from oasis.upscale.film import UpscaleOptions, plan_job, sees_whole_clips
 
@@ -321,7 +321,7 @@ def _summary_line(args: argparse.Namespace, job: "Job", finished: "UpscaledClip"
 
 
 def _describe_routing(table: Path | None, layers: list[str]) -> str:
-    """Return in words where the heads of a model, as a record lists them by layer, have their patterns from."""
+    """Describe the routing of a model for the summary line; `layers` are the patterns from its record."""
     if table:
         return f"routed by {table}"
     return "dense" if all(set(layer.split(", ")) == {"global"} for layer in layers) else "with its built-in routing"

@@ -23,13 +23,13 @@ from oasis.runs.user_code import split_reference
 
 DTYPES = ("float32", "bfloat16", "float16")
 EARLIER_DTYPES = {"fp32": "float32", "bf16": "bfloat16", "fp16": "float16"}
-"""Words that some commands of earlier versions had for them."""
+"""Legacy spellings of the dtypes."""
 PUBLISHED_NETWORKS = ("bicubic", *(name for name, weight in WEIGHTS.items() if weight.network))
 """Names of published networks that `oasis upscale --model` takes."""
 
 
 def suggest_word(word: str, words: Iterable[str]) -> str:
-    """Return " (did you mean ...?)" with the known word that is most similar, "" if none is."""
+    """Return " (did you mean ...?)" with the closest known word, or "" if none is close."""
     matches = difflib.get_close_matches(word, words, n=1)
     return f" (did you mean {matches[0]}?)" if matches else ""
 
@@ -39,7 +39,7 @@ def parse_sizes(option: str, text: str, count: Literal[2]) -> tuple[int, int]: .
 @overload
 def parse_sizes(option: str, text: str, count: Literal[3]) -> tuple[int, int, int]: ...
 def parse_sizes(option: str, text: str, count: int) -> tuple[int, ...]:
-    """Parse `count` whole numbers with "x" between them."""
+    """Parse `count` positive integers separated by "x"."""
     parts = text.split("x")
     if len(parts) != count or not all(part.isdecimal() and int(part) > 0 for part in parts):
         raise UserError(
@@ -50,7 +50,7 @@ def parse_sizes(option: str, text: str, count: int) -> tuple[int, ...]:
 
 
 def parse_output_path(text: str, *, folder: bool) -> Path:
-    """Return the path of a folder or file to write; ValueError if the other is there."""
+    """Return an output path. Raises UserError if a file exists where a folder is needed, or vice versa."""
     check_file_or_folder(Path(text), folder=folder)
     return Path(text)
 
@@ -86,7 +86,7 @@ def parse_any_model(text: str) -> str:
 
 
 def parse_pattern_names(text: str) -> tuple[str, ...]:
-    """Parse names of attention patterns with commas between them."""
+    """Parse comma-separated names of attention patterns."""
     names = tuple(text.split(","))
     for name in names:
         parse_pattern(name)
@@ -102,19 +102,19 @@ def check_rule(text: str) -> str:
 
 
 def parse_network_names(text: str) -> tuple[str, ...]:
-    """Parse names of networks with commas between them."""
+    """Parse comma-separated names of networks."""
     return tuple(dict.fromkeys(parse_model(name.strip(), PUBLISHED_NETWORKS) for name in text.split(",")))
 
 
 def parse_time(text: str) -> float:
-    """Return a time as players show it."""
+    """Parse seconds or [HH:]MM:SS, and return seconds."""
     if not re.fullmatch(r"(\d+:){0,2}\d+(\.\d+)?", text):
         raise UserError(f"{text!r} is not a valid time; pass seconds or [HH:]MM:SS, such as 1:23")
     return functools.reduce(lambda before, part: 60 * before + float(part), text.split(":"), 0.0)
 
 
 def parse_dtype(text: str) -> str:
-    """Return the precision of numbers by torch's name."""
+    """Return torch's name of a dtype, accepting legacy spellings."""
     name = EARLIER_DTYPES.get(text, text)
     if name not in DTYPES:
         raise UserError(
@@ -132,7 +132,7 @@ def parse_frame_rate(text: str) -> Fraction:
 
 
 def parse_numbers(text: str, most: float) -> tuple[float, ...]:
-    """Parse numbers from 0 to `most` with commas between them."""
+    """Parse comma-separated numbers from 0 to `most`."""
     with contextlib.suppress(ValueError):
         numbers = tuple(map(float, text.split(",")))
         if all(0 <= number <= most for number in numbers):
@@ -160,4 +160,4 @@ ARGUMENT_PARSERS: dict[str, Callable[[str], Any]] = {
     "PATTERNS": parse_pattern_names,
     "RULE": check_rule,
 }
-"""How words in usage texts (`Parser.add_usage`) are read; all others stay text. N must be at least 1."""
+"""Converters by metavar in `Parser.add_usage`. Other metavars stay strings. N must be at least 1."""

@@ -25,7 +25,7 @@ COMPARABLE = {
 
 
 DEFAULT_MARGINS = "psnr=0.1,ssim=0.002,lpips=0.005,dists=0.005"
-"""Of the usual measures, copied from `oasis.score.measures` for the help; a test compares them."""
+"""Default margins for the help text, copied from `oasis.score.measures`. A test checks that they agree."""
 
 
 def add(commands: Commands) -> None:
@@ -120,7 +120,7 @@ def _refuse_mixed_questions(args: argparse.Namespace) -> None:
 
 
 def _variants(args: argparse.Namespace) -> dict[str, Path]:
-    """Return what the variants made, by name."""
+    """Return the output path of each variant by name."""
     arms = dict(map(_parse_arm, args.arm))
     if len(arms) < len(args.arm):
         raise UserError(f"--arm {' '.join(args.arm)}: a name is used twice; give each variant a unique name")
@@ -142,7 +142,7 @@ def _print_comparisons(
 
 
 def _print_plans(margins: dict[str, float], pilots: "Sequence[Comparison]", args: argparse.Namespace) -> int:
-    """Print how many clips it takes to tell a variant within these margins, or with --lead a lead of their size."""
+    """Print the number of clips needed for the equivalence test or, with --lead, to detect that difference."""
     from oasis.score import significance, verdict
 
     plans: Sequence[object] = (

@@ -86,8 +86,8 @@ def render_clip(
 ) -> BuiltinClip:
     """Render a clip; equal arguments give equal bytes. Without its `degraded` copy `lq` is empty: that takes longest.
 
-    Another `seed` gives another camera path and degradation over the same photographs. ValueError for an unknown name
-    or a size that is no multiple of 4.
+    Another `seed` gives another camera path and degradation over the same photographs. Raises ValueError for an unknown
+    name or a size that is not a multiple of 4.
     """
     if name not in CLIPS:
         raise UserError(f"there is no built-in clip {name!r}; choose one of {', '.join(CLIPS)}")

@@ -1,4 +1,4 @@
-"""Checks a copy of a test set for missing, extra and damaged clips and frames, and for wrong sizes."""
+"""Check a copy of a test set for missing, extra and damaged clips and frames, and for wrong sizes."""
 
 import itertools
 import struct
@@ -39,8 +39,8 @@ def check_dataset_copy(card: DatasetCard, root: Path, role: Role | None = None) 
 
     Without `role`, ground truth and LQ are searched in all layouts of the card; a folder with nothing but clips counts
     as ground truth, or as LQ if the card has none. Files are read by `inspect_clip`. If the card has a hash and nothing
-    else is wrong, all pixels of the ground truth are compared, too. FileNotFoundError if there is no such folder,
-    ValueError if a clip is there twice.
+    else is wrong, all pixels of the ground truth are compared, too. Raises FileNotFoundError if there is no such
+    folder, Raises ValueError if a clip is there twice.
     """
     if not root.is_dir():
         raise FileNotFoundError(f"{root}: no such folder")

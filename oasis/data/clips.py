@@ -1,6 +1,6 @@
-"""Finds the clips that a user names: built-in ones, a file, or the contents of a folder. All commands use this module.
+"""Find the clips that a user specifies: built-in clips, a file, or the contents of a folder.
 
-It also cuts out the part of clips that a measurement takes, and hashes their pixels, independently of the container.
+This module also crops clips for analysis, and hashes their pixels independently of the container format.
 """
 
 import contextlib
@@ -33,7 +33,7 @@ from oasis.video import containers, folders
 # Names of the built-in clips, and the split that each stands for.
 BUILTIN: dict[str, builtin.Split | None] = dict(zip(data.BUILTIN, (None, "train", "test"), strict=True))
 _PREVIEW_SUFFIXES = {".lrv", ".lrf", ".thm"}  # of GoPro, DJI and Canon
-# Small copies of films by path, and what turns each into that of its film: A001_Proxy, Proxy/A001, and Sony's
+# Small copies of videos by path, and what turns each into that of its video: A001_Proxy, Proxy/A001, and Sony's
 # SUB/C0001S03.
 _PREVIEW_PATHS = {r"[ ._-]?proxy$": "", r"/proxy/(?=[^/]+$)": "/", r"/sub/([^/]+)s\d\d$": r"/clip/\1"}
 # The ratio of sizes between ground truth and LQ clip.
@@ -78,11 +78,11 @@ def find_clips(
     """Return the clips at a path by name, sorted: the file or folder of frames itself, or all that lie in a folder.
 
     Names are paths in the folder, without parts that all share. Warnings name what is left out, and missing frames.
-    `photos`: pictures that are not the frames of one clip (see `photographs_in_folder`), and those that a camera took
-    beside its films, are clips of their own. Outputs of an earlier run, for which `is_own_output` is true, are left out
-    unless there is nothing else.
+    `photos`: images that are not the frames of one clip (see `photographs_in_folder`), and those that a camera took
+    beside its videos, are clips of their own. Outputs of an earlier run, for which `is_own_output` is true, are left
+    out unless there is nothing else.
 
-    FileNotFoundError if there is nothing at the path, ValueError if there is no clip.
+    Raises FileNotFoundError if there is nothing at the path, ValueError if there is no clip.
     """
     if not source.exists():
         raise FileNotFoundError(f"{source}: no such file or folder, and not one of {', '.join(BUILTIN)}")
@@ -125,7 +125,7 @@ def find_clips_at(folder: Path, place: str = "{clip}") -> dict[str, Path]:
 
 
 def without_camera_previews(paths: Collection[Path]) -> list[Path]:
-    """Return paths without the small copies that cameras store beside their films, unless there is nothing else."""
+    """Return paths without the small copies that cameras store beside their videos, unless there is nothing else."""
 
     def name_of_film(path: Path) -> str:
         return functools.reduce(
@@ -139,9 +139,9 @@ def without_camera_previews(paths: Collection[Path]) -> list[Path]:
 
 
 def photographs_in_folder(folder: Path) -> list[Path]:
-    """Return the pictures of a folder if they are photographs, and nothing if they are the frames of one clip.
+    """Return the images of a folder if they are photographs, and nothing if they are the frames of one clip.
 
-    Frames are several pictures without a camera's metadata, whose names differ in one number and of which nine in ten
+    Frames are several images without a camera's metadata, whose names differ in one number and of which nine in ten
     have one size. Of more than 1000, about so many are opened, evenly over all.
     """
     pictures: list[Path] = []
@@ -169,7 +169,7 @@ def holds_unrelated_images(folder: Path) -> bool:
 
 
 def _size_and_is_photograph(picture: Path) -> tuple[tuple[int, int] | None, bool]:
-    """Return a picture's size, None if Pillow cannot read it, and whether it has a camera's metadata or a record."""
+    """Return an image's size, None if Pillow cannot read it, and whether it has a camera's metadata or a record."""
     size = None
     is_photograph = picture.suffix.lower() in (".heic", ".heif") or Path(f"{picture}.json").exists()
     with contextlib.suppress(OSError, ValueError, SyntaxError), Image.open(picture) as image:
@@ -185,7 +185,7 @@ def clip_name(path: Path) -> str:
 
 
 def is_clip(path: Path) -> bool:
-    """Return whether a path is a video or a folder of frames: no videos, and more pictures than folders of clips.
+    """Return whether a path is a video or a folder of frames: no videos, and more images than folders of clips.
 
     A link to nothing is taken for a clip, which then fails by its name instead of being skipped.
     """
@@ -272,7 +272,7 @@ def _clips_below(folder: Path, photos: bool, folders_above: tuple[Path, ...] = (
 def _name_clips(folder: Path, paths: Collection[Path]) -> dict[str, Path]:
     """Return clips by their paths in a folder, sorted, without leading and trailing parts that all share.
 
-    A file keeps its suffix only if names would be equal without; a film among pictures of its name loses it.
+    A file keeps its suffix only if names would be equal without; a video among images of its name loses it.
     """
     namesakes = defaultdict[Path, list[Path]](list)
     for path in paths:
@@ -415,7 +415,7 @@ class HashingFrames:
             yield frame
 
     def content(self) -> PixelHash:
-        """Return size and hash of the frames so far; ValueError if there was none."""
+        """Return size and hash of the frames so far. Raises ValueError if there was none."""
         if not self._count:
             raise UserError("a clip without frames has no content to hash")
         digest = self._digest.copy()

@@ -1,4 +1,4 @@
-"""Perceptual fingerprints, which tell a published clip from another video with the same name."""
+"""Perceptual fingerprints, which distinguish a published clip from another video with the same name."""
 
 from pathlib import Path
 from typing import Literal

@@ -39,9 +39,9 @@ def find_dataset_clips(
     """Return the clips of a card below `root`, in one of its layouts.
 
     Outputs, and sets without layouts, are found as by `clips.find_clips`. `names` are rules for `clips.rename_clips`;
-    `clips_by_name` are the clips to choose from, where they are known. If the card and
-    `root` have one clip each, they match, whatever the name. FileNotFoundError if there is nothing at `root`, or none
-    of the clips; ValueError if a clip is there twice, or if several layouts with different files fit.
+    `clips_by_name` are the clips to choose from, where they are known. If the card and `root` have one clip each, they
+    match, whatever the name. Raises FileNotFoundError if there is nothing at `root`, or none of the clips. Raises
+    ValueError if a clip is there twice, or if several layouts with different files fit.
     """
     matches = find_in_every_layout(card, root, role, names, clips_by_name)
     if len(matches) > 1:
@@ -105,7 +105,7 @@ def _describe_absence(card: DatasetCard, root: Path, role: Role, clips_by_name: 
 
 
 def folders_that_may_hold_sets(top: Path) -> Iterator[Path]:
-    """Yield a folder and those up to `DEPTH` below it that are no clips, the nearest first."""
+    """Yield a folder and those up to `DEPTH` below it that are not clips, the nearest first."""
     found = [top]
     for folder in found:  # it grows on the way
         yield folder
@@ -122,7 +122,7 @@ def _places(card: DatasetCard, role: Role) -> list[tuple[Layout | None, tuple[st
 def layouts_of_folder(
     card: DatasetCard, root: Path, role: Role, clips_by_name: dict[str, Path] | None = None
 ) -> list[DatasetClips]:
-    """Return the clips in every layout that begins with this folder; ValueError if a clip is there twice."""
+    """Return the clips in every layout that begins with this folder. Raises ValueError if a clip is there twice."""
     fitting: list[DatasetClips] = []
     for layout, places in _places(card, role):
         for wanted in _candidate_clip_names(card, layout):
@@ -158,8 +158,8 @@ def _entries_if_readable(folder: Path) -> list[Path]:
 def fetched_ground_truth_folder(name: str) -> Path:
     """Return the folder of ground truth that `oasis fetch` downloaded for a test set.
 
-    FileNotFoundError if there is none. Sets that differ only in their low-quality input, such as vid4-bi and vid4-bd,
-    share one ground truth.
+    Raises FileNotFoundError if there is none. Sets that differ only in their low-quality input, such as vid4-bi and
+    vid4-bd, share one ground truth.
     """
     whole = ground_truth_name(name)
     folder = weights.weights_folder() / "testsets" / whole

@@ -1,4 +1,4 @@
-"""Loads OpenCV on first use, because it may be missing: its usual package needs libGL.so.1, which most servers lack."""
+"""Import OpenCV lazily, because it may be unusable: its default package needs libGL.so.1, which most servers lack."""
 
 from collections.abc import Iterator
 from pathlib import Path
@@ -30,7 +30,7 @@ def load_opencv() -> ModuleType:
 
 
 def read_frames(path: Path) -> Iterator[UInt8[np.ndarray, "h w 3"]]:
-    """Yield the frames of a clip as scripts get them that read by OpenCV; ValueError for what it cannot read."""
+    """Yield the frames of a clip as OpenCV decodes them. Raises UserError if it cannot."""
     from oasis.video import folders  # imports torch, which those who only check their arguments do without
 
     cv2 = load_opencv()

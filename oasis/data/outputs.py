@@ -1,4 +1,4 @@
-"""Assigns an output path to every clip that a user names, without ever replacing a file of theirs unasked."""
+"""Assign an output path to every input clip, without replacing the user's files unless asked to."""
 
 import json
 import os
@@ -74,12 +74,13 @@ def assign_output_paths(
 ) -> dict[Path, Path]:
     """Return the clips at `paths`, each with its output path.
 
-    The last path is the output OUT if it does not exist, is a folder that is no clip, or is an output of an earlier
+    The last path is the output OUT if it does not exist, is a folder that is not a clip, or is an output of an earlier
     run; with `overwrite`, always. OUT is the output of a single clip, or a folder for CLIP.mkv and PICTURE.png. An
-    empty folder becomes the clip, unless it was typed with a "/" behind. Outputs of earlier runs are no inputs, unless
+    empty folder becomes the clip, unless it was typed with a "/" behind. Outputs of earlier runs are not inputs, unless
     there is nothing else.
 
-    ValueError or OSError, before anything is written, if an output cannot be written or would replace a user's file.
+    Raises ValueError or OSError, before anything is written, if an output cannot be written or would replace a user's
+    file.
     """
     listed = _without_records([Path(path) for path in paths], naming)
     inputs, out = _split_inputs_and_output(listed, naming, overwrite)
@@ -166,7 +167,7 @@ def _split_inputs_and_output(
 ) -> tuple[Sequence[Path], Path | None]:
     *inputs, last = paths
     if naming.beside and len(paths) == 2 and last.is_file() and not naming.read_record(last):
-        # film-x4.mp4 is an earlier output of film.mp4, even if it is to be replaced.
+        # video-x4.mp4 is an earlier output of video.mp4, even if it is to be replaced.
         *inputs, last = _without_earlier_outputs(paths, naming)
     if not inputs:
         return [last], None
@@ -226,7 +227,7 @@ def _is_folder_for_many_clips(place: Path, clip: Path, naming: OutputNaming, eve
     """Return whether the clip goes into the folder `place` as a file, instead of `place` becoming the clip."""
     if stills.is_still_picture(clip):
         return not _has_file_suffix(place)
-    # A clip's own folder has no suffix, and one that is called like a video was meant to be one.
+    # A clip's own folder has no suffix, and one that is named like a video was meant to be one.
     has_dotted_name = place.suffix != "" and not containers.is_video(place)
     used = place.is_dir() and (even_empty or has_dotted_name or any(folders.visible_entries(place)))
     return used and not clips.is_single_clip(place, photos=True) and not naming.read_record(place)

@@ -1,4 +1,4 @@
-"""Creates low-quality input from clean clips by seeded recipes, and stores it losslessly with a record and hashes.
+"""Generate low-quality input from clean clips with seeded recipes, and store it losslessly with its provenance.
 
 `prepare_dataset` does so for a test set, `degrade_clip` for a single clip.
 """
@@ -42,12 +42,12 @@ def prepare_dataset(clips: Mapping[str, Source], out: Path, *, dataset: str, rec
     clips with size, crop, versions, and hashes (`clips.hash_pixels`) of LQ and ground truth. Draws and noise depend
     only on `dataset`, the clip's name and `seed`.
 
-    Each clip is written whole or not at all. Finished clips whose files have the listed hashes are kept, so that an
+    Each clip is written atomically. Finished clips whose files have the listed hashes are kept, so that an
     interrupted run continues. Fixed recipes need memory for a few frames; drawn ones for the compressed clip (25 kB per
     frame) and some tens of frames in the encoder.
 
-    ValueError for an unknown recipe, a clip that cannot be read, is smaller than 4 pixels or would be overwritten, or
-    if `out` belongs to another data set, recipe or seed.
+    Raises ValueError for an unknown recipe, a clip that cannot be read, is smaller than 4 pixels or would be
+    overwritten, or if `out` belongs to another dataset, recipe or seed.
     """
     if recipe not in named.NAMES:
         raise UserError(f"there is no recipe {recipe!r}; choose one of {', '.join(named.NAMES)}")
@@ -268,14 +268,14 @@ class PreparedClip:
 
 
 def degrade_clip(job: PrepareJob) -> PreparedClip:
-    """Write the degraded clip and then its record, each whole or not at all, unless both exist already.
+    """Write the degraded clip and then its record, each atomically, unless both exist already.
 
     The record holds the recipe with all values of all frames, the seeds, the frame rate of a file, versions, and
     hashes (`clips.hash_pixels`) of the cropped source and of the decoded output. Draws and noise depend only on the
     clip's name (`clips.clip_name`) and on `seed`.
 
-    FileNotFoundError or ValueError if the clip cannot be read, is smaller than 4 pixels, does not fit the recipe or
-    would be overwritten.
+    Raises FileNotFoundError or ValueError if the clip cannot be read, is smaller than 4 pixels, does not fit the recipe
+    or would be overwritten.
     """
     torch.set_num_threads(1)  # each core has its own worker
     clean = _CleanClip.read(job.source, str(job.source))

@@ -13,7 +13,7 @@ _ARCHIVES = (".zip", ".tar", ".tgz", ".gz", ".7z", ".rar", ".bz2", ".xz", ".zst"
 
 
 def is_pointer(path: Path) -> bool:
-    """Return whether a file is the text that Git has in place of a large one, until `git lfs pull` brings that."""
+    """Return whether a file is a Git LFS pointer instead of the real content."""
     try:
         if not 0 < path.stat().st_size < _LARGEST_POINTER or not path.is_file():
             return False
@@ -24,7 +24,7 @@ def is_pointer(path: Path) -> bool:
 
 
 def refuse_unusable(clips: Iterable[Path]) -> None:
-    r"""ValueError if a video or a picture of these clips is a pointer of Git LFS, or is called FOLDER\NAME."""
+    r"""Raise ValueError if a video or an image of these clips is a pointer of Git LFS, or is called FOLDER\NAME."""
     for clip in clips:
         try:
             files = [path for path in folders.visible_entries(clip) if folders.is_picture(path)]
@@ -32,7 +32,7 @@ def refuse_unusable(clips: Iterable[Path]) -> None:
             files = [clip]
         except OSError:  # whoever reads it says why
             continue
-        if files != [clip] and (said := _describe_backslashes(files)):  # a single film may be called anything
+        if files != [clip] and (said := _describe_backslashes(files)):  # a single video may be called anything
             raise UserError(f"{clip}: {said}")
         if pointer := next(filter(is_pointer, files), None):
             raise UserError(
@@ -49,7 +49,7 @@ def _describe_backslashes(paths: Iterable[Path]) -> str:
 
 
 def describe(folder: Path) -> str:
-    """Say what a folder holds in place of the clips that were looked for, if it is known; else ""."""
+    """Describe a known kind of unusable content in a folder, such as an archive, or return ""."""
     try:
         present = folders.visible_entries(folder)
     except OSError:

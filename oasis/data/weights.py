@@ -18,16 +18,16 @@ State = Literal["here", "missing", "wrong"]
 
 
 class MissingWeights(FileNotFoundError):
-    """Weights are not on this machine; the message ends with the command that downloads them."""
+    """Weights have not been downloaded. The message ends with the command that downloads them."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class Packaged:
-    """A file inside a package of the Python index or of npm's, which many machines reach that reach nothing else.
+    """A file inside a PyPI or npm package, for machines that can reach only a package index.
 
     `package`: NAME==VERSION for pip, or NAME@VERSION for npm. `sha256`: hash of the accepted archive. `member`: path of
     the file inside. `convolutions`: for a pickle of arrays in Flax's layout, torchvision's numbers of its layers; they
-    are converted to safetensors under these. `by_makers`: it is the makers' own release, not a copy by others.
+    are converted to safetensors under these. `by_makers`: it is the authors' own release, not a copy by others.
     """
 
     package: str
@@ -62,7 +62,7 @@ Source = str | Packaged | PublishedTensors
 class Weight:
     """One published file.
 
-    `sha256` and `size` (in bytes) are None if unknown. `sources`: those of its makers, in the order in which they are
+    `sha256` and `size` (in bytes) are None if unknown. `sources`: those of its authors, in the order in which they are
     tried, and copies in packages of others, which must be asked for. `network`: the module of `oasis.networks` that
     uses the file. `instead`: another file that does as well, for machines that reach none of these sources.
     """
@@ -102,7 +102,7 @@ WEIGHTS = {weight.name: weight for weight in _read_weight_lists()}
 
 
 def find_weights(name: str) -> Path:
-    """Return the file of weights `name`; `MissingWeights` if it is not here, ValueError if its hash is wrong."""
+    """Return the file of weights `name`. Raises `MissingWeights` if it is not here, ValueError if its hash is wrong."""
     path, sha256 = _find_weight_file(name)
     if not path.is_file():
         raise MissingWeights(
@@ -118,7 +118,7 @@ def find_weights(name: str) -> Path:
 
 
 def _shorten_home(folder: Path) -> str:
-    """Return a folder with ~ for the user's own one: this text stands in tables that people publish."""
+    """Abbreviate the home folder as ~, because this text ends up in tables that users publish."""
     return f"~/{folder.relative_to(Path.home())}" if folder.is_relative_to(Path.home()) else str(folder)
 
 
@@ -130,12 +130,12 @@ def hash_weights(name: str) -> str:
 
 
 def accepted_hashes(name: str) -> set[str]:
-    """Return the sha256 of all files that hold these weights: today's, others that do as well, earlier ones."""
+    """Return the SHA-256 of every accepted file for these weights: current, alternative and legacy."""
     return {sha256 for _, sha256 in _accepted_files(name) if sha256}
 
 
 def _accepted_files(name: str) -> list[tuple[Path, str | None]]:
-    """Return where files may lie that hold these weights, today's first, and their sha256."""
+    """Return the possible paths of these weights with their SHA-256, the current one first."""
     weight = WEIGHTS[name]
     files = [(each.file, each.sha256) for each in (weight, weight.instead) if each]
     return [(weights_folder() / file, sha256) for file, sha256 in (*files, *compat.WEIGHTS.get(name, ()))]
@@ -148,7 +148,7 @@ def _find_weight_file(name: str) -> tuple[Path, str | None]:
 
 
 def weights_state(name: str) -> State:
-    """Return whether weights `name` are here, missing, or wrong: another file has their name."""
+    """Return the state of the weights: "here", "missing", or "wrong" if a different file has their name."""
     try:
         find_weights(name)
     except MissingWeights:

@@ -82,13 +82,13 @@ def _replace_subfolder(old: Path, new: Path) -> None:
 
 
 def write_text(path: Path, text: str) -> None:
-    """Write `text` to `path` as UTF-8, whole or not at all."""
+    """Write `text` to `path` as UTF-8, atomically."""
     with replacing_file(path) as temporary:
         temporary.write_text(text, encoding="utf-8")
 
 
 def write_csv(path: Path, frame: Any, digits: int | None = 6, fingerprint: Mapping[str, Any] | None = None) -> None:
-    """Write a pandas DataFrame, `frame`, as `cells.csv_of_rows` does, without its index, whole or not at all.
+    """Write a pandas DataFrame, `frame`, as `cells.csv_of_rows` does, without its index, atomically.
 
     Floats get `digits` significant digits, or with None all that they have.
     """
@@ -107,7 +107,7 @@ def csv_of_dataframe(dataframe: Any, digits: int | None = 6, fingerprint: Mappin
 
 
 def read_csv(path: Path, **options: Any) -> Any:
-    """Return a table of this project as a DataFrame, without its fingerprint; `options` as of pandas.read_csv."""
+    """Read an OASIS table as a DataFrame, without its fingerprint. `options` are passed to `pandas.read_csv`."""
     import pandas as pd
 
     with open(path, encoding="utf-8-sig") as file:
@@ -121,7 +121,7 @@ def read_csv(path: Path, **options: Any) -> Any:
 
 
 def existing_path(path: Path | str) -> Path:
-    """Return a path that somebody typed; FileNotFoundError, with advice for pipes and patterns, if nothing is there."""
+    """Return a user-supplied path, or raise FileNotFoundError (with advice for pipes and patterns)."""
     path = Path(path)
     if not path.exists():
         advice = "; pipes are not supported, save the video to a file first" if str(path) == "-" else ""
@@ -132,7 +132,7 @@ def existing_path(path: Path | str) -> Path:
 
 
 def check_file_or_folder(out: Path, *, folder: bool) -> None:
-    """ValueError if a folder would be written over a file, a file over a folder, or either into a pipe."""
+    """Raise UserError if `out` is a pipe, or exists as a file where a folder is needed or vice versa."""
     if str(out) == "-":
         raise UserError("-: writing to a pipe is not supported; pass a file or a folder")
     if out.exists() and out.is_dir() != folder:
@@ -147,10 +147,10 @@ def refuse_overwriting(
     may_replace: Callable[[Path], bool] = lambda path: False,
     advice: str = "choose another output path",
 ) -> None:
-    """ValueError if writing `outputs` would overwrite an input, under whatever name, or a file that nobody may replace.
+    """Raise UserError if writing `outputs` would overwrite an input, or a file that `may_replace` does not allow.
 
-    A folder may be written into while it holds no more than hidden files. An output must not lie in an input, nor hold
-    one.
+    Inputs are recognised through links. A folder with only hidden files counts as empty. An output must not be inside
+    an input or contain one.
     """
     protected = _Inputs(inputs)
     seen = set[Path]()
@@ -164,7 +164,7 @@ def refuse_overwriting(
 
 
 class _Inputs:
-    """Files and folders that are read, known under all of their names."""
+    """Input files and folders, identified by device and inode so that links are recognised."""
 
     def __init__(self, paths: Iterable[Path]) -> None:
         present = [path for path in paths if os.path.exists(path)]  # a link may lead to nothing
@@ -173,7 +173,7 @@ class _Inputs:
         self.ids_above = set(map(_device_and_inode, above))
 
     def refuse_as_output(self, path: Path) -> None:
-        """ValueError if `path` is one of them, holds one, or lies in one."""
+        """Raise UserError if `path` is an input, contains one, or is inside one."""
         own_id = _device_and_inode(path) if os.path.exists(path) else None
         if own_id in self.ids:
             raise UserError(
@@ -203,10 +203,10 @@ _LOCKS_UNSUPPORTED = (errno.ENOLCK, errno.ENOSYS, errno.ENOTSUP, errno.EOPNOTSUP
 
 @contextlib.contextmanager
 def locked_folder(folder: Path) -> Iterator[bool]:
-    """Make a folder if need be, and lock it against programs that do the same; ValueError if one has locked it.
+    """Create a folder if necessary and lock it. Raises UserError if another process holds the lock.
 
-    The lock ends with the program. Some disks have no locks, such as network drives and Lustre: there it warns and goes
-    on without. It yields whether the folder is really locked.
+    The lock is released when the process exits. On file systems without locks, such as some network drives and Lustre,
+    this warns and continues. The context yields whether the folder is really locked.
     """
     folder.mkdir(parents=True, exist_ok=True)
     with (folder / ".lock").open("a") as file:
@@ -241,7 +241,7 @@ os.register_at_fork(after_in_child=lambda: [file.close() for file in _lock_files
 def weights_folder() -> Path:
     """Return the folder of weights: `$OASIS_WEIGHTS`, or `~/.cache/oasis-vsr`."""
     if named := os.environ.get("OASIS_WEIGHTS"):
-        return Path(named).expanduser()  # what no shell has read may begin with "~"
+        return Path(named).expanduser()  # no shell may have expanded the "~"
     try:
         home = Path.home()
     except RuntimeError:  # the user has no entry in the system, as in containers
@@ -265,7 +265,7 @@ def sha256_of_text(text: str) -> str:
 
 @contextlib.contextmanager
 def _name_path_in_errors(path: Path, prefix: str) -> Iterator[None]:
-    """Let an OSError about a temporary file, or without a file (a full disk), name the path that the user knows."""
+    """Report an OSError about a temporary file, or about no file (a full disk), with the user's path instead."""
     try:
         yield
     except OSError as error:

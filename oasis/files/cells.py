@@ -1,8 +1,7 @@
 r"""CSV that pandas, R and spreadsheets open directly: the header comes first, and text is never read as a formula.
 
-What a text may hold and a cell may not is written otherwise, and read back as it was: a text that a spreadsheet would
-take for a formula begins with an apostrophe, and line breaks and bytes that are no UTF-8, as in names of old archives,
-look like \x0a.
+Unsafe text is escaped reversibly. Text that a spreadsheet would evaluate gets a leading apostrophe. Line breaks, and
+bytes that are not UTF-8 (as in file names from old archives), are written like \x0a.
 """
 
 import csv
@@ -25,7 +24,7 @@ _ESCAPED = re.compile(r"\\x([0-9a-f]{2})")
 def csv_of_rows(
     columns: Sequence[str], rows: Iterable[Sequence[Any]], fingerprint: Mapping[str, Any] | None = None
 ) -> str:
-    """Return a table as CSV; cells are texts, None (empty) or numbers, which get as many digits as they need."""
+    """Return a table as CSV. Cells are strings, None (empty), or numbers, which are written at full precision."""
     text_of_fingerprint = "" if fingerprint is None else json.dumps(fingerprint, sort_keys=True)
     parts = [text_of_fingerprint[start : start + _MAX_CELL] for start in range(0, len(text_of_fingerprint), _MAX_CELL)]
     output = io.StringIO(newline="")

@@ -1,4 +1,4 @@
-"""Tells the result folders of OASIS from a user's folders that happen to contain files with the same names."""
+"""Distinguish OASIS's result folders from a user's folders that happen to contain files with the same names."""
 
 import itertools
 from collections.abc import Collection

@@ -1,8 +1,8 @@
 """Read .pt and .pth files of any torch version, without running code that they contain.
 
-Many published weights (LPIPS, DISTS, BasicVSR, Real-ESRGAN) have the format of torch before 1.6, which torch 2.16 reads
-only if their code may run. That format is read here: five pickles, the fourth with the content, then the bytes of each
-storage that the fifth names.
+Many published weights (LPIPS, DISTS, BasicVSR, Real-ESRGAN) use the format of torch before 1.6, which torch 2.16 can
+load only with code execution enabled. This module parses that format: five pickles, of which the fourth is the content,
+followed by the bytes of each storage that the fifth lists.
 """
 
 import pickle
@@ -31,10 +31,14 @@ _DTYPES = {
 
 
 def read_pth(path: Path, *, mmap: bool = False) -> Any:
-    """Return what a file holds, on the CPU: tensors, numbers and texts in dictionaries, lists and tuples.
+    """Load a checkpoint of tensors, numbers and strings in dictionaries, lists and tuples, on the CPU.
 
-    `mmap`: tensors of today's format are read when they are used. `pickle.UnpicklingError` if it holds anything else;
-    errors of torch, pickle and zip if it is damaged.
+    Args:
+        path: The file.
+        mmap: Load tensors lazily, if the file has the current format.
+
+    Raises:
+        pickle.UnpicklingError: If it contains other objects. A damaged file raises errors of torch, pickle or zip.
     """
     with path.open("rb") as file:
         beginning = file.read(len(_BEGINNING))
@@ -56,7 +60,7 @@ class _View:
 
 
 class _TensorsOnly(pickle.Unpickler):
-    """Reads one pickle, with a `_View` for each tensor; `dtypes`: those of the storages that it named."""
+    """Unpickles with a `_View` in place of each tensor, and collects the `dtypes` of the storages."""
 
     def __init__(self, file: BinaryIO) -> None:
         super().__init__(file, encoding="utf-8")
@@ -104,7 +108,7 @@ def _with_tensors(content: Any, storages: dict[str, torch.Tensor]) -> Any:
         storage = storages[content.storage]
         if not storage.numel() and all(content.size):
             raise EOFError("the file is truncated")
-        return storage.as_strided(content.size, content.stride, content.offset)  # which refuses what lies outside
+        return storage.as_strided(content.size, content.stride, content.offset)  # raises if out of bounds
     if isinstance(content, dict):
         return {key: _with_tensors(value, storages) for key, value in content.items()}
     if isinstance(content, list | tuple):

@@ -27,18 +27,18 @@ Record = TypeVar("Record")
 
 @dataclass(frozen=True)
 class Field:
-    """A value and its place in a file; methods return it, or say in a ValueError what is allowed."""
+    """A value with its key path in a file. Its methods validate and return the value, or raise UserError."""
 
     name: str
     value: Any
 
     def refuse(self, allowed: str) -> NoReturn:
-        """Raise ValueError."""
+        """Raise UserError, naming the field, its value and what is `allowed`."""
         where = f"field {self.name!r}" if self.name else "the whole file"
         raise UserError(f"{where} is {reprlib.repr(self.value)}; allowed: {allowed}")
 
     def text(self, pattern: str = r"(?s).*\S.*", allowed: str = "a string") -> str:
-        """Return a text that fits a regular expression."""
+        """Return a string that matches a regular expression."""
         if not isinstance(self.value, str) or not re.fullmatch(pattern, self.value):
             self.refuse(allowed)
         return self.value
@@ -50,18 +50,18 @@ class Field:
         return self.value
 
     def one_of(self, *allowed: str) -> str:
-        """Return one of these texts."""
+        """Return the value, which must be one of these strings."""
         if self.value not in allowed:
             self.refuse(", ".join(allowed))
         return self.value
 
     def require(self, expected: object) -> None:
-        """Refuse any other value."""
+        """Raise UserError unless the value equals `expected`."""
         if type(self.value) is not type(expected) or self.value != expected:
             self.refuse(repr(expected))
 
     def integer(self, least: int = 1, most: int = 10**12) -> int:
-        """Return a whole number."""
+        """Return an integer."""
         if type(self.value) is not int or not least <= self.value <= most:
             self.refuse(f"an integer of at least {least}" if most == 10**12 else f"an integer from {least} to {most}")
         return self.value
@@ -79,7 +79,7 @@ class Field:
         return [Field(f"{self.name}[{number}]", item) for number, item in enumerate(self.value)]
 
     def mapping(self) -> dict[str, "Field"]:
-        """Return the values of a mapping from texts."""
+        """Return the fields of a mapping with string keys."""
         if not isinstance(self.value, dict) or not all(isinstance(key, str) for key in self.value):
             self.refuse("a mapping with string keys, in quotes if they look like numbers")
         return {key: Field(self._path_of(key), value) for key, value in self.value.items()}
@@ -97,15 +97,15 @@ class Field:
         return fields
 
     def as_dataclass(self, kind: type[Record], optional: tuple[str, ...] = ()) -> Record:
-        """Return a dataclass of a mapping that has exactly its fields, each of the type that stands there."""
+        """Parse a mapping into a dataclass, validating each field against its type annotation."""
         hints = get_type_hints(kind, include_extras=True)
         fields = self.record(tuple(name for name in hints if name not in optional), optional)
         return kind(**{name: value.as_type(hints[name]) for name, value in fields.items()})
 
     def as_type(self, hint: Any) -> Any:
-        """Return the value as a type: a dataclass, a collection, one of some texts, or a plain value.
+        """Parse the value as a type: a dataclass, a collection, a Literal, or a plain type.
 
-        `Annotated[TYPE, function]` is read by the function, which gets the field.
+        `Annotated[TYPE, function]` is parsed by calling the function with the field.
         """
         kind, inner = get_origin(hint), get_args(hint)
         if kind is Annotated:
@@ -138,7 +138,7 @@ class Field:
 
 
 def flatten_record(record: Mapping[str, Any], separator: str = ".") -> dict[str, Any]:
-    """Return the values of a record that are no mappings themselves, under the names that lead to them."""
+    """Flatten nested mappings, joining their keys with `separator`."""
     values: dict[str, Any] = {}
     for name, value in record.items():
         inner = flatten_record(value, separator) if isinstance(value, Mapping) else {"": value}
@@ -147,13 +147,14 @@ def flatten_record(record: Mapping[str, Any], separator: str = ".") -> dict[str,
 
 
 MOST_BYTES = 400_000_000
-"""Bytes of a text, at most: a table of a million scores, or of the heads of 40 layers of 40 on 200 clips."""
+"""Maximum size of a text file: enough for a million scores, or for 40 layers of 40 heads on 200 clips."""
 
 
 def read_text(path: Path) -> str:
-    """Return the text of a file as editors and spreadsheets save it: UTF-8, or UTF-16 where its first bytes say so.
+    """Read a text file in UTF-8, or in UTF-16 if it has a byte order mark.
 
-    ValueError, with the path in it, for other encodings and for more than `MOST_BYTES`.
+    Raises:
+        UserError: For other encodings, and for files larger than `MOST_BYTES`.
     """
     try:
         return _read_text(path)
@@ -174,7 +175,7 @@ def _read_text(path: Path) -> str:
 
 
 class TextTable(NamedTuple):
-    """A table of texts. `lines`: the line number of each row. `fingerprint`: JSON, "" if the table has none."""
+    """A table of strings, with the line number of each row, and the fingerprint as JSON ("" if there is none)."""
 
     header: list[str]
     rows: list[list[str]]
@@ -183,11 +184,15 @@ class TextTable(NamedTuple):
 
 
 def read_csv_texts(path: Path, columns: Mapping[str, object], optional: Collection[str] = ()) -> TextTable:
-    """Read a CSV file as if it had never been through an editor or a spreadsheet.
+    """Read a CSV file, undoing the changes that editors and spreadsheets make.
 
-    Separators may be commas, semicolons or tabs, the last two with decimal commas in the `columns` whose value is true;
-    there may be empty rows, rows above the header, and other columns, in any order. A file that lacks one of `columns`,
-    unless it is `optional`, has its own header and no rows. csv.Error or ValueError says which line does not fit.
+    Separators may be commas, semicolons or tabs. With the last two, decimal commas are accepted in the `columns` whose
+    value is true. Empty rows, rows above the header, extra columns and any column order are tolerated. If a column that
+    is not `optional` is missing, the result has the file's own header and no rows.
+
+    Raises:
+        csv.Error: If a line cannot be parsed.
+        UserError: If a line has the wrong number of fields.
     """
     content = _read_text(path) + "\n"
     top, separator, header = _find_header(content.split("\n", 9)[:9], columns)
@@ -252,7 +257,7 @@ def _find_comment(lines: list[str], separator: str) -> str:
 
 
 def _split_off_fingerprint(table: TextTable) -> TextTable:
-    """Return a table whose rows end with parts of the fingerprint, without these and with the whole."""
+    """Remove the last column, and join its cells into the table's fingerprint."""
     fingerprint = "".join(row.pop() for row in table.rows)
     filled = [at for at, row in enumerate(table.rows) if any(row)]  # others hold a part of the fingerprint alone
     rows = [table.rows[at] for at in filled]
@@ -260,7 +265,7 @@ def _split_off_fingerprint(table: TextTable) -> TextTable:
 
 
 def parse_integer(text: str) -> int:
-    """Return a whole number; pandas saves 5 as 5.0 if its column has an empty cell. ValueError for any other text."""
+    """Parse an integer, also from "5.0", which pandas writes if a column has empty cells. Raises ValueError."""
     try:
         return int(text)
     except ValueError:
@@ -281,10 +286,16 @@ def _find_header(lines: list[str], columns: Iterable[str]) -> tuple[int, str, li
 
 
 def parse_file(path: Path, parse: Callable[[Field], Record], version: int | None = None) -> Record:
-    """Parse a YAML or JSON file, by its suffix; `parse` gets the whole content as one field.
+    """Parse a YAML or JSON file, depending on its suffix.
 
-    `version`: the required value of the field `format`, which `parse` does not see. FileNotFoundError or ValueError
-    names the file.
+    Args:
+        path: The file.
+        parse: Converts the whole content, which it gets as one `Field`.
+        version: The required value of the field `format`, which is removed before `parse` is called.
+
+    Raises:
+        UserError: If the content is invalid. The message names the file.
+        FileNotFoundError: If the file does not exist.
     """
     path = Path(path)
     syntax = "YAML" if path.suffix.lower() in (".yaml", ".yml") else "JSON"
@@ -315,7 +326,7 @@ def _dict_of_unique_keys(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
 
 
 class _StrictYamlLoader(SafeLoader):
-    """YAML without tags that run code, and without keys that silently replace others."""
+    """A safe YAML loader that rejects duplicate keys."""
 
     def construct_mapping(self, node: yaml.MappingNode, deep: bool = False) -> dict[Hashable, Any]:
         seen = set()

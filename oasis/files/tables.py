@@ -33,7 +33,7 @@ TOTALS = ("kl_mean", "kl_rel", "out_err", "write_change", "latent_mse")
 
 
 def write_rows(path: Path, row_type: type[Row], rows: Iterable[Row], fingerprint: Mapping[str, Any]) -> None:
-    """Write rows of a dataclass with their fingerprint, as `cells.csv_of_rows` does, whole or not at all.
+    """Write rows of a dataclass with their fingerprint, as `cells.csv_of_rows` does, atomically.
 
     Fields are texts, numbers or None. Equal rows give equal bytes.
     """
@@ -46,9 +46,10 @@ def write_rows(path: Path, row_type: type[Row], rows: Iterable[Row], fingerprint
 
 
 def read_rows(path: Path, row_type: type[Row]) -> tuple[list[Row], dict[str, Any]]:
-    """Return the rows of a table and its fingerprint, which is empty for types without a KIND, as people write them.
+    """Return the rows of a table and its fingerprint, which is empty for user-written tables (types without a KIND).
 
-    ValueError says which line or field does not fit.
+    Raises:
+        UserError: If a line or field is invalid.
     """
     fingerprint, table = read_texts(path, row_type)
     return parse_rows(path, row_type, table), fingerprint
@@ -68,7 +69,7 @@ def parse_rows(path: Path, row_type: type[Row], table: TextTable) -> list[Row]:
 
 
 def align_columns(rows: Iterable[Sequence[str]], *, right: bool = False) -> list[str]:
-    """Return rows of texts as lines, in columns; with `right` all but the first stand at the right, as numbers do."""
+    """Format rows as aligned columns. With `right`, all columns but the first are right-aligned."""
     table = list(rows)
     widths = [max(map(len, column)) for column in zip(*table, strict=True)]
     lines = []
@@ -81,7 +82,7 @@ def align_columns(rows: Iterable[Sequence[str]], *, right: bool = False) -> list
 
 
 def read_texts(path: Path, row_type: type) -> tuple[dict[str, Any], TextTable]:
-    """Return the fingerprint of a table and the texts of its rows; ValueError if it is another kind of table."""
+    """Return a table's fingerprint and its unparsed rows. Raises UserError if it is another kind of table."""
     hints = get_type_hints(row_type)
     numbers = {name: not {int, float}.isdisjoint(get_args(hint) or (hint,)) for name, hint in hints.items()}
     try:
@@ -106,7 +107,7 @@ def read_texts(path: Path, row_type: type) -> tuple[dict[str, Any], TextTable]:
 
 
 def _cell_parser(name: str, hint: Any) -> Callable[[str], Any]:
-    """Return what reads the cells of a column; its ValueError names the column, the text and what is allowed."""
+    """Return a parser for the cells of a column. Its errors name the column, the value and what is allowed."""
     types = get_args(hint) or (hint,)
     parse: Callable[[str], Any]
     if get_origin(hint) is Literal:
@@ -158,11 +159,14 @@ def _check_limits(row: Any, **limits: tuple[float, float]) -> None:
 
 @dataclass(frozen=True, kw_only=True)
 class Score:
-    """One number, or why there is none.
+    """The value of one metric on one clip, or the reason why there is none.
 
-    `version`: of the measure's definition. `frames`: how many frames (or pairs) were measured, 0 for measures of a
-    whole clip. `align`: the policy that made output and reference comparable, "none" if none was needed. Hashes are of
-    the decoded frames, empty where there are none.
+    Attributes:
+        version: The version of the metric's definition.
+        frames: The number of scored frames (or pairs), or 0 for metrics of the whole clip.
+        align: The alignment policy that was applied, or "none".
+        output_sha256: The hash of the decoded output, or "" if there is none.
+        reference_sha256: The same for the ground truth.
     """
 
     KIND = None
@@ -251,7 +255,7 @@ class Cost:
 
 @dataclass(frozen=True, kw_only=True)
 class Routing:
-    """One routing of one model, with its quality by one measure.
+    """One routing of one model, with its quality by one metric.
 
     `rule`: as `oasis route --rule` reads it. `control`: 1 for a routing that only serves for comparison, else 0.
     `heads`: how many have each pattern, such as "G=12,F=20,W=32". `attention_flops_ratio`: self-attention FLOPs as a
@@ -280,11 +284,12 @@ class Routing:
 
 @dataclass(frozen=True, kw_only=True)
 class Fidelity:
-    """How near the output under one routing stays to the dense one, on one clip.
+    """The fidelity of a routed model's output to that of the dense model, on one clip.
 
     `arm`: how the heads were chosen, such as "chosen by KL". `control`: 1 if it only serves for comparison, else 0.
     `seed`: of a random one. `attention_flops_ratio`: self-attention FLOPs as a share of dense. `heads`: how many have
-    each pattern. `psnr_to_dense`: in dB, infinite for equal clips. `psnr_y` and `psnr_y_dense`: psnr@y to the truth.
+    each pattern. `psnr_to_dense`: in dB, infinite for equal clips. `psnr_y` and `psnr_y_dense`: psnr@y to the ground
+    truth.
     """
 
     KIND = "fidelity"
@@ -306,7 +311,7 @@ class Fidelity:
 
 @dataclass(frozen=True, kw_only=True)
 class Ablation:
-    """One arm of a study on one clip, by one measure.
+    """One arm of a study on one clip, by one metric.
 
     `rule`: as `oasis route --rule` reads it, or the name of a schedule. `control`: 1 for an arm that only serves for
     comparison, else 0. `seed` and `steps`: of the training, None and 0 before any. `lq`: the degradation of the clip.

@@ -1,7 +1,7 @@
-"""Published networks to compare with; what `oasis upscale --model` takes beside models of our own.
+"""Published baseline networks, which `oasis upscale --model` accepts in addition to OASIS models.
 
-Each has a module, whose `build` makes it, and a card of the same name (.yaml), which says where its weights come from;
-those in spandrel.yaml are built by that package.
+Each network has a module with a `build` function, and a card of the same name (.yaml) with the sources of its weights.
+The networks in spandrel.yaml are built by the spandrel package.
 """
 
 import importlib
@@ -17,7 +17,7 @@ from oasis.networks.base import SCALE, Bicubic, PublishedNetwork, SingleImage
 
 
 class LoadedPublishedNetwork(NamedTuple):
-    """A published network with the SHA-256 of its weights; "" where it has none."""
+    """A published network and the SHA-256 of its weights ("" if it has none)."""
 
     model: PublishedNetwork
     weights_sha256: str
@@ -26,25 +26,27 @@ class LoadedPublishedNetwork(NamedTuple):
 
 BICUBIC = "bicubic"
 NAMES = (BICUBIC, *(name for name, weight in weights.WEIGHTS.items() if weight.network))
-"""Networks by the names of their weights, which also say what they were trained on."""
+"""The names of all published networks. They are the names of their weights, which also tell the training data."""
 
 
 def build(name: str) -> PublishedNetwork:
-    """Return a network that has a module here as that makes it, with random weights."""
+    """Build a network that is implemented in this package, with random weights."""
     if name == BICUBIC:
         return SingleImage(name, SCALE, Bicubic())
     return importlib.import_module(f"oasis.networks.{weights.WEIGHTS[name].network}").build(name)
 
 
 def is_published(source: str) -> bool:
-    """Return whether `load` takes a source: a name of NAMES, or a file that weights lie in."""
+    """Return whether `load` accepts a source: a name in `NAMES`, or a weights file."""
     return source in NAMES or Path(source).suffix.lower() in spandrel.SUFFIXES
 
 
 def load(source: str) -> LoadedPublishedNetwork:
-    """Return a network of NAMES with its published weights, or that of a file that spandrel knows.
+    """Load a network in `NAMES` with its published weights, or a weights file that spandrel supports.
 
-    Every tensor must fit. `weights.MissingWeights` if weights are not on this machine, ValueError if they are others.
+    Raises:
+        weights.MissingWeights: If the weights were not downloaded.
+        UserError: If the file has the wrong hash or does not fit the network exactly.
     """
     if source == BICUBIC:
         return LoadedPublishedNetwork(build(source), "")
@@ -62,5 +64,5 @@ def load(source: str) -> LoadedPublishedNetwork:
             state = spandrel.SpandrelNetwork(path).network.state_dict()
         else:
             state = read_pth(path)
-        published.network.load_state_dict(state.get("params", state))  # BasicSR's files name what they hold
+        published.network.load_state_dict(state.get("params", state))  # BasicSR nests them under "params"
     return LoadedPublishedNetwork(published.eval().requires_grad_(False), files.sha256(path))

@@ -1,7 +1,6 @@
-"""AnimeSR (Wu et al., NeurIPS 2022, arXiv 2206.07038), made for animated film: compressed, blurred, with faded lines.
+"""AnimeSR (Wu et al., NeurIPS 2022, arXiv 2206.07038), for animated video with compression, blur and faded lines.
 
-Every frame is seen between its neighbours, with what was made of the one before. Modules are named as in the official
-weights.
+Each step takes a frame, its two neighbours and the previous output. Modules are named as in the official weights.
 """
 
 from collections.abc import Iterable, Iterator
@@ -15,7 +14,7 @@ from oasis.networks.base import SCALE, Recurrent, conv3x3
 from oasis.networks.basicvsr import SLOPE, WIDTH, Features, Frame, ResidualBlock
 
 FOLDED_CHANNELS = 3 * SCALE**2
-"""Channels of a large frame whose pixels are folded into those of a small one."""
+"""Channels of an output frame after pixel unshuffling to the input resolution."""
 
 
 class AnimeSR(nn.Module):
@@ -41,9 +40,9 @@ class AnimeSR(nn.Module):
     def upscale_forward(
         self, frames: Iterable[Frame], ahead: Iterable[Frame], past: tuple[Frame, Features] | None = None
     ) -> Iterator[tuple[Float[Tensor, "1 3 y x"], Features]]:
-        """Yield every frame 4 times as large, and what it hands on: itself, folded, and features.
+        """Yield each upscaled frame and its recurrent state: the pixel-unshuffled output, and features.
 
-        `past` is the frame before the first one and what it handed on, if there is one.
+        `past` is the preceding frame and its state, if there is one.
         """
         for frame, following in zip(frames, ahead, strict=True):
             height, width = frame.shape[2:]
@@ -64,7 +63,7 @@ class AnimeSR(nn.Module):
 
 
 class _MultiscaleBlocks(nn.Module):
-    """Residual blocks at full, half and quarter size, of which the smaller ones help the larger."""
+    """Residual blocks at full, half and quarter resolution, with connections from coarse to fine."""
 
     def __init__(self, inputs: int, outputs: int) -> None:
         super().__init__()
@@ -96,5 +95,5 @@ def _upsample(x: Features, factor: int = 2) -> Features:
 
 
 def build(name: str) -> Recurrent:
-    """Return the network, its weights random."""
+    """Build the network with random weights."""
     return Recurrent(name, SCALE, AnimeSR())

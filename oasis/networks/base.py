@@ -1,4 +1,4 @@
-"""Published networks with the calls of ours: clips of RGB in [-1, 1] in and out."""
+"""Wrappers that give published networks the interface of OASIS: RGB clips in [-1, 1] as input and output."""
 
 from typing import Any
 
@@ -10,15 +10,15 @@ from torch import Tensor, nn
 from oasis.model.tiling import Tiling
 
 SCALE = 4
-"""What the published networks enlarge by."""
+"""The upscaling factor of the published networks."""
 CHUNK = 16
-"""Frames that are written together where nothing else decides it."""
+"""The default number of frames per chunk."""
 OVERLAP = 16
-"""Pixels that tiles share where whole frames do not fit into memory."""
+"""Overlap of tiles in pixels, used if whole frames do not fit into memory."""
 
 
 class PublishedNetwork(nn.Module):
-    """What all have in common; `name` is what records call it."""
+    """Base class of the wrappers. `name` identifies the network in records."""
 
     place: Tensor
 
@@ -31,12 +31,12 @@ class PublishedNetwork(nn.Module):
 
     @property
     def device(self) -> torch.device:
-        """Where it computes."""
+        """The device of the network."""
         return self.place.device
 
     @property
     def dtype(self) -> torch.dtype:
-        """What it computes in."""
+        """The dtype of the network."""
         return self.place.dtype
 
     def forward(self, lq: Float[Tensor, "1 3 t h w"]) -> Float[Tensor, "1 3 t y x"]:
@@ -44,17 +44,17 @@ class PublishedNetwork(nn.Module):
         return self.network(lq)
 
     def tiling(self, height: int, width: int) -> Tiling:
-        """Return whole frames."""
+        """Return a tiling that uses whole frames."""
         overlap = min(OVERLAP, height // 4, width // 4)
         return Tiling(frames=CHUNK, height=height, width=width, overlap_frames=0, overlap=overlap)
 
     def padded(self, size: tuple[int, int, int]) -> tuple[int, int, int]:
-        """Return the size: what a network pads inside changes little."""
+        """Return `size` unchanged: any internal padding is negligible."""
         return size
 
 
 class SingleImage(PublishedNetwork):
-    """A network that takes one image "1 3 h w" at a time, from 0 to `white`."""
+    """A single-image network, which takes "1 3 h w" with values from 0 to `white`."""
 
     def __init__(self, name: str, scale: int, network: nn.Module, *, white: float = 1.0) -> None:
         super().__init__(name, scale, network)
@@ -68,9 +68,10 @@ class SingleImage(PublishedNetwork):
 
 
 class Recurrent(PublishedNetwork):
-    """A network that passes features through the whole clip, by `features_ahead` and `upscale_forward`.
+    """A recurrent network, which implements `features_ahead` and `upscale_forward`.
 
-    Its `kept` is how many channels it keeps of every frame until that is done, 0 if it looks only one frame ahead.
+    The network's attribute `kept` is the number of channels that it stores per frame until that frame is upscaled, or 0
+    if it looks only one frame ahead.
     """
 
     network: Any
@@ -93,5 +94,5 @@ class Bicubic(nn.Module):
 
 
 def conv3x3(inputs: int, outputs: int) -> nn.Conv2d:
-    """Return a convolution that keeps the size."""
+    """Return a 3x3 convolution that preserves the spatial size."""
     return nn.Conv2d(inputs, outputs, 3, padding=1)

@@ -1,4 +1,4 @@
-"""BasicVSR (Chan et al., CVPR 2021, arXiv 2012.02181): features run through the clip, backwards and then forwards.
+"""BasicVSR (Chan et al., CVPR 2021, arXiv 2012.02181), with bidirectional recurrent feature propagation.
 
 Modules are named as in the official weights; the optical flow between neighbours is SPyNet's (Ranjan and Black, CVPR
 2017).
@@ -20,7 +20,7 @@ WIDTH = 64
 BLOCKS = 30
 """Residual blocks of each direction."""
 LEVELS = 6
-"""Of SPyNet's pyramid; the coarsest has 1/32 of the pixels of a side."""
+"""Levels of SPyNet's pyramid. The coarsest has 1/32 of the resolution."""
 SLOPE = 0.1
 
 Frame = Float[Tensor, "1 3 h w"]
@@ -44,7 +44,7 @@ class BasicVSR(nn.Module):
         self.conv_hr, self.conv_last = conv3x3(WIDTH, WIDTH), conv3x3(WIDTH, 3)
 
     def features_ahead(self, frames: Iterable[Frame]) -> Iterator[Features]:
-        """Yield for every frame the features of itself and of all that follow it, and forget them."""
+        """Run the backward pass, then yield each frame's features in forward order, releasing them one by one."""
         frames = [_to_unit_range(frame) for frame in frames]
         features = list[Features]()
         for number in reversed(range(len(frames))):
@@ -56,9 +56,9 @@ class BasicVSR(nn.Module):
     def upscale_forward(
         self, frames: Iterable[Frame], ahead: Iterable[Features], past: tuple[Frame, Features] | None = None
     ) -> Iterator[tuple[Float[Tensor, "1 3 y x"], Features]]:
-        """Yield every frame 4 times as large, and the features of itself and of all before it.
+        """Run the forward pass, and yield each upscaled frame with its forward features.
 
-        `past` is the frame before the first one and its features, if there is one.
+        `past` is the preceding frame and its features, if there is one.
         """
         past = past and (_to_unit_range(past[0]), past[1])
         for frame, future in zip(map(_to_unit_range, frames), ahead, strict=True):
@@ -67,7 +67,7 @@ class BasicVSR(nn.Module):
             past = frame, features
 
     def _warp_features(self, features: Features, frame: Frame, neighbour: Frame) -> Features:
-        """Move a neighbour's features to where `frame` has what they describe; zeros where that lies outside."""
+        """Warp a neighbour's features to `frame` by optical flow, with zero padding."""
         return warp(features, self.spynet(frame, neighbour), "zeros")
 
     def _reconstruct(self, frame: Frame, future: Features, past: Features) -> Float[Tensor, "1 3 y x"]:
@@ -79,7 +79,7 @@ class BasicVSR(nn.Module):
 
 
 class _PropagationTrunk(nn.Module):
-    """What refines the features that are carried along one direction."""
+    """The residual blocks that refine the features propagated in one direction."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -87,14 +87,14 @@ class _PropagationTrunk(nn.Module):
         self.main = nn.Sequential(conv3x3(3 + WIDTH, WIDTH), nn.LeakyReLU(SLOPE), blocks)
 
     def forward(self, frame: Frame, features: Features | None) -> Features:
-        """Return the features of a frame and of those behind `features`; None stands for zeros."""
+        """Fuse a frame with the propagated `features`. None stands for zeros."""
         if features is None:
             features = frame.new_zeros(len(frame), WIDTH, *frame.shape[2:])
         return self.main(torch.cat([frame, features], dim=1))
 
 
 class ResidualBlock(nn.Module):
-    """Two convolutions with a short cut around them."""
+    """Two convolutions with a skip connection."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -118,7 +118,7 @@ class _SPyNet(nn.Module):
         self.register_buffer("std", torch.ones(1, 3, 1, 1))
 
     def forward(self, first: Frame, second: Frame) -> Float[Tensor, "1 2 h w"]:
-        """Return the flow (dx, dy) in pixels: what `first` has at a place, `second` has that much further on."""
+        """Return the optical flow (dx, dy) from `first` to `second`, in pixels."""
         height, width = first.shape[2:]
         size = [side + -side % 2 ** (LEVELS - 1) for side in (height, width)]
         pyramids = [self._pyramid(F.interpolate(image, size=size, mode="bilinear")) for image in (first, second)]
@@ -138,7 +138,7 @@ class _SPyNet(nn.Module):
 
 
 class _FlowRefinement(nn.Module):
-    """SPyNet's network of one level: two images and the flow so far become what is to be added to it."""
+    """One level of SPyNet: predicts a flow residual from two images and the current flow."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -153,7 +153,7 @@ class _FlowRefinement(nn.Module):
 
 
 def warp(image: Float[Tensor, "b c h w"], flow: Float[Tensor, "b 2 h w"], outside: str) -> Float[Tensor, "b c h w"]:
-    """Return at every place what `image` has there plus `flow` (dx, dy) pixels; `outside` is "zeros" or "border"."""
+    """Sample `image` at each position plus `flow` (dx, dy). `outside` is the padding mode: "zeros" or "border"."""
     return sample_along_flow(image, rearrange(flow, "b xy h w -> b h w xy"), outside=outside)
 
 
@@ -163,5 +163,5 @@ def _to_unit_range(frames: Tensor) -> Tensor:
 
 
 def build(name: str) -> Recurrent:
-    """Return the network, its weights random."""
+    """Build the network with random weights."""
     return Recurrent(name, SCALE, BasicVSR())

@@ -29,7 +29,7 @@ class IMDN(nn.Module):
 
 
 class _Body(nn.Module):
-    """IMDN's blocks, with one short cut around them."""
+    """IMDN's blocks, with one skip connection around all of them."""
 
     def __init__(self, width: int, blocks: int) -> None:
         super().__init__()
@@ -40,7 +40,7 @@ class _Body(nn.Module):
 
 
 class _Distillation(nn.Module):
-    """IMDN's block: three times a quarter of the channels is kept and the rest refined; what was kept is mixed."""
+    """IMDN's block: three steps each keep a quarter of the channels and refine the rest; a 1x1 layer fuses them."""
 
     def __init__(self, width: int) -> None:
         super().__init__()
@@ -62,5 +62,5 @@ class _Distillation(nn.Module):
 
 
 def build(name: str) -> SingleImage:
-    """Return the network, its weights random."""
+    """Build the network with random weights."""
     return SingleImage(name, SCALE, IMDN())

@@ -140,7 +140,7 @@ def kind_of(source: str) -> Kind:
     """Classify a model source without loading it or importing user code.
 
     Raises:
-        UserError: If it is no model. The message says what to pass instead.
+        UserError: If it is not a model. The message says what to pass instead.
     """
     path = Path(source)
     if source in networks.NAMES:

@@ -1,8 +1,8 @@
-"""Weights as the runtime ncnn stores them: half as large as others, and what published upscalers are passed around as.
+"""Read weights in ncnn's format, in which many upscalers are distributed at half the usual size.
 
-A file holds the numbers of each layer in order: a convolution's kernel in half precision behind a tag, then its bias,
-or what else the layer has, in single precision. Which layers these are stands in a second file, which is not needed
-where the network is known: of any other one the sizes do not fit, or a tag is not where it should be.
+The file stores the layers in order. A convolution is a tag, its kernel in half precision, and its bias in single
+precision; other parameters are in single precision. ncnn lists the layers in a second file, which is not needed here:
+for the wrong network, the sizes or the tags do not match.
 """
 
 import io
@@ -20,7 +20,7 @@ HALF = (0x01306B47).to_bytes(4, "little")
 
 
 def read_weights(path: Path, network: nn.Module) -> dict[str, Tensor]:
-    """Return the weights of a network that a file of ncnn holds; ValueError if they are those of other layers."""
+    """Return the state dict of `network` from an ncnn file. Raises UserError if the file does not fit."""
     content = io.BytesIO(path.read_bytes())
     state = {}
 

@@ -1,4 +1,4 @@
-"""RLFN (Kong et al., CVPR workshops 2022, arXiv 2205.07514), as its authors cut it for the NTIRE 2022 challenge.
+"""RLFN (Kong et al., CVPR workshops 2022, arXiv 2205.07514), in its pruned version for the NTIRE 2022 challenge.
 
 Modules are named as in its weights (ofsoundof/NTIRE2022_ESR); trained on DIV2K with bicubic input.
 """
@@ -28,7 +28,7 @@ class RLFN(nn.Module):
         self.upsampler = nn.Sequential(conv3x3(width, 3 * SCALE**2))
 
     def forward(self, image: Float[Tensor, "b 3 h w"]) -> Float[Tensor, "b 3 y x"]:
-        """Return images, 4 times as large; ValueError if one is too small for the attention's pooling."""
+        """Return images, 4 times as large. Raises ValueError if one is too small for the attention's pooling."""
         if min(image.shape[-2:]) < 15:
             raise UserError(f"RLFN needs images of at least 15x15 pixels, got {image.shape[-1]}x{image.shape[-2]}")
         shallow = self.fea_conv(image)
@@ -37,7 +37,7 @@ class RLFN(nn.Module):
 
 
 class _LocalFeatureBlock(nn.Module):
-    """RLFN's block: three convolutions with one short cut around them, then enhanced spatial attention."""
+    """RLFN's block: three convolutions with a skip connection, then enhanced spatial attention."""
 
     def __init__(self, width: int, inner: int) -> None:
         super().__init__()
@@ -53,7 +53,7 @@ class _LocalFeatureBlock(nn.Module):
 
 
 class _SpatialAttention(nn.Module):
-    """Enhanced spatial attention (Liu et al., RFANet, CVPR 2020): a mask from a coarse look at the features."""
+    """Enhanced spatial attention (Liu et al., RFANet, CVPR 2020): a mask computed from downsampled features."""
 
     def __init__(self, width: int, inner: int) -> None:
         super().__init__()
@@ -71,5 +71,5 @@ class _SpatialAttention(nn.Module):
 
 
 def build(name: str) -> SingleImage:
-    """Return the network, its weights random."""
+    """Build the network with random weights."""
     return SingleImage(name, SCALE, RLFN(), white=255.0)

@@ -1,7 +1,7 @@
-"""SPAN (Wan et al., CVPR workshops 2024, arXiv 2311.12770), first in the NTIRE 2024 challenge on efficiency.
+"""SPAN (Wan et al., CVPR workshops 2024, arXiv 2311.12770), winner of the NTIRE 2024 efficient SR challenge.
 
-The network is spandrel's, but as its weights are stored for ncnn: layers that only training needs are merged into plain
-convolutions, and modules stand in the order of the file. Trained with bicubic input.
+The architecture comes from spandrel, adapted to the ncnn weights: training branches are folded into plain convolutions,
+and modules are in the order of the file. Trained on bicubic input.
 """
 
 from torch import nn
@@ -10,7 +10,7 @@ from oasis.networks.base import SCALE, SingleImage
 
 
 def build(name: str) -> SingleImage:
-    """Return the network, its weights random; the name ends with its number of channels."""
+    """Build the network with random weights. The name ends with the number of channels."""
     from spandrel.architectures.SPAN import SPAN
 
     network = SPAN(num_in_ch=3, num_out_ch=3, feature_channels=int(name.rpartition("-")[2]))

@@ -1,4 +1,4 @@
-"""How far a network sees around each pixel, found by trying: some published networks see a few pixels, others all."""
+"""Measure the receptive field of a network empirically. Some networks see a few pixels, others the whole image."""
 
 import torch
 from jaxtyping import Float
@@ -7,16 +7,16 @@ from torch import Tensor
 from oasis.networks.base import SingleImage
 
 FARTHEST = 48
-"""Pixels up to which a view is looked for: with a wider one, hardly less than whole frames would be computed."""
-_STRIP = (16, 4 * FARTHEST)  # rows and columns of the trial picture; it is also tried turned
+"""The largest radius of interest, in pixels. Beyond it, computing only part of a frame saves almost nothing."""
+_STRIP = (16, 4 * FARTHEST)  # rows and columns of the trial image; it is also tried turned
 _SHIFT = 5  # columns; no common stride or window divides it
 _ROUNDING = 1e-3  # of the range from -1 to 1; a level of 255 is 8 times as much
 
 
 def measure_view(model: SingleImage) -> int | None:
-    """Return how many pixels from a pixel lies the last that changes its output; None if that is beyond `FARTHEST`.
+    """Return the radius of the receptive field in input pixels, or None if it exceeds `FARTHEST`.
 
-    None also for a network to which it matters where a pixel lies, as where it divides pictures into windows.
+    The result is also None if the network is not shift-equivariant, as with window attention.
     """
     with torch.no_grad():
         views = [_view_along_strip(model, turned) for turned in (False, True)]

@@ -77,7 +77,14 @@ class ModelProfile:
         return [name for name in self.uncounted if _EXPENSIVE.search(name)]
 
     def table(self, *, per_layer: bool = False) -> str:
-        """Return the profile as text: the top-level modules, or with `per_layer` all of them."""
+        """Format the profile as a table.
+
+        Args:
+            per_layer: List every module, not only the top-level ones.
+
+        Returns:
+            The text that `print` shows.
+        """
         frames, height, width = self.size
         unit, prefix = (1e9, "G") if self.flops >= 1e9 else (1e6, "M")
         lines: list[tuple[str, ...]] = [("module", "type", "parameters", f"{prefix}FLOPs", f"{prefix}MACs", "share")]

@@ -20,7 +20,7 @@ __all__ = [
 
 
 def device_name(device: str) -> str:
-    """Return what hardware stands behind "cpu" or "cuda"."""
+    """Return the name of the hardware behind "cpu" or "cuda"."""
     if device == "cpu":
         return f"CPU ({platform.machine()})"
     import torch  # here, because most that reads a run needs none
@@ -29,5 +29,5 @@ def device_name(device: str) -> str:
 
 
 def hash_of_values(**parts: Any) -> str:
-    """Return a name for a record: SHA-256 of everything that it depends on."""
+    """Return a cache key: the SHA-256 of all values that a record depends on."""
     return files.sha256_of_text(json.dumps(parts, sort_keys=True))

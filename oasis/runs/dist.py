@@ -37,7 +37,7 @@ def run_jobs(
     engine: Engine = "local",
     device: str = "cpu",
 ) -> Iterator[tuple[int, Answer | LostJob]]:
-    """Yield (number of the job, answer) as answers come; a job that loses its worker is started again, then `LostJob`.
+    """Yield (job index, result) in order of completion. A job whose worker dies is retried, then gives `LostJob`.
 
     `function` and `jobs` must be picklable unless `workers` is 1 and `engine` "local", which stays in this process.
     What `function` raises is raised here. Ray joins the cluster of `RAY_ADDRESS`, else one that runs on this machine,
@@ -162,7 +162,7 @@ def _run_on_ray(
 
 
 def join_or_start_ray(workers: int) -> None:
-    """Join a Ray cluster, or start one; ValueError if none answers where the user says, or if it wants a token."""
+    """Join a Ray cluster or start one. Raises UserError if RAY_ADDRESS does not respond, or a token is required."""
     import ray
 
     address = os.environ.get("RAY_ADDRESS")
@@ -187,10 +187,10 @@ def join_or_start_ray(workers: int) -> None:
 
 
 def _wants_token(error: BaseException | None) -> bool:
-    """Return whether a cluster, or Ray itself, asked for another token.
+    """Return whether an error means that an authentication token is missing or wrong.
 
-    Where there is none, Ray raises an error of that name; one that the cluster refuses arrives as a failed connection,
-    and only the text of its cause tells.
+    Ray raises AuthenticationError for a missing token. A rejected token appears as a connection error, which only the
+    text of its cause identifies.
     """
     while error:
         if type(error).__name__ == "AuthenticationError" or "authenticat" in str(error).lower():

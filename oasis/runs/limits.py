@@ -13,7 +13,7 @@ OWN_GROUPS = Path("/proc/self/cgroup")
 
 
 def available_cpus() -> int:
-    """Return how many processors this process is bound to, or fewer where its control group gets less of their time."""
+    """Return the number of usable CPUs, given the process's affinity and its cgroup quota."""
     limits = [len(os.sched_getaffinity(0))]
     for group in _control_groups():
         for quota, period in (
@@ -33,7 +33,7 @@ def available_memory() -> int:
             _read_two_numbers(group, "memory.max", "memory.current"),
             _read_two_numbers(group, "memory.limit_in_bytes", "memory.usage_in_bytes"),
         ):
-            if limit > 0:  # copies of files count as used, and give way; some sandboxes do not say what they take
+            if limit > 0:  # the page cache counts as used but is reclaimable; some sandboxes omit it
                 stat = group / "memory.stat"
                 files = re.search(r"^inactive_file (\d+)", stat.read_text() if stat.exists() else "", re.MULTILINE)
                 limits.append(limit - used + int(files[1] if files else 0))
@@ -41,7 +41,7 @@ def available_memory() -> int:
 
 
 def _control_groups() -> Iterator[Path]:
-    """Yield the folders of this process's control groups, and of those around them, whose limits hold, too."""
+    """Yield the folders of this process's cgroups and of their ancestors, whose limits also apply."""
     for line in OWN_GROUPS.read_text().splitlines() if OWN_GROUPS.exists() else ():
         _, controllers, path = line.split(":", 2)
         root = GROUPS / controllers

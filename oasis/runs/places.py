@@ -7,15 +7,15 @@ from collections.abc import Sequence
 from pathlib import Path
 
 MADE_OF = ".made-of.json"
-"""The file in such a folder that says of what its results are made, by paths from there."""
+"""The marker file that lists a folder's inputs, as paths relative to the folder."""
 
 
 def default_folder(name: str, made_of: Sequence[Path | str], *, claim: bool = True) -> Path:
-    """Return runs/NAME, or runs/NAME-2 and so on where that holds results that are made of something else.
+    """Return runs/NAME, or runs/NAME-2 and so on if that folder holds the results of other inputs.
 
-    Two folders of outputs may both be called "out", and two models "model". Unless told not to, it makes the folder and
-    notes there what its results are made of, so that programs that start together get a folder each. One that an
-    earlier version left has no note, and is taken.
+    Different inputs can have the same name, such as "out" or "model". With `claim`, the folder is created and its
+    inputs are recorded atomically, so that concurrent runs get separate folders. A legacy folder without that record is
+    reused.
     """
     for number in itertools.count(1):
         folder = Path("runs") / (name if number == 1 else f"{name}-{number}")

@@ -17,9 +17,9 @@ def section(name: str) -> AbstractContextManager[None]:
 
 @contextlib.contextmanager
 def report_sections_to(listener: Listener | None) -> Iterator[None]:
-    """Report every section within the `with` block to `listener` alone, or to nobody.
+    """Report every section within the `with` block to `listener` only, or to no listener if it is None.
 
-    Nobody may listen while a CUDA graph is captured, because a clock's events would become part of it.
+    No listener may be active while a CUDA graph is captured, because its timing events would be captured too.
     """
     global _listener
     previous = _listener

@@ -26,14 +26,14 @@ from oasis.runs.sources import hash_sources
 
 SETTINGS_FILE = "run.json"
 CHECKSUM = "checksum"
-"""The name under which a record has the hash of all else in it."""
+"""The key under which a record stores the hash of its other fields."""
 VERSIONS = ("oasis", "torch")
-"""Settings that an update changes: a run goes on under others, with a warning."""
+"""Settings that change with an update. A run resumes despite such a change, with a warning."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class ClipPart:
-    """The job of a study that goes clip by clip: one part of the work (a layer, say) on one clip, both by number."""
+    """One job of a study: the indices of a clip and of a part of the work, such as a layer."""
 
     request: Any
     clip: int
@@ -135,13 +135,13 @@ class Store:
         return self._read_back(name)
 
     def _read_back(self, name: str) -> dict[str, Any]:
-        """Return a record that must be there; OSError if the disk has not kept it."""
+        """Return a record that was just stored. Raises OSError if it cannot be read."""
         if (record := self.get(name)) is None:
             raise OSError(f"{self.folder / name}.json was written but cannot be read back; check the disk")
         return record
 
     def file(self, name: str, write: Callable[[Path], object]) -> Path:
-        """Return the path of a file, which is written now if there is none, or not as it was; a record has its hash."""
+        """Return the path of a cached file, calling `write` first if it is missing or does not match its hash."""
         path = self.folder / name
         if not self._is_intact(name):
             path.parent.mkdir(parents=True, exist_ok=True)
@@ -151,7 +151,7 @@ class Store:
         return path
 
     def _is_intact(self, name: str) -> bool:
-        """Return whether a file is as its record says; one without a record is, since earlier versions wrote none."""
+        """Return whether a file matches its recorded hash. Legacy files have no record and are accepted."""
         path = self.folder / name
         if not path.exists():
             return False
@@ -169,7 +169,7 @@ class Store:
         engine: dist.Engine = "local",
         device: str = "cpu",
     ) -> dict[str, dict[str, Any]]:
-        """Return the records of all jobs by name, in their order; what is missing is made, and kept one by one."""
+        """Return the records of all jobs by name, in order. Missing ones are computed and cached one by one."""
         missing = [job for job in jobs if self.get(job.name) is None]
         say_what_was_there(self.folder, len(jobs) - len(missing), len(jobs))
         workers = max(1, min(workers, len(missing)))
@@ -189,7 +189,7 @@ def _checksum(record: Mapping[str, Any]) -> str:
 
 
 def say_what_was_there(place: Path, kept: int, total: int) -> None:
-    """Tell the user, in the words of every command, how much of the work was finished before."""
+    """Print how many results were found in the cache."""
     if kept:
         tqdm.write(f"{place}: {kept} of {total} results were already cached", file=sys.stderr)
 

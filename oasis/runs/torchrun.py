@@ -15,9 +15,9 @@ def process_count() -> int:
 
 @contextlib.contextmanager
 def process_group(backend: str, timeout: datetime.timedelta | None = None) -> Iterator[int]:
-    """Join the other processes for a block, and yield this one's number; a single process joins nothing and is 0.
+    """Join the process group for a block and yield the rank. A single process joins nothing and has rank 0.
 
-    `backend` as in `torch.distributed`. `timeout`: how long one waits for the others, by default as long as torch does.
+    `backend` and `timeout` are passed to `torch.distributed.init_process_group`.
     """
     if process_count() == 1:
         yield 0

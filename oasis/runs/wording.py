@@ -6,7 +6,7 @@ _UNITS = {"days": 86400, "hours": 3600, "min": 60}  # in seconds
 
 
 def format_duration(seconds: float) -> str:
-    """Return a length of time in the largest unit of which it holds two: "90 s", "4 min", "3 hours"."""
+    """Format a duration in the largest unit in which it is at least 2: "90 s", "4 min", "3 hours"."""
     for unit, length in _UNITS.items():
         if seconds >= 2 * length:
             return f"{seconds / length:.0f} {unit}"
@@ -14,7 +14,7 @@ def format_duration(seconds: float) -> str:
 
 
 def runs_of(numbers: Iterable[int]) -> list[range]:
-    """Return numbers, which are in order, as ranges without gaps."""
+    """Group sorted integers into ranges of consecutive ones."""
     runs: list[range] = []
     for number in numbers:
         if runs and number == runs[-1].stop:
@@ -25,5 +25,5 @@ def runs_of(numbers: Iterable[int]) -> list[range]:
 
 
 def format_ranges(numbers: Iterable[int], *, to: str = "-", comma: str = ",") -> str:
-    """Return numbers, which are in order, as text: "0-1,47". `to` stands within a range, `comma` between two."""
+    """Format sorted integers as ranges, such as "0-1,47". `to` and `comma` are the two separators."""
     return comma.join(str(run[0]) if len(run) == 1 else f"{run[0]}{to}{run[-1]}" for run in runs_of(numbers))

@@ -1,4 +1,4 @@
-"""Write clips in memory as folders of lossless frames, so that they are scored like any others."""
+"""Write in-memory clips as folders of lossless frames, so that they are scored like files."""
 
 import functools
 import itertools

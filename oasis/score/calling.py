@@ -12,7 +12,7 @@ Metrics = Metric | Sequence[Metric] | Mapping[str, Callable[..., Any]]
 
 
 def parse_metrics(metrics: Metrics | None, workers: int) -> tuple[str | None, tuple[custom_metrics.OwnMeasure, ...]]:
-    """Return measures as `ScoreRequest` takes them: their names as a text, and those that are functions in memory."""
+    """Convert `metrics` for `ScoreRequest`: return all names as one string, and the in-memory custom metrics."""
     if metrics is None:
         return None, ()
     given = _listed(metrics)
@@ -27,7 +27,7 @@ def parse_metrics(metrics: Metrics | None, workers: int) -> tuple[str | None, tu
 
 
 def _listed(metrics: Metrics) -> list[str | custom_metrics.OwnMeasure]:
-    """Return each measure as its name, or as one of one's own if it is a function."""
+    """Return each metric as a name or, if it is a function, as a custom metric."""
     if isinstance(metrics, Mapping):
         return [custom_metrics.of_function(each, name) for name, each in metrics.items()]
     several = [metrics] if isinstance(metrics, str) or callable(metrics) else metrics
@@ -35,7 +35,7 @@ def _listed(metrics: Metrics) -> list[str | custom_metrics.OwnMeasure]:
 
 
 def choose_device(name: str | None) -> str:
-    """Return the device to use, by default CUDA if there is one; ValueError for one that is not there."""
+    """Return the device to use, by default CUDA if available. Raises UserError if the requested one is missing."""
     import torch
 
     present = ["cpu", "cuda"] if torch.cuda.is_available() else ["cpu"]
@@ -48,7 +48,7 @@ def choose_device(name: str | None) -> str:
 
 @contextlib.contextmanager
 def undisturbed_torch() -> Iterator[None]:
-    """Give the caller its random numbers back: scoring builds networks."""
+    """Preserve the caller's random state, which scoring would change by building networks."""
     import torch
 
     with torch.random.fork_rng(devices=[]):

@@ -1,7 +1,7 @@
 """Score one clip: check its alignment, then pass each frame once through all metrics.
 
-Both take one decoding. Of clips that do not fit into memory the gate sees the beginnings first, and decides when the
-measures have seen the rest; only where it finds a difference the clips are decoded again.
+Both steps share one decoding pass. If a clip does not fit into memory, the alignment is first estimated on its
+beginning and confirmed after the metrics have run. The clip is decoded again only if the two results differ.
 """
 
 import collections
@@ -40,9 +40,9 @@ from oasis.video import cuts, pixels
 
 @dataclass(frozen=True, kw_only=True)
 class ClipFacts:
-    """The facts of a scored clip: size "WxH", hashes of decoded pixels, the finding of the alignment gate, and more.
+    """Metadata of a scored clip: size ("WxH"), hashes of the decoded pixels, and the result of the alignment check.
 
-    `compared`: the part of the reference that was compared, in words.
+    `compared` describes the part of the reference that was scored.
     """
 
     frames: int = 0
@@ -65,7 +65,7 @@ class ClipScores:
 
 
 def score_clip(job: ClipJob) -> ClipScores:
-    """Return all values of a clip; an error becomes the reason of results without a value and is never raised."""
+    """Compute all metrics of a clip. Errors are never raised; they become the `reason` of results without a value."""
     values: dict[str, Result] = {}
     # Whatever is wrong with one clip must not stop the others.
     with _torch_threads(job.threads), _errors_as_results(job.measures, values), _aligned_clips(job) as clips:
@@ -75,9 +75,10 @@ def score_clip(job: ClipJob) -> ClipScores:
 
 @contextlib.contextmanager
 def compared_frames(job: ClipJob) -> Iterator[tuple[Setting, Iterator[tuple[Frame, Frame]]]]:
-    """Give the facts about a clip and the pairs of frames that scoring would compare, for other uses than measures.
+    """Provide a clip's `Setting` and the aligned frame pairs that scoring would compare.
 
-    ValueError if the gate refuses the clip, or there is nothing to compare it with.
+    Raises:
+        UserError: If the alignment check fails, or there is nothing to compare with.
     """
     with _torch_threads(job.threads), _aligned_clips(job) as clips:
         clips.settle_by_all_frames()
@@ -88,7 +89,7 @@ def compared_frames(job: ClipJob) -> Iterator[tuple[Setting, Iterator[tuple[Fram
 
 @contextlib.contextmanager
 def _torch_threads(count: int) -> Iterator[None]:
-    """Give torch so many threads for a while: their number decides the order of sums, and so the last digits."""
+    """Temporarily set torch's thread count, which determines the order of sums and therefore the last digits."""
     before = torch.get_num_threads()
     torch.set_num_threads(count)
     try:
@@ -108,7 +109,7 @@ def _aligned_clips(job: ClipJob) -> Iterator["_AlignedClips"]:
 
 
 def find_region(job: ClipJob) -> Region | None:
-    """Return what the output of a job shows of its reference, None if they cannot be compared."""
+    """Return the region of the reference that a job's output covers, or None if they cannot be compared."""
     try:
         return _find_region(job)
     finally:
@@ -120,7 +121,7 @@ def _find_region(job: ClipJob) -> Region | None:
     try:
         aligned = _align_output(replace(job, others=()), job.output)
         aligned.settle_by_all_frames()
-    except Exception:  # its own rows say why
+    except Exception:  # reported when that output is scored
         return None
     return Region(aligned.kept, aligned.fit)
 
@@ -136,7 +137,7 @@ def _decoded_clip(path: Path, matrix: int | None, kept: tuple[bool, ...] | None,
 
 
 def _align_output(job: ClipJob, output: Path) -> "_AlignedClips":
-    """Return an output beside what it is compared with; of several pairings of their frames the first that fits."""
+    """Align an output with its reference, using the first pairing of frames that passes the check."""
     allowed = policy.parse_policy(job.policy)
     compared = job.reference if job.has_reference else job.lq
     by_name = (
@@ -155,10 +156,10 @@ def _align_output(job: ClipJob, output: Path) -> "_AlignedClips":
 
 
 class _AlignedClips:
-    """An output and the clip that it is compared with, over the frames that are `kept` (None: all).
+    """An output and its reference, restricted to the `kept` frames (None for all).
 
-    `gate.Mismatch` if the policy `stated` does not cover their differences. Of clips that do not fit into memory the
-    gate first sees the beginnings, and the rest together with the measures; only then it is `settled`.
+    Raises `gate.Mismatch` if the policy `stated` does not cover their differences. Clips that do not fit into memory
+    are checked on their beginnings first, and are `settled` only after a full pass together with the metrics.
     """
 
     def __init__(self, job: ClipJob, path: Path, stated: Policy, kept: PairedFrames | None) -> None:
@@ -193,14 +194,14 @@ class _AlignedClips:
         return clips
 
     def settle_by_all_frames(self) -> None:
-        """Let the gate see both clips whole, if it has not."""
+        """Run the alignment check on the complete clips, unless that was done."""
         if not self.settled:
             self.settled = True
             frames: dict[str, Iterable[Rgb]] = {name: self.clips[name]() for name in {"output", self.other}}
             self._settle(self._sketching(frames), self.clips[self.other])
 
     def scores(self) -> ClipScores:
-        """Return the results of all measures."""
+        """Return the results of all metrics."""
         values, hashed = self._measure_all()
         size = self.sizes[0]
         about = self.clips["output"].about
@@ -252,7 +253,7 @@ class _AlignedClips:
         )
         allowed = gate.check_gate(inspection, allowed, assumed)
         if allowed.resize and self.other == "lq" and not (allowed.crop or allowed.shift):
-            # An output keeps its size where it is measured without a truth, and its input is enlarged to that.
+            # An output keeps its size where it is measured without a ground truth, and its input is enlarged to that.
             allowed = replace(allowed, resize=None)
             sizes = sizes[0], replace(sizes[0], frames=sizes[1].frames)
         self.allowed = allowed
@@ -260,7 +261,7 @@ class _AlignedClips:
         self.fit = self._shown_by_all(allowed.fit(*sizes))
 
     def _refuse_other_length(self, output_frames: int, other_frames: int) -> None:
-        """Refuse a clip that is not as long as its data set says, unless a part of it was asked for."""
+        """Reject a clip whose length differs from the dataset card, unless a part of it was requested."""
         if self.other == "output":
             _check_length(self.job, "the output", output_frames)
         elif not (self.stated.frames or self.stated.common):
@@ -268,7 +269,7 @@ class _AlignedClips:
             _check_length(self.job, "the reference", length, "; use --align common to compare the frames that exist")
 
     def _shown_by_all(self, fit: policy.Fit) -> policy.Fit:
-        """Return the part of a fit that the outputs of the job's other methods show, too."""
+        """Restrict a fit to the region that the outputs of the other methods also cover."""
         job = self.job
         if not (job.others and fit.seen):
             return fit
@@ -284,7 +285,7 @@ class _AlignedClips:
         return fit
 
     def _scene_starts(self) -> tuple[int, ...]:
-        """Return the numbers, among the compared frames, that start a scene; detected only if a measure needs them."""
+        """Return the numbers, among the compared frames, that start a scene; detected only if a metric needs them."""
         if self.rendered:
             starts: Sequence[int] = self.rendered.cut
         elif "boundary@cut" in self.job.measures and "reference" in self.clips:
@@ -306,7 +307,7 @@ class _AlignedClips:
         )
 
     def setting(self) -> Setting:
-        """Return the facts that measures need."""
+        """Return the properties of the clip that metrics need."""
         allowed, rendered = self.allowed, self.rendered
         whole = not (allowed.crop or allowed.shift or allowed.frames or allowed.resize or self.job.others)
         return Setting(
@@ -320,7 +321,7 @@ class _AlignedClips:
         )
 
     def _check_needs(self, measure: Measure) -> None:
-        """Raise `Unavailable` if a measure needs what there is not, ValueError if its input is of another length."""
+        """Raise `Unavailable` if a metric's requirements are not met, or UserError if the input's length is wrong."""
         if self.kept and not self.kept.consecutive and not measure.single_frames:
             raise Unavailable("it needs consecutive frames, and some are missing")
         if measure.needs_truth and "reference" not in self.clips:
@@ -350,7 +351,7 @@ class _AlignedClips:
         return groups + own_groups, values | {name: _result_of_error(error) for name, error in refused.items()}
 
     def _measure_all(self) -> tuple[dict[str, Result], dict[str, HashingFrames]]:
-        """Return results by measure, and the clips, hashed to their ends."""
+        """Return results by metric, and the clips, hashed to their ends."""
         fit = self.fit
         setting = self.setting()
         groups, values = self._make_meters(setting)
@@ -377,7 +378,7 @@ class _AlignedClips:
         failed: dict[str, Result],
         setting: Setting,
     ) -> None:
-        """Show every compared frame to all meters; one that raises an error goes into `failed`, and sees no more."""
+        """Pass every frame to all meters. A meter that raises an error is recorded in `failed` and gets no more."""
         of_input = {names for names, _ in groups if measures.find(names[0]).needs == "input"}
         with tqdm(
             total=setting.frames, desc=setting.clip, unit="frame", leave=False, delay=2, disable=None
@@ -401,7 +402,7 @@ class _AlignedClips:
                 Frame(pixels.resize_like_opencv(frame, grid.height, grid.width)[fit.seen])
                 for frame in _part(clips["lq"], fit.reference_frames)
             )
-        return zip(shown, truths, inputs, strict=False)  # lengths that files state may be wrong; the gate says so
+        return zip(shown, truths, inputs, strict=False)  # a header's frame count may be wrong; checked later
 
 
 def _still_measuring(groups: Sequence[MeterGroup], failed: Mapping[str, Result]) -> list[MeterGroup]:
@@ -420,9 +421,9 @@ def _assumed_matrix(about: video.Info | None, stated_matrix: int | None) -> int 
 
 
 def _refuse_other_frame_rates(clips: Sequence[video.Info | None], counts: Sequence[int]) -> None:
-    """Refuse clips whose frame rates differ by a whole factor: frames of equal number show different moments.
+    """Reject clips whose frame rates differ by an integer factor, so that equal indices show different moments.
 
-    Registration does not always notice: where hardly anything moves, the wrong frames can even score better.
+    Registration can miss this: with little motion, the wrong frames may even score better.
     """
     rates = [about.fps for about in clips if about]
     if len(rates) < 2:
@@ -439,7 +440,7 @@ def _refuse_other_frame_rates(clips: Sequence[video.Info | None], counts: Sequen
 
 
 def _check_length(job: ClipJob, which: str, frames: int, remedy: str = "") -> None:
-    """Refuse a clip of another length than its data set says, even if both clips have that length."""
+    """Reject a clip whose length differs from the dataset card, even if output and reference agree."""
     if job.lengths and frames not in job.lengths:
         allowed_lengths = " or ".join(map(str, job.lengths))
         raise UserError(
@@ -450,17 +451,17 @@ def _check_length(job: ClipJob, which: str, frames: int, remedy: str = "") -> No
 
 @contextlib.contextmanager
 def _errors_as_results(names: Sequence[str], values: dict[str, Result]) -> Iterator[None]:
-    """Make an error the reason why measures have no value; networks and libraries raise exceptions of any type."""
+    """Record an exception as the result of these metrics. Networks and libraries raise exceptions of any type."""
     try:
         yield
     except Exception as error:
         result = _result_of_error(error)
-        # Of several measures only one may be at fault, and the others have a value without it.
+        # Of several metrics only one may be at fault, and the others have a value without it.
         values |= dict.fromkeys(names, replace(result, lasting=result.lasting and len(names) == 1))
 
 
 def _limit_frame_values(results: dict[str, Result]) -> dict[str, Result]:
-    """Limit every frame to its measure's `most`: the PSNR of one that equals its reference is infinite."""
+    """Cap per-frame values at the metric's `most`, because the PSNR of an identical frame is infinite."""
     values = {}
     for name, result in results.items():
         most = measures.find(name).most

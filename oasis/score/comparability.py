@@ -19,9 +19,10 @@ Kind = Literal["different", "unknown", "caution"]
 
 @dataclass(frozen=True, kw_only=True)
 class Reason:
-    """Why two results may not be comparable.
+    """A reason why two results may not be comparable.
 
-    "different" makes them incomparable, "unknown" keeps it from being told, "caution" may move values slightly.
+    "different" makes them incomparable, "unknown" means that information is missing, and "caution" may change the
+    values slightly.
     """
 
     kind: Kind
@@ -36,10 +37,13 @@ class ScoreTable(NamedTuple):
 
 
 def match_clips(first: Path, second: Path) -> tuple[ScoreTable, ScoreTable]:
-    """Read two score files; clips of the second are called as those of the first that are the same.
+    """Read two score files, and rename the clips of the second to match the first.
 
-    Their ground truth tells, because folders may have other names elsewhere; without one, zeros before a number do not
-    count, which spreadsheets remove. ValueError for a file that holds several results.
+    Clips are matched by the hash of their ground truth, because folder names can differ between machines. Without
+    ground truth they are matched by name, ignoring leading zeros, which spreadsheets remove.
+
+    Raises:
+        UserError: If a file contains several results.
     """
     one, two = map(_read_table, (first, second))
     clip_by_identity = {_clip_identity(row): row.clip for row in one.rows}
@@ -54,7 +58,7 @@ def match_clips(first: Path, second: Path) -> tuple[ScoreTable, ScoreTable]:
 
 def _read_table(path: Path) -> ScoreTable:
     header, *lines = records.read_text(path).splitlines() or [""]
-    if header in lines:  # what the second was made with stands in its own first row
+    if header in lines:  # each concatenated table has its own fingerprint
         raise UserError(
             f"{path}: the header is repeated in line {lines.index(header) + 2}, so several tables seem to have been "
             "concatenated; pass the table of a single run, or score all clips in one run"
@@ -92,17 +96,16 @@ def summarize(reasons: list[Reason]) -> str:
 
 
 def is_identical(one: ScoreTable, two: ScoreTable, *, to_reference: bool = False) -> bool:
-    """Return whether the second's outputs have the pixels of the first's, or of what those are compared with."""
+    """Return whether the second table's outputs are pixel-identical to the first's outputs, or to its references."""
     hashes = {row.clip: row.reference_sha256 if to_reference else row.output_sha256 for row in one.rows}
     return all(row.output_sha256 and row.output_sha256 == hashes.get(row.clip) for row in two.rows)
 
 
 def losses_by_clip(one: ScoreTable, two: ScoreTable) -> dict[str, dict[str, float]]:
-    """Return by how much the second of two results is worse, by measure and clip.
+    """Return how much worse the second result is, by metric and clip.
 
-    Measures that lack a value are left out.
-
-    Files of earlier versions may hold an infinite PSNR, which says nothing of the clip's other frames: it is left out.
+    Metrics with a missing value are skipped. So is the infinite PSNR that legacy files may contain, which says nothing
+    about the clip's other frames.
     """
     incomplete = {row.measure for row in (*one.rows, *two.rows) if row.value is None}
     others = {(row.measure, row.clip): row.value for row in two.rows}
@@ -118,7 +121,7 @@ def losses_by_clip(one: ScoreTable, two: ScoreTable) -> dict[str, dict[str, floa
 
 
 def describe_difference(name: str, losses: Sequence[float], names: tuple[str, str]) -> str:
-    """Return which of two is better by one measure, from how much worse the second is on every clip."""
+    """Say which of two methods is better on one metric, given the second's per-clip losses."""
     measure = measures.find(name)
     mean = statistics.fmean(losses)
     if not mean:
@@ -176,7 +179,7 @@ def _missing_values(pairs: list[tuple[Score, Score]]) -> Iterator[Reason]:
 
 
 def _differences_of_regions(one: ScoreTable, two: ScoreTable) -> Iterator[Reason]:
-    """Say of which clips other pixels or frames were scored; files of earlier versions know the policy alone."""
+    """Report clips that were scored on different pixels or frames. Legacy files record only the policy."""
     parts: list[dict[str, Any]] = [
         part for table in (one, two) if isinstance(part := table.fingerprint.get("compared"), dict)
     ]
@@ -226,10 +229,10 @@ def _differences_of_fingerprints(one: ScoreTable, two: ScoreTable) -> Iterator[R
 
 
 def _difference_of_entry(name: str, left: Any, right: Any, compared: Collection[str]) -> Reason | None:
-    """Return what it means for the `compared` measures that an entry of two fingerprints differs."""
+    """Return the consequence of a difference between two fingerprints for the `compared` metrics, if any."""
     group, _, member = name.partition(".")
     if group == "weights":
-        # Weights of other measures are in one file alone, or were not there, and changed no value that is compared.
+        # Weights of other metrics are in one file alone, or were not there, and changed no value that is compared.
         used = any(member in measures.find(measure).weights for measure in compared)
         if used and not {left, right} <= weights.accepted_hashes(member):  # else the same tensors in another file
             return Reason(kind="different", text=f"{name}: {left} and {right}")
@@ -239,7 +242,7 @@ def _difference_of_entry(name: str, left: Any, right: Any, compared: Collection[
         return Reason(
             kind="different", text="only one result was decoded with OpenCV (--opencv), which gives different colours"
         )
-    if name == "card_sha256":  # clips, their lengths and their ground truth stand in the rows
+    if name == "card_sha256":  # the rows already cover clips, lengths and ground truth
         return Reason(kind="caution", text="the dataset card differs, or was read by another version of OASIS")
     if group == "environment":
         return Reason(kind="caution", text=f"{member}: {left} and {right}")

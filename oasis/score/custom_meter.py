@@ -17,7 +17,7 @@ from oasis.score.metrics.meter import Frame, Framewise, Meter, Result, Setting, 
 
 
 def make_meter(name: str, given: Sequence[OwnMeasure], setting: Setting) -> Meter:
-    """Return the meter of one of the `given` measures; `Unavailable` if none has this name."""
+    """Return the meter of one of the `given` measures. Raises `Unavailable` if none has this name."""
     own = next((each for each in given if each.name == name), None)
     if own is None:
         raise Unavailable("its function is not known; name it as FILE.py:FUNCTION")
@@ -56,7 +56,7 @@ class _Caller:
             raise UserError(f"{self.name} returned {what}; it must return a single number") from error
 
     def _tensor(self, frames: Sequence[Frame]) -> Float32[Tensor, "t 3 h w"]:
-        """Return a copy, because other measures share the frames, and the function may change what it gets."""
+        """Return a copy, because other metrics share the frames, and the function may change what it gets."""
         low, high = RANGES[self.value_range]
         return torch.cat([frame.tensor for frame in frames]).contiguous().to(self.device) * (high - low) + low
 
@@ -71,7 +71,7 @@ class _WholeClip:
         self._references: list[Frame | None] = []
 
     def add(self, output: Frame, reference: Frame | None) -> None:
-        self._outputs.append(Frame(output.rgb))  # without what other measures made of it
+        self._outputs.append(Frame(output.rgb))  # without other metrics' cached conversions
         self._references.append(reference and Frame(reference.rgb))
 
     def result(self) -> dict[str, Result]:

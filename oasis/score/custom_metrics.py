@@ -21,7 +21,7 @@ from oasis.score import measures
 from oasis.score.metric_conventions import is_lpips
 
 ENTRY_POINTS = "oasis.measures"
-"""The group in which packages name their measures."""
+"""The entry-point group under which packages register metrics."""
 Function = Callable[..., Any]
 
 
@@ -36,10 +36,12 @@ _LOADED: dict[str, _Loaded] = {}
 
 @dataclass(frozen=True, kw_only=True)
 class OwnMeasure:
-    """A measure by its `name` in tables.
+    """A custom metric.
 
-    `source`: the function, or where another process finds it, as FILE:NAME or MODULE:NAME. `sha256`: of the file that
-    holds it and its attribute `version`; kept values are used while it stays.
+    Attributes:
+        name: Its name in tables.
+        source: The function, or its location as FILE:NAME or MODULE:NAME so that other processes can load it.
+        sha256: A hash of its source files and its `version` attribute. Cached values are reused while it is unchanged.
     """
 
     name: str
@@ -47,7 +49,7 @@ class OwnMeasure:
     sha256: str
 
     def load(self) -> Function:
-        """Return the function; ValueError if it cannot be loaded."""
+        """Return the function. Raises ValueError if it cannot be loaded."""
         return _load(self.source)[0] if isinstance(self.source, str) else self.source
 
     def scope(self) -> ImportScope:
@@ -56,14 +58,15 @@ class OwnMeasure:
 
 
 def entry_points() -> dict[str, str]:
-    """Return where the measures of installed packages are, by name; none is imported."""
+    """Return where the metrics of installed packages are, by name; none is imported."""
     return {each.name.lower(): each.value.replace(" ", "") for each in metadata.entry_points(group=ENTRY_POINTS)}
 
 
 def resolve(text: str) -> tuple[str, tuple[OwnMeasure, ...]]:
-    """Return a list of measures with one's own under their names in tables, and these, which are loaded now.
+    """Load the custom metrics in a list of metrics. Return the list with their table names, and the metrics.
 
-    A word is one's own if it is FILE.py:NAME or MODULE:NAME, or names an entry point and no measure of ours.
+    A word is a custom metric if it has the form FILE.py:NAME or MODULE:NAME, or names an entry point but no built-in
+    metric.
     """
     words, found = [], []
     for word in _split(text):
@@ -75,12 +78,12 @@ def resolve(text: str) -> tuple[str, tuple[OwnMeasure, ...]]:
 
 
 def is_own(word: str) -> bool:
-    """Return whether a word asks for a measure of one's own."""
+    """Return whether a word refers to a custom metric."""
     return bool(re.fullmatch(r".+:[A-Za-z_][\w.]*", word)) or word.lower() in entry_points()
 
 
 def unique(found: Iterable[OwnMeasure]) -> tuple[OwnMeasure, ...]:
-    """Return measures, each once; ValueError if two have one name."""
+    """Return metrics, each once. Raises ValueError if two have one name."""
     by_name: dict[str, OwnMeasure] = {}
     for measure in found:
         first = by_name.setdefault(measure.name, measure)
@@ -92,7 +95,7 @@ def unique(found: Iterable[OwnMeasure]) -> tuple[OwnMeasure, ...]:
 
 
 def of_function(function: Function, name: str | None = None) -> OwnMeasure:
-    """Return the measure of a function in memory; its values are never used again, as it may depend on anything."""
+    """Wrap an in-memory function as a metric. Its values are never cached, because it may depend on anything."""
     name = name or str(getattr(function, "__name__", type(function).__name__))
     return OwnMeasure(name=_table_name(name, function), source=function, sha256=secrets.token_hex(32))
 
@@ -137,7 +140,7 @@ def _import(source: str) -> _Loaded:
         with scope.entered():
             function = user_code.evaluate(module, attribute)
             function = function() if inspect.isclass(function) else function
-    except (Exception, SystemExit) as error:  # of any kind, in somebody's code
+    except (Exception, SystemExit) as error:  # user code can raise anything
         raise UserError(f"{source}: the metric cannot be loaded ({user_code.describe_error(error)})") from error
     if not callable(function):
         raise UserError(

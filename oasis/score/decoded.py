@@ -13,14 +13,14 @@ from oasis.score.align.inspection import FrameReader
 
 Rgb = UInt8[ndarray, "h w 3"]
 CACHED_BYTES = 300_000_000
-"""As much of a clip stays in memory: 100 frames of 1280x720, as REDS4 has them."""
+"""Bytes of a clip that stay in memory: enough for REDS4's 100 frames of 1280x720."""
 
 
 class DecodedClip:
-    """The frames of a clip, as often as they are asked for, in bounded memory.
+    """A clip that can be iterated repeatedly in bounded memory.
 
-    The `beginning` stays in memory: the `whole` clip, if it is not larger than `CACHED_BYTES`. The first pass goes on
-    with the decoder that read the beginning, so that a look at the beginning takes no further decoding.
+    Its `beginning` stays in memory, which is the `whole` clip if it fits into `CACHED_BYTES`. The first pass continues
+    with the decoder that read the beginning, so inspecting the beginning costs no extra decoding.
     """
 
     def __init__(self, read: FrameReader, path: Path | None = None) -> None:

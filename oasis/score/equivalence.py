@@ -20,23 +20,28 @@ LEAST_FOR_SAME = 24
 RESERVED_CLIPS = 4
 """'Same' must survive this many further clips that lose as much as the worst one could."""
 LEAST_FOR_TAIL = 8
-"""Of fewer clips it is not known how far off they usually are; 'worse' and 'better' then take losses as normal."""
+"""Fewer clips cannot reveal a heavy tail, so 'worse' and 'better' then assume normally distributed losses."""
 RARE_CLIPS = 2
-"""'Worse' and 'better' must survive so many times the reserve for clips that are rarer than those here."""
+"""'Worse' and 'better' must hold even after this multiple of the reserve for rare, unseen clips."""
 TAIL = 4
-"""Distances from the median that show a heavy tail, in median ones; beyond, unseen clips may lose ever more."""
+"""A loss this many median absolute deviations from the median indicates a heavy tail."""
 ALPHA, POWER = 0.05, 0.8
-"""The share of wrong answers, and of right ones with as many clips as are suggested."""
+"""The significance level, and the power that the suggested number of clips achieves."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class Verdict:
-    """What the clips say of one measure.
+    """The result of the equivalence test for one metric.
 
-    `losses`: by how much the variant is worse on each clip; `loss`: their mean; `low`, `high`: its 95 % interval, NaN
-    for fewer than 3 clips. `margin`: how much counts as the same; `noise`: what a second run of the base scores against
-    it or, with a ground truth, differs by; None without one. `more`: about how many more clips would tell, None where
-    that is not known or beyond reason.
+    Attributes:
+        losses: How much worse the variant is on each clip.
+        loss: The mean loss.
+        low: The lower bound of its 95 % confidence interval, or NaN for fewer than 3 clips.
+        high: The upper bound.
+        margin: The largest difference that counts as the same.
+        noise: The score of a second baseline run against the first or, with ground truth, their difference. None
+            without a second run.
+        more: The estimated number of further clips needed for a decision, or None if unknown or too large.
     """
 
     measure: str
@@ -62,7 +67,7 @@ class Verdict:
 
     @property
     def clips_advice(self) -> str:
-        """Say how many more clips would tell."""
+        """The number of further clips needed for a decision, in words."""
         if self.clips < 2:
             return f"at least {LEAST_FOR_SAME - self.clips} more clips"
         if not self.more:
@@ -71,16 +76,13 @@ class Verdict:
 
 
 def with_unit(measure: str, number: float) -> str:
-    """Return a number as text with the unit of a measure, and without zeros at its end."""
+    """Return a number as text with the unit of a metric, and without zeros at its end."""
     about = measures.find(measure)
     return f"{number:.{about.digits}f}".rstrip("0").rstrip(".") + f" {about.unit}".rstrip()
 
 
 def parse_margins(text: str, option: str = "--margin") -> dict[str, float]:
-    """Return what "psnr=0.1,lpips@alex=0.005" says: numbers by measure or family.
-
-    ValueError for other texts, which names the `option` that they were given for.
-    """
+    """Parse "psnr=0.1,lpips@alex=0.005" into numbers by metric or family. Errors name the `option`."""
     margin_by_name = {}
     for part in text.replace(";", ",").split(",") if text else ():
         name, _, number = part.strip().lower().partition("=")
@@ -100,7 +102,7 @@ def parse_margins(text: str, option: str = "--margin") -> dict[str, float]:
 
 
 def margin_of(measure: str, stated: Mapping[str, float]) -> float | None:
-    """Return how much counts as the same: what was stated for the measure or its family, else the usual."""
+    """Return the equivalence margin that was given for the metric or its family, or else the default."""
     family = measure.partition("@")[0]
     return stated.get(measure, stated.get(family, measures.find(measure).margin))
 
@@ -110,7 +112,7 @@ def judge_measure(
 ) -> Verdict:
     """Return the verdict on how much worse a variant is, by clip.
 
-    `arms`: variants of one base that are judged together.
+    `arms`: variants of one baseline that are judged together.
     """
     values = np.array(list(losses.values()))
     (low,), (high,), (answer,) = answers_from_losses(values[None], margin, arms)
@@ -133,11 +135,11 @@ def judge_measure(
 def answers_from_losses(
     losses: NDArray[np.float64], margin: float, arms: int = 1
 ) -> tuple[NDArray[np.floating], NDArray[np.floating], NDArray[np.str_]]:
-    """Return the 95 % interval of the mean over clips of each row of `losses`, and what follows from it.
+    """Return the 95 % confidence interval of the mean of each row of `losses`, and the resulting answer.
 
-    "worse" and "better" where the whole interval lies beyond the margin, "same" where it lies within, with room for
-    clips that differ more than any here: often a few clips lose, or gain, nearly everything, and a small sample holds
-    one of them too few. Intervals are Student's, Bonferroni-corrected for the number of `arms`.
+    The answer is "worse" or "better" if the whole interval is beyond the margin, and "same" if it is within the margin
+    with a reserve for unseen clips: often a few clips account for most of the difference, and a small sample misses
+    one. Intervals use Student's t with a Bonferroni correction for the number of `arms`.
     """
     count = losses.shape[1]
     mean = losses.mean(axis=1)
@@ -156,11 +158,11 @@ def _quantile(clips: Any, arms: int) -> Any:
 
 
 def reserves_for_unseen_clips(losses: NDArray[np.float64]) -> tuple[NDArray[np.float64], NDArray[np.float64]]:
-    """Return what `RESERVED_CLIPS` clips could add to the sum of each row of losses, below and above its median.
+    """Return how much `RESERVED_CLIPS` unseen clips could add to each row's sum, below and above its median.
 
-    First as much as the clip that is furthest off; then what comes to it where that one is further off than others
-    usually are, so that rarer ones may be further still: found by simulation, up to log-normal losses of which one clip
-    makes up half.
+    The first term assumes that they deviate as much as the most extreme clip. The second term is added if that clip is
+    an outlier, because rarer clips may deviate even more. It was calibrated by simulation, up to log-normal losses in
+    which one clip accounts for half of the total.
     """
     middle = np.median(losses, axis=1, keepdims=True)
     usual = TAIL * np.median(np.abs(losses - middle), axis=1)
@@ -186,10 +188,10 @@ def count_missing_clips(losses: NDArray[np.float64], margin: float, arms: int = 
 def count_clips(
     spread: float, distance: float, reserve: float, arms: int = 1, *, least: int = LEAST_FOR_SAME
 ) -> int | None:
-    """Return with how many clips a mean that lies `distance` off the margin is told from it in 80 % of cases.
+    """Return the number of clips that separates a mean from the margin at `distance` with 80 % power.
 
-    `spread`: standard deviation of losses between clips. `reserve`: what unseen clips could add to their sum. The
-    result is None where more than `MOST_CLIPS` would be needed.
+    `spread` is the standard deviation of per-clip losses, and `reserve` is what unseen clips could add to their sum.
+    Returns None if more than `MOST_CLIPS` would be needed.
     """
     counts = np.unique(np.geomspace(least, MOST_CLIPS, 500).astype(int))
     reach = (_quantile(counts, arms) + stats.t.ppf((1 + POWER) / 2, counts - 1)) * spread / np.sqrt(counts)

@@ -1,4 +1,4 @@
-"""`oasis.evaluate`: what `oasis score` does, for programs."""
+"""`oasis.evaluate`: the Python interface of `oasis score`."""
 
 import tempfile
 import warnings

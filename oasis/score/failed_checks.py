@@ -1,4 +1,4 @@
-"""Remembers the metrics that failed their self-check, so that later runs skip them instead of reporting wrong values.
+"""Remember the metrics that failed their self-check, so that later runs skip them instead of reporting wrong values.
 
 The weights stay on disk. A record applies only to the torch version and expected value that it was made with.
 """

@@ -21,7 +21,7 @@ TRUTH_NAMES = re.compile(
 
 @dataclass(frozen=True, kw_only=True)
 class FoundClips:
-    """The clips of a data set, whose `names` are in its order.
+    """The clips of a dataset, whose `names` are in its order.
 
     `outputs`: by method, which is "" if the place holds one. `truth`: None for a missing clip, or if there is none at
     all. `no_outputs`: names of clips that lie among the outputs, but are the ground truth or the input.
@@ -73,14 +73,14 @@ def find_clips_to_score(
 
 
 def _are_single_pictures(outputs: Path, truth: Path | None) -> bool:
-    """Return whether each picture is a clip of its own, as in Set5, or where several methods made one picture."""
+    """Return whether each image is a clip of its own, as in Set5, or where several methods made one image."""
     if truth is not None and truth.is_file():
         return folders.is_picture(truth) and outputs.is_dir() and len(clips.photographs_in_folder(outputs)) > 1
     return _holds_pictures(outputs) and (truth is None or _holds_pictures(truth))
 
 
 def _holds_pictures(place: Path) -> bool:
-    """Return whether a folder, or the first one in it, holds single pictures, and not the frames of a clip."""
+    """Return whether a folder, or the first one in it, holds single images, and not the frames of a clip."""
     inner = [each for each in folders.visible_entries(place) if each.is_dir()] if place.is_dir() else []
     return any(len(clips.photographs_in_folder(each)) > 1 for each in [place, *inner][:2] if each.is_dir())
 
@@ -100,7 +100,7 @@ def _without_given_clips(
 ) -> dict[str, Path]:
     """Return clips without those that were given as ground truth or input, unless there is nothing else.
 
-    Among versions `of_one_clip`, one that is called like the truth, and as truths are, is a copy of it.
+    Among versions `of_one_clip`, one that is named like the ground truth, and as truths are, is a copy of it.
     """
     places = {path.resolve() for path in (*truth.values(), *inputs.values()) if path}
     copies = set(filter(TRUTH_NAMES.fullmatch, truth)) if of_one_clip else set()
@@ -113,7 +113,8 @@ def _outputs_by_method(
 ) -> dict[str, dict[str, Path]]:
     """Return the outputs of each method by clip, if they are called METHOD/CLIP, CLIP/METHOD or, `of_one_clip`, METHOD.
 
-    Else all, of a method "". `among_others`: the truth or the input lies beside them, so that one method is enough.
+    Else all, of a method "". `among_others`: the ground truth or the input lies beside them, so that one method is
+    enough.
     """
     if not outputs.keys().isdisjoint(names):
         return {"": outputs}
@@ -170,7 +171,7 @@ def _named_as_truth(names: Collection[str], place: int) -> dict[str, str]:
 def _truth_of_dataset(
     card: DatasetCard, gt: Path | None, outputs: Collection[str], folder: Path, needs_truth: bool
 ) -> Mapping[str, Path | None] | None:
-    """Return the ground truth by clip, None for a missing one; None for a set without ground truth."""
+    """Return the ground truth by clip, None for a missing one; None for a dataset without ground truth."""
     if card.task == BUILTIN:
         if gt:
             raise UserError("--gt does not apply to the dataset builtin, whose ground truth is built in; leave it out")

@@ -28,7 +28,7 @@ Values = Float[np.ndarray, "..."]
 
 
 class Interval(NamedTuple):
-    """Bounds of a 95 % interval, NaN where there are fewer than LEAST_CLIPS clips."""
+    """Bounds of a 95 % confidence interval, NaN where there are fewer than LEAST_CLIPS clips."""
 
     low: Values
     high: Values
@@ -60,7 +60,7 @@ def percentile_interval(estimate: Values, resampled: Values, clips: int) -> Inte
 
 
 class Mean(NamedTuple):
-    """A mean over clips, or another statistic, and the bounds of its 95 % interval."""
+    """A mean over clips, or another statistic, and the bounds of its 95 % confidence interval."""
 
     value: float
     low: float
@@ -131,13 +131,13 @@ def resampled_means(
 
 
 def bounds_of_resamples(resampled: Float[np.ndarray, "... resamples"]) -> Interval:
-    """Return the 95 % interval of each row of SORTED_RESAMPLES numbers, as `resampled_means` gives them."""
+    """Return the 95 % confidence interval of each row of SORTED_RESAMPLES numbers, as `resampled_means` gives them."""
     ordered = np.sort(resampled, axis=-1)  # faster than np.partition with its two places
     return Interval(ordered[..., SORTED_RESAMPLES // 40], ordered[..., -1 - SORTED_RESAMPLES // 40])
 
 
 def pairwise_differences(values: Float[np.ndarray, "methods clips"], clips: tuple[str, ...]) -> Interval:
-    """Return the 95 % interval of the difference of every pair of rows (0, 1), (0, 2), ... (1, 2), ...
+    """Return the 95 % confidence interval of the difference of every pair of rows (0, 1), (0, 2), ... (1, 2), ...
 
     Differences are taken in float64 and sorted as float32: seven digits, in half the time.
     """
@@ -153,7 +153,7 @@ def pairwise_differences(values: Float[np.ndarray, "methods clips"], clips: tupl
 def rank_methods(
     distances: Float[np.ndarray, "methods clips"], clips: tuple[str, ...], digits: int
 ) -> tuple[Values, Values, Values]:
-    """Return the ranks of methods by their mean distance from the ideal value, and the bounds of their 95 % intervals.
+    """Rank methods by their mean distance from the ideal value, with the bounds of 95 % confidence intervals.
 
     1 is best; means that agree in `digits` decimals share a rank. The interval is widened to hold the rank where it
     does not, and NaN where there are too few clips.
@@ -194,8 +194,8 @@ def distance_interval(estimate: Values, resampled: Values, clips: int, *, most: 
 def widen_to_resamples(interval: Interval, resampled: Values) -> Interval:
     """Return the interval, extended to hold 95 % of the resamples.
 
-    For discontinuous statistics, such as those of a chosen routing: a basic interval alone contains the truth in 70 to
-    90 % of cases, this one in 90 % or more (simulated, 8 clips, 24 and 48 heads).
+    For discontinuous statistics, such as those of a chosen routing: a basic interval alone contains the ground truth in
+    70 to 90 % of cases, this one in 90 % or more (simulated, 8 clips, 24 and 48 heads).
     """
     low, _, high = _quantiles(resampled)
     return Interval(np.minimum(interval.low, low), np.maximum(interval.high, high))
@@ -243,7 +243,7 @@ def signed_rank_test(differences: Float[np.ndarray, "pairs clips"]) -> tuple[Val
         p[distinct] = stats.wilcoxon(differences[distinct], axis=1).pvalue
     for row in np.flatnonzero(
         ~distinct & (ordered[:, -1] > 0)
-    ):  # one by one: their ties change what SciPy does with all
+    ):  # row by row: a tie in one row changes SciPy's method for all
         p[row] = stats.wilcoxon(differences[row][size[row] > 0]).pvalue
     return p, np.sign((np.sign(differences) * (stats.rankdata(size, axis=1) - zeros)).sum(axis=1))
 

@@ -9,7 +9,7 @@ from oasis.score.measures import Measure
 
 
 def list_measures() -> list[str]:
-    """Return a table of all measures, the profiles, and the columns that nobody can reproduce."""
+    """Return a table of all metrics, the profiles, and the columns that nobody can reproduce."""
     rows = [
         ("metric", "unit", "better", "needs", "available", "people agree", "among good", "licence"),
         *(
@@ -47,7 +47,7 @@ def list_measures() -> list[str]:
 
 
 def describe(name: str) -> list[str]:
-    """Return the description of one measure or profile."""
+    """Return the description of one metric or profile."""
     if name in measures.PROFILES:
         profile = measures.PROFILES[name]
         return [
@@ -84,7 +84,7 @@ def _describe_measure(name: str) -> list[str]:
 
 
 def weights_state(measure: Measure) -> str:
-    """Return "yes" if the weights of a measure are on this machine, else what is wrong."""
+    """Return "yes" if the weights of a metric are on this machine, else what is wrong."""
     states = {weights.weights_state(name) for name in measure.weights}
     if "wrong" in states:
         return "wrong weights"

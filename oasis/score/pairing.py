@@ -31,7 +31,7 @@ def pair_frames_by_name(output: Path, other: Path) -> list[PairedFrames]:
     """Return the possible pairings; none if no frame is missing in between, because then the frames pair in order.
 
     One clip may count from 0 and the other from 1. The offset that pairs most frames wins; of several that pair equally
-    many, all are returned, and the pictures decide.
+    many, all are returned, and the images decide.
     """
     output_files, other_files = _numbered_files(output), _numbered_files(other)
     steps = _steps(output_files), _steps(other_files)

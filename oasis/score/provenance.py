@@ -1,6 +1,7 @@
 """Provenance of a score: code hashes, package versions, hardware, and the versions and weights of metrics.
 
-Code and packages are looked at once: a process goes on with what it has imported, whatever becomes of the files.
+Code and package versions are read once per process, because the process keeps running what it imported even if the
+files change.
 """
 
 import functools
@@ -23,7 +24,7 @@ def hash_of_all_code() -> str:
 
 
 def hash_of_code(measure: str) -> str:
-    """Return a hash of the sources that scoring a clip by one measure runs: other measures may change."""
+    """Return a hash of the sources that scoring a clip by one measure runs: other metrics may change."""
     of_measure = sources_of(custom_meter.__name__ if measures.find_own(measure) else groups.module_of(measure))
     sources = {
         path: digest
@@ -58,12 +59,12 @@ def environment(device: str, threads: int) -> dict[str, Any]:
 def _installed_version(package: str) -> str | None:
     try:
         return importlib.metadata.version(package)
-    except importlib.metadata.PackageNotFoundError:  # a small installation has only what its measures need
+    except importlib.metadata.PackageNotFoundError:  # a small installation has only what its metrics need
         return None
 
 
 def versions_of_measures(names: Iterable[str]) -> dict[str, Any]:
-    """Return versions of measures and hashes of their weights, None for weights that are not here."""
+    """Return versions of metrics and hashes of their weights, None for weights that are missing."""
     measure_by_name = {name: measures.find(name) for name in names}
     weight_names = sorted({weight for measure in measure_by_name.values() for weight in measure.weights})
     return {

@@ -24,13 +24,17 @@ Mean = Literal["clips", "frames"]
 
 @dataclass(frozen=True, kw_only=True)
 class ScoreRequest:
-    """What to score: `outputs` is a clip or a folder of clips, renamed by the rules `names`; None means not given.
+    """What to score. None means that an option was not given.
 
-    `generated`: `gt` are generated videos, too, from which others drift apart, so that nothing is aligned. `opencv`:
-    clips are read by OpenCV, as most published scripts do; its colours differ where chroma is stored at half size.
-    `mean`: over clips, or over all frames, whatever clip they are of. `metrics` may name measures of one's own, as
-    `own.resolve` reads them, and those in `functions`. `scale`: how many times as large as `lq` the outputs are, by
-    default as the data set says.
+    Attributes:
+        outputs: A clip or a folder of clips.
+        metrics: Built-in metrics, custom ones (see `custom_metrics.resolve`), and the names of `functions`.
+        generated: Whether `gt` is also generated video. Such videos drift apart, so they are not aligned.
+        opencv: Decode with OpenCV, as most published scripts do. Its colours differ for subsampled chroma.
+        names: Rules for renaming the outputs; see `clips.rename_clips`.
+        mean: Average over clips, or over all frames.
+        functions: In-memory custom metrics.
+        scale: The size of the outputs relative to `lq`. Defaults to the dataset's scale.
     """
 
     outputs: Path
@@ -74,12 +78,17 @@ class Region(NamedTuple):
 class ClipJob:
     """One clip to score.
 
-    `others`: the outputs of other methods, if only what they show, too, is to be scored; `regions`: what each of them
-    shows, None for one that cannot be compared, if that is known. `reference`: the file of the
-    ground truth; None if there is none, if it is missing (`has_reference`), or if it is `rendered`, as that of built-in
-    clips. `lq`: the input of the method, if known. `lengths`: allowed numbers of frames, empty if none is confirmed.
-    `native` (columns, rows) and `scale`: the expected size of outputs, for sets without ground truth. `opencv`: as in
-    `ScoreRequest`. `own`: the measures of one's own among `measures`.
+    Attributes:
+        others: The outputs of other methods, if only the region common to all is scored.
+        reference: The ground-truth file. None if there is none, if it is missing (see `has_reference`), or if it is
+            `rendered`, as for the built-in clips.
+        lq: The method's input, if known.
+        lengths: The allowed numbers of frames, or empty if none is confirmed.
+        native: The expected output width and height, for datasets without ground truth.
+        scale: The expected upscaling factor, for such datasets.
+        opencv: As in `ScoreRequest`.
+        regions: The region that each of `others` covers (None if it cannot be compared), if already known.
+        own: The custom metrics among `measures`.
     """
 
     clip: str
@@ -97,17 +106,20 @@ class ClipJob:
     generated: bool
     opencv: bool = False
     regions: tuple[Region | None, ...] | None = None
-    own: tuple[OwnMeasure, ...] = field(default=(), repr=False)  # the text of a job is in the key of all its measures
+    own: tuple[OwnMeasure, ...] = field(default=(), repr=False)  # the text of a job is in the key of all its metrics
     device: str
     threads: int
 
 
 @dataclass(frozen=True, kw_only=True)
 class Plan:
-    """A job per clip, in the order of the data set.
+    """One job per clip, in the order of the dataset.
 
-    `clips` says how many of the set these are, `notes` are for the user, `left_out` are those of them about
-    clips that are not scored, `caveats` belong beside the numbers.
+    Attributes:
+        clips: Which clips of the dataset these are, such as "all".
+        notes: Messages for the user.
+        left_out: The notes about clips that are skipped.
+        caveats: Messages to print next to the scores.
     """
 
     method: str
@@ -137,7 +149,7 @@ def plan(request: ScoreRequest) -> Plan:
 def plan_all_methods(request: ScoreRequest) -> tuple[Plan, ...]:
     """Find the clips and check the request; there are several plans if a folder holds several methods.
 
-    ValueError or FileNotFoundError if no clip can be scored.
+    Raises ValueError or FileNotFoundError if no clip can be scored.
     """
     metrics, own_measures = custom_metrics.resolve(request.metrics) if request.metrics else (None, ())
     request = replace(request, metrics=metrics, functions=custom_metrics.unique([*request.functions, *own_measures]))
@@ -155,9 +167,9 @@ def plan_all_methods(request: ScoreRequest) -> tuple[Plan, ...]:
 def plan_known_clips(
     method: str, card: DatasetCard, known: Sequence[KnownClip], names: tuple[str, ...], *, align: str, device: str
 ) -> Plan:
-    """Return the plan for some clips of a data set, or pieces of them: their lengths and sizes may not be the card's.
+    """Return the plan for some clips of a dataset, or pieces of them: their lengths and sizes may not be the card's.
 
-    Of the measures `names`, a clip of one frame gets those that need no motion, if there are any.
+    Of the metrics `names`, a clip of one frame gets those that need no motion, if there are any.
     """
     without_motion = tuple(name for name in names if measures.find(name).single_frames) or names
 
@@ -193,7 +205,7 @@ def plan_known_clips(
 
 
 def side_by_side(plans: Sequence[Plan]) -> tuple[Plan, ...]:
-    """Return the plans of several methods, whose jobs know the others' outputs if only what all show is scored."""
+    """Link the plans of several methods: under `--align common`, each job gets the outputs of the other methods."""
     outputs = [{job.clip: job.output for job in each.jobs} for each in plans]
 
     def with_others(job: ClipJob, number: int) -> ClipJob:

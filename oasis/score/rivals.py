@@ -16,7 +16,7 @@ _HEADERS = {".csv": "method,dataset,", ".md": "| method | dataset |"}
 
 
 def describe(scored: Sequence[ScoredMethod]) -> list[str]:
-    """Return the table of several methods, and for each measure who leads and whether the clips carry that."""
+    """Return the table of several methods, and a significance test of the best method on each metric."""
     lines = tables.align_columns([[row[0], *row[2:]] for row in _rows(scored)], right=True)
     if scored[0].plan.mean == "clips":  # which the rule for leads is about
         lines += significance.describe_leads({each.plan.method: each.outcome.paths[0] for each in scored})
@@ -24,7 +24,7 @@ def describe(scored: Sequence[ScoredMethod]) -> list[str]:
 
 
 def check_table_path(path: Path) -> None:
-    """ValueError unless `write_table` knows the suffix, and would replace nothing but such a table."""
+    """Raise ValueError unless `write_table` knows the suffix, and would replace nothing but such a table."""
     header = _HEADERS.get(path.suffix.lower())
     if header is None:
         raise UserError(f"--table is {path}; it must end in .csv or .md")

@@ -26,7 +26,7 @@ from oasis.video import containers, folders
 class ScoreOutcome:
     """The files that a run wrote and the lines that it prints.
 
-    `complete` if every measure has a value for every clip. `scores`: the rows of scores.csv, `means` those of
+    `complete` if every metric has a value for every clip. `scores`: the rows of scores.csv, `means` those of
     summary.csv with their intervals. `fingerprint`: what scores.csv says of how its values came about.
     """
 
@@ -86,7 +86,7 @@ def _collect(
             if isinstance(scores, dist.LostJob):
                 scores = ClipScores(values=dict.fromkeys(job.measures, Result(status="failed", reason=str(scores))))
             state.add(job, scores)
-            if len(state.found) >= 2 * written:  # whole tables, so at every doubling: linear in the clips
+            if len(state.found) >= 2 * written:  # rewrite at every doubling, to keep the cost linear
                 state.write()
                 written = len(state.found)
             progress.update(_progress_length(job))
@@ -137,7 +137,7 @@ FILES = ("scores.csv", "summary.csv", "clips.csv", "frames.csv")
 
 
 def refuse_overwriting(plan: Plan, out: Path, table: Path | None = None, *, any_scores: bool = False) -> None:
-    """Raise ValueError if the run would replace a file that no earlier run of this method on this data set wrote.
+    """Raise ValueError if the run would replace a file that no earlier run of this method on this dataset wrote.
 
     `any_scores`: files of other runs may be replaced, too.
     """
@@ -179,7 +179,7 @@ class _RunState:
         self.hashes: dict[str, dict[str, str]] = {}
 
     def missing_job(self, job: ClipJob) -> ClipJob | None:
-        """Load the stored results of a job, and return a job for the missing measures, None if there are none."""
+        """Load the stored results of a job, and return a job for the missing metrics, None if there are none."""
         try:
             self.hashes[job.clip] = {
                 name: folders.hash_clip_files(path) if path else "" for name, path in _paths_of_job(job).items()
@@ -212,7 +212,7 @@ class _RunState:
                 self.cache.put(job, name, self.hashes[job.clip], {"result": asdict(result), "facts": asdict(facts)})
 
     def write(self) -> None:
-        """Write all tables, each whole or not at all."""
+        """Write all tables, each atomically."""
         self.out.mkdir(parents=True, exist_ok=True)
         scores = list(self.scores())
         tables.write_rows(self.out / "scores.csv", Score, scores, self.fingerprint())

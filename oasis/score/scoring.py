@@ -1,7 +1,7 @@
 """High-level scoring: from a request to the score rows of each method.
 
-`score_method` does it for one method, and all else calls it: studies, benches, `oasis verify`, and `score_outputs`,
-which adds what people need of `oasis score` and `oasis.evaluate`: folders, care for their files, and files to share.
+`score_method` scores one method, and is used by the studies, the benchmark and `oasis verify`. `score_outputs` adds
+what `oasis score` and `oasis.evaluate` need: default folders, protection of existing files, and exports.
 """
 
 import contextlib
@@ -25,7 +25,7 @@ from oasis.score.request import Plan, ScoreRequest, plan_all_methods, side_by_si
 from oasis.score.request import plan as plan_one_method
 
 EARLIER = "earlier"
-"""The folder, beside the tables, in which those of other runs lie by number."""
+"""The subfolder to which the tables of previous runs are moved, numbered."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -46,9 +46,10 @@ def score_method(
     engine: dist.Engine = "local",
     per_frame: bool = False,
 ) -> run.ScoreOutcome:
-    """Score one method into a folder, and return its rows; values that the folder holds are not measured again.
+    """Score one method into a folder, reusing the values cached there, and return its rows.
 
-    The folder's tables are replaced without a word. Errors as in `score_outputs`, and for outputs of several methods.
+    The folder's tables are replaced silently. Raises the errors of `score_outputs`, and UserError for the outputs of
+    several methods.
     """
     plan = asked if isinstance(asked, Plan) else plan_one_method(asked)
     return run.run(plan, folder, workers=workers, engine=engine, per_frame=per_frame)
@@ -64,11 +65,25 @@ def score_outputs(
     on_planned: Callable[[Sequence[Plan]], object] = lambda plans: None,
     on_scored: Callable[[ScoredMethod], object] = lambda scored: None,
 ) -> list[ScoredMethod]:
-    """Score all methods of the requests side by side, and return their rows; a stopped run goes on.
+    """Score all methods of the requests together. An interrupted run resumes.
 
-    `out`: a folder, which gets one for each of several methods, or FILE.csv for a copy of one method's scores.csv; by
-    default a folder in runs/. `on_planned` is called before the work, `on_scored` after each method. ValueError or
-    FileNotFoundError if nothing can be scored; a clip that cannot is a row with the reason.
+    Args:
+        *requests: What to score.
+        out: A folder (with a subfolder per method if there are several), or FILE.csv for a copy of one method's
+            scores.csv. Defaults to a folder in runs/.
+        workers: The number of clips scored in parallel.
+        engine: Whether to run locally or on Ray.
+        per_frame: Also write frames.csv.
+        fetch_weights: Download missing metric weights first.
+        on_planned: Called with the plans before scoring starts.
+        on_scored: Called after each method.
+
+    Returns:
+        The result of each method. A clip that cannot be scored gets a row with the reason.
+
+    Raises:
+        UserError: If nothing can be scored.
+        FileNotFoundError: If a path does not exist.
     """
     planned = plan_with_folders(requests, out, claim=True)
     table = table_path(out)
@@ -156,10 +171,10 @@ def _distinct_names(planned: Sequence[tuple[Plan, ScoreRequest]]) -> list[str]:
 
 @contextlib.contextmanager
 def keeping_other_runs(folder: Path, table: Path | None = None, *, per_frame: bool = False) -> Iterator[None]:
-    """Let a run write its tables into a folder, and keep the values that it replaces in `EARLIER`, with a word.
+    """Back up a folder's tables to `EARLIER`, with a message, if the enclosed run replaces any of their values.
 
-    A run that only adds values replaces none. `table`: a copy of scores.csv elsewhere. Without `per_frame`, frames.csv
-    stays only beside the scores that it was written with.
+    A run that only adds values needs no backup. `table` is a copy of scores.csv elsewhere. Without `per_frame`, an
+    existing frames.csv is kept only if the scores are unchanged.
     """
     scores, means, _, frames = (folder / name for name in run.FILES)
     copies = [table] if table else []
@@ -188,7 +203,7 @@ def _values(path: Path) -> set[tuple[object, ...]]:
 
 
 def _means(summary: bytes) -> set[tuple[bytes, ...]]:
-    """Return the measures of a summary.csv that have a mean, with it."""
+    """Return the metrics of a summary.csv that have a mean, with it."""
     starts = {tuple(line.split(b",")[:2]) for line in summary.splitlines()[1:]}
     return {start for start in starts if start[-1]}
 

@@ -23,9 +23,9 @@ _MADE_HERE = "# Written by `oasis score`"
 
 
 def write_results(plan: Plan, outcome: ScoreOutcome, folder: Path) -> tuple[Path, ...]:
-    """Write the measures that have a value for every clip in both forms; return what was written.
+    """Write the metrics that have a value for every clip in both forms; return what was written.
 
-    The leaderboard takes whole test sets that have a card in `oasis datasets list`, and no measures of one's own.
+    The leaderboard takes whole test sets that have a card in `oasis datasets list`, and no custom metrics.
     """
     means = [mean for mean in outcome.means if mean.n_ok == mean.n_expected]
     written = []
@@ -54,7 +54,7 @@ def remove_results(folder: Path) -> None:
 def model_index(plan: Plan, means: list[MeasureMean]) -> dict[str, Any]:
     """Return an entry of `model-index`, as huggingface/hub-docs specifies it in modelcard.md.
 
-    What makes the numbers other than those of the whole set stands in the name of the data set, which the page shows.
+    What makes the numbers other than those of the whole set stands in the name of the dataset, which the page shows.
     """
     unusual = []
     if plan.clips != "all":
@@ -88,7 +88,7 @@ def _metric(mean: MeasureMean) -> dict[str, Any]:
 def _is_known_set(card: cards.DatasetCard) -> bool:
     try:
         return card.task != "own" and cards.load(card.name) == card
-    except (OSError, ValueError):  # the card of somebody's own set
+    except (OSError, ValueError):  # a user's own dataset
         return False
 
 

@@ -1,8 +1,8 @@
 """Test whether the best method is significantly better than the others (paired t-test over clips).
 
-There is one rule: the 95 % interval of the mean difference over clips (Student's, paired) must exclude 0, against every
-other method. That the best was picked after looking needs no further correction, as the test is two-sided. How often
-the rule errs on real scores is in reports/wins.md.
+The 95 % confidence interval of the mean paired difference must exclude 0 against every other method. Choosing the best
+method after seeing the data needs no further correction, because the test is two-sided. reports/wins.md gives the error
+rate of this rule on real scores.
 """
 
 import math
@@ -23,11 +23,11 @@ from oasis.score.verdict import Comparison
 
 ValuesByMethod = Mapping[str, Sequence[float] | NDArray[np.float64]]
 SPREADS_FILE = Path(__file__).with_name("spreads.yaml")
-"""By measure or family: how much differences between good upscalers vary between clips, and its 95 % interval."""
+"""Standard deviation of per-clip differences between good upscalers, with its confidence interval, by metric."""
 
 
 def least_lead(spread: ArrayLike, clips: ArrayLike, alpha: ArrayLike = ALPHA) -> NDArray[np.float64]:
-    """Return the smallest lead that so many clips carry; `spread`: standard deviation of differences between clips."""
+    """Return the smallest significant lead for this many clips. `spread` is the standard deviation of differences."""
     count = np.asarray(clips)
     return np.asarray(stats.t.isf(np.asarray(alpha) / 2, count - 1) * np.asarray(spread) / np.sqrt(count))
 
@@ -46,7 +46,7 @@ def p_values(differences: NDArray[np.float64]) -> NDArray[np.float64]:
 
 
 def clips_for_lead(lead: float, spread: float) -> int | None:
-    """Return how many clips carry a true lead of this size in 80 % of cases; None for more than `MOST_CLIPS`."""
+    """Return the number of clips that detects a true lead with 80 % power, or None if it exceeds `MOST_CLIPS`."""
     if not 0 < lead < math.inf:
         return None
     if lead > 10 * spread:  # also for no spread at all
@@ -61,12 +61,16 @@ def clips_for_lead(lead: float, spread: float) -> int | None:
 
 @dataclass(frozen=True, kw_only=True)
 class Lead:
-    """What the clips say of the method with the best mean.
+    """The significance test of the method with the best mean.
 
-    `rivals`: the methods that they cannot tell from the `first`, best first. `second`: the best of these or, if there
-    is none, of all others. `lead`: by how much the first is better than that one in the mean; `low`, `high`: its 95 %
-    interval, NaN for fewer than 3 clips and infinite values. `needed`: about how many clips such a lead takes, None
-    where that is not known or beyond reason.
+    Attributes:
+        first: The best method.
+        second: The best of `rivals` or, if there are none, of all other methods.
+        rivals: The methods that are not significantly worse than `first`, best first.
+        lead: The mean difference between `first` and `second`.
+        low: The lower bound of its 95 % confidence interval. NaN for fewer than 3 clips or infinite values.
+        high: The upper bound.
+        needed: The estimated number of clips needed to detect this lead, or None if unknown or too large.
     """
 
     measure: str
@@ -81,7 +85,7 @@ class Lead:
 
     @property
     def carried(self) -> bool:
-        """Whether the clips tell the first from every other method."""
+        """Whether the best method is significantly better than every other method."""
         return not self.rivals
 
     def __str__(self) -> str:
@@ -108,10 +112,14 @@ def _about(clips: int | None) -> str:
 
 
 def judge_lead(measure: str, values: ValuesByMethod) -> Lead:
-    """Return whether the clips carry the lead of the best of two or more methods.
+    """Test whether the best of two or more methods is significantly better than the others.
 
-    `values`: by method, what the measure gives for each clip, in one order of clips. Of equal means the earlier is
-    first. ValueError for a single method, or if one lacks a clip.
+    Args:
+        measure: The metric.
+        values: The per-clip values of each method, in the same clip order. Ties go to the earlier method.
+
+    Raises:
+        UserError: If there is only one method, or a method lacks a clip.
     """
     if len(values) < 2 or not _have_all_clips(values):
         raise UserError(
@@ -142,7 +150,7 @@ def judge_lead(measure: str, values: ValuesByMethod) -> Lead:
 
 
 def describe_leads(score_files: Mapping[str, Path]) -> list[str]:
-    """Return a sentence on the best method for each measure that all have for every clip; `score_files` by method.
+    """Return a sentence on the best method for each metric that all have for every clip; `score_files` by method.
 
     Nothing for a single method, and one sentence that says why for scores that are not comparable.
     """
@@ -160,7 +168,7 @@ def describe_leads(score_files: Mapping[str, Path]) -> list[str]:
 
 
 def _values_by_measure(tables: Mapping[str, comparability.ScoreTable]) -> dict[str, dict[str, list[float]]]:
-    """Return values by measure and method, in the order of the clips' names; NaN where a row has none."""
+    """Return values by metric and method, in the order of the clips' names; NaN where a row has none."""
     values: dict[str, dict[str, list[float]]] = {}
     for method, table in tables.items():
         for row in sorted(table.rows, key=lambda row: row.clip):
@@ -177,10 +185,10 @@ def _have_all_clips(values: ValuesByMethod) -> bool:
 
 @dataclass(frozen=True, kw_only=True)
 class LeadPlan:
-    """How many clips carry a true `lead` in 80 % of cases; counts are None for more than `MOST_CLIPS`.
+    """The number of clips that detects a true `lead` with 80 % power. Counts above `MOST_CLIPS` are None.
 
     `spread`: standard deviation of differences between clips; `among`: whose differences these are. `fewest`, `most`:
-    the clips at the bounds of the spread's 95 % interval.
+    the clips at the bounds of the spread's 95 % confidence interval.
     """
 
     measure: str
@@ -202,10 +210,10 @@ class LeadPlan:
 
 
 def plan_leads(claimed: Mapping[str, float], pilots: Sequence[Comparison] = ()) -> list[LeadPlan]:
-    """Return how many clips leads take, by the spread in pilots or, without them, among good upscalers.
+    """Return the number of clips needed to detect leads, from the variance in `pilots` or among good upscalers.
 
-    `claimed`: leads by measure or family, as `verdict.parse_margins` returns them; pilots must have them as margins.
-    ValueError for a lead of 0, and where the spread is not known.
+    `claimed` has the leads by metric or family, as `verdict.parse_margins` returns them. Pilots must have been compared
+    with these as margins. Raises UserError for a lead of 0, or if the variance is unknown.
     """
     plans = []
     for name, lead in claimed.items():
@@ -232,7 +240,7 @@ def _plan_of_good_upscalers(measure: str, lead: float) -> LeadPlan:
 
 
 def _is_called(measure: str, name: str) -> bool:
-    """Return whether a name is that of a measure's family, or of the measure without its suffixes."""
+    """Return whether a name is that of a metric's family, or of the metric without its suffixes."""
     return measure == name or measure.startswith((f"{name}@", f"{name}-"))
 
 

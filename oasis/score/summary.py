@@ -12,9 +12,9 @@ from oasis.score import measures
 
 @dataclass(frozen=True, kw_only=True)
 class MeasureMean:
-    """The mean of one measure over the clips that have a value; None if none has.
+    """The mean of one metric over the clips that have a value; None if none has.
 
-    `low`, `high`: its 95 % interval, NaN unless `with_intervals` found one.
+    `low`, `high`: its 95 % confidence interval, NaN unless `with_intervals` found one.
     """
 
     measure: str
@@ -26,14 +26,14 @@ class MeasureMean:
     high: float = math.nan
 
     def format(self) -> str:
-        """Return the mean with the digits of its measure, "-" if there is none."""
+        """Return the mean with the digits of its metric, "-" if there is none."""
         return "-" if self.mean is None else f"{self.mean:.{measures.find(self.measure).digits}f}"
 
 
 def mean_of_measures(
     scores: Iterable[Score], clip_digits: int | None = None, *, by_frames: bool = False
 ) -> list[MeasureMean]:
-    """Return a mean for every measure in the order of the rows.
+    """Return a mean for every metric in the order of the rows.
 
     `clip_digits` rounds clips first, as some papers do; `by_frames` lets a clip count as often as it has frames.
     """
@@ -44,7 +44,7 @@ def mean_of_measures(
 
 
 def with_intervals(means: Iterable[MeasureMean], scores: Sequence[Score]) -> list[MeasureMean]:
-    """Return means over clips with their intervals, which are the leaderboard's, but end where a measure does."""
+    """Return means over clips with their intervals, which are the leaderboard's, but end where a metric does."""
     import pandas as pd  # these take a second to import
 
     from oasis.score import intervals

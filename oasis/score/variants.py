@@ -14,7 +14,7 @@ from oasis.score.scoring import keeping_other_runs, score_method
 
 
 def default_measures(*, truth: bool) -> str:
-    """Return what is compared by default, with a ground truth or without one: measures whose weights are here."""
+    """Return what is compared by default, with a ground truth or without one: measures whose weights are available."""
     profile = measures.PROFILES["verify" if truth else "generated"]
     return ",".join(name for name in profile.measures if listing.weights_state(measures.find(name)) == "yes")
 
@@ -34,8 +34,8 @@ def score_variants(
 ) -> dict[str, Path]:
     """Return a score file for each of the `outputs`, by name, written below `out`.
 
-    The `reference` is a ground `truth`, or else the base: generated videos drift apart, so nothing is aligned but what
-    `align` says in numbers. Clips that none has are left out; ValueError for one that only some have.
+    The `reference` is a ground `truth`, or else the baseline: generated videos drift apart, so nothing is aligned but
+    what `align` says in numbers. Clips that none has are left out. Raises ValueError for one that only some have.
     `names_of_outputs`: rules for `clips.rename_clips`, if names alone do not tell which clips belong together.
     `functions`: as in `ScoreRequest`.
     """
@@ -76,7 +76,7 @@ def _refuse_missing_clips(plans: Mapping[str, Plan], outputs: Mapping[str, Path]
 
 
 def _guess_naming_rules(outputs: Path, truth: Path) -> tuple[str, ...]:
-    """Return by what rules outputs are called otherwise than the truth: as {clip}_x4, or by the time of their run."""
+    """Guess the rules that map output names to ground-truth names, such as {clip}_x4 or a timestamp."""
     names, truth_clips = clips.find_clips(outputs), clips.find_clips(truth)
     if len(names) == 1 or names.keys() & truth_clips.keys():
         return ()

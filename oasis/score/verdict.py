@@ -26,18 +26,18 @@ from oasis.score.equivalence import parse_margins as parse_margins
 from oasis.score.equivalence import with_unit as with_unit
 
 Against = Literal["truth", "repeat", "base"]
-"""What the scores compare with: a ground truth, or the base itself, with or without a second run of it."""
+"""What the scores compare with: a ground truth, or the baseline itself, with or without a second run of it."""
 TwoTables = tuple[ScoreTable, ScoreTable]
 Losses = dict[str, dict[str, float]]
-"""By how much a variant is worse, by measure and clip."""
+"""By how much a variant is worse, by metric and clip."""
 STATUSES = {"same": 0, "better": 0, "worse": 1, "cannot tell": 2, "not comparable": 3}
 
 
 @dataclass(frozen=True, kw_only=True)
 class ClipPlan:
-    """With how many clips a variant that is the same is called so in 80 % of cases; None for more than `MOST_CLIPS`.
+    """The number of clips that shows equivalence with 80 % power, or None if it exceeds `MOST_CLIPS`.
 
-    `spread`: standard deviation of losses between clips.
+    `spread` is the standard deviation of per-clip losses.
     """
 
     measure: str
@@ -94,10 +94,17 @@ def _plan(measure: str, margins: Mapping[str, float], spread: float, reserve: fl
 
 @dataclass(frozen=True, kw_only=True)
 class Comparison:
-    """What is known of a variant and its base; `others` are sentences on measures for which nobody can say a margin.
+    """The result of comparing a variant with its baseline.
 
-    `identical`: whether both have the same pixels. `judged`: whether the exit status is that of the answer, or says
-    only whether the scores may be compared.
+    Attributes:
+        base: The name of the baseline.
+        fast: The name of the variant.
+        against: What both were scored against.
+        reasons: Why the scores may not be comparable.
+        verdicts: The equivalence test of each metric.
+        others: Sentences about the metrics that have no margin.
+        identical: Whether the outputs are pixel-identical.
+        judged: Whether the exit status reflects the answer, or only whether the scores are comparable.
     """
 
     base: str
@@ -116,9 +123,9 @@ class Comparison:
 
     @property
     def answer(self) -> Answer:
-        """Return worse if any measure says so, else cannot tell if any cannot, better if any is, or the same.
+        """The overall answer: the first of "worse", "cannot tell" and "better" that any metric gives, else "same".
 
-        Where the base stands for the truth, to differ from it is not to be worse.
+        If the baseline itself is the reference, a difference from it does not imply "worse".
         """
         answers = {verdict.answer for verdict in self.verdicts}
         if self.comparable == "different" or not (answers or self.identical):
@@ -164,7 +171,7 @@ class Comparison:
         )
 
     def lines(self) -> Iterator[str]:
-        """Yield a sentence on every measure, and the answer."""
+        """Yield a sentence on every metric, and the answer."""
         verdicts = [] if self.identical else self.verdicts
         for verdict in verdicts:
             sentence = str(verdict).replace("worse", "different") if self.against == "base" else str(verdict)
@@ -173,7 +180,7 @@ class Comparison:
         yield str(self)
 
     def record(self) -> dict[str, Any]:
-        """Return all of it for JSON, which knows no NaN."""
+        """Return the comparison as JSON-serialisable data, with None in place of NaN."""
         verdict_rows = [
             {name: None if value != value else value for name, value in asdict(verdict).items() if name != "losses"}
             for verdict in self.verdicts
@@ -220,11 +227,11 @@ def compare_score_files(
     judged: bool = True,
     arms: int = 1,
 ) -> Comparison:
-    """Return what score files say of a variant and its base; `again` is that of a second run of the base.
+    """Compare a variant with its baseline from their score files. `again` is that of a second baseline run.
 
-    Where the scores are `against` the base itself, `base` is the file of the second run or, without one, of the base.
-    Files that were made for this comparison are `ours`: what they did not record is of no interest. `judged`: as in
-    `Comparison`; `arms`: as in `judge_measure`. Without a ground truth, videos of one prompt count as one clip.
+    If the scores are `against` the baseline itself, `base` is the file of the second run or, without one, of the
+    baseline. `ours` marks files made for this comparison, whose unrecorded details are irrelevant. See `Comparison` for
+    `judged` and `judge_measure` for `arms`. Without ground truth, videos of one prompt count as one clip.
     """
     tables = comparability.match_clips(base, fast)
     reruns = comparability.match_clips(base, again) if again else None
@@ -249,7 +256,7 @@ def compare_score_files(
         observed = prompts.mean_by_prompt(by_clip, prompt_by_clip)
         if margin is None or name in stand_ins:
             others.append(comparability.describe_difference(name, tuple(observed.values()), names))
-        elif name in chance:  # what a second run surely differs by in the mean counts as the same, too
+        elif name in chance:  # a significant difference between reruns widens the margin
             noise = _sure_difference(prompts.mean_by_prompt(chance[name], prompt_by_clip))
             verdicts.append(judge_measure(name, observed, max(margin, noise), noise=noise, arms=arms))
         else:
@@ -274,12 +281,12 @@ def _called_same(verdicts: Iterable[Verdict]) -> list[Verdict]:
 
 
 def _differences_of_variant(tables: TwoTables, *, ours: bool) -> list[Reason]:
-    """Return why a variant may not be comparable with its base; of files that are `ours` nothing is unknown."""
+    """Return why a variant may not be comparable with its baseline; of files that are `ours` nothing is unknown."""
     return [reason for reason in comparability.find_differences(*tables) if not (ours and reason.kind == "unknown")]
 
 
 def _differences_of_reruns(reruns: TwoTables | None, base: str) -> list[Reason]:
-    """Return why two runs of the base are not comparable: a run of something else would make anything the same."""
+    """Return why two baseline runs are not comparable. An unrelated second run would inflate the noise floor."""
     reasons = comparability.find_differences(*reruns) if reruns else []
     return [
         Reason(kind="different", text=f"the second run of {base}: {reason.text}")
@@ -289,7 +296,7 @@ def _differences_of_reruns(reruns: TwoTables | None, base: str) -> list[Reason]:
 
 
 def _is_rerun_identical(base: ScoreTable, reruns: TwoTables | None, against: Against) -> bool:
-    """Return whether there is a second run of the base, and it has the pixels of the first."""
+    """Return whether there is a second run of the baseline, and it has the pixels of the first."""
     if against == "repeat":  # what it was scored against is the first run
         return comparability.is_identical(*(reruns or (base, base)), to_reference=True)
     return reruns is not None and comparability.is_identical(*reruns)
@@ -309,7 +316,7 @@ def _losses_to_judge(tables: TwoTables, against: Against) -> Losses:
 
 
 def _stand_ins(losses: Losses, margins: Mapping[str, float], against: Against) -> set[str]:
-    """Return the measures that are not judged beside LPIPS: SSIM tells little of details that differ by chance."""
+    """Return the metrics that are not tested if LPIPS is available: SSIM is uninformative on random detail."""
     asked_for = {"ssim", "ssim@y"} & margins.keys()
     return {"ssim@y"} if against != "truth" and "lpips@alex" in losses and not asked_for else set()
 
@@ -321,5 +328,5 @@ def _sure_difference(losses: Mapping[str, float]) -> float:
 
 
 def _score_of_rerun(base: ScoreTable, measure: str, against: Against) -> float | None:
-    """Return the mean that a second run of the base scores against the first, None where the scores are others."""
+    """Return the mean that a second run of the baseline scores against the first, None where the scores are others."""
     return float(np.mean([row.value for row in base.rows if row.measure == measure])) if against == "repeat" else None

@@ -1,4 +1,4 @@
-"""Dataset cards, which describe test sets: by name, or from a user's own file."""
+"""Dataset cards, which describe test sets. They are loaded by name or from a user's file."""
 
 import textwrap
 from dataclasses import fields, is_dataclass, replace
@@ -79,7 +79,7 @@ def with_input(card: DatasetCard, name: str) -> DatasetCard:
 
 
 def ground_truth_name(name: str) -> str:
-    """Return the name of the set with the ground truth: "vid4" for "vid4-bi", and other names as they are."""
+    """Return the name of the dataset with the ground truth: "vid4" for "vid4-bi", and other names as they are."""
     return name.rpartition("-")[0] if name in cards_of_lq_inputs() else name
 
 

@@ -93,7 +93,7 @@ Places = tuple[Annotated[str, _parse_clip_place], ...]
 
 @dataclass(frozen=True, kw_only=True)
 class Clips:
-    """The clips of a set and their lengths.
+    """The clips of a dataset and their lengths.
 
     `names`: None if they are taken from the folder. `frames`: the length of each clip by name, or all lengths that
     occur; a single one holds for all clips, none means unknown.
@@ -115,9 +115,9 @@ class Clips:
 
 @dataclass(frozen=True, kw_only=True)
 class Layout:
-    """The folder structure of a copy of the set.
+    """The folder structure of a copy of the dataset.
 
-    `gt` and `lq`: paths like "GT/{clip}", relative to the folder of the set; if there are several (frames and a
+    `gt` and `lq`: paths like "GT/{clip}", relative to the folder of the dataset; if there are several (frames and a
     lossless video, say), they hold the same clips, and the first that exists is taken. `names`: the clips' names in
     this copy, if they differ. `with_others`: clips of other datasets are stored next to them. `input`: the name of
     an LQ input that only this download has and no recipe reproduces, such as "dove".

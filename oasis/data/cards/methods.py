@@ -1,4 +1,4 @@
-"""Cards of methods: title, publication, size and origin of the outputs of a leaderboard's row."""
+"""Method cards: the title, publication, size and provenance of each row of the leaderboard."""
 
 from dataclasses import dataclass
 from pathlib import Path
@@ -30,12 +30,12 @@ class MethodCard:
 
 
 def load_method_card(path: Path) -> MethodCard:
-    """Read a card; ValueError names the file, the field, its value and what is allowed."""
+    """Read a card. The ValueError names the file, the field, its value and what is allowed."""
     return records.parse_file(path, lambda file: file.as_dataclass(MethodCard))
 
 
 def load_method_cards(folder: Path) -> dict[str, MethodCard]:
-    """Read every .yaml or .yml of a folder, by the method's name; ValueError if two cards have one name."""
+    """Read every .yaml or .yml of a folder, by the method's name. Raises ValueError if two cards have one name."""
     cards: dict[str, tuple[Path, MethodCard]] = {}
     for path in sorted(each for each in Path(folder).glob("*.*") if each.suffix.lower() in (".yaml", ".yml")):
         card = load_method_card(path)

@@ -1,4 +1,4 @@
-"""Results that others published, with their sources, and the corresponding measures of this project."""
+"""Published results with their sources, and the metrics of this project that correspond to them."""
 
 import functools
 import math
@@ -46,7 +46,7 @@ class Efficiency:
 
 @dataclass(frozen=True, kw_only=True)
 class Comparable:
-    """The measure of this project that corresponds to a published column.
+    """The metric of this project that corresponds to a published column.
 
     `status`: "same", it has the definition of `measure`; "inferred", very likely so, but its authors do not say it;
     "unknown", they do not say what they computed; "irreproducible", published code gives other numbers. `factor` times
@@ -69,7 +69,7 @@ def _check_reported_numbers(row: Reported | Efficiency, *numbers: float | None) 
 
 
 def measure_of_reported_column(metric: str, protocol: str) -> Comparable:
-    """Return the measure that corresponds to a published column."""
+    """Return the metric that corresponds to a published column."""
     for column in _read_correspondences()["columns"]:
         if re.fullmatch(column["metric"], metric) and re.fullmatch(column["protocol"], protocol):
             return Comparable(**{name: value for name, value in column.items() if name not in ("metric", "protocol")})
@@ -77,7 +77,7 @@ def measure_of_reported_column(metric: str, protocol: str) -> Comparable:
 
 
 def card_of_reported_dataset(dataset: str) -> tuple[str | None, str]:
-    """Return the card of a reported data set, None if there is none, and a note on its input."""
+    """Return the card of a reported dataset, None if there is none, and a note on its input."""
     for each in _read_correspondences()["datasets"]:
         if re.fullmatch(each["dataset"], dataset):
             return each["card"], each["note"]

@@ -1,4 +1,4 @@
-"""Degradations of clean clips: their steps (`stages`), and recipes, which draw the strengths of steps (`named`)."""
+"""Degradations of clean clips: the individual steps (`stages`), and recipes that sample their strengths (`named`)."""
 
 from oasis.data.degrade.strengths import Recipe, degrade_array, draw_recipe
 

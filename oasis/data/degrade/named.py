@@ -1,4 +1,4 @@
-"""All degradations by name: draws a recipe for a clip, applies it, and reads recipes from files."""
+"""The registry of degradations: sample a recipe for a clip, apply it, or read it from a file."""
 
 import hashlib
 import json
@@ -54,8 +54,8 @@ NAMES = tuple(DRAWS)
 def draw_recipe(name: str, generator: np.random.Generator, frames: int, height: int, width: int) -> dict[str, Any]:
     """Draw the recipe of a clip of `frames` frames of `height` x `width` pixels; equal generators give equal recipes.
 
-    A recipe is plain data for JSON: `format`, `name`, the sizes, and `drawn`, what `DRAWS` gives. ValueError for an
-    unknown name, or a side that is no multiple of 4.
+    A recipe is plain data for JSON: `format`, `name`, the sizes, and `drawn`, what `DRAWS` gives. Raises ValueError for
+    an unknown name, or a side that is not a multiple of 4.
     """
     if name not in NAMES:
         raise UserError(f"there is no degradation {name!r}; choose one of {', '.join(NAMES)}")
@@ -74,7 +74,7 @@ def apply_recipe(
     """Yield the degraded frames of the clip for which a recipe was drawn.
 
     Equal arguments give equal bytes on any machine. `seed` is that of the noise; `observe` sees the frames after every
-    step. ValueError if number or size of the frames differ from the recipe's.
+    step. Raises ValueError if number or size of the frames differ from the recipe's.
     """
     name = recipe["name"]
     pixels = _check_clip_size(recipe, frames)

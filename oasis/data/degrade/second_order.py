@@ -1,4 +1,4 @@
-"""The second-order degradation of RealBasicVSR: twice in a row blur, resize, noise and codecs.
+"""The second-order degradation of RealBasicVSR: two rounds of blur, resizing, noise and compression.
 
 The clean clip is not sharpened, unlike in the published training. Ranges, probabilities and published forms are data:
 RealBasicVSR@b908e08 (configs/realbasicvsr_wogan_...py), mmagic@0a560bb (random_degradations.py), DOVE@ad649cc

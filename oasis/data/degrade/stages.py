@@ -63,7 +63,7 @@ _ROWS_AT_A_TIME = 16  # so that they stay in the cache while the taps are summed
 
 
 def ignore_stages(stage: Stage, frames: Frames) -> Frames:
-    """Return the frames as they are: the observer of those who need none."""
+    """Return the frames unchanged. This is the default observer."""
     return frames
 
 
@@ -146,7 +146,7 @@ def _repeat_rows(frames: Frames, lost: Sequence[slice]) -> Frames:
 
 def blur_gaussian(frame: NDArray[np.float32], sigma: float) -> NDArray[np.float32]:
     """Blur rows and columns of "h w c" with a Gaussian of `sigma` pixels, cut at 3 sigma, borders replicated."""
-    from oasis.video import pixels  # imports torch, for which a refused recipe need not wait
+    from oasis.video import pixels  # imports torch, so only after validation
 
     if not sigma:
         return frame
@@ -164,10 +164,10 @@ def blur_gaussian(frame: NDArray[np.float32], sigma: float) -> NDArray[np.float3
 
 
 def downscale(frame: NDArray[np.float32], scale: int, resize: str) -> NDArray[np.float32]:
-    """Reduce "h w c" by the whole number `scale` with an antialiased filter of `FILTERS`.
+    """Reduce "h w c" by the integer `scale` with an antialiased filter of `FILTERS`.
 
-    Pixels are areas (output y covers input rows scale*y to scale*y + scale - 1), as in MATLAB's imresize. ValueError if
-    a side is no multiple of `scale`.
+    Pixels are areas (output y covers input rows scale*y to scale*y + scale - 1), as in MATLAB's imresize. Raises
+    ValueError if a side is not a multiple of `scale`.
     """
     check_divisible_size(frame, scale)
     height, width, channels = frame.shape
@@ -346,7 +346,7 @@ def _encode_mp4(
 
 
 def _convert_pixel_format(frame: VideoFrame, pixels: str) -> VideoFrame:
-    from oasis.video.colour import (  # imports torch, for which a refused recipe need not wait
+    from oasis.video.colour import (  # imports torch, so only after validation
         Colour,
         convert_pixel_format,
     )
@@ -362,7 +362,7 @@ def downscale_bicubic(
     Rows are reduced first; borders are mirrored, including the outermost pixel. `precision` is the class of MATLAB's
     input: for "uint8" (REDS), reduced rows are rounded to 0..255 before columns are reduced; for "double" (Vid4), only
     the result is. On Vid4 the two differ in a tenth of all values, mostly by one level, by up to 8 where rows overshoot
-    0..255. ValueError if a side is no multiple of `scale`.
+    0..255. Raises ValueError if a side is not a multiple of `scale`.
     """
     check_divisible_size(clip, scale)
     centre = (scale - 1) / 2
@@ -381,7 +381,7 @@ def blur_and_decimate(clip: UInt8[ndarray, "*t h w 3"], phase: Phase) -> UInt8[n
     of PFNL@b575497, `blur4` of UDM10, before it DUF): 13 taps, borders reflected, pixels 0, 4, 8, ..., centred at 0.
     The two are 1.5 pixels apart, which costs a network trained on the other one 13 dB (mmagic issue 803).
 
-    ValueError if a side is no multiple of 4.
+    Raises ValueError if a side is not a multiple of 4.
     """
     check_divisible_size(clip, SCALE)
     size, first, border = _PHASES[phase]
@@ -396,7 +396,7 @@ _PHASES: dict[Phase, tuple[int, int, Border]] = {"mmagic": (12, -4, "edge"), "pf
 
 
 def check_divisible_size(clip: NDArray, scale: int) -> None:
-    """Raise ValueError if a side of frames is no multiple of `scale`."""
+    """Raise ValueError if a side of frames is not a multiple of `scale`."""
     height, width = clip.shape[-3:-1]
     if height % scale or width % scale:
         raise UserError(

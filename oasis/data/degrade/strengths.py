@@ -1,4 +1,4 @@
-"""Degradations by blur, downscaling, noise and JPEG: moderate ones, constant or varying, and clips with bad frames.
+"""Degradations with blur, downscaling, noise and JPEG: constant, time-varying, or with heavily degraded frames.
 
 Bad frames lack most details that the good ones around them show. In "uneven" clips they come in the groups that a video
 VAE encodes together, in "damaged" ones they begin and end anywhere. Strengths are plain data for JSON; lists have a

@@ -26,7 +26,7 @@ _SLOWDOWNS = ("sw_thermal_slowdown", "hw_thermal_slowdown", "hw_power_brake_slow
 
 @dataclass(frozen=True, kw_only=True)
 class MachineState:
-    """Clocks in MHz, and how often or how long the machine has throttled itself so far; None if it does not say."""
+    """The clock rate in MHz, and the cumulative count or duration of throttling. None means unknown."""
 
     clocks_mhz: float | None
     slowdowns: int | None
@@ -52,7 +52,7 @@ def machine_state(device: torch.device | str, load: Callable[[], Any]) -> Machin
 
 
 def was_throttled(before: MachineState, after: MachineState) -> bool | None:
-    """Return whether the machine throttled itself in between; None if it does not say."""
+    """Return whether the machine was throttled between two states, or None if unknown."""
     if before.slowdowns is None or after.slowdowns is None:
         return None
     return after.slowdowns > before.slowdowns

@@ -37,7 +37,7 @@ def wall_clock(device: torch.device | str) -> Clock:
 
 
 def device_clock(device: torch.device | str) -> Clock:
-    """Return the clock of a device: the processor's, or that of events on the current CUDA stream, gaps included."""
+    """Return the wall clock on a CPU, or a clock of events on the current CUDA stream, which includes idle gaps."""
     if torch.device(device).type != "cuda":
         return wall_clock(device)
 

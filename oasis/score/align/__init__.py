@@ -1,1 +1,1 @@
-"""Whether two clips may be compared pixel by pixel, and the explicit policies that make them comparable."""
+"""The alignment check, which decides whether two clips can be compared pixel by pixel, and the `--align` policies."""

@@ -1,4 +1,4 @@
-"""How the colours of two registered clips differ, and whether a known mistake explains it."""
+"""Measure colour differences between two registered clips, and recognise common conversion mistakes."""
 
 from dataclasses import dataclass
 

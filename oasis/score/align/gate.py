@@ -1,4 +1,4 @@
-"""The gate before any measure: decides whether two clips may be compared under the stated policy.
+"""The alignment check, which runs before any metric: can two clips be compared under the given policy?
 
 The limits lie between the values of correct pairs (27 pairs of public outputs as web encodes, whole clips; 11 against a
 ground truth, 16 against a low-quality input) and those of faulty ones:
@@ -27,7 +27,7 @@ from oasis.score.align.registration import LEAST_SIDE_FOR_DRIFT
 
 @dataclass(frozen=True, kw_only=True)
 class Limits:
-    """The largest deviations that are no mismatch: in pixels, as a ratio of contrasts, in grey levels."""
+    """The largest tolerated deviations: shift and drift in pixels, gain as a ratio, offset in grey levels."""
 
     shift: float
     drift: float
@@ -46,9 +46,9 @@ _MATRICES_OF_MISTAKE = {"BT.601 decoded as BT.709": (601, 709), "BT.709 decoded 
 
 
 class Mismatch(UserError):
-    """Clips cannot be compared under the stated policy.
+    """The clips cannot be compared under the given policy.
 
-    The message says what was found and which policy would help; `finding` is the first part alone.
+    The message gives the finding and a policy that would resolve it. `finding` is the first part alone.
     """
 
     def __init__(self, finding: str, remedy: str = "") -> None:
@@ -57,9 +57,10 @@ class Mismatch(UserError):
 
 
 def check_gate(inspection: Inspection, policy: Policy, assumed: Matrix = UNSTATED) -> Policy:
-    """Return the policy with what is `common` to these clips in numbers.
+    """Check the alignment, and return the policy with `common` resolved into explicit offsets.
 
-    Raise Mismatch unless the clips agree or `policy` covers their differences; `assumed` as in `suggest_policy`.
+    Raises:
+        Mismatch: If the clips differ in a way that `policy` does not cover. See `suggest_policy` for `assumed`.
     """
     exact = _resolve_common(policy, inspection)
     if problems := mismatches(inspection, exact):
@@ -90,7 +91,7 @@ def mismatches(inspection: Inspection, policy: Policy) -> list[str]:
 
 
 def _mismatches_of_size(inspection: Inspection, policy: Policy) -> Iterator[str]:
-    """Say that the clips have other numbers of frames or of pixels, if the policy does not make them fit."""
+    """Yield the differences in frame count and frame size that the policy does not resolve."""
     output, reference = inspection.output, inspection.reference
     if output.frames != reference.frames and not policy.frames:
         yield f"the output has {output.frames} frames, but the reference has {reference.frames}"
@@ -102,7 +103,7 @@ def _mismatches_of_size(inspection: Inspection, policy: Policy) -> Iterator[str]
 
 
 def _mismatches_in_time(inspection: Inspection, policy: Policy) -> Iterator[str]:
-    """Say that compared frames show other moments than the policy states, or that their picture moves away."""
+    """Yield temporal offsets that the policy does not resolve, and spatial shifts that change over time."""
     start = policy.frames.start if policy.frames else 0
     compared = _compared_outputs(policy, inspection.output.frames)
     if inspection.runs:
@@ -116,9 +117,10 @@ def _mismatches_in_time(inspection: Inspection, policy: Policy) -> Iterator[str]
 
 
 def suggest_policy(inspection: Inspection, assumed: Matrix = UNSTATED, stated: Matrix = UNSTATED) -> Policy | None:
-    """Return the policy that makes the clips comparable, and others that differ in the same way; None if none is seen.
+    """Return a policy that makes these clips (and others with the same problem) comparable, or None.
 
-    `assumed`: the colour matrices of clips without a tag, None for clips with one. `stated`: those that the user gave.
+    `assumed` has the colour matrices assumed for untagged clips (None for tagged ones), `stated` those that the user
+    gave.
     """
     if inspection.place and not inspection.registered:
         return Policy(unregistered=True, matrix=stated)
@@ -150,7 +152,7 @@ def _matrix_for_colours(colour: ColourFit | None, assumed: Matrix, stated: Matri
 
 
 def _resolve_common(policy: Policy, inspection: Inspection) -> Policy:
-    """Return the policy with the part that both clips show in place of `common`; what it states itself remains."""
+    """Replace `common` by the region and frames that both clips show. Explicit parts of the policy are kept."""
     if not policy.common:
         return policy
     exact = replace(policy, common=False, resize=policy.resize if inspection.resized else None)

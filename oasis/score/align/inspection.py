@@ -1,4 +1,4 @@
-"""Measures how two clips are aligned: in space, time and colour."""
+"""Measure the spatial, temporal and colour alignment of two clips."""
 
 import math
 from collections.abc import Callable, Container, Iterator
@@ -22,13 +22,13 @@ _REGISTERED_FRAMES = 5
 _BLOCK_SIDES = (16, 8)  # pixels; the smaller for frames that have too few of the larger
 _LEAST_BLOCKS = 64  # per frame, needed for comparing colours
 _LARGEST_MOVE = {False: 0.5, True: 2.0}
-"""Pixels by which a picture may move within an output: 0.13 in correct pairs with a ground truth, 1.5 with an input."""
+"""Tolerated shift over time, in pixels. Correct pairs reach 0.13 against ground truth and 1.5 against LQ input."""
 _SAME_ERROR = 1.5  # ratio of mean squared differences up to which two places fit equally well
 _LAG_COST_RATIO = 0.6  # a temporal offset is accepted if its cost is below this share of that without one
 
 
 class Move(NamedTuple):
-    """From about output frame `frame` on the picture lies `x` and `y` pixels off its place in the frames before."""
+    """From about output frame `frame` on, the content is shifted by `x` and `y` pixels."""
 
     frame: int
     x: float
@@ -37,13 +37,17 @@ class Move(NamedTuple):
 
 @dataclass(frozen=True, kw_only=True)
 class Inspection:
-    """How two clips are aligned.
+    """The measured alignment of an output and its reference.
 
-    `reference`: size of the grid of comparison; `degraded`: it is a low-quality input. `place`: where the output lies
-    in the reference, after resizing it as a whole to that grid if `resized`; None if the picture is too flat. `lag`:
-    output frame i shows reference frame i + lag; None if there is too little motion. `colour`: None if the clips are
-    not registered or too small. `runs`: the stretches of the output that run in step with the reference, if these are
-    several. `move`: how the picture moves within the output; None if it stays in its place.
+    Attributes:
+        reference: The size of the grid on which they are compared.
+        degraded: Whether the reference is a low-quality input.
+        place: The output's position in the reference, or None if the frames have too little texture.
+        resized: Whether the output was resized to that grid first.
+        lag: Output frame i shows reference frame i + lag. None if there is too little motion to tell.
+        colour: The colour fit, or None if the clips are not registered or too small.
+        runs: The segments with a constant lag, if there are several.
+        move: A change of the spatial shift over time, or None.
     """
 
     output: ClipSize
@@ -69,7 +73,7 @@ class Inspection:
 
     @property
     def jumps(self) -> str:
-        """Where the output falls behind its reference or runs ahead of it, in words; "" if it does not."""
+        """A description of the changes in temporal offset, or "" if there are none."""
         return " and ".join(
             f"output frames {run.first} to {run.last} show reference frames {run.first + run.lag} to "
             f"{run.last + run.lag}"
@@ -78,7 +82,7 @@ class Inspection:
 
     @property
     def moved(self) -> str:
-        """How the picture moves within the output, in words; "" if it stays in its place."""
+        """A description of the change in spatial shift, or "" if there is none."""
         if self.move is None:
             return ""
         frame, x, y = self.move
@@ -89,7 +93,7 @@ class Inspection:
 
     @property
     def where(self) -> str | None:
-        """Where the output lies, in words; None if the picture is too flat."""
+        """A description of the output's position, or None if the frames have too little texture."""
         if self.place is None:
             return None
         place = self.place
@@ -110,7 +114,7 @@ def measure_alignment(first: Sketch, second: Sketch, reference: FrameReader, *, 
     likely = unshifted.lags([*([unshifted.place] if unshifted.place else []), *unshifted.usual])
     moments = sorted({each.lag for each in likely if each.error <= 4 * likely[0].error + 1})
     if any(moments) and unshifted.place:
-        # With a wrong temporal offset a moving picture is registered at a wrong place, so all likely offsets are tried.
+        # With a wrong temporal offset a moving image is registered at a wrong place, so all likely offsets are tried.
         numbers = {
             number + lag_tried
             for lag_tried in moments
@@ -169,7 +173,7 @@ class _Registration:
 
 
 def _register_sketches(output: Sketch, reference: Sketch, lag_tried: int) -> _Registration:
-    """Register the output; one of another size is tried as a part of the picture and as the resized whole."""
+    """Register the output; one of another size is tried as a part of the image and as the resized whole."""
     numbers = _frames_to_register(output, reference.kept, lag_tried)
     references = [reference.kept[number + lag_tried].luma for number in numbers]
 
@@ -195,9 +199,9 @@ def _frames_to_register(output: Sketch, references: Container[int], lag_tried: i
 
 
 def _find_runs(best: _Registration, degraded: bool) -> tuple[_Registration, list[Run]]:
-    """Return the stretches of the output that run in step with the reference, and the place at which they do.
+    """Return the segments of the output with a constant lag, and the registration under which they fit.
 
-    Where all of a picture passes by, frames that lie late look like a picture beside its place. Then it has not moved.
+    In a panning shot, delayed frames look like a spatial shift. In that case the shift is reset to zero.
     """
     here, usual = best.place, best.usual[0]
     found = lag.find_runs(best.output, best.reference, here or usual, degraded=degraded)
@@ -209,9 +213,9 @@ def _find_runs(best: _Registration, degraded: bool) -> tuple[_Registration, list
 
 
 def _find_move(best: _Registration, degraded: bool) -> Move | None:
-    """Return how the picture moves within the output, as where it was cropped anew halfway or where frames lie late.
+    """Return how the spatial shift changes over time, as when the crop changes halfway or frames are delayed.
 
-    One frame of several is no move: a method may distort it.
+    A single deviating frame does not count, because the method may have distorted it.
     """
     numbers = sorted(number for number in best.output.kept if number + best.lag in best.reference.kept)
     if best.place is None or not best.place.mostly_matched or len(numbers) < 2:
@@ -225,7 +229,7 @@ def _find_move(best: _Registration, degraded: bool) -> Move | None:
     shifts, numbers = shifts[told], [number for number, each in zip(numbers, told, strict=True) if each]
     if len(numbers) < 2:
         return None
-    # The frame that divides them best: squares of what remains on both sides are least.
+    # Split at the frame that minimises the sum of squared deviations on both sides.
     parts = [(shifts[:cut], shifts[cut:]) for cut in range(1, len(numbers))]
     spreads = [sum(float(((side - side.mean(0)) ** 2).sum()) for side in part) for part in parts]
     spread, (before, after) = min(zip(spreads, parts, strict=True), key=lambda each: each[0])

@@ -1,4 +1,4 @@
-"""Thumbnails and samples of a clip for the gate, and the temporal offset between two clips."""
+"""Thumbnails and sample frames for the alignment check, and the temporal offset between two clips."""
 
 import collections
 import itertools
@@ -88,7 +88,7 @@ class SketchingFrames:
             yield frame
 
     def sketch(self) -> Sketch:
-        """Return the sketch of the whole clip, after reading what nobody asked for; ValueError if it has no frames."""
+        """Consume the remaining frames and return the sketch. Raises UserError if the clip is empty."""
         collections.deque(self, maxlen=0)
         if not self._thumbnails:
             raise UserError("a clip without frames cannot be aligned")
@@ -132,9 +132,9 @@ def _shrink_factor(rows: int, columns: int) -> int:
 
 
 class Lag(NamedTuple):
-    """Output frame i shows reference frame i + lag: certainly if `told`, else probably.
+    """Output frame i shows reference frame i + lag. `told` says whether this is certain or only the best guess.
 
-    `error` is the mean squared difference of thumbnails at this lag.
+    `error` is the mean squared difference of the thumbnails at this lag.
     """
 
     lag: int
@@ -169,18 +169,17 @@ class Run(NamedTuple):
 
 
 class Runs(NamedTuple):
-    """Stretches of an output that run in step with the reference, and the mean squared difference along them."""
+    """The segments of an output with a constant lag, and the mean squared difference along them."""
 
     runs: list[Run]
     error: float
 
 
 def find_runs(output: Sketch, reference: Sketch, place: Place, *, degraded: bool = False) -> Runs:
-    """Return the stretches of an output that run in step with the reference, in order; none if that cannot be told.
+    """Return the segments of an output that have a constant lag, in order, or none if they cannot be determined.
 
-    There are several where a frame was repeated or lost on the way: from there on all lie late, or early. Frames that
-    stand still or are swapped, as a method may leave them, are no stretch of their own, because those behind are in
-    time again. A stretch must fit clearly better than its neighbour's lag would.
+    A repeated or dropped frame shifts all later ones and starts a new segment. Frozen or swapped frames do not, because
+    the following ones are in sync again. A segment must fit clearly better than its neighbour's lag would.
     """
     cells = _common_cells(output, reference, place)
     if cells is None:
@@ -216,7 +215,7 @@ def _runs_along(path: Int[ndarray, "t"], lags: Int[ndarray, "lags"], errors: Flo
 
 def _is_clear_jump(before: Float[ndarray, "t"], after: Float[ndarray, "t"]) -> bool:
     """Return whether frames have clearly smaller errors at a new lag than at the one `before`."""
-    both = np.isfinite(before)  # a frame behind the reference's end shows something else, and is no jump
+    both = np.isfinite(before)  # a frame behind the reference's end shows something else, and is not a jump
     return bool(both.sum() > 1 and before[both].mean() >= _JUMP_RATIO * after[both].mean())
 
 

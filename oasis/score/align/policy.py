@@ -1,4 +1,4 @@
-"""The policy `--align`: which differences between two clips a user allows. It is written into every row."""
+"""The `--align` policy: the differences between two clips that the user allows. It is stored with every score."""
 
 import itertools
 import re
@@ -66,7 +66,7 @@ class Frames:
 
 @dataclass(frozen=True, kw_only=True)
 class Matrix:
-    """The colour matrix of video that names none, by the number of its ITU-R recommendation: 601, 709 or 2020."""
+    """The colour matrices of untagged videos, by the number of the ITU-R recommendation: 601, 709 or 2020."""
 
     output: int | None = None
     reference: int | None = None
@@ -113,7 +113,7 @@ class Fit:
         ]
 
     def within(self, other: "Fit") -> "Fit":
-        """Return the parts whose part of the reference `other` compares, too; ValueError if there is none."""
+        """Return the intersection with another fit on the same reference. Raises UserError if it is empty."""
         both = [
             (max(one[0], two[0]), min(one[1], two[1])) for one, two in zip(self._seen(), other._seen(), strict=True)
         ]
@@ -158,8 +158,8 @@ class Policy:
 
     `common` stands for the crop, shift and frames that a pair of clips needs, with which `gate.check_gate` replaces it.
     `as_is` accepts any colour, shift, drift, scatter and temporal offset if sizes and counts fit. `unregistered` allows
-    only measures without a reference. `str` gives the canonical text for `parse`. ValueError for sides and counts below
-    1, crops that begin outside, unknown matrices, and `unregistered` with any part but `matrix`.
+    only measures without a reference. `str` gives the canonical text for `parse`. Raises ValueError for sides and
+    counts below 1, crops that begin outside, unknown matrices, and `unregistered` with any part but `matrix`.
     """
 
     resize: Resize | None = None
@@ -192,7 +192,7 @@ class Policy:
         return ";".join(stated) or "none"
 
     def fit(self, output: ClipSize, reference: ClipSize) -> Fit:
-        """Return the compared parts of clips of these sizes; ValueError if the policy does not make them fit."""
+        """Return the compared parts of clips of these sizes. Raises ValueError if the policy does not make them fit."""
         resized = output
         if self.resize:
             resized = replace(
@@ -221,7 +221,8 @@ class Policy:
     def _cropped(self, output: ClipSize, resized: ClipSize, reference: ClipSize) -> tuple[Crop, int, int]:
         """Return the part of the reference that the output shows, with its width and height.
 
-        ValueError if it reaches beyond the reference, or, without a shift, is not as large as the `resized` output.
+        Raises ValueError if it reaches beyond the reference, or, without a shift, is not as large as the `resized`
+        output.
         """
         crop = self.crop or Crop(width=reference.width, height=reference.height)
         width, height = crop.width or resized.width, crop.height or resized.height
@@ -243,7 +244,7 @@ NONE = Policy()
 
 
 def parse_policy(text: str) -> Policy:
-    """Return the policy that a text like "crop:left=0,width=1264;as-is" states; ValueError if it states none."""
+    """Parse a policy such as "crop:left=0,width=1264;as-is". Raises UserError if it is invalid."""
     if text.strip() == "none":
         return NONE
     parts: dict[str, Any] = {}

@@ -1,4 +1,4 @@
-"""Locates the picture of one clip in another: shift, drift and scatter, in pixels of the reference."""
+"""Register one clip in another: estimate shift, drift and scatter, in pixels of the reference."""
 
 import itertools
 import math
@@ -15,11 +15,11 @@ from oasis.video import pixels
 LEAST_SIDE_FOR_DRIFT = 192
 """Length from which a side is measured in three regions; a shorter one has a single region, and no drift."""
 LARGEST_SCATTER = 0.5
-"""Pixels of scatter from which a picture counts as distorted and cannot be registered."""
+"""Pixels of scatter from which an image counts as distorted and cannot be registered."""
 _SMALLEST_SIDE = 32  # the smallest side that can be registered
 _COARSE_SIDE = 320  # the longer side of the reduced frames in which the first search takes place
 _LARGEST_REGION = 256  # the longest side of a region, so that cost does not grow with resolution
-_FOLLOWED_REGION = 128  # the same where every frame is looked at
+_FOLLOWED_REGION = 128  # the same limit when every frame is inspected
 _FOLLOWED_REACH = 8  # pixels around such a region
 _SIGMAS = (4.0, 1.5)  # sigmas of the Gaussian filter, in pixels: wide to find a region, narrow to measure its shift
 _LEAST_TEXTURE = 0.05  # least mean squared slope of a region along its flattest direction, in grey levels per pixel

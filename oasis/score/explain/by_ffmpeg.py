@@ -20,7 +20,7 @@ _DIGITS = 1e-6
 
 
 class FilterValue(NamedTuple):
-    """A printed value, the part of ffmpeg's line that it is, and that part with all digits."""
+    """A reported value, the part of ffmpeg's line that it is, and that part with all digits."""
 
     printed: Printed
     part: str
@@ -28,14 +28,14 @@ class FilterValue(NamedTuple):
 
 
 def find_parts(plan: Plan, printed: Sequence[Printed]) -> tuple[FilterValue, ...]:
-    """Return the parts of ffmpeg's lines that are the printed values; none unless there is one for each of them."""
+    """Return the parts of ffmpeg's lines that are the reported values; none unless there is one for each of them."""
     lines = {}
     for job in plan.jobs:
         if not (job.output and job.reference):
             return ()
         succeeded, text = ffmpeg.run_ffmpeg(*_arguments(job.output, job.reference))
         lines[job.clip] = _read_lines(text if succeeded else "")
-    for place in range(2):  # all planes for all measures, or luma for all
+    for place in range(2):  # all planes for all metrics, or luma for all
         found = tuple(_filter_value(each, PARTS[each.family][place], lines) for each in printed)
         if all(abs(value - each.value) <= each.unit / 2 + _DIGITS for each, _, value in found):
             return found
@@ -43,7 +43,7 @@ def find_parts(plan: Plan, printed: Sequence[Printed]) -> tuple[FilterValue, ...
 
 
 def _filter_value(printed: Printed, part: str, lines: Mapping[str, Mapping[str, float]]) -> FilterValue:
-    """Return a part of ffmpeg's lines for the clip of a printed value, or its mean over all clips."""
+    """Return a part of ffmpeg's lines for the clip of a reported value, or its mean over all clips."""
     clips = [printed.clip] if printed.clip else list(lines)
     values = [lines[clip].get(f"{printed.family} {part}", math.nan) for clip in clips]
     return FilterValue(printed, part, statistics.fmean(values))

@@ -17,9 +17,13 @@ MEANS = re.compile(r"(average|avg\.?|mean|all|overall|total)( .*)?", re.IGNORECA
 
 @dataclass(frozen=True, kw_only=True)
 class Printed:
-    """A printed value: `unit` is one step of its last digit, `clip` "" for the mean over all clips.
+    """A reported value.
 
-    `protocol`: a full name such as psnr@y, if the user knows it. `text`: as it was printed.
+    Attributes:
+        unit: One step of its last digit.
+        clip: The clip, or "" for the mean over all clips.
+        protocol: A full metric name such as psnr@y, if the user gave one.
+        text: The value as it was written.
     """
 
     family: str
@@ -66,7 +70,7 @@ def read_printed(text: str, clips: Sequence[str], method: str, dataset: str = ""
 
 
 def _read_list(text: str) -> Iterator[tuple[str, str, str]]:
-    """Yield clip, measure and number of each value; a decimal comma is no separator, because a name follows those."""
+    """Yield the clip, metric and number of each value. A comma separates values only if a name follows it."""
     pieces = text.split("=")
     if len(pieces) < 2:
         raise UserError(f"--printed is {text!r}; expected values such as psnr=27.24,ssim=0.8251, or a table (.csv)")
@@ -99,7 +103,7 @@ def parse_value(name: str, text: str, where: str = "--printed") -> Printed:
 
 
 def _family(name: str, where: str) -> tuple[str, str]:
-    """Return the family of a measure as tables call it, and its full name if that is given."""
+    """Return the family of a metric as tables call it, and its full name if that is given."""
     if "@" in name:
         full = measures.find(name.lower()).name
         return full.partition("@")[0], full
@@ -113,7 +117,7 @@ def _family(name: str, where: str) -> tuple[str, str]:
 
 
 def is_measure(name: str) -> bool:
-    """Return whether the name of a column is that of a measure."""
+    """Return whether the name of a column is that of a metric."""
     try:
         return bool(_family(name, ""))
     except ValueError:
@@ -148,7 +152,7 @@ def _put_right(printed: list[Printed]) -> tuple[list[Printed], list[str]]:
 def _read_table(path: Path, clips: Sequence[str], method: str, dataset: str) -> Iterator[tuple[str, str, str]]:
     """Yield clip ("" for the mean), measure and number of each cell of a table.
 
-    A row is a clip or a method, and a column a measure, a clip or a test set; cells of the latter two may hold
+    A row is a clip or a method, and a column a metric, a clip or a test set; cells of the latter two may hold
     "27.24/0.8251". Tables of `oasis score` have a row for each value.
     """
     rows = read_cells(path)
@@ -233,7 +237,7 @@ def _read_row(header: list[str], row: list[str], clips: Collection[str]) -> Iter
 
 
 def _split_pair(text: str, label: str) -> list[tuple[str, str]]:
-    """Return the measures and numbers of a cell such as "27.24/0.8251", of which the larger is the PSNR."""
+    """Return the metrics and numbers of a cell such as "27.24/0.8251", of which the larger is the PSNR."""
     numbers = re.split(r"\s*[/|]\s*", text)
     if len(numbers) == 1:
         return [(label if is_measure(label) else "psnr", text)]

@@ -20,14 +20,14 @@ from oasis.score.metrics.meter import Result
 from oasis.score.request import ClipJob, Plan, has_coarse_chroma
 
 POLICIES = ("common", "as-is", "crop:left=0,top=0", "resize")
-"""How outputs may have been compared that do not fit their ground truth: what both show, as they are, cut, resized."""
+"""Alignment policies to try for outputs that do not match their ground truth."""
 FACTORS = (1, 100, 1000, 10)
-"""By which tables multiply small values."""
+"""Factors by which published tables scale small values."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class OtherMeasure:
-    """What was found for a measure that takes a network, or time: its name and its value, times `factor`.
+    """What was found for a metric that takes a network, or time: its name and its value, times `factor`.
 
     `problem` says why there is no value.
     """
@@ -40,7 +40,7 @@ class OtherMeasure:
 
     @property
     def fits(self) -> bool:
-        """Whether it is the printed value."""
+        """Whether it is the reported value."""
         return abs(self.value * self.factor - self.printed.value) <= 0.5 * self.printed.unit + 2e-4 * self.factor
 
 
@@ -56,13 +56,16 @@ class Outcome:
 
     @property
     def explained(self) -> bool:
-        """Whether a protocol gives all printed values."""
+        """Whether a protocol gives all reported values."""
         quick = self.finding is None or self.finding.explained or bool(self.by_ffmpeg)
         return quick and all(each.fits for each in self.others)
 
 
 def find_protocol(plan: Plan, printed: Sequence[Printed], workers: int) -> Outcome:
-    """Try protocols until one gives the printed values; ValueError if clips are missing or cannot be compared."""
+    """Try protocols until one gives the reported values.
+
+    Raises ValueError if clips are missing or cannot be compared.
+    """
     quick = [each for each in printed if each.family in search.PROTOCOLS]
     slow = [each for each in printed if each not in quick]
     plan = _needed_clips(plan, printed, truth=bool(quick))
@@ -79,7 +82,7 @@ def find_protocol(plan: Plan, printed: Sequence[Printed], workers: int) -> Outco
 
 
 def _search_readings(plan: Plan, printed: Sequence[Printed], workers: int) -> tuple[Finding, tuple[Reading, ...], str]:
-    """Read the clips in one way after another, until PSNR and SSIM are explained; ValueError if no way will do.
+    """Read the clips in one way after another, until PSNR and SSIM are explained. Raises ValueError if no way will do.
 
     Return what was found, the readings that could be scored, and why the first that could not was refused.
     """
@@ -144,7 +147,7 @@ def _read_aligned_clips(plan: Plan, workers: int, *, opencv: bool) -> Iterator[R
 
 
 def _other_measures(plan: Plan, printed: Sequence[Printed], best: Try | None, workers: int) -> tuple[OtherMeasure, ...]:
-    """Return what measures that take longer give, read and averaged as the quick ones say."""
+    """Return what metrics that take longer give, read and averaged as the quick ones say."""
     jobs = [_read_as(job, best.reading) if best else job for job in plan.jobs]
     found: list[OtherMeasure] = []
     for family in dict.fromkeys(each.family for each in printed):
@@ -161,7 +164,7 @@ def _read_as(job: ClipJob, reading: Reading) -> ClipJob:
 def _try_family(
     jobs: Sequence[ClipJob], printed: Sequence[Printed], best: Try | None, workers: int
 ) -> list[OtherMeasure]:
-    """Try the protocols of one family until all its printed values are found, and return the nearest for each."""
+    """Try the protocols of one family until all its reported values are found, and return the nearest for each."""
     tried: dict[Printed, list[OtherMeasure]] = {each: [] for each in printed}
     for name in _protocols_to_try(printed):
         results = _score_clips(jobs, name, workers)
@@ -173,14 +176,14 @@ def _try_family(
 
 
 def _protocols_to_try(printed: Sequence[Printed]) -> list[str]:
-    """Return the measures that values of one family may be of, the usual one first: others may take much longer."""
+    """Return the metrics that values of one family may be of, the usual one first: others may take much longer."""
     stated = {each.protocol for each in printed}
     possible = [each for each in measures.measures_of_family(printed[0].family) if stated <= {"", each.name}]
     return [each.name for each in sorted(possible, key=lambda each: not each.usual)]
 
 
 def _score_clips(jobs: Sequence[ClipJob], name: str, workers: int) -> dict[str, Result]:
-    """Return the results of one measure by clip, without those whose worker was lost."""
+    """Return the results of one metric by clip, without those whose worker was lost."""
     jobs = [replace(job, measures=(name,)) for job in jobs]
     answers = dict(dist.run_jobs(clip.score_clip, jobs, workers=max(1, min(workers, len(jobs)))))
     return {

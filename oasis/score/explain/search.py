@@ -1,8 +1,8 @@
 """Match reported values against every protocol, and estimate the probability of a coincidental match.
 
-A try is a protocol for each measure, with one border, choice of frames, mean and reader for all of them. Each way in
-which it leaves the beaten track costs a point (`PROTOCOLS`, `FRAMES`, ...). What fits at few points is worth more than
-what fits at many, because there are fewer such tries: the chance of a lucky hit counts only tries that cost as little.
+A `Try` is a protocol for each metric, with a shared border crop, frame selection, averaging and decoder. Each unusual
+choice costs a point (`PROTOCOLS`, `FRAMES`, ...). A cheap match is stronger evidence than an expensive one, because the
+probability of a coincidence counts only the tries that cost at most as much.
 """
 
 import itertools
@@ -65,20 +65,20 @@ TOGETHER = {
     ("psnr@rgb", "ssim@pytorch-ssim"),
     ("psnr@y-rounded", "ssim@y"),
 }
-"""What one script computes; these cost as much as the dearer of both, all others a point more than both."""
+"""Pairs that one script computes. They cost the maximum of both; other pairs cost the sum plus one."""
 FRAMES = {"": 0, "-skip1": 1, "-skip2": 1, **dict.fromkeys(("-skip3", "-skip4", "-skip5"), 2)}
 FRAMES |= dict.fromkeys((f"-first{count}" for count in (5, 7, 10, 20, 25, 30, 31, 32, 50, 100)), 2)
 MEANS = {"clips": 0, "frames": 1, "pooled": 2}
-"""Of clips; of all frames, whatever clip they are of; of clips, each the PSNR of its mean squared error."""
+"""Cost of averaging over clips, over all frames, or over clips with the PSNR of their pooled MSE."""
 USUAL_BORDERS = {0: 0, 4: 1, 8: 1}
 MOST = 3
-"""Points that a try may cost: beyond that something fits nearly every pair of values."""
+"""The maximum cost of a try. Beyond it, almost any pair of values has a match."""
 LUCK = 0.03
-"""As large may the chance of a lucky hit be where a protocol is said to explain the values."""
+"""The largest probability of a coincidence at which a match counts as an explanation."""
 _ROUNDING = {"psnr": 2e-4, "ssim": 2e-5}
 """By how much scripts in float32 differ from ours."""
 WRONG = {"psnr": 1.0, "ssim": 0.03}
-"""How far wrong values lie from right ones: as far as methods of the same kind do from each other."""
+"""The typical error of wrong values, which is the typical difference between similar methods."""
 _DRAWS = 4000
 
 
@@ -92,7 +92,7 @@ class Reading(NamedTuple):
 
 @dataclass(frozen=True, kw_only=True)
 class Try:
-    """A protocol for each measure, and what it gives for each printed value."""
+    """A protocol for each metric, and what it gives for each reported value."""
 
     names: tuple[str, ...]
     border: int
@@ -104,7 +104,7 @@ class Try:
 
     @property
     def measures(self) -> tuple[str, ...]:
-        """Full names of the measures, as `oasis score --metrics` takes them."""
+        """Full names of the metrics, as `oasis score --metrics` takes them."""
         crop = f"-crop{self.border}" if self.border else ""
         return tuple(
             name
@@ -118,7 +118,7 @@ class Try:
 class Finding:
     """What a search found.
 
-    `fitting`: tries that give every printed value, the most usual first. `luck`: the share of wrong values that a try
+    `fitting`: tries that give every reported value, the most usual first. `luck`: the share of wrong values that a try
     as usual as the first of them would have given, too; 1 if none fits. `nearest`: the usual try that comes nearest.
     `tried`: how many tries there were; `others`: how many of them fit.
     """
@@ -132,7 +132,7 @@ class Finding:
 
     @property
     def explained(self) -> bool:
-        """Whether a protocol gives the values, and hardly by luck."""
+        """Whether a protocol gives the values, and hardly by coincidence."""
         return bool(self.fitting) and self.luck <= LUCK
 
     @property
@@ -151,7 +151,7 @@ class _Table(NamedTuple):
 
 
 def search(readings: Sequence[Reading], printed: Sequence[Printed]) -> Finding:
-    """Return which tries give the printed values; ValueError if no clip could be scored."""
+    """Return which tries give the reported values. Raises ValueError if no clip could be scored."""
     in_order = tuple(each for family in PROTOCOLS for each in printed if each.family == family)
     table = _table(readings, in_order)
     texts, units = (np.array([getattr(each, name) for each in in_order]) for name in ("value", "unit"))
@@ -178,7 +178,7 @@ def search(readings: Sequence[Reading], printed: Sequence[Printed]) -> Finding:
         )
 
     usual = table.values[table.costs <= max(1, int(table.costs.min()))]
-    # In shares of how widely the values of usual tries lie apart.
+    # Distances are relative to the spread of the usual tries.
     distance = (off / np.maximum(usual.std(axis=0), 1e-3)).mean(axis=1) + 0.1 * table.costs
     return Finding(
         printed=in_order,
@@ -211,7 +211,7 @@ def _table(readings: Sequence[Reading], printed: Sequence[Printed]) -> _Table:
 
 
 def _possible_protocols(family: str, printed: Sequence[Printed]) -> list[str]:
-    """Return the protocols of a family that printed values name, or all if they name none."""
+    """Return the protocols of a family that reported values name, or all if they name none."""
     named = {each.protocol for each in printed if each.family == family} - {""}
     return [name for name in PROTOCOLS[family] if not named or name in named]
 
@@ -219,7 +219,7 @@ def _possible_protocols(family: str, printed: Sequence[Printed]) -> list[str]:
 def _values_of_protocols(
     clips: Sequence[TriedClip], printed: Sequence[Printed], protocols: list[list[str]], frames: str, mean: str
 ) -> list[dict[str, Float64[ndarray, "borders printed"]]]:
-    """Return by family what its protocols give for its printed values; nothing if the clips are too short."""
+    """Return by family what its protocols give for its reported values; nothing if the clips are too short."""
     found = []
     for names in protocols:
         family = names[0].partition("@")[0]
@@ -305,7 +305,7 @@ def _chance(
 
 
 def value_of(found: Try, asked: Sequence[Printed]) -> list[float]:
-    """Return what a try gives for other values: NaN for measures that it has no protocol of."""
+    """Return what a try gives for other values: NaN for metrics that it has no protocol of."""
     names = _protocols_by_family(found)
     protocols = [[names[family]] for family in PROTOCOLS if family in names]
     inside = [each for each in asked if each.family in names]
@@ -317,7 +317,7 @@ def value_of(found: Try, asked: Sequence[Printed]) -> list[float]:
 
 
 def _protocols_by_family(found: Try) -> dict[str, str]:
-    """Return the protocols of a try; one of a single measure gets the other that a usual script computes with it."""
+    """Return the protocols of a try; one of a single metric gets the other that a usual script computes with it."""
     if len(found.names) == 1:
         for psnr, ssim in TOGETHER:
             if found.names[0] in (psnr, ssim) and PROTOCOLS["psnr"][psnr] + PROTOCOLS["ssim"][ssim] < 2:

@@ -33,7 +33,7 @@ Clips = dict[str, dict[int | None, Value]]
 def compare_tables(mine: Path, theirs: Path) -> tuple[bool, list[str]]:
     """Return whether two tables agree, and sentences on where they differ.
 
-    Rows are clips or frames, columns measures; tables of `oasis score` are understood. ValueError if they
+    Rows are clips or frames, columns metrics; tables of `oasis score` are understood. Raises ValueError if they
     share nothing.
     """
     ours, others = read_values(mine), read_values(theirs)
@@ -56,12 +56,12 @@ def compare_tables(mine: Path, theirs: Path) -> tuple[bool, list[str]]:
 
 
 def _counterparts(name: str, ours: Collection[str]) -> list[str]:
-    """Return which of our measures one of theirs may be: that of its name, or else any of its family."""
+    """Return which of our metrics one of theirs may be: that of its name, or else any of its family."""
     return [name] if name in ours else [each for each in ours if _family(each) == _family(name)]
 
 
 def read_values(path: Path) -> dict[str, Clips]:
-    """Return the values of a table by measure, as the table calls it; its mean rows are left out."""
+    """Return the values of a table by metric, as the table calls it; its mean rows are left out."""
     rows = list(itertools.dropwhile(lambda row: not _is_header(row), read_cells(path)))
     if not rows:
         raise UserError(f"{path}: no column names a metric; expected a header such as clip,psnr,ssim")
@@ -85,7 +85,7 @@ def _is_header(row: Sequence[str]) -> bool:
 
 
 def _is_long(header: Sequence[str]) -> bool:
-    """Return whether a table has a row for each value, as ours have, and not a column for each measure."""
+    """Return whether a table has a row for each value, as ours have, and not a column for each metric."""
     return {"measure", "value"} <= set(map(str.casefold, header))
 
 
@@ -116,7 +116,7 @@ class _Columns:
         return number if self._clip is None else None
 
     def values(self, row: Sequence[str]) -> list[tuple[str, str]]:
-        """Return the measures that a row has a value of, each with its text."""
+        """Return the metrics that a row has a value of, each with its text."""
         if _is_long(self._header):
             cells = [(row[self._names.index("measure")], row[self._names.index("value")])]
         else:
@@ -154,7 +154,7 @@ class _Found(NamedTuple):
 
 
 def _compare(ours: Clips, theirs: Clips) -> _Found:
-    """Compare the values of one measure."""
+    """Compare the values of one metric."""
     clips = sorted(ours.keys() & theirs.keys())
     if not clips:
         text = _same_under_other_names(_means(ours), _means(theirs))

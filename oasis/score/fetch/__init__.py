@@ -1,4 +1,4 @@
-"""Downloads published weights and test sets, verifies their hashes, and checks metrics on a known input."""
+"""Download published weights and test sets, verify their hashes, and check metrics on a known input."""
 
 import contextlib
 import itertools
@@ -26,8 +26,8 @@ from oasis.score.measures import Example, Measure
 def resolve_names(names: Iterable[str]) -> tuple[list[str], list[str]]:
     """Return the weights and the test sets that `names` stand for, each once.
 
-    A profile, a measure or a family stands for all weights that it needs. Other names are those of weights (models
-    included), of groups of them ("heads" for all "heads/...") and of test sets. ValueError for any other.
+    A profile, a metric or a family stands for all weights that it needs. Other names are those of weights (models
+    included), of groups of them ("heads" for all "heads/...") and of test sets. Raises ValueError for any other.
     """
     weight_names: list[str] = []
     testset_names: list[str] = []
@@ -42,10 +42,10 @@ def resolve_names(names: Iterable[str]) -> tuple[list[str], list[str]]:
 
 
 def _weights_of_name(name: str) -> list[str] | None:
-    """Return the weights that a name stands for; None if it is no name of measures or weights."""
+    """Return the weights that a name stands for; None if it is not a name of metrics or weights."""
     if named := _measures_of_name(name):
         needed = [weight for measure in named for weight in measure.weights]
-        # A family may include a protocol whose weights nobody serves: it is an error only if asked for by name.
+        # A family may include a protocol with no downloadable weights, which is an error only if requested by name.
         return [weight for weight in needed if len(named) == 1 or WEIGHTS[weight].sources]
     if name in WEIGHTS:
         return [name]
@@ -108,7 +108,10 @@ def _with_failed_check(wanted: Iterable[str]) -> set[str]:
 
 
 def _check_new_measures(downloaded: set[str], downloads: Path) -> Iterator[str]:
-    """Check the metrics whose weights have become complete; `UserError` after all of them if a value is wrong."""
+    """Check the metrics whose weights have become complete.
+
+    Raises `UserError` after all of them if a value is wrong.
+    """
     families: dict[tuple[str, ...], list[Measure]] = {}  # DOVER's three values come from one run
     for measure in measures.MEASURES.values():
         if measure.example and downloaded.intersection(measure.weights) and all(map(_is_here, measure.weights)):
@@ -150,7 +153,7 @@ def _check_together(family: list[Measure], downloads: Path, failures: list[str])
 
 
 def _advice(failed: Iterable[str], copies: bool) -> str:
-    """Say how else to get what no source had; `copies`: whether packages of others were tried."""
+    """Return advice for downloads that failed. `copies` says whether third-party packages were tried."""
     folder = weights.weights_folder()
     advice = f"you can set OASIS_MIRROR=URL to try a mirror first, or copy the files to {folder} yourself"
     versions = (version for name in failed if name in WEIGHTS for version in _versions(name))
@@ -165,7 +168,7 @@ def _advice(failed: Iterable[str], copies: bool) -> str:
 
 
 def _download_missing(name: str, downloads: Path, copies: bool, is_locked: bool) -> Iterator[str]:
-    """Download weights or a test set, and yield its licence before; `Unreachable` if no source has it."""
+    """Download weights or a test set, and yield its licence before. Raises `Unreachable` if no source has it."""
     if name in TESTSETS:
         yield f"{name}: licence {cards.load(name).licence}"
         download_testset(name, downloads)
@@ -186,7 +189,7 @@ def _download_missing(name: str, downloads: Path, copies: bool, is_locked: bool)
 
 
 def _versions(name: str) -> Iterable[Weight]:
-    """Return the files that may hold weights: the published one, and another that does as well."""
+    """Return the files that can provide these weights: the published one, and an equivalent alternative."""
     return filter(None, (WEIGHTS[name], WEIGHTS[name].instead))
 
 
@@ -242,9 +245,9 @@ TESTSETS = {
 
 
 def download_testset(name: str, downloads: Path) -> None:
-    """Put the ground truth of a test set where `layout.fetched_ground_truth_folder` finds it, whole or not at all.
+    """Put the ground truth of a test set where `layout.fetched_ground_truth_folder` finds it, atomically.
 
-    ValueError if no source gives it, or if the clips are not those of its card.
+    Raises ValueError if no source gives it, or if the clips are not those of its card.
     """
     card = cards.load(name)
     address, under = TESTSETS[name]
@@ -254,7 +257,7 @@ def download_testset(name: str, downloads: Path) -> None:
         clips = sources.unpack(archive) / under
     except (EOFError, shutil.ReadError, tarfile.TarError) as error:
         raise UserError(f"{archive.name} is not a complete tar archive ({error})") from error
-    clips.mkdir(parents=True, exist_ok=True)  # what lacks them is as good as empty
+    clips.mkdir(parents=True, exist_ok=True)  # a missing folder is checked as an empty one
     if findings := check_dataset_copy(card, clips, "gt"):
         raise UserError(f"{archive.name} is not the ground truth of {card.title}: {findings[0].message}")
     with files.replacing_folder(weights.weights_folder() / "testsets") as temporary:

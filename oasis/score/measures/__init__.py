@@ -1,4 +1,4 @@
-"""All measures by protocol name, and profiles: the measures behind a paper's tables. YAML files here hold both."""
+"""The registry of metrics and of profiles (named groups of metrics), which are defined in this folder's YAML files."""
 
 import dataclasses
 import difflib
@@ -18,7 +18,7 @@ Needs = Literal["reference", "nothing", "true flow", "input"]
 
 @dataclass(frozen=True, kw_only=True)
 class Example:
-    """The value that a measure's official code gives for a known input; ours may differ by `within`.
+    """The value that a metric's official code gives for a known input; ours may differ by `within`.
 
     The input is the file at `address`, whose hash is `sha256`, or `metrics.groups.example_frames` if there is no
     address.
@@ -33,7 +33,7 @@ class Example:
 
 @dataclass(frozen=True, kw_only=True)
 class Agreement:
-    """How often a measure prefers the upscaled video that people prefer, with its 95 % interval over sources.
+    """How often a metric prefers the upscaled video that people prefer, with its 95 % confidence interval over sources.
 
     Most pairs hold a poor upscaler; `among_good` counts those of two good ones in which it does, of
     `PEOPLE["pairs_of_good"]`. `of` names what was measured if its definition differs from ours.
@@ -57,7 +57,7 @@ class Agreement:
 
     @property
     def sentence(self) -> str:
-        """Return it as a clause about the measure."""
+        """Return it as a clause about the metric."""
         of = f"; measured with {self.of}" if self.of else ""
         return (
             f"agrees with viewers in {self} of {PEOPLE['pairs']} pairs of upscaled videos, most of which include a "
@@ -67,18 +67,25 @@ class Agreement:
 
 @dataclass(frozen=True, kw_only=True)
 class Measure:
-    """One measure under one protocol.
+    """A metric under one protocol. None means unknown.
 
-    `label`: what people call it. `place`: its column on the leaderboard, None if it is shown on request only. `better`:
-    where good values lie ("zero", "one": the closer the better). `needs`: what it compares the output with ("input":
-    the low-quality clip). `weights`: names in `weights.WEIGHTS`. `licence`: that of the code and weights that it runs.
-    `version`: rises when equal input would give another number. `source`: where the protocol comes from. `example`: a
-    value of the official code with the published weights. `bounds`: the lowest and highest possible value. `most`: the
-    limit for a single frame in a clip's mean. `margin`: the difference between means over clips that still counts as
-    the same. `spread`: the standard deviation between clips of the difference between two fast variants. `smallest`:
-    the shortest side of frames that it can score, in pixels. `module`: that of `oasis.score.metrics` which computes it,
-    if it is not called like the family. `single_frames`: whether it scores each frame by itself, so that some may be
-    left out. What is unknown is None.
+    Attributes:
+        label: Its common name.
+        place: Its column on the leaderboard, or None if it is shown only on request.
+        better: The direction of good values. "zero" and "one" mean the closer the better.
+        needs: What the output is compared with. "input" is the low-quality clip.
+        source: Where the protocol comes from.
+        licence: The licence of the code and weights that it uses.
+        weights: Names in `weights.WEIGHTS`.
+        version: Incremented whenever the same input would give a different value.
+        example: A value of the official code with the published weights.
+        bounds: The lowest and highest possible value.
+        most: The cap on a single frame's value in a clip's mean.
+        margin: The default equivalence margin for means over clips.
+        spread: The standard deviation over clips of the difference between two fast variants.
+        smallest: The minimum frame height and width, in pixels.
+        module: Its module in `oasis.score.metrics`, if that is not named after the family.
+        single_frames: Whether frames are scored independently, so that some may be skipped.
     """
 
     name: str
@@ -102,7 +109,7 @@ class Measure:
     module: str = ""
     single_frames: bool = False
     usual: bool = False
-    """Whether the family's name alone stands for it, as in most tables of video super-resolution."""
+    """Whether this is the family's default protocol, as used in most VSR papers."""
     people: Agreement | None = None
 
     @property
@@ -124,7 +131,7 @@ class Measure:
 
 @dataclass(frozen=True, kw_only=True)
 class Profile:
-    """Measures that are asked for by one name.
+    """Metrics that are asked for by one name.
 
     `clip_digits`: decimals to which a clip's value is rounded before the mean over clips, None for no rounding.
     `reproduces`: whose numbers these are, and how far that was confirmed.
@@ -141,7 +148,7 @@ def _read_yaml(name: str) -> dict[str, Any]:
 
 
 PEOPLE = _read_yaml("people.yaml")
-"""Agreement with people by measure, and the number of `pairs` and `sources` that it comes from."""
+"""Agreement with people by metric, and the number of `pairs` and `sources` that it comes from."""
 
 
 def agreement_sentence(measure_by_label: Mapping[str, Measure]) -> str:
@@ -158,7 +165,7 @@ def agreement_sentence(measure_by_label: Mapping[str, Measure]) -> str:
 
 
 def _read_measures() -> Iterator[Measure]:
-    """Yield the measures of measures.yaml; a protocol inherits the fields of its family."""
+    """Yield the metrics of metrics.yaml; a protocol inherits the fields of its family."""
     for family, common in _read_yaml("measures.yaml").items():
         for protocol, own in common.pop("protocols").items():
             fields_of_measure = {**common, **own}
@@ -193,9 +200,10 @@ def boundary_sizes(name: str) -> tuple[int, ...]:
 
 
 def find_own(name: str) -> Measure | None:
-    """Return a measure of one's own (`oasis.score.custom_metrics`) by what its name says, None for other names.
+    """Return the custom metric that a table name describes, or None for other names.
 
-    NAME@own scores each frame against the truth, and higher is better; -blind, -clip and -lower say otherwise.
+    NAME@own is a per-frame, full-reference metric for which higher is better. The suffixes -blind, -clip and -lower
+    change these properties. See `oasis.score.custom_metrics`.
     """
     match = re.fullmatch(r"([a-z0-9_]+)@own(-blind)?(-clip)?(-lower)?", name)
     if match is None:
@@ -217,7 +225,7 @@ def find_own(name: str) -> Measure | None:
 
 
 LISTED_BOUNDARIES = ("boundary@chunk-8", "boundary@chunk-13", "boundary@tile-160x288", "boundary@cut")
-"""The ones in lists of measures; other sizes work, too. 13 and 160x288 are the strides of `oasis upscale` at x4."""
+"""The ones in lists of metrics; other sizes work, too. 13 and 160x288 are the strides of `oasis upscale` at x4."""
 MEASURES = _MEASURES_OF_FILE | {each.name: each for each in filter(None, map(find_boundary, LISTED_BOUNDARIES))}
 _PROFILES = _read_yaml("profiles.yaml")
 PROFILES = {name: Profile(name=name, **about) for name, about in _PROFILES["profiles"].items()}
@@ -225,18 +233,18 @@ IRREPRODUCIBLE: list[dict[str, Any]] = _PROFILES["irreproducible"]
 """Published columns whose code was never released: shown as reported, never compared with ours."""
 _FAMILIES = {name.partition("@")[0] for name in MEASURES}
 WITH_CROP = tuple(name for name in MEASURES if name.startswith(("psnr@", "ssim@")) and not name.endswith("@tecogan"))
-"""Measures that can leave out a border, as in "psnr@y-crop4"."""
+"""Metrics that can leave out a border, as in "psnr@y-crop4"."""
 ALL_FRAMES = slice(None)
 THREE_FRAMES = (0, 50, 99)
 
 
 def find(name: str) -> Measure:
-    """Return a measure by its name, which may have suffixes.
+    """Return a metric by its name, which may have suffixes.
 
     `-cropN` cuts N pixels off every border (PSNR, SSIM), `-pooled` is the PSNR of the mean squared error, not the mean
     PSNR of frames. `-everyN` takes one frame in N, from the first, `-firstN` the first N, `-skipN` leaves out N at each
     end, `-3f` takes frames 0, 50 and 99 (RealBasicVSR's rule for VideoLQ). `boundary@chunk-N` and `boundary@tile-HxW`
-    take any sizes. ValueError for an unknown name.
+    take any sizes. Raises ValueError for an unknown name.
     """
     if own := find_own(name):
         return own
@@ -259,7 +267,7 @@ def find(name: str) -> Measure:
 
 
 def _refuse_part_of_frames(name: str, measure: Measure) -> None:
-    """Raise ValueError if a measure cannot take only the frames that the last suffix of `name` leaves."""
+    """Raise ValueError if a metric cannot take only the frames that the last suffix of `name` leaves."""
     suffix = name.removeprefix(split_frames(name)[0])
     if measure.name.endswith("@tecogan"):
         raise UserError(f"{name}: TecoGAN's protocol selects its own frames; remove {suffix}")
@@ -276,7 +284,7 @@ def suggest(word: str, known: Iterable[str]) -> str:
 def split_frames(name: str) -> tuple[str, tuple[int, ...] | slice]:
     """Split off `-3f`, `-everyN`, `-firstN` or `-skipN`.
 
-    Return the measure's name without it, and the frames that count, as a slice or, if the clip must have them, numbers.
+    Return the metric's name without it, and the frames that count, as a slice or, if the clip must have them, numbers.
     """
     match = re.fullmatch(r"(.+)-(?:3f|(every|first|skip)([1-9][0-9]*))", name)
     if match is None:
@@ -295,7 +303,7 @@ def _describe_frames(frames: tuple[int, ...] | slice) -> str:
 
 
 class NameParts(NamedTuple):
-    """A measure's full name, taken apart: "psnr@y-crop4-pooled-skip2" is psnr@y, 4, True and a slice."""
+    """A metric's full name, taken apart: "psnr@y-crop4-pooled-skip2" is psnr@y, 4, True and a slice."""
 
     base: str
     crop: int
@@ -304,9 +312,9 @@ class NameParts(NamedTuple):
 
 
 def split_name(name: str) -> NameParts:
-    """Return the parts of a measure's full name.
+    """Return the parts of a metric's full name.
 
-    ValueError for other borders than whole numbers of pixels from 1, and for measures that cut none.
+    Raises ValueError for other borders than integers of pixels from 1, and for metrics that cut none.
     """
     stem, frames = split_frames(name)
     base, mark, border = stem.removesuffix("-pooled").partition("-crop")
@@ -318,7 +326,7 @@ def split_name(name: str) -> NameParts:
 
 
 def measures_of_family(name: str) -> tuple[Measure, ...]:
-    """Return all measures of a family, the part of a measure's name before "@"; none for another word."""
+    """Return all metrics of a family, the part of a metric's name before "@"; none for another word."""
     return tuple(measure for measure in MEASURES.values() if measure.name.partition("@")[0] == name)
 
 
@@ -328,9 +336,9 @@ def split_words(text: str) -> list[str]:
 
 
 def parse_names(text: str) -> tuple[str, ...]:
-    """Return the measures that a list names, each once; ValueError for an unknown word.
+    """Return the metrics that a list names, each once. Raises ValueError for an unknown word.
 
-    A word is a profile, a measure, or a family, which stands for its usual measure or its only one. Other spellings are
+    A word is a profile, a metric, or a family, which stands for its usual metric or its only one. Other spellings are
     understood, such as lpips-vgg, and pyiqa's psnry.
     """
     names: dict[str, None] = {}
@@ -345,7 +353,7 @@ def parse_names(text: str) -> tuple[str, ...]:
 
 
 def is_measure(word: str) -> bool:
-    """Return whether a word names a profile, a measure or a family."""
+    """Return whether a word names a profile, a metric or a family."""
     try:
         return bool(parse_names(word))
     except ValueError:
@@ -353,9 +361,9 @@ def is_measure(word: str) -> bool:
 
 
 NAMES_OF_PYIQA = {"psnry": "psnr@pyiqa-y", "ssimc": "ssim@pyiqa-rgb", "ms-ssim": "ms_ssim@pyiqa"}
-"""Measures that pyiqa calls by a name of its own."""
+"""Metrics that pyiqa calls by a name of its own."""
 OTHERS_OF_PYIQA = "ahiq|arniqa|cnniqa|cw_ssim|ilniqe|liqe|metaiqa|msswd|nima|piqe|stlpips|vsi"
-"""Measures of pyiqa that are not here, and whose names look like misspelt ones of those that are."""
+"""Unsupported pyiqa metrics whose names could be mistaken for misspellings of supported ones."""
 
 
 def _usual_measure(word: str) -> str:
@@ -367,7 +375,7 @@ def _usual_measure(word: str) -> str:
 
 
 def _measure_by_other_name(word: str) -> str | None:
-    """Return the measure that is spelt otherwise, as lpips-vgg; ValueError for relatives of ours that are not here."""
+    """Resolve an alternative spelling such as lpips-vgg. Raises UserError for unsupported variants."""
     if word in NAMES_OF_PYIQA:
         return NAMES_OF_PYIQA[word]
     family = next((each for each in _FAMILIES if re.match(rf"{each}[^a-z]", word)), None)

@@ -24,7 +24,7 @@ class BoundaryMeter:
     """Errors of the change between neighbouring frames, rows and columns.
 
     With e = output - reference, in grey levels, they are |e(t) - e(t-1)|, |e(y) - e(y-1)| and |e(x) - e(x-1)|.
-    `Unavailable` if a clip has no such boundary, or no interior.
+    Raises `Unavailable` if a clip has no such boundary, or no interior.
     """
 
     def __init__(self, names: Sequence[str], setting: Setting) -> None:
@@ -38,7 +38,7 @@ class BoundaryMeter:
         self._seen = 0
 
     def add(self, output: Frame, reference: Frame | None) -> None:
-        """Add the next frame; ValueError if there is no reference."""
+        """Add the next frame. Raises ValueError if there is no reference."""
         error = np.subtract(output.rgb, known(reference).rgb, dtype=np.int16)
         if 0 in self._axes and self._before is not None:
             self._errors[0][self._seen - 1] = np.abs(error - self._before).mean()

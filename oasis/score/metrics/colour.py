@@ -17,7 +17,7 @@ CHUNK_FRAMES = 8
 
 
 def make(names: Sequence[str], setting: Setting) -> "ColourMeter":
-    """Return the meter of `colour@shift` and `colour@drift`; ValueError if a clip is too short for a drift."""
+    """Return the meter of `colour@shift` and `colour@drift`. Raises ValueError if a clip is too short for a drift."""
     if "colour@drift" in names and setting.frames < 2 * CHUNK_FRAMES:
         raise NoScore(
             f"{setting.clip}: colour@drift needs at least two chunks of {CHUNK_FRAMES} frames, but the clip has "

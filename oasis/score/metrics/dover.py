@@ -44,7 +44,7 @@ BRANCH_WEIGHTS = {
     "dover@aesthetic": {"aesthetic": 1.0},
     "fastervqa@official": {"fastervqa": 1.0},
 }
-"""The weight of each branch in a measure, after its raw score was standardised by CENTRE and SPREAD."""
+"""The weight of each branch in a metric, after its raw score was standardised by CENTRE and SPREAD."""
 
 
 @dataclass(frozen=True)
@@ -81,7 +81,7 @@ def fuse_scores(name: str, raw: Mapping[str, float]) -> float:
 
 
 class ViewCollector:
-    """Collects the pictures of views while the frames pass, for a network that scores them at the end.
+    """Collects the images of views while the frames pass, for a network that scores them at the end.
 
     Five draws need at most 20 views of 5 MB each, whatever the clip's length and size.
     """
@@ -111,7 +111,7 @@ class ViewCollector:
 
 
 class DoverMeter(ViewCollector):
-    """Rates the views of all draws; `weights.MissingWeights` without the authors' file."""
+    """Rates the views of all draws. Raises `weights.MissingWeights` without the authors' file."""
 
     def __init__(self, names: Sequence[str], setting: Setting) -> None:
         self._names = names
@@ -123,7 +123,7 @@ class DoverMeter(ViewCollector):
         super().__init__(setting, (view for view in itertools.chain(*self._draws) if view.branch in self._branches))
 
     def result(self) -> dict[str, Result]:
-        """Return the mean over the draws of each measure."""
+        """Return the mean over the draws of each metric."""
         raw_by_view = {
             view: self.mean_score(getattr(self._network, view.branch), f"DOVER's {view.branch} branch", view)
             for view in self._pictures
@@ -139,7 +139,7 @@ class DoverMeter(ViewCollector):
 
 
 class FasterVqaMeter(ViewCollector):
-    """Rates the fragments of all draws; `weights.MissingWeights` without the authors' file."""
+    """Rates the fragments of all draws. Raises `weights.MissingWeights` without the authors' file."""
 
     def __init__(self, names: Sequence[str], setting: Setting) -> None:
         self._names = names

@@ -1,4 +1,4 @@
-"""The network of DOVER: a technical branch that looks at fragments, and an aesthetic one that looks at whole frames.
+"""DOVER's network: a technical branch on fragments, and an aesthetic branch on whole frames.
 
 The technical branch is a Video Swin (Liu et al. 2022, sections 3.1 and 3.2) whose position bias depends on the fragment
 that a token comes from (FAST-VQA, Wu et al. 2022, section 3.3). The aesthetic one is a ConvNeXt (Liu et al. 2022) with
@@ -211,7 +211,7 @@ def empty_network() -> Dover:
 def load_dover(path: Path) -> Dover:
     """Return the network with the authors' weights (DOVER.pth: a plain dict of tensors).
 
-    ValueError if it is anything else.
+    Raises ValueError if it is anything else.
     """
     network = empty_network()
     with naming_wrong_file(path, "DOVER with the official parameter names"):
@@ -234,7 +234,7 @@ class FasterVqa(nn.Module):
 
 
 def load_fastervqa(path: Path) -> nn.Module:
-    """Return the network with the authors' weights (FAST_VQA_3D_1_1.pth); ValueError if it is anything else."""
+    """Return the network with the authors' weights (FAST_VQA_3D_1_1.pth). Raises ValueError if it is anything else."""
     with torch.device("meta"):
         network = FasterVqa()
     with naming_wrong_file(path, "FasterVQA with the official parameter names"):

@@ -30,7 +30,7 @@ SPARED_BYTES = 20e9
 def keeping_features(folder: Path) -> Iterator[None]:
     """Cache features in a hidden subfolder of `folder`, also in child processes, and remove that subfolder on exit."""
     folder = folder / ".oasis-features"
-    shutil.rmtree(folder, ignore_errors=True)  # what a killed run left may be cut off
+    shutil.rmtree(folder, ignore_errors=True)  # files left by a killed run may be truncated
     try:
         with mock.patch.dict(os.environ, {VARIABLE: str(folder.absolute())}):
             yield
@@ -39,7 +39,7 @@ def keeping_features(folder: Path) -> Iterator[None]:
 
 
 def with_kept_truth(network: Any, weights_sha256: str) -> Callable[[Tensor, Tensor], Tensor]:
-    """Return pyiqa's DISTS as a function of an output and its truth, which gives the same bits."""
+    """Return pyiqa's DISTS as a function of an output and its ground truth, which gives the same bits."""
     comparison = copy.copy(network)
     comparison.forward_once = lambda features: features
 

@@ -36,7 +36,7 @@ class Raft:
     def __call__(self, first: Float[Tensor, "1 3 h w"], second: Float[Tensor, "1 3 h w"]) -> Float32[ndarray, "h w 2"]:
         """Return the flow (dx, dy) in pixels of `first` to `second`, RGB in [0, 1].
 
-        `pad_to_eight` pads both, and the flow is cropped. ValueError if a side is below 128 pixels.
+        `pad_to_eight` pads both, and the flow is cropped. Raises ValueError if a side is below 128 pixels.
         """
         height, width = first.shape[-2:]
         check_frame_size("RAFT", RAFT_SIDE, height, width)
@@ -53,7 +53,7 @@ class Raft:
 def load_raft(name: str, device: str) -> nn.Module:
     """Return torchvision's RAFT-large with the weights TORCHVISION or THINGS, in eval mode.
 
-    `weights.MissingWeights` if they are not on this machine, ValueError if the file holds another network's.
+    Raises `weights.MissingWeights` if they are not on this machine, ValueError if the file holds another network's.
     """
     from torchvision.models.optical_flow import raft_large
 
@@ -107,7 +107,7 @@ def pad_to_eight(image: Float[Tensor, "1 c h w"]) -> Float[Tensor, "1 c y x"]:
 def dis_flow(first: UInt8[ndarray, "h w"], second: UInt8[ndarray, "h w"]) -> Float32[ndarray, "h w 2"]:
     """Return OpenCV's DIS flow (dx, dy) in pixels of two grey images, preset medium.
 
-    ValueError if a side is below 32.
+    Raises ValueError if a side is below 32.
     """
     check_frame_size("OpenCV's flow", OPENCV_SIDE, *first.shape)
     cv2 = opencv.load_opencv()
@@ -117,7 +117,7 @@ def dis_flow(first: UInt8[ndarray, "h w"], second: UInt8[ndarray, "h w"]) -> Flo
 def farneback_flow(first: UInt8[ndarray, "h w"], second: UInt8[ndarray, "h w"]) -> Float32[ndarray, "h w 2"]:
     """Return Farneback's flow (dx, dy) in pixels of two grey images, with the parameters of thunil/TecoGAN@bc747a4.
 
-    ValueError if a side is below 32 pixels.
+    Raises ValueError if a side is below 32 pixels.
     """
     check_frame_size("OpenCV's flow", OPENCV_SIDE, *first.shape)
     return opencv.load_opencv().calcOpticalFlowFarneback(

@@ -20,14 +20,14 @@ from oasis.score.metrics.meter import Meter, NoScore, Setting, Unavailable, meas
 
 
 class MeterGroup(NamedTuple):
-    """Measures that are computed together, and their meter."""
+    """Metrics that are computed together, and their meter."""
 
     names: tuple[str, ...]
     meter: Meter
 
 
 def make_meters(names: Sequence[str], setting: Setting) -> tuple[list[MeterGroup], dict[str, Exception]]:
-    """Return the meters for a clip, and the errors of measures that have none.
+    """Return the meters for a clip, and the errors of metrics that have none.
 
     `Unavailable`, `weights.MissingWeights`: this machine lacks something. ValueError: the clip does not suit it.
     """
@@ -48,7 +48,7 @@ def make_meters(names: Sequence[str], setting: Setting) -> tuple[list[MeterGroup
 
 
 def _make_together(names: list[str], setting: Setting, refused: dict[str, Exception]) -> list[MeterGroup]:
-    """Return one meter for all measures, or else one for each that has one; errors of the others go into `refused`."""
+    """Return one meter for all metrics, or else one for each that has one; errors of the others go into `refused`."""
     try:
         meter = importlib.import_module(module_of(names[0])).make(names, setting)
     except (Unavailable, weights.MissingWeights, ValueError, ImportError, RuntimeError) as error:  # also of packages
@@ -60,14 +60,14 @@ def _make_together(names: list[str], setting: Setting, refused: dict[str, Except
 
 
 def module_of(name: str) -> str:
-    """Return the name of the module that computes a measure."""
+    """Return the name of the module that computes a metric."""
     return f"oasis.score.metrics.{measures.find(name).module or name.partition('@')[0]}"
 
 
 def _group_key(name: str) -> str:
-    """Return the key of measures that are computed together: their family, or the flow by which frames are warped.
+    """Return the key of metrics that are computed together: their family, or the flow by which frames are warped.
 
-    All others have a meter of their own, because a meter that fails fails for all of its measures: VIF is NaN on some
+    All others have a meter of their own, because a meter that fails fails for all of its metrics: VIF is NaN on some
     frames, and flicker learns only at a clip's end whether anything stood still.
     """
     family, _, protocol = name.partition("@")

@@ -1,4 +1,4 @@
-"""Loads published weights into networks of other packages: strictly, without pickle and without downloads."""
+"""Load published weights into third-party networks: strictly, without running pickled code and without downloads."""
 
 import contextlib
 import importlib
@@ -54,7 +54,7 @@ def naming_wrong_file(path: Path, what: str) -> Iterator[None]:
 
 @contextlib.contextmanager
 def without_trunk_downloads() -> Iterator[None]:
-    """Keep constructors of networks from downloading a trunk: it gets tensors without storage, to be filled later.
+    """Keep constructors of networks from downloading a backbone: it gets tensors without storage, to be filled later.
 
     The state of torch's random generator stays as it is.
     """

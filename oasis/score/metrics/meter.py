@@ -1,6 +1,6 @@
 """The metric interface: a meter receives a clip frame by frame and returns its results at the end.
 
-Most measures are the mean of a function over frames (`Framewise`) or over pairs of neighbouring frames (`Pairwise`).
+Most metrics are the mean of a function over frames (`Framewise`) or over pairs of neighbouring frames (`Pairwise`).
 """
 
 import contextlib
@@ -32,14 +32,14 @@ TrueFlow = Callable[[int], tuple[NDArray[np.float32], NDArray[np.bool_]]]
 
 
 class Unavailable(Exception):
-    """A measure cannot be computed because weights, a program or a reference is missing.
+    """A metric cannot be computed because weights, a program or a reference is missing.
 
     The message says what would help.
     """
 
 
 class NoScore(UserError):
-    """A clip that can be read has no score by a measure, and will have none until one of them changes."""
+    """A metric is undefined for a readable clip. Retrying is pointless until the clip or the metric changes."""
 
 
 class Frame:
@@ -100,13 +100,14 @@ class Setting:
 
 @dataclass(frozen=True, kw_only=True)
 class Result:
-    """One measure of one clip: its value, or the reason why there is none.
+    """The value of one metric on one clip, or the reason why there is none.
 
-    With a value, `reason` is what it was found by.
-
-    `value` is NaN unless `status` is "ok". `series` has the values that it is the mean of, one per frame (or pair of
-    neighbouring frames), `numbers` the numbers of these frames (of a pair the later one); both are empty for measures
-    of a whole clip. `lasting`: there will be no value until the clip or the measure changes.
+    Attributes:
+        value: NaN unless `status` is "ok".
+        series: The per-frame (or per-pair) values that were averaged. Empty for metrics of the whole clip.
+        numbers: The indices of those frames (for a pair, the later frame).
+        reason: Why there is no value or, if there is one, a note on how it was found.
+        lasting: Whether the failure will persist until the clip or the metric changes.
     """
 
     value: float = math.nan
@@ -214,7 +215,7 @@ class Pairwise(Framewise):
 
 
 def scored_frames(name: str, setting: Setting) -> Sequence[int]:
-    """Return the frames that a measure scores: by its suffix, by TecoGAN's protocol, or all."""
+    """Return the frames that a metric scores: by its suffix, by TecoGAN's protocol, or all."""
     base, _, _, numbers = split_name(name)
     if isinstance(numbers, tuple):
         if setting.frames <= max(numbers):
@@ -237,7 +238,7 @@ def scored_frames(name: str, setting: Setting) -> Sequence[int]:
 
 
 def scored_region(name: str, setting: Setting) -> tuple[slice, slice]:
-    """Return the rows and columns that a measure scores, centred: all but a border, or by TecoGAN's protocol.
+    """Return the rows and columns that a metric scores, centred: all but a border, or by TecoGAN's protocol.
 
     There each side is the largest multiple of 32 that is at least 16 pixels shorter (thunil/TecoGAN@bc747a4,
     `crop_8x8`).
@@ -271,7 +272,7 @@ def measure_clip(
     reference: Iterable[UInt8[ndarray, "h w 3"]] | None = None,
     **facts: Any,
 ) -> dict[str, Result]:
-    """Return the results of measures, which the module with `make` computes, for a clip in memory.
+    """Return the results of metrics, which the module with `make` computes, for a clip in memory.
 
     `facts`: other fields of its `Setting` than the numbers of frames, rows and columns.
     """
@@ -290,6 +291,6 @@ def measure_frames(
     output: Iterable[UInt8[ndarray, "h w 3"]],
     reference: Iterable[UInt8[ndarray, "h w 3"]] | None = None,
 ) -> float:
-    """Return the value of a measure for a clip in memory, as `measure_clip` does."""
-    # By the clip's name DOVER draws what it looks at.
+    """Return the value of a metric for a clip in memory, as `measure_clip` does."""
+    # The clip's name seeds DOVER's sampling.
     return measure_clip(make, [name], output, reference, clip="example")[name].value

@@ -1,6 +1,7 @@
-"""Measures of quality by published networks and by statistics of natural images, and of structure by pyiqa's functions.
+"""Perceptual, no-reference and structural quality metrics from lpips and pyiqa.
 
-The lpips package is BSD; pyiqa is PolyForm-Noncommercial and imported only when one of its measures is asked for.
+The lpips package is BSD-licensed. pyiqa is PolyForm-Noncommercial, and is imported only when one of its metrics is
+requested.
 """
 
 import functools
@@ -42,7 +43,7 @@ Distance = Callable[[Float[Tensor, "1 3 h w"], Float[Tensor, "1 3 h w"]], Float[
 def make(names: Sequence[str], setting: Setting) -> Framewise:
     """Return the meter of `names`.
 
-    `weights.MissingWeights` without weights, ValueError for a clip that is too short.
+    Raises `weights.MissingWeights` without weights, ValueError for a clip that is too short.
     """
     return Framewise({name: _make_score(measures.split_frames(name)[0], setting) for name in names}, setting)
 
@@ -50,7 +51,7 @@ def make(names: Sequence[str], setting: Setting) -> Framewise:
 def lpips_network(net: Literal["alex", "vgg"], device: str = "cpu") -> Distance:
     """Return LPIPS v0.1 (Zhang et al. 2018, the package lpips) as a function of two frames, RGB in [0, 1].
 
-    `weights.MissingWeights` without the weights of its trunk, ValueError for wrong ones.
+    Raises `weights.MissingWeights` without the weights of its backbone, ValueError for wrong ones.
     """
     network = _load_lpips(net, weights.find_weights({"alex": "alexnet", "vgg": "vgg16"}[net]), device)
     return lambda first, second: network(first.to(device), second.to(device), normalize=True).squeeze()
@@ -59,9 +60,9 @@ def lpips_network(net: Literal["alex", "vgg"], device: str = "cpu") -> Distance:
 def distances_between_files(
     names: str, lengths: Mapping[Path, int], device: str
 ) -> dict[str, Callable[[Path, Path], float]]:
-    """Return a function of two videos for each measure; `lengths`: frames of all videos that are compared.
+    """Return a function of two videos for each metric; `lengths`: frames of all videos that are compared.
 
-    ValueError for measures that are no distance between frames.
+    Raises ValueError for metrics that are not distance between frames.
     """
     compared = measures.parse_names(names)
     for name in compared:
@@ -121,7 +122,7 @@ def _load_lpips(net: str, path: Path, device: str) -> nn.Module:
 
     with without_trunk_downloads():
         network = lpips.LPIPS(net=net, pretrained=False, pnet_rand=True, verbose=False)
-    # Its own way to read its linear layers fails from torch 2.16 on.
+    # The package's own loader for its linear layers fails from torch 2.16 on.
     network.load_state_dict(load_tensors(Path(lpips.__file__).parent / f"weights/v0.1/{net}.pth"), strict=False)
     with naming_wrong_file(path, "LPIPS's backbone"):
         fill_network(network.net, _trunk_tensors(path, network.net))

@@ -47,7 +47,7 @@ class Pixels(Framewise):
         return float(np.mean(values))
 
     def result(self) -> dict[str, Result]:
-        """Return the means; of measures with `-pooled` the PSNR of the mean squared error."""
+        """Return the means; of metrics with `-pooled` the PSNR of the mean squared error."""
         return {
             name: replace(result, value=pooled_psnr(result.series)) if split_name(name).pooled else result
             for name, result in super().result().items()
@@ -60,7 +60,7 @@ def pooled_psnr(values: Sequence[float]) -> float:
 
 
 def make(names: Sequence[str], setting: Setting) -> Pixels:
-    """Return the PSNR and SSIM called `names` for one clip; ValueError for a clip too short for one of them."""
+    """Return the PSNR and SSIM called `names` for one clip. Raises ValueError for a clip too short for one of them."""
     return Pixels({name: _make_score(name, setting) for name in names}, setting)
 
 

@@ -1,7 +1,7 @@
 """No-reference detection of seams between chunks or tiles, from the output and its LQ input.
 
-Between neighbouring frames, rows or columns an output changes as its input does, times what the method adds. Where it
-changes more than that, again and again at equal distances, parts were made apart from each other.
+Between neighbouring frames, rows or columns, the output normally changes in proportion to its input. An excess change
+that recurs at regular intervals reveals parts that were processed separately.
 """
 
 from collections.abc import Sequence
@@ -17,14 +17,14 @@ from oasis.score.metrics.meter import Frame, Result, Setting, known
 LEAST_CHUNK, LEAST_TILE = 5, 64
 """The smallest distances of seams, in frames and in pixels."""
 GRIDS = {0: 4, 1: 32, 2: 32}
-"""Frames, rows and columns after which patterns of a network's own grid repeat, which are no seams."""
+"""Frames, rows and columns after which patterns of a network's own grid repeat, which are not seams."""
 TEXTS = (
     "a jump every {0.distance} frames, first at frame {0.first}",
     "a seam every {0.distance} rows, first at {0.first}",
     "a seam every {0.distance} columns, first at {0.first}",
 )
 CLEAR = 6.0
-"""Standard errors by which changes at seams must exceed the others; a search over all distances reaches 5 by chance."""
+"""Standard errors by which changes at seams must exceed the others; a search over all distances reaches 5 at random."""
 BLOCK = 32
 """Pixels along a seam over which steps are averaged, so that texture does not count."""
 MOST_DISTANCES = 4000

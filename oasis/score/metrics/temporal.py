@@ -20,7 +20,7 @@ LEAST_STATIC_SHARE = 0.001
 def make(names: Sequence[str], setting: Setting) -> Framewise | Pairwise:
     """Return the meter of `tof@...`, `tlp@...` and `flicker@...`, or of `sharpness@laplacian` alone.
 
-    `weights.MissingWeights` without those of RAFT or LPIPS, ValueError for clips that are too short.
+    Raises `weights.MissingWeights` without those of RAFT or LPIPS, ValueError for clips that are too short.
     """
     if names[0].startswith("sharpness"):
         return Framewise(dict.fromkeys(names, sharpness), setting)

@@ -1,4 +1,4 @@
-"""Reads the weights of a TorchScript archive, such as OpenAI's RN50.pt, without `torch.jit.load`.
+"""Read the weights of a TorchScript archive, such as OpenAI's RN50.pt, without `torch.jit.load`.
 
 torch 2.16 no longer has that function. The archive is a zip file: `data.pkl` holds the tree of modules, and `data/N`
 the bytes of each storage. The code in the archive is never read.

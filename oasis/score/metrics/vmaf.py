@@ -25,7 +25,7 @@ def luma_bt709(frame: Frame) -> UInt8[ndarray, "h w"]:
 
 
 class Vmaf:
-    """Pipes every pair of frames to ffmpeg as one picture, output above reference, which ffmpeg splits again.
+    """Pipes every pair of frames to ffmpeg as one image, output above reference, which ffmpeg splits again.
 
     Two pipes could deadlock; with one, memory stays bounded, too, because writing waits for ffmpeg.
     """

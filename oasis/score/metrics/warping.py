@@ -117,7 +117,8 @@ def halve_and_pad(image: Float[Tensor, "1 3 h w"]) -> Float[Tensor, "1 3 y x"]:
 def make(names: Sequence[str], setting: Setting) -> Pairwise:
     """Return the meter of `ewarp@...` and `ewarp_excess@...`.
 
-    `weights.MissingWeights` without RAFT's, `Unavailable` without the exact flow, ValueError for too short clips.
+    Raises `weights.MissingWeights` without RAFT's, `Unavailable` without the exact flow, ValueError for too short
+    clips.
     """
     scores: dict[str, PairScore] = {}
     for key in {name.partition("@")[2] for name in names}:
