@@ -232,7 +232,7 @@ def test_gaps_are_counted_and_named(tmp_path_factory: pytest.TempPathFactory, ke
     absent = set(range(min(kept), max(kept))) - kept
     assert (clip.frames, clip.gaps, kinds(clip)) == (len(kept), len(absent), ["frames"] * bool(absent))
     if absent:
-        runs = clip.flaws[0][1].split(f"of frames {min(kept)} to {max(kept)}, ")[1].removesuffix(" missing").split(", ")
+        runs = clip.flaws[0][1].rpartition("missing: ")[2].split(", ")
         spans = [[int(number) for number in run.split(" to ")] for run in runs]
         assert {number for span in spans for number in range(span[0], span[-1] + 1)} == absent
 
@@ -240,7 +240,7 @@ def test_gaps_are_counted_and_named(tmp_path_factory: pytest.TempPathFactory, ke
 def test_numbers_far_apart_take_no_memory(tmp_path: Path) -> None:
     clip = inspect_clip(frames(tmp_path, [0, 10**15], "{}.png"))
     assert clip.gaps == 10**15 - 1
-    assert "1 to 999999999999999 missing" in clip.flaws[0][1]
+    assert "missing: 1 to 999999999999999" in clip.flaws[0][1]
 
 
 def test_what_is_no_frame_is_named(tmp_path: Path) -> None:
@@ -250,7 +250,7 @@ def test_what_is_no_frame_is_named(tmp_path: Path) -> None:
     (tmp_path / "more").mkdir()
     clip = inspect_clip(tmp_path)
     assert (clip.frames, clip.sizes) == (3, (FrameSize(8, 6),))
-    assert clip.flaws == tuple(("extra", f"{tmp_path / name}: no frame") for name in ("cover.png", "more", "notes.txt"))
+    assert clip.flaws == tuple(("extra", f"{tmp_path / name}: not a frame") for name in ("cover.png", "more", "notes.txt"))
     frames(tmp_path, [1, 2], "frame_{}.png")
     assert kinds(inspect_clip(tmp_path)) == ["extra"] and "which are the frames?" in inspect_clip(tmp_path).flaws[0][1]
 

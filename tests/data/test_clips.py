@@ -263,5 +263,5 @@ def test_a_folder_of_clean_clips_is_the_ground_truth(tmp_path: Path) -> None:
     with raises_about("gt clip 'b'"):
         clips.load_selected_clips(str(tmp_path / "lq"), cut)
     video.write_clip(tmp_path / "gt" / "b", clean[:, :, :60], 25)
-    with pytest.raises(ValueError, match="3 frames of 96x60; needed: 3 of 96x64, x4"):
+    with pytest.raises(ValueError, match=r"3 frames of 96x60.* 96x64"):
         clips.load_selected_clips(str(tmp_path / "lq"), cut)

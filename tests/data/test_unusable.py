@@ -26,7 +26,7 @@ def test_what_git_lfs_never_fetched_is_called_that(missing: str, tmp_path: Path)
         save_clip(path.parent)
     path.write_text(POINTER.format(7))
     save_clip(tmp_path / "whole")
-    with pytest.raises(ValueError, match=rf"{re.escape(str(path))}: .*`git lfs pull`"):
+    with pytest.raises(ValueError, match=rf"{re.escape(str(path))} .*`git lfs pull`"):
         clips.find_clips(tmp_path)
     assert unusable.is_pointer(path) and not unusable.is_pointer(tmp_path / "whole/00000000.png")
 

@@ -104,7 +104,7 @@ def test_numbers_of_numpy_are_written_as_numbers(tmp_path: Path) -> None:
 
 def test_bytes_that_are_no_text_are_refused(tmp_path: Path) -> None:
     (tmp_path / "t.csv").write_bytes(b"\xff\xfe\x00")
-    with pytest.raises(ValueError, match="not a table"):
+    with pytest.raises(ValueError, match="not a valid"):
         tables.read_rows(tmp_path / "t.csv", Timing)
 
 

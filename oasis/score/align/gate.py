@@ -69,7 +69,7 @@ def check_gate(inspection: Inspection, policy: Policy, assumed: Matrix = UNSTATE
         remedy = (
             f"--align {shlex.quote(str(suggestion))}"
             if suggestion
-            else "no suitable --align option could be inferred from the frames"
+            else "no suitable alignment could be inferred from the frames"
         )
         raise Mismatch(f"{'; '.join(problems)}{stated_policy}", remedy)
     return exact

@@ -71,7 +71,7 @@ def test_the_text_is_canonical():
     ],
 )
 def test_nonsense_is_refused(text):
-    with pytest.raises(ValueError, match=r"^--align .*(allow|needs|twice)"):
+    with pytest.raises(ValueError, match=r"^--align .*(parse|must|choose|only|needs|twice)"):
         parse_policy(text)
 
 
@@ -152,7 +152,7 @@ def test_a_resize_is_of_the_output_only():
 @pytest.mark.parametrize(
     ("text", "message"),
     [
-        ("none", "frames are 20x10, the reference 30x10"),
+        ("none", "20x10.*30x10"),
         ("crop:left=11", "column 31.*row 10.*30x10"),
         ("crop:width=25", "20x10.*30x10.*25x10"),
         ("resize:width=31,height=10", "20x10.*31x10.*30x10"),

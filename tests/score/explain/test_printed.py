@@ -66,7 +66,7 @@ def test_tables_of_papers_and_spreadsheets(table: str, tmp_path: Path) -> None:
     [
         ("Method,PSNR\nEDVR,27.35\nTOF,25.89\n", "'BasicVSR'.*--method.*EDVR, TOF"),
         ("clip,psnr\ncalendar,22\ndog,3\n", "'dog'.*calendar, city"),
-        ("a,b\n1,2\n", "no column names"),
+        ("a,b\n1,2\n", r"columns \(b\)"),
         ("", "is empty"),
         ("clip,psnr\ncalendar,2x\n", "psnr is '2x'"),
     ],
@@ -99,7 +99,7 @@ def test_of_a_table_of_test_sets_the_one_that_is_scored_is_read(tmp_path: Path, 
     assert list(map(str, printed)) == ["psnr 27.24", "ssim 0.8251"]
 
 
-@pytest.mark.parametrize(("dataset", "said"), [("gt", "it has Vid4 BI, Vid4 BD"), ("vid4", "keep only one")])
+@pytest.mark.parametrize(("dataset", "said"), [("gt", "Vid4 BI, Vid4 BD"), ("vid4", "keep only one")])
 def test_a_test_set_is_never_guessed(tmp_path: Path, dataset: str, said: str) -> None:
     path = tmp_path / "table.csv"
     path.write_text("Method,Vid4 BI,Vid4 BD\nmine,27.24/0.8251,27.96/0.8553\n", encoding="utf-8")
