@@ -160,7 +160,7 @@ def test_what_does_not_fit_is_refused(tmp_path):
             run(tmp_path / "out", **change, a=clip())
     for text in ("", "[]", "{}"):
         (tmp_path / "out/prepared.json").write_text(text)
-        with pytest.raises(ValueError, match=r"prepared\.json: not the record"):
+        with pytest.raises(ValueError, match=r"prepared\.json .*record"):
             run(tmp_path / "out", a=clip())
 
 
