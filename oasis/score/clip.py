@@ -266,7 +266,7 @@ class _AlignedClips:
             _check_length(self.job, "the output", output_frames)
         elif not (self.stated.frames or self.stated.common):
             length = len(self.kept.other) if self.kept else other_frames
-            _check_length(self.job, "the reference", length, "; use --align common to compare the frames that exist")
+            _check_length(self.job, "the reference", length, "; to compare the frames that exist, use --align common")
 
     def _shown_by_all(self, fit: policy.Fit) -> policy.Fit:
         """Restrict a fit to the region that the outputs of the other methods also cover."""

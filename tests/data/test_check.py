@@ -250,7 +250,9 @@ def test_what_is_no_frame_is_named(tmp_path: Path) -> None:
     (tmp_path / "more").mkdir()
     clip = inspect_clip(tmp_path)
     assert (clip.frames, clip.sizes) == (3, (FrameSize(8, 6),))
-    assert clip.flaws == tuple(("extra", f"{tmp_path / name}: not a frame") for name in ("cover.png", "more", "notes.txt"))
+    assert clip.flaws == tuple(
+        ("extra", f"{tmp_path / name}: not a frame") for name in ("cover.png", "more", "notes.txt")
+    )
     frames(tmp_path, [1, 2], "frame_{}.png")
     assert kinds(inspect_clip(tmp_path)) == ["extra"] and "which are the frames?" in inspect_clip(tmp_path).flaws[0][1]
 

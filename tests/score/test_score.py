@@ -293,7 +293,7 @@ def test_paths_that_are_missing_or_too_many_are_refused(capsys: pytest.CaptureFi
         (["--metrics", "pnsr"], "neither a profile"),
         (["--metrics", "psnr@blue"], "metric 'psnr@blue'"),
         (["--dataset", "reds5"], "dataset 'reds5'"),
-        (["--align", "trim:3"], "cannot read 'trim:3'"),
+        (["--align", "trim:3"], "parse 'trim:3'"),
         (["--shift", "1"], "--shift is '1'"),
         (["--limit", "0"], "--limit is 0"),
         (["--gt", "nowhere"], "nowhere"),

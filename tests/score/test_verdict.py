@@ -158,7 +158,7 @@ def test_what_a_second_run_of_the_base_differs_by_is_no_loss(
     fast = scores(tmp_path / "c.csv", [value - 0.3 for value in BASE])
     assert main(["verify", base, fast, "--margin", "psnr=0.1"]) == 1
     assert main(["verify", base, fast, "--again", again]) == 0
-    assert "second run" in capsys.readouterr().out
+    assert "two runs" in capsys.readouterr().out
     assert main(["verify", base, fast, "--again", base]) == 1  # the same file is no second run
     assert "no noise floor" in capsys.readouterr().out
 
