@@ -1,18 +1,18 @@
-"""How often a measure prefers the upscaled video that people prefer, from published ratings.
+"""Measure how often each metric agrees with viewers' preferences between upscaled videos, from published ratings.
 
     oasis fetch ratings
     python benchmarks/agree_with_people.py [--write]
 
-Herb, Göring, Raake and Ramachandra Rao (QoMEX 2026, arXiv 2605.25940) had 28 people rate what six upscalers made of 36
-inputs from six sources, and published the ratings beside the values of 60 measures. Two videos from one input count
-where the confidence intervals of their ratings lie apart. Intervals are over sources, by the policy for few groups
-(`oasis.score.intervals`). Most such pairs hold a poor upscaler (Lanczos, SCST), so those of two good ones are also
-counted by themselves. `--write` renews oasis/score/measures/people.yaml, where `oasis metrics`, `oasis score` and the
-leaderboard find the numbers.
+Herb, Göring, Raake and Ramachandra Rao (QoMEX 2026, arXiv 2605.25940) had 28 people rate the outputs of six upscalers
+on 36 inputs from six sources, and published the ratings with the values of 60 metrics. A pair of videos from one input
+counts if the confidence intervals of their ratings do not overlap. Confidence intervals of the agreement are computed
+over sources, with the small-sample method of `oasis.score.intervals`. Most pairs include a poor upscaler (Lanczos,
+SCST), so pairs of two good ones are also reported separately. `--write` updates oasis/score/measures/people.yaml, which
+`oasis metrics`, `oasis score` and the leaderboard read.
 
 Arguments:
-    --file FILE  the published ratings (default: those that `oasis fetch ratings` brought)
-    --write      renew people.yaml
+    --file FILE  the published ratings (default: the file that `oasis fetch ratings` downloads)
+    --write      update people.yaml
 """
 
 import itertools
@@ -119,8 +119,11 @@ def compare_with_people(file: Path | None, write: bool) -> None:
     video_pairs = pairs_from_one_input(ratings)
     apart = sum(pair.apart for pair in video_pairs)
     print("\n".join(tables.align_columns(_rows_of_agreement(video_pairs))))
-    print(f"of {apart} pairs that people tell apart; they rate {len(video_pairs) - apart} others alike. 50 % is chance")
-    print(f"good ones: {', '.join(TITLES[name] for name in GOOD)}")
+    print(
+        f"Agreement is over the {apart} pairs that viewers rate differently; {len(video_pairs) - apart} other pairs "
+        "are rated alike. Random guessing scores 50 %."
+    )
+    print(f"good methods: {', '.join(TITLES[name] for name in GOOD)}")
     people = _mean_opinions(ratings)
     print("\n".join(["", "mean opinion scores, 1 to 5:", *(f"  {name}: {score}" for name, score in people.items())]))
     if write:
@@ -133,7 +136,7 @@ def _rows_of_agreement(pairs: list[Pair]) -> list[tuple[str, ...]]:
     measure_by_column = {column: name for name, (column, _) in COLUMNS_OF_MEASURES.items()}
     agreements = {column: agreement(pairs, column) for column in (*measure_by_column, *OTHER_COLUMNS)}
     rows: list[tuple[str, ...]] = [
-        ("column", "our measure", "agrees with people", "among good ones", "median difference of pairs rated alike")
+        ("column", "our metric", "agrees with viewers", "among good methods", "median difference of pairs rated alike")
     ]
     for column, agreed in sorted(agreements.items(), key=lambda each: -each[1]["share"]):
         alike = np.median([abs(pair.one[column] - pair.two[column]) for pair in pairs if not pair.apart])

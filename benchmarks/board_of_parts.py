@@ -4,11 +4,11 @@ No complete copy of these datasets was available. Each part gets its own table, 
 covers and which files are lossy. An interrupted run resumes.
 
 Arguments:
-    parts [NAME...]  which pieces (default: all)
+    parts [NAME...]  the parts to add (default: all)
     --work WORK=runs/parts  folder for outputs and scores
-    --out OUT=reports  folder whose results/measured and methods get rows and cards
+    --out OUT=reports  folder in which results/measured/ and methods/ are written
     [required]
-    --data FOLDER  holds testsets/ and peers/, with the files that PARTS names
+    --data FOLDER  folder with testsets/ and peers/, which contain the files listed in PARTS
 """
 
 from collections.abc import Mapping, Sequence
@@ -146,7 +146,7 @@ PARTS = {
 def board_of_parts(parts: Sequence[str] | None, work: Path, out: Path, data: Path) -> None:
     """Bench the pieces, and write their rows; `oasis report` then draws the leaderboard."""
     if unknown := [name for name in parts or () if name not in PARTS]:
-        raise ValueError(f"there is no piece {unknown[0]!r}; allowed: {', '.join(PARTS)}")
+        raise ValueError(f"unknown part {unknown[0]!r}; choose from {', '.join(PARTS)}")
     results = ResultsFolder(out, print)
     for name in parts or PARTS:
         _bench_part(PARTS[name], data, work / name, results)

@@ -1,7 +1,7 @@
-"""Compare FLOP counters: fvcore and torch on attention and on whole networks, beside what is useful and executed.
+"""Compare the FLOP counts of fvcore and torch, on attention and whole networks, with the useful and executed FLOPs.
 
 Arguments:
-    --csv OUT.csv  write the rows to this file, too
+    --csv OUT.csv  also write the rows to this file
 """
 
 import warnings

@@ -1,16 +1,16 @@
-"""Draws the pictures of the README from a film: what half of the attention is worth, and an upscaled frame.
+"""Draw two figures from a video: the effect of removing half of the attention, and an upscaled frame.
 
-Attention: the tiny model's output with all of it, and without two halves. One half is chosen by what heads write
-(`oasis harm`), the other by chance: the middle one of five draws, by how far its output lies from the first. The clip
-is degraded so that a group of frames is ruined, and one of those is shown. Upscaling: a frame with blur, noise and
-JPEG, by `realesr-general-x4v3`.
+The attention figure compares the tiny model's dense output with two routings at half the cost. One is chosen by the
+heads' output change (`oasis harm`). The other is random: the median of five draws by distance from the dense output.
+One group of frames in the clip is heavily degraded, and one of these frames is shown. The upscaling figure shows
+`realesr-general-x4v3` on a frame degraded by blur, noise and JPEG.
 
 Arguments:
     film FILE          a video of 640x360 pixels or more
     --harms FOLDER=reports/heads/harm  results of `oasis harm` for the tiny model
-    --out FOLDER=reports  where both pictures go
-    --first INT=24     first of 17 frames
-    --at HxW=150x440   row and column where the 192x320 pixels begin
+    --out FOLDER=reports  folder for both figures
+    --first INT=24     index of the first of 17 frames
+    --at HxW=150x440   top left corner of the 192x320 crop
 """
 
 import sys
@@ -55,7 +55,7 @@ def draw(film: Path, harms: Path, out: Path, first: int, at: str) -> None:
     outputs = [clip[SHOWN] for clip in (dense, right, by_chance)]
     save(draw_halves(lq[SHOWN], truth[SHOWN], outputs), Path(out, "half-of-attention.jpg"))
     all_draws = ", ".join(f"{psnr(clip, dense):.1f}" for clip in others)
-    print(f"PSNR to the output with all attention: {psnr(right, dense):.1f} dB; by chance {all_draws} dB")
+    print(f"PSNR against the dense output: {psnr(right, dense):.1f} dB; with random heads: {all_draws} dB")
     noisy = degrade(truth, "standard")[SHOWN : SHOWN + 1]
     save(draw_pair(noisy[0], enlarge(networks.load(RECOMMENDED).model, noisy)[0]), Path(out, "upscaled.jpg"))
 
@@ -98,13 +98,18 @@ def psnr(one: np.ndarray, other: np.ndarray) -> float:
 def draw_halves(lq: np.ndarray, truth: np.ndarray, outputs: Sequence[np.ndarray]) -> Figure:
     """Draw input and truth, the outputs, and below them how they differ from the first."""
     figure, axes = plt.subplots(2, 4, figsize=(13, 4.4), layout="constrained")
-    titles = ("A frame that went bad", "upscaled, all attention", "half cut: the right half", "half cut: by chance")
+    titles = (
+        "Degraded input frame",
+        "Dense attention",
+        "Half the attention, routed",
+        "Half the attention, random heads",
+    )
     for axis, title, picture in zip(axes[0], titles, (pixels(lq), *outputs), strict=True):
         axis.set_title(title, fontsize=15)
         axis.imshow(picture)
     axes[1, 0].imshow(truth)
-    axes[1, 0].set_xlabel("as it really was", fontsize=13)
-    what = f"What the cut changes,\n{STRONGER} times as strong"
+    axes[1, 0].set_xlabel("Ground truth", fontsize=13)
+    what = f"Difference from dense,\namplified {STRONGER} times"
     axes[1, 1].text(0.5, 0.5, what, fontsize=15, ha="center", va="center", transform=axes[1, 1].transAxes)
     axes[1, 1].imshow(np.ones_like(truth) * 255)
     for axis, output in zip(axes[1, 2:], outputs[1:], strict=True):

@@ -1,12 +1,12 @@
-"""False and missed scene cuts between videos, in every quality that `oasis degrade` can give them.
+"""Count false and missed scene cuts between videos, under every degradation of `oasis degrade`.
 
     python benchmarks/judge_cuts.py clips/
 
-Joins the beginning of every video to that of the next one, degrades each pair, and looks for cuts: one is right,
-between them.
+The start of each video is joined to that of the next, each pair is degraded, and cuts are detected. The only correct
+cut is at the join.
 
 Arguments:
-    clips IN     a folder of videos, or of folders of pictures
+    clips IN     a folder of videos, or of folders of images
     --recipes [{recipes}...]  (default: all)
 """
 
@@ -33,13 +33,17 @@ PART = (slice(24, 216), slice(8, 328))
 def joined_videos(paths: list[Path]) -> Iterator[UInt8[ndarray, "t h w 3"]]:
     """Yield the beginning of every video with that of the next one behind it."""
     if len(paths) < 2:
-        raise ValueError(f"{paths[0]}: one video; allowed: two or more, since cuts are made between them")
+        raise ValueError(
+            f"{paths[0]}: only one video was found; pass at least two, because the cuts are made between videos"
+        )
     begins = []
     for path in paths:
         about = video.clip_info(path)
         if about.frames < FRAMES or about.height < PART[0].stop or about.width < PART[1].stop:
             has = f"{about.frames} frames of {about.width}x{about.height}"
-            raise ValueError(f"{path}: {has}; needed: {FRAMES} of {PART[1].stop}x{PART[0].stop} pixels or more")
+            raise ValueError(
+                f"{path}: has {has}, but at least {FRAMES} frames of {PART[1].stop}x{PART[0].stop} pixels are needed"
+            )
         begins.append(np.stack([frame[PART] for frame in islice(video.frame_arrays(path), FRAMES)]))
     for begin, following in zip(begins, [*begins[1:], begins[0]], strict=True):
         yield np.concatenate([begin, following])

@@ -1,13 +1,13 @@
-"""How near repaired frames come to the truth, beside what needs no training, on videos with damage by real tools.
+"""Compare `oasis repair` with training-free baselines by PSNR, on videos that were damaged with real tools.
 
     python benchmarks/judge_repair.py clips/
 
-Takes the middle of the first frames of every video, and damages some in four ways: a codec that lacks bits, a packet of
-which most is cut off, a dropped frame with the one before in its place, and the streaks of a tape. `oasis repair` and
-everybody else are told which.
+A centre crop of the first frames of each video is damaged in four ways: by a low bit rate, by a truncated packet, by
+a dropped frame that is replaced with the previous one, and by tape streaks. All methods are told which frames are
+damaged.
 
 Arguments:
-    clips IN            a folder of videos, or of folders of pictures
+    clips IN            a folder of videos, or of folders of images
     --model MODEL=tiny  an OASIS model
     --csv OUT.csv       also write the table
 """
@@ -161,7 +161,9 @@ def judge_repairs(clips: Path, model: str, csv: Path | None) -> None:
     table = pd.DataFrame(rows)
     best = table.drop(columns=["clip", "damage", "oasis repair"]).max(axis=1)
     print(table.groupby("damage", sort=False).mean(numeric_only=True).to_string(float_format="%9.2f"))
-    print(f"nearer to the truth than all others in {(table['oasis repair'] > best).sum()} of {len(table)} cases")
+    print(
+        f"closer to the ground truth than all baselines in {(table['oasis repair'] > best).sum()} of {len(table)} cases"
+    )
     if csv:
         files.write_csv(csv, table)
 

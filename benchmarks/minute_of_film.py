@@ -1,12 +1,12 @@
-"""Says how long a minute of film takes, enlarged fourfold by each network on this machine.
+"""Estimate how long each network takes to upscale one minute of video by 4x on this machine.
 
-A film with a moving camera, 25 frames per second, of 640x360 and of 1920x1080 pixels. Networks are tried on pieces of
-it as `oasis estimate` does it, so that days of work are known within minutes.
+The video has camera motion and 25 frames per second, at 640x360 and at 1920x1080 pixels. Networks are timed on samples,
+as in `oasis estimate`, so a run of days is estimated within minutes.
 
 Arguments:
     --models NETWORKS  names as for `oasis upscale --model` (default: bicubic, tiny-routed, and three of Real-ESRGAN)
     --device cpu|cuda  where to compute (default: cuda if available)
-    --csv OUT.csv      also write a row for each network and size, below those that the file has
+    --csv OUT.csv      also append one row per network and size to this file
 """
 
 import os

@@ -1,13 +1,12 @@
-"""Run the tests that need a GPU and measure everything on it, the most telling first.
+"""Run the GPU tests and all GPU benchmarks, the most informative first.
 
-A step that is done is skipped, so the same command goes on where the last one stopped: run it in pieces of ten minutes.
-It needs neither the internet nor tox. `--dry-run` shows the plan on any machine, and what to carry to one without a
-package index.
+Finished steps are skipped, so the same command resumes, and the work can be split into runs of ten minutes. It needs
+neither the internet nor tox. `--dry-run` shows the plan on any machine, and the packages to bring to an offline one.
 
 Arguments:
     --out OUT=reports/results/timings  folder for results and logs
-    --minutes N=10  stop then; the same command goes on
-    --dry-run       show the plan, and run nothing
+    --minutes N=10  time limit; run the same command again to resume
+    --dry-run       show the plan without running it
 """
 
 import importlib.util
@@ -123,7 +122,7 @@ def run_or_show_steps(out: Path, minutes: int, dry_run: bool) -> int:
     import torch
 
     if not torch.cuda.is_available():
-        raise ValueError("torch finds no CUDA device: nothing was run")
+        raise ValueError("torch finds no CUDA device, so nothing was run; use a machine with a GPU")
     out.mkdir(parents=True, exist_ok=True)
     return run_steps(out, time.monotonic() + 60 * minutes)
 
@@ -135,7 +134,7 @@ def run_steps(out: Path, until: float) -> int:
     for step in sorted(steps_left, key=lambda step: log_path(out, step).exists()):
         limit = min(step.limit, until - time.monotonic())
         if limit < 30:
-            print("time is up; the same command goes on")
+            print("the time limit is reached; run the same command again to resume")
             return 1
         started, log = time.monotonic(), log_path(out, step)
         ended = run_with_time_limit(step.arguments(out), log, limit)
@@ -184,13 +183,16 @@ def plan_lines(out: Path) -> Iterator[str]:
     for name, (config, routing) in networks.items():
         work = cost.sums_by_level(cost.operations(config, (33, 180, 320), routing))[cost.SumLevel("total")]
         least = max(work.executed / FLOPS, 2 * (work.weights + work.activations) / BYTES)
-        yield f"  {CLIP} {name}: {work.executed / 1e12:.1f} TFLOP, at least {least:.2f} s a call; {ROUNDS} are timed"
+        yield (
+            f"  {CLIP} {name}: {work.executed / 1000000000000.0:.1f} TFLOP, at least {least:.2f} s per call; {ROUNDS} "
+            "calls are timed"
+        )
     missing = [names for module, names in PACKAGES.items() if importlib.util.find_spec(module) is None]
-    yield f"""
-Without a package index, carry wheels of what the machine lacks; leave reports/ behind where av travels:
-  {" ".join(PACKAGES.values())}
-Missing here: {" ".join(missing) or "none"}
-Training reads the weights vgg16 (`oasis fetch vgg16`, 56 MiB) from the folder that OASIS_WEIGHTS names."""
+    yield (
+        "\nOn a machine without a package index, bring wheels of the missing packages; if you bring av, do not copy "
+        f"reports/:\n  {' '.join(PACKAGES.values())}\nMissing here: {' '.join(missing) or 'none'}\nTraining reads the "
+        "vgg16 weights (`oasis fetch vgg16`, 56 MiB) from the folder that OASIS_WEIGHTS names."
+    )
 
 
 if __name__ == "__main__":

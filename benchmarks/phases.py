@@ -1,4 +1,4 @@
-"""One call, timed as a whole and by the sections that it passes through (`oasis.runs.sections`)."""
+"""Time one call in total and per section (`oasis.runs.sections`)."""
 
 import time
 from collections import defaultdict

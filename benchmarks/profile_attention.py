@@ -1,16 +1,16 @@
-"""Profile routed attention and the probe against the best dense backend here: time, peak memory, growth, crossover.
+"""Benchmark routed attention and head profiling against the fastest dense backend: time, memory, scaling, crossover.
 
 Example: profile_attention.py --routing frame --routing global=1,window-8x8=2 --frames 1,3,5,9 --csv attention.csv
 
 Arguments:
-    --grid TxHxW=5x24x40  tokens
-    --frames T,T=1,2,3     sweep these lengths, too ('' for none)
-    --sizes HxW,HxW=8x16,16x24  and these resolutions
-    --heads N=12           heads
+    --grid TxHxW=5x24x40  the token grid
+    --frames T,T=1,2,3     also sweep these lengths ('' for none)
+    --sizes HxW,HxW=8x16,16x24  also sweep these resolutions
+    --heads N=12           number of heads
     --d N=64               width of a head
     --routing R...         pattern=share,... or routing.json:LAYER (default: {thirds})
-    --backend {backends}...  of routed (default: folded)
-    --no-probe             leave out the probe
+    --backend {backends}...  backends for routed attention (default: folded)
+    --no-probe             skip head profiling
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -54,7 +54,8 @@ def patterns_of_layer(text: str, heads: int) -> tuple[Pattern, ...]:
     table = read_or_build_table(f"{path}.json" if number else text, "", 1, heads)
     if table.heads != heads or not (number or "0").isdecimal() or int(number or 0) >= len(table.layers):
         raise ValueError(
-            f"routing {text!r}: the table has {len(table.layers)} layers of {table.heads} heads, not {heads} heads"
+            f"routing {text!r}: the table has {len(table.layers)} layers of {table.heads} heads; it needs {heads} "
+            "heads, and the layer must be one of its own"
         )
     return tuple(table.patterns[letter] for letter in sorted(table.layers[int(number or 0)]))
 
@@ -150,9 +151,7 @@ def warm_attention_call(
 def parse_whole_numbers(option: str, text: str) -> list[int]:
     parts = text.split(",") if text else []
     if not all(part.isdecimal() and int(part) > 0 for part in parts):
-        raise ValueError(
-            f"{option} is {text!r}; allowed: whole numbers of at least 1 with commas between them, or nothing"
-        )
+        raise ValueError(f"{option} is {text!r}; pass comma-separated positive integers, or an empty string")
     return [int(part) for part in parts]
 
 

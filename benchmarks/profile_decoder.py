@@ -1,13 +1,13 @@
-"""Profile the Wan decoder against diffusers': time per latent frame, streamed, whole and in tiles; peak memory; seams.
+"""Benchmark the Wan decoder against that of diffusers, streamed, whole and tiled: time, peak memory and seam error.
 
 Example: profile_decoder.py --latents 3x8x12 --latents 6x8x12 --tile 8x8 --overlap 2 --threads 1 --csv decoder.csv
 
 Arguments:
     --latents TxHxW...  frames, rows, columns of latents (default: 3x8x12)
     --width N={width}          base width, by default that of Wan2.1
-    --vae FILE          weights of a Wan VAE (.safetensors), else random ones
-    --tile HxW=8x8      rows and columns of latents
-    --overlap INT=2     latents that neighbouring tiles share
+    --vae FILE          weights of a Wan VAE (.safetensors), random by default
+    --tile HxW=8x8      tile size, in rows and columns of latents
+    --overlap INT=2     overlap between tiles, in latents
     --compile           add streaming with a compiled step
     --graph             add streaming with a step replayed as a CUDA graph (CUDA only)
 """
@@ -210,11 +210,11 @@ def profile_decoder(
 def seam_lines(tiles: DecoderCandidate, case: Size) -> list[str]:
     name = f"{tiles.name} on {'x'.join(map(str, case))}"
     lines = [
-        f"{name}: {band.start} to {band.stop} pixels from a seam, mean error {band.mean:.2g}, {band.most:.2g} at most"
+        f"{name}: {band.start} to {band.stop} pixels from a seam, mean error {band.mean:.2g}, maximum {band.most:.2g}"
         for band in seam_errors(tiles, case)
     ]
     return (
-        [*lines, f"{name}: errors in standard deviations of the clip decoded whole"] if lines else [f"{name}: no seam"]
+        [*lines, f"{name}: errors are in standard deviations of the untiled output"] if lines else [f"{name}: no seam"]
     )
 
 

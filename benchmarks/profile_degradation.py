@@ -1,14 +1,14 @@
-"""Degraded frames per second by recipe, in worker processes, decoding included; and where the time goes.
+"""Measure degraded frames per second for each recipe, in worker processes and including decoding, by step.
 
-On a machine that others use, too, compare frames per CPU second.
+On a shared machine, compare frames per CPU second.
 
 Arguments:
     --clip PLACE   a clean clip (default: a built-in one of 1280x720)
     --recipes [{recipes}...]  (default: all)
-    --frames N=16  the first frames of the clip
+    --frames N=16  number of frames from the start of the clip
     --clips N=16   how many recipes are drawn for each name
-    --workers N={cores}  processes
-    --csv OUT.csv  add the rows to this file, too
+    --workers N={cores}  number of processes
+    --csv OUT.csv  also append the rows to this file
 """
 
 import itertools

@@ -1,12 +1,12 @@
-"""Fewer tokens, or a cache of frames: what each saves in time and costs in quality, for the tiny network.
+"""Measure the time saved and the quality lost by using fewer tokens or a frame cache in the tiny network.
 
-Every design starts from the trained network and is trained on for `--steps`, all on equal crops; what a larger patch
-has to learn anew counts against it, and without training it is not judged. A stopped comparison goes on.
+Each design starts from the trained network and is fine-tuned for `--steps` on the same crops. What a larger patch size
+has to relearn counts against it, and its quality is not reported without training. An interrupted run resumes.
 
 Arguments:
-    --steps INT=3000         of training; 0: none
-    --runs PLACE=runs/designs  folder of its state
-    --figure PLACE           draw quality against time
+    --steps INT=3000         fine-tuning steps; 0 skips training
+    --runs PLACE=runs/designs  folder for checkpoints
+    --figure PLACE           plot quality against time
 """
 
 from dataclasses import replace

@@ -1,12 +1,12 @@
-"""Profile what linear layers in fp8 cost in quality: the specification in plain torch, on the held-out built-in clips.
+"""Measure the quality loss of FP8 linear layers, using the plain torch reference on the held-out built-in clips.
 
 Example: profile_fp8.py --model tiny --model tiny-routed --device cpu --csv fp8.csv
 
 Arguments:
     --model NAME...  tiny, tiny-routed, a folder (default: tiny and tiny-routed)
-    --frames N=17    of every clip
+    --frames N=17    frames per clip
     {device}
-    --csv OUT.csv    write the rows to this file, too
+    --csv OUT.csv    also write the rows to this file
 """
 
 import os
@@ -99,8 +99,11 @@ def profile_fp8(model: list[str] | None, frames: int, device: str | None, csv: P
     place = choose_device(device)
     rows = [row for name in model or ["tiny", "tiny-routed"] for row in rows_of_model(name, frames, place)]
     print(pd.DataFrame(rows).to_string(index=False, float_format="%.4f"))
-    print("truth: PSNR-Y; difference: from that of float32; output: PSNR-Y to float32's output")
-    print("error: of the transformer's prediction. This says nothing of speed")
+    print(
+        "truth: PSNR-Y against the ground truth; difference: change from float32; output: PSNR-Y against the float32 "
+        "output"
+    )
+    print("error: that of the transformer's prediction. Speed is not measured here.")
     if csv is not None:
         record = {
             "oasis": __version__,

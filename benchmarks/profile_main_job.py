@@ -1,8 +1,8 @@
-"""Time the main job, `analysis/profile_heads.py`, on a machine at rest and beside a busy program.
+"""Time the main job, `analysis/profile_heads.py`, on a machine at rest and next to a busy program.
 
 Arguments:
-    --beside [NAME...]  what runs beside it: nothing, 'a busy loop' (default: both)
-    --csv OUT.csv       add the rows to this file, too
+    --beside [NAME...]  the background load: nothing, 'a busy loop' (default: both)
+    --csv OUT.csv       also append the rows to this file
 """
 
 import contextlib
@@ -38,7 +38,7 @@ def run_and_time(job: list[str]) -> tuple[float, float]:
 
 def profile_main_job(beside: list[str] | None, csv: Path | None) -> None:
     if unknown := set(beside or ()) - NEIGHBOURS.keys():
-        raise ValueError(f"--beside is {unknown.pop()!r}; allowed: {', '.join(NEIGHBOURS)}")
+        raise ValueError(f"--beside is {unknown.pop()!r}; choose from {', '.join(NEIGHBOURS)}")
     rows = []
     for name in beside or NEIGHBOURS:
         with contextlib.ExitStack() as stack:
@@ -46,7 +46,7 @@ def profile_main_job(beside: list[str] | None, csv: Path | None) -> None:
             if code := NEIGHBOURS[name]:
                 stack.callback(stack.enter_context(subprocess.Popen([sys.executable, "-c", code])).kill)
             seconds, first = run_and_time([sys.executable, str(JOB), "--out", f"{scratch}/run"])
-        print(f"beside {name}: {seconds:.1f} s, first words after {first:.2f} s", flush=True)
+        print(f"beside {name}: {seconds:.1f} s, first output after {first:.2f} s", flush=True)
         rows.append({"beside": name, "seconds": round(seconds, 1), "first_words_s": round(first, 2)})
     machine = {"processor": processor_name("cpu"), **software_and_cores("torch")}
     append_rows(csv, pd.DataFrame(rows).assign(**machine))

@@ -1,13 +1,13 @@
-"""Profile a whole network by phase, dense against routed, with Amdahl's ceiling: what free self-attention would give.
+"""Benchmark a whole network by phase, dense and routed, with the speed-up limit given by Amdahl's law.
 
 Example: profile_model.py --model random-wan-1.3b --layers 2 --clip 9x90x160 --routing global=1,frame=1,window-8x8=1
 
 Arguments:
     --model NAME=tiny  tiny, a folder, or random-tiny | random-wan-1.3b[-fast]
-    --layers N         of random-*: only so many layers
-    --clip TxHxW...    frames, rows, columns of LQ (default: 17x48x80); several are fitted
+    --layers N         number of layers, for random-* models only
+    --clip TxHxW...    frames, rows, columns of LQ (default: 17x48x80); with several, the scaling is fitted
     --routing R...     routing.json or pattern=share,... (default: {thirds})
-    --backend {backends}...  of routed (default: folded)
+    --backend {backends}...  backends for routed attention (default: folded)
     --fp8              add every network with linear layers in fp8 (CUDA, bfloat16 only)
     --compile          add every network with compiled transformer blocks
     --graph            add every network with its steps as CUDA graphs (CUDA only)
@@ -77,7 +77,10 @@ def build_network(network: TimedNetwork) -> Oasis:
         model, weights_sha256, _ = load_model(network.model)
         model.to(network.setting.device, getattr(torch, network.setting.dtype))
     else:
-        raise ValueError(f"layers is {network.layers} for {network.model!r}; allowed: of random weights only")
+        raise ValueError(
+            f"layers is {network.layers} for {network.model!r}, but the number of layers can only be changed for "
+            "random weights"
+        )
     if network.routing is not None:
         dit, from_file = model.config.dit, network.routing.endswith(".json")
         chosen = read_or_build_table(network.routing, model.name, dit.layers, dit.heads)
@@ -228,7 +231,8 @@ def profile_model(
     networks = networks_to_time(model, timings.setting, layers=layers, routings=routing, backends=backend, forms=chosen)
     time_networks(timings, networks, clips)
     lines = [
-        f"{name}: self-attention is {1 - 1 / ceiling:.1%}; if it were free, {ceiling:.2f} times as fast (Amdahl)"
+        f"{name}: self-attention takes {1 - 1 / ceiling:.1%} of the time; removing it would give a speed-up of "
+        f"{ceiling:.2f} (Amdahl's law)"
         for name, ceiling in trends.amdahl_limits(timings).items()
     ]
     rates = trends.frame_rates(timings, io=False)

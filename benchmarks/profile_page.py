@@ -1,10 +1,10 @@
-"""Time and memory of a report of a million rows, and how fast it is in a real Chromium.
+"""Measure the time and memory of a report with a million rows, and its speed in Chromium.
 
 Arguments:
-    --methods N=100  methods
-    --datasets N=10  data sets
-    --clips N=100    clips of each
-    --repeats N=5    windows that are opened
+    --methods N=100  number of methods
+    --datasets N=10  number of datasets
+    --clips N=100    clips per dataset
+    --repeats N=5    number of times that the page is opened
 """
 
 import shutil
@@ -45,7 +45,9 @@ def time_page_in_browser(repeats: int, folder: Path) -> None:
 
     path = next(filter(None, map(shutil.which, BROWSERS)), None)
     if path is None:
-        raise SystemExit(f"none of {', '.join(BROWSERS)} is installed: the page was written and not opened")
+        raise SystemExit(
+            f"none of {', '.join(BROWSERS)} is installed, so the page was written but not timed in a browser"
+        )
     milliseconds = []
     with sync_playwright() as driver:
         browser = driver.chromium.launch(executable_path=path, args=["--no-sandbox"])

@@ -1,12 +1,12 @@
-"""Profile methods side by side in one run, by step: OASIS dense and routed, Wan behind a VAE encoder, DOVE, SeedVR2-3B.
+"""Benchmark OASIS (dense and routed), Wan with a VAE encoder, DOVE and SeedVR2-3B in one run, by step.
 
 All have random weights, on which neither time nor memory depends. `--count` only counts FLOPs, on any machine.
 Example: profile_peers.py --device cuda --size 33x180x320 --csv runs/peers.csv
 
 Arguments:
-    --size TxHxW  frames, rows, columns of LQ (default: 33x180x320, with --small 9x16x24); each pads it as it must
-    --small       two narrow layers of each: shows that it runs, and nothing else
-    --count       only count FLOPs (2 per multiply-add) and parameters, from shapes: no weights, no times
+    --size TxHxW  frames, rows, columns of LQ (default: 33x180x320, with --small 9x16x24); each method pads as needed
+    --small       use two narrow layers per method, as a smoke test
+    --count       only count FLOPs (2 per multiply-add) and parameters, from shapes, without weights or timing
 """
 
 import dataclasses
@@ -156,7 +156,7 @@ def time_peers(timings: Profile, chosen: Mapping[str, Callable[[], nn.Module]], 
     calls = _calls_that_fit(chosen, clip, setting, timings.about)
     if not calls:
         raise ValueError(
-            f"no method has room on {setting.device} for an LQ clip of {case_name(clip)}; allowed: a smaller one"
+            f"no method fits in memory on {setting.device} for an LQ clip of {case_name(clip)}; use a smaller clip"
         )
     timings.time(
         calls,
@@ -262,7 +262,7 @@ def profile_peers(timings: Profile, size: str | None, small: bool, count: bool) 
             print(cost_line(name, *count_parameters_and_flops(build, clip)), flush=True)
         return None
     print(
-        "RANDOM WEIGHTS: times, memory and FLOPs of architectures; nothing here says how well a method upscales",
+        "RANDOM WEIGHTS: these are the times, memory and FLOPs of the architectures; output quality is not measured",
         flush=True,
     )
     time_peers(timings, builders, clip)

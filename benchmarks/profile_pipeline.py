@@ -1,15 +1,15 @@
-"""Profile a video file upscaled into another: decode, network, encode; frames per second with and without I/O.
+"""Benchmark file-to-file upscaling (decode, network, encode), in frames per second with and without I/O.
 
 Example: profile_pipeline.py --clip in.mp4 --routing runs/profile-tiny/routing.json --suffix .mkv
 
 Arguments:
     --clip PLACE          a video or a folder of PNG (default: a built-in clip)
-    --suffix .mp4|.mkv=.mp4  of the file that is written
+    --suffix .mp4|.mkv=.mp4  format of the output
     --model NAME=tiny     tiny, a folder, or random-tiny | random-wan-1.3b[-fast]
-    --layers N            of random-*: only so many layers
+    --layers N            number of layers, for random-* models only
     --tile TxHxW=17x48x80  frames and LQ pixels at a time
     --routing R...        routing.json or pattern=share,... (default: {thirds})
-    --backend {backends}...  of routed (default: folded)
+    --backend {backends}...  backends for routed attention (default: folded)
 """
 
 import tempfile

@@ -1,9 +1,11 @@
-"""Time and memory of a report of a million rows: 100 made-up methods, 10 data sets, 100 clips, 10 measures.
+"""Measure the time and memory of a report with a million rows: 100 methods, 10 datasets, 100 clips, 10 metrics.
+
+The rows are synthetic.
 
 Arguments:
-    --methods N=100  methods
-    --datasets N=10  data sets
-    --clips N=100    clips of each
+    --methods N=100  number of methods
+    --datasets N=10  number of datasets
+    --clips N=100    clips per dataset
 """
 
 import resource
@@ -105,7 +107,7 @@ def profile_report(methods: int, datasets: int, clips: int, use: Callable[[Path]
         run_and_report_time("comparisons", lambda: loaded.comparisons)
         run_and_report_time("board", lambda: write_tables(loaded, root))
         written = run_and_report_time("page", lambda: write_site(loaded, root, root / "frames", root))
-        print(f"in all {time.perf_counter() - start:.1f} s")
+        print(f"total {time.perf_counter() - start:.1f} s")
         size, index = sum(path.stat().st_size for path in written), (root / "index.html").stat().st_size
         print(f"{len(written)} files, {size / 2**20:.0f} MiB; index.html {index / 2**20:.1f} MiB")
         use(root)

@@ -2,12 +2,12 @@
 
 Arguments:
     --outputs FOLDER  clips to score (default: blurred built-in ones)
-    --gt FOLDER       their references, by the same names
+    --gt FOLDER       their ground truth, with the same names
     --clips N=2       how many built-in clips
     --shape T H W     their frames, rows and columns (default: 33 368 640)
-    --rounds N=1      rounds, of which the median counts
+    --rounds N=1      number of rounds; the median is reported
     --side ours|pyiqa  measure one side alone, and print it as JSON
-    --csv OUT.csv     write the rows to this file, too
+    --csv OUT.csv     also write the rows to this file
 """
 
 import json

@@ -1,14 +1,14 @@
-"""How fast crops come, on the fly and from shards, and how long a training step takes; ratios within one run.
+"""Benchmark data loading (on the fly and from shards) and training steps, as ratios within one run.
 
 `python benchmarks/profile_training.py --preset tiny` needs no data: it trains on the built-in clips. With `--csv FILE`
-rows are appended, with processor, threads and torch's version.
+rows are appended, with the CPU, the number of threads and the torch version.
 
 Arguments:
-    --preset {presets}=tiny  what is trained
-    --crops N=32   crops of a size in the shards
-    --steps N=5    training steps that are timed, after two that are not
+    --preset {presets}=tiny  the training preset
+    --crops N=32   crops per size in the shards
+    --steps N=5    timed training steps, after two warm-up steps
     {device}
-    --csv OUT.csv  add the rows to this file, too
+    --csv OUT.csv  also append the rows to this file
 """
 
 import dataclasses

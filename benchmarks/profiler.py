@@ -1,4 +1,4 @@
-"""Shared by the profilers: their common options, candidates timed in turns, peak memory, and the printed results."""
+"""Shared code of the benchmarks: common options, interleaved timing, peak memory and printed results."""
 
 import multiprocessing
 import os
@@ -34,18 +34,15 @@ def run_profiler(about: str, run: Callable[..., Sequence[str] | None], **words: 
     `run` gets a `Profile`, to which it adds rows, and its own arguments by name; it returns its findings, or None if it
     timed nothing.
     """
-    usage = f"""
-        [how it is timed]
-        --rounds N          calls of each candidate (default: as many as --spread needs)
-        --spread NUMBER=0.02  repeat until each median is known to within this share of itself
-        --seconds NUMBER=30  time each case for at most so many seconds
-        --cold              flush the caches before every call
-        {DEVICE_OPTION}
-        --dtype {"|".join(DTYPES)}  precision (default: float32 on a CPU, bfloat16 on CUDA)
-        --threads N         threads of torch; 1 is the steadiest on a shared machine
-        --no-memory         do not measure peak memory, which takes a new process each time
-        --csv OUT.csv       also write the rows to this file
-    """
+    usage = (
+        "\n        [timing]\n        --rounds N          calls of each candidate (default: as many as --spread "
+        "needs)\n        --spread NUMBER=0.02  repeat until each median has this relative precision\n        "
+        "--seconds NUMBER=30  time each case for at most this many seconds\n        --cold              flush the "
+        f"caches before every call\n        {DEVICE_OPTION}\n        --dtype {'|'.join(DTYPES)}  precision (default: "
+        "float32 on a CPU, bfloat16 on CUDA)\n        --threads N         number of torch threads; 1 is the "
+        "steadiest on a shared machine\n        --no-memory         do not measure peak memory, which starts a new "
+        "process each time\n        --csv OUT.csv       also write the rows to this file\n    "
+    )
 
     def run_with_setting(
         rounds: int | None,
@@ -120,7 +117,10 @@ class Profile(Timings):
         columns = ["subject", "phase", "case", "backend", "p20", "p50", "p80", "ratio", "peak_mib"]
         table = pd.DataFrame(self.rows)[columns].astype({"peak_mib": float})
         table[["p20", "p50", "p80"]] *= 1000
-        note = "times in ms; ratio: median over rounds to the baseline's time in the same round"
+        note = (
+            "Times are in ms. The ratio is the median, over rounds, of the time divided by the baseline's in the "
+            "same round."
+        )
         return f"{table.to_string(index=False, float_format='%.3f', na_rep='')}\n{note}"
 
 
@@ -130,19 +130,19 @@ def print_timings(timings: Profile, findings: Sequence[str], csv: Path | None) -
     print(timings.table(), *findings, sep="\n")
     for reason, spread in timings.endings.items():
         precision = (
-            f"known to {spread:.1%} or better (95 % intervals)"
+            f"are precise to {spread:.1%} or better (95 % confidence intervals)"
             if spread < float("inf")
-            else "of a single call: not known"
+            else "come from a single call, so their precision is unknown"
         )
-        print(f"rounds ended by {reason}: medians of totals {precision}")
+        print(f"rounds ended by {reason}: the median totals {precision}")
     caches = "cold" if timings.setting.cold else "warm"
-    print(f"the harness itself takes {timings.harness_overhead:.4%} of the shortest time; caches {caches}")
+    print(f"the harness overhead is {timings.harness_overhead:.4%} of the shortest time; caches are {caches}")
     before, after = timings.before, timings.after
     assert before and after  # `measure` notes both
     slowed = {
-        True: "slowed itself down",
-        False: "did not slow itself down",
-        None: "does not say whether it slowed itself down",
+        True: "was throttled",
+        False: "was not throttled",
+        None: "does not report throttling",
     }[machine.was_throttled(before, after)]
     print(
         f"{machine.processor_name(timings.setting.device)}: clocks {before.clocks_mhz} MHz before, "
@@ -150,7 +150,10 @@ def print_timings(timings: Profile, findings: Sequence[str], csv: Path | None) -
     )
     load, cores = os.getloadavg()[0], os.cpu_count() or 1
     if load > cores + 1:
-        print(f"THE MACHINE IS BUSY (load {load:.1f} on {cores} cores): trust ratios at most, and those of --threads 1")
+        print(
+            f"THE MACHINE IS BUSY (load {load:.1f} on {cores} cores): only ratios measured with --threads 1 are "
+            "reliable"
+        )
     if csv is not None:
         timings.write(csv)
         print(csv)
@@ -162,7 +165,9 @@ def last_level_cache_bytes(device: torch.device | str, caches: Path = _CACHES) -
         return int(torch.cuda.get_device_properties(device).L2_cache_size)
     sizes = [int(path.read_text(encoding="ascii").rstrip("K\n")) for path in caches.glob("index*/size")]
     if not sizes:
-        raise ValueError(f"--cold needs the size of the last-level cache, which {caches} does not say; allowed: warm")
+        raise ValueError(
+            f"--cold needs the size of the last-level cache, which {caches} does not report; remove --cold"
+        )
     return 2**10 * max(sizes)
 
 
@@ -195,7 +200,9 @@ def _peak_resident_mib(build: Callable[..., Callable[[], Any]], arguments: tuple
     try:
         Path("/proc/self/clear_refs").write_text("5", encoding="ascii")  # forget the highest so far
     except OSError as error:
-        raise ValueError(f"peak memory needs a Linux that lets a process reset its own peak ({error})") from error
+        raise ValueError(
+            f"measuring peak memory needs a Linux kernel that lets a process reset its peak ({error}); pass --no-memory"
+        ) from error
     before = _highest_resident_kib()
     function()
     return (_highest_resident_kib() - before) / 1024

@@ -1,4 +1,4 @@
-"""Shared by all scripts here: arguments as a usage text shows them, commands of `oasis`, and tables of results."""
+"""Shared code of the scripts: argument parsing from usage texts, running `oasis` commands, and result tables."""
 
 import os
 import platform

@@ -1,4 +1,4 @@
-"""SeedVR2-3B (Wang et al., arXiv 2506.05301) as an architecture with random weights, for what it costs.
+"""The architecture of SeedVR2-3B (Wang et al., arXiv 2506.05301) with random weights, for measuring its cost.
 
 A causal video VAE around a transformer that attends within windows of space and time; each also sees the prompt. Sizes
 are those of ByteDance-Seed/SeedVR: configs_3b/main.yaml and models/video_vae_v3/s8_c16_t4_inflation_sd3.yaml.

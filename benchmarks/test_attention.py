@@ -1,4 +1,4 @@
-"""Attention of the built-in sizes under pytest-benchmark: numbers to keep and compare, nothing asserted on time."""
+"""Time attention at the built-in sizes with pytest-benchmark. Times are recorded, not asserted."""
 
 import pytest
 from profile_attention import AttentionCase, attention_call

@@ -1,4 +1,4 @@
-"""Networks under pytest-benchmark: numbers to keep and compare, nothing asserted on time."""
+"""Time the networks with pytest-benchmark. Times are recorded, not asserted."""
 
 import pytest
 from profile_model import TimedNetwork, network_call

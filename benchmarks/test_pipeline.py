@@ -1,4 +1,4 @@
-"""Files into files under pytest-benchmark: numbers to keep and compare, nothing asserted on time."""
+"""Time file-to-file upscaling with pytest-benchmark. Times are recorded, not asserted."""
 
 from pathlib import Path
 

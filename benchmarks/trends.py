@@ -1,4 +1,4 @@
-"""Conclusions from timing rows: growth with length, where routing begins to pay, Amdahl's limit, frames per second."""
+"""Derive trends from timing rows: scaling with length, the routing crossover, Amdahl's limit and frames per second."""
 
 from collections import defaultdict
 from collections.abc import Collection, Sequence

@@ -26,9 +26,9 @@ CONFIG = "config.json"
 _DTYPES = (torch.float64, torch.float32, torch.bfloat16, torch.float16)
 _MOST_LISTED = 3
 _OPTIONAL = ("velocity", "colours", "tile")
-"""Fields of config.json that earlier versions did not write; their defaults are what those versions did."""
+"""Fields of config.json that legacy checkpoints lack; their defaults reproduce the legacy behaviour."""
 Foreign = Literal["official", "diffusers"]
-"""Whose names the tensors of a published file have."""
+"""The naming scheme of the tensors in a published file."""
 VAE_HALVES = {
     "encoder": {"official": ("encoder.", "conv1."), "diffusers": ("encoder.", "quant_conv.")},
     "decoder": {"official": ("decoder.", "conv2."), "diffusers": ("decoder.", "post_quant_conv.")},
@@ -62,7 +62,7 @@ def save(
 ) -> str:
     """Write config.json and model.safetensors into `folder`; return the weights' SHA-256.
 
-    A routed model is written with its heads in checkpoint order, so that any table can be put on it later. Weights of
+    A routed model is written with its heads in checkpoint order, so that any routing can be applied later. Weights of
     more than `shard_bytes` are written as shards; then the SHA-256 is that of their index, which holds those of all
     shards.
     """
@@ -76,13 +76,16 @@ def save(
 
 
 def load(folder: Path, *, dtype: torch.dtype = torch.float32) -> Loaded:
-    """Read what `save` wrote, converted to `dtype`; ValueError names whatever does not fit exactly."""
+    """Load a checkpoint that `save` wrote, converted to `dtype`; UserError on any mismatch."""
     stored, config = read_config(Path(folder) / CONFIG)
     path = tensors.main_file(Path(folder))
     state = tensors.read(path)
     sha256 = files.sha256(path)
     if sha256 != stored.weights_sha256:
-        raise UserError(f"{path}: its sha256 is {sha256}, but config.json names {stored.weights_sha256}")
+        raise UserError(
+            f"{path}: its sha256 is {sha256}, but config.json records {stored.weights_sha256}; the weights are "
+            "corrupt or belong to another checkpoint, so copy the folder again"
+        )
     model = network_without_values(config)
     _refuse_misfits(model.state_dict(), state, str(path))
     state = {name: tensor.to(dtype) for name, tensor in state.items()}
@@ -132,7 +135,9 @@ def read_config(path: Path) -> tuple[StoredConfig, OasisConfig]:
     ValueError names the file and the field that is unknown, missing or of another type.
     """
     if not path.is_file():
-        raise FileNotFoundError(f"{path}: no such file; a model is a folder with {CONFIG} and {tensors.WEIGHTS}")
+        raise FileNotFoundError(
+            f"{path}: no such file; an OASIS checkpoint is a folder with {CONFIG} and {tensors.WEIGHTS}"
+        )
     stored = parse_file(path, lambda file: file.as_dataclass(StoredConfig, _OPTIONAL), FORMAT)
     return stored, OasisConfig(**{each.name: getattr(stored, each.name) for each in dataclasses.fields(OasisConfig)})
 
@@ -166,7 +171,7 @@ def _refuse_misfits(expected: Mapping[str, Tensor], state: Mapping[str, Tensor],
         "missing": [name for name in expected if name not in state],
         "unexpected": [name for name in state if name not in expected],
         "misshapen": [
-            f"{name} {tuple(state[name].shape)} for {tuple(expected[name].shape)}"
+            f"{name} is {tuple(state[name].shape)}, expected {tuple(expected[name].shape)}"
             for name in common
             if state[name].shape != expected[name].shape
         ],
@@ -178,7 +183,7 @@ def _refuse_misfits(expected: Mapping[str, Tensor], state: Mapping[str, Tensor],
         if names
     ]
     if descriptions:
-        raise UserError(f"{where}: weights do not fit: {'; '.join(descriptions)}")
+        raise UserError(f"{where}: the weights do not match the model: {'; '.join(descriptions)}")
 
 
 # Our names as patterns, the official ones and diffusers', in this order. The norm before the cross-attention is the
@@ -215,7 +220,10 @@ def detect_naming(keys: Iterable[str]) -> Foreign:
         if not keys.isdisjoint(_UNIQUE_TENSORS[naming]):
             return naming
     expected = ", ".join(name for names in _UNIQUE_TENSORS.values() for name in names)
-    raise UserError(f"tensors have the names neither of Wan2.1 nor of diffusers: none of {expected} among {len(keys)}")
+    raise UserError(
+        f"the {len(keys)} tensors use neither the official Wan2.1 names nor those of diffusers (none of {expected} is "
+        "present); pass a Wan2.1 transformer or VAE"
+    )
 
 
 def translate_dit_name(name: str, names: Foreign) -> str:

@@ -9,7 +9,7 @@ from oasis.model.vae import upscale_bicubically
 from oasis.runs.sections import section
 
 BOX = 5
-"""Side, in LQ pixels, of the box filter that is applied twice; finer structure, noise too, is not taken over."""
+"""Side, in LQ pixels, of the box filter that is applied twice; finer detail and noise are not transferred."""
 
 
 def with_colours_of(

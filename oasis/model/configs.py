@@ -1,4 +1,4 @@
-"""Configurations as frozen records, and the presets by name."""
+"""Model configurations as frozen dataclasses, and the named presets."""
 
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass, replace
@@ -43,7 +43,10 @@ class DiTConfig:
 
     def __post_init__(self) -> None:
         if self.dim % self.heads or (self.dim // self.heads) % 2:
-            raise UserError(f"dim must split into heads of even width, got dim={self.dim}, heads={self.heads}")
+            raise UserError(
+                f"dim={self.dim} cannot be split into heads={self.heads} of even width; dim must be a multiple of 2 * "
+                "heads"
+            )
 
     @property
     def head_dim(self) -> int:
@@ -72,13 +75,19 @@ class VAEConfig:
 
 @dataclass(frozen=True, kw_only=True)
 class OasisConfig:
-    """A whole network: LQ clip to latents to HR clip.
+    """The configuration of an OASIS network, which maps an LQ clip to latents and then to an HR clip.
 
-    `scale`: upscaling factor. `timestep` (0..1000) and the prompt of `prompt_tokens` tokens are constants of the model;
-    the OASIS paper states neither, so that 399 is assumed, which is DOVE's. `skip`: a linear map from the unshuffled LQ
-    clip to the latents runs around the transformer. `velocity`: the transformer predicts noise minus clean latents, as
-    Wan2.1 does; it needs the skip. `colours`: whose low frequencies the output has. `tile`: frames, rows and columns
-    of the largest LQ clips that it was trained on.
+    Attributes:
+        name: The model's name, which routing tables refer to.
+        scale: The upscaling factor.
+        dit: The sizes of the transformer.
+        vae: The sizes of the decoder.
+        timestep: The fixed timestep, 0..1000. The OASIS paper does not state it, so DOVE's 399 is assumed.
+        prompt_tokens: The length of the fixed prompt, which the paper does not state either.
+        skip: Whether a linear map from the unshuffled LQ clip to the latents bypasses the transformer.
+        velocity: Whether the transformer predicts noise minus clean latents, as in Wan2.1. It requires `skip`.
+        colours: Whether the output keeps its `own` low frequencies or takes those of the `input`.
+        tile: The frames, rows and columns of the largest LQ clips in training.
     """
 
     name: str
@@ -104,14 +113,17 @@ class OasisConfig:
 
     def __post_init__(self) -> None:
         if self.scale not in SCALES:
-            raise UserError(f"scale is {self.scale}; allowed: {', '.join(map(str, SCALES))}")
+            raise UserError(f"scale is {self.scale}; choose from {', '.join(map(str, SCALES))}")
         if self.dit.in_channels != unshuffled_channels(self.scale):
             raise UserError(
-                f"in_channels is {self.dit.in_channels}, but scale {self.scale} unshuffles into"
-                f" {unshuffled_channels(self.scale)}"
+                f"in_channels is {self.dit.in_channels}, but scale {self.scale} needs "
+                f"{unshuffled_channels(self.scale)}, the number of channels after pixel-unshuffle"
             )
         if self.dit.out_channels != self.vae.channels:
-            raise UserError(f"out_channels is {self.dit.out_channels}, but the decoder reads {self.vae.channels}")
+            raise UserError(
+                f"out_channels is {self.dit.out_channels}, but must equal the decoder's {self.vae.channels} latent "
+                "channels"
+            )
 
 
 def with_stored_window(defaults: Sequence[str], stored: Collection[str]) -> tuple[str, ...]:
@@ -126,7 +138,7 @@ def unshuffled_channels(scale: int) -> int:
 
 
 PIXELS = unshuffled_channels(1)
-"""Numbers of a clip at its full size that one place of the latent grid stands for."""
+"""The number of full-resolution pixel values per position of the latent grid."""
 
 
 TINY = OasisConfig(
@@ -183,14 +195,14 @@ WAN_SMALL = replace(
     vae=replace(WAN_1_3B.vae, width=7, blocks=1),
     prompt_tokens=1,
 )
-"""Wan2.1's networks with a million parameters together, which a processor pretrains (`oasis pretrain`)."""
+"""A miniature Wan2.1 with a million parameters in total, which `oasis pretrain` can train on a CPU."""
 
 PRESETS = {"tiny": TINY, "wan-1.3b": WAN_1_3B, "wan-1.3b-fast": WAN_1_3B_FAST}
 TRAINED = ("tiny", "tiny-routed")
-"""Folders of trained weights in this package; the second holds those of the first, trained on with its routing."""
+"""The bundled checkpoints. The second is the first, fine-tuned with its routing."""
 SMALL_WAN = Path(__file__).parents[1] / "assets" / "wan-small"
 """The weights of `WAN_SMALL` in this package, as a folder of diffusers."""
 EARLIER = ("tiny@0a5279bf", "tiny-routed@c6a45b96")
-"""Weights that earlier versions had under these names, by the first digits of their SHA-256; they lie in `earlier/`."""
+"""Legacy weights, identified by the first digits of their SHA-256. They are stored in `earlier/`."""
 MODELS = (*TRAINED, *(f"random-{preset}" for preset in PRESETS), *EARLIER)
 """The names that `oasis.model.load_model` knows."""

@@ -1,7 +1,7 @@
 """The diffusion transformer of OASIS: Wan2.1's network with a pattern for every self-attention head.
 
-Read from top to bottom. Source of the architecture: Wan-Video/Wan2.1, `wan/modules/model.py`, which is assumed to be
-the model that the OASIS paper (arXiv 2509.23980) starts from; of the routing: abstract and figures of that paper.
+The architecture follows `wan/modules/model.py` of Wan-Video/Wan2.1, which is assumed to be the base model of the OASIS
+paper (arXiv 2509.23980). The routing follows the abstract and figures of that paper.
 """
 
 from collections.abc import Callable, Sequence
@@ -66,7 +66,7 @@ class Tokens:
 
 
 class DiT(nn.Module):
-    """Latent grid in, latent grid out, in one step."""
+    """The diffusion transformer, which maps one latent grid to another in a single step."""
 
     def __init__(self, config: DiTConfig) -> None:
         super().__init__()
@@ -95,7 +95,9 @@ class DiT(nn.Module):
         tokens = context.shape[1]
         padded = self.config.text_len - tokens if padded is None else padded
         if padded < 0:
-            raise UserError(f"the prompt has {tokens} tokens; allowed: at most {self.config.text_len}")
+            raise UserError(
+                f"the prompt has {tokens} tokens, but the model supports at most {self.config.text_len}; shorten it"
+            )
         if padded > 0:
             context = F.pad(context, (0, 0, 0, 1))
         text = self.text_embedding(context)
@@ -119,11 +121,13 @@ class DiT(nn.Module):
         """Map a latent grid whose sides the patch divides; `probe` sees every layer and changes nothing."""
         if any(length % patch for length, patch in zip(x.shape[-3:], self.config.patch, strict=True)):
             raise UserError(
-                f"an input of {tuple(x.shape[-3:])} (t, h, w) does not split into patches of {self.config.patch}"
+                f"the input size {tuple(x.shape[-3:])} (t, h, w) is not a multiple of the patch size "
+                f"{self.config.patch}; pad it first"
             )
         if probe is not None and self.make_tokens is not Tokens:
             raise UserError(
-                "a probe needs all tokens of a clip on one process in their usual order; this model's are not so"
+                "heads can only be profiled in one process with tokens in raster order; disable sequence parallelism "
+                "and the 'ordered' backend"
             )
         grid = self.grid(x.shape)
         x = self.embed_patches(x, self.make_tokens(grid, x.device).own)
@@ -289,7 +293,7 @@ class TimeEmbedding(nn.Module):
 
 def _random_modulation(rows: int, width: int) -> nn.Parameter:
     vectors = torch.empty(1, rows, width)
-    if not vectors.is_meta:  # there, torch would import SymPy to draw nothing: half a second at every load
+    if not vectors.is_meta:  # on the meta device, normal_ imports SymPy, which takes half a second
         vectors.normal_().div_(width**0.5)
     return nn.Parameter(vectors)
 

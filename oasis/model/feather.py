@@ -1,4 +1,4 @@
-"""Overlapping tiles, and the weights that blend them."""
+"""Split frames into overlapping tiles, and blend the results linearly."""
 
 from collections.abc import Callable, Iterable
 
@@ -13,7 +13,10 @@ from oasis.model.tiling import tile_starts
 def tile_spans(length: int, size: int, overlap: int) -> list[slice]:
     """Return tiles of `size` that cover `length` and share at least `overlap`, which must be less than half."""
     if overlap < 0 or size < 2 * overlap + 1:
-        raise UserError(f"tiles of {size} cannot share {overlap}; allowed: less than half")
+        raise UserError(
+            f"tiles of size {size} cannot overlap by {overlap}; the overlap must be non-negative and less than half "
+            "the size"
+        )
     return [slice(start, min(start + size, length)) for start in tile_starts(length, size, overlap)]
 
 
@@ -44,10 +47,10 @@ def run_in_tiles(
     scale: int,
     frames: int,
 ) -> Float[Tensor, "b 3 frames y x"]:
-    """Return what `run` makes of `x` tile by tile, blended in float32 at least.
+    """Apply `run` to `x` tile by tile, and blend the results in at least float32.
 
-    Tiles have `size` (rows, columns) and share at least `overlap`. `run` yields consecutive parts of a tile's `frames`
-    frames, `scale` times as high and wide. Where one tile is all and one part is all of it, that is what is returned.
+    Tiles have `size` (rows, columns) and overlap by at least `overlap`. `run` yields consecutive parts of a tile's
+    `frames` frames, upscaled by `scale`. A single tile with a single part is returned without a copy.
     """
     b, _, _, h, w = x.shape
     dtype = torch.promote_types(x.dtype, torch.float32)

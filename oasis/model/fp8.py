@@ -1,6 +1,6 @@
 """FP8 (E4M3) linear layers with row-wise scales.
 
-`Rounded` is the specification and runs everywhere: round weights and activations to fp8, then multiply. `Scaled` is
+`Rounded` is the reference and runs everywhere: round weights and activations to fp8, then multiply. `Scaled` is
 the fast path: one matrix product in fp8 hardware.
 """
 
@@ -60,7 +60,7 @@ class Fp8Linear(nn.Module):
 
 
 class Rounded(Fp8Linear):
-    """The specification: weights and every token's activations rounded to fp8, then an ordinary product in float32."""
+    """The reference: weights and every token's activations rounded to fp8, then an ordinary product in float32."""
 
     def forward(self, x: Float[Tensor, "*rows i"]) -> Float[Tensor, "*rows o"]:
         """Map the last axis; the output has the dtype of `x`."""
@@ -103,16 +103,17 @@ def use_fp8(model: Oasis) -> Oasis:
         device_name = device.type if device.type != "cuda" else torch.cuda.get_device_name(device)
         capability = ".".join(map(str, CAPABILITY))
         raise UserError(
-            f"fp8 needs a CUDA device of compute capability {capability} or more, and this model is on {device_name}"
+            f"FP8 needs a CUDA device with compute capability {capability} or higher, but this model is on "
+            f"{device_name}; run it without FP8"
         )
     if dtype != torch.bfloat16:
         name = str(dtype).removeprefix("torch.")
-        raise UserError(f"fp8 layers give bfloat16, and this model computes in {name}; allowed: bfloat16")
+        raise UserError(f"FP8 layers output bfloat16, but this model runs in {name}; convert it to bfloat16 first")
     sides = {model.config.dit.dim, model.config.dit.ffn_dim}
     if any(side % MULTIPLE for side in sides):
         raise UserError(
-            f"model {model.config.name!r} has layers of {', '.join(map(str, sorted(sides)))} channels; "
-            f"allowed in fp8: multiples of {MULTIPLE}"
+            f"model {model.config.name!r} has layers with {', '.join(map(str, sorted(sides)))} channels, but FP8 "
+            f"needs multiples of {MULTIPLE}; run it without FP8"
         )
     return replace_linear_layers(model, Scaled)
 

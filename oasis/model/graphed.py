@@ -19,9 +19,7 @@ from oasis.runs.sections import report_sections_to
 
 WARM_UP = 3
 """Calls before the capture, in which libraries allocate workspaces and choose kernels, and tables are computed."""
-_OUT_OF_MEMORY = re.compile(
-    r"out of memory|not enough memory|can't allocate memory|ALLOC_FAILED"
-)  # of CUDA, processors, cuBLAS
+_OUT_OF_MEMORY = re.compile(r"out of memory|not enough memory|can't allocate memory|ALLOC_FAILED")  # CUDA, CPU, cuBLAS
 Step = Callable[[Tensor, State], tuple[Tensor, State]]
 """A later step of the Wan decoder."""
 
@@ -125,13 +123,18 @@ def record_graph(function: Callable[[], Any], device: torch.device, pool: Any) -
         except RuntimeError as error:
             _raise_out_of_memory(error)
             reason = str(error).partition("\n")[0]
-            raise UserError(f"this step cannot be captured in a CUDA graph ({reason}); leave graphs out") from error
+            raise UserError(
+                f"this step cannot be captured in a CUDA graph ({reason}); run without CUDA graphs"
+            ) from error
         return graph.replay, output, graph.pool()
 
 
 def _refuse_without_cuda(weight: Tensor) -> None:
     if not weight.is_cuda:
-        raise UserError(f"CUDA graphs need a CUDA device, and this model is on {weight.device}; leave them out there")
+        raise UserError(
+            f"CUDA graphs need a CUDA device, but this model is on {weight.device}; move it to a GPU, or run without "
+            "CUDA graphs"
+        )
 
 
 def is_out_of_memory(error: BaseException) -> bool:

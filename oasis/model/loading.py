@@ -38,24 +38,36 @@ def build(config: OasisConfig, table: RoutingTable | None = None, *, weights_sha
 
 
 def route(model: Oasis, table: RoutingTable, weights_sha256: str | None) -> None:
-    """Put `table` on the model; ValueError if it belongs to another model, to other weights or to other sizes.
+    """Apply a routing table to a model; UserError if it is for another model, other weights or other sizes.
 
     `weights_sha256` is that of the model's weights; None skips this one check, for weights that were never a file.
     """
     if table.model != model.config.name:
-        raise UserError(f"the routing table is for model {table.model!r}, this is {model.config.name!r}")
+        raise UserError(
+            f"the routing table is for model {table.model!r}, not {model.config.name!r}; use a table that was "
+            "profiled for this model"
+        )
     if weights_sha256 is not None and table.weights_sha256 != weights_sha256:
-        raise UserError(f"the routing table is for weights {table.weights_sha256}, these are {weights_sha256}")
+        raise UserError(
+            f"the routing table is for weights {table.weights_sha256}, but this model has {weights_sha256}; run "
+            "`oasis profile` on these weights"
+        )
     model.dit.route(table)
 
 
 def load_model(source: str | Path, table: RoutingTable | None = None) -> Loaded:
-    """Return a model ready for inference: eval mode, no gradients, constants folded, routed if a table is given.
+    """Load an OASIS model for inference: in eval mode, without gradients, and with constants folded.
 
-    `source` is "tiny" (the trained model inside this package), "tiny-routed" (trained further with a routing, which it
-    has unless another table is given), "random-tiny" or "random-wan-1.3b[-fast]" (seeded random weights, the same on
-    every call, with the source as their name), or the folder of a checkpoint. With a table that was decided for the
-    "tiny" of an earlier version, the weights of that version are loaded; `EARLIER` names them.
+    Args:
+        source: "tiny" (the bundled model), "tiny-routed" (fine-tuned with a routing, which it uses by default),
+            "random-tiny" or "random-wan-1.3b[-fast]" (seeded random weights), or the folder of a checkpoint.
+        table: A routing to apply. A table for a legacy "tiny" (see `EARLIER`) loads those legacy weights.
+
+    Returns:
+        The model, the hash of its weights, and whether they are trained.
+
+    Raises:
+        UserError: If the source is unknown or invalid, or the table does not fit it.
     """
     if table is not None and (earlier_name := f"{source}@{table.weights_sha256[:8]}") in EARLIER:
         source = earlier_name
@@ -82,7 +94,10 @@ def _load_unrouted(source: str | Path) -> Loaded:
         folder = _packaged_folder(str(source))
         loaded = load(folder)
         if not loaded.weights_sha256.startswith(folder.name.partition("@")[2]):
-            raise UserError(f"{folder}: holds other weights, of sha256 {loaded.weights_sha256}")
+            raise UserError(
+                f"{folder}: the weights have an unexpected sha256, {loaded.weights_sha256}; copy the folder again "
+                "from a checkout of OASIS"
+            )
         return loaded
     if source in MODELS:
         with torch.random.fork_rng(devices=[]):
@@ -91,7 +106,7 @@ def _load_unrouted(source: str | Path) -> Loaded:
         return Loaded(model, tensors.sha256_of_state(model.state_dict()), trained=False)
     if not Path(source).is_dir():
         raise UserError(
-            f"model {str(source)!r} is unknown; allowed: {', '.join(MODELS)}, or the folder of a checkpoint"
+            f"unknown model {str(source)!r}; choose from {', '.join(MODELS)}, or pass the folder of a checkpoint"
         )
     return load(Path(source))
 
@@ -119,13 +134,13 @@ def _packaged_folder(name: str) -> Path:
         if (place / name).is_dir():
             return place / name
     raise FileNotFoundError(
-        f"{name}: these weights of an earlier version are not on this machine; copy the folder earlier/{name} of a "
-        f"checkout of OASIS to {places[0]}"
+        f"{name}: these legacy weights are not installed; copy the folder earlier/{name} from a checkout of OASIS to "
+        f"{places[0]}"
     )
 
 
 def _installed_from() -> Path:
-    """Return the folder that pip installed this package from, as it noted; an impossible one if that was no folder."""
+    """Return the folder that pip installed this package from, or a nonexistent path if there is none."""
     try:
         note = metadata.distribution("oasis-vsr").read_text("direct_url.json")
     except metadata.PackageNotFoundError:  # it runs from a checkout

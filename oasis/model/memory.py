@@ -14,9 +14,9 @@ _FOR_PROCESSORS = torch.channels_last
 
 
 def peak_bytes(network: nn.Module, *sizes: int) -> int:
-    """Return how many bytes the tensors of a call take at most, the input of these sizes included, weights not.
+    """Return the peak tensor memory of one call on an input of these sizes, including the input but not the weights.
 
-    The call runs on torch's meta device, whose tensors have no content.
+    The call runs on torch's meta device, so nothing is computed.
     """
     weight = next(iter(network.parameters()), torch.empty(0))
     without_content = copy.deepcopy(network).to("meta")
@@ -39,7 +39,7 @@ class _TensorMemory(TorchDispatchMode):
         result = function(*args, **(kwargs or {}))
         tree_map_only(Tensor, self._add, result)
         if function is torch.ops.aten.convolution.default and not args[1].is_contiguous(memory_format=_FOR_PROCESSORS):
-            # They convolve copies of what comes in and goes out, in that order of memory.
+            # CPUs convolve channels-last copies of the input and output.
             copies = sum(image.untyped_storage().nbytes() for image in (args[0], result))
             self.peak = max(self.peak, self.now + copies)
         return result

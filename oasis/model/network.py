@@ -26,7 +26,7 @@ class Tiles(NamedTuple):
 
 
 class Network(nn.Module):
-    """The parts of an OASIS, and how they are kept and run; `oasis.model.oasis.Oasis` joins them to the method.
+    """The submodules and runtime state of an OASIS network; `oasis.model.oasis.Oasis` adds the forward pass.
 
     Until `fold_constants`, the parts that only timestep and prompt feed are evaluated in every forward.
     """
@@ -94,8 +94,8 @@ class Network(nn.Module):
         """
         if not isinstance(self.vae, WanDecoder):
             raise UserError(
-                f"the decoder of {self.config.name!r} is of kind {self.config.vae.kind!r}; "
-                "allowed in tiles: that of kind 'wan'"
+                f"tiled decoding needs a decoder of kind 'wan', but {self.config.name!r} has one of kind "
+                f"{self.config.vae.kind!r}; decode it without tiles"
             )
         for side in size:
             tile_spans(side, side, overlap)
@@ -121,7 +121,9 @@ class Network(nn.Module):
     def _apply(self, fn: Callable[[Tensor], Tensor], recurse: bool = True) -> Self:
         """Move or convert the folded constants together with the weights; ValueError once graphs hold their places."""
         if self.graphed is not None:
-            raise UserError("a network whose steps are CUDA graphs can be neither moved nor converted; do that before")
+            raise UserError(
+                "a network cannot be moved or converted after its CUDA graphs were captured; call .to() first"
+            )
         super()._apply(fn, recurse)
         if self._folded is not None:
             self._folded = Conditioning._make(None if tensor is None else fn(tensor) for tensor in self._folded)

@@ -1,11 +1,11 @@
-"""The method of OASIS (arXiv 2509.23980): a low-quality clip becomes a larger one in one step of diffusion.
+"""The OASIS model (arXiv 2509.23980): video super-resolution with a single diffusion step.
 
-1. Pixel-unshuffle folds the clip onto the latent grid, in place of the VAE's encoder (`unshuffle.py`).
-2. The transformer runs once, at one timestep; each head looks at the clip, its frame or a window (`dit.py`).
-3. Its prediction, a velocity, leads to the clean latents.
-4. The VAE's decoder makes pixels of them (`wan_decoder.py`).
+1. Pixel-unshuffle folds the LQ clip onto the latent grid, replacing the VAE encoder (`unshuffle.py`).
+2. The transformer runs once, at a fixed timestep. Each head attends to the clip, its frame or a window (`dit.py`).
+3. The predicted velocity gives the clean latents.
+4. The VAE decoder converts them to pixels (`wan_decoder.py`).
 
-Parts, devices, tiles and constants are in `network.py`.
+Submodules, devices, tiling and cached constants are in `network.py`.
 """
 
 from typing import Any

@@ -50,7 +50,7 @@ class WindowOrderedTokens(Tokens):
     def attend(self, q: Heads, k: Heads, v: Heads, patterns: Sequence[Pattern], backend: str) -> Heads:
         """Return self-attention in this order."""
         if backend != ORDERED:
-            raise UserError(f"attention backend {backend!r} does not know this order of tokens; allowed: {ORDERED}")
+            raise UserError(f"attention backend {backend!r} does not support tokens in window order; use {ORDERED}")
         return attend_in_window_order(q, k, v, patterns, self.grid, self.window)
 
     def gather(self, x: Float[Tensor, "b n p"]) -> Float[Tensor, "b n p"]:
@@ -73,13 +73,13 @@ def share_tokens_over_processes(model: Oasis, group: dist.ProcessGroup) -> Oasis
     """
     if model.dit.make_tokens is not Tokens:
         raise UserError(
-            "processes share the tokens of a clip in their usual order; allowed: other backends than 'ordered'"
+            "sequence parallelism across processes does not support the 'ordered' backend; use another backend"
         )
     heads = model.config.dit.heads
     if group.size() > heads:
         raise UserError(
-            f"model {model.config.name!r} has {heads} heads to deal to the processes that share a clip; "
-            f"allowed: at most {heads} processes, got {group.size()}"
+            f"model {model.config.name!r} has {heads} heads, so sequence parallelism supports at most {heads} "
+            f"processes, got {group.size()}"
         )
     model.dit.make_tokens = functools.partial(SharedTokens, group=group)
     return model
@@ -183,6 +183,4 @@ def assign_heads(patterns: tuple[Pattern, ...], grid: Grid, processes: int, back
 
 def _refuse_gradients(x: Tensor) -> None:
     if x.requires_grad:
-        raise UserError(
-            "gradients do not pass between processes that share a clip; allowed: torch.no_grad(), or one process"
-        )
+        raise UserError("sequence parallelism does not support gradients; run under torch.no_grad(), or in one process")

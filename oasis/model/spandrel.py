@@ -1,4 +1,4 @@
-"""Any single-image upscaler whose file the package spandrel knows: ESRGAN, SPAN, SwinIR, HAT, DAT and forty more."""
+"""Load single-image super-resolution networks with spandrel: ESRGAN, SPAN, SwinIR, HAT, DAT and forty more."""
 
 import inspect
 import pickle
@@ -16,10 +16,10 @@ SUFFIXES = (".pth", ".pt", ".ckpt", ".safetensors")
 
 
 class SpandrelNetwork(nn.Module):
-    """A network with spandrel's description of it, which knows its scale and pads images to sizes that it can take."""
+    """A network with its spandrel descriptor, which provides the scale and pads images to supported sizes."""
 
     def __init__(self, path: Path) -> None:
-        """Read a file, as tensors only; ValueError if they are not exactly a network that enlarges colour images."""
+        """Load a weights file without running code; UserError unless it is an RGB super-resolution network."""
         from spandrel import ImageModelDescriptor, ModelLoader, UnsupportedModelError, canonicalize_state_dict
 
         super().__init__()
@@ -30,25 +30,28 @@ class SpandrelNetwork(nn.Module):
                 descriptor = ModelLoader().load_from_state_dict(canonicalize_state_dict(read(path)))
         except UnsupportedModelError as error:
             raise UserError(
-                f"{path}: its tensors are those of no network that spandrel knows; name the architecture as "
+                f"{path}: spandrel does not recognise the architecture of these weights; name the architecture as "
                 f"file.py:Name and pass --weights {path}"
             ) from error
         except pickle.UnpicklingError as error:  # torch's own advice is to run what the file holds
             raise UserError(
-                f"{path}: not the weights of an upscaler: it holds more than tensors, which could run as code; save "
-                "the state_dict() alone, or pass it as --weights of file.py:Name"
+                f"{path}: the file contains objects other than tensors, and loading them could run code; save only "
+                "the state_dict(), or pass the file as --weights of file.py:Name"
             ) from error
         except OSError:
             raise
         except Exception as error:  # zip, torch and every architecture have errors of their own
-            reason = " ".join(str(error).split())[:200] or "it is empty or cut off"
-            raise UserError(f"{path}: not the weights of an upscaler: {reason}") from error
+            reason = " ".join(str(error).split())[:200] or "the file is empty or truncated"
+            raise UserError(
+                f"{path}: cannot be loaded as the weights of an upscaler ({reason}); check that the file is complete"
+            ) from error
         if not isinstance(descriptor, ImageModelDescriptor) or (
             descriptor.input_channels,
             descriptor.output_channels,
         ) != (3, 3):
             raise UserError(
-                f"{path}: a network of kind {descriptor.architecture.name}, which does not take and give RGB images"
+                f"{path}: this {descriptor.architecture.name} network does not map RGB images to RGB images; use a "
+                "model with 3 input and 3 output channels"
             )
         self.network = descriptor.model
         self.call = descriptor

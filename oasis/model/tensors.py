@@ -39,7 +39,7 @@ def weight_files(path: Path) -> list[Path]:
     if ".safetensors.index." in path.name:  # diffusers puts the name of a variant before .json
         return [path, *(path.parent / name for name in sorted(set(parse_file(path, _parse_index)[0].values())))]
     if path.suffix not in (".safetensors", ".pth", ".pt"):
-        raise UserError(f"{path}: weights are read from {_READABLE} only, because other formats can run code")
+        raise UserError(f"{path}: weights can only be read from {_READABLE} files, because other formats can run code")
     return [path]
 
 
@@ -63,14 +63,22 @@ def read(path: Path) -> dict[str, Tensor]:
 def _read_shard(shard: Path, index: str, expected: set[str], named_sha256: str | None) -> dict[str, Tensor]:
     """Read a shard, which must have the tensors, and the hash if any, that the file `index` names."""
     if not shard.is_file():
-        raise FileNotFoundError(f"{shard}: no such file, but {index} names it")
+        raise FileNotFoundError(f"{shard}: no such file, although {index} lists it; download the missing shard")
     if named_sha256 is not None and (digest := files.sha256(shard)) != named_sha256:
-        raise UserError(f"{shard}: its sha256 is {digest}, but {index} names {named_sha256}")
+        raise UserError(
+            f"{shard}: its sha256 is {digest}, but {index} records {named_sha256}; download or copy the shard again"
+        )
     tensors = _read_safetensors(shard)
     if missing := expected - set(tensors):
-        raise UserError(f"{shard}: lacks tensor {min(missing)!r}, which {index} puts there")
+        raise UserError(
+            f"{shard}: tensor {min(missing)!r} is missing, although {index} lists it in this shard; download or copy "
+            "the checkpoint again"
+        )
     if unexpected := set(tensors) - expected:
-        raise UserError(f"{shard}: holds tensor {min(unexpected)!r}, which {index} does not put there")
+        raise UserError(
+            f"{shard}: tensor {min(unexpected)!r} is unexpected, because {index} does not list it in this shard; "
+            "download or copy the checkpoint again"
+        )
     return tensors
 
 
@@ -133,7 +141,8 @@ def refuse_not_finite(state: Mapping[str, Tensor], where: str) -> None:
     for name, tensor in state.items():
         if not bool(torch.isfinite(tensor).all()):
             raise UserError(
-                f"{where}: tensor {name!r} holds NaN or infinity as {str(tensor.dtype).removeprefix('torch.')}"
+                f"{where}: tensor {name!r} contains NaN or infinity as {str(tensor.dtype).removeprefix('torch.')}; "
+                "use a wider dtype, or check the source of the weights"
             )
 
 
@@ -143,8 +152,11 @@ def _single_weights_file(folder: Path) -> Path:
         if len(paths) == 1:
             return paths[0]
         if paths:
-            raise UserError(f"{folder}: holds {', '.join(path.name for path in paths)}; name the one that is meant")
-    raise FileNotFoundError(f"{folder}: no weights in this folder; looked for {_READABLE}")
+            raise UserError(
+                f"{folder}: contains several weights files ({', '.join(path.name for path in paths)}); pass the path "
+                "of one"
+            )
+    raise FileNotFoundError(f"{folder}: contains no weights; expected a {_READABLE} file")
 
 
 def _parse_index(file: Field) -> tuple[dict[str, str], dict[str, str]]:
@@ -157,7 +169,7 @@ def _parse_index(file: Field) -> tuple[dict[str, str], dict[str, str]]:
         fields.get("metadata", Field("metadata", {})).mapping().get("sha256", Field("metadata.sha256", {})).mapping()
     )
     file_of_tensor = {
-        name: file.text(r"[^/\\]+\.safetensors", ".safetensors files beside it")
+        name: file.text(r"[^/\\]+\.safetensors", "the name of a .safetensors file in the same folder")
         for name, file in names.mapping().items()
     }
     return file_of_tensor, {name: sha256.text() for name, sha256 in hashes.items()}
@@ -167,21 +179,26 @@ def _read_safetensors(path: Path) -> dict[str, Tensor]:
     try:
         return load_file(path)
     except SafetensorError as error:
-        raise UserError(f"{path}: not a safetensors file, or cut off ({error})") from error
+        raise UserError(
+            f"{path}: not a valid safetensors file, or truncated ({error}); download or copy it again"
+        ) from error
 
 
 def _read_pth(path: Path) -> dict[str, Tensor]:
     try:
         state = read_pth(path, mmap=True)
     except (pickle.UnpicklingError, RuntimeError, EOFError, ValueError, LookupError, TypeError) as error:
-        raise UserError(f"{path}: is truncated or holds objects other than tensors; no code in it was run") from error
+        raise UserError(
+            f"{path}: the file is truncated or contains objects other than tensors (no code in it was run); download "
+            "it again, or save only the state_dict()"
+        ) from error
     if not isinstance(state, dict) or not all(
         isinstance(name, str)
         and isinstance(value, Tensor)
         and (value.layout, value.device.type) == (torch.strided, "cpu")
         for name, value in state.items()
     ):
-        raise UserError(f"{path}: must hold dense tensors by name and nothing else")
+        raise UserError(f"{path}: the file must be a plain state_dict, which maps names to dense tensors")
     return state
 
 

@@ -62,9 +62,15 @@ def load_text_encoder(
                 output_loading_info=True,
             )
     except (OSError, ValueError, RuntimeError, KeyError, SafetensorError) as error:
-        raise UserError(f"{folder}: no whole {title} with its tokenizer ({str(error).splitlines()[0]})") from error
+        raise UserError(
+            f"{folder}: cannot load the {title} and its tokenizer ({str(error).splitlines()[0]}); check that the "
+            "download is complete"
+        ) from error
     if found["missing_keys"]:
-        raise UserError(f"{network_folder}: weights do not fit: missing tensor {min(found['missing_keys'])!r}")
+        raise UserError(
+            f"{network_folder}: the weights do not match the model: missing tensor {min(found['missing_keys'])!r}; "
+            "check that the download is complete"
+        )
     return TextEncoder(tokenizer, network.eval(), frozenset(found["unexpected_keys"]))
 
 

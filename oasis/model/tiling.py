@@ -12,7 +12,7 @@ _SMALLEST_SIDE = 16
 
 @dataclass(frozen=True, kw_only=True)
 class Tiling:
-    """How a clip is cut: frames, rows and columns of LQ pixels per tile, and how many of them neighbours share.
+    """The size of a tile in frames and LQ pixels, and the overlap between neighbouring tiles.
 
     Where tiles overlap, their outputs are mixed with weights that rise and fall linearly.
     """
@@ -27,7 +27,10 @@ class Tiling:
         for name, shared in (("frames", self.overlap_frames), ("height", self.overlap), ("width", self.overlap)):
             size = getattr(self, name)
             if shared < 0 or size < 2 * shared + 1:
-                raise UserError(f"tiles of {size} ({name}) cannot share {shared}; allowed: less than half")
+                raise UserError(
+                    f"tiles with {name}={size} cannot overlap by {shared}; the overlap must be non-negative and less "
+                    "than half the size"
+                )
 
     @classmethod
     def of(cls, frames: int, height: int, width: int) -> "Tiling":

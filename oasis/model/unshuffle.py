@@ -1,7 +1,7 @@
 """Spatio-temporal pixel-unshuffle, which replaces the VAE encoder, and its exact inverse.
 
-That there is a pixel-unshuffle is the OASIS paper's; which pixels it folds is assumed: 2x2 of four frames for a scale
-of 4.
+The OASIS paper specifies a pixel-unshuffle but not which pixels it folds. This code assumes 2x2 pixels of four frames
+at scale 4.
 """
 
 from collections.abc import Sequence
@@ -25,7 +25,10 @@ def unshuffle(clip: Float[Tensor, "b 3 t h w"], scale: int) -> Float[Tensor, "b 
     """
     fold = SPATIAL_STRIDE // scale
     if (clip.shape[2] - 1) % TEMPORAL_STRIDE or clip.shape[3] % fold or clip.shape[4] % fold:
-        raise UserError(f"a clip of {tuple(clip.shape[2:])} (t, h, w) does not fold by 4k+1 and {fold}; pad it first")
+        raise UserError(
+            f"a clip of size {tuple(clip.shape[2:])} (t, h, w) cannot be unshuffled, because it needs 4k+1 frames and "
+            f"sides that are multiples of {fold}; pad it first"
+        )
     first = clip[:, :, :1].expand(-1, -1, TEMPORAL_STRIDE - 1, -1, -1)
     return rearrange(
         torch.cat([first, clip], dim=2),

@@ -1,4 +1,4 @@
-"""Wan2.1's causal video decoder, one latent frame at a time, in memory that does not grow with the clip."""
+"""Wan2.1's causal video decoder, run one latent frame at a time so that memory does not grow with the clip."""
 
 from collections.abc import Iterable, Iterator, Sequence
 from typing import cast
@@ -176,7 +176,7 @@ class WanDecoder(nn.Module):
     def __init__(self, config: VAEConfig) -> None:
         super().__init__()
         if config.channels != len(WAN_MEAN):
-            raise UserError(f"the Wan decoder reads {len(WAN_MEAN)} channels, got channels={config.channels}")
+            raise UserError(f"the Wan decoder needs {len(WAN_MEAN)} latent channels, got channels={config.channels}")
         self.config = config
         self.post_quant_conv = nn.Conv3d(config.channels, config.channels, 1)
         self.decoder = Stack(config)

@@ -59,11 +59,14 @@ class ConversionRequest:
 
     def __post_init__(self) -> None:
         if self.prompt is not None and self.text_encoder is None:
-            raise UserError("--prompt needs --text-encoder, the folder of the network that embeds it")
+            raise UserError("--prompt needs --text-encoder, the folder of the text encoder that embeds it")
         if self.videos is not None and self.embedding == "random":
-            raise UserError("--videos is for fitting the patch embedding; --embedding random looks at no clip")
+            raise UserError(
+                "--videos is only used to fit the patch embedding, so it cannot be combined with --embedding random; "
+                "remove one of them"
+            )
         if self.seed < 0:
-            raise UserError(f"--seed is {self.seed}; allowed: a whole number of at least 0")
+            raise UserError(f"--seed is {self.seed}; it must be a non-negative integer")
 
 
 def convert(request: ConversionRequest, out: Path) -> dict[str, Any]:
@@ -76,7 +79,7 @@ def convert(request: ConversionRequest, out: Path) -> dict[str, Any]:
     config = replace(PRESETS[preset].config, colours=request.colours)
     family = PRESETS[preset].family
     if out.exists():
-        raise UserError(f"{out}: exists already; a converted model gets a folder of its own")
+        raise UserError(f"{out} already exists; choose a new folder for the converted model")
     table = None if request.routing is None else _read_routing(request.routing, config)
     transformer, vae = find_networks(request.source, request.vae, config)
     sources = {name: _source_record(path, request.names) for name, path in (("transformer", transformer), ("vae", vae))}
@@ -107,7 +110,10 @@ def convert(request: ConversionRequest, out: Path) -> dict[str, Any]:
         digest = save(model, folder, trained=False, dtype=request.dtype)
         if table is not None:
             if table.weights_sha256 not in ("", digest):
-                raise UserError(f"--routing is for weights {table.weights_sha256}, but these are {digest}")
+                raise UserError(
+                    f"--routing is for weights {table.weights_sha256}, but the converted model has {digest}; convert "
+                    "it without --routing, then run `oasis profile` on it"
+                )
             replace(table, weights_sha256=digest).save(folder / "routing.json")
         record = {
             "made_with": f"oasis-vsr {__version__}",
@@ -175,7 +181,8 @@ def find_networks(source: Path, vae: Path | None, config: OasisConfig) -> tuple[
         candidates = [source / name for name in _VAE_NAMES if (source / name).exists()]
         if not candidates:
             raise UserError(
-                f"{source}: no VAE beside the transformer, looked for {', '.join(_VAE_NAMES)}; name one with --vae"
+                f"{source}: no VAE was found next to the transformer (looked for {', '.join(_VAE_NAMES)}); pass one "
+                "with --vae"
             )
         vae = candidates[0]
     elif (vae / "vae").is_dir():
@@ -233,16 +240,21 @@ def embed_prompt(folder: Path, text: str, config: DiTConfig, device: str = "cpu"
     text = " ".join(text.split())
     ids: Tensor = encoder.tokenizer(text, return_tensors="pt").input_ids
     if ids.shape[1] > config.text_len:
-        raise UserError(f"--prompt has {ids.shape[1]} tokens; allowed: at most {config.text_len}")
+        raise UserError(
+            f"--prompt has {ids.shape[1]} tokens, but the model supports at most {config.text_len}; shorten it"
+        )
     sizes = encoder.network.config
     if int(ids.max()) >= sizes.vocab_size or sizes.d_model != config.text_dim:
         raise UserError(
-            f"{encoder_folder}: {sizes.vocab_size} tokens of width {sizes.d_model} do not fit: "
-            f"the tokenizer knows a token {int(ids.max())}, the network reads a width of {config.text_dim}"
+            f"{encoder_folder}: this text encoder does not fit the model. It has {sizes.vocab_size} tokens of width "
+            f"{sizes.d_model}, but the tokenizer produced token {int(ids.max())} and the transformer expects width "
+            f"{config.text_dim}; use Wan2.1's UMT5 encoder and tokenizer"
         )
     embedding = encoder.embed(ids, device=device)
     if not bool(torch.isfinite(embedding).all()):
-        raise UserError(f"{encoder_folder}: the prompt's embedding holds NaN or infinity")
+        raise UserError(
+            f"{encoder_folder}: the prompt embedding contains NaN or infinity; check the weights of the text encoder"
+        )
     tokenizer_hashes = {
         name: files.sha256(tokenizer_folder / name) for name in _TOKENIZER if (tokenizer_folder / name).is_file()
     }
@@ -254,15 +266,18 @@ def _load_umt5(folder: Path) -> TextEncoder:
     path = encoder_folder / "config.json"
     if not path.is_file():
         raise FileNotFoundError(
-            f"{path}: no such file; --text-encoder is a folder with UMT5, or with text_encoder/ and tokenizer/"
+            f"{path}: no such file; --text-encoder must be a folder with UMT5, or with text_encoder/ and tokenizer/"
         )
     parse_file(path, lambda file: file.mapping().get("model_type", Field("model_type", None)).one_of("umt5"))
     try:
         encoder = load_text_encoder(folder, "UMT5EncoderModel", title="UMT5")
     except ImportError as error:
         raise UserError(
-            "--text-encoder needs the package transformers; pip install transformers sentencepiece"
+            "--text-encoder needs the transformers package; run `pip install transformers sentencepiece`"
         ) from error
     if encoder.unexpected:
-        raise UserError(f"{encoder_folder}: weights do not fit: unexpected tensor {min(encoder.unexpected)!r}")
+        raise UserError(
+            f"{encoder_folder}: the weights do not match the model: unexpected tensor {min(encoder.unexpected)!r}; "
+            "use Wan2.1's UMT5 encoder"
+        )
     return encoder

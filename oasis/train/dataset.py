@@ -104,7 +104,9 @@ class Batch(NamedTuple):
     def clean(self) -> Float[Tensor, "b 3 t y x"]:
         """`hr`, for those who cannot do without; ValueError if it was left out."""
         if self.hr is None:
-            raise UserError("these crops have latents and no clean pixels; `oasis shards --stages FILE` makes others")
+            raise UserError(
+                "these crops contain latents but no HR pixels; create new shards with `oasis shards --stages FILE`"
+            )
         return self.hr
 
 
@@ -142,7 +144,10 @@ class Corpus(IterableDataset[Batch]):
         source.check(sizes)
         for size in sizes:
             if size.batch % world:
-                raise UserError(f"a batch of {size.batch} crops cannot be shared equally by {world} processes")
+                raise UserError(
+                    f"the batch size {size.batch} is not divisible by the number of processes ({world}); change "
+                    "either of them"
+                )
         self.source = source
         self.sizes = tuple(sizes)
         self.seed = seed
@@ -211,7 +216,7 @@ class ClipCrops:
         self, clips: Mapping[str, Frames | LazyVideo], family: str, motions: Mapping[str, Motion] | None = None
     ) -> None:
         if family not in FAMILIES:
-            raise UserError(f"degradation {family!r} is unknown; allowed: {', '.join(FAMILIES)}")
+            raise UserError(f"unknown degradation {family!r}; choose from {', '.join(FAMILIES)}")
         self.names, self.clips = list(clips), list(clips.values())
         self.family = family
         self.motions = motions
@@ -219,15 +224,15 @@ class ClipCrops:
     def check(self, sizes: Sequence[CropSize]) -> None:
         """Raise ValueError if a clip is too small for a crop."""
         if not self.clips:
-            raise UserError("there is no clip to train on")
+            raise UserError("there are no clips to train on; pass videos with --videos")
         for size in sizes:
             for name, clip in zip(self.names, self.clips, strict=True):
                 if not holds_crops(clip.shape, [size]):
                     t, h, w, _ = clip.shape
                     raise UserError(
-                        f"training clip {name} has {t} frames of {w}x{h} pixels; a crop needs {size.frames} frames of "
-                        f"{size.width}x{size.height}; allowed: longer or larger clips, or smaller crops in a file for "
-                        "--stages"
+                        f"training clip {name} has {t} frames of {w}x{h} pixels, but a crop needs {size.frames} "
+                        f"frames of {size.width}x{size.height}; use longer or larger clips, or set smaller crops with "
+                        "--stages FILE"
                     )
 
     def draw_pair(self, size: CropSize, inconsistent: bool, generator: np.random.Generator) -> CropPair:
@@ -331,13 +336,13 @@ def training_videos(folder: Path) -> list[Path]:
     held_out = _test_clips(found)
     if held_out:
         warnings.warn(
-            f"{folder}: not trained on, because they are test clips of their dataset: "
+            f"{folder}: these clips are excluded from training because they belong to their dataset's test set: "
             f"{clips.summarise_names([Path(path.parent.name, path.name) for path in held_out])}",
             stacklevel=3,
         )
     kept = [path for path in found if path not in held_out]
     if not kept:
-        raise UserError(f"{folder}: all of its clips are test clips of their dataset; train on other clips")
+        raise UserError(f"{folder}: all of its clips belong to their dataset's test set; train on other clips")
     return kept
 
 
@@ -402,8 +407,8 @@ def training_clips(
     elif not holds_crops(BUILTIN_SHAPE, sizes):
         length, height, width = BUILTIN_SHAPE
         raise UserError(
-            f"built-in clips have {length} frames of {width}x{height} pixels, and some crops of these stages are "
-            "larger; give larger videos with --videos"
+            f"the built-in clips have {length} frames of {width}x{height} pixels, which is too small for some crops "
+            "of these stages; pass larger videos with --videos"
         )
     builtin_clips = dict(builtin_training_clips()) if holds_crops(BUILTIN_SHAPE, sizes) else {}
     sources: dict[str, BuiltinClip | Frames | LazyVideo] = {**builtin_clips, **user_videos}
@@ -430,7 +435,8 @@ def read_videos(folder: Path) -> dict[str, Frames | LazyVideo]:
             fps = video.clip_info(path, frames=REAL_FRAMES).fps
             if not FPS[0] <= fps <= FPS[1]:
                 raise UserError(
-                    f"{path}: {float(fps):.3g} frames per second; allowed for training: {FPS[0]} to {FPS[1]}"
+                    f"{path}: has {float(fps):.3g} frames per second, but training needs {FPS[0]} to {FPS[1]}; "
+                    "convert or remove this video"
                 )
             frames = first_frames(path)
         except ValueError as error:

@@ -25,7 +25,7 @@ class WanEncoder(nn.Module):
         from diffusers import AutoencoderKLWan  # slow to import
 
         if config.channels != len(WAN_MEAN):
-            raise UserError(f"the Wan encoder writes {len(WAN_MEAN)} channels, got channels={config.channels}")
+            raise UserError(f"the Wan encoder produces {len(WAN_MEAN)} latent channels, got channels={config.channels}")
         vae: Any = AutoencoderKLWan(base_dim=config.width, z_dim=config.channels, num_res_blocks=config.blocks)
         self.encoder = vae.encoder
         self.quant_conv = vae.quant_conv
@@ -47,7 +47,8 @@ class WanEncoder(nn.Module):
         frames, height, width = clip.shape[2:]
         if (frames - 1) % TEMPORAL_STRIDE or height % SPATIAL_STRIDE or width % SPATIAL_STRIDE:
             raise UserError(
-                f"the Wan encoder needs 4k+1 frames and sides that 8 divides, got {frames} of {width}x{height}"
+                f"the Wan encoder needs 4k+1 frames and sides that are multiples of 8, got {frames} frames of "
+                f"{width}x{height}"
             )
         cache: list[Tensor | str | None] = [None] * self.number_of_caches
         groups = [clip[:, :, :1], *clip[:, :, 1:].split(TEMPORAL_STRIDE, dim=2)] if frames > 1 else [clip]

@@ -108,8 +108,8 @@ class Forecast:
         yield f"{'all':12}{sum(stage.steps for stage in self.stages):8,}{_hours(hours):>52}"
         yield from self._lines_of_room(folder, device)
         yield (
-            f"Hours and memory are estimated from shapes; hours at {UTILISATION:.0%} of the {speed / 1e12:.3g} TFLOP/s "
-            "that a matrix product reached just now."
+            f"Hours and memory are estimated from tensor shapes. Hours assume {UTILISATION:.0%} of the "
+            f"{speed / 1000000000000.0:.3g} TFLOP/s that a matrix product reached on this device just now."
         )
 
     def _times_seen(self, size: CropSize) -> str:
@@ -127,7 +127,7 @@ class Forecast:
         )
         count = memory_estimate.loader_processes(batch, Processes(device=device))
         place = memory_estimate.SHARED_MEMORY
-        yield f"{place}: batches of up to {gigabytes(batch)}; processes that prepare them: {count}"
+        yield f"{place}: batches of up to {gigabytes(batch)}; data loader workers: {count}"
 
 
 def times_seen(stages: Sequence[Stage], crops: Mapping[str, int]) -> dict[str, float]:

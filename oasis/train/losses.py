@@ -1,4 +1,4 @@
-"""Training losses, and the module that returns those of a stage for a batch of crops; DDP and FSDP can wrap it."""
+"""Training losses, and a module that computes a stage's losses for a batch and can be wrapped by DDP or FSDP."""
 
 from collections.abc import Sequence
 
@@ -63,7 +63,7 @@ def warped_difference_loss(
     b, _, t, h, w = predicted.shape
     if motion.flow.shape != (b, t - 1, h, w, 2):
         raise UserError(
-            f"motion of shape {tuple(motion.flow.shape)} does not fit clips of shape {tuple(predicted.shape)}; "
+            f"motion of shape {tuple(motion.flow.shape)} does not match clips of shape {tuple(predicted.shape)}; "
             f"expected {(b, t - 1, h, w, 2)}"
         )
     if t == 1:
@@ -105,8 +105,8 @@ class Objective(nn.Module):
             raise UserError(f"stage {stage.name}: the loss 'perceptual' needs a feature network (--features)")
         if stage.trains != "transformer" and isinstance(model.vae, WanDecoder):
             raise UserError(
-                f"stage {stage.name}: trains {stage.trains!r}, but {model.config.name} has a pretrained decoder, "
-                "which stays as it is; allowed: transformer"
+                f"stage {stage.name} trains {stage.trains!r}, but the pretrained decoder of {model.config.name} is "
+                "frozen; set 'trains' to transformer"
             )
         self.model, self.stage = model, stage
         self.features, self.encoder = features, encoder
@@ -176,8 +176,8 @@ class Objective(nn.Module):
         encoder = self.model.vae if isinstance(self.model.vae, SmallVAE) else self.encoder
         if encoder is None:
             raise UserError(
-                f"{self.model.config.name} has no encoder: the loss 'latent' and the training of a decoder need "
-                "--encoder, or shards with latents (oasis shards --encoder)"
+                f"{self.model.config.name} has no encoder: the loss 'latent' and decoder training need --encoder, or "
+                "shards with latents (oasis shards --encoder)"
             )
         if isinstance(encoder, WanEncoder):  # in the precision of the run: it costs more than the rest of a step
             return encoder.encode(batch.clean).float()

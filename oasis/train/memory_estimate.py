@@ -76,18 +76,18 @@ def shortages(config: OasisConfig, stages: Sequence[Stage], folder: Path, proces
     weights = max(weight_bytes(config, stage) for stage in stages)
     sharing = processes.world if processes.parallel == "fsdp" else 1
     needs = [
-        (f"the disk of {folder}", "two states of the run", disk_bytes(config, stages), free_disk(folder)),
+        (f"the disk of {folder}", "two training checkpoints", disk_bytes(config, stages), free_disk(folder)),
         (
             f"the memory of {processes.device}",
-            "weights, gradients and optimiser",
+            "the weights, gradients and optimiser state",
             weights.device // sharing,
             free_memory(processes.device),
         ),
     ]
     if processes.device != "cpu":
-        needs.append(("the main memory", "the tensors of a state", weights.state, limits.available_memory()))
+        needs.append(("the main memory", "the tensors of a checkpoint", weights.state, limits.available_memory()))
     return [
-        f"{place} has {gigabytes(free)} free, and {what} take {gigabytes(needed)}"
+        f"{place} has {gigabytes(free)} free, but {what} need {gigabytes(needed)}"
         for place, what, needed, free in needs
         if needed > free
     ]
@@ -108,8 +108,9 @@ def loader_processes(batch: int, processes: Processes) -> int:
 def warn_of_shared_memory(stage: Stage, batch: int) -> None:
     """Say that a stage prepares its batches itself."""
     warnings.warn(
-        f"stage {stage.name}: {SHARED_MEMORY} has {gigabytes(free_disk(SHARED_MEMORY))} free, too little for batches "
-        f"of {gigabytes(batch)}, so they are prepared between the steps, which is slower (docker run --shm-size 8g)",
+        f"stage {stage.name}: {SHARED_MEMORY} has only {gigabytes(free_disk(SHARED_MEMORY))} free, too little for "
+        f"batches of {gigabytes(batch)}, so data is loaded in the main process, which is slower; increase it, for "
+        "example with docker run --shm-size 8g",
         stacklevel=2,
     )
 

@@ -43,8 +43,8 @@ class Processes:
         for stage in stages:
             if self.world > 1 and self.parallel == "fsdp" and stage.trains != "transformer":
                 raise UserError(
-                    f"stage {stage.name} trains {stage.trains!r}, and --parallel fsdp shards the transformer alone; "
-                    "allowed for this stage: ddp"
+                    f"stage {stage.name} trains {stage.trains!r}, but --parallel fsdp only shards the transformer; "
+                    "use --parallel ddp for this stage"
                 )
 
     def wrap_for_training(self, objective: Objective) -> nn.Module:

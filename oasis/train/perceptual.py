@@ -83,8 +83,8 @@ def load_features(name: str) -> Features:
     if name in FEATURES:
         return {"random": random_features, "vgg16": vgg_features}[name]()
     if not Path(name).is_file():
-        allowed = f"{', '.join(FEATURES)}, or a file of SqueezeNet 1.1's features"
-        raise UserError(f"{name!r} is not a feature network; allowed: {allowed}")
+        allowed = f"{', '.join(FEATURES)}, or a weights file of SqueezeNet 1.1"
+        raise UserError(f"unknown feature network {name!r}; use {allowed}")
     return squeezenet_features(Path(name))
 
 

@@ -277,7 +277,8 @@ def correct_in_band_errors(
     y, x = hr.shape[-2:]
     if upscaled.shape != hr.shape or y % scale or x % scale:
         raise UserError(
-            f"frames {tuple(upscaled.shape)} and {tuple(hr.shape)} must be equal in shape and multiples of {scale}"
+            f"the frames of shape {tuple(upscaled.shape)} and {tuple(hr.shape)} must have the same shape, with sides "
+            f"that are multiples of {scale}"
         )
     frames = []
     for output, truth in zip(upscaled, hr, strict=True):  # frame by frame, for memory
@@ -294,11 +295,11 @@ def plot_loss(log: Path) -> Figure:
     for stage, rows in pd.read_csv(log).groupby("stage", sort=False):
         column = next(name for name in _CURVES if rows[name].notna().any())
         median = rows[column].rolling(21, min_periods=1).median()
-        for series, values in (("each tenth step", rows[column]), ("running median", median)):
+        for series, values in (("every tenth step", rows[column]), ("running median", median)):
             panel = f"{stage}: {_CURVES[column]}"
             curves.append(pd.DataFrame({"panel": panel, "series": series, "x": rows["step"], "value": values}))
     small_dots = {"marker": ".", "markersize": 2}  # of a line through one point nothing else would be seen
-    styles = {"each tenth step": small_dots | {"color": "0.75", "linewidth": 0.8}, "running median": small_dots}
+    styles = {"every tenth step": small_dots | {"color": "0.75", "linewidth": 0.8}, "running median": small_dots}
     return plots.line_chart(pd.concat(curves), styles=styles, beside=2, xlabel="step")
 
 

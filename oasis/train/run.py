@@ -82,17 +82,25 @@ class TrainingSettings:
 
     def __post_init__(self) -> None:
         if self.seed < 0:
-            raise UserError(f"--seed is {self.seed}; allowed: a whole number of at least 0")
+            raise UserError(f"--seed is {self.seed}; it must be a non-negative integer")
         if self.shards is not None and self.videos is not None:
             raise UserError(
-                "--shards and --videos exclude each other: shards hold crops of the videos that they were made from"
+                "--shards cannot be combined with --videos, because shards already contain the training crops; "
+                "remove one of them"
             )
         if self.routing is not None and self.start is None:
-            raise UserError("--routing needs --start: a table belongs to the weights that it was decided from")
+            raise UserError(
+                "--routing needs --start, because a routing table only applies to the weights that were profiled"
+            )
         if self.preset == "fast-decoder" and self.encoder is None:
-            raise UserError("--preset fast-decoder needs --encoder: it learns to decode what Wan2.1's VAE encodes")
+            raise UserError(
+                "--preset fast-decoder needs --encoder, because it learns to decode the latents of Wan2.1's VAE"
+            )
         if self.start is not None and (self.backbone is not None or self.vae is not None):
-            raise UserError("--start and --backbone or --vae exclude each other: the model of --start already has both")
+            raise UserError(
+                "--start cannot be combined with --backbone or --vae, because the model of --start already includes "
+                "both"
+            )
 
     def chosen_stages(self, preset: Preset | None = None) -> tuple[Stage, ...]:
         """Return the stages: those of the file, or the preset's, the routed ones if there is a routing."""
@@ -151,7 +159,7 @@ def run_training(
     processes = Processes(world=process_count(), device=device_of_process(settings.device), parallel=settings.parallel)
     processes.check_stages(plan)
     if is_new and (lacking := memory_estimate.shortages(preset.config, plan, folder, processes)):
-        raise UserError(f"{'; '.join(lacking)}; nothing was trained")
+        raise UserError(f"{'; '.join(lacking)}; free some space or use a larger machine. Nothing was trained")
     features = load_features(preset.features) if any("perceptual" in stage.losses for stage in plan) else None
     source = _open_crop_source(settings, preset, plan)
     folder.mkdir(parents=True, exist_ok=True)
@@ -217,8 +225,8 @@ def _open_crop_source(settings: TrainingSettings, preset: Preset, plan: Sequence
     encodes = preset.config.vae.kind == "small" or settings.encoder is not None
     if need_latents(plan) and not encodes and not (shards and shards.index["latents"]):
         raise UserError(
-            f"{preset.config.name} has no encoder: the loss 'latent' and the training of a decoder need --encoder, or "
-            "shards with latents (oasis shards --encoder)"
+            f"{preset.config.name} has no encoder: the loss 'latent' and decoder training need --encoder, or shards "
+            "with latents (oasis shards --encoder)"
         )
     if shards is None:
         device = device_of_process(settings.device)
@@ -227,8 +235,8 @@ def _open_crop_source(settings: TrainingSettings, preset: Preset, plan: Sequence
         )
         if clips.motions is not None and len(clips.motions) < len(clips.clips):
             raise UserError(
-                f"{settings.videos}: too many videos for memory to hold their motion, which the loss 'warped' needs; "
-                "`oasis shards` cuts crops out of any number"
+                f"{settings.videos}: the optical flow of these videos, which the loss 'warped' needs, does not fit in "
+                "memory; prepare the crops with `oasis shards` and train with --shards"
             )
         return clips
     return _checked_shards(settings, preset, plan)
@@ -242,14 +250,14 @@ def _checked_shards(settings: TrainingSettings, preset: Preset, plan: Sequence[S
     for stage in plan:
         if stage.compares_pixels and not all(map(shards.has_pixels, stage.sizes)):
             raise UserError(
-                f"{settings.shards}: stage {stage.name} compares pixels, and these shards hold only latents of its "
-                "crops; make them with `oasis shards --stages FILE` and these stages"
+                f"{settings.shards}: stage {stage.name} has a loss on pixels, but these shards contain only latents; "
+                "recreate them with `oasis shards --stages FILE` and the same stages"
             )
     for name, times in times_seen(plan, shards.index["counts"]).items():
         if preset.trial and times > MOST_TIMES_SEEN:
             warnings.warn(
-                f"{settings.shards}: each of the {shards.index['counts'][name]} crops of {name} will be seen "
-                f"{times:.0f} times, so the model may overfit; `oasis shards --crops` makes more",
+                f"{settings.shards}: each of the {shards.index['counts'][name]} crops of size {name} will be seen "
+                f"{times:.0f} times, so the model may overfit; create more with `oasis shards --crops`",
                 stacklevel=2,
             )
     if shards.index["family"] != preset.family:
@@ -260,8 +268,8 @@ def _checked_shards(settings: TrainingSettings, preset: Preset, plan: Sequence[S
         )
     if need_motion(plan) and not shards.index["motion"]:
         raise UserError(
-            f"{settings.shards}: these shards hold no motion, which the loss 'warped' needs; make them with "
-            "`oasis shards --stages FILE` and the stages that name it"
+            f"{settings.shards}: these shards contain no optical flow, which the loss 'warped' needs; recreate them "
+            "with `oasis shards --stages FILE` and the same stages"
         )
     return shards
 

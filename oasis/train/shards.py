@@ -97,7 +97,7 @@ def count_crops(sizes: Sequence[CropSize], count: int | Mapping[str, int]) -> di
     if isinstance(count, int):
         return {name: max(1, round(count * min(pixels.values()) / pixels[name])) for name in pixels}
     if count.keys() != pixels.keys():
-        raise UserError(f"--crops names {', '.join(count)}; allowed: a number for each of {', '.join(pixels)}")
+        raise UserError(f"--crops lists {', '.join(count)}, but needs a count for each of {', '.join(pixels)}")
     return {name: count[name] for name in pixels}
 
 
@@ -142,7 +142,10 @@ class Shards:
     def __init__(self, folder: Path) -> None:
         path = folder / INDEX
         if not path.is_file():
-            raise UserError(f"{folder}: no {INDEX}; `oasis shards` writes such folders, and an unfinished one has none")
+            raise UserError(
+                f"{folder}: {INDEX} is missing, so this is not a finished folder of shards; create one with `oasis "
+                "shards`"
+            )
         self.folder, self.index = folder, parse_file(path, _parse_index)
         self._maps: dict[str, np.ndarray] = {}
 
@@ -153,7 +156,11 @@ class Shards:
         """Raise ValueError if a size is missing, or if an array has another length than the index says."""
         for size in sizes:
             if size.name not in self.index["counts"]:
-                raise UserError(f"{self.folder}: no crops of {size.name}; it has {', '.join(self.index['counts'])}")
+                raise UserError(
+                    f"{self.folder}: contains no crops of size {size.name}, only of "
+                    f"{', '.join(self.index['counts'])}; recreate the shards with `oasis shards --stages FILE` and "
+                    "the same stages"
+                )
             for kind in self._array_kinds(size, False, True):
                 self._open_array(kind, size)
 
@@ -193,10 +200,14 @@ class Shards:
             try:
                 array = np.load(self.folder / name, mmap_mode="r", allow_pickle=False)
             except ValueError as error:
-                raise UserError(f"{self.folder / name}: not an array of crops, or cut off ({error})") from error
+                raise UserError(
+                    f"{self.folder / name}: not a valid array of crops, or truncated ({error}); run `oasis shards` "
+                    "again"
+                ) from error
             if len(array) != self.index["counts"][size.name]:
                 raise UserError(
-                    f"{self.folder / name}: {len(array)} crops, but {INDEX} says {self.index['counts'][size.name]}"
+                    f"{self.folder / name}: contains {len(array)} crops, but {INDEX} lists "
+                    f"{self.index['counts'][size.name]}; run `oasis shards` again"
                 )
             self._maps[name] = array
         return self._maps[name]

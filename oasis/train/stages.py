@@ -36,7 +36,7 @@ CONFIGS = {
 
 def _parse_learning_rate(field: Field) -> float:
     if not 0 < field.number() <= HIGHEST_LEARNING_RATE:
-        field.refuse(f"above 0, at most {HIGHEST_LEARNING_RATE}")
+        field.refuse(f"a number above 0 and at most {HIGHEST_LEARNING_RATE}")
     return field.number()
 
 
@@ -147,20 +147,20 @@ def _parse_stages(file: Field) -> tuple[Stage, ...]:
         _check_stage(stage, item.mapping())
     names = [stage.name for stage in stages]
     if not names or len(set(names)) < len(names):  # the log knows stages by name
-        Field("stages", names).refuse("at least one stage, each with a name of its own")
+        Field("stages", names).refuse("at least one stage, each with a unique name")
     return stages
 
 
 def _check_stage(stage: Stage, fields: Mapping[str, Field]) -> None:
     if not stage.losses or (stage.trains == "decoder" and "latent" in stage.losses):
-        fields["losses"].refuse(f"weights of {', '.join(LOSSES)}; not of latent for the decoder, which writes none")
+        fields["losses"].refuse(f"weights for any of {', '.join(LOSSES)} (latent does not apply to the decoder)")
     if not stage.sizes:
-        fields["sizes"].refuse("at least one size of crops")
+        fields["sizes"].refuse("at least one crop size")
     for size, size_field in zip(stage.sizes, fields["sizes"].items(), strict=True):
         if size.frames % 4 != 1 or size.height % 8 or size.width % 8:
-            size_field.refuse("4k+1 frames, sides that 8 divides")
+            size_field.refuse("4k+1 frames, and sides that are multiples of 8")
         if size.batch % stage.accumulate:
-            size_field.mapping()["batch"].refuse(f"a multiple of {stage.accumulate}, as 'accumulate' says")
+            size_field.mapping()["batch"].refuse(f"a multiple of 'accumulate', which is {stage.accumulate}")
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -58,11 +58,14 @@ def load_trained_model(model: str, routing: Path | None, preset: Preset) -> Oasi
     """Return "tiny" or the model of a folder, ready for more training, routed if a table is given."""
     loaded, _, trained = load_model(model, RoutingTable.load(routing) if routing else None)
     if loaded.config.name != preset.config.name:
-        raise UserError(f"--start {model} is {loaded.config.name}, but the preset trains {preset.config.name}")
+        raise UserError(
+            f"--start {model} is {loaded.config.name}, but the preset trains {preset.config.name}; choose a matching "
+            "--preset"
+        )
     if preset.config.velocity and not (loaded.config.velocity or trained):
         warnings.warn(
-            f"--start {model} was converted by an earlier version, and takes Wan's velocity for the clean latents; "
-            "`oasis convert` now makes a far better start",
+            f"--start {model} was converted by an older version, which treats Wan's velocity as the clean latents; "
+            "run `oasis convert` again for a much better initialisation",
             stacklevel=2,
         )
     loaded.unfold_constants()
@@ -99,7 +102,9 @@ def reopen_gates(model: Oasis, source: CropSource, size: CropSize, seed: int) ->
 def load_vae(model: Oasis, path: Path, names: Foreign | None = None) -> None:
     """Fill a decoder from its file, the Wan decoder from a VAE's; `names`: the tensors' naming, by default detected."""
     if isinstance(model.vae, SmallVAE):
-        raise UserError(f"--vae is for networks that read Wan's latents; {model.config.name} has latents of its own")
+        raise UserError(
+            f"--vae only applies to models that use Wan's latents; remove it for {model.config.name}, which has its own"
+        )
     if isinstance(model.vae, WanDecoder):
         read_published(path, names, partial(load_decoder, model.vae))
         return
@@ -172,8 +177,8 @@ def _latents_of(batch: Batch, encoder: WanEncoder | None) -> Float[Tensor, "b c 
         return batch.latents
     if encoder is None:
         raise UserError(
-            "--backbone fits the patch embedding to latents, so it needs shards that hold them "
-            "(oasis shards --encoder), --encoder, or --embedding random"
+            "--backbone fits the patch embedding to latents; pass --encoder, use shards with latents (oasis shards "
+            "--encoder), or pass --embedding random"
         )
     return encoder.encode(batch.clean.to(encoder.device)).cpu()
 
@@ -277,7 +282,8 @@ def least_squares(samples: Iterable[Sample], ridge: float) -> AffineFit:
     solution, info = torch.linalg.solve_ex(penalised, cross)
     if int(info) or not bool(torch.isfinite(solution).all()):
         raise UserError(
-            f"{count:.0f} samples of {len(gram) - 1} inputs do not determine a linear map with ridge {ridge:g}"
+            f"the least-squares fit of {len(gram) - 1} inputs to {count:.0f} samples is singular with ridge "
+            f"{ridge:g}; use more, or more varied, training clips"
         )
     unexplained = squares - 2 * (solution * cross).sum(dim=0) + (solution * (gram @ solution)).sum(dim=0)
     spread = squares - cross[-1].square() / count

@@ -46,7 +46,9 @@ def save(folder: Path, state: TrainingState) -> None:
         with files.replacing_file(folder / FILE) as temporary, open(temporary, "wb") as file:
             torch.save(vars(state), file)
     except RuntimeError as error:  # torch raises this in place of the file's OSError
-        raise OSError(f"{folder / FILE}: the state could not be written ({error}); the one before is kept") from error
+        raise OSError(
+            f"{folder / FILE}: the checkpoint could not be written ({error}); the previous one is kept"
+        ) from error
 
 
 def load(folder: Path, *, mmap: bool = False) -> TrainingState | None:
@@ -57,7 +59,10 @@ def load(folder: Path, *, mmap: bool = False) -> TrainingState | None:
     try:
         return TrainingState(**torch.load(path, weights_only=True, map_location="cpu", mmap=mmap))
     except (RuntimeError, EOFError, TypeError, pickle.UnpicklingError) as error:
-        raise UserError(f"{path}: not the state of a training run, or damaged ({error})") from error
+        raise UserError(
+            f"{path}: not a training checkpoint, or damaged ({error}); restore it from a backup, or start again with "
+            "another --out"
+        ) from error
 
 
 def has_skip(folder: Path) -> bool:
@@ -88,7 +93,7 @@ def restore_weights(module: nn.Module, state: dict[str, Tensor]) -> None:
     """Copy whole tensors into a module's, which may be sharded; names must be the same."""
     tensors = module.state_dict()
     if tensors.keys() != state.keys():
-        raise UserError("the state of the run belongs to another network")
+        raise UserError("the checkpoint of this run belongs to a different network; use another --out")
     for name, tensor in tensors.items():
         tensor.copy_(shard_like(state[name], tensor))
 
@@ -154,9 +159,11 @@ class DivergenceWatch:
 
     def check_step(self, loss: float, norm: float, where: str) -> None:
         """Add a step's loss and norm of gradients; ValueError if the run must stop."""
-        for name, value in (("loss", loss), ("norm of the gradients", norm)):
+        for name, value in (("loss", loss), ("gradient norm", norm)):
             if not math.isfinite(value):
-                raise UserError(f"{where}: the {name} is {value}; the last good state is kept")
+                raise UserError(
+                    f"{where}: the {name} is {value}; training stopped, and the last good checkpoint is kept"
+                )
         self.steps += 1
         self.average += max(PACE, 1 / self.steps) * (loss - self.average)
         if self.steps < SETTLING:
@@ -164,8 +171,8 @@ class DivergenceWatch:
         self.lowest = min(self.lowest, self.average)
         if self.average > DIVERGED * self.lowest:
             raise UserError(
-                f"{where}: the loss has risen to {self.average:.3g}, {DIVERGED:g} times its lowest average; "
-                "the run diverges (a lower learning rate may help), and the last good state is kept"
+                f"{where}: the loss has risen to {self.average:.3g}, {DIVERGED:g} times its lowest average, so "
+                "training has diverged; the last good checkpoint is kept. Try a lower learning rate"
             )
 
     @property

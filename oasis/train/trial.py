@@ -1,8 +1,4 @@
-"""A short trial before a long run from pretrained weights. It leaves the weights unchanged.
-
-Latents must decode to their crops, the first loss must lie near the error of the linear estimate z, a few crops must be
-learned by heart, and every stage must fit into memory.
-"""
+"""Sanity checks before a long run from pretrained weights. They leave the weights unchanged."""
 
 import contextlib
 import itertools
@@ -35,7 +31,7 @@ START = 1.5
 """Most first loss, in errors of z; a velocity that is taken for the latents gives about 2 or more."""
 LEARNED = 0.8
 """Share of its first value, and of the error of z, to which the loss of `CROPS` crops must fall within `STEPS`."""
-_ADVICE = "Nothing was trained; --no-trial trains all the same"
+_ADVICE = "Nothing was trained; pass --no-trial to train anyway"
 
 
 def try_run(model: Oasis, run: TrainingRun) -> dict[str, Any]:
@@ -52,7 +48,7 @@ def try_run(model: Oasis, run: TrainingRun) -> dict[str, Any]:
         restore_weights(model, weights)
         model.zero_grad()
     hours = sum(stage.steps * found["seconds_of_step"][stage.name] for stage in run.stages) / 3600
-    _say(f"every stage fits into memory; at the pace of these steps the run takes {hours:.2g} hours")
+    _say(f"every stage fits in memory; at the measured step times, the run will take {hours:.2g} hours")
     files.write_text(run.folder / RECORD, json.dumps(found, indent=2) + "\n")
     return found
 
@@ -81,10 +77,10 @@ def _check_decoding(model: Oasis, run: TrainingRun, batch: Batch) -> float:
     error = float((small - lq).square().mean() / lq.var())
     if not error <= DECODED:
         raise UserError(
-            f"trial: latents do not decode to their crops (an error of {error:.2g} times their variance; allowed: "
-            f"{DECODED}): was --encoder the VAE of this model? {_ADVICE}"
+            f"trial: the latents do not decode to their crops (the error is {error:.2g} times their variance, and the "
+            f"limit is {DECODED}). Check that --encoder is the VAE of this model. {_ADVICE}"
         )
-    _say(f"latents decode to their crops, with an error of {error:.1%} of their variance")
+    _say(f"the latents decode to their crops with an error of {error:.1%} of their variance")
     return error
 
 
@@ -99,21 +95,25 @@ def _learn_by_heart(trainer: Trainer, batches: Sequence[Batch]) -> dict[str, flo
         if len(errors) == len(batches):
             _check_start(first)
         if last <= LEARNED * min(first, 1):
-            _say(f"{CROPS} crops are being learned by heart: {last:.2f} times the error of z after {step + 1} steps")
+            _say(
+                f"the model can overfit {CROPS} crops: after {step + 1} steps, the loss is {last:.2f} times the error "
+                "of the linear estimate"
+            )
             return {"first_loss": first, "last_loss": last, "steps": step + 1}
     raise UserError(
-        f"trial: {CROPS} crops were not learned by heart in {STEPS} steps ({last:.2f} times the error of z; allowed: "
-        f"{LEARNED * min(first, 1):.2f}): is the learning rate right? {_ADVICE}"
+        f"trial: the model failed to overfit {CROPS} crops in {STEPS} steps (the loss is {last:.2f} times the error "
+        f"of the linear estimate, and the limit is {LEARNED * min(first, 1):.2f}). Check the learning rate. {_ADVICE}"
     )
 
 
 def _check_start(first: float) -> None:
     if not first <= START:
         raise UserError(
-            f"trial: the first loss is {first:.2f} times the error of the linear estimate z; allowed: {START:g}. Are "
-            f"these the weights of a text-to-video Wan2.1, and does the routing spare them? {_ADVICE}"
+            f"trial: the initial loss is {first:.2f} times the error of the linear estimate, and the limit is "
+            f"{START:g}. Check that these are text-to-video Wan2.1 weights and that the routing is not too "
+            f"aggressive. {_ADVICE}"
         )
-    _say(f"the first loss is {first:.2f} times the error of the linear estimate z")
+    _say(f"the initial loss is {first:.2f} times the error of the linear estimate")
 
 
 def _time_step(model: Oasis, run: TrainingRun, index: int) -> float:
@@ -136,8 +136,8 @@ def _naming_lack_of_memory(stage: Stage) -> Iterator[None]:
         yield
     except torch.OutOfMemoryError as error:
         raise UserError(
-            f"trial: stage {stage.name} does not fit into the device's memory with 'accumulate' {stage.accumulate}; "
-            "raise that in a copy of stages.json, for --stages and another --out; nothing was trained"
+            f"trial: stage {stage.name} does not fit in device memory with 'accumulate' {stage.accumulate}; increase "
+            "it in a copy of stages.json, and pass that copy as --stages with a new --out. Nothing was trained"
         ) from error
 
 

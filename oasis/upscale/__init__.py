@@ -1,4 +1,4 @@
-"""Upscale clips of any length and size in bounded memory: chunks of frames, tiles of pixels, one step each."""
+"""Upscale clips of any length and size in bounded memory, in temporal chunks and spatial tiles."""
 
 from oasis.model.tiling import Tiling, tile_starts
 from oasis.upscale.chunks import upscale

@@ -1,4 +1,4 @@
-"""Which network `oasis upscale` takes where nobody names one, and in which tiles."""
+"""Choose the default model and tile size of `oasis upscale`."""
 
 import contextlib
 import json
@@ -18,19 +18,19 @@ from oasis.upscale.job import RECORD, FinishedSegments
 
 RECOMMENDED = "realesr-general-x4v3"
 REASON = (
-    "the fast model that came nearest to the originals of 21 real videos with blur and noise "
-    "(LPIPS 0.32; bicubic 0.55; realesrgan-x4plus 0.26, but 16 times as slow)"
+    "the fast model with the best LPIPS on 21 real videos degraded by blur and noise (LPIPS 0.32; bicubic 0.55; "
+    "realesrgan-x4plus 0.26, but 16 times slower)"
 )
-"""The model that is recommended where there is no truth, and why, by reports/results/real_video.csv."""
+"""The recommended model for real-world video and the reason, based on reports/results/real_video.csv."""
 FILM_NETWORKS = (RECOMMENDED, "realesrgan-x4plus")
-"""Networks that were made for real film, the recommended one first."""
+"""Networks trained for real-world video, the recommended one first."""
 DENSE, BUILT_IN = "tiny", "tiny-routed"
-"""The network inside this package, and the same one trained on with a routing, which takes half the time."""
+"""The bundled network, and its routed fine-tune, which takes half the time."""
 ADVICE = (
-    f"the small network inside this package; `oasis fetch {RECOMMENDED}` brings a sharper one "
-    "(LPIPS 0.32 on 21 real videos, bicubic 0.55), which takes half the time"
+    f"the small bundled model; `oasis fetch {RECOMMENDED}` downloads a sharper one that takes half the time (LPIPS "
+    "0.32 on 21 real videos; bicubic 0.55)"
 )
-"""What is said where none of `FILM_NETWORKS` is on this machine."""
+"""The message for when none of `FILM_NETWORKS` is installed."""
 SCALE = 4
 """What all of these enlarge by."""
 PIXELS_OF_ATTENTION = 6800
@@ -44,24 +44,24 @@ LARGE_FRAME = 1280 * 720
 
 
 def choose_network(outputs: Iterable[Path], *, replace: bool = False) -> tuple[str, str]:
-    """Return the name of a network for clips with these outputs, and the reason.
+    """Return the default network for clips with these outputs, and the reason for the choice.
 
-    The first output that is there already, or was begun, keeps its network. Else it is the best for film on this
-    machine. ValueError if that network is somebody's own, whose place the output does not tell: another one would
-    replace what it made. With `replace` it may.
+    An existing or partial output keeps its network. Otherwise the best installed network for real-world video is
+    chosen. If an output was made with a user's own model, which cannot be located from the record, UserError is raised
+    unless `replace` allows overwriting it.
     """
     for out in outputs:
         settings = _recorded_settings(out)
         if name := _known_network(settings):
-            return name, f"{out} was made or begun with it; --model takes another"
+            return name, f"{out} was started with this model; pass --model to use another"
         if "model" in settings and not replace:
             raise UserError(
-                f"{out}: was made or begun with {settings['model']!r}, a model of your own that is not found by its "
-                "name; allowed: --model with its place, or --model with another, which makes the output anew"
+                f"{out}: was started with your own model {settings['model']!r}, which cannot be found by name; pass "
+                "its path as --model, or pass another --model to recompute the output"
             )
     for name in FILM_NETWORKS:
         if weights.weights_state(name) == "here":
-            return name, "the best for film on this machine; --model takes another"
+            return name, "the best installed model for real-world video; pass --model to use another"
     return BUILT_IN, ADVICE
 
 
@@ -74,7 +74,7 @@ def choose_tiling(out: Path, height: int, width: int) -> Tiling:
 
 
 def cheapest_tiling(height: int, width: int) -> Tiling:
-    """Return the tiles in which frames of this size cost a processor least, by `PIXELS_OF_ATTENTION`.
+    """Return the tiles in which frames of this size are fastest on a CPU, by `PIXELS_OF_ATTENTION`.
 
     Large frames come in chunks of 9, which still hold a group of bad frames and good ones beside it.
     """

@@ -97,11 +97,21 @@ def upscale(
     *,
     find_cuts: bool = False,
 ) -> Iterator[UInt8[Tensor, "3 y x"]]:
-    """Yield every frame, `scale` times as large.
+    """Upscale frames in memory, one chunk at a time (one frame at a time for single-image networks).
 
-    One chunk of frames is in memory at a time, or one frame if the network sees no more. All frames count as one scene,
-    or, with `find_cuts`, no chunk crosses a scene cut, as in `oasis upscale`. If memory runs out, it warns and goes on
-    with smaller tiles. ValueError if none fit, or as in `check`.
+    If memory runs out, it warns and retries with smaller tiles.
+
+    Args:
+        model: The network.
+        frames: RGB frames, 0..255.
+        tiling: The size and overlap of chunks and tiles.
+        find_cuts: Detect scene cuts and never let a chunk cross one, as `oasis upscale` does.
+
+    Yields:
+        Each frame, upscaled by the model's scale.
+
+    Raises:
+        UserError: If no tile size fits in memory, or an output is not finite or has a single colour.
     """
     if isinstance(model, SingleImage):
         yield from _upscale_frame_by_frame(model, frames, tiling)
@@ -155,11 +165,14 @@ def retry_in_smaller_tiles(
             if not graphed.is_out_of_memory(error):
                 raise
         # Outside the except block, where the error no longer keeps tensors alive.
-        failure = f"{failed_at} in tiles of {tiling}"
+        failure = f"{failed_at} with tiles of {tiling}"
         smaller_tiling = next_smaller(tiling)
         if smaller_tiling is None:
-            raise UserError(f"{failure}, and smaller ones are not made; try fewer frames, such as --tile 9x16x16")
-        log(f"{failure}; going on in tiles of {smaller_tiling}")
+            raise UserError(
+                f"{failure}, and the tiles cannot be made smaller automatically; try fewer frames, such as --tile "
+                "9x16x16"
+            )
+        log(f"{failure}; retrying with tiles of {smaller_tiling}")
         tiling = smaller_tiling
         graphed.release_graphs(model)
         if torch.cuda.is_available():
@@ -177,12 +190,13 @@ def check_output(output: Float[Tensor, "1 3 t y x"], lq: Float[Tensor, "1 3 t h 
     ):
         if not is_finite:
             raise UserError(
-                f"{name}: frame {number}: the network gave NaN or infinity; half precision may overflow, "
-                "float32 does not"
+                f"{name}: frame {number}: the network returned NaN or infinity; half precision may have overflowed, "
+                "so try --dtype float32"
             )
         if contrast < _FLAT and expected_contrast > _STRUCTURED:
             raise UserError(
-                f"{name}: frame {number}: the network gave a picture of one colour (its input has structure)"
+                f"{name}: frame {number}: the network returned a flat, single-colour image for a textured input; "
+                "check the weights, or try --dtype float32"
             )
 
 

@@ -1,7 +1,7 @@
-"""DOVE (Chen et al., NeurIPS 2025, arXiv 2505.16239): CogVideoX1.5 denoises an enlarged clip in one step.
+"""DOVE (Chen et al., NeurIPS 2025, arXiv 2505.16239): one-step video super-resolution with CogVideoX1.5.
 
-What happens around the network is that of inference_script.py (zhengchen1999/DOVE@ad649cc) with the options of its
-published commands. That script cuts pixels off to 8 bits where others round, so its files are half a level darker.
+Pre- and postprocessing follow inference_script.py (zhengchen1999/DOVE@ad649cc) with the options of its published
+commands. That script truncates to 8 bits instead of rounding, so its files are half a level darker.
 """
 
 from pathlib import Path
@@ -97,11 +97,14 @@ def load(folder: Path, dtype: str = "bfloat16") -> Dove:
     folder = Path(folder).absolute()
     config = read_config(folder / "transformer" / "config.json")
     if config["_class_name"] != "CogVideoXTransformer3DModel" or config.get("patch_size_t") != 2:
-        raise UserError(f"{folder}: not DOVE, whose transformer is a CogVideoXTransformer3DModel with patch_size_t 2")
+        raise UserError(
+            f"{folder}: not a DOVE checkpoint, which needs a CogVideoXTransformer3DModel with patch_size_t 2"
+        )
     prompt_file = folder.parent / PROMPT
     if not prompt_file.is_file() and not (folder / "text_encoder").is_dir():
         raise FileNotFoundError(
-            f"{prompt_file}: no such file, and {folder} has no text_encoder/; one of them must give the prompt"
+            f"{prompt_file}: no such file, and {folder} has no text_encoder/; DOVE needs one of them for its prompt "
+            "embedding"
         )
     options = pipelines.DiffusersOptions(
         timestep=TIMESTEP, dtype=dtype, prompt_embeds=prompt_file if prompt_file.is_file() else None

@@ -1,4 +1,4 @@
-"""Predict time and memory of a run from a few frames, some moments of the film, and a piece of a frame."""
+"""Estimate the time and memory of an upscaling run from a few sampled frames and tiles."""
 
 import tempfile
 import time

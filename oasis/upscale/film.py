@@ -1,7 +1,7 @@
-"""Upscale a file: from a network, two paths and what was asked for to a job, and to the finished output.
+"""Upscale a file: plan a job from a network, an input, an output and options, and run it.
 
-`upscale_file` is `plan_job`, the only place where a `Job` is put together, and then `run.upscale_clip`. `oasis upscale`
-calls the two itself, because it plans all its clips before the first is begun.
+`upscale_file` calls `plan_job`, the only place that builds a `Job`, and then `run.upscale_clip`. `oasis upscale` calls
+the two itself, because it plans all its clips before it starts the first.
 """
 
 from collections.abc import Callable, Iterator
@@ -25,10 +25,10 @@ from oasis.video.target import choose_target
 
 @dataclass(frozen=True, kw_only=True)
 class UpscaleOptions:
-    """What the options of `oasis upscale` say; None is the default of the network, the source or the container.
+    """The options of `oasis upscale`. None selects the default of the network, the source or the container.
 
-    `frames`: only the first so many. `fps`: of a folder of pictures. `cheapest_tiles`: without `tiling`, an OASIS model
-    on a processor gets the tiles that cost it least, not its own. For `codec` to `streams` see `choose_target`.
+    `frames` limits the number of frames. `fps` applies to a folder of images. With `cheapest_tiles` and no `tiling`, an
+    OASIS model on a CPU uses the fastest tile size instead of its own. For `codec` to `streams`, see `choose_target`.
     """
 
     frames: int | None = None
@@ -52,11 +52,11 @@ def upscale_file(
     progress: Callable[[int], Any] | None = None,
     log: Callable[[str], Any] = lambda text: None,
 ) -> UpscaledClip:
-    """Write a film, a picture or a folder of frames larger to `out`, unless it is there; a stopped run goes on.
+    """Upscale a video, an image or a folder of frames to `out`. An interrupted run resumes.
 
-    The suffix of `out` chooses its format, and its folder is made; another file of that name is replaced. `progress`
-    gets numbers of finished frames; without it a terminal shows a bar. `log` gets messages for the user. Errors are
-    those of `plan_job` and `upscale_clip`.
+    The suffix of `out` selects its format. Its folder is created, and any other file of that name is replaced.
+    `progress` receives counts of finished frames; without it, a terminal shows a progress bar. `log` receives messages
+    for the user. Errors are those of `plan_job` and `upscale_clip`.
     """
     out.parent.mkdir(parents=True, exist_ok=True)
     job = plan_job(loaded.model, path, out, options or UpscaleOptions(), log)
@@ -128,13 +128,13 @@ def _notes_on_source(source: Source, out: Path, fps: Fraction | None) -> Iterato
     yield from source.notes
     if fps is not None and fps != source.fps:
         yield (
-            f"--fps {fps} is for pictures and does nothing here; the film keeps its "
-            f"{float(source.fps):.6g} frames per second"
+            f"--fps {fps} is ignored, because it only applies to images; the video keeps its {float(source.fps):.6g} "
+            "frames per second"
         )
     if source.interlaced:
         yield (
-            "interlaced; its frames are upscaled as they are, two fields in one; whole ones are made before "
-            "by ffmpeg -i IN -vf bwdif -c:v ffv1 OUT.mkv"
+            "the video is interlaced, and both fields are upscaled together as one frame; deinterlace it first with "
+            "ffmpeg -i IN -vf bwdif -c:v ffv1 OUT.mkv"
         )
     if not out.suffix and not source.constant_rate:
-        yield "its frames are shown for different lengths of time, which a folder of PNG does not keep"
+        yield "the video has a variable frame rate, which a folder of PNG files cannot store"

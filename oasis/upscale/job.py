@@ -1,4 +1,4 @@
-"""A film that is made anew, the segments that it is cut into, and those that are finished."""
+"""An upscaling job, its division into segments, and the store of finished segments."""
 
 import contextlib
 import json
@@ -172,14 +172,13 @@ class FinishedSegments(runs.Store):
                 kernels = {} if path.exists() else {pattern.name: name for pattern, name in choose_kernels().items()}
                 self.check_settings(settings, kernels=kernels)
                 if any("sha256" not in note for note in self.notes().values()) and not settings["target"]["lossless"]:
-                    warnings.warn(f"{self.folder}: segments that 0.1.0 encoded with loss are made again", stacklevel=4)
+                    warnings.warn(
+                        f"{self.folder}: lossy segments written by version 0.1.0 are recomputed", stacklevel=4
+                    )
                 yield notes
             except BaseException:
                 if count := len(self.notes()):
-                    log(
-                        f"finished segments, {count}, are kept in {self.folder}; "
-                        "the command that made them goes on from there"
-                    )
+                    log(f"{count} finished segment(s) are saved in {self.folder}; run the same command again to resume")
                 else:
                     shutil.rmtree(self.folder)
                 raise

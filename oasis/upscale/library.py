@@ -1,4 +1,4 @@
-"""`oasis.upscale_video`: what `oasis upscale` does with one clip, for programs; and where outputs go."""
+"""`oasis.upscale_video`, the Python equivalent of `oasis upscale`, and the naming of outputs."""
 
 import functools
 import sys
@@ -30,31 +30,35 @@ def upscale_video(
     overwrite: bool = False,
     device: str | None = None,
 ) -> Path:
-    """Upscale a video, an image or a folder of frames, as `oasis upscale` does, and return the output's path.
+    """Upscale a video, an image or a folder of frames, as `oasis upscale` does.
 
     >>> import oasis
-    >>> oasis.upscale_video("film.mp4", "larger.mp4", model="bicubic")
+    >>> oasis.upscale_video("video.mp4", "larger.mp4", model="bicubic")
     PosixPath('larger.mp4')
 
-    An interrupted run resumes, and a finished output is not made again. Further options are those of
-    `oasis.upscale.film.upscale_file`; frames in memory take `oasis.upscale.upscale`.
+    An interrupted run resumes, and a finished output is not recomputed. For more options, use
+    `oasis.upscale.film.upscale_file`; for frames in memory, use `oasis.upscale.upscale`.
 
     Args:
-        source: the clip.
-        out: NAME.mp4, NAME.mkv (lossless), NAME.mov, NAME.png, or a folder for PNG; by default beside the source.
-        model: what --model takes, a `ModelSpec`, the result of `oasis.load_model`, or any module or callable; by
-            default the best network for real video on this machine.
-        scale: how many times as large: what the model makes, usually 4, or a divisor of it.
-        frames: only the first so many.
-        lossless: store exactly what the network returned, or refuse if the codec cannot.
-        overwrite: replace `out` even if OASIS did not make it.
-        device: "cpu" or "cuda"; by default CUDA if there is one.
+        source: The input clip.
+        out: NAME.mp4, NAME.mkv (lossless), NAME.mov, NAME.png, or a folder for PNG frames. By default the output is
+            written next to the source.
+        model: Anything that --model accepts, a `ModelSpec`, the result of `oasis.load_model`, or any module or
+            callable. The default is the best installed model for real-world video.
+        scale: The upscaling factor: the model's own (usually 4), or a divisor of it.
+        frames: Upscale only this many frames from the start.
+        lossless: Store the network's output exactly; a codec that cannot is an error.
+        overwrite: Replace `out` even if OASIS did not create it.
+        device: "cpu" or "cuda". The default is CUDA if it is available.
+
+    Returns:
+        The path of the output.
 
     Raises:
-        ValueError: for input that does not fit, and before a file would be lost.
+        UserError: If an input or option is invalid, or an existing file would be overwritten.
     """
     if frames is not None and frames < 1:
-        raise UserError(f"frames is {frames}; allowed: a whole number of at least 1")
+        raise UserError(f"frames is {frames}; it must be a positive integer")
     path = files.existing_path(source)
     paths = [path] if out is None else [path, Path(out)]
     log = functools.partial(print, file=sys.stderr)
@@ -67,10 +71,10 @@ def upscale_video(
     for line in loaded.assumed:
         log(line)
     if not loaded.trained:
-        log("UNTRAINED WEIGHTS: the output says nothing about a trained model")
+        log("UNTRAINED WEIGHTS: the output is not representative of a trained model")
     target = _one_output(paths, loaded.model.scale, loaded.model.name, scale, overwrite)
     options = UpscaleOptions(frames=frames, scale=scale, lossless=lossless, cheapest_tiles=model is None)
-    with torch.backends.cudnn.flags(enabled=True, allow_tf32=False):  # torch rounds float32 without being asked
+    with torch.backends.cudnn.flags(enabled=True, allow_tf32=False):  # by default, cuDNN computes float32 in TF32
         upscale_file(loaded, path, target, options, log=log)
     return target
 
@@ -84,7 +88,7 @@ def assign_outputs(
     """
     scale = largest_scale if scale is None else scale
     if scale < 1 or largest_scale % scale:
-        raise UserError(f"--scale is {scale}; allowed: what divides the {largest_scale} of {name!r}")
+        raise UserError(f"--scale is {scale}; it must be a divisor of {largest_scale}, the scale of {name!r}")
     beside = functools.partial(default_output, scale=scale)
     naming = outputs.OutputNaming(record=RECORD, output="output_sha256", beside=beside, photos=photos)
     return outputs.assign_output_paths(paths, naming, overwrite=overwrite)
@@ -93,9 +97,9 @@ def assign_outputs(
 def _one_output(paths: Sequence[Path], largest_scale: int, name: str, scale: int | None, overwrite: bool) -> Path:
     pairs = assign_outputs(paths, largest_scale, name, scale=scale, photos=False, overwrite=overwrite)
     if len(paths) > 1 and paths[1] in pairs:  # the command takes it for a further input
-        raise UserError(f"{paths[1]}: is there already, and OASIS did not make it; overwrite=True replaces it")
+        raise UserError(f"{paths[1]} already exists and was not created by OASIS; pass overwrite=True to replace it")
     if list(pairs) != [paths[0]]:
-        raise UserError(f"{paths[0]}: holds {len(pairs)} clips; allowed: one video, picture or folder of frames")
+        raise UserError(f"{paths[0]} contains {len(pairs)} clips; pass a single video, image or folder of frames")
     return pairs[paths[0]]
 
 

@@ -1,4 +1,4 @@
-"""Whether enlarged frames fit into memory, known before the first one is computed."""
+"""Check that upscaled frames fit in memory before computing the first one."""
 
 from oasis.errors import UserError
 from oasis.model.memory import peak_bytes
@@ -22,8 +22,8 @@ def tiles_that_fit(model: SingleImage, name: object, size: tuple[int, int], tili
     output = output_bytes(model, size)
     if output > free:
         raise UserError(
-            f"{name}: a frame of {size[1]}x{size[0]} takes {output / 1e9:.1f} GB once it is {model.scale} times as "
-            f"large, and {free / 1e9:.1f} GB are free; allowed: smaller frames"
+            f"{name}: a {size[1]}x{size[0]} frame needs {output / 1e9:.1f} GB after {model.scale}x upscaling, but "
+            f"only {free / 1e9:.1f} GB are free; use smaller frames"
         )
     while network_bytes(model, (min(tiling.height, size[0]), min(tiling.width, size[1]))) > free:
         smaller = tiling.halved()

@@ -54,7 +54,7 @@ class WholeClipUpscaler:
 
     Some networks run a backward pass first, over the first `frames` of the clip; its features stay in memory until
     their frame is done. The state of the forward pass after each span is stored in `folder`, so that a stopped
-    run continues with the same bits.
+    run resumes with bit-identical output.
     """
 
     def __init__(self, model: Recurrent, clip: Source, frames: int, folder: Path, log: Callable[[str], Any]) -> None:
@@ -99,7 +99,7 @@ class WholeClipUpscaler:
             count = self.frames - first
             self._check_memory(count)
             frames = list(frames)
-            self.log(f"{self.clip.path}: {self.model.name} looks at all {count} frames first, from the last one on")
+            self.log(f"{self.clip.path}: {self.model.name} first runs a backward pass over all {count} frames")
         current, frames_again = tee(frames)
         return zip(current, self.model.network.features_ahead(frames_again), strict=True)
 
@@ -116,9 +116,9 @@ class WholeClipUpscaler:
         needed = count * kept_bytes(self.model, self.clip)
         if needed > free:
             raise UserError(
-                f"{self.clip.path}: {self.model.name} keeps {needed / 2**30:.0f} GiB of features of {count} frames, "
-                f"and {free / 2**30:.0f} GiB are free; allowed: fewer at a time, such as "
-                f"--tile 60x{self.clip.height}x{self.clip.width}"
+                f"{self.clip.path}: {self.model.name} needs {needed / 2**30:.0f} GiB for the features of {count} "
+                f"frames, but only {free / 2**30:.0f} GiB are free; process fewer frames at a time, for example "
+                f"with --tile 60x{self.clip.height}x{self.clip.width}"
             )
 
     def _state_path(self, number: int) -> Path:

@@ -67,9 +67,12 @@ def measured_gain(model: Network) -> str | None:
     gain = statistics.median(_seconds(model, lq) / _seconds(reduced, lq.bfloat16()) for _ in range(ROUNDS))
     measured = f"measured here on a {PIECE[2]}x{PIECE[1]} clip"
     if gain < WORTHWHILE:
-        return f"--dtype bfloat16 would gain nothing: it is {gain:.2f} times as fast ({measured})"
+        return f"--dtype bfloat16 is not worthwhile: it is {gain:.2f} times as fast as float32 ({measured})"
     psnr = -10 * math.log10(max(error, 1e-10))
-    return f"--dtype bfloat16 makes the network {gain:.2f} times as fast, at {psnr:.0f} dB PSNR to float32 ({measured})"
+    return (
+        f"--dtype bfloat16 makes the network {gain:.2f} times as fast, at {psnr:.0f} dB PSNR relative to float32 "
+        f"({measured})"
+    )
 
 
 def _seconds(model: Network, lq: Tensor) -> float:

@@ -1,4 +1,4 @@
-"""Upscale a clip into a file, in segments that are kept until the end, so that a stopped run can continue."""
+"""Upscale a clip to a file in segments, which are stored so that an interrupted run can resume."""
 
 import contextlib
 import json
@@ -44,7 +44,7 @@ def upscale_clip(
     log: Callable[[str], Any] = lambda text: None,
     observe: FrameObserver = iter,
 ) -> UpscaledClip | None:
-    """Write the larger clip and its record, each whole or not at all, unless both exist already.
+    """Write the upscaled clip and its record atomically, unless both already exist.
 
     Finished segments lie in a folder beside the output until they are joined. If a run was stopped, the same settings
     continue from them and give the same bytes. Of several processes, each makes every n-th segment, or all make every
@@ -54,7 +54,7 @@ def upscale_clip(
     runs use its choice.
 
     `progress` gets numbers of finished frames, `log` messages for the user; `observe` sees all frames on their way.
-    ValueError if the clip is damaged, the network's output is no picture, or the segments were made with other
+    ValueError if the clip is damaged, the network's output is degenerate, or the segments were made with other
     settings.
     """
     settings = _settings(loaded, job) | {"context": process.world if process.shares_segments else None}
@@ -92,7 +92,7 @@ def _join_again(job: Job, settings: dict[str, Any], log: Callable[[str], Any]) -
     with tempfile.TemporaryDirectory(dir=job.out.parent, prefix=".joining-") as folder:
         record = before | job.write_output([job.out], Path(folder), settings)
     job.write_record(record)
-    for note in ("its frames were there already, and got the streams that are asked for now", *record["notes"]):
+    for note in ("the upscaled frames were reused, and remuxed with the requested streams", *record["notes"]):
         log(f"{job.out}: {note}")
     return UpscaledClip(record=record, new=True)
 
@@ -100,7 +100,10 @@ def _join_again(job: Job, settings: dict[str, Any], log: Callable[[str], Any]) -
 def _join_segments(worker: SegmentWorker, count: int, settings: dict[str, Any], start: float) -> UpscaledClip:
     job, parts = worker.job, worker.parts
     if worker.before is None or worker.before.span.stop < len(job.times):
-        raise UserError(f"{job.source.path}: it has fewer frames than the {len(job.times)} that it had at the start")
+        raise UserError(
+            f"{job.source.path}: the video had {len(job.times)} frames when the run started, but now has fewer; make "
+            "sure that the file is not being changed, and run again"
+        )
     record = job.write_output([parts.path(number) for number in range(count)], parts.folder, settings) | {
         "frames": len(job.times),
         "scenes": worker.before.scene + 1,
@@ -114,7 +117,9 @@ def _join_segments(worker: SegmentWorker, count: int, settings: dict[str, Any], 
     for note in record["notes"]:
         worker.log(f"{job.out}: {note}")
     if job.source.path.stat().st_size > job.source.size:
-        worker.log(f"{job.out}: its source has grown meanwhile; it holds what was there at the start")
+        worker.log(
+            f"{job.out}: the source grew during the run; the output contains only the frames that existed at the start"
+        )
     shutil.rmtree(parts.folder)
     return UpscaledClip(record=record, new=True)
 
@@ -138,7 +143,8 @@ def _check_disk_space(job: Job, parts: FinishedSegments) -> None:
     needed = copies * size * count
     if needed > free:
         raise UserError(
-            f"{job.out}: {needed / 1e9:.1f} GB and more are needed to make it, {free / 1e9:.1f} GB are free"
+            f"{job.out}: the output needs at least {needed / 1e9:.1f} GB of disk space, but only {free / 1e9:.1f} GB "
+            "are free; free some space, or write to another disk"
         )
 
 

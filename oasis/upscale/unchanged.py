@@ -1,4 +1,4 @@
-"""Networks that see one picture at a time, frame by frame: what is as in the frame before is not computed again."""
+"""Run single-image networks frame by frame, recomputing only the regions that changed since the previous frame."""
 
 from collections.abc import Sequence
 from functools import cached_property
@@ -52,11 +52,11 @@ class Box(NamedTuple):
 
 
 class FrameUpscaler:
-    """Enlarges frame after frame with a network that sees one picture at a time.
+    """Upscales consecutive frames with a single-image network.
 
-    Where the network sees only so far around each pixel, and computes in float32, no more is computed of a frame than
-    that view around what differs from the frame before. Else a frame is kept if all of it is the same. The output is
-    that of whole frames but for rounding.
+    If the network has a bounded receptive field and runs in float32, only the receptive field around changed pixels is
+    recomputed. Otherwise an output is reused only if the whole frame is unchanged. The result equals that of whole
+    frames, up to rounding.
     """
 
     def __init__(self, model: SingleImage) -> None:

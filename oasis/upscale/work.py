@@ -1,4 +1,4 @@
-"""One process's share of a clip: it upscales chunk by chunk, and writes segments."""
+"""The worker that upscales one process's segments of a clip, chunk by chunk."""
 
 import contextlib
 import datetime
@@ -101,12 +101,13 @@ class SegmentWorker:
         log: Callable[[str], Any],
     ) -> None:
         if model.scale % job.scale:
-            raise UserError(f"scale is {job.scale}; allowed: what divides the {model.scale} of {model.name!r}")
+            raise UserError(f"scale is {job.scale}; it must be a divisor of {model.scale}, the scale of {model.name!r}")
         self.whole_clip: WholeClipUpscaler | None = None
         if job.whole_clip:
             if ranks.world > 1:
                 raise UserError(
-                    f"{model.name} sees whole clips, which {ranks.world} processes cannot share; allowed: --tile"
+                    f"{model.name} processes whole clips, which cannot be split across {ranks.world} processes; pass "
+                    "--tile, or use one process"
                 )
             assert isinstance(model, Recurrent)
             self.whole_clip = WholeClipUpscaler(model, job.source, len(job.times), parts.folder, log)
@@ -152,8 +153,8 @@ class SegmentWorker:
             fitting = tiles_that_fit(self.model, self.job.source.path, size, self.tiling)
             if fitting != self.tiling:
                 self.log(
-                    f"{self.job.source.path}: no memory for tiles of {self.tiling} from frame {segment[0].first} on; "
-                    f"going on in tiles of {fitting}"
+                    f"{self.job.source.path}: not enough memory for tiles of {self.tiling} from frame "
+                    f"{segment[0].first} on; continuing with tiles of {fitting}"
                 )
                 self.tiling = fitting
         if self.ranks.shares_segments:  # no retry: the other processes would not know that memory ran out in this one

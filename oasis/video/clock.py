@@ -62,7 +62,7 @@ class Clock:
             self._shift += expected - start
             return expected
         if start <= self._start:
-            self.say("frames that are to be shown no later than the one before are shown shortly after it")
+            self.say("some timestamps do not increase; each such frame is shown just after the previous one")
             return self._start + max(1, self._duration // 2)
         return start
 

@@ -30,7 +30,7 @@ MATRICES = {
 }
 # Codes that name no matrix for luma and chroma: RGB, unspecified, reserved.
 UNSPECIFIED_MATRICES = (0, 2, 3)
-TRANSPARENCY_MESSAGE = "it has transparent pixels, whose colour depends on what lies behind; write frames without alpha"
+TRANSPARENCY_MESSAGE = "it has transparent pixels, which are not supported; save the frames without an alpha channel"
 # Weights of red and blue in luma: K_R and K_B of the same table.
 _LUMA_WEIGHTS = {
     Colorspace.ITU709: (0.2126, 0.0722),
@@ -72,7 +72,7 @@ def colour_of_frame(frame: VideoFrame) -> Colour:
         return Colour(pixels=pixels.name, matrix=None, full_range=full)
     if matrix not in MATRICES and matrix not in UNSPECIFIED_MATRICES:
         known = ", ".join(f"{code} ({space.name})" for code, space in MATRICES.items())
-        raise UserError(f"the colour matrix with number {matrix} in H.273 is not read; allowed: {known}")
+        raise UserError(f"the colour matrix {matrix} (H.273) is not supported; convert the video to one of {known}")
     untagged = Colorspace.ITU601 if frame.height < 720 else Colorspace.ITU709
     return Colour(
         pixels=pixels.name,
@@ -120,7 +120,8 @@ def _in_readable_format(frame: VideoFrame) -> VideoFrame:
     packed = pixels.is_rgb and bits > 8 and not pixels.name.startswith(("gbr", "rgb48", "rgba64"))
     if not 8 <= bits <= 16 or packed or pixels.name.startswith("xyz"):
         raise UserError(
-            f"the pixel format {pixels.name} is not read; allowed: whole numbers of 8 to 16 bits, as in PNG"
+            f"the pixel format {pixels.name} is not supported; convert the video to integer samples of 8 to 16 bits, "
+            "such as PNG frames"
         )
     return frame
 

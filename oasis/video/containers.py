@@ -50,7 +50,7 @@ _LOGGING = threading.Lock()
 _SEQUENCES = ("avis", "msf1", "hevc", "hevx")
 # How ZIP, RAR, 7z, gzip, bzip2, xz and Zstandard begin.
 _ARCHIVES = (b"PK\3\4", b"Rar!", b"7z\xbc\xaf", b"\x1f\x8b\x08", b"BZh", b"\xfd7zXZ", b"\x28\xb5\x2f\xfd")
-PROTECTED = "protected against copying (encrypted, DRM): nothing can be seen in it without its key"
+PROTECTED = "the video is encrypted (DRM) and cannot be decoded; use an unprotected copy"
 # How files begin that name the parts of a film, which lie elsewhere.
 _PLAYLISTS = (b"#EXTM3U", b"\xef\xbb\xbf#EXTM3U", b"ffconcat")
 
@@ -68,7 +68,7 @@ def open_video(path: Path) -> Iterator[tuple[InputContainer, VideoStream]]:
         with open_file(readable) as container:
             yield container, _choose_video_stream(path, container)
     except av.FFmpegError as error:
-        raise UserError(f"{path}: not a video, or damaged or cut off ({error.strerror})") from error
+        raise UserError(f"{path}: not a video, or damaged or truncated ({error.strerror})") from error
 
 
 def open_file(file: Path | io.BytesIO) -> InputContainer:
@@ -151,15 +151,16 @@ def _first_bytes_of_video(path: Path) -> bytes:
     suffix = path.suffix.lower()
     reasons = {
         "not a video: the file is empty": not begin,
-        f"a playlist, which only lists the parts of a video; join them first with ffmpeg -i {path.name} -c copy "
-        "OUT.mkv": begin.startswith(_PLAYLISTS) or suffix == ".mpd",
-        "an archive; unpack it first, and name the video or the folder of frames in it": begin.startswith(_ARCHIVES)
+        f"this is a playlist, which only lists the parts of a video; join them first with ffmpeg -i {path.name} -c "
+        "copy OUT.mkv": begin.startswith(_PLAYLISTS) or suffix == ".mpd",
+        "this is an archive; unpack it, and pass the video or the folder of frames inside": begin.startswith(_ARCHIVES)
         or suffix == ".tar",
-        "raw samples, which do not say their size; ffmpeg -s WIDTHxHEIGHT -i IN.yuv OUT.y4m adds it": suffix == ".yuv",
+        "raw YUV samples do not record their frame size; add it with ffmpeg -s WIDTHxHEIGHT -i IN.yuv OUT.y4m": suffix
+        == ".yuv",
         # FFmpeg would find the small JPEG within some.
-        "a camera raw image, which is not supported; save it as PNG or JPEG": begin.startswith(_RAW),
+        "camera raw images are not supported; save it as PNG or JPEG": begin.startswith(_RAW),
         # FFmpeg would read it as if it were complete.
-        "cut off: a GIF without its end": begin[:4] == b"GIF8" and not path.read_bytes().rstrip(b"\0").endswith(b";"),
+        "the GIF is truncated": begin[:4] == b"GIF8" and not path.read_bytes().rstrip(b"\0").endswith(b";"),
     }
     refuse_first(path, reasons)
     return begin
@@ -192,20 +193,21 @@ def stills_of_animation(container: InputContainer) -> list[int]:
 def _choose_video_stream(path: Path, container: InputContainer) -> VideoStream:
     videos = _video_streams(container)
     if not videos:
-        raise UserError(f"{path}: not a video")
+        raise UserError(f"{path}: not a video (it has no video stream)")
     video = next((video for video in videos if video.disposition & Disposition.default), videos[0])
     if "enc_key_id" in video.metadata or "ASF_Protection_Type" in container.metadata:  # WebM, Windows Media
         raise UserError(f"{path}: {PROTECTED}")
     if video.codec_context is None:
         raise UserError(
-            f"{path}: {container.format.long_name}: there is no decoder for it here; convert it, such as to PNG"
+            f"{path}: no decoder is available for this {container.format.long_name} file; convert it, for example to "
+            "PNG"
         )
     # FFmpeg's decoders would return its colours as if they were YCbCr.
     if vision := re.search(
         r"DOVI configuration record: .*profile: (\d+).*compatibility id: 0\b", ffmpeg_description(container)
     ):
         raise UserError(
-            f"{path}: Dolby Vision, profile {vision[1]}, whose colours are not decoded; convert it to HDR10 before"
+            f"{path}: the colours of Dolby Vision profile {vision[1]} cannot be decoded; convert it to HDR10 first"
         )
     return video
 
@@ -253,5 +255,7 @@ def _convert_animated_webp(path: Path) -> io.BytesIO:
         try:
             ffmpeg.run_checked(copy, "-xerror", "-i", f"file:{path}", *options, str(copy))
         except ffmpeg.FfmpegFailed as error:
-            raise UserError(f"{path}: not a WebP, damaged or cut off{str(error).removeprefix(str(copy))}") from error
+            raise UserError(
+                f"{path}: not a valid WebP (damaged or truncated){str(error).removeprefix(str(copy))}"
+            ) from error
         return io.BytesIO(copy.read_bytes())

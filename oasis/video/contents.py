@@ -101,13 +101,16 @@ def describe_lacks(original: Contents, copy: Contents) -> list[str]:
     """Return in words what the copy of a stream lacks; nothing if it is whole."""
     lacks = []
     if copy.seconds < original.seconds - min(SLACK, original.seconds / 2):
-        lacks.append(f"of its {original.seconds:.1f} s only {copy.seconds:.1f} s arrived")
+        lacks.append(f"only {copy.seconds:.1f} s of its {original.seconds:.1f} s were copied")
     if copy.layouts and original.layouts and not _same_channels(original.widest_layout, copy.widest_layout):
-        lacks.append(f"its channels, {original.widest_layout}, are mixed to {copy.widest_layout}")
+        lacks.append(f"its channels were downmixed from {original.widest_layout} to {copy.widest_layout}")
     if copy.lines < original.lines:
-        lacks.append(f"of its {original.lines} lines only {copy.lines} arrived")
+        lacks.append(f"only {copy.lines} of its {original.lines} lines were copied")
     elif copy.shown < original.shown - SLACK:
-        lacks.append(f"its lines are shown for {copy.shown:.1f} s, not {original.shown:.1f} s: each ends at the next")
+        lacks.append(
+            f"its lines are shown for {copy.shown:.1f} s instead of {original.shown:.1f} s, because each ends when "
+            "the next begins"
+        )
     return lacks
 
 

@@ -42,9 +42,9 @@ class _Head(NamedTuple):
     def describe_flaw(self, end: int) -> str:
         """Return in words why it cannot be a whole element of a file that ends there, "" if it can."""
         if self.start and self.identifier not in _PARTS:
-            return f"damaged or cut off at byte {self.start}: no element of Matroska is there"
+            return f"damaged or truncated at byte {self.start}: no valid Matroska element starts there"
         if self.length is not None and not 0 <= self.length <= end - self.content:
-            return f"cut off: the element at byte {self.start} goes on after the end, byte {end}"
+            return f"truncated: the element at byte {self.start} extends past the end at byte {end}"
         return ""
 
 
@@ -59,7 +59,7 @@ def describe_missing_end(
     rate = video.average_rate or 25
     unstated = (last.duration or 0) * last.time_base * rate < Fraction(1, 10)  # as by browsers
     if end and end < _announced_end(container, video) - Fraction(1 + 2 * unstated, 2) / rate:
-        return f"it ends after {float(end):.2f} s, before its announced end"
+        return f"it ends after {float(end):.2f} s, before its declared duration"
     kind = container.format.name
     size = path.stat().st_size
     match kind:
@@ -73,7 +73,7 @@ def describe_missing_end(
             whole = True
     if whole and kind in ("hevc", "mpegts") and video.codec_context.name == "hevc":
         whole = _is_whole_hevc_frame(bytes(last), video.codec_context.extradata)
-    return "" if whole else "it ends within a frame"
+    return "" if whole else "it ends in the middle of a frame"
 
 
 def _announced_end(container: InputContainer, video: VideoStream) -> Fraction:
@@ -135,7 +135,7 @@ def matroska_elements(path: Path) -> tuple[str, list[Checked]]:
             if length >= _CRC_SIZE and file.read(_CRC_SIZE).startswith(_CRC):
                 checked.append(Checked(start, head.content, head.content + length))
             file.seek(head.content + length)
-    return (f"cut off: {stop} bytes are announced, {end} are there" if end < stop else ""), checked
+    return (f"truncated: the header declares {stop} bytes, but the file has {end}" if end < stop else ""), checked
 
 
 def describe_first_wrong_checksum(path: Path, unread: deque[Checked], place: int | None) -> str:
@@ -157,7 +157,7 @@ def describe_wrong_checksum(path: Path, element: Checked) -> str:
         checksum = file.read(_CRC_SIZE)
         if zlib.crc32(file.read(element.stop - file.tell())) == int.from_bytes(checksum[2:], "little"):
             return ""
-    return f"damaged between the bytes {element.start} and {element.stop}: their checksum is wrong"
+    return f"damaged between bytes {element.start} and {element.stop}: the checksum does not match"
 
 
 def read_matroska_element(file: BinaryIO) -> tuple[int, int | None]:

@@ -51,12 +51,14 @@ def decode_frames(
         tally.add_frame(shaped)
         yield shaped
     if not tally.shown or tally.last is None:
-        raise UserError(f"{path}: a video without frames")
+        raise UserError(f"{path}: the video has no frames")
     announced = containers.announced_frame_count(container, video) - tally.hidden
     if tally.shown < announced:
-        _raise_or_report(path, f"cut off: {announced} frames are announced, {tally.shown} are there", say)
+        _raise_or_report(
+            path, f"truncated: the header declares {announced} frames, but only {tally.shown} were found", say
+        )
     elif not trail.was_damaged and (lack := damage.describe_missing_end(path, container, video, tally.last, tally.end)):
-        _raise_or_report(path, f"cut off: {lack}", say)
+        _raise_or_report(path, f"truncated: {lack}", say)
 
 
 def _prepare_decoder(
@@ -100,15 +102,15 @@ def _decode_packets(
     opacity = av.CodecContext.create(video.codec_context.name, "r") if may_be_transparent else None
     for packet in read_packets(path, container, video, say):
         if say and tally.waits_for_start and packet.is_keyframe:
-            say("it begins with frames that need others before them; they are left out, up to the first whole one")
+            say("the video does not start with a keyframe; frames before the first keyframe are skipped")
         if not tally.add_packet(packet):
             continue
         frames, reason = _decode_packet(packet, opacity, f"{path}: frame {tally.shown}")
         tally.hidden += bool(reason)
         is_damaged = reason or packet.is_corrupt or any(frame.is_corrupt for frame in frames)
         if is_damaged and not tally.waits_for_start:
-            first_damage = f"damaged or cut off at frame {tally.shown}{reason}"
-            _raise_or_report(path, "damaged later, too" if trail.was_damaged else first_damage, say)
+            first_damage = f"damaged or truncated at frame {tally.shown}{reason}"
+            _raise_or_report(path, "later frames are damaged too" if trail.was_damaged else first_damage, say)
             trail.begin(packet, frames)
         yield from frames
 
@@ -168,7 +170,7 @@ def read_packets(
             protected.add(damage.ffv1_checksums_match(bytes(packet)))
             packet.is_corrupt = packet.is_corrupt or False in protected or len(protected) > 1
         if packet.is_corrupt and say is None:
-            raise UserError(f"{path}: damaged or cut off: a checksum or the length of frame {number} is wrong")
+            raise UserError(f"{path}: damaged or truncated: frame {number} has a wrong checksum or length")
         protected.discard(False)
         yield packet
 
@@ -187,7 +189,7 @@ def _packets_up_to_damage(
             raise
         # Cameras end what they send with a line that announces a further picture.
         if container.format.name != "mpjpeg" or not _ends_with_boundary(path):
-            _raise_or_report(path, f"damaged or cut off after frame {count - 1} ({error.strerror})", say)
+            _raise_or_report(path, f"damaged or truncated after frame {count - 1} ({error.strerror})", say)
         flush: av.Packet[Any] = av.Packet()
         flush.stream = video
         yield flush

@@ -47,7 +47,7 @@ def _choose_program(named: str, packaged: Path) -> str:
     fault = _describe_age(version)
     if own is None:
         if fault:
-            raise UserError(f"{path}: {fault}; allowed: ffmpeg {OLDEST} or newer, named by IMAGEIO_FFMPEG_EXE")
+            raise UserError(f"{path}: {fault}; set IMAGEIO_FFMPEG_EXE to ffmpeg {OLDEST} or newer")
         return path
     missing = [name for name in _LIBRARIES if f"--enable-{name}" not in version]
     if not fault and "-mastering_display" not in _answer(path, "-h", "long"):
@@ -55,7 +55,9 @@ def _choose_program(named: str, packaged: Path) -> str:
     if not fault and not missing:
         return path
     fault = fault or f"lacks {', '.join(missing)}"
-    warnings.warn(f"IMAGEIO_FFMPEG_EXE: {path} {fault}; the ffmpeg of imageio-ffmpeg is taken", stacklevel=1)
+    warnings.warn(
+        f"IMAGEIO_FFMPEG_EXE: {path} {fault}; using the ffmpeg bundled with imageio-ffmpeg instead", stacklevel=1
+    )
     return str(own)
 
 
@@ -72,7 +74,7 @@ def _describe_age(version: str) -> str:
     # Builds between releases have no number of their own, but their libraries have.
     found = re.match(r"ffmpeg version (\S+).*^libavformat +(\d+)\. *(\d+)", version, re.DOTALL | re.MULTILINE)
     if found is None:
-        return "does not run as ffmpeg"
+        return "is not a working ffmpeg"
     return f"is ffmpeg {found[1]}, which is too old" if (int(found[2]), int(found[3])) < _OLDEST_LIBAVFORMAT else ""
 
 

@@ -38,7 +38,7 @@ def frame_at(film: Source, seconds: float) -> int:
     number = int(seconds * film.fps)
     if number >= film.frames:
         length = float(film.frames / film.fps)
-        raise UserError(f"{film.path}: ends after {length:.1f} s; allowed: a time before that, not {seconds:g} s")
+        raise UserError(f"{film.path}: the video ends after {length:.1f} s; choose an earlier time than {seconds:g} s")
     return number
 
 

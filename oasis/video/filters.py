@@ -63,8 +63,8 @@ class FrameShaper:
         before, now = ("{}x{} {}".format(*each) for each in (self._first_shape, shape))
         if self.say is None:
             raise UserError(
-                f"{self.path}: damaged, or two clips: {before} before frame {number}, then {now}; "
-                "ffmpeg -i IN OUT.mkv makes all frames alike"
+                f"{self.path}: the format changes from {before} to {now} at frame {number}, so the file is damaged or "
+                "joins two clips; re-encode it with ffmpeg -i IN OUT.mkv"
             )
-        self.say(f"frames of {now} among others; all are made like the first")
+        self.say(f"some frames are {now}; they are converted to the format of the first frame")
         return frame.reformat(*self._first_shape, interpolation=SCALER)

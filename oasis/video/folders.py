@@ -71,7 +71,7 @@ def find_frame_sequence(folder: Path) -> FrameSequence:
     except OSError as error:
         raise UserError(f"{folder}: the folder cannot be read ({error.strerror})") from error
     if not pictures:
-        raise UserError(f"{folder}: a folder without images")
+        raise UserError(f"{folder}: the folder contains no images")
     return order_pictures(folder, pictures)
 
 
@@ -93,7 +93,10 @@ def decode_pictures(pictures: Iterable[Path], say: Callable[[str], Any] = lambda
         frame = stills.decode_picture(picture, codecs[start], say)
         size = size or (frame.width, frame.height)
         if (frame.width, frame.height) != size:
-            raise UserError(f"{picture}: {frame.width}x{frame.height} pixels, the frames before {size[0]}x{size[1]}")
+            raise UserError(
+                f"{picture}: has {frame.width}x{frame.height} pixels, but the earlier frames have "
+                f"{size[0]}x{size[1]}; all frames must have the same size"
+            )
         yield frame
 
 

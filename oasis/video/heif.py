@@ -130,7 +130,7 @@ def decode_heif(path: Path, content: bytes) -> VideoFrame:
         whole = (packet for packet in packets if not packet.is_corrupt)
         frames: dict[int, Any] = {packet.stream.id: frame for packet in whole for frame in packet.decode()}
     if items.layered or needed_tiles - frames.keys():
-        raise UserError(f"{path}: damaged or cut off, or a multi-layer image, which is not supported; save it as PNG")
+        raise UserError(f"{path}: damaged or truncated, or a multi-layer image, which is not supported; save it as PNG")
     try:
         pixels = _item_pixels(items, items.main, frames)
         if alpha is not None and (opacity := _item_pixels(items, alpha, frames)).min() < np.iinfo(opacity.dtype).max:

@@ -60,7 +60,9 @@ def order_pictures(folder: Path, pictures: Sequence[Path]) -> FrameSequence:
     largest, *others = sorted(groups.values(), key=len, reverse=True)
     if others and (len(largest) == 1 or len(others[0]) > 1):
         names = f"{largest[0].path.name} and {others[0][0].path.name}"
-        raise UserError(f"{folder}: no one number orders {names}; which are the frames?")
+        raise UserError(
+            f"{folder}: {names} are not numbered as one sequence; keep only the frames of one clip in the folder"
+        )
     frames, is_counted = _number_frames(folder, sorted(largest))
     return FrameSequence(frames, [each.path for group in others for each in group], is_counted)
 
@@ -95,7 +97,10 @@ def _number_frames(folder: Path, named: Sequence[_Named]) -> tuple[dict[int, Pat
         return {moment: each.path for moment, each in zip(moments, named, strict=True)}, False
     for before, after in itertools.pairwise(named):
         if not changing or any(before.numbers[place] >= after.numbers[place] for place in changing):
-            raise UserError(f"{folder}: no one number in their names orders {before.path.name} and {after.path.name}")
+            raise UserError(
+                f"{folder}: the order of {before.path.name} and {after.path.name} is ambiguous; rename the frames "
+                "with a single increasing number"
+            )
     return {each.numbers[changing[0]]: each.path for each in named}, True
 
 

@@ -82,7 +82,7 @@ class _Joining:
         if ways != planned:
             attempt = self._attempt(ways)
         if attempt.failure:
-            advice = "; `oasis upscale --streams` chooses fewer streams beside the video" if ways else ""
+            advice = "; select fewer audio, subtitle or data streams with `oasis upscale --streams`" if ways else ""
             raise UserError(f"{attempt.failure}{advice}")
         return [*self.original.notes(self.target, ways, attempt.lacks), *attempt.notes_on_picture]
 
@@ -93,7 +93,7 @@ class _Joining:
         except ffmpeg.FfmpegFailed as error:
             return _Attempt(failure=str(error))
         if (count := remux_check.count_stored_frames(self.file)) != len(self.times):
-            return _Attempt(failure=f"{self.out}: ffmpeg wrote {count} of {len(self.times)} frames")
+            return _Attempt(failure=f"{self.out}: ffmpeg wrote only {count} of {len(self.times)} frames")
         return _Attempt(
             lacks=self.original.lacks_of(self.file, ways),
             notes_on_picture=remux_check.describe_changed_picture(self.file, self.source, self.target),
@@ -133,7 +133,10 @@ class _Joining:
         video.time_base = self.tick
         for packet, time in itertools.zip_longest(_segment_packets(self.parts, video), self.times):
             if packet is None or time is None:
-                raise UserError(f"{self.out}: the segments do not hold the {len(self.times)} frames that have a time")
+                raise UserError(
+                    f"{self.out}: the segments do not contain the expected {len(self.times)} frames; delete them and "
+                    "run again"
+                )
             if pipe.is_broken:
                 return
             packet.stream = video
@@ -242,14 +245,17 @@ def _segment_packets(parts: list[Path], video: VideoStream) -> Iterator[av.Packe
     for part in parts:
         with containers.open_video(part) as (container, stream):
             if stream.codec_context.extradata != extradata or stream.codec_context.name != video.codec_context.name:
-                raise UserError(f"{part}: encoded with other settings than {parts[0].name}; make all segments again")
+                raise UserError(
+                    f"{part}: was encoded with different settings than {parts[0].name}; delete the segments and run "
+                    "again"
+                )
             yield from (packet for packet in decoding.read_packets(part, container, stream) if packet.size)
 
 
 def _link_pictures(out: Path, parts: list[Path], count: int, target: Target, source: Source) -> None:
     frames = [frame for part in parts for frame in sorted(part.glob("*.png"))]
     if len(frames) != count:
-        raise UserError(f"{out}: the segments do not hold the {count} frames that have a time")
+        raise UserError(f"{out}: the segments do not contain the expected {count} frames; delete them and run again")
     profile = stills.encode_png_chunk(b"iCCP", b"ICC\0\0" + zlib.compress(source.profile)) if source.profile else b""
     tags = (b"".join(stills.tags_as_png_chunks(each, target.height, target.width).values()) for each in source.pictures)
     chunks_of_frames = (profile + each for each in itertools.chain(tags, itertools.repeat(b"")))

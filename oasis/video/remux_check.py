@@ -124,8 +124,11 @@ class Original:
             if self.contents[number].damaged > SLACK:
                 facts.append(f"{self.contents[number].damaged:.1f} s of it cannot be decoded in the source")
             notes += [f"{name}: {fact}" for fact in (*facts, *lacks.get(number, ()))]
-        remedy = "ffmpeg -probesize 2G -analyzeduration 2G -i IN -map 0 -c copy OUT.mkv makes a video that has it"
-        return notes + [f"{name}: lost, because it begins only on the way; {remedy}" for name in self.late]
+        remedy = (
+            "to keep it, first remux the source with ffmpeg -probesize 2G -analyzeduration 2G -i IN -map 0 -c copy "
+            "OUT.mkv"
+        )
+        return notes + [f"{name}: lost, because it only starts midway through the file; {remedy}" for name in self.late]
 
     def _describe_change(self, way: Way | None) -> str:
         if way is None:
@@ -133,7 +136,7 @@ class Original:
         if way.charset:
             return f"converted to {way.codec}; its text is not UTF-8, and was read as {way.charset}"
         layout = f", {way.layout}" if way.layout else ""
-        return f"converted to {way.codec}{layout}, because it did not arrive whole otherwise"
+        return f"converted to {way.codec}{layout}, because copying it was incomplete"
 
 
 def _delay_of_streams(source: Source, carried: Sequence[Stream]) -> Fraction:
@@ -153,9 +156,9 @@ def describe_changed_picture(film: Path, source: Source, target: Target) -> list
     found = describe_source(film, frames=0)
     notes = []
     if found.bits < min(source.bits, target.bits):
-        notes.append(f"{source.bits} bits per sample: it has {found.bits}")
+        notes.append(f"{source.bits} bits per sample: the output has only {found.bits}")
     for name in ("primaries", "transfer"):
         before, after = getattr(source.tags, name), getattr(found.tags, name)
         if before not in UNSPECIFIED_MATRICES and after != before:
-            notes.append(f"the colour tag {name}, {before} in H.273: lost, it has {after}")
+            notes.append(f"the colour tag {name} ({before} in H.273): lost, the output has {after}")
     return notes

@@ -143,7 +143,9 @@ def frame_arrays(path: Path | str, *, untagged: int | None = None) -> Iterator[U
     with _open_clip(path) as (pictures, film):
         for number, frame in enumerate(turned_alike(path, _decode_clip(path, pictures, film))):
             if pictures and containers.display_directions(frame) != containers.UPRIGHT:
-                raise UserError(f"{path}: to be turned or mirrored for display; store its frames upright")
+                raise UserError(
+                    f"{path}: the image has a rotation or mirroring flag; apply it and save the frames upright"
+                )
             if untagged is not None and frame.colorspace in UNSPECIFIED_MATRICES:
                 frame.colorspace = untagged
             yield upright_pixels(path, number, frame, 255)

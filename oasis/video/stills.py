@@ -88,11 +88,11 @@ def decode_picture(picture: Path, kind: str, say: Callable[[str], Any] = lambda 
     except OSError as error:
         raise UserError(f"{picture}: cannot be read ({error.strerror})") from error
     except (KeyError, IndexError, struct.error) as error:  # from missing boxes
-        raise UserError(f"{picture}: not a HEIC or AVIF, damaged or cut off") from error
+        raise UserError(f"{picture}: not a valid HEIC or AVIF (damaged or truncated)") from error
     except av.FFmpegError as error:
-        raise UserError(f"{picture}: not a {kind.upper()}, damaged or cut off ({error.strerror})") from error
+        raise UserError(f"{picture}: not a valid {kind.upper()} (damaged or truncated: {error.strerror})") from error
     if len(frames) != 1 or frames[0].is_corrupt or (kind == "mjpeg" and not _has_jpeg_end(content)):
-        raise UserError(f"{picture}: not a {kind.upper()}, damaged or cut off")
+        raise UserError(f"{picture}: not a valid {kind.upper()} (damaged or truncated)")
     if frames[0].colorspace in UNSPECIFIED_MATRICES:
         frames[0].colorspace = Colorspace.ITU601
     return frames[0]
@@ -130,12 +130,12 @@ def _read_tiff(picture: Path, content: bytes, say: Callable[[str], Any]) -> Vide
             return None
         pixels = _tiff_pixels(opened, deep)
     if pixels is None:
-        reasons = "not a TIFF, damaged, cut off, a camera raw image, or an unsupported variant"
+        reasons = "not a valid TIFF (damaged, truncated, a camera raw image, or an unsupported variant)"
         raise UserError(f"{picture}: {reasons}; save it as PNG")
     if pages > 1:
-        say(f"the first of its {pages} pages is taken, the others are left out")
+        say(f"only the first of its {pages} pages is used")
     if deep and pixels.ndim == 3:
-        say("a TIFF in tiles: of its 16 bits per sample 8 are read; saved as PNG it keeps them")
+        say("this tiled 16-bit TIFF is read with 8 bits per sample; save it as PNG to keep all 16")
     if pixels.ndim == 2:
         return VideoFrame.from_ndarray(pixels, format="gray16le")
     return VideoFrame.from_ndarray(pixels, format="rgb24" if pixels.shape[2] == 3 else "rgba")

@@ -95,7 +95,7 @@ def choose_other_streams(
         notes = [_note_on_stream(each, codec, suffix) for each, codec in zip(chosen, codecs, strict=True)]
         if source.captions and selected & {"all", "subtitle"}:
             carried.append((video.index, CAPTIONS + ENCODERS[suffix]["subtitle"][0]))
-            notes.append("closed captions: carried as subtitles")
+            notes.append("closed captions: converted to subtitles")
     carried.sort(key=lambda stream: stream[1].startswith(ATTACHED))  # ffmpeg always writes attached files last
     if lost := _lost_tags(source, suffix):
         notes.append(f"{', '.join(lost)}: lost, because {suffix} cannot store it")
@@ -117,9 +117,7 @@ def _parse_selection(selection: str, source: Source, others: Sequence[Stream]) -
         allowed.add("subtitle")
     if unknown := selected - allowed:
         available = "; ".join(map(describe_stream, others)) or "nothing"
-        raise UserError(
-            f"{source.path}: no stream beside the video is {min(unknown)!r}; allowed: all, none, or of {available}"
-        )
+        raise UserError(f"{source.path}: no stream matches {min(unknown)!r}; use all, none, or any of: {available}")
     return selected
 
 
@@ -143,18 +141,18 @@ def _is_cover(stream: Stream) -> bool:
 def _note_on_stream(stream: Stream, codec: str, suffix: str) -> str:
     """Return what people should know of a stream that is written with this codec, "" if nothing."""
     if not codec:
-        return f"{describe_stream(stream)}: lost, because {suffix} cannot hold it"
+        return f"{describe_stream(stream)}: lost, because {suffix} cannot store it"
     if codec in ENCODERS[suffix].get(stream.type, ()):
-        return f"{describe_stream(stream)}: converted to {codec}, because {suffix} cannot hold it as it is"
+        return f"{describe_stream(stream)}: converted to {codec}, because {suffix} does not support its codec"
     if stream.type == "video" and not _is_cover(stream):
-        return f"{describe_stream(stream)}: a second video, carried as it is"
+        return f"{describe_stream(stream)}: a second video stream, copied without upscaling"
     return ""
 
 
 def _note_on_tags_of_pictures(source: Source, suffix: str) -> tuple[str, ...]:
     pictures = source.pictures[: source.frames] if suffix else ()
     names = dict.fromkeys(name for picture in pictures for name in stills.tags_as_png_chunks(picture))
-    return (f"{', '.join(names)} of its frames: lost, because {suffix} cannot hold it",) if names else ()
+    return (f"{', '.join(names)} of its frames: lost, because {suffix} cannot store it",) if names else ()
 
 
 def _note_on_what_png_loses(source: Source, others: Sequence[Stream]) -> tuple[str, ...]:
@@ -210,11 +208,12 @@ def container_timestamps(
         unit = Fraction(1, math.lcm(*{moment.denominator for time in shown for moment in time}))
         if unit.denominator >= 2**31:
             raise UserError(
-                f"{out}: times of 1/{unit.denominator} s cannot be stored in MP4 or MOV; .mkv rounds them to 1 ms"
+                f"{out}: MP4 and MOV cannot store a time base of 1/{unit.denominator} s; write .mkv, which rounds "
+                "timestamps to 1 ms"
             )
     ticks = [(round(start / unit), round(duration / unit)) for start, duration in shown]
     if ticks[-1][0] - ticks[0][0] < len(ticks) - 1:
-        raise UserError(f"{out}: its frames are less than 1 ms apart, which Matroska cannot store; .mp4 and .mov can")
+        raise UserError(f"{out}: Matroska cannot store frames that are less than 1 ms apart; write .mp4 or .mov")
     starts = itertools.accumulate((start for start, _ in ticks), lambda before, start: max(start, before + 1))
     return unit, [(start, max(duration, 1)) for start, (_, duration) in zip(starts, ticks, strict=True)]
 

@@ -106,15 +106,15 @@ def choose_target(
     encoder, formats = _LOSSLESS[codec] if lossless else _LOSSY[codec]
     bits = min((depth for depth in formats if depth >= source.bits), default=max(formats))
     if lossless and bits < source.bits:
-        reason = f"{source.bits} bits per sample do not fit {codec} without loss, which holds {bits}"
-        raise UserError(f"{path}: {reason}; .mkv with ffv1 and a folder of PNG hold 16")
+        reason = f"{codec} stores at most {bits} bits per sample, so {source.bits} bits cannot be written losslessly"
+        raise UserError(f"{path}: {reason}; for 16 bits, write .mkv with ffv1 or a folder of PNG files")
     height, width = source.height * scale, source.width * scale
     pixels = _pixel_format_for_size(formats[bits], height, width)
     carried, notes = choose_other_streams(source, suffix, streams)
     if suffix and source.times:
         container_timestamps(path, suffix, source, source.times)  # refuses times that the container cannot hold
     if bits < source.bits:
-        notes = (*notes, f"{source.bits} bits per sample: rounded to {bits}, the most that {codec} holds")
+        notes = (*notes, f"{source.bits} bits per sample: rounded to {bits}, the maximum of {codec}")
     result = Target(
         suffix=suffix,
         codec=encoder,
@@ -142,8 +142,8 @@ def _choose_container(path: Path, source: Source) -> str:
     if suffix == ".png" and source.frames == 1:
         return ""
     if suffix not in _CODECS:
-        allowed = ".mp4, .mkv, .mov, or a folder, whose name has no suffix; or .png for a single image"
-        raise UserError(f"{path}: cannot write {suffix!r}; allowed: {allowed}")
+        allowed = ".mp4, .mkv, .mov, a folder (a name without a suffix), or .png for a single image"
+        raise UserError(f"{path}: cannot write {suffix!r}; use {allowed}")
     return suffix
 
 
@@ -151,11 +151,13 @@ def _check_name_and_codec(path: Path, suffix: str, codec: str, lossless: bool) -
     length = len(os.fsencode(path.name))
     longest = os.pathconf(path.parent, "PC_NAME_MAX") - _RESERVED_NAME_LENGTH
     if length > longest:
-        raise UserError(f"{path}: the name has {length} bytes; allowed: {longest}")
+        raise UserError(f"{path}: the file name has {length} bytes; shorten it to at most {longest}")
     if codec not in _CODECS[suffix]:
-        raise UserError(f"{path}: codec {codec!r} is not written here; allowed: {', '.join(_CODECS[suffix])}")
+        raise UserError(
+            f"{path}: codec {codec!r} is not supported for this format; choose from {', '.join(_CODECS[suffix])}"
+        )
     if lossless and codec not in _LOSSLESS:
-        raise UserError(f"{path}: {codec} is never lossless; .mkv with ffv1 and a folder of PNG are")
+        raise UserError(f"{path}: {codec} cannot be lossless; write .mkv with ffv1, or a folder of PNG files")
 
 
 def _choose_crf(path: Path, codec: str, lossless: bool, asked: int | None) -> int | None:
@@ -164,10 +166,10 @@ def _choose_crf(path: Path, codec: str, lossless: bool, asked: int | None) -> in
     if asked is None:
         return _CRF if has_factor else None
     if not has_factor:
-        encoding = f"{codec} without loss" if lossless else codec
-        raise UserError(f"{path}: crf {asked} has no meaning for {encoding}; leave it out")
+        encoding = f"lossless {codec}" if lossless else codec
+        raise UserError(f"{path}: crf {asked} does not apply to {encoding}; remove it")
     if not 0 <= asked <= 51:
-        raise UserError(f"{path}: crf is {asked}; allowed: 0 to 51")
+        raise UserError(f"{path}: crf is {asked}; it must be between 0 and 51")
     return asked
 
 
@@ -201,11 +203,9 @@ def write_clip(
     path = Path(path)
     codecs = {".mp4": _LOSSY["h264"], ".mkv": _LOSSLESS["ffv1"], "": _LOSSLESS["png"]}
     if path.suffix not in codecs:
-        raise UserError(
-            f"{path}: cannot write {path.suffix!r}; allowed: .mp4, .mkv, or a folder, whose name has no suffix"
-        )
+        raise UserError(f"{path}: cannot write {path.suffix!r}; use .mp4, .mkv, or a folder (a name without a suffix)")
     if not path.parent.is_dir():
-        raise FileNotFoundError(f"{path}: there is no folder {path.parent} to write it into")
+        raise FileNotFoundError(f"{path}: the folder {path.parent} does not exist; create it first")
     frames = iter(frames)
     first = next(frames, None)
     if first is None:
@@ -273,9 +273,9 @@ def encoder_frame_rate(target: Target) -> Fraction:
 def _check_size(path: Path, target: Target, scale: int) -> None:
     """ValueError, with what would do instead, if the encoder does not take a target's size; PNG takes any."""
     if target.suffix and not _encoder_accepts_size(path, target):
-        size = f"{target.width}x{target.height} pixels of {target.pixels}"
+        size = f"{target.width}x{target.height} pixels in {target.pixels}"
         allowed = _describe_alternatives(path, target, scale)
-        raise UserError(f"{path}: {target.codec} does not take {size}; allowed: {allowed}")
+        raise UserError(f"{path}: {target.codec} cannot encode {size}; use one of: {allowed}")
 
 
 def _encoder_accepts_size(path: Path, target: Target) -> bool:
@@ -300,7 +300,7 @@ def _describe_alternatives(path: Path, target: Target, scale: int) -> str:
             break
     if _encoder_accepts_size(path, lossless):
         alternatives.append(".mkv")
-    return ", ".join([*alternatives, "a folder of PNG"])
+    return ", ".join([*alternatives, "a folder of PNG files"])
 
 
 def _write_png(path: Path, pixels: ndarray, target: Target) -> None:
@@ -382,7 +382,7 @@ def _check_frames(path: Path, frames: Iterable[ndarray], target: Target) -> Iter
     for number, pixels in enumerate(frames):
         if pixels.dtype not in ("uint8", "uint16") or pixels.shape != (target.height, target.width, 3):
             expected = f"uint8 or uint16 of shape ({target.height}, {target.width}, 3)"
-            raise UserError(f"{path}: frame {number} is {pixels.dtype} of shape {pixels.shape}; needed: {expected}")
+            raise UserError(f"{path}: frame {number} is {pixels.dtype} of shape {pixels.shape}; expected {expected}")
         yield pixels
     if number < 0:
         raise UserError(f"{path}: a segment without frames cannot be written")

@@ -24,7 +24,10 @@ def upright_pixels(path: Path, number: int, frame: VideoFrame, top: int | None =
     """
     right, down_right, right_down, down = placement = containers.display_directions(frame)
     if sorted(map(abs, placement)) != [0, 0, 1, 1] or right * down == down_right * right_down:
-        reason = "to be turned by an angle that is no multiple of 90 degrees, or to be skewed, for display"
+        reason = (
+            "its display matrix is skewed, or rotates by an angle that is not a multiple of 90 degrees; re-encode "
+            "the video upright"
+        )
         raise UserError(f"{path}: frame {number}: {reason}")
     try:
         pixels = frame_to_rgb(frame, top or top_level(sample_bits(frame)))
@@ -52,7 +55,10 @@ def turned_alike(path: Path, frames: Iterable[VideoFrame]) -> Iterator[VideoFram
         placement = containers.display_directions(frame)
         first = first or placement
         if placement != first:
-            raise UserError(f"{path}: frame {number} is to be turned otherwise than those before it")
+            raise UserError(
+                f"{path}: frame {number} has a different rotation than the frames before it; re-encode the video "
+                "upright"
+            )
         yield frame
 
 

@@ -101,8 +101,8 @@ def describe_truth(film: Source, path: Path) -> Source:
             f"{each.width}x{each.height}, {float(each.fps):.6g} frames per second" for each in (truth, film)
         ]
         raise UserError(
-            f"{path}: is {descriptions[0]}; allowed for {film.path}, {descriptions[1]}: {SCALE} times as large, "
-            "as many frames"
+            f"{path}: the ground truth is {descriptions[0]}, but {film.path} is {descriptions[1]}; it must be {SCALE} "
+            "times as large, with the same frame rate"
         )
     return truth
 
@@ -127,7 +127,7 @@ def cut_excerpt(
     if _is_there(excerpt, asked, clips):
         return excerpt
     if before := compared_film(folder):
-        log(f"{folder}: held other frames, of {before}; that comparison is replaced, and --out would keep both")
+        log(f"{folder}: replacing an earlier comparison of other frames from {before}; pass --out to keep both")
     files.write_text(folder / RECORD, "{}\n")  # marks the folder as ours before anything else is in it
     for name in RESULTS:
         shutil.rmtree(folder / name, ignore_errors=True)

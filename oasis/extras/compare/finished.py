@@ -1,4 +1,4 @@
-"""Crop existing outputs of other upscalers to the excerpt, so that they can be compared with ours."""
+"""Crop existing outputs of other upscalers to the excerpt, so that they can be included in the comparison."""
 
 import contextlib
 import json
@@ -33,8 +33,8 @@ def describe_output(name: str, path: Path, film: Source, seconds: float | None =
     clip = describe_film(path)
     if clip.frames > 1.25 * film.frames + LARGEST_LAG:
         raise UserError(
-            f"{path}: has {clip.frames} frames, {film.path} {film.frames}; allowed: an output with one frame per "
-            "input frame, without interpolated frames"
+            f"{path}: has {clip.frames} frames, but {film.path} has {film.frames}; use an output with one frame per "
+            "input frame, without frame interpolation"
         )
     return FinishedOutput(name=name, clip=clip, seconds=_recorded_seconds(path) if seconds is None else seconds)
 
@@ -57,7 +57,10 @@ def place_outputs(
         return first, []
     shortest = min(outputs, key=lambda output: output.clip.frames).clip
     if first is not None and first >= shortest.frames:
-        raise UserError(f"{shortest.path}: ends after {shortest.frames} frames, before frame {first} that --at names")
+        raise UserError(
+            f"{shortest.path}: ends after {shortest.frames} frames, before frame {first}; choose an earlier time with "
+            "--at"
+        )
     held = {number: frames for number, frames in previews.items() if number + FRAMES <= shortest.frames}
     wanted = liveliest(held or {0: previews[min(previews)]}) if first is None else first
     placed = [(output, find_placement(film, output.clip, wanted)) for output in outputs]
@@ -73,7 +76,9 @@ def _common_first_frame(film: Source, placed: Sequence[tuple[FinishedOutput, Pla
     latest = min([film.frames, *(output.clip.frames - placement.lag for output, placement in placed)]) - count
     if latest < earliest:
         names = ", ".join(str(output.clip.path) for output, _ in placed)
-        raise UserError(f"{names}: fewer than the {count} frames that are compared are in common with {film.path}")
+        raise UserError(
+            f"{names}: fewer than {count} frames overlap with {film.path}; compare fewer frames, or use longer outputs"
+        )
     return min(max(first, earliest), latest)
 
 
@@ -92,7 +97,7 @@ def cut_output(output: FinishedOutput, placement: Placement, excerpt: Excerpt) -
     count = video.count_frames(excerpt.clip)
     frames = read_frames(output.clip, excerpt.first + placement.lag)[:count]
     if len(frames) < count:
-        raise UserError(f"{output.clip.path}: ends within the frames that are compared; --at names an earlier time")
+        raise UserError(f"{output.clip.path}: ends within the compared frames; choose an earlier time with --at")
     region = excerpt.region()
     pictures = [placement.cut(frame, region, SCALE) for frame in frames]
     path = output_path(f"with-{output.name}", excerpt)
@@ -112,10 +117,12 @@ def describe_placement(placement: Placement, film: Source) -> str:
     facts = ["{}x{}".format(*placement.size)]
     if placement.scale != (SCALE, SCALE):
         factors = " by ".join(dict.fromkeys(f"{scale:.3g}" for scale in placement.scale))
-        facts.append(f"{factors} times the video, resized to {SCALE} times (bicubic)")
+        facts.append(f"upscaled {factors}x, resized to {SCALE}x (bicubic)")
     rows, columns = placement.covered(film)
     if (rows.stop - rows.start, columns.stop - columns.start) != (film.height, film.width):
-        facts.append(f"shows the video's columns {columns.start} to {columns.stop}, rows {rows.start} to {rows.stop}")
+        facts.append(
+            f"cropped to columns {columns.start} to {columns.stop} and rows {rows.start} to {rows.stop} of the video"
+        )
     if placement.lag:
         frames = "1 frame" if abs(placement.lag) == 1 else f"{abs(placement.lag)} frames"
         facts.append(f"{frames} {'late' if placement.lag > 0 else 'early'}")

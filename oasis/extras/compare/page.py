@@ -22,15 +22,15 @@ from oasis.video.source import Pixels
 
 DETAIL = (48, 64)
 """Rows and columns of the film that all show beside each other."""
-TRUTH = "the truth"
-NAMES = {FLICKER: "Flicker", SHIFT: "Colours off", DRIFT: "Colours drift"}
+TRUTH = "ground truth"
+NAMES = {FLICKER: "Flicker", SHIFT: "Colour shift", DRIFT: "Colour drift"}
 NOTE = (
-    "Click a heading to sort. Flicker is unwanted change between frames; blur also lowers it. Colours are compared "
-    "with the input in dE, where 2.3 is just noticeable."
+    "Click a heading to sort. Flicker is unwanted change between frames; blur also lowers it. Colour differences "
+    "from the input are in delta E, where 2.3 is just noticeable."
 )
 NOTE_ON_OTHERS = (
-    "Outputs that were made elsewhere have the losses of their files, ours none. Their times are stated, not measured "
-    "here, and may be those of another machine."
+    "Outputs made elsewhere include the compression loss of their files; outputs made here are lossless. The times "
+    "of the former were supplied by the user, not measured here, and may come from another machine."
 )
 
 
@@ -56,8 +56,8 @@ def write_page(excerpt: Excerpt, outputs: Sequence[UpscaledExcerpt], answer: str
         "comparison.html.j2",
         film=film.path.name,
         answer=answer,
-        shown=f"{len(pictures)} frames from {times[0]} on, cropped to the {width}x{height} pixels with most detail and "
-        "motion.",
+        shown=f"{len(pictures)} frames from {times[0]} on, cropped to the {width}x{height} pixels with the most detail "
+        "and motion.",
         clips=moments,
         best={film.path.name: best},
         details=[(name, images[-1]) for name, images in images_by_name.items()],
@@ -115,8 +115,8 @@ def _write_picture(path: Path, picture: Pixels) -> None:
 def _score_table(outputs: Sequence[UpscaledExcerpt], frames: int) -> BoardTable:
     shown_measures = [measures.find(name) for name in dict.fromkeys(name for each in outputs for name in each.values)]
     columns = [
-        Column("Seconds per frame", "", "lower", "of whole frames, on this machine, as busy as it was"),
-        Column("Whole film", "", "lower", f"{frames} frames at that speed"),
+        Column("Seconds per frame", "", "lower", "for whole frames, on this machine under its current load"),
+        Column("Whole video", "", "lower", f"{frames} frames at that speed"),
     ]
     for measure in shown_measures:
         title = NAMES.get(measure.name) or measure.label

@@ -1,8 +1,4 @@
-"""Find which region and which frames of a video the output of another program shows.
-
-Upscalers resize to sizes that suit them, crop to multiples of 16 or 128, and add or drop frames at the start. These
-usual ways are tried, because on a moving camera a free search cannot tell a shift in time from one in place.
-"""
+"""Find the crop and frame offset of another program's output relative to the input video."""
 
 import math
 from collections.abc import Iterator, Mapping, Sequence
@@ -79,8 +75,8 @@ def find_placement(film: Source, output: Source, first: int) -> Placement:
                 least = mismatch
     if best is None or least > _LARGEST_MISMATCH:
         raise UserError(
-            f"{output.path}: does not show {film.path} around frame {first}; allowed: an output of that video, whole "
-            f"or cropped, at most {LARGEST_LAG} frames early or late"
+            f"{output.path}: does not match {film.path} around frame {first}; use an output of that video, whole or "
+            f"cropped, that is at most {LARGEST_LAG} frames early or late"
         )
     return _with_measured_shift(best, film, ours, theirs)
 

@@ -142,5 +142,5 @@ def recommend(outputs: Sequence[UpscaledExcerpt]) -> tuple[str, str]:
     if any(each.name == RECOMMENDED for each in outputs):
         return f"Recommended: {RECOMMENDED}, {REASON}.", RECOMMENDED
     is_here = weights.weights_state(RECOMMENDED) == "here"
-    remedy = f"--models {RECOMMENDED} shows it" if is_here else f"`oasis fetch {RECOMMENDED}` brings it"
+    remedy = f"add it with --models {RECOMMENDED}" if is_here else f"download it with `oasis fetch {RECOMMENDED}`"
     return f"Recommended: {RECOMMENDED}, {REASON}. It is not compared here; {remedy}.", ""

@@ -1,1 +1,1 @@
-"""Evaluate sparse attention (`oasis recall`): attention mass that a mask preserves, and density that a head needs."""
+"""Evaluate sparse attention (`oasis recall`): the attention mass a mask retains, and the density a head needs."""

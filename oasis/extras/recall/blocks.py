@@ -76,7 +76,9 @@ def cut_into_blocks(size: Sequence[int], count: int, grid: Grid | None, device: 
         queries, keys = (cut_into_blocks([length], count, grid, device) for length in size)
         return replace(keys, other_queries=queries)
     if len(size) > 1 and grid is None:
-        raise UserError(f"blocks of {'x'.join(map(str, size))} tokens need a grid; name it by --tokens, or cut into 64")
+        raise UserError(
+            f"blocks of {'x'.join(map(str, size))} tokens need a token grid; pass it with --tokens, or use --blocks 64"
+        )
     sides = (count,) if len(size) == 1 or grid is None else (grid.t, grid.h, grid.w)
     shape = tuple(-(-side // length) for side, length in zip(sides, size, strict=True))
     cells = [torch.arange(side, device=device) // length for side, length in zip(sides, size, strict=True)]

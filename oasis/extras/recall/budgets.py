@@ -124,7 +124,8 @@ READERS = {
     "comfyui.json": Reader(
         "ComfyUI",
         "ComfyUI at commit 0250c90 (read, not run)",
-        "type the values into the node Model Sparse Attention, method sol-attn; for the scheduler simple",
+        "enter the values in the node Model Sparse Attention, with the method sol-attn; they assume the scheduler "
+        "simple",
         _comfyui,
     ),
     "sglang-sol-attn.json": Reader(
@@ -147,8 +148,8 @@ READERS = {
     "sglang.json": Reader(
         "SGLang, cubes",
         _SGLANG,
-        "pass --attention-backend cube_sparse_attn --attention-backend-config FILE; it has a ratio for each update, "
-        "and SGLang up to 0.5.21 makes 49 updates of 50 steps",
+        "pass --attention-backend cube_sparse_attn --attention-backend-config FILE; the file has one ratio per "
+        "update, and SGLang up to 0.5.21 makes 49 updates in 50 steps",
         _cubes,
         [(4, 4, 4), *itertools.product(_POWERS, repeat=3)],
     ),
@@ -164,14 +165,14 @@ READERS = {
     "vllm-omni.json": Reader(
         "vLLM-Omni, RainFusion",
         _VLLM_OMNI,
-        'pass --diffusion-attention-config "$(cat FILE)"; on Ascend NPUs alone, with blocks of 128',
+        'pass --diffusion-attention-config "$(cat FILE)"; only on Ascend NPUs, with blocks of 128',
         _rainfusion,
         strict=True,
     ),
     "vllm-omni-vsa.json": Reader(
         "vLLM-Omni, VSA",
         _VLLM_OMNI,
-        'pass --diffusion-attention-config "$(cat FILE)"; for videos of the size that was measured',
+        'pass --diffusion-attention-config "$(cat FILE)"; only for videos of the measured size',
         _vsa,
         [(4, 8, 8)],
         strict=True,

@@ -32,8 +32,8 @@ HIDES = "hides"
 """Stands before a mask whose 1 hides a key, as in `nn.MultiheadAttention`."""
 MASK_SUFFIXES = (".npy", ".safetensors", ".pt", ".pth")
 ALLOWED = (
-    "mean:ratio=R, subblocks:ratio=R, top-p:mass=P, a pattern such as frame or window-8x8, routing.json, all, "
-    f"a mask ({', '.join(MASK_SUFFIXES)}, after {HIDES}: if its 1 hides keys) or a function MODULE:NAME"
+    "mean:ratio=R, subblocks:ratio=R, top-p:mass=P, a pattern such as frame or window-8x8, routing.json, all, a mask "
+    f"file ({', '.join(MASK_SUFFIXES)}; prefix it with {HIDES}: if 1 means masked) or a function MODULE:NAME"
 )
 
 
@@ -54,7 +54,7 @@ def parse_choice(text: str) -> Choice:
     try:
         pattern = parse_pattern(text)
     except ValueError as error:
-        raise UserError(f"choice {text!r} is unknown; allowed: {ALLOWED}") from error
+        raise UserError(f"unknown choice {text!r}; use {ALLOWED}") from error
     return partial(_choose_by_patterns, lambda layer: (pattern,), sys.maxsize)
 
 
@@ -67,7 +67,7 @@ def _parse_estimate(text: str) -> Choice:
     except ValueError:
         share = 0.0
     if key != expected or not 0 < share <= 1:
-        raise UserError(f"choice {text!r}: allowed is {name}:{expected}=NUMBER, above 0 and at most 1")
+        raise UserError(f"invalid choice {text!r}; write {name}:{expected}=NUMBER, with a number above 0 and at most 1")
     return partial(_choose_by_estimate, estimate, partial(keep, share))
 
 
@@ -78,8 +78,8 @@ def _parse_mask(text: str) -> Bool[Tensor, "... q k"]:
     mask = read_mask(Path(text))
     if mask.shape[-1] == mask.shape[-2] and not bool(mask.diagonal(dim1=-2, dim2=-1).any()):
         raise UserError(
-            f"{text}: 1 must mean that a key is seen, but no query sees itself; {HIDES}:{text} reads a mask whose "
-            "1 hides, as nn.MultiheadAttention has it"
+            f"{text}: no query attends to itself, so the mask is probably inverted (1 must mean visible); if 1 means "
+            f"masked, as in nn.MultiheadAttention, pass {HIDES}:{text}"
         )
     return mask
 
@@ -162,11 +162,18 @@ def _choose_by_patterns(
     queries: Sequence[int],
 ) -> Iterator[Tensor]:
     if call.tokens is None or call.layer is None or call.layer >= layers:
-        problem = "lie on no known grid" if call.tokens is None else f"are those of layer {call.layer} of {layers}"
-        raise UserError(f"{call.module}: patterns do not fit, because its tokens {problem}")
+        problem = (
+            ("its token grid is unknown; pass it with --tokens")
+            if call.tokens is None
+            else (f"it is layer {call.layer}, but the routing table has only {layers} layers")
+        )
+        raise UserError(f"{call.module}: the patterns cannot be applied, because {problem}")
     patterns = patterns_of_layer(call.layer)
     if len(patterns) not in (1, call.query.shape[1]):
-        raise UserError(f"{call.module}: has {call.query.shape[1]} heads, the routing table {len(patterns)}")
+        raise UserError(
+            f"{call.module}: has {call.query.shape[1]} heads, but the routing table has {len(patterns)}; use a table "
+            "that was profiled for this model"
+        )
     for block in queries:
         tokens = blocks.queries.tokens(block).numpy(force=True)
         keys = {pattern: visible_keys(pattern, call.tokens.grid, tokens) for pattern in set(patterns)}
@@ -185,8 +192,8 @@ def _choose_by_mask(
     own = own[layer] if own.ndim == 4 and layer < len(own) else own
     if own.shape[-2:] not in (of_blocks, (tokens, tokens)) or own.shape[:-2] not in ((), (1,), (heads,)):
         raise UserError(
-            f"choice {name!r}: its mask is {' x '.join(map(str, mask.shape))}; allowed for {call.module}: "
-            f"{of_blocks[0]} x {of_blocks[1]} blocks or {tokens} x {tokens} tokens, and perhaps {heads} heads before"
+            f"choice {name!r}: its mask is {' x '.join(map(str, mask.shape))}, but {call.module} needs {of_blocks[0]} "
+            f"x {of_blocks[1]} blocks or {tokens} x {tokens} tokens, optionally with a leading axis of {heads} heads"
         )
     own = own.to(call.query.device)
     for block in queries:

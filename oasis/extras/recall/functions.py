@@ -32,12 +32,12 @@ class UserFunction:
             found = getattr(importlib.import_module(module.removesuffix(".py")), name)
         except (Exception, SystemExit) as error:
             raise UserError(
-                f"{role} {function!r} is not a function ({_describe(error)}); allowed: {allowed}"
+                f"{role} {function!r} cannot be loaded as a function ({_describe(error)}); use {allowed}"
             ) from error
         finally:
             sys.path.remove("")
         if not callable(found):
-            raise UserError(f"{role} {function!r} is not a function; allowed: {allowed}")
+            raise UserError(f"{role} {function!r} is not a function; use {allowed}")
         return cls(role, function, found)
 
     @property
@@ -51,7 +51,9 @@ class UserFunction:
             return self.function(*(tensor.clone() for tensor in tensors), **options)
         except (Exception, SystemExit) as error:
             shape = " x ".join(map(str, tensors[0].shape))
-            raise UserError(f"{self.title} failed on {where}, with queries of {shape}: {_describe(error)}") from error
+            raise UserError(
+                f"{self.title} failed on {where}, with queries of shape {shape}: {_describe(error)}"
+            ) from error
 
 
 def _describe(error: BaseException) -> str:

@@ -12,19 +12,27 @@ from oasis.errors import UserError
 from oasis.extras.recall.functions import UserFunction
 from oasis.heads import AttentionCall
 
-ALLOWED = 'MODULE:NAME, a function of q, k and v, "batch heads tokens channels", that returns the output alike'
+ALLOWED = (
+    "MODULE:NAME, a function that takes q, k and v of shape (batch, heads, tokens, channels) and returns the output "
+    "in the same layout"
+)
 
 
 def run(kernel: UserFunction, call: AttentionCall) -> Float[Tensor, "b heads n e"]:
     """Return the kernel's output for an attention; ValueError if it fails, or returns something else."""
     if call.logits is not None:
-        raise UserError(f"{call.module}: computes its scores itself, so no kernel of q, k and v can stand for it")
+        raise UserError(
+            f"{call.module}: computes its attention scores explicitly, so a kernel on q, k and v cannot replace it; "
+            "switch the model to scaled_dot_product_attention"
+        )
     result = kernel(call.module, call.query, call.key, call.value, **_options(call))
     output = result[0] if isinstance(result, tuple) and result else result  # kernels add their log-sum-exps
     expected = (*call.query.shape[:3], call.value.shape[-1])
     if not isinstance(output, Tensor) or output.shape != expected or not output.is_floating_point():
         found = f"{output.dtype} {tuple(output.shape)}" if isinstance(output, Tensor) else f"a {type(output).__name__}"
-        raise UserError(f"{kernel.title} returned {found}; allowed: {expected}, batch, heads, tokens and channels")
+        raise UserError(
+            f"{kernel.title} returned {found}; expected floats of shape {expected} (batch, heads, tokens, channels)"
+        )
     return output.to(call.query.device)
 
 

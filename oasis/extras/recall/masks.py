@@ -28,15 +28,15 @@ def read_mask(path: Path, *, ones_hide: bool = False) -> Bool[Tensor, "... q k"]
     stored = _load(files.existing_path(path))
     if isinstance(stored, dict):
         if len(stored) != 1:
-            raise UserError(f"{path}: holds {len(stored)} tensors; allowed: one mask")
+            raise UserError(f"{path}: contains {len(stored)} tensors; save exactly one mask")
         (stored,) = stored.values()
     parts = stored if isinstance(stored, list | tuple) else [stored]
     if not parts or not all(isinstance(part, Tensor) and part.shape == parts[0].shape for part in parts):
-        raise UserError(f"{path}: holds no mask; allowed: a tensor, or a list with one of one size for each layer")
+        raise UserError(f"{path}: contains no mask; save a tensor, or a list of equally sized tensors, one per layer")
     masks = [_truth_values(part.to_dense(), ones_hide) for part in parts]
     layers = [mask for mask in masks if mask is not None and mask.ndim >= 2]
     if len(layers) < len(masks):
-        raise UserError(f"{path}: allowed is a mask of queries x keys that holds 0 and 1 alone, or 0 and -inf")
+        raise UserError(f"{path}: the mask must have the shape queries x keys, and contain only 0 and 1, or 0 and -inf")
     if len(layers) == 1:
         return layers[0]
     return torch.stack([mask.reshape(-1, *mask.shape[-2:]) for mask in layers])
@@ -52,11 +52,11 @@ def _load(path: Path) -> Any:
         return read_pth(path)
     except pickle.UnpicklingError as error:
         raise UserError(
-            f"{path}: holds something else than tensors, or is cut off; nothing of it was run. Of a BlockMask, save "
-            ".to_dense()"
+            f"{path}: is truncated or contains objects other than tensors (no code in it was run); for a BlockMask, "
+            "save .to_dense()"
         ) from error
     except (ValueError, EOFError, RuntimeError, LookupError, TypeError) as error:
-        raise UserError(f"{path}: no mask can be read ({' '.join(str(error).split())})") from error
+        raise UserError(f"{path}: cannot be read as a mask ({' '.join(str(error).split())})") from error
 
 
 def _truth_values(mask: Tensor, ones_hide: bool = False) -> Tensor | None:
@@ -73,18 +73,18 @@ def mask_of_result(result: Any, title: str, blocks: Blocks) -> Bool[Tensor, "...
 
     ValueError, which begins with `title`, for anything else.
     """
-    allowed = f"allowed: a mask, or for each block of queries the numbers of blocks, 0 to {blocks.count - 1}"
+    allowed = f"expected a mask, or for each query block the indices of its key blocks, 0 to {blocks.count - 1}"
     try:
         kept = torch.as_tensor(result.to_dense() if hasattr(result, "to_dense") else result)
     except (TypeError, ValueError, RuntimeError) as error:
         raise UserError(f"{title} returned a {type(result).__name__}; {allowed}") from error
     if kept.ndim < 2 or not kept.numel() or kept.is_complex():
-        raise UserError(f"{title} returned {kept.dtype} of the shape {tuple(kept.shape)}; {allowed}")
+        raise UserError(f"{title} returned {kept.dtype} of shape {tuple(kept.shape)}; {allowed}")
     mask = _truth_values(kept)
     # Numbers of blocks are 0 and 1 alone, too, if they are few: then there are fewer of them than blocks.
     if mask is not None and (kept.dtype == torch.bool or kept.shape[-1] in (blocks.count, len(blocks.of_token))):
         return mask
     if kept.is_floating_point() or int(kept.min()) < -1 or int(kept.max()) >= blocks.count:
-        raise UserError(f"{title} returned {kept.dtype} from {kept.min()} to {kept.max()}; {allowed}")
+        raise UserError(f"{title} returned {kept.dtype} values from {kept.min()} to {kept.max()}; {allowed}")
     with_none = torch.zeros(*kept.shape[:-1], 1 + blocks.count, dtype=torch.bool)
     return with_none.scatter_(-1, kept.long().cpu() + 1, True)[..., 1:]

@@ -112,7 +112,10 @@ class RecallTable:
         seen, or the folder holds results of another command.
         """
         if not self.rows:
-            raise UserError("no self-attention was seen, so there is nothing to write")
+            raise UserError(
+                "no self-attention was recorded, so there is nothing to write; run the model inside the watch() "
+                "block first"
+            )
         rows = pd.DataFrame(self.rows).sort_values(["clip", "step", "layer", "head"], ignore_index=True)
         with replacing_results(Path(folder), "recall", *budgets.ENGINES) as temporary:
             files.write_csv(temporary / "recall.csv", rows, 5)
@@ -161,7 +164,10 @@ def measure_call(
     the numbers of `kernels.errors`, and `kernel_mismatch`: its error against exact attention to what is chosen.
     """
     if not all(bool(torch.isfinite(x).all()) for x in (call.query, call.key, call.value)):
-        raise UserError(f"{call.module}: queries, keys or values hold NaN or infinity")
+        raise UserError(
+            f"{call.module}: the queries, keys or values contain NaN or infinity; check the input, or run the model "
+            "in float32"
+        )
     where = grid_tokens(call)
     count = where.stop - where.start
     grid = None if call.tokens is None else call.tokens.grid

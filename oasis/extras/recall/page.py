@@ -17,9 +17,9 @@ from oasis.score.intervals import Mean, mean_with_interval
 
 COMPARED = {
     "kept": "this choice",
-    "best": "the best choice of as many blocks",
+    "best": "the best choice with as many blocks",
     "nearest": "the nearest blocks",
-    "density": "blocks chosen at random",
+    "density": "random blocks",
 }
 """Columns of recall.csv that say how much of the attention is kept, and their names."""
 WORST = 5
@@ -61,12 +61,16 @@ def write_page(folder: Path, rows: pd.DataFrame, record: Mapping[str, Any], shar
 def draw_choices(means: Mapping[str, Mean]) -> Figure:
     """Draw what is kept by the choice, and by others of the same density."""
     rows = pd.DataFrame([{"row": text, **means[name]._asdict()} for name, text in COMPARED.items()])
-    return charts.interval_dots(rows, zero=False, xlabel="share of the attention that is kept", xlim=(0, 1.02))
+    return charts.interval_dots(rows, zero=False, xlabel="share of attention mass retained", xlim=(0, 1.02))
 
 
 def draw_heads(heads: pd.DataFrame) -> Figure:
     """Draw for every layer and head what the choice keeps, what the best one would, and how many blocks it needs."""
-    panels = {"kept": "kept by this choice", "best": "kept by the best choice", "needed": "blocks that it needs"}
+    panels = {
+        "kept": "retained by this choice",
+        "best": "retained by the best choice",
+        "needed": "share of blocks needed",
+    }
     tables = {title: heads[name].unstack("head") for name, title in panels.items()}
     return charts.heat_maps(tables, norm=Normalize(0, 1), label="share", beside=3, xlabel="head", ylabel="layer")
 

@@ -33,7 +33,10 @@ class Needs:
     def __post_init__(self) -> None:
         last = self.rows["step"].max()
         if self.run_steps is not None and self.run_steps <= last:
-            raise UserError(f"step {last} was measured, counted from 0, but the run has {self.run_steps} steps")
+            raise UserError(
+                f"the measurements include step {last} (counted from 0), but the run has only {self.run_steps} steps; "
+                "give the run's real number of steps"
+            )
 
     @property
     def steps(self) -> range:

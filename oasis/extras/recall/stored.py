@@ -30,7 +30,9 @@ def read_calls(
     """
     paths = [path] if path.is_file() else [file for file in sorted(path.iterdir()) if file.suffix in SUFFIXES]
     if not paths:
-        raise UserError(f"{path}: holds no file of queries, keys and values; allowed: {', '.join(SUFFIXES)}")
+        raise UserError(
+            f"{path}: contains no file of queries, keys and values; supported formats are {', '.join(SUFFIXES)}"
+        )
     numbered = sorted((_numbers_in(file.stem), file) for file in paths)
     counts: dict[int, int] = {}
     for _, file in numbered:
@@ -52,7 +54,9 @@ def _read_triples(file: Path) -> dict[str, dict[str, Tensor]]:
         if match := _NAME.match(name):
             triples.setdefault(match[1], {})[match[2][0].lower()] = tensor
     if not triples or any(len(triple) < 3 for triple in triples.values()):
-        raise UserError(f"{file}: must hold tensors q, k and v, or several such triples, as in step3.layer7.q")
+        raise UserError(
+            f"{file}: must contain tensors named q, k and v, or several such triples, named like step3.layer7.q"
+        )
     return triples
 
 
@@ -67,8 +71,8 @@ def _arrange(tensor: Tensor, layout: Layout, where: str) -> Tensor:
     """Return a tensor as "b heads n d"."""
     if tensor.ndim not in (3, 4) or not tensor.is_floating_point():
         raise UserError(
-            f"{where} has a tensor of {tuple(tensor.shape)}, {tensor.dtype}; allowed: heads, tokens and "
-            "channels of real numbers, and perhaps a batch before them"
+            f"{where} has a {tensor.dtype} tensor of shape {tuple(tensor.shape)}; expected floats with the axes "
+            "heads, tokens and channels, optionally after a batch axis"
         )
     tensor = tensor if tensor.ndim == 4 else tensor[None]
     return tensor if layout == "hnd" else tensor.transpose(1, 2)
@@ -84,11 +88,11 @@ def _make_call(
     if rest or query.shape != key.shape or value.shape[:3] != key.shape[:3]:
         shapes = ", ".join(str(tuple(x.shape)) for x in (query, key, value))
         raise UserError(
-            f"{where}: q, k, v are {shapes} (batch, heads, tokens, channels); allowed: self-attention, with "
-            "equal sizes; --layout nhd is for tokens before heads"
+            f"{where}: q, k and v have the shapes {shapes} (batch, heads, tokens, channels), but self-attention needs "
+            "equal sizes; if tokens come before heads, pass --layout nhd"
         )
     if tokens is not None and tokens.count != count:
-        raise UserError(f"{where}: has {count} tokens, but --tokens {tokens.count}")
+        raise UserError(f"{where}: has {count} tokens, but --tokens describes {tokens.count}")
     return AttentionCall(
         module=where,
         layer=layer,
@@ -108,7 +112,7 @@ def parse_tokens(text: str) -> Tokens:
     parts = dict(part.partition("=")[::2] for part in text.split(","))
     if not all(re.fullmatch(r"\d+(x\d+x\d+)?", size) for size in parts.values()):
         raise UserError(
-            f"--tokens is {text!r}; allowed: the parts of the sequence in order, such as text=256,video=13x30x45"
+            f"--tokens is {text!r}; list the parts of the sequence in order, such as text=256,video=13x30x45"
         )
     sizes = {kind: tuple(map(int, size.split("x"))) for kind, size in parts.items()}
     return Tokens.of({kind: size if len(size) == 3 else size[0] for kind, size in sizes.items()})

@@ -33,8 +33,9 @@ def summary_without_page(rows: pd.DataFrame, record: Mapping[str, Any]) -> Summa
     """Return the summary of the light package, which draws nothing."""
     means = rows.groupby("clip")[["kept", "best", "density"]].mean().mean()
     line = (
-        f"It keeps {means['kept']:.0%} of the attention with {means['density']:.0%} of the blocks; the best choice "
-        f"keeps {means['best']:.0%}. The page and intervals need more: pip install matplotlib scipy"
+        f"It retains {means['kept']:.0%} of the attention mass with {means['density']:.0%} of the blocks; the best "
+        f"choice retains {means['best']:.0%}. For the HTML page and confidence intervals, run `pip install matplotlib "
+        "scipy`."
     )
     return summarize(rows, [line, *describe_kernel(rows, record)])
 
@@ -47,24 +48,26 @@ def describe_kernel(rows: pd.DataFrame, record: Mapping[str, Any]) -> list[str]:
     broken = rows[~(rows["kernel_error"] < math.inf)]
     if len(broken):
         first = _place(broken.iloc[0])
-        return [f"The kernel {name} gives NaN or infinity for {len(broken)} of {len(rows)} heads, first for {first}."]
-    error = f"The output of the kernel {name} differs from dense attention's by {_how_much(rows, 'kernel_error')}."
-    rounding = f"rounding makes {rows['rounding'].mean():.2%}"
+        return [f"The kernel {name} returns NaN or infinity for {len(broken)} of {len(rows)} heads, first for {first}."]
+    error = f"The output of the kernel {name} differs from dense attention by {_how_much(rows, 'kernel_error')}."
+    rounding = f"rounding accounts for {rows['rounding'].mean():.2%}"
     dense = record["choice"] == ALL
     explained = (ROUNDING * rows["rounding"]).clip(lower=LEAST_ROUNDING)
     if (rows["kernel_error" if dense else "kernel_mismatch"] <= explained).all():
-        return [f"{error} It computes {'dense attention' if dense else 'what the choice says'}, up to rounding."]
+        return [
+            f"{error} It computes {'dense attention' if dense else 'attention to the chosen keys'}, up to rounding."
+        ]
     if dense:
         return [f"{error} In this precision {rounding}."]
     return [
-        f"{error} It does not compute what the choice says: from exact attention to the chosen keys it differs by "
-        f"{_how_much(rows, 'kernel_mismatch')}, where {rounding}."
+        f"{error} It does not match the choice: it differs from exact attention to the chosen keys by "
+        f"{_how_much(rows, 'kernel_mismatch')}, while {rounding}."
     ]
 
 
 def _how_much(rows: pd.DataFrame, column: str) -> str:
     worst = rows.iloc[int(rows[column].argmax())]
-    return f"{rows[column].mean():.2%}, at most by {worst[column]:.2%} ({_place(worst)})"
+    return f"{rows[column].mean():.2%} on average and {worst[column]:.2%} at most ({_place(worst)})"
 
 
 def _place(row: "pd.Series[Any]") -> str:

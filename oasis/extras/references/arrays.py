@@ -63,7 +63,7 @@ def content_of_file(path: Path, like: Sketch | None = None) -> Content:
             read = _read_safetensors if path.suffix.lower() == ".safetensors" else _read_pt
             arrays = read(path)
             if len(arrays) != 1:
-                raise UserError(f"{len(arrays)} tensors ({', '.join(arrays)}); allowed: one")
+                raise UserError(f"contains {len(arrays)} tensors ({', '.join(arrays)}); save exactly one")
             (array,) = arrays.values()
         return content_of_array(array, like)
     except (ValueError, EOFError) as error:
@@ -74,11 +74,11 @@ def content_of_object(video: Any, like: Sketch | None = None) -> Content:
     """Return the run in an array, a tensor, or a list of pictures (Pillow), arrays or tensors."""
     if isinstance(video, list | tuple):
         if not video:
-            raise UserError("a video without frames")
+            raise UserError("the video has no frames")
         pictures = [_to_numpy(each) for each in video]
         if len({picture.shape for picture in pictures}) > 1:
             shapes = " and ".join(sorted({str(picture.shape) for picture in pictures})[:2])
-            raise UserError(f"a list of frames of the shapes {shapes}; allowed: one shape")
+            raise UserError(f"the frames have different shapes, {shapes}; all must have the same")
         return content_of_array(np.stack(pictures), like)
     return content_of_array(_to_numpy(video), like)
 
@@ -91,9 +91,7 @@ def _to_numpy(video: Any) -> ndarray:
         video = video.numpy()
     array = np.asarray(video)
     if array.dtype == object:
-        raise UserError(
-            f"a {type(video).__name__} is not a video; allowed: a path, an array, a tensor, a list of images"
-        )
+        raise UserError(f"a {type(video).__name__} is not a video; pass a path, an array, a tensor or a list of images")
     return array
 
 
@@ -110,10 +108,11 @@ def content_of_array(array: Shaped[ndarray, "..."], like: Sketch | None = None) 
         array = array[0]
     if array.dtype.kind not in "uif" or not 2 <= array.ndim <= 4 or not array.size:
         raise UserError(
-            f"an array of {array.dtype} with the shape {shape}; allowed: numbers with 2 to 4 axes, and a batch of 1"
+            f"an array of {array.dtype} with shape {shape} is not a video; pass numbers with 2 to 4 axes, optionally "
+            "in a batch of 1"
         )
     if not np.isfinite(array).all():
-        raise UserError("holds NaN or infinity; allowed: finite numbers")
+        raise UserError("contains NaN or infinity; check the run that produced it")
     frames = _channels_last(array)
     if array.dtype.kind == "f":
         return _content_of_floats(frames, like)
@@ -121,7 +120,7 @@ def content_of_array(array: Shaped[ndarray, "..."], like: Sketch | None = None) 
         return Content(frames, False, {RANGE: "0 to 255"})
     if array.dtype == np.uint16:
         return Content(frames.astype(np.float32) / 257, False, {RANGE: "0 to 65535"})
-    raise UserError(f"whole numbers of {array.dtype}; allowed: uint8, uint16 or floats")
+    raise UserError(f"the integer type {array.dtype} is not supported; use uint8, uint16 or floats")
 
 
 def _channels_last(array: Shaped[ndarray, "..."]) -> Shaped[ndarray, "t h w c"]:
@@ -188,7 +187,7 @@ def _read_safetensors(path: Path) -> dict[str, ndarray]:
             for name, each in deserialize(path.read_bytes())
         }
     except (SafetensorError, KeyError, ValueError) as error:
-        raise UserError(f"no safetensors file, damaged, or of a type that is not read ({error})") from error
+        raise UserError(f"not a valid safetensors file, or its dtype is not supported ({error})") from error
 
 
 def _read_pt(path: Path) -> dict[str, ndarray]:
@@ -198,7 +197,7 @@ def _read_pt(path: Path) -> dict[str, ndarray]:
             (index,) = (name for name in archive.namelist() if name.endswith("/data.pkl") or name == "data.pkl")
             saved = _Tensors(io.BytesIO(archive.read(index)), archive, index.removesuffix("data.pkl")).load()
     except (zipfile.BadZipFile, pickle.UnpicklingError, AttributeError, KeyError, IndexError, TypeError) as error:
-        raise UserError(f"no tensor that torch.save wrote ({error}); save the tensor alone, or as .npy") from error
+        raise UserError(f"not a tensor written by torch.save ({error}); save only the tensor, or use .npy") from error
     found = saved if isinstance(saved, dict) else {"tensor": saved}
     return {str(name): each for name, each in found.items() if isinstance(each, ndarray)}
 
@@ -217,7 +216,7 @@ class _Tensors(pickle.Unpickler):
             return dict
         if module == "torch" and name.removesuffix("Storage") in _TYPES:
             return lambda: name
-        raise pickle.UnpicklingError(f"it holds a {module}.{name}")
+        raise pickle.UnpicklingError(f"it contains a {module}.{name}")
 
     def persistent_load(self, pid: Any) -> ndarray:
         _, storage, key, *_ = pid
@@ -228,6 +227,6 @@ def _strided(storage: ndarray, offset: int, size: Sequence[int], stride: Sequenc
     """Return a tensor's values; ValueError if it would reach beyond its storage."""
     last = offset + sum((length - 1) * step for length, step in zip(size, stride, strict=True))
     if offset < 0 or min(stride, default=0) < 0 or min(size, default=1) < 1 or last >= len(storage):
-        raise UserError("a tensor that is empty, or larger than its data")
+        raise UserError("the tensor is empty, or larger than its stored data")
     steps = [step * storage.itemsize for step in stride]
     return np.lib.stride_tricks.as_strided(storage[offset:], size, steps).copy()

@@ -31,10 +31,12 @@ def read_trace(path: Path) -> Trace:
         with np.load(path, allow_pickle=False) as stored:
             trace = Trace(tuple(stored["names"].tolist()), stored["values"])
         if trace.values.ndim != 2 or len(trace.names) != len(trace.values):
-            raise UserError("its parts do not fit together")
+            raise UserError("its arrays are inconsistent")
         return trace
     except (OSError, ValueError, KeyError, EOFError, zipfile.BadZipFile) as error:
-        raise UserError(f"{path}: no trace that AttentionTrace wrote, or damaged ({error})") from error
+        raise UserError(
+            f"{path}: not a trace written by AttentionTrace, or damaged ({error}); record it again"
+        ) from error
 
 
 def first_difference(references: Sequence[Trace], new: Trace) -> str:

@@ -40,9 +40,9 @@ WAYS = {
     "look": Way("colours, contrast, sharpness or motion of the whole video", 1.0, 1.0, 1.0),
     "colour": Way("colours of the whole video", 1.0, 0.5, 1.0),
     "frame": Way("colours, contrast, sharpness or motion of single frames", 4.0, 2.8, 1.0),
-    "pixels": Way("what is seen, and where", 0.5, 1.7, 1.5),
-    "place": Way("what is seen in one place", 2.0, 3.6, 1.5),
-    "seams": Way("lines between columns or rows, as tiles leave them", 0.1, -2.1, 1.0),
+    "pixels": Way("the content of the frames", 0.5, 1.7, 1.5),
+    "place": Way("the content of one region", 2.0, 3.6, 1.5),
+    "seams": Way("seams between columns or rows, such as tile borders", 0.1, -2.1, 1.0),
 }
 """All are scaled alike by whoever compares: how far, against how far references are from each other."""
 OPACITY_WAYS = {name: WAYS[name] for name in ("pixels", "place")}

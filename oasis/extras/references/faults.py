@@ -133,12 +133,14 @@ class Trial:
         prompt, count = self.good.prompt, self.good.references
         if not self.answers:
             return (
-                f"{prompt}: not tried, because {self.name} does not pass as it is: {self.good.answer}; {self.good.why}"
+                f"{prompt}: no faults were injected, because {self.name} already fails without them: "
+                f"{self.good.answer}; {self.good.why}"
             )
         answers = [answer for grades in self.answers.values() for answer in grades.values()]
         return (
-            f"{prompt}: of {len(answers)} faults in {self.name}, a gate of {count} reference{'s' if count > 1 else ''} "
-            f"catches {answers.count('changed')} and misses {answers.count('noise')}"
+            f"{prompt}: of {len(answers)} faults injected into {self.name}, a test with {count} "
+            f"reference{'s' if count > 1 else ''} catches {answers.count('changed')} and misses "
+            f"{answers.count('noise')}"
         )
 
     def rows(self) -> Iterator[tuple[str, ...]]:

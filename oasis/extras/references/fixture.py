@@ -44,7 +44,7 @@ class References:
 
         parts = PurePosixPath(prompt).parts
         if not parts or ".." in parts or prompt.startswith("/"):
-            raise UserError(f"the prompt is called {prompt!r}; allowed: a name, or several with '/' between them")
+            raise UserError(f"invalid prompt name {prompt!r}; use a name, or a relative path of names separated by '/'")
         paths = runs.runs_in(self.folder / prompt)
         references, new = runs.sketch_together(paths, video)
         checked = gate.Sketched(name=prompt, references=references, names=[path.name for path in paths], new=new)
@@ -61,7 +61,9 @@ class References:
         if finding.place:
             lines.append(str(self._draw(video, checked, paths[0], finding.place)))
         if finding.more:
-            lines.append("record runs that are good, on other GPUs or days if you can: pytest --record-references")
+            lines.append(
+                "record more known-good runs, preferably on other GPUs or days, with pytest --record-references"
+            )
         pytest.fail("\n".join(lines), pytrace=False)
 
     def _record(self, checked: "Sketched") -> str:
@@ -72,16 +74,18 @@ class References:
         place = self.folder / checked.name
         for name, reference in zip(checked.names, checked.references, strict=True):
             if reference.fingerprint == new.fingerprint:
-                return f"{place / name} is identical to the new run, which passes and adds nothing: not recorded"
+                return f"{place / name} is identical to the new run, so the test passes and nothing is recorded"
         if checked.references and checked.references[0].shape != new.shape:
             raise UserError(
-                f"{place}: holds references of another size or length than the new run; remove them before you record"
+                f"{place}: its references differ from the new run in size or length; remove them before you record"
             )
         finding = gate.judge([checked]).findings[0]
         path = place / f"{time.strftime('%Y-%m-%d', time.gmtime())}_{new.fingerprint[:8]}{runs.SKETCH}"
         place.mkdir(parents=True, exist_ok=True)
         runs.write_sketch(path, new)
-        doubt = f"; {finding.why}: remove it if it is not good" if finding.answer == "changed" else ""
+        doubt = (
+            (f"; {finding.why}. Remove it unless you know that the run is good") if finding.answer == "changed" else ""
+        )
         return f"{path}: recorded{doubt}"
 
     def _others(self, prompt: str) -> "list[Sketched]":

@@ -15,12 +15,12 @@ def differences(references: Sequence[Sketch], new: Sketch) -> list[str]:
     for name, own in new.form.items():
         known = sorted({each.form[name] for each in references if name in each.form})
         if known and own not in known:
-            sentences.append(f"{name}: {own}, but of the references {' or '.join(known)}")
+            sentences.append(f"{name}: {own}, but the references have {' or '.join(known)}")
     usual = [each.overshoot for each in references if RANGE in each.form]
     if usual and new.overshoot > TIMES * max(usual) + LEVELS:
         sentences.append(
-            f"its values lie up to {new.overshoot / 255:.0%} outside the range of {new.form[RANGE]}, those of the "
-            f"references {max(usual) / 255:.0%}"
+            f"its values lie up to {new.overshoot / 255:.0%} outside the range {new.form[RANGE]}, compared with "
+            f"{max(usual) / 255:.0%} for the references"
         )
     return sentences
 
@@ -29,8 +29,8 @@ def not_compared(references: Sequence[Sketch], new: Sketch) -> Iterator[str]:
     """Yield a sentence for what a run holds, and the answer says nothing about."""
     if new.opacity and not any(each.form for each in references):
         yield (
-            "its opacity is not compared, because the sketches of its references are older and lack it; record them "
-            "again"
+            "its alpha channel is not compared, because the references were recorded by an older version; record "
+            "them again"
         )
     if new.form.get("sound", "none") != "none":
         yield "only the channels and sample rate of its audio are compared, not the content"

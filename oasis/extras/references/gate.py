@@ -151,8 +151,9 @@ def _without_copies(prompt: Sketched) -> list[Sketch]:
     for name, each in zip(prompt.names, prompt.references, strict=True):
         if _size([each]) != _size(prompt.references):
             raise UserError(
-                f"{name}: {_describe_size(each)}, but {prompt.names[0]}: {_describe_size(prompt.references[0])}; "
-                "allowed: references of one size and length for a prompt"
+                f"{name} has {_describe_size(each)}, but {prompt.names[0]} has "
+                f"{_describe_size(prompt.references[0])}; all references of a prompt must have the same size and "
+                "length"
             )
     return list({each.sha256: each for each in prompt.references}.values())
 
@@ -179,13 +180,13 @@ def _judge_prompt(
     """Return what is known of a prompt: by size, by form, then by colours and opacity, of which the worse counts."""
     changed = Finding(prompt=prompt.name, answer="changed", references=len(references), why="")
     if not references:
-        return replace(changed, answer="too few references", why="there is none", more=noise.LEAST)
+        return replace(changed, answer="too few references", why="it has no references", more=noise.LEAST)
     new, first = prompt.new, references[0]
     if _size([new]) != _size(references):
         same_frames = new.shape[1:] == first.shape[1:] and new.latent == first.latent
         place = find_place(references, new) if same_frames else None
         begins = f"; it differs {place}" if place else ""
-        why = f"it has {_describe_size(new)}, the references {_describe_size(first)}{begins}"
+        why = f"it has {_describe_size(new)}, but the references have {_describe_size(first)}{begins}"
         return replace(changed, why=why, place=place)
     if differences := forms.differences(prompt.references, new):
         return replace(changed, why="; ".join(differences))
@@ -194,7 +195,11 @@ def _judge_prompt(
     opacity = _judge_opacity(prompt)
     if opacity and _WORST_FIRST.index(opacity.answer) < _WORST_FIRST.index(colours.answer):
         return replace(
-            colours, answer=opacity.answer, why=f"its opacity: {opacity.why}", more=opacity.more, place=opacity.place
+            colours,
+            answer=opacity.answer,
+            why=f"its alpha channel: {opacity.why}",
+            more=opacity.more,
+            place=opacity.place,
         )
     return colours
 
@@ -223,7 +228,7 @@ def _judge_distances(
     count = len(references)
     notes = list(_odd_references(prompt, references, distances.among, usual))
     if copies := len(prompt.references) - count:
-        notes.append(f"{copies} of its references are copies of others, and say nothing about noise")
+        notes.append(f"{copies} of its references are duplicates and do not count towards the noise estimate")
     finding = Finding(prompt=prompt.name, answer="noise", references=count, why="", notes=tuple(notes))
     for name, each in zip(prompt.names, prompt.references, strict=True):
         if each.sha256 == prompt.new.sha256:
@@ -234,15 +239,15 @@ def _judge_distances(
     finding = replace(finding, times=times, deviations=deviations)
     way = max(deviations, key=deviations.__getitem__)
     known = "its only reference" if count == 1 else f"its {count} references"
-    usually = "is usual" if count == 1 else "these are from each other"
-    far = f"{times[way]:.1f} times as far from {known} as {usually}, by {ways[way].what}"
+    usually = "is typical" if count == 1 else "they are from each other"
+    far = f"{times[way]:.1f} times as far from {known} as {usually}, in {ways[way].what}"
     if deviations[way] > noise.SURE:
         return _with_change(replace(finding, why=far), prompt, references, way)
     if count < noise.LEAST:
-        why = f"with {known} nobody knows the noise"
+        why = f"the noise level cannot be estimated from {known}"
         return replace(finding, answer="too few references", why=why, more=noise.LEAST - count)
     if deviations[way] > noise.DOUBTFUL:
-        return replace(finding, answer="too few references", why=f"{far}, which may be chance", more=score.more)
+        return replace(finding, answer="too few references", why=f"{far}, which may be noise", more=score.more)
     return replace(finding, why=f"at most {far}")
 
 
@@ -266,8 +271,8 @@ def _odd_references(prompt: Sketched, references: Sequence[Sketch], among: Any, 
         if score.deviations.max() > noise.SURE:
             times = score.times[int(np.argmax(score.deviations))]
             yield (
-                f"{names[each.sha256]} lies {times:.1f} times as far from the other references as these do; remove it "
-                "if it is not good"
+                f"{names[each.sha256]} is {times:.1f} times as far from the other references as they are from each "
+                "other; remove it unless you know that the run is good"
             )
 
 
@@ -278,14 +283,16 @@ def _judge_together(findings: Sequence[Finding], ways: Mapping[str, Way]) -> tup
         verb = "differs" if len(changed) == 1 else "differ"
         return "changed", f"{len(changed)} of {_prompts(len(findings))} {verb} by more than noise ({_names(changed)})"
     if way := _way_that_all_differ_in(findings, ways):
-        return "changed", f"no prompt differs by more than noise, but all of them together do, by {way.what}"
+        return "changed", f"no single prompt differs by more than noise, but together they do, in {way.what}"
     if few := by_answer["too few references"]:
         more = max(each.more for each in findings)
-        return "too few references", f"record {more} more of {_names(few)}"
+        return "too few references", f"record {more} more reference(s) for {_names(few)}"
     if not any(each.deviations for each in findings):
         return "noise", f"{_prompts(len(findings))} {'is' if len(findings) == 1 else 'are'} identical to a reference"
     verb = "differs" if len(findings) == 1 else "differ"
-    return "noise", f"{_prompts(len(findings))} {verb} from the references as these do from each other"
+    return "noise", (
+        f"{_prompts(len(findings))} {verb} from the references no more than the references differ from each other"
+    )
 
 
 def _way_that_all_differ_in(findings: Sequence[Finding], ways: Mapping[str, Way]) -> Way | None:

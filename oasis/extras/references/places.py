@@ -44,7 +44,7 @@ class Place(NamedTuple):
         elif self.last == self.frames - 1 and self.last > self.first:
             when = f"from frame {self.first} on"
         else:
-            when = f"frame {self.first} alone" if self.first == self.last else f"frames {self.first} to {self.last}"
+            when = f"only frame {self.first}" if self.first == self.last else f"frames {self.first} to {self.last}"
         return f"{when}, in {self.region}"
 
 
@@ -114,7 +114,7 @@ def _difference_and_noise(
 def _name_region(differs: Bool[ndarray, "rows columns"]) -> str:
     """Return where the marked places lie, by thirds of the picture."""
     if not differs.any() or differs.mean() >= WHOLE:
-        return "the whole picture"
+        return "the whole frame"
     names = []
     for axis, words in ((1, _ROWS), (0, _COLUMNS)):
         share = np.asarray(differs.any(axis=axis))
@@ -123,7 +123,7 @@ def _name_region(differs: Bool[ndarray, "rows columns"]) -> str:
         names.append("" if wide else words[int(3 * (low + high + 1) / 2 / len(share))])
     row, column = names
     if not row and not column:
-        return "several parts of the picture"
+        return "several parts of the frame"
     if row == column == "middle":
         return "the middle"
     return "the " + " ".join(dict.fromkeys(filter(None, names)))
@@ -149,7 +149,7 @@ def _name_look(number: int, change: float, before: float, new: Sketch) -> str:
     channels = new.shape[3]
     if number < channels:
         if new.latent:
-            return f"channel {number} has another mean"
+            return f"channel {number} has a different mean"
         colour = ("red", "green", "blue")[number] if channels == 3 else "light"
         return f"{abs(change):.{1 if abs(change) < 10 else 0}f} levels {'more' if change > 0 else 'less'} {colour}"
     if number == channels:

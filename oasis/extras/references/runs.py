@@ -41,7 +41,7 @@ def find_prompts(references: Path, new: Path) -> list[Prompt]:
     ValueError if a prompt has references and no new video, or two new ones, or if there is none at all.
     """
     if not references.is_dir():
-        raise UserError(f"{references}: a file; allowed: a folder that has a folder of runs for each prompt")
+        raise UserError(f"{references}: is a file; pass a folder with one subfolder of runs per prompt")
     if not new.is_dir() or _is_run(new, references):
         name = run_name(new)
         folder = references / name
@@ -50,15 +50,15 @@ def find_prompts(references: Path, new: Path) -> list[Prompt]:
     for name, path in _new_runs(new, references, ""):
         if name in found:
             raise UserError(
-                f"{found[name]} and {path} are both of the prompt {name!r}; allowed: one new video for each"
+                f"{found[name]} and {path} both belong to the prompt {name!r}; keep only one new video per prompt"
             )
         found[name] = path
     if not found:
-        raise UserError(f"{new}: holds no video; allowed: one for each prompt, such as PROMPT.mp4")
+        raise UserError(f"{new}: contains no video; it needs one per prompt, such as PROMPT.mp4")
     missing = list(_prompts_without(references, found))
     if missing:
         raise UserError(
-            f"{new}: no video for {', '.join(missing)}; needed: one for each prompt in {references} (there: "
+            f"{new}: no video for {', '.join(missing)}; it needs one for each prompt in {references} (found: "
             f"{', '.join(found)})"
         )
     return [Prompt(name, runs_in(references / name), path) for name, path in sorted(found.items())]
@@ -70,20 +70,21 @@ def hold_out(references: Path) -> list[Prompt]:
     ValueError if there is no prompt, or one has too few runs to spare one, or only sketches.
     """
     if not references.is_dir():
-        raise UserError(f"{references}: a file; allowed: a folder that has a folder of runs for each prompt")
+        raise UserError(f"{references}: is a file; pass a folder with one subfolder of runs per prompt")
     folders = {name: references / name for name in _prompts_without(references, ())}
     if not folders and runs_in(references):
         folders = {run_name(references): references}  # the runs of a single prompt
     if not folders:
-        raise UserError(f"{references}: holds no run; allowed: a folder of runs for each prompt")
+        raise UserError(f"{references}: contains no runs; it needs one subfolder of runs per prompt")
     prompts = []
     for name, folder in folders.items():
         found = runs_in(folder)
         whole = [run for run in found if not run.name.endswith(SKETCH)]
         if len(found) <= noise.LEAST or not whole:
             raise UserError(
-                f"{folder}: {len(found)} runs, {len(whole)} of them with frames; to spare one takes {noise.LEAST + 1}, "
-                "and one with frames, or name good new videos: oasis verify --references REFERENCES NEW --faults"
+                f"{folder}: has {len(found)} runs, {len(whole)} of them with frames. Holding one out needs "
+                f"{noise.LEAST + 1} runs, at least one with frames; record more, or pass known-good videos: oasis "
+                "verify --references REFERENCES NEW --faults"
             )
         prompts.append(Prompt(name, [run for run in found if run != whole[-1]], whole[-1]))
     return prompts
@@ -207,7 +208,7 @@ def read_content(video: Any, like: Sketch | None = None) -> Content:
         return arrays.content_of_object(video, like)
     path = files.existing_path(video)
     if path.name.endswith(SKETCH):
-        raise UserError(f"{path}: a sketch, which has no frames; allowed here: a video, images or an array")
+        raise UserError(f"{path}: is a sketch, which has no frames; pass a video, images or an array")
     if path.suffix.lower() in arrays.SUFFIXES and path.is_file():
         return arrays.content_of_file(path, like)
     from oasis.extras.references import videos  # here, because arrays and sketches need no PyAV
@@ -229,7 +230,7 @@ def read_sketch(path: Path) -> Sketch:
     try:
         with np.load(path, allow_pickle=False) as stored:
             if int(stored["version"]) != _VERSION:
-                raise UserError("a sketch of another version of OASIS; record the run again")
+                raise UserError("the sketch was written by another version of OASIS; record the run again")
             return replace(
                 _read_parts(stored, ""),
                 form=dict(json.loads(str(stored.get("form", "{}")))),
@@ -237,7 +238,7 @@ def read_sketch(path: Path) -> Sketch:
                 opacity=_read_parts(stored, _OPACITY) if f"{_OPACITY}shape" in stored else None,
             )
     except (OSError, ValueError, TypeError, KeyError, EOFError, zipfile.BadZipFile, zlib.error) as error:
-        raise UserError(f"{path}: no sketch that OASIS wrote, or damaged ({error})") from error
+        raise UserError(f"{path}: not a sketch written by OASIS, or damaged ({error})") from error
 
 
 def _read_parts(stored: Mapping[str, Any], prefix: str) -> Sketch:
@@ -254,5 +255,5 @@ def _read_parts(stored: Mapping[str, Any], prefix: str) -> Sketch:
     )
     frames, _, _, channels = sketch.shape
     if sketch.looks.shape != (frames, channels + 2 + 3 * SCALES) or len(sketch.pictures) != min(frames, PICTURES):
-        raise UserError("its parts do not fit together")
+        raise UserError("its arrays are inconsistent")
     return sketch

@@ -114,7 +114,9 @@ class _Sketcher:
 
     def add(self, frame: Shaped[ndarray, "h w c"]) -> None:
         if self.looks and frame.shape != self.shape:
-            raise UserError(f"frame {len(self.looks)} has the shape {frame.shape}, those before {self.shape}")
+            raise UserError(
+                f"frame {len(self.looks)} has shape {frame.shape}, but the earlier frames have {self.shape}"
+            )
         self.shape = frame.shape
         self.digest.update(np.ascontiguousarray(frame).data)
         values = frame.astype(np.float32)
@@ -133,7 +135,7 @@ class _Sketcher:
     def finish(self) -> Sketch:
         count = len(self.looks)
         if not count:
-            raise UserError("no frames; allowed: at least one")
+            raise UserError("the video has no frames")
         self.looks[0][-1] = self.looks[min(1, count - 1)][-1]
         self.digest.update(str((count, *self.shape)).encode())
         numbers = sorted({round(number) for number in np.linspace(0, count - 1, min(count, PICTURES))})

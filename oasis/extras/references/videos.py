@@ -50,7 +50,7 @@ def _decode(path: Path) -> Iterator[VideoFrame]:
 def _frames(path: Path) -> Iterator[UInt8[ndarray, "h w c"]]:
     for number, frame in enumerate(_decode(path)):
         if containers.display_directions(frame) != containers.UPRIGHT:
-            raise UserError(f"{path}: to be turned or mirrored for display; store its frames upright")
+            raise UserError(f"{path}: the video has a rotation or mirroring flag; apply it and save the frames upright")
         try:
             pixels = _pixels(frame)
         except ValueError as error:

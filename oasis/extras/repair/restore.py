@@ -324,5 +324,5 @@ def _optical_flow(first: Picture, second: Picture) -> Float32[ndarray, "h w 2"]:
                 )
             )
         except OpenCVMissing as error:
-            warnings.warn(f"{error}; until then, bad frames are restored as if nothing moved", stacklevel=1)
+            warnings.warn(f"{error}; degraded frames are restored without motion compensation until then", stacklevel=1)
     return np.zeros((height, width, 2), np.float32)

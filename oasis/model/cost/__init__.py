@@ -1,4 +1,4 @@
-"""What the network costs, counted from shapes: pairs, FLOPs, parameters and bytes. Only `operations` needs torch."""
+"""Count the attention pairs, FLOPs, parameters and bytes of OASIS from shapes. Only `operations` needs torch."""
 
 from oasis.model.configs import OasisConfig
 from oasis.model.cost.operations import (

@@ -1,4 +1,4 @@
-"""Files of costs under their first name; `oasis.files.tables` reads and writes tables of every kind."""
+"""Legacy names for reading and writing cost tables; see `oasis.files.tables`."""
 
 from collections.abc import Iterable, Mapping
 from pathlib import Path
@@ -9,7 +9,7 @@ from oasis.files.tables import Cost
 
 
 def write(path: Path, rows: Iterable[Cost], fingerprint: Mapping[str, Any]) -> None:
-    """Write rows below a fingerprint, whole or not at all."""
+    """Write rows below a fingerprint, atomically."""
     tables.write_rows(path, Cost, rows, fingerprint)
 
 

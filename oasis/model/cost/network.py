@@ -1,6 +1,6 @@
-"""The operations of the network on an LQ clip: it runs on torch's meta device, which computes shapes and no values.
+"""Count the operations of OASIS on an LQ clip by running it on torch's meta device.
 
-Self-attention alone does not run: its patterns say how many pairs are allowed, and how many a kernel multiplies.
+Self-attention is not run; its cost is computed from the pairs that its patterns allow and its kernel multiplies.
 """
 
 import contextlib

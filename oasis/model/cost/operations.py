@@ -1,7 +1,7 @@
-"""One counted operation, and how operations add up.
+"""Operation counts, their sums by phase and layer, and their tables.
 
-What is counted, here and everywhere in this package: matrix products and convolutions, 2 FLOPs per multiply-add. Norms,
-activations, softmax, rotary positions, modulation, biases and interpolation are not; their parameters are.
+Throughout this package, FLOPs count matrix products and convolutions, at 2 per multiply-add. Norms, activations,
+softmax, rotary embeddings, modulation, biases and interpolation are not counted, but their parameters are.
 """
 
 from collections.abc import Iterable, Sequence

@@ -1,7 +1,4 @@
-"""A small AutoencoderKLWan that reconstructs crops of videos: its linear core is trained first, then the whole.
-
-From a random start so narrow a network has not found even the colours after minutes of a processor.
-"""
+"""Train a small AutoencoderKLWan to reconstruct video crops: first its linear core, then the whole network."""
 
 from pathlib import Path
 from typing import Any

@@ -41,7 +41,10 @@ def descend(
         network.zero_grad()
         loss = loss_of_step(step)
         if not bool(loss.isfinite()):
-            raise UserError(f"{state_file.stem}, step {step}: the loss is {loss.item()}; the last good state is kept")
+            raise UserError(
+                f"{state_file.stem}, step {step}: the loss is {loss.item()}; training stopped, and the last good "
+                "checkpoint is kept"
+            )
         torch.autograd.backward(loss)
         nn.utils.clip_grad_norm_(network.parameters(), 1.0)
         rate = learning_rate * min((step + 1) / WARMUP, 1.0, 2 * (1 - step / steps))

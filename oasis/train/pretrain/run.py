@@ -31,7 +31,7 @@ class PretrainingRequest:
 
     def __post_init__(self) -> None:
         if self.seed < 0:
-            raise UserError(f"--seed is {self.seed}; allowed: a whole number of at least 0")
+            raise UserError(f"--seed is {self.seed}; it must be a non-negative integer")
 
 
 def pretrain(request: PretrainingRequest, out: Path) -> list[Path]:
