@@ -124,7 +124,7 @@ class DiffusersSubject(VideoSubject):
         self.family.check_timestep(timestep)
         folder, options = self.part.parent, replace(self.asked, timestep=timestep)
         part = find_transformer_folder(folder, timestep)
-        yield replace(self, asked=options) if part == self.part else load(folder, options, self.transformer.device.type)
+        yield replace(self, asked=options) if part == self.part else load(folder, options, str(self.transformer.device))
 
     def run_timesteps(self, count: int) -> list[float]:
         """Return the timesteps at which the pipeline's scheduler runs the transformer in so many steps."""

@@ -38,7 +38,7 @@ class SpandrelNetwork(nn.Module):
                 f"{path}: the file contains objects other than tensors, and loading them could run code; save only "
                 "the state_dict(), or pass the file as --weights of file.py:Name"
             ) from error
-        except OSError:
+        except (OSError, ImportError, MemoryError):  # not the fault of the file's contents
             raise
         except Exception as error:  # zip, torch and every architecture have errors of their own
             reason = " ".join(str(error).split())[:200] or "the file is empty or truncated"

@@ -47,7 +47,7 @@ class ProcessRank:
 
     @contextlib.contextmanager
     def wait_for_all(self) -> Iterator[None]:
-        """Wait for all processes at the end of the block; an error in one is raised in all, which then go on.
+        """Wait for all processes at the end of the block; an error in one is raised in all, so they stay in step.
 
         Processes that share every segment also wait for one another within the block, so there an error ends the run.
         """
@@ -60,14 +60,19 @@ class ProcessRank:
             own_error = error
         if self.world == 1:
             return
-        messages: list[str] = [""] * self.world
-        torch.distributed.all_gather_object(
-            messages, "" if own_error is None else str(own_error) or type(own_error).__name__
-        )
+        errors: list[Exception | None] = [None] * self.world
+        torch.distributed.all_gather_object(errors, own_error and _for_other_processes(own_error, self.rank))
         if own_error:
             raise own_error
-        if any(messages):
-            raise UserError(next(filter(None, messages)))
+        if other_error := next(filter(None, errors), None):
+            raise other_error
+
+
+def _for_other_processes(error: Exception, rank: int) -> Exception:
+    """Return a picklable stand-in for an error. It is a UserError only if the user can fix the original."""
+    if isinstance(error, UserError | OSError):
+        return UserError(str(error) or type(error).__name__)
+    return RuntimeError(f"process {rank} failed with {type(error).__name__}: {error}")
 
 
 SINGLE_PROCESS = ProcessRank(rank=0, world=1)

@@ -14,7 +14,7 @@ def test_the_last_cache_is_the_largest_and_a_buffer_several_times_its_size_is_wr
         (tmp_path / f"index{number}").mkdir()
         (tmp_path / f"index{number}" / "size").write_text(f"{size}\n")
     assert profiler.last_level_cache_bytes("cpu", tmp_path) == 2 * 2**20
-    with pytest.raises(ValueError, match="allowed: warm"):
+    with pytest.raises(ValueError, match="remove --cold"):
         profiler.last_level_cache_bytes("cpu", tmp_path / "none")
 
 

@@ -6,6 +6,7 @@ from pathlib import Path
 from shutil import copytree
 
 import pytest
+import torch
 from diffusers import WanTransformer3DModel
 from safetensors.torch import load_file, save_file
 from test_pipeline_inputs import load
@@ -39,6 +40,16 @@ def test_of_two_transformers_the_one_that_runs_at_the_timestep_is_measured(wan: 
     assert model.about.record["of the transformers"] == "transformer_2"
     with model.at_timestep(200.0) as same, model.at_timestep(900.0) as other:
         assert same.transformer is model.transformer and other.weights_sha256 == first
+
+
+@pytest.mark.filterwarnings("ignore:.*this pipeline uses transformer")
+def test_the_other_transformer_is_loaded_onto_the_same_gpu(wan: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    model = load(wan)
+    (wan / "model_index.json").write_text(json.dumps({"_class_name": "WanPipeline", "boundary_ratio": 0.875}))
+    monkeypatch.setattr(WanTransformer3DModel, "device", torch.device("cuda:1"))
+    monkeypatch.setattr("oasis.heads.pipelines.load", lambda folder, options, device: device)
+    with model.at_timestep(200.0) as device:
+        assert device == "cuda:1"
 
 
 def test_each_of_two_transformers_takes_the_table_of_its_own_weights(wan: Path) -> None:

@@ -96,9 +96,7 @@ def test_a_routed_model_is_saved_with_its_heads_in_checkpoint_order(model: Oasis
 def test_weights_that_are_not_finite_are_neither_saved_nor_loaded(model: Oasis, folder: Path) -> None:
     before = (folder / "model.safetensors").read_bytes()
     model.dit.head.projection.bias.data[0] = 1e6
-    with pytest.raises(
-        ValueError, match=r"model\.safetensors: tensor 'dit\.head\.projection\.bias' holds NaN or infinity as float16"
-    ):
+    with pytest.raises(ValueError, match=r"model\.safetensors: tensor 'dit\.head\.projection\.bias' .*NaN.* float16"):
         save(model, folder, trained=True, dtype=torch.float16)
     assert (folder / "model.safetensors").read_bytes() == before
     edit_weights(folder, lambda state: state["prompt"].fill_(torch.nan))
@@ -110,27 +108,27 @@ def test_weights_that_are_not_finite_are_neither_saved_nor_loaded(model: Oasis, 
     ("change", "message"),
     [
         (lambda data: data.update(format=2), "field 'format' is 2; allowed: 1"),
-        (lambda data: data.update(speed=1), "field 'speed' is not known; allowed: name, scale, dit"),
+        (lambda data: data.update(speed=1), r"field 'speed' .* name, scale, dit"),
         (lambda data: data.pop("timestep"), "field 'timestep' is missing"),
         (lambda data: data.pop("trained"), "field 'trained' is missing"),
-        (lambda data: data.update(trained=1), "field 'trained' is 1; allowed: true or false"),
-        (lambda data: data.update(name=3), "field 'name' is 3; allowed: a text"),
-        (lambda data: data["dit"].update(width=3), "field 'dit.width' is not known; allowed: in_channels"),
+        (lambda data: data.update(trained=1), "field 'trained' is 1"),
+        (lambda data: data.update(name=3), "field 'name' is 3"),
+        (lambda data: data["dit"].update(width=3), r"field 'dit\.width' .* in_channels"),
         (lambda data: data["dit"].pop("eps"), "field 'dit.eps' is missing"),
         (
             lambda data: data["dit"].update(layers=True),
-            "field 'dit.layers' is True; allowed: a whole number of at least 1",
+            "field 'dit.layers' is True",
         ),
-        (lambda data: data["dit"].update(heads=0), "field 'dit.heads' is 0; allowed: a whole number of at least 1"),
-        (lambda data: data["dit"].update(heads=5), "dim must split into heads of even width, got dim=48, heads=5"),
-        (lambda data: data["dit"].update(patch=[1, 2]), r"field 'dit.patch' is \[1, 2\]; allowed: a list of 3 values"),
+        (lambda data: data["dit"].update(heads=0), "field 'dit.heads' is 0"),
+        (lambda data: data["dit"].update(heads=5), r"dim=48 .* heads=5"),
+        (lambda data: data["dit"].update(patch=[1, 2]), r"field 'dit\.patch' is \[1, 2\].* 3"),
         (
             lambda data: data["dit"].update(patch=[1, 2, 2.0]),
-            r"field 'dit.patch\[2\]' is 2.0; allowed: a whole number of at least 1",
+            r"field 'dit\.patch\[2\]' is 2\.0",
         ),
         (lambda data: data["vae"].update(kind="flux"), "field 'vae.kind' is 'flux'; allowed: wan, small, fast"),
-        (lambda data: data.update(vae=None), "field 'vae' is None; allowed: a mapping"),
-        (lambda data: data.update(timestep=float("nan")), "field 'timestep' is nan; allowed: a number"),
+        (lambda data: data.update(vae=None), "field 'vae' is None"),
+        (lambda data: data.update(timestep=float("nan")), "field 'timestep' is nan"),
         (lambda data: data.update(scale=3), "scale is 3; allowed: 1, 2, 4, 8"),
     ],
 )
@@ -140,9 +138,7 @@ def test_a_configuration_is_read_strictly(folder: Path, change: Callable[[dict[s
         load(folder)
 
 
-@pytest.mark.parametrize(
-    ("text", "message"), [("[1]", r"the whole file is \[1\]; allowed: a mapping"), ("{", "not a JSON"), ("\xff", "")]
-)
+@pytest.mark.parametrize(("text", "message"), [("[1]", r"\[1\].* mapping"), ("{", "not a JSON"), ("\xff", "")])
 def test_a_configuration_that_is_no_object_is_refused(folder: Path, text: str, message: str) -> None:
     (folder / "config.json").write_bytes(text.encode("latin-1"))
     with pytest.raises(ValueError, match=rf"config\.json: {message}"):
@@ -158,7 +154,7 @@ def test_a_configuration_that_is_no_object_is_refused(folder: Path, text: str, m
             lambda state: state.update(prompt=torch.zeros(1, 2, 10)),
             r"1 misshapen \(prompt \(1, 2, 10\) for \(1, 3, 10\)\)$",
         ),
-        (lambda state: state.update(prompt=state["prompt"].char()), r"1 not of a float type \(prompt torch\.int8\)$"),
+        (lambda state: state.update(prompt=state["prompt"].char()), r"1 .* float .*\(prompt torch\.int8\)$"),
         (
             lambda state: [state.pop(name) for name in list(state) if name.startswith("dit.blocks.1.")],
             r"27 missing \(dit\.blocks\.1\.modulation, dit\.[a-z0-9._]+, dit\.[a-z0-9._]+, \.\.\.\)$",
@@ -167,7 +163,7 @@ def test_a_configuration_that_is_no_object_is_refused(folder: Path, text: str, m
 )
 def test_weights_are_read_strictly(folder: Path, change: Callable[[dict[str, Tensor]], Any], message: str) -> None:
     edit_weights(folder, change)
-    with pytest.raises(ValueError, match=rf"model\.safetensors: weights do not fit: {message}"):
+    with pytest.raises(ValueError, match=rf"model\.safetensors: .*: {message}"):
         load(folder)
 
 
@@ -175,7 +171,7 @@ def test_weights_of_another_hash_are_refused(folder: Path) -> None:
     state = load_file(folder / "model.safetensors")
     state["prompt"] = state["prompt"] + 1
     save_file(state, folder / "model.safetensors")
-    with pytest.raises(ValueError, match=r"its sha256 is [0-9a-f]{64}, but config\.json names [0-9a-f]{64}"):
+    with pytest.raises(ValueError, match=r"sha256 .*[0-9a-f]{64}.* config\.json .*[0-9a-f]{64}"):
         load(folder)
 
 
@@ -183,12 +179,12 @@ def test_files_that_are_not_safetensors_are_refused(folder: Path, tmp_path: Path
     whole = (folder / "model.safetensors").read_bytes()
     for broken in (whole[:-9], whole[:4], b"", b"{}" * 100):
         (folder / "model.safetensors").write_bytes(broken)
-        with pytest.raises(ValueError, match=r"model\.safetensors: not a safetensors file, or cut off"):
+        with pytest.raises(ValueError, match=r"model\.safetensors: .*truncated"):
             load(folder)
     (folder / "model.safetensors").unlink()
     with pytest.raises(FileNotFoundError, match=r"model\.safetensors: no such file"):
         load(folder)
-    with pytest.raises(FileNotFoundError, match=r"config\.json: no such file; a model is a folder with"):
+    with pytest.raises(FileNotFoundError, match=r"config\.json: .* checkpoint"):
         load(tmp_path / "nothing")
 
 
@@ -211,7 +207,7 @@ def test_a_folder_may_be_given_as_text_and_a_table_with_it(folder: Path) -> None
     loaded = load_model(str(folder), replace(KINDS, weights_sha256=digest))
     assert loaded.model.dit.patterns[0] == (FRAME, FRAME, GLOBAL, GLOBAL)
     assert files.sha256(folder / "model.safetensors") == digest  # heads move in memory, not in the mapped file
-    with pytest.raises(ValueError, match="the routing table is for weights aaa"):
+    with pytest.raises(ValueError, match="weights aaa"):
         load_model(folder, KINDS)
 
 
@@ -238,9 +234,9 @@ def test_random_weights_are_the_same_on_every_call_and_leave_the_generator_alone
 
 def test_unknown_names_list_the_known_ones(tmp_path: Path) -> None:
     assert {"tiny", "tiny-routed", "random-tiny", "random-wan-1.3b", "random-wan-1.3b-fast"} < set(MODELS)
-    with pytest.raises(ValueError, match=f"model 'huge' is unknown; allowed: {', '.join(MODELS)}, or"):
+    with pytest.raises(ValueError, match=rf"'huge'.* {', '.join(MODELS)}"):
         load_model("huge")
-    with pytest.raises(ValueError, match="is unknown; allowed: tiny"):
+    with pytest.raises(ValueError, match=r"unknown model .* tiny"):
         load_model(tmp_path / "nothing")
 
 
@@ -256,8 +252,8 @@ def test_build_gives_random_weights_in_eval_mode_and_routes() -> None:
 @pytest.mark.parametrize(
     ("change", "message"),
     [
-        ({"model": "other"}, "the routing table is for model 'other', this is 'small'"),
-        ({"weights_sha256": "b" * 64}, f"the routing table is for weights {'b' * 64}, these are {'a' * 64}"),
+        ({"model": "other"}, r"model 'other'.* 'small'"),
+        ({"weights_sha256": "b" * 64}, rf"weights {'b' * 64}.* {'a' * 64}"),
         ({"layers": ("GFGF",)}, "1 layers of 4 .* 2 layers of 4"),
         ({"layers": ("GFG", "FFG")}, "2 layers of 3 .* 2 layers of 4"),
     ],

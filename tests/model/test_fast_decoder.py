@@ -154,9 +154,9 @@ def without_features(stage: Stage) -> dict[str, float]:
 
 
 def test_it_needs_latents_and_the_wan_decoder_stays_as_it_is() -> None:
-    with pytest.raises(ValueError, match=r"has no encoder: .* need --encoder, or shards with latents"):
+    with pytest.raises(ValueError, match=r"no encoder: .* --encoder"):
         objective(FAST)(batch(latents=False), [0, 1])
-    with pytest.raises(ValueError, match="trains 'all', but small has a pretrained decoder"):
+    with pytest.raises(ValueError, match=r"'all'.* decoder of small"):
         objective(VAEConfig(kind="wan", channels=16, width=8, blocks=1), trains="all")
 
 

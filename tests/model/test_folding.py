@@ -50,7 +50,7 @@ def test_the_bias_of_the_collapsed_key_matters() -> None:
 
 
 def test_prompt_longer_than_the_text_is_refused() -> None:
-    with pytest.raises(ValueError, match="the prompt has 10 tokens; allowed: at most 9"):
+    with pytest.raises(ValueError, match=r"10 tokens.* 9"):
         small().condition(TIMESTEP, noise(1, 10, 10))
 
 
@@ -143,5 +143,5 @@ def test_probe_sees_every_layer_once_and_changes_no_bit() -> None:
 
 def test_inputs_that_do_not_split_into_patches_are_refused() -> None:
     dit = small()
-    with pytest.raises(ValueError, match=r"\(2, 3, 6\) \(t, h, w\) does not split into patches of \(1, 2, 2\)"):
+    with pytest.raises(ValueError, match=r"\(2, 3, 6\) .* \(1, 2, 2\)"):
         dit(noise(1, 12, 2, 3, 6), dit.condition(TIMESTEP, noise(1, 3, 10)))

@@ -116,7 +116,7 @@ def test_a_network_in_fp8_is_near_itself() -> None:
 
 def test_where_there_are_no_units_for_it_it_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     model = network().to(torch.bfloat16)
-    with pytest.raises(ValueError, match=r"a CUDA device of compute capability 8\.9 or more, and this model is on cpu"):
+    with pytest.raises(ValueError, match=r"capability 8\.9.* cpu"):
         fp8.use_fp8(model)
     monkeypatch.setattr(type(model.prompt), "device", property(lambda self: torch.device("cuda")))
     monkeypatch.setattr(torch.cuda, "get_device_capability", lambda device: (8, 0))
@@ -124,7 +124,7 @@ def test_where_there_are_no_units_for_it_it_is_refused(monkeypatch: pytest.Monke
     with pytest.raises(ValueError, match="this model is on NVIDIA A100"):
         fp8.use_fp8(model)
     monkeypatch.setattr(torch.cuda, "get_device_capability", lambda device: (9, 0))
-    with pytest.raises(ValueError, match="layers of 24, 32 channels; allowed in fp8: multiples of 16"):
+    with pytest.raises(ValueError, match=r"24, 32 channels.* 16"):
         fp8.use_fp8(model)
 
 
@@ -145,5 +145,5 @@ def test_a_whole_network_in_fp8_on_cuda() -> None:
     fp8.use_fp8(fast.to("cuda", torch.bfloat16))
     expected, result = plain(lq), fast(lq)
     assert (result - expected).float().abs().mean() < 0.05 * expected.float().std()
-    with pytest.raises(ValueError, match="this model computes in float32; allowed: bfloat16"):
+    with pytest.raises(ValueError, match=r"float32.* bfloat16"):
         fp8.use_fp8(build(small_oasis()).cuda())

@@ -88,12 +88,12 @@ def test_a_network_replays_its_steps_until_they_are_released(recorded: list[Any]
         and torch.equal(model(clips[0]), expected[0])
         and len(recorded) == 3 + 2
     )
-    with pytest.raises(ValueError, match="can be neither moved nor converted"):
+    with pytest.raises(ValueError, match=r"CUDA graphs.*\.to\(\)"):
         model.double()
 
 
 def test_no_graphs_without_cuda() -> None:
-    with pytest.raises(ValueError, match="need a CUDA device, and this model is on cpu; leave them out"):
+    with pytest.raises(ValueError, match=r"CUDA device.* cpu"):
         graphed.capture_graphs(network())
     with pytest.raises(ValueError, match="need a CUDA device"):
         graphed.capture_decoder_steps(WanDecoder(WAN))
@@ -162,6 +162,6 @@ def test_the_tiny_model_and_the_wan_decoder_replay_themselves() -> None:
 @needs_cuda
 def test_what_cannot_be_captured_is_said() -> None:
     x = torch.ones(3, device="cuda")
-    with pytest.raises(ValueError, match=r"this step cannot be captured in a CUDA graph .*; leave graphs out"):
+    with pytest.raises(ValueError, match="cannot be captured"):
         Graphs(lambda x: x * x.sum().item())(x)
     assert torch.equal(Graphs(lambda x: x * 2)(x), 2 * x)  # the device still works

@@ -51,7 +51,7 @@ def test_the_whole_file_of_the_vae_has_its_other_names(shared: Shared) -> None:
 def test_names_tell_whose_they_are(shared: Shared, lists: str, naming: str) -> None:
     stem = shared("golden") / lists
     assert detect_naming(listed_shapes(stem.with_name(f"{stem.name}_{naming}.txt"))) == naming
-    with pytest.raises(ValueError, match=r"have the names neither of Wan2.1 nor of diffusers"):
+    with pytest.raises(ValueError, match=r"Wan2\.1 .* diffusers"):
         detect_naming(["blocks.0.ffn.0.weight", "encoder.conv_in.weight"])
 
 

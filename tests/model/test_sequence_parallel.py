@@ -157,9 +157,9 @@ def test_the_whole_network_runs_on_every_process(results: list[dict[str, Any]]) 
 
 def test_what_processes_cannot_share_is_refused(results: list[dict[str, Any]]) -> None:
     for result in results:
-        assert "a probe needs all tokens of a clip on one process" in result["probe"]
+        assert "one process" in result["probe"]
         assert "'little' has 2 heads" in result["two heads"] and "at most 2 processes, got 3" in result["two heads"]
-        assert "gradients do not pass between processes" in result["gradient"]
+        assert "gradients" in result["gradient"]
         assert result["gradient of the head"] == result["gradient"]
 
 

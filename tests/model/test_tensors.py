@@ -4,8 +4,8 @@ import errno
 import json
 import os
 import pickle
-import resource
 from collections.abc import Callable
+from contextlib import AbstractContextManager
 from pathlib import Path
 from typing import Any
 
@@ -74,20 +74,20 @@ def forget_hashes(index: Path) -> None:
     [
         (
             lambda index: index.with_name(SECOND).unlink(),
-            rf"{SECOND}: no such file, but model\.safetensors\.index\.json names it",
+            rf"{SECOND}: no such file.* model\.safetensors\.index\.json",
         ),
-        (cut_off, rf"{SECOND}: its sha256 is [0-9a-f]{{64}}, but model\.safetensors\.index\.json names"),
-        (lambda index: (forget_hashes(index), cut_off(index)), rf"{SECOND}: not a safetensors file, or cut off"),
+        (cut_off, rf"{SECOND}: .*sha256 .*[0-9a-f]{{64}}.* model\.safetensors\.index\.json"),
+        (lambda index: (forget_hashes(index), cut_off(index)), rf"{SECOND}: .*truncated"),
         (
             lambda index: edit(index, lambda data: data["weight_map"].update(b=SECOND.replace("2-", "1-"))),
-            r"00001-of-00003\.safetensors: lacks tensor 'b', which model\.safetensors\.index\.json puts there",
+            r"00001-of-00003\.safetensors: tensor 'b' is missing",
         ),
         (
             lambda index: (
                 forget_hashes(index),
                 save_file({"b": torch.zeros(4), "x": torch.zeros(1)}, index.with_name(SECOND)),
             ),
-            rf"{SECOND}: holds tensor 'x', which model\.safetensors\.index\.json does not put there",
+            f"{SECOND}: tensor 'x' is unexpected",
         ),
         (
             lambda index: edit(index, lambda data: data["weight_map"].update(b="../b.safetensors")),
@@ -103,15 +103,15 @@ def forget_hashes(index: Path) -> None:
         ),
         (
             lambda index: edit(index, lambda data: data.update(weight_map={})),
-            "'weight_map' is {}; allowed: a file for every",
+            "'weight_map' is {}",
         ),
         (
             lambda index: edit(index, lambda data: data["metadata"].update(sha256=[])),
             r"sha256' is \[\]; allowed: a map",
         ),
-        (lambda index: index.write_text("[]"), r"the whole file is \[\]; allowed: a mapping"),
-        (lambda index: index.write_text("{"), "model.safetensors.index.json: not a JSON text file"),
-        (lambda index: index.write_bytes(b"\xff"), "model.safetensors.index.json: not a JSON text file"),
+        (lambda index: index.write_text("[]"), r"\[\].* mapping"),
+        (lambda index: index.write_text("{"), r"index\.json.* JSON"),
+        (lambda index: index.write_bytes(b"\xff"), r"index\.json.* JSON"),
     ],
 )
 def test_shards_that_do_not_fit_their_index_are_refused(
@@ -146,34 +146,32 @@ def test_a_pth_of_tensors_is_read_and_nothing_in_one_is_run(tmp_path: Path) -> N
 
     for contents in ({"a": Bomb(boom)}, Bomb(boom)):
         torch.save(contents, path)
-        refused("is truncated or holds objects other")
+        refused("other than tensors")
     path.write_bytes(pickle.dumps(Bomb(boom)))
-    refused("is truncated or holds objects other")
+    refused("other than tensors")
     for broken in (whole[:-20], whole[:100], b""):
         path.write_bytes(broken)
-        refused("is truncated or holds objects other")
+        refused("other than tensors")
     path.write_bytes(whole.replace(b"data.pkl", b"data.txt"))
-    refused("is truncated or holds objects other")
+    refused("other than tensors")
     for contents in ([torch.zeros(1)], {"a": 1}, {1: torch.zeros(1)}, {"a": {"b": torch.zeros(1)}}):
         torch.save(contents, path)
-        refused("must hold dense tensors by name and nothing else")
+        refused("dense tensors")
     torch.save({"a": torch.zeros(1, device="meta")}, path)
-    refused("must hold dense tensors")
+    refused("dense tensors")
 
 
 def test_other_files_and_folders_that_leave_it_open_are_refused(tmp_path: Path) -> None:
     (tmp_path / "weights.bin").write_bytes(b"")
-    with pytest.raises(
-        ValueError, match=r"weights\.bin: weights are read from \.safetensors, .* or \.pth only, because"
-    ):
+    with pytest.raises(ValueError, match=r"weights\.bin: .*\.safetensors, .*\.pth"):
         tensors.read(tmp_path / "weights.bin")
-    with pytest.raises(FileNotFoundError, match="no weights in this folder; looked for"):
+    with pytest.raises(FileNotFoundError, match="no weights"):
         tensors.read(tmp_path)
     with pytest.raises(FileNotFoundError, match="none: no such file"):
         tensors.read(tmp_path / "none")
     for name in ("a", "b"):
         save_file({name: torch.zeros(1)}, tmp_path / f"{name}.safetensors")
-    with pytest.raises(ValueError, match=r"holds a\.safetensors, b\.safetensors; name the one that is meant"):
+    with pytest.raises(ValueError, match=r"several .*a\.safetensors, b\.safetensors"):
         tensors.read(tmp_path)
 
 
@@ -217,14 +215,11 @@ def test_a_model_in_shards_is_the_same_model_and_replaces_one_in_a_file(model: O
 
 
 @pytest.mark.parametrize("most", [tensors.SHARD_BYTES, 40_000])
-def test_a_full_disk_leaves_nothing_and_is_named(model: Oasis, tmp_path: Path, most: int) -> None:
-    soft, hard = resource.getrlimit(resource.RLIMIT_FSIZE)
-    resource.setrlimit(resource.RLIMIT_FSIZE, (20_000, hard))
-    try:
-        with pytest.raises(OSError, match=os.strerror(errno.EFBIG)) as caught:
-            save(model, tmp_path / "model", trained=True, shard_bytes=most)
-    finally:
-        resource.setrlimit(resource.RLIMIT_FSIZE, (soft, hard))
+def test_a_full_disk_leaves_nothing_and_is_named(
+    model: Oasis, tmp_path: Path, most: int, file_size_limit: Callable[[int], AbstractContextManager[None]]
+) -> None:
+    with file_size_limit(20_000), pytest.raises(OSError, match=os.strerror(errno.EFBIG)) as caught:
+        save(model, tmp_path / "model", trained=True, shard_bytes=most)
     assert caught.value.filename == str(tmp_path / "model") and caught.value.errno == errno.EFBIG
     assert list(tmp_path.iterdir()) == []
 

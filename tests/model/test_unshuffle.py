@@ -61,5 +61,5 @@ def test_definition_pixel_by_pixel(scale: int) -> None:
 
 @pytest.mark.parametrize("shape", [(4, 8, 8), (5, 7, 8), (5, 8, 9)])
 def test_clips_that_do_not_fold_are_refused(shape: tuple[int, int, int]) -> None:
-    with pytest.raises(ValueError, match="does not fold by 4k"):
+    with pytest.raises(ValueError, match=r"4k\+1 frames"):
         unshuffle(torch.zeros(1, 3, *shape), 4)

@@ -245,5 +245,5 @@ def test_gradients_pass_through_tiles() -> None:
 
 @pytest.mark.parametrize(("tile", "overlap"), [((4, 14), 2), ((12, 14), -1), ((0, 14), 0)])
 def test_tiles_that_share_half_or_more_are_refused(tile: tuple[int, int], overlap: int) -> None:
-    with pytest.raises(ValueError, match=f"cannot share {overlap}; allowed: less than half"):
+    with pytest.raises(ValueError, match=f"overlap by {overlap}"):
         DECODER.decode(Z, tile=tile, overlap=overlap)

@@ -60,7 +60,7 @@ def test_clean_pixels_are_stored_and_sent_only_where_they_are_compared(shards: P
         assert (batch.hr is not None) == stage.compares_pixels
         sent = sum(part.nbytes for part in batch if part is not None)
         assert memory_estimate.batch_bytes(WAN_SMALL, stage, stored_latents=True) == sent
-    with pytest.raises(ValueError, match="stage latent compares pixels, and these shards hold only latents"):
+    with pytest.raises(ValueError, match=r"stage latent .* pixels.* only latents"):
         run_training(settings(tmp_path, shards, (replace(LATENT, losses={"pixel": 1.0}),)), tmp_path / "out")
 
 
@@ -95,7 +95,7 @@ def test_the_state_is_as_large_as_was_said(shards: Path, tmp_path: Path, monkeyp
     monkeypatch.setattr(
         memory_estimate, "free_disk", lambda folder: 1000 if folder == memory_estimate.SHARED_MEMORY else 10**9
     )
-    with pytest.warns(match=r"/dev/shm has .* free, too little for batches"):
+    with pytest.warns(match=r"/dev/shm .* --shm-size"):
         alone = run_training(settings(tmp_path, shards), tmp_path / "alone")
     torch.testing.assert_close(alone.state_dict(), usual.state_dict(), rtol=0, atol=0)
 
@@ -115,7 +115,7 @@ def test_a_disk_that_cannot_hold_two_states_is_refused_first(
     monkeypatch.setattr(memory_estimate, "free_memory", lambda device: 141 * 10**9)
     monkeypatch.setattr("oasis.train.run.product_speed", lambda *_: 790e12)
     command = ["train", "--out", "runs/full", "--preset", "wan-1.3b", "--device", "cpu"]
-    sentence = "the disk of runs/full has 40 GB free, and two states of the run take 46 GB"
+    sentence = "the disk of runs/full has 40 GB free, but two training checkpoints need 46 GB"
     assert main(command) == 2
     assert sentence in capsys.readouterr().err
     monkeypatch.setitem(PRESETS, "wan-1.3b", replace(FULL, stages=FULL.stages[:1], crops={"21x480x480": 10000}))

@@ -67,11 +67,11 @@ def test_sizes_alternate_and_the_range_is_the_networks(clips: dict[str, np.ndarr
             3,
             "moderate",
             {"frames": 20},
-            r"clip clip0\.mkv has 12 frames of 100x70 pixels; .* 20 frames of 48x32",
+            r"clip0\.mkv .* 12 frames of 100x70 .* 20 frames of 48x32",
         ),
-        (0, "moderate", {}, "no clip to train on"),
-        (3, "moderate", {"batch": 4}, "a batch of 4 crops cannot be shared equally by 3 processes"),
-        (3, "heavy", {}, "degradation 'heavy' is unknown; allowed: moderate, second-order"),
+        (0, "moderate", {}, "no clips"),
+        (3, "moderate", {"batch": 4}, r"batch size 4 .*\(3\)"),
+        (3, "heavy", {}, r"'heavy'.* moderate, second-order"),
     ],
 )
 def test_crops_that_cannot_be_had_are_refused(
@@ -256,7 +256,7 @@ def test_what_people_bring_is_looked_at_before_the_long_work(tmp_path: Path, mon
     """All that does not fit is named at once."""
     monkeypatch.setattr(corpus_module, "builtin_training_clips", lambda: pytest.fail("rendered"))
     folder = videos(tmp_path / "videos")
-    with pytest.raises(ValueError, match=r"0\.mkv has 9 frames of 64x48 pixels; a crop needs 5 frames of 32x96"):
+    with pytest.raises(ValueError, match=r"0\.mkv .* 9 frames of 64x48 .* 5 frames of 32x96"):
         training_clips(folder, "moderate", sizes=[CropSize(batch=1, frames=5, height=96, width=32)])
     for name in ("0.mkv", "2.mkv"):
         (folder / name).write_bytes((folder / name).read_bytes()[:3000])
@@ -276,13 +276,13 @@ def test_test_clips_of_known_data_sets_are_not_trained_on(tmp_path: Path) -> Non
     (tmp_path / "vimeo_septuplet/sep_testlist.txt").write_text("00001/0002\n00002/0266\n\n")
     (tmp_path / "vimeo_septuplet/sep_trainlist.txt").write_text("00001/0001\n")
     for folder in ("", "vimeo_septuplet", "vimeo_septuplet/sequences", "vimeo_septuplet/sequences/00001"):
-        with pytest.warns(UserWarning, match="test clips .*0002"):
+        with pytest.warns(UserWarning, match=r"test set.*0002"):
             trained = [path.name for path in corpus_module.training_videos(tmp_path / folder)]
         assert trained == ["001"] * (not folder) + ["0001", "0003"]
-    with pytest.warns(UserWarning, match="test clips"):
+    with pytest.warns(UserWarning, match="test set"):
         assert [*corpus_module.hashes_of_videos(tmp_path / "REDS")] == ["train/train_sharp/001"]
     assert len(corpus_module.hashes_of_videos(tmp_path / "REDS", judged=True)) == 3
-    with pytest.warns(UserWarning), pytest.raises(ValueError, match="all of its clips are test clips"):
+    with pytest.warns(UserWarning), pytest.raises(ValueError, match=r"all of .* test set"):
         corpus_module.training_videos(tmp_path / "vimeo_septuplet/sequences/00001/0002")
 
 
@@ -293,7 +293,7 @@ def test_crops_larger_than_built_in_clips_come_from_videos_alone(
     monkeypatch.setattr(corpus_module, "BUILTIN_SHAPE", (33, 32, 48))
     size = CropSize(batch=1, frames=5, height=48, width=48)
     assert len(training_clips(videos(tmp_path / "videos"), "moderate", sizes=[size]).clips) == 3
-    with pytest.raises(ValueError, match=r"33 frames of 48x32 pixels, .* give larger videos with --videos"):
+    with pytest.raises(ValueError, match=r"33 frames of 48x32 .* --videos"):
         training_clips(None, "moderate", sizes=[size])
 
 

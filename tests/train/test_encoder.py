@@ -73,7 +73,7 @@ def test_encoding_is_causal_and_frozen(base: Case, encoder: WanEncoder) -> None:
 @pytest.mark.parametrize("shape", [(4, 16, 16), (5, 12, 16), (5, 16, 20)])
 def test_clips_that_do_not_fit_are_refused(shape: tuple[int, int, int]) -> None:
     encoder = WanEncoder(VAEConfig(kind="wan", channels=16, width=6, blocks=1))
-    with pytest.raises(ValueError, match=rf"needs 4k\+1 frames .* got {shape[0]} of {shape[2]}x{shape[1]}"):
+    with pytest.raises(ValueError, match=rf"4k\+1 .* got {shape[0]} .* {shape[2]}x{shape[1]}"):
         encoder.encode(torch.zeros(1, 3, *shape))
 
 

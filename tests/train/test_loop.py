@@ -113,10 +113,10 @@ def test_a_stopped_run_continues_bit_identically(
 @pytest.mark.parametrize(
     ("late", "message"),
     [
-        ({"losses": {"perceptual": 1.0}}, "stage late: the loss 'perceptual' needs a feature network"),
+        ({"losses": {"perceptual": 1.0}}, r"stage late: .*'perceptual'.*--features"),
         (
             {"sizes": (CropSize(batch=2, frames=9, height=32, width=32),)},
-            "has 6 frames of 40x40 pixels; a crop needs 9",
+            r"6 frames of 40x40 .* needs 9",
         ),
     ],
 )
@@ -191,13 +191,13 @@ def test_a_loss_that_is_not_finite_stops_the_run_at_its_last_good_state(
         "weighted_sum",
         lambda self, losses: original(self, losses) * (math.nan if self.stage.name == "latent" else 1),
     )
-    with pytest.raises(ValueError, match=r"stage latent, step 0: the loss is nan; the last good state is kept"):
+    with pytest.raises(ValueError, match=r"stage latent, step 0: .*loss is nan"):
         run(tmp_path, clips)
     assert (tmp_path / state.FILE).read_bytes() == kept
 
 
 def test_gradients_that_are_not_finite_stop_the_run() -> None:
-    with pytest.raises(ValueError, match="here: the norm of the gradients is nan; the last good state is kept"):
+    with pytest.raises(ValueError, match=r"here: .*gradient norm is nan"):
         DivergenceWatch().check_step(1.0, math.nan, "here")
 
 
@@ -209,7 +209,7 @@ def test_a_diverging_loss_is_seen_and_no_doubtful_state_is_saved() -> None:
     for _ in range(20):
         watch.check_step(2.0, 1.0, "here")
     assert not watch.is_healthy
-    with pytest.raises(ValueError, match=r"here: the loss has risen to .* the run diverges"):
+    with pytest.raises(ValueError, match=r"here: .* diverged"):
         for _ in range(200):
             watch.check_step(30.0, 1.0, "here")
 

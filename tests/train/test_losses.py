@@ -95,9 +95,7 @@ def test_half_precision_is_warped_in_single() -> None:
 
 def test_motion_of_another_clip_is_refused() -> None:
     predicted, target, motion = moving()
-    with pytest.raises(
-        ValueError, match=r"motion of shape \(2, 3, 6, 7, 2\) does not fit clips of shape \(2, 3, 3, 6, 7\)"
-    ):
+    with pytest.raises(ValueError, match=r"\(2, 3, 6, 7, 2\) .* \(2, 3, 3, 6, 7\)"):
         warped_difference_loss(predicted[:, :, :3], target[:, :, :3], motion)
 
 

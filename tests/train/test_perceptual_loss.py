@@ -117,7 +117,7 @@ def test_squeezenet_of_a_file_sees_colours_less_imagenets_means(tmp_path: Path) 
 
     network = squeezenet1_1(weights=None).eval()
     torch.save(network.state_dict(), tmp_path / "whole.pth")
-    with pytest.raises(ValueError, match=r"whole\.pth: not the weights of SqueezeNet 1\.1's features"):
+    with pytest.raises(ValueError, match=r"whole\.pth: .*SqueezeNet"):
         load_features(str(tmp_path / "whole.pth"))
     torch.save(
         {name: value for name, value in network.state_dict().items() if "features" in name}, tmp_path / "features.pth"
@@ -138,7 +138,7 @@ def test_what_is_no_network_or_not_here_or_too_small_is_refused(
         load_features("vgg")
     published("vgg16")
     small = torch.zeros(1, 3, 1, 15, 40)
-    with pytest.raises(ValueError, match="needs frames of at least 16x16 pixels, got 15x40"):
+    with pytest.raises(ValueError, match=r"16x16 .* 15x40"):
         perceptual_loss(load_features("vgg16"), small, small)
     monkeypatch.setenv("OASIS_WEIGHTS", str(tmp_path))
     with pytest.raises(weights.MissingWeights, match="oasis fetch vgg16"):

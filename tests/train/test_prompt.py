@@ -115,21 +115,21 @@ NORM = "encoder.final_layer_norm.weight"
 @pytest.mark.parametrize(
     ("damage", "message"),
     [
-        (lambda f: edit(f, lambda s: s.pop(NORM)), rf"text_encoder: weights do not fit: missing tensor '{NORM}'"),
+        (lambda f: edit(f, lambda s: s.pop(NORM)), rf"text_encoder: .*missing tensor '{NORM}'"),
         (
             lambda f: edit(f, lambda s: s.update(x=torch.zeros(1))),
-            "text_encoder: weights do not fit: unexpected tensor 'x'",
+            r"text_encoder: .*unexpected tensor 'x'",
         ),
-        (lambda f: edit(f, lambda s: s.update({NORM: torch.zeros(2)})), "no whole UMT5 with its tokenizer"),
-        (lambda f: edit(f, lambda s: s[NORM].fill_(torch.nan)), "the prompt's embedding holds NaN or infinity"),
-        (lambda f: (f / "text_encoder" / "model.safetensors").unlink(), "no whole UMT5 with its tokenizer"),
-        (lambda f: (f / "text_encoder" / "model.safetensors").write_bytes(b"x"), "no whole UMT5 with its tokenizer"),
-        (lambda f: (f / "tokenizer" / "tokenizer.json").unlink(), "no whole UMT5 with its tokenizer"),
+        (lambda f: edit(f, lambda s: s.update({NORM: torch.zeros(2)})), "cannot load the UMT5"),
+        (lambda f: edit(f, lambda s: s[NORM].fill_(torch.nan)), r"embedding .*NaN"),
+        (lambda f: (f / "text_encoder" / "model.safetensors").unlink(), "cannot load the UMT5"),
+        (lambda f: (f / "text_encoder" / "model.safetensors").write_bytes(b"x"), "cannot load the UMT5"),
+        (lambda f: (f / "tokenizer" / "tokenizer.json").unlink(), "cannot load the UMT5"),
         (lambda f: reconfigure(f, model_type="t5"), "field 'model_type' is 't5'; allowed: umt5"),
         (lambda f: (f / "text_encoder" / "config.json").write_text("{"), r"config\.json: not a JSON text file"),
         (
             lambda f: (f / "text_encoder" / "config.json").unlink(),
-            r"config\.json: no such file; --text-encoder is a folder",
+            r"config\.json: .* --text-encoder",
         ),
     ],
 )
@@ -141,17 +141,17 @@ def test_an_encoder_that_is_not_whole_is_refused(folder: Path, damage: Callable[
 
 
 def test_what_does_not_fit_the_network_is_refused(folder: Path, tmp_path: Path) -> None:
-    with pytest.raises(ValueError, match="--prompt has 11 tokens; allowed: at most 10"):
+    with pytest.raises(ValueError, match=r"--prompt has 11 .* 10"):
         embed_prompt(folder, "sharp " * 10, CONFIG)
-    with pytest.raises(ValueError, match=r"16 tokens of width 15 do not fit: .* the network reads a width of 12"):
+    with pytest.raises(ValueError, match=r"16 tokens of width 15.* width 12"):
         embed_prompt(text_encoder(tmp_path / "wide", width=15), "sharp", CONFIG)
-    with pytest.raises(ValueError, match="4 tokens of width 12 do not fit: the tokenizer knows a token 6"):
+    with pytest.raises(ValueError, match=r"4 tokens of width 12.* token 6"):
         embed_prompt(text_encoder(tmp_path / "few", vocabulary=4), "quality", CONFIG)
 
 
 def test_without_transformers_one_sentence_says_so(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "transformers", None)
-    with pytest.raises(ValueError, match="--text-encoder needs the package transformers"):
+    with pytest.raises(ValueError, match=r"--text-encoder .*pip install transformers"):
         embed_prompt(folder, "sharp", CONFIG)
 
 

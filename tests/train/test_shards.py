@@ -146,9 +146,9 @@ def test_room_on_the_disk_is_taken_before_the_work(clips: ClipCrops, tmp_path: P
     ("change", "output"),
     [
         ({"format": 1}, "field 'format' is 1; allowed: 2"),
-        ({"counts": 5}, "field 'counts' is 5; allowed: a mapping"),
+        ({"counts": 5}, "field 'counts' is 5"),
         ({"counts": {"5x32x32": "5"}}, "field 'counts.5x32x32' is '5'; allowed"),
-        ({"colour": 1}, "field 'colour' is not known; allowed: format, seed"),
+        ({"colour": 1}, r"field 'colour' .* format, seed"),
         ({"counts": {"5x32x48": 3, "5x32x32": 6}}, "5 crops, but shards.json says 6"),
     ],
 )
@@ -163,11 +163,11 @@ def test_a_damaged_index_is_refused(folder: Path, tmp_path: Path, change: dict[s
 
 
 def test_a_missing_size_and_a_cut_array_are_refused(folder: Path, tmp_path: Path) -> None:
-    with pytest.raises(ValueError, match="no crops of 9x32x32; it has 5x32x48, 5x32x32"):
+    with pytest.raises(ValueError, match=r"9x32x32.* 5x32x48, 5x32x32"):
         Shards(folder).check([CropSize(batch=1, frames=9, height=32, width=32)])
     for name, content in arrays(folder).items():
         (tmp_path / name).write_bytes(content[: len(content) // 2] if name.startswith("hr") else content)
-    with pytest.raises(ValueError, match=r"hr-5x32x48\.npy: not an array of crops, or cut off"):
+    with pytest.raises(ValueError, match=r"hr-5x32x48\.npy: .*truncated"):
         Shards(tmp_path).check(SIZES)
 
 

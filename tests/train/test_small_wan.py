@@ -73,7 +73,7 @@ def test_convert_profile_route_train_and_upscale(place: Path, monkeypatch: pytes
         == RoutingTable.load(Path("runs/routing.json")).layers
     )
     assert load_model("runs/trained/model").model.config.tile == (9, 40, 40)
-    assert "10 training crops, patterns frame and sliding-r1x2x2" in Path("runs/trained/model/README.md").read_text()
+    assert "frame and sliding-r1x2x2" in Path("runs/trained/model/README.md").read_text()
     truth = video.frames_to_tensor(clip.hr[:9]).float()
     trained, untrained = (
         (video.read_clip(Path(name)).frames - truth).square().mean() for name in ("larger.mkv", "untrained.mkv")
@@ -100,14 +100,14 @@ def test_a_trial_leaves_the_weights_as_they_were(place: Path, tmp_path: Path, mo
 def test_a_trial_stops_what_would_waste_hours(place: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     model, run = run_of(place, tmp_path)
     monkeypatch.setattr(model, "add_skip", lambda folded, velocity: velocity)
-    with pytest.raises(ValueError, match=r"the first loss is .* times the error of the linear estimate z"):
+    with pytest.raises(ValueError, match=r"initial loss .* --no-trial"):
         trial.try_run(model, run)
     model, run = run_of(place, tmp_path)
     model.vae.post_quant_conv.weight.copy_(model.vae.post_quant_conv.weight.roll(1, dims=1))
-    with pytest.raises(ValueError, match="latents do not decode to their crops"):
+    with pytest.raises(ValueError, match=r"do not decode.* --encoder"):
         trial.try_run(model, run)
     monkeypatch.setattr(trial, "STEPS", 4)
-    with pytest.raises(ValueError, match="8 crops were not learned by heart in 4 steps"):
+    with pytest.raises(ValueError, match="overfit 8 crops in 4 steps"):
         trial.try_run(*run_of(place, tmp_path, learning_rate=1e-9))
 
     def run_out(*_: object) -> None:
@@ -115,7 +115,7 @@ def test_a_trial_stops_what_would_waste_hours(place: Path, tmp_path: Path, monke
 
     model, run = run_of(place, tmp_path)
     model.dit.register_forward_hook(run_out)
-    with pytest.raises(ValueError, match="stage latent does not fit into the device's memory"):
+    with pytest.raises(ValueError, match=r"stage latent .* memory .*'accumulate'"):
         trial.try_run(model, run)
     assert not list(tmp_path.iterdir())
 

@@ -79,7 +79,7 @@ def test_without_latents_only_a_random_embedding_can_start(tmp_path: Path) -> No
     backbone(tmp_path / "wan.safetensors", "diffusers")
     model = Oasis(CONFIG)
     path = tmp_path / "wan.safetensors"
-    with pytest.raises(ValueError, match=r"it needs shards that hold them .* or --embedding random"):
+    with pytest.raises(ValueError, match=r"--backbone .* --embedding random"):
         start.load_backbone(model, path, clips(), (SIZE,), 0, embedding="least-squares")
     assert start.load_backbone(model, path, clips(), (SIZE,), 0, embedding="random") is None
     assert model.dit.patch_embedding.weight.std() > 0 and not model.dit.patch_embedding.bias.any()
@@ -221,7 +221,7 @@ def test_a_ridge_shrinks_weights_but_not_the_bias() -> None:
 
 
 def test_samples_that_determine_no_map_are_refused() -> None:
-    with pytest.raises(ValueError, match="16 samples of 48 inputs do not determine a linear map with ridge 0"):
+    with pytest.raises(ValueError, match=r"48 inputs .* 16 samples .* ridge 0"):
         fitted([(torch.ones(1, 48, 1, 4, 4), normal(1, 16, 1, 4, 4))])
 
 

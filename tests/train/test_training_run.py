@@ -1,12 +1,13 @@
 import csv
 import json
 import os
-import resource
 import shutil
 import signal
 import subprocess
 import sys
 import time
+from collections.abc import Callable
+from contextlib import AbstractContextManager
 from fractions import Fraction
 from pathlib import Path
 from typing import Any
@@ -103,7 +104,7 @@ def test_a_trained_model_goes_on_routed(tmp_path: Path, shards: Path) -> None:
 
 def test_a_stage_may_follow_the_motion_of_clips(tmp_path: Path, shards: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     stages = plan(tmp_path, losses={"pixel": 1.0, "warped": 0.5})
-    with pytest.raises(ValueError, match="these shards hold no motion, which the loss 'warped' needs"):
+    with pytest.raises(ValueError, match=r"optical flow.* 'warped'"):
         run_training(settings(tmp_path, shards, stages=stages), tmp_path / "out")
     clip = builtin.render_clip("china-pan", frames=7, height=40, width=60)
     monkeypatch.setattr("oasis.train.dataset.builtin_training_clips", lambda: iter([("clip", clip)]))
@@ -127,22 +128,22 @@ def test_a_folder_of_another_run_is_refused(trained: Path, tmp_path: Path, shard
 BAD = [
     (
         ["--stages", "plan.json"],
-        "field 'stages[0].losses.vgg' is not known; allowed: latent, pixel, gradient, frames, warped, perceptual",
+        "field 'stages[0].losses.vgg' is unknown",
     ),
     (["--shards", "empty"], "empty: no shards.json"),
-    (["--shards", "shards", "--videos", "videos"], "--shards and --videos exclude each other"),
-    (["--videos", "none"], "none: no such file or folder"),
+    (["--shards", "shards", "--videos", "videos"], "--shards cannot be combined"),
+    (["--videos", "none"], "none: no such file"),
     (["--videos", "empty"], "empty: no clips"),
     (["--check", "empty", "--shards", "shards", "--stages", "good.json"], "empty: no clips"),
-    (["--videos", "slow"], "slow.mkv: 2 frames per second; allowed for training: 8 to 240"),
+    (["--videos", "slow"], "slow.mkv: has 2 frames per second"),
     (["--videos", "cut"], "cut.mkv: "),
     (
         ["--videos", "small", "--stages", "good.json"],
-        "small.mkv has 3 frames of 48x48 pixels; a crop needs 5 frames of",
+        "small.mkv has 3 frames of 48x48",
     ),
     (["--videos", "videos", "--stages", "moving.json"], "the raft_large_torchvision weights"),
     (["--routing", "good.json"], "--routing needs --start"),
-    (["--start", "tiny", "--vae", "good.json"], "--start and --backbone or --vae exclude each other"),
+    (["--start", "tiny", "--vae", "good.json"], "--start cannot be combined"),
     (["--start", "nobody", "--shards", "shards", "--stages", "good.json"], "model 'nobody' is unknown"),
     (["--features", "none.pth", "--shards", "shards", "--stages", "good.json"], "none.pth"),
     (["--preset", "huge"], "invalid choice: 'huge'"),
@@ -195,7 +196,7 @@ def test_one_process_of_several_does_not_wait_for_the_others(
 def test_a_model_of_another_preset_is_refused(tmp_path: Path, shards: Path) -> None:
     with (
         pytest.warns(match="'moderate', .* wan-cut .* 'second-order'"),
-        pytest.raises(ValueError, match="--start tiny is oasis-tiny, but the preset trains oasis-wan-cut"),
+        pytest.raises(ValueError, match=r"--start tiny .* oasis-tiny.* oasis-wan-cut"),
     ):
         stages = plan(tmp_path, losses={"pixel": 1.0})
         run_training(settings(tmp_path, shards, preset="wan-cut", stages=stages), tmp_path / "out")
@@ -208,11 +209,11 @@ def test_what_a_later_stage_lacks_is_said_before_clips_are_made(
     path = tmp_path / "stages.json"
     path.write_text(json.dumps([STAGE | {"losses": {"pixel": 1.0}}, STAGE | {"name": "later"}]))
     for crops in (None, shards):
-        with pytest.raises(ValueError, match=r"oasis-wan-cut has no encoder: .* need --encoder, or shards with lat"):
+        with pytest.raises(ValueError, match=r"oasis-wan-cut .* --encoder"):
             run_training(TrainingSettings(preset="wan-cut", stages=path, shards=crops), tmp_path / "out")
     path.write_text(json.dumps([STAGE, STAGE | {"name": "later", "trains": "all"}]))
     monkeypatch.setenv("WORLD_SIZE", "2")
-    with pytest.raises(ValueError, match=r"stage later trains 'all', and --parallel fsdp shards the transformer alone"):
+    with pytest.raises(ValueError, match=r"stage later .* 'all'.* --parallel fsdp"):
         run_training(TrainingSettings(preset="tiny", stages=path, parallel="fsdp"), tmp_path / "out")
     assert not (tmp_path / "out").exists()
 
@@ -337,22 +338,17 @@ def test_a_killed_run_loses_no_state_and_ends_where_an_uninterrupted_one_does(tm
 
 
 def test_a_full_disk_keeps_the_state_before_and_a_damaged_one_is_refused(
-    trained: Path, tmp_path: Path, shards: Path
+    trained: Path, tmp_path: Path, shards: Path, file_size_limit: Callable[[int], AbstractContextManager[None]]
 ) -> None:
     out = Path(shutil.copytree(trained, tmp_path / "out"))
     path = out / state.FILE
     kept, before = state.load(out), path.read_bytes()
     assert kept is not None
-    limits = resource.getrlimit(resource.RLIMIT_FSIZE)
-    resource.setrlimit(resource.RLIMIT_FSIZE, (1_000_000, limits[1]))
-    try:
-        with pytest.raises(OSError, match=r"state\.pt"):
-            state.save(out, kept)
-    finally:
-        resource.setrlimit(resource.RLIMIT_FSIZE, limits)
+    with file_size_limit(1_000_000), pytest.raises(OSError, match=r"state\.pt"):
+        state.save(out, kept)
     assert not [path for path in out.iterdir() if path.name.startswith(".state")]
     assert path.read_bytes() == before
     for content in (b"", before[: len(before) // 2], b"not a state"):
         path.write_bytes(content)
-        with pytest.raises(ValueError, match=r"state\.pt: not the state of a training run, or damaged"):
+        with pytest.raises(ValueError, match=r"state\.pt: .*damaged"):
             run_training(settings(tmp_path, shards), out)

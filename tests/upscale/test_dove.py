@@ -140,12 +140,12 @@ def test_what_is_not_dove_is_refused(folder: Path, tmp_path: Path) -> None:
 
     cases = [
         (tmp_path / "none", r"transformer/config\.json does not exist"),
-        (moved("a", of_1_0), "not DOVE, whose transformer is a CogVideoXTransformer3DModel with patch_size_t 2"),
+        (moved("a", of_1_0), r"DOVE.* patch_size_t 2"),
         (
             moved("b", lambda copy: None),
-            r"prompt_embeddings/e3b0\w+\.safetensors: no such file, and .* has no text_enc",
+            r"prompt_embeddings/e3b0\w+\.safetensors: .* text_encoder/",
         ),
-        (moved("c", lambda copy: (copy / "text_encoder").mkdir()), "no whole text encoder with its tokenizer"),
+        (moved("c", lambda copy: (copy / "text_encoder").mkdir()), r"text encoder .* tokenizer"),
     ]
     for wrong, message in cases:
         with pytest.raises((ValueError, FileNotFoundError), match=message) as caught:

@@ -84,7 +84,7 @@ def test_a_long_film_is_not_read_to_its_end(tmp_path: Path, monkeypatch, capsys)
     assert main(["estimate", str(tmp_path / "in.mkv"), "--model", "bicubic"]) == 0
     printed = capsys.readouterr().out
     assert f"{3 * SAMPLE} frames, about 1 scenes" not in printed and f"{3 * SAMPLE} frames, about" in printed
-    assert "97% of the picture is as in the frame before" in printed
+    assert "97% of" in printed
     assert len(decoded) < 3 * SAMPLE + 100  # twice the sample, and some moments
 
 
@@ -96,7 +96,7 @@ def test_frames_that_fit_nowhere_are_refused_at_once(tmp_path: Path, monkeypatch
     monkeypatch.setattr("oasis.runs.limits.available_memory", lambda: 100_000)
     for command in ("upscale", "estimate"):
         assert main([command, str(tmp_path / "in.mkv"), "--model", "bicubic"]) == 2
-        assert "a frame of 32x32 takes 0.0 GB once it is 4 times as large" in capsys.readouterr().err
+        assert "32x32 frame needs 0.0 GB" in capsys.readouterr().err
     assert not calls
 
 

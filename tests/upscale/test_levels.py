@@ -44,7 +44,7 @@ def test_what_is_no_picture_is_refused_by_its_number() -> None:
             check_output(bad, lq, Path("a.mp4"), range(10, 14))
     black = good.clone()
     black[:, :, 1] = -1
-    with pytest.raises(ValueError, match=r"a\.mp4: frame 11: .*picture of one colour"):
+    with pytest.raises(ValueError, match=r"a\.mp4: frame 11: .*single-colour"):
         check_output(black, lq, Path("a.mp4"), range(10, 14))
     check_output(
         black, torch.zeros_like(lq), Path("a.mp4"), range(10, 14)

@@ -123,9 +123,9 @@ def test_no_frames_in_are_none_out():
     ("name", "shared"), [("frames", "overlap_frames"), ("height", "overlap"), ("width", "overlap")]
 )
 def test_tiles_cannot_share_half_of_themselves(name, shared):
-    with pytest.raises(ValueError, match=rf"tiles of 8 \({name}\) cannot share 4; allowed: less than half"):
+    with pytest.raises(ValueError, match=rf"{name}=8 .* 4"):
         Tiling(**{name: 8, shared: 4})
-    with pytest.raises(ValueError, match="cannot share -1"):
+    with pytest.raises(ValueError, match="overlap by -1"):
         Tiling(**{shared: -1})
 
 

@@ -4,8 +4,8 @@ import io
 import json
 import multiprocessing
 import os
+import pickle
 import random
-import resource
 import signal
 import socket
 import subprocess
@@ -13,7 +13,7 @@ import sys
 import time
 from collections.abc import Callable
 from concurrent.futures import ProcessPoolExecutor
-from contextlib import nullcontext, redirect_stderr, redirect_stdout
+from contextlib import AbstractContextManager, nullcontext, redirect_stderr, redirect_stdout
 from fractions import Fraction
 from pathlib import Path
 from typing import Any
@@ -26,6 +26,7 @@ from little import WAN, called_again, checkpoint, moving
 
 from oasis import networks, video
 from oasis.cli import main
+from oasis.errors import UserError
 from oasis.model import graphed
 from oasis.model.attention import folded, sdpa
 from oasis.model.checkpoint import Loaded
@@ -121,7 +122,7 @@ def test_of_a_film_that_grows_meanwhile_what_was_there_is_made(loaded: Loaded, t
     source.write_bytes(whole)
     assert upscale_clip(loaded, begun, log=said.append).new  # type: ignore[union-attr]
     assert 0 < len(begun.times) == video.count_frames(tmp_path / "out.mkv") < 23
-    assert said[-1].endswith("its source has grown meanwhile; it holds what was there at the start")
+    assert said[-1].endswith("existed at the start")
     # One that was stopped goes on with all that is there now.
     source.write_bytes(whole[: len(whole) // 2])
     stopped(loaded, job(source, tmp_path / "later.mkv"), after=9)
@@ -135,7 +136,7 @@ def test_a_film_that_shrinks_meanwhile_is_refused(loaded: Loaded, tmp_path: Path
     source = clip(tmp_path / "in.mkv", moving(23, 14, 20))
     begun = job(source, tmp_path / "out.mkv")
     source.write_bytes(source.read_bytes()[: source.stat().st_size // 2])
-    with pytest.raises(ValueError, match=r"in\.mkv: it has fewer frames than the 23 that it had at the start"):
+    with pytest.raises(ValueError, match=r"in\.mkv: .* 23 frames.* fewer"):
         upscale_clip(loaded, begun)
 
 
@@ -201,7 +202,7 @@ def test_segments_of_a_version_that_cut_the_clip_otherwise_are_made_again(
 
 
 @pytest.mark.parametrize("suffix", [".mkv", ".mp4"])
-@pytest.mark.filterwarnings("error:.*are made again")
+@pytest.mark.filterwarnings("error:.*are recomputed")
 def test_what_an_earlier_version_left_without_loss_is_not_made_again(
     loaded: Loaded, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, suffix: str
 ) -> None:
@@ -228,7 +229,7 @@ def test_what_an_earlier_version_left_without_loss_is_not_made_again(
     made = segments_begun(monkeypatch)
     with pytest.raises(ValueError, match=r"a run with .*left this"):  # and no warning before
         upscale_clip(loaded, job(source, out, scale=2))
-    with nullcontext() if suffix == ".mkv" else pytest.warns(match="encoded with loss are made again"):
+    with nullcontext() if suffix == ".mkv" else pytest.warns(match=r"lossy .* 0\.1\.0"):
         upscale_clip(loaded, job(source, out))
     assert out.read_bytes() == (tmp_path / f"whole{suffix}").read_bytes() and made and (0 in made) == (suffix == ".mp4")
     record = json.loads(Path(f"{out}.json").read_text())
@@ -339,7 +340,7 @@ def test_a_folder_without_a_finished_segment_binds_nobody(loaded: Loaded, tmp_pa
 
 def test_a_scale_that_the_model_does_not_reach_is_refused(loaded: Loaded, tmp_path: Path) -> None:
     source = clip(tmp_path / "in.mkv", moving(6, 8, 8))
-    with pytest.raises(ValueError, match="scale is 3; allowed: what divides the 4 of 'little'"):
+    with pytest.raises(ValueError, match=r"scale is 3.* 4.* 'little'"):
         upscale_clip(loaded, job(source, tmp_path / "out.mkv", scale=3))
     assert [path.name for path in tmp_path.iterdir()] == ["in.mkv"]
 
@@ -367,10 +368,10 @@ def test_out_of_memory_leads_to_smaller_tiles_said_and_recorded(
     said: list[str] = []
     done = upscale_clip(loaded, job(source, tmp_path / "out.mkv", tiling=large), log=said.append)
     assert done is not None and done.record["tiles"] == ["5x16x16"]
-    assert len(said) == 2 and "out of memory at frame 0 in tiles of 5x32x32; going on in tiles of 5x32x16" in said[0]
+    assert len(said) == 2 and "5x32x32; retrying with tiles of 5x32x16" in said[0]
     assert torch.equal(pixels(tmp_path / "out.mkv"), pixels(tmp_path / "small.mkv"))
     monkeypatch.setattr(type(loaded.model), "forward", lambda self, lq: limited(self, lq.repeat(1, 1, 1, 9, 9)))
-    with pytest.raises(ValueError, match="out of memory at frame 0 in tiles of 5x16x16, and smaller ones are not made"):
+    with pytest.raises(ValueError, match=r"frame 0 .* 5x16x16.* --tile"):
         upscale_clip(loaded, job(source, tmp_path / "none.mkv", tiling=small))
 
 
@@ -428,9 +429,9 @@ def test_what_is_no_picture_ends_the_run_and_loses_nothing(
 
     monkeypatch.setattr(type(loaded.model), "forward", broken)
     said: list[str] = []
-    with pytest.raises(ValueError, match=r"in\.mkv: frame 9: the network gave NaN or infinity"):
+    with pytest.raises(ValueError, match=r"in\.mkv: frame 9: .*NaN"):
         upscale_clip(loaded, job(source, tmp_path / "out.mkv"), log=said.append)
-    assert len(said) == 1 and said[0].startswith(f"finished segments, 1, are kept in {tmp_path / '.out.mkv.parts'};")
+    assert len(said) == 1 and said[0].startswith(f"1 finished segment(s) are saved in {tmp_path / '.out.mkv.parts'};")
     monkeypatch.setattr(type(loaded.model), "forward", forward)
     upscale_clip(loaded, job(source, tmp_path / "out.mkv"))
     assert (tmp_path / "out.mkv").read_bytes() == (tmp_path / "whole.mkv").read_bytes()
@@ -538,7 +539,7 @@ def test_two_processes_go_on_after_a_clip_that_fails_in_its_middle(tmp_path: Pat
         container.mux(stream.encode(None))
     status, _, errors = in_two_forks("upscale", str(tmp_path / "in"), str(tmp_path / "out"), "--model", "bicubic")
     assert status
-    assert f"error: {tmp_path}/in/b.mkv: frame 25: it has transparent pixels" in errors
+    assert f"error: {tmp_path}/in/b.mkv: frame 25: it has transparent" in errors
     assert "error: 1 of 3 clips failed" in errors
     assert [path.name for path in sorted((tmp_path / "out").glob("*.mkv"))] == ["a.mkv", "c.mkv"]
 
@@ -576,20 +577,17 @@ def test_only_exchanged_tensors_need_nccl(monkeypatch: pytest.MonkeyPatch) -> No
     assert backends == ["gloo", "gloo", "cpu:gloo,cuda:nccl"]
 
 
-def test_a_full_disk_keeps_finished_segments(tmp_path: Path) -> None:
+def test_a_full_disk_keeps_finished_segments(
+    tmp_path: Path, file_size_limit: Callable[[int], AbstractContextManager[None]]
+) -> None:
     noise = torch.randint(0, 256, (12, 3, 32, 32), generator=torch.Generator().manual_seed(0), dtype=torch.uint8)
     bicubic = networks.load("bicubic")
     source = clip(tmp_path / "in.mkv", torch.cat([torch.full_like(noise, 90), noise]))
     upscale_clip(bicubic, job(source, tmp_path / "whole.mkv"))
     said: list[str] = []
-    limits = resource.getrlimit(resource.RLIMIT_FSIZE)
-    resource.setrlimit(resource.RLIMIT_FSIZE, (40_000, limits[1]))
-    try:
-        with pytest.raises(OSError, match="File too large"):
-            upscale_clip(bicubic, job(source, tmp_path / "out.mkv"), log=said.append)
-    finally:
-        resource.setrlimit(resource.RLIMIT_FSIZE, limits)
-    assert "finished segments, " in said[0] and finished(tmp_path / "out.mkv") > 0
+    with file_size_limit(40_000), pytest.raises(OSError, match="File too large"):
+        upscale_clip(bicubic, job(source, tmp_path / "out.mkv"), log=said.append)
+    assert "finished segment" in said[0] and finished(tmp_path / "out.mkv") > 0
     upscale_clip(bicubic, job(source, tmp_path / "out.mkv"))
     assert (tmp_path / "out.mkv").read_bytes() == (tmp_path / "whole.mkv").read_bytes()
 
@@ -614,3 +612,20 @@ def test_levels_are_kept_in_folders(loaded: Loaded, tmp_path: Path) -> None:
     assert torch.equal(pixels(tmp_path / "out"), torch.stack(list(upscale(loaded.model, frames, TILING))))
     assert (tmp_path / "out" / "upscale.json").exists()
     assert np.array_equal(video.clip_info(tmp_path / "out").frames, 7)
+
+
+@pytest.mark.parametrize(("error", "reported"), [(OSError("full"), UserError), (KeyError("lost"), RuntimeError)])
+def test_a_bug_in_another_process_is_not_reported_as_a_user_error(
+    monkeypatch: pytest.MonkeyPatch, error: Exception, reported: type[Exception]
+) -> None:
+    sent: list[bytes] = []
+
+    def all_gather(gathered: list[object], own: object) -> None:
+        sent.append(pickle.dumps(own))
+        gathered[1] = pickle.loads(sent[0])
+
+    monkeypatch.setattr(torch.distributed, "all_gather_object", all_gather)
+    with pytest.raises(type(error)), work.ProcessRank(rank=1, world=2).wait_for_all():
+        raise error
+    with pytest.raises(reported, match=error.args[0]), work.ProcessRank(rank=0, world=2).wait_for_all():
+        pass

@@ -65,7 +65,7 @@ READ = {
 REFUSED = {
     "clear.mkv": ({"images": ALPHA // 2, "codec": "ffv1", "pixels": "bgra"}, "transparent"),
     "clear.webm": ({"images": ALPHA // 2, "codec": "libvpx-vp9", "pixels": "yuva420p"}, "transparent"),
-    "tilted.mov": (TURNED, "no multiple of 90"),
+    "tilted.mov": (TURNED, "multiple of 90"),
 }
 BROKEN = {
     "cut.mp4": lambda path: cut(encode(path), 0.5),

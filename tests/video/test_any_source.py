@@ -87,9 +87,7 @@ def test_frames_are_turned_and_mirrored_as_a_player_does_it(tmp_path, matrix):
 def test_other_angles_are_refused(tmp_path):
     path = encode(tmp_path / "tilted.mp4", prepare=lambda stream: stream.set_display_rotation(30))
     for ask in (video.describe_source, lambda path: next(source.upright_frames(path))):
-        with pytest.raises(
-            ValueError, match=r"tilted\.mp4: frame 0: to be turned by an angle that is no multiple of 90"
-        ):
+        with pytest.raises(ValueError, match=r"tilted\.mp4: frame 0: .*multiple of 90"):
             ask(path)
 
 
@@ -109,7 +107,7 @@ def test_times_that_do_not_increase_are_repaired(tmp_path):
     encode(tmp_path / "a.mkv", codec="ffv1", pixels="bgr0")
     about = video.describe_source(repacked(tmp_path / "a.mkv", tmp_path / "b.mkv", repeat_a_time))
     assert about.times == ((0, 40), (40, 20), (60, 60), (120, 40))
-    said = "frames that are to be shown no later than the one before are shown shortly after it"
+    said = "some timestamps do not increase; each such frame is shown just after the previous one"
     assert said in about.notes
 
 

@@ -62,8 +62,8 @@ def test_a_generated_film_keeps_its_workflow(tmp_path: Path, name: str, capsys: 
 def test_a_protected_film_is_refused(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     key = ["-encryption_scheme", "cenc-aes-ctr", "-encryption_key", "12" * 16, "-encryption_kid", "34" * 16]
     film = filmed(tmp_path / "a.mp4", *PICTURE, *key)
-    assert "a.mp4: protected against copying" in refusal(film, capsys)
-    with pytest.raises(ValueError, match="protected against copying"):
+    assert "encrypted" in refusal(film, capsys)
+    with pytest.raises(ValueError, match="encrypted"):
         video.clip_info(film)
 
 
@@ -72,7 +72,7 @@ def test_an_archive_is_to_be_unpacked(tmp_path: Path, kind: str, capsys: pytest.
     (tmp_path / "shot").mkdir()
     Image.fromarray(np.zeros((8, 8, 3), np.uint8)).save(tmp_path / "shot/0.png")
     archive = Path(shutil.make_archive(str(tmp_path / "sent"), kind, tmp_path / "shot"))
-    assert f"{archive.name}: an archive; unpack it first" in refusal(archive, capsys)
+    assert f"{archive.name}: this is an archive" in refusal(archive, capsys)
 
 
 def test_an_old_ffmpeg_gives_way_to_that_of_the_package_or_is_named(tmp_path: Path, monkeypatch) -> None:
@@ -81,10 +81,10 @@ def test_an_old_ffmpeg_gives_way_to_that_of_the_package_or_is_named(tmp_path: Pa
     old.chmod(0o755)
     film = filmed(tmp_path / "a.mp4", *PICTURE)
     monkeypatch.setenv("IMAGEIO_FFMPEG_EXE", str(old))
-    with pytest.warns(UserWarning, match=r"is ffmpeg 4\.4\.2, which is too old; the ffmpeg of imageio-ffmpeg is taken"):
+    with pytest.warns(UserWarning, match=r"4\.4\.2.* too old.* imageio-ffmpeg"):
         ffmpeg.program()
     assert len(seconds(upscaled(film, tmp_path / "o.mp4"))) == 10
-    with pytest.raises(ValueError, match=r"too old; allowed: ffmpeg 7\.1 or newer, named by IMAGEIO_FFMPEG_EXE"):
+    with pytest.raises(ValueError, match=r"too old.* IMAGEIO_FFMPEG_EXE .* 7\.1"):
         ffmpeg._choose_program(str(old), tmp_path / "no binaries")
 
 

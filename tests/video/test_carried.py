@@ -65,7 +65,7 @@ def test_prompts_stay_with_their_pictures_and_are_named_where_they_cannot(
             assert larger.info["xmp"] == b'<x tiff:Orientation="1" dc:title="Dusk"/>'
     assert "lost" not in capsys.readouterr().err
     upscaled(tmp_path / "drawn", tmp_path / "film.mp4")
-    assert "XML:com.adobe.xmp, parameters, workflow of its frames: lost, because .mp4" in capsys.readouterr().err
+    assert "XML:com.adobe.xmp, parameters, workflow of its frames: lost" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize("suffix", ["png", "jpg"])
@@ -99,7 +99,7 @@ def test_one_can_still_look_around_in_a_spherical_film(tmp_path: Path, name: str
 
 def test_what_mov_cannot_say_of_a_part_of_a_sphere_is_named(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     upscaled(spherical(tmp_path / "a.mp4"), tmp_path / "o.mov")
-    assert "the projection of a spherical video: lost" in capsys.readouterr().err
+    assert "spherical video: lost" in capsys.readouterr().err
 
 
 def test_what_a_folder_of_pictures_loses_is_named(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:

@@ -59,10 +59,10 @@ def test_a_film_that_is_cut_off_is_named_and_shown(tmp_path: Path, name: str, op
     with av.open(str(film)) as container:
         hit = [packet for packet in container.demux(video=0) if packet.size and packet.pos is not None][-3]
     film.write_bytes(film.read_bytes()[: hit.pos + hit.size // 2])
-    with pytest.raises(ValueError, match="cut off"):
+    with pytest.raises(ValueError, match="truncated"):
         video.count_frames(film)
     about = video.describe_source(film)
-    assert 5 <= len(about.times) < 10 and "cut off" in " ".join(about.notes)
+    assert 5 <= len(about.times) < 10 and "truncated" in " ".join(about.notes)
 
 
 @pytest.mark.parametrize(
@@ -102,7 +102,7 @@ def test_frames_of_another_size_become_like_the_first(tmp_path: Path) -> None:
     parts = [encode(tmp_path / "a.ts", GREY), encode(tmp_path / "b.ts", GREY[:, :32], pixels="yuv422p")]
     (tmp_path / "both.ts").write_bytes(b"".join(part.read_bytes() for part in parts))
     assert (
-        "frames of 64x32 yuv422p among others; all are made like the first"
+        "some frames are 64x32 yuv422p; they are converted to the format of the first frame"
         in video.describe_source(tmp_path / "both.ts").notes
     )
     found = [*source.upright_frames(tmp_path / "both.ts")]

@@ -25,7 +25,7 @@ def test_a_recording_of_a_browser_is_transparent_only_where_its_frames_are(tmp_p
     assert len(video.describe_source(canvas).times) == 4
     blank[2, 20:, :, 3] = 0
     encode(canvas, blank, codec="libvpx-vp9", pixels="yuva420p")
-    with pytest.raises(ValueError, match=r"canvas\.webm: frame 2: it has transparent pixels"):
+    with pytest.raises(ValueError, match=r"canvas\.webm: frame 2: .*transparent"):
         video.describe_source(canvas)
 
 
@@ -90,7 +90,7 @@ def test_a_photograph_may_have_a_film_behind_it(tmp_path: Path) -> None:
     (tmp_path / "a.jpg").write_bytes(photo + film)
     assert video.count_frames(tmp_path / "a.jpg") == 1
     (tmp_path / "a.jpg").write_bytes(photo[:-100])
-    with pytest.raises(ValueError, match=r"a\.jpg: not a MJPEG, damaged or cut off"):
+    with pytest.raises(ValueError, match=r"a\.jpg: .*MJPEG.*damaged"):
         video.count_frames(tmp_path / "a.jpg")
 
 

@@ -277,14 +277,14 @@ def cut(parts, times, about):
 @pytest.mark.parametrize(
     ("name", "spoil", "says"),
     [
-        ("o.mkv", other, "b: encoded with other settings than a; make all segments again"),
-        ("o.mp4", other, "b: encoded with other settings than a; make all segments again"),
-        ("o.mkv", cut, "b: cut off"),
-        ("o.mkv", lambda parts, times, about: {"times": times[:3]}, r"o\.mkv: the segments do not hold the 3 frames"),
+        ("o.mkv", other, r"b: .*different settings than a"),
+        ("o.mp4", other, r"b: .*different settings than a"),
+        ("o.mkv", cut, "b: truncated"),
+        ("o.mkv", lambda parts, times, about: {"times": times[:3]}, r"o\.mkv: .*segments .* 3 frames"),
         (
             "o.mp4",
             lambda parts, times, about: {"times": [*times, (9, 1)]},
-            r"the segments do not hold the 5 frames that have a time",
+            r"segments .* 5 frames",
         ),
         (
             "o.mkv",
@@ -294,7 +294,7 @@ def cut(parts, times, about):
         (
             "o.mp4",
             lambda parts, times, about: {"source": dataclasses.replace(about, time_base=Fraction(1, 2**31))},
-            "cannot be stored in MP4",
+            r"MP4 .* time base",
         ),
     ],
 )

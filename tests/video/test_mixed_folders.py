@@ -121,5 +121,5 @@ def test_gaps_around_zero_get_their_names(tmp_path: Path) -> None:
 def test_what_has_no_sure_order_is_refused(tmp_path: Path, names: list[str]) -> None:
     for name in names:
         (tmp_path / name).touch()
-    with pytest.raises(ValueError, match="no one number"):
+    with pytest.raises(ValueError, match=r"numbered|ambiguous"):
         folders.find_frame_sequence(tmp_path)

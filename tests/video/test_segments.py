@@ -110,8 +110,8 @@ def test_a_segment_is_whole_or_absent(tmp_path, name):
 @pytest.mark.parametrize(
     ("frames", "says"),
     [
-        ([], "a segment without frames cannot be written"),
-        ([np.zeros((16, 17, 3), np.uint8)], r"frame 0 is uint8 of shape \(16, 17, 3\); needed: .*\(16, 16, 3\)"),
+        ([], "without frames"),
+        ([np.zeros((16, 17, 3), np.uint8)], r"frame 0 .*uint8.*\(16, 17, 3\).*\(16, 16, 3\)"),
         ([np.zeros((16, 16, 3), np.float32)], "frame 0 is float32"),
         ([np.zeros((16, 16, 3), np.uint8), np.zeros((16, 16, 4), np.uint8)], "frame 1 is uint8 of shape"),
     ],

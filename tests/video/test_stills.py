@@ -122,7 +122,7 @@ def test_a_scan_in_tiles_is_no_black_picture(tmp_path: Path) -> None:
     samples = scene(50, 67).astype(np.uint16) * 257
     path = tiff(tmp_path / "deep.tif", samples)
     assert np.array_equal(shown(path), scene(50, 67))
-    assert "of its 16 bits per sample 8 are read" in video.describe_source(path).notes[0]
+    assert "8 bits per sample" in video.describe_source(path).notes[0]
     (frame,) = source.upright_frames(tiff(tmp_path / "grey.tif", 65535 - samples[..., :1], white=0))
     assert np.array_equal(frame, np.repeat(samples[..., :1], 3, axis=2))
     with pytest.raises(ValueError, match=r"planes\.tif: .*unsupported.*PNG"):
@@ -132,18 +132,14 @@ def test_a_scan_in_tiles_is_no_black_picture(tmp_path: Path) -> None:
 def test_of_several_pages_the_first_is_taken_and_the_others_are_named(tmp_path: Path) -> None:
     pages = [Image.new("RGB", (20, 10), colour) for colour in ("red", "blue", "green")]
     pages[0].save(tmp_path / "a.tif", save_all=True, append_images=pages[1:])
-    assert video.describe_source(tmp_path / "a.tif").notes == (
-        "the first of its 3 pages is taken, the others are left out",
-    )
+    assert video.describe_source(tmp_path / "a.tif").notes == ("only the first of its 3 pages is used",)
     assert shown(tmp_path / "a.tif")[0, 0].tolist() == [255, 0, 0]
 
 
 def test_what_is_too_large_for_ffmpeg_is_written_as_png(tmp_path: Path) -> None:
     film = plain(tmp_path, 4320, 7680, frames=2)  # 8K
     for name in ("o.mp4", "o.mkv"):
-        with pytest.raises(
-            ValueError, match=r"does not take 30720x17280 pixels of \w+; allowed: --scale 2, a folder of PNG"
-        ):
+        with pytest.raises(ValueError, match=r"30720x17280 .*--scale 2, .*PNG"):
             choose_target(tmp_path / name, film, scale=4)
     assert choose_target(tmp_path / "o", film, scale=4).width == 30720
     assert choose_target(tmp_path / "o.mkv", film, scale=2).width == 15360

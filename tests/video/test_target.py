@@ -50,20 +50,20 @@ def test_odd_sides_keep_their_chroma(tmp_path, height, width):
 @pytest.mark.parametrize(
     ("name", "bits", "more", "says"),
     [
-        ("o.avi", 8, {}, r"cannot write '\.avi'; allowed: \.mp4, \.mkv, \.mov, or a folder"),
-        ("o.mp4", 8, {"codec": "ffv1"}, "codec 'ffv1' is not written here; allowed: h264, h265"),
-        ("o.mov", 8, {"codec": "prores", "lossless": True}, "prores is never lossless"),
-        ("o.mov", 8, {"crf": 12}, "crf 12 has no meaning for prores"),
-        ("o.mkv", 8, {"crf": 12}, "crf 12 has no meaning for ffv1 without loss"),
-        ("o.mp4", 8, {"crf": 12, "lossless": True}, "crf 12 has no meaning for h264 without loss"),
-        ("o.mp4", 8, {"crf": 52}, "crf is 52; allowed: 0 to 51"),
+        ("o.avi", 8, {}, r"'\.avi'.* \.mp4, \.mkv, \.mov"),
+        ("o.mp4", 8, {"codec": "ffv1"}, r"'ffv1'.* h264, h265"),
+        ("o.mov", 8, {"codec": "prores", "lossless": True}, r"prores .*lossless"),
+        ("o.mov", 8, {"crf": 12}, r"crf 12 .* prores"),
+        ("o.mkv", 8, {"crf": 12}, r"crf 12 .* lossless ffv1"),
+        ("o.mp4", 8, {"crf": 12, "lossless": True}, r"crf 12 .* lossless h264"),
+        ("o.mp4", 8, {"crf": 52}, r"crf is 52.* 51"),
         (
             "o.mp4",
             10,
             {"lossless": True},
-            r"10 bits per sample do not fit h264 without loss, which holds 8; \.mkv with ffv1",
+            r"h264 .* 8 bits.* 10 bits.* ffv1",
         ),
-        ("o.mp4", 8, {"scale": 2000}, "libx264 does not take 36000x32000 pixels of yuv420p"),
+        ("o.mp4", 8, {"scale": 2000}, r"libx264 .* 36000x32000 .* yuv420p"),
     ],
 )
 def test_what_cannot_be_written_is_refused_in_a_sentence(tmp_path, name, bits, more, says):
@@ -75,12 +75,12 @@ def test_what_cannot_be_written_is_refused_in_a_sentence(tmp_path, name, bits, m
 
 def test_depth_that_a_lossy_codec_lacks_is_rounded_and_that_is_said(tmp_path):
     found = choose_target(tmp_path / "o.mp4", plain(tmp_path, 16, 18, bits=16), scale=4)
-    assert (found.bits, found.notes) == (10, ("16 bits per sample: rounded to 10, the most that h264 holds",))
+    assert (found.bits, found.notes) == (10, ("16 bits per sample: rounded to 10, the maximum of h264",))
 
 
 def test_an_encoder_knows_its_smallest_size(tmp_path):
     assert choose_target(tmp_path / "o.mp4", plain(tmp_path, 16, 18), scale=1, codec="h265").codec == "libx265"
-    with pytest.raises(ValueError, match=r"o\.mp4: libx265 does not take 18x15 pixels of yuv444p"):
+    with pytest.raises(ValueError, match=r"o\.mp4: libx265 .* 18x15 .* yuv444p"):
         choose_target(tmp_path / "o.mp4", plain(tmp_path, 15, 18), scale=1, codec="h265")
 
 
@@ -89,12 +89,10 @@ def test_streams_that_do_not_fit_are_converted_and_that_is_known_before_the_run(
     found = choose_target(tmp_path / "o.mov", about, scale=1)
     assert found.carried == ((1, "alac"),)
     sound = "stream 1: audio flac, 48000 Hz, mono, fin"
-    assert found.notes == (f"{sound}: converted to alac, because .mov cannot hold it as it is",)
+    assert found.notes == (f"{sound}: converted to alac, because .mov does not support its codec",)
     assert choose_target(tmp_path / "o.mov", about, scale=1, streams="none").carried == ()
     assert choose_target(tmp_path / "o.mp4", about, scale=1, streams="audio").carried == ((1, "copy"),)
-    with pytest.raises(
-        ValueError, match=f"in.mkv: no stream beside the video is '2'; allowed: all, none, or of {sound}"
-    ):
+    with pytest.raises(ValueError, match=rf"in\.mkv: .*'2'.* {sound}"):
         choose_target(tmp_path / "o.mp4", about, scale=1, streams="audio,2")
 
 

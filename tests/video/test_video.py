@@ -81,11 +81,11 @@ def test_a_shorter_clip_leaves_no_frames_of_a_longer_one(tmp_path):
 
 
 def test_bad_targets_are_refused(tmp_path):
-    with pytest.raises(ValueError, match=r"cannot write '.gif'; allowed: .mp4, .mkv"):
+    with pytest.raises(ValueError, match=r"'\.gif'.* \.mp4, \.mkv"):
         video.write_clip(tmp_path / "a.gif", noise(1, 3, 4, 4), 25)
-    with pytest.raises(FileNotFoundError, match="there is no folder"):
+    with pytest.raises(FileNotFoundError, match="does not exist"):
         video.write_clip(tmp_path / "none" / "a.mp4", noise(1, 3, 4, 4), 25)
-    with pytest.raises(ValueError, match=r"a\.mp4: a clip without frames cannot be written"):
+    with pytest.raises(ValueError, match=r"a\.mp4: .*without frames"):
         video.write_clip(tmp_path / "a.mp4", [], 25)
     assert list(tmp_path.iterdir()) == []
 
@@ -108,21 +108,21 @@ def test_a_truncated_video_is_refused(tmp_path, name, share):
     assert len(video.read_clip(path).frames) == 12
     content = path.read_bytes()
     path.write_bytes(content[: int(share * len(content))])
-    with pytest.raises(ValueError, match=rf"{name}: .*(cut off|not a video|without)"):
+    with pytest.raises(ValueError, match=rf"{name}: .*(truncated|not a video|no frames|no images)"):
         video.read_clip(path)
 
 
 def test_frames_of_a_folder_are_of_one_size_and_whole(tmp_path):
     for number in (3, 4, 5):
         Image.new("RGB", (4, 4 + 2 * (number == 5))).save(tmp_path / f"frame_{number}.png")
-    with pytest.raises(ValueError, match=r"frame_5\.png: 4x6 pixels, the frames before 4x4"):
+    with pytest.raises(ValueError, match=r"frame_5\.png: .*4x6 .* 4x4"):
         video.read_clip(tmp_path)
     Image.new("L", (4, 4), 9).save(tmp_path / "frame_5.png")
     assert video.read_clip(tmp_path).frames[:, 0, 0, 0].tolist() == [0, 0, 9]
     Image.new("RGB", (4, 4)).save(tmp_path / "frame_07.png")
     content = (tmp_path / "frame_07.png").read_bytes()
     (tmp_path / "frame_07.png").write_bytes(content[: len(content) // 2])
-    with pytest.raises(ValueError, match=r"frame_07\.png: not a PNG, damaged or cut off"):
+    with pytest.raises(ValueError, match=r"frame_07\.png: .*PNG.*damaged"):
         video.read_clip(tmp_path)
 
 
@@ -159,7 +159,7 @@ def test_frames_are_ordered_by_the_one_number_that_changes(tmp_path, names):
 def test_frames_that_no_number_orders_are_refused(tmp_path, names):
     for name in names:
         Image.new("RGB", (8, 8)).save(tmp_path / name)
-    with pytest.raises(ValueError, match=r"no one number"):
+    with pytest.raises(ValueError, match=r"numbered|ambiguous"):
         video.read_clip(tmp_path)
 
 

@@ -124,7 +124,7 @@ def test_8_bits_are_those_of_rgb_stretched(pixels):
 
 @pytest.mark.parametrize("pixels", ["xyz12le", "gbrpf32le", "x2rgb10le", "bayer_bggr8"])
 def test_other_pixel_formats_are_refused(pixels):
-    with pytest.raises(ValueError, match=f"the pixel format {pixels} is not read"):
+    with pytest.raises(ValueError, match=f"pixel format {pixels}"):
         frame_to_rgb(av.VideoFrame(16, 16, pixels))
 
 
@@ -171,9 +171,7 @@ def test_colours_of_files_are_those_of_the_formula(tmp_path, suffix, pixels, tag
 def test_a_file_with_a_matrix_that_is_not_read_is_refused(tmp_path, code):
     path = stored(tmp_path / "clip.mp4", frame_of("yuv420p", np.full((3, 16, 16), 99), code))
     for ask in (video.clip_info, video.read_clip, lambda path: list(video.frame_arrays(path))):
-        with pytest.raises(
-            ValueError, match=rf"clip\.mp4: .*matrix with number {code} in H\.273 is not read; allowed: 1"
-        ):
+        with pytest.raises(ValueError, match=rf"clip\.mp4: .*matrix {code} .*H\.273"):
             ask(path)
 
 

@@ -59,9 +59,7 @@ def test_a_size_that_changes_inside_a_stream_is_refused(tmp_path):
     encode(tmp_path / "a.264", kind="h264")
     encode(tmp_path / "b.264", GREY[:, :32], kind="h264")
     (tmp_path / "both.264").write_bytes((tmp_path / "a.264").read_bytes() + (tmp_path / "b.264").read_bytes())
-    with pytest.raises(
-        ValueError, match=r"both\.264: damaged, or two clips: 64x48 yuv420p before frame 4, then 64x32 yuv420p"
-    ):
+    with pytest.raises(ValueError, match=r"both\.264: .*64x48 yuv420p to 64x32 yuv420p at frame 4"):
         list(video.frame_arrays(tmp_path / "both.264"))
 
 
@@ -98,12 +96,12 @@ def test_content_decides_not_the_name(tmp_path, monkeypatch):
 )
 def test_what_cannot_be_read_is_said(tmp_path, monkeypatch, ask):
     (tmp_path / "nothing.mkv").write_bytes(b"")
-    with pytest.raises(ValueError, match=r"nothing\.mkv: not a video: the file is empty"):
+    with pytest.raises(ValueError, match=r"nothing\.mkv: .*empty"):
         ask(tmp_path / "nothing.mkv")
-    with pytest.raises(FileNotFoundError, match=r"none\.mp4: no such file or folder"):
+    with pytest.raises(FileNotFoundError, match=r"none\.mp4: no such file"):
         ask(tmp_path / "none.mp4")
     os.mkfifo(tmp_path / "pipe.mp4")
-    with pytest.raises(ValueError, match=r"pipe\.mp4: neither a file nor a folder"):
+    with pytest.raises(ValueError, match=r"pipe\.mp4: neither"):
         ask(tmp_path / "pipe.mp4")
     encode(tmp_path / "locked.mp4")
     (tmp_path / "closed").mkdir()
@@ -114,22 +112,22 @@ def test_what_cannot_be_read_is_said(tmp_path, monkeypatch, ask):
     # For the superuser, who runs many tests, permissions do not count.
     monkeypatch.setattr(Path, "open", refuse)
     monkeypatch.setattr(os, "listdir", refuse)
-    with pytest.raises(ValueError, match=r"locked\.mp4: cannot be read \(Permission denied\)"):
+    with pytest.raises(ValueError, match=r"locked\.mp4: .*Permission denied"):
         ask(tmp_path / "locked.mp4")
-    with pytest.raises(ValueError, match=r"closed: the folder cannot be read \(Permission denied\)"):
+    with pytest.raises(ValueError, match=r"closed: .*Permission denied"):
         ask(tmp_path / "closed")
 
 
 def test_a_folder_takes_any_pictures_of_one_kind(tmp_path):
     for name in ("Thumbs.db", ".DS_Store", "._0.png", "notes.txt"):
         (tmp_path / name).write_bytes(b"?")
-    with pytest.raises(ValueError, match="without images"):
+    with pytest.raises(ValueError, match="no images"):
         video.count_frames(tmp_path)
     Image.fromarray(GREY[0]).save(tmp_path / "0.JPG")
     assert video.count_frames(tmp_path) == 1
     assert video.clip_info(tmp_path).decoder.startswith("mjpeg (PyAV")
     Image.fromarray(GREY[1]).save(tmp_path / "1.png")
-    with pytest.raises(ValueError, match=r"no one number orders 0\.JPG and 1\.png; which are the frames\?"):
+    with pytest.raises(ValueError, match=r"0\.JPG and 1\.png .* numbered"):
         video.count_frames(tmp_path)
     (tmp_path / "0.JPG").rename(tmp_path / "0.png")
     assert [int(frame.max()) for frame in video.frame_arrays(tmp_path)] == [0, 40]  # a JPEG, whatever it is called
@@ -137,7 +135,7 @@ def test_a_folder_takes_any_pictures_of_one_kind(tmp_path):
     (tmp_path / "0.PNG").symlink_to(tmp_path / "1.png")
     assert [int(frame.max()) for frame in video.frame_arrays(tmp_path)] == [40, 40]
     (tmp_path / "2.png").symlink_to(tmp_path / "gone.png")
-    with pytest.raises(ValueError, match=r"2\.png: cannot be read \(No such file"):
+    with pytest.raises(ValueError, match=r"2\.png: .*No such file"):
         video.count_frames(tmp_path)
 
 
@@ -192,7 +190,7 @@ CLEAR = np.full((4, 4, 4), 255) - np.eye(4)[3] * np.eye(4)[3][:, None, None]
 )
 def test_transparent_pixels_are_refused(tmp_path, samples, more):
     png(tmp_path / "0.png", samples, **more)
-    with pytest.raises(ValueError, match="frame 0: it has transparent pixels"):
+    with pytest.raises(ValueError, match=r"frame 0: .*transparent"):
         only(tmp_path)
 
 
@@ -203,7 +201,7 @@ def test_alpha_in_a_video_is_dropped_if_opaque_and_refused_if_not(tmp_path, pixe
     assert np.abs(np.stack(list(video.frame_arrays(path))).astype(int) - GREY).max() <= 1
     frames[2, 20:30, 20:30, 3] = 100
     encode(path, frames, codec="ffv1", pixels=pixels)
-    with pytest.raises(ValueError, match="frame 2: it has transparent pixels"):
+    with pytest.raises(ValueError, match=r"frame 2: .*transparent"):
         list(video.frame_arrays(path))
 
 
@@ -215,14 +213,14 @@ def test_alpha_in_a_video_is_dropped_if_opaque_and_refused_if_not(tmp_path, pixe
             "clip.mkv",
             {},
             lambda content: content.index(b"\x1f\x43\xb6\x75") + 200,
-            r"damaged between the bytes \d+ and \d+: their checksum is wrong",
+            r"bytes \d+ and \d+: .*checksum",
         ),
         # In the last frame of FFV1, which has them whatever its container.
         (
             "clip.avi",
             {"codec": "ffv1", "pixels": "bgr0"},
             lambda content: content.rindex(b"00dc", 0, content.rindex(b"idx1")) + 30,
-            "damaged or cut off: a checksum or the length of frame 3 is wrong",
+            r"frame 3 .* checksum",
         ),
         # The second sample is shown last; after version, flags and a number come pairs: samples, how much later each is
         # shown.
@@ -230,7 +228,7 @@ def test_alpha_in_a_video_is_dropped_if_opaque_and_refused_if_not(tmp_path, pixe
             "clip.mp4",
             {},
             lambda content: content.index(b"ctts") + 12 + 8 + 4,
-            r"cut off: it ends after 0\.12 s, before its announced end",
+            r"truncated: .* 0\.12 s",
         ),
     ],
 )

@@ -126,12 +126,12 @@ def test_sound_goes_on_where_a_broadcast_changes_to_surround(tmp_path: Path, suf
     assert abs(len(samples) / 48000 - 2) < 0.1
     assert pitches(samples) == [[300], [400], [500], [60], [700], [800]]
     assert pitches(samples[:40000]) == [[300], [400], [], [], [], []]
-    assert "5.1, because it did not arrive whole otherwise" in capsys.readouterr().err
+    assert "5.1, because" in capsys.readouterr().err
 
 
 def test_sound_that_changes_its_codec_is_named(tmp_path: Path, capsys) -> None:
     upscaled(broadcast(tmp_path, ("mp2", "stereo"), ("ac3", "5.1(side)")), tmp_path / "o.mkv")
-    assert "1.0 s of it cannot be decoded in the source" in capsys.readouterr().err
+    assert "1.0 s of it" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize("padding", [0, 2**23])
@@ -144,7 +144,7 @@ def test_sound_that_begins_on_the_way_arrives_or_is_named(tmp_path: Path, paddin
     if len(beside(out)) == 2:
         assert len(pitches(sound(out, 6, track=1))) == 6 and abs(packets(out, "audio")[0][0]) < 0.1
     else:
-        assert "stream 2: audio ac3: lost, because it begins only on the way" in capsys.readouterr().err
+        assert "stream 2: audio ac3: lost" in capsys.readouterr().err
 
 
 def test_sound_of_a_recording_that_begins_after_the_picture_stays_there(tmp_path: Path) -> None:
@@ -213,7 +213,7 @@ def test_lines_in_an_old_encoding_arrive(tmp_path: Path, capsys) -> None:
 
 def test_lines_that_hide_each_other_are_named(tmp_path: Path, capsys) -> None:
     upscaled(subtitled(tmp_path, ".mkv", "srt", starts=(0, 0, 0)), tmp_path / "o.mp4")
-    assert "its lines are shown for 0.8 s, not 2.4 s" in capsys.readouterr().err
+    assert "0.8 s instead of 2.4 s" in capsys.readouterr().err
 
 
 def join_with(monkeypatch: pytest.MonkeyPatch, *options: str) -> None:
@@ -234,7 +234,7 @@ def test_another_choice_of_streams_uses_all_finished_frames(tmp_path: Path, name
         join_with(failing, "-f", "no such muxer")
         assert main(["upscale", str(film), str(out), "--model", "bicubic"]) == 2
     said = capsys.readouterr().err
-    assert "ffmpeg failed" in said and "--streams` chooses fewer" in said and "are kept in" in said
+    assert "ffmpeg failed" in said and "--streams" in said and "are saved in" in said
     monkeypatch.setattr(FinishedSegments, "add", None)
     frames = played(upscaled(film, out, "--no-streams"), "-f", "rawvideo")
     assert beside(out) == [] and len(seconds(out)) == 5

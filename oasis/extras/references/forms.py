@@ -6,7 +6,14 @@ from oasis.extras.references.arrays import RANGE
 from oasis.extras.references.sketch import Sketch
 
 TIMES, LEVELS = 3.0, 3.0
-"""Values may lie outside their range so many times as far as those of any reference, and so many grey levels more."""
+"""Values may exceed their range by `TIMES` the largest excess of any reference, plus `LEVELS` grey levels."""
+LABELS = {
+    "bits of a sample": "bit depth",
+    "range of levels": "colour range",
+    "shape of a pixel": "pixel aspect ratio",
+    "sound": "audio",
+}
+"""Display names of the properties whose keys, which are stored in sketches, are not the standard terms."""
 
 
 def differences(references: Sequence[Sketch], new: Sketch) -> list[str]:
@@ -15,7 +22,7 @@ def differences(references: Sequence[Sketch], new: Sketch) -> list[str]:
     for name, own in new.form.items():
         known = sorted({each.form[name] for each in references if name in each.form})
         if known and own not in known:
-            sentences.append(f"{name}: {own}, but the references have {' or '.join(known)}")
+            sentences.append(f"{LABELS.get(name, name)}: {own} (references: {' or '.join(known)})")
     usual = [each.overshoot for each in references if RANGE in each.form]
     if usual and new.overshoot > TIMES * max(usual) + LEVELS:
         sentences.append(

@@ -69,11 +69,11 @@ def test_a_page_shows_the_film_and_is_made_once(tmp_path: Path, capsys: pytest.C
 
 
 def test_what_does_not_fit_is_refused(film: Path) -> None:
-    with pytest.raises(ValueError, match=r"film\.mp4: ends after 1\.7 s; allowed: a time before that, not 2 s"):
+    with pytest.raises(ValueError, match=r"film\.mp4: .* 1\.7 s.* 2 s"):
         frame_at(describe_film(film), 2)
-    with pytest.raises(ValueError, match=r"film\.mp4: is 48x32, .*allowed for .*: 4 times as large"):
+    with pytest.raises(ValueError, match=r"film\.mp4: .*48x32.* 4 times"):
         excerpt.describe_truth(describe_film(film), film)
-    with pytest.raises(ValueError, match="'1m' is no time; allowed: seconds, or as players show it"):
+    with pytest.raises(ValueError, match="'1m'"):
         options.parse_time("1m")
 
 
@@ -100,7 +100,7 @@ def test_the_comparison_of_another_film_is_never_replaced_without_a_word(
     excerpt.cut_excerpt(describe_film(film), folder, {}, 0, log=said.append)
     assert [compare._default_folder(each).name for each in (namesake, film)] == [f"{folder.name}-2", folder.name]
     excerpt.cut_excerpt(describe_film(namesake), folder, {}, 0, log=said.append)
-    assert len(said) == 1 and f"held other frames, of {film}; that comparison is replaced" in said[0]
+    assert len(said) == 1 and f"other frames from {film}" in said[0]
 
 
 def test_an_excerpt_is_cut_anew_when_a_picture_of_its_film_has_changed(tmp_path: Path) -> None:

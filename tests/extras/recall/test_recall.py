@@ -160,7 +160,7 @@ def test_a_mask_whose_ones_hide_is_refused_or_read_as_such(tmp_path: Path, monke
     seen = torch.ones(150, 150, dtype=torch.bool).tril()
     np.save("seen.npy", seen.numpy())
     np.save("hidden.npy", ~seen.numpy())  # as nn.MultiheadAttention has it
-    with pytest.raises(ValueError, match=r"no query sees itself; hides:hidden.npy reads a mask whose 1 hides"):
+    with pytest.raises(ValueError, match=r"inverted.* hides:hidden\.npy"):
         parse_choice("hidden.npy")
     results = [rows_of(random_call(), text, 50) for text in MASKS]
     assert results[0] == results[1] and results[0][0]["kept"] < 0.99
@@ -265,31 +265,31 @@ def turns(q, k, v):
 @pytest.mark.parametrize(
     ("arguments", "message"),
     [
-        (["best"], "choice 'best' is unknown; allowed: mean:ratio=R, subblocks:ratio=R, top-p:mass=P, a pattern"),
-        (["mean:0.2"], "choice 'mean:0.2': allowed is mean:ratio=NUMBER, above 0 and at most 1"),
+        (["best"], r"'best'.* mean:ratio=R, subblocks:ratio=R, top-p:mass=P"),
+        (["mean:0.2"], r"'mean:0\.2'.* mean:ratio=NUMBER"),
         (["mean:ratio=2"], "choice 'mean:ratio=2': allowed is mean:ratio=NUMBER"),
-        (["json:nothing"], "choice 'json:nothing' is not a function"),
+        (["json:nothing"], r"'json:nothing' .* function"),
         (
             ["wrong.npy"],
-            "its mask is 5 x 5; allowed for .*clip.pt: 2 x 2 blocks or 100 x 100 tokens, and perhaps 3 heads",
+            r"5 x 5.*clip\.pt .* 2 x 2 blocks or 100 x 100 .* 3 heads",
         ),
         (
             ["mine:fails"],
-            "choice 'mine:fails' failed on clip.pt, with queries of 3 x 100 x 8: IndexError: .* line 2 of mine",
+            r"'mine:fails' .* clip\.pt.* 3 x 100 x 8: IndexError: .* line 2 of mine",
         ),
         (["mine:leaves"], "choice 'mine:leaves' failed on clip.pt, .*SystemExit: 1"),
-        (["mine:forgets"], "choice 'mine:forgets' returned a NoneType; allowed: a mask"),
-        (["typo:keep"], "choice 'typo:keep' is not a function \\(SyntaxError"),
+        (["mine:forgets"], r"'mine:forgets' .* NoneType"),
+        (["typo:keep"], r"'typo:keep' .*SyntaxError"),
         (["all", "--kernel", "mine:fails"], "kernel 'mine:fails' failed on clip.pt, .*TypeError"),
         (["all", "--kernel", "mine:turns"], "returned torch.float32 \\(1, 100, 3, 8\\); allowed: \\(1, 3, 100, 8\\)"),
-        (["all", "--kernel", "mine"], "kernel 'mine' is not a function"),
+        (["all", "--kernel", "mine"], r"kernel 'mine' .* function"),
         (["all", "--max-error", "-1"], "--max-error is -1.0; allowed: a share"),
-        (["code.pt"], "code.pt: holds something else than tensors, or is cut off; nothing of it was run"),
-        (["empty.pt"], "empty.pt: .*(no mask can be read|cut off)"),
+        (["code.pt"], r"code\.pt: .*other than tensors"),
+        (["empty.pt"], r"empty\.pt: .*(cannot be read|truncated)"),
         (["frame"], "token grid of"),
-        (["mean:ratio=1", "--blocks", "4x0"], "--blocks is '4x0'; allowed: a number of tokens such as 64, or a cube"),
-        (["mean:ratio=1", "--blocks", "4x4x4"], "blocks of 4x4x4 tokens need a grid; name it by --tokens"),
-        (["mean:ratio=1", "--at-least", "1.5"], "--at-least is 1.5; allowed: a share above 0 and at most 1"),
+        (["mean:ratio=1", "--blocks", "4x0"], r"--blocks .*'4x0'"),
+        (["mean:ratio=1", "--blocks", "4x4x4"], r"4x4x4 .* --tokens"),
+        (["mean:ratio=1", "--at-least", "1.5"], r"--at-least .*1\.5"),
         (["mean:ratio=1", "--tokens", "video=5"], "invalid tokens="),
         (["mean:ratio=1", "--tokens", "video=5x5x5"], "has 100 tokens, but --tokens 125"),
     ],

@@ -59,7 +59,7 @@ def test_a_kernel_is_held_against_dense_attention_and_its_choice(
         return main(["recall", choice, "clip.pt", "--kernel", kernel, *options]), capsys.readouterr().out
 
     status, said = run("judged:keep", "judged:right")
-    assert status == 0 and "It computes what the choice says, up to rounding." in said
+    assert status == 0 and "up to rounding" in said
     assert "the kernel judged:right differs" in Path("runs/recall/index.html").read_text().replace("&#39;", "'")
     scores = q.double() @ k.double().mT / 8**0.5
     hidden = ~sys.modules["judged"].SEEN
@@ -69,9 +69,9 @@ def test_a_kernel_is_held_against_dense_attention_and_its_choice(
     assert run("all", "judged:right", "--max-error", str(0.95 * float(errors.max())))[0] == 1
     assert run("all", "judged:right", "--max-error", str(1.05 * float(errors.max())))[0] == 0
     said = run("judged:keep", "judged:loses_the_tail")[1]
-    assert "It does not compute what the choice says" in said and "(step 0 layer 0 head 1), where rounding" in said
+    assert "does not match" in said and "(step 0 layer 0 head 1)" in said
     status, said = run("judged:keep", "judged:overflows")
-    assert status == 1 and "gives NaN or infinity for 1 of 3 heads, first for step 0 layer 0 head 2" in said
+    assert status == 1 and "1 of 3 heads, first for step 0 layer 0 head 2" in said
     status, said = run("all", "torch.nn.functional:scaled_dot_product_attention", "--max-error", "0.01")
     assert status == 0 and said.startswith("The output of") and "It computes dense attention" in said
 

@@ -54,10 +54,10 @@ def write_film(
 def test_opacity_is_judged_as_colours_are() -> None:
     references = [cut_out(seed) for seed in range(3)]
     assert finding_of(references, cut_out(9)).answer == "noise"
-    assert finding_of(references, draw_run(9)).why == "opacity: opaque, but of the references transparent in places"
+    assert finding_of(references, draw_run(9)).why == "opacity: opaque (references: transparent in places)"
     assert finding_of([draw_run(seed) for seed in range(3)], cut_out(9)).answer == "changed"
     larger = finding_of(references, cut_out(9, radius=18, colours=0))  # whose colours are those of a reference
-    assert larger.answer == "changed" and larger.why.startswith("its opacity: ")
+    assert larger.answer == "changed" and larger.why.startswith("its alpha channel: ")
     assert finding_of([draw_run(0)], cut_out(0, radius=1000)).answer == "noise"  # alpha that hides nothing
 
 
@@ -90,9 +90,9 @@ def test_a_change_of_opacity_is_drawn(tmp_path: Path, monkeypatch: pytest.Monkey
 @pytest.mark.parametrize(
     ("options", "why"),
     [
-        ({"rate": 24}, "frame rate: 24 a second, but of the references 16 a second"),
-        ({"pixels": "yuv420p10le"}, "bits of a sample: 10, but of the references 8"),
-        ({"sound": True}, "sound: 1 x 8000 Hz, but of the references none"),
+        ({"rate": 24}, "frame rate: 24 a second (references: 16 a second)"),
+        ({"pixels": "yuv420p10le"}, "bit depth: 10 (references: 8)"),
+        ({"sound": True}, "audio: 1 x 8000 Hz (references: none)"),
     ],
 )
 def test_another_form_of_a_film_is_a_change(options: dict[str, Any], why: str, tmp_path: Path) -> None:
@@ -108,12 +108,12 @@ def test_another_range_of_values_is_a_change() -> None:
     references = [draw_run(seed) / 255 for seed in range(3)]
     new = draw_run(9) / 255
     assert finding_of(references, new).answer == "noise"
-    assert finding_of(references, 2 * new - 1).why == "range of values: -1 to 1, but of the references 0 to 1"
-    assert finding_of(references, draw_run(9)).why == "range of values: 0 to 255, but of the references 0 to 1"
+    assert finding_of(references, 2 * new - 1).why == "range of values: -1 to 1 (references: 0 to 1)"
+    assert finding_of(references, draw_run(9)).why == "range of values: 0 to 255 (references: 0 to 1)"
     references[0][0, 0, 0] = 1
     unclamped = references[0].copy()
     unclamped[0, 0, 0] = 1.3
-    assert finding_of(references, unclamped).why.startswith("its values lie up to 30% outside the range of 0 to 1")
+    assert finding_of(references, unclamped).why.startswith("its values lie up to 30%")
 
 
 @pytest.mark.parametrize(
@@ -134,7 +134,7 @@ def test_one_extreme_pixel_does_not_change_the_range(offset: float, scale: float
 
 def test_a_run_in_0_to_1_among_references_in_minus_1_to_1_is_a_change() -> None:
     references = [draw_run(seed) / 127.5 - 1 for seed in range(3)]
-    assert "0 to 1, but of the references -1 to 1" in finding_of(references, draw_run(9) / 255).why
+    assert "(references: -1 to 1)" in finding_of(references, draw_run(9) / 255).why
 
 
 def test_sketches_without_a_form_still_count_and_can_be_recorded_anew(tmp_path: Path) -> None:
@@ -144,7 +144,7 @@ def test_sketches_without_a_form_still_count_and_can_be_recorded_anew(tmp_path: 
     path.parent.mkdir()
     np.savez_compressed(path, version=1, **{name: getattr(old, name) for name in names})
     finding = finding_of([path], cut_out(0))
-    assert finding.answer == "noise" and "its opacity is not compared" in finding.notes[0]
+    assert finding.answer == "noise" and "alpha channel" in finding.notes[0]
     for _ in range(2):
         References(tmp_path, [], tmp_path).check(cut_out(0), "boat")
     assert len(runs.runs_in(path.parent)) == 2

@@ -55,11 +55,11 @@ def test_the_trial_says_what_the_gate_does(
         assert json.loads(verify("boat.npy", "--json")[1])["answer"] == each["answer"]
     np.save("boat.npy", VIDEO // 2)
     status, said = verify("boat.npy", "--faults")
-    assert status == 2 and "not tried, because boat.npy does not pass as it is: changed" in said
+    assert status == 2 and "boat.npy already fails" in said
     status, said = verify("--faults")
-    assert status == 2 and "to spare one takes 4" in said
+    assert status == 2 and "needs 4 runs" in said
     np.save("refs/boat/9.npy", VIDEO)
     status, said = verify("--faults", "--markdown")
     caught = sum(each["answer"] == "changed" for each in tried)
-    assert status == 0 and f"faults in refs/boat/9.npy, a gate of 3 references catches {caught} " in said
+    assert status == 0 and f"3 references catches {caught} " in said
     assert said.count("\n| boat | ") == len(faults.FAULTS)

@@ -74,7 +74,7 @@ def test_a_pickle_that_would_run_code_is_refused(tmp_path: Path) -> None:
             return (Path.touch, (tmp_path / "ran",))
 
     torch.save(Harmless(), tmp_path / "a.pt")
-    with pytest.raises(ValueError, match=r"a\.pt: no tensor that torch\.save wrote"):
+    with pytest.raises(ValueError, match=r"a\.pt: .*torch\.save"):
         sketch_run(tmp_path / "a.pt")
     np.save(tmp_path / "b.npy", np.array([Harmless()], dtype=object), allow_pickle=True)
     with pytest.raises(ValueError, match=r"b\.npy: "):
@@ -85,10 +85,10 @@ def test_a_pickle_that_would_run_code_is_refused(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("array", "message"),
     [
-        (np.full((2, 8, 8, 3), np.nan, np.float32), "holds NaN or infinity"),
-        (np.zeros((2, 3, 4, 8, 8), np.uint8), "allowed: numbers with 2 to 4 axes, and a batch of 1"),
-        (np.zeros((0, 8, 8, 3), np.uint8), "allowed: numbers with 2 to 4 axes"),
-        (np.zeros((2, 8, 8, 3), np.int64), "whole numbers of int64; allowed: uint8, uint16 or floats"),
+        (np.full((2, 8, 8, 3), np.nan, np.float32), "NaN"),
+        (np.zeros((2, 3, 4, 8, 8), np.uint8), "2 to 4 axes"),
+        (np.zeros((0, 8, 8, 3), np.uint8), "2 to 4 axes"),
+        (np.zeros((2, 8, 8, 3), np.int64), r"int64.* uint8, uint16"),
         (np.zeros((2, 8, 8, 3), np.complex64), "an array of complex64"),
     ],
 )
@@ -115,7 +115,7 @@ def test_a_damaged_sketch_is_refused_by_name(tmp_path: Path) -> None:
     whole = path.read_bytes()
     for content in (b"", whole[:200], whole[: len(whole) // 2]):
         path.write_bytes(content)
-        with pytest.raises(ValueError, match="no sketch that OASIS wrote, or damaged"):
+        with pytest.raises(ValueError, match=r"sketch .* damaged"):
             sketch_run(path)
 
 
@@ -157,11 +157,11 @@ def test_a_single_new_video_is_held_against_a_folder_of_runs(tmp_path: Path) -> 
 
 def test_a_prompt_without_a_new_video_is_an_error(tmp_path: Path) -> None:
     touch(tmp_path, "refs/hiker/a.npy", "refs/wan/noodles/a.npy", "new/hiker.npy")
-    with pytest.raises(ValueError, match=r"new: no video for wan/noodles; needed: one for each prompt"):
+    with pytest.raises(ValueError, match=r"new: .* wan/noodles"):
         find_prompts(tmp_path / "refs", tmp_path / "new")
     touch(tmp_path, "new/wan/noodles/a.npy", "new/wan/noodles/b.npy")
-    with pytest.raises(ValueError, match="are both of the prompt 'wan/noodles'"):
+    with pytest.raises(ValueError, match=r"both .* 'wan/noodles'"):
         find_prompts(tmp_path / "refs", tmp_path / "new")
     (tmp_path / "empty").mkdir()
-    with pytest.raises(ValueError, match="empty: holds no video"):
+    with pytest.raises(ValueError, match=r"empty: .*no video"):
         find_prompts(tmp_path / "refs", tmp_path / "empty")

@@ -66,12 +66,12 @@ def test_a_random_routing_has_its_shares(tmp_path: Path) -> None:
         ("--kernel-tile 64", "--kernel-tile is '64'"),
         ("--rule budget:ratio=0.5", "needs measured heads"),
         ("--rule uniform:pattern=window", "pattern 'window'"),
-        ("--rule uniform:pattern=3", "must be a pattern's name"),
+        ("--rule uniform:pattern=3", "parameter 'pattern'"),
         ("--rule random:seed=0,frame=0.5", "shares add up to 0.5"),
         ("--routing missing.json", "missing.json"),
         ("--model huge", "'huge'"),
-        ("--csv .", "there is a folder of this name"),
-        ("--routing other.json", "is for model 'other', --model is 'oasis-tiny'"),
+        ("--csv .", "folder"),
+        ("--routing other.json", "'other'"),
     ],
 )
 def test_bad_input_gets_one_sentence(
