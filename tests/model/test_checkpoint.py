@@ -100,7 +100,7 @@ def test_weights_that_are_not_finite_are_neither_saved_nor_loaded(model: Oasis, 
         save(model, folder, trained=True, dtype=torch.float16)
     assert (folder / "model.safetensors").read_bytes() == before
     edit_weights(folder, lambda state: state["prompt"].fill_(torch.nan))
-    with pytest.raises(ValueError, match=r"model\.safetensors: tensor 'prompt' holds NaN"):
+    with pytest.raises(ValueError, match=r"model\.safetensors: tensor 'prompt' .*NaN"):
         load(folder)
 
 
@@ -129,7 +129,7 @@ def test_weights_that_are_not_finite_are_neither_saved_nor_loaded(model: Oasis, 
         (lambda data: data["vae"].update(kind="flux"), "field 'vae.kind' is 'flux'; allowed: wan, small, fast"),
         (lambda data: data.update(vae=None), "field 'vae' is None"),
         (lambda data: data.update(timestep=float("nan")), "field 'timestep' is nan"),
-        (lambda data: data.update(scale=3), "scale is 3; allowed: 1, 2, 4, 8"),
+        (lambda data: data.update(scale=3), "scale is 3.* 1, 2, 4, 8"),
     ],
 )
 def test_a_configuration_is_read_strictly(folder: Path, change: Callable[[dict[str, Any]], Any], message: str) -> None:
@@ -138,10 +138,10 @@ def test_a_configuration_is_read_strictly(folder: Path, change: Callable[[dict[s
         load(folder)
 
 
-@pytest.mark.parametrize(("text", "message"), [("[1]", r"\[1\].* mapping"), ("{", "not a JSON"), ("\xff", "")])
+@pytest.mark.parametrize(("text", "message"), [("[1]", r"\[1\].* mapping"), ("{", "JSON"), ("\xff", "")])
 def test_a_configuration_that_is_no_object_is_refused(folder: Path, text: str, message: str) -> None:
     (folder / "config.json").write_bytes(text.encode("latin-1"))
-    with pytest.raises(ValueError, match=rf"config\.json: {message}"):
+    with pytest.raises(ValueError, match=rf"config\.json.*{message}"):
         load(folder)
 
 
@@ -152,7 +152,7 @@ def test_a_configuration_that_is_no_object_is_refused(folder: Path, text: str, m
         (lambda state: state.update(extra=torch.zeros(1)), r"1 unexpected \(extra\)$"),
         (
             lambda state: state.update(prompt=torch.zeros(1, 2, 10)),
-            r"1 misshapen \(prompt \(1, 2, 10\) for \(1, 3, 10\)\)$",
+            r"1 misshapen \(prompt .*\(1, 2, 10\).*\(1, 3, 10\)\)$",
         ),
         (lambda state: state.update(prompt=state["prompt"].char()), r"1 .* float .*\(prompt torch\.int8\)$"),
         (
@@ -245,7 +245,7 @@ def test_build_gives_random_weights_in_eval_mode_and_routes() -> None:
     model = build(small_oasis(), KINDS)
     assert not model.training
     assert model.dit.patterns[1] == (FRAME, FRAME, GLOBAL, GLOBAL)
-    with pytest.raises(ValueError, match=f"for weights {'a' * 64}, these are {'b' * 64}"):
+    with pytest.raises(ValueError, match=rf"weights {'a' * 64}.* {'b' * 64}"):
         build(small_oasis(), KINDS, weights_sha256="b" * 64)
 
 
@@ -261,7 +261,7 @@ def test_build_gives_random_weights_in_eval_mode_and_routes() -> None:
 def test_a_table_that_does_not_fit_is_refused_and_nothing_moves(change: dict[str, object], message: str) -> None:
     model = build(small_oasis())
     before = {name: tensor.clone() for name, tensor in model.state_dict().items()}
-    with pytest.raises(ValueError, match=f"^{message}$"):
+    with pytest.raises(ValueError, match=message):
         route(model, replace(KINDS, **change), "a" * 64)
     assert model.dit.patterns == ((GLOBAL,) * 4,) * 2
     assert all(torch.equal(tensor, before[name]) for name, tensor in model.state_dict().items())

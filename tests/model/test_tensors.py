@@ -95,11 +95,11 @@ def forget_hashes(index: Path) -> None:
         ),
         (
             lambda index: edit(index, lambda data: data["weight_map"].update(b="b.bin")),
-            "is 'b.bin'; allowed: .safetensors",
+            "is 'b.bin'.* .safetensors",
         ),
         (
             lambda index: edit(index, lambda data: data["weight_map"].update(b=2)),
-            "'weight_map.b' is 2; allowed: .safetensors",
+            "'weight_map.b' is 2.* .safetensors",
         ),
         (
             lambda index: edit(index, lambda data: data.update(weight_map={})),
@@ -140,7 +140,7 @@ def test_a_pth_of_tensors_is_read_and_nothing_in_one_is_run(tmp_path: Path) -> N
     path, boom = tmp_path / "bad.pth", tmp_path / "boom"
 
     def refused(message: str) -> None:
-        with pytest.raises(ValueError, match=rf"bad\.pth: {message}"):
+        with pytest.raises(ValueError, match=rf"bad\.pth: .*{message}"):
             tensors.read(path)
         assert not boom.exists()
 

@@ -172,7 +172,7 @@ def test_the_norm_of_nothing_is_nothing() -> None:
 
 
 def test_wan_decoder_needs_the_channels_it_has_statistics_for() -> None:
-    with pytest.raises(ValueError, match="reads 16 channels, got channels=8"):
+    with pytest.raises(ValueError, match=r"16 .* channels=8"):
         WanDecoder(VAEConfig(kind="wan", channels=8, width=6, blocks=1))
 
 

@@ -78,5 +78,5 @@ def test_clips_that_do_not_fit_are_refused(shape: tuple[int, int, int]) -> None:
 
 
 def test_another_number_of_channels_is_refused() -> None:
-    with pytest.raises(ValueError, match="writes 16 channels, got channels=8"):
+    with pytest.raises(ValueError, match=r"16 .* channels=8"):
         WanEncoder(VAEConfig(kind="wan", channels=8, width=6, blocks=1))

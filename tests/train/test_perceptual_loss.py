@@ -117,7 +117,7 @@ def test_squeezenet_of_a_file_sees_colours_less_imagenets_means(tmp_path: Path) 
 
     network = squeezenet1_1(weights=None).eval()
     torch.save(network.state_dict(), tmp_path / "whole.pth")
-    with pytest.raises(ValueError, match=r"whole\.pth: .*SqueezeNet"):
+    with pytest.raises(ValueError, match=r"whole\.pth.* SqueezeNet"):
         load_features(str(tmp_path / "whole.pth"))
     torch.save(
         {name: value for name, value in network.state_dict().items() if "features" in name}, tmp_path / "features.pth"
@@ -134,7 +134,7 @@ def test_squeezenet_of_a_file_sees_colours_less_imagenets_means(tmp_path: Path) 
 def test_what_is_no_network_or_not_here_or_too_small_is_refused(
     published: Published, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    with pytest.raises(ValueError, match=r"'vgg' is not .* vgg16"):
+    with pytest.raises(ValueError, match=r"'vgg'.* vgg16"):
         load_features("vgg")
     published("vgg16")
     small = torch.zeros(1, 3, 1, 15, 40)

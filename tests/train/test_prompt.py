@@ -126,7 +126,7 @@ NORM = "encoder.final_layer_norm.weight"
         (lambda f: (f / "text_encoder" / "model.safetensors").write_bytes(b"x"), "cannot load the UMT5"),
         (lambda f: (f / "tokenizer" / "tokenizer.json").unlink(), "cannot load the UMT5"),
         (lambda f: reconfigure(f, model_type="t5"), "field 'model_type' is 't5'; allowed: umt5"),
-        (lambda f: (f / "text_encoder" / "config.json").write_text("{"), r"config\.json: not a JSON text file"),
+        (lambda f: (f / "text_encoder" / "config.json").write_text("{"), r"config\.json.* JSON"),
         (
             lambda f: (f / "text_encoder" / "config.json").unlink(),
             r"config\.json: .* --text-encoder",

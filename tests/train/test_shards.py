@@ -125,7 +125,7 @@ def test_an_unfinished_folder_is_refused(clips: ClipCrops, tmp_path: Path) -> No
     with pytest.raises(KeyboardInterrupt):
         shards.write_shards(tmp_path / "made", clips, SIZES, 5, seed=3, encoder=stops)
     assert not (tmp_path / "made").exists() and not list(tmp_path.iterdir())
-    with pytest.raises(ValueError, match=r"made: no shards\.json"):
+    with pytest.raises(ValueError, match=r"made: shards\.json is missing"):
         Shards(tmp_path / "made")
 
 

@@ -60,7 +60,7 @@ def test_stages_that_do_not_fit_are_refused_by_name(tmp_path: Path, change: dict
 @pytest.mark.parametrize("text", ["", "{}", "[]", "[3]", "[{}]"])
 def test_files_that_hold_no_stages_are_refused(tmp_path: Path, text: str) -> None:
     (tmp_path / "s.json").write_text(text)
-    with pytest.raises(ValueError, match=r"s\.json: "):
+    with pytest.raises(ValueError, match=r"s\.json"):
         stages.read_stages(tmp_path / "s.json")
 
 

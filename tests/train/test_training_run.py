@@ -120,7 +120,7 @@ def test_a_folder_of_another_run_is_refused(trained: Path, tmp_path: Path, shard
     before = {path: path.read_bytes() for path in trained.iterdir() if path.is_file()}
     longer = plan(tmp_path, steps=4)  # until `settings` writes another
     for change, name in (({"stages": longer}, "stages"), ({"seed": 1}, "seed"), ({"bf16": True}, "bf16")):
-        with pytest.raises(ValueError, match=rf"a run with .*{name} "):
+        with pytest.raises(ValueError, match=rf"different settings .*{name} "):
             run_training(settings(tmp_path, shards, **change), trained)
     assert all(path.read_bytes() == content for path, content in before.items())
 

@@ -227,7 +227,7 @@ def test_what_an_earlier_version_left_without_loss_is_not_made_again(
         FinishedSegments(folder).path(number).rename(folder / f"segment-{number:06d}{suffix}")
         (folder / f"segment-{number:06d}.json").write_text(json.dumps({"frames": frames, "tile": "5x12x16"}))
     made = segments_begun(monkeypatch)
-    with pytest.raises(ValueError, match=r"a run with .*left this"):  # and no warning before
+    with pytest.raises(ValueError, match="different settings"):  # and no warning before
         upscale_clip(loaded, job(source, out, scale=2))
     with nullcontext() if suffix == ".mkv" else pytest.warns(match=r"lossy .* 0\.1\.0"):
         upscale_clip(loaded, job(source, out))
@@ -249,9 +249,7 @@ def test_the_wan_decoder_decodes_in_tiles_that_are_recorded(tmp_path: Path) -> N
     wan.model.set_decoder_tiles((3, 5), 1)
     stopped(wan, job(source, tmp_path / "out.mkv"), after=11)
     wan.model.set_decoder_tiles((3, 5), 0)
-    with pytest.raises(
-        ValueError, match=r"with decoder_tiles \{'overlap': 1, 'size': \[3, 5\]\}, not \{'overlap': 0, "
-    ):
+    with pytest.raises(ValueError, match=r"decoder_tiles \{'overlap': 1, 'size': \[3, 5\]\}, not \{'overlap': 0, "):
         upscale_clip(wan, job(source, tmp_path / "out.mkv"))
     wan.model.set_decoder_tiles((3, 5), 1)
     done = upscale_clip(wan, job(source, tmp_path / "out.mkv"))

@@ -1,5 +1,4 @@
 import os
-import resource
 import struct
 import weakref
 import zlib
@@ -243,15 +242,10 @@ def test_damage_that_ffmpeg_does_not_see_is_found(tmp_path, name, more, place, s
 
 
 @pytest.mark.parametrize("name", ["clip.mp4", "clip.mkv", "clip"])
-def test_a_full_disk_is_named_and_leaves_nothing(tmp_path, name):
+def test_a_full_disk_is_named_and_leaves_nothing(tmp_path, name, file_size_limit):
     noise = torch.randint(0, 256, (6, 3, 128, 128), dtype=torch.uint8)
-    limits = resource.getrlimit(resource.RLIMIT_FSIZE)
-    resource.setrlimit(resource.RLIMIT_FSIZE, (20_000, limits[1]))
-    try:
-        with pytest.raises(OSError, match=rf"File too large: .*{name}'"):
-            video.write_clip(tmp_path / name, noise, 25)
-    finally:
-        resource.setrlimit(resource.RLIMIT_FSIZE, limits)
+    with file_size_limit(20_000), pytest.raises(OSError, match=rf"File too large: .*{name}'"):
+        video.write_clip(tmp_path / name, noise, 25)
     assert list(tmp_path.iterdir()) == []
 
 
