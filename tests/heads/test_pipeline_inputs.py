@@ -244,7 +244,7 @@ def test_folders_that_do_not_fit_are_refused_in_a_sentence(folder_of: Folder, tm
         (folder_of("wan") / "transformer", "without a VAE"),
         (without("vae"), r"vae/config\.json does not exist"),
         (without("scheduler"), r"scheduler_config\.json does not exist"),
-        (text, r"vae/config\.json: not a JSON text file"),
+        (text, r"vae/config\.json.* JSON"),
         (empty, r"transformer.* no weights"),
         (
             edited(copy(), network, _class_name="FluxTransformer2DModel"),

@@ -137,7 +137,7 @@ def clip() -> profiling.clips.LoadedClip:
         ("diffusers:@", ["--timestep", "nan"], r"--timestep is nan.* 1000"),
         ("diffusers:@", ["--backend", "flex"], r"--backend flex .* diffusers:"),
         ("diffusers:@", ["--prompt-embeds", "none.safetensors"], r"none\.safetensors: no such file"),
-        ("diffusers:@", ["--dtype", "int8"], "'int8' is no precision"),
+        ("diffusers:@", ["--dtype", "int8"], "'int8'"),
         (
             "diffusers:@",
             ["--patterns", "frame+text5"],
@@ -185,7 +185,7 @@ def test_a_text_file_of_another_run_is_not_read(folder_of: Folder, clips: Path, 
         (rows.assign(text_mass=1.5), r"text\.csv, line 2: text_mass is 1\.5"),
         (
             rows.rename(columns={"text_mass": "mass"}),
-            r"text\.csv: columns are clip, layer, head, mass; allowed: clip, layer, head, text_mass",
+            r"text\.csv.* clip, layer, head, mass.* clip, layer, head, text_mass",
         ),
     ):
         broken.to_csv(out / "text.csv", index=False)

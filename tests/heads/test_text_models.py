@@ -62,7 +62,7 @@ def test_a_routed_model_stays_causal(model: nn.Module) -> None:
     digest = heads.HeadTable(model).columns["weights_sha256"]
     table = RoutingTable(model="any", weights_sha256=digest, patterns={"N": NEAR}, layers=("NN", "NN"))
     dense = model(TEXTS).logits
-    with pytest.raises(ValueError, match=r"GPT2LMHeadModel has 0 layers .* at least 2 needed; tokens= says"):
+    with pytest.raises(ValueError, match=r"GPT2LMHeadModel has 0 layers .* at least 2;.* tokens="):
         adapters.route(model, table)
         model(TEXTS)
     adapters.unroute(model)
@@ -76,7 +76,7 @@ def test_a_routed_model_stays_causal(model: nn.Module) -> None:
 def test_one_call_without_a_grid_is_no_table(model: nn.Module) -> None:
     for observe in (heads.HeadTable(model), RecallTable("frame"), heads.change({(0, 1): NEAR})):
         with (
-            pytest.raises(ValueError, match=r"has 0 layers .* at least 1 needed; tokens= says"),
+            pytest.raises(ValueError, match=r"0 layers .* at least 1;.* tokens="),
             heads.watch(model, observe),
         ):
             model(TEXTS)

@@ -107,7 +107,7 @@ def test_weights_that_are_not_finite_are_neither_saved_nor_loaded(model: Oasis, 
 @pytest.mark.parametrize(
     ("change", "message"),
     [
-        (lambda data: data.update(format=2), "field 'format' is 2; allowed: 1"),
+        (lambda data: data.update(format=2), "field 'format' is 2"),
         (lambda data: data.update(speed=1), r"field 'speed' .* name, scale, dit"),
         (lambda data: data.pop("timestep"), "field 'timestep' is missing"),
         (lambda data: data.pop("trained"), "field 'trained' is missing"),

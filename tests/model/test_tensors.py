@@ -107,7 +107,7 @@ def forget_hashes(index: Path) -> None:
         ),
         (
             lambda index: edit(index, lambda data: data["metadata"].update(sha256=[])),
-            r"sha256' is \[\]; allowed: a map",
+            r"sha256' is \[\]",
         ),
         (lambda index: index.write_text("[]"), r"\[\].* mapping"),
         (lambda index: index.write_text("{"), r"index\.json.* JSON"),

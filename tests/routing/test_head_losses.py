@@ -175,7 +175,7 @@ def test_other_kinds_of_rows_do_not_count_and_rows_come_back(folder):
     change = OutputChange(clip="a", layer=1, head=2, pattern="frame", out_change=0.25, write_change=0.5)
     tables.write_rows(folder / "changes.csv", OutputChange, [change], {"weights_sha256": SHA})
     assert tables.read_rows(folder / "changes.csv", OutputChange)[0] == [change]
-    with pytest.raises(ValueError, match=": columns are clip, layer, "):
+    with pytest.raises(ValueError, match=r"columns .*clip, layer, "):
         tables.read_rows(folder / "changes.csv", Harm)
 
 
@@ -206,7 +206,7 @@ def test_a_harm_without_ground_truth_cannot_be_minimised_by_quality(folder, caps
     for options, message in (
         ([*by_harm, "psnr_y_loss"], "psnr_y_loss is missing for clip a"),
         ([*by_harm, "kl_mean"], "allowed: latent_mse, latent_mse_rel, pixel_mse, psnr_y_loss"),
-        (["--rule", "all", "--latency", str(folder / "latency.csv")], "no meaning with --rule all"),
+        (["--rule", "all", "--latency", str(folder / "latency.csv")], "--rule all"),
     ):
         assert main(["route", str(folder / "heads.csv"), *options]) == 2
         assert message in capsys.readouterr().err

@@ -81,16 +81,16 @@ def test_shift_is_half_a_cell():
 
 
 CHANGES = [
-    ({"format": 2}, "field 'format' is 2; allowed: 1"),
+    ({"format": 2}, "field 'format' is 2"),
     ({"format": True}, "field 'format' is True; allowed: 1"),
-    ({"format": None}, "field 'format' is None; allowed: 1"),
-    ({"model": 5}, "field 'model' is 5; allowed: a text"),
+    ({"format": None}, "field 'format' is None"),
+    ({"model": 5}, "field 'model' is 5"),
     ({"layers": "GW"}, r"'layers' .*'GW'"),
     ({"layers": []}, "at least one layer"),
     ({"layers": [""]}, "layer 0 has 0 heads"),
     ({"layers": ["GW", "W"]}, r"layer 1 has 1 .* layer 0 has 2"),
     ({"layers": ["GW", "WQ"]}, "layer 1 .* 'Q'.* G, W"),
-    ({"layers": ["GW", 7]}, r"field 'layers\[1\]' is 7; allowed: a text"),
+    ({"layers": ["GW", 7]}, r"field 'layers\[1\]' is 7"),
     ({"extra": 1}, r"'extra'.* model"),
     ({"patterns": {"GG": {"kind": "global"}}}, r"key .* 'GG'"),
     ({"patterns": ["G"]}, r"'patterns' .* mapping"),

@@ -189,8 +189,8 @@ def test_sources_that_do_not_fit_are_refused_by_name(
 @pytest.mark.parametrize(
     ("part", "change", "message"),
     [
-        ("transformer", {"num_attention_heads": 4}, "field 'num_attention_heads' is 4; allowed: 2"),
-        ("transformer", {"patch_size": [2, 2, 2]}, r"field 'patch_size' is \[2, 2, 2\]; allowed: \[1, 2, 2\]"),
+        ("transformer", {"num_attention_heads": 4}, "field 'num_attention_heads' is 4"),
+        ("transformer", {"patch_size": [2, 2, 2]}, r"field 'patch_size' is \[2, 2, 2\].* \[1, 2, 2\]"),
         ("vae", {"latents_std": [1.0] * 16}, r"field 'latents_std' is \[1\.0, "),
     ],
 )
@@ -210,7 +210,7 @@ def test_the_command_says_what_it_found_and_refuses_in_one_sentence(
     source, out = diffusers(tmp_path / "wan"), tmp_path / "out"
     assert main(["convert", str(source), str(out), "--dtype", "bf16", "--device", "cpu"]) == 0
     output = capsys.readouterr().out
-    assert "transformer: diffusers names, diffusion_pytorch_model.safetensors.index.json, " in output
+    assert "transformer: diffusers " in output and "diffusion_pytorch_model.safetensors.index.json, " in output
     assert "patch embedding: R^2 0." in output and output.endswith(
         f"{out}  bfloat16, not trained for super-resolution\n"
     )

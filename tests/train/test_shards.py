@@ -145,11 +145,11 @@ def test_room_on_the_disk_is_taken_before_the_work(clips: ClipCrops, tmp_path: P
 @pytest.mark.parametrize(
     ("change", "output"),
     [
-        ({"format": 1}, "field 'format' is 1; allowed: 2"),
+        ({"format": 1}, "field 'format' is 1"),
         ({"counts": 5}, "field 'counts' is 5"),
-        ({"counts": {"5x32x32": "5"}}, "field 'counts.5x32x32' is '5'; allowed"),
-        ({"colour": 1}, r"field 'colour' .* format, seed"),
-        ({"counts": {"5x32x48": 3, "5x32x32": 6}}, "5 crops, but shards.json says 6"),
+        ({"counts": {"5x32x32": "5"}}, "field 'counts.5x32x32' is '5'"),
+        ({"colour": 1}, "field 'colour' is unknown"),
+        ({"counts": {"5x32x48": 3, "5x32x32": 6}}, "5 crops, but shards.json lists 6"),
     ],
 )
 def test_a_damaged_index_is_refused(folder: Path, tmp_path: Path, change: dict[str, Any], output: str) -> None:

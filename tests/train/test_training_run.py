@@ -130,7 +130,7 @@ BAD = [
         ["--stages", "plan.json"],
         "field 'stages[0].losses.vgg' is unknown",
     ),
-    (["--shards", "empty"], "empty: no shards.json"),
+    (["--shards", "empty"], "empty: shards.json is missing"),
     (["--shards", "shards", "--videos", "videos"], "--shards cannot be combined"),
     (["--videos", "none"], "none: no such file"),
     (["--videos", "empty"], "empty: no clips"),

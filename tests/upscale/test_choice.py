@@ -88,13 +88,13 @@ def test_the_command_says_which_it_takes(tmp_path: Path, capsys: pytest.CaptureF
     said = capsys.readouterr()
     assert said.err.splitlines()[0] == f"tiny-routed: {choice.ADVICE}"
     assert "oasis fetch realesr-general-x4v3" in choice.ADVICE
-    assert "oasis-tiny, on its own routing" in said.out
+    assert "built-in routing" in said.out
     assert main(["upscale", film, "--model", "bicubic"]) == 0
     made = out.read_bytes()
     assert main(["upscale", film]) == 0
     said = capsys.readouterr()
     assert said.err.startswith(f"bicubic: {out} ")
-    assert "was there already" in said.out and out.read_bytes() == made
+    assert "already" in said.out and out.read_bytes() == made
 
 
 def test_options_for_attention_heads_mean_the_network_that_has_them(

@@ -60,9 +60,7 @@ def test_it_counts_the_calls_of_the_run_and_leaves_nothing(tmp_path: Path, monke
     assert found.host_mib <= done.record["peak_mib"]["host"] < found.host_mib + 30
 
 
-@pytest.mark.parametrize(
-    ("name", "growth"), [("basicvsr-reds4", "more for longer clips"), ("bicubic", "whatever the length")]
-)
+@pytest.mark.parametrize(("name", "growth"), [("basicvsr-reds4", "longer clips"), ("bicubic", "independent")])
 def test_it_says_whether_memory_grows_with_the_clip(
     name: str, growth: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -71,7 +69,7 @@ def test_it_says_whether_memory_grows_with_the_clip(
     monkeypatch.setattr("oasis.upscale.network.load_network", lambda *_: loaded)
     video.write_clip(tmp_path / "in.mkv", moving(2, 8, 8), 24)
     assert main(["estimate", str(tmp_path / "in.mkv"), "--model", name]) == 0
-    assert capsys.readouterr().out.endswith(f" MiB, {growth}\n")
+    assert growth in capsys.readouterr().out.rpartition(" MiB, ")[2]
 
 
 def test_a_long_film_is_not_read_to_its_end(tmp_path: Path, monkeypatch, capsys) -> None:

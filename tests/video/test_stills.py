@@ -74,7 +74,7 @@ def test_a_photograph_that_is_cut_off_is_refused(tmp_path: Path) -> None:
     content = path.read_bytes()
     for kept in (0.02, 0.3, 0.9, 0.99):
         path.write_bytes(content[: int(kept * len(content))])
-        with pytest.raises(ValueError, match=r"a\.heic: .*cut off"):
+        with pytest.raises(ValueError, match=r"a\.heic: .*truncated"):
             video.describe_source(path)
 
 

@@ -86,7 +86,7 @@ def test_content_decides_not_the_name(tmp_path, monkeypatch):
     assert [int(frame.max()) for frame in video.frame_arrays(tmp_path / "100%03d*.mp4")] == [40]
     # A playlist would make FFmpeg read other files.
     (tmp_path / "list.mp4").write_text(f"ffconcat version 1.0\nfile '{tmp_path}/odd:name.mkv'\n", encoding="utf-8")
-    with pytest.raises(ValueError, match=r"list\.mp4: a playlist"):
+    with pytest.raises(ValueError, match=r"list\.mp4: .*playlist"):
         video.count_frames(tmp_path / "list.mp4")
 
 
@@ -147,7 +147,7 @@ def test_a_picture_that_is_cut_off_is_refused(tmp_path, suffix, kept):
     assert video.count_frames(tmp_path) == 2
     content = (tmp_path / f"1.{suffix}").read_bytes()
     (tmp_path / f"1.{suffix}").write_bytes(content[: int(kept * len(content))])
-    with pytest.raises(ValueError, match=rf"1\.{suffix}: .*(cut off|without a frame)"):
+    with pytest.raises(ValueError, match=rf"1\.{suffix}: .*truncated"):
         video.count_frames(tmp_path)
 
 
@@ -237,7 +237,7 @@ def test_damage_that_ffmpeg_does_not_see_is_found(tmp_path, name, more, place, s
     content = bytearray(path.read_bytes())
     struct.pack_into(">I", content, place(content), 9999)
     path.write_bytes(content)
-    with pytest.raises(ValueError, match=rf"{name}: {said}"):
+    with pytest.raises(ValueError, match=rf"{name}: .*{said}"):
         video.count_frames(path)
 
 

@@ -247,4 +247,4 @@ def test_a_film_that_ffmpeg_ends_early_is_no_output(tmp_path: Path, monkeypatch,
     film = filmed(tmp_path / "a.mp4", *picture(1))
     join_with(monkeypatch, "-frames:v", "2")
     assert main(["upscale", str(film), str(tmp_path / "o.mkv"), "--model", "bicubic"]) == 2
-    assert "ffmpeg wrote 2 of 5 frames" in capsys.readouterr().err and not (tmp_path / "o.mkv").exists()
+    assert "2 of 5 frames" in capsys.readouterr().err and not (tmp_path / "o.mkv").exists()

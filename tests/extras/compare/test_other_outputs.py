@@ -37,12 +37,12 @@ def film(truth: np.ndarray, tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 WAYS = {  # what a program makes of the truth, what is said of it, and by how many levels the excerpt may differ
     "as it is": (lambda truth: truth, "208x160", 0),
-    "cropped around the middle": (lambda truth: truth[:, 16:-16, 8:-8], "columns 2 to 50, rows 4 to 36", 0),
-    "cropped at the end": (lambda truth: truth[:, :144, :192], "columns 0 to 48, rows 0 to 36", 0),
+    "cropped around the middle": (lambda truth: truth[:, 16:-16, 8:-8], "columns 2 to 50 and rows 4 to 36", 0),
+    "columns 0 to 48 and rows 0 to 36": (lambda truth: truth[:, :144, :192], "columns 0 to 48 and rows 0 to 36", 0),
     "padded": (lambda truth: np.pad(truth, ((0, 0), (0, 16), (0, 16), (0, 0))), "224x176", 0),
     "with frames before": (lambda truth: np.concatenate([truth[3:0:-1], truth]), "3 frames late", 0),
     "without its first and last": (lambda truth: truth[2:-3], "2 frames early", 0),
-    "of another shape": (lambda truth: resized(truth, 320, 240), "6.15 by 6 times", 1.5),
+    "of another shape": (lambda truth: resized(truth, 320, 240), "6.15x by 6x", 1.5),
     "twice as large": (lambda truth: resized(truth, 104, 80), "upscaled 2x", 5),
 }
 
@@ -70,7 +70,7 @@ def test_the_page_scores_it_and_says_what_it_cost(truth: np.ndarray, tmp_path: P
     assert cli.main(["compare", str(film), "--with", f"<b>big={theirs}", *options]) == 0
     said, page = capsys.readouterr().out, (tmp_path / "out/index.html").read_text(encoding="utf-8")
     assert "<b>big is closest" in said and "--model '<b>" not in said + html.unescape(page)
-    assert "<b>" not in page and "2.00 (stated)" in page and "theirs.mp4, 208x128; shows" in page
+    assert "<b>" not in page and "2.00 (stated)" in page and "theirs.mp4, 208x128; cropped" in page
 
 
 @pytest.mark.parametrize(

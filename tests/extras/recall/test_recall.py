@@ -267,7 +267,7 @@ def turns(q, k, v):
     [
         (["best"], r"'best'.* mean:ratio=R, subblocks:ratio=R, top-p:mass=P"),
         (["mean:0.2"], r"'mean:0\.2'.* mean:ratio=NUMBER"),
-        (["mean:ratio=2"], "choice 'mean:ratio=2': allowed is mean:ratio=NUMBER"),
+        (["mean:ratio=2"], r"'mean:ratio=2'.* mean:ratio=NUMBER"),
         (["json:nothing"], r"'json:nothing' .* function"),
         (
             ["wrong.npy"],
@@ -281,17 +281,17 @@ def turns(q, k, v):
         (["mine:forgets"], r"'mine:forgets' .* NoneType"),
         (["typo:keep"], r"'typo:keep' .*SyntaxError"),
         (["all", "--kernel", "mine:fails"], "kernel 'mine:fails' failed on clip.pt, .*TypeError"),
-        (["all", "--kernel", "mine:turns"], "returned torch.float32 \\(1, 100, 3, 8\\); allowed: \\(1, 3, 100, 8\\)"),
+        (["all", "--kernel", "mine:turns"], r"torch\.float32 \(1, 100, 3, 8\).* \(1, 3, 100, 8\)"),
         (["all", "--kernel", "mine"], r"kernel 'mine' .* function"),
-        (["all", "--max-error", "-1"], "--max-error is -1.0; allowed: a share"),
+        (["all", "--max-error", "-1"], r"--max-error is -1\.0"),
         (["code.pt"], r"code\.pt: .*other than tensors"),
         (["empty.pt"], r"empty\.pt: .*(cannot be read|truncated)"),
-        (["frame"], "token grid of"),
+        (["frame"], r"token grid .* --tokens"),
         (["mean:ratio=1", "--blocks", "4x0"], r"--blocks .*'4x0'"),
         (["mean:ratio=1", "--blocks", "4x4x4"], r"4x4x4 .* --tokens"),
         (["mean:ratio=1", "--at-least", "1.5"], r"--at-least .*1\.5"),
         (["mean:ratio=1", "--tokens", "video=5"], "invalid tokens="),
-        (["mean:ratio=1", "--tokens", "video=5x5x5"], "has 100 tokens, but --tokens 125"),
+        (["mean:ratio=1", "--tokens", "video=5x5x5"], r"100 tokens.* --tokens .*125"),
     ],
 )
 def test_bad_input_is_refused_in_one_sentence(

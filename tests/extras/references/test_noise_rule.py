@@ -68,9 +68,9 @@ def test_runs_that_only_drift_are_seldom_called_changed(drift: float) -> None:
     ("put", "why"),
     [
         (blur, "less detail"),
-        (tile, "tiles"),
+        (tile, "seams"),
         (lambda frames: np.clip(frames + np.array([12, 0, 0]), 0, 255).astype(np.uint8), "levels more red"),
-        (lambda frames: np.concatenate([frames[:5], frames[6:], frames[-1:]]), "more motion); frame 5"),
+        (lambda frames: np.concatenate([frames[:5], frames[6:], frames[-1:]]), "more motion); only frame 5"),
         (lambda frames: np.concatenate([frames[:5], frames[6:]]), "9 frames of 64x48"),
         (lambda frames: frames[:, :, ::-1], "the content of"),
         (blacken, "frame 6, in the whole frame"),
@@ -95,7 +95,7 @@ def test_a_single_reference_passes_nothing_but_its_own_bits() -> None:
 def test_copies_of_a_reference_count_once() -> None:
     finding = finding_of([sketch(0)] * 3, sketch(1))
     assert (finding.answer, finding.references, finding.more) == ("too few references", 1, 2)
-    assert "copies" in finding.notes[0]
+    assert "duplicates" in finding.notes[0]
     assert finding_of([sketch(0)] * 3, sketch(0)).answer == "noise"  # a pipeline that gives the same bits every time
 
 

@@ -139,7 +139,7 @@ def test_the_fixture_records_and_judges(folders: Path) -> None:
     assert run("new/hiker.npy")[0] == 0
     spoil(folders / "new/hiker.npy")
     status, said = run("new/hiker.npy")
-    assert status == 1 and "frame 4 alone" in said and "changed.png" in said
+    assert status == 1 and "only frame 4" in said and "changed.png" in said
 
 
 def test_pytest_finds_the_fixture_by_itself() -> None:

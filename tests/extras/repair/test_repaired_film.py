@@ -137,9 +137,9 @@ def test_several_films_are_several_films(film: Path, model: str, capsys: pytest.
     video.write_clip(good, moving(20, 48, 64), 24)
     assert main(["repair", str(film), str(good), "--model", model]) == 0
     assert film.with_name("film-repaired.mkv").exists() and not film.with_name("silent-repaired.mkv").exists()
-    assert "silent.mp4: no bad frames found" in capsys.readouterr().out
+    assert "silent.mp4: no degraded frames" in capsys.readouterr().out
     assert main(["repair", str(film), str(good), "--model", model, "--frames", "3"]) == 2
-    assert "there are 2" in capsys.readouterr().err
+    assert "2 videos" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize("place", [0, 8])
@@ -208,13 +208,13 @@ def test_frames_that_are_to_be_kept_stay(film: Path, model: str, capsys: pytest.
     pairs = zip(samples(film), samples(film.with_name("film-repaired.mkv")), strict=True)
     assert [number for number, pair in enumerate(pairs) if not np.array_equal(*pair)] == [12]
     assert main(["repair", str(film), "--model", model, "--keep", "24"]) == 2
-    assert "--keep names frame 24; allowed for" in capsys.readouterr().err
+    assert "--keep includes frame 24" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize(
     ("options", "said"),
     [
-        (["--frames", "24"], r"--frames names frame 24; allowed for .*: 0 to 23"),
+        (["--frames", "24"], r"--frames .* 24.* 0 to 23"),
         (["--frames", "9-5"], "'9-5'"),
         (["--frames", "5"], r"film-repaired\.mkv.* already"),
     ],

@@ -64,7 +64,7 @@ def test_a_random_routing_has_its_shares(tmp_path: Path) -> None:
         ("--size 0x180x320", "--size is '0x180x320'"),
         ("--tile 17x48", "--tile is '17x48'"),
         ("--kernel-tile 64", "--kernel-tile is '64'"),
-        ("--rule budget:ratio=0.5", "needs measured heads"),
+        ("--rule budget:ratio=0.5", "--rule is 'budget:ratio=0.5'"),
         ("--rule uniform:pattern=window", "pattern 'window'"),
         ("--rule uniform:pattern=3", "parameter 'pattern'"),
         ("--rule random:seed=0,frame=0.5", "shares add up to 0.5"),
