@@ -18,7 +18,7 @@ WAN_PATCH = (1, 2, 2)
 PAPER_WINDOW = "sliding-r1x2x2"
 """The paper's window of 3x5x5 tokens, centred on the query. reports/paper.md says how certain that reading is."""
 CELL_WINDOW = "window-3x5x5"
-"""Fixed cells of the same size, the default of earlier versions."""
+"""Fixed cells of the same size, the default of older versions."""
 WAN_WIDTHS = (4, 4, 2, 1)
 """Widths of the Wan decoder's levels, in multiples of the base width."""
 BACKENDS = tuple(KERNELS)

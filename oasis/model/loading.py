@@ -123,7 +123,7 @@ def packaged_routing(name: str) -> RoutingTable:
 
 
 def _packaged_folder(name: str) -> Path:
-    """Return the folder of a trained model: in this package, or for weights of earlier versions outside it.
+    """Return the folder of a trained model: in this package, or for weights of older versions outside it.
 
     Those are looked for beside downloaded weights, and in the checkout that runs or from which pip installed.
     """

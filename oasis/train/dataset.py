@@ -377,7 +377,7 @@ def _clips_on_cards() -> Iterator[str]:
 
 
 class Motions(dict[str, Motion]):
-    """The motion of clips by name; that of films is estimated when it is asked for."""
+    """The motion of clips by name; that of videos is estimated when it is asked for."""
 
     estimate: Estimate | None = None
 

@@ -195,7 +195,7 @@ def held_out_pairs(real: Path | None) -> Iterator[HeldOutPair]:
         length, frames, passed = video.count_frames(path), video.frame_arrays(path), 0
         count = min(SEGMENTS, max(1, length // SEGMENT))
         for segment, start in enumerate(np.linspace(0, max(0, length - SEGMENT), count).astype(int)):
-            # One segment at a time: a film of some minutes is larger than memory.
+            # One segment at a time: a video of some minutes is larger than memory.
             hr = np.stack(list(itertools.islice(frames, start - passed, start - passed + SEGMENT)))
             passed = start + SEGMENT
             if min(hr.shape[1:3]) >= 720:

@@ -110,7 +110,7 @@ class TrainingSettings:
         return preset.routed if self.routing is not None else preset.stages
 
     def chosen_preset(self, folder: Path) -> Preset:
-        """Return the preset with these settings; as it was in earlier versions, if one of them began the work."""
+        """Return the preset with these settings; as it was in older versions, if one of them began the work."""
         preset = EARLIER_PRESETS[self.preset] if self.begun_earlier(folder) else PRESETS[self.preset]
         return replace(
             preset,

@@ -36,7 +36,7 @@ Encoder = Callable[[Frames], np.ndarray]
 class _Jobs(Sequence[tuple[Any, ...]]):
     """A clean crop for every job, cut only when a worker takes it, because whole clips are too large to send.
 
-    `order`: the numbers of the crops, those of one clip together, so that every film is decoded once.
+    `order`: the numbers of the crops, those of one clip together, so that every video is decoded once.
     """
 
     def __init__(self, clips: ClipCrops, size: CropSize, count: int, seed: int) -> None:

@@ -193,5 +193,5 @@ _OPTIONAL = ("rule", "features", "crops", "trial")
 EARLIER_PRESETS = {
     name: preset.as_dataclass(Preset, optional=_OPTIONAL) for name, preset in _FILE.pop("earlier").mapping().items()
 }
-"""What presets of these names were in earlier versions, for the runs and the shards that those left."""
+"""What presets of these names were in older versions, for the runs and the shards that those left."""
 PRESETS = {name: preset.as_dataclass(Preset, optional=_OPTIONAL) for name, preset in _FILE.items()}

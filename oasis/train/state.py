@@ -41,7 +41,7 @@ class TrainingState:
 
 
 def save(folder: Path, state: TrainingState) -> None:
-    """Write the state, whole or not at all: a full disk or a killed process leaves the one before."""
+    """Write the state atomically: a full disk or a killed process leaves the one before."""
     try:
         with files.replacing_file(folder / FILE) as temporary, open(temporary, "wb") as file:
             torch.save(vars(state), file)
@@ -66,7 +66,7 @@ def load(folder: Path, *, mmap: bool = False) -> TrainingState | None:
 
 
 def has_skip(folder: Path) -> bool:
-    """Return whether the network of a stored state has a linear skip; earlier versions gave Wan's none."""
+    """Return whether the network of a stored state has a linear skip; older versions gave Wan's none."""
     state = load(folder, mmap=True)
     return state is not None and any(name.startswith("skip.") for name in state.model)
 

@@ -29,15 +29,15 @@ from oasis.upscale.work import SINGLE_PROCESS, SegmentWorker, fastest_kernels
 from oasis.video.film import read_frames
 
 SAMPLE = 96
-"""Frames from the start of a film that are enough to learn what reading it costs, and how scenes divide it."""
+"""Frames from the start of a video that are enough to learn what reading it costs, and how scenes divide it."""
 CALLS = 3
 """Timed calls for each size of tile, if they are short."""
 FEW = 3
 """Frames on which a recurrent network is timed."""
 _LONG_CALL = 2.0  # seconds; the first call is slower than the others, but not by that much
-_PIECE = 128  # rows and columns on which a processor times networks that take whole frames
+_PIECE = 128  # rows and columns on which a CPU times networks that take whole frames
 _WRITTEN_PIXELS = 4_000_000  # of the input, whose enlarged frames are encoded to time that; two frames at least
-_MOMENTS = 6  # of a film, where is looked for what changes from frame to frame
+_MOMENTS = 6  # of a video, where is looked for what changes from frame to frame
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -45,8 +45,8 @@ class Estimate:
     """Time and memory of a run on this machine as it is now, in seconds and MiB; `device_mib` is None without CUDA.
 
     `memory_grows`: with the length of the clip, because the network keeps features of every frame. `computed` is how
-    much of the film has to be computed, the rest being as in the frame before. `exact`: scenes, chunks and tiles were
-    counted in the whole film.
+    much of the video has to be computed, the rest being as in the frame before. `exact`: scenes, chunks and tiles were
+    counted in the whole video.
     """
 
     frames: int
@@ -76,7 +76,7 @@ class _Part(NamedTuple):
 def estimate(
     model: Network, job: Job, *, frames: int | None = None, log: Callable[[str], Any] = lambda text: None
 ) -> Estimate:
-    """Predict a run on a film of so many frames, of which the job's source may describe only the first ones.
+    """Predict a run on a video of so many frames, of which the job's source may describe only the first ones.
 
     If memory runs out, the estimate continues with smaller tiles, as the run would, and tells `log`. Errors are those
     of `upscale_clip`.
@@ -113,7 +113,7 @@ def estimate(
         chunks=round(lengths.total() * longer),
         tiles=round(lengths.total() * longer) * part.tiling.calls((1, *size)).total(),
         network_seconds=network_seconds * longer,
-        # A run reads a film twice: at first to its end, to find damage.
+        # A run reads a video twice: at first to its end, to find damage.
         other_seconds=(reading_seconds + max(part.writing_seconds, reading_seconds)) * frames,
         host_mib=part.host_mib + feature_mib if on_cpu else part.host_mib,
         device_mib=None if on_cpu else part.device_mib + feature_mib,
@@ -193,7 +193,7 @@ def _write_frames(model: Network, job: Job, first: int, log: Callable[[str], Any
 
 
 def _share_of_film(model: SingleImage, job: Job, frames: int) -> float:
-    """Return how much of a film a network has to compute, by some moments of it."""
+    """Return how much of a video a network has to compute, by some moments of it."""
     view = view_for_parts(model)
     film = replace(job.source, frames=frames)
     numbers = sorted({frames * (2 * moment + 1) // (2 * _MOMENTS) for moment in range(_MOMENTS)})

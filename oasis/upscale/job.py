@@ -30,7 +30,7 @@ RECORD = "upscale.json"
 
 @dataclass(frozen=True, kw_only=True)
 class FilmJob:
-    """A film that becomes the file or folder `out`, encoded as `target` says; of its frames only the first `frames`."""
+    """A video to be written to the file or folder `out` in the format `target`; `frames` limits its length."""
 
     source: Source
     target: Target
@@ -204,7 +204,7 @@ class FinishedSegments(runs.Store):
     ) -> None:
         """Encode a segment, then write its note, which marks it as finished.
 
-        `computed_share` says how much of it was computed, and is asked once all its pictures were.
+        `computed_share` says how much of it was computed, and is asked once all its images were.
         """
         path = self.path(number)
         write_segment(path, pictures, target)

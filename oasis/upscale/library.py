@@ -84,7 +84,7 @@ def assign_outputs(
 ) -> dict[Path, Path]:
     """Return all clips with their outputs, which a network of this name and factor is to make.
 
-    `paths` and errors as in `outputs.assign_output_paths`. `photos`: whether pictures may be clips of their own.
+    `paths` and errors as in `outputs.assign_output_paths`. `photos`: whether images may be clips of their own.
     """
     scale = largest_scale if scale is None else scale
     if scale < 1 or largest_scale % scale:
@@ -104,7 +104,7 @@ def _one_output(paths: Sequence[Path], largest_scale: int, name: str, scale: int
 
 
 def default_output(source: Path, scale: int) -> Path:
-    """Return the default output, beside the source and of its kind: a video, a folder or a picture."""
+    """Return the default output, beside the source and of its kind: a video, a folder or an image."""
     source = source.absolute()
     if source.is_dir():
         return source.with_name(f"{source.name.replace('.', '_')}-x{scale}")  # a dot would start a suffix, as of a file

@@ -47,7 +47,7 @@ class Box(NamedTuple):
         return (self.bottom - self.top) * (self.right - self.left)
 
     def slices(self, scale: int = 1) -> tuple[slice, slice]:
-        """Return its rows and columns in a picture that is `scale` times as large."""
+        """Return its rows and columns in an image that is `scale` times as large."""
         return slice(self.top * scale, self.bottom * scale), slice(self.left * scale, self.right * scale)
 
 

@@ -146,7 +146,7 @@ class SegmentWorker:
         return number + 1
 
     def _note_if_finished(self, number: int, segment: Segment) -> dict[str, Any] | None:
-        """Return the note of a finished segment, unless an earlier version cut the clip otherwise."""
+        """Return the note of a finished segment, unless an older version cut the clip otherwise."""
         note = self.notes.get(number, {})
         frames = frame_range(segment)
         return note if note.get("frames") == [frames.start, frames.stop] else None

@@ -13,12 +13,12 @@ from av.video.frame import VideoFrame
 from oasis.video import containers
 
 FPS = Fraction(25)
-# The note on a recording whose times go back, or leap without sound in between.
+# The note on a recording whose times go back, or leap without audio in between.
 CLOCK_RESTARTED = "its timestamps restart midway; the parts are joined"
 # Steps in time, in seconds, beyond which ffmpeg assumes a new clock; the video must follow, because ffmpeg copies the
-# sound.
+# audio.
 _MAX_STEP_BACK, _MAX_STEP_AHEAD = Fraction(-1, 10), 10
-# The same for a film without sound, where a long step is rather a pause.
+# The same for a video without audio, where a long step is rather a pause.
 _MAX_SILENT_PAUSE = 3600
 
 
@@ -68,14 +68,14 @@ class Clock:
 
 
 def _clock_restarts(path: Path, before: Fraction, after: Fraction) -> bool:
-    """Return whether a recording's clock starts anew between frames at these seconds; not if sound lies between."""
+    """Return whether a recording's clock starts anew between frames at these seconds; not if audio lies between."""
     if after - before <= _MAX_STEP_AHEAD:
         return after - before < _MAX_STEP_BACK
     with containers.open_video(path) as (container, _):
         if not container.streams.audio:
             return after - before > _MAX_SILENT_PAUSE
         sound = (packet for packet in container.demux() if packet.stream.type == "audio" and packet.pts is not None)
-        # It is stored near its picture, not exactly beside it.
+        # It is stored near its image, not exactly beside it.
         return not any(before + 3 < (packet.pts or 0) * packet.time_base < after - 3 for packet in sound)
 
 
@@ -94,7 +94,7 @@ def start_of_clock(film: containers.Film | None) -> tuple[Fraction | None, Fract
 
 
 def stated_rate(film: containers.Film, fps: Fraction) -> Fraction:
-    """Return the frames per second that a film states; `fps` for a raw stream that does not."""
+    """Return the frames per second that a video states; `fps` for a raw stream that does not."""
     container, video = film
     # For a raw stream average_rate is always 25. Where it is unknown, the times of the frames will tell.
     if container.format.flags & Flags.no_timestamps.value:  # type: ignore[operator]  # PyAV's stub has no numbers

@@ -29,7 +29,7 @@ CHROMA_PLACES = ("left", "center", "topleft", "top", "bottomleft", "bottom")
 """FFmpeg's names of the places where colours may lie among the pixels that share them."""
 _USUAL = "asf avi dv flv h264 hevc ivf matroska mov mpeg mpegts mpegvideo mxf nut obu ogg rm yuv4mpegpipe"
 _SUFFIXES = {suffix for name in _USUAL.split() for suffix in ContainerFormat(name).extensions}
-_SUFFIXES -= {"avif", "heic", "heif", "isma", "m4a", "m4b", "mka", "mks", "ogg", "ra", "wma"}  # pictures, sound, text
+_SUFFIXES -= {"avif", "heic", "heif", "isma", "m4a", "m4b", "mka", "mks", "ogg", "ra", "wma"}  # images, audio, text
 _PICTURES = {"image2", *(name for name in av.formats_available if name.endswith("_pipe"))}
 # Formats in which FFmpeg would read text as ANSI art, or playlists, which name other files and addresses.
 _NO_VIDEOS = {"adf", "bin", "idf", "tty", "xbin"} | {
@@ -41,17 +41,17 @@ _NO_VIDEOS = {"adf", "bin", "idf", "tty", "xbin"} | {
     "vobsub",
     "webm_dash_manifest",
 }
-# Without pattern_type, FFmpeg takes a file name with % or * for a sequence of pictures.
+# Without pattern_type, FFmpeg takes a file name with % or * for a sequence of images.
 _OPTIONS = {"format_whitelist": ",".join(av.formats_available - _NO_VIDEOS), "pattern_type": "none"}
-# Starts of raw pictures that are no TIFF: of Canon, Fujifilm, Minolta, Olympus, Panasonic and Sigma.
+# Starts of raw images that are no TIFF: of Canon, Fujifilm, Minolta, Olympus, Panasonic and Sigma.
 _RAW = (b"\0\0\0\x18ftypcrx", b"II\x1a\0\0\0HEAP", b"FUJIFILMCCD", b"\0MRM", b"IIR", b"MMOR", b"IIU\0", b"FOVb")
 _LOGGING = threading.Lock()
-# Brands of files that hold an animation beside the picture that stands for it (ISO/IEC 23008-12, and AVIF).
+# Brands of files that hold an animation beside the image that stands for it (ISO/IEC 23008-12, and AVIF).
 _SEQUENCES = ("avis", "msf1", "hevc", "hevx")
 # How ZIP, RAR, 7z, gzip, bzip2, xz and Zstandard begin.
 _ARCHIVES = (b"PK\3\4", b"Rar!", b"7z\xbc\xaf", b"\x1f\x8b\x08", b"BZh", b"\xfd7zXZ", b"\x28\xb5\x2f\xfd")
 PROTECTED = "the video is encrypted (DRM) and cannot be decoded; use an unprotected copy"
-# How files begin that name the parts of a film, which lie elsewhere.
+# How files begin that name the parts of a video, which lie elsewhere.
 _PLAYLISTS = (b"#EXTM3U", b"\xef\xbb\xbf#EXTM3U", b"ffconcat")
 
 
@@ -237,7 +237,7 @@ def _is_animated_webp(begin: bytes) -> bool:
 
 
 def is_animated_picture(path: Path) -> bool:
-    """Return whether a file that is called like a picture is an animation: WebP, AVIF or HEIF, by its first bytes."""
+    """Return whether a file that is called like an image is an animation: WebP, AVIF or HEIF, by its first bytes."""
     if path.suffix.lower() not in (".webp", ".avif", ".avifs", ".heic", ".heif", ".heics", ".heifs", ".hif"):
         return False
     try:

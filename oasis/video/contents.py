@@ -25,7 +25,7 @@ _STEP_BACK = 1.0  # seconds by which a clock goes back, at least, if it starts a
 class Contents:
     """What a stream holds.
 
-    Of sound: `layouts`, the seconds that can be decoded, by FFmpeg's name of their channels, and `damaged`, those that
+    Of audio: `layouts`, the seconds that can be decoded, by FFmpeg's name of their channels, and `damaged`, those that
     cannot. Of subtitles: `lines`, and `shown`, the seconds of all lines together.
     """
 
@@ -36,18 +36,18 @@ class Contents:
 
     @property
     def seconds(self) -> float:
-        """The seconds of sound."""
+        """The seconds of audio."""
         return sum(self.layouts.values())
 
     @property
     def widest_layout(self) -> str:
-        """The layout with most channels, of those that last; "" without sound."""
+        """The layout with most channels, of those that last; "" without audio."""
         enough = min(_SHORTEST_LAYOUT, max(self.layouts.values(), default=0.0))
         lasting = [name for name, seconds in self.layouts.items() if seconds >= enough]
         return max(lasting, key=lambda name: AudioLayout(name).nb_channels, default="")
 
     def add(self, packet: "av.Packet[Any]", seconds_left: float) -> None:
-        """Count a packet of sound or subtitles, of which no more than `seconds_left` count."""
+        """Count a packet of audio or subtitles, of which no more than `seconds_left` count."""
         seconds = min(float((packet.duration or 0) * packet.time_base), seconds_left)
         if packet.stream.type == "subtitle":
             if bytes(packet).strip(b"\0 \r\n"):  # MP4 fills the time between lines with empty ones
@@ -62,9 +62,9 @@ class Contents:
 
 
 def read_contents(container: InputContainer, numbers: Collection[int], end: float = math.inf) -> dict[int, Contents]:
-    """Return what streams of an opened film hold before its clock shows `end`, by number.
+    """Return what streams of an opened video hold before its clock shows `end`, by number.
 
-    Streams that are neither sound nor subtitles, or have no decoder here, seem empty.
+    Streams that are neither audio nor subtitles, or have no decoder here, seem empty.
     """
     found = {number: Contents() for number in numbers}
     for packet, second in _timed_packets(container, numbers):
@@ -74,7 +74,7 @@ def read_contents(container: InputContainer, numbers: Collection[int], end: floa
 
 
 def _timed_packets(container: InputContainer, numbers: Collection[int]) -> Iterator[tuple["av.Packet[Any]", float]]:
-    """Yield the readable packets of sound and subtitles, each with its second on a clock that never restarts."""
+    """Yield the readable packets of audio and subtitles, each with its second on a clock that never restarts."""
     streams = [container.streams[number] for number in numbers]
     readable = [each for each in streams if each.type in ("audio", "subtitle") and each.codec_context is not None]
     last = dict.fromkeys(numbers, -math.inf)
@@ -91,7 +91,7 @@ def _timed_packets(container: InputContainer, numbers: Collection[int]) -> Itera
 
 
 def late_streams(container: InputContainer) -> list[str]:
-    """Return sound and subtitles that were unknown when a recording was opened, and turned up while it was read."""
+    """Return audio and subtitles that were unknown when a recording was opened, and turned up while it was read."""
     listed = re.findall(r"Stream #0:(\d+)\S*: (Audio|Subtitle): (\w+)", containers.ffmpeg_description(container))
     known = len(container.streams)
     return [f"stream {number}: {kind.lower()} {codec}" for number, kind, codec in listed if int(number) >= known]

@@ -11,14 +11,14 @@ from numpy import ndarray
 
 from oasis.video import pixels
 
-# Least change of a scene cut: mean over the picture, in grey levels.
+# Least change of a scene cut: mean over the image, in grey levels.
 MIN_CHANGE = 10.0
 # How many times larger the change of a scene cut is than the changes before and after it.
 MIN_RATIO = 4.0
 # Frames from a cut on that must all be unlike those before it, so that a flash or damage of three frames is no cut.
 LOOKAHEAD = 4
-_BEFORE = LOOKAHEAD  # pictures of the scene that are remembered, so that it is known again after such damage
-_SAME = 0.5  # grey levels; frames with smaller changes show the same picture, as in animation
+_BEFORE = LOOKAHEAD  # images of the scene that are remembered, so that it is known again after such damage
+_SAME = 0.5  # grey levels; frames with smaller changes show the same image, as in animation
 _BLACK = 16  # added to all levels, because what is nearly black tells little
 
 _Item = TypeVar("_Item")
@@ -36,9 +36,9 @@ def find_scene_cuts(frames: Iterable[UInt8[ndarray, "h w 3"]]) -> tuple[int, ...
 def mark_scene_cuts(
     items: Iterable[_Item], picture: Callable[[_Item], UInt8[ndarray, "h w 3"]] | None
 ) -> Iterator[tuple[_Item, bool]]:
-    """Yield every item and whether its picture starts a new scene; `LOOKAHEAD` items are in memory.
+    """Yield every item and whether its image starts a new scene; `LOOKAHEAD` items are in memory.
 
-    `picture` returns the picture of an item; without it there are no cuts.
+    `picture` returns the image of an item; without it there are no cuts.
     """
     if picture is None:
         yield from ((item, False) for item in items)
@@ -62,7 +62,7 @@ def mark_scene_cuts(
 
 def _thumbnail(rgb: UInt8[ndarray, "h w 3"]) -> Float[ndarray, "y x"]:
     small = np.rint(pixels.shrink_by_area(pixels.rgb_to_grey(rgb), max(1, round(32 * rgb.shape[0] / rgb.shape[1])), 32))
-    for _ in range(2):  # with weights of 1, 2, 1, so that sharp and soft pictures become alike
+    for _ in range(2):  # with weights of 1, 2, 1, so that sharp and soft images become alike
         wide = np.pad(small, 1, mode="edge")
         rows = wide[:-2] + 2 * wide[1:-1] + wide[2:]
         small = (rows[:, :-2] + 2 * rows[:, 1:-1] + rows[:, 2:]) / 16

@@ -97,7 +97,7 @@ def _ends_with_ogg_page(path: Path) -> bool:
 
 
 def _is_whole_hevc_frame(packet: bytes, parameters: bytes | None) -> bool:
-    """Return whether a frame of HEVC is complete: if bytes are missing, others appended to it change the picture."""
+    """Return whether a frame of HEVC is complete: if bytes are missing, others appended to it change the image."""
     pictures = []
     for following in (b"", b"\xff" * 64):
         decoder = av.CodecContext.create("hevc", "r")

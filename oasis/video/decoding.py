@@ -23,7 +23,7 @@ from oasis.video.tallies import DamageTrail, FrameTally
 # ResolutionUnit.
 CHECKS = defaultdict(lambda: {"err_detect": "crccheck+explode"}, tiff={"err_detect": "crccheck"})
 _PNG_CODECS = ("png", "apng")
-_CODEC_ERROR = 15  # levels by which a codec changes an even picture of opacity, at most
+_CODEC_ERROR = 15  # levels by which a codec changes an even image of opacity, at most
 
 
 def decode_frames(
@@ -97,7 +97,7 @@ def _decode_packets(
     say: Callable[[str], Any] | None,
 ) -> Iterator[VideoFrame]:
     """Yield what the decoder makes of all packets; these are counted in `tally`, damaged ones noted in `trail`."""
-    # Browsers mark all that they record as transparent; frames that are have a grey picture of their opacity with them.
+    # Browsers mark all that they record as transparent; frames that are have a grey image of their opacity with them.
     may_be_transparent = video.metadata.get("alpha_mode") == "1"
     opacity = av.CodecContext.create(video.codec_context.name, "r") if may_be_transparent else None
     for packet in read_packets(path, container, video, say):
@@ -118,7 +118,7 @@ def _decode_packets(
 def _decode_packet(packet: "av.Packet[Any]", opacity: Any, where: str) -> tuple[list[VideoFrame], str]:
     """Return the frames of a packet and "", or none and the reason in brackets; ValueError if they are transparent.
 
-    `opacity` decodes what lies beside the frames of a film that may be transparent, and is None for others.
+    `opacity` decodes what lies beside the frames of a video that may be transparent, and is None for others.
     """
     if packet.stream.codec_context.name in _PNG_CODECS:
         packet.update(hide_png_profile(bytes(packet)))
@@ -187,7 +187,7 @@ def _packets_up_to_damage(
     except av.FFmpegError as error:
         if not count:
             raise
-        # Cameras end what they send with a line that announces a further picture.
+        # Cameras end what they send with a line that announces a further image.
         if container.format.name != "mpjpeg" or not _ends_with_boundary(path):
             _raise_or_report(path, f"damaged or truncated after frame {count - 1} ({error.strerror})", say)
         flush: av.Packet[Any] = av.Packet()

@@ -19,7 +19,7 @@ _SEEK_MARGIN = 10.0  # seconds; recordings have a frame that needs no others far
 
 
 def describe_film(path: Path) -> Source:
-    """Return what the first frames of a film say of it, which may be a folder of its frames or a picture.
+    """Return what the first frames of a video say of it, which may be a folder of its frames or an image.
 
     `frames` is how many there are in all, or about how many where only their time is known. Errors are those of
     `describe_source`.
@@ -34,7 +34,7 @@ def describe_film(path: Path) -> Source:
 
 
 def frame_at(film: Source, seconds: float) -> int:
-    """Return the frame that is shown at a time; ValueError if the film is shorter."""
+    """Return the frame that is shown at a time; ValueError if the video is shorter."""
     number = int(seconds * film.fps)
     if number >= film.frames:
         length = float(film.frames / film.fps)

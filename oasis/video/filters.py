@@ -31,7 +31,7 @@ def _filter_graph(first: VideoFrame, **filters: str) -> Graph:
 
 @dataclass
 class FrameShaper:
-    """Gives the frames of a film the size and format of its first one; without `say` others are a ValueError.
+    """Gives the frames of a video the size and format of its first one; without `say` others are a ValueError.
 
     `crop`: options of the filter that cuts its borders away, or "". `chroma_place`: marked on every frame, because
     swscale reads it there and some decoders leave it out; None if only the frames can tell it.

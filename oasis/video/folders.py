@@ -18,9 +18,9 @@ _PICTURES = ContainerFormat("image2").extensions | {"heic", "heif", "hif", "jfif
 
 
 def fill_gaps(frames: Mapping[int, Path], longest: int) -> tuple[list[Path], list[str], list[int]]:
-    """Return pictures in order, the names of all frames without suffix, and which places are missing pictures.
+    """Return images in order, the names of all frames without suffix, and which places are missing images.
 
-    In gaps of at most `longest` pictures the one before stands for each.
+    In gaps of at most `longest` images the one before stands for each.
     """
     pictures, names, missing = list[Path](), list[str](), list[int]()
     for number, path in frames.items():
@@ -54,7 +54,7 @@ def _name_between(before: str, after: str, number: int) -> str:
 
 
 def is_picture(path: Path) -> bool:
-    """Return whether a file is a picture, by its suffix: a folder may hold a million.
+    """Return whether a file is an image, by its suffix: a folder may hold a million.
 
     Only kinds that may be animations are opened: WebP, AVIF and HEIF.
     """
@@ -64,7 +64,7 @@ def is_picture(path: Path) -> bool:
 def find_frame_sequence(folder: Path) -> FrameSequence:
     """Return the frames of a folder, see `order_pictures`.
 
-    ValueError if there are no pictures, no number orders them, or there are two such sequences.
+    ValueError if there are no images, no number orders them, or there are two such sequences.
     """
     try:
         pictures = [path for path in visible_entries(folder) if is_picture(path)]
@@ -76,14 +76,14 @@ def find_frame_sequence(folder: Path) -> FrameSequence:
 
 
 def pictures_of_clip(clip: Path) -> list[Path]:
-    """Return the pictures that a clip consists of, in order, none for a film; errors as in `find_frame_sequence`."""
+    """Return the images that a clip consists of, in order, none for a video; errors as in `find_frame_sequence`."""
     if clip.is_dir():
         return list(find_frame_sequence(clip).frames.values())
     return [clip] if stills.is_still_picture(clip) else []
 
 
 def decode_pictures(pictures: Iterable[Path], say: Callable[[str], Any] = lambda text: None) -> Iterator[VideoFrame]:
-    """Yield the frame of every picture; ValueError names one that is damaged, or of another size."""
+    """Yield the frame of every image; ValueError names one that is damaged, or of another size."""
     codecs: dict[bytes, str] = {}  # by how files begin, whatever their endings say
     size = None
     for picture in pictures:

@@ -1,6 +1,6 @@
 """Decode the primary image of HEIC and AVIF files: join its tiles, crop and rotate it (ISO/IEC 23008-12).
 
-PyAV decodes single tiles, so the boxes that describe the whole picture are read here.
+PyAV decodes single tiles, so the boxes that describe the whole image are read here.
 """
 
 import io
@@ -20,7 +20,7 @@ from oasis.video import containers
 from oasis.video.colour import TRANSPARENCY_MESSAGE, UNSPECIFIED_MATRICES, frame_to_rgb
 from oasis.video.filters import apply_ffmpeg_filters
 
-# Brands of still pictures; those of image sequences are hevc, msf1 and avis.
+# Brands of still images; those of image sequences are hevc, msf1 and avis.
 _BRANDS = (b"heic", b"heix", b"heim", b"heis", b"mif1", b"mif2", b"miaf", b"avif")
 _ALPHA = (b"urn:mpeg:mpegB:cicp:systems:auxiliary:alpha\0", b"urn:mpeg:hevc:2015:auxid:1\0")
 
@@ -31,7 +31,7 @@ def is_heif(start: bytes) -> bool:
 
 
 class _Items:
-    """The pictures that a file describes: `main` is the main one; `properties` and `references` are by picture."""
+    """The images that a file describes: `main` is the main one; `properties` and `references` are by image."""
 
     def __init__(self, content: bytes) -> None:
         meta = dict(_read_boxes(dict(_read_boxes(content))[b"meta"][4:]))
@@ -40,7 +40,7 @@ class _Items:
         said = dict(_read_boxes(meta[b"iprp"]))
         known = list(_read_boxes(said[b"ipco"]))
         uses = io.BytesIO(said[b"ipma"])
-        wide = uses.read(1)[0]  # the version: numbers of pictures have 4 bytes
+        wide = uses.read(1)[0]  # the version: numbers of images have 4 bytes
         long = uses.read(3)[2] & 1  # a flag: those of properties have 2
         self.properties = {}
         for _ in range(int.from_bytes(uses.read(4))):
@@ -56,18 +56,18 @@ class _Items:
         ]
 
     def tiles(self, item: int) -> list[int]:
-        """Return the coded pictures that make up a picture, row by row."""
+        """Return the coded images that make up an image, row by row."""
         return next((items[1:] for kind, items in self.references if kind == b"dimg" and items[0] == item), [item])
 
     def alpha(self) -> int | None:
-        """Return the picture that holds the transparency of the main one, None if there is none."""
+        """Return the image that holds the transparency of the main one, None if there is none."""
         beside = (items[0] for kind, items in self.references if kind == b"auxl" and self.main in items[1:])
         return next(
             (item for item in beside if dict(self.properties[item]).get(b"auxC", b"")[4:].startswith(_ALPHA)), None
         )
 
     def colour(self, *kinds: bytes) -> bytes:
-        """Return the colour of the main picture or its tiles: codes of H.273 ("nclx") or a profile ("prof", "rICC")."""
+        """Return the colour of the main image or its tiles: codes of H.273 ("nclx") or a profile ("prof", "rICC")."""
         properties = self.properties[self.main] + self.properties[self.tiles(self.main)[0]]
         return next((content[4:] for name, content in properties if name == b"colr" and content.startswith(kinds)), b"")
 
@@ -121,7 +121,7 @@ def _read_item_places(box: bytes) -> Iterator[tuple[int, bool, list[slice]]]:
 
 
 def decode_heif(path: Path, content: bytes) -> VideoFrame:
-    """Return a file's main picture, upright, as RGB of 8 or 16 bits; ValueError if it is damaged or transparent."""
+    """Return a file's main image, upright, as RGB of 8 or 16 bits; ValueError if it is damaged or transparent."""
     items = _Items(content)
     alpha = items.alpha()
     needed_tiles = {tile for item in (items.main, alpha) if item is not None for tile in items.tiles(item)}
@@ -166,7 +166,7 @@ def _item_pixels(
 
 
 def _clean_aperture(values: bytes, height: int, width: int) -> tuple[slice, slice]:
-    """Return the rows and columns of a picture that its property "clap" shows: a size, and a shift from the middle."""
+    """Return the rows and columns of an image that its property "clap" shows: a size, and a shift from the middle."""
     columns, rows, right, down = (top / bottom for top, bottom in struct.iter_unpack(">iI", values))
     top, left = round((height - rows) / 2 + down), round((width - columns) / 2 + right)
     return slice(top, top + round(rows)), slice(left, left + round(columns))

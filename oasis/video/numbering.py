@@ -16,7 +16,7 @@ _MOMENT = re.compile(
 
 
 class FrameSequence(NamedTuple):
-    """The frames of a folder by number, in order, and its other pictures.
+    """The frames of a folder by number, in order, and its other images.
 
     `is_counted`: the numbers count frames, so a gap means that some are missing; those of a clock only order them.
     """
@@ -35,7 +35,7 @@ class FrameSequence(NamedTuple):
 
 
 class _Named(NamedTuple):
-    """A picture, and the numbers in its name."""
+    """An image, and the numbers in its name."""
 
     numbers: tuple[int, ...]
     path: Path
@@ -46,7 +46,7 @@ _Words: TypeAlias = tuple[str, ...]
 
 
 def order_pictures(folder: Path, pictures: Sequence[Path]) -> FrameSequence:
-    """Return the largest group of pictures whose names differ in numbers alone, in their order.
+    """Return the largest group of images whose names differ in numbers alone, in their order.
 
     One number counts them, or several that grow together, also from below zero; or they are a date and a time.
     ValueError if nothing orders them, or there are two such groups.
@@ -77,7 +77,7 @@ def _join_negative_numbers(groups: dict[_Words, list[_Named]]) -> None:
 
 
 def _join_other_endings(groups: dict[_Words, list[_Named]]) -> None:
-    """Add to the largest group the pictures that are named like it but for their ending, if it lacks their numbers."""
+    """Add to the largest group the images that are named like it but for their ending, if it lacks their numbers."""
     words, largest = max(groups.items(), key=lambda item: len(item[1]))
     lengths = {len(each.path.stem) for each in largest}
     for other in [other for other in groups if other != words and other[:-1] == words[:-1]]:
@@ -87,7 +87,7 @@ def _join_other_endings(groups: dict[_Words, list[_Named]]) -> None:
 
 
 def _number_frames(folder: Path, named: Sequence[_Named]) -> tuple[dict[int, Path], bool]:
-    """Return pictures, which are sorted, by number, and whether these numbers count them."""
+    """Return images, which are sorted, by number, and whether these numbers count them."""
     columns = list(zip(*(each.numbers for each in named), strict=True))
     changing = [place for place, numbers in enumerate(columns) if len(set(numbers)) > 1]
     if len(named) == 1:
@@ -114,7 +114,7 @@ def _join_digits(columns: Sequence[Sequence[int]]) -> list[int]:
 
 
 def _are_named_by_a_clock(named: Sequence[_Named]) -> bool:
-    """Return whether sorted pictures have a date and a time in their names, which go on from the first to the last."""
+    """Return whether sorted images have a date and a time in their names, which go on from the first to the last."""
     moments = [found for each in named if (found := _MOMENT.search(each.path.stem))]
     if len(moments) < len(named) or len({found[0] for found in moments}) == 1:  # as of a recording's start
         return False

@@ -37,13 +37,13 @@ _FRAGMENTS = {
 def join_segments(
     out: Path | str, parts: Sequence[Path | str], target: Target, source: Source, times: Sequence[tuple[int, int]]
 ) -> list[str]:
-    """Join segments of a target, in order, to the video `out`, which appears whole or not at all; return notes.
+    """Join segments of a target, in order, to the video `out`, which is written atomically; return notes.
 
     `times` are (pts, duration) of every frame, in ticks of `source.time_base`. The streams that the target carries,
-    chapters and tags keep their position relative to the video, and end with it if the source is longer. Sound and
+    chapters and tags keep their position relative to the video, and end with it if the source is longer. Audio and
     subtitles that do not arrive whole go another way; the notes are the target's, with all that changed or is lost.
 
-    PNG get the source's colour profile, and what its pictures carry; if there is neither, the segments' files are
+    PNG get the source's colour profile, and what its images carry; if there is neither, the segments' files are
     linked, or copied if the disk has no links. ValueError if segments are damaged, were encoded with different
     settings, or have another number of frames than `times`.
     """
@@ -146,13 +146,13 @@ class _Joining:
             container.mux(packet)
 
     def _input_options(self, kind: str, ways: Sequence[Way], folder: Path) -> list[str]:
-        """Return ffmpeg's inputs: the video from a pipe, the source if it is a film, and its captions."""
+        """Return ffmpeg's inputs: the video from a pipe, the source if it is a video, and its captions."""
         source = self.source
         # Keeps times as they are, except those of recordings, whose clocks ffmpeg joins and starts at 0.
         start = ["-copyts"]
         if source.origin is not None or source.start:
             start = ["-itsoffset", _microseconds(self.times[0][0] * self.tick)]
-        # Else ffmpeg takes 10 s without sound for a new clock, and lets the sound go on at once.
+        # Else ffmpeg takes 10 s without audio for a new clock, and lets the audio go on at once.
         steady = [] if CLOCK_RESTARTED in source.notes else ["-dts_delta_threshold", "1e6"]
         options = ["-f", kind, *steady, *ffmpeg_hdr_options(self.target), *start, "-i", "pipe:0"]
         if not source.path.is_file() or source.pictures:
@@ -184,13 +184,13 @@ class _Joining:
     def _container_options(self) -> list[str]:
         """Return ffmpeg's options for the output as a whole."""
         suffix = self.target.suffix
-        # Until converted sound begins, which in a broadcast may be after an hour, all other sound must wait.
+        # Until converted audio begins, which in a broadcast may be after an hour, all other audio must wait.
         options = ["-muxing_queue_data_threshold", str(2**30)]
         if (end := self.original.length) is not None:
             # Subtitles that begin before the end must also end there.
             options += ["-t", _microseconds(end), "-bsf:s", f"setts=duration=min(DURATION\\,{float(end)}/TB-PTS)"]
         if suffix != ".mkv":
-            # The unit of the tracks' start times: common to video and sound, if that fits into 31 bits.
+            # The unit of the tracks' start times: common to video and audio, if that fits into 31 bits.
             shared = math.lcm(self.tick.denominator, 48000, 44100)
             unit = shared if shared < 2**31 else (2**31 - 1) // self.tick.denominator * self.tick.denominator
             options += ["-movie_timescale", str(unit)]
@@ -204,7 +204,7 @@ class _Joining:
 
 @dataclass(frozen=True, kw_only=True)
 class _Attempt:
-    """How writing a film ended: why it failed, or what its streams lack, by their numbers in the source."""
+    """How writing a video ended: why it failed, or what its streams lack, by their numbers in the source."""
 
     failure: str = ""
     lacks: Mapping[int, Sequence[str]] = field(default_factory=dict)
@@ -227,7 +227,7 @@ class _PatientPipe:
 
 
 def _attach_cover(film: Path, way: Way, place: int, folder: Path) -> list[str]:
-    """Extract a film's cover into a folder; return the options of ffmpeg that attach it as stream number `place`."""
+    """Extract a video's cover into a folder; return the options of ffmpeg that attach it as stream number `place`."""
     cover = folder / f"cover-{way.number}"
     one_picture = ["-c", "copy", "-f", "image2", "-update", "1"]
     ffmpeg.run_checked(film, "-i", f"file:{film}", "-map", f"0:{way.number}", *one_picture, str(cover))
@@ -259,7 +259,7 @@ def _link_pictures(out: Path, parts: list[Path], count: int, target: Target, sou
     profile = stills.encode_png_chunk(b"iCCP", b"ICC\0\0" + zlib.compress(source.profile)) if source.profile else b""
     tags = (b"".join(stills.tags_as_png_chunks(each, target.height, target.width).values()) for each in source.pictures)
     chunks_of_frames = (profile + each for each in itertools.chain(tags, itertools.repeat(b"")))
-    if out.suffix:  # one picture
+    if out.suffix:  # one image
         with files.replacing_file(out) as picture:
             _link_or_copy_picture(frames[0], picture, next(chunks_of_frames))
         return

@@ -23,7 +23,7 @@ _USUAL_CHARSET = "Windows-1252"  # of subtitles that are no UTF-8
 
 @dataclass(frozen=True, kw_only=True)
 class Original:
-    """The sound and subtitles of a source that an output with this `suffix` is to hold, each by its number.
+    """The audio and subtitles of a source that an output with this `suffix` is to hold, each by its number.
 
     `length`: the seconds of the output if it ends before the source, else None. `late`: streams that no output holds.
     `delay`: the seconds after the start of a recording at which the first carried stream begins.
@@ -54,7 +54,7 @@ class Original:
         )
 
     def lacks_of(self, film: Path, ways: Sequence[Way], first: int = 1) -> dict[int, list[str]]:
-        """Return in words what streams of the source lack in a film, which has them from its stream `first` on."""
+        """Return in words what streams of the source lack in a video, which has them from its stream `first` on."""
         places = {way.number: place for place, way in enumerate(ways, first) if way.number in self.contents}
         if not places:
             return {}
@@ -145,14 +145,14 @@ def _delay_of_streams(source: Source, carried: Sequence[Stream]) -> Fraction:
 
 
 def count_stored_frames(film: Path) -> int:
-    """Return how many frames a joined film holds, without decoding them; 0 if it cannot be read."""
+    """Return how many frames a joined video holds, without decoding them; 0 if it cannot be read."""
     with contextlib.suppress(ValueError), containers.open_video(film) as (container, video):
         return sum(1 for packet in container.demux(video) if packet.size)
     return 0
 
 
 def describe_changed_picture(film: Path, source: Source, target: Target) -> list[str]:
-    """Return in words where depth and colours of a joined film are not those of its source, as far as they can be."""
+    """Return in words where depth and colours of a joined video are not those of its source, as far as they can be."""
     found = describe_source(film, frames=0)
     notes = []
     if found.bits < min(source.bits, target.bits):

@@ -2,7 +2,7 @@
 
 `clip_info` and `frame_arrays` are strict, for scoring: they refuse damaged clips and return 8 bits.
 `describe_source` and `upright_frames` do what players do, for upscaling: they repair damage if possible, and give up
-to 16 bits. Both turn films upright.
+to 16 bits. Both turn videos upright.
 """
 
 import contextlib
@@ -69,14 +69,14 @@ class Source(Info):
 
     `bits`: depth of the stored samples, 8 to 16. `time_base`: seconds per tick; a tick is a frame if the file stores no
     times. `times`: when every frame is shown, and for how long. `origin`: the second at which the clock of a recording
-    starts, which `times` do not include; None for other files. `start`: the second at which another film starts, which
+    starts, which `times` do not include; None for other files. `start`: the second at which another video starts, which
     `times` include and outputs leave out. `display`, `light`: mastering display and light levels of HDR10 in ffmpeg's
     format, or "". `projection`, `stereo`: how a video in 360 degrees or in 3D is shown, see `spherical`. `captions`:
-    the video contains closed captions. `profile`: ICC profile of RGB pictures. `names`: those of a folder's pictures,
-    without suffix. `pictures`: the files that are its frames, none for a film. `is_mixed`: they are stored in several
+    the video contains closed captions. `profile`: ICC profile of RGB images. `names`: those of a folder's images,
+    without suffix. `pictures`: the files that are its frames, none for a video. `is_mixed`: they are stored in several
     pixel formats, of which the deepest stands for all. `metadata`: tags of the file and of its video. `notes`:
     sentences on what was repaired. `broken`: numbers of frames that are damaged in the file. `lost`: side data that no
-    output can hold, by name. `size`: length in bytes when it was read; a film that is still recorded grows on.
+    output can hold, by name. `size`: length in bytes when it was read; a video that is still recorded grows on.
     """
 
     path: Path
@@ -109,7 +109,7 @@ class Source(Info):
 def clip_info(path: Path | str, *, fps: Fraction = FPS, frames: int | None = None) -> Info:
     """Return the properties of a clip; folders do not state a frame rate, so they get `fps`.
 
-    A film is read to its end, or with `frames` for its first so many alone, which it then describes; only the first is
+    A video is read to its end, or with `frames` for its first so many alone, which it then describes; only the first is
     decoded. Errors as in `frame_arrays`, as far as they show so.
     """
     path = Path(path)
@@ -133,10 +133,10 @@ def frame_arrays(path: Path | str, *, untagged: int | None = None) -> Iterator[U
     height.
 
     FileNotFoundError if there is nothing at `path`; ValueError, with the path in it, if it is no video, is cut off or
-    damaged, has no frames or transparent ones, or is a picture that must be turned for display: programs disagree on
-    those. A film is turned as players do it. Stated lengths are checked before the first frame, damage is reported
+    damaged, has no frames or transparent ones, or is an image that must be turned for display: programs disagree on
+    those. A video is turned as players do it. Stated lengths are checked before the first frame, damage is reported
     where it is met, and a missing end after the last frame. So what reads only the first frames takes no longer for a
-    long film, and is not stopped by damage behind them.
+    long video, and is not stopped by damage behind them.
     Some damage cannot be seen: H.264 has no checksums, and a raw .264 that is cut between two frames looks complete.
     """
     path = Path(path)
@@ -195,7 +195,7 @@ def describe_source(
         frames=len(seen.starts),
         constant_rate=clock.is_constant_rate(seen.starts),
     )
-    matrix, range_ = (2, 0) if pictures else (typical.colorspace, typical.color_range)  # viewers show pictures as RGB
+    matrix, range_ = (2, 0) if pictures else (typical.colorspace, typical.color_range)  # viewers show images as RGB
     return Source(
         **vars(info),
         **read_side_data(seen.side_data, pictures[seen.number_of_typical] if pictures else path),
@@ -250,14 +250,14 @@ def _richness(frame: VideoFrame) -> tuple[int, bool]:
 
 
 def _only_count(pictures: list[Path]) -> bool:
-    """Return whether pictures are called 0, 1 and on: outputs then count with 8 digits, as they always did."""
+    """Return whether images are called 0, 1 and on: outputs then count with 8 digits, as they always did."""
     return all(picture.stem.isdecimal() and int(picture.stem) == number for number, picture in enumerate(pictures))
 
 
 def with_missing_pictures(source: Source, longest: int) -> tuple[Source, list[int]]:
-    """Return a folder of pictures without gaps, and the numbers of frames that are missing, none for other clips.
+    """Return a folder of images without gaps, and the numbers of frames that are missing, none for other clips.
 
-    In gaps of at most `longest` pictures, the one before is shown again.
+    In gaps of at most `longest` images, the one before is shown again.
     """
     if not source.path.is_dir():
         return source, []
@@ -279,7 +279,7 @@ def upright_frames(path: Path | str | Source) -> Iterator[Pixels]:
 def decoded_frames(path: Path | str | Source) -> Iterator[VideoFrame]:
     """Yield the frames of `upright_frames` as their decoder gives them, not turned.
 
-    Pictures of a source that `is_mixed` all come in RGB of its depth, and upright.
+    Images of a source that `is_mixed` all come in RGB of its depth, and upright.
     """
     if isinstance(path, Source) and path.path.is_dir():
         top = top_level(path.bits)
@@ -299,7 +299,7 @@ def chroma_place_of_clip(path: Path) -> str:
 
 @contextlib.contextmanager
 def _open_clip(path: Path) -> Iterator[tuple[list[Path], Film | None]]:
-    """Yield the pictures of a folder, or the file if it is a picture, and None; or no pictures, and the opened film."""
+    """Yield the images of a folder, or the file if it is an image, and None; or no images, and the opened video."""
     pictures = folders.pictures_of_clip(path)
     with contextlib.nullcontext() if pictures else containers.open_video(path) as film:
         yield pictures, film

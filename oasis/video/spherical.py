@@ -10,7 +10,7 @@ from av.video.stream import VideoStream
 
 from oasis.video import damage
 
-_VIDEO = (0x18538067, 0x1654AE6B, 0xAE, 0xE0)  # segment, tracks, track, its picture
+_VIDEO = (0x18538067, 0x1654AE6B, 0xAE, 0xE0)  # segment, tracks, track, its image
 _LEFT_OUT = (0xBF, 0x114D9B74)  # checksums and places, which would be wrong
 # Matroska's StereoMode by FFmpeg's kind (1 side by side, 2 top and bottom) and whether the right eye comes first.
 _STEREO_MODES = {(1, 0): 1, (1, 1): 11, (2, 0): 3, (2, 1): 2}
@@ -37,7 +37,7 @@ def stereo_mode_for_matroska(stereo: bytes) -> bytes:
 
 
 def covers_whole_sphere(projection: bytes) -> bool:
-    """Return whether an element of `projection_for_matroska` cuts nothing off, unlike that of a VR180 film."""
+    """Return whether an element of `projection_for_matroska` cuts nothing off, unlike that of a VR180 video."""
     return bytes(20) in projection  # its version and four bounds
 
 

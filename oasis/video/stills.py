@@ -1,6 +1,6 @@
 """Read still images of any format, with metadata such as colour profile, date, location or prompt.
 
-FFmpeg's decoders check all checksums, which Pillow does not, and keep 16 bits. But they return a black picture for a
+FFmpeg's decoders check all checksums, which Pillow does not, and keep 16 bits. But they return a black image for a
 TIFF in tiles, which Pillow reads, and single tiles of a HEIC or AVIF, which `heif` joins.
 """
 
@@ -38,7 +38,7 @@ _TIFF = (b"II*\0", b"II+\0", b"MM\0*", b"MM\0+")  # byte order, then 42, or 43 f
 _MODES = ("1", "L", "LA", "P", "PA", "RGB", "RGBA", "RGBX", "CMYK", "YCbCr")  # Pillow's modes of 8 bits or less
 _MARKER = re.compile(rb"\xff[^\x00\xff\xd0-\xd7]")  # of a JPEG's segment; the others may stand within compressed pixels
 _XMP = "XML:com.adobe.xmp"
-# Errors of Pillow for what is no picture, damaged, too large or after the last page; of `heif` for missing boxes.
+# Errors of Pillow for what is no image, damaged, too large or after the last page; of `heif` for missing boxes.
 _NO_PICTURE = (
     OSError,
     SyntaxError,
@@ -52,7 +52,7 @@ _NO_PICTURE = (
 
 
 def is_still_picture(path: Path) -> bool:
-    """Return whether a file is a picture and no animation, by its content; other files may pass for pictures."""
+    """Return whether a file is an image and no animation, by its content; other files may pass for images."""
     return path.is_file() and (
         (start := containers.read_first_bytes(path))[:4] in _TIFF
         or heif.is_heif(start)
@@ -61,7 +61,7 @@ def is_still_picture(path: Path) -> bool:
 
 
 def picture_codec(picture: Path) -> str:
-    """Return FFmpeg's name of the codec of a picture."""
+    """Return FFmpeg's name of the codec of an image."""
     if containers.read_first_bytes(picture)[:4] in _TIFF:
         return "tiff"
     with containers.open_video(picture) as (_, video):
@@ -69,7 +69,7 @@ def picture_codec(picture: Path) -> str:
 
 
 def decode_picture(picture: Path, kind: str, say: Callable[[str], Any] = lambda text: None) -> VideoFrame:
-    """Return the frame of a picture; ValueError with the file in it if it is damaged, or has another codec than `kind`.
+    """Return the frame of an image; ValueError with the file in it if it is damaged, or has another codec than `kind`.
 
     `say` gets a message about content that is left out. If no colour matrix is named, it is BT.601, as in all viewers.
     """
@@ -101,7 +101,7 @@ def decode_picture(picture: Path, kind: str, say: Callable[[str], Any] = lambda 
 def _has_jpeg_end(jpeg: bytes) -> bool:
     """Return whether a JPEG has its end marker; without its last rows, FFmpeg decodes it without an error.
 
-    Goes from segment to segment, because thumbnails within the picture and films behind it hold such markers, too.
+    Goes from segment to segment, because thumbnails within the image and videos behind it hold such markers, too.
     """
     marker = _MARKER.search(jpeg, 2)
     while marker and marker[0] != b"\xff\xd9":
@@ -120,7 +120,7 @@ def _read_tiff(picture: Path, content: bytes, say: Callable[[str], Any]) -> Vide
         Image.open(io.BytesIO(content)) as opened,
     ):
         assert isinstance(opened, TiffImageFile)
-        # Raw pictures begin with a small copy, which Canon and Phase One do not mark; Pillow reads no other page.
+        # Raw images begin with a small copy, which Canon and Phase One do not mark; Pillow reads no other page.
         while opened.tag_v2.get(ExifTags.Base.NewSubfileType, 0) & 1 or content[8:10] in (b"CR", b"II", b"MM"):
             opened.seek(opened.tell() + 1)
         tags = opened.tag_v2
@@ -153,7 +153,7 @@ def _tiff_pixels(page: TiffImageFile, deep: bool) -> np.ndarray | None:
 
 
 def read_picture_tags(picture: Path) -> dict[str, Any]:
-    """Return what a picture carries under Pillow's names, such as "icc_profile", "exif", "xmp" and "text"."""
+    """Return what an image carries under Pillow's names, such as "icc_profile", "exif", "xmp" and "text"."""
     with contextlib.suppress(*_NO_PICTURE), warnings.catch_warnings(action="ignore"), picture.open("rb") as file:
         if heif.is_heif(start := file.read(12)):
             return heif.read_heif_metadata(start + file.read())
@@ -179,7 +179,7 @@ def read_pixel_aspect(picture: Path) -> Fraction:
 
 
 def tags_as_png_chunks(picture: Path, height: int = 0, width: int = 0) -> dict[str, bytes]:
-    """Return Exif, XMP and texts of a picture by name, as chunks for a PNG of this size."""
+    """Return Exif, XMP and texts of an image by name, as chunks for a PNG of this size."""
     info = read_picture_tags(picture)
     texts = PngInfo()
     if info.get("xmp"):
@@ -200,7 +200,7 @@ def encode_png_chunk(kind: bytes, content: bytes) -> bytes:
 
 
 def _exif_of_upright_picture(exif: bytes, height: int, width: int) -> bytes:
-    """Return Exif data for a picture that is stored upright in this size, b"" if they say nothing else.
+    """Return Exif data for an image that is stored upright in this size, b"" if they say nothing else.
 
     Everything keeps its place, because notes of cameras refer to places.
     """

@@ -44,7 +44,7 @@ _COVERS = {
 _WRITTEN_ANEW = re.compile(r"Stream #0:(\d+).*: Data: .*\((?:tmcd|text) /")
 # Tags about the container, not its content.
 _OF_CONTAINER = ("major_brand", "minor_version", "compatible_brands", "encoder", "ENCODER", "software")
-# Tags in which ComfyUI and others say how a film was generated; they read them back from it.
+# Tags in which ComfyUI and others say how a video was generated; they read them back from it.
 _OF_GENERATORS = {"prompt", "workflow", "parameters"}
 
 
@@ -52,7 +52,7 @@ _OF_GENERATORS = {"prompt", "workflow", "parameters"}
 class Way:
     """How the stream of a source with this `number` reaches an output: `codec` as in `choose_other_streams`.
 
-    `layout`: the channels that sound is given throughout, with silence in its gaps. `charset`: how text is decoded.
+    `layout`: the channels that audio is given throughout, with silence in its gaps. `charset`: how text is decoded.
     """
 
     number: int
@@ -103,7 +103,7 @@ def choose_other_streams(
 
 
 def _streams_beside(container: InputContainer, video: Stream) -> list[Stream]:
-    """Return the streams of a film but its video, and but those that ffmpeg makes anew."""
+    """Return the streams of a video but its video, and but those that ffmpeg makes anew."""
     left_out = {video.index, *containers.stills_of_animation(container)}
     left_out.update(map(int, _WRITTEN_ANEW.findall(containers.ffmpeg_description(container))))
     return [each for each in container.streams if each.index not in left_out]
@@ -247,7 +247,7 @@ def _can_write_streams(suffix: str, source: Source, *options: str, out: Path | s
 
 
 def _has_trimmed_sound(container: InputContainer) -> bool:
-    # By an edit list, beyond the delay of the sound's codec; Matroska has no edit lists.
+    # By an edit list, beyond the delay of the audio's codec; Matroska has no edit lists.
     first = next(container.demux(audio=0)) if container.streams.audio else None
     return first is not None and first.pts is not None and (first.pts + (first.duration or 0)) * first.time_base < -0.1
 

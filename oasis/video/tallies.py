@@ -12,10 +12,10 @@ from av.video.frame import VideoFrame
 
 @dataclass
 class FrameTally:
-    """The frames of a film that were shown so far, and those that are announced and never will be.
+    """The frames of a video that were shown so far, and those that are announced and never will be.
 
     `is_avi`: AVI stores only decoding times, so the n-th frame in order of display gets the n-th of them. `end`: the
-    second at which the shown frames end. `last`: the last packet with content. `headless`: the film begins with frames
+    second at which the shown frames end. `last`: the last packet with content. `headless`: the video begins with frames
     that need others before them.
     """
 

@@ -88,7 +88,7 @@ def choose_target(
     """Return the format of `path` for a source made `scale` times as large.
 
     The suffix chooses the container and its default codec: `.mp4` H.264, `.mkv` FFV1, `.mov` ProRes 422 HQ; no suffix,
-    or `.png` for one picture, gives PNG. FFV1 and PNG store RGB without loss, as H.264 (8 bits) and H.265 do with
+    or `.png` for one image, gives PNG. FFV1 and PNG store RGB without loss, as H.264 (8 bits) and H.265 do with
     `lossless`. Otherwise chroma is 4:2:0 (ProRes 4:2:2), or 4:4:4 if a side is odd (ProRes 4444 if the width is). Depth
     and colour tags are those of the source; if it is untagged or RGB, the output is BT.709 in limited range. PNG is
     tagged if its colours are not those of sRGB. `crf` is 0 to 51, lower is better. `streams` chooses other streams to
@@ -187,7 +187,7 @@ def _notes_on_lost_side_data(source: Source, suffix: str) -> list[str]:
 
 
 def viewing_elements(source: Source, suffix: str) -> bytes:
-    """Return the elements of Matroska that say how an output is shown; MP4 says 3D only of a film in 360 degrees."""
+    """Return the elements of Matroska that say how an output is shown; MP4 says 3D only of a video in 360 degrees."""
     holds_stereo = suffix == ".mkv" or (suffix == ".mp4" and source.projection)
     return source.projection + (source.stereo if holds_stereo else b"")
 
@@ -198,7 +198,7 @@ def write_clip(
     """Write frames, RGB 0..255, one by one: `.mp4` (H.264), `.mkv` (FFV1, lossless) or a folder of PNG (no suffix).
 
     MP4 has tagged BT.709 in limited range, 4:2:0, or 4:4:4 if a side is odd. `crf` is 0 to 51, lower is better. A file
-    appears whole or not at all; in a folder the numbered frames are replaced.
+    is written atomically; in a folder the numbered frames are replaced.
     """
     path = Path(path)
     codecs = {".mp4": _LOSSY["h264"], ".mkv": _LOSSLESS["ffv1"], "": _LOSSLESS["png"]}
@@ -258,7 +258,7 @@ def write_segment(
 
 
 def remove_stale_frames(folder: Path, names: Sequence[str]) -> None:
-    """Remove the pictures that an earlier, longer clip left beside these, or one that had its own numbers."""
+    """Remove the images that an earlier, longer clip left beside these, or one that had its own numbers."""
     like_these = re.compile("|".join({r"\d{8}", re.sub(r"\d+", r"\\d+", re.escape(names[0]))}))
     for stale in {picture.stem for picture in folder.glob("*.png")}.difference(names):
         if like_these.fullmatch(stale):

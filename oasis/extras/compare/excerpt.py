@@ -21,7 +21,7 @@ from oasis.video.film import FRAMES, describe_film, read_frames
 from oasis.video.source import Pixels, Source
 
 SIDES = (128, 224)
-"""Rows and columns of the film that are compared: 4 times as large, a page shows them pixel by pixel."""
+"""Rows and columns of the video that are compared: 4 times as large, a page shows them pixel by pixel."""
 SCALE = 4
 CLIP = "excerpt.mkv"
 """What the clip is called in every folder: `oasis score` pairs clips by their names."""
@@ -35,12 +35,12 @@ PREVIEW_COLUMNS = 320
 _ENOUGH_MOTION = 8.0  # grey levels from frame to frame; more motion tells no more
 
 Region = tuple[slice, slice]
-"""Rows and columns of a film."""
+"""Rows and columns of a video."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class Excerpt:
-    """A part of a film's frames from number `first` on, and the folder for it and for what upscalers make of it.
+    """A part of a video's frames from number `first` on, and the folder for it and for what upscalers make of it.
 
     `within`: where the part must lie, None for anywhere.
     """
@@ -75,7 +75,7 @@ class Excerpt:
 
 
 def enlarged(region: Region, scale: int) -> Region:
-    """Return where a part of a film lies in one that is so many times as large."""
+    """Return where a part of a video lies in one that is so many times as large."""
     rows, columns = region
     return slice(scale * rows.start, scale * rows.stop), slice(scale * columns.start, scale * columns.stop)
 
@@ -86,7 +86,7 @@ def is_comparison_folder(folder: Path) -> bool:
 
 
 def compared_film(folder: Path) -> Path | None:
-    """Return the film whose comparison a folder holds, None if it holds none."""
+    """Return the video whose comparison a folder holds, None if it holds none."""
     try:
         return Path(json.loads((folder / RECORD).read_text(encoding="utf-8"))["asked"]["files"][0][0])
     except (OSError, ValueError, LookupError, TypeError):
@@ -94,7 +94,7 @@ def compared_film(folder: Path) -> Path | None:
 
 
 def describe_truth(film: Source, path: Path) -> Source:
-    """Return the ground truth of a film; ValueError if it is not 4 times as large, or of another rate."""
+    """Return the ground truth of a video; ValueError if it is not 4 times as large, or of another rate."""
     truth = describe_film(path)
     if (truth.height, truth.width, truth.fps) != (SCALE * film.height, SCALE * film.width, film.fps):
         descriptions = [
@@ -163,7 +163,7 @@ def _describe_request(film: Source, truth: Source | None, first: int | None, wit
 def _is_there(excerpt: Excerpt, asked: Mapping[str, Any], clips: Mapping[str, Sequence[Pixels]]) -> bool:
     """Return whether an excerpt's folder holds these clips, cut for the same request.
 
-    Pixels are compared, too: the time of a folder stays when one of its pictures is written anew.
+    Pixels are compared, too: the time of a folder stays when one of its images is written anew.
     """
     folder = excerpt.folder
     record = json.loads((folder / RECORD).read_text(encoding="utf-8")) if is_comparison_folder(folder) else {}
@@ -179,13 +179,13 @@ def _hash_clips(folder: Path) -> dict[str, str]:
 
 
 def write_pictures(path: Path, pictures: Sequence[Pixels], film: Source) -> None:
-    """Write pictures as a clip with the frame rate of a film; its folder is made."""
+    """Write images as a clip with the frame rate of a video; its folder is made."""
     path.parent.mkdir(parents=True, exist_ok=True)
     video.write_clip(path, (video.frames_to_tensor(picture.copy()) for picture in pictures), film.fps)
 
 
 def holds_pictures(path: Path, pictures: Sequence[Pixels]) -> bool:
-    """Return whether a clip is there, and is made of these pictures."""
+    """Return whether a clip is there, and is made of these images."""
     try:
         return np.array_equal(list(video.frame_arrays(path)), pictures)
     except (OSError, ValueError):
@@ -193,7 +193,7 @@ def holds_pictures(path: Path, pictures: Sequence[Pixels]) -> bool:
 
 
 def read_previews(film: Source) -> dict[int, list[Pixels]]:
-    """Return small frames of moments that lie evenly over a film, by the number of the first one of each."""
+    """Return small frames of moments that lie evenly over a video, by the number of the first one of each."""
     last = max(film.frames - FRAMES, 0)
     numbers = sorted({last * (2 * position + 1) // (2 * POSITIONS) for position in range(POSITIONS)})
     return {number: read_frames(film, number, PREVIEW_COLUMNS) for number in numbers}

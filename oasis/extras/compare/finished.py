@@ -26,9 +26,9 @@ class FinishedOutput:
 
 
 def describe_output(name: str, path: Path, film: Source, seconds: float | None = None) -> FinishedOutput:
-    """Return an output of a film; without `seconds` those in PATH.json count, as `oasis upscale` writes them.
+    """Return an output of a video; without `seconds` those in PATH.json count, as `oasis upscale` writes them.
 
-    ValueError if it is no film, or has far more frames than its input.
+    ValueError if it is no video, or has far more frames than its input.
     """
     clip = describe_film(path)
     if clip.frames > 1.25 * film.frames + LARGEST_LAG:
@@ -49,7 +49,7 @@ def _recorded_seconds(path: Path) -> float | None:
 def place_outputs(
     film: Source, outputs: Sequence[FinishedOutput], previews: Mapping[int, Sequence[Pixels]], first: int | None
 ) -> tuple[int | None, list[tuple[FinishedOutput, Placement]]]:
-    """Return the first frame of an excerpt that all outputs hold, and where each lies in the film.
+    """Return the first frame of an excerpt that all outputs hold, and where each lies in the video.
 
     It is `first`, or as near to it as can be; None stands for the liveliest of `previews`, also in what is returned.
     """
@@ -83,7 +83,7 @@ def _common_first_frame(film: Source, placed: Sequence[tuple[FinishedOutput, Pla
 
 
 def common_region(film: Source, placements: Sequence[Placement]) -> Region | None:
-    """Return the part of a film that all outputs show, None if that is all of it."""
+    """Return the part of a video that all outputs show, None if that is all of it."""
     whole = slice(0, film.height), slice(0, film.width)
     rows, columns = (
         slice(max(side.start for side in sides), min(side.stop for side in sides))
@@ -113,11 +113,11 @@ def cut_output(output: FinishedOutput, placement: Placement, excerpt: Excerpt) -
 
 
 def describe_placement(placement: Placement, film: Source) -> str:
-    """Return in words how an output differs from the film 4 times as large, and so what was done to it."""
+    """Return in words how an output differs from the video 4 times as large, and so what was done to it."""
     facts = ["{}x{}".format(*placement.size)]
     if placement.scale != (SCALE, SCALE):
-        factors = " by ".join(dict.fromkeys(f"{scale:.3g}" for scale in placement.scale))
-        facts.append(f"upscaled {factors}x, resized to {SCALE}x (bicubic)")
+        factors = " by ".join(dict.fromkeys(f"{scale:.3g}x" for scale in placement.scale))
+        facts.append(f"upscaled {factors}, resized to {SCALE}x (bicubic)")
     rows, columns = placement.covered(film)
     if (rows.stop - rows.start, columns.stop - columns.start) != (film.height, film.width):
         facts.append(

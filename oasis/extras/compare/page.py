@@ -21,7 +21,7 @@ from oasis.upscale.job import format_time
 from oasis.video.source import Pixels
 
 DETAIL = (48, 64)
-"""Rows and columns of the film that all show beside each other."""
+"""Rows and columns of the video that all show beside each other."""
 TRUTH = "ground truth"
 NAMES = {FLICKER: "Flicker", SHIFT: "Colour shift", DRIFT: "Colour drift"}
 NOTE = (
@@ -73,7 +73,7 @@ def write_page(excerpt: Excerpt, outputs: Sequence[UpscaledExcerpt], answer: str
 
 
 def upscale_command(film: Path, model: str) -> str:
-    """Return what upscales a whole film, as a shell takes it."""
+    """Return what upscales a whole video, as a shell takes it."""
     return shlex.join(["oasis", "upscale", str(film), "--model", model])
 
 

@@ -20,17 +20,17 @@ LARGEST_LAG = 8
 """Frames by which an output may be early or late."""
 _CLEARLY_BETTER = 0.8  # share of the mismatch that a less usual placement must stay below
 _LARGEST_MISMATCH = 0.4  # 1 - correlation, above which an output shows something else
-_LEAST_SHIFT = 0.4  # pixels of the film; degraded films are not located more exactly
+_LEAST_SHIFT = 0.4  # pixels of the video; degraded videos are not located more exactly
 
 Luma = UInt8[ndarray, "h w"]
 
 
 @dataclass(frozen=True, kw_only=True)
 class Placement:
-    """Where an output of `size` (columns, rows) lies in a film.
+    """Where an output of `size` (columns, rows) lies in a video.
 
-    `scale`: its pixels for one of the film, across and down. `corner`: its upper left one, in pixels of the film.
-    Frame n of the film is its frame n + `lag`.
+    `scale`: its pixels for one of the video, across and down. `corner`: its upper left one, in pixels of the video.
+    Frame n of the video is its frame n + `lag`.
     """
 
     size: tuple[int, int]
@@ -39,7 +39,7 @@ class Placement:
     lag: int = 0
 
     def covered(self, film: Source) -> Region:
-        """Return the part of a film that the output shows."""
+        """Return the part of a video that the output shows."""
         columns, rows = (
             slice(max(math.ceil(start), 0), min(math.floor(start + length / scale + 1e-6), side))
             for start, length, scale, side in zip(
@@ -59,7 +59,7 @@ class Placement:
 
 
 def find_placement(film: Source, output: Source, first: int) -> Placement:
-    """Return where an output lies in a film, by the frames from number `first` on; ValueError if it shows another."""
+    """Return where an output lies in a video, by the frames from number `first` on; ValueError if it shows another."""
     ours = _read_lumas(film, first)
     start = max(first - LARGEST_LAG, 0)
     theirs = _read_lumas(output, start) | _read_lumas(output, start + FRAMES)
@@ -87,7 +87,7 @@ def _read_lumas(clip: Source, first: int) -> dict[int, Luma]:
 
 
 def _usual_geometries(film: Source, output: Source) -> Iterator[Placement]:
-    """Yield the whole picture, resized; then enlarged evenly and cropped or padded, around its middle or at its end."""
+    """Yield the whole image, resized; then enlarged evenly and cropped or padded, around its middle or at its end."""
     size = output.width, output.height
     ratios = output.width / film.width, output.height / film.height
     yield Placement(size=size, scale=ratios)

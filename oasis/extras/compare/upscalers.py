@@ -26,13 +26,13 @@ from oasis.video.source import Pixels, Source, describe_source
 FLICKER = "ewarp@dis-output-full-occ-x1000"
 SHIFT, DRIFT = "colour@shift", "colour@drift"
 TRUTH_MEASURES = ("lpips@alex", "psnr@y")
-"""The first that was measured decides which output is nearest to the truth: people agree with LPIPS more often."""
+"""The first available metric decides which output is best; LPIPS agrees with viewers more often."""
 _TRIAL_SHAPE = (1, 3, 4, 48, 48)  # of a clip, on which networks are timed
 
 
 @dataclass(frozen=True, kw_only=True)
 class UpscaledExcerpt:
-    """What a model made of an excerpt, with seconds for a frame of the whole film, and values by measure.
+    """What a model made of an excerpt, with seconds for a frame of the whole video, and values by measure.
 
     `origin`: in words, the file of an output that was made elsewhere, "" for ours; its `seconds` are as its maker says,
     or None.
@@ -63,7 +63,7 @@ def _processed_pixels(model: Network, frames: int, height: int, width: int) -> i
 
 
 def share_of_film(model: Network, film: Source, previews: Iterable[Sequence[Pixels]]) -> float:
-    """Return about how much of a film a model has to compute, by small frames of some moments."""
+    """Return about how much of a video a model has to compute, by small frames of some moments."""
     moments = [moment for moment in previews if len(moment) > 1]
     if not isinstance(model, SingleImage) or not moments:
         return 1.0
@@ -87,7 +87,7 @@ def upscale_excerpt(
 ) -> UpscaledExcerpt:
     """Return what a model makes of an excerpt, or has made; `progress` and `log` as in `upscale_file`.
 
-    `previews`: frames of some moments of the film, which tell how much of it stands still and costs nothing.
+    `previews`: frames of some moments of the video, which tell how much of it stands still and costs nothing.
     """
     model = loaded.model
     source = describe_source(excerpt.clip)
@@ -104,7 +104,7 @@ def upscale_excerpt(
 
 
 def with_scores(upscaled: UpscaledExcerpt, excerpt: Excerpt) -> UpscaledExcerpt:
-    """Return an output with its flicker and colours, and how near it is to the truth where that is known."""
+    """Return an output with its flicker and colours, and how near it is to the ground truth where that is known."""
     truth_measures = measures.PROFILES["verify"].measures if excerpt.truth else ()
     available = [
         name

@@ -53,7 +53,7 @@ class Needs:
 
         A head that was not measured in some step needs what it does most in the others.
         """
-        column = column if column in self.rows else "needed"  # rows of earlier versions know the best blocks alone
+        column = column if column in self.rows else "needed"  # rows of older versions know the best blocks alone
         table = self.rows.pivot_table(column, "step", ["layer", "head"], "max")
         values = self.for_run(table.fillna(table.max()).to_numpy())
         places = [(step, layer, head) for step in self.steps for layer, head in table.columns]

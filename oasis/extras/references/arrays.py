@@ -71,7 +71,7 @@ def content_of_file(path: Path, like: Sketch | None = None) -> Content:
 
 
 def content_of_object(video: Any, like: Sketch | None = None) -> Content:
-    """Return the run in an array, a tensor, or a list of pictures (Pillow), arrays or tensors."""
+    """Return the run in an array, a tensor, or a list of images (Pillow), arrays or tensors."""
     if isinstance(video, list | tuple):
         if not video:
             raise UserError("the video has no frames")
@@ -98,7 +98,7 @@ def _to_numpy(video: Any) -> ndarray:
 def content_of_array(array: Shaped[ndarray, "..."], like: Sketch | None = None) -> Content:
     """Return the run in an array whose axes are found by their lengths.
 
-    Three channels are a picture, first, second or last: whole numbers of 8 or 16 bits, which may have opacity, too, or
+    Three channels are an image, first, second or last: integers of 8 or 16 bits, which may have opacity, too, or
     floats from 0 to 1, from -1 to 1, or to 255. Floats with other numbers of channels are latents: channels, frames,
     rows, columns. The range of floats is guessed from their extremes, unless the range of `like`, another run of the
     same prompt, fits better.
@@ -131,7 +131,7 @@ def _channels_last(array: Shaped[ndarray, "..."]) -> Shaped[ndarray, "t h w c"]:
         return array[None] if array.ndim == 3 else array
     if array.ndim == 4:
         return np.moveaxis(array, 1 if array.shape[1] == 3 else 0, -1)
-    if array.shape[0] == 3 or not whole:  # one picture, with its channels first
+    if array.shape[0] == 3 or not whole:  # one image, with its channels first
         return np.moveaxis(array, 0, -1)[None]
     return array[..., None]
 

@@ -11,7 +11,7 @@ from numpy import ndarray
 from oasis.extras.references.sketch import SCALES, Sketch
 
 CELL = 4
-"""Side of the squares of small pictures, in their pixels, of which the one that differs most counts as `place`."""
+"""Side of the squares of small images, in their pixels, of which the one that differs most counts as `place`."""
 _BESIDE = 4
 """Columns on either side whose median a seam stands out from."""
 COLOUR = 0.13

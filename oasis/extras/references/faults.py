@@ -15,7 +15,7 @@ from oasis.extras.references.sketch import Sketch, sketch_frames
 Video = Shaped[ndarray, "t h w c"]
 Frame = Float32[ndarray, "h w c"]
 OUTCOMES: dict[Answer, str] = {"changed": "caught", "too few references": "asks for more references", "noise": "missed"}
-"""What an answer of the gate means for a fault; the first two fail a test."""
+"""What an answer of the test means for a fault; the first two fail a test."""
 
 
 def _repeat(video: Video, number: int, frames: float) -> Frame:
@@ -92,9 +92,9 @@ class Faulty(NamedTuple):
 
 
 def faulty_videos(video: Any, like: Sketch | None = None) -> Iterator[Faulty]:
-    """Yield a path, an array, a tensor or a list of pictures with every grade of every fault, for a gate of any kind.
+    """Yield a path, an array, a tensor or a list of images with every grade of every fault, for a gate of any kind.
 
-    Grades that change nothing, or no more than the one before, are left out: a picture repeats no frame.
+    Grades that change nothing, or no more than the one before, are left out: an image repeats no frame.
     `like`: a sketch that says how to read a float array.
     """
     content = runs.read_content(video, like)
@@ -168,7 +168,7 @@ class Trial:
 
 
 def try_faults(prompt: gate.Sketched, video: Any, name: str, others: Sequence[gate.Sketched] = ()) -> Trial:
-    """Return what the gate says of the new run of a prompt, `video`, with every fault; `others`: its other prompts."""
+    """Return what the test says of the new run of a prompt, `video`, with every fault; `others`: its other prompts."""
     judge = gate.judge_of_prompt(replace(prompt, traces=()), others)
     good = judge(prompt.new)
     answers: dict[str, dict[float, Answer]] = {}

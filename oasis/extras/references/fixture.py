@@ -36,7 +36,7 @@ class References:
     def check(self, video: Any, prompt: str) -> None:
         """Fail unless a video differs from the references of its prompt by no more than noise.
 
-        `video`: a path, an array, a tensor or a list of pictures; latents, too. `prompt`: a name, such as
+        `video`: a path, an array, a tensor or a list of images; latents, too. `prompt`: a name, such as
         "wan-t2v/hiker". Too few references fail, too, because nobody knows whether the video is good, unless it is
         identical to one.
         """
@@ -103,7 +103,7 @@ class References:
         ]
 
     def _draw(self, video: Any, checked: "Sketched", reference: Path, place: "Place") -> Path:
-        """Draw where a change begins, and return the path of the picture."""
+        """Draw where a change begins, and return the path of the image."""
         from oasis.extras.references import picture
 
         path = self.pictures / "changed.png"

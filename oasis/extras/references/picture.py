@@ -17,11 +17,11 @@ from oasis.extras.references.runs import SKETCH, read_content
 from oasis.extras.references.sketch import Sketch
 
 HEIGHT, WIDEST = 240, 640
-"""Size of a frame in the picture."""
+"""Size of a frame in the image."""
 MOST = 12
-"""Prompts in the picture."""
+"""Prompts in the image."""
 _SOFTWARE = "OASIS, oasis verify --references"
-"""What the picture says of its origin."""
+"""What the image says of its origin."""
 _GAP, _LINE, _TEXT = 6, 22, 14
 _HOT = np.array([255, 70, 0], np.float32)
 
@@ -36,7 +36,7 @@ class Row(NamedTuple):
 
 
 def write_picture(path: Path, rows: Sequence[Row]) -> None:
-    """Write the picture of up to `MOST` changed prompts as PNG; ValueError if it would replace another file."""
+    """Write the image of up to `MOST` changed prompts as PNG; ValueError if it would replace another file."""
     strips = [_draw_row(row) for row in rows[:MOST]]
     width = max(strip.width for strip in strips)
     sheet = Image.new("RGB", (width, sum(strip.height for strip in strips)), "white")
@@ -79,7 +79,7 @@ def _draw_row(row: Row) -> Image.Image:
 
 
 def _read_frame(path: Path | None, sketch: Sketch, number: int) -> Image.Image:
-    """Return a frame in the size of the picture: as it is, or from the sketch where there is no more."""
+    """Return a frame in the size of the image: as it is, or from the sketch where there is no more."""
     pixels = None
     number = min(number, sketch.shape[0] - 1)
     if path is not None and not sketch.latent and not path.name.endswith(SKETCH):

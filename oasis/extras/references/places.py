@@ -18,7 +18,7 @@ USUAL_FRAME, USUAL_PIXELS = 12.0, 8.0
 FAINT_PIXELS = 1.0
 """Grey levels that are never beyond the noise."""
 WHOLE = 0.6
-"""From this part on the region is the whole picture."""
+"""From this part on the region is the whole image."""
 NEXT = 4
 """Frames from the first on that tell the region."""
 _ROWS, _COLUMNS = ("top", "middle", "bottom"), ("left", "middle", "right")
@@ -112,7 +112,7 @@ def _difference_and_noise(
 
 
 def _name_region(differs: Bool[ndarray, "rows columns"]) -> str:
-    """Return where the marked places lie, by thirds of the picture."""
+    """Return where the marked places lie, by thirds of the image."""
     if not differs.any() or differs.mean() >= WHOLE:
         return "the whole frame"
     names = []
@@ -130,7 +130,7 @@ def _name_region(differs: Bool[ndarray, "rows columns"]) -> str:
 
 
 def describe_change(references: Sequence[Sketch], new: Sketch, way: str, place: Place) -> str:
-    """Return what looks different, in words; "" where nothing but the picture itself does."""
+    """Return what looks different, in words; "" where nothing but the image itself does."""
     if way == "seams":
         sides = {"columns": "between columns", "rows": "between rows"}
         lines = {side: lines_standing_out(references, new, side) for side in sides}

@@ -123,7 +123,7 @@ def _new_runs(folder: Path, references: Path, prefix: str) -> Iterator[tuple[str
 
 
 def _is_run(path: Path, references: Path | None = None) -> bool:
-    """Return whether a path is a run; a folder of pictures is none if `references` has folders for them."""
+    """Return whether a path is a run; a folder of images is none if `references` has folders for them."""
     if path.is_dir():
         pictures = [each for each in visible_entries(path) if each.is_file() and _is_picture(each)]
         return bool(pictures) and not any(references and (references / each.stem).is_dir() for each in pictures)
@@ -169,7 +169,7 @@ def sketch_run(path: Path) -> Sketch:
 
 
 def sketch_video(video: Any) -> Sketch:
-    """Return the sketch of a path, an array, a tensor or a list of pictures."""
+    """Return the sketch of a path, an array, a tensor or a list of images."""
     if isinstance(video, str | Path):
         return sketch_run(files.existing_path(video))
     return sketch_content(read_content(video))
@@ -200,7 +200,7 @@ def sketch_together(references: Sequence[Any], new: Any) -> tuple[list[Sketch], 
 
 
 def read_content(video: Any, like: Sketch | None = None) -> Content:
-    """Return what a path, an array, a tensor or a list of pictures holds; ValueError for a sketch.
+    """Return what a path, an array, a tensor or a list of images holds; ValueError for a sketch.
 
     `like`: see `arrays.content_of_array`.
     """
@@ -217,7 +217,7 @@ def read_content(video: Any, like: Sketch | None = None) -> Content:
 
 
 def write_sketch(path: Path, sketch: Sketch) -> None:
-    """Write a sketch, whole or not at all."""
+    """Write a sketch atomically."""
     parts = {name: getattr(sketch, name) for name in _PARTS}
     if sketch.opacity:
         parts |= {_OPACITY + name: getattr(sketch.opacity, name) for name in _PARTS}

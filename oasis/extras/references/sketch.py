@@ -19,9 +19,9 @@ from oasis.errors import UserError
 SCALES = 4
 """Sharpness is measured at full size, a half, a quarter and an eighth."""
 SHORT_SIDE = 32
-"""Of small pictures, in pixels."""
+"""Of small images, in pixels."""
 PICTURES = 64
-"""Frames of a run that are kept as small pictures."""
+"""Frames of a run that are kept as small images."""
 FAINT = 0.1
 """Differences of so many grey levels are as good as none, in logarithms."""
 _LUMA = np.array([0.299, 0.587, 0.114], np.float32)
@@ -35,7 +35,7 @@ class Sketch:
     sharpness across and along columns and of detail at each of `SCALES`, and of the step from the frame before (that of
     the first is copied). `columns`, `rows`: mean difference between neighbouring columns and rows, in which seams
     show. `pictures`: small ones, of the frames `numbers`. `sha256`: of all values of the colours.
-    `form`, `overshoot`: as in `Content`; sketches of earlier versions know no form. `opacity`: the sketch of the alpha
+    `form`, `overshoot`: as in `Content`; sketches of older versions know no form. `opacity`: the sketch of the alpha
     channel, None where nothing is transparent.
     """
 

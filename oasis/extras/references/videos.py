@@ -18,7 +18,7 @@ _HDR = {16: "PQ", 18: "HLG"}
 
 
 def content_of_clip(path: Path) -> Content:
-    """Return a video, a picture or a folder of pictures, whose frames are decoded as they are asked for.
+    """Return a video, an image or a folder of images, whose frames are decoded as they are asked for.
 
     ValueError, with the path in it, as for `oasis.video.source.frame_arrays`; but frames may be transparent, unless the
     file keeps opacity as a second video (WebM, AVIF, HEIC).

@@ -19,7 +19,7 @@ from oasis.video import cuts, folders, pixels
 from oasis.video.source import Pixels, Source, describe_source, with_missing_pictures
 
 LONGEST_DEFECT = 8
-"""Frames, at most, that are bad one after another; longer stretches are how the film is."""
+"""Frames, at most, that are bad one after another; longer stretches are how the video is."""
 SOFT = "details are lost"
 NOISY = "noise"
 RUINED = "the picture is ruined"
@@ -35,22 +35,22 @@ _NOISE = (4.0, 60.0)
 _LONGEST_RUIN = 3  # frames, at most, that are ruined one after another within a scene
 # Levels by which neighbours of a ruined part differ at most, and the part from them at least.
 _ALIKE, _UNLIKE = 8.0, 25.0
-# Share of the picture that must be ruined, and how many times more than motion does to frames around it.
+# Share of the image that must be ruined, and how many times more than motion does to frames around it.
 _PART, _USUAL = 0.12, 4.0
-_KEPT = 0.27  # share of what its neighbours share that a ruined picture still has; one with less is another picture
-_TWO_TONES = 0.7  # share of a picture that is as light or dark as any of it, if it is drawn in two tones
-_SAME_DRAWING = 0.7  # correlation of the light in two pictures of one drawing
-_SAME_SCENE = 0.6  # share of the picture that is alike before and after a few frames, if it is the same scene
-_LIGHT_LEFT = 20.0  # levels by which the light of a picture differs at most that lost only its colours
-_SNOW = 4000.0  # energy even in the calmest parts, of a screen without a picture
-_SUDDEN = 0.25  # share of the picture that is ruined from the first to the last of many ruined frames, at least
+_KEPT = 0.27  # share of what its neighbours share that a ruined image still has; one with less is another image
+_TWO_TONES = 0.7  # share of an image that is as light or dark as any of it, if it is drawn in two tones
+_SAME_DRAWING = 0.7  # correlation of the light in two images of one drawing
+_SAME_SCENE = 0.6  # share of the image that is alike before and after a few frames, if it is the same scene
+_LIGHT_LEFT = 20.0  # levels by which the light of an image differs at most that lost only its colours
+_SNOW = 4000.0  # energy even in the calmest parts, of a screen without an image
+_SUDDEN = 0.25  # share of the image that is ruined from the first to the last of many ruined frames, at least
 _MOVING = 0.3  # share of a ruined part that changes from one frame to the next around it, at most
 _FLAT = 12.0  # levels between which a frame lies that shows nothing
 _REPEAT_SHARE = 0.15  # share of the usual change that is left in a repeated frame
 _JUMP = 0.4  # how far the change after a repeated frame lies between that of one frame and that of two, at least
 _LONGEST_FREEZE = 3  # frames, at most, that repeat one after another
 _COLOUR_LEFT = 0.25  # share of the spread of colours around it that a frame without colours has, at most
-_LEAST_COLOUR = 3.0  # spread of colours in levels, below which a film has none to lose
+_LEAST_COLOUR = 3.0  # spread of colours in levels, below which a video has none to lose
 _FIELD_BALANCES = 0.3, 0.8  # below which every other line of a frame is blank, and above which none is
 _SLOWEST = 0.3  # usual change in levels, below which a repeated frame harms nobody
 
@@ -67,7 +67,7 @@ class _Seen(NamedTuple):
 
 @dataclass(kw_only=True)
 class Survey:
-    """What one look at a film tells: bad frames with what is wrong, and those that start a new scene, all by number."""
+    """The result of one pass over a video: its degraded frames with their defects, and its scene cuts."""
 
     bad: dict[int, str] = field(default_factory=dict)
     cuts: list[int] = field(default_factory=list)
@@ -111,7 +111,7 @@ class Survey:
             self.bad[number] = defect
 
     def scenes_without(self, bad: Container[int], count: int) -> list[int]:
-        """Return the cuts of a film of so many frames, if what consists of bad frames alone is no scene of its own.
+        """Return the cuts of a video of so many frames, if what consists of bad frames alone is no scene of its own.
 
         It belongs to the scene before it, and to the one after it, too, if that is the same; or to the first scene.
         """
@@ -134,9 +134,9 @@ def survey_film(frames: Iterable[Pixels], broken: Container[int] = ()) -> Survey
 
 
 def survey_clip(path: Path) -> tuple[Source, Survey, list[int]]:
-    """Read a clip once; return it without gaps, what a look at it tells, and the numbers of pictures that are missing.
+    """Read a clip once; return it without gaps, what a look at it tells, and the numbers of images that are missing.
 
-    In place of a missing picture the one before is looked at again.
+    In place of a missing image the one before is looked at again.
     """
     surveys: list[Survey] = []
 
@@ -259,7 +259,7 @@ def _largest_difference(one: FrameQuality, other: FrameQuality) -> Float32[ndarr
 
 
 def _is_meant_to_be(frame: FrameQuality, before: FrameQuality, after: FrameQuality) -> bool:
-    """Return whether a frame is another picture on purpose, as at an impact in animation, or in a short shot.
+    """Return whether a frame is another image on purpose, as at an impact in animation, or in a short shot.
 
     It is the same drawing in other colours and light, or has nothing of its neighbours at all. Damage leaves parts as
     they were, shows one colour or snow, or takes the colours and leaves the light.
@@ -285,7 +285,7 @@ def _is_in_two_tones(frame: FrameQuality, neighbours: Iterable[FrameQuality]) ->
     if at_an_end.mean() < _TWO_TONES:
         return False
     others = (other.thumbnail.ravel() for other in neighbours if not _is_flat(other))
-    # A film that has two tones throughout, such as text, is judged as any other.
+    # A video that has two tones throughout, such as text, is judged as any other.
     return any(
         abs(np.corrcoef(light, other)[0, 1]) > _SAME_DRAWING and light.std() > 1.5 * other.std() for other in others
     )
@@ -302,9 +302,9 @@ def _is_noisy(frame: FrameQuality, before: FrameQuality, after: FrameQuality) ->
 
 
 def _stands_still_around(neighbourhood: Neighbourhood, frame: FrameQuality, back: int, ahead: int) -> bool:
-    """Return whether the picture also stands still before and after, where a frame is unlike its neighbours.
+    """Return whether the image also stands still before and after, where a frame is unlike its neighbours.
 
-    If it moves there, one of the neighbours must be an older picture, which a decoder put into a hole, and this frame
+    If it moves there, one of the neighbours must be an older image, which a decoder put into a hole, and this frame
     is good. The neighbours are so many frames `back` and `ahead`.
     """
     first, last = LONGEST_DEFECT - back, LONGEST_DEFECT + ahead
@@ -320,7 +320,7 @@ def _stands_still_around(neighbourhood: Neighbourhood, frame: FrameQuality, back
 
 
 def _changes_at_once(neighbourhood: Neighbourhood, back: int, ahead: int) -> bool:
-    """Return whether the picture changes at once after the frame so far `back`, and again before the one `ahead`.
+    """Return whether the image changes at once after the frame so far `back`, and again before the one `ahead`.
 
     What only passes before the camera comes and goes over several frames, and so does a fade.
     """
@@ -345,7 +345,7 @@ def _is_sudden(neighbourhood: Neighbourhood, back: int, ahead: int) -> bool:
 def _shows_nothing(frame: FrameQuality, before: FrameQuality, after: FrameQuality) -> bool:
     """Return whether a frame is of one colour, or has lost its colours but not its light, within a scene.
 
-    Pictures are compared by how often they have each level, which motion does not change.
+    Images are compared by how often they have each level, which motion does not change.
     """
     if _difference_of_levels(before.colour_levels, after.colour_levels) > _ALIKE or _is_flat(before):
         return False
@@ -392,9 +392,9 @@ def _share_ruined_by_motion(neighbourhood: Neighbourhood) -> float:
 
 
 def _is_repeated(neighbourhood: Neighbourhood) -> bool:
-    """Return whether a frame is one of a few that show the one before again, though the picture moves and then jumps.
+    """Return whether a frame is one of a few that show the one before again, though the image moves and then jumps.
 
-    Where frames are repeated often, as in animation, it is how the film is.
+    Where frames are repeated often, as in animation, it is how the video is.
     """
     shown = {place: each.thumbnail for place, each in enumerate(neighbourhood) if each is not None}
 

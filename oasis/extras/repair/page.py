@@ -19,7 +19,7 @@ MOST_PICTURES = 8
 
 
 class RepairPage:
-    """The page of a repaired film, which gets its pictures while the film is written, or else from both films."""
+    """The page of a repaired video, which gets its images while the video is written, or else from both videos."""
 
     def __init__(self, job: RepairJob) -> None:
         self.job = job

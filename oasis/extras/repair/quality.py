@@ -11,7 +11,7 @@ from oasis.video import pixels
 
 MOST_COLUMNS = 640
 """Columns, at most, in which details are looked for: larger frames are reduced by a whole factor."""
-_THUMBNAIL_COLUMNS = 80  # columns of the small picture
+_THUMBNAIL_COLUMNS = 80  # columns of the small image
 _BLOCK = 16  # sides of the parts that are compared within a frame
 LUMA_WEIGHTS = np.array([0.299, 0.587, 0.114], dtype=np.float32)
 _DIRECTIONS = ((0, 1), (1, 0), (1, 1), (1, -1))
@@ -23,7 +23,7 @@ class FrameQuality:
 
     `details`: energy of fine structure along rows, columns and both diagonals, without noise, relative to the light; a
     moving camera blurs some of these directions, a bad frame lacks all. `noise`: the energy that is even in the calmest
-    parts. `colours`: the picture in RGB, 80 columns wide; `thumbnail`: the same in grey. `brightness`: its mean level,
+    parts. `colours`: the image in RGB, 80 columns wide; `thumbnail`: the same in grey. `brightness`: its mean level,
     above one that is as good as black. `colour_spread`: by how many levels its colours differ from place to place,
     light aside. `field_balance`: the contrast of every other line over that of the rest, or the reverse; 0 to 1.
     """

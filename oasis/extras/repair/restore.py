@@ -29,7 +29,7 @@ Picture = Float[Tensor, "1 3 h w"]
 """A frame in [-1, 1]."""
 _NOISE = 4 / 127.5  # by which a codec's frames differ where nothing else does
 _USUAL_RATIO = 2.0
-"""The squared difference of two pictures of a frame over the squared error of their mean, where it is not measured."""
+"""The squared difference of two images of a frame over the squared error of their mean, where it is not measured."""
 
 
 class Guess(NamedTuple):
@@ -45,7 +45,7 @@ class Guess(NamedTuple):
 
     @classmethod
     def from_two(cls, one: Picture, other: Picture) -> "Guess":
-        """Return the mean of two pictures, whose error is taken to be the usual one for their difference."""
+        """Return the mean of two images, whose error is taken to be the usual one for their difference."""
         doubt = _local_mean_square(one - other)
         return cls((one + other) / 2, doubt, doubt / _USUAL_RATIO)
 
@@ -54,13 +54,14 @@ class Guess(NamedTuple):
 def restore_frames(
     model: Oasis, frames: Sequence[Pixels], defects: Mapping[int, str], places: Sequence[int] | None = None
 ) -> list[Pixels]:
-    """Return the bad frames of a stretch of film anew; keys of `defects` are their places in it, values what is wrong.
+    """Return the bad frames of a stretch of video anew; keys of `defects` are their places in it, values what is wrong.
 
     With `places` only those of them: the others are known to be bad, and cost next to nothing.
 
     Frames that are ruined in parts, or only repeat the one before, are made of what is left of them and of good frames
     on both sides, interpolated along the motion; those without colours take only these. The others still show motion
-    and coarse structure: the network estimates them at half the film's size, and details come from good frames that are
+    and coarse structure: the network estimates them at half the video's size, and details come from good frames that
+    are
     moved onto this estimate. At the ends of a scene, frames that show nothing of it continue the motion of the good
     ones beside them.
     """
@@ -154,7 +155,7 @@ class _Stretch:
 
 
 def _with_colours_of(picture: Picture, other: Picture) -> Picture:
-    """Return the light of a picture in the colours of another."""
+    """Return the light of an image in the colours of another."""
     light = torch.einsum("bchw,c->bhw", picture - other, torch.from_numpy(LUMA_WEIGHTS))
     return other + light[:, None]
 
@@ -166,12 +167,12 @@ def _nearest_good_frames(good: Sequence[int], place: int) -> list[int]:
 
 
 def _is_copy(picture: Picture, before: Picture, after: Picture) -> bool:
-    """Return whether a picture only shows the one before again."""
+    """Return whether an image only shows the one before again."""
     return bool((picture - before).abs().mean() < 0.1 * (after - before).abs().mean())
 
 
 def _certain_parts(picture: Picture, guess: Guess | None) -> Picture:
-    """Return a guess, NaN where it is in doubt by more than noise, or the picture shows something else."""
+    """Return a guess, NaN where it is in doubt by more than noise, or the image shows something else."""
     if guess is None:
         return torch.full_like(picture, torch.nan)
     away = _local_mean(picture - guess.picture).abs().amax(dim=1, keepdim=True)
@@ -181,7 +182,7 @@ def _certain_parts(picture: Picture, guess: Guess | None) -> Picture:
 def _network_estimate(
     model: Oasis, clip: Float[Tensor, "1 3 t h w"], places: list[int], certain: Float[Tensor, "1 3 n h w"]
 ) -> Float[Tensor, "1 3 n h w"]:
-    """Return the network's estimate of some frames at the film's own size, except in tiles where all is certain."""
+    """Return the network's estimate of some frames at the video's own size, except in tiles where all is certain."""
 
     def estimate_tile(tile: Float[Tensor, "1 3 s h w"]) -> list[Float[Tensor, "1 3 n h w"]]:
         seen, guesses = tile.split([clip.shape[2], len(places)], dim=2)
@@ -217,9 +218,9 @@ def _combine(guess: Guess, measured: Guess) -> Guess:
 
 
 def _replace_where_better(picture: Picture, guess: Guess, *, in_parts: bool) -> Picture:
-    """Mix a picture with a guess, each counting the more the less it is wrong.
+    """Mix an image with a guess, each counting the more the less it is wrong.
 
-    The picture is wrong by what the error of the guess does not explain of their difference: around every pixel, if it
+    The image is wrong by what the error of the guess does not explain of their difference: around every pixel, if it
     is bad in parts, else everywhere alike.
     """
     difference = _local_mean_square(picture - guess.picture)
@@ -229,7 +230,7 @@ def _replace_where_better(picture: Picture, guess: Guess, *, in_parts: bool) -> 
 
 
 def _unexplained(difference: Float[Tensor, "1 1 h w"], guess: Guess) -> Float[Tensor, ""]:
-    """Return how much of a difference from a guess its error leaves, all over the picture; a tenth at least."""
+    """Return how much of a difference from a guess its error leaves, all over the image; a tenth at least."""
     return (difference - guess.error).mean().clamp(min=difference.mean() / 10)
 
 
@@ -270,7 +271,8 @@ def _interpolate(clip: Sequence[Picture], first: int, last: int, place: int) -> 
 def _extrapolate(clip: Sequence[Picture], good: Sequence[int], place: int) -> Guess:
     """Return the nearest good frame, moved on as it moved before, for a place that has good frames on one side only.
 
-    It stays as it is if that was nearer to the truth one frame earlier, or if there are too few good frames to tell.
+    It stays as it is if that was nearer to the ground truth one frame earlier, or if there are too few good frames to
+    tell.
     """
     near, *others = sorted(good, key=lambda each: abs(each - place))
     picture = clip[near]
@@ -291,7 +293,7 @@ def _move_on(clip: Sequence[Picture], near: int, far: int, place: int) -> Pictur
 
 
 def _shows_another_picture(picture: Picture, guess: Picture) -> bool:
-    """Return whether a picture is unlike a guess even where both are coarse: what it shows helps nobody."""
+    """Return whether an image is unlike a guess even where both are coarse: what it shows helps nobody."""
     difference = F.avg_pool2d(picture - guess, 8, ceil_mode=True, count_include_pad=False)
     return float(difference.abs().mean()) > 3 * _NOISE
 
@@ -313,7 +315,7 @@ def _warp(picture: Picture, flow: Float32[ndarray, "h w 2"]) -> Picture:
 
 
 def _optical_flow(first: Picture, second: Picture) -> Float32[ndarray, "h w 2"]:
-    """Return the way of every pixel from one picture to another; without OpenCV, or in tiny pictures, none moves."""
+    """Return the way of every pixel from one image to another; without OpenCV, or in tiny images, none moves."""
     height, width = first.shape[2:]
     if min(height, width) >= OPENCV_SIDE:
         try:

@@ -28,7 +28,7 @@ _MOST_BEFORE = _LATENT_FRAMES + 1  # frames that a stretch has, at most, before 
 
 @dataclass(frozen=True, kw_only=True)
 class RepairJob(FilmJob):
-    """A film to repair: its bad frames with what is wrong, and the frames that start a new scene, by number."""
+    """A video to repair: its bad frames with what is wrong, and the frames that start a new scene, by number."""
 
     record_name = RECORD
     hash_name = "repaired_sha256"
@@ -66,7 +66,7 @@ def plan_stretches(bad: Iterable[int], cuts: Sequence[int], count: int) -> list[
 
 
 def finished_repair(loaded: Loaded, job: RepairJob) -> dict[str, Any] | None:
-    """Return the record of the repaired film if it is there, and still what these settings made; else None."""
+    """Return the record of the repaired video if it is there, and still what these settings made; else None."""
     return job.finished(_settings(loaded, job))
 
 
@@ -78,9 +78,9 @@ def repair_film(
     log: Callable[[str], Any] = lambda text: None,
     show: Callable[[int, Pixels, Pixels], Any] = lambda number, before, after: None,
 ) -> dict[str, Any]:
-    """Write the repaired film and its record, each whole or not at all; return the record.
+    """Write the repaired video and its record atomically; return the record.
 
-    The film is decoded once. Restored frames lie in a folder beside the output until it is complete, so that a stopped
+    The video is decoded once. Restored frames lie in a folder beside the output until it is complete, so that a stopped
     run continues. `progress` gets numbers of restored frames, `log` messages for the user, `show` each bad frame before
     and after.
     """
@@ -95,7 +95,7 @@ def repair_film(
             """Return the bad frames of a stretch anew, from the folder if they are there."""
             span, numbers = planned[number]
             made = [numbers[0], numbers[-1] + 1]
-            if notes.get(number, {}).get("frames") != made:  # an earlier version cut the film otherwise
+            if notes.get(number, {}).get("frames") != made:  # an older version cut the video otherwise
                 defects = {each - span.start: defect for each, defect in job.bad.items() if each in span}
                 new_frames = restore_frames(
                     loaded.model, list(frames), defects, [each - span.start for each in numbers]
@@ -132,7 +132,7 @@ def _restored_film(
     restore: Callable[[int, Iterator[Pixels]], Iterator[Pixels]],
     show: Callable[[int, Pixels, Pixels], Any],
 ) -> Iterator[tuple[VideoFrame, Pixels | None]]:
-    """Decode a film once, and yield every frame with the pixels that replace it; one stretch is in memory.
+    """Decode a video once, and yield every frame with the pixels that replace it; one stretch is in memory.
 
     `restore` gets the number of each stretch, in order, and the frames that it needs.
     """

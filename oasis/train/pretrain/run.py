@@ -35,7 +35,7 @@ class PretrainingRequest:
 
 
 def pretrain(request: PretrainingRequest, out: Path) -> list[Path]:
-    """Train on the CPU, and return OUT/diffusers and OUT/official; a stopped run goes on from its last minute."""
+    """Train on the CPU, and return OUT/diffusers and OUT/official; an interrupted run resumes from its last minute."""
     crops = ClipCrops(read_videos(request.videos), "moderate")
     crops.check([flow.PIECE])
     settings = asdict(request) | {"videos": hashes_of_videos(request.videos)}
