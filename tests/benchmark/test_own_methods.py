@@ -158,7 +158,7 @@ def test_only_a_method_that_changed_runs_again_and_its_former_rows_are_kept(ran:
     Path("my_vsr.py").write_text(MY_VSR.format(mode="bicubic"))
     Path("calls.txt").unlink()
     assert main(command) == 0
-    assert not Path("calls.txt").exists() and "of another mine" in capsys.readouterr().out
+    assert not Path("calls.txt").exists() and "scores of mine" in capsys.readouterr().out
     after = values()
     assert float(after.pop("mine")["value"]) > float(before.pop("mine")["value"]) and after == before
     assert Path("runs/bench/replaced-1/results/measured/mine-clips.csv").is_file()
@@ -281,7 +281,7 @@ def test_a_dry_run_says_hours_and_gigabytes_and_writes_nothing(empty_folder: Non
         ("x=bad.py:nan", "x NaN"),
         ("x=sh -c 'echo one; echo no GPU >&2; exit 3' {input} {output}", "x status 3 one GPU"),
         ("true --scale=4 {input} {output}", "true 0 {output}"),
-        ("x=cp {input}", "the command 'cp {input}' lacks {input} or {output}"),
+        ("x=cp {input}", "command {input} {output} both"),
         ("x=./gone.sh {input} {output}", "the command './gone.sh {input} {output}' begins with './gone.sh'"),
         ("x=cd a && b {input} {output}", "&& shell"),
         ("ground-truth=bicubic", "'ground-truth' taken"),

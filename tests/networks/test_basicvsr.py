@@ -143,7 +143,5 @@ def test_a_clip_whose_features_fit_nowhere_is_refused(
     monkeypatch.setattr(
         "oasis.upscale.network.source.upright_frames", lambda path: map(pytest.fail, [f"{path} is read"])
     )
-    with pytest.raises(
-        ValueError, match=r"keeps \d+ GiB of features of 9 frames, and \d+ GiB are free; allowed: .* --tile 60x10x13"
-    ):
+    with pytest.raises(ValueError, match=r"9 frames.* --tile 60x10x13"):
         upscale_clip(loaded, job(clip, tmp_path / "out.mkv"))

@@ -61,6 +61,7 @@ def noisy(frames: Film, random: np.random.Generator) -> Film:
 
 
 LATE = r"output frames \d+ to \d+ show reference frames"
+SIZE = r"output is \d+x\d+"
 
 
 def _middle(made: Film, random: np.random.Generator) -> int:
@@ -138,14 +139,14 @@ def _moved_halfway(truth: Film, made: Film, random: np.random.Generator) -> Faul
 def _cropped(truth: Film, made: Film, random: np.random.Generator) -> Faulty:
     rows, columns = (slice(side - int(random.integers(1, 12))) for side in made.shape[1:3])
     part = (slice(None), rows, columns)
-    return Faulty(output=made[part], cause="frames are", fits={"common": (WHOLE, part)})
+    return Faulty(output=made[part], cause=SIZE, fits={"common": (WHOLE, part)})
 
 
 def _cropped_in_the_middle(truth: Film, made: Film, random: np.random.Generator) -> Faulty:
     rows, columns = (slice(cut, -cut) for cut in (int(each) for each in random.integers(1, 9, 2)))
     part = (slice(None), rows, columns)
     policy = f"crop:left={columns.start},top={rows.start}"
-    return Faulty(output=made[part], cause="frames are", fits={"common": (WHOLE, part), policy: (WHOLE, part)})
+    return Faulty(output=made[part], cause=SIZE, fits={"common": (WHOLE, part), policy: (WHOLE, part)})
 
 
 def _moved(truth: Film, made: Film, random: np.random.Generator) -> Faulty:
@@ -158,7 +159,7 @@ def _moved(truth: Film, made: Film, random: np.random.Generator) -> Faulty:
 def _resized(truth: Film, made: Film, random: np.random.Generator) -> Faulty:
     size = made.shape[2] + 16, made.shape[1] + 12
     output = np.stack([cv2.resize(each, size, interpolation=cv2.INTER_CUBIC) for each in made])
-    return Faulty(output=output, cause="frames are .*resized as a whole")
+    return Faulty(output=output, cause=f"{SIZE}.*resized as a whole")
 
 
 def _in_bars(truth: Film, made: Film, random: np.random.Generator) -> Faulty:
@@ -191,7 +192,7 @@ FAULTS: dict[str, Fault] = {
     "frames in the order of text": _changed(
         lambda made: made[sorted(range(len(made)), key=str)], f"{LATE}|output frame i shows"
     ),
-    "backwards": _changed(lambda made: made[::-1], "frame|registered|picture"),
+    "backwards": _changed(lambda made: made[::-1], "frame|registered|shifted"),
     "moved halfway": _moved_halfway,
     "cropped": _cropped,
     "cropped in the middle": _cropped_in_the_middle,
