@@ -142,7 +142,7 @@ def _prepare(args: argparse.Namespace) -> None:
     )
     replaced = [name for name, sha256 in truth_before.items() if record["clips"][name]["gt_sha256"] != sha256]
     if replaced:
-        print(f"regenerated because their ground truth changed: {', '.join(replaced)}")
+        print(f"replaced because their ground truth changed: {', '.join(replaced)}")
 
 
 def _find_ground_truth(card: cards.DatasetCard, folder: Path | None) -> dict[str, Path]:

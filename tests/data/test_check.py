@@ -254,7 +254,9 @@ def test_what_is_no_frame_is_named(tmp_path: Path) -> None:
         ("extra", f"{tmp_path / name}: not a frame") for name in ("cover.png", "more", "notes.txt")
     )
     frames(tmp_path, [1, 2], "frame_{}.png")
-    assert kinds(inspect_clip(tmp_path)) == ["extra"] and "which are the frames?" in inspect_clip(tmp_path).flaws[0][1]
+    assert (
+        kinds(inspect_clip(tmp_path)) == ["extra"] and "numbered as one sequence" in inspect_clip(tmp_path).flaws[0][1]
+    )
 
 
 @pytest.mark.parametrize("kept", [0, 5, 30, 60, 0.5, 0.99, -1, -12])

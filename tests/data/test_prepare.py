@@ -105,7 +105,7 @@ def test_what_is_done_is_left_alone_and_what_is_not_is_made(tmp_path):
 def test_a_clip_that_fails_leaves_nothing_and_the_others_stay(tmp_path):
     video.write_clip(tmp_path / "bad", tensor(clip(4)), 25)
     (tmp_path / "bad/00000003.png").write_bytes(b"no picture")
-    with pytest.raises(ValueError, match=r"bad/00000003\.png: not a PNG"):
+    with pytest.raises(ValueError, match=r"bad/00000003\.png: not a valid PNG"):
         run(tmp_path / "out", a=clip(), bad=tmp_path / "bad")
     assert sorted(path.name for path in (tmp_path / "out").iterdir()) == ["gt", "lq", "prepared.json"]
     assert [path.name for path in (tmp_path / "out/lq").iterdir()] == ["a"]
