@@ -1,7 +1,7 @@
 """Report sections (a question, findings with their confidence, figures and tables), and reports that combine them.
 
-The words of a chapter lie in the folder of its study, studies/STUDY/NAME.yaml. They are Jinja templates:
-{{ rho | form(".2f") }} writes a number or an `intervals.Mean` by a format, {{ rho | verdict }} what its interval shows.
+The texts of a section are Jinja templates in studies/STUDY/NAME.yaml. `{{ rho | form(".2f") }}` formats a number or an
+`intervals.Mean`, and `{{ rho | verdict }}` gives the `Verdict` of its confidence interval.
 """
 
 import json
@@ -26,15 +26,15 @@ FORMAT = 1
 CHAPTER_FILE = "chapter.json"
 TEXTS_FOLDER = Path(__file__).parents[1] / "studies"
 LINES = 3
-"""Answers below the first picture of a report."""
+"""Number of summary sentences below the first figure of a report."""
 PREVIEW_ROWS = 60
-"""Rows of a table on a page; the linked file has all."""
+"""Number of table rows shown on a page; the linked file has all of them."""
 Verdict = Literal["shown", "not shown", "against", "limit"]
-"""Whether a finding's interval supports it, is too wide, or contradicts it; "limit" for what was not measured."""
+"""Whether the evidence supports a hypothesis, is inconclusive, or contradicts it; "limit" marks a limitation."""
 
 
 def interval_verdict(low: float, high: float, bound: float = 0.0) -> Verdict:
-    """Return whether the interval supports that a number lies above a bound."""
+    """Return whether a confidence interval lies above a bound ("shown"), below it ("against"), or contains it."""
     if low > bound:
         return "shown"
     return "against" if high < bound else "not shown"
@@ -47,7 +47,7 @@ _SENTENCES.filters["verdict"] = lambda mean, bound=0.0: interval_verdict(mean.lo
 
 @dataclass(frozen=True)
 class Finding:
-    """A sentence with effect size and interval, computed from the chapter's tables, and its verdict."""
+    """A sentence with an effect size and its confidence interval, and the verdict on it."""
 
     text: str
     verdict: Verdict
@@ -80,7 +80,7 @@ class Chapter:
 
 
 def read_texts(name: str) -> dict[str, Any]:
-    """Return the words of a chapter from the folder of its study."""
+    """Return the text templates of a section from its YAML file."""
     path = next(TEXTS_FOLDER.parent.glob(f"*/*/{name}.yaml"), TEXTS_FOLDER / name / f"{name}.yaml")
     return records.parse_file(path, lambda file: file.value)
 
@@ -138,7 +138,7 @@ def write_chapter(
         if len(rows):
             files.write_csv(path, rows, digits)
         else:
-            path.unlink(missing_ok=True)  # of an earlier run
+            path.unlink(missing_ok=True)  # left by a previous run
     texts = read_texts(name)
     answers = list[str]()
     sentences = list[Finding]()
@@ -179,12 +179,12 @@ def write_chapter(
 
 
 def _picture_words(texts: Mapping[str, Any], picture: str) -> Mapping[str, str]:
-    """Return the words of a picture; "kl-frame" has those of "kl" if there are none of its own."""
+    """Return the alt text and caption of a figure, by longest prefix: "kl-frame" falls back to "kl"."""
     return texts["pictures"][max((name for name in texts["pictures"] if picture.startswith(name)), key=len)]
 
 
 def read_chapter(folder: Path) -> Chapter:
-    """Read the chapter.json of `write_chapter`; ValueError if it is invalid."""
+    """Read a chapter.json written by `write_chapter`; raise `UserError` if it is invalid."""
 
     def parse(file: Field) -> Chapter:
         entries = file.record(("title", "question", "findings"), tuple(part.name for part in fields(Chapter)[3:]))
@@ -195,10 +195,17 @@ def read_chapter(folder: Path) -> Chapter:
 
 
 def write_report(folder: Path, title: str, chapters: Sequence[Path], opening: Sequence[Path] = ()) -> Path:
-    """Write `folder`/index.html with all chapters, in order, and write each chapter's own page again.
+    """Write one page that combines several sections, and regenerate each section's own page.
 
-    The page opens with answers of the chapters in `opening`: one, a picture, and up to LINES more, behind which lie the
-    findings of their chapter. The picture is the first in the last chapter about the same model as the first one.
+    Args:
+        folder: The folder for index.html.
+        title: The title of the page.
+        chapters: The folders of the sections, in order.
+        opening: The sections whose answers form the summary: one sentence, a figure, and up to LINES more sentences.
+            The figure is the first one of the last section that is about the same model as the first section.
+
+    Returns:
+        The path of the page.
     """
     contents = {path: read_chapter(path) for path in chapters}
     for path, chapter in contents.items():
@@ -207,7 +214,7 @@ def write_report(folder: Path, title: str, chapters: Sequence[Path], opening: Se
 
 
 def _write_page(folder: Path, title: str, chapters: Mapping[Path, Chapter], opening: Sequence[Path]) -> Path:
-    """Write index.html; links lead to each of several chapters by the name of its folder: index.html#harm."""
+    """Write index.html. Each section's anchor is the name of its folder, as in index.html#harm."""
     anchors = file_names(path.name for path in chapters)
     parts = {
         path: {
@@ -236,7 +243,7 @@ def _write_page(folder: Path, title: str, chapters: Mapping[Path, Chapter], open
 
 
 def _choose_answers(chapters: Mapping[Path, Chapter], opening: Sequence[Path]) -> list[tuple[Path, str]]:
-    """Return 1 + LINES answers in order, first ones before second ones; each names its model if there are several."""
+    """Select 1 + LINES summary sentences, preferring each section's first; name the model if there are several."""
     several = len({_model(chapters[path]) for path in opening}) > 1
     ranked = [(rank, path) for path in opening for rank in range(len(chapters[path].answer))]
     chosen = sorted(ranked, key=lambda item: item[0])[: 1 + LINES]
@@ -256,7 +263,7 @@ def _preview_table(path: Path) -> tuple[list[str], list[list[str]], int]:
     try:
         frame = files.read_csv(path, dtype=str, keep_default_na=False)
     except (ValueError, OSError) as error:
-        raise UserError(f"{path}: not a CSV table ({error})") from error
+        raise UserError(f"{path} is not a valid CSV file: {error}") from error
     return (
         list(frame.columns),
         [[_shorten_number(cell) for cell in row] for row in frame.head(PREVIEW_ROWS).to_numpy().tolist()],
@@ -265,7 +272,7 @@ def _preview_table(path: Path) -> tuple[list[str], list[list[str]], int]:
 
 
 def _shorten_number(cell: str) -> str:
-    """Return a number with four significant digits, other texts as they are."""
+    """Round a decimal number to four significant digits, and leave other text unchanged."""
     if "." not in cell and "e-" not in cell:
         return cell
     try:

@@ -1,8 +1,8 @@
 """Draw the plots of all reports from tidy data frames, and render them to files.
 
-`interval_dots`, `line_chart` and `scatter_chart` take a data frame with a row for each mark. Its columns are `value`,
-and `row` or `x`; `panel` and `series` divide the marks, `low` and `high` are the bounds of an interval, if any.
-`heat_maps` takes whole tables. What a chart has no argument for is set on the axes of the figure that it returns.
+`interval_dots`, `line_chart` and `scatter_chart` take a data frame with one row per point and the columns `value`, and
+`row` or `x`. The optional columns `panel` and `series` group the points, and `low` and `high` give an interval.
+`heat_maps` takes whole tables. To customise a chart further, change the axes of the returned figure.
 """
 
 import contextlib
@@ -23,13 +23,13 @@ from PIL import Image
 
 from oasis import files
 
-WIDTH = 9.6  # inches, of every figure, so that texts have one size on a page that scales figures to its width
+WIDTH = 9.6  # inches; the same for all figures, so that their text has the same size on a page
 MAX_NUMBERS = 24
-"""Columns of cells, over all panels beside one another, up to which cells show their numbers."""
+"""Maximum number of heat-map columns, over adjacent panels, for which cells are annotated with their values."""
 COLORS = ("#0173b2", "#de8f05", "#029e73", "#d55e00", "#cc78bc", "#ca9161", "#fbafe4", "#949494", "#ece133", "#56b4e9")
-"""Seaborn's "colorblind" palette, whose import takes half a second for SciPy's statistics."""
+"""Seaborn's "colorblind" palette, copied because importing seaborn takes half a second."""
 MARKERS = "os^DvPX*p<>dhH8" * 4
-"""Shapes of points, a repeated one only where there are more than fifteen."""
+"""Marker shapes; they repeat after fifteen series."""
 STYLE: Any = {
     **dict.fromkeys(("text.color", "axes.edgecolor", "axes.labelcolor", "xtick.color", "ytick.color"), "0.15"),
     "axes.axisbelow": True,
@@ -37,7 +37,7 @@ STYLE: Any = {
     "patch.force_edgecolor": True,
     "lines.solid_capstyle": "round",
     "font.family": ["sans-serif"],
-    "font.sans-serif": ["DejaVu Sans"],  # comes with matplotlib: equal bytes on every machine
+    "font.sans-serif": ["DejaVu Sans"],  # bundled with Matplotlib, so files are identical on every machine
     "font.size": 9.0,
     "axes.titlesize": 10.0,
     "axes.labelsize": 9.0,
@@ -57,11 +57,11 @@ Styles = Mapping[str, Mapping[str, Any]]
 """Arguments of `Axes.plot` by the name of a series."""
 
 SOFTWARE = "OASIS"
-"""What a PNG says of its origin."""
+"""The creator's name in the metadata of figures."""
 
 
 def is_oasis_picture(path: Path) -> bool:
-    """Return whether a PNG was drawn here, so that another may replace it."""
+    """Return whether OASIS wrote a PNG file, which may then be overwritten."""
     with Image.open(path) as picture:
         return picture.info.get("Software") == SOFTWARE
 
@@ -78,7 +78,7 @@ def render_figure(figure: Figure, kind: Literal["png", "svg"]) -> bytes:
 def write_figures(folder: Path, figures: Mapping[str, Drawing]) -> list[Path]:
     """Write NAME.png and NAME.svg of each figure, and return their paths.
 
-    The folder is made if need be. A figure that cannot be drawn is left out.
+    The folder is created if necessary. A figure that fails to draw is skipped with a warning.
     """
     written: list[Path] = []
     for name, figure in figures.items():
@@ -96,30 +96,30 @@ def write_figures(folder: Path, figures: Mapping[str, Drawing]) -> list[Path]:
 
 @contextlib.contextmanager
 def errors_as_warnings(what: str) -> Iterator[None]:
-    """Let an error in the block cost nothing but a picture or page: it becomes a warning that names `what` is lost."""
+    """Turn any error in the block into a warning that names the output (`what`) that was skipped."""
     try:
         yield
-    except Exception as error:  # of any kind: what was measured before may be days of work
+    except Exception as error:  # a failed figure must not discard days of measurements
         warnings.warn(
-            f"{what} could not be made ({type(error).__name__}: {error}); everything else is there", stacklevel=3
+            f"{what} could not be made ({type(error).__name__}: {error}). Other results are not affected.", stacklevel=3
         )
 
 
 def fix_layout(figure: Figure) -> None:
-    """Fix the layout, which otherwise takes half of the time of drawing for each file."""
+    """Compute the layout once and freeze it; it would otherwise take half of the rendering time of each file."""
     if (engine := figure.get_layout_engine()) is not None:
         engine.execute(figure)
     figure.set_layout_engine(None)  # "none" would lay it out once more for each file
 
 
 def palette(count: int) -> list[tuple[float, float, float]]:
-    """Return a colour for each of `count` things: those of COLORS or, if they do not suffice, as many of a rainbow."""
+    """Return `count` distinct colours: from COLORS, or from the turbo colour map if there are too few."""
     colors = COLORS[:count] if count <= len(COLORS) else matplotlib.colormaps["turbo"](np.linspace(0, 1, count))
     return [to_rgb(color) for color in colors]
 
 
 def shorten(text: str, longest: int = 36) -> str:
-    """Return a text for a label, cut and marked with an ellipsis if it is too long."""
+    """Truncate a label to `longest` characters, ending in an ellipsis."""
     return text if len(text) <= longest else f"{text[: longest - 1]}…"
 
 
@@ -127,7 +127,7 @@ def shorten(text: str, longest: int = 36) -> str:
 def interval_dots(
     rows: pd.DataFrame, *, title: str = "", styles: Styles | None = None, zero: bool = True, **settings: Any
 ) -> Figure:
-    """Draw the `value` of every `row`, from top to bottom, as a dot with its interval; `zero` marks that place."""
+    """Draw each `row` as a point at its `value` with an error bar, top to bottom; `zero` adds a line at 0."""
     labels = list(dict.fromkeys(rows["row"]))
     figure, panels = _make_panels(_column(rows, "panel"), 0.25 * len(labels) + 0.4, title, sharey=True)
     for panel, part, style, offset in _series(rows, styles):
@@ -194,7 +194,7 @@ def scatter_chart(
     beside: int = 3,
     **settings: Any,
 ) -> Figure:
-    """Draw `value` against `x`, a shape for every series; a column `layer`, if there is one, gives the colours."""
+    """Plot `value` against `x`, with one marker shape per series; an optional column `layer` sets the colours."""
     figure, panels = _make_panels(_column(rows, "panel"), 2.8, title, beside)
     viridis = matplotlib.colormaps["viridis"]
     layers = int(rows["layer"].max()) + 1 if "layer" in rows else 0
@@ -238,9 +238,9 @@ def heat_maps(
     beside: int = 2,
     **settings: Any,
 ) -> Figure:
-    """Draw the cells of tables as colours, a panel for each; small tables show their numbers, missing ones are grey.
+    """Draw one heat map per table. Small tables are annotated with their values, and missing cells are grey.
 
-    With a `norm` all panels have one scale, else each has its own.
+    All panels share a colour scale if `norm` is given; otherwise each has its own.
     """
     beside = min(beside, len(tables))
     height = min(0.3 * max(3, *map(len, tables.values())), 0.7 * WIDTH / beside)
@@ -261,7 +261,7 @@ def heat_maps(
 
 
 def _write_numbers(axes: Axes, cells: np.ndarray, grounds: np.ndarray, form: Callable[[float], str]) -> None:
-    """Write its number into every cell of a heat map, black on light `grounds` (RGBA by cell) and white on dark."""
+    """Annotate the cells of a heat map, in black on light backgrounds (`grounds`, RGBA) and in white on dark ones."""
     for (row, column), value in np.ndenumerate(cells):
         ink = "black" if np.dot(grounds[row, column, :3], (0.299, 0.587, 0.114)) > 0.5 else "white"
         text = form(value) if np.isfinite(value) else ""
@@ -276,7 +276,7 @@ def pair_matrices(
     label: str = "",
     title: str = "",
 ) -> Figure:
-    """Draw the `value` of every two names `a` and `b`, `least` to 1, as a matrix, a panel for each table."""
+    """Draw the `value` of each pair (`a`, `b`) as a symmetric matrix on a scale from `least` to 1, per table."""
     matrices = {}
     for panel, rows in pairs.items():
         both = pd.concat([rows, rows.rename(columns={"a": "b", "b": "a"})])
@@ -285,7 +285,7 @@ def pair_matrices(
 
 
 def _name_cells(axes: Axes, columns: Sequence[str], rows: Sequence[str]) -> None:
-    """Label the columns and rows of a heat map; long names of columns are turned."""
+    """Label the columns and rows of a heat map; long column labels are rotated."""
     turned: dict[str, Any] = (
         {"rotation": 40, "ha": "right", "rotation_mode": "anchor"} if max(map(len, columns)) > 4 else {}
     )
@@ -296,7 +296,7 @@ def _name_cells(axes: Axes, columns: Sequence[str], rows: Sequence[str]) -> None
 
 
 def _column(rows: pd.DataFrame, name: str) -> "pd.Series[Any]":
-    """Return an optional column; without it all rows are in one panel, or one series."""
+    """Return an optional column; if it is missing, all rows belong to one panel or series."""
     return rows[name] if name in rows else pd.Series("", rows.index)
 
 
@@ -320,7 +320,7 @@ def _make_panels(
 def _series(
     rows: pd.DataFrame, styles: Styles | None
 ) -> Iterator[tuple[Hashable, pd.DataFrame, dict[str, Any], float]]:
-    """Yield the rows of every series in every panel, its style, and its offset, -0.5 to 0.5, beside the others."""
+    """Yield the panel, rows, style and dodge offset (-0.5 to 0.5) of every series in every panel."""
     rows = rows.assign(panel=_column(rows, "panel"), series=_column(rows, "series"))
     for name in ("low", "high"):
         rows[name] = rows[name].fillna(rows["value"]) if name in rows else rows["value"]
@@ -332,7 +332,7 @@ def _series(
 
 
 def _add_legend(figure: Figure) -> Figure:
-    """Name the series below all panels, unless there is one alone."""
+    """Add one legend below all panels, if any series has a name."""
     handles: dict[str, Any] = {}
     for axes in figure.axes:
         axes.spines[["top", "right"]].set_visible(False)

@@ -12,7 +12,7 @@ from numpy import ndarray
 from oasis.report.charts import STYLE, WIDTH
 
 COLUMNS = 5
-SHOWN_SHARE = 0.3  # of the height of a frame that is shown, as a square
+SHOWN_SHARE = 0.3  # side of the square crop, relative to the shorter side of the frame
 _UNLABELLED = ("op", "width", "height", "mode", "parameters", "wrap", "swapped", "domain", "frozen")
 
 
@@ -22,7 +22,7 @@ def contact_sheet(
     steps: Sequence[tuple[Mapping[str, Any], UInt8[ndarray, "_ _ 3"]]],
     slice_xt: UInt8[ndarray, "t w 3"],
 ) -> Figure:
-    """Draw a panel for every step, labelled with its strengths, and below them the slice."""
+    """Draw one panel per degradation step, labelled with its parameters, above the x-t slice."""
     rows = math.ceil(len(steps) / COLUMNS)
     t, w, _ = slice_xt.shape
     strip = min(3.0, max(0.5, WIDTH * t / w))
@@ -36,13 +36,13 @@ def contact_sheet(
         axes.set_axis_off()
     axes = figure.add_subplot(grid[rows, :])
     axes.imshow(slice_xt, interpolation="nearest", aspect="auto")
-    axes.set_title("the middle row of the output in every frame", loc="left")
+    axes.set_title("x-t slice through the middle row of the output", loc="left")
     axes.set(xlabel="x (pixels)", ylabel="frame")
     return figure
 
 
 def step_label(stage: Mapping[str, Any], frame: UInt8[ndarray, "h w 3"]) -> str:
-    """Return a step's name, its strengths for the first frame, and the size of its output."""
+    """Return a step's name, its parameters for the first frame, and its output size."""
     strengths = {name: value for name, value in stage.items() if name not in _UNLABELLED} | dict(
         stage.get("parameters", {})
     )

@@ -1,4 +1,4 @@
-"""Makes any text harmless in Markdown and in LaTeX."""
+"""Escape arbitrary text for Markdown and LaTeX."""
 
 import re
 

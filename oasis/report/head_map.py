@@ -19,16 +19,16 @@ METADATA: dict[str, dict[str, str | None]] = {
     ".svg": {"Creator": charts.SOFTWARE, "Date": None},
     ".pdf": {"Creator": charts.SOFTWARE, "CreationDate": None},
 }
-"""The kinds of files, and what each says of its origin; none has a date, so equal tables give equal bytes."""
+"""Metadata for each supported file type. It has no date, so the output is deterministic."""
 GLOBAL_COLOR = (0.88, 0.88, 0.88)
 MOST_NUMBERS = (20, 16)
-"""Layers and heads up to which cells show their numbers."""
+"""Maximum numbers of layers and heads for which cells are annotated with their values."""
 STYLE = charts.STYLE | {"font.size": 11.0, "axes.titlesize": 11.0, "axes.labelsize": 11.0, "figure.titlesize": 13.0}
 
 
 @matplotlib.rc_context(STYLE)
 def draw(needs: Needs) -> Figure:
-    """Draw the pattern that suffices for every head, and beside it how much of its attention lies in each pattern."""
+    """Draw the cheapest sufficient pattern of every head, and the attention mass inside each pattern."""
     figure = Figure(figsize=(charts.WIDTH, 5.4), layout="constrained")
     figure.suptitle(str(needs), wrap=True)
     left, right = figure.subfigures(1, 2, squeeze=False, width_ratios=(3, 2))[0]
@@ -46,7 +46,7 @@ def draw(needs: Needs) -> Figure:
             _name_axes(axes, f"inside {needs.names[number]}")
         else:
             axes.set_visible(False)
-    right.colorbar(image, ax=list(panels), label="share of the head's attention", format=PercentFormatter(1), aspect=40)
+    right.colorbar(image, ax=list(panels), label="attention mass", format=PercentFormatter(1), aspect=40)
     return figure
 
 
@@ -57,7 +57,7 @@ def _draw_needed(axes: Axes, needs: Needs, colors: np.ndarray) -> None:
     axes.hlines(np.arange(1, layers) - 0.5, -0.5, heads - 0.5, color="white", linewidth=0.6)
     axes.vlines(np.arange(1, heads) - 0.5, -0.5, layers - 0.5, color="white", linewidth=0.6)
     has_numbers = layers <= MOST_NUMBERS[0] and heads <= MOST_NUMBERS[1] and needed.any()
-    _name_axes(axes, f"cheapest pattern with KL below {TAU}" + (", and % of attention kept" if has_numbers else ""))
+    _name_axes(axes, f"cheapest pattern with KL below {TAU}" + ("; attention mass kept (%)" if has_numbers else ""))
     if has_numbers:
         for (layer, head), kept in np.ndenumerate(needs.kept_by(needed)):
             if needed[layer, head]:
@@ -75,17 +75,17 @@ def _name_axes(axes: Axes, title: str) -> None:
 
 @matplotlib.rc_context(STYLE)
 def save(needs: Needs, path: Path) -> None:
-    """Write the picture, and its folder if need be; ValueError unless its name ends in .png, .svg or .pdf."""
+    """Save the figure as .png, .svg or .pdf, creating its folder if necessary; raise `UserError` for other types."""
     suffix = path.suffix.lower()
     if suffix not in METADATA:
-        raise UserError(f"{path}: a picture cannot be written as {suffix or 'this'}; allowed: {', '.join(METADATA)}")
+        raise UserError(f"Cannot save a figure as {path}. The file name must end in one of: {', '.join(METADATA)}")
     path.parent.mkdir(parents=True, exist_ok=True)
     with files.replacing_file(path) as temporary:
         draw(needs).savefig(temporary, format=suffix[1:], dpi=200, metadata=METADATA[suffix])
 
 
 def is_head_map(path: Path) -> bool:
-    """Return whether a picture says that it was drawn here, so that another may replace it."""
+    """Return whether a file's metadata says that OASIS wrote it, so that it may be overwritten."""
     marks = (f"Software\0{charts.SOFTWARE}", f"<dc:title>{charts.SOFTWARE}<", f"/Creator ({charts.SOFTWARE})")
     content = path.read_bytes()
     return any(mark.encode() in content for mark in marks)

@@ -18,7 +18,7 @@ MAX_NAME_LENGTH = 80
 
 
 def render_template(template: str, escape: Callable[[object], str] | None = None, **values: Any) -> str:
-    """Render a template of templates/ with escaped values; `escape` replaces the escaping of HTML for other formats."""
+    """Render a file of templates/ with escaped values; `escape` replaces HTML escaping for other formats."""
     return _template_environment(escape).get_template(template).render(values)
 
 
@@ -38,14 +38,14 @@ def _template_environment(escape: Callable[[object], str] | None) -> Environment
 
 
 def link_address(*parts: str) -> str:
-    """Join the parts of a path to a relative address for links, each quoted."""
+    """Quote the parts of a path and join them into a relative URL."""
     return "/".join(quote(part, safe="@+") for part in parts)
 
 
 def file_names(names: Iterable[str]) -> dict[str, str]:
-    """Return a file name for each name: itself if it is safe and unique, else one with eight digits of its hash.
+    """Return a safe, unique file name for each name, appending eight digits of its hash if it had to be changed.
 
-    They differ even if case is ignored, and none begins or ends with a dot.
+    The results are unique even on case-insensitive file systems, and none begins or ends with a dot.
     """
     unique_names = sorted(set(names))
     safe_names = {name: re.sub(r"[^A-Za-z0-9._@+-]+", "-", name).strip(".-")[:MAX_NAME_LENGTH] for name in unique_names}

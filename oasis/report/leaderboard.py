@@ -1,4 +1,4 @@
-"""Writes the leaderboard: tables for people (Markdown), papers (LaTeX) and programs (CSV), and the page."""
+"""Write the leaderboard as Markdown, LaTeX, CSV and HTML."""
 
 from pathlib import Path
 from typing import Any
@@ -30,20 +30,25 @@ COLUMNS = [
 
 
 def write_leaderboard(rows: Rows, out: Path, frames: Path, home: Path | None = None) -> list[Path]:
-    """Write leaderboard.{md,csv,tex}, comparisons.csv, index.html and what lies beside it.
+    """Write the leaderboard's tables, figures and HTML site.
 
-    Return the paths of all files.
+    Args:
+        rows: The results.
+        out: The output folder.
+        frames: The folder of example frames, as DATASET/CLIP/METHOD.png.
+        home: The folder from which the site will be viewed, if it is not `out`.
 
-    `home` is the final folder of the page, if it is not `out`.
+    Returns:
+        The paths of all files written.
     """
     return [*write_tables(rows, out), *write_site(rows, out, frames, home or out)]
 
 
 def write_tables(rows: Rows, out: Path) -> list[Path]:
-    """Write leaderboard.md, .csv, .tex and comparisons.csv into `out`, each whole or not at all; return their paths.
+    """Write leaderboard.md, .csv, .tex and comparisons.csv into `out`, each atomically, and return all paths.
 
-    What others printed goes into printed.md, pictures of what the rows suffice for into pictures/, and, where they hold
-    the numbers of the OASIS paper, its table and teaser into oasis-paper/.
+    Results reported in papers go into printed.md, and figures into pictures/. If the rows include the numbers of the
+    OASIS paper, its table and teaser figure go into oasis-paper/.
     """
     texts = {
         "leaderboard.md": markdown(rows),
@@ -67,7 +72,7 @@ def write_tables(rows: Rows, out: Path) -> list[Path]:
 
 
 def markdown(rows: Rows, template: str = "leaderboard.md.j2") -> str:
-    """Return the leaderboard as Markdown, or by another template what others printed."""
+    """Return the leaderboard as Markdown; the template printed.md.j2 gives the reported results instead."""
     from oasis.report.board.pictures import find_pictures
 
     return render_template(
@@ -86,7 +91,7 @@ def markdown(rows: Rows, template: str = "leaderboard.md.j2") -> str:
 
 
 def latex(rows: Rows) -> str:
-    """Return a document with a table for every data set, and all published tables."""
+    """Return a document with a table for every dataset, and all published tables."""
     return render_template(
         "leaderboard.tex.j2",
         escape_latex,

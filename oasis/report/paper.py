@@ -12,16 +12,16 @@ from oasis import files
 from oasis.report.charts import STYLE, WIDTH, render_figure
 
 PROTOCOL = "OASIS"
-"""Of reported numbers: the paper's way of measuring, which is also the name of its method."""
+"""The paper's protocol in the table of reported results, which is also the name of its method."""
 TEASER = "OASIS figs/teaser.png"
-"""How the source of a runtime begins that was read off the authors' figure."""
+"""Prefix of the `source` of runtimes that were read from the authors' teaser figure."""
 DATASET, METRIC = "MVSR4x", "DOVER"
-"""What the teaser shows against runtime."""
+"""The dataset and metric that the teaser plots against runtime."""
 THEMES = {
     "light": {"page": "#ffffff", "ink": "#1c1e21", "soft": "#5d646d", "first": "#0173b2", "second": "#b9dcf0"},
     "dark": {"page": "#0d1117", "ink": "#e6e9ed", "soft": "#9aa3ad", "first": "#56b4e9", "second": "#1f4860"},
 }
-"""Colours of a page, of its texts and minor texts, and of the best and the second value of a row."""
+"""Colours of the background, the primary and secondary text, and the best and second-best values."""
 
 
 def write_pictures(reported: pd.DataFrame, efficiency: pd.DataFrame, folder: Path) -> list[Path]:
@@ -46,7 +46,7 @@ def write_pictures(reported: pd.DataFrame, efficiency: pd.DataFrame, folder: Pat
 
 
 def draw_table(printed: pd.DataFrame, colors: Mapping[str, str]) -> Figure:
-    """Return the paper's table, a row for each data set and measure; the two best values of a row are marked."""
+    """Draw the paper's table, with a row per dataset and metric, highlighting the two best values of each row."""
     values = printed.pivot_table("value", ["dataset", "metric"], "method", sort=False)
     higher = printed.groupby(["dataset", "metric"], sort=False)["higher_is_better"].first()
     ranks = values.where(~higher, -values).rank(axis=1, method="min")
@@ -64,14 +64,14 @@ def draw_table(printed: pd.DataFrame, colors: Mapping[str, str]) -> Figure:
             text = "" if pd.isna(value) else f"{value:.{digits[metric]}f}"
             _mark_rank(axes.text(column, row, text, ha="center", va="center", fontsize=8), rank, colors)
     first, second = ((ranks[PROTOCOL] == rank).sum() for rank in (1, 2))
-    axes.set_title(f"By its authors' numbers, OASIS is first in {first} of {len(values)} rows and second in {second}")
+    axes.set_title(f"Reported results: OASIS is first in {first} of {len(values)} rows and second in {second}")
     axes.set(xlim=(-2.2, len(values.columns) - 0.5), ylim=(len(values) - 0.5, -1.6))
     axes.axis("off")
     return figure
 
 
 def _mark_rank(cell: Text, rank: float, colors: Mapping[str, str]) -> None:
-    """Put the best and the second value of a row on a coloured ground."""
+    """Highlight a cell if it has the best or second-best value of its row."""
     box = {"edgecolor": "none", "boxstyle": "round,pad=0.15"}
     if rank == 1:
         cell.set_bbox({"facecolor": colors["first"], **box})
@@ -99,9 +99,9 @@ def draw_teaser(printed: pd.DataFrame, runtimes: pd.DataFrame, colors: Mapping[s
     axes.minorticks_off()
     fastest = " and ".join(f"{method} {seconds:g} s" for method, seconds in fast.itertuples(index=False))
     axes.set(
-        title=f"By its authors' numbers, the fastest methods take: {fastest}",
+        title=f"Reported quality against runtime (fastest: {fastest})",
         xlim=(3, 1000),
-        xlabel="seconds, presumably for 33 frames to 720x1280 (read off a figure, ±10 %); B: billion parameters",
+        xlabel="runtime (s; read from a figure, ±10 %), presumably for 33 frames of 720x1280. B: billion parameters",
         ylim=(0, 0.8),
         ylabel=f"{METRIC} on {DATASET}",
     )

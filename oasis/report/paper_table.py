@@ -213,9 +213,9 @@ def _labels(printed: Sequence[BoardTable]) -> list[Markup]:
 
 
 def value_rows(rows: Rows) -> list[dict[str, Any]]:
-    """Return a row of `CSV_COLUMNS` for every method and measure on every set, with all digits.
+    """Return a row of `CSV_COLUMNS` for every dataset, method and metric, at full precision.
 
-    `status`: ok; provisional; incomplete, where only some clips have a value; else that of the clips.
+    `status` is "ok", "provisional", "incomplete" (only some clips have a value), or else the status of the clips.
     """
     expected = rows.scores.groupby("dataset", observed=True)["clip"].nunique()
     groups = rows.scores.groupby(["dataset", "method", "measure"], observed=True)
@@ -223,7 +223,7 @@ def value_rows(rows: Rows) -> list[dict[str, Any]]:
 
 
 def _value_row(scores: pd.DataFrame, expected: int) -> dict[str, Any]:
-    """Return the row of one method and measure on a set, of which `expected` clips were benched."""
+    """Return the row of one method and metric on a dataset of `expected` benchmarked clips."""
     first = scores.iloc[0]
     scored = scores[scores["status"] == "ok"]
     failed = scores[scores["status"] != "ok"]
@@ -254,4 +254,4 @@ def as_csv(rows: Rows) -> str:
 
 
 WRITERS: dict[str, Callable[[Sequence[BoardTable]], str]] = {".tex": as_latex, ".md": as_markdown}
-"""What writes tables, by the suffix of the file; .csv holds the values behind them."""
+"""Table writers by file suffix. CSV files hold the underlying values instead; see `as_csv`."""

@@ -1,1 +1,1 @@
-"""Experiments on attention heads, one subpackage each. `report` runs all of them for one model."""
+"""Experiments on attention heads, one per subpackage; `report` runs all of them on one model."""

@@ -11,10 +11,18 @@ from oasis.data.degrade import named
 def degrade(
     clean: UInt8[np.ndarray, "t 4*h 4*w 3"], recipe: str, name: str, seed: int, *, mixed: int = 0
 ) -> tuple[UInt8[Tensor, "t 3 h w"], list[bool]]:
-    """Return a clip as `oasis degrade` makes it of one of this name, and whether each frame went bad.
+    """Degrade a clip as `oasis degrade` does, and report which frames are damaged.
 
-    The list is empty for recipes that ruin no frames. `mixed`: good and bad ones are among so many first frames; until
-    then the recipe is drawn again.
+    Args:
+        clean: The ground-truth frames.
+        recipe: The name of the degradation recipe.
+        name: The clip's name, which seeds the degradation together with `seed`.
+        seed: The random seed.
+        mixed: Sample the recipe again until this many leading frames include both damaged and undamaged ones.
+
+    Returns:
+        The low-quality frames, and for each frame whether it is damaged. The list is empty for recipes that damage no
+            frames.
     """
     generator, noise_seed = named.generator_and_noise_seed(name, seed)
     while True:

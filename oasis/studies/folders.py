@@ -1,4 +1,4 @@
-"""Folders of results: each holds those of one command and one run, and what a later run replaces is kept."""
+"""Result folders, which hold one run of one command; a new run moves the previous results aside."""
 
 import contextlib
 import itertools
@@ -12,14 +12,14 @@ from oasis import files
 from oasis.errors import UserError
 
 REPLACED = "replaced-"
-"""How the folders begin, inside one of results, that hold those of runs before."""
+"""Prefix of the subfolders that hold the results of previous runs."""
 _PAGE = ("index.html", "chapter.json")
 _DECIDED = ("routing.json", "dense_layers.json")
-"""What `oasis route` writes beside heads.csv."""
+"""Files that `oasis route` writes next to heads.csv."""
 
 
 class _Results(NamedTuple):
-    """The files of a command: `marks`, which no other writes, and `measured`, which tell one run from another."""
+    """The output files of a command: `marks` identify the command, and `measured` distinguish its runs."""
 
     marks: tuple[str, ...]
     measured: tuple[str, ...] = ()
@@ -40,7 +40,7 @@ _RESULTS = {
 
 
 def command_of(folder: Path) -> str | None:
-    """Return the command whose results a folder holds, None if there are none."""
+    """Return the command whose results are in a folder, or None if there are none."""
     return next(iter(_commands_in(folder)), None)
 
 
@@ -49,31 +49,42 @@ def _commands_in(folder: Path) -> list[str]:
 
 
 def refuse_other_commands(folder: Path, command: str) -> None:
-    """ValueError if a folder holds results of another command, with which those of `command` would mix."""
+    """Raise `UserError` if a folder contains the results of a command other than `command`."""
     for other in _commands_in(folder):
         if other != command:
             raise UserError(
-                f"{folder}: holds results of `oasis {other}`, with which those of `oasis {command}` would mix; "
-                "name another folder"
+                f"{folder} already contains results of `oasis {other}`. Pass another --out for `oasis {command}`."
             )
 
 
 @contextlib.contextmanager
 def replacing_results(out: Path, command: str, *more_measured: str) -> Iterator[Path]:
-    """Yield a temporary folder whose entries move into `out` if the block succeeds, as `files.replacing_folder` does.
+    """Write results to a temporary folder, and move them into `out` if the block succeeds.
 
-    Results of a run that measured something else move to `out`/replaced-N, and a warning says so; files of others stay.
-    `more_measured`: further files that tell runs apart. ValueError if `out` holds results of another command.
+    Results of a different run are moved to `out`/replaced-N with a warning. Unrelated files are left alone.
+
+    Args:
+        out: The result folder.
+        command: The command that writes the results.
+        *more_measured: Further files that distinguish runs.
+
+    Yields:
+        The temporary folder.
+
+    Raises:
+        UserError: If `out` contains results of another command.
     """
     refuse_other_commands(out, command)
     with files.replacing_folder(out) as folder:
         yield folder
-        refuse_other_commands(out, command)  # another program may have written there since
+        refuse_other_commands(out, command)  # another process may have written there in the meantime
         measured = (*_RESULTS[command].measured, *more_measured)
         if other := next((name for name in measured if _is_lost(out / name, folder / name)), None):
             new = [entry.name for entry in folder.iterdir()]
             kept = _set_aside(out, {*new, *_files_of_chapter(out), *_PAGE, *_DECIDED, *_top_names(measured)})
-            warnings.warn(f"{out} held results of another run ({other} differs); they are now in {kept}", stacklevel=3)
+            warnings.warn(
+                f"{out} contained results of another run ({other} differs). They were moved to {kept}.", stacklevel=3
+            )
 
 
 def is_replaced(path: Path, out: Path) -> bool:
@@ -90,7 +101,7 @@ def _top_names(paths: tuple[str, ...]) -> list[str]:
 
 
 def _files_of_chapter(folder: Path) -> list[str]:
-    """Return the names of the pictures and tables that the folder's chapter shows; none if it cannot be read."""
+    """Return the figure and table files listed in the folder's chapter.json, or none if it is unreadable."""
     try:
         chapter = json.loads((folder / "chapter.json").read_text(encoding="utf-8"))
         pictures = [f"{picture['name']}.{kind}" for picture in chapter["pictures"] for kind in ("png", "svg")]
@@ -100,7 +111,7 @@ def _files_of_chapter(folder: Path) -> list[str]:
 
 
 def _set_aside(out: Path, names: set[str]) -> Path:
-    """Move the entries of these names into a new folder inside `out`, and return that."""
+    """Move the named entries into a new subfolder of `out`, and return the subfolder."""
     kept = next(path for number in itertools.count(1) if not (path := out / f"{REPLACED}{number}").exists())
     entries = [entry for entry in out.iterdir() if entry.name in names]
     kept.mkdir()

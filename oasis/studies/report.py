@@ -1,7 +1,7 @@
 """`oasis study`: run every study on one model and combine their sections into one report.
 
-A study takes part if its `measure.py` has a function `write_for_report(report)`. Chapters of other programs join the
-page if they lie in its folder.
+A study is included if its `measure.py` defines `write_for_report(report)`. Sections written by other commands are
+included if they are in the report's folder.
 """
 
 import itertools
@@ -23,16 +23,16 @@ from oasis.studies import folders
 from oasis.video.folders import hash_clip_files
 
 CHAPTER_ORDER = ("profile", "gallery", "stability", "harm", "frontier", "reach", "redundancy", "published")
-"""How studies and their chapters follow one another; others come last."""
+"""The order of the studies and their sections; unlisted ones come last."""
 OPENING = ("frontier", "reach", "harm")
-"""Chapters whose answers open the page; the last one gives the picture."""
+"""Sections whose answers form the summary at the top of the page; the last one provides the figure."""
 FROM_TABLES = ("profile", "harm", "frontier", "redundancy")
-"""Chapters that `page.write_page` writes again from their tables alone."""
+"""Sections that `page.write_page` can regenerate from their tables alone."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class StudyRequest:
-    """What to study: `model` and `data` are named as on the command line; `diffusers`: how to run a diffusers model."""
+    """The settings of `oasis study`; `model` and `data` are named as on the command line."""
 
     model: str = "tiny"
     data: str = "builtin-train"
@@ -44,7 +44,7 @@ class StudyRequest:
 
 @dataclass(frozen=True, kw_only=True)
 class Report:
-    """A report that is being written into `out`; `work` keeps measurements for a resumed run."""
+    """A report that is being written to `out`; `work` caches measurements so that a run can resume."""
 
     request: StudyRequest
     work: Path
@@ -54,11 +54,11 @@ class Report:
 
     @property
     def trained(self) -> bool:
-        """Whether the weights are trained, as `write_study` has recorded."""
+        """Whether the weights are trained, according to study.json."""
         return bool(json.loads((self.out / "study.json").read_text(encoding="utf-8"))["trained"])
 
     def chapter(self, name: str) -> Path:
-        """Return the folder of a study's chapters, which are written now if there are none."""
+        """Return the folder of a study's sections, running the study first if they are missing."""
         if not self.has_chapter(name):
             started = time.monotonic()
             import_module(f"{studies.__name__}.{name}.measure").write_for_report(self)
@@ -66,14 +66,21 @@ class Report:
         return self.out / name
 
     def has_chapter(self, name: str) -> bool:
-        """Return whether a study's chapters are there."""
+        """Return whether a study's sections have been written."""
         return next((self.out / name).rglob(CHAPTER_FILE), None) is not None
 
 
 def write_study(report: Report) -> Path:
-    """Write the chapters that the report lacks, and a page of all; return the page.
+    """Run the studies whose sections are missing, and write the combined page.
 
-    ValueError if either folder holds another study, or if a study refuses its input.
+    Args:
+        report: The settings and folders.
+
+    Returns:
+        The path of index.html.
+
+    Raises:
+        UserError: If either folder contains a study with other settings, or the input is invalid.
     """
     settings = _study_settings(report.request)
     path = report.out / "study.json"
@@ -92,19 +99,26 @@ def write_study(report: Report) -> Path:
 
 
 def find_studies() -> list[str]:
-    """Return the names of the studies that take part, in their order; those that do not are not imported."""
+    """Return the names of the included studies in order, without importing any of them."""
     sources = Path(__file__).parent.glob("*/measure.py")
     names = [path.parent.name for path in sources if "write_for_report" in path.read_text(encoding="utf-8")]
     return sorted(names, key=_position)
 
 
 def rewrite_pages(out: Path) -> Path:
-    """Write the pages of a study again from the tables in its folder; return the page of all chapters.
+    """Regenerate the pages of a study from its stored tables.
 
-    ValueError if the folder has no chapters.
+    Args:
+        out: The folder of the report.
+
+    Returns:
+        The path of the combined page.
+
+    Raises:
+        UserError: If the folder contains no sections.
     """
     if not (out / "study.json").exists() and not any(out.glob(f"*/{CHAPTER_FILE}")):
-        raise UserError(f"{out}: contains no study; run `oasis study --out {out}` first")
+        raise UserError(f"{out} contains no study. Run `oasis study --out {out}` first.")
     for folder in sorted(path for path in out.iterdir() if path.is_dir()):
         name = folder.name.partition("-")[0]
         if name in FROM_TABLES and name in find_studies():
@@ -113,9 +127,9 @@ def rewrite_pages(out: Path) -> Path:
 
 
 def _write_index(out: Path) -> Path:
-    """Write the page of all chapters, those about other networks last.
+    """Write the combined page, with the sections about other models last.
 
-    Of several of one kind, the one about most clips gives the answer at its top.
+    Of several sections of one kind, the summary quotes the one with the most clips.
     """
     records = _records_of_chapters(out)
     own_names = _names_of_model(out, records.values())
@@ -126,17 +140,17 @@ def _write_index(out: Path) -> Path:
         if alike := [path for path in chapters if own[path] == is_own and path.name.partition("-")[0] == name]:
             opening.append(max(alike, key=lambda path: len(records[path].get("clips", ()))))
     names = dict.fromkeys([own_names[0], *(str(records[path]["model"]) for path in opening if not own[path])])
-    return write_report(out, f"Which heads of {' and '.join(names)} matter", chapters, opening)
+    return write_report(out, f"Attention head redundancy in {' and '.join(names)}", chapters, opening)
 
 
 def _records_of_chapters(folder: Path) -> dict[Path, Mapping[str, Any]]:
-    """Return the record of every chapter below a folder, but of those that a later run has replaced."""
+    """Return the provenance record of every section under a folder, except those of replaced runs."""
     paths = [path.parent for path in sorted(folder.rglob(CHAPTER_FILE)) if not folders.is_replaced(path, folder)]
     return {path: read_chapter(path).record for path in paths}
 
 
 def _names_of_model(out: Path, records: Iterable[Mapping[str, Any]]) -> list[str]:
-    """Return how the studied model is called; where chapters lie without a study, the model of the first one."""
+    """Return the names of the studied model; without a study.json, the model of the first section."""
     if (out / "study.json").exists():
         about = json.loads((out / "study.json").read_text(encoding="utf-8"))
         return [about["name"], about["model"]]
@@ -144,31 +158,32 @@ def _names_of_model(out: Path, records: Iterable[Mapping[str, Any]]) -> list[str
 
 
 def _refuse_other_study(path: Path, settings: Mapping[str, Any]) -> None:
-    """ValueError if a study.json has other settings; a study that an earlier version began goes on."""
+    """Raise `UserError` if study.json has other settings; a different OASIS version is accepted."""
     stored = json.loads(path.read_text(encoding="utf-8"))
     for name in {**stored, **settings}:
         if name != "oasis" and stored.get(name) != settings.get(name):
             raise UserError(
-                f"{path}: {name} is {stored.get(name)!r}, asked for is {settings.get(name)!r}; name another folder"
+                f"{path}: {name} is {stored.get(name)!r} in the existing study, but {settings.get(name)!r} was "
+                "requested. Use the same settings, or pass another --out."
             )
 
 
 def _refuse_chapters_of_other_weights(report: Report, names: Iterable[str], weights_sha256: str) -> None:
-    """ValueError if a chapter that the study would take for its own was measured on other weights."""
+    """Raise `UserError` if an existing section that the study would reuse was measured with other weights."""
     for name in names:
         for path, record in _records_of_chapters(report.out / name).items():
             if (other := record.get("weights_sha256", weights_sha256)) != weights_sha256:
-                raise UserError(f"{path}: is about weights {other}, not {weights_sha256}; name another folder")
+                raise UserError(f"{path} was measured with weights {other}, not {weights_sha256}. Pass another --out.")
 
 
 def _position(path: str) -> tuple[int, str]:
-    """Return a key that sorts studies and the folders of their chapters; "harm-mine" follows "harm"."""
+    """Return the sort key of a study or section folder; "harm-mine" follows "harm"."""
     name = path.partition("/")[0].partition("-")[0]
     return CHAPTER_ORDER.index(name) if name in CHAPTER_ORDER else len(CHAPTER_ORDER), path
 
 
 def _study_settings(request: StudyRequest) -> dict[str, Any]:
-    """Return the settings of a study as JSON values; ValueError unless the model is dense."""
+    """Return the settings of a study as JSON values; raise `UserError` unless the model is dense."""
     subject = heads.load(request.model, options=request.diffusers, device=request.device)
     if isinstance(subject, heads.OasisSubject):
         require_dense(subject.loaded.model)
@@ -190,7 +205,7 @@ def _study_settings(request: StudyRequest) -> dict[str, Any]:
 
 
 def _identity_of_clips(data: str) -> str:
-    """Return the name of built-in clips, and of others a hash of their names and files."""
+    """Identify built-in clips by their name, and other clips by a hash of their names and files."""
     if data in BUILTIN:
         return data
     return runs.hash_of_values(clips={name: hash_clip_files(path) for name, path in find_clips(Path(data)).items()})

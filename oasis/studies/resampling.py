@@ -11,7 +11,7 @@ from oasis.score.intervals import Mean, interval_of_resamples, mean_with_interva
 
 RESAMPLES = 2000
 ENDS = ("", "_low", "_high")
-"""What follows a statistic's name in the columns of its value and its interval."""
+"""Column suffixes for a statistic's estimate and the bounds of its confidence interval."""
 
 
 def bootstrap_indices(generator: np.random.Generator, *shape: int) -> Int[np.ndarray, "draws *shape"]:
@@ -38,7 +38,7 @@ def interval_columns(
 
 
 def mean_from_row(row: Mapping[Any, Any] | pd.Series, name: str) -> Mean:
-    """Return an estimate from a row of a table; its interval may also stand in the columns low and high."""
+    """Read an estimate from a table row; its bounds are in NAME_low and NAME_high, or else in `low` and `high`."""
     ends = f"{name}_" if f"{name}_low" in row else ""
     return Mean(*(float(row[column]) for column in (name, f"{ends}low", f"{ends}high")))
 

@@ -1,1 +1,1 @@
-"""The leaderboard: rows of many methods, their statistics, and tables; no torch, no measuring."""
+"""The leaderboard: loading, validating, comparing and displaying stored results, without torch."""

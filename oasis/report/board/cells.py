@@ -12,13 +12,14 @@ SIGNS = {
     UNSURE: "not significantly better than every other method (paired t-test over clips at the 5 % level)",
     BUSY: "timed while other programs were running",
 }
-"""Signs behind numbers, and what they mean."""
+"""Footnote marks and their meanings."""
 
 
 class Column(NamedTuple):
-    """A column: its heading, the key by which code finds it, where good values lie, and a hint.
+    """A table column: its heading, lookup key, direction of improvement and tooltip.
 
-    `main` columns are always shown, others on request. `measure` is None for other columns, such as time.
+    `main` columns are always shown, and others on request. `measure` is None for columns that are not metrics, such as
+    time.
     """
 
     name: str
@@ -30,14 +31,14 @@ class Column(NamedTuple):
 
     @property
     def head(self) -> str:
-        """The name, followed on the same line by an arrow towards good values."""
+        """The name, followed by an arrow in the direction of better values."""
         return f"{self.name}\N{NO-BREAK SPACE}{ARROWS[self.better]}" if self.better else self.name
 
 
 class Cell(NamedTuple):
-    """A number as it is shown, its details, and the number (NaN: none).
+    """A table cell: the displayed text, its details, and the value (NaN if there is none).
 
-    `best` and `second` of its column, by the digits that are shown. `sign`: `UNSURE`, `BUSY` or "".
+    `best` and `second` rank it within its column, by the displayed digits. `sign` is `UNSURE`, `BUSY` or "".
     """
 
     text: str = ""
@@ -49,9 +50,9 @@ class Cell(NamedTuple):
 
 
 class Line(NamedTuple):
-    """A row: name of the method's card ("" for none), title, publication, kind of its values, and a cell per column.
+    """A table row: the method card's name (or ""), title, venue, origin of the values, and one cell per column.
 
-    `clips`, `frames`: how many of them have scores.
+    `clips` and `frames` count those that were scored.
     """
 
     method: str
@@ -65,10 +66,17 @@ class Line(NamedTuple):
 
 @dataclass(frozen=True, kw_only=True)
 class BoardTable:
-    """A table with a line per method. `name` is that of the data set, or of the source of published values.
+    """A table with one row per method.
 
-    `caveats` belong to the numbers wherever they are printed; `notes` are for those who look them up. `sorted_by`: the
-    key of a column. `is_partial`: the table covers only some clips or frames of its dataset.
+    Attributes:
+        name: The name of the dataset, or of the source of reported values.
+        title: The heading.
+        columns: The columns.
+        lines: The rows.
+        notes: Background information.
+        caveats: Sentences that must accompany the numbers wherever they are shown.
+        sorted_by: The key of the column that orders the rows.
+        is_partial: Whether the table covers only some clips or frames of its dataset.
     """
 
     name: str

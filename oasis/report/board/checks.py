@@ -13,11 +13,11 @@ from oasis.report.board import clips
 from oasis.score import measures
 
 _SENTENCES = {
-    "other version": "{rows} of an older or newer version of their metric",
-    "other reference": "{rows} scored against another reference than the others",
-    "other input": "{rows} of outputs made from another low-quality input than the others",
-    "other frames": "{rows} over another number of frames than the others",
-    "other region": "{rows} scored on other pixels than the others",
+    "other version": "{rows} from a different version of the metric",
+    "other reference": "{rows} scored against a different ground truth from the other methods",
+    "other input": "{rows} based on a different low-quality input from the other methods",
+    "other frames": "{rows} based on a different number of frames from the other methods",
+    "other region": "{rows} scored on a different region from the other methods",
 }
 REASONS = ("", *_SENTENCES)
 _TOLERANCE = 1e-5  # rounding of float32 networks
@@ -26,41 +26,40 @@ _TOLERANCE = 1e-5  # rounding of float32 networks
 def check_score_file(
     name: str, scores: pd.DataFrame, fingerprint: Mapping[str, Any], cards: Mapping[str, MethodCard]
 ) -> None:
-    """Refuse a score file that is empty, contradicts its fingerprint, or whose method has no card."""
+    """Raise `UserError` if a score file is empty, contradicts its fingerprint, or names a method without a card."""
     if scores.empty:
-        raise UserError(f"{name}: there are no rows; allowed: a score file as `oasis score` writes it")
+        raise UserError(f"{name}: there are no rows. Pass a scores.csv written by `oasis score`.")
     for field in ("method", "dataset"):
         stated = fingerprint.get(field)
-        _refuse_rows(scores, scores[field] != stated, field, f"{stated!r}, which the fingerprint says")
+        _refuse_rows(scores, scores[field] != stated, field, f"{stated!r}, as in the file's fingerprint")
     method = scores["method"].iloc[0]
     if method not in cards:
         raise UserError(
-            f"{name}, line {scores['line'].iloc[0]}: method is {method!r}, which has no card; allowed: a card of "
-            f"that name in"
-            f" reports/methods (there are {', '.join(cards) or 'none'})"
+            f"{name}, line {scores['line'].iloc[0]}: method is {method!r}, which has no card. Add a method card with "
+            f"this name to methods/ (existing cards: {', '.join(cards) or 'none'})."
         )
     for field, values in (("lq_sha256", "hashes"), ("compared", "regions")):
         if not isinstance(fingerprint.get(field) or {}, dict):
-            raise UserError(f"{name}: the fingerprint's {field} is no mapping from clips to {values}")
+            raise UserError(f"{name}: the fingerprint's {field} must map clips to {values}. Run `oasis score` again.")
 
 
 def check_rows(frame: pd.DataFrame) -> None:
-    """Refuse unknown measures, data sets and clips, values in another unit, and duplicates; `frame` must be sorted."""
+    """Raise `UserError` for unknown metrics or clips, out-of-range values and duplicates; `frame` must be sorted."""
     for name in frame["measure"].cat.categories:
         rows = frame["measure"] == name
         try:
             low, high = measures.find(name).bounds
         except ValueError as error:
             raise UserError(f"{file_and_line(frame[rows].iloc[0])}: {error}") from error
-        # One outside was written in another unit, such as per cent.
+        # A value out of range is probably in another unit, such as per cent.
         outside = (frame["value"] < low - _TOLERANCE) | (frame["value"] > high + _TOLERANCE)
-        _refuse_rows(frame, outside & rows, "value", f"{low:g} to {high:g} for {name} (another unit?)")
+        _refuse_rows(frame, outside & rows, "value", f"between {low:g} and {high:g} for {name}. Check its unit.")
     for dataset in frame["dataset"].cat.categories:
         rows, names = frame["dataset"] == dataset, clips.accepted_clip_names(dataset)
         if clips.canonical_name(dataset) != dataset:
-            _refuse_rows(frame, rows, "dataset", f"{clips.canonical_name(dataset)!r}, as its card is called")
+            _refuse_rows(frame, rows, "dataset", f"{clips.canonical_name(dataset)!r}, the name on its dataset card")
         if names is not None:
-            _refuse_rows(frame, rows & ~frame["clip"].isin(names), "clip", f"those of the card {dataset}")
+            _refuse_rows(frame, rows & ~frame["clip"].isin(names), "clip", f"a clip of the dataset {dataset}")
     twice = frame.duplicated(["dataset", "measure", "kind", "method", "clip"])
     if twice.any():
         second = int(np.flatnonzero(twice)[0])
@@ -68,7 +67,7 @@ def check_rows(frame: pd.DataFrame) -> None:
         raise UserError(
             f"{file_and_line(row)}: clip {row['clip']!r} has a second {row['measure']} of {row['method']!r} on "
             f"{row['dataset']!r}"
-            f" (the other: {file_and_line(first)}); allowed: one"
+            f" (the first is in {file_and_line(first)}). Remove one of them."
         )
 
 
@@ -76,7 +75,7 @@ def _refuse_rows(frame: pd.DataFrame, bad: Any, field: str, allowed: str) -> Non
     if bad.any():
         row = frame.iloc[int(np.flatnonzero(bad)[0])].to_dict()
         value = float(row[field]) if field == "value" else row[field]
-        raise UserError(f"{file_and_line(row)}: {field} is {value!r}; allowed: {allowed}")
+        raise UserError(f"{file_and_line(row)}: {field} is {value!r}, but must be {allowed}")
 
 
 def file_and_line(row: Mapping[Any, Any] | pd.Series) -> str:
@@ -85,10 +84,10 @@ def file_and_line(row: Mapping[Any, Any] | pd.Series) -> str:
 
 
 def mark_incomparable_rows(scores: pd.DataFrame) -> pd.DataFrame:
-    """Return the rows with the column `apart`: the first reason why a row is not compared with others, "" if it is.
+    """Add the column `apart`: the first reason why a row is not comparable with the others, or "".
 
-    The rows of a clip (and measure, for frames) must agree with the most frequent value among those measured here, else
-    among all; of equally frequent values, the first in order counts.
+    A row must agree with the most frequent value for its clip (and metric, for the frame count). Rows measured here
+    take precedence, and ties go to the first value in sorted order.
     """
     ok = (scores["status"] == "ok").to_numpy()
     current = scores["measure"].map(lambda name: measures.find(name).version).to_numpy(np.int64)
@@ -115,8 +114,8 @@ def describe_incomparable_rows(scores: pd.DataFrame) -> Iterator[str]:
         first = part.loc[part["line"].idxmin()]
         sentence = _SENTENCES[str(reason)].format(rows=f"{len(part)} row{'s are' if len(part) > 1 else ' is'}")
         yield (
-            f"{file}: {sentence} (first line {first['line']}: {first['measure']} of clip {first['clip']}):"
-            " shown, neither ranked nor compared"
+            f"{file}: {sentence} (first in line {first['line']}: {first['measure']} of clip {first['clip']})."
+            " Such rows are shown, but not ranked or compared."
         )
 
 

@@ -21,13 +21,13 @@ def _cards_by_dataset() -> dict[str, DatasetCard]:
 
 
 def card_of(dataset: str) -> DatasetCard | None:
-    """Return the card of a data set, None if there is none."""
+    """Return the card of a dataset, None if there is none."""
     return _cards_by_dataset().get(dataset.partition("+")[0])
 
 
 @lru_cache
 def set_name(dataset: str) -> str:
-    """Return the name of a set without its input and table: reds4 for reds4-bi+provisional."""
+    """Return a dataset's name without its input and suffix: reds4 for reds4-bi+provisional."""
     card = card_of(dataset)
     return cards.ground_truth_name(card.name) if card else dataset.removesuffix(PROVISIONAL)
 
@@ -53,9 +53,9 @@ def accepted_clip_names(dataset: str) -> set[str] | None:
 
 
 def sort_key(dataset: str) -> tuple[bool, int, int, str, bool]:
-    """Return a key that sorts data sets: those of `MISSION`, others in the order of their cards, built-in ones last.
+    """Return the sort key of a dataset: `MISSION` first, then in the order of the cards, and built-in ones last.
 
-    A provisional table, which has every method, stands before the one that will replace it.
+    A provisional table, which has every method, precedes the table that will replace it.
     """
     known = [*_cards_by_dataset()]
     card = card_of(dataset)
@@ -70,13 +70,13 @@ def sort_key(dataset: str) -> tuple[bool, int, int, str, bool]:
 
 
 def canonical_name(dataset: str) -> str:
-    """Return the name on the card for any spelling or alias of a data set, other names as they are."""
+    """Return the name on the card for any spelling or alias of a dataset, other names as they are."""
     spellings = {text.casefold(): name for name, card in _cards_by_dataset().items() for text in (name, *card.aliases)}
     return spellings.get(dataset.casefold(), dataset)
 
 
 def title(dataset: str) -> str:
-    """Return the title of a data set with its input: "Vid4, bicubic"; the name itself without a card."""
+    """Return the title of a dataset with its input: "Vid4, bicubic"; the name itself without a card."""
     card = card_of(dataset)
     if card is None:
         return dataset.removesuffix(PROVISIONAL)

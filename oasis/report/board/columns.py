@@ -23,7 +23,7 @@ WITHOUT_TRUTH = (
     "ewarp@dis-output-full-occ-x1000",
     "sharpness@laplacian",
 )
-"""Sharpness stands beside the warping error, which blur lowers, and needs no weights."""
+"""No-reference metrics. Sharpness needs no weights and balances the warping error, which rewards blur."""
 ON_DOVE_INPUT = ("psnr@pyiqa", "ssim@pyiqa", *WITH_TRUTH[2:4], "clipiqa@dove-every10", *WITH_TRUTH[4:])
 BLIND_LABELS = {
     "musiq": "MUSIQ",
@@ -33,9 +33,9 @@ BLIND_LABELS = {
     "ewarp": "E*warp",
     "sharpness": "Sharpness",
 }
-"""The main columns of a set without ground truth, by family."""
+"""Labels of the main columns for datasets without ground truth, by metric family."""
 WON_BY_BLUR = ("ewarp", "flicker")
-"""Families that blur lowers, where lower is better."""
+"""Metric families that reward blur."""
 _NEVER_LEADING = (*WON_BY_BLUR, "clipiqa")
 """Families that never sort a table. Rounding pixels by one or two levels can reverse the order by CLIP-IQA."""
 _VARIANTS = {
@@ -47,7 +47,7 @@ _DECIMALS = {"psnr": 2, "musiq": 2, "niqe": 2, "brisque": 2, "vmaf": 2, "ewarp":
 
 
 def measures_of_set(card: DatasetCard) -> tuple[str, ...]:
-    """Return the measures of a set's table: PSNR and SSIM in the colours and with the border that its card states."""
+    """Return the metrics of a dataset's table, with the colour space and border crop that its card specifies."""
     if not card.has_gt:
         return WITHOUT_TRUTH
     if _has_dove_protocol(card):
@@ -78,17 +78,17 @@ def describe_protocol(card: DatasetCard, names: Collection[str]) -> str:
 
 
 def family(measure: str) -> str:
-    """Return the part of a measure's name before "@"."""
+    """Return the part of a metric's name before "@"."""
     return measure.partition("@")[0]
 
 
 def printed_decimals(measure: Measure) -> int:
-    """Return how many decimals papers print."""
+    """Return the number of decimals that papers report for a metric."""
     return _DECIMALS.get(family(measure.name), measure.digits)
 
 
 def measure_columns(names: Collection[str], card: DatasetCard | None) -> list[Column]:
-    """Return a column for each measure, the main ones first; of a family that of the set's protocol is the main one."""
+    """Return a column per metric, main ones first; the main variant of a family is that of the dataset's protocol."""
     preferred = [*(measures_of_set(card) if card else ()), *measures.PROFILES["leaderboard"].measures]
     by_use = sorted(names, key=lambda name: (preferred.index(name) if name in preferred else len(preferred), name))
     present = [measures.find(name) for name in by_use]
@@ -118,6 +118,6 @@ def _label(measure: Measure, label: str = "") -> str:
 
 
 def leading_column(columns: Sequence[Column], filled: Collection[str]) -> Column | None:
-    """Return the first main column of the measures in `filled` that blur does not win, None if there is none."""
+    """Return the first main column in `filled` whose metric may sort a table, or None."""
     able = (one for one in columns if one.main and one.key in filled and family(one.key) not in _NEVER_LEADING)
     return next(able, None)

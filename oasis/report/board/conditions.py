@@ -1,4 +1,4 @@
-"""What a bench says of a file of scores, in its fingerprint: which part of the set, how long it took, what made it."""
+"""Benchmark conditions stored in a score file's fingerprint: dataset coverage, runtime and provenance."""
 
 from collections.abc import Mapping
 from dataclasses import asdict, dataclass, fields
@@ -11,12 +11,15 @@ FIELD = "bench"
 
 @dataclass(frozen=True, kw_only=True)
 class Conditions:
-    """The conditions of one method's scores on one set; files that no bench wrote have the defaults.
+    """The conditions of one method's scores on one dataset; files not written by `oasis bench` have the defaults.
 
-    `part`: words for the title where clips are not whole, such as "first 10 frames". `caveats`: what else readers of
-    the numbers must know. `seconds`: for a frame, from the file of the input to that of the output, None if outputs
-    were given; `busy`: other programs ran meanwhile. `material`, `made_by`: hashes of the clips, and of method and
-    measures, by which a bench knows its own rows again.
+    Attributes:
+        part: An addition to the title if the clips are incomplete, such as "first 10 frames".
+        caveats: Sentences that must accompany the numbers.
+        seconds: Seconds per frame, including file I/O; None if the outputs were precomputed.
+        busy: Whether other programs were running during the timing.
+        material: A hash of the clips, with which `oasis bench` recognises its cached rows.
+        made_by: A hash of the method and metrics, for the same purpose.
     """
 
     part: str = ""
@@ -28,7 +31,7 @@ class Conditions:
 
     @classmethod
     def of_fingerprint(cls, fingerprint: Mapping[str, Any], file: object) -> Self:
-        """Return the conditions that the fingerprint of a file states; ValueError if it states something else."""
+        """Read the conditions from a file's fingerprint; raise `UserError` if they are malformed."""
         stated = fingerprint.get(FIELD, {})
         try:
             return cls(
@@ -42,7 +45,7 @@ class Conditions:
         except (AttributeError, TypeError, ValueError) as error:
             allowed = ", ".join(field.name for field in fields(cls))
             raise UserError(
-                f"{file}: the fingerprint's {FIELD} is {stated!r}; allowed: a mapping of {allowed}"
+                f"{file}: the fingerprint's {FIELD} is {stated!r}, but must be a mapping with the keys {allowed}"
             ) from error
 
     def added_to(self, fingerprint: Mapping[str, Any]) -> dict[str, Any]:

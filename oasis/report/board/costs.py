@@ -1,4 +1,4 @@
-"""What methods cost for a frame of 320x180: seconds and FLOPs, from rows of timings and costs."""
+"""Runtime and FLOPs of each method per 320x180 input frame, from the stored timings and FLOP counts."""
 
 import pandas as pd
 
@@ -7,13 +7,13 @@ from oasis.report.board.rows import Rows
 ONE_RUN = ["file", "what", "case", "device", "cache"]
 """Times are compared only if all of these are equal."""
 TIMED = "180x320"
-"""Rows and columns of the input for which the time of a frame is stated, if any run has them: it gives 1280x720."""
+"""The preferred input size (height x width) for timings; its 4x output is 1280x720."""
 
 
 def seconds_per_frame(rows: Rows) -> pd.DataFrame:
-    """Return seconds per output frame by method, the same for all data sets.
+    """Return the seconds per output frame by method, which apply to all datasets.
 
-    They are those of the run with most methods that were scored, if possible on input of `TIMED`.
+    They come from the timing run with the most scored methods, preferring runs on input of size `TIMED`.
     """
     timings = rows.timings
     runs = timings[
@@ -28,7 +28,7 @@ def seconds_per_frame(rows: Rows) -> pd.DataFrame:
 
 
 def flops_per_frame(costs: pd.DataFrame) -> "pd.Series[float]":
-    """Return FLOPs per frame of `TIMED` by method: what ours execute, and what fvcore counts of others."""
+    """Return FLOPs per `TIMED` frame by method: executed FLOPs where available, and otherwise fvcore's count."""
     totals = costs[(costs["phase"] == "total") & costs["case"].astype(str).str.endswith(f"x{TIMED}")]
     by_kind = {kind: part.drop_duplicates("subject").set_index("subject") for kind, part in totals.groupby("kind")}
     counted = pd.concat(

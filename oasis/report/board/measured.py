@@ -27,7 +27,7 @@ from oasis.score import measures, significance
 from oasis.score.measures import Measure
 
 Entry: TypeAlias = tuple[str, str]
-"""A method, and the kind of its values."""
+"""A method and the origin of its values (see `KINDS`)."""
 ColumnWithCells: TypeAlias = tuple[Column, Mapping[Entry, Cell]]
 FLOPS_NOTE = "per frame upscaled from 320x180 to 1280x720, counting 2 per multiply-add"
 DEMONSTRATION = "oasis-tiny"
@@ -53,7 +53,7 @@ def datasets_in_order(rows: Rows) -> list[str]:
 
 
 def leading_measure(rows: Rows, dataset: str) -> Column | None:
-    """Return the column that orders the table of a data set, None if none may."""
+    """Return the column that sorts a dataset's table, or None if no column is suitable."""
     return _ScoredSet(rows, dataset).leading
 
 
@@ -64,7 +64,7 @@ def badness(value: float, measure: str) -> float:
 
 @dataclass
 class _ScoredSet:
-    """The rows of one data set."""
+    """The rows of one dataset."""
 
     rows: Rows
     dataset: str
@@ -89,7 +89,7 @@ class _ScoredSet:
 
     @cached_property
     def leading(self) -> Column | None:
-        """The first column that is filled for as many methods as any that may lead."""
+        """The sort column: the first eligible one among those with values for the most methods."""
         filled = self.means[self.means["complete"]]["measure"].value_counts()
         for count in sorted(set(filled), reverse=True):
             if column := columns.leading_column(self.measure_columns, filled.index[filled >= count]):
@@ -164,12 +164,12 @@ class _ScoredSet:
 
     @cached_property
     def _reasons(self) -> dict[tuple[str, str, str], str]:
-        """Why a method has no value, by method, kind and measure."""
+        """Why a method has no value, by method, kind and metric."""
         first = self.scores[self.scores["status"] != "ok"].drop_duplicates(["method", "kind", "measure"])
         return {(row["method"], row["kind"], row["measure"]): row["reason"] for row in first.to_dict("records")}
 
     def _times(self) -> ColumnWithCells | None:
-        """Return the times on the timed clip; those on this set where a method has no other, as a script."""
+        """Return the time column: from the timing run, or from this dataset if a method (a script) has no timing."""
         timed = costs.seconds_per_frame(self.rows)
         on_set = {entry: each for entry, each in self.conditions.items() if each.seconds is not None}
         if any(method not in timed.index for method, _ in on_set):
@@ -273,7 +273,7 @@ def _time_cell(seconds: float, details: str, busy: bool) -> Cell:
 
 
 def _describe_policy(policy: str, methods: list[str], is_of_all: bool) -> str:
-    """Return what an `--align` policy means for a table; that of the first frames holds for all its methods."""
+    """Describe an `--align` policy for a caption. A restriction to the first frames applies to all methods."""
     if frames := re.fullmatch(r"frames:start=0,count=(\d+)(;as-is)?", policy):
         as_is = ", without alignment or colour correction" if frames[2] else ""
         return f"Scored on the first {frames[1]} frames of each clip{as_is}"

@@ -30,19 +30,19 @@ PARTS = {
     "cross-attention scores and values": "projections",
     "mlp": "MLP",
 }
-"""Parts of the transformer as the picture of FLOPs groups them; what else it has is small."""
+"""Groups of transformer components in the FLOPs figure; the remaining components are small."""
 DECODER, OTHER = "decoder", "other"
 MOST_SETS = 4
 ROUTINGS_TITLE = "KL-based against random head routing"
 _ARMS = {"chosen by KL": "KL routing", "chosen by chance": "random routing"}  # stored names, and their labels
 LABEL_RISES = tuple(sign * points for points in range(6, 90, 9) for sign in (1, -1))
-"""How far above its point a label may stand, in points, in the order in which places are tried."""
+"""Vertical offsets of a label from its point, in points, in the order in which they are tried."""
 PLAIN_NUMBERS = FuncFormatter(lambda value, place: f"{value:g}")
-"""For logarithmic axes, whose powers are formulas by default."""
+"""Tick formatter for logarithmic axes, which would otherwise show powers of ten."""
 
 
 class Picture(NamedTuple):
-    """A picture: its file's name without the suffix, what it shows in words, and how it is drawn of which rows."""
+    """A figure: its file stem, title, caption, drawing function and data."""
 
     name: str
     title: str
@@ -52,7 +52,7 @@ class Picture(NamedTuple):
 
 
 def find_pictures(rows: Rows) -> list[Picture]:
-    """Return the pictures that the rows suffice for."""
+    """Return the figures for which there is data."""
     pictures = [
         Picture(
             "quality-time",
@@ -94,7 +94,7 @@ def write_pictures(rows: Rows, out: Path) -> list[Path]:
 
 
 def quality_and_time(rows: Rows) -> pd.DataFrame:
-    """Return mean quality and seconds per frame of every timed method, on the sets where most were measured."""
+    """Return the mean quality and seconds per frame of every timed method, on the datasets with the fullest tables."""
     table = rows.summary[rows.summary["complete"] & (rows.summary["kind"] == KINDS["measured"])]
     parts = []
     for dataset, part in table.groupby("dataset", sort=False):
@@ -136,7 +136,7 @@ def _title_of_panel(rows: Rows, means: pd.DataFrame) -> str:
 
 @matplotlib.rc_context(charts.STYLE)
 def draw_quality(table: pd.DataFrame, size: tuple[float, float] | None = None) -> Figure:
-    """Draw quality over time, a panel for each data set; measures that fall with quality have their axis turned."""
+    """Plot quality against time, with a panel per dataset; the y axis is inverted if lower is better."""
     panels, names = list(dict.fromkeys(table["panel"])), sorted(table["title"].unique())
     colours = dict(zip(names, charts.palette(len(names)), strict=True))
     figure = _figure(3.6 * -(-len(panels) // 2), "Quality against time")
@@ -202,7 +202,7 @@ def _place_label(label: Annotation, panel: Bbox, taken: list[Bbox]) -> Bbox:
 
 @matplotlib.rc_context(charts.STYLE)
 def draw_fidelity(table: pd.DataFrame) -> Figure:
-    """Draw how near routings stay to the dense output, over their cost."""
+    """Plot the fidelity of routings to the dense output against their cost."""
     by_clip = table.assign(ratio=table["attention_flops_ratio"].round(2), arm=table["arm"].replace(_ARMS))
     by_clip = by_clip.groupby(["arm", "ratio", "clip"], as_index=False)["psnr_to_dense"].mean()
     figure = _figure(3.4, ROUTINGS_TITLE)
@@ -225,7 +225,7 @@ def draw_fidelity(table: pd.DataFrame) -> Figure:
 
 
 def flops_by_part(counted: pd.DataFrame) -> pd.DataFrame:
-    """Return FLOPs per frame (in T) of our networks by part, on input of 320x180, and what fvcore says in all."""
+    """Return the executed TFLOPs per 320x180 input frame of the OASIS models, by component."""
     rows = counted[counted["case"].astype(str).str.endswith(f"x{costs.TIMED}") & (counted["kind"] == "executed")]
     rows = rows[
         ((rows["phase"] == "dit") & (rows["part"] != "") & ~rows["part"].str.contains(": ")) | (rows["phase"] != "dit")
@@ -244,7 +244,7 @@ def flops_by_part(counted: pd.DataFrame) -> pd.DataFrame:
 
 @matplotlib.rc_context(charts.STYLE)
 def draw_flops(table: pd.DataFrame) -> Figure:
-    """Draw FLOPs as bars in parts, small and full-size networks apart, because they differ a hundredfold."""
+    """Draw FLOPs as stacked bars, with separate panels for small and full-size models, which differ a hundredfold."""
     totals = table.groupby("subject")["tera"].sum()
     groups = [name for name in (*dict.fromkeys(PARTS.values()), DECODER, OTHER) if name in set(table["group"])]
     sizes = [part for part in (totals[totals < totals.max() / 5], totals[totals >= totals.max() / 5]) if len(part)]
@@ -273,7 +273,7 @@ def draw_flops(table: pd.DataFrame) -> Figure:
 
 
 def attention_by_length(timings: pd.DataFrame) -> pd.DataFrame:
-    """Return the seconds of attention over latent frames, from the file with most lengths; empty for a single one."""
+    """Return attention timings by number of latent frames, from the run with the most lengths (at least two)."""
     rows = timings[(timings["what"] == "attention") & (timings["phase"] == "total")]
     rows = rows[~rows["subject"].astype(str).str.startswith("probe")]
     if rows.empty:
@@ -286,7 +286,7 @@ def attention_by_length(timings: pd.DataFrame) -> pd.DataFrame:
 
 @matplotlib.rc_context(charts.STYLE)
 def draw_attention(table: pd.DataFrame) -> Figure:
-    """Draw the time of attention over the length of a clip, a line for each pattern."""
+    """Plot attention time against clip length, with one line per pattern."""
     figure = _figure(3.6, f"Attention time, {table['frame_size'].iloc[0]} tokens per latent frame")
     axes: Axes = figure.subplots()
     order = table.groupby("subject")["p50"].max().sort_values(ascending=False).index

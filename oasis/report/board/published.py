@@ -11,10 +11,7 @@ from oasis.score import measures
 
 
 def published_tables(rows: Rows) -> dict[str, list[BoardTable]]:
-    """Return the published tables by source, the largest source first.
-
-    There is one per data set and way of measuring.
-    """
+    """Return the reported tables by source, largest source first, with one table per dataset and protocol."""
     papers: dict[str, list[BoardTable]] = {}
     for source, mine in sorted(rows.reported.groupby("source"), key=lambda group: (-len(group[1]), group[0])):
         papers[str(source)] = [_published_table(part) for _, part in mine.groupby(["dataset", "protocol"], sort=True)]
@@ -22,7 +19,7 @@ def published_tables(rows: Rows) -> dict[str, list[BoardTable]]:
 
 
 def tables_by_source(rows: Rows) -> dict[str, list[BoardTable]]:
-    """Return the published tables, preceded by people's opinions of upscalers."""
+    """Return the reported tables, preceded by the mean opinion scores of a subjective study."""
     published = published_tables(rows)
     return {str(measures.PEOPLE["source"]): [_opinion_table()], **published} if published else {}
 
@@ -81,9 +78,9 @@ def _describe_metric(row: "pd.Series[Any]") -> str:
 
 
 def published_beside_ours(rows: Rows) -> BoardTable | None:
-    """Return published values beside ours for the same method, measure and data set, None if there are none.
+    """Return a table of reported and measured values for the same method, metric and dataset, or None.
 
-    Methods match by the title or name of their card; case does not matter. Parts of a set do not count.
+    Methods are matched case-insensitively by the title or name of their card. Partial datasets are excluded.
     """
     names = {text.casefold(): card for card in rows.cards.values() for text in (card.title, card.name)}
     our_rows = {
@@ -114,6 +111,6 @@ def published_beside_ours(rows: Rows) -> BoardTable | None:
 
 
 def _is_whole(rows: Rows, mean: dict[str, Any]) -> bool:
-    """Return whether a row of the summary is of all clips and frames of its set."""
+    """Return whether a summary row covers all clips and frames of its dataset."""
     has_all_clips = mean["n_expected"] >= clips.clip_count(mean["dataset"])
     return has_all_clips and not rows.conditions[mean["file"]].part

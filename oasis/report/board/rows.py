@@ -1,11 +1,9 @@
-"""Reads, checks and sorts all rows of `reports/`; the order in which they were written does not matter.
+"""Read, validate and sort all result rows of a report folder, independently of the order of files and rows.
 
-Certain mistakes are refused in one sentence with file, line, field, value and what is allowed (`checks`).
-
-Shown, but neither ranked nor compared: rows of another version of a measure, another reference, another low-quality
-input, other frames or other pixels than most (`apart`); methods with missing or failed clips, which have no mean. Other
-rows with an `--align` policy are ranked and marked.
-Infinite values (equal frames) are ranked, without an interval.
+Invalid rows raise an error that names the file, line, field and value (see `checks`). Some rows are shown but not
+ranked or compared: those whose metric version, ground truth, input, frame count or region differs from the majority
+(`apart`), and methods with missing or failed clips, which have no mean. Rows with an `--align` policy are ranked and
+marked. Infinite values (identical frames) are ranked without a confidence interval.
 """
 
 from collections.abc import Collection, Iterable, Sequence
@@ -25,7 +23,7 @@ from oasis.report.board import checks, statistics
 from oasis.report.board.conditions import Conditions
 
 KINDS = {"measured": "measured here", "others": "measured by others"}
-"""Folders of score files, and the kind of their values."""
+"""The folders of score files, and the origin (`kind`) of their values."""
 EFFICIENCY = Path("reported", "efficiency.csv")
 TEXT_COLUMNS = (
     "method",
@@ -43,14 +41,22 @@ ADDED_COLUMNS = ("kind", "file", "lq_sha256", "region")
 
 @dataclass(frozen=True, kw_only=True)
 class Rows:
-    """Everything that a report is made of.
+    """All data of a report.
 
-    `scores`: the columns of `tables.Score` (texts as categories, `value` NaN if there is none), `kind` (see `KINDS`),
-    `file` (relative to the folder of the report), `line`, `lq_sha256` (of the method's input, "" if unknown), `region`
-    (the scored pixels and frames in words, "" if unknown), `apart`
-    (why a row is not compared, "" if it is); sorted by data set, measure, kind, method, clip. `reported`: the columns
-    of `reported.Reported` and `reported.Comparable`, card and card_note of `card_of`, file, line. `problems`: sentences
-    about rows that are not compared. `conditions`: by the name of each score file. `timings` has a column `busy`.
+    Attributes:
+        scores: The columns of `tables.Score` (text as categories; `value` is NaN if missing), and `kind` (see `KINDS`),
+            `file` (relative to the report), `line`, `lq_sha256`, `region` (the scored pixels and frames) and `apart`
+            (why a row is not compared). Unknown text is "". Rows are sorted by dataset, metric, kind, method and clip.
+        reported: The columns of `reported.Reported` and `reported.Comparable`, and `card`, `card_note`, `file` and
+            `line`.
+        efficiency: Reported model sizes and runtimes.
+        timings: Measured runtimes; `busy` marks those taken on a loaded machine.
+        costs: FLOP counts.
+        routings: The cost and quality of routing rules.
+        fidelity: The fidelity of routings to the dense output.
+        cards: The method cards by name.
+        problems: Sentences about the rows that are not compared.
+        conditions: The benchmark conditions by score file.
     """
 
     scores: pd.DataFrame
@@ -83,13 +89,26 @@ class Rows:
 
 
 def load(results: Path, methods_folder: Path, card: MethodCard | None = None, others: Sequence[Path] = ()) -> Rows:
-    """Read `reports/results` and `reports/methods`; ValueError for the first mistake.
+    """Read and validate the results and method cards of a report.
 
-    `card` and `others`, a method and score files, count as if they were there, too.
+    Args:
+        results: The folder of results, such as reports/results.
+        methods_folder: The folder of method cards, such as reports/methods.
+        card: An additional method card.
+        others: Additional score files, treated as if they were in results/others.
+
+    Returns:
+        All rows.
+
+    Raises:
+        UserError: For the first invalid row or card.
+        FileNotFoundError: If a folder does not exist.
     """
     for folder in (results, methods_folder):
         if not folder.is_dir():
-            raise FileNotFoundError(f"{folder}: there is no such folder; a report needs its results/ and methods/")
+            raise FileNotFoundError(
+                f"{folder}: there is no such folder. Pass a --folder that has results/ and methods/."
+            )
     cards = methods.load_method_cards(methods_folder) | ({card.name: card} if card else {})
     kind_by_path = {path.resolve(): (path, KINDS["others"]) for path in others}
     kind_by_path |= {
@@ -139,11 +158,10 @@ def _read_all_scores(
 
 
 def read_scores(path: Path) -> tuple[pd.DataFrame, dict[str, Any]]:
-    """Return the rows of a score file as a table, with their `line`, and its fingerprint.
+    """Return the rows of a score file with their `line` numbers, and its fingerprint.
 
-    Errors as in `tables.read_rows`.
-
-    Texts are categories, which keeps a million rows small; `value` is NaN where there is none.
+    Text columns are categorical, which keeps a million rows small. A missing `value` is NaN. Errors are those of
+    `tables.read_rows`.
     """
     fingerprint, table = tables.read_texts(path, Score)
     scores = tables.parse_rows(path, Score, table)
@@ -188,7 +206,7 @@ def _read_published_values(results: Path) -> pd.DataFrame:
         row = frame[twice].iloc[0]
         raise UserError(
             f"{checks.file_and_line(row)}: {row['method']!r} has a second {row['metric']} on {row['dataset']!r} "
-            f"from one source"
+            "from the same source. Remove one of them."
         )
     return frame
 

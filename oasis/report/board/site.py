@@ -1,4 +1,4 @@
-"""The leaderboard as web pages that open from disk: tables, frames, plots, and all clips behind each value."""
+"""The leaderboard as a static site that opens from disk: tables, frames, plots and per-clip scores."""
 
 import json
 import shutil
@@ -20,17 +20,22 @@ from oasis.score import measures
 ASSETS = ("board.js", "plots.js", "viewer.js")
 SLICE = "-xt"
 TRUTH = "ground-truth"
-"""What pictures of the ground truth are called, in place of a method."""
+"""The name that ground-truth images have in place of a method name."""
 PAIR = ["n", "difference", "low", "high", "p", "p_holm"]
 
 
 def write_site(rows: Rows, out: Path, frames: Path, home: Path) -> list[Path]:
-    """Write index.html with rows/, data/ and site/ into the folder `out`, whole or not at all.
+    """Write index.html, rows/, data/ and site/ atomically.
 
-    Return the paths of all files.
+    Args:
+        rows: The results.
+        out: The output folder.
+        frames: The folder of example frames (DATASET/CLIP/METHOD.png and METHOD-xt.png), which is copied to
+            `out`/frames unless it is that folder.
+        home: The folder from which the site will be viewed. Inside another report, that report's site/ is reused.
 
-    Pictures in `frames` (DATASET/CLIP/METHOD.png and METHOD-xt.png) are copied to `out`/frames unless they are there.
-    `home` is the final folder of the page: inside another report, it uses that report's site/ instead of its own.
+    Returns:
+        The paths of all files written.
     """
     from oasis.report.board.pictures import FOLDER, find_pictures  # matplotlib and seaborn are slow to import
 
@@ -69,7 +74,7 @@ def write_site(rows: Rows, out: Path, frames: Path, home: Path) -> list[Path]:
 
 
 def _row_pages(rows: Rows, methods: dict[str, str], datasets: dict[str, str], parent: str) -> Iterator[tuple[str, str]]:
-    """Yield path and text of a page per method and data set, with the value of each clip or why it has none."""
+    """Yield path and text of a page per method and dataset, with the value of each clip or why it has none."""
     for (method, dataset), part in rows.scores.groupby(["method", "dataset"], observed=True, sort=True):
         sheets = []
         for (kind, file), sheet in part.groupby(["kind", "file"], observed=True, sort=True):
@@ -86,7 +91,7 @@ def _row_pages(rows: Rows, methods: dict[str, str], datasets: dict[str, str], pa
 
 
 def _cells_by_clip(scores: pd.DataFrame) -> dict[str, dict[str, Cell]]:
-    """Return the cell of every clip and measure: its value, or why it has none."""
+    """Return the cell of every clip and metric: its value, or why it has none."""
     cells: dict[str, dict[str, Cell]] = {}
     columns = (scores[name].tolist() for name in ("clip", "measure", "status", "value", "reason"))
     for clip, measure, status, value, reason in zip(*columns, strict=True):
@@ -99,11 +104,11 @@ def _cells_by_clip(scores: pd.DataFrame) -> dict[str, dict[str, Cell]]:
 
 
 def _data_scripts(rows: Rows) -> Iterator[tuple[str, str]]:
-    """Yield a script per data set with the values of all clips and the comparisons of all pairs of methods.
+    """Yield one script per dataset with the per-clip values and all pairwise comparisons.
 
-    A page from disk may load scripts, but no data. The script calls `oasisData` with entries (method, kind) and, by
-    measure, digits, values (a list per entry) and pairs "a,b" (numbers of entries) -> n, difference a - b, interval, p,
-    p after Holm's correction, the better one.
+    A page opened from disk can load scripts but cannot fetch data. The script calls `oasisData` with `entries` (method,
+    kind) and, per metric, `digits`, `values` (a list per entry) and `pairs`. `pairs` maps the entry indices "a,b" to n,
+    the difference a - b, its interval, p, the Holm-corrected p, and the better entry.
     """
     pairs = {key: part for key, part in rows.comparisons.groupby(["dataset", "measure"], observed=True)}
     for dataset, scores in rows.scores.groupby("dataset", observed=True, sort=True):
@@ -144,7 +149,7 @@ def _json_value(value: Any) -> Any:
 
 
 def _clips_with_pictures(rows: Rows, frames: Path) -> list[dict[str, Any]]:
-    """Return all clips with pictures: addresses of frames and x-t slices, by method."""
+    """Return all clips with example images, and the URLs of their frames and x-t slices by method."""
     shots_by_clip: dict[tuple[str, str], dict[str, dict[str, str]]] = {}
     for path in sorted(Path(frames).glob("*/*/*.png")):
         dataset, clip, file = path.relative_to(frames).parts
@@ -165,7 +170,7 @@ def _clips_with_pictures(rows: Rows, frames: Path) -> list[dict[str, Any]]:
 
 
 def _best_pictured_method(board_tables: list[tables.BoardTable], clips: list[dict[str, Any]]) -> dict[str, str]:
-    """Return, by data set, the highest method in its table that has a frame."""
+    """Return, by dataset, the highest method in its table that has a frame."""
     framed = {clip["dataset"]: {name for name, _, shot in clip["shots"] if shot["frame"]} for clip in clips}
     return {
         table.name: next((line.method for line in table.lines if line.method in framed.get(table.name, ())), "")

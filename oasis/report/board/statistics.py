@@ -1,7 +1,7 @@
-"""Means with intervals, ranks with their uncertainty, and paired comparisons; there is no composite score.
+"""Means and ranks with confidence intervals, and paired comparisons of methods. There is no composite score.
 
-Ranks and tests use a measure's `distance`, the lower the better: the value, its negative, or, for measures whose ideal
-value is 0 or 1, the distance of each clip from it.
+Ranks and tests use `Measure.badness`, for which lower is better: the value, its negative, or each clip's distance from
+an ideal value of 0 or 1.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -29,12 +29,17 @@ Values = NDArray[np.float64]
 
 @dataclass(frozen=True, kw_only=True)
 class ComparedValues:
-    """All values of one measure on one data set.
+    """All values of one metric on one dataset.
 
-    `clips`: those of a complete method: all of the card or, where no method was run on all, those of any. `entries`: a
-    row per method and kind, sorted by both, with the columns method, kind, apart, align, file. `values` (entries,
-    clips): NaN if there is none. `complete`: whether an entry has all. `compared`: whether it is ranked and compared:
-    complete ones of one protocol are.
+    Attributes:
+        dataset: The name of the dataset.
+        measure: The metric.
+        clips: The clips that a method needs in order to be complete: those of the dataset card or, if some of these
+            were never scored, all that were.
+        entries: One row per method and kind, sorted, with the columns method, kind, apart, align and file.
+        values: An array of shape (entries, clips), with NaN for missing values.
+        complete: Whether each entry has a value for every clip.
+        compared: Whether each entry is ranked and compared, which needs it to be complete and of the common protocol.
     """
 
     dataset: str
@@ -52,7 +57,7 @@ class ComparedValues:
 
 
 def group_by_measure(scores: pd.DataFrame) -> Iterator[ComparedValues]:
-    """Yield the values of each data set and measure, sorted by these; rows may have any order."""
+    """Yield the values of each dataset and metric, sorted by these; rows may have any order."""
     present = {name: part["clip"].unique() for name, part in scores.groupby("dataset", observed=True)}
     for (dataset, measure), part in scores.groupby(["dataset", "measure"], observed=True, sort=True):
         listed = set(clips.clip_names(str(dataset)) or ())
@@ -82,12 +87,12 @@ def group_by_measure(scores: pd.DataFrame) -> Iterator[ComparedValues]:
 
 
 def summary(scores: pd.DataFrame) -> pd.DataFrame:
-    """Return one row per data set, measure, method and kind, sorted by data set, measure, kind, rank and name.
+    """Return one row per dataset, metric, method and kind, sorted by dataset, metric, kind, rank and name.
 
-    `mean`: NaN if a clip is missing. `low`, `high`: 95 % interval over clips, clipped to the measure's bounds; NaN also
-    for fewer than 3 clips and infinite values. `rank`, `rank_low`, `rank_high`: among complete rows of one protocol and
-    one kind; 1 is best, equal means share a rank; <NA> for other rows, and for bounds with fewer than 3 clips. `apart`:
-    why a complete row is not ranked. `align`: the policy of the scores.
+    `mean` is NaN if a clip is missing. `low` and `high` are the 95 % confidence interval over clips, clipped to the
+    metric's range; they are also NaN for fewer than 3 clips or infinite values. `rank`, `rank_low` and `rank_high` rank
+    the complete rows of one protocol and kind (1 is best, and ties share a rank); they are <NA> for other rows, and the
+    bounds need 3 clips. `apart` says why a complete row is not ranked, and `align` is the alignment policy.
     """
     frame = _map_groups(_summary_of_group, group_by_measure(scores), SUMMARY)
     for name in RANKS:
@@ -100,7 +105,7 @@ def summary(scores: pd.DataFrame) -> pd.DataFrame:
 def _map_groups(
     work: Callable[[ComparedValues], pd.DataFrame], measure_groups: Iterable[ComparedValues], columns: Sequence[str]
 ) -> pd.DataFrame:
-    """Return the rows of all groups, made in threads; numpy releases Python's lock while it sorts and multiplies."""
+    """Return the rows of all groups, computed in threads; NumPy releases the GIL while it sorts and multiplies."""
     with ThreadPoolExecutor(limits.available_cpus()) as pool:
         parts = list(pool.map(work, measure_groups))
     return pd.concat(parts, ignore_index=True) if parts else pd.DataFrame(columns=columns)
@@ -129,7 +134,7 @@ def _summary_of_group(group: ComparedValues) -> pd.DataFrame:
 
 
 def _round_steadily(group: ComparedValues, values: NDArray[np.floating]) -> Values:
-    """Round to two more decimals than tables have: sums depend on their order (processor, BLAS)."""
+    """Round to two more decimals than tables show, because sums differ slightly between CPUs and BLAS libraries."""
     return np.asarray(np.round(values.astype(np.float64), group.measure.digits + 4) + 0.0)  # + 0.0: no -0
 
 
@@ -145,13 +150,13 @@ def _ranks_of_group(group: ComparedValues) -> pd.DataFrame:
 
 
 def comparisons(scores: pd.DataFrame) -> pd.DataFrame:
-    """Return one sorted row per data set, measure and pair of methods, those of different kinds included.
+    """Return one row per dataset, metric and pair of methods, including pairs of different kinds.
 
-    `difference`: mean over clips of a - b (of the distances from the ideal value, if that is 0 or 1); `low`, `high`:
-    its 95 % interval over clips; all NaN if a value is infinite. `p`: Wilcoxon's signed-rank test over clips; `p_holm`:
-    the same, corrected for all pairs of this data set and measure. `better`: "a" or "b" if p_holm is below 0.05 and
-    mean and ranks agree in sign, else "neither". `n`: number of common clips. Methods that are incomplete or of
-    different protocols have only that.
+    `difference` is the mean of a - b over the `n` common clips (of the distances from the ideal value, if that is 0 or
+    1), and `low` and `high` are its 95 % confidence interval; all are NaN if a value is infinite. `p` is from the
+    Wilcoxon signed-rank test, and `p_holm` is corrected for all pairs of the dataset and metric. `better` is "a" or "b"
+    if `p_holm` is below 0.05 and the mean and the rank sum agree in sign, and otherwise "neither". Pairs that are
+    incomplete or differ in protocol have only `n`.
     """
     return _map_groups(
         _comparisons_of_group, (group for group in group_by_measure(scores) if len(group.entries) > 1), COMPARISONS

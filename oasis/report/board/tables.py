@@ -53,7 +53,7 @@ COSTS = {
 
 
 def contents(rows: Rows) -> dict[str, Any]:
-    """Return what the leaderboard says in every format, under the names of the templates."""
+    """Return the template variables that all formats of the leaderboard share."""
     measured = list(measured_tables(rows))
     return {
         "measured": measured,
@@ -85,13 +85,13 @@ def shared_notes(measured: Sequence[BoardTable]) -> Iterator[str]:
 
 
 def unmeasured_sets(rows: Rows) -> list[str]:
-    """Return the titles of the mission's sets on which nothing was measured."""
+    """Return the titles of the `MISSION` datasets that have no results."""
     measured = {clips.set_name(str(name)) for name in rows.summary["dataset"].unique()}
     return [clips.title(name) for name in clips.MISSION if name not in measured]
 
 
 def warn_of_few_clips(rows: Rows) -> str:
-    """Return a sentence on data sets with too few clips for a significant difference, "" if there are none."""
+    """Return a sentence on datasets with too few clips for a significant difference, "" if there are none."""
     counts_by_title = {}
     tested = rows.comparisons[rows.comparisons["p"].notna()]
     for dataset, part in tested.groupby("dataset", observed=True, sort=True):
@@ -107,7 +107,7 @@ def warn_of_few_clips(rows: Rows) -> str:
 
 
 def routing_tables(rows: Rows) -> Iterator[BoardTable]:
-    """Yield a table per model with the costs of each routing and its loss in every measure; lower is always better."""
+    """Yield a table per model with the costs of each routing and its loss in every metric; lower is always better."""
     for model, data in rows.routings.groupby("model", sort=True):
         losses = {
             (row["rule"], name): badness(row["quality"], name) - badness(row["quality_dense"], name)
@@ -134,7 +134,7 @@ def routing_tables(rows: Rows) -> Iterator[BoardTable]:
 
 
 def fidelity_table(rows: Rows) -> BoardTable | None:
-    """Return how near routings stay to the dense output at each cost, chosen heads beside random ones; None without."""
+    """Return the fidelity to the dense output of KL and random routings at each cost, or None without data."""
     if rows.fidelity.empty:
         return None
     data = rows.fidelity.assign(ratio=rows.fidelity["attention_flops_ratio"].round(2))

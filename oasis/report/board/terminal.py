@@ -1,4 +1,4 @@
-"""The texts of `oasis report --check` and `--compare`, and the table of `oasis verify`."""
+"""Terminal output of `oasis report --check` and `--compare`, and the Markdown table of `oasis verify`."""
 
 from collections.abc import Iterator, Sequence
 from pathlib import Path
@@ -19,7 +19,7 @@ from oasis.score.verdict import Comparison, with_unit
 
 
 def check_folder(results: Path, cards: Path) -> Iterator[str]:
-    """Yield a summary of a folder of reports, and notes on rows that are not compared; ValueError for mistakes."""
+    """Validate a report folder, and yield a summary with notes on rows that are not compared."""
     report_rows = rows.load(results, cards)
     yield from _describe_scores(report_rows, report_rows.summary)
     unscored = sorted(set(report_rows.cards) - set(report_rows.scores["method"].cat.categories))
@@ -28,23 +28,26 @@ def check_folder(results: Path, cards: Path) -> Iterator[str]:
 
 
 def check_contribution(card: Path, scores: Sequence[Path], results: Path, cards: Path) -> Iterator[str]:
-    """Yield a summary of what a card and its score files would add; ValueError for mistakes.
+    """Validate a method card and its score files, and yield a summary of what they would add.
 
-    Files outside the folders are checked as if they were in results/others.
+    Files outside the report are checked as if they were in results/others.
     """
     card_to_add = methods.load_method_card(card)
     present_cards = methods.load_method_cards(cards)
     if card_to_add != present_cards.get(card_to_add.name, card_to_add):
         raise UserError(
-            f"{card}: field 'name' is {card_to_add.name!r}, which another card in {cards} has; allowed: a new "
-            f"name, or that very card"
+            f"{card}: field 'name' is {card_to_add.name!r}, but a different card in {cards} already has this name. "
+            "Choose another name, or pass the existing card."
         )
     if not scores:
-        raise UserError(f"{card}: no score file was given; allowed: --check CARD.yaml SCORES.csv")
+        raise UserError(f"{card}: no score file was given. Use --check CARD.yaml SCORES.csv.")
     for path in scores:
         method = rows.read_scores(path)[1].get("method")
         if method != card_to_add.name:
-            raise UserError(f"{path}: its method is {method!r}; allowed: {card_to_add.name!r}, the name of {card}")
+            raise UserError(
+                f"{path} has scores of the method {method!r}, but {card} is the card of {card_to_add.name!r}. "
+                "Use the same name in both."
+            )
     report_rows = rows.load(results, cards, card_to_add, scores)
     names = {rows.path_in_report(path, results) for path in scores}
     yield from _describe_scores(report_rows, report_rows.summary[report_rows.summary["file"].isin(names)], names)
@@ -58,25 +61,26 @@ def _describe_scores(report_rows: Rows, summary: pd.DataFrame, names: set[str] |
         )
         yield f"{method} on {dataset}, {kind}: {completeness}"
         for row in incomplete.to_dict("records"):
-            yield f"note: {row['measure']} has {row['n_ok']} of {row['n_expected']} clips: shown without mean and rank"
+            yield f"note: {row['measure']} covers {row['n_ok']} of {row['n_expected']} clips, so it has no mean or rank"
     for problem in report_rows.problems:
         if names is None or problem.split(": ")[0] in names:
             yield f"note: {problem}"
 
 
 def compare_methods(rows: Rows, one: str, two: str) -> Iterator[str]:
-    """Yield a table with a row for every data set and measure that both methods have.
+    """Yield the lines of a table that compares two methods on every dataset and metric that they share.
 
-    ValueError for an unknown method.
+    Raises:
+        UserError: If a method is unknown, or the two have nothing in common.
     """
     method_names = list(rows.scores["method"].cat.categories)
     for name in (one, two):
         if name not in method_names:
             raise UserError(
-                f"there are no scores of a method {name!r}; allowed: {', '.join(method_names) or 'none yet'}"
+                f"--compare: there are no scores for {name!r}. Methods with scores: {', '.join(method_names) or 'none'}"
             )
     if one == two:
-        raise UserError(f"both methods are {one!r}; allowed: two methods")
+        raise UserError(f"--compare needs two different methods, but both are {one!r}.")
     comparisons = rows.comparisons
     first, second = sorted((one, two))
     comparisons = comparisons[(comparisons["method_a"] == first) & (comparisons["method_b"] == second)]
@@ -115,7 +119,7 @@ def _comparison_row(row: dict[str, Any]) -> tuple[str, ...]:
 
 
 def verdict_table(comparisons: Sequence[Comparison]) -> str:
-    """Return a Markdown table with a line for every variant of one base, and what it means."""
+    """Return a Markdown table, with its caption, that has one row per variant of the same baseline."""
     verdicts = [verdict for comparison in comparisons for verdict in comparison.verdicts]
     return render_template(
         "verdict.md.j2",

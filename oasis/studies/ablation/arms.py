@@ -1,4 +1,4 @@
-"""The arms of an ablation: networks that differ in their routing, or in the schedule of their training."""
+"""The variants (arms) of an ablation, which differ in their routing or their degradation schedule."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
@@ -14,17 +14,24 @@ from oasis.train.stages import SCHEDULES
 
 CONSTANT = "constant"
 SCHEDULE_ARMS = ("consistent-first", "inconsistent-first", "inconsistent-only", "consistent-only")
-"""The paper's order and its controls, which are compared if no others are named."""
+"""The default arms of the schedule ablation: the paper's order and its controls."""
 CONTROLS = {"random": "seed", "uniform": "pattern"}
-"""Rules that only serve for comparison, and the parameter that tells several of one apart."""
+"""Routing rules that serve as controls, and the parameter that distinguishes their arms."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class Arm:
-    """One arm, before training (`seed` None) or after; it is dense without a `table`.
+    """One variant of an ablation, before or after training.
 
-    `schedule`: of the degradations in its training. `model`: its name or folder for `load_model`. `steps`: after which
-    it is scored, None for the whole training.
+    Attributes:
+        name: The name in result rows.
+        rule: The routing rule or schedule that defines it.
+        control: Whether it is a control.
+        table: Its routing; None for dense attention.
+        schedule: The degradation schedule of its training.
+        model: Its name or folder, for `load_model`.
+        seed: The training seed; None before training.
+        steps: The training step at which it is scored; None for the end of training.
     """
 
     name: str
@@ -43,7 +50,7 @@ class Arm:
         return f"{self.name}-{'before' if self.seed is None else f'seed-{self.seed}'}{after}"
 
     def load(self, device: str) -> Oasis:
-        """Return the network, routed as the arm says, even if the table was decided for other weights."""
+        """Load the model with the arm's routing, even if the routing was chosen for other weights."""
         table = self.table
         if table is not None and self.seed is not None:
             table = replace(table, weights_sha256=load_model(self.model).weights_sha256)
@@ -51,26 +58,26 @@ class Arm:
 
 
 def routing_arms(heads_csv: Path) -> list[Arm]:
-    """Return dense, every rule at the cost of equal shares, and its controls, such as `quota` and `random-0`."""
+    """Return the dense arm, an arm per routing rule at equal cost (such as `quota`), and the controls (`random-0`)."""
     arms = [Arm(name="dense", rule="uniform:pattern=global")]
     choices = Choices.of(decide.read_heads(heads_csv), heads_csv_sha256=files.sha256(heads_csv))
     for rule in decide.rules_to_compare(choices):
         which = CONTROLS.get(rule.name)  # other parameters follow from the statistics
         name = rule.name if which is None else f"{rule.name}-{rule.parameters[which]}"
         arms.append(Arm(name=name, rule=str(rule), control=which is not None, table=decide.route(choices, rule)))
-    return [arm for arm in arms if arm.name != "uniform-global"]  # which is the dense network
+    return [arm for arm in arms if arm.name != "uniform-global"]  # the same as the dense arm
 
 
 def schedule_arms() -> list[Arm]:
-    """Return a dense arm for every schedule of degradations; those in the paper's order are no controls."""
+    """Return a dense arm for every degradation schedule; those not in the paper's order are controls."""
     paper = ("two-stage", "consistent-first", "progressive")
     return [Arm(name=name, rule=name, control=name not in paper, schedule=name) for name in SCHEDULES]
 
 
 def choose_arms(arms: Sequence[Arm], names: Sequence[str] | None) -> list[Arm]:
-    """Return the arms with these names, in their order, or all; ValueError for other names."""
+    """Return the named arms in the given order, or all arms; raise `UserError` for an unknown name."""
     by_name = {arm.name: arm for arm in arms}
     for name in names or ():
         if name not in by_name:
-            raise UserError(f"unknown arm {name!r}; allowed: {', '.join(by_name)}")
+            raise UserError(f"--arms: unknown arm {name!r}. Choose from: {', '.join(by_name)}")
     return [by_name[name] for name in dict.fromkeys(names or by_name)]

@@ -25,7 +25,7 @@ METRICS = "basic,ewarp@true-flow-x1000,ewarp_excess@true-flow-x1000,flicker@stat
 Scores = Mapping[str, Sequence[tables.Score]]
 """Rows by the name of the arm's folder."""
 Upscale: TypeAlias = Callable[[UInt8[Tensor, "t 3 h w"]], Iterator[UInt8[Tensor, "3 y x"]]]
-"""Takes all LQ frames of a clip and yields as many, 4 times as large."""
+"""A function that takes all LQ frames of a clip and yields them upscaled 4x."""
 
 
 def upscaled_frames(network: Network, frames: UInt8[Tensor, "t 3 h w"]) -> Iterator[UInt8[Tensor, "3 y x"]]:
@@ -42,7 +42,7 @@ def read_clips(folder: Path, names: Sequence[str], frames: int) -> list[LoadedCl
 
 
 def write_upscaled_clips(upscalers: Mapping[str, Upscale], clips: Sequence[LoadedClip], out: Path) -> None:
-    """Write OUT/ARM/CLIP.mkv (FFV1), each whole or not at all; existing files are kept."""
+    """Write each OUT/ARM/CLIP.mkv (FFV1) atomically, skipping existing files."""
     places = {(name, clip.name): out / name / f"{clip.name}.mkv" for name in upscalers for clip in clips}
     missing = [(name, clip) for name in upscalers for clip in clips if not places[name, clip.name].exists()]
     for name, clip in tqdm(missing, desc="upscaling", unit="clip", disable=None, dynamic_ncols=True):
@@ -55,7 +55,7 @@ def score_arms(
 ) -> Scores:
     """Score FOLDER/ARM of every arm into OUT/ARM and return the rows; a stopped run can be resumed.
 
-    `clips`: their number. `align`: as for `oasis score`.
+    `clips` is the number of clips, and `align` the alignment policy of `oasis score`.
     """
     every_arm = ScoreRequest(outputs=folder, dataset=DATASET, lq=lq, metrics=METRICS, align=align, limit=clips)
     jobs = [(replace(every_arm, outputs=folder / arm, method=arm), out / arm) for arm in arms]

@@ -1,8 +1,8 @@
-"""`oasis ablate`: train variants (arms) that differ in one thing with several seeds, and score them on held-out clips.
+"""`oasis ablate`: train model variants (arms) with several seeds, and score them on held-out clips.
 
-The routing study trains a model further with each routing; the schedule study trains from scratch, or further if a
-model is named. Clips are the built-in ones, or real videos. Where training is cut into parts, arms are scored after
-each, which shows how their differences move. A stopped run can be resumed.
+The routing ablation fine-tunes a model with each routing. The schedule ablation trains from scratch, or fine-tunes if a
+model is given. Arms are evaluated on the built-in clips or on real videos, optionally after each part of the training.
+An interrupted run can be resumed.
 """
 
 import functools
@@ -42,13 +42,20 @@ ROUNDS = 5
 COMMAND = "oasis ablate"
 
 _WORK_ENTRIES = ("heads", "outputs", "quality", "routings", "scores", "stages.json", "test", "train", "trained")
-"""What an ablation writes into its work folder, besides a folder for each recipe."""
+"""Entries of the work folder, in addition to one subfolder per recipe."""
 
 
 def run_ablation(request: AblationRequest, work: Path, out: Path, *, workers: int) -> None:
-    """Train and score all arms and write their rows to `out`; a resumed run reuses what `work` holds.
+    """Train and score all arms, and write the results.
 
-    ValueError, before anything is trained, if the videos are too small or `work` holds another study.
+    Args:
+        request: The settings.
+        work: The folder for checkpoints and cached scores, which a resumed run reuses.
+        out: The CSV file of results. It is rewritten after every seed.
+        workers: The number of scoring processes.
+
+    Raises:
+        UserError: Before training, if the videos are too small or `work` contains a run with other settings.
     """
     videos = None if request.videos is None else _degraded_videos(request, request.videos)
     if not compat.find_settings_file(work / runs.SETTINGS_FILE).exists():
@@ -57,13 +64,13 @@ def run_ablation(request: AblationRequest, work: Path, out: Path, *, workers: in
     with files.locked_folder(work):
         record = _record(request)
         _check_settings(request, record, work)
-        for seeds in range(1, request.seeds + 1):  # all that is done is kept, so each round adds a seed to the rows
+        for seeds in range(1, request.seeds + 1):  # finished seeds are cached, so each round adds one seed
             rows = _ablation_rows(replace(request, seeds=seeds), videos, work, workers)
             tables.write_rows(out, tables.Ablation, rows, record)
 
 
 def _record(request: AblationRequest) -> dict[str, Any]:
-    """Return what stands above the rows: what was trained, on what, and how it is judged."""
+    """Return the provenance header of the results: weights, training stages, and training and evaluation data."""
     if request.videos is None:
         judged_on = request.builtin_names("test")
     else:
@@ -101,7 +108,7 @@ def _check_settings(request: AblationRequest, record: dict[str, Any], work: Path
 def _ablation_rows(
     request: AblationRequest, videos: Sequence[quality.DegradedClip] | None, work: Path, workers: int
 ) -> Iterator[tables.Ablation]:
-    """Train all arms, and yield their scores on the `videos`, or without any on the built-in clips."""
+    """Train all arms, and yield their scores on `videos`, or on the built-in clips if that is None."""
     if request.study == "routing" or videos is None:
         for split in ("train", "test"):
             prepare.prepare_builtin_clips(work / split, dataset=f"builtin-{split}", names=request.builtin_names(split))
@@ -120,7 +127,7 @@ def _ablation_rows(
 
 
 def _arms_of_routings(request: AblationRequest, work: Path) -> tuple[list[Arm], list[Arm]]:
-    """Return the arms to train, and those that are scored untrained: the same, with the studied model."""
+    """Return the arms to train, and the same arms with the initial weights, which are scored before training."""
     chosen = choose_arms(routing_arms(_profile_heads(request, work, work / "heads")), request.arms)
     _refuse_other_routings(chosen, work)
     arms = [replace(arm, schedule=request.schedule or CONSTANT) for arm in chosen]
@@ -128,7 +135,7 @@ def _arms_of_routings(request: AblationRequest, work: Path) -> tuple[list[Arm], 
 
 
 def _arms_of_schedules(request: AblationRequest) -> tuple[list[Arm], list[Arm]]:
-    """Return the arms to train, and those that are scored untrained: the model that they start from, if any."""
+    """Return the arms to train, and an arm for the initial model if there is one."""
     arms = choose_arms(schedule_arms(), request.arms or SCHEDULE_ARMS)
     if request.start is None:
         return arms, []
@@ -136,14 +143,14 @@ def _arms_of_schedules(request: AblationRequest) -> tuple[list[Arm], list[Arm]]:
 
 
 def _refuse_other_routings(arms: Sequence[Arm], work: Path) -> None:
-    """Raise ValueError if arms in `work` were begun with other routings, as where the profiled clips have changed."""
+    """Raise `UserError` if `work` has arms with other routings, as happens when the profiled clips change."""
     routings = {arm.name: "/".join(arm.table.layers) for arm in arms if arm.table is not None}
     begun = runs.Store(work).record("arms", lambda: routings)
     for name, layers in routings.items():
         if begun.get(name, layers) != layers:
             raise UserError(
-                f"{work}: a run in which the arm {name} had another routing left this, as from other profiled clips; "
-                "remove the folder or name another"
+                f"{work} contains a run in which the arm {name} had another routing, probably from other profiled "
+                "clips. Delete the folder or pass another --work."
             )
 
 
@@ -180,7 +187,7 @@ def _rows_of_arm(
 
 
 def _degraded_videos(request: AblationRequest, videos: Path) -> list[quality.DegradedClip]:
-    """Return real videos, degraded evenly and unevenly; ValueError if one is too small."""
+    """Return the evaluation videos under uniform and uneven degradation; raise `UserError` if one is too small."""
     recipes = request.recipes or [names[-1] for names in FAMILIES[Shards(request.shards).index["family"]]]
     return list(quality.degrade_videos(videos, recipes, request.frames, request.clips))
 
@@ -188,7 +195,7 @@ def _degraded_videos(request: AblationRequest, videos: Path) -> list[quality.Deg
 def _scores_on_videos(
     videos: Sequence[quality.DegradedClip], arms: Sequence[Arm], work: Path, device: str
 ) -> dict[str, list[quality.ClipScore]]:
-    """Return the scores on real videos by the names of the arms' folders; they are kept under the videos' pixels."""
+    """Return the scores on real videos by arm folder name, cached under a hash of the videos."""
     store = runs.Store(work / "quality" / quality.hash_of_clips(videos)[:16])
     return {arm.folder: quality.score_upscaler(_lazy_upscaler(arm, device), videos, store, arm.folder) for arm in arms}
 
@@ -196,7 +203,7 @@ def _scores_on_videos(
 def _scores_on_builtin_clips(
     request: AblationRequest, arms: Sequence[Arm], work: Path, workers: int
 ) -> dict[str, list[quality.ClipScore]]:
-    """Return the scores on the test clips by the names of the arms' folders, degraded evenly and unevenly."""
+    """Return the scores on the built-in test clips by arm folder name, under uniform and uneven degradation."""
     scores_by_folder: dict[str, list[quality.ClipScore]] = {arm.folder: [] for arm in arms}
     for recipe, *_ in FAMILIES[Shards(request.shards).index["family"]]:
         for folder, score in _scores_with_values(_score_arms(request, arms, recipe, work, workers), recipe):
@@ -205,24 +212,25 @@ def _scores_on_builtin_clips(
 
 
 def _scores_with_values(scores: heldout.Scores, recipe: str) -> Iterator[tuple[str, quality.ClipScore]]:
-    """Yield folder and score of all that have a value; ValueError if a measure has one for some clips or arms only."""
+    """Yield (folder, score) for valid scores; raise `UserError` if a metric is missing for only some clips or arms."""
     rows = [(folder, score) for folder, scores_there in scores.items() for score in scores_there]
     with_values = {score.measure for _, score in rows if score.value is not None}
-    # Some have no value at all, such as those of exact motion where frames are left out.
+    # Some metrics have no values at all, such as those that need ground-truth flow when frames are dropped.
     reasons = {score.measure: score.reason for _, score in rows if score.measure not in with_values}
     for name, reason in reasons.items():
-        tqdm.write(f"ablation: no rows of {name}: {reason}")
+        tqdm.write(f"ablation: skipped {name}: {reason}")
     for folder, score in rows:
         if score.value is not None:
             yield folder, quality.ClipScore(recipe, score.clip, score.measure, score.value)
-        elif score.measure in with_values:  # a mean over what is left would compare arms on other clips
-            raise UserError(f"{folder}, {recipe} clip {score.clip}: no {score.measure}, {score.reason}")
+        elif score.measure in with_values:  # averaging the rest would compare arms on different clips
+            raise UserError(f"{folder}: no {score.measure} for the {recipe} clip {score.clip}: {score.reason}")
 
 
 def train_arm(request: AblationRequest, arm: Arm, seed: int, work: Path) -> list[Arm]:
-    """Train an arm with a seed, unless that is done; an interrupted training is resumed.
+    """Train an arm with one seed, resuming an interrupted training and skipping a finished one.
 
-    Return it as it was after each stage that is scored, and last as it is in the end.
+    Returns:
+        An arm for the checkpoint after each scored stage, followed by one for the final checkpoint.
     """
     place = work / "trained" / f"{arm.name}-seed-{seed}"
     scored = request.scored_stages()
@@ -240,7 +248,7 @@ def train_arm(request: AblationRequest, arm: Arm, seed: int, work: Path) -> list
     for folder in (work / "trained", work / "routings"):
         folder.mkdir(exist_ok=True)
     plan, table = work / "stages.json", work / "routings" / f"{arm.name}.json"
-    # As a file: without one, dense arms would get the preset's stages for dense networks.
+    # Without a stages file, dense arms would use the preset's stages for dense models.
     stages.write_stages(plan, request.training_stages())
     if arm.table is not None:
         arm.table.save(table)
@@ -261,7 +269,7 @@ def train_arm(request: AblationRequest, arm: Arm, seed: int, work: Path) -> list
 
 
 def _score_arms(request: AblationRequest, arms: Sequence[Arm], lq: str, work: Path, workers: int) -> heldout.Scores:
-    """Upscale the test clips, degraded as `lq` says, by every arm; return the scores by the arms' folders."""
+    """Upscale the test clips (degraded by the recipe `lq`) with every arm, and return the scores by arm folder."""
     names, folder = request.builtin_names("test"), work / "test" / "lq"
     if lq != "standard":  # the clips' own degradation
         folder = work / lq
@@ -272,20 +280,20 @@ def _score_arms(request: AblationRequest, arms: Sequence[Arm], lq: str, work: Pa
     clips = heldout.read_clips(folder, names, request.frames)
     for arm in arms:
         heldout.write_upscaled_clips({arm.folder: _lazy_upscaler(arm, request.device)}, clips, work / "outputs" / lq)
-    # No alignment of colours: a network may shift them after few steps of training, and its score is to show that.
+    # No colour correction: a short training can shift colours, and the score should reflect that.
     align = "as-is" if request.frames == heldout.FRAMES else f"frames:start=0,count={request.frames};as-is"
     places = work / "outputs" / lq, folder, work / "scores" / lq
     return heldout.score_arms([arm.folder for arm in arms], *places, clips=len(names), align=align, workers=workers)
 
 
 def _lazy_upscaler(arm: Arm, device: str) -> heldout.Upscale:
-    """Return an arm's network, loaded with the first clip, because a resumed run has most outputs already."""
+    """Return an upscaler that loads the arm's model on first use, because a resumed run may not need it."""
     load = functools.cache(functools.partial(arm.load, device))
     return lambda frames: heldout.upscaled_frames(load(), frames)
 
 
 def _relative_seconds(request: AblationRequest, arms: Sequence[Arm], work: Path) -> dict[str, float]:
-    """Return the time of every arm relative to the first, before training, which does not change it."""
+    """Return each arm's runtime relative to the first arm. Training does not change it, so it is measured once."""
 
     def measure_ratios() -> dict[str, float | None]:
         (first,) = heldout.read_clips(work / "test" / "lq", request.builtin_names("test")[:1], request.frames)
@@ -300,7 +308,7 @@ def _relative_seconds(request: AblationRequest, arms: Sequence[Arm], work: Path)
 
 
 def _profile_heads(request: AblationRequest, work: Path, folder: Path, model: str | None = None) -> Path:
-    """Measure the heads of a model, unless that was done, and return heads.csv."""
+    """Profile a model's heads unless the result is cached, and return the path of heads.csv."""
     return profiling.find_or_write_profile(
         profiling.ProfileRequest(
             model=model or request.studied_model,
@@ -315,9 +323,9 @@ def _profile_heads(request: AblationRequest, work: Path, folder: Path, model: st
 
 
 def _kl_of_routing(request: AblationRequest, arm: Arm, work: Path) -> float | None:
-    """Return the KL of the arm's routing by the statistics of its own heads, summed over heads, in nats.
+    """Return the total KL in nats of the arm's routing, measured with the arm's own weights.
 
-    None for an arm that was scored while it learned: to profile its heads takes as long as to score it.
+    Intermediate checkpoints get None, because profiling them would take as long as scoring them.
     """
     if arm.table is None:
         return 0.0

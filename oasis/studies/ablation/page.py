@@ -17,7 +17,7 @@ SHOWN_MEASURES = ("psnr@y", "ssim@y", "ms_ssim@pyiqa", "gmsd@pyiqa", "ewarp_exce
 
 
 def write_figures(rows: Path) -> Iterator[Path]:
-    """Write the differences and the pictures beside a file of rows and yield their paths."""
+    """Write the difference tables and figures next to a CSV file of ablation results, and yield their paths."""
     records, _ = tables.read_rows(rows, tables.Ablation)
     scores = pd.DataFrame(records)
     table = differences_to_reference(scores[scores["steps"].isin([0, scores["steps"].max()])])
@@ -36,12 +36,11 @@ def write_figures(rows: Path) -> Iterator[Path]:
 
 
 def differences_to_reference(rows: pd.DataFrame) -> pd.DataFrame:
-    """Return every arm's mean difference to the first trained one, positive where the arm is better.
+    """Return each arm's mean difference from the reference (the first trained arm), positive where the arm is better.
 
-    Arms before training are compared with that arm before training, if it is there. The 95 % interval is over clips,
-    each with the mean of its seeds, because seeds of one clip are alike. Rows (study, lq, measure, arm, control,
-    trained, attention_flops_ratio, kl_total, seconds_ratio, mean, difference, low, high, clips, seeds, verdict); the
-    last is that of `oasis verify`, empty for the arm itself and for measures without a margin.
+    Untrained arms are compared with the untrained reference if there is one. Seeds are averaged within each clip,
+    because they are correlated, and the 95 % confidence interval is taken over clips. `verdict` is that of `oasis
+    verify`; it is empty for the reference and for metrics without a margin.
     """
     summaries = []
     rows = rows.assign(trained=(rows["steps"] > 0).astype(int))
@@ -82,7 +81,7 @@ def differences_to_reference(rows: pd.DataFrame) -> pd.DataFrame:
 
 
 def differences_by_steps(rows: pd.DataFrame) -> pd.DataFrame:
-    """Return the differences of trained arms, as `differences_to_reference`, after each number of `steps`."""
+    """Return `differences_to_reference` of the trained arms for each number of training `steps`."""
     trained = rows[rows["steps"] > 0]
     return pd.concat(
         [differences_to_reference(part).assign(steps=steps) for steps, part in trained.groupby("steps")],
@@ -91,37 +90,41 @@ def differences_by_steps(rows: pd.DataFrame) -> pd.DataFrame:
 
 
 def verdict_lines(differences: pd.DataFrame) -> Iterator[str]:
-    """Yield a line on the PSNR-Y of every trained arm beside that of the first one."""
+    """Yield one line per trained arm with its PSNR-Y difference from the reference."""
     trained = differences[(differences["trained"] == 1) & (differences["measure"] == "psnr@y")]
     reference = trained["arm"].iloc[0]
     for row in trained[trained["arm"] != reference].to_dict("records"):
         difference = intervals.Mean(row["difference"], row["low"], row["high"])
-        yield f"{row['lq']}: {row['arm']} beside {reference}: {difference:+.2f dB}, {row['verdict']}"
+        yield f"{row['lq']}: {row['arm']} vs. {reference}: {difference:+.2f dB}, {row['verdict']}"
 
 
 def difference_figure(table: pd.DataFrame, lq: str) -> Figure:
-    """Draw the differences of all arms on one kind of clip, a panel per measure, before and after training."""
+    """Draw the differences of all arms on one input type, before and after training, with a panel per metric."""
     reference = table.loc[table["trained"] == 1, "arm"].iloc[0]
     rows = _rows_to_draw(table[table["measure"].isin(SHOWN_MEASURES)]).assign(panel=lambda rows: rows["measure"])
-    return charts.interval_dots(rows, title=f"Difference to {reference} on {lq} clips, right is better")
+    return charts.interval_dots(rows, title=f"Difference from {reference} on {lq} input (positive is better)")
 
 
 def growth_figure(table: pd.DataFrame) -> Figure:
-    """Draw how the PSNR-Y of trained arms beside the first one moves with steps, a panel for each kind of clip."""
+    """Draw the PSNR-Y difference from the reference against training steps, with a panel per input type."""
     reference = table["arm"].iloc[0]
     rows = table[(table["measure"] == "psnr@y") & (table["arm"] != reference)]
     rows = rows.rename(columns={"difference": "value", "steps": "x", "arm": "series", "lq": "panel"})
     return charts.line_chart(
-        rows, title=f"PSNR-Y beside {reference} after equal training", beside=2, xlabel="steps", ylabel="dB"
+        rows,
+        title=f"Difference from {reference} after equal training",
+        beside=2,
+        xlabel="training steps",
+        ylabel="PSNR-Y difference (dB)",
     )
 
 
 def kl_figure(table: pd.DataFrame) -> Figure:
-    """Draw the quality that routings lose over the KL that they lose, before and after training."""
+    """Draw each routing's PSNR-Y difference against its total KL, before and after training."""
     rows = _rows_to_draw(table[(table["measure"] == "psnr@y") & (table["kl_total"] > 0)])
-    rows = rows.assign(panel=rows["lq"] + " clips, " + rows["series"], series=rows["row"], x=rows["kl_total"])
+    rows = rows.assign(panel=rows["lq"] + " input, " + rows["series"], series=rows["row"], x=rows["kl_total"])
     return charts.scatter_chart(
-        rows, beside=2, xlabel="KL of the routing, summed over heads (nats)", ylabel="PSNR-Y beside dense (dB)"
+        rows, beside=2, xlabel="KL of the routing, summed over heads (nats)", ylabel="PSNR-Y difference from dense (dB)"
     )
 
 

@@ -20,12 +20,12 @@ from oasis.studies.degraded import degrade
 
 MEASURES = ("psnr@y", "ssim@y")
 LQ_SIZE = 32, 48
-"""Rows and columns of the degraded middle of a video."""
+"""Height and width of the low-quality centre crop of a video."""
 SEED = 1
 
 
 class DegradedClip(NamedTuple):
-    """The middle of a video, degraded, and the clean one; `frames` has those of each quality, such as "damaged-bad"."""
+    """A degraded centre crop and its ground truth; `frames` has a mask per frame type, such as "damaged-bad"."""
 
     name: str
     lq: UInt8[Tensor, "t 3 h w"]
@@ -34,7 +34,7 @@ class DegradedClip(NamedTuple):
 
 
 class ClipScore(NamedTuple):
-    """The mean of a measure over the frames of a clip that are of one quality, such as "damaged-bad"."""
+    """The mean of a metric over a clip's frames of one type (`quality`), such as "damaged-bad"."""
 
     quality: str
     clip: str
@@ -43,9 +43,10 @@ class ClipScore(NamedTuple):
 
 
 def degrade_videos(videos: Path, recipes: Sequence[str], frames: int, limit: int | None) -> Iterator[DegradedClip]:
-    """Yield the middle of every clean video by every recipe; equal videos and names give equal clips.
+    """Yield the centre crop of every video, degraded deterministically by every recipe.
 
-    ValueError if a video has fewer frames.
+    Raises:
+        UserError: If a video is too short or too small.
     """
     height, width = (clips.SCALE * side for side in LQ_SIZE)
     cut = clips.ClipSelection(frames=frames, crop=(height, width), clips=limit)
@@ -53,7 +54,8 @@ def degrade_videos(videos: Path, recipes: Sequence[str], frames: int, limit: int
         if clip.lq.shape != (frames, 3, height, width):
             count, _, rows, columns = clip.lq.shape
             raise UserError(
-                f"{videos}: {clip.name} has {count} frames of {columns}x{rows}; needed: {frames} of {width}x{height}"
+                f"{videos}: {clip.name} has {count} frames of {columns}x{rows}, but at least {frames} frames of "
+                f"{width}x{height} are needed. Remove it from --videos."
             )
         truth = np.ascontiguousarray(rearrange(clip.lq, "t c h w -> t h w c").numpy())
         for name in recipes:
@@ -64,7 +66,7 @@ def degrade_videos(videos: Path, recipes: Sequence[str], frames: int, limit: int
 
 
 def hash_of_clips(degraded: Sequence[DegradedClip]) -> str:
-    """Return a SHA-256 of all that scores depend on but the network: names, qualities of frames, and pixels."""
+    """Return a SHA-256 of the inputs of the scores: metrics, clip names, frame types and pixels."""
     digest = hashlib.sha256(repr(MEASURES).encode())
     for clip in degraded:
         digest.update(repr((clip.name, list(clip.frames))).encode())
@@ -74,7 +76,7 @@ def hash_of_clips(degraded: Sequence[DegradedClip]) -> str:
 
 
 def score_upscaler(upscale: Upscale, degraded: Sequence[DegradedClip], store: runs.Store, name: str) -> list[ClipScore]:
-    """Return the scores of a network on all clips, from the `store` if they are there under this name."""
+    """Return the scores of a model on all clips, cached in `store` under `name`."""
     record = store.record(name, lambda: {"scores": [each for clip in degraded for each in _score_clip(upscale, clip)]})
     return [ClipScore(*score) for score in record["scores"]]
 

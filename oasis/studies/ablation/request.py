@@ -17,17 +17,28 @@ from oasis.train.stages import PRESETS, Stage
 
 @dataclass(frozen=True, kw_only=True)
 class AblationRequest:
-    """What to study.
+    """The settings of `oasis ablate`.
 
-    `model`: where arms start; None is `tiny` for routings, and fresh weights for schedules. `stages`: a file with
-    stages of training, by default the preset's. `steps` and `parts`: how long to train, see `repeat_in_parts`; with
-    `parts`, arms are scored after each. `arms`: their names; the others are compared with the first. Seeds are 0 to
-    `seeds` - 1. `videos`: clean ones to judge on, by default built-in clips, degraded by `recipes`; `clips` and
-    `frames` limit both. `bf16`: whether training multiplies matrices in bfloat16, None for the preset's choice;
-    networks are scored in float32.
-
-    Only for routings: `profiled`, low-quality clips on which heads are measured, by default the built-in training
-    clips; `patterns` that heads may get; `schedule` of the degradations in every training.
+    Attributes:
+        study: Whether the arms differ in their routing or in their degradation schedule.
+        shards: The folder of training crops.
+        model: The initial weights. None means `tiny` for routings and random initialisation for schedules.
+        preset: The training preset.
+        stages: A file of training stages; by default those of the preset.
+        steps: The total number of training steps; see `repeat_in_parts`.
+        parts: The number of equal parts of the training. The arms are scored after each.
+        arms: The names of the arms. The first is the reference.
+        profiled: Routing only: the low-quality clips on which heads are profiled; by default the built-in training
+            clips.
+        patterns: Routing only: the candidate attention patterns.
+        schedule: Routing only: the degradation schedule of all arms.
+        videos: Ground-truth videos for evaluation; by default the built-in test clips.
+        recipes: The degradations applied to `videos`.
+        seeds: The number of seeds, counted from 0.
+        clips: The maximum number of evaluation clips.
+        frames: The number of frames per evaluation clip.
+        device: Where the models run.
+        bf16: Whether to train with bfloat16 matrix products; None uses the preset's setting. Scoring uses float32.
     """
 
     study: tables.Study
@@ -51,21 +62,23 @@ class AblationRequest:
 
     def __post_init__(self) -> None:
         if self.seeds < 1:
-            raise UserError(f"seeds is {self.seeds}; allowed: at least 1")
+            raise UserError(f"--seeds is {self.seeds}, but must be at least 1")
         if self.study == "schedule":
             choose_arms(schedule_arms(), self.arms)
             if self.profiled or self.patterns or self.schedule:
-                raise UserError("--profiled, --patterns and --schedule are for the study of routings")
+                raise UserError("--profiled, --patterns and --schedule apply only to `oasis ablate routing`")
         if self.recipes and self.videos is None:
-            raise UserError("--recipes needs --videos: built-in clips are degraded as the crops are")
+            raise UserError(
+                "--recipes needs --videos. Built-in clips always use the degradation of the training crops."
+            )
         if unknown := set(self.recipes or ()) - set(named.NAMES):
-            raise UserError(f"there is no degradation {min(unknown)!r}; allowed: {', '.join(named.NAMES)}")
+            raise UserError(f"--recipes: unknown degradation {min(unknown)!r}. Choose from: {', '.join(named.NAMES)}")
         self.training_stages()
         available = len(builtin.builtin_clip_names("test"))
         if self.videos is None and self.clips is not None and not 1 <= self.clips <= available:
-            raise UserError(f"clips is {self.clips}; allowed: 1 to {available}")
+            raise UserError(f"--clips is {self.clips}, but must be between 1 and {available}")
         if not 2 <= self.frames <= heldout.FRAMES:
-            raise UserError(f"frames is {self.frames}; allowed: 2 to {heldout.FRAMES}")
+            raise UserError(f"--frames is {self.frames}, but must be between 2 and {heldout.FRAMES}")
 
     def builtin_names(self, split: builtin.Split) -> list[str]:
         """Return the built-in clips of a split that are used."""
@@ -73,12 +86,12 @@ class AblationRequest:
 
     @property
     def studied_model(self) -> str:
-        """The model whose architecture and heads are studied; for routings its weights, too."""
+        """The model whose architecture is used; the routing ablation also uses its weights."""
         return self.model or "tiny"
 
     @property
     def start(self) -> str | None:
-        """The model that arms are trained on from; None for fresh weights."""
+        """The model that initialises the arms; None for random initialisation."""
         return self.studied_model if self.study == "routing" else self.model
 
     def training_stages(self) -> tuple[Stage, ...]:
@@ -93,7 +106,7 @@ class AblationRequest:
         return repeat_in_parts(plan, steps, self.parts or 2)
 
     def scored_stages(self) -> dict[str, int]:
-        """Return the stages, before the last one, after which arms are scored, and how many steps come before."""
+        """Return the intermediate stages after which the arms are scored, with the number of steps up to their end."""
         plan = self.training_stages()
         steps = itertools.accumulate(stage.steps for stage in plan)
         ends = [(stage.name, count) for stage, count in zip(plan, steps, strict=True)]
@@ -102,18 +115,19 @@ class AblationRequest:
 
 
 def repeat_in_parts(plan: Sequence[Stage], steps: int, parts: int = 2) -> tuple[Stage, ...]:
-    """Return the stages in small, several times: all parts of a run learn at equal rates, so they can be compared.
+    """Shorten the stages and repeat them `parts` times, so that all parts have the same learning-rate schedule.
 
-    ValueError if `steps` do not divide by `parts`, or are too few for a step of each stage in each part.
+    Raises:
+        UserError: If `steps` is not a multiple of `parts`, or leaves a stage without a step.
     """
     whole = sum(stage.steps for stage in plan)
     if parts < 1:
-        raise UserError(f"parts is {parts}; allowed: at least 1")
+        raise UserError(f"--parts is {parts}, but must be at least 1")
     lengths = [max(1, round(steps / parts * stage.steps / whole)) for stage in plan]
     lengths[0] += steps // parts - sum(lengths)
     if steps % parts or lengths[0] < 1:
         allowed = "an even number" if parts == 2 else f"a multiple of {parts}"
-        raise UserError(f"steps is {steps}; allowed: {allowed} of at least {parts * len(plan)}")
+        raise UserError(f"--steps is {steps}, but must be {allowed} and at least {parts * len(plan)}")
     names = ("first", "second") if parts == 2 else [f"part-{number}" for number in range(1, parts + 1)]
     return tuple(
         replace(stage, name=f"{name}-{stage.name}", steps=length, warmup=min(stage.warmup, length // 4))

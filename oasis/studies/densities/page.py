@@ -26,22 +26,34 @@ WINDOW_KINDS = {
     (True, False, True): "rows of every frame",
     (True, True, False): "columns of every frame",
 }
-"""Names of windows, by whether they span the whole clip along time, rows and columns."""
+"""Window types as stored in windows.csv, by whether they span the whole clip along time, rows and columns."""
+WINDOW_LABELS = {
+    WINDOW_KINDS[False, True, True]: "full frames, local in time",
+    WINDOW_KINDS[True, False, False]: "spatial window, all frames",
+    WINDOW_KINDS[False, False, False]: "spatio-temporal window",
+    WINDOW_KINDS[True, False, True]: "rows, all frames",
+    WINDOW_KINDS[True, True, False]: "columns, all frames",
+    "another": "other",
+}
 STEP_COLUMNS = {
     "table": "series",
     "step": "x",
-    "density": "share of keys that a head needs",
+    "density": "mean density",
     "as_the_last": "rank correlation with the last step",
 }
-"""What the columns of steps.csv are in its picture."""
+"""The role or panel title of each column of steps.csv in its figure."""
 
 
 def write_page(
     paths: Mapping[str, Path], folder: Path, *, windows: Mapping[str, Path] | None = None, command: str = ""
 ) -> None:
-    """Write the chapter about named tables into `folder`, whole or not at all; equal tables give equal bytes.
+    """Write the report section on density tables into `folder`, atomically and deterministically.
 
-    `windows`: by the name of a table, the file with the window that Sliding Tile Attention gives each of its heads.
+    Args:
+        paths: The density tables by name.
+        folder: The output folder.
+        windows: By table name, the file with the Sliding Tile Attention window of each head.
+        command: The command line, for the provenance record.
     """
     densities = {name: read(path) for name, path in paths.items()}
     summary = pd.DataFrame(_summary_row(name, steps) for name, steps in densities.items())
@@ -58,17 +70,24 @@ def write_page(
         "needs": lambda: charts.heat_maps(
             {name: pd.DataFrame(-np.sort(-steps.mean(axis=0).T, axis=0)) for name, steps in densities.items()},
             norm=Normalize(0, 1),
-            label="share of keys that a head needs",
+            label="density (share of keys)",
             xlabel="layer",
-            ylabel="heads, sorted",
+            ylabel="heads, sorted by density",
         ),
         "steps": lambda: charts.line_chart(
             tables["steps"].rename(columns=STEP_COLUMNS).melt(["series", "x"], var_name="panel"),
             xlabel="denoising step",
         ),
-        "matrix": lambda: charts.pair_matrices({"": tables["pairs"]}, list(densities), least=0.5, label="Spearman"),
+        "matrix": lambda: charts.pair_matrices(
+            {"": tables["pairs"]}, list(densities), least=0.5, label="Spearman correlation"
+        ),
         "windows": lambda: charts.heat_maps(
-            {"": tables["windows"].pivot(index="kind", columns="layer", values="share").fillna(0)},
+            {
+                "": tables["windows"]
+                .pivot(index="kind", columns="layer", values="share")
+                .fillna(0)
+                .rename(WINDOW_LABELS)
+            },
             norm=Normalize(0, 1),
             label="share of the heads",
             xlabel="layer",
@@ -79,7 +98,7 @@ def write_page(
     hashes = {path.name: files.sha256(path) for path in (*paths.values(), *(windows or {}).values())}
 
     def percent_range(column: str) -> str:
-        """Return the least and the largest share in a column of the summary."""
+        """Return the range of a summary column as percentages."""
         return " to ".join(dict.fromkeys(f"{share:.0%}" for share in (summary[column].min(), summary[column].max())))
 
     with files.replacing_folder(folder) as temporary:
@@ -101,7 +120,7 @@ def write_page(
 
 def _summary_row(name: str, steps: Densities) -> dict[str, object]:
     heads = steps.mean(axis=0)
-    variance = steps.var() or 1.0  # equal values have no variance
+    variance = steps.var() or 1.0  # avoids 0 / 0 if all values are equal
     falling = np.sort(heads.ravel())[::-1]
     return {
         "table": name,
@@ -131,7 +150,7 @@ def _densities_of_steps(name: str, steps: Densities) -> pd.DataFrame:
 
 
 def _rank_correlations(densities: Mapping[str, Densities]) -> Iterator[tuple[str, str, str, str, float]]:
-    """Yield the rank correlation of every two tables with equal layers and heads, as `stability.comparisons` does."""
+    """Yield the rank correlation of each pair of equally shaped tables, in the format of `stability.comparisons`."""
     for a, b in itertools.combinations(densities, 2):
         first, second = (densities[name].mean(axis=0) for name in (a, b))
         if first.shape == second.shape:
@@ -139,14 +158,16 @@ def _rank_correlations(densities: Mapping[str, Densities]) -> Iterator[tuple[str
 
 
 def _window_shares(path: Path, steps: Densities) -> pd.DataFrame:
-    """Return share and density of each kind of window by layer, without steps that are all global."""
+    """Return the share and density of each window type per layer, excluding steps with only global attention."""
     try:
         sizes = json.loads(path.read_text("utf-8"))
         windows = np.array([sizes["_".join(map(str, place))] for place in np.ndindex(steps.shape)])
         spans_clip = (windows == windows.max(axis=0)).tolist()
     except (ValueError, KeyError, TypeError) as error:
         shape = " x ".join(map(str, steps.shape))
-        raise UserError(f"{path}: not a window for every STEP_LAYER_HEAD of {shape}") from error
+        raise UserError(
+            f"{path} must be a JSON object with a window for every key STEP_LAYER_HEAD of the {shape} density table."
+        ) from error
     kinds = np.array([WINDOW_KINDS.get(tuple(axes), "another") for axes in spans_clip]).reshape(steps.shape)
     narrowed = (kinds != "global").any(axis=(1, 2))
     layer = np.broadcast_to(np.arange(steps.shape[1])[:, None], steps.shape)
@@ -157,7 +178,8 @@ def _window_shares(path: Path, steps: Densities) -> pd.DataFrame:
 
 
 def _summed_windows(windows: pd.DataFrame) -> list[tuple[str, float, float]]:
-    """Return every kind of window, the share of all heads that have it, and what these need."""
+    """Return the label of each window type, its share of all heads, and the mean density of those heads."""
     sums = windows.assign(needed=windows["share"] * windows["density"]).groupby("kind")[["share", "needed"]].sum()
     shares = sums["share"].sort_values(ascending=False) / windows["layer"].nunique()
-    return [(str(kind), share, sums["needed"][kind] / sums["share"][kind]) for kind, share in shares.items()]
+    density = sums["needed"] / sums["share"]
+    return [(WINDOW_LABELS.get(str(kind), str(kind)), share, density[kind]) for kind, share in shares.items()]

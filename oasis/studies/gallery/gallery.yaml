@@ -1,16 +1,17 @@
-title: Every head, looking
-question: Where does the attention of one and the same token go, head by head?
+title: Attention maps of all heads
+question: The figure shows where every head attends from the same query token.
 findings: |
-  shown: From the marked token, {{ inside }} of {{ heads }} heads put more than twice a uniform head's mass ({{ uniform | form(".0%") }}) on the token's own
-  frame, {{ outside }} less than half.
+  shown: Uniform attention would put {{ uniform | form(".0%") }} of its mass on the query's own frame. {{ inside }} of {{ heads }} heads put more than twice as much
+  there, and {{ outside }} less than half as much.
 
-  limit: One token of one clip is an example, not a statistic; the statistics are over all tokens of all clips.
+  limit: This is one token of one clip. The head statistics cover all tokens of all clips.
 pictures:
   gallery:
     alt: >-
-      A grid of layers by heads; in each panel the query's frame under a heat map, a strip of frames below it, and an edge in the colour of the head's pattern.
+      Grid of layers by heads. Each panel has an attention heat map of the query's frame, a strip with the attention mass per frame, and a border in the colour
+      of the head's pattern.
     caption: >-
-      Clip {{ clip }}, the query token marked in cyan: {{ place }}. Heat: attention in the query's own frame, each head on
-      a scale of its own. Strip: attention mass by latent frame, first to last, the brighter the more. Edge: the pattern in the routing table.
+      Attention of one query token (cyan; {{ place }}) on the clip {{ clip }}. Each heat map shows the attention within the query's frame, on its own colour
+      scale. The strip below it shows the attention mass per latent frame, from first to last; brighter is more. The border colour gives the routed pattern.
 tables:
-  mass.csv: Attention mass of the query by head and frame
+  mass.csv: Attention mass of the query, per head and frame

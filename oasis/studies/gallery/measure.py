@@ -24,11 +24,11 @@ from oasis.studies.profile.results import ProfiledRun, read_run
 from oasis.studies.report import Report
 
 PANEL_WIDTH, STRIP_HEIGHT, BORDER_WIDTH = 96, 8, 3
-"""Pixels: of a panel's picture, the strip of frames below it, and the border in the colour of the head's pattern."""
+"""Sizes in pixels: a panel's image, the per-frame strip below it, and the border that shows the head's pattern."""
 
 
 def write_for_report(report: Report) -> None:
-    """Write the chapter for `oasis study`: all heads look at the clip of the profile's attention maps."""
+    """Write this study's section for `oasis study`, using the same clip as the profile's attention maps."""
     request, run = report.request, read_run(report.chapter("profile"))
     clip = next(clip for clip in clips.load_clips(request.data) if clip.name == run.attention_maps["clip"].item())
     subject = heads.load(request.model, options=request.diffusers, device=request.device)
@@ -39,7 +39,7 @@ def write_for_report(report: Report) -> None:
 def write_page(
     subject: Subject, run: ProfiledRun, frames: UInt8[Tensor, "t 3 h w"], folder: Path, record: Mapping[str, Any]
 ) -> Chapter:
-    """Write the chapter into `folder`; `frames` is the clip of the run's attention maps, cropped as there."""
+    """Write the section into `folder`; `frames` is the clip of the run's attention maps, with the same crop."""
     t, y, x = query = tuple(run.attention_maps["query"].tolist())
     places = list(np.ndindex(len(run.table.layers), run.table.heads))
     attention = probe.attention_maps(subject, frames, places, query)
@@ -51,7 +51,7 @@ def write_page(
         tables={"mass": rows},
         figures={"gallery": partial(draw_gallery, run.attention_maps["frames"][t], attention, query, run.table)},
         record=record,
-        links={"../profile/index.html": "statistics of every head"},
+        links={"../profile/index.html": "Statistics of every head"},
         trained=bool(run.record["trained"]),
         inside=int((own > 2 * uniform).sum()),
         outside=int((own < uniform / 2).sum()),
@@ -63,7 +63,7 @@ def write_page(
 
 
 def attention_mass(attention: Float[np.ndarray, "k gt gh gw"], query_frame: int, table: RoutingTable) -> pd.DataFrame:
-    """Return the attention mass of every head on every latent frame, and on that of the query (`own_frame`)."""
+    """Return each head's attention mass on every latent frame, and on the query's frame (`own_frame`)."""
     mass = attention.sum(axis=(2, 3), dtype=np.float64).reshape(len(table.layers), table.heads, -1)
     rows = [
         (layer, head, table.layer_patterns(layer)[head].name, frame, *mass[layer, head, [frame, query_frame]])
@@ -101,7 +101,7 @@ def draw_panel(
     query: Sequence[int],
     color: tuple[float, ...],
 ) -> Picture:
-    """Return a frame under its attention, above a strip with the mass of all frames, in a coloured border."""
+    """Return one head's panel: its attention map, a strip with the mass per frame, and a coloured border."""
     heat, by_frame = attention[query[0]], attention.sum(axis=(1, 2))
     picture = overlay(frame, heat / peak_attention(heat), query[1:])
     strip = matplotlib.colormaps["inferno"](by_frame / by_frame.max())[:, :3]

@@ -1,1 +1,1 @@
-"""What does each head attend to, and which pattern suits it?"""
+"""Profiling of attention heads: where each head attends, and which local pattern fits it."""

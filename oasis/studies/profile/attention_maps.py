@@ -13,18 +13,18 @@ from oasis.studies.profile.results import AttentionMaps
 
 MAX_FRAMES = 7
 GAP = 2
-"""Pixels around each picture of a mosaic."""
+"""Padding around each image of a mosaic, in pixels."""
 DARK = {
     "figure.facecolor": "#17191c",
     "axes.facecolor": "#17191c",
     **dict.fromkeys(("text.color", "axes.labelcolor", "xtick.labelcolor", "ytick.labelcolor"), "#e4e6ea"),
 }
-"""Heat maps over photographs have a dark background on light pages, too."""
+"""Style of heat maps over photographs, which have a dark background even on light pages."""
 Picture = Float[np.ndarray, "y x 3"]
 
 
 def draw_attention_maps(maps: AttentionMaps) -> Figure:
-    """Draw what typical heads look at from one token: a row per head, a column per latent frame."""
+    """Draw the attention maps of one query, with a row per head and a column per latent frame."""
     query = maps["query"].tolist()
     columns = shown_frames(len(maps["frames"]), int(maps["query"][0]))
     panels = [[maps["frames"][frame] / 255 for frame in columns]]
@@ -44,7 +44,7 @@ def draw_attention_maps(maps: AttentionMaps) -> Figure:
 
 
 def shown_frames(total: int, query: int) -> range:
-    """Return all latent frames or, of long clips, MAX_FRAMES around that of the query."""
+    """Return the latent frames to show: at most MAX_FRAMES, centred on the query's frame."""
     count = min(total, MAX_FRAMES)
     start = min(max(query - count // 2, 0), total - count)
     return range(start, start + count)
@@ -56,7 +56,7 @@ def peak_attention(attention: Float[np.ndarray, "..."]) -> float:
 
 
 def overlay(frame: UInt8[np.ndarray, "y x 3"], heat: Float[np.ndarray, "h w"], query: Sequence[int] | None) -> Picture:
-    """Return a grey frame under the heat of its tokens, 0 to 1, with the query's token in cyan."""
+    """Overlay a token heat map (0 to 1) on a greyscale frame, and mark the query token in cyan."""
     rows, columns = (np.arange(size) * cells // size for size, cells in zip(frame.shape[:2], heat.shape, strict=True))
     values = np.clip(heat[rows][:, columns], 0, 1)[..., None]
     opacity = 0.3 + 0.6 * values
@@ -69,7 +69,7 @@ def overlay(frame: UInt8[np.ndarray, "y x 3"], heat: Float[np.ndarray, "h w"], q
 
 @matplotlib.rc_context(STYLE | DARK)
 def draw_mosaic(panels: Sequence[Sequence[Picture]], rows: Sequence[str], columns: Sequence[str]) -> Figure:
-    """Draw pictures of one size in named rows and columns."""
+    """Draw equally sized images in a grid with labelled rows and columns."""
     padded = np.pad(panels, ((0, 0), (0, 0), (GAP, GAP), (GAP, GAP), (0, 0)), constant_values=0.09)
     mosaic = rearrange(padded, "rows columns y x rgb -> (rows y) (columns x) rgb")
     figure = Figure(figsize=(WIDTH, 0.9 + (WIDTH - 0.8) * mosaic.shape[0] / mosaic.shape[1]), layout="constrained")

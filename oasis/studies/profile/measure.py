@@ -41,11 +41,10 @@ from oasis.studies.profile.startup import RenderedClips
 from oasis.studies.report import Report, StudyRequest
 
 SMALL = 512
-"""Channels of a network up to which clips are probed side by side, each in one thread: torch's own
-threads would mostly wait for one another."""
+"""Maximum model width for profiling clips in parallel, one per thread; torch's own threads would mostly idle."""
 _RECORDED = ("torch", "numpy", "pandas", "diffusers", "av", "scikit-image", "scikit-learn")
 _KEPT = "kept"
-"""The record by which `find_or_write_profile` knows a profile again."""
+"""Key of the cache record with which `find_or_write_profile` recognises an up-to-date profile."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -91,7 +90,7 @@ class ProfileRequest:
 
     def __post_init__(self) -> None:
         if self.statistic not in (allowed := (*decide.STATISTICS, IMPORTANCE)):
-            raise UserError(f"--statistic is {self.statistic!r}; allowed: {', '.join(allowed)}")
+            raise UserError(f"--statistic is {self.statistic!r}, but must be one of: {', '.join(allowed)}")
 
     @property
     def needs_importance(self) -> bool:
@@ -100,7 +99,7 @@ class ProfileRequest:
 
     @property
     def cut(self) -> clips.ClipSelection:
-        """What is taken of a clip."""
+        """The frames and crop that are taken from each clip."""
         return clips.ClipSelection(frames=self.frames, crop=self.crop)
 
 
@@ -118,7 +117,7 @@ def request_of_study(study: StudyRequest) -> ProfileRequest:
 
 
 def write_for_report(report: Report) -> None:
-    """Write the chapter for `oasis study`."""
+    """Write this study's section for `oasis study`."""
     profile(request_of_study(report.request), report.out / "profile")
 
 
@@ -148,9 +147,9 @@ def profile(
 
 
 def find_or_write_profile(request: ProfileRequest, folder: Path) -> Path:
-    """Return heads.csv of a folder, profiled now unless it is of the same weights, pixels and settings.
+    """Return the path of a folder's heads.csv, profiling the model first unless the file is up to date.
 
-    The same holds for routing.json beside it. Either is made again if it is not as it was written.
+    It is up to date if the weights, pixels and settings are unchanged, and neither it nor routing.json was edited.
     """
     plan, store = _plan(request, None), runs.Store(folder)
     if store.get(_KEPT) != _kept_record(plan, folder):
@@ -161,7 +160,7 @@ def find_or_write_profile(request: ProfileRequest, folder: Path) -> Path:
 
 @dataclass(frozen=True, kw_only=True)
 class _Plan:
-    """A request that was checked, with its model and its clips (name, frames) loaded since the time `started`."""
+    """A validated request with its loaded model and clips (name, frames); `started` is when loading began."""
 
     request: ProfileRequest
     subject: Subject
@@ -174,7 +173,7 @@ class _Plan:
 
     @property
     def settings_sha256(self) -> str:
-        """The hash of all that the tables depend on."""
+        """A hash of everything that the tables depend on."""
         request = self.request
         settings = {
             "subject": asdict(self.subject.about),
@@ -197,14 +196,14 @@ def _sha256_of_pixels(frames: Tensor) -> str:
 
 
 def _plan(request: ProfileRequest, pool: ThreadPoolExecutor | None, rendered: RenderedClips = dict) -> _Plan:
-    """Load model and clips; ValueError, before anything is measured, for what does not fit."""
+    """Load the model and clips, and validate the request before anything is measured."""
     started = time.monotonic()
     rule = None if request.rule is None else decide.parse_rule(request.rule)
     parse_local_patterns(request.patterns)  # before the model is loaded
     subject = subjects.load(request.model, options=request.diffusers, backend=request.backend, device=request.device)
     run_timesteps = subject.run_timesteps(request.run_steps) if request.run_steps else request.steps or ()
     for timestep in request.steps or ():
-        with subject.at_timestep(timestep):  # refuses one that the model lacks
+        with subject.at_timestep(timestep):  # raises if the model does not support it
             pass
     patterns = parse_local_patterns(request.patterns, subject.about.text)
     loaded_clips = _load_clips(request, pool, rendered())
@@ -240,14 +239,14 @@ def _load_clips(
 
 
 def _kept_record(plan: _Plan, folder: Path) -> dict[str, str]:
-    """Return the hashes of all that a profile depends on, and of those of its tables that lie in a folder."""
+    """Return the hashes of a profile's settings and of its existing tables."""
     paths = (folder / "heads.csv", folder / "routing.json")
     return {"settings": plan.settings_sha256} | {path.name: files.sha256(path) for path in paths if path.is_file()}
 
 
 def _write_profile(plan: _Plan, out: Path, pool: ThreadPoolExecutor | None) -> RoutingTable:
     subject, grid = plan.subject, plan.grid
-    # Shown is what heads look at from the strongest detail in the middle frame of a clip.
+    # The attention maps use the most detailed token in the middle frame of one clip as their query.
     clip, frames = plan.clips[len(plan.clips) // 2]
     shown_frames = subject.pictures(frames)
     shown_attention = probe.QueryAttention(
@@ -261,9 +260,9 @@ def _write_profile(plan: _Plan, out: Path, pool: ThreadPoolExecutor | None) -> R
             rated = with_importance(head_tables.heads, subject, plan.clips, plan.patterns)
             head_tables = head_tables._replace(heads=rated)
         for name, rows in head_tables._asdict().items():
-            if len(rows):  # where the self-attention sees no text, there is no text.csv
+            if len(rows):  # there is no text.csv without text tokens
                 files.write_csv(folder / f"{name}.csv", rows, 9)
-        # Decide from the file, not from memory: the table must follow from what is written.
+        # Route from the file, not from memory, so that the routing is reproducible from the rounded values.
         heads = decide.read_heads(folder / "heads.csv")
         heads_csv_sha256 = files.sha256(folder / "heads.csv")
         table = decide.route_heads(
@@ -295,7 +294,7 @@ def _write_profile(plan: _Plan, out: Path, pool: ThreadPoolExecutor | None) -> R
 def _densities_of_run(
     plan: _Plan, steps: Sequence[float], pool: ThreadPoolExecutor | None
 ) -> Float[np.ndarray, "steps layers heads"]:
-    """Return the density of every head at every step of the run, from what is measured at `steps`."""
+    """Return the density of every head at every sampling step, from measurements at `steps`."""
     measured = []
     for timestep in steps:
         with plan.subject.at_timestep(timestep) as subject:
@@ -307,7 +306,7 @@ def _densities_of_run(
 def _check_rule_is_feasible(
     rule: decide.Rule | None, patterns: Sequence[Pattern], grid: Grid, heads: Sequence[Sequence[int]]
 ) -> decide.Rule:
-    """Return the rule or the default one; ValueError, before anything is measured, if no statistics could meet it."""
+    """Return the rule or the default rule; raise `UserError` if no head statistics could satisfy it."""
     choices = Choices.of_patterns(patterns, grid, np.zeros((len(heads), len(heads[0]), len(patterns))))
     rule = rule or decide.default_rule(choices)
     rule.choose(choices)
@@ -329,11 +328,11 @@ def _measure_clips(
         and subject.loaded.model.dit.config.dim <= SMALL
     )
     shared_pool = pool if small else None
-    with tqdm(total=len(cut_clips) * layers, desc="probing", unit="layer", delay=0.5, dynamic_ncols=True) as bar:
+    with tqdm(total=len(cut_clips) * layers, desc="probing heads", unit="layer", delay=0.5, dynamic_ncols=True) as bar:
 
         def measure_clip(clip: tuple[str, Tensor]) -> probe.HeadTables:
             if shared_pool:
-                torch.set_num_threads(1)  # of this thread alone
+                torch.set_num_threads(1)  # affects only this thread
             return probe.measure_heads(
                 subject, [clip], patterns, tick=bar.update, queries=request.queries, beside=other_probes
             )
@@ -345,8 +344,9 @@ def _measure_clips(
 def select_typical_heads(heads: pd.DataFrame) -> dict[str, tuple[int, int]]:
     """Return (layer, head) of the most global, most intra-frame and most local head.
 
-    By the mean KL over clips relative to a uniform head: the most global one is farthest from its nearest pattern; the
-    other two are nearest to the frame pattern, and to the narrowest other pattern, heads taken already left out.
+    Heads are compared by relative KL, averaged over clips. The most local head has the lowest value for any window
+    pattern, and the most intra-frame head the lowest for the frame pattern. The most global head has the highest value
+    for its best pattern. No head is selected twice.
     """
     relative = heads.groupby(["layer", "head", "pattern"])["kl_rel"].mean().unstack("pattern")
     columns_by_label = {

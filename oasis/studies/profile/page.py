@@ -22,9 +22,16 @@ MEAN_COLUMNS = ["kl_mean", "kl_rel", "mass_mean", "out_err", "entropy_mean", "di
 
 
 def write_page(folder: Path) -> Chapter:
-    """Write the chapter of the run in `folder` there; equal files give equal bytes.
+    """Write the report page of a profiling run into its folder, deterministically.
 
-    ValueError names a file that is missing or invalid, and then nothing is written.
+    Args:
+        folder: The output folder of `oasis profile`.
+
+    Returns:
+        The report section.
+
+    Raises:
+        UserError: If a file of the run is missing or invalid. Nothing is written in that case.
     """
     run = read_run(folder)
     grid = token_grid(run.heads)
@@ -45,7 +52,7 @@ def write_page(folder: Path) -> Chapter:
     hashes = {name: files.sha256(folder / name) for name in RUN_FILES if name != "run.json"}
     record = {**run.record, "routing rule": run.table.rule, "routing made with": run.table.made_with, "sha256": hashes}
     counts = run.table.counts()
-    measured = run.heads.fillna({"kl_rel": 0})  # of a pattern that holds every token
+    measured = run.heads.fillna({"kl_rel": 0})  # undefined for a pattern that includes every token
     needs = Needs.of(measured)
     return write_chapter(
         folder,
@@ -78,9 +85,9 @@ def write_page(folder: Path) -> Chapter:
 
 
 def mean_statistics(heads: pd.DataFrame, table: RoutingTable) -> pd.DataFrame:
-    """Return the means over clips, a row for every head and pattern, with the pattern that it was given.
+    """Average the statistics over clips, with one row per head and pattern.
 
-    `kl_std`: the standard deviation of KL over clips.
+    `chosen` is the head's routed pattern, and `kl_std` the standard deviation of its KL over clips.
     """
     groups = heads.groupby(["layer", "head", "pattern"], as_index=False)
     means = groups[MEAN_COLUMNS].mean().assign(kl_std=groups["kl_mean"].std()["kl_mean"])
@@ -109,7 +116,7 @@ HEADS: dict[str, Any] = {"xlabel": "head", "ylabel": "layer"}
 
 
 def draw_kl_map(means: pd.DataFrame, pattern: str) -> Figure:
-    """Draw the KL of every head to a pattern, as a share of that of a uniform head; all patterns have one scale."""
+    """Draw each head's relative KL for one pattern, on a colour scale shared by all patterns."""
     cells = means[means["pattern"] == pattern].pivot(index="layer", columns="head", values="kl_rel")
     inside = count_heads_mostly_inside(means[means["pattern"] == pattern])
     title = f"{inside} of {cells.size} heads have most of their attention mass inside {pattern}"
@@ -129,20 +136,20 @@ def draw_kl_scatter(means: pd.DataFrame) -> Figure:
         means.rename(columns={"kl_mean": "value", "pattern": "series"}).assign(x=means[column], panel=f"vs. {label}")
         for column, label in axes.items()
     ]
-    return charts.scatter_chart(pd.concat(rows), title="KL to each pattern, in nats")
+    return charts.scatter_chart(pd.concat(rows), title="KL divergence of each head", ylabel="KL (nats)")
 
 
 def draw_text_mass(text: pd.DataFrame) -> Figure:
     """Draw the attention mass on text by layer: a point per head, and their mean."""
-    heads = text.groupby(["layer", "head"], as_index=False)["text_mass"].mean().assign(series="a head")
+    heads = text.groupby(["layer", "head"], as_index=False)["text_mass"].mean().assign(series="single head")
     means = heads.groupby("layer", as_index=False)["text_mass"].mean().assign(series="mean over heads")
     rows = pd.concat([heads, means]).rename(columns={"layer": "x", "text_mass": "value"})
-    styles = {"a head": {"linestyle": "", "color": "0.6"}}
+    styles = {"single head": {"linestyle": "", "color": "0.6"}}
     return charts.line_chart(rows, styles=styles, xlabel="layer", ylabel="attention mass on text", ylim=(0, None))
 
 
 def draw_offset_profile(profiles: pd.DataFrame, typical: dict[str, tuple[int, ...]]) -> Figure:
-    """Draw the attention mass by frame offset of typical heads and of all, beside that of a uniform head."""
+    """Draw attention mass against frame offset for typical heads, the mean of all heads, and uniform attention."""
     mass = profiles.groupby(["layer", "head", "dt"])["mass"].mean()
     series = {f"{label}: layer {head[0]}, head {head[1]}": mass.loc[head] for label, head in typical.items()}
     frames = int(profiles["dt"].max()) + 1
@@ -152,5 +159,5 @@ def draw_offset_profile(profiles: pd.DataFrame, typical: dict[str, tuple[int, ..
     }
     rows = pd.concat(series, names=["series"]).rename("value").rename_axis(index={"dt": "x"}).reset_index()
     styles = {"uniform head": {"linestyle": "--", "marker": "", "color": "0.5"}}
-    label = "key frame minus query frame"
+    label = "temporal offset of the key from the query (latent frames)"
     return charts.line_chart(rows, styles=styles, xlabel=label, ylabel="mean attention mass", ylim=(0, None))

@@ -1,4 +1,4 @@
-"""The default patterns of a run that was started when the full-size model's default window was fixed cells."""
+"""Default attention patterns for resuming a legacy run that used fixed windows instead of the sliding one."""
 
 import json
 from collections.abc import Sequence

@@ -1,19 +1,20 @@
 title: Attention heads of {{ model }}
 question: >-
-  Where does each head attend, and which local pattern does it tolerate? Measured on {{ clips }} clip{{ "" if clips == 1 else "s" }} with a token grid of {{ grid }}
-  (frames x rows x columns); other clips or sizes can change the pattern of some heads. This page measures attention, not the quality of the output video.
+  This page shows where each head attends, and which heads can be restricted to a local attention pattern. The statistics come from {{ clips }}
+  clip{{ "" if clips == 1 else "s" }} with {{ grid }} tokens (frames x rows x columns); other clips or sizes can change the pattern of some heads. They describe
+  attention, not the quality of the output video.
 answer: |
   {% if local_mass is none %}
-  None of the {{ heads }} heads is local: each has a KL of at least {{ tau }} to {{ local | join(" and ") }}, or saves nothing by it.
+  None of the {{ heads }} heads is local: no pattern that was tried ({{ local | join(", ") }}) both saves FLOPs and has a KL divergence below {{ tau }}.
   {% else %}
   {{ local.values() | sum }} of {{ heads }} heads are local
   ({% for name, count in local.items() if count %}{{ count }} {{ name }}{{ "" if loop.last else ", " }}{% endfor %}):
-  they keep {{ local_mass | form(".0%") }} of their attention mass inside their pattern, and restricting them saves
+  {{ local_mass | form(".0%") }} of their attention mass lies inside their pattern, and restricting them saves
   {{ (1 - local_ratio) | form(".0%") }} of the attention FLOPs.
   {% endif %}
 
 
-  The routing (rule {{ rule }}) saves {{ (1 - ratio) | form(".0%") }} of the attention FLOPs{% if attention_share is number %},
+  The routing chosen by the {{ rule }} rule saves {{ (1 - ratio) | form(".0%") }} of the attention FLOPs{% if attention_share is number %},
   or {{ ((1 - ratio) * attention_share) | form(".0%") }} of all FLOPs before the decoder at this size{% endif %}.
   {% if cost.chosen.any() %}
   It restricts {{ (cost.chosen > 0).sum() }} heads, which lose {{ cost.lost[cost.chosen > 0].mean() | form(".0%") }} of their attention mass on average.
@@ -23,12 +24,12 @@ answer: |
   {% if timed %}
 
   On one clip, the routed forward pass{{ " (without the decoder)" if attention_share is number else "" }} executes
-  {{ (timed.routed_flops / timed.dense_flops) | form(".0%") }} of the dense FLOPs and takes {{ timed.time_ratio | form(".2f") }} times the dense time
-  (measured once on {{ timed.device }}); its output changes by {{ timed.error | form(".1%") }} (relative L2).
+  {{ (timed.routed_flops / timed.dense_flops) | form(".0%") }} of the dense FLOPs and takes {{ timed.time_ratio | form(".2f") }} times as long
+  (measured once on {{ timed.device }}). Its output changes by {{ timed.error | form(".1%") }} (relative L2 error).
   {% endif %}
 findings: |
-  shown: Without routing, {{ inside }} of {{ heads }} heads have more than half of their attention mass inside some pattern;
-  {{ specialised }} prefer one (kl_rel below {{ threshold }}), although most of their mass may still lie outside it.
+  shown: In the dense model, {{ inside }} of {{ heads }} heads have more than half of their attention mass inside a local pattern.
+  By a weaker criterion (relative KL below {{ threshold }}), {{ specialised }} heads favour a pattern more than uniform attention does.
 
   {% if cost.chosen.any() %}
   limit: {{ cost.sentences() | join(". ") }}.
@@ -39,48 +40,54 @@ findings: |
 
   {% endif %}
 terms:
-  frame: Every token of the query's own frame.
-  window-AxC, window-TxAxC: The fixed cell of A rows by C columns that contains the query, in every frame or in T frames.
-  sliding-rTxAxC: A window centred on the query that reaches T frames, A rows and C columns to either side.
+  routing: The assignment of one attention pattern to each head, stored in routing.json.
+  global: Full (dense) attention to every token.
+  frame: Attention to the tokens of the query's own frame.
+  window-AxC, window-TxAxC: Attention within the fixed window of A rows and C columns that contains the query, in every frame or in T frames.
+  sliding-rTxAxC: Attention within a window centred on the query that extends T frames, A rows and C columns to either side.
   KL (nats): >-
-    -log(attention mass inside the pattern), averaged over queries: 0 if all of the mass is inside, 0.69 if half of it is for every query.
-  local head: A head whose KL to a cheaper pattern is below 0.5, so that it keeps at least 61 % of its attention mass.
-  kl_rel: >-
-    KL divided by the KL of uniform attention: 0 if the head never attends outside the pattern, 1 if it has no preference, above 1 if it avoids the
-    pattern. It is undefined for a pattern that includes every token of the clip.
-  mass: Attention mass inside the pattern, averaged over queries.
+    The KL divergence between a head's restricted and global attention, averaged over queries. It equals -log(attention mass inside the pattern): 0 if all
+    of the mass is inside, and 0.69 if half of it is for every query.
+  local head: A head whose KL for a cheaper pattern is below 0.5, so that it keeps at least 61 % of its attention mass.
+  relative KL (kl_rel): >-
+    KL divided by the KL of uniform attention: 0 if the head never attends outside the pattern, 1 if it has no preference, and above 1 if it avoids the
+    pattern. A head with a low value can still have most of its mass outside a small pattern. It is undefined for a pattern that includes every token.
+  mass: The attention mass inside the pattern, averaged over queries.
   out_err: >-
-    Relative change of the head's output when it is restricted to the pattern, |dense - restricted| / |dense|. It does not measure the change of the video.
-  entropy (nats): Spread of the attention over keys; exp(entropy) is the effective number of keys.
-  dist_t, dist_xy: Mean distance of the attended keys from the query, in latent frames and in tokens.
+    The relative change of the head's output when it is restricted to the pattern, |dense - restricted| / |dense|. It does not measure the change of the video.
+  entropy (nats): The entropy of the attention distribution; exp(entropy) is the effective number of keys.
+  dist_t, dist_xy: The mean distance of the attended keys from the query, in latent frames and in tokens.
   text: >-
-    In joint text-video attention, every query sees the text whatever its pattern, and text queries see every key. Entropy, distances and offsets then
-    describe the attention to video keys only.
+    In joint text-video attention, every query attends to the text whatever its pattern, and text queries attend to every key. Entropy, distances and offsets
+    then describe only the attention to video keys.
 pictures:
   looks:
-    alt: Frames of a clip under attention heat maps, one row per head, with the query token marked in cyan.
+    alt: Attention heat maps over the frames of a clip, one row per head, with the query token marked in cyan.
     caption: >-
-      Attention of the query marked in cyan, on clip {{ clip }}. Brighter means more attention; each row has its own scale.
+      Attention maps of representative heads for one query token (cyan) on the clip {{ clip }}. Columns are latent frames. Brighter means more attention, and
+      each row has its own colour scale.
   routing:
     alt: Grid of layers by heads with the letter of each head's pattern.
-    caption: The pattern of each head in routing.json.
+    caption: The attention pattern that routing.json assigns to each head. The legend gives the number of heads per pattern.
   kl:
-    alt: Grid of layers by heads with the KL to one pattern, relative to uniform attention.
-    caption: '0: the head attends only inside the pattern. 1: the same as uniform attention. All patterns share one colour scale.'
+    alt: Grid of layers by heads with the KL for one pattern, relative to uniform attention.
+    caption: 'Relative KL of each head for this pattern (0: attends only inside it; 1: like uniform attention).'
   kl-scatter:
     alt: 'Scatter plots with one point per head and pattern: KL against entropy and against distance.'
-    caption: Does low KL just mean low entropy? Heads of equal entropy can attend inside or outside a pattern.
+    caption: >-
+      KL against attention entropy and mean attention distance, with one point per head and pattern, coloured by layer. Heads with equal entropy can differ
+      in KL.
   text-mass:
     alt: Attention mass on text tokens by layer, as points per head and a line for their mean.
     caption: The share of a video query's attention that goes to text tokens.
   offset-profile:
-    alt: Attention mass against frame offset for typical heads, for the mean of all heads, and for uniform attention.
+    alt: Attention mass against frame offset for representative heads, for the mean of all heads, and for uniform attention.
     caption: >-
-      Attention to earlier frames (left of 0) and later frames. Each offset is averaged over the query frames that have a frame at that offset, so a line
+      Attention mass on earlier (negative offset) and later latent frames. Each offset is averaged over the query frames for which it exists, so a curve
       need not sum to 1.
 tables:
-  means.csv: 'Per head: means over clips, and the chosen pattern'
-  clips.csv: 'Per clip: means over heads'
+  means.csv: Statistics per head, averaged over clips, and the chosen pattern
+  clips.csv: Statistics per clip, averaged over heads
   text.csv: Attention mass on text tokens
   heads.csv: All statistics, per clip and head
   profiles.csv: Attention mass by frame offset

@@ -1,4 +1,4 @@
-"""Reads the files of a profiled run, and checks that they belong together."""
+"""Read the files of a profiling run, and check that they are consistent."""
 
 import warnings
 import zipfile
@@ -22,6 +22,7 @@ AttentionMaps = Mapping[str, NDArray[Any]]
 """The arrays of looks.npz: the attention of some heads from one `query` (t, y, x) over the `frames` of a `clip`."""
 DIMENSIONS = {"frames": 4, "query": 1, "heads": 2, "labels": 1, "attention": 4, "clip": 0}
 RUN_FILES = ("heads.csv", "routing.json", "profiles.csv", "looks.npz", "run.json")
+_RERUN = "Run `oasis profile` again."
 Row = TypeVar("Row")
 
 
@@ -42,18 +43,18 @@ class OffsetMass(_HeadOnClip):
 
 @dataclass(frozen=True)
 class TextMass(_HeadOnClip):
-    """A row of text.csv, which models have whose self-attention includes text: the attention mass on it."""
+    """A row of text.csv: a head's attention mass on text tokens, for models with joint text-video attention."""
 
     text_mass: float
 
     def __post_init__(self) -> None:
         if not 0 <= self.text_mass <= 1:
-            raise UserError(f"text_mass is {self.text_mass}; allowed: 0 to 1")
+            raise UserError(f"text_mass is {self.text_mass}, but must be between 0 and 1")
 
 
 @dataclass(frozen=True, kw_only=True)
 class ProfiledRun:
-    """The contents of a run's files; `text` is None if self-attention includes none."""
+    """The contents of a run's files; `text` is None if the self-attention has no text tokens."""
 
     heads: pd.DataFrame
     profiles: pd.DataFrame
@@ -64,9 +65,9 @@ class ProfiledRun:
 
 
 def read_run(folder: Path) -> ProfiledRun:
-    """Read the files of a run's folder; ValueError names one that is missing or invalid."""
+    """Read the files of a profiling run; raise `UserError` if one is missing or invalid."""
     if missing := [name for name in RUN_FILES if not (folder / name).is_file()]:
-        raise UserError(f"{folder}: {missing[0]} is missing; a run's folder holds {', '.join(RUN_FILES)}")
+        raise UserError(f"{folder}: {missing[0]} is missing. Pass an output folder of `oasis profile`.")
     heads = read_heads(folder / "heads.csv")
     table = RoutingTable.load(folder / "routing.json")
     for name in heads["pattern"].unique():
@@ -76,9 +77,12 @@ def read_run(folder: Path) -> ProfiledRun:
     maps = _read_attention_maps(folder / "looks.npz")
     measured, others = ({*zip(rows["layer"], rows["head"], strict=True)} for rows in (heads, profiles))
     if not measured == {*np.ndindex(len(table.layers), table.heads)} == others | {*map(tuple, maps["heads"].tolist())}:
-        raise UserError(f"{folder}: heads.csv, routing.json, profiles.csv and looks.npz have different heads")
+        raise UserError(f"{folder}: heads.csv, routing.json, profiles.csv and looks.npz have different heads. {_RERUN}")
     if (weights := heads["weights_sha256"].iloc[0]) != table.weights_sha256:
-        raise UserError(f"{folder}: routing.json belongs to weights {table.weights_sha256}, heads.csv to {weights}")
+        raise UserError(
+            f"{folder}: routing.json belongs to weights {table.weights_sha256}, but heads.csv to {weights}. "
+            f"Run `oasis route {folder / 'heads.csv'}` to choose a matching routing."
+        )
     if (chosen_on := set(table.probe.get("clips", ()))) and chosen_on != set(heads["clip"]):
         warnings.warn(f"{folder}: routing.json was chosen on other clips than those of heads.csv", stacklevel=2)
     return ProfiledRun(
@@ -99,8 +103,8 @@ def token_grid(heads: pd.DataFrame) -> Grid:
 def _read_rows(path: Path, row_type: type[Row]) -> pd.DataFrame:
     rows, _ = tables.read_rows(path, row_type)
     if not rows:
-        raise UserError(f"{path}: there are no rows; at least one head is needed")
-    return pd.DataFrame(map(vars, rows))  # given the rows themselves, pandas copies each deeply
+        raise UserError(f"{path}: there are no rows. {_RERUN}")
+    return pd.DataFrame(map(vars, rows))  # pandas would deep-copy dataclass instances
 
 
 def _read_attention_maps(path: Path) -> AttentionMaps:
@@ -108,12 +112,13 @@ def _read_attention_maps(path: Path) -> AttentionMaps:
         with np.load(path, allow_pickle=False) as archive:
             maps = {name: archive[name] for name in DIMENSIONS}
     except (ValueError, OSError, EOFError, KeyError, zipfile.BadZipFile) as error:
-        raise UserError(f"{path}: not a file of attention maps ({error})") from error
+        raise UserError(f"{path}: not a file of attention maps ({error}). {_RERUN}") from error
     fitting = all(maps[name].ndim == dimensions for name, dimensions in DIMENSIONS.items())
     if not fitting or maps["attention"].shape[:2] != (len(maps["heads"]), len(maps["frames"])):
-        raise UserError(f"{path}: shapes do not fit: { {name: array.shape for name, array in maps.items()} }")
+        shapes = {name: array.shape for name, array in maps.items()}
+        raise UserError(f"{path}: shapes do not fit each other: {shapes}. {_RERUN}")
     if not ((maps["query"] >= 0) & (maps["query"] < maps["attention"].shape[1:])).all():
-        raise UserError(f"{path}: query {maps['query'].tolist()} lies outside {maps['attention'].shape[1:]}")
+        raise UserError(f"{path}: query {maps['query'].tolist()} lies outside {maps['attention'].shape[1:]}. {_RERUN}")
     return maps
 
 

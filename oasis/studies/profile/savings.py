@@ -1,4 +1,4 @@
-"""What a routing saves beyond self-attention, for the run.json of `oasis profile`."""
+"""Whole-model FLOP and time savings of a routing, for the run.json of `oasis profile`."""
 
 import math
 from dataclasses import asdict

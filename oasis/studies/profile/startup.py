@@ -1,4 +1,4 @@
-"""Speeds up the start of `oasis profile`: a child process renders the built-in clips while PyTorch is imported."""
+"""Faster start-up for `oasis profile`: a child process renders the built-in clips while PyTorch is imported."""
 
 import contextlib
 import gc

@@ -24,13 +24,13 @@ from oasis.studies.report import Report
 from oasis.video import frames_to_tensor
 
 RECIPE = "uneven"
-"""The degradation with good and bad frames."""
+"""The degradation recipe that damages some frames heavily."""
 UnevenClip = tuple[clips.LoadedClip, list[bool]]
-"""A clip with its ground truth, and which of its frames are bad."""
+"""A clip with its ground truth, and for each frame whether it is damaged."""
 
 
 def write_for_report(report: Report) -> None:
-    """Write the chapter for `oasis study`; models that do not upscale, and single frames, have none."""
+    """Write this study's section for `oasis study`; it needs an OASIS model and more than one frame."""
     request = report.request
     subject = heads.load(request.model, options=request.diffusers, device=request.device)
     if isinstance(subject, heads.OasisSubject) and request.cut.frames > 1:
@@ -38,7 +38,7 @@ def write_for_report(report: Report) -> None:
 
 
 def run(subject: heads.OasisSubject, uneven_clips: Iterable[UnevenClip], out: Path) -> Chapter:
-    """Measure a model on clips, and write reach.csv and the chapter into `out`."""
+    """Evaluate a model on clips, and write reach.csv and the report section into `out`."""
     rows = pd.DataFrame(measure_reach(subject, uneven_clips))
     out.mkdir(parents=True, exist_ok=True)
     files.write_csv(out / "reach.csv", rows)
@@ -53,7 +53,7 @@ def run(subject: heads.OasisSubject, uneven_clips: Iterable[UnevenClip], out: Pa
 
 
 def degrade_builtin_clips(cut: clips.ClipSelection, seed: int) -> Iterator[UnevenClip]:
-    """Yield built-in test clips whose quality comes and goes within the frames of a cut, which needs two of them."""
+    """Yield built-in test clips with both damaged and undamaged frames; `cut` must select at least two frames."""
     for name in builtin.builtin_clip_names("test")[: cut.clips]:
         clean = builtin.render_clip(name).hr
         lq, bad = degrade(clean, RECIPE, name, seed, mixed=cut.frames)
@@ -62,25 +62,28 @@ def degrade_builtin_clips(cut: clips.ClipSelection, seed: int) -> Iterator[Uneve
 
 
 def read_degraded_clips(lq: Path, cut: clips.ClipSelection) -> Iterator[UnevenClip]:
-    """Yield videos that `oasis degrade --recipe uneven` wrote; ValueError if their records name another recipe."""
+    """Yield videos written by `oasis degrade --recipe uneven`; raise `UserError` for another recipe."""
     paths = clips.find_clips(lq)
     for clip in clips.load_selected_clips(str(lq), cut):
         path = paths[clip.name].with_name(f"{paths[clip.name].name}.json")
         recipe = records.parse_file(path, lambda file: file.value)["recipe"]
         if recipe["name"] != RECIPE:
-            raise UserError(f"{path}: the recipe is {recipe['name']!r}; allowed: {RECIPE!r}, which has bad frames")
+            raise UserError(
+                f"{path}: the recipe is {recipe['name']!r}, but this study needs damaged frames. "
+                f"Degrade the videos with `oasis degrade --recipe {RECIPE}`."
+            )
         yield clip, recipe["drawn"]["bad"][: len(clip.lq)]
 
 
 @torch.inference_mode()
 def measure_reach(subject: heads.OasisSubject, uneven_clips: Iterable[UnevenClip]) -> Iterator[dict[str, object]]:
-    """Yield PSNR-Y in dB of the bad and the good frames of every clip, by `attention`.
+    """Yield the PSNR-Y of the damaged ("bad") and undamaged ("good") frames of every clip, per attention variant.
 
-    That is "dense"; "own frame", where every head keeps to its own latent frame; "none", without self-attention; or
-    "LAYER.HEAD", where that head alone keeps to its own.
+    The variants are "dense", "own frame" (every head restricted to its own latent frame), "none" (no self-attention)
+    and "LAYER.HEAD" (only that head restricted).
     """
     places = list(np.ndindex(subject.about.shape))
-    for clip, bad in tqdm(uneven_clips, desc="reach", unit="clip", disable=None):
+    for clip, bad in tqdm(uneven_clips, desc="ablating temporal attention", unit="clip", disable=None):
         assert clip.hr is not None
         dense = subject.dense(clip.lq)
         runs = {

@@ -16,13 +16,13 @@ from oasis.score.intervals import Mean, mean_with_interval
 
 
 def write_page(folder: Path, record: Mapping[str, Any]) -> Chapter:
-    """Write the chapter from reach.csv in `folder`."""
+    """Write the report section from reach.csv in `folder`."""
     rows = files.read_csv(folder / "reach.csv", dtype={"clip": str, "attention": str}, keep_default_na=False)
     quality = rows.pivot(index="clip", columns=["quality", "attention"], values="psnr_y")
     losses = pd.concat({kind: quality[kind].rsub(quality[kind]["dense"], axis=0) for kind in ("bad", "good")}, axis=1)
 
     def loss(kind: str, attention: str) -> Mean:
-        """Return what the bad or the good frames lose by a change of attention, in dB."""
+        """Return the PSNR-Y loss in dB of the "bad" or "good" frames under an attention variant."""
         return mean_with_interval(losses[kind, attention].dropna())
 
     by_head = losses["bad"].drop(columns=["dense", "own frame", "none"]).mean()
@@ -43,15 +43,17 @@ def write_page(folder: Path, record: Mapping[str, Any]) -> Chapter:
 
 
 def draw_heads(by_head: "pd.Series[float]") -> Figure:
-    """Draw what bad frames lose when one head alone keeps to its own frame, by layer and head."""
+    """Draw the loss on damaged frames when a single head is restricted to its own frame, by layer and head."""
     places = by_head.index.str.split(".", expand=True)
     cells = pd.Series(by_head.to_numpy(), [places.get_level_values(level).astype(int) for level in (0, 1)]).unstack()
     norm = Normalize(0, max(float(by_head.max()), 0.01))
-    return charts.heat_maps({"": cells}, norm=norm, label="dB that bad frames lose", xlabel="head", ylabel="layer")
+    label = "PSNR-Y loss on damaged frames (dB)"
+    return charts.heat_maps({"": cells}, norm=norm, label=label, xlabel="head", ylabel="layer")
 
 
 def draw_clips(losses: pd.DataFrame) -> Figure:
-    """Draw what the bad and the good frames of every clip gain when heads may look at other frames."""
+    """Draw each clip's gain from attention across frames, for damaged and undamaged frames."""
     rows = losses.xs("own frame", axis=1, level="attention").sort_values("bad", ascending=False)
     rows = rows.rename_axis("row").reset_index().melt("row", var_name="series").dropna()
-    return charts.interval_dots(rows.assign(series=rows["series"] + " frames"), xlabel="gain in PSNR-Y (dB)")
+    series = rows["series"].map({"bad": "damaged frames", "good": "undamaged frames"})
+    return charts.interval_dots(rows.assign(series=series), xlabel="PSNR-Y gain from attention across frames (dB)")

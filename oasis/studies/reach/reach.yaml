@@ -1,35 +1,38 @@
-title: 'Which heads bring bad frames back? {{ clips }} videos'
+title: 'Which heads restore damaged frames? {{ clips }} videos'
 question: >-
-  In film, quality comes and goes: sharp frames stand beside blurred and noisy ones. Good frames can help bad ones only if heads look beyond their own latent
-  frame, which holds four frames of the video.
+  In real video, sharp frames can lie next to blurred and noisy ones. A model can restore damaged frames from their neighbours only if its heads attend beyond
+  their own latent frame, which covers four video frames. This ablation restricts heads to their own latent frame and measures the loss in PSNR-Y.
 answer: |
   {% set gain = loss("bad", "own frame") %}
   {% if gain.low > 0 %}
-  Bad frames come back through heads that look at other frames: without these they are {{ gain.value | form(".1f") }} dB worse.
+  Attention across frames improves damaged frames by {{ gain.value | form(".1f") }} dB.
   {% else %}
-  That heads bring bad frames back is not shown.
+  Attention across frames gives no significant gain on damaged frames.
   {% endif %}
 findings: |
-  {% for kind in ("bad", "good") %}
-  {{ loss(kind, "own frame") | verdict }}: The {{ kind }} frames lose {{ loss(kind, "own frame") | form(".2f dB") }} of PSNR-Y when every head looks only inside
+  {% for kind, label in (("bad", "Damaged"), ("good", "Undamaged")) %}
+  {{ loss(kind, "own frame") | verdict }}: {{ label }} frames lose {{ loss(kind, "own frame") | form(".2f dB") }} of PSNR-Y when every head is restricted to
   its own frame, and {{ loss(kind, "none") | form(".1f dB") }} without self-attention.
 
   {% endfor %}
   {% if order %}
   {% set first = order[0] %}
-  {{ loss("bad", first) | verdict }}: One head alone brings most: without other frames in head {{ first.split(".")[1] }} of layer {{ first.split(".")[0] }}, bad
-  frames lose {{ loss("bad", first) | form(".2f dB") }} ({{ clips_by_head }} videos). Half of what single heads bring comes from {{ (shares < 0.5).sum() + 1 }} of {{ order | length }}.
+  {{ loss("bad", first) | verdict }}: The most important head is head {{ first.split(".")[1] }} of layer {{ first.split(".")[0] }}: restricting only this head costs
+  damaged frames {{ loss("bad", first) | form(".2f dB") }} ({{ clips_by_head }} videos). {{ (shares < 0.5).sum() + 1 }} of {{ order | length }} heads account for
+  half of the summed single-head losses.
 
   {% endif %}
 terms:
-  bad frames: Blurred and noisy ones, in groups of four as the network encodes them (`oasis degrade --recipe uneven`).
+  damaged frames: >-
+    Heavily blurred and noisy frames, in groups of four that are aligned with the latent frames (`oasis degrade --recipe uneven`). The table calls them "bad",
+    and the others "good".
+  brackets: 95 % confidence intervals over videos.
 pictures:
   heads:
-    alt: A grid of layers and heads, coloured by what bad frames lose when that head looks only inside its own frame.
-    caption: >-
-      Every square is a head. The brighter, the more bad frames lose (in dB) when that head alone may not look at other frames.
+    alt: Grid of layers by heads, coloured by the PSNR-Y loss on damaged frames when the head is restricted to its own frame.
+    caption: PSNR-Y loss on damaged frames when a single head is restricted to its own latent frame. Each cell is one head.
   reach:
-    alt: A row per video with two points, what its bad and its good frames gain when heads may look at other frames.
-    caption: What every video gains when heads may look beyond their own latent frame.
+    alt: One row per video, with the gain of its damaged and undamaged frames from attention across frames.
+    caption: PSNR-Y gain per video from attention across latent frames, relative to restricting every head to its own frame.
 tables:
-  reach.csv: PSNR-Y in dB of the bad and the good frames of every video, by where heads may look
+  reach.csv: PSNR-Y in dB per video, frame type and attention variant

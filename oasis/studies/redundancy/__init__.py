@@ -1,1 +1,1 @@
-"""What else is redundant: heads and layers that are alike, the prompt, tokens that repeat?"""
+"""Redundancy in video transformers beyond attention patterns: heads, layers, the prompt and tokens."""

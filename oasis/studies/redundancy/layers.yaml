@@ -1,43 +1,50 @@
-title: Layers, prompt and steps
-question: What would the output lose without a layer, or without the prompt, or at another timestep?
+title: Layer, prompt and timestep ablations
+question: >-
+  How much does the output change when a layer is skipped, the prompt is removed, or the timestep is changed? The latent error is the mean squared error
+  to the latents of the full model, divided by their variance.
 findings: |
-  shown: Leaving out layer {{ order[0] }} changes the latents least, by {{ mean(layers[order[0]], "latent_rel") | form(".2g") }} of their variance; layer
-  {{ order[-1] }} most, by {{ mean(layers[order[-1]], "latent_rel") | form(".2g") }}.
+  shown: Skipping layer {{ order[0] }} causes the smallest latent error, {{ mean(layers[order[0]], "latent_rel") | form(".2g") }}, and skipping layer
+  {{ order[-1] }} the largest, {{ mean(layers[order[-1]], "latent_rel") | form(".2g") }}.
 
   {% if layers[order[0]]["quality"].notna().all() %}
   {% set free = namespace(names=[]) %}
   {% for layer, rows in layers.items() if mean(rows, "quality").high >= 0 %}{% set free.names = free.names + [layer] %}{% endfor %}
-  {{ "not shown" if free.names else "against" }}: Without further training, the layers that can be left out with no loss of PSNR shown:
-  {{ free.names | join(", ") or "none" }}.
+  {% if free.names %}
+  not shown: Without fine-tuning, no significant PSNR-Y loss was found for skipping layer {{ free.names | join(" or ") }}.
+  {% else %}
+  against: Without fine-tuning, skipping any layer lowers PSNR-Y significantly.
+  {% endif %}
 
   {% endif %}
-  shown: Mean over layers of the change by leaving out one part:
+  shown: Skipping one sublayer causes this latent error, averaged over layers:
   {% for part, rows in parts %}{{ part }} {{ mean(rows, "latent_rel") | form(".2g") }}{{ "." if loop.last else "; " }}{% endfor %}
 
 
   {% if order | length > 2 %}
-  {{ update_rank | verdict }}: The size of what a layer adds foretells what leaving it out changes: Spearman {{ update_rank | form(".2f") }} over
-  {{ order | length }} layers.
+  {{ update_rank | verdict }}: The Spearman correlation between the relative norm of a layer's residual update and the error from skipping the layer is
+  {{ update_rank | form(".2f") }}, over {{ order | length }} layers.
 
   {% endif %}
   {% for change, rows in constants %}
-  shown: {{ change | capitalize }}: the latents change by {{ mean(rows, "latent_rel") | form(".2g") }} of their variance.
+  shown: With {{ change_labels.get(change, change) }}, the latent error is {{ mean(rows, "latent_rel") | form(".2g") }}.
 
   {% endfor %}
-  limit: Models of several steps are compared step by step by `oasis stability` on profiles at several timesteps.
+  limit: Denoising steps are not compared here. For a multi-step model, profile several timesteps and compare them with `oasis stability`.
 terms:
-  latent_rel: >-
-    Mean squared error of the latents to those of the whole network, over the variance of these: 1 is as wrong as a constant.
-  psnr_to_whole: PSNR of the clip (all channels, not rounded) to that of the whole network, in dB.
-  quality: 'PSNR-Y to the ground truth less that of the whole network, in dB: negative is worse.'
-  update_rel: Norm of what the layer adds to the stream over the norm of the stream.
+  latent error (latent_rel): The mean squared error to the latents of the full model, divided by their variance. A constant output scores 1.
+  psnr_to_whole: The PSNR between the output and that of the full model, in dB, over all channels and before rounding.
+  quality: The change in PSNR-Y against the ground truth, relative to the full model, in dB. Negative is worse.
+  update_rel: The norm of a layer's residual update divided by the norm of the residual stream.
+  brackets and error bars: 95 % confidence intervals over clips.
 pictures:
   skips:
-    alt: 'Points by layer: what leaving out the layer, its attention, its cross-attention or its MLP changes.'
-    caption: Bars are 95 % intervals over clips. The upper axis is logarithmic.
+    alt: Effect of skipping each layer, or only its self-attention, cross-attention or MLP, against the layer index.
+    caption: Effect of skipping one layer or one of its sublayers. The axis of the latent error is logarithmic.
   constants:
-    alt: Points for each change of the prompt or the timestep.
-    caption: Both are constants of a one-step network, so what depends on them alone is computed once, at load.
+    alt: One row for each change of the prompt or the timestep, with its effect on the output.
+    caption: >-
+      Effect of changing the prompt or the timestep. Both are constant in a one-step model, so everything that depends only on them is precomputed when the
+      model is loaded.
 tables:
-  skips.csv: Every layer and part left out, on every clip
-  constants.csv: Every change of a constant, on every clip
+  skips.csv: Effect of skipping each layer and sublayer, per clip
+  constants.csv: Effect of each prompt and timestep change, per clip

@@ -33,26 +33,36 @@ TIMESTEPS = (0.0, 200.0, 600.0, 999.0)
 
 
 def write_for_report(report: Report) -> None:
-    """Write the chapters for `oasis study`."""
+    """Write this study's sections for `oasis study`."""
     run(report.request, report.out / "redundancy", report.chapter("profile"))
 
 
 def run(request: StudyRequest, out: Path, profile: Path | None = None) -> Path:
-    """Write chapters (similarity, layers, tokens) and a page of all, and return the page.
+    """Write the sections on similarity, layers and tokens, and their combined page, atomically.
 
-    `profile`: a profiled run with the statistics for grouping heads; by default the heads are profiled into
-    `out`/profile. The folder receives everything or nothing. ValueError and OSError say what does not fit.
+    Args:
+        request: The model, clips and settings.
+        out: The output folder.
+        profile: A profiling run whose statistics are used to cluster the heads. By default, the heads are profiled into
+            `out`/profile.
+
+    Returns:
+        The path of the combined page.
+
+    Raises:
+        UserError: If the request is invalid.
+        OSError: If a file cannot be read or written.
     """
     subject = subjects.load(request.model, options=request.diffusers, device=request.device)
     with replacing_results(out, "redundancy") as folder:
         chapters = _write_chapters(subject, request, folder, profile)
         with charts.errors_as_warnings("index.html"):
-            write_report(folder, f"What else is redundant in {subject.about.name}", chapters)
+            write_report(folder, f"Head, layer and token redundancy in {subject.about.name}", chapters)
     return out / "index.html"
 
 
 def write_sections(request: StudyRequest, folder: Path) -> dict[str, str]:
-    """Write the same chapters into an empty folder, and return the title of each by the relative path of its page."""
+    """Write the sections into an empty folder, and return their titles by the relative paths of their pages."""
     subject = subjects.load(request.model, options=request.diffusers, device=request.device)
     chapters = _write_chapters(subject, request, folder, None)
     return {f"{chapter.name}/index.html": read_chapter(chapter).title for chapter in chapters}
@@ -92,7 +102,7 @@ def _measure_tables(subject: subjects.Subject, request: StudyRequest, profile: P
     rows_by_table: dict[str, list[dict[str, Any]]] = {name: [] for name in redundancy_page.COLUMNS}
     loaded_clips = clips.load_selected_clips(request.data, request.cut, clean=subject.about.clean)
     steps = len(loaded_clips) * len(list(model_changes(subject)))
-    with tqdm(total=steps, desc="leaving out", unit="part", delay=0.5, dynamic_ncols=True) as progress:
+    with tqdm(total=steps, desc="ablating layers", unit="ablation", delay=0.5, dynamic_ncols=True) as progress:
         for clip in loaded_clips:
             for name, rows in _measure_clip(subject, clip, request.seed):
                 rows_by_table[name].extend(rows)
@@ -105,7 +115,7 @@ def _measure_tables(subject: subjects.Subject, request: StudyRequest, profile: P
 def _measure_clip(
     subject: subjects.Subject, clip: clips.LoadedClip, seed: int
 ) -> Iterator[tuple[str, Iterable[dict[str, Any]]]]:
-    """Yield rows with the name of their table."""
+    """Yield (table name, rows) for one clip."""
     forward, dense = alike.record_forward(subject, clip.lq), subject.dense(clip.lq)
     yield "similarity", alike.similarity_rows(clip.name, forward, seed=seed)
     judge = EffectMeter(dense, clip.hr)
@@ -135,11 +145,11 @@ def _measure_clip(
 def model_changes(
     subject: subjects.Subject,
 ) -> Iterator[tuple[str, dict[str, Any], contextlib.AbstractContextManager[Any]]]:
-    """Yield what is left out or replaced: the table of its rows, the columns that name it, a context manager.
+    """Yield each ablation as (table name, identifying columns, context manager that applies it).
 
-    First every layer and every part of it; then what is the same for every clip. Cross-attention is left out, or its
-    output is averaged over tokens, which makes it a bias. Our networks, which take one step, also get a prompt of
-    padding alone, and timesteps for which they were not trained.
+    Every layer and sublayer is skipped first. Then cross-attention is removed, or averaged over tokens, which turns it
+    into a bias. OASIS models, which take one step, are also run with a padding-only prompt and at timesteps that they
+    were not trained for.
     """
     for layer, block in enumerate(subject.blocks):
         yield (
@@ -165,7 +175,7 @@ def model_changes(
 
 @contextlib.contextmanager
 def replacing_outputs(instead: Callable[[Tensor], Tensor], parts: Sequence[nn.Module]) -> Iterator[None]:
-    """Within the `with` block, replace the outputs of parts of layers by what `instead` returns for them."""
+    """Temporarily replace the output of each module in `parts` with `instead(output)`."""
     with contextlib.ExitStack() as hooks:
         for part in parts:
             hooks.enter_context(part.register_forward_hook(lambda _, __, added: instead(added)))
@@ -174,7 +184,7 @@ def replacing_outputs(instead: Callable[[Tensor], Tensor], parts: Sequence[nn.Mo
 
 @contextlib.contextmanager
 def _padding_prompt(model: Oasis) -> Iterator[None]:
-    """Within the `with` block, give the model a prompt of padding alone."""
+    """Temporarily give the model a prompt that consists only of padding."""
     prompt = model.prompt.data
     try:
         model.prompt.data = torch.zeros_like(prompt)

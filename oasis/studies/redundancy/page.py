@@ -1,4 +1,4 @@
-"""Three chapters from the redundancy tables: heads and layers that are alike, layers left out, tokens that repeat."""
+"""Report sections on head and layer similarity, layer ablations, and token redundancy."""
 
 import os
 from collections.abc import Mapping
@@ -19,31 +19,36 @@ from oasis.studies.redundancy.similarity import head_features
 from oasis.studies.resampling import group_means, mean_over_clips
 
 HIGH_CKA = 0.9
-"""CKA above which two heads compute nearly the same."""
+"""CKA above which two heads count as near-duplicates."""
 TABLES_OF_CHAPTER = {
     "similarity": ("similarity", "clusters", "groups"),
     "layers": ("skips", "constants"),
     "tokens": ("tokens",),
 }
-"""The tables of every chapter, each a CSV file in its folder."""
+"""The tables of each section, stored as CSV files in its folder."""
 COLUMNS = {
     "similarity": ("clip", "of", "layer", "head", "other_layer", "other_head", "cka", "null"),
     "skips": ("clip", "layer", "part", "latent_rel", "psnr_to_whole", "quality", "update_rel"),
     "constants": ("clip", "change", "latent_rel", "psnr_to_whole", "quality"),
     "tokens": ("clip", "layer", "frame", "place", "cosine", "explained", "motion"),
 }
-"""Of tables with rows for every clip, which may have none; the texts of the chapters explain them."""
-EFFECTS = {"latent_rel": "error of the latents / their variance", "quality": "change of PSNR to the true video (dB)"}
+"""Columns of the per-clip tables, which may be empty. The YAML file of each section defines them."""
+EFFECTS = {"latent_rel": "latent error (MSE / variance)", "quality": "change in PSNR-Y (dB)"}
+CHANGE_LABELS = {
+    "cross-attention as a bias": "token-averaged cross-attention",
+    "prompt of padding": "a padding-only prompt",
+}
+"""Labels for the values of `change` in constants.csv that are not shown as they are stored."""
 PLACE_LABELS = {
-    "moved": "frame before, following the motion",
-    "same": "frame before, same place",
-    "beside": "own frame, next token",
-    "elsewhere": "frame before, random place",
+    "moved": "previous frame, motion-compensated",
+    "same": "previous frame, same position",
+    "beside": "same frame, adjacent token",
+    "elsewhere": "previous frame, random position",
 }
 
 
 def write_page(folder: Path) -> None:
-    """Write the three chapters in `folder` again from their tables; pages link to the profile beside it."""
+    """Regenerate the three sections in `folder` from their tables and the adjacent profile folder."""
     rows = {
         name: files.read_csv(folder / chapter / f"{name}.csv")
         for chapter, names in TABLES_OF_CHAPTER.items()
@@ -53,12 +58,12 @@ def write_page(folder: Path) -> None:
 
 
 def write_pages(rows: Mapping[str, pd.DataFrame], folder: Path, profile: Path, record: Mapping[str, Any]) -> list[Path]:
-    """Write every chapter into a folder of its own below `folder`, and return these; pages link to `profile`."""
+    """Write each section into its own subfolder of `folder`, with a link to `profile`, and return the subfolders."""
     similar, skips, constants, tokens = (rows[name] for name in COLUMNS)
     figures: dict[str, dict[str, charts.Drawing]] = {
         "similarity": {
-            "heads-cka": partial(draw_similarity, similar, {"head": "outputs of two heads, by layer.head"}),
-            "layers-cka": partial(draw_similarity, similar, {"stream": "stream after", "update": "what is added by"}),
+            "heads-cka": partial(draw_similarity, similar, {"head": "head outputs (layer.head)"}),
+            "layers-cka": partial(draw_similarity, similar, {"stream": "layer outputs", "update": "residual updates"}),
             "groups": partial(draw_groupings, rows["clusters"]),
             "kinds": lambda: draw_kinds(rows["groups"], read_heads(profile / "heads.csv")),
         },
@@ -83,6 +88,7 @@ def write_pages(rows: Mapping[str, pd.DataFrame], folder: Path, profile: Path, r
         "parts": parts.groupby("part"),
         "update_rank": _rank_correlation(whole),
         "constants": constants.groupby("change", sort=False),
+        "change_labels": CHANGE_LABELS,
         "tokens": tokens.pivot_table(index=["clip", "layer"], columns="place", values="explained").reset_index(),
         "motion": tokens["motion"].mean(),
     }
@@ -91,13 +97,13 @@ def write_pages(rows: Mapping[str, pd.DataFrame], folder: Path, profile: Path, r
         place.mkdir(exist_ok=True)
         for name in tables:
             files.write_csv(place / f"{name}.csv", rows[name], None, record)
-        links = {Path(os.path.relpath(profile / "index.html", place)).as_posix(): "the heads, one by one"}
+        links = {Path(os.path.relpath(profile / "index.html", place)).as_posix(): "Statistics of every head"}
         write_chapter(place, chapter, figures=figures[chapter], record=record, links=links, **values)
     return [folder / chapter for chapter in TABLES_OF_CHAPTER]
 
 
 def _rank_correlation(skips: pd.DataFrame) -> intervals.Mean:
-    """Return how well the size of what a layer adds orders layers by what leaving them out changes."""
+    """Return the Spearman correlation between a layer's update norm and the error from skipping it."""
     ranks = {
         clip: float(intervals.spearman(part["update_rel"].to_numpy(), part["latent_rel"].to_numpy()))
         for clip, part in skips.groupby("clip")
@@ -106,7 +112,7 @@ def _rank_correlation(skips: pd.DataFrame) -> intervals.Mean:
 
 
 def draw_similarity(similar: pd.DataFrame, kinds: Mapping[str, str]) -> Figure:
-    """Draw the mean CKA over clips of every two heads or layers, a panel for each kind."""
+    """Draw the CKA between all pairs of heads or layers, averaged over clips, with one panel per kind."""
     pairs = {}
     for kind, title in kinds.items():
         rows = similar[similar["of"] == kind]
@@ -123,41 +129,44 @@ def draw_similarity(similar: pd.DataFrame, kinds: Mapping[str, str]) -> Figure:
 
 
 def draw_groupings(clusters: pd.DataFrame) -> Figure:
-    """Draw how well heads fall into k groups."""
+    """Draw the clustering quality against the number of clusters."""
     labels = {
-        "silhouette": "silhouette",
-        "rand": "agreement with the routing table",
-        "rand_chance": "95th percentile of chance",
-        "steady": "agreement with groups of other clips",
+        "silhouette": "silhouette score",
+        "rand": "ARI with the routed patterns",
+        "rand_chance": "random baseline (95th percentile)",
+        "steady": "ARI with resampled clips",
     }
     rows = clusters.rename(columns={"k": "x"}).melt("x", list(labels), "series")
-    return charts.line_chart(rows.assign(series=rows["series"].map(labels)), xlabel="number of groups")
+    return charts.line_chart(rows.assign(series=rows["series"].map(labels)), xlabel="number of clusters")
 
 
 def draw_kinds(groups: pd.DataFrame, heads: pd.DataFrame) -> Figure:
-    """Draw the heads on the two principal components of their statistics, by group and pattern."""
+    """Draw the heads on the first two principal components of their statistics, by cluster and pattern."""
     points = PCA(2).fit_transform(head_features(heads, sorted(heads["clip"].unique())))
-    series = "group " + groups["group"].astype(str) + ", " + groups["pattern"]
+    series = "cluster " + groups["group"].astype(str) + ", " + groups["pattern"]
     rows = groups.assign(x=points[:, 0], value=points[:, 1], series=series).sort_values("series")
-    return charts.scatter_chart(rows.drop(columns="layer"), xlabel="first principal component", ylabel="second")
+    return charts.scatter_chart(
+        rows.drop(columns="layer"), xlabel="first principal component", ylabel="second principal component"
+    )
 
 
 def draw_skips(skips: pd.DataFrame) -> Figure:
-    """Draw the effect of leaving out each layer, or each part of it."""
+    """Draw the effect of skipping each layer or sublayer."""
     rows = group_means(skips, ["layer", "part"], EFFECTS).rename(columns={"layer": "x", "part": "series"})
-    figure = charts.line_chart(rows, title="One layer, or one part of it, left out", xlabel="layer")
+    figure = charts.line_chart(rows, title="Effect of skipping one layer or sublayer", xlabel="layer")
     figure.axes[0].set_yscale("log")
     return figure
 
 
 def draw_constants(constants: pd.DataFrame) -> Figure:
     """Draw the effect of other prompts and timesteps."""
-    return charts.interval_dots(group_means(constants, ["change"], EFFECTS).rename(columns={"change": "row"}))
+    rows = group_means(constants, ["change"], EFFECTS)
+    return charts.interval_dots(rows.assign(row=rows["change"].replace(CHANGE_LABELS)))
 
 
 def draw_token_similarity(tokens: pd.DataFrame) -> Figure:
     """Draw how well other tokens predict a token, by layer."""
-    titles = {"explained": "share of the token that the other foretells", "cosine": "mean cosine"}
+    titles = {"explained": "explained variance", "cosine": "mean cosine similarity"}
     rows = group_means(tokens, ["layer", "place"], titles)
     rows = rows.assign(x=rows["layer"], series=rows["place"].map(PLACE_LABELS))
-    return charts.line_chart(rows, xlabel="stream after layer (-1: the embedding)", ylim=(-1.2, 1))
+    return charts.line_chart(rows, xlabel="layer (-1: patch embedding)", ylim=(-1.2, 1))

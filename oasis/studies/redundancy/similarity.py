@@ -1,4 +1,4 @@
-"""Similarity within one forward: of heads and layers (linear CKA), of neighbouring tokens, of heads' statistics."""
+"""Similarity of heads and layers (linear CKA), similarity of neighbouring tokens, and clustering of heads."""
 
 import contextlib
 import itertools
@@ -26,13 +26,15 @@ GROUP_COUNTS = range(2, 8)
 PATTERN_FREE_STATISTICS = ("entropy_mean", "dist_t", "dist_xy", "self_mass")
 """Statistics of a head that do not depend on a pattern."""
 RESAMPLES, PERMUTATIONS = 50, 200
-"""Numbers of resamples of clips, and of random permutations of patterns, for judging groups."""
+"""Numbers of bootstrap samples of clips, and of random permutations of patterns, for evaluating clusters."""
 
 
 class RecordedForward(NamedTuple):
-    """The video's tokens in one forward. `stream`: before the first layer and after each; `heads`: outputs by layer.
+    """Activations of the video tokens in one forward pass.
 
-    Heads are in checkpoint order.
+    Attributes:
+        stream: The residual stream before the first layer and after each layer.
+        heads: The head outputs of each layer, in checkpoint order.
     """
 
     stream: list[Float[Tensor, "n c"]]
@@ -43,7 +45,8 @@ class RecordedForward(NamedTuple):
 def record_forward(subject: Subject, frames: UInt8[Tensor, "t 3 h w"]) -> RecordedForward:
     """Run a model on one clip and record its layers; memory is linear in tokens.
 
-    AssertionError unless every layer was seen exactly once.
+    Raises:
+        AssertionError: If a layer did not run exactly once.
     """
     stream: list[Tensor] = []
     heads: list[Tensor] = []
@@ -68,15 +71,15 @@ def record_forward(subject: Subject, frames: UInt8[Tensor, "t 3 h w"]) -> Record
         subject.run(frames)
     if (len(stream), len(heads)) != (len(blocks) + 1, len(blocks)):
         raise AssertionError(
-            f"{len(stream)} streams and {len(heads)} layers were seen, not one of each of {len(blocks)}"
+            f"Recorded {len(stream)} residual streams and {len(heads)} attention outputs for {len(blocks)} layers"
         )
     return RecordedForward(stream, heads)
 
 
 def similarity_rows(clip: str, seen: RecordedForward, *, seed: int) -> Iterator[dict[str, Any]]:
-    """Yield the linear CKA of every two heads, of the streams after every two layers, and of what two layers add.
+    """Yield the linear CKA between all pairs of heads, of layer outputs, and of residual updates.
 
-    `null`: the same with the tokens of one of them in random order, the value for unrelated features.
+    `null` is the random baseline: the CKA after shuffling the tokens of one feature set.
     """
     generator = torch.Generator().manual_seed(seed)
     shuffled = torch.randperm(seen.stream[0].shape[0], generator=generator).to(seen.stream[0].device)
@@ -97,14 +100,14 @@ def similarity_rows(clip: str, seen: RecordedForward, *, seed: int) -> Iterator[
 
 
 def _layers_and_heads(layers: Sequence[Tensor], *, has_heads: bool) -> list[tuple[int, int | None]]:
-    """Return where every feature set is from, in the order of `_cka_of_all`."""
+    """Return the (layer, head) of every feature set, in the order of `_cka_of_all`."""
     if not has_heads:
         return [(layer, None) for layer in range(len(layers))]
     return [(layer, head) for layer, features in enumerate(layers) for head in range(features.shape[1])]
 
 
 def _cka_of_all(layers: Sequence[Float[Tensor, "n _ d"]], order: slice | Int[Tensor, "n"]) -> list[list[float]]:
-    """Return the CKA of every two feature sets of all layers, the tokens of the second in an `order`."""
+    """Return the CKA between all pairs of feature sets; the tokens of the second set are indexed by `order`."""
     # Layer by layer, to keep products of features small.
     return torch.cat([torch.cat([cka(a, b[order]) for b in layers], dim=1) for a in layers]).tolist()
 
@@ -134,10 +137,11 @@ def _squared_norms(first: Float[Tensor, "n a d"], second: Float[Tensor, "n b e"]
 def token_similarity_rows(
     clip: str, seen: RecordedForward, motion: Sequence[Float[Tensor, "h w 2"]], *, seed: int
 ) -> Iterator[dict[str, Any]]:
-    """Yield rows on how similar the tokens of every latent frame but the first are to others, after every layer.
+    """Yield the similarity between tokens and their predictors, per layer and for every latent frame but the first.
 
-    Layer -1 is the embedding. Columns `cosine` and `explained` as of `compare_tokens`, less the clip's mean token;
-    `motion` is its mean length in tokens. The argument `motion`: as `token_motion` returns it.
+    Layer -1 is the patch embedding. `cosine` and `explained` come from `compare_tokens`, after subtracting the clip's
+    mean token. The argument `motion` is the output of `token_motion`, and the column `motion` is its mean magnitude in
+    tokens.
     """
     for layer, stream in enumerate(seen.stream, -1):
         tensor = stream.to(torch.promote_types(stream.dtype, torch.float32))
@@ -154,11 +158,11 @@ def token_similarity_rows(
 def compare_tokens(
     now: Float[Tensor, "c h w"], before: Float[Tensor, "c h w"], motion: Float[Tensor, "h w 2"], *, seed: int
 ) -> dict[str, tuple[float, float]]:
-    """Return, by place, the mean cosine similarity of a frame's tokens to others, and the share that these explain.
+    """Return the mean cosine similarity and the explained variance of a frame's tokens, for each predictor.
 
-    The share is 1 - |token - other|^2 / |token|^2, summed over tokens. `motion`: where each token of `now` was in
-    `before`, as (dx, dy) in tokens; sampled bilinearly. Tokens whose motion leaves the frame are left out for every
-    place.
+    The explained variance is 1 - |token - prediction|^2 / |token|^2, with both norms summed over tokens. `motion` is
+    the backward flow from `now` to `before`, as (dx, dy) in tokens, and is sampled bilinearly. Tokens that it moves out
+    of the frame are excluded for all predictors.
     """
     _, height, width = now.shape
     y, x = torch.meshgrid(torch.arange(height), torch.arange(width), indexing="ij")
@@ -182,16 +186,16 @@ def compare_tokens(
 
 def _cosine_and_explained(tokens_now: Float[Tensor, "c k"], predictor: Float[Tensor, "c k"]) -> tuple[float, float]:
     if not tokens_now.shape[1]:
-        raise UserError("every token moves out of the frame; the motion of this clip is too strong to follow")
+        raise UserError("The motion in this clip is too strong: every token leaves the frame. Use a larger --crop.")
     cosine = F.cosine_similarity(tokens_now, predictor, dim=0).mean()
     explained = 1 - (tokens_now - predictor).double().square().sum() / tokens_now.double().square().sum()
     return float(cosine), float(explained)
 
 
 def token_motion(frames: UInt8[Tensor, "t 3 y x"], token: tuple[int, int]) -> list[Float[Tensor, "h w 2"]]:
-    """Return where the tokens of every frame but the first were one frame before, as (dx, dy) in tokens, by DIS.
+    """Return the backward optical flow (DIS) of every frame but the first, as (dx, dy) in tokens.
 
-    `frames`: one clip frame per latent frame. `token`: rows and columns of its pixels per token.
+    `frames` has one video frame per latent frame, and `token` is the height and width of a token in pixels.
     """
     grey = luma(frames).round().to(torch.uint8).cpu().numpy()
     below, right = (-length % side for length, side in zip(frames.shape[-2:], token, strict=True))
@@ -205,22 +209,31 @@ def token_motion(frames: UInt8[Tensor, "t 3 y x"], token: tuple[int, int]) -> li
 
 
 def group_heads(heads: pd.DataFrame, table: RoutingTable, *, seed: int) -> tuple[pd.DataFrame, pd.DataFrame]:
-    """Group the heads of a heads.csv by k-means; return a row per number of groups, and the heads in the best grouping.
+    """Cluster the heads of a heads.csv with k-means.
 
-    The best one has the highest silhouette. `rand`: adjusted Rand index of the groups and the patterns of the routing
-    table, with its interval over resampled clips; `rand_chance`: its 95th percentile for randomly permuted patterns;
-    `steady`: its mean between these groups and those of resampled clips. ValueError if all heads have the same
-    statistics, or there are fewer than four.
+    Args:
+        heads: The head statistics.
+        table: The routing whose patterns the clusters are compared with.
+        seed: The random seed.
+
+    Returns:
+        Two tables. The first has a row per number of clusters: `rand` is the adjusted Rand index with the routed
+            patterns (with a bootstrap interval over clips), `rand_chance` its 95th percentile for permuted patterns,
+            and `steady` the mean index with the clusters of resampled clips. The second gives each head's cluster in
+            the clustering with the highest silhouette score.
+
+    Raises:
+        UserError: If there are fewer than four heads, or fewer than three with distinct statistics.
     """
     heads_in_order = sorted(set(zip(heads["layer"], heads["head"], strict=True)))
     if len(heads_in_order) < 4:
-        raise UserError(f"there are {len(heads_in_order)} heads; allowed: at least 4, to be grouped")
+        raise UserError(f"Clustering needs at least 4 heads, but the model has {len(heads_in_order)}.")
     patterns = np.array([table.layers[layer][head] for layer, head in heads_in_order])
     clips = sorted(heads["clip"].unique())
     points = head_features(heads, clips)
     distinct_heads = len(np.unique(points, axis=0))
     if distinct_heads < 3:
-        raise UserError("the statistics of all heads are the same; they cannot be grouped")
+        raise UserError(f"Clustering needs at least 3 heads with distinct statistics, but found {distinct_heads}.")
     generator = np.random.default_rng(seed)
     clip_draws = [generator.integers(len(clips), size=len(clips)) for _ in range(RESAMPLES)]
     resampled_features = [head_features(heads, [clips[number] for number in pick]) for pick in clip_draws]
@@ -244,7 +257,7 @@ def _agreement(
     patterns: np.ndarray,
     shuffle: np.random.Generator,
 ) -> dict[str, Any]:
-    """Return the columns of `group_heads` that say how groups agree with patterns, and with their resamples."""
+    """Return the adjusted Rand indices of `group_heads` for one clustering."""
     chance = [adjusted_rand_score(shuffle.permutation(patterns), groups) for _ in range(PERMUTATIONS)]
     low, high = np.quantile([adjusted_rand_score(patterns, grouping) for grouping in resampled], [0.025, 0.975])
     return {
@@ -259,7 +272,7 @@ def _agreement(
 def head_features(heads: pd.DataFrame, clips: Sequence[str]) -> Float[np.ndarray, "n features"]:
     """Return a standardised row per (layer, head): `kl_rel` of every pattern, and PATTERN_FREE_STATISTICS.
 
-    Means over `clips`, in which a resample may repeat a clip.
+    The statistics are averaged over `clips`, which may contain repeats.
     """
     index = ["layer", "head"]
     weights = pd.Series(clips).value_counts()
@@ -274,7 +287,7 @@ def head_features(heads: pd.DataFrame, clips: Sequence[str]) -> Float[np.ndarray
 
 
 def _cluster_heads(points: Float[np.ndarray, "n features"], k: int, seed: int) -> Int[np.ndarray, "n"]:
-    """Return the group of every point, numbered by the mean of the first feature, so that numbers repeat."""
+    """Return the cluster of every point; clusters are numbered by their mean first feature, for stable labels."""
     clustering = KMeans(k, n_init=4, random_state=seed).fit(points)
     rank = np.argsort(np.argsort(clustering.cluster_centers_[:, 0], kind="stable"))
     return rank[clustering.labels_]

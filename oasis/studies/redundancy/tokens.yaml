@@ -1,30 +1,32 @@
-title: Tokens that repeat
+title: Temporal and spatial redundancy of tokens
 question: >-
-  How much of a token does the frame before already say, at the same place and along the motion, and how does that compare with its neighbour in the same frame?
+  How well is a token predicted by the previous latent frame, with and without motion compensation, and by its spatial neighbour in the same frame?
 findings: |
   {% if tokens | length %}
   {% set along = mean(tokens.assign(gain=tokens["moved"] - tokens["same"]), "gain") %}
-  {{ along | verdict }}: The frame before foretells {{ mean(tokens, "same") | form(".0%") }} of a token at the same place and
-  {{ mean(tokens, "moved") | form(".0%") }} along the motion (mean motion {{ motion | form(".2f") }} tokens).
+  {{ along | verdict }}: The previous frame explains {{ mean(tokens, "same") | form(".0%") }} of the token variance without motion compensation and
+  {{ mean(tokens, "moved") | form(".0%") }} with it. The mean motion is {{ motion | form(".2f") }} tokens per latent frame.
 
   {% set space = mean(tokens.assign(gain=tokens["moved"] - tokens["beside"]), "gain") %}
-  {{ space | verdict }}: The next token of the same frame foretells {{ mean(tokens, "beside") | form(".0%") }}, a random one
+  {{ space | verdict }}: The adjacent token in the same frame explains {{ mean(tokens, "beside") | form(".0%") }}, and a random token of the previous frame
   {{ mean(tokens, "elsewhere") | form(".0%") }}.
 
-  limit: Likeness of tokens is not redundancy of work: whether a likely token may be left out was not measured.
+  limit: Similar tokens do not prove redundant computation. The effect of skipping predictable tokens was not measured.
   {% else %}
-  limit: The clips have one latent frame; there is no frame before.
+  limit: The clips have only one latent frame, so temporal redundancy cannot be measured.
   {% endif %}
 terms:
-  explained: >-
-    1 - |token - other|^2 / |token|^2, summed over tokens: 1 is a copy, 0 no better than the mean token, -1 a token that has nothing to do with it.
-  moved: >-
-    Where the motion (OpenCV's DIS on the ground truth, or on the LQ clip where there is none) leads to, sampled bilinearly, which also smooths.
+  explained variance (explained): >-
+    1 - |token - prediction|^2 / |token|^2, with both norms summed over tokens. A copy scores 1, the mean token 0, and an unrelated token -1.
+  motion compensation (moved): >-
+    The previous frame is warped by optical flow (OpenCV's DIS on the ground truth, or on the low-quality input if there is none). The bilinear sampling also
+    smooths the tokens.
+  brackets and error bars: 95 % confidence intervals over clips.
 pictures:
   tokens:
-    alt: 'Curves over layers: how alike a token is to one of the frame before, its neighbour, a random one.'
+    alt: Explained variance and cosine similarity against the layer index, for four predictors of a token.
     caption: >-
-      The mean token of the clip is taken off first, because it is common to all. Bars are 95 % intervals over clips. Below 0, the other token foretells less
-      than the mean token does.
+      Similarity between each token and four predictors, after every layer. The clip's mean token is subtracted first, so a negative explained variance is
+      worse than predicting the mean.
 tables:
-  tokens.csv: Every latent frame of every clip, behind every layer
+  tokens.csv: Similarity per clip, layer and latent frame

@@ -13,13 +13,13 @@ from oasis.score import intervals
 from oasis.studies.stability.tables import FEW_RESAMPLES, GRID_STATISTICS, HeadStatistics
 
 CHANCE = "-chance"
-"""Suffix of measures between two resamples of one table's clips."""
+"""Suffix of the resampling baselines: metrics between two bootstrap samples of one table's clips."""
 MAX_SUBSETS = 100
-"""Most groups of clips that are drawn for each number of clips."""
+"""Maximum number of clip subsets drawn per subset size."""
 MAX_SIZES = 11
-"""Most numbers of clips that are tried, evenly from one to all."""
+"""Maximum number of subset sizes, spaced evenly from one clip to all."""
 ALL = "all"
-"""Stands for all clips, and for the heads under every pattern at once."""
+"""Label for all clips, and for all patterns pooled."""
 HeadValues = Float[np.ndarray, "*resamples heads"]
 HeadPatterns = Int[np.ndarray, "*resamples heads"]
 ClipNumbers = tuple[int, ...]
@@ -37,9 +37,9 @@ def means_of_heads(tables: Sequence[HeadStatistics]) -> pd.DataFrame:
 
 
 def patterns_of_heads(tables: Sequence[HeadStatistics], reference: HeadStatistics) -> pd.DataFrame:
-    """Return the pattern of every head by every table, one row per (table, layer, head).
+    """Return the routed pattern of every head, one row per (table, layer, head).
 
-    `same`: 1 if it is also that by the reference; `kept`: the share of resamples of the table's own clips that give it.
+    `same` is 1 if the reference assigns the same pattern. `kept` is the share of bootstrap samples that assign it.
     """
     parts = []
     for table in tables:
@@ -55,7 +55,7 @@ def patterns_of_heads(tables: Sequence[HeadStatistics], reference: HeadStatistic
 
 
 class PairMeasure(NamedTuple):
-    """One number between two tables with its bounds; `pattern` is empty where it is about the routing."""
+    """One metric between two tables, with its confidence interval; `pattern` is empty for routing metrics."""
 
     pattern: str
     measure: str
@@ -65,13 +65,13 @@ class PairMeasure(NamedTuple):
 
 
 def compare_pairs(tables: Sequence[HeadStatistics]) -> pd.DataFrame:
-    """Return every measure between every two tables `a` and `b` with its interval.
+    """Return all metrics, with confidence intervals, for every pair of tables `a` and `b`.
 
-    Per pattern: `spearman`, `kendall` and `difference`, the mean |difference| of the heads' means. For the routing:
-    `changed`, the share of heads whose pattern differs; Cohen's `kappa`; and both ways `regret` and `regret_share`
-    (`ChosenRouting.regret`), with the routing decided on `a` and the statistics of `b`. A measure with the suffix
-    `-chance` compares two resamples of the clips of one table, the less stable of the two. Patterns that cover the
-    whole grid of a table are left out: under them all heads are alike.
+    The metrics per pattern are `spearman`, `kendall` and `difference` (the mean absolute difference of the heads'
+    means). Those of the routing are `changed` (the share of heads with another pattern), Cohen's `kappa`, and, in both
+    directions, `regret` and `regret_share` of the routing of `a` on the statistics of `b`. A metric with the suffix
+    `-chance` compares two bootstrap samples of the less stable table. Patterns that cover a table's whole token grid
+    are excluded.
     """
     chances = {table.name: list(_chance_measures(table)) for table in tables}
     rows: list[tuple[object, ...]] = []
@@ -129,7 +129,7 @@ def _regret_measures(a: HeadStatistics, b: HeadStatistics) -> Iterator[PairMeasu
 
 
 def _chance_measures(table: HeadStatistics) -> Iterator[PairMeasure]:
-    """Yield measures between two resamples of one table's clips: each resample is compared with the next one."""
+    """Yield the resampling baselines of a table, by comparing each bootstrap sample with the next."""
     draws = {
         (pattern, "spearman"): intervals.spearman(means[:-1], means[1:])
         for pattern, means in zip(table.local, table.resampled, strict=True)
@@ -157,13 +157,12 @@ def kappa(one: HeadPatterns, other: HeadPatterns) -> Float[np.ndarray, "*resampl
 
 
 def agreement_by_clips(table: HeadStatistics) -> pd.DataFrame:
-    """Return how well the statistics of k clips agree with those of all clips, and with those of k other clips.
+    """Return the agreement of k clips with all clips, and with k other clips, for at most MAX_SIZES values of k.
 
-    `against` "all": the k clips are part of the table, so this is an upper bound, which reaches 1 by construction.
-    `against` "others": the agreement to expect with unseen clips, for k up to half of the clips. Measures are
-    `spearman` per pattern, `same` (share of heads of equal pattern) and `regret_share` of the k clips' routing by the
-    other statistics. `low` and `high` hold 95 % of the draws; draws overlap, so this is no confidence interval. Of more
-    than MAX_SIZES numbers of clips only so many are tried.
+    Rows with `against` "all" are an upper bound that reaches 1 by construction. Rows with "others" estimate the
+    agreement with unseen clips, for k up to half of the clips. The metrics are `spearman` per pattern, `same` (the
+    share of heads with the same pattern) and `regret_share`. `low` and `high` cover 95 % of the subsets; subsets
+    overlap, so they are not a confidence interval.
     """
     rows: list[tuple[object, ...]] = []
     clips, seed = len(table.clips), table.comparison.seed
@@ -179,14 +178,14 @@ def agreement_by_clips(table: HeadStatistics) -> pd.DataFrame:
 
 
 def _spread_evenly(most: int) -> set[int]:
-    """Return the numbers from 1 to `most`, or MAX_SIZES of them."""
+    """Return at most MAX_SIZES evenly spaced integers from 1 to `most`."""
     return {*np.linspace(1, most, min(most, MAX_SIZES)).round().astype(int).tolist()}
 
 
 def _agreement_of_subsets(
     table: HeadStatistics, pairs: Sequence[tuple[ClipNumbers, ...]]
 ) -> Iterator[tuple[object, ...]]:
-    """Yield pattern, measure, mean, bounds and number of draws of every measure between the clips of each pair."""
+    """Yield (pattern, metric, mean, low, high, number of pairs) over pairs of clip subsets."""
     names = [*((pattern, "spearman") for pattern in table.local), ("", "same"), ("", "regret_share")]
     routings = {clips: table.routing_of_clips(clips) for clips in {*itertools.chain.from_iterable(pairs)}}
     measures = []
@@ -199,16 +198,16 @@ def _agreement_of_subsets(
 
 
 def clips_needed(agreement: float, clips: int, target: float) -> float:
-    """Return how many clips two sets need to agree at `target`, given the `agreement` of two sets of `clips` clips.
+    """Estimate the clips per set for a correlation of `target`, given the `agreement` of two sets of `clips` clips.
 
-    The Spearman-Brown formula, which holds for Pearson's correlation of sums of parallel parts; for ranks it is a
-    guide.
+    This is the Spearman-Brown formula. It is exact for Pearson correlations of parallel tests, and approximate for
+    ranks.
     """
     return math.inf if agreement <= 0 else clips * target * (1 - agreement) / (agreement * (1 - target))
 
 
 def draw_disjoint_groups(clips: int, size: int, groups: int, seed: int) -> list[tuple[ClipNumbers, ...]]:
-    """Return groups of `size` clips that have none in common: all that there are, or MAX_SUBSETS random ones."""
+    """Return tuples of disjoint groups of `size` clips: all of them, or MAX_SUBSETS random ones if there are more."""
     if math.prod(math.comb(clips - size * group, size) for group in range(groups)) <= MAX_SUBSETS:
         drawn = itertools.product(itertools.combinations(range(clips), size), repeat=groups)
         return [parts for parts in drawn if len({*itertools.chain(*parts)}) == size * groups]
@@ -218,12 +217,11 @@ def draw_disjoint_groups(clips: int, size: int, groups: int, seed: int) -> list[
 
 
 def transfer_to_grids(tables: Sequence[HeadStatistics], reference: HeadStatistics) -> pd.DataFrame:
-    """Return how well the statistics of the reference `a` carry over to every table `b` of another grid.
+    """Return how well the statistics of the reference `a` transfer to each table `b` with another token grid.
 
-    `statistic`: `kl_mean`; `kl_rel`, which is KL / log(N/|S|); and the first less the second, paired. `measure`:
-    `spearman`; `slope`, which is 1 if values carry over unchanged (noise in `a` lowers it); `error`, how far heads
-    differ as a share of their level. `pattern` "all" pools the heads under all patterns. Patterns that cover the whole
-    grid of a table are left out.
+    `statistic` is `kl_mean`, `kl_rel`, or their paired difference. `measure` is `spearman`, `slope` (1 if values
+    transfer unchanged; noise in `a` lowers it) or `error` (the relative mean absolute difference). The `pattern` "all"
+    pools all patterns. Patterns that cover a table's whole token grid are excluded.
     """
     rows: list[tuple[object, ...]] = []
     for table in tables:
@@ -249,7 +247,7 @@ def _transfer_rows(a: HeadStatistics, b: HeadStatistics) -> Iterator[tuple[objec
 def _transfer_measures(
     a: HeadStatistics, b: HeadStatistics, patterns: Sequence[int]
 ) -> dict[tuple[str, str], Float[np.ndarray, "resamples"]]:
-    """Return every measure by (statistic, measure): of each resample, and last of all clips."""
+    """Return the values by (statistic, metric): one per bootstrap sample, followed by that of the full data."""
     measures = {}
     for statistic in GRID_STATISTICS:
         means = [np.concatenate(table.means(statistic)[patterns]) for table in (a, b)]
@@ -263,7 +261,7 @@ def _transfer_measures(
 
 
 def slope(one: HeadValues, other: HeadValues) -> Float[np.ndarray, "*resamples"]:
-    """Return the least-squares slope of `other` over `one`; NaN where all of `one` are equal."""
+    """Return the least-squares slope of `other` against `one`; NaN where `one` is constant."""
     centred, other_centred = (values - values.mean(axis=-1, keepdims=True) for values in (one, other))
     with np.errstate(invalid="ignore", divide="ignore"):
         return (centred * other_centred).sum(axis=-1) / (centred**2).sum(axis=-1)

@@ -29,12 +29,19 @@ from oasis.video import frames_to_tensor
 
 @dataclass(frozen=True, kw_only=True)
 class Condition:
-    """How heads are probed; the table is called AXIS/NAME.
+    """One condition under which heads are profiled; its table is named AXIS/NAME.
 
-    `weights`: another model, which is probed dense; empty for the one under study. `timestep`: 0..1000, None for the
-    model's own. `degradation` and `seed`: as for `oasis degrade`, applied to the whole clip; then the first `frames`
-    and the central `crop` (height, width in LQ pixels) are taken. `clips`: built-in ones, by default all training
-    clips. `part_of`: an earlier table with the same condition, from which the rows of `clips` are copied.
+    Attributes:
+        axis: The factor in which it differs from the reference.
+        name: The value of that factor.
+        weights: Another model, profiled without routing; empty for the model under study.
+        timestep: The timestep, 0 to 1000; None for the model's own.
+        degradation: The recipe of `oasis degrade`, applied to the whole clip before cropping.
+        seed: The seed of the degradation.
+        frames: The number of leading frames.
+        crop: The height and width of the centre crop, in LQ pixels.
+        clips: The names of built-in clips; by default all training clips.
+        part_of: A previous table with the same settings, from which the rows of `clips` are copied.
     """
 
     axis: str
@@ -76,18 +83,16 @@ CONDITIONS = (
 TRAINING = {
     "tiny": (
         replace(REFERENCE, axis="training", name="routed", weights="tiny-routed"),
-        replace(
-            REFERENCE, axis="untrained", name="random", weights="random-tiny"
-        ),  # a control, so not on the axis of training
+        replace(REFERENCE, axis="untrained", name="random", weights="random-tiny"),  # a control, so it has its own axis
     )
 }
-"""Other stages of the training of a model, by its name."""
+"""Conditions for other checkpoints of a model, by model name."""
 
 
 def conditions_for_model(model: str) -> tuple[Condition, ...]:
-    """Return the conditions for a model: CONDITIONS, and the stages of its training where they are known.
+    """Return CONDITIONS, and those for the model's other checkpoints if there are any.
 
-    A diffusers model reads clean clips: degradations, and seeds of them, do not change those.
+    A diffusers model reads clean clips, so the degradation and seed conditions are omitted for it.
     """
     if model.startswith(subjects.PREFIX):
         return tuple(
@@ -107,10 +112,13 @@ def probe_conditions(
     device: str = "cpu",
     options: DiffusersOptions | None = None,
 ) -> dict[str, Path]:
-    """Probe a model under every condition and return the tables by name, in their order.
+    """Profile a model under every condition, and return the paths of the tables by name.
 
-    Each is WORK/conditions/AXIS/NAME/heads.csv, whole or absent; a resumed run keeps finished ones. ValueError if other
-    settings made them, or if a condition does not fit the clips or the model. `options`: see `oasis.heads.load`.
+    Each table is written atomically to WORK/conditions/AXIS/NAME/heads.csv and reused when a run resumes. `options` is
+    passed to `oasis.heads.load`.
+
+    Raises:
+        UserError: If the cached tables have other settings, or a condition does not fit the clips or the model.
     """
     folder = work / "conditions"
     subject = _load_dense(model, device, options)
@@ -143,7 +151,7 @@ def probe_conditions(
 
 
 def _load_dense(model: str, device: str, options: DiffusersOptions | None) -> Subject:
-    """Load a model as a dense one, even if it comes with a routing."""
+    """Load a model with global attention in every head, ignoring its routing."""
     subject = subjects.load(model, options=options, device=device)
     if isinstance(subject, OasisSubject):
         subject.loaded.model.dit.route(
@@ -170,7 +178,7 @@ def _probe_condition(
 def _cut_clip(
     name: str, hr: UInt8[np.ndarray, "t h w 3"], condition: Condition, subject: Subject
 ) -> UInt8[Tensor, "t 3 y x"]:
-    """Return the part of a clip that a condition takes, degraded before unless the model reads clean clips."""
+    """Degrade a clip, unless the model reads clean clips, and crop it as the condition specifies."""
     scale = SCALE if subject.about.clean else 1
     frames = (
         frames_to_tensor(hr) if subject.about.clean else degrade(hr, condition.degradation, name, condition.seed)[0]
@@ -179,8 +187,8 @@ def _cut_clip(
     clip_size = (len(frames), *(side // scale for side in frames.shape[2:]))
     if any(not 1 <= size <= most for size, most in zip(size, clip_size, strict=True)):
         raise UserError(
-            f"condition {condition.table!r} takes {'x'.join(map(str, size))} (frames, height, width) of LQ clips of "
-            f"{'x'.join(map(str, clip_size))}; allowed: at least 1 and no more than they have"
+            f"condition {condition.table!r} takes {'x'.join(map(str, size))} (frames, height, width) from LQ clips "
+            f"of {'x'.join(map(str, clip_size))}; each size must be between 1 and that of the clips"
         )
     height, width = (scale * side for side in condition.crop)
     top, left = (scale * ((most - size) // 2) for most, size in zip(clip_size[1:], condition.crop, strict=True))

@@ -5,7 +5,7 @@ from oasis.studies.stability import conditions, page
 
 
 def write_for_report(report: Report) -> None:
-    """Write the chapter for `oasis study`."""
+    """Write this study's section for `oasis study`."""
     request = report.request
     tables = conditions.probe_conditions(
         request.model,

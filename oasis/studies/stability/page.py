@@ -30,18 +30,18 @@ from oasis.studies.stability.tables import (
 RULE = "budget:ratio=0.5"
 RESAMPLES = 1000
 HIGH_CORRELATION = 0.9
-"""Rank correlation from which two tables rank heads alike; a convention, as is HIGH_REGRET."""
+"""Rank correlation above which two tables count as agreeing. Like HIGH_REGRET, it is a convention."""
 HIGH_REGRET = 0.1
-"""Regret (see `ChosenRouting.regret`) from which a routing does not carry over."""
+"""Regret (see `ChosenRouting.regret`) above which a routing counts as not transferring."""
 FEW_CLIPS = 6
-"""Clips below which intervals are rough."""
+"""Number of clips below which confidence intervals are only approximate."""
 MEASURES = {
-    "spearman": "rank correlation of heads",
-    "changed": "share of heads that change",
-    "same": "share of heads of equal pattern",
-    "regret_share": "regret (share of the gain)",
+    "spearman": "Spearman correlation",
+    "changed": "heads that change pattern",
+    "same": "heads with the same pattern",
+    "regret_share": "regret",
 }
-STATISTIC_LABELS = {"kl_mean": "mean KL (nats)", "kl_rel": "KL / log(N/|S|)"}
+STATISTIC_LABELS = {"kl_mean": "mean KL (nats)", "kl_rel": "relative KL"}
 
 
 def write_page(
@@ -56,16 +56,27 @@ def write_page(
     trained: bool | None = None,
     command: str = "",
 ) -> None:
-    """Compare named tables of head statistics (heads.csv) and write the chapter into `folder`, whole or not at all.
+    """Compare tables of head statistics, and write the report section atomically and deterministically.
 
-    `reference`: the table that the others are compared with, by default the first. Names of the form AXIS/NAME group
-    tables. `trained`: whether the reference's weights are; by default run.json beside its table says so, or else the
-    model's name. Equal tables and settings give equal bytes. ValueError says what does not fit.
+    Args:
+        paths: The heads.csv files by name. Names of the form AXIS/NAME group the tables that differ in one factor.
+        folder: The output folder.
+        rule: The routing rule.
+        statistic: The column to compare and route by.
+        resamples: The number of bootstrap samples.
+        seed: The random seed.
+        reference: The table that the others are compared with; by default the first.
+        trained: Whether the reference's weights are trained. By default this is read from the run.json next to its
+            table, or inferred from the model's name.
+        command: The command line, for the provenance record.
+
+    Raises:
+        UserError: If a setting is invalid or the tables cannot be compared.
     """
     comparison = ComparisonSettings(statistic=statistic, rule=decide.parse_rule(rule), resamples=resamples, seed=seed)
     tables = {table.name: table for table in read_tables(paths, comparison)}
     if reference is not None and reference not in tables:
-        raise UserError(f"reference {reference!r} is none of the tables; allowed: {', '.join(tables)}")
+        raise UserError(f"--reference is {reference!r}, but must name one of the tables: {', '.join(tables)}")
     base = tables[reference or next(iter(tables))]
     others = [table for table in tables.values() if table is not base]
     rows = {
@@ -156,11 +167,11 @@ def _comparison_record(tables: Sequence[HeadStatistics], reference: HeadStatisti
 def compare_axes(
     pairs: pd.DataFrame, others: Sequence[HeadStatistics], reference: HeadStatistics
 ) -> Iterator[dict[str, Any]]:
-    """Yield for every axis the least alike pair of tables by each measure, with what chance gives that pair."""
+    """Yield, for each axis and metric, the least similar pair of tables and its resampling baseline."""
     values = pairs.dropna(subset="value").set_index(["a", "b", "pattern", "measure"]).sort_index()
     for axis, wanted in _pairs_by_axis(others, reference).items():
         names = dict.fromkeys(name.removeprefix(f"{axis}/") for _, name in wanted)
-        found: dict[str, Any] = {"about": f"{axis or 'Tables'} ({', '.join(names)})"}
+        found: dict[str, Any] = {"about": f"{axis.capitalize() or 'Other conditions'} ({', '.join(names)})"}
         for measure in ("spearman", "changed", "regret_share"):
             if worst := _least_alike(values, wanted, measure):
                 found[measure] = worst
@@ -168,9 +179,10 @@ def compare_axes(
 
 
 def _pairs_by_axis(others: Sequence[HeadStatistics], reference: HeadStatistics) -> dict[str, list[tuple[str, str]]]:
-    """Return the names of the tables that are compared on each axis: every one with the reference.
+    """Return the pairs of table names to compare on each axis.
 
-    A part of the reference's clips agrees with the whole by construction; it is held against the other parts.
+    Tables are compared with the reference. A subset of the reference's clips would agree with it by construction, so it
+    is compared with the disjoint subsets instead.
     """
     axes: dict[str, list[tuple[str, str]]] = {}
     for table in others:
@@ -182,9 +194,9 @@ def _pairs_by_axis(others: Sequence[HeadStatistics], reference: HeadStatistics) 
 
 
 def _least_alike(values: pd.DataFrame, wanted: Sequence[tuple[str, str]], measure: str) -> dict[str, Any] | None:
-    """Return the pair that differs most by a measure, its value, and what chance gives it; None if none has a value."""
+    """Return the least similar pair by one metric, with its value and resampling baseline; None without values."""
     directed = set(wanted)
-    if measure != "regret_share":  # which alone has a direction
+    if measure != "regret_share":  # only regret is asymmetric
         directed |= {(b, a) for a, b in wanted}
     rows = values[values.index.get_level_values("measure") == measure]
     rows = rows[[key[:2] in directed for key in rows.index]]
@@ -201,41 +213,41 @@ def _least_alike(values: pd.DataFrame, wanted: Sequence[tuple[str, str]], measur
 
 
 def _draw_heads(means: pd.DataFrame, label: str) -> Figure:
-    """Draw every head's mean with its interval over the clips of one table, in order of the means."""
+    """Draw the sorted means of all heads of one table, with confidence intervals over clips."""
     rows = means.sort_values(["pattern", "mean"]).rename(columns={"mean": "value", "pattern": "panel"})
     rows = rows.assign(x=rows.groupby("panel").cumcount())
     styles = {"": {"linestyle": "", "markersize": 3}}
-    return charts.line_chart(rows, styles=styles, beside=1, xlabel="heads, in order of their mean", ylabel=label)
+    return charts.line_chart(rows, styles=styles, beside=1, xlabel="heads, sorted by mean", ylabel=label)
 
 
 def _draw_comparison(pairs: pd.DataFrame, reference: HeadStatistics, others: Sequence[HeadStatistics]) -> Figure:
-    """Draw every table against the reference by all measures, with what two drawings of one table's clips give."""
+    """Draw the agreement of every table with the reference, and the resampling baseline, with a panel per metric."""
     rows = pairs[pairs["measure"].str.removesuffix(comparisons.CHANCE).isin(MEASURES)]
     rows = rows[(rows["a"] == reference.name) | ((rows["b"] == reference.name) & (rows["measure"] != "regret_share"))]
     measures = rows["measure"].str.removesuffix(comparisons.CHANCE)
-    series = np.where(rows["measure"] == measures, rows["pattern"].replace("", "routing"), "chance")
+    series = np.where(rows["measure"] == measures, rows["pattern"].replace("", "routing"), "resampling baseline")
     names = np.where(rows["a"] == reference.name, rows["b"], rows["a"])
     rows = rows.assign(row=names, panel=measures.map(MEASURES), series=series)
     rows = rows.sort_values("row", key=lambda names: names.map([table.name for table in others].index), kind="stable")
-    return charts.interval_dots(rows, zero=False, title=f"Every table against {charts.shorten(reference.name)}")
+    return charts.interval_dots(rows, zero=False, title=f"Agreement with {charts.shorten(reference.name)}")
 
 
 def _draw_matrices(pairs: pd.DataFrame, names: Sequence[str]) -> Figure:
-    """Draw the rank correlation of every two tables, a matrix for each pattern."""
+    """Draw the rank correlation between all pairs of tables, with one matrix per pattern."""
     rows = pairs[pairs["measure"] == "spearman"]
     panels = {str(pattern): part for pattern, part in rows.groupby("pattern", sort=False)}
-    return charts.pair_matrices(panels, names, least=0.5, label="Spearman")
+    return charts.pair_matrices(panels, names, least=0.5, label="Spearman correlation")
 
 
 def _draw_agreement(unseen: pd.DataFrame) -> Figure:
-    """Draw how well k clips agree with k others."""
+    """Draw the agreement between two disjoint sets of clips against their size."""
     rows = unseen.rename(columns={"clips": "x", "mean": "value"})
     rows = rows.assign(panel=unseen["measure"].map(MEASURES), series=unseen["pattern"].replace("", "routing"))
-    return charts.line_chart(rows, band=True, xlabel="clips")
+    return charts.line_chart(rows, band=True, xlabel="clips per set")
 
 
 def _draw_transfer(reference: HeadStatistics, others: Sequence[HeadStatistics]) -> Figure:
-    """Draw the heads on other grids over those of the reference, in KL and in KL / log(N/|S|)."""
+    """Draw KL and relative KL on other token grids against their values on the reference grid."""
     parts = [
         pd.DataFrame({"x": reference.means(name).ravel(), "value": table.means(name).ravel()}).assign(
             panel=STATISTIC_LABELS[name], series=f"{charts.shorten(table.name)}: {table.grid}"
@@ -244,4 +256,5 @@ def _draw_transfer(reference: HeadStatistics, others: Sequence[HeadStatistics]) 
         for table in others
         if table.grid != reference.grid
     ]
-    return charts.scatter_chart(pd.concat(parts), diagonal=True, xlabel=f"{reference.name}: {reference.grid}")
+    label = f"reference grid ({reference.name}: {reference.grid})"
+    return charts.scatter_chart(pd.concat(parts), diagonal=True, xlabel=label, ylabel="other grid")

@@ -1,85 +1,93 @@
 title: Stability of head statistics and routing
 question: >-
-  Is the statistic that heads are routed by, and the routing that follows, a property of the heads: the same on other clips, data, degradations, sizes, lengths,
-  seeds and weights?
+  Do the head statistics, and the routing chosen from them, stay the same across clips, degradations, resolutions, clip lengths, seeds and weights? Each
+  condition is one table of head statistics. The regret of a routing is 0 % if it is as good as the best routing for the other condition, and 100 % if it is no
+  better than a random one.
 findings: |
   {% for pattern, (middle, most) in widths %}
-  shown: A head's mean over {{ clips }} clips of {{ table }} is known to ±{{ middle | form(".0%") }} in the median head and to ±{{ most | form(".0%") }} in nine
-  of ten (half of the 95 % interval, {{ pattern }}).
+  shown: For the pattern {{ pattern }}, the 95 % confidence interval of a head's mean over the {{ clips }} clips of {{ table }} is ±{{ middle | form(".0%") }} for
+  the median head, and within ±{{ most | form(".0%") }} for 90 % of the heads.
 
   {% else %}
-  limit: {{ table }} has {{ clips }} clip{{ "" if clips == 1 else "s" }}; intervals need at least 3.
+  limit: {{ table }} has {{ clips }} clip{{ "" if clips == 1 else "s" }}, but confidence intervals need at least 3.
 
   {% endfor %}
   {% for row, mean in halves %}
   {% if row.measure == "spearman" %}
-  {{ mean | verdict(high) }}: {{ row.clips }} clips of {{ table }} rank the heads as {{ row.clips }} others do: Spearman {{ mean | form(".2f") }} in 95 % of
-  {{ row.draws }} splits, {{ row.pattern }}; two sets of about {{ needed(row) | form(".1f") }} clips would agree at {{ high }} (Spearman-Brown).
+  {{ mean | verdict(high) }}: For the pattern {{ row.pattern }}, two disjoint sets of {{ row.clips }} clips rank the heads with a Spearman correlation of
+  {{ mean | form(".2f") }}; the range covers 95 % of {{ row.draws }} splits. By the Spearman-Brown formula, about {{ needed(row) | form(".1f") }} clips per set
+  would give {{ high }}.
 
   {% elif row.measure == "regret_share" %}
-  {{ -mean | verdict(-high_regret) }}: By the statistics of the other clips, the routing of {{ row.clips }} loses {{ mean | form(".1%") }} of what there is to gain
-  over a random placement.
+  {% set same = halves | selectattr("0.measure", "eq", "same") | map(attribute=1) | first %}
+  {{ -mean | verdict(-high_regret) }}: Two disjoint sets of {{ row.clips }} clips assign the same pattern to {{ same | form(".0%") }} of the heads. The routing of
+  one set has a regret of {{ mean | form(".1%") }} on the other.
 
   {% endif %}
   {% endfor %}
   {% for axis in axes %}
-  {{ -axis.regret_share.mean | verdict(-high_regret) }}: {{ axis.about }}: a routing decided on one table loses at most {{ axis.regret_share.mean | form(".1%") }} of
-  what the other's own best gains over a random placement{{ "" if axis.regret_share.mean.low == axis.regret_share.mean.low else " (no interval)" }}
-  ({{ axis.regret_share.pair }}); at most {{ axis.changed.mean | form(".0%") }} of the heads change pattern{% if axis.changed.chance %},
-  {{ axis.changed.chance | form(".0%") }} by chance{% endif %}
-  {% if axis.spearman %}; heads are ranked alike with Spearman {{ axis.spearman.mean | form(".2f") }} at the least ({{ axis.spearman.pair }}){% endif %}.
+  {{ -axis.regret_share.mean | verdict(-high_regret) }}: {{ axis.about }}: the highest regret is {{ axis.regret_share.mean | form(".1%") }}, between
+  {{ axis.regret_share.pair }}{{ "" if axis.regret_share.mean.low == axis.regret_share.mean.low else " (too few clips, no interval)" }}.
+  At most {{ axis.changed.mean | form(".0%") }} of the heads change pattern{% if axis.changed.chance %},
+  against a resampling baseline of {{ axis.changed.chance | form(".0%") }}{% endif %}.
+  {% if axis.spearman %}
+  The lowest Spearman correlation is {{ axis.spearman.mean | form(".2f") }}, between {{ axis.spearman.pair }}{% if axis.spearman.chance %},
+  against a baseline of {{ axis.spearman.chance | form(".2f") }}{% endif %}.
+  {% endif %}
 
   {% endfor %}
   {% for name, nats, share, apart in transfer %}
-  {{ "shown" if apart.low > 0 or apart.high < 0 else "not shown" }}: To the grid of {{ name }},
-  {{ "KL / log(N/|S|)" if apart.value > 0 else "KL in nats" }} carries over better: heads differ by {{ nats.value | form(".1%") }} of their level in KL and by
-  {{ share.value | form(".1%") }} in KL / log(N/|S|), a difference of {{ apart | form(".1%") }}.
+  {{ "shown" if apart.low > 0 or apart.high < 0 else "not shown" }}: On the token grid of {{ name }}, KL changes by {{ nats.value | form(".1%") }} and relative KL
+  by {{ share.value | form(".1%") }}, a difference of {{ apart | form(".1%") }}.
+  {% if apart.low > 0 or apart.high < 0 %}
+  {{ "Relative KL" if apart.value > 0 else "KL" }} transfers better to this grid.
+  {% endif %}
 
   {% endfor %}
   {% if few %}
-  limit: Fewer than 6 clips, so that intervals are rough: {{ few | join(", ") }}.
+  limit: These conditions have fewer than 6 clips, so their confidence intervals are approximate: {{ few | join(", ") }}.
 
   {% endif %}
-  limit: All of this is about {{ all_clips }} clips and what resembles them. Intervals say what other clips of their kind would change; that the clips are such a
-  sample is assumed, not measured.
+  limit: The results rest on {{ all_clips }} clip{{ "" if all_clips == 1 else "s" }}. The confidence intervals apply to similar content, and assume that the clips
+  are a random sample of it.
 terms:
-  interval: >-
-    95 %, by resampling clips (weighted bootstrap); arms are stretched for few clips. Means have percentile intervals; what noise pulls one way (rank correlations,
-    differences) has basic ones, which take that off and may lie mostly on one side of the number; those of what follows from decisions, which jump (changed,
-    regret), are widened to hold 95 % of the resamples. Tables that hold clips of the same names are resampled alike.
-  Spearman: 'Rank correlation of the heads between two tables: 1 is the same order, 0 none.'
-  at most, at the least: The worst table of several; its interval does not know that it was picked.
-  by chance: >-
-    The same measure between two drawings of the clips of one table, of the less stable of the two. Where both tables hold the same clips it is a yardstick: the
-    chance of that pair is smaller.
+  brackets: >-
+    95 % confidence intervals from a weighted bootstrap over clips, widened for small samples. Means have percentile intervals. Rank correlations and
+    differences are biased by noise, so they have basic bootstrap intervals, which may lie mostly on one side of the estimate. The intervals of discrete
+    outcomes (changed heads, regret) are widened to contain 95 % of the resamples. Conditions with the same clip names share their resamples.
+  Spearman correlation: 'The rank correlation of the heads between two conditions: 1 for the same ranking, 0 for unrelated rankings.'
+  highest, lowest, at most: The worst of several pairs of conditions. Its confidence interval is not corrected for this selection.
+  resampling baseline: >-
+    The same metric between two bootstrap samples of one condition's clips, for the less stable of the two conditions. It shows the variation due to the choice
+    of clips alone, and overstates the noise if both conditions use the same clips.
   regret: >-
-    What the routing of one table loses in the statistics of another, against that one's own best of no more FLOPs; as a share of what the own best gains over
-    the same patterns placed at random (0 as good, 1 as random). Patterns cost other shares of dense on another grid, so that there a budget may choose otherwise
-    even where the heads are the same.
-  KL / log(N/|S|): KL as a share of what a head scores that looks everywhere equally (kl_rel). Within a pattern it ranks heads as KL does.
+    The extra loss of one condition's routing on another condition, relative to the best routing there with no more FLOPs. It is given as a share of what
+    that best routing gains over a random placement of the same patterns. The relative cost of a pattern depends on the token grid, so a FLOP budget can choose
+    another routing on another grid even if the heads behave identically.
+  relative KL (kl_rel): >-
+    KL divided by that of uniform attention, log(N/|S|) for a pattern with |S| of N tokens. For a given pattern it ranks the heads as KL does.
 pictures:
   heads:
-    alt: every head's mean with its interval over the clips of {{ table }}, sorted, per pattern
+    alt: The sorted means of all heads over the clips of {{ table }}, with confidence intervals, in one panel per pattern.
     caption: >-
-      Heads whose intervals do not overlap differ by more than the clips explain. Intervals that are wide against the slope of the curve leave the order of neighbours
-      open.
+      Mean of each head over the clips of {{ table }}, sorted, with 95 % confidence intervals. The order of heads with overlapping intervals is uncertain.
   against:
-    alt: per table, its rank correlation with {{ table }}, the share of heads that change pattern, and regret, with intervals
+    alt: For each condition, the rank correlation with {{ table }}, the share of heads that change pattern, and the regret.
     caption: >-
-      A rank correlation near 1, and shares near 0, are alike. Chance: what two drawings of the clips of one table differ by. A table of a part of the reference's
-      clips agrees with it in part by construction.
+      Agreement of each condition with {{ table }}, with 95 % confidence intervals. A condition that uses a subset of the reference's clips partly agrees with it
+      by construction.
   matrix:
-    alt: matrix of Spearman's rank correlations of the heads between every two tables, per pattern
-    caption: '1: the heads are in the same order.'
+    alt: Matrices of Spearman correlations between all pairs of conditions, one per pattern.
+    caption: Spearman correlation of the head statistics between all pairs of conditions, for each pattern.
   clips:
-    alt: rank correlation, share of equal patterns and regret of k clips against k others
-    caption: What k clips say about k that were not seen; the bands hold 95 % of the draws.
+    alt: Rank correlation, share of heads with the same pattern, and regret, against the number of clips.
+    caption: Agreement between two disjoint sets of clips, against the size of the sets. Bands cover 95 % of the splits.
   transfer:
-    alt: scatter of the heads on other grids over those of {{ table }} with the identity line, in KL and in KL / log(N/|S|)
-    caption: On the dashed line a head scores the same on both grids.
+    alt: Scatter plots of KL and relative KL on other token grids against their values on {{ table }}.
+    caption: Head statistics on other token grids against those on the reference grid. Points on the dashed line are equal on both.
 tables:
-  intervals.csv: every head's mean over clips with its interval
-  changed.csv: 'the pattern of every head under every table; same: as under the reference, kept: share of resamples'
-  enough.csv: k clips against all clips and against k others
-  pairs.csv: every measure between every two tables
-  transfer.csv: how well KL and KL / log(N/|S|) carry over to another grid
+  intervals.csv: Mean of each head over clips, with its confidence interval
+  changed.csv: 'Pattern of each head per condition (same: equal to the reference; kept: share of resamples with this pattern)'
+  enough.csv: Agreement of k clips with all clips and with k other clips
+  pairs.csv: All metrics for every pair of conditions
+  transfer.csv: Transfer of KL and relative KL to other token grids

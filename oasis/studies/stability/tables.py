@@ -19,16 +19,16 @@ from oasis.routing.heads import KEY_COLUMNS, column_array, read_heads
 from oasis.score import intervals
 
 FEW_RESAMPLES = 200
-"""Resamples for what is slow (choosing routings, Kendall's tau): the first of all resamples."""
+"""Number of leading bootstrap samples used for the slow statistics: routings and Kendall's tau."""
 MIN_RESAMPLES = 40
-"""So that one resample lies beyond each bound of 95 %."""
+"""The fewest bootstrap samples with which one lies beyond each bound of a 95 % interval."""
 GRID_STATISTICS = ("kl_mean", "kl_rel")
-"""Statistics that may carry over to another token grid: KL in nats, or relative to that of uniform attention."""
+"""Statistics whose transfer to other token grids is tested: KL in nats, and KL relative to uniform attention."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class ComparisonSettings:
-    """How tables are compared: by which statistic and rule, with how many resamples, drawn from which seed."""
+    """The statistic, routing rule and bootstrap settings with which tables are compared."""
 
     statistic: str
     rule: Rule
@@ -37,13 +37,13 @@ class ComparisonSettings:
 
     def __post_init__(self) -> None:
         if self.resamples < MIN_RESAMPLES:
-            raise UserError(f"resamples is {self.resamples}; allowed: a whole number of at least {MIN_RESAMPLES}")
+            raise UserError(f"resamples is {self.resamples}, but must be an integer of at least {MIN_RESAMPLES}")
         if self.seed < 0:
-            raise UserError(f"seed is {self.seed}; allowed: a whole number of at least 0")
+            raise UserError(f"seed is {self.seed}, but must be a non-negative integer")
 
 
 class ChosenRouting:
-    """The routing that a rule chooses; heads are flattened layer by layer. ValueError if the rule cannot be met."""
+    """The routing chosen by a rule, with heads flattened layer by layer; the rule must be feasible."""
 
     def __init__(self, rule: Rule, choices: rules.Choices) -> None:
         self.pairs = choices.pairs
@@ -53,37 +53,41 @@ class ChosenRouting:
 
     @functools.cached_property
     def front(self) -> list[Float[np.ndarray, "choices"]]:
-        """Pairs and loss of the best choices at every cost; solving this takes longer than the rule."""
+        """The Pareto front of query-key pairs against loss; cached because it takes longer than applying the rule."""
         return [np.array(side) for side in zip(*rules.pareto_front(self._choices), strict=True)]
 
     def regret(self, other: "ChosenRouting") -> tuple[float, float]:
-        """Return what this routing loses by the statistics of `other` beyond the best one there of no more FLOPs.
+        """Return this routing's extra loss on the statistics of `other`, over the best routing with no more FLOPs.
 
-        The first number is the sum over heads, the second its share of what the best one gains over the same patterns
-        placed at random: 0 is as good as the best, 1 as good as random (in expectation).
+        The first number is summed over heads. The second divides it by the gain of the best routing over a random
+        placement of the same patterns: 0 is optimal, and 1 is as good as random in expectation.
         """
-        # Added from the last head to the first, as `rules.pareto_front` does, so that no rounding puts a choice below
-        # the front.
+        # Sum in the order of `rules.pareto_front` (last head first), so that rounding cannot beat the front.
         own_loss = float(np.cumsum(np.take_along_axis(other.loss, self.chosen[:, None], axis=1)[::-1])[-1])
         pairs, loss = other.front
         best = float(loss[np.searchsorted(pairs, other.pairs[self.chosen].sum(), side="right") - 1])
         possible_gain = float(other.loss.mean(axis=0)[self.chosen].sum()) - best
         regret = max(own_loss - best, 0.0)
-        # Where nothing can be gained, but for rounding, every placement is equally good, so nothing is lost either.
+        # If the possible gain is only rounding error, all placements are equally good and the regret is 0.
         return regret, regret / possible_gain if possible_gain > 1e-9 * own_loss else 0.0
 
 
 class HeadStatistics:
-    """One heads.csv, by a name of the form AXIS/NAME if it belongs to several that differ in one thing.
+    """The statistics of one heads.csv, their bootstrap samples, and the resulting routings.
 
-    `choices`: by means over all clips of the compared statistic. `local`: names of the patterns without global, under
-    which every statistic is 0. `unlimited_patterns`: names of those that cover the whole grid, so that all heads are
-    alike under them. `values`: "layers heads local clips" by statistic; in all other arrays heads are flattened.
+    Names of the form AXIS/NAME group tables that differ in one factor. Heads are flattened in all arrays but `values`.
+    The constructor raises `UserError` if the rule is infeasible.
 
-    `mean`, "local heads", has the means of the compared statistic over all clips, `resampled`, "local resamples heads",
-    those over every resample of the clips. `routing` is what the rule makes of the mean, `resampled_routings` what it
-    makes of the first FEW_RESAMPLES resamples, and `resampled_patterns`, "resamples heads", the numbers of the patterns
-    in these. ValueError if the rule cannot be met.
+    Attributes:
+        choices: The routing problem for the compared statistic, averaged over clips.
+        local: The pattern names without `global`, for which every statistic is 0.
+        unlimited_patterns: The patterns that cover the whole token grid, and so do not distinguish heads.
+        values: Arrays of shape (layers, heads, local, clips), by statistic.
+        mean: The compared statistic averaged over clips, of shape (local, heads).
+        resampled: The same mean for every bootstrap sample, of shape (local, resamples, heads).
+        routing: The routing chosen from `mean`.
+        resampled_routings: The routings chosen from the first FEW_RESAMPLES bootstrap samples.
+        resampled_patterns: Their pattern indices, of shape (resamples, heads).
     """
 
     def __init__(self, name: str, path: Path, comparison: ComparisonSettings) -> None:
@@ -137,26 +141,27 @@ class HeadStatistics:
 def _flatten_heads(
     means: Float[np.ndarray, "*resamples layers heads local"],
 ) -> Float[np.ndarray, "local *resamples all"]:
-    """Return means with their heads flattened, at least 0: rounding may leave a KL a hair below."""
+    """Flatten layers and heads, and clip at 0, because rounding can make a KL slightly negative."""
     return rearrange(means.clip(min=0), "... layers heads local -> local ... (layers heads)")
 
 
 def read_tables(paths: Mapping[str, Path], comparison: ComparisonSettings) -> list[HeadStatistics]:
-    """Read tables of equal layers, heads and patterns; clips, grids and weights may differ.
+    """Read tables with the same layers, heads and patterns; their clips, grids and weights may differ.
 
-    ValueError, one sentence, names the table that does not fit.
+    Raises:
+        UserError: If a table does not match the first one.
     """
     first, *others = tables = [HeadStatistics(name, path, comparison) for name, path in paths.items()]
     for other in others:
         heads = [table.choices.loss.shape[:2] for table in (first, other)]
         if heads[0] != heads[1]:
             raise UserError(
-                f"table {other.name!r} has {heads[1][0]} layers of {heads[1][1]} heads, {first.name!r} has "
-                f"{heads[0][0]} of {heads[0][1]}; only tables of equal layers and heads can be compared"
+                f"table {other.name!r} has {heads[1][0]} layers of {heads[1][1]} heads, but {first.name!r} has "
+                f"{heads[0][0]} of {heads[0][1]}. Compare only tables of the same architecture."
             )
         if first.choices.patterns != other.choices.patterns:
             raise UserError(
-                f"table {other.name!r} has the patterns {', '.join(other.local)}, {first.name!r} has "
-                f"{', '.join(first.local)}; only tables of equal patterns can be compared"
+                f"table {other.name!r} has the patterns {', '.join(other.local)}, but {first.name!r} has "
+                f"{', '.join(first.local)}. Profile both with the same --patterns."
             )
     return tables

@@ -1,4 +1,6 @@
-title: Is a variant still as good?
-question: What do narrowed heads cost a whole model, beside what bfloat16 and new weights change?
+title: Quality of model variants
+question: >-
+  How much quality does head routing cost, compared with bfloat16 inference and with retrained weights? Each finding is the result of `oasis verify` for one
+  variant against its baseline.
 tables:
-  verdicts.csv: What `oasis verify` says by each measure; a loss above 0 is worse
+  verdicts.csv: Verdict per metric; a positive loss means that the variant is worse
