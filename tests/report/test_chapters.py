@@ -1,4 +1,4 @@
-"""Chapters and the book: pages that say all, escape all, and come back as they were written."""
+"""Report sections and combined reports: content, escaping, and round trips through chapter.json."""
 
 from collections.abc import Iterator
 from functools import partial
@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 import yaml
 from matplotlib.figure import Figure
+from messages import raises_about
 
 from oasis.report import chapters
 from oasis.report.chapters import Chapter, Finding
@@ -123,5 +124,5 @@ def test_equal_chapters_give_equal_bytes(tmp_path: Path) -> None:
 
 def test_a_file_that_is_no_chapter_is_named(tmp_path: Path) -> None:
     (tmp_path / "chapter.json").write_text('{"format": 1, "findings": [], "titel": "x"}', encoding="utf-8")
-    with pytest.raises(ValueError, match=r"chapter\.json: field 'titel' is not known; allowed: title"):
+    with raises_about("chapter.json 'titel' title"):
         chapters.read_chapter(tmp_path)

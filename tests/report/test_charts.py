@@ -1,4 +1,4 @@
-"""Charts put every number where it belongs; how they look is for eyes."""
+"""Charts place every value correctly; their appearance is not tested."""
 
 import numpy as np
 import pandas as pd

@@ -302,7 +302,7 @@ def test_the_command_writes_a_chapter(tmp_path: Path, capsys: pytest.CaptureFixt
     assert set(chapter.record["tables"]) == {"small", "other/<b>"}
     pairs = pd.read_csv(out / "pairs.csv")
     worst = pairs[pairs["measure"] == "spearman"]["value"].min()
-    assert f"{worst:.2f} (" in next(finding.text for finding in chapter.findings if "ranked alike" in finding.text)
+    assert f"{worst:.2f} (" in next(finding.text for finding in chapter.findings if "lowest Spearman" in finding.text)
     page = (out / "index.html").read_text(encoding="utf-8")
     assert "<b>=" not in page and "other/&lt;b&gt;" in page
     for picture in chapter.pictures:

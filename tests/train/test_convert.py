@@ -66,7 +66,7 @@ def test_every_tensor_arrives_from_either_layout(layout: Callable[[Path], Path],
     assert len(record["transformer"]["files"]) == {"official": 1, "diffusers": 3}[names]
     text = (out / "README.md").read_text()
     assert "not trained for super-resolution" in text and record["weights_sha256"] in text
-    assert f"have {names} names" in text and "random (Xavier uniform, seed 2026)" in text and "{" not in text
+    assert f"({names} tensor names)" in text and "random (Xavier uniform, seed 2026)" in text and "{" not in text
 
 
 def test_the_fitted_embedding_shows_the_network_what_it_knows(tmp_path: Path) -> None:

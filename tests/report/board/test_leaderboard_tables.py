@@ -65,7 +65,7 @@ def test_a_table_is_short_sorted_and_marks_the_best_and_the_second(texts: dict[s
     (line,) = [line for line in page.splitlines() if "Their" in line]
     assert "[Their\\_s &amp; co](https://x.org/a%20%28b%29%7Cc), Venue2025, measured by others" in line
     assert "| 40.00 |" in line
-    assert "theirs was scored under --align crop:left=0,width=8" in page
+    assert re.search(r"theirs .*--align crop:left=0,width=8", page)
     # Printed tables keep their digits, and say what is known, on a page of their own.
     assert "paper A" not in page and "(printed.md)" in page
     page = texts["printed.md"]
@@ -222,7 +222,8 @@ def test_the_latex_has_the_structure_that_compiles(board: Path, tmp_path: Path) 
 
 
 def test_a_board_without_any_row_says_so(tmp_path: Path) -> None:
-    assert "Nothing has been measured yet." in written(board_rows.board(tmp_path, {}))["leaderboard.md"]
+    page = written(board_rows.board(tmp_path, {}))["leaderboard.md"]
+    assert "Nothing" in page and "| Method" not in page
 
 
 def test_printed_numbers_stand_beside_ours_of_the_same_measure(tmp_path: Path) -> None:

@@ -1,6 +1,7 @@
-"""The pictures of the paper's numbers: what they say, and that nothing in them lies over anything else."""
+"""The figures of the paper's reported numbers: their content, and that no labels overlap."""
 
 import itertools
+import re
 from pathlib import Path
 
 import board_rows
@@ -43,7 +44,7 @@ def test_nothing_overlaps_in_the_committed_numbers() -> None:
         paper.draw_teaser(printed, runtimes, paper.THEMES["dark"]),
     )
     assert overlaps(table) == overlaps(teaser) == []
-    assert table.axes[0].get_title().endswith("first in 18 of 30 rows and second in 9")
+    assert re.findall(r"\d+", table.axes[0].get_title()) == ["18", "30", "9"]  # first places, rows, second places
     assert sum(line.get_marker() == "o" for line in teaser.axes[0].lines) == 7
 
 

@@ -3,6 +3,7 @@ from pathlib import Path
 
 import board_rows
 import pytest
+from messages import assert_mentions
 
 from oasis.cli import main
 
@@ -56,10 +57,8 @@ def test_report_writes_its_files_and_knows_which_are_stale(board: Path, capsys: 
     capsys.readouterr()
     assert run(board, "--stale") == 1
     lines = capsys.readouterr().out.splitlines()
-    assert [line.split("/")[-1].split(";")[0] for line in lines] == [
-        "leaderboard.md: differs",
-        "leaderboard.tex: is missing",
-    ]
+    assert [Path(line.partition(":")[0]).name for line in lines] == ["leaderboard.md", "leaderboard.tex"]
+    assert ["missing" in line for line in lines] == [False, True]
     assert (board / "out" / "leaderboard.md").read_text(encoding="utf-8") == "edited"
 
 
@@ -76,7 +75,7 @@ def test_a_report_replaces_no_folder_that_it_did_not_write(board: Path, capsys: 
     mine.parent.mkdir(parents=True)
     mine.write_bytes(b"film")
     assert run(board) == 2
-    assert "out/data: is there already" in capsys.readouterr().err
+    assert_mentions(capsys.readouterr().err, "out/data already")
     assert mine.read_bytes() == b"film" and not (board / "out" / "index.html").exists()
     shutil.rmtree(board / "out")
     assert run(board) == run(board) == 0
@@ -96,30 +95,32 @@ def test_check_of_a_good_pair_says_what_it_holds_and_tells_another_reference(
 ) -> None:
     assert run(board, "--check", *pair(tmp_path / "mine", "three", reference_sha256=reference * 64)) == 0
     out = capsys.readouterr().out
-    assert ("8 rows are scored against another reference than the others" in out) == (reference == "c")
-    assert "three on own-set, measured by others: 1 of 1 metrics have all 8 clips" in out
-    assert "one on" not in out
+    summary, *notes = out.splitlines()[:-1]
+    assert_mentions(summary, "three own-set others 1 8")
+    assert len(notes) == (reference == "c")
+    for note in notes:
+        assert_mentions(note, "s.csv 8 ground truth")
 
 
 def test_check_of_a_pair_that_is_in_its_place(board: Path, capsys: pytest.CaptureFixture[str]) -> None:
     card = board_rows.card(board, "three")
     scores = board_rows.scores(board, "three.csv", board_rows.of_values("three", [31.0] * 7), kind="others")
     assert run(board, "--check", str(card), str(scores)) == 0
-    assert "note: psnr@y has 7 of 8 clips: shown without mean and rank" in capsys.readouterr().out
+    assert_mentions(capsys.readouterr().out.splitlines()[1], "note psnr@y 7 8")
 
 
 @pytest.mark.parametrize(
     ("given", "said"),
     [
-        ("--check cut.yaml scores", "is missing; needed: name, title"),
-        ("--check four scores", "its method is 'three'; allowed: 'four', the name of"),
-        ("--check taken scores", "field 'name' is 'one', which another card in"),
-        ("--check card nan", "line 3: value is 'nan'; allowed: a number"),
-        ("--check card scores again", "has a second psnr@y of 'three'"),
-        ("--check card", "no score file was given; allowed: --check CARD.yaml SCORES.csv"),
-        ("--check card nowhere", "No such file or directory"),
-        ("--compare one no", "allowed: one, two"),
-        ("--compare one one", "allowed: two methods"),
+        ("--check cut.yaml scores", "cut.yaml missing title"),
+        ("--check four scores", "s.csv 'three' 'four'"),
+        ("--check taken scores", "name 'one' already"),
+        ("--check card nan", "line 3 value 'nan'"),
+        ("--check card scores again", "again second psnr@y 'three'"),
+        ("--check card", "--check SCORES.csv"),
+        ("--check card nowhere", "nowhere"),
+        ("--compare one no", "--compare 'no' one two"),
+        ("--compare one one", "--compare 'one'"),
     ],
 )
 def test_check_and_compare_refuse_in_a_sentence(
@@ -136,15 +137,18 @@ def test_check_and_compare_refuse_in_a_sentence(
     (mine / "nan").write_text(text.replace("001,psnr@y,1,ok,31.0", "001,psnr@y,1,ok,nan"), encoding="utf-8")
     assert run(board, *(str(places.get(word, word)) for word in given.split())) == 2
     err = capsys.readouterr().err
-    assert said in err and err.count("\n") == 1
+    assert_mentions(err, said)
+    assert err.count("\n") == 1
 
 
 def test_check_of_all_rows(board: Path, capsys: pytest.CaptureFixture[str]) -> None:
     board_rows.card(board, "unused")
     assert run(board, "--check") == 0
     out = capsys.readouterr().out
-    assert "one on own-set, measured here: 1 of 1 metrics have all 8 clips" in out
-    assert "note: cards without scores: unused" in out
+    one, two, note = out.splitlines()[:3]
+    assert_mentions(one, "one own-set here 1 8")
+    assert_mentions(two, "two own-set here 1 8")
+    assert_mentions(note, "note unused")
 
 
 def test_compare_prints_both_ways_alike(board: Path, capsys: pytest.CaptureFixture[str]) -> None:

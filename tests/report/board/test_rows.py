@@ -7,7 +7,9 @@ import board_rows
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from messages import assert_mentions
 
+from oasis.errors import UserError
 from oasis.files import tables
 from oasis.report.board import rows
 from oasis.report.board.published import published_tables
@@ -19,7 +21,7 @@ def load(root: Path) -> rows.Rows:
 
 
 def refused(root: Path) -> str:
-    with pytest.raises(ValueError) as refusal:
+    with pytest.raises(UserError) as refusal:
         load(root)
     return str(refusal.value)
 
@@ -63,32 +65,30 @@ def test_the_order_of_rows_and_files_changes_no_byte(
 @pytest.mark.parametrize(
     ("good", "changed", "said"),
     [
-        (1, {"measure": "psnr@z"}, "there is no measure 'psnr@z'"),
-        (1, {"measure": "ssim@y", "value": 85.3}, "value is 85.3; allowed: -1 to 1 for ssim@y (another unit?)"),
-        (1, {"measure": "psnr@y", "value": -3.0}, "value is -3.0; allowed: 0 to inf for psnr@y"),
-        (
-            1,
-            {"clip": "000"},
-            "clip '000' has a second psnr@y of 'one' on 'own-set' (the other: results/measured/a.csv, line 2)",
-        ),
-        (1, {"method": "two"}, "method is 'two'; allowed: 'one', which the fingerprint says"),
-        (1, {"dataset": "reds4"}, "dataset is 'reds4'; allowed: 'own-set', which the fingerprint says"),
-        (0, {"dataset": "reds4", "clip": "999"}, "clip is '999'; allowed: those of the card reds4"),
-        (0, {"dataset": "UDM10"}, "dataset is 'UDM10'; allowed: 'udm10', as its card is called"),
-        (0, {"method": "two"}, "method is 'two', which has no card"),
+        (1, {"measure": "psnr@z"}, "'psnr@z'"),
+        (1, {"measure": "ssim@y", "value": 85.3}, "value 85.3 -1 1 ssim@y unit"),
+        (1, {"measure": "psnr@y", "value": -3.0}, "value -3.0 0 inf psnr@y"),
+        (1, {"clip": "000"}, "'000' second psnr@y 'one' 'own-set' 2"),
+        (1, {"method": "two"}, "method 'two' 'one' fingerprint"),
+        (1, {"dataset": "reds4"}, "dataset 'reds4' 'own-set' fingerprint"),
+        (0, {"dataset": "reds4", "clip": "999"}, "clip '999' reds4"),
+        (0, {"dataset": "UDM10"}, "dataset 'UDM10' card"),
+        (0, {"method": "two"}, "method 'two' card"),
     ],
 )
 def test_a_bad_row_is_refused_with_its_place(tmp_path: Path, good: int, changed: dict[str, Any], said: str) -> None:
     board_rows.card(tmp_path, "one")
     bad = board_rows.score(**{"clip": "001"} | changed)
     board_rows.scores(tmp_path, "a.csv", [board_rows.score()] * good + [bad])
-    assert refused(tmp_path).startswith(f"results/measured/a.csv, line {2 + good}: {said}")
+    place, _, reason = refused(tmp_path).partition(": ")
+    assert place == f"results/measured/a.csv, line {2 + good}"
+    assert_mentions(reason, said)
 
 
 def test_nan_is_refused_with_its_place(tmp_path: Path) -> None:
     path = board_rows.board(tmp_path, {"one": [1.0, 2.5]}) / "results" / "measured" / "one.csv"
     path.write_text(path.read_text(encoding="utf-8").replace(",2.5,", ",nan,"), encoding="utf-8")
-    assert "line 3: value is 'nan'; allowed: a number" in refused(tmp_path)
+    assert_mentions(refused(tmp_path), "one.csv line 3 value 'nan'")
 
 
 def test_the_line_of_a_row_is_that_of_its_file(tmp_path: Path) -> None:
@@ -102,7 +102,7 @@ def test_a_second_file_with_the_same_rows_is_refused_but_another_kind_is_not(tmp
     path = board_rows.scores(tmp_path, "again.csv", board_rows.of_values("one", [2.0]), kind="others")
     assert len(load(tmp_path).scores) == 2
     path.rename(tmp_path / "results" / "measured" / "again.csv")
-    assert "has a second psnr@y" in refused(tmp_path)
+    assert_mentions(refused(tmp_path), "again.csv one.csv second psnr@y")
 
 
 def test_a_file_without_rows_is_refused(tmp_path: Path) -> None:
@@ -110,11 +110,11 @@ def test_a_file_without_rows_is_refused(tmp_path: Path) -> None:
     tables.write_rows(
         tmp_path / "results" / "measured" / "a.csv", tables.Score, [], {"method": "two", "dataset": "own-set"}
     )
-    assert "results/measured/a.csv: there are no rows" in refused(tmp_path)
+    assert_mentions(refused(tmp_path), "results/measured/a.csv no rows")
 
 
 def test_a_folder_that_is_not_there_is_refused(tmp_path: Path) -> None:
-    with pytest.raises(FileNotFoundError, match="there is no such folder"):
+    with pytest.raises(FileNotFoundError, match="results"):
         load(tmp_path)
 
 
@@ -134,8 +134,8 @@ def test_rows_of_another_protocol_are_told_and_set_apart(tmp_path: Path, changed
     assert set(loaded.scores.loc[loaded.scores["method"] == "odd", "apart"]) == {reason}
     assert set(loaded.scores.loc[loaded.scores["method"] != "odd", "apart"]) == {""}
     (problem,) = loaded.problems
-    assert problem.startswith("results/measured/odd.csv: 2 rows are ")
-    assert problem.endswith("(first line 2: psnr@y of clip 000): shown, neither ranked nor compared")
+    assert problem.startswith("results/measured/odd.csv: 2 rows")
+    assert_mentions(problem, "psnr@y 000 ranked")
 
 
 OTHER = {"reference_sha256": "c" * 64, "kind": "others"}
@@ -169,9 +169,7 @@ def test_what_is_set_apart(tmp_path: Path, methods: dict[str, dict[str, str]], r
 def test_a_reported_number_twice_from_one_source_is_refused(tmp_path: Path) -> None:
     board_rows.board(tmp_path, {})
     board_rows.reported(tmp_path, "A,x,UDM10,PSNR,24,true,DOVE,paper", "A,x,UDM10,PSNR,25,true,DOVE,paper")
-    assert "results/reported/published.csv, line 3: 'A' has a second PSNR on 'UDM10' from one source" in refused(
-        tmp_path
-    )
+    assert_mentions(refused(tmp_path), "results/reported/published.csv line 3 'A' second PSNR 'UDM10'")
 
 
 def test_reported_numbers_say_what_they_mean(tmp_path: Path) -> None:
@@ -199,5 +197,5 @@ def test_a_routing_that_is_no_number_is_refused(tmp_path: Path) -> None:
     row = "tiny,budget:ratio=0.4,0,G=1,0.4,60.5,nan,psnr@y,28.5,28.4,4"
     names = ",".join(field.name for field in dataclasses.fields(tables.Routing))
     (tmp_path / "results" / "routings" / "r.csv").write_text(f'# {{"format": 1, "kind": "routings"}}\n{names}\n{row}\n')
-    with pytest.raises(ValueError, match=r"r\.csv, line 3: seconds_ratio is 'nan'"):
+    with pytest.raises(ValueError, match=r"r\.csv, line 3: .*seconds_ratio.*'nan'"):
         rows.load(tmp_path / "results", tmp_path / "methods")

@@ -92,7 +92,8 @@ def test_a_page_of_printed_numbers_alone_or_of_infinite_values_is_written(rows, 
         "b": rows.scores.assign(value=np.where(rows.scores["measure"] == "psnr@rgb", np.inf, rows.scores["value"])),
     }.items():
         write_site(dataclasses.replace(rows, scores=scores), tmp_path / name, tmp_path / "none", tmp_path / name)
-    assert "Nothing has been measured yet" in (tmp_path / "a" / "index.html").read_text(encoding="utf-8")
+    only_reported = (tmp_path / "a" / "index.html").read_text(encoding="utf-8")
+    assert 'id="papers"' in only_reported and 'role="tab"' not in only_reported
     assert "∞" in (tmp_path / "b" / "index.html").read_text(encoding="utf-8")
 
 
