@@ -1,16 +1,16 @@
-"""Three questions that reviewers asked of the OASIS paper, answered in small: windows, single clips, kinds of video.
+"""Answer three questions of the OASIS paper's reviewers at small scale: window size, per-clip routing, content type.
 
     python benchmarks/answer_reviewers.py CLEAN --heads TRAINING_LQ
 
-CLEAN is a folder of good videos, of whose middle groups of frames are made bad; TRAINING_LQ one of low-quality training
-videos, on which heads are measured. All routings cost half of the dense attention, and are judged by how near their
-output stays to the dense one. Without CLEAN, pictures are drawn again from the rows.
+Centre crops of the videos in CLEAN are degraded with damage in groups of frames. All routings use half of the dense
+attention FLOPs, and are evaluated by their PSNR to the dense output. Without CLEAN, the figures are redrawn from the
+stored results.
 
 Arguments:
-    clean [FOLDER]      good videos
-    --heads FOLDER      low-quality training videos, on which heads are measured
+    clean [FOLDER]      ground-truth videos
+    --heads FOLDER      low-quality training videos, on which heads are profiled
     --model MODEL=tiny  an OASIS model
-    --out PLACE=reports  gets results/questions.csv and paper-questions/
+    --out PLACE=reports  folder for results/questions.csv and paper-questions/
 """
 
 from collections.abc import Iterator, Sequence
@@ -41,13 +41,15 @@ PAPER = WINDOWS[0]
 RATIO = 0.5
 FRAMES, SEEDS = 17, 3
 FIXED, OWN, RANDOM = "one routing for all", "a routing for this clip", "heads chosen by chance"
+LABELS = {FIXED: "fixed routing", OWN: "per-clip routing", RANDOM: "random routing"}
+"""Figure labels for the arms; questions.csv stores the keys."""
 TEXT = ("teddy_text_jacket", "vid4_calendar")
 PLANTS = ("bear", "juggle_720p", "paragliding", "paragliding-launch", "vid4_foliage")
-"""Videos that show much text, and many plants; labelled by a model that looked at a frame of each."""
+"""Videos with much text and with many plants, model-labelled from one frame each."""
 
 
 def motion_of(frames: np.ndarray) -> float:
-    """Return how far points move from frame to frame, in pixels of the clean clip: the mean over pairs and pixels."""
+    """Return the mean optical flow magnitude between consecutive frames, in ground-truth pixels."""
     grey = [pixels.rgb_to_grey(frame) for frame in frames]
     pairs = zip(grey[:-1:4], grey[1::4], strict=False)
     return float(np.mean([np.linalg.norm(dis_flow(*pair), axis=-1).mean() for pair in pairs]))
@@ -86,7 +88,7 @@ def route(heads: pd.DataFrame, patterns: Sequence[str], rule: str, **more: int) 
 
 
 def draw(rows: pd.DataFrame, out: Path) -> list[Path]:
-    """Draw a picture for each question, and return the paths."""
+    """Draw one figure per question, and return the paths."""
     by_clip = rows.groupby(["question", "arm", "clip", "motion"], as_index=False)["psnr_to_dense"].mean()
     windows = _beside(by_clip[by_clip["question"] == "window"], PAPER)
     single = _beside(by_clip[by_clip["question"] == "clip"], FIXED)
@@ -94,14 +96,16 @@ def draw(rows: pd.DataFrame, out: Path) -> list[Path]:
     still, moving = fixed["motion"] <= fixed["motion"].median(), fixed["motion"] > fixed["motion"].median()
     groups = {"text": fixed["clip"].isin(TEXT), "plants": fixed["clip"].isin(PLANTS), "slow": still, "fast": moving}
     kinds = pd.concat([fixed[chosen].assign(row=name) for name, chosen in groups.items()])
-    label = "PSNR to the dense output (dB)"
+    label, gain = "PSNR to the dense output (dB)", "difference in PSNR to the dense output (dB)"
     figures = {
-        "windows": partial(charts.interval_dots, _means(windows), title=f"Other windows beside {PAPER}", xlabel="dB"),
-        "single-clips": partial(charts.interval_dots, _means(single), title=f"Beside {FIXED}", xlabel="dB"),
+        "windows": partial(
+            charts.interval_dots, _means(windows), title=f"Other windows, relative to {PAPER}", xlabel=gain
+        ),
+        "single-clips": partial(charts.interval_dots, _means(single), title="Relative to a fixed routing", xlabel=gain),
         "kinds": partial(
             charts.interval_dots,
-            _means(kinds.assign(series=kinds["arm"], value=kinds["psnr_to_dense"])),
-            title="By kind of video",
+            _means(kinds.assign(series=kinds["arm"].replace(LABELS), value=kinds["psnr_to_dense"])),
+            title="Fidelity by content type",
             zero=False,
             xlabel=label,
         ),
@@ -113,7 +117,7 @@ def draw(rows: pd.DataFrame, out: Path) -> list[Path]:
 def _beside(rows: pd.DataFrame, reference: str) -> pd.DataFrame:
     base = rows[rows["arm"] == reference].set_index("clip")["psnr_to_dense"]
     others = rows[rows["arm"] != reference]
-    return others.assign(row=others["arm"], value=others["psnr_to_dense"] - others["clip"].map(base))
+    return others.assign(row=others["arm"].replace(LABELS), value=others["psnr_to_dense"] - others["clip"].map(base))
 
 
 def _means(rows: pd.DataFrame) -> pd.DataFrame:
@@ -130,7 +134,7 @@ def answer_reviewers(clean: Path | None, heads: Path | None, model: str, out: Pa
     refuse_foreign_report(path, ["question", "arm", "psnr_to_dense"])
     if clean:
         if not heads:
-            raise ValueError("CLEAN needs --heads, other videos on which heads are measured")
+            raise ValueError("CLEAN needs --heads, a folder of other videos on which the heads are profiled")
         rows = pd.DataFrame(answer_questions(model, clean, heads))
         path.parent.mkdir(parents=True, exist_ok=True)
         files.write_csv(path, rows.round({"psnr_to_dense": 3, "ratio": 4}))

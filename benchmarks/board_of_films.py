@@ -1,19 +1,19 @@
-"""The board of real film: every network on the same videos, as they are and with frames that went bad.
+"""Compare networks on real videos, with uniform degradation and with damaged frames.
 
     python benchmarks/board_of_films.py CLEAN --models bicubic tiny realesr-general-x4v3
 
-CLEAN is a folder of good videos, their sides multiples of 8. Each is degraded by the recipes `standard` (the same blur,
-noise and JPEG in all frames), `uneven` (groups of four frames went bad) and `damaged` (any frames did), upscaled by
-every network, and scored; good and bad frames are averaged apart. Before a network called `repair+NAME`, `oasis repair`
-makes bad frames anew; it is told which are bad. Each step is a command of `oasis`, and a run that was stopped goes on.
-Without CLEAN, the page is made again from the rows.
+CLEAN is a folder of ground-truth videos whose sides are multiples of 8. Each is degraded with the recipes `standard`
+(the same blur, noise and JPEG in all frames), `uneven` (damage in groups of four frames) and `damaged` (damage at
+random positions), upscaled by every network, and scored separately on damaged and undamaged frames. A model named
+`repair+NAME` first runs `oasis repair` on the frames known to be damaged. Each step is an `oasis` command, and an
+interrupted run resumes. Without CLEAN, the page is regenerated from the stored results.
 
 Arguments:
-    clean [FOLDER]       good videos
+    clean [FOLDER]       ground-truth videos
     --models [NAME...]   as for `oasis upscale --model` (default: bicubic tiny)
     --recipes [{recipes}...]  (default: all)
-    --work PLACE=runs/films  clips, outputs and scores
-    --out PLACE=reports  gets results/films.csv and films.md
+    --work PLACE=runs/films  folder for clips, outputs and scores
+    --out PLACE=reports  folder for results/films.csv and films.md
 """
 
 import shutil
@@ -35,16 +35,16 @@ RECIPES = {
     "uneven": "Damage in groups of four frames, aligned with latent frames",
     "damaged": "Damage at random positions (defocus, repeats, blends, lost rows)",
 }
-MEASURES = {"lpips@alex-every4": "LPIPS", "dists@pyiqa-every4": "DISTS", "psnr@y": "PSNR-Y"}
+MEASURES = {"lpips@alex-every4": "LPIPS ↓", "dists@pyiqa-every4": "DISTS ↓", "psnr@y": "PSNR-Y ↑"}
 OUR_MODEL = "tiny"
 """The model that others are compared with."""
 REPAIRED_FIRST = "repair+"
-"""Begins the name of a network that gets repaired clips."""
+"""Prefix of the names of models whose input is repaired first."""
 KEYS = ["recipe", "method", "frames", "measure", "clip"]
 
 
 def write_board(clean: Path | None, models: list[str] | None, recipes: list[str] | None, work: Path, out: Path) -> None:
-    """Measure what was asked for, and write the rows and the page."""
+    """Run the requested measurements, and write the results and the page."""
     rows_path = out / "results" / "films.csv"
     refuse_foreign_report(rows_path, KEYS, out / "films.md")
     rows = pd.read_csv(rows_path) if rows_path.exists() else pd.DataFrame(columns=[*KEYS, "value", "size"])
@@ -60,7 +60,7 @@ def write_board(clean: Path | None, models: list[str] | None, recipes: list[str]
 
 
 def steps_of_model(recipe: str, model: str, clean: Path, work: Path) -> Iterator[list[object]]:
-    """Yield the commands that degrade, repair, upscale and score all videos; each needs those before it."""
+    """Yield, in order, the commands that degrade, repair, upscale and score all videos."""
     inputs, outputs, network = work / "lq", work / "outputs" / model, model.removeprefix(REPAIRED_FIRST)
     outputs.parent.mkdir(parents=True, exist_ok=True)
     yield ["fetch", *MEASURES, *({network} & weights.WEIGHTS.keys())]
@@ -79,7 +79,7 @@ def steps_of_model(recipe: str, model: str, clean: Path, work: Path) -> Iterator
 
 
 def read_means(work: Path, model: str) -> pd.DataFrame:
-    """Return the means of scores over the good and over the bad frames of every video, and its size."""
+    """Return each video's size, and its mean scores over undamaged ("good") and damaged ("bad") frames."""
     scores = work / "scores" / model
     by_frame, sizes = pd.read_csv(scores / "frames.csv"), pd.read_csv(scores / "clips.csv")[["clip", "size"]]
     bad = {clip: bad_frames(work / "lq" / f"{clip}.mkv") for clip in sizes["clip"]}
@@ -89,42 +89,41 @@ def read_means(work: Path, model: str) -> pd.DataFrame:
 
 
 def bad_frames(degraded: Path) -> list[int]:
-    """Return the numbers of a degraded clip's bad frames, by its record."""
+    """Return the indices of a degraded clip's damaged frames, from its JSON record."""
     drawn = records.parse_file(Path(f"{degraded}.json"), lambda file: file.value)["recipe"]["drawn"]
     return [number for number, is_bad in enumerate(drawn.get("bad", ())) if is_bad]
 
 
 def page_lines(rows: pd.DataFrame) -> Iterator[str]:
-    """Yield the page as lines of Markdown: a table for every recipe, the nearest to the truth by LPIPS first."""
+    """Yield the Markdown page, with one table per recipe and frame type, sorted by LPIPS."""
     yield "# Networks on real videos with damaged frames\n"
     yield (
-        "Means over real videos with 95 % confidence intervals; lower LPIPS and DISTS are better. "
-        "The last column is how "
-        f"much higher the PSNR-Y of `{OUR_MODEL}` is. `{REPAIRED_FIRST}NAME`: `oasis repair`, which was told the bad "
-        "frames, and then the network. Made by "
-        "`benchmarks/board_of_films.py` from [results/films.csv](results/films.csv)."
+        "Values are means over videos with 95 % confidence intervals, sorted by LPIPS. The last column is the paired "
+        f"PSNR-Y difference, positive where `{OUR_MODEL}` is better. `{REPAIRED_FIRST}NAME` runs `oasis repair` on the "
+        "frames known to be damaged, and then the network. Generated by `benchmarks/board_of_films.py` from "
+        "[results/films.csv](results/films.csv)."
     )
     for recipe, title in RECIPES.items():
         of_recipe = rows[rows["recipe"] == recipe]
-        for kind in ("bad", "good"):
+        for kind, label in (("bad", "damaged"), ("good", "undamaged")):
             table = of_recipe[of_recipe["frames"] == kind].pivot(
                 index="clip", columns=["measure", "method"], values="value"
             )
             if table.empty:
                 continue
-            heading = f"{title}: {kind} frames" if of_recipe["frames"].nunique() > 1 else title
+            heading = f"{title}: {label} frames" if of_recipe["frames"].nunique() > 1 else title
             yield f"""
 ## {heading}
 
-{table.index.nunique()} videos of {of_recipe["size"].mode()[0]} pixels (the most common size).
+{table.index.nunique()} videos; the most common size is {of_recipe["size"].mode()[0]} pixels.
 
-| Network | {" | ".join(MEASURES.values())} | `{OUR_MODEL}` is better by |
+| Network | {" | ".join(MEASURES.values())} | PSNR-Y gain of `{OUR_MODEL}` |
 |---|{"---:|" * (len(MEASURES) + 1)}"""
             yield from _ranked_rows(table)
 
 
 def _ranked_rows(table: pd.DataFrame) -> Iterator[str]:
-    """Yield a row for every method of a table with a column for each measure and method, and a row for each clip."""
+    """Yield one Markdown row per method, from a table with a row per clip and a column per (metric, method)."""
     first = next(iter(MEASURES))
     for method in table[first].mean().sort_values(ascending=measures.find(first).better == "lower").index:
         means = {name: intervals.mean_with_interval(table[name, method].dropna()) for name in MEASURES}

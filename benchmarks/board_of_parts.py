@@ -175,7 +175,7 @@ def _bench_part(part: Part, data: Path, work: Path, results: ResultsFolder) -> N
 
 
 def _card(method: str) -> MethodCard:
-    ran_by = "others; the outputs are those of a web page, which each table names"
+    ran_by = "third parties; each table names the web page from which the outputs were taken"
     return MethodCard(name=method, title=TITLES[method], parameters=None, kind="published", ran_by=ran_by, note="")
 
 

@@ -1,18 +1,18 @@
-"""Does routing keep what a transformer learned in pretraining? The paper's thesis, tried on the Wan in small.
+"""Test the paper's claim that routing preserves pretrained knowledge, on the miniature Wan.
 
     python benchmarks/keep_pretraining.py CLEAN --model runs/wan --shards runs/crops
 
-Routings, and ways to start, are judged before and after the first stage of the preset wan-small, by two errors of
-latents on videos that nothing was trained on: of denoising, which is what was pretrained, and of super-resolution.
-Without CLEAN, table and picture are made again from the rows.
+Routings and initialisations are evaluated before and after the first training stage of the preset wan-small. The
+metrics are the latent errors of denoising (the pretraining task) and of super-resolution on held-out videos. Without
+CLEAN, the table and figure are regenerated from the stored results.
 
 Arguments:
-    clean [FOLDER]       good videos of at least 9 frames of 160x160 pixels
-    --model FOLDER       what `oasis convert wan-small` wrote
-    --shards FOLDER      what `oasis shards --preset wan-small --encoder wan-small` wrote; heads are measured on them
-    --seeds N=3          trainings of each variant
-    --work PLACE=runs/keep-pretraining  folder for measurements, where a stopped run goes on
-    --out PLACE=reports/paper-questions  gets pretraining.csv and its picture
+    clean [FOLDER]       ground-truth videos of at least 9 frames of 160x160 pixels
+    --model FOLDER       output of `oasis convert wan-small`
+    --shards FOLDER      output of `oasis shards --preset wan-small --encoder wan-small`, also used to profile heads
+    --seeds N=3          training runs per variant
+    --work PLACE=runs/keep-pretraining  folder for cached measurements, from which an interrupted run resumes
+    --out PLACE=reports/paper-questions  folder for pretraining.csv and its figure
 """
 
 import copy
@@ -55,11 +55,13 @@ HALF, ALL = "global=0.5,frame=0.25,window=0.25", "global=0,frame=0.5,window=0.5"
 """Shares of the heads by pattern."""
 DENSE, RAW, RANDOM = "dense", "raw output", "random weights"
 ROUTINGS = ("half by KL", "half by harm", "half by chance", "all narrowed")
+LABELS = dict(zip(ROUTINGS, ("half, by KL", "half, by importance", "half, at random", "all heads"), strict=True))
+"""Figure labels that say which heads are restricted; pretraining.csv stores the keys."""
 MEASURES = ("denoising", "super-resolution")
 
 
 class HeldOut(NamedTuple):
-    """LQ crops of one video, and the latents of their clean forms."""
+    """LQ crops of one video, and the latents of their ground truth."""
 
     name: str
     lq: Tensor
@@ -76,7 +78,7 @@ def held_out_crops(clean: Path) -> Iterator[HeldOut]:
 
 
 def choices_by_loss(subject: OasisSubject, shards: Shards) -> tuple[Choices, Choices]:
-    """Return what heads lose under each pattern, on training crops: KL, and the harm to the latents of each alone."""
+    """Return two losses per head and pattern on training crops: KL, and the latent error from restricting the head."""
     patterns = adapters.parse_local_patterns(("frame", CELL_WINDOW))
     crops = shards.lq_crops(STAGE.sizes[0])
     by_kl = Choices.of(measure_heads(subject, crops, patterns, queries=8).heads, "kl_mean", "")
@@ -165,9 +167,10 @@ def measure(clean: Path, model: Path, shards: Shards, seeds: int, work: Path) ->
 
 
 def beside_dense(rows: pd.DataFrame) -> pd.DataFrame:
-    """Return by how many percent errors exceed those of the dense model after as many steps.
+    """Return each variant's error above that of the dense model after the same number of steps, in percent.
 
-    Intervals are over videos, of means over seeds; `least` and `most` are the means over videos of single seeds.
+    Confidence intervals are over videos, after averaging seeds. `least` and `most` are the extreme means of single
+    seeds.
     """
     long = rows.melt(["variant", "seed", "steps", "clip"], list(MEASURES), "measure", "error")
     errors = long.set_index(["variant", "measure", "steps", "seed", "clip"])["error"]
@@ -183,14 +186,14 @@ def beside_dense(rows: pd.DataFrame) -> pd.DataFrame:
 
 
 def draw(summary: pd.DataFrame, out: Path) -> list[Path]:
-    """Draw the routings beside the dense model."""
+    """Plot the error of each routing relative to the dense model."""
     routed = summary[summary["variant"].isin(ROUTINGS)]
     series = routed["steps"].map(lambda steps: f"after {steps} steps" if steps else "before training")
     figure = partial(
         charts.interval_dots,
-        routed.assign(row=routed["variant"], panel=routed["measure"], series=series),
-        title="What narrowed heads cost a pretrained transformer",
-        xlabel="error of latents above the dense model's (%)",
+        routed.assign(row=routed["variant"].map(LABELS), panel=routed["measure"], series=series),
+        title="Effect of restricting the heads of a pretrained transformer",
+        xlabel="increase in latent error over the dense model (%)",
     )
     return charts.write_figures(out, {"pretraining": figure})
 

@@ -1,17 +1,17 @@
-"""Which heads bring back frames that went bad, on videos whose quality comes and goes.
+"""Measure which attention heads restore damaged frames from their neighbours.
 
     oasis degrade clean/ lq/ --recipe uneven --seed 1
     python benchmarks/measure_reach.py lq/ clean/
 
-Upscales the middle of every video dense, with every head kept inside its own latent frame, with each head alone kept
-there, and without self-attention. The result is a chapter of the report on heads (`oasis study --pages` then makes the
-page of all chapters anew).
+A centre crop of every video is upscaled with dense attention, with all heads restricted to their own latent frame, with
+one head restricted at a time, and without self-attention. The result is a section of the report on heads; run
+`oasis study --pages` afterwards to update the combined page.
 
 Arguments:
-    lq FOLDER            videos that `oasis degrade --recipe uneven` wrote, with their records
-    gt FOLDER            the clean ones, by the same names
-    --model MODEL=tiny   a dense model of ours
-    --out OUT=reports/heads/reach  the chapter
+    lq FOLDER            output of `oasis degrade --recipe uneven`, with its JSON records
+    gt FOLDER            ground-truth videos with the same names
+    --model MODEL=tiny   a dense OASIS model
+    --out OUT=reports/heads/reach  folder for the report section
 """
 
 from pathlib import Path
@@ -25,7 +25,7 @@ from oasis.model.loading import load_model
 from oasis.studies.reach import measure
 
 FRAMES, CROP = 17, (40, 64)
-"""Frames, and rows and columns of the middle, that the model reads of every video."""
+"""The number of frames, and the height and width of the centre crop, taken from every video."""
 
 
 def measure_reach(lq: Path, gt: Path, model: str, out: Path) -> None:

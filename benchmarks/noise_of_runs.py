@@ -1,15 +1,15 @@
-"""How far runs of one prompt lie apart, and how often `oasis verify --references` is right about them.
+"""Measure the run-to-run variation of generated videos, and the error rates of `oasis verify --references`.
 
     python benchmarks/noise_of_runs.py GENERATED
 
-GENERATED holds MODEL/PROMPT/RUN.mp4 and videos.csv: reference videos of FastVideo's tests, whose history says between
-which of them a pipeline changed (`CASES`). All pairs of a prompt are compared, also with faults put in by hand.
-Without GENERATED, page and picture are made again from the rows.
+GENERATED contains the reference videos of FastVideo's tests, whose commit history shows when the pipeline changed
+(`CASES`). All pairs of runs of a prompt are compared, with and without injected faults. Without GENERATED, the page and
+figure are regenerated from the stored results.
 
 Arguments:
     generated [PATH]     folder with MODEL/PROMPT/RUN.mp4 and videos.csv
-    --out PLACE=reports  gets noise.md, noise.png and results/noise.csv
-    --workers N=2        videos at a time
+    --out PLACE=reports  folder for noise.md, noise.png and results/noise.csv
+    --workers N=2        videos to process in parallel
 """
 
 import functools
@@ -49,20 +49,20 @@ CASES = {
         "2026-01-16": "fewer sampling steps",
     },
 }
-"""From which day on the videos of a prompt were made by which pipeline."""
+"""For each prompt, the pipeline versions by the date on which they were introduced."""
 CHOSEN_ON = ("Wan2.1-T2V-1.3B/noodles", "other VAE algorithm")
-"""The runs from which the numbers of the rule come."""
+"""The runs on which the test's thresholds were calibrated."""
 FAULTY = (
     "Wan2.1-T2V-1.3B/hiker/2025-06-15_1089ab4_gpu_flash_attn.mp4",
     "Wan2.1-T2V-1.3B/noodles/2025-06-26_285a950_A40_flash_attn.mp4",
     "Wan2.1-T2V-1.3B/noodles/2026-01-16_06093a9_L40S_torch_sdpa.mp4",
     "FastHunyuan/noodles/2025-06-26_285a950_L40S_flash_attn.mp4",
 )
-"""Good videos that get faults."""
+"""The videos into which faults are injected."""
 PUBLISHED = (26.0, 30.0)
 """PSNR to the dense video that Sparse VideoGen2 reports for Wan 2.1 and HunyuanVideo (arXiv 2505.18875, abstract)."""
 EVERY = 5
-"""PSNR is that of one frame in so many."""
+"""PSNR is computed on every n-th frame."""
 DRAWS = 400
 SEED = 45
 COUNTS = (2, 3, 4, 6)
@@ -101,10 +101,20 @@ FAULTS: dict[str, Callable[[Frames], Frames]] = {
     "one black frame": lambda frames: [*frames[:22], frames[22] * 0, *frames[23:]],
     "a black corner, 1 % of one frame": lambda frames: [*frames[:22], _cover(frames[22]), *frames[23:]],
 }
+FAULT_LABELS = {
+    "blur of 1 pixel": "Gaussian blur of 1 pixel",
+    "tiles of 64 pixels, 3 levels lighter and darker": "64-pixel checkerboard of ±3 levels",
+    "the same, 1 level": "64-pixel checkerboard of ±1 level",
+    "a dropped frame, the last one twice": "one frame dropped and the last repeated",
+    "5 levels more red, 5 less blue": "colour shift: red +5, blue -5 levels",
+    "2 levels more red, 2 less blue": "colour shift: red +2, blue -2 levels",
+    "a black corner, 1 % of one frame": "black patch over 1 % of one frame",
+}
+"""Labels for the page; noise.csv stores the keys."""
 
 
 class Read(NamedTuple):
-    """A run that has been read: its sketch, those with faults, and some frames."""
+    """A decoded run: its sketch, its sketches with injected faults, and a subset of its frames."""
 
     sketch: Sketch
     faulty: dict[str, Sketch]
@@ -112,7 +122,7 @@ class Read(NamedTuple):
 
 
 def write_chapter(generated: Path | None, out: Path, workers: int) -> None:
-    """Compare the runs, if there are any, and write rows, page and picture."""
+    """Compare the runs if a folder is given, and write the results, the page and the figure."""
     rows_path = out / "results" / "noise.csv"
     refuse_foreign_report(rows_path, KEYS, out / "noise.md", out / "noise.png")
     if generated:
@@ -126,7 +136,7 @@ def write_chapter(generated: Path | None, out: Path, workers: int) -> None:
 
 
 def read_run(path: Path) -> Read:
-    """Read a video, and put the faults into it if it is one of `FAULTY`."""
+    """Read a video, and inject the faults if it is in `FAULTY`."""
     frames = list(frame_arrays(path))
     gets_faults = "/".join(path.parts[-3:]) in FAULTY
     faulty = {name: sketch_frames(put(frames)) for name, put in FAULTS.items()} if gets_faults else {}
@@ -155,7 +165,7 @@ def _distances(one: Sketch, other: Sketch) -> list[float]:
 
 
 class Prompt:
-    """The runs of a prompt by the pipeline that made them, and all distances between them."""
+    """The runs of one prompt, grouped by pipeline version, and all distances between them."""
 
     def __init__(self, case: str, rows: pd.DataFrame) -> None:
         self.case = case
@@ -175,7 +185,7 @@ class Prompt:
 
     @functools.cache  # noqa: B019, there are few prompts
     def answer(self, references: tuple[str, ...], new: str, fault: str = "") -> str:
-        """Return what `oasis verify` says of a run, or of one with a fault."""
+        """Return the verdict of `oasis verify` on a run, optionally with an injected fault."""
         among = np.full((len(references), len(references), len(WAYS)), np.nan)
         for one, other in itertools.permutations(range(len(references)), 2):
             among[one, other] = self.distances[references[one], references[other], ""]
@@ -188,7 +198,7 @@ class Prompt:
         return "noise" if len(references) >= noise.LEAST and deviations <= noise.DOUBTFUL else "too few references"
 
     def shares(self, references: str, new: str, count: int, fault: str = "", only: str = "") -> dict[str, int] | None:
-        """Return how often each answer comes, for references drawn from one pipeline and a new run of another."""
+        """Count the verdicts over random draws of references from one pipeline and a new run from another."""
         draw = random.Random(f"{SEED} {self.case} {references} {new} {count} {fault}")
         answers = {"noise": 0, "changed": 0, "too few references": 0}
         candidates = [only] if only else self.runs[new]
@@ -220,7 +230,7 @@ def mean_psnr(prompt: Prompt, one: str, other: str) -> intervals.Mean:
 
 
 def page_lines(rows: pd.DataFrame) -> Iterator[str]:
-    """Yield the chapter."""
+    """Yield the lines of the Markdown page."""
     prompts = [Prompt(case, rows) for case in CASES]
     yield from _how_far_runs_lie_apart(prompts)
     yield ""
@@ -235,22 +245,23 @@ def _how_far_runs_lie_apart(prompts: Sequence[Prompt]) -> Iterator[str]:
     yield "# Run-to-run variation of generated videos"
     yield ""
     yield (
-        "The same model, prompt and seed give another video on another GPU or with another attention kernel. How far "
-        "apart two such dense runs lie depends on the prompt, so a PSNR to the dense video means little by itself: "
+        "The same model, prompt and seed produce a different video on another GPU or with another attention kernel. "
+        "This noise floor depends on the prompt, so the PSNR of a sparse run to a dense one means little by itself. "
         f"Sparse VideoGen2 reports up to {PUBLISHED[1]:.0f} dB for HunyuanVideo and {PUBLISHED[0]:.0f} dB for Wan 2.1 "
-        "(*reported*, [arXiv 2505.18875](https://arxiv.org/abs/2505.18875)). Dense runs of one prompt here lie far "
-        "closer together than that, and those of others as far apart."
+        "(*reported*, [arXiv 2505.18875](https://arxiv.org/abs/2505.18875)). Here, two dense runs reach a much "
+        "higher PSNR than that for one prompt, but a similar PSNR for the others."
     )
     yield ""
     yield "![PSNR between pairs of runs, by prompt; reported values of sparse attention as a band](noise.png)"
     yield ""
     yield (
-        "*Measured here* on 45 reference videos of [FastVideo](https://github.com/hao-ai-lab/FastVideo)'s tests "
-        "(Apache-2.0) by `benchmarks/noise_of_runs.py`, from [results/noise.csv](results/noise.csv). PSNR of RGB at "
-        f"full size, one frame in {EVERY}; means with 95 % intervals over runs."
+        "The data are 45 reference videos from the tests of [FastVideo](https://github.com/hao-ai-lab/FastVideo) "
+        "(Apache-2.0), grouped by the version of the pipeline that generated them. PSNR is computed on RGB at full "
+        f"resolution, on one frame in {EVERY}; brackets are 95 % confidence intervals over runs. "
+        "`benchmarks/noise_of_runs.py` generates this page from [results/noise.csv](results/noise.csv)."
     )
     yield ""
-    yield "| Prompt | Runs | Pairs | PSNR | Range |"
+    yield "| Model/prompt | Pipeline versions | Pairs | Mean PSNR | Range |"
     yield "|---|---|---:|---|---|"
     for prompt in prompts:
         names = list(prompt.runs)
@@ -262,7 +273,7 @@ def _row_of_psnr(prompt: Prompt, one: str, other: str) -> str:
     """Return the table's row for the runs of two pipelines, or of one."""
     pairs = {tuple(sorted(pair)) for pair in itertools.product(prompt.runs[one], prompt.runs[other])}
     values = [prompt.psnr[first, second] for first, second in pairs if first != second]
-    what = f"dense, {one}" if one == other else f"{one} against {other}"
+    what = f"same: {one}" if one == other else f"{one} vs. {other}"
     psnr = format(mean_psnr(prompt, one, other), ".1f dB")
     return f"| {prompt.case} | {what} | {len(values)} | {psnr} | {min(values):.1f} to {max(values):.1f} |"
 
@@ -272,17 +283,21 @@ def _how_often_the_gate_is_right(prompts: Sequence[Prompt]) -> Iterator[str]:
     yield "## How often the regression test is right"
     yield ""
     yield (
-        f"References are drawn at random, {DRAWS} times for each line. The numbers of the rule come from one group of "
-        f"runs ({chosen}); all others judge it. The ways in which it compares were chosen with all of these videos in "
-        "view, so prompts and models that are not here are the harder test."
+        "`oasis verify --references` compares a new run with reference runs, and answers *changed*, *noise* or *too "
+        f"few references*. Each row gives the shares of these verdicts over {DRAWS} random draws of the references. "
+        f"The thresholds were calibrated on one group of runs ({chosen}), and the other groups are held out."
     )
     yield ""
-    yield "| Prompt | Runs | References | called changed | too few references | noise |"
+    yield "**False alarms.** The new run comes from the same pipeline version as the references."
+    yield ""
+    yield "| Model/prompt | Pipeline version | References | Changed | Too few references | Noise |"
     yield "|---|---|---:|---:|---:|---:|"
     for prompt in prompts:
         yield from _rows_of_same_pipeline(prompt)
     yield ""
-    yield "| Prompt | What changed | References | called changed | too few references | noise |"
+    yield "**Detections.** The new run comes from another pipeline version."
+    yield ""
+    yield "| Model/prompt | Pipeline change | References | Changed | Too few references | Noise |"
     yield "|---|---|---:|---:|---:|---:|"
     for prompt in prompts:
         yield from _rows_of_changed_pipeline(prompt)
@@ -291,8 +306,8 @@ def _how_often_the_gate_is_right(prompts: Sequence[Prompt]) -> Iterator[str]:
 def _rows_of_same_pipeline(prompt: Prompt) -> Iterator[str]:
     for name, count in itertools.product(prompt.runs, COUNTS):
         if answers := prompt.shares(name, name, count):
-            mark = " (chosen on)" if (prompt.case, name) == CHOSEN_ON else ""
-            yield f"| {prompt.case} | same: {name}{mark} | {count} | {_cells(answers)} |"
+            mark = " (calibration)" if (prompt.case, name) == CHOSEN_ON else ""
+            yield f"| {prompt.case} | {name}{mark} | {count} | {_cells(answers)} |"
 
 
 def _rows_of_changed_pipeline(prompt: Prompt) -> Iterator[str]:
@@ -305,17 +320,17 @@ def _rows_of_changed_pipeline(prompt: Prompt) -> Iterator[str]:
 def _faults_put_in(prompts: Sequence[Prompt]) -> Iterator[str]:
     yield "## Injected faults"
     yield ""
-    yield f"Share detected with 3 references, of {DRAWS} draws; the videos differ in how much noise hides."
+    yield f"Detection rate over {DRAWS} draws of 3 references. Faint faults are missed where the noise floor is high."
     yield ""
     yield f"| Fault | {' | '.join(f'{Path(each).parent} ({Path(each).name[:10]})' for each in FAULTY)} |"
     yield f"|---|{'---:|' * len(FAULTY)}"
     for fault in FAULTS:
         cells = [_share_caught(prompts, Path(video), fault) for video in FAULTY]
-        yield f"| {fault} | {' | '.join(cells)} |"
+        yield f"| {FAULT_LABELS.get(fault, fault)} | {' | '.join(cells)} |"
 
 
 def _share_caught(prompts: Sequence[Prompt], video: Path, fault: str) -> str:
-    """Return how often a video with a fault is called changed, "" if its pipeline has too few other runs."""
+    """Return the detection rate of a fault in a video, or "" if its pipeline has too few other runs."""
     prompt = next(each for each in prompts if each.case == str(video.parent))
     pipeline = next(name for name, runs in prompt.runs.items() if video.stem in runs)
     answers = prompt.shares(pipeline, pipeline, 3, fault, video.stem)
@@ -326,12 +341,16 @@ def _limits() -> Iterator[str]:
     yield "## Limits"
     yield ""
     yield (
-        "- Two prompts, two models, one team's pipeline. Draws share videos, so their shares are known less well than "
-        f"{DRAWS} draws suggest; a group of four runs has only four videos that can be called changed."
+        "- The data covers two prompts, two models and one team's pipeline. The test's distance metrics were designed "
+        "on all of these videos, so other prompts and models may be harder."
     )
     yield (
-        "- Which runs are alike is read from the history of the repository. A change that nobody noted would count as "
-        "a false alarm."
+        f"- The draws reuse videos, so the rates are less precise than {DRAWS} draws suggest. A group of four runs has "
+        "only four videos to test."
+    )
+    yield (
+        "- Pipeline versions are inferred from FastVideo's commit history. An undocumented change would count as a "
+        "false alarm."
     )
     yield "- The test detects changes; it does not say whether a changed video is worse."
 
@@ -341,16 +360,16 @@ def _cells(answers: dict[str, int]) -> str:
 
 
 def draw_distances(rows: pd.DataFrame) -> Figure:
-    """Return the picture: PSNR between pairs of runs, dense ones and those of different pipelines."""
+    """Plot the PSNR between pairs of runs, within and between pipeline versions."""
     figure = Figure(figsize=(8, 2.6), layout="constrained")
     axes = figure.add_subplot()
     scatter = np.random.default_rng(SEED)
     prompts = [Prompt(case, rows) for case in CASES]
-    colours = {"two dense runs": "#0072b2", "another pipeline, VAE algorithm or number of steps": "#d55e00"}
+    colours = {"same pipeline": "#0072b2", "different pipeline, VAE algorithm or number of steps": "#d55e00"}
     for place, prompt in enumerate(prompts):
         pipeline = {run: name for name, runs in prompt.runs.items() for run in runs}
         for shift, (label, colour) in zip((-0.17, 0.17), colours.items(), strict=True):
-            same = label == "two dense runs"
+            same = label == "same pipeline"
             values = [
                 psnr
                 for (one, other), psnr in prompt.psnr.items()
@@ -358,10 +377,10 @@ def draw_distances(rows: pd.DataFrame) -> Figure:
             ]
             heights = place + shift + scatter.uniform(-0.11, 0.11, len(values))
             axes.scatter(values, heights, s=9, color=colour, alpha=0.6, linewidth=0, label=label if not place else None)
-    axes.axvspan(*PUBLISHED, color="0.85", zorder=0, label="printed for sparse attention (reported)")
+    axes.axvspan(*PUBLISHED, color="0.85", zorder=0, label="reported for sparse attention")
     axes.set_yticks(range(len(prompts)), [prompt.case.replace("/", "\n") for prompt in prompts])
     axes.set_ylim(len(prompts) - 0.5, -0.5)
-    axes.set_xlabel("PSNR between two videos of one prompt and seed, dB")
+    axes.set_xlabel("PSNR between two dense runs with the same prompt and seed (dB)")
     axes.spines[["top", "right"]].set_visible(False)
     figure.legend(loc="outside upper center", ncols=3, frameon=False, fontsize=8)
     return figure

@@ -1,19 +1,19 @@
-"""Run published methods on published test sets, and set their scores beside the printed ones.
+"""Run published methods on public test sets, and compare their scores with the reported ones.
 
     python benchmarks/reproduce.py basicvsr-vimeo90k-bi vid4-bi
 
-Without names everything is run that has a printed number. Each step is a command of `oasis`, shown before it runs, from
-the download on; a run that was stopped goes on. Frames that authors published are scored where they lie in
-WORK/authors/METHOD.
+Without arguments, every method with a reported score is run. Each step, starting with the download, is an `oasis`
+command that is printed before it runs, and an interrupted run resumes. To score frames that the authors published, put
+them in WORK/authors/METHOD.
 
 Arguments:
     method [METHOD]    a model of `oasis upscale --model`, or a folder in WORK/authors
     dataset [DATASET]  a test set of `oasis datasets list`, such as vid4-bi
-    --gt PLACE         ground truth of the set, if `oasis fetch` is not to bring it
-    --metrics NAMES=leaderboard  measured beside what was printed
-    --work PLACE=runs/reproduce  clips, outputs and scores
-    --out PLACE        gets reproduced.md, and the rows in results/ (default: that of --work)
-    --time             only time those that were measured, on a few frames, in turns
+    --gt PLACE         ground truth of the test set (default: download it with `oasis fetch`)
+    --metrics NAMES=leaderboard  metrics to compute in addition to the reported ones
+    --work PLACE=runs/reproduce  folder for clips, outputs and scores
+    --out PLACE        folder for reproduced.md and results/ (default: the same as --work)
+    --time             only time the methods that have scores, interleaved, on a few frames
 """
 
 import sys
@@ -38,17 +38,17 @@ from oasis.upscale import upscale
 from oasis.upscale.network import Network, load_network
 
 MODELS = {"oasis-tiny-dense": "tiny"}
-"""What `oasis upscale --model` calls methods that rows call otherwise."""
+"""The `oasis upscale --model` names of methods that have another name in score files."""
 
 
 ALIGN = {"vid4-real": "as-is"}
-"""How outputs on a set are aligned: strong noise and blur take contrast, which the gate takes for other colours."""
+"""Alignment policy by dataset. Strong noise and blur reduce contrast, which the alignment check would reject."""
 FRAMES, ROUNDS = 5, 3
-"""Of a clip that methods are timed on, and how often each is."""
+"""The numbers of frames and of rounds for timing."""
 
 
 class Printed(NamedTuple):
-    """A row of somebody's table: `values` as printed, by our names of the measures; `note` says why ours may differ."""
+    """A row of a published table: its `values` as reported, by metric name, and a `note` on why ours may differ."""
 
     method: str
     dataset: str
@@ -62,7 +62,7 @@ PRINTED = (
         "bicubic",
         "vid4-bi",
         {"psnr@y": "23.78", "ssim@y": "0.6347"},
-        "lists of published results; the first source was not checked",
+        "lists of published results; the original source was not checked",
     ),
     Printed("basicvsr-vimeo90k-bi", "vid4-bi", {"psnr@y": "27.24", "ssim@y": "0.8251"}, "arXiv 2012.02181"),
     Printed("basicvsr-vimeo90k-bd", "vid4-bd", {"psnr@y": "27.96", "ssim@y": "0.8553"}, "arXiv 2012.02181"),
@@ -71,7 +71,7 @@ PRINTED = (
         "vid4-bi",
         {"psnr@y": "27.2694", "ssim@y": "0.8318"},
         "mmagic 0a560bb, configs/basicvsr",
-        "mmagic printed this of weights that it trained itself",
+        "mmagic reports this for weights that it trained itself",
     ),
     Printed(
         "duf-52l",
@@ -83,7 +83,9 @@ PRINTED = (
 )
 
 
-TITLES = "| Method | Test set | Measure | Printed | Measured here | Verdict | Source |"
+TITLE = "# Reproduction of reported results"
+_FIRST_LINES = (TITLE, "| Method | Test set | Measure | Printed |")
+"""How a page of this script starts, in the current and the legacy format."""
 
 
 def reproduce(
@@ -95,7 +97,7 @@ def reproduce(
     out: Path | None,
     time: bool,
 ) -> int:
-    """Run what was asked for, and write the table of everything that has been run."""
+    """Run the requested methods, and write the table of all results so far."""
     out = out or work
     if time:
         return _time_methods(work, out)
@@ -103,9 +105,9 @@ def reproduce(
     if method and dataset:
         pairs = [(method, dataset)]
     if not pairs:
-        raise ValueError(f"nobody printed a number of {method!r} that is known here; say on which test set to run it")
+        raise ValueError(f"No reported score is known for {method!r}. Pass a test set, such as vid4-bi, after it.")
     files.refuse_overwriting(
-        [out / "reproduced.md"], may_replace=lambda path: records.read_text(path).startswith(TITLES)
+        [out / "reproduced.md"], may_replace=lambda path: records.read_text(path).startswith(_FIRST_LINES)
     )
     failed = []
     for pair in pairs:
@@ -146,10 +148,10 @@ def _run_method(method: str, dataset: str, gt: Path | None, more_metrics: str, w
 
 
 def _time_methods(work: Path, out: Path) -> int:
-    """Time all methods that have rows on the first frames of one clip, in turns, and write a row for each."""
+    """Time all methods that have scores, interleaved, on the first frames of one clip, and write the results."""
     inputs = sorted(work.glob("vid4-*/lq/calendar"))
     if not inputs:
-        raise ValueError(f"{work}: no clip of Vid4 is there; run this without --time first")
+        raise ValueError(f"{work} contains no Vid4 clip. Run this script without --time first.")
     lq = video.read_clip(inputs[0]).frames[:FRAMES]
     names = {path.name.rpartition("-vid4-")[0] for path in (out / "results" / "measured").glob("*-vid4-*.csv")}
     loaded = {name: load_network(MODELS.get(name, name), "cpu").model for name in sorted(names)}
@@ -173,8 +175,13 @@ def _upscale_clip(network: Network, lq: UInt8[Tensor, "t 3 h w"]) -> list[Tensor
 
 
 def table_lines(folder: Path) -> Iterator[str]:
-    """Yield the printed numbers beside the means of our rows, as lines of Markdown."""
-    yield TITLES
+    """Yield a Markdown page that compares the reported values with the measured means."""
+    yield f"{TITLE}\n"
+    yield (
+        "*Measured* is the mean over clips, scored with this code. It matches in *every digit* if it rounds to the "
+        "reported value. Generated by `benchmarks/reproduce.py`.\n"
+    )
+    yield "| Method | Dataset | Metric | Reported | Measured | Match | Source |"
     yield "|---|---|---|---:|---:|---|---|"
     for row in PRINTED:
         scores = [
@@ -191,7 +198,7 @@ def table_lines(folder: Path) -> Iterator[str]:
 
 
 def compare_with_printed(printed: str, mean: float, note: str) -> str:
-    """Say whether our mean rounds to a printed number, else by how many units of its last digit it is off, and why."""
+    """Say whether the mean rounds to a reported value, or else by how many units of the last digit it differs."""
     number = Decimal(printed)
     unit = Decimal(1).scaleb(int(number.as_tuple().exponent))
     off = int((Decimal(mean).quantize(unit) - number) / unit)

@@ -1,19 +1,19 @@
-"""Whether variants of the tiny model are as good as it is: other kernels, routed heads, bfloat16, earlier weights.
+"""Compare the tiny model with its variants: other attention kernels, routed heads, bfloat16 and previous weights.
 
     python benchmarks/verify_variants.py lq/ clean/
 
-Upscales the first frames of every video, scores them as `oasis score` does, and writes what `oasis verify` says as a
-chapter of the report on heads (`oasis study --pages` then makes the page of all chapters anew). What one network gives
-by two attention kernels is the noise floor. A stopped run goes on.
+The first frames of every video are upscaled and scored, and the verdicts of `oasis verify` are written as a section of
+the report on heads; run `oasis study --pages` afterwards to update the combined page. The difference between two
+attention kernels serves as the noise floor. An interrupted run resumes.
 
 Arguments:
     lq FOLDER            folder of low-quality videos
-    gt FOLDER            the clean ones, x4 as large, by the same names
-    --frames N=5         of each video, the first
-    --tile TxHxW=17x64x96  as `oasis upscale` takes it
-    --metrics NAMES=psnr,ssim,lpips  what to compare by
-    --work WORK=runs/variants  videos and scores
-    --out OUT=reports/heads/variants  the chapter
+    gt FOLDER            ground-truth videos with the same names, 4x as large
+    --frames N=5         number of leading frames per video
+    --tile TxHxW=17x64x96  tile size, as for `oasis upscale`
+    --metrics NAMES=psnr,ssim,lpips  metrics to compare
+    --work WORK=runs/variants  folder for videos and scores
+    --out OUT=reports/heads/variants  folder for the report section
 """
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -38,7 +38,7 @@ UPSCALE_OPTIONS = {
     "tiny in bfloat16": ("--model", "tiny", "--dtype", "bfloat16"),
     "tiny of 0.1.0": ("--model", "tiny@0a5279bf"),
 }
-"""Options of `oasis upscale` that make each."""
+"""The options of `oasis upscale` for each variant."""
 PAIRS = (
     ("tiny", "tiny by masks"),
     ("tiny-routed", "tiny-routed by masks"),
@@ -53,7 +53,7 @@ FINDING_VERDICTS: dict[str, Verdict] = {
     "cannot tell": "not shown",
     "worse": "against",
 }
-"""How it stands that a variant is as good as its base, by what `oasis verify` says."""
+"""The verdict on the hypothesis that a variant is as good as its base, for each answer of `oasis verify`."""
 
 
 def steps_of_variant(
@@ -66,20 +66,26 @@ def steps_of_variant(
 
 
 def compare_with_floor(scores: Mapping[str, Path], base: str, name: str) -> Comparison:
-    """Compare a variant with its base; what two kernels differ by is noise, unless they are what is compared."""
+    """Compare a variant with its base, using the other kernel as the noise floor unless it is the variant."""
     second = f"{base} by masks"
     again = scores.get(second) if name != second else None
     return verdict.compare_score_files(scores[base], scores[name], again, names=(base, name), margins={})
 
 
 def verdict_rows(comparisons: Iterable[Comparison]) -> Iterator[dict[str, Any]]:
-    """Yield what is known by each measure, with the options that made base and variant."""
+    """Yield the verdict for each metric, with the options of the base and the variant."""
     for comparison in comparisons:
         options = {
             "base": " ".join(UPSCALE_OPTIONS[comparison.base]),
             "variant": " ".join(UPSCALE_OPTIONS[comparison.fast]),
         }
         yield from (options | verdict_row for verdict_row in comparison.record()["measures"])
+
+
+def finding_of(comparison: Comparison) -> Finding:
+    """Return the overall verdict, followed by those of the metrics."""
+    text = ". ".join(reversed(list(comparison.lines())))
+    return Finding(f"{text[0].upper()}{text[1:]}.", FINDING_VERDICTS[comparison.answer])
 
 
 def verify_variants(lq: Path, gt: Path, frames: int, tile: str, metrics: str, work: Path, out: Path) -> None:
@@ -92,10 +98,7 @@ def verify_variants(lq: Path, gt: Path, frames: int, tile: str, metrics: str, wo
     clips = sorted({row.clip for row in tables.read_rows(scores["tiny"], tables.Score)[0]})
     out.mkdir(parents=True, exist_ok=True)
     files.write_csv(out / "verdicts.csv", pd.DataFrame(verdict_rows(comparisons)))
-    findings = [
-        Finding(f"{'. '.join(reversed(list(comparison.lines())))}.", FINDING_VERDICTS[comparison.answer])
-        for comparison in comparisons
-    ]
+    findings = [finding_of(comparison) for comparison in comparisons]
     record = {"oasis": __version__, "frames": frames, "tile": tile, "clips": clips}
     write_chapter(out, "variants", findings, {}, record, trained=True)
     print("\n".join(["", *map(str, comparisons), str(out / "index.html")]))

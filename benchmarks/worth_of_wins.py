@@ -1,15 +1,15 @@
-"""What is a printed win worth? Write reports/wins.md, its picture and its leads, from rows in reports/.
+"""Estimate how many reported wins are statistically significant, and write reports/wins.md with its figure and data.
 
     python benchmarks/worth_of_wins.py
 
-The lead of the first method over the second in printed tables is held against how much the difference of two good
-upscalers varies between clips. These spreads were derived from the values of Herb, Göring, Raake and Ramachandra Rao
-(QoMEX 2026, arXiv 2605.25940), which `oasis fetch ratings` brings.
+The lead of the best method over the second in each published table is compared with the spread: the standard deviation,
+over clips, of the difference between two good upscalers. The spreads are derived from the data of Herb, Göring, Raake
+and Ramachandra Rao (QoMEX 2026, arXiv 2605.25940), which `oasis fetch ratings` downloads.
 
 Arguments:
-    --out PLACE  gets wins.md and wins/ (default: reports/ of this checkout)
-    --derive     first renew reports/wins/spreads.csv and oasis/score/spreads.yaml from the published ratings
-    --file FILE  the ratings, for --derive (default: those that `oasis fetch ratings` brought)
+    --out PLACE  folder for wins.md and wins/ (default: reports/ of this checkout)
+    --derive     first recompute reports/wins/spreads.csv and oasis/score/spreads.yaml from the published ratings
+    --file FILE  the ratings, for --derive (default: the download of `oasis fetch ratings`)
 """
 
 from pathlib import Path
@@ -26,9 +26,9 @@ REPORTS = Path(__file__).parents[1] / "reports"
 
 
 def write_chapter(out: Path | None, derive: bool, file: Path | None) -> None:
-    """Write the page, the leads and the picture, and print their paths."""
+    """Write the page, the table of leads and the figure, and print their paths."""
     if file and not derive:
-        raise ValueError(f"--file is {file}, which only --derive reads; allowed: both, or neither")
+        raise ValueError(f"--file is {file}, but only --derive reads it. Add --derive, or omit --file.")
     if derive:
         renew_spreads(file or weights.find_weights("ratings"))
     out = out or REPORTS
@@ -44,7 +44,7 @@ def write_chapter(out: Path | None, derive: bool, file: Path | None) -> None:
 
 
 def renew_spreads(ratings: Path) -> None:
-    """Write the spreads of pairs, and from these, as they were rounded, those that the package plans with."""
+    """Recompute the spreads of all pairs, and from their rounded values those that `oasis verify --plan` uses."""
     path = REPORTS / "wins" / "spreads.csv"
     files.write_csv(path, spreads.derive_from_ratings(ratings), digits=4)
     files.write_text(SPREADS_FILE, spreads.package_file(files.read_csv(path)))

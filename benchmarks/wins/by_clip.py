@@ -1,4 +1,4 @@
-"""Second estimates of the spread, from scores by clip: measured here, and printed."""
+"""Independent estimates of the spread, from per-clip scores that were measured here or published."""
 
 import itertools
 from collections.abc import Iterator
@@ -13,7 +13,7 @@ from wins import spreads
 from oasis import files
 
 METRICS = {"psnr@y": "PSNR", "ssim@y": "SSIM", "lpips@alex": "LPIPS", "dists@pyiqa": "DISTS"}
-"""What papers call our measures, whether these see every frame or not."""
+"""The name that papers use for each metric, regardless of frame subsampling."""
 POOR = "bicubic"
 FILMS = "21 real videos, degraded"
 SETS = {
@@ -21,7 +21,7 @@ SETS = {
     "vid4-bi": "Vid4, bicubic input",
     "builtin-test": "built-in clips",
 }
-"""What the page calls the data sets of score files."""
+"""Display names of the datasets in score files."""
 
 
 class Scores(NamedTuple):
@@ -48,7 +48,7 @@ class Scores(NamedTuple):
 
 
 def read_measured(results: Path) -> list[Scores]:
-    """Return our own scores by clip: those of the board of films at even quality, and those of the leaderboard."""
+    """Return the per-clip scores measured here: on uniformly degraded real videos, and on the leaderboard."""
     films = files.read_csv(results / "films.csv").query("recipe == 'standard'").assign(dataset=FILMS)
     board = pd.concat(files.read_csv(path) for path in sorted(results.glob("measured/*.csv")))
     board["dataset"] = board["dataset"].map(SETS)
@@ -58,7 +58,7 @@ def read_measured(results: Path) -> list[Scores]:
 
 
 def read_printed(path: Path) -> list[Scores]:
-    """Return the tables that authors printed clip by clip."""
+    """Return the published tables that give per-clip scores."""
     rows = files.read_csv(path)
     rows["metric"] = rows["metric"].str.removesuffix("-Y")
     return list(_split(rows, list(rows["dataset"].unique())))

@@ -1,4 +1,4 @@
-"""The share of carried leads under other reasonable choices, and what other sets say of the same leads."""
+"""The share of significant leads under other assumptions, and the replication of leads on other datasets."""
 
 import itertools
 from collections.abc import Iterator
@@ -12,9 +12,9 @@ from oasis.score.verdict import ALPHA
 SAME_DEFINITION = ("LPIPS", "DISTS", "NIQE", "MUSIQ")
 """Metrics that have the same name and definition in the rated videos and in the papers."""
 DEGRADED_SETS = ("UDM10", "SPMCS", "YouHQ40", "REDS30", "OpenVid30")
-"""Those whose input a paper makes itself, from good video."""
+"""Datasets whose LQ input a paper synthesises from the ground truth."""
 Choice = tuple[str, list[pd.DataFrame]]
-"""Its words, and the judged leads of each of its variants."""
+"""The description of an assumption, and the tested leads for each of its variants."""
 
 
 def of_spread(leads: pd.DataFrame, pairs: pd.DataFrame, measured: list[by_clip.Scores]) -> Iterator[Choice]:
@@ -60,7 +60,7 @@ def of_counting(rows: pd.DataFrame, spread: dict[str, float]) -> Iterator[Choice
 
 
 def order_on_other_sets(leads: pd.DataFrame, rows: pd.DataFrame) -> pd.DataFrame:
-    """Return for judged leads on degraded sets whether the two keep their order on each other such set of the paper."""
+    """Return whether the two methods of each lead keep their order on the paper's other synthetic datasets."""
     degraded = rows[rows["dataset"].isin(DEGRADED_SETS)]
     merit = degraded[["protocol", "metric", "method", "dataset", "merit"]].rename(columns={"dataset": "other"})
     both = (
@@ -73,9 +73,9 @@ def order_on_other_sets(leads: pd.DataFrame, rows: pd.DataFrame) -> pd.DataFrame
 
 
 def spreads_between_sets(rows: pd.DataFrame) -> dict[str, float]:
-    """Return the spread between clips that would explain how differences vary between the degraded sets of a paper.
+    """Return the per-clip spread that would explain how differences vary between a paper's synthetic datasets.
 
-    Of its three best methods by each metric. It is too large by as much as sets differ in kind.
+    It uses the three best methods per metric, and is an overestimate because datasets also differ systematically.
     """
     chosen = rows[rows["protocol"].isin(printed.PAPERS) & rows["dataset"].isin(DEGRADED_SETS)]
     by_metric: dict[str, list[float]] = {}

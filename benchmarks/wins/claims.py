@@ -1,4 +1,4 @@
-"""Well-known claims, each held against all printed columns that speak of it."""
+"""Test well-known claims against all published table columns that bear on them."""
 
 from collections.abc import Iterator, Mapping
 from typing import NamedTuple
@@ -15,7 +15,7 @@ CLAIMS = {
     "Video diffusion beats networks without diffusion": (ONE_STEP + MANY_STEPS, NO_DIFFUSION),
     "Video diffusion beats diffusion frame by frame": (ONE_STEP + MANY_STEPS, FRAME_BY_FRAME),
 }
-"""The families of methods that each says are better, and those that it says are worse."""
+"""For each claim, the method families that it calls better, and those that it calls worse."""
 KINDS = {
     "PSNR, SSIM, VMAF": ("PSNR", "SSIM", "VMAF"),
     "LPIPS, DISTS": ("LPIPS", "DISTS"),
@@ -29,11 +29,11 @@ CLEAN_INPUT = (
     ("BASICSR-RGB", "REDS4-BIx4", "EDVR-L", "EDVR-M"),
     ("PFNL-MATLAB-Y", "UDM10-BDx4", "PFNL", "DUF-52L"),
 )
-"""Steps of PSNR by networks that were trained for the input they are tested on: protocol, set, better, worse."""
+"""PSNR gains between networks trained for their test input, as (protocol, dataset, better, worse)."""
 
 
 class Count(NamedTuple):
-    """How many printed columns carry a claim, cannot tell, and carry its opposite."""
+    """The numbers of published columns that support a claim, are inconclusive, and contradict it."""
 
     carried: int
     untold: int
@@ -44,7 +44,7 @@ class Count(NamedTuple):
 
     @property
     def verdict(self) -> str:
-        """Return in a word or three what the columns say together."""
+        """Return the overall verdict of the columns."""
         if min(self.carried, self.opposite) >= sum(self) / 5:
             return "depends on the table"
         if self.carried > sum(self) / 2:
@@ -55,7 +55,7 @@ class Count(NamedTuple):
 
 
 def count_columns(rows: pd.DataFrame, claim: str, kind: str, spreads: Mapping[str, float]) -> Count:
-    """Return what the columns of the papers say of a claim, the best method of each side against each other."""
+    """Test a claim on every published column, comparing the best method of each side."""
     chosen = rows[rows["protocol"].isin(printed.PAPERS) & rows["metric"].isin(KINDS[kind])]
     better, worse = (
         chosen[chosen["family"].isin(side)].groupby([*printed.COLUMN, "clips"])["merit"].max() for side in CLAIMS[claim]

@@ -1,4 +1,4 @@
-"""How often a lead between methods that are truly equal counts as carried: 5 % is stated."""
+"""Estimate the false-positive rate of the significance test, which is nominally 5 %."""
 
 import numpy as np
 import pandas as pd
@@ -13,12 +13,12 @@ from oasis.score.verdict import ALPHA
 
 CLIPS = (4, 10, 15, 30, 50)
 DRAWS = 20_000
-"""For each metric and number of clips: a share of 5 % is then known to 0.15 points."""
+"""Resamples per metric and number of clips; a rate of 5 % then has a standard error of 0.15 points."""
 METHODS = len(spreads.GOOD)
 
 
 def of_real_differences(scores: Scores) -> dict[str, list[float]]:
-    """Return the share of false leads for each of CLIPS, by whose spread a lead is judged.
+    """Return the false-positive rate for each of CLIPS, by the source of the spread.
 
     Two networks are made equal by subtracting their mean difference, which keeps its skew and outliers, and clips are
     drawn with replacement. "own": the spread of these clips. "borrowed": that of four other networks on six clips.
@@ -45,9 +45,9 @@ def _pooled_spreads(values: NDArray[np.float64]) -> NDArray[np.float64]:
 
 
 def of_rated_pairs(pairs: pd.DataFrame) -> NDArray[np.float64]:
-    """Return the share of false leads for each metric and pair of good upscalers, judged by the spread of all.
+    """Return the false-positive rate for each metric and pair of good upscalers, using the pooled spread.
 
-    Computed, not drawn: differences are taken as normal, with the pair's own spread. Clips cancel out.
+    It is computed analytically, for normal differences with the pair's own spread. The number of clips cancels out.
     """
     good = pairs[pairs["kind"] == "good"]
     common = good["metric"].map(spreads.pooled(pairs))

@@ -1,4 +1,4 @@
-"""The page: the tables and numbers that fill page.md.j2."""
+"""Compute the tables and numbers of reports/wins.md, and render page.md.j2."""
 
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
@@ -17,7 +17,7 @@ from oasis.score.verdict import ALPHA
 
 @dataclass(frozen=True, kw_only=True)
 class Rows:
-    """All that the page is made of: spreads of rated `pairs`, `published` means, and two kinds of scores by clip."""
+    """The inputs of the page: spreads of rated `pairs`, `published` means, and two sources of per-clip scores."""
 
     pairs: pd.DataFrame
     published: pd.DataFrame
@@ -41,7 +41,7 @@ def read_rows(reports: Path) -> Rows:
 
 
 def fill_page(rows: Rows, found: pd.DataFrame) -> str:
-    """Return the page; `found`: of `printed.find_leads`."""
+    """Render the page for the leads returned by `printed.find_leads`."""
     judged = printed.judge(found, rows.spread)
     by_paper = judged.groupby("protocol")["carried"].mean()
     shares = _shares_of_choices(rows, found)
@@ -166,7 +166,7 @@ def _table_of_estimates(rows: Rows) -> str:
 
 
 def _count_neighbours(rows: Rows) -> "pd.Series[int]":
-    """Return how many leads over the next method the tables by clip have, and how many each spread carries."""
+    """Count the leads between adjacent methods in per-clip tables, and how many are significant by each spread."""
     counts = []
     for each in rows.printed_by_clip:
         differences = each.differences("neighbours")

@@ -9,14 +9,14 @@ from matplotlib.figure import Figure
 from oasis.report.charts import COLORS, STYLE, WIDTH
 
 LEFT, RIGHT = 1 / 30, 30
-"""Ends of the axis; smaller leads, and ties, stand at the left one."""
+"""Axis limits; smaller leads and ties are drawn at the left limit."""
 TICKS = {LEFT: "1/30 or less", 0.1: "1/10", 1 / 3: "1/3", 1: "1", 3: "3", 10: "10", RIGHT: "30"}
 CARRIED, UNTOLD = COLORS[0], COLORS[3]
 
 
 @matplotlib.rc_context(STYLE | {"font.size": 11.0, "xtick.labelsize": 11.0, "ytick.labelsize": 12.0})
 def draw_leads(leads: pd.DataFrame) -> Figure:
-    """Return a row of dots for each metric of judged leads, those with the most carried ones on top."""
+    """Draw one row of points per metric, sorted by the share of significant leads."""
     shares = leads.groupby("metric")["carried"].mean().sort_values(kind="stable")
     untold = (~leads["carried"]).sum()
     figure = Figure(figsize=(WIDTH, WIDTH * 9 / 16), layout="constrained")

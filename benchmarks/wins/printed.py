@@ -1,4 +1,4 @@
-"""Leads in printed tables, which give means alone, held against a spread from elsewhere."""
+"""Test the leads in published tables, which give only means, with a spread estimated from other data."""
 
 import re
 from collections.abc import Iterator, Mapping
@@ -14,13 +14,13 @@ from oasis.score.significance import least_lead
 from oasis.score.verdict import ALPHA
 
 PAPERS = ("DOVE", "FLASHVSR", "OASIS", "SEEDVR", "SEEDVR2", "STAR")
-"""Protocols of the printed rows that are whole tables of a paper on generative upscaling, named after its method."""
+"""Protocols of the complete tables of papers on generative upscaling, each named after the paper's method."""
 COLUMN = ["protocol", "dataset", "metric"]
-"""What the numbers that are ranked together have in common."""
+"""The fields that identify one column of a published table."""
 
 
 def count_clips(dataset: str) -> float:
-    """Return the clips of a printed set, by its card or the number that its name ends in; NaN if neither says."""
+    """Return a dataset's number of clips, from its card or the number at the end of its name; NaN if unknown."""
     card, _ = card_of_reported_dataset(dataset)
     if card:
         return cards.load(card).clips.count
@@ -29,7 +29,7 @@ def count_clips(dataset: str) -> float:
 
 
 def with_clips(published: pd.DataFrame) -> pd.DataFrame:
-    """Return printed rows with `clips`, `merit` (higher is better) and `family`, the method without its version."""
+    """Return reported rows with `clips`, `merit` (higher is better) and `family`, the method without its version."""
     clips = {dataset: count_clips(dataset) for dataset in published["dataset"].unique()}
     return published.assign(
         clips=published["dataset"].map(clips),
@@ -41,7 +41,7 @@ def with_clips(published: pd.DataFrame) -> pd.DataFrame:
 def find_leads(rows: pd.DataFrame, by: str = "family") -> pd.DataFrame:
     """Return the lead of the first method over the second in every column of the papers; a copied one counts once.
 
-    `rows`: of `with_clips`. `by`: "family" lets the best version of a method stand for it, "method" ranks them all.
+    `rows` comes from `with_clips`. `by` is "family" to use only the best version of a method, or "method" for all.
     """
     leads = pd.DataFrame(_leads_of_columns(rows[rows["protocol"].isin(PAPERS)], by))
     return leads.drop_duplicates(["dataset", "metric", "first_value", "second_value"], ignore_index=True)
@@ -66,7 +66,7 @@ def _leads_of_columns(rows: pd.DataFrame, by: str) -> Iterator[dict[str, object]
 def least_printed_lead(
     spread: ArrayLike, clips: ArrayLike, alpha: ArrayLike = ALPHA, sources: ArrayLike = SOURCES
 ) -> NDArray[np.float64]:
-    """Return the smallest lead that counts on so many `clips`, by a spread that was taken from other `sources`.
+    """Return the smallest significant lead on `clips` clips, for a spread estimated from `sources` other videos.
 
     Student's t has the degrees of freedom of the spread, which are not those of the clips.
     """
@@ -76,7 +76,7 @@ def least_printed_lead(
 def judge(
     leads: pd.DataFrame, spreads: Mapping[str, float], alpha: ArrayLike = ALPHA, sources: ArrayLike = SOURCES
 ) -> pd.DataFrame:
-    """Return the leads whose spread and clips are known, with the `least` lead and whether they are `carried`."""
+    """Return the leads whose spread and clips are known, with the threshold `least` and significance `carried`."""
     least = least_printed_lead(leads["metric"].map(spreads), leads["clips"], alpha, sources)
     judged = leads.assign(least=least, carried=leads["lead"].abs() > least)
     return judged.dropna(subset="least")

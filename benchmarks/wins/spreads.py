@@ -15,7 +15,7 @@ from oasis.score.intervals import Mean
 
 
 class Rated(NamedTuple):
-    """A measure of the rated videos: its `column`, its name here, and the divisors to printed values and to ours."""
+    """A metric of the rated videos: its `column`, its name here, and the divisors to the papers' units and ours."""
 
     column: str
     measure: str
@@ -36,18 +36,18 @@ RATED = {
     "FasterVQA": Rated("fastervqa", "fastervqa"),
     "VMAF": Rated("vmaf", "vmaf"),
 }
-"""By the name that printed tables give the measure."""
+"""The metrics by their name in published tables."""
 GOOD = ("dove", "rhea", "seedvr2", "starlightmini")
 """The upscalers that people rated 2.8 to 3.1; Lanczos and SCST got 2.5 and 2.4."""
 KINDS = ("poor", "mixed", "good")
-"""Of a pair, by how many of its two are good."""
+"""The kind of a pair, by how many of its two upscalers are good."""
 SOURCES = 6
 """Videos from which all rated inputs were made."""
 CREDIT = "derived from Herb et al., QoMEX 2026 (arXiv 2605.25940), AVT-VQDB-UHD-1-VSR@d81eea1"
 
 
 def derive_from_ratings(ratings: Path) -> pd.DataFrame:
-    """Return the spreads of every pair of upscalers by every measure; no value of a single video is among them.
+    """Return the spreads of every pair of upscalers for every metric, without any per-video values.
 
     `one_input`: between sources at one resolution and codec, pooled over these. `any_input`: between all inputs.
     `mean_input`: between the sources' means over their inputs. `without_N`: `one_input` without the Nth source.
@@ -57,7 +57,7 @@ def derive_from_ratings(ratings: Path) -> pd.DataFrame:
     videos = pd.DataFrame(content if isinstance(content, list) else [])
     needed = {"source", "method", "resolution", "codec", *(rated.column for rated in RATED.values())}
     if not needed <= set(videos) or videos["source"].nunique() != SOURCES:
-        raise ValueError(f"{ratings}: not the published ratings; allowed: the file that `oasis fetch ratings` brings")
+        raise ValueError(f"{ratings} is not the published ratings file. Download it with `oasis fetch ratings`.")
     upscaled = videos[videos["method"] != "source"]
     return pd.DataFrame([row for metric in RATED for row in _rows_of_metric(upscaled, metric)])
 

@@ -5,4 +5,4 @@ link: https://arxiv.org/abs/2206.07038
 parameters: 1495376
 kind: published
 ran_by: 'oasis upscale: our implementation with the published weights, over whole clips'
-note: Made for animated film with blur, noise and compression.
+note: Made for animated video with blur, noise and compression.

@@ -5,4 +5,4 @@ link: https://arxiv.org/abs/2012.02181
 parameters: 6291311
 kind: published
 ran_by: 'oasis upscale: our implementation with the published weights, over whole clips'
-note: Trained on bicubic input without noise or compression; its clips are those of REDS but four.
+note: Trained on bicubic input without noise or compression; uses all REDS clips except the four of REDS4.

@@ -5,4 +5,4 @@ link: ''
 parameters: 5066832
 kind: ours
 ran_by: oasis upscale
-note: A demonstrator, no rival to published methods.
+note: A demonstration model that does not compete with published methods.

@@ -5,4 +5,4 @@ link: ''
 parameters: 5066832
 kind: ours
 ran_by: oasis upscale
-note: Trained on with a routing by budget at 0.45 of dense attention FLOPs.
+note: Fine-tuned with a budget routing at 0.45 of the dense attention FLOPs.

@@ -5,4 +5,4 @@ link: https://arxiv.org/abs/2311.12770
 parameters: 498208
 kind: published
 ran_by: 'oasis upscale: our implementation with the published weights in half precision'
-note: Frame by frame; trained on bicubic input without noise or compression. Gives 32.20 dB and 0.8952 on Set5 (x4). May burst into noise on pure colours and hard edges, such as magenta titles; so it does in its published runtime.
+note: Frame by frame; trained on bicubic input without noise or compression. Gives 32.20 dB and 0.8952 on Set5 (x4). May produce noise on pure colours and hard edges, such as magenta titles, as it also does in its published runtime.

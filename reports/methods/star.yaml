@@ -4,5 +4,5 @@ venue: ''
 link: ''
 parameters: null
 kind: published
-ran_by: others; the outputs are those of a web page, which each table names
+ran_by: third parties; each table names the web page from which the outputs were taken
 note: ''

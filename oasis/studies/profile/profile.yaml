@@ -29,7 +29,7 @@ answer: |
   {% endif %}
 findings: |
   shown: In the dense model, {{ inside }} of {{ heads }} heads have more than half of their attention mass inside a local pattern.
-  By a weaker criterion (relative KL below {{ threshold }}), {{ specialised }} heads favour a pattern more than uniform attention does.
+  {{ specialised }} meet the weaker criterion of a relative KL below {{ threshold }}: they favour a pattern clearly more than uniform attention does.
 
   {% if cost.chosen.any() %}
   limit: {{ cost.sentences() | join(". ") }}.
