@@ -102,14 +102,18 @@ def difference_figure(table: pd.DataFrame, lq: str) -> Figure:
     """Draw the differences of all arms on one input type, before and after training, with a panel per metric."""
     reference = table.loc[table["trained"] == 1, "arm"].iloc[0]
     rows = _rows_to_draw(table[table["measure"].isin(SHOWN_MEASURES)]).assign(panel=lambda rows: rows["measure"])
-    return charts.interval_dots(rows, title=f"Difference from {reference} on {lq} input (positive is better)")
+    figure = charts.interval_dots(rows, title=f"Difference from {reference} on {_input_label(lq)}; positive is better")
+    for axes in figure.axes:
+        axes.locator_params(axis="x", nbins=4)  # labels with many decimals would overlap
+    return figure
 
 
 def growth_figure(table: pd.DataFrame) -> Figure:
     """Draw the PSNR-Y difference from the reference against training steps, with a panel per input type."""
     reference = table["arm"].iloc[0]
     rows = table[(table["measure"] == "psnr@y") & (table["arm"] != reference)]
-    rows = rows.rename(columns={"difference": "value", "steps": "x", "arm": "series", "lq": "panel"})
+    rows = rows.rename(columns={"difference": "value", "steps": "x", "arm": "series"})
+    rows = rows.assign(panel=rows["lq"].map(_input_label))
     return charts.line_chart(
         rows,
         title=f"Difference from {reference} after equal training",
@@ -122,10 +126,19 @@ def growth_figure(table: pd.DataFrame) -> Figure:
 def kl_figure(table: pd.DataFrame) -> Figure:
     """Draw each routing's PSNR-Y difference against its total KL, before and after training."""
     rows = _rows_to_draw(table[(table["measure"] == "psnr@y") & (table["kl_total"] > 0)])
-    rows = rows.assign(panel=rows["lq"] + " input, " + rows["series"], series=rows["row"], x=rows["kl_total"])
+    rows = rows.assign(
+        panel=rows["lq"].map(_input_label) + ", " + rows["series"], series=rows["row"], x=rows["kl_total"]
+    )
     return charts.scatter_chart(
         rows, beside=2, xlabel="KL of the routing, summed over heads (nats)", ylabel="PSNR-Y difference from dense (dB)"
     )
+
+
+def _input_label(lq: str) -> str:
+    """Return the figure label of an input type: a recipe, optionally followed by "-good" or "-bad"."""
+    recipe, _, frames = lq.rpartition("-")
+    kind = {"good": "undamaged", "bad": "damaged"}.get(frames)
+    return f"{kind} frames (recipe {recipe})" if kind else f"recipe {lq}"
 
 
 def _rows_to_draw(table: pd.DataFrame) -> pd.DataFrame:
