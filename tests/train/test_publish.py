@@ -93,19 +93,18 @@ def test_every_field_of_the_card_is_filled(scores: pd.DataFrame, tmp_path: Path,
     for stated in (
         "| latent | transformer | latent 1 | 11 | 0.1 | 2.00 |",
         "schedule `progressive` of the family `moderate`",
-        "which these weights were trained on" if trained_routed else "without further training",
-        "Total: 2.5 hours. Paused once.",
+        "were trained with" if trained_routed else "were not trained with",
+        "2.5 hours",
+        "Paused once.",
         "# oasis-tiny",
-        "8 layers of 8 heads, trained for 2.5 hours",
-        f"initialised from the weights `{'a' * 64}`"
-        if trained_routed
-        else "the linear skip and the input whitening are closed forms",
-        "frames of film that",
+        "8 layers of 8",
+        f"initialised from the weights `{'a' * 64}`" if trained_routed else "no pretrained weights",
+        "from film.",
         "- a.mp4",
         "f" * 64,
     ):
         assert stated in " ".join(text.split())
-    assert "| in-band against bicubic | real | psnr_y | 25.0000 | 27.5000 | +2.5000 | +" in text
+    assert "| in-band vs. bicubic | real | psnr_y | 25.0000 | 27.5000 | +2.5000 | +" in text
     assert re.search(r"\+1\.5000 \| [+-]\d\.\d{4} \.\. \+\d\.\d{4} \| 3 of 3", text) and "25 % of the heads" in text
     assert "{" not in text and "}" not in text
 

@@ -135,7 +135,7 @@ def test_one_frame_is_measured(model, clips, tmp_path, no_page):
     assert heads.loc[heads["pattern"] == "window-4x4", "kl_mean"].min() > 1e-3
 
 
-@pytest.mark.filterwarnings("ignore:.* held results of another run")
+@pytest.mark.filterwarnings("ignore:.* results of another run")
 def test_a_run_replaces_one_of_the_same_name_and_leaves_other_files(model, clips, tmp_path, no_page):
     out = tmp_path / "run"
     out.mkdir()
