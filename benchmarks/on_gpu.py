@@ -184,7 +184,7 @@ def plan_lines(out: Path) -> Iterator[str]:
         work = cost.sums_by_level(cost.operations(config, (33, 180, 320), routing))[cost.SumLevel("total")]
         least = max(work.executed / FLOPS, 2 * (work.weights + work.activations) / BYTES)
         yield (
-            f"  {CLIP} {name}: {work.executed / 1000000000000.0:.1f} TFLOP, at least {least:.2f} s per call; {ROUNDS} "
+            f"  {CLIP} {name}: {work.executed / 1e12:.1f} TFLOP, at least {least:.2f} s per call; {ROUNDS} "
             "calls are timed"
         )
     missing = [names for module, names in PACKAGES.items() if importlib.util.find_spec(module) is None]

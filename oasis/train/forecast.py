@@ -109,7 +109,7 @@ class Forecast:
         yield from self._lines_of_room(folder, device)
         yield (
             f"Hours and memory are estimated from tensor shapes. Hours assume {UTILISATION:.0%} of the "
-            f"{speed / 1000000000000.0:.3g} TFLOP/s that a matrix product reached on this device just now."
+            f"{speed / 1e12:.3g} TFLOP/s that a matrix product reached on this device just now."
         )
 
     def _times_seen(self, size: CropSize) -> str:

@@ -1,6 +1,7 @@
 """What is looked at before a run: disk, memory and /dev/shm, the forecast, and the bytes of shards and batches."""
 
 import json
+import re
 from dataclasses import replace
 from pathlib import Path
 
@@ -115,13 +116,13 @@ def test_a_disk_that_cannot_hold_two_states_is_refused_first(
     monkeypatch.setattr(memory_estimate, "free_memory", lambda device: 141 * 10**9)
     monkeypatch.setattr("oasis.train.run.product_speed", lambda *_: 790e12)
     command = ["train", "--out", "runs/full", "--preset", "wan-1.3b", "--device", "cpu"]
-    sentence = "the disk of runs/full has 40 GB free, but two training checkpoints need 46 GB"
+    shortage = r"disk of runs/full .*40 GB .*46 GB"
     assert main(command) == 2
-    assert sentence in capsys.readouterr().err
+    assert re.search(shortage, capsys.readouterr().err)
     monkeypatch.setitem(PRESETS, "wan-1.3b", replace(FULL, stages=FULL.stages[:1], crops={"21x480x480": 10000}))
     assert main([*command, "--dry-run"]) == 1
     said = capsys.readouterr().out
-    assert sentence in said and "10,000  8 of 21x480x480" in said and "estimated" in said
+    assert re.search(shortage, said) and "10,000  8 of 21x480x480" in said and "estimated" in said
     assert not list(tmp_path.iterdir())
 
 

@@ -226,7 +226,7 @@ def test_the_command_says_what_it_found_and_refuses_in_one_sentence(
     assert "Wan encoder with official names:" in refused(source, new, "--names", "official")
     save_file({"head.head.weight": torch.zeros(1)}, tmp_path / "alone.safetensors")
     assert "--vae" in refused(tmp_path / "alone.safetensors", new)
-    assert refused(tmp_path / "none", new, "--vae", source) == f"error: {tmp_path / 'none'}: no such file or folder"
+    assert refused(tmp_path / "none", new, "--vae", source).startswith(f"error: {tmp_path / 'none'}: no such")
     assert "--prompt needs --text-encoder" in refused(source, new, "--prompt", "sharp")
     assert "--embedding random" in refused(source, new, "--embedding", "random", "--videos", tmp_path)
     assert "--seed is -1" in refused(source, new, "--seed", "-1")

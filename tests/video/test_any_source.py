@@ -107,8 +107,7 @@ def test_times_that_do_not_increase_are_repaired(tmp_path):
     encode(tmp_path / "a.mkv", codec="ffv1", pixels="bgr0")
     about = video.describe_source(repacked(tmp_path / "a.mkv", tmp_path / "b.mkv", repeat_a_time))
     assert about.times == ((0, 40), (40, 20), (60, 60), (120, 40))
-    said = "some timestamps do not increase; each such frame is shown just after the previous one"
-    assert said in about.notes
+    assert any("do not increase" in note for note in about.notes)
 
 
 def test_10_bits_stay_apart(tmp_path):

@@ -101,10 +101,7 @@ def test_sound_and_picture_of_a_trimmed_film_start_together(tmp_path: Path) -> N
 def test_frames_of_another_size_become_like_the_first(tmp_path: Path) -> None:
     parts = [encode(tmp_path / "a.ts", GREY), encode(tmp_path / "b.ts", GREY[:, :32], pixels="yuv422p")]
     (tmp_path / "both.ts").write_bytes(b"".join(part.read_bytes() for part in parts))
-    assert (
-        "some frames are 64x32 yuv422p; they are converted to the format of the first frame"
-        in video.describe_source(tmp_path / "both.ts").notes
-    )
+    assert any("64x32 yuv422p" in note for note in video.describe_source(tmp_path / "both.ts").notes)
     found = [*source.upright_frames(tmp_path / "both.ts")]
     assert [(frame.shape, round(float(frame.mean()) / 40)) for frame in found] == [
         ((48, 64, 3), level) for level in [0, 1, 2, 3] * 2

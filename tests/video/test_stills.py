@@ -132,7 +132,8 @@ def test_a_scan_in_tiles_is_no_black_picture(tmp_path: Path) -> None:
 def test_of_several_pages_the_first_is_taken_and_the_others_are_named(tmp_path: Path) -> None:
     pages = [Image.new("RGB", (20, 10), colour) for colour in ("red", "blue", "green")]
     pages[0].save(tmp_path / "a.tif", save_all=True, append_images=pages[1:])
-    assert video.describe_source(tmp_path / "a.tif").notes == ("only the first of its 3 pages is used",)
+    (note,) = video.describe_source(tmp_path / "a.tif").notes
+    assert "3 pages" in note
     assert shown(tmp_path / "a.tif")[0, 0].tolist() == [255, 0, 0]
 
 

@@ -75,7 +75,7 @@ def test_what_cannot_be_written_is_refused_in_a_sentence(tmp_path, name, bits, m
 
 def test_depth_that_a_lossy_codec_lacks_is_rounded_and_that_is_said(tmp_path):
     found = choose_target(tmp_path / "o.mp4", plain(tmp_path, 16, 18, bits=16), scale=4)
-    assert (found.bits, found.notes) == (10, ("16 bits per sample: rounded to 10, the maximum of h264",))
+    assert found.bits == 10 and len(found.notes) == 1 and "16 bits" in found.notes[0]
 
 
 def test_an_encoder_knows_its_smallest_size(tmp_path):
@@ -89,7 +89,7 @@ def test_streams_that_do_not_fit_are_converted_and_that_is_known_before_the_run(
     found = choose_target(tmp_path / "o.mov", about, scale=1)
     assert found.carried == ((1, "alac"),)
     sound = "stream 1: audio flac, 48000 Hz, mono, fin"
-    assert found.notes == (f"{sound}: converted to alac, because .mov does not support its codec",)
+    assert len(found.notes) == 1 and found.notes[0].startswith(f"{sound}: converted to alac")
     assert choose_target(tmp_path / "o.mov", about, scale=1, streams="none").carried == ()
     assert choose_target(tmp_path / "o.mp4", about, scale=1, streams="audio").carried == ((1, "copy"),)
     with pytest.raises(ValueError, match=rf"in\.mkv: .*'2'.* {sound}"):

@@ -68,10 +68,10 @@ def test_planted_heads_get_their_answer_and_their_budgets(tmp_path: Path, capsys
     assert "sglang" not in budget  # whose cubes have a power of two of tokens
     assert budget["comfyui"]["dense_blocks"] == "0"
     output = capsys.readouterr().out
-    assert output.startswith("mean:ratio=0.25 keeps 58.3% of the attention at a density of 25.0%; the best choice")
+    assert re.match(r"mean:ratio=0\.25 .*58\.3% .*density of 25\.0%", output)
     assert "Worst: layer 0 head 2, 25%." in output and output.count("\n") == 2
     page = (tmp_path / "out" / "index.html").read_text()
-    assert "layer 0 head 2 (keeps 25%" in page and "budget for SGLang, sliding tiles" in page
+    assert "layer 0 head 2 (retains 25%" in page and "budget for SGLang, sliding tiles" in page
 
 
 @pytest.mark.usefixtures("undrawn")

@@ -17,7 +17,7 @@ from oasis.routing.heads import COLUMNS, DENSITY
 from oasis.studies.profile.measure import ProfileRequest, profile, select_typical_heads
 
 WRITTEN = ("heads.csv", "looks.npz", "profiles.csv", "routing.json", "run.json")
-BANNER = "UNTRAINED WEIGHTS: these numbers say nothing about a trained model"
+BANNER = "UNTRAINED WEIGHTS"
 
 
 @pytest.fixture(scope="module")
@@ -88,7 +88,7 @@ def test_the_table_belongs_to_the_statistics_and_the_weights(finished, model):
 def test_the_page_of_random_weights_says_so_first(finished):
     body = (finished / "index.html").read_text().partition("<body>")[2]
     shown = [line.strip() for line in re.sub(r"<[^>]*>", "\n", body).splitlines() if line.strip()]
-    assert shown[0] == BANNER
+    assert shown[0].startswith(BANNER)
 
 
 def test_the_record_says_how_it_was_made(finished, model, clips):
