@@ -191,5 +191,5 @@ def test_a_killed_writer_leaves_no_folder_that_looks_whole(tmp_path: Path) -> No
     process.stdout.readline()
     process.kill()
     process.wait()
-    with pytest.raises(ValueError, match=r"no shards\.json"):
+    with pytest.raises(ValueError, match=r"shards\.json is missing"):
         Shards(tmp_path / "made")
