@@ -38,7 +38,7 @@ def film(truth: np.ndarray, tmp_path_factory: pytest.TempPathFactory) -> Path:
 WAYS = {  # what a program makes of the truth, what is said of it, and by how many levels the excerpt may differ
     "as it is": (lambda truth: truth, "208x160", 0),
     "cropped around the middle": (lambda truth: truth[:, 16:-16, 8:-8], "columns 2 to 50 and rows 4 to 36", 0),
-    "columns 0 to 48 and rows 0 to 36": (lambda truth: truth[:, :144, :192], "columns 0 to 48 and rows 0 to 36", 0),
+    "cropped at the end": (lambda truth: truth[:, :144, :192], "columns 0 to 48 and rows 0 to 36", 0),
     "padded": (lambda truth: np.pad(truth, ((0, 0), (0, 16), (0, 16), (0, 0))), "224x176", 0),
     "with frames before": (lambda truth: np.concatenate([truth[3:0:-1], truth]), "3 frames late", 0),
     "without its first and last": (lambda truth: truth[2:-3], "2 frames early", 0),

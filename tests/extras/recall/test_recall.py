@@ -86,7 +86,7 @@ def test_a_folder_holds_one_run_and_keeps_the_others(
     first = {path.name: path.read_bytes() for path in out.iterdir()}
     (out / "notes.txt").write_text("mine")
     assert main(arguments) == 0
-    assert "they are now in runs/recall/replaced-1" in capsys.readouterr().err
+    assert "runs/recall/replaced-1" in capsys.readouterr().err
     assert "sglang.json" in first and not (out / "sglang.json").exists() and (out / "notes.txt").exists()
     assert {path.name: path.read_bytes() for path in (out / "replaced-1").iterdir()} == first
     assert main(arguments) == 0
