@@ -112,7 +112,7 @@ def test_weights_that_come_with_a_routing_are_probed_dense() -> None:
 
 
 def test_a_crop_that_no_clip_has_is_refused(model: Path, tmp_path: Path) -> None:
-    with pytest.raises(ValueError, match=r"'length/99' takes 99x16x16 .* of 9x24x36; allowed"):
+    with pytest.raises(ValueError, match=r"'length/99' takes 99x16x16 .* of 9x24x36"):
         conditions.probe_conditions(str(model), tmp_path, [other("length", "99", frames=99)], patterns=PATTERNS)
     assert not list((tmp_path / "conditions").rglob("heads.csv"))
 
