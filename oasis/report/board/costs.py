@@ -2,7 +2,7 @@
 
 import pandas as pd
 
-from oasis.report.board.rows import Rows
+from oasis.report.board.rows import Rows, cached_on_rows
 
 ONE_RUN = ["file", "what", "case", "device", "cache"]
 """Times are compared only if all of these are equal."""
@@ -10,6 +10,7 @@ TIMED = "180x320"
 """The preferred input size (height x width) for timings; its 4x output is 1280x720."""
 
 
+@cached_on_rows
 def seconds_per_frame(rows: Rows) -> pd.DataFrame:
     """Return the seconds per output frame by method, which apply to all datasets.
 

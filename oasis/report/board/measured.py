@@ -22,7 +22,7 @@ from oasis.report.board.cells import (
     with_unit_prefix,
 )
 from oasis.report.board.conditions import Conditions
-from oasis.report.board.rows import KINDS, Rows
+from oasis.report.board.rows import KINDS, Rows, cached_on_rows
 from oasis.score import measures, significance
 from oasis.score.measures import Measure
 
@@ -37,14 +37,20 @@ DEMONSTRATION = "oasis-tiny"
 def measured_tables(rows: Rows) -> Iterator[BoardTable]:
     """Yield a table per dataset in the order of `datasets_in_order`, with the best method in the first row."""
     for dataset in datasets_in_order(rows):
-        yield _ScoredSet(rows, dataset).table()
+        yield _scored_sets(rows)[dataset].table
 
 
+@cached_on_rows
+def _scored_sets(rows: Rows) -> dict[str, "_ScoredSet"]:
+    return {dataset: _ScoredSet(rows, dataset) for dataset in rows.summary["dataset"].unique()}
+
+
+@cached_on_rows
 def datasets_in_order(rows: Rows) -> list[str]:
     """Return the scored datasets: complete ones before partial ones, real before built-in, fuller tables first."""
 
     def place(dataset: str) -> tuple[bool, bool, int]:
-        scored, card = _ScoredSet(rows, dataset), clips.card_of(dataset)
+        scored, card = _scored_sets(rows)[dataset], clips.card_of(dataset)
         main = [column.key for column in scored.measure_columns if column.main]
         filled = scored.means["complete"] & scored.means["measure"].isin(main)
         return bool(scored.parts), card is not None and card.task == "built-in", -int(filled.sum())
@@ -74,14 +80,16 @@ class _ScoredSet:
         return self.rows.summary[self.rows.summary["dataset"] == self.dataset]
 
     @cached_property
+    def _records(self) -> list[dict[Any, Any]]:
+        return self.means.to_dict("records")
+
+    @cached_property
     def scores(self) -> pd.DataFrame:
         return self.rows.scores[self.rows.scores["dataset"] == self.dataset]
 
     @cached_property
     def conditions(self) -> dict[Entry, Conditions]:
-        return {
-            (row["method"], row["kind"]): self.rows.conditions[row["file"]] for row in self.means.to_dict("records")
-        }
+        return {(row["method"], row["kind"]): self.rows.conditions[row["file"]] for row in self._records}
 
     @cached_property
     def measure_columns(self) -> list[Column]:
@@ -96,6 +104,7 @@ class _ScoredSet:
                 return column
         return None
 
+    @cached_property
     def table(self) -> BoardTable:
         all_columns: list[ColumnWithCells] = [(one, self._cells_of_measure(one.key)) for one in self.measure_columns]
         all_columns += [each for each in (self._times(), self._flops()) if each is not None]
@@ -145,7 +154,7 @@ class _ScoredSet:
 
     def _cells_of_measure(self, name: str) -> dict[Entry, Cell]:
         measure = measures.find(name)
-        records = self.means[self.means["measure"] == name].to_dict("records")
+        records = [row for row in self._records if row["measure"] == name]
         cells = {}
         for row in records:
             entry = row["method"], row["kind"]

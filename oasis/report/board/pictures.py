@@ -20,7 +20,7 @@ from matplotlib.transforms import Bbox
 
 from oasis.report import charts
 from oasis.report.board import clips, costs, measured
-from oasis.report.board.rows import KINDS, Rows
+from oasis.report.board.rows import KINDS, Rows, cached_on_rows
 
 FOLDER = "pictures"
 PARTS = {
@@ -51,6 +51,7 @@ class Picture(NamedTuple):
     rows: pd.DataFrame
 
 
+@cached_on_rows
 def find_pictures(rows: Rows) -> list[Picture]:
     """Return the figures for which there is data."""
     pictures = [

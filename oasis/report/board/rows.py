@@ -6,11 +6,11 @@ ranked or compared: those whose metric version, ground truth, input, frame count
 marked. Infinite values (identical frames) are ranked without a confidence interval.
 """
 
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import asdict, dataclass, fields, replace
-from functools import cached_property
+from functools import cached_property, wraps
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeVar
 
 import pandas as pd
 
@@ -22,6 +22,7 @@ from oasis.files.tables import Score
 from oasis.report.board import checks, statistics
 from oasis.report.board.conditions import Conditions
 
+Result = TypeVar("Result")
 KINDS = {"measured": "measured here", "others": "measured by others"}
 """The folders of score files, and the origin (`kind`) of their values."""
 EFFICIENCY = Path("reported", "efficiency.csv")
@@ -72,7 +73,10 @@ class Rows:
 
     def of_files(self, names: Collection[str]) -> "Rows":
         """Return the rows with only the scores of these files."""
-        scores = self.scores[self.scores["file"].isin(names)].reset_index(drop=True)
+        chosen = self.scores["file"].isin(names)
+        if chosen.all():
+            return self  # with all that is cached
+        scores = self.scores[chosen].reset_index(drop=True)
         for name in (*TEXT_COLUMNS, *ADDED_COLUMNS):
             scores[name] = scores[name].cat.remove_unused_categories()
         return replace(self, scores=checks.mark_incomparable_rows(scores))
@@ -86,6 +90,19 @@ class Rows:
     def comparisons(self) -> pd.DataFrame:
         """Return `statistics.comparisons` of the scores, computed once."""
         return statistics.comparisons(self.scores)
+
+
+def cached_on_rows(function: Callable[[Rows], Result]) -> Callable[[Rows], Result]:
+    """Cache the result of a function on its `Rows`, as `cached_property` does. Callers must not modify it."""
+    key = f"{function.__module__}.{function.__qualname__}"
+
+    @wraps(function)
+    def cached(rows: Rows) -> Result:
+        if key not in vars(rows):
+            vars(rows)[key] = function(rows)
+        return vars(rows)[key]
+
+    return cached
 
 
 def load(results: Path, methods_folder: Path, card: MethodCard | None = None, others: Sequence[Path] = ()) -> Rows:

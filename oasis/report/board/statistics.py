@@ -4,9 +4,10 @@ Ranks and tests use `Measure.badness`, for which lower is better: the value, its
 an ideal value of 0 or 1.
 """
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
+from typing import Any, NamedTuple
 
 import numpy as np
 import pandas as pd
@@ -58,32 +59,62 @@ class ComparedValues:
 
 def group_by_measure(scores: pd.DataFrame) -> Iterator[ComparedValues]:
     """Yield the values of each dataset and metric, sorted by these; rows may have any order."""
-    present = {name: part["clip"].unique() for name, part in scores.groupby("dataset", observed=True)}
-    for (dataset, measure), part in scores.groupby(["dataset", "measure"], observed=True, sort=True):
-        listed = set(clips.clip_names(str(dataset)) or ())
-        clip_order = tuple(sorted(listed if listed <= set(present[dataset]) and listed else present[dataset]))
-        by_entry = part.groupby(["method", "kind"], observed=True, sort=True)
-        entries = by_entry["file"].first().to_frame()
-        for name, neutral in (("apart", ""), ("align", "none")):  # the last category other than the neutral one
-            codes = part[name].cat.codes.where(part[name] != neutral, -1)
-            highest = codes.groupby(by_entry.ngroup()).max()
-            entries[name] = [neutral if code < 0 else part[name].cat.categories[code] for code in highest]
-        cells = part.assign(clip=part["clip"].astype(str), entry=by_entry.ngroup())
-        values = (
-            cells.pivot(index="entry", columns="clip", values="value")
-            .reindex(columns=list(clip_order))
-            .to_numpy(np.float64)
-        )
-        complete = ~np.isnan(values).any(axis=1)
-        yield ComparedValues(
-            dataset=str(dataset),
-            measure=measures.find(str(measure)),
-            clips=clip_order,
-            entries=entries.reset_index().astype(str),
-            values=values,
-            complete=complete,
-            compared=complete & (entries["apart"] == "").to_numpy(),
-        )
+    # NumPy instead of a groupby for each group: a benchmark calls this after every step, on many small groups.
+    columns = {name: _CodedColumn.of(scores[name]) for name in (*KEY, "clip", "file", "apart", "align")}
+    values = scores["value"].to_numpy(np.float64)
+    for dataset, of_dataset in columns["dataset"].split(np.arange(len(scores))):
+        present = set(columns["clip"].labels[np.unique(columns["clip"].codes[of_dataset])])
+        listed = set(clips.clip_names(dataset) or ())
+        clip_order = tuple(sorted(listed if listed and listed <= present else present))
+        place_of_clip = pd.Index(clip_order).get_indexer(columns["clip"].labels)
+        for measure, rows in columns["measure"].split(of_dataset):
+            entries, entry_of_row = _entries_of_rows(columns, rows)
+            table = np.full((len(entries["method"]), len(clip_order) + 1), np.nan)  # the last column: unlisted clips
+            table[entry_of_row, place_of_clip[columns["clip"].codes[rows]]] = values[rows]
+            complete = ~np.isnan(table[:, :-1]).any(axis=1)
+            yield ComparedValues(
+                dataset=dataset,
+                measure=measures.find(measure),
+                clips=clip_order,
+                entries=pd.DataFrame(entries),
+                values=table[:, :-1].copy(),
+                complete=complete,
+                compared=complete & (entries["apart"] == ""),
+            )
+
+
+class _CodedColumn(NamedTuple):
+    """A column of strings as indices into its sorted labels."""
+
+    codes: NDArray[np.intp]
+    labels: NDArray[np.object_]
+
+    @classmethod
+    def of(cls, column: "pd.Series[Any]") -> "_CodedColumn":
+        codes, labels = pd.factorize(column, sort=True)
+        return cls(codes, np.array([str(label) for label in labels], dtype=object))
+
+    def split(self, rows: NDArray[np.intp]) -> Iterator[tuple[str, NDArray[np.intp]]]:
+        """Yield each label that occurs in `rows`, with its rows."""
+        codes = self.codes[rows]
+        for code in np.unique(codes):
+            yield self.labels[code], rows[codes == code]
+
+
+def _entries_of_rows(
+    columns: Mapping[str, _CodedColumn], rows: NDArray[np.intp]
+) -> tuple[dict[str, NDArray[Any]], NDArray[np.intp]]:
+    """Return the columns of `ComparedValues.entries`, and the index of each row's entry."""
+    method, kind = columns["method"], columns["kind"]
+    keys = method.codes[rows] * len(kind.labels) + kind.codes[rows]
+    _, first, entry_of_row = np.unique(keys, return_index=True, return_inverse=True)
+    entries = {name: columns[name].labels[columns[name].codes[rows[first]]] for name in ("method", "kind", "file")}
+    for name, neutral in (("apart", ""), ("align", "none")):  # the last label other than the neutral one
+        codes, labels = columns[name].codes[rows], columns[name].labels
+        highest = np.full(len(first), -1)
+        np.maximum.at(highest, entry_of_row, np.where((labels == neutral)[codes], -1, codes))
+        entries[name] = np.where(highest < 0, neutral, labels[highest])
+    return entries, entry_of_row
 
 
 def summary(scores: pd.DataFrame) -> pd.DataFrame:
@@ -112,25 +143,26 @@ def _map_groups(
 
 
 def _summary_of_group(group: ComparedValues) -> pd.DataFrame:
-    frame = group.entries.assign(
-        dataset=group.dataset,
-        measure=group.measure.name,
-        mean=np.nan,
-        low=np.nan,
-        high=np.nan,
-        n_ok=(~np.isnan(group.values)).sum(axis=1),
-        n_expected=group.values.shape[1],
-        complete=group.complete,
-    )
-    whole = group.complete
-    frame.loc[whole, "mean"] = _round_steadily(group, group.values[whole].mean(axis=1))
+    means = {name: np.full(len(group.values), np.nan) for name in ("mean", "low", "high")}
+    means["mean"][group.complete] = _round_steadily(group, group.values[group.complete].mean(axis=1))
     finite = np.isfinite(group.values).all(axis=1)
     if finite.any():
         low, high = intervals.bounds_of_resamples(intervals.resampled_means(group.values[finite], group.clips))
         least, most = group.measure.bounds
         for name, bound in (("low", low), ("high", high)):
-            frame.loc[finite, name] = np.clip(_round_steadily(group, bound), least, most)
-    return frame.join(_ranks_of_group(group))
+            means[name][finite] = np.clip(_round_steadily(group, bound), least, most)
+    return pd.DataFrame(
+        {
+            **{name: column.array for name, column in group.entries.items()},
+            "dataset": group.dataset,
+            "measure": group.measure.name,
+            **means,
+            "n_ok": (~np.isnan(group.values)).sum(axis=1),
+            "n_expected": group.values.shape[1],
+            "complete": group.complete,
+            **dict(zip(RANKS, _ranks_of_group(group), strict=True)),
+        }
+    )
 
 
 def _round_steadily(group: ComparedValues, values: NDArray[np.floating]) -> Values:
@@ -138,15 +170,15 @@ def _round_steadily(group: ComparedValues, values: NDArray[np.floating]) -> Valu
     return np.asarray(np.round(values.astype(np.float64), group.measure.digits + 4) + 0.0)  # + 0.0: no -0
 
 
-def _ranks_of_group(group: ComparedValues) -> pd.DataFrame:
-    rank_columns = pd.DataFrame(np.nan, index=group.entries.index, columns=RANKS)
-    for kind in group.entries["kind"].unique():
-        rows = group.compared & (group.entries["kind"] == kind).to_numpy()
+def _ranks_of_group(group: ComparedValues) -> Values:
+    """Return the `RANKS` of all entries, shape (3, entries); NaN for those that are not compared."""
+    ranks = np.full((len(RANKS), len(group.values)), np.nan)
+    kinds = group.entries["kind"].to_numpy()
+    for kind in set(kinds):
+        rows = group.compared & (kinds == kind)
         if rows.any():
-            rank_columns.loc[rows] = np.stack(
-                intervals.rank_methods(group.distances[rows], group.clips, group.measure.digits + 2), axis=1
-            )
-    return rank_columns
+            ranks[:, rows] = intervals.rank_methods(group.distances[rows], group.clips, group.measure.digits + 2)
+    return ranks
 
 
 def comparisons(scores: pd.DataFrame) -> pd.DataFrame:
