@@ -244,8 +244,19 @@ def signed_rank_test(differences: Float[np.ndarray, "pairs clips"]) -> tuple[Val
     for row in np.flatnonzero(
         ~distinct & (ordered[:, -1] > 0)
     ):  # row by row: a tie in one row changes SciPy's method for all
-        p[row] = stats.wilcoxon(differences[row][size[row] > 0]).pvalue
+        p[row] = _signed_rank_p_with_ties(differences[row][size[row] > 0])
     return p, np.sign((np.sign(differences) * (stats.rankdata(size, axis=1) - zeros)).sum(axis=1))
+
+
+def _signed_rank_p_with_ties(differences: Values) -> float:
+    """Return SciPy's p for nonzero differences. SciPy tries the signs of up to 13 one by one, which takes a second."""
+    count = len(differences)
+    if count > 13:
+        return float(stats.wilcoxon(differences).pvalue)
+    ranks = stats.rankdata(np.abs(differences))
+    sums = (np.arange(2**count)[:, None] >> np.arange(count) & 1) @ ranks
+    observed = ranks[differences > 0].sum()
+    return min(1.0, 2 * float(min(np.mean(sums <= observed), np.mean(sums >= observed))))
 
 
 def correct_by_holm(p: Values) -> Values:
