@@ -117,7 +117,10 @@ def read_csv(path: Path, **options: Any) -> Any:
     )
     if fingerprint_first:  # and texts as they were
         return dataframe
-    return dataframe.apply(lambda column: column if column.dtype.kind in "biuf" else column.map(cells.unescape_cell))
+    for name, column in dataframe.items():
+        if column.dtype.kind not in "biuf" and any(cells.unescape_cell(cell) is not cell for cell in column.tolist()):
+            dataframe[name] = column.map(cells.unescape_cell)
+    return dataframe
 
 
 def existing_path(path: Path | str) -> Path:

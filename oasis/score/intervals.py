@@ -48,6 +48,9 @@ def clip_weights(clips: Sequence[str], resamples: int, seed: int) -> Float[np.nd
     return gammas / gammas.sum(axis=1, keepdims=True)
 
 
+_cached_weights = lru_cache(maxsize=4)(clip_weights)  # a report takes hundreds of means over the same clips
+
+
 def percentile_interval(estimate: Values, resampled: Values, clips: int) -> Interval:
     """Return the percentile interval of a mean, widened for few clips; axis 0 of `resampled` are the resamples.
 
@@ -82,7 +85,7 @@ class Mean(NamedTuple):
 def mean_with_interval(by_clip: "pd.Series[float]") -> Mean:
     """Return the mean over clips; the index holds their names, each once."""
     values = by_clip.to_numpy(np.float64)
-    resampled = clip_weights([str(name) for name in by_clip.index], RESAMPLES, 0) @ values
+    resampled = _cached_weights(tuple(map(str, by_clip.index)), RESAMPLES, 0) @ values
     low, high = percentile_interval(values.mean(), resampled, len(values))
     return Mean(float(values.mean()), float(low), float(high))
 
