@@ -1,17 +1,22 @@
 """Fixtures that every test may use, and how property tests draw their examples."""
 
+import atexit
 import contextlib
 import fcntl
 import functools
+import gc
+import multiprocessing.spawn
 import os
 import resource
 import sys
+import tempfile
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
 import pytest
 from hypothesis import HealthCheck, settings
+from warm_python import started_server
 
 # Before torch is imported: processes that share the cores (`-n 2`) wait for one another's threads otherwise.
 os.environ.setdefault("OMP_NUM_THREADS", "1")
@@ -28,18 +33,30 @@ ALONE = ("tests/test_on_standin.py", "tests/train/test_parallel.py", "tests/docu
 """Files of few tests that take minutes each."""
 LONGEST = (
     *ALONE,
-    "tests/test_reproduce.py",
+    "tests/benchmark/",
+    "tests/redundancy/",
     "tests/test_finished_work.py",
-    "tests/studies/test_study.py",
-    "tests/studies/test_ablation.py",
-    "tests/benchmark/test_bench.py",
-    "tests/train/test_training_run.py",
-    "tests/score/test_ray.py",
-    "tests/heads/test_planted_heads.py",
-    "tests/report/board/test_browser.py",
+    "tests/test_light.py",
+    "tests/test_published_networks.py",
+    "tests/test_reproduce.py",
     "tests/extras/compare/test_compare_page.py",
+    "tests/extras/recall/test_recall_readers.py",
+    "tests/heads/test_planted_heads.py",
+    "tests/model/attention/test_flex.py",
+    "tests/report/board/test_browser.py",
+    "tests/score/fetch/test_real_weights.py",
+    "tests/score/metrics/dover/",
+    "tests/score/metrics/test_quality_networks.py",
+    "tests/score/metrics/test_warping.py",
+    "tests/score/test_ray.py",
+    "tests/studies/test_ablation.py",
+    "tests/studies/test_study.py",
+    "tests/train/test_small_wan.py",
+    "tests/train/test_training_run.py",
+    "tests/upscale/test_own_model.py",
+    "tests/video/test_films_agree.py",
 )
-"""What is begun first."""
+"""Files that start first. The others follow by falling number of tests, so that both workers end on short ones."""
 
 
 @pytest.hookimpl(optionalhook=True)
@@ -62,6 +79,25 @@ def pytest_xdist_make_scheduler(config: pytest.Config, log: Any) -> Any:
             super()._assign_work_unit(node)
 
     return Scheduling(config, log)
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_collection() -> Iterator[object]:
+    """Pause the garbage collector while the large libraries are imported."""
+    atexit.register(gc.unfreeze)  # or extension modules report their objects as leaks
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.freeze()
+        gc.enable()
+
+
+@pytest.fixture(scope="module", autouse=True)
+def frozen_heap() -> None:
+    """Hide what libraries and earlier tests hold from the garbage collector; a full pass takes a second."""
+    gc.collect()
+    gc.freeze()
 
 
 @pytest.fixture(scope="session", autouse=True)
@@ -121,6 +157,20 @@ def shared() -> Callable[[str], Path]:
         return path
 
     return find
+
+
+@pytest.fixture(scope="session")
+def warm_python() -> Iterator[str]:
+    """Return a stand-in for `sys.executable` that starts with torch imported; see warm_python.py."""
+    with tempfile.TemporaryDirectory() as folder, started_server(folder, os.environ) as (python, _):
+        yield python
+
+
+@pytest.fixture
+def warm_processes(warm_python: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Start all Python processes of a test with `warm_python`, also those that OASIS starts."""
+    monkeypatch.setattr(sys, "executable", warm_python)
+    monkeypatch.setattr(multiprocessing.spawn, "_python_exe", os.fsencode(warm_python))
 
 
 @pytest.fixture

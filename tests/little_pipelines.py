@@ -45,24 +45,24 @@ _COG = {
 }
 
 
-def transformer(kind: str) -> nn.Module:
+def transformer(kind: str, **changes: Any) -> nn.Module:
     """Return a transformer whose every path matters: what constructors set to zero or one is random, too."""
     torch.manual_seed(0)
     model: nn.Module
     if kind == "wan":
-        model = WanTransformer3DModel(**_WAN)
+        model = WanTransformer3DModel(**_WAN | changes)
     elif kind == "vace":
-        model = WanVACETransformer3DModel(**_WAN, vace_layers=[0, 2], vace_in_channels=2 * 4 + 64)
+        model = WanVACETransformer3DModel(**_WAN | {"vace_layers": [0, 2]} | changes, vace_in_channels=2 * 4 + 64)
     else:
-        model = CogVideoXTransformer3DModel(**_COG, patch_size_t=2 if kind == "cogvideox-1.5" else None)
+        model = CogVideoXTransformer3DModel(**_COG | changes, patch_size_t=2 if kind == "cogvideox-1.5" else None)
     for name, tensor in model.named_parameters():
         tensor.data += (0.3 if ".norm" in name or tensor.ndim == 1 else 0.1) * torch.randn(tensor.shape)
     return model.eval().requires_grad_(False)
 
 
-def pipeline(folder: Path, kind: str) -> Path:
-    """Write transformer/, vae/ and scheduler/ into `folder`."""
-    transformer(kind).save_pretrained(folder / "transformer")
+def pipeline(folder: Path, kind: str, **changes: Any) -> Path:
+    """Write transformer/, vae/ and scheduler/ into `folder`; `changes` go to the transformer's configuration."""
+    transformer(kind, **changes).save_pretrained(folder / "transformer")
     if kind in ("wan", "vace"):
         mean, std = [0.1, 0.2, -0.1, 0.0], [1.0, 2.0, 0.5, 1.5]
         vae: Any = AutoencoderKLWan(

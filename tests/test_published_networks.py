@@ -49,6 +49,7 @@ def test_upscale_writes_what_the_network_computes(name: str) -> None:
     assert written.shape == (3, 3, 64, 64) and (written - expected).abs().max() < 0.6
 
 
+@pytest.mark.usefixtures("warm_processes")
 def test_bench_scores_all_of_them(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(speeds, "SIZE", (2, 32, 32))
     monkeypatch.setattr(speeds, "TURNS", 1)

@@ -3,6 +3,7 @@
 import functools
 import re
 import shutil
+import sys
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -47,13 +48,14 @@ def write_clip(folder: Path, seed: int, height: int = 96, width: int = 128) -> N
 
 
 @pytest.fixture(scope="module")
-def ran(tmp_path_factory: pytest.TempPathFactory):  # type: ignore[no-untyped-def]
+def ran(warm_python: str, tmp_path_factory: pytest.TempPathFactory):  # type: ignore[no-untyped-def]
     folder = tmp_path_factory.mktemp("bench")
     write_clip(folder / "sets/REDS/train/train_sharp/015", 0)
     write_clip(folder / "sets/VideoLQ/000", 1, 32, 48)
     for seed, name in enumerate(("calendar", "city", "foliage", "walk")):
         write_clip(folder / "sets/Vid4/GT" / name, seed)
     with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(sys, "executable", warm_python)
         patch.setenv("OASIS_WEIGHTS", str(folder / "no-weights"))
         patch.setattr(speeds, "SIZE", (2, 24, 32))
         patch.setattr(speeds, "LENGTHS", (1, 2))
@@ -61,7 +63,9 @@ def ran(tmp_path_factory: pytest.TempPathFactory):  # type: ignore[no-untyped-de
         patch.setattr(fidelity, "RATIOS", (0.6,))
         patch.setattr(fidelity, "SEEDS", 1)
         patch.setattr(fidelity, "FRAMES", 5)
-        patch.setattr(builtin, "render_clip", functools.cache(builtin.render_clip))
+        patch.setattr(fidelity, "CROP", (16, 24))
+        small = functools.partial(builtin.render_clip, frames=5, height=64, width=96)
+        patch.setattr(builtin, "render_clip", functools.cache(small))
         patch.setattr(speeds, "_was_busy", lambda path: False)  # else it is timed again, and gives other bytes
         draw = pictures.write_pictures  # seconds after every step; test_own_methods.py has those of a bench half done
         patch.setattr(pictures, "write_pictures", lambda rows, out: [] if rows.fidelity.empty else draw(rows, out))

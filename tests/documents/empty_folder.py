@@ -15,6 +15,7 @@ from pathlib import Path
 import psutil
 from brought import material_of
 from page_examples import Example, Page
+from warm_python import started_server
 
 HERE = Path(__file__).parent
 SCRIPTS = Path(sys.executable).parent
@@ -42,18 +43,13 @@ class Machine:
 def started_machine(small_models: Path) -> Iterator[Machine]:
     """Yield the machine that small_world/sitecustomize.py describes."""
     with tempfile.TemporaryDirectory() as folder:  # the path of a socket must be short
-        warm = [str(HERE / "warm_python.py"), f"{folder}/socket"]
-        programs = {"python": [], "oasis": [str(SCRIPTS / "oasis")], "pytest": [str(SCRIPTS / "pytest")]}
-        for name, script in programs.items():
-            command = shlex.join([sys.executable, "-IS", *warm, "python", *script])
+        for name in ("oasis", "pytest"):
+            command = shlex.join([f"{folder}/python", str(SCRIPTS / name)])
             Path(folder, name).write_text(f'#!/bin/sh\nexec {command} "$@"\n')
             Path(folder, name).chmod(0o755)
         environment = _environment(folder) | {"SMALL_MODELS": str(small_models)}
-        with subprocess.Popen(
-            [sys.executable, *warm], env=environment, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
-        ) as server:
-            assert server.stdout.readline() == "ready\n"
-            yield Machine(environment, psutil.Process(server.pid))
+        with started_server(folder, environment) as (_, pid):
+            yield Machine(environment, psutil.Process(pid))
 
 
 def _environment(programs: str) -> dict[str, str]:

@@ -62,11 +62,12 @@ def planted(
     for folder, seed in (("decide", 1), ("judge", 3)):
         (place / folder).mkdir()
         for number in range(2):
-            video.write_clip(place / folder / f"{number}.mkv", frames(9, 48, 64, seed=seed + number), 25)
+            video.write_clip(place / folder / f"{number}.mkv", frames(5, 48, 64, seed=seed + number), 25)
     here = ["--model", f"diffusers:{place / 'model'}", "--device", "cpu", "--workers", "1"]
     size = ["--data", str(place / "decide"), "--patterns", "frame,window-2x2", "--pairs", "4", "--timestep", "300"]
     assert main(["harm", str(place / "work"), *here, *size]) == 0
-    assert main(["frontier", str(place / "work"), *here, "--data", str(place / "judge"), "--seeds", "2"]) == 0
+    few = ["--seeds", "2", "--ratios", "0.6,0.8,0.9"]
+    assert main(["frontier", str(place / "work"), *here, "--data", str(place / "judge"), *few]) == 0
     return place / "work"
 
 

@@ -1,10 +1,9 @@
 import contextlib
-import os
-import signal
 import threading
 import time
 from pathlib import Path
 
+import psutil
 import pytest
 
 from oasis.runs import dist
@@ -15,13 +14,13 @@ from oasis.score.run import run
 def kill_one_worker(victims: list[int], over: threading.Event) -> None:
     """Kill the first Ray worker that is seen to score a clip, however long a busy machine takes to start it."""
     while not victims and not over.is_set():
-        for process in Path("/proc").glob("[0-9]*"):
-            with contextlib.suppress(OSError):  # it ended meanwhile
-                if (process / "cmdline").read_bytes().startswith(b"ray::score"):
-                    os.kill(int(process.name), signal.SIGKILL)
-                    victims.append(int(process.name))
+        for process in psutil.Process().children(recursive=True):
+            with contextlib.suppress(psutil.Error):  # it ended meanwhile
+                if "".join(process.cmdline()).startswith("ray::score"):
+                    process.kill()
+                    victims.append(process.pid)
                     return
-        time.sleep(0.001)
+        time.sleep(0.02)
 
 
 @pytest.mark.slow

@@ -70,6 +70,7 @@ def test_values_are_those_of_the_definition(pairs: Path, whole: Path) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("warm_processes")
 def test_two_workers_write_the_same_bytes(pairs: Path, tmp_path: Path) -> None:
     """Also of a measure of one's own, which each of them has to find in its file."""
     own = tmp_path / "mine.py"

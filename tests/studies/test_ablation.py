@@ -44,7 +44,9 @@ def place(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
         heldout, "METRICS", "psnr@y,ssim@y,ewarp@true-flow-x1000"
     )  # the last not with some frames of a clip
     monkeypatch.setattr(ablation, "ROUNDS", 1)
-    monkeypatch.setattr(builtin, "render_clip", functools.cache(builtin.render_clip))
+    monkeypatch.setattr(
+        builtin, "render_clip", functools.cache(functools.partial(builtin.render_clip, height=64, width=96))
+    )
     return tmp_path
 
 

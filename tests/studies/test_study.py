@@ -40,6 +40,7 @@ from oasis.studies.redundancy import measure as redundancy
 from oasis.studies.stability import conditions
 
 CUT = ClipSelection(frames=5, crop=(24, 24), clips=3)
+RATIOS = (0.5, 0.7, 0.9)
 TABLES = ("heads.csv", "harms.csv", "changes.csv")
 
 
@@ -49,7 +50,7 @@ def ask_for_little(patch: pytest.MonkeyPatch, *, pairs: int, **condition: object
     one = dataclasses.replace(conditions.REFERENCE, clips=clips, **condition)
     patch.setattr(conditions, "conditions_for_model", lambda model: (one,))
     patch.setattr(harm, "HarmRequest", functools.partial(harm.HarmRequest, pairs=pairs))
-    patch.setattr(frontier, "FrontierRequest", functools.partial(frontier.FrontierRequest, seeds=2))
+    patch.setattr(frontier, "FrontierRequest", functools.partial(frontier.FrontierRequest, seeds=2, ratios=RATIOS))
 
 
 class Studied(NamedTuple):
@@ -274,6 +275,7 @@ main(sys.argv[1:])
 """
 
 
+@pytest.mark.usefixtures("warm_processes")
 def test_a_run_that_was_killed_goes_on_in_several_processes_to_the_bytes_of_one(tmp_path: Path) -> None:
     model, clips = checkpoint(tmp_path / "little"), tmp_path / "clips"
     clips.mkdir()
@@ -299,9 +301,8 @@ def test_a_run_that_was_killed_goes_on_in_several_processes_to_the_bytes_of_one(
 @pytest.mark.parametrize("kind", ["vace", "cogvideox-1.0"])
 def test_a_pipeline_of_diffusers_has_the_whole_report(kind: str, quick: None, tmp_path: Path, monkeypatch) -> None:
     ask_for_little(monkeypatch, pairs=2, crop=(24, 36))  # each pair decodes a clip
-    request = run.StudyRequest(
-        model=f"diffusers:{pipeline(tmp_path / 'model', kind)}", cut=ClipSelection(frames=9, crop=(32, 144), clips=2)
-    )
+    model = pipeline(tmp_path / "model", kind, **({"num_layers": 2, "vace_layers": [0]} if kind == "vace" else {}))
+    request = run.StudyRequest(model=f"diffusers:{model}", cut=ClipSelection(frames=9, crop=(32, 144), clips=2))
     report = run.Report(request=request, work=tmp_path / "work", out=tmp_path / "report")
     run.write_study(report)
     findings_of_report(report.out, {*run.find_studies()} - {"reach"})

@@ -42,6 +42,7 @@ def arrays(folder: Path) -> dict[str, bytes]:
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("warm_processes")
 def test_crops_depend_on_the_seed_alone_and_not_on_the_workers(clips: ClipCrops, folder: Path, tmp_path: Path) -> None:
     shards.write_shards(tmp_path / "two", clips, SIZES, 5, seed=3, workers=2, encoder=encode)
     assert arrays(tmp_path / "two") == arrays(folder)

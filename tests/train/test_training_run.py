@@ -306,6 +306,7 @@ def otherwise(asked: TrainingSettings, out: Path, parallel: str, *launcher: str)
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("warm_processes")
 def test_what_sharded_processes_trained_can_be_saved_and_is_what_one_trains(tmp_path: Path, shards: Path) -> None:
     asked = TrainingSettings(preset="tiny", shards=shards, stages=plan(tmp_path, losses={"latent": 1.0}), start="tiny")
     launcher = [sys.executable, "-m", "torch.distributed.run", "--standalone", "--nproc-per-node=2", "--no-python"]

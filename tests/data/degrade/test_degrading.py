@@ -72,6 +72,7 @@ def test_output_is_a_file_or_a_folder_and_sides_are_cropped_aloud(tmp_path, caps
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("warm_processes")
 def test_several_clips_in_worker_processes_are_those_of_one_and_are_not_made_again(tmp_path, capsys):
     (tmp_path / "in").mkdir()
     for number, name in enumerate(("a.mkv", "b", "c.mkv")):

@@ -92,6 +92,7 @@ def test_frozen_noise_is_the_only_difference_to_consistent():
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("warm_processes")
 def test_bytes_depend_neither_on_the_process_nor_on_the_order_of_clips():
     jobs = [
         (name, clip_name) for name in ("standard-inconsistent", "inconsistent", "dove") for clip_name in ("a", "bb")

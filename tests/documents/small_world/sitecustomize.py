@@ -1,11 +1,14 @@
 """The machine on which examples run: one core, no network, and what OASIS brings along is small.
 
 Python imports this file as it starts, so it holds for worker processes, too. Sizes and amounts change, never a path or
-an option. The real sizes run in the README's first command, and in the tests of each room.
+an option. The real sizes run in the README's first command, and in the tests of each subpackage.
 """
 
 import dataclasses
+import functools
+import hashlib
 import importlib.machinery
+import marshal
 import os
 import sys
 from collections.abc import Callable
@@ -40,6 +43,16 @@ def one_core(limits: Any) -> None:
 @shrinks("oasis.data.builtin")
 def small_clips(builtin: Any) -> None:
     builtin.render_clip.__kwdefaults__.update(frames=5, height=64, width=96)
+
+
+@shrinks("oasis.data.clips")
+def few_clips(clips: Any) -> None:
+    load = clips.load_selected_clips
+
+    def load_three(data: str, selection: Any, **options: Any) -> Any:
+        return load(data, dataclasses.replace(selection, clips=selection.clips or 3), **options)
+
+    change(clips, load_selected_clips=load_three)
 
 
 @shrinks("oasis.model.configs")
@@ -83,6 +96,45 @@ def few_conditions(conditions: Any) -> None:
 
     training = {model: shrink(stages) for model, stages in conditions.TRAINING.items()}
     change(conditions, CONDITIONS=shrink(conditions.CONDITIONS), TRAINING=training)
+
+
+@shrinks("oasis.studies.harm.measure")
+def few_pairs(harm: Any) -> None:
+    check = harm.HarmRequest.__post_init__
+
+    def check_and_shrink(request: Any) -> None:
+        check(request)
+        vars(request).update(pairs=min(request.pairs, 4))
+
+    change(harm.HarmRequest, __post_init__=check_and_shrink)
+
+
+@shrinks("oasis.studies.frontier.measure")
+def few_budgets(frontier: Any) -> None:
+    check = frontier.FrontierRequest.__post_init__
+
+    def check_and_shrink(request: Any) -> None:
+        check(request)
+        vars(request).update(seeds=2, ratios=request.ratios[-3:])
+
+    change(frontier.FrontierRequest, __post_init__=check_and_shrink)
+
+
+@shrinks("oasis.runs.sources")
+def sources_parsed_once(sources: Any) -> None:
+    """Share the hashes of source files between commands; each would take a second to compute them."""
+    parse = sources._parse
+
+    @functools.cache
+    def parse_or_load(source: bytes, folder: Path, package: str) -> Any:
+        path = Path(os.environ["SMALL_MODELS"], hashlib.sha256(source + bytes(folder)).hexdigest())
+        if not path.exists():
+            temporary = path.with_suffix(f".{os.getpid()}")
+            temporary.write_bytes(marshal.dumps(parse(source, folder, package)))
+            temporary.replace(path)
+        return marshal.loads(path.read_bytes())
+
+    change(sources, _parse=parse_or_load)
 
 
 @shrinks("oasis.studies.redundancy.similarity")
@@ -159,11 +211,19 @@ def clips_for_ms_ssim(publish: Any) -> None:
 
 
 @shrinks("oasis.report.charts")
-def blank_pictures(charts: Any) -> None:
-    """Build figures, but store blank ones: to lay out and draw them takes seconds for each command."""
-    render_figure = charts.render_figure
+def no_layout(charts: Any) -> None:
     change(charts, fix_layout=lambda figure: None)
-    change(charts, render_figure=lambda figure, kind: render_figure(charts.Figure((1, 1)), kind))
+
+
+@shrinks("matplotlib.figure")
+def blank_pictures(figures: Any) -> None:
+    """Build figures, but save blank ones: laying out and drawing them takes seconds for each command."""
+    savefig = figures.Figure.savefig
+
+    def save_blank(figure: Any, *arguments: Any, **options: Any) -> None:
+        savefig(figures.Figure((1, 1)), *arguments, **options)
+
+    change(figures.Figure, savefig=save_blank)
 
 
 class Shrinking:

@@ -1,0 +1,187 @@
+"""A stand-in for `python` that forks a server which has already imported the large libraries. That saves 6 s a start.
+
+`started_server` yields the path of the stand-in. A fork gets its arguments, folder, environment and open files, and the
+stand-in ends with the fork's exit status or signal. If the stand-in is killed, so is the fork. Nothing of OASIS is
+imported beforehand. Tests of start-up, resource limits or process groups need the real `python`.
+"""
+
+import atexit
+import contextlib
+import fcntl
+import gc
+import importlib
+import json
+import os
+import runpy
+import select
+import shlex
+import signal
+import socket
+import sys
+import types
+import weakref
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+LIBRARIES = (
+    *("torch", "torch._dynamo", "torch.distributed.fsdp", "torch.utils.flop_counter", "torchvision"),
+    *("pandas", "scipy.stats", "matplotlib.figure", "matplotlib.backends.backend_pdf", "seaborn"),
+    *("av", "jaxtyping", "jinja2", "psutil", "requests", "yaml"),
+)
+IGNORED_OPTIONS = ("-u", "-B")
+MAX_FILES = 64
+
+
+@contextlib.contextmanager
+def started_server(folder: str, environment: Mapping[str, str]) -> Iterator[tuple[str, int]]:
+    """Yield the stand-in, FOLDER/python, and the server's process id. `folder` must be short enough for a socket."""
+    import subprocess  # here, because the stand-in must start quickly
+
+    python, script = os.path.join(folder, "python"), [os.path.abspath(__file__), folder]
+    with open(python, "w") as file:
+        file.write(f'#!/bin/sh\nexec {shlex.join([sys.executable, "-IS", *script, "python"])} "$@"\n')
+    os.chmod(python, 0o755)
+    with subprocess.Popen(
+        [sys.executable, *script], env=environment, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
+    ) as server:
+        assert server.stdout.readline() == "ready\n"
+        yield python, server.pid
+
+
+def ask(folder: str, given: list[str]) -> int:
+    """Let the server run `python GIVEN` in place of this process, and return the exit status."""
+    arguments = given[:]
+    while arguments[0] in IGNORED_OPTIONS:
+        del arguments[0]
+    has_other_option = arguments[0].startswith("-") and arguments[0] not in ("-c", "-m")
+    if has_other_option or "multiprocessing.resource_tracker" in arguments[-1]:  # which outlives the server
+        os.execv(sys.executable, [sys.executable, *given])
+    numbers = [int(name) for name in os.listdir("/proc/self/fd") if os.path.lexists(f"/proc/self/fd/{name}")]
+    request = {"arguments": arguments, "folder": os.getcwd(), "environment": dict(os.environ), "numbers": numbers}
+    with socket.socket(socket.AF_UNIX) as server:
+        server.connect(os.path.join(folder, "socket"))
+        socket.send_fds(server, [b"."], numbers)
+        server.sendall(json.dumps(request).encode() + b"\n")
+        status = int(server.makefile().readline())
+    if status < 0:
+        if -status != signal.SIGKILL:
+            signal.signal(-status, signal.SIG_DFL)
+        os.kill(os.getpid(), -status)
+    return status
+
+
+def serve(folder: str) -> dict[str, Any]:
+    """Fork for every client, and send it the exit status. Only forks return, each with its request."""
+    gc.disable()
+    for name in LIBRARIES:
+        importlib.import_module(name)
+    for finalizer in weakref.finalize._registry:  # torch's would unregister its operators at the end of every fork
+        finalizer.atexit = False
+    gc.freeze()
+    gc.enable()
+    clients: dict[int, socket.socket] = {}
+    with socket.create_server(os.path.join(folder, "socket"), family=socket.AF_UNIX) as listener:
+        os.write(1, b"ready\n")
+        while sys.stdin not in (ready := select.select([listener, sys.stdin, *clients.values()], [], [], 0.02)[0]):
+            _end_forks(clients, ready)
+            if listener in ready and (request := _fork(listener.accept()[0], clients)):
+                return request
+    for pid in clients:
+        os.kill(pid, signal.SIGKILL)
+    raise SystemExit
+
+
+def _fork(client: socket.socket, clients: dict[int, socket.socket]) -> dict[str, Any] | None:
+    """Read a client's request and fork. The fork gets the request, the server None."""
+    files = socket.recv_fds(client, 1, MAX_FILES)[1]
+    with client.makefile() as lines:
+        line = lines.readline()
+    if not line.endswith("\n"):  # it was killed meanwhile
+        client.close()
+    elif pid := os.fork():
+        clients[pid] = client
+    else:
+        for each in (client, *clients.values()):
+            each.close()
+        return json.loads(line) | {"files": files}
+    for file in files:
+        os.close(file)
+    return None
+
+
+def _end_forks(clients: dict[int, socket.socket], closed: list[Any]) -> None:
+    """Kill the forks whose clients are gone, and send the other clients the status of forks that have ended."""
+    for pid, client in list(clients.items()):
+        if client in closed:
+            os.kill(pid, signal.SIGKILL)
+        finished, result = os.waitpid(pid, 0 if client in closed else os.WNOHANG)
+        if finished:
+            with clients.pop(pid), contextlib.suppress(OSError):
+                client.sendall(b"%d\n" % os.waitstatus_to_exitcode(result))
+
+
+def take_over(request: dict[str, Any], python: str) -> None:
+    """Adopt a client's open files, folder and environment; processes that the fork starts are warm, too."""
+    import multiprocessing
+
+    moved = [
+        fcntl.fcntl(file, fcntl.F_DUPFD, max(request["numbers"] + request["files"]) + 1) for file in request["files"]
+    ]
+    for file in request["files"]:
+        os.close(file)
+    for file, number in zip(moved, request["numbers"], strict=True):
+        os.dup2(file, number)
+        os.close(file)
+    os.chdir(request["folder"])
+    os.environ.clear()
+    os.environ.update(request["environment"])
+    sys.path[1:1] = [os.path.abspath(each) for each in os.environ.get("PYTHONPATH", "").split(os.pathsep) if each]
+    sys.stdout.reconfigure(line_buffering=True)
+    sys.executable = python
+    multiprocessing.set_executable(python)
+
+
+def run_as_python(first: str, *others: str) -> None:
+    """Do what Python does with its arguments."""
+    if first == "-c":
+        sys.path[0], sys.argv = "", [first, *others[1:]]
+        main = sys.modules["__main__"] = types.ModuleType("__main__")
+        exec(compile(others[0], "<string>", "exec"), vars(main))
+    elif first == "-m":
+        sys.path[0], sys.argv = os.getcwd(), list(others)
+        runpy.run_module(others[0], run_name="__main__", alter_sys=True)
+    else:
+        sys.path[0], sys.argv = os.path.dirname(os.path.realpath(first)), [first, *others]
+        runpy.run_path(os.path.abspath(first), run_name="__main__")
+
+
+class Ending:
+    """Ends a fork after all other exit handlers, without the second that it takes to unload the libraries."""
+
+    status = 1
+
+    def end(self) -> None:
+        for stream in (sys.stdout, sys.stderr):
+            with contextlib.suppress(OSError, ValueError):  # it is closed
+                stream.flush()
+        os._exit(self.status)
+
+
+def main(folder: str, *command: str) -> None:
+    if command:
+        sys.exit(ask(folder, list(command[1:])))
+    ending = Ending()
+    atexit.register(ending.end)
+    try:
+        request = serve(folder)
+        take_over(request, os.path.join(folder, "python"))
+        run_as_python(*request["arguments"])
+        ending.status = 0
+    except SystemExit as stop:
+        if stop.code is None or isinstance(stop.code, int):
+            ending.status = int(stop.code or 0)
+        raise
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])
