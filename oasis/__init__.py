@@ -1,7 +1,7 @@
 """OASIS: a benchmarking and analysis suite for redundancy in video super-resolution (VSR).
 
     analyze          find where a network is redundant, and get a faster one (`oasis redundancy`)
-    head_importance  rank the attention heads of any model with one backward pass
+    head_importance  rank the attention heads of any model by gradients, without labels
     profile_model    parameters, FLOPs, latency and memory of a network (`oasis flops`)
     bench            compare your method with baselines on test sets (`oasis bench`)
     evaluate         score outputs against their ground truth: paths, arrays or tensors (`oasis score`)

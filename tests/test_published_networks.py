@@ -80,6 +80,8 @@ def test_harm_and_frontier_change_every_layer_of_the_transformer() -> None:
     assert oasis(f"harm --model dat.pth --data lq {ONE_FRAME} --pairs 2 --out harm") == 0
     harms = pd.read_csv("harm/harms.csv").query("kind == 'head'")
     assert len(harms) == 8 * HEADS and harms["pixel_mse"].gt(0).all()
+    correlations = pd.read_csv("harm/correlations.csv").query("harm == 'pixel_mse' and control == 'none'")
+    assert correlations.set_index("statistic").loc["importance", "spearman"] > 0.7
     options = "--ratios 0.5 --seeds 2 --workers 1"
     assert oasis(f"frontier --model dat.pth --harms harm --data held-out {options} --out frontier") == 0
     routings = pd.read_csv("frontier/frontier.csv").query("ratio == 0.5")

@@ -1,4 +1,4 @@
-"""Check head importance from one backward pass against ablating every head, and against KL and random selection.
+"""Check head importance from gradients against ablating every head, and against KL and random selection.
 
     python benchmarks/experiments/head_importance.py --gt Vid4/GT --models dat-light craft=CRAFT.pth tiny
 
@@ -12,31 +12,24 @@ from pathlib import Path
 from typing import Any
 
 import pandas as pd
+import torch
 from scipy.stats import spearmanr
 
 from oasis import files
 from oasis.model.oasis import Oasis
 from oasis.networks import loader
-from oasis.redundancy.axes import apply_steps
-from oasis.redundancy.axis import Plan, Step
+from oasis.redundancy.axes.heads import Heads
+from oasis.redundancy.axis import Cut, Step, merge_cuts
 from oasis.redundancy.execution import Judge, build
 from oasis.redundancy.network import Network, run
 from oasis.redundancy.options import Options
-from oasis.redundancy.planning import plan_axes
+from oasis.redundancy.planning import ablate, plan_axes, rank_by_gradients
 from oasis.redundancy.samples import Cropping, Sample, load_samples
 
 STORED = Path(__file__).parents[2] / "reports" / "redundancy" / "head_importance.csv"
-ABLATED_CLIPS = 3
-
-
-def ablation(network: Network, plan: Plan) -> list[float]:
-    """Return the mean squared output error of restricting each head alone."""
-    inputs = [sample.input("cpu") for sample in network.calibration]
-    dense, errors = [run(network.model, lq) for lq in inputs], []
-    for unit in plan.units:
-        model = apply_steps(network.copy(), [Step("heads", {unit["module"]: [unit["unit"]]}, plan.settings)])
-        errors.append(sum(float((run(model, lq) - out).square().mean()) for lq, out in zip(inputs, dense, strict=True)))
-    return errors
+OTHER_KL = {"dat-light": STORED.parents[1] / "heads" / "harm-dat-light" / "heads.csv"}
+"""KL divergences that were measured on real videos, to show how much a selection by KL depends on the clips."""
+ABLATED_CLIPS, RANDOM_SEEDS = 3, 12
 
 
 def samples(model: Any, gt: Path) -> tuple[list[Sample], list[Sample]]:
@@ -51,19 +44,25 @@ def samples(model: Any, gt: Path) -> tuple[list[Sample], list[Sample]]:
 def against_ablation(model: Any, gt: Path) -> dict[str, object]:
     """Return the rank correlation of importance with ablation, and the CPU time of each."""
     calibration = samples(model, gt)[0][:ABLATED_CLIPS]
-    network, started = Network(model, calibration, Options(frames=len(calibration[0].lq))), time.process_time()
-    plan, ranked = plan_axes(network, ["heads"])["heads"], time.process_time()
+    network = Network(model, calibration, Options(frames=len(calibration[0].lq)))
+    axis, started = Heads(network), time.process_time()
+    rank_by_gradients(network, [axis])
+    ranked = time.process_time()
+    errors = {site: ablate(network, steps, ABLATED_CLIPS) for site, steps in axis.single_removals().items()}
+    importance = axis.effects.means()
     return {
-        "rank_correlation": spearmanr([unit["importance"] for unit in plan.units], ablation(network, plan))[0],
+        "rank_correlation": spearmanr(torch.cat([importance[site] for site in errors]), torch.cat([*errors.values()]))[
+            0
+        ],
         "importance_seconds": ranked - started,
         "ablation_seconds": time.process_time() - ranked,
     }
 
 
-def half_of_the_heads(model: Any, gt: Path, pattern: str | None) -> dict[str, object]:
+def half_of_the_heads(model: Any, gt: Path, other_kl: Path | None) -> dict[str, object]:
     """Return the PSNR to the dense output on the held-out clips, by selection."""
     calibration, held_out = samples(model, gt)
-    network = Network(model, calibration, Options(frames=len(calibration[0].lq), pattern=pattern, seeds=3))
+    network = Network(model, calibration, Options(frames=len(calibration[0].lq), seeds=RANDOM_SEEDS))
     plan = plan_axes(network, ["heads"])["heads"]
     row: dict[str, object] = {"pattern": plan.settings["pattern"], "heads": len(plan.units)}
     half = [
@@ -72,12 +71,18 @@ def half_of_the_heads(model: Any, gt: Path, pattern: str | None) -> dict[str, ob
         for each in batch
         if each.level == 0.5
     ]
+    if other_kl is not None:  # layers and heads are in the order of the units
+        order = pd.read_csv(other_kl).groupby(["layer", "head"])["kl_mean"].mean().to_numpy().argsort()
+        lowest = [plan.units[at] for at in order[: len(order) // 2]]
+        step = Step("heads", merge_cuts(Cut({each["module"]: [each["unit"]]}, 1, 0) for each in lowest), plan.settings)
+        half.append(replace(half[0], selection="kl_other_clips", steps=(step,)))
     judge = Judge(held_out, [run(model, sample.input("cpu")) for sample in held_out], "cpu", with_lpips=False)
     results = judge.execute(network, half, [build(network, variant) for variant in half], rounds=0)
     scores = pd.Series(
         [pd.DataFrame(result["clips"])["psnr_to_original"].mean() for result in results],
         [variant.selection for variant in half],
     )
+    row |= {f"random_{name}": scores["random"].agg(name) for name in ("min", "max")}
     return row | {str(selection): value for selection, value in scores.groupby(level=0).mean().items()}
 
 
@@ -90,10 +95,10 @@ def main() -> None:
     rows = []
     for name, _, source in (each.partition("=") for each in args.models):
         model = loader.load(source or name).model
-        for pattern in (None, "window-4x4") if name == "dat-light" else (None,):
-            ablated = {} if pattern else against_ablation(model, args.gt)
-            rows.append({"network": name} | half_of_the_heads(model, args.gt, pattern) | ablated)
-            print(rows[-1], flush=True)
+        rows.append(
+            {"network": name} | half_of_the_heads(model, args.gt, OTHER_KL.get(name)) | against_ablation(model, args.gt)
+        )
+        print(rows[-1], flush=True)
     args.out.parent.mkdir(parents=True, exist_ok=True)
     files.write_csv(args.out, pd.DataFrame(rows), 4)
 

@@ -64,7 +64,7 @@ def add(commands: Commands) -> None:
                              ratio for small clips), one of: RULES
         --statistic NAME=kl_mean  loss that the rule minimises, as for `oasis route`; importance implies --importance
         --importance         add the column importance to heads.csv: the output error of restricting each head,
-                             estimated from one backward pass per clip
+                             estimated from gradients
         --steps TIMESTEPS    also write density.csv, the attention density of each head in the format of SVOO and
                              SparseVideo, at these comma-separated timesteps, noisiest first
         --run-steps N        write density.csv for a sampling run of N steps, of which --steps lists a subset
@@ -84,7 +84,7 @@ def add(commands: Commands) -> None:
                             rules at equal cost and writes nothing; otherwise one of: RULES
         --out OUT.json      output file (default: routing.json next to FILE)
         --statistic NAME    loss to minimise: kl_mean (default), kl_p50, kl_p95, kl_rel, out_err, or importance (output
-                            error estimated from one backward pass; needs `oasis profile --importance`); with --harms:
+                            error estimated from gradients; needs `oasis profile --importance`); with --harms:
                             latent_mse (default), latent_mse_rel, pixel_mse or psnr_y_loss
         [using the files of `oasis harm`]
         --harms FILE        harms.csv: minimise the output error measured by ablation

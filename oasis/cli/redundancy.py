@@ -73,7 +73,7 @@ def add(commands: Commands) -> None:
 def _redundancy(args: argparse.Namespace) -> None:
     """Find where any super-resolution network is redundant, and save a faster one.
 
-    Ranks the network's layers, channels, blocks and attention heads with one backward pass per clip. Variants with less
+    Ranks the network's layers, channels, blocks and attention heads all at once, by their gradients. Variants with less
     precision, fewer units, less temporal context or skipped regions are then run and timed on held-out clips, beside
     random controls. The fastest combination within the tolerance is saved to OUT/reduced.
 

@@ -20,14 +20,17 @@ from oasis.redundancy import quality
 from oasis.redundancy.axis import Plan, Variant
 from oasis.redundancy.breakdown import cost_by_part
 from oasis.redundancy.execution import Job, Judge, Result, run_job
+from oasis.redundancy.gradients import OUT_OF_MEMORY
 from oasis.redundancy.network import Network, is_frame_wise, run
 from oasis.redundancy.options import Options
-from oasis.redundancy.planning import OUT_OF_MEMORY, plan_axes
+from oasis.redundancy.planning import plan_axes
 from oasis.redundancy.reduction import Reducer
 from oasis.redundancy.samples import Clips, Cropping, Sample, load_samples
 from oasis.runs import dist
 from oasis.runs.timing.machine import processor_name
 
+METHOD = 2
+"""Part of the cache key; raise it when rankings or scores change."""
 IMAGE_CROP, VIDEO_CROP = (64, 64), (48, 48)
 """Default crops in LQ pixels. A single-image model runs on one frame of each clip, so it gets a larger one."""
 
@@ -156,6 +159,7 @@ def _judge(network: Network, samples: Sequence[Sample]) -> Judge:
 def _record(loaded: LoadedModel, network: Network, judge: Judge) -> dict[str, Any]:
     """Return everything that decides the results."""
     record = {
+        "method": METHOD,
         "model": loaded.name,
         "weights_sha256": loaded.weights_sha256,
         "trained": loaded.trained,
@@ -163,7 +167,8 @@ def _record(loaded: LoadedModel, network: Network, judge: Judge) -> dict[str, An
         "code_sha256": loaded.code_sha256 if loaded.spec else None,
         # The original's outputs stand for all other code and data that the model depends on.
         "output_psnr": [
-            round(quality.psnr_y(quality.to_frames(each), each.new_zeros(1, 3, 1, 1)), 3) for each in judge.outputs
+            round(quality.psnr_between(quality.to_frames(each), each.new_zeros(1, 3, 1, 1)), 3)
+            for each in judge.outputs
         ],
         "options": asdict(network.options),
         "calibration": {sample.name: sample.digest for sample in network.calibration},

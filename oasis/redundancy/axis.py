@@ -4,7 +4,7 @@ import contextlib
 import itertools
 from abc import ABC, abstractmethod
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Hashable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass, field
 from typing import Any, ClassVar, Literal
 
@@ -108,6 +108,8 @@ class Axis(ABC):
     needs_gradients = False
     needs_own_pass = False
     """Whether the hooks of other axes would disturb `probing`."""
+    passes = 1
+    """Backward passes per calibration clip."""
 
     def __init__(self, network: Network) -> None:
         self.network = network
@@ -117,6 +119,10 @@ class Axis(ABC):
     def probing(self) -> Iterator[None]:
         """Hook into one forward and backward pass, and add the effects of all units to `effects`."""
         yield
+
+    def single_removals(self) -> Mapping[Hashable, Sequence[Step]]:
+        """Return a step for each unit by its key in `effects`, to rank by ablation if there are no gradients."""
+        return {}
 
     @abstractmethod
     def plan(self) -> Plan:

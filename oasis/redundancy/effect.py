@@ -1,18 +1,14 @@
-"""Measure how much an intervention in a network changes its output. Shared by all studies."""
+"""Measure how much restricting heads, or another change to a model, changes its output on one clip."""
 
 import math
 from typing import Any
 
-import numpy as np
-from einops import rearrange
 from jaxtyping import Float, UInt8
 from torch import Tensor
 
-from oasis import video
 from oasis.heads import Dense
 from oasis.heads.description import Changes
-from oasis.score.metrics import pixel
-from oasis.score.metrics.meter import measure_frames
+from oasis.redundancy.quality import lpips, psnr_y
 
 
 class EffectMeter:
@@ -51,11 +47,8 @@ class EffectMeter:
     def _psnr_y(self, clip: Float[Tensor, "t 3 y x"]) -> float | None:
         return None if self.truth is None else psnr_y(clip, self.truth)
 
-
-def psnr_y(clip: Float[Tensor, "t 3 y x"], truth: UInt8[Tensor, "t 3 y x"]) -> float:
-    """Return psnr@y in dB of a clip in [0, 1], rounded to 8 bits as it would be written."""
-    output, reference = (
-        np.ascontiguousarray(rearrange(frames, "t c y x -> t y x c").numpy(force=True))
-        for frames in (video.from_network(2 * clip - 1), truth)
-    )
-    return measure_frames(pixel.make, "psnr@y", output, reference)
+    def lpips_of(self, changes: Changes, device: str) -> float | None:
+        """Return the mean LPIPS to the ground truth with some heads changed; None without it or without LPIPS."""
+        if self.truth is None:
+            return None
+        return lpips(self.dense.pixels(self.dense.changed(changes)).float(), self.truth, device)

@@ -16,9 +16,9 @@ from oasis.redundancy import quality
 from oasis.redundancy.axes import apply_steps
 from oasis.redundancy.axes.regions import Composite
 from oasis.redundancy.axis import Variant
+from oasis.redundancy.gradients import OUT_OF_MEMORY
 from oasis.redundancy.network import Network, run
 from oasis.redundancy.options import Options
-from oasis.redundancy.planning import OUT_OF_MEMORY
 from oasis.redundancy.samples import Sample
 from oasis.runs.timing.rounds import TOTAL, wall_clock
 
@@ -110,7 +110,7 @@ class Judge:
         own = self._scores(output, sample)
         return {
             "clip": sample.name,
-            "psnr_to_original": quality.psnr_y(quality.to_frames(output), quality.to_frames(original)),
+            "psnr_to_original": quality.psnr_between(quality.to_frames(output), quality.to_frames(original)),
             "psnr_original": baseline.get("psnr", math.nan),
             **{f"{name}_change": own.get(name, math.nan) - baseline.get(name, math.nan) for name in ("psnr", "lpips")},
         }

@@ -5,7 +5,9 @@ activation for a standard normal cotangent, `(g . delta)^2` is an unbiased estim
 squares over spatial cells gives many samples from one backward pass, and ignores only correlation between cells.
 """
 
-from collections.abc import Callable, Hashable
+import contextlib
+import math
+from collections.abc import Callable, Hashable, Sequence
 from typing import Any
 
 import torch
@@ -14,8 +16,10 @@ from jaxtyping import Float
 from torch import Tensor
 
 from oasis.errors import UserError
+from oasis.runs.limits import available_memory
 
 CELLS_PER_SIDE = 8
+OUT_OF_MEMORY = (MemoryError, torch.OutOfMemoryError)
 
 
 class NoGradient(UserError):
@@ -36,28 +40,57 @@ def tap(tensor: Tensor, on_gradient: Callable[[Tensor], object]) -> Tensor:
     return alias
 
 
-def backpropagate_noise(output: Any, seed: int) -> None:
-    """Backpropagate a normal cotangent, scaled so that squared effects are mean squared errors of the output.
+def backpropagate_noise(output: Any, effects: Sequence["Effects"], seed: int, passes: int = 1) -> None:
+    """Backpropagate normal cotangents, scaled so that squared effects are mean squared errors of the output.
+
+    Args:
+        output: The result of one forward pass with hooks that add to `effects`.
+        effects: What the hooks add to.
+        seed: Seed of the cotangents.
+        passes: The number of cotangents; each takes one backward pass.
 
     Raises:
-        NoGradient: If the output is not finite or not connected to the autograd graph.
+        NoGradient: If the output or a gradient is not finite, or if the output is not connected to the autograd graph.
     """
     if not isinstance(output, Tensor) or not output.requires_grad:
         raise NoGradient("the output has no gradient; remove torch.no_grad() and detach() from the model's forward")
     if not output.isfinite().all():
         raise NoGradient("the output contains NaN or infinity; check the weights and the input range")
-    noise = torch.randn(output.shape, generator=torch.Generator().manual_seed(seed)) / output.numel() ** 0.5
-    output.backward(noise.to(output))
+    generator = torch.Generator().manual_seed(seed)
+    for remaining in reversed(range(passes)):
+        for each in effects:
+            each.begin_pass()
+        noise = torch.randn(output.shape, generator=generator) / output.numel() ** 0.5
+        output.backward(noise.to(output), retain_graph=remaining > 0)
+        for each in effects:
+            each.end_pass()
 
 
-def cell_sums(values: Tensor, unit_dim: int) -> Float[Tensor, "units cells"]:
-    """Sum values over spatial cells: an 8x8 grid over the last two other dimensions, or 64 runs of tokens."""
+def memory_limit(max_bytes: float = math.inf) -> contextlib.AbstractContextManager[object]:
+    """Raise MemoryError once autograd has saved too much on the CPU, where the process would be killed instead."""
+    limit, sizes, total = min(max_bytes, available_memory() // 4), dict[int, int](), 0
+
+    def pack(tensor: Tensor) -> Tensor:
+        nonlocal total
+        if tensor.requires_grad and tensor.device.type == "cpu":
+            storage = tensor.untyped_storage()
+            total += storage.nbytes() - sizes.get(storage.data_ptr(), 0)
+            sizes[storage.data_ptr()] = storage.nbytes()
+        if total > limit:
+            raise MemoryError(f"the backward pass needs more than {limit / 2**30:.1f} GiB; use a smaller --crop")
+        return tensor.detach()
+
+    return torch.autograd.graph.saved_tensors_hooks(pack, lambda tensor: tensor)
+
+
+def cell_sums(values: Tensor, unit_dim: int, per_side: int = CELLS_PER_SIDE) -> Float[Tensor, "units cells"]:
+    """Sum values over spatial cells: a grid over the last two other dimensions, or as many runs of tokens."""
     values = values.detach().float().movedim(unit_dim, 0)
     if values.ndim < 4:
         values = values.reshape(len(values), -1)
-        return values @ _bins(values.shape[1], CELLS_PER_SIDE**2, values)
+        return values @ _bins(values.shape[1], per_side**2, values)
     planes = values.flatten(1, -3).sum(1)
-    rows, columns = (_bins(side, CELLS_PER_SIDE, values) for side in planes.shape[1:])
+    rows, columns = (_bins(side, per_side, values) for side in planes.shape[1:])
     return (rows.T @ planes @ columns).flatten(1)
 
 

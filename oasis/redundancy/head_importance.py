@@ -1,4 +1,4 @@
-"""Importance of attention heads from one backward pass, for any model that `oasis.heads.watch` can hook into."""
+"""Importance of attention heads from gradients, for any model that `oasis.heads.watch` can hook into."""
 
 import functools
 from collections import defaultdict
@@ -14,10 +14,12 @@ from oasis.errors import UserError
 from oasis.heads import AttentionCall, Subject, parse_local_patterns, watch
 from oasis.heads.calls import Contents
 from oasis.model.attention.masked import pattern_mask
-from oasis.redundancy.gradients import Effects, backpropagate_noise, cell_sums, tap
+from oasis.redundancy.gradients import Effects, NoGradient, backpropagate_noise, cell_sums, memory_limit, tap
 from oasis.routing import Pattern
 from oasis.routing.pairs import attended_pairs
 
+CELLS_PER_SIDE, PASSES = 4, 4
+"""Restricting a head changes neighbouring tokens alike, so cells are large, and more cotangents make up for it."""
 KL_QUERIES = 256
 MAX_KL_TOKENS = 8192
 
@@ -56,7 +58,7 @@ class HeadProbe:
 
     def _record(self, deltas: dict[Site, Tensor], gradient: Tensor) -> None:
         for site, delta in deltas.items():
-            self.effects.add(site, cell_sums((gradient * delta).sum(-1), 1))
+            self.effects.add(site, cell_sums((gradient * delta).sum(-1), 1, CELLS_PER_SIDE))
 
 
 def flops_saved_per_head(call: AttentionCall, pattern: Pattern) -> int:
@@ -82,13 +84,13 @@ def head_importance(
     patterns: Sequence[str] = ("frame", "window-8x8"),
     *,
     tokens: Contents | None = None,
-    passes: int = 1,
+    passes: int = PASSES,
     seed: int = 0,
 ) -> pd.DataFrame:
     """Estimate how much the output changes when each attention head is restricted to a local pattern.
 
-    The cost is one forward and one backward pass, whatever the number of heads. No labels or loss are needed, so the
-    model need not be an upscaler. Its weights and their gradients stay as they are.
+    The cost is one forward and `passes` backward passes, whatever the number of heads. No labels or loss are needed, so
+    the model need not be an upscaler. Its weights and their gradients stay as they are.
 
     Args:
         model: Any module whose self-attention `oasis.heads.watch` can record.
@@ -118,7 +120,7 @@ def head_importance(
     trainable = [parameter for parameter in model.parameters() if parameter.requires_grad]
     try:
         model.requires_grad_(False)
-        return _estimate(observed, parse_local_patterns(patterns), range(seed, seed + passes))
+        return _estimate(observed, parse_local_patterns(patterns), seed, passes)
     finally:
         for parameter in trainable:
             parameter.requires_grad_(True)
@@ -128,8 +130,13 @@ def with_importance(
     heads: pd.DataFrame, subject: Subject, clips: Iterable[tuple[str, Tensor]], patterns: Sequence[Pattern]
 ) -> pd.DataFrame:
     """Return the rows of heads.csv with the column `importance`, the estimated mean squared error of the latents."""
+
+    def run(frames: Tensor, probe: HeadProbe) -> Tensor:
+        with memory_limit():
+            return subject.run(frames, probe)
+
     tables = [
-        _estimate(functools.partial(subject.run, frames), patterns, [seed]).assign(clip=name)
+        _estimate(functools.partial(run, frames), patterns, seed, PASSES).assign(clip=name)
         for seed, (name, frames) in enumerate(clips)
     ]
     keys = ["clip", "layer", "head", "pattern"]
@@ -137,18 +144,15 @@ def with_importance(
     return heads.merge(importance, on=keys, how="left").fillna({"importance": 0.0})
 
 
-def _estimate(run: Callable[[HeadProbe], Any], patterns: Sequence[Pattern], seeds: Iterable[int]) -> pd.DataFrame:
+def _estimate(run: Callable[[HeadProbe], Any], patterns: Sequence[Pattern], seed: int, passes: int) -> pd.DataFrame:
     effects = Effects()
-    for seed in seeds:
-        with torch.inference_mode(False), torch.enable_grad():
-            effects.begin_pass()
-            backpropagate_noise(run(HeadProbe(patterns, effects)), seed)
-            effects.end_pass()
+    with torch.inference_mode(False), torch.enable_grad():
+        backpropagate_noise(run(HeadProbe(patterns, effects)), [effects], seed, passes)
     rows = [
         (site.layer, site.module, head, site.pattern.name, error)
         for site, errors in effects.means().items()
         for head, error in enumerate(errors.tolist())
     ]
     if not rows:
-        raise UserError("no gradient reaches a self-attention over a known token grid; check `run` and `tokens`")
+        raise NoGradient("no gradient reaches a self-attention over a known token grid; check `run` and `tokens`")
     return pd.DataFrame(sorted(rows), columns=["layer", "module", "head", "pattern", "importance"])

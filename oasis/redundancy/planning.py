@@ -5,20 +5,21 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 
 import torch
+from jaxtyping import Float
 from torch import Tensor
 from tqdm import tqdm
 
 from oasis.networks.state import seeded
-from oasis.redundancy.axes import AXES
-from oasis.redundancy.axis import Axis, NotApplicable, Plan
-from oasis.redundancy.gradients import Effects, NoGradient, backpropagate_noise
-from oasis.redundancy.network import Network
+from oasis.redundancy.axes import AXES, apply_steps
+from oasis.redundancy.axis import Axis, NotApplicable, Plan, Step
+from oasis.redundancy.gradients import OUT_OF_MEMORY, Effects, NoGradient, backpropagate_noise, memory_limit
+from oasis.redundancy.network import Network, run
 from oasis.redundancy.options import MIN_SIDE
-from oasis.runs.limits import available_memory
 
 MAX_SAVED_BYTES = 2**30
 """Activations that one backward pass on a CPU may save; the hooks and the allocator need about as much again."""
-OUT_OF_MEMORY = (MemoryError, torch.OutOfMemoryError)
+ABLATED_CLIPS, MAX_ABLATED_UNITS = 2, 256
+"""Without gradients, blocks and heads are removed one at a time on a few clips, unless there are too many."""
 
 
 def plan_axes(network: Network, names: Sequence[str]) -> dict[str, Plan]:
@@ -32,7 +33,7 @@ def plan_axes(network: Network, names: Sequence[str]) -> dict[str, Plan]:
     failures: dict[str, str] = {}
     shared = [axis for axis in ranked if not axis.needs_own_pass]
     for group in filter(None, [shared, *([axis] for axis in ranked if axis.needs_own_pass)]):
-        failures |= _rank(network, group)
+        failures |= rank_by_gradients(network, group)
     for axis in axes:
         plans[axis.name] = _plan(axis, failures.get(axis.name))
     return {name: plans[name] for name in names}
@@ -40,12 +41,38 @@ def plan_axes(network: Network, names: Sequence[str]) -> dict[str, Plan]:
 
 def _plan(axis: Axis, failure: str | None) -> Plan:
     if failure is not None:
-        axis.effects = Effects()
+        axis.effects = _effects_by_ablation(axis)
+        failure = f"ranked by ablation, because {failure}" if axis.effects.passes else failure
     try:
         plan = axis.plan()
     except NotApplicable as reason:
         return Plan(note=failure or str(reason))
     return plan if failure is None else replace(plan, note="; ".join(filter(None, (plan.note, failure))))
+
+
+def ablate(network: Network, steps: Sequence[Step], clips: int) -> Float[Tensor, "steps"]:
+    """Return the mean squared error of the output, in 0..1, that each step causes on the first calibration clips."""
+    inputs = [sample.input(network.options.device) for sample in network.calibration[:clips]]
+    originals = [run(network.model, lq) for lq in inputs]
+    errors = torch.zeros(len(steps))
+    for at, step in enumerate(tqdm(steps, desc="ablating", unit="unit", leave=False)):
+        model = apply_steps(network.copy(), [step])
+        for lq, original in zip(inputs, originals, strict=True):
+            errors[at] += float(((run(model, lq) - original) / 2).square().mean()) / len(inputs)
+    return errors
+
+
+def _effects_by_ablation(axis: Axis) -> Effects:
+    effects, removals = Effects(), axis.single_removals()
+    steps = [step for each in removals.values() for step in each]
+    if 0 < len(steps) <= MAX_ABLATED_UNITS:
+        errors = ablate(axis.network, steps, ABLATED_CLIPS)
+        if errors.isfinite().any():  # a unit without which the output is NaN is the most important one
+            parts = errors.nan_to_num(1, 1).split([len(each) for each in removals.values()])
+            for key, own in zip(removals, parts, strict=True):
+                effects.add(key, own.sqrt()[:, None])
+            effects.end_pass()
+    return effects
 
 
 @contextlib.contextmanager
@@ -61,8 +88,8 @@ def _failure_as_note(keep: Callable[[str], object]) -> Iterator[None]:
         keep(f"the model cannot be differentiated or traced ({' '.join(str(error).split())[:200]})")
 
 
-def _rank(network: Network, axes: Sequence[Axis]) -> dict[str, str]:
-    """Make one backward pass per calibration clip for some axes; return why it failed, by axis."""
+def rank_by_gradients(network: Network, axes: Sequence[Axis]) -> dict[str, str]:
+    """Backpropagate through every calibration clip for some axes; return why it failed, by axis."""
     failures: dict[str, str] = {}
     shrink = 1.0
     label = "ranking " + ", ".join(axis.name for axis in axes)
@@ -89,29 +116,8 @@ def _backward_within_memory(network: Network, axes: Sequence[Axis], lq: Tensor, 
 def _backward(network: Network, axes: Sequence[Axis], lq: Tensor, seed: int) -> None:
     with contextlib.ExitStack() as stack, seeded(), torch.enable_grad():
         for axis in axes:
-            axis.effects.begin_pass()
             stack.enter_context(axis.probing())
-        with _memory_limit(lq.device):
+        with memory_limit(MAX_SAVED_BYTES):
             output = network.model(lq)  # the hooks start the graph, so that layers before them need no gradient
-        backpropagate_noise((output + 1) / 2, seed)
-    for axis in axes:
-        axis.effects.end_pass()
-
-
-def _memory_limit(device: torch.device) -> contextlib.AbstractContextManager[object]:
-    """Raise MemoryError once autograd has saved too much: a CPU process is killed instead of getting an error."""
-    if device.type != "cpu":
-        return contextlib.nullcontext()
-    limit, sizes, total = min(MAX_SAVED_BYTES, available_memory() // 4), dict[int, int](), 0
-
-    def pack(tensor: Tensor) -> Tensor:
-        nonlocal total
-        storage = tensor.untyped_storage()
-        if tensor.requires_grad and storage.data_ptr() not in sizes:
-            sizes[storage.data_ptr()] = storage.nbytes()
-            total += storage.nbytes()
-        if total > limit:
-            raise MemoryError
-        return tensor.detach()
-
-    return torch.autograd.graph.saved_tensors_hooks(pack, lambda tensor: tensor)
+        effects = [axis.effects for axis in axes]
+        backpropagate_noise((output + 1) / 2, effects, seed, max(axis.passes for axis in axes))

@@ -23,7 +23,7 @@ COLUMNS = (
 DENSITY = "density"
 """An optional column after `COLUMNS`; files of 0.1.0 lack it."""
 IMPORTANCE = "importance"
-"""An optional last column: the output error estimated from one backward pass (`oasis profile --importance`)."""
+"""An optional last column: the output error estimated from gradients (`oasis profile --importance`)."""
 _OPTIONAL = (DENSITY, IMPORTANCE)
 KEY_COLUMNS = ["layer", "head", "pattern", "clip"]
 CONSTANT_COLUMNS = ("model", "weights_sha256", "T", "H", "W", "dtype")

@@ -73,7 +73,7 @@ def planted(
 
 def test_exactly_the_planted_heads_are_harmless_and_foretold(planted: Path) -> None:
     rows, about = tables.read_rows(planted / "harm" / "harms.csv", tables.Harm)
-    heads = read_heads(planted / "harm" / "heads.csv").groupby(["pattern", "layer", "head"])["kl_mean"].max()
+    heads = read_heads(planted / "harm" / "heads.csv").groupby(["pattern", "layer", "head"]).max()
     assert about["timestep"] == 300 and about["crop"] == [128, 192]
     for name, wanted in PLANTED.items():
         pattern = next(each for each in about["patterns"] if each.startswith(name))
@@ -81,8 +81,8 @@ def test_exactly_the_planted_heads_are_harmless_and_foretold(planted: Path) -> N
         worst = alone.groupby(["layers", "heads"])["latent_mse_rel"].max()
         found = {(int(layer), int(head)) for (layer, head), harm in worst.items() if harm < NOTHING}
         assert found == wanted, worst
-        kl = heads[pattern]
-        assert set(kl[kl < 1e-3].index) == wanted
+        kl, importance = heads["kl_mean"][pattern], heads["importance"][pattern]
+        assert set(kl[kl < 1e-3].index) == set(importance.nsmallest(len(wanted)).index) == wanted
     assert not any("nan" in finding.text for finding in read_chapter(planted / "harm").findings)
 
 
@@ -91,12 +91,12 @@ def test_routings_by_harm_change_the_planted_heads_first_and_lose_nothing(plante
     assert about["decided_on"] == ["0", "1"] and about["timestep"] == 300
     every = set.union(*PLANTED.values())
     sizes = set()
-    for row in (row for row in rows if row.arm == "budget harm"):
+    for row in (row for row in rows if row.arm in ("budget harm", "budget importance")):
         layers = enumerate(row.layers.split("/"))
         changed = {(layer, head) for layer, letters in layers for head, letter in enumerate(letters) if letter != "G"}
         assert changed <= every or every <= changed
         if changed <= every:
             assert row.latent_mse_rel < NOTHING
             sizes.add(len(changed))
-    assert sizes
+    assert sizes and "budget importance" in {row.arm for row in rows}
     assert (planted / "frontier" / "index.html").is_file()

@@ -16,7 +16,8 @@ from oasis.studies.frontier import tables as fronts
 
 RANDOM = fronts.RANDOM
 STEPS, CLIPS = (0.3, 0.6), ("a", "b", "c")
-WORTH = {name: 30.0 for pair in fronts.ARM_PAIRS for name in pair} | {"budget KL": 33.0, RANDOM: 31.0}
+ARMS = [name for pair in fronts.ARM_PAIRS for name in pair if name != "budget importance"]  # as in older runs
+WORTH = dict.fromkeys(ARMS, 30.0) | {"budget KL": 33.0, RANDOM: 31.0}
 CLIP = dict(zip(CLIPS, (0.0, 20.0, -10.0), strict=True))
 """dB that a clip is easier than another: more than any difference between arms."""
 

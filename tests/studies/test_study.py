@@ -28,7 +28,7 @@ from oasis.data import builtin
 from oasis.data.clips import ClipSelection, load_selected_clips
 from oasis.files import tables
 from oasis.model.loading import load_model
-from oasis.redundancy.effect import psnr_y
+from oasis.redundancy.quality import psnr_y
 from oasis.report.chapters import CHAPTER_FILE, read_chapter
 from oasis.routing import FRAME, GLOBAL, RoutingTable, window
 from oasis.studies import report as run
@@ -250,7 +250,7 @@ def test_clips_of_a_user_have_no_ground_truth_and_cannot_judge_themselves(studie
     frontier.write_frontier_table(judged, tmp_path / "work", tmp_path / "frontier")
     rows, _ = tables.read_rows(tmp_path / "frontier" / "frontier.csv", tables.ExecutedRouting)
     assert {row.psnr_y for row in rows} == {None}
-    with raises_about("clip measured"):
+    with raises_about("clip --data"):
         frontier.write_frontier_table(
             dataclasses.replace(judged, data=request.data), tmp_path / "work", tmp_path / "frontier"
         )

@@ -2,7 +2,7 @@
 
 import contextlib
 import functools
-from collections.abc import Iterator
+from collections.abc import Hashable, Iterator
 from typing import Any
 
 import torch
@@ -57,6 +57,10 @@ class Blocks(Axis):
             self.effects.add(name, cell_sums(gradient * delta, 1 if delta.ndim == 4 else -1).sum(0, keepdim=True))
 
         return tap(output, record).clone()
+
+    def single_removals(self) -> dict[Hashable, list[Step]]:
+        """Return the removal of each block."""
+        return {name: [Step(self.name, {name: []})] for name in self.blocks}
 
     def plan(self) -> Plan:
         """Rank blocks by error per FLOP."""

@@ -2,7 +2,7 @@
 
 import contextlib
 from collections import Counter, defaultdict
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Hashable, Iterator, Mapping, Sequence
 from typing import Any
 
 import torch
@@ -13,7 +13,7 @@ from oasis.heads import AttentionCall, Observer, change, watch
 from oasis.heads.dit import as_probe
 from oasis.model.oasis import Oasis
 from oasis.redundancy.axis import IMPORTANCE, Axis, Cut, NotApplicable, Plan, Step, Variant, ranked_batches
-from oasis.redundancy.head_importance import HeadProbe, flops_saved_per_head
+from oasis.redundancy.head_importance import PASSES, HeadProbe, Site, flops_saved_per_head
 from oasis.redundancy.network import Network, root_of, run
 from oasis.routing import GLOBAL, Pattern, parse_pattern
 from oasis.routing.grid import Grid
@@ -21,6 +21,8 @@ from oasis.routing.grid import Grid
 LEVELS = {0.1: False, 0.25: True, 0.5: True, 0.75: True}
 LARGEST_WINDOW = 32 * 32
 """Up to this many tokens, attention is taken to be inside a window already."""
+Head = tuple[str, int]
+"""A module, and the number of a head in it."""
 
 
 class RestrictedHeads(nn.Module):
@@ -48,6 +50,7 @@ class Heads(Axis):
     name = "heads"
     needs_gradients = True
     needs_own_pass = True  # the hook finds the token grid by following tensors
+    passes = PASSES
 
     def __init__(self, network: Network) -> None:
         super().__init__(network)
@@ -71,6 +74,11 @@ class Heads(Axis):
         self.saved = +self.saved
         if not self.saved:
             raise NotApplicable(f"{self.pattern.name} covers the whole token grid {calls[0].grid}; set --pattern")
+        self.sites = {
+            Site(call.layer or 0, call.module, self.pattern): call.query.shape[1]
+            for call in calls
+            if call.module in self.saved
+        }
         self.probe = HeadProbe([self.pattern], self.effects, with_kl=True)
 
     def _module(self, name: str) -> str:
@@ -82,14 +90,19 @@ class Heads(Axis):
         with _observing(self.network.model, self.probe):
             yield
 
+    def single_removals(self) -> dict[Hashable, list[Step]]:
+        """Return the restriction of each head."""
+        settings = {"pattern": self.pattern.name}
+        by_module = {site.module: site for site in self.sites}  # a step restricts all calls of a module
+        return {
+            site: [Step(self.name, {self._module(module): [head]}, settings) for head in range(self.sites[site])]
+            for module, site in by_module.items()
+        }
+
     def plan(self) -> Plan:
         """Rank heads by error per FLOP; the controls choose at random and by the lowest KL divergence."""
-        errors, kl = defaultdict[tuple[str, int], float](float), defaultdict[tuple[str, int], float](float)
-        for site, values in sorted(self.effects.means().items(), key=lambda item: item[0].layer):
-            divergences = torch.stack(self.probe.kl[site] or [torch.zeros_like(values)]).mean(0)
-            for head in range(len(values) if site.module in self.saved else 0):
-                errors[site.module, head] += float(values[head])
-                kl[site.module, head] += float(divergences[head])
+        errors = self._by_head(self.effects.means())
+        kl = self._by_head({site: torch.stack(calls).mean(0) for site, calls in self.probe.kl.items()})
         if not errors:
             raise NotApplicable("no gradient reaches the attention; remove torch.no_grad() from the forward")
         cuts = {
@@ -97,7 +110,7 @@ class Heads(Axis):
             for (module, head), error in errors.items()
         }
         ranked = sorted(cuts.values(), key=lambda cut: cut.error_per_flop)
-        rankings = {(IMPORTANCE, None): ranked, **self.random_orders(ranked)}
+        rankings = {(IMPORTANCE, None): ranked, **self.random_orders([*cuts.values()])}
         if any(kl.values()):
             rankings["kl", None] = [cuts[key] for key in sorted(cuts, key=kl.__getitem__)]
         is_native, settings = isinstance(self.network.model, Oasis), {"pattern": self.pattern.name}
@@ -118,6 +131,14 @@ class Heads(Axis):
             cuts=ranked if is_native else (),
             settings=settings,
         )
+
+    def _by_head(self, values: Mapping[Site, Tensor]) -> defaultdict[Head, float]:
+        """Sum the values of the heads that may be restricted over all calls of their module."""
+        sums = defaultdict[Head, float](float)
+        for site in sorted(values, key=lambda site: site.layer):
+            for head, value in enumerate(values[site].tolist() if site.module in self.saved else ()):
+                sums[site.module, head] += value
+        return sums
 
     @staticmethod
     def build(model: nn.Module, step: Step, calibrated: Network | None) -> nn.Module:

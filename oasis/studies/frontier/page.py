@@ -1,4 +1,4 @@
-"""The page of `oasis frontier`: from the rows of executed routings to tables, pictures and a chapter."""
+"""The report of `oasis frontier`: tables, figures and findings from the rows of executed routings."""
 
 from collections.abc import Mapping
 from functools import partial
@@ -19,27 +19,28 @@ from oasis.studies.harm.tables import MARGIN, describe_clips
 from oasis.studies.resampling import mean_from_row, mean_over_clips
 
 MAIN_ARMS = {
-    "budget harm": "by measured harm",
-    "budget written change": "by written change",
+    "budget harm": "by ablation",
+    "budget importance": "by gradient importance",
+    "budget written change": "by residual change",
     "budget KL": "by KL",
     RANDOM: "at random",
 }
-"""Ways to choose heads that the first picture shows, in words."""
-SUMMED_STATISTICS = {"latent_mse": "single harms", "write_change": "written change", "kl_mean": "KL"}
+"""The selections that the first figure shows, and their labels."""
+SUMMED_STATISTICS = {"latent_mse": "single-head errors", "write_change": "residual changes", "kl_mean": "KL values"}
 COST_PANELS = {
-    "psnr_to_dense": "fidelity: PSNR to the dense network's output (dB)",
-    "gain": "quality: change of PSNR to the true video (dB)",
+    "psnr_to_dense": "fidelity: PSNR to the dense output (dB)",
+    "gain": "quality: change in PSNR-Y against ground truth (dB)",
 }
 FRONTIER_PANELS = {
-    "over_random": "PSNR to dense, less that of random heads (dB)",
-    "gain": "PSNR to the true video, less that of dense (dB)",
+    "over_random": "fidelity gain over random selection (dB)",
+    "gain": "change in PSNR-Y against ground truth (dB)",
 }
 GREY = {MAIN_ARMS[RANDOM]: {"color": "0.45"}}
 COST: dict[str, Any] = {"xlabel": "attention FLOPs as a share of dense"}
 
 
 def write_page(folder: Path) -> Chapter:
-    """Read frontier.csv, fronts.csv and seconds.csv in `folder`; write the tables that follow, and the chapter."""
+    """Read frontier.csv, fronts.csv and seconds.csv in `folder`; write the derived tables and the report."""
     executed, record = tables.read_rows(folder / "frontier.csv", tables.ExecutedRouting)
     rows = pd.DataFrame(executed)
     means = means_by_arm(rows)
@@ -48,20 +49,22 @@ def write_page(folder: Path) -> Chapter:
     overall = differences[differences["ratio"].isna()].set_index(["measure", "first", "second"]).sort_index()
 
     def advantage(first: str, second: str, measure: str = "psnr_to_dense") -> Mean:
-        """Return by how many dB one way to choose heads is better than another, as a mean over all costs."""
+        """Return the advantage in dB of one selection over another, as a mean over all budgets."""
         return mean_from_row(overall.loc[measure, first, second], "difference")
 
     costs = dict(zip(rows["arm"] + rows["ratio"].map(" {:g}".format), rows["attention_flops_ratio"], strict=True))
     costs |= dict(zip(rows["arm"], rows["attention_flops_ratio"], strict=True))
     timings, _ = tables.read_rows(folder / "seconds.csv", tables.Timing)
-    shares = {words: share_without_loss(means[means["arm"] == arm]) for arm, words in MAIN_ARMS.items()}
+    shares = {words: share_without_loss(means[means["arm"] == arm]) for arm, words in _main_arms(means).items()}
     controls = {arm: {"color": "0.6"} for arm in means.loc[means["control"] == 1, "arm"]}
     return write_chapter(
         folder,
         "frontier",
         tables={"means": means, "differences": differences, "predicted": predicted},
         figures={
-            "cost": partial(draw_cost, means, COST_PANELS, MAIN_ARMS, title="heads chosen ...", styles=GREY),
+            "cost": partial(
+                draw_cost, means, COST_PANELS, MAIN_ARMS, title="Cost of restricting heads, by selection", styles=GREY
+            ),
             "frontier": partial(draw_cost, means, FRONTIER_PANELS, {arm: arm for arm in means["arm"]}, styles=controls),
             "predicted": partial(draw_predictions, rows),
             "fronts": lambda: draw_pareto_fronts(pd.read_csv(folder / "fronts.csv")),
@@ -69,6 +72,7 @@ def write_page(folder: Path) -> Chapter:
         record=record,
         advantage=advantage,
         random=RANDOM,
+        executed=set(rows["arm"]),
         arms=shares,
         least=min(filter(None, shares.values()), default=None),
         truth=bool(rows["psnr_y"].notna().all()),
@@ -87,26 +91,27 @@ def write_page(folder: Path) -> Chapter:
     )
 
 
-def _results_at_half(means: pd.DataFrame) -> dict[str, tuple[Mean, Mean]]:
-    """Return what the cost nearest to half of dense does, by the way in which heads were chosen.
+def _main_arms(rows: pd.DataFrame) -> dict[str, str]:
+    return {arm: words for arm, words in MAIN_ARMS.items() if arm in set(rows["arm"])}
 
-    That is the change of PSNR to the true video, and by how much the output is nearer to dense than with random heads.
-    """
+
+def _results_at_half(means: pd.DataFrame) -> dict[str, tuple[Mean, Mean]]:
+    """Return the change in PSNR-Y and the fidelity gain over random by selection, at the budget nearest to half."""
     half = min(means["ratio"].dropna(), key=lambda ratio: abs(ratio - 0.5))
     rows = means[means["ratio"] == half].set_index("arm")
     return {
         words: (mean_from_row(rows.loc[arm], "gain"), mean_from_row(rows.loc[arm], "over_random"))
-        for arm, words in MAIN_ARMS.items()
+        for arm, words in _main_arms(means).items()
         if arm != RANDOM
     }
 
 
 def _lpips_by_arm(path: Path) -> dict[str, Mean]:
-    """Return the mean LPIPS to the truth by the way in which heads were chosen, dense first, if it was measured."""
+    """Return the mean LPIPS by selection, the dense model first, if it was measured."""
     if not path.exists():
         return {}
     rows = files.read_csv(path)
-    words = {"dense": "dense", **MAIN_ARMS}
+    words = {"dense": "dense", **_main_arms(rows)}
     return {words[arm]: mean_over_clips(rows[rows["arm"] == arm], "lpips") for arm in words}
 
 
@@ -118,7 +123,7 @@ def share_without_loss(steps: pd.DataFrame) -> float | None:
 
 
 def draw_cost(means: pd.DataFrame, panels: Mapping[str, str], arms: Mapping[str, str], **options: Any) -> Figure:
-    """Draw columns of the means against cost, a panel for each, for some ways to choose heads, by their names."""
+    """Draw columns of `means` against cost, one panel each; `arms` gives the selections to show and their labels."""
     common = {"x": means["ratio"].fillna(means["attention_flops_ratio"]), "series": means["arm"].map(arms)}
     parts = [
         means.assign(**common, panel=label, value=means[name], low=means[f"{name}_low"], high=means[f"{name}_high"])
@@ -129,7 +134,7 @@ def draw_cost(means: pd.DataFrame, panels: Mapping[str, str], arms: Mapping[str,
 
 
 def draw_predictions(rows: pd.DataFrame) -> Figure:
-    """Draw the executed latent MSE of every routing against the sums of its heads' single harms, and of their KL."""
+    """Draw the executed latent MSE of every routing against the summed losses of its heads."""
     logarithm = np.log10(rows["latent_mse"].clip(lower=1e-15))
     columns = [f"{name}_total" for name in SUMMED_STATISTICS]
     means = (
@@ -154,4 +159,4 @@ def draw_pareto_fronts(fronts: pd.DataFrame) -> Figure:
         x=fronts["attention_flops_ratio"], value=fronts["total"] / highest, series=fronts["statistic"].map(names)
     )
     styles = {name: {"marker": "", "drawstyle": "steps-post"} for name in BUDGETS}
-    return charts.line_chart(rows, styles=styles, ylabel="sum over heads, as a share of the highest", **COST)
+    return charts.line_chart(rows, styles=styles, ylabel="summed loss, as a share of its maximum", **COST)

@@ -1,4 +1,4 @@
-"""Tables of a frontier: means, paired differences at equal cost, and how well sums predict what happens."""
+"""Tables of `oasis frontier`: means, paired differences at equal cost, and how well summed losses predict errors."""
 
 from collections.abc import Mapping
 
@@ -12,17 +12,21 @@ from oasis.score.intervals import interval_of_resamples, spearman, spearman_with
 from oasis.studies.harm.tables import verdicts_against_dense
 from oasis.studies.resampling import ENDS, bootstrap_indices, bootstrap_weights, interval_columns
 
-BUDGETS = {"budget KL": "kl_mean", "budget relative KL": "kl_rel", "budget output error": "out_err"} | {
+BUDGETS = {
+    "budget KL": "kl_mean",
+    "budget relative KL": "kl_rel",
+    "budget output error": "out_err",
     "budget written change": "write_change",
+    "budget importance": "importance",
     "budget harm": "latent_mse",
 }
-"""Ways to choose: the exact knapsack over each of these losses."""
+"""The loss that each budget routing minimises, by its name in the column `arm`. Older runs lack `importance`."""
 RANDOM, RANDOM_AT_COST = "random, same numbers", "random, same cost"
 INVERSE = {"inverse KL": "kl_mean", "inverse harm": "latent_mse"}
 """Controls."""
 
 MAX_PSNR = 150.0
-"""dB of PSNR beyond which float32 knows no difference; of equal outputs, too."""
+"""PSNR in dB beyond which float32 resolves no difference; identical outputs count as this."""
 MEASURES = {"psnr_to_dense": "PSNR to dense (dB)", "psnr_y": "psnr@y (dB)"}
 ARM_PAIRS = tuple(
     (first, second)
@@ -30,19 +34,20 @@ ARM_PAIRS = tuple(
         "budget KL": (RANDOM, RANDOM_AT_COST, *INVERSE, *BUDGETS, "greedy KL", "threshold KL", "quota KL"),
         "budget output error": (RANDOM,),
         "budget written change": (RANDOM, "budget KL"),
+        "budget importance": (RANDOM, "budget KL", "budget harm"),
         "budget harm": (RANDOM, "budget written change", "budget KL", "inverse harm"),
     }.items()
     for second in others
     if second != first
 )
-"""Which arms are held against each other, the first minus the second, so that positive numbers speak for the first."""
+"""The selections that are compared. A difference is the first minus the second, so positive favours the first."""
 
 
 def means_by_arm(rows: pd.DataFrame, seed: int = 0) -> pd.DataFrame:
     """Return one row per arm and step: means over clips and draws with 95 % bootstrap intervals over both.
 
     `harm`: geometric mean of latent_mse_rel, as clips differ by orders of magnitude. `psnr_to_dense` in dB.
-    `over_random`: the same less the mean of the random arm of this step on the same clip. `gain`: psnr@y less that of
+    `over_random`: the same minus the mean of the random arm of this step on the same clip. `gain`: psnr@y minus that of
     dense on the same clip; `verdict`: whether the routing is as good as dense by it, as `oasis verify` says.
     """
     psnr = rows["psnr_to_dense"].clip(upper=MAX_PSNR)
@@ -55,7 +60,7 @@ def means_by_arm(rows: pd.DataFrame, seed: int = 0) -> pd.DataFrame:
     }
     mean_rows = []
     for (arm, ratio), part in rows.groupby(["arm", "ratio"], sort=False, dropna=False):
-        draws = {name: _array_of_draws(part.assign(value=values[part.index])) for name, values in measured.items()}
+        draws = {name: _array_of_draws(part, values[part.index]) for name, values in measured.items()}
         losses = -measured["gain"][part.index].groupby(part["clip"]).mean()
         mean_rows.append(
             {
@@ -84,9 +89,11 @@ def paired_differences(rows: pd.DataFrame, seed: int = 0) -> pd.DataFrame:
     for measure in MEASURES:
         if stepped[measure].isna().any():
             continue
-        values = stepped.assign(value=stepped[measure].clip(upper=MAX_PSNR))
-        for first, second in ARM_PAIRS:
-            first_psnr, second_psnr = (_array_of_draws(values[values["arm"] == name]) for name in (first, second))
+        values = {
+            arm: _array_of_draws(part, part[measure].clip(upper=MAX_PSNR)) for arm, part in stepped.groupby("arm")
+        }
+        for first, second in (pair for pair in ARM_PAIRS if set(pair) <= set(values)):
+            first_psnr, second_psnr = values[first], values[second]
             draws = _bootstrap_means(first_psnr - second_psnr, seed)
             steps = sorted(stepped["ratio"].unique())
             for ratio, column in [*zip(steps, draws.T, strict=True), (None, draws.mean(axis=1))]:
@@ -130,10 +137,13 @@ def pareto_fronts(choices_by_statistic: Mapping[str, rules.Choices]) -> pd.DataF
     return pd.DataFrame(front_rows, columns=["statistic", "attention_flops_ratio", "total"])
 
 
-def _array_of_draws(part: pd.DataFrame) -> Float[np.ndarray, "seeds steps clips"]:
-    part = part.fillna({"seed": -1, "ratio": 0})  # of arms that draw nothing, and of uniform patterns
-    table = part.pivot(index=["seed", "ratio"], columns="clip", values="value").sort_index()
-    return table.to_numpy().reshape(part["seed"].nunique(), -1, table.shape[1])
+def _array_of_draws(part: pd.DataFrame, values: pd.Series) -> Float[np.ndarray, "seeds steps clips"]:
+    # Only random controls have a seed, and uniform routings have no ratio.
+    keys = (part["seed"].astype(float), part["ratio"].astype(float), part["clip"])
+    axes = [np.unique(key.to_numpy(), return_inverse=True) for key in keys]
+    array = np.full([len(labels) for labels, _ in axes], np.nan)
+    array[tuple(places for _, places in axes)] = values.to_numpy(float)
+    return array
 
 
 def _bootstrap_means(values: Float[np.ndarray, "seeds steps clips"], seed: int) -> Float[np.ndarray, "draws steps"]:

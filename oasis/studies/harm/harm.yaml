@@ -1,83 +1,86 @@
-title: 'Which heads {% if upscaler %}of {{ upscaler }} {% endif %}may be narrowed: {{ clips }}'
+title: 'Head importance{% if upscaler %} in {{ upscaler }}{% endif %} by ablation: {{ clips }}'
 question: >-
-  {% if upscaler %}{{ upscaler }} enlarges single images, and people use it. Its heads look at windows of pixels; a narrowed one sees a smaller window, or its
-  own pixel alone.{% else %}A narrowed head looks only inside its own frame, or inside the same window of every frame.{% endif %} Every head is narrowed alone, and the change of the network's
-  output is measured. Does KL, which grows with the attention that is lost, foretell it? Or the written change, what the head then adds differently to the
-  tokens?
+  {% if upscaler %}{{ upscaler }} is a single-image super-resolution network with window attention. A restricted head attends to a smaller window, or only to
+  its own pixel.{% else %}A restricted head attends only within its own frame, or within the same window of every frame.{% endif %} Each head is restricted
+  alone, and the change in the output is measured. Does the KL divergence of its attention predict this error, or does another statistic?
 answer: |
   {% if verdicts %}
-  One head alone costs at most {{ worst.value | form(".1f") }} dB of PSNR when it is narrowed.
+  Restricting a single head costs at most {{ worst.value | form(".1f") }} dB of PSNR.
   {% else %}
-  Narrow any one head, and the output keeps {{ (-worst).value | form(".0f") }} dB of PSNR to what it was.
+  With any single head restricted, the PSNR to the dense output is at least {{ (-worst).value | form(".0f") }} dB.
   {% endif %}
 findings: |
   {% if verdicts %}
-  {{ "against" if verdicts["worse"] else "shown" }}: Of {{ cases }} cases, each of {{ heads }} heads under {{ patterns | join(" or ") }}, {{ verdicts["worse"] }}
-  make the video worse, and {{ verdicts["same"] + verdicts["better"] }} leave it as good; {{ clips }} cannot tell of the others. The worst costs {{ worst | form(".2f dB") }} of PSNR to the true video,
-  where up to {{ margin }} dB count as the same.
+  {{ "against" if verdicts["worse"] else "shown" }}: Restricting each of {{ heads }} heads to {{ patterns | join(" or ") }} gives {{ cases }} cases. Quality is
+  significantly worse in {{ verdicts["worse"] }} and equivalent within {{ margin }} dB in {{ verdicts["same"] + verdicts["better"] }}; any others are inconclusive
+  on {{ clips }}. The worst case loses {{ worst | form(".2f dB") }} of PSNR-Y against the ground truth.
 
-  shown: The heads that matter most:
+  shown: The most important heads are
   {% for layer, head, pattern, loss in most_harmful %}head {{ head }} of layer {{ layer }} under {{ pattern }} ({{ loss | form(".2f") }} dB){{ "." if loop.last else ", " }}{% endfor %}
 
 
   {% else %}
-  shown: The worst of {{ cases }} cases leaves {{ -worst | form(".1f dB") }} of PSNR to the dense network's output.
+  shown: In the worst of {{ cases }} cases, the PSNR to the dense output is {{ -worst | form(".1f dB") }}.
 
   {% endif %}
-  {{ rho(best) | verdict }}: How much a head moves the output is foretold best by its {{ labels[best] }}: rank correlation {{ rho(best) | form(".2f") }};
-  its KL reaches {{ rho("kl_mean") | form(".2f") }}.
+  {{ rho(best) | verdict }}: The best predictor of a head's ablation error is its {{ labels[best] }}, with a rank correlation of {{ rho(best) | form(".2f") }}.
+  KL reaches {{ rho("kl_mean") | form(".2f") }}.
 
+  {% if "importance" in statistics and best != "importance" %}
+  {{ rho("importance") | verdict }}: Gradient importance, which needs no ablation, reaches {{ rho("importance") | form(".2f") }}.
+
+  {% endif %}
   {% for pattern in patterns if patterns | length > 1 %}
-  {{ rho("kl_mean", pattern) | verdict }}: Among heads under {{ pattern }}, KL reaches {{ rho("kl_mean", pattern) | form(".2f") }}.
+  {{ rho("kl_mean", pattern) | verdict }}: For the pattern {{ pattern }} alone, KL reaches {{ rho("kl_mean", pattern) | form(".2f") }}.
 
   {% endfor %}
-  {{ rho("kl_mean", control="within") | verdict }}: Within layers and patterns KL reaches {{ rho("kl_mean", control="within") | form(".2f") }}; depth alone,
-  the number of layers left, {{ rho("depth") | form(".2f") }}.
+  {{ rho("kl_mean", control="within") | verdict }}: Within layers and patterns, KL reaches {{ rho("kl_mean", control="within") | form(".2f") }}. As a control, the
+  number of remaining layers reaches {{ rho("depth") | form(".2f") }}.
 
+  {% set subjects = {"pair, one layer": "two heads of one layer", "pair, two layers": "two heads of different layers", "layer": "a whole layer"} %}
   {% for row, ratio in groups %}
-  {{ "shown" if 0.9 <= ratio.low and ratio.high <= 1.1 else "not shown" if ratio.low <= 1 <= ratio.high else "against" }}: {{ row.group | capitalize }}: the joint
-  harm is {{ ratio | form(".2f") }} times the sum of the single harms in the median of {{ row.points }} cases.
+  {{ "shown" if 0.9 <= ratio.low and ratio.high <= 1.1 else "not shown" if ratio.low <= 1 <= ratio.high else "against" }}: Restricting {{ subjects[row.group] }}
+  gives {{ ratio | form(".2f") }} times the sum of the single-head errors (median of {{ row.points }} cases).
 
   {% endfor %}
-  limit: Measured on {{ clips }} at a token grid of {{ grid }} (t, h, w), by one model and before any training with the patterns: training on may heal what a
-  change harms, longer or larger clips have other distances, and so few clips may lack the rare one that
-  loses most.
+  limit: One model was measured on {{ clips }} at a token grid of {{ grid }} (t, h, w), without fine-tuning, which may recover part of the loss. Longer or
+  larger clips have other attention distances, and a few clips can miss rare failures.
 terms:
-  verdict: same, worse, better or cannot tell than dense, by PSNR-Y with a margin of 0.1 dB and the intervals of `oasis verify`, which asks for 24 clips, too
-  latent MSE: >-
-    mean squared difference to the latents of the dense network: the harm of a change
-  KL: of a head's attention inside the pattern to all of its attention, in nats; the mean over queries
-  relative KL: KL as a share of that of a head that looks everywhere equally
-  mass outside: share of the attention that lies outside the pattern
-  distance: mean distance of keys along the axis that the pattern cuts, as a share of that of a uniform head
+  verdict: >-
+    the result of the equivalence test of `oasis verify` against the dense model (same, worse, better or cannot tell), by PSNR-Y with a margin of 0.1 dB;
+    `oasis verify` itself also requires 24 clips
+  latent MSE: the mean squared difference from the dense model's latents; this is the ablation error, called harm in the tables
+  KL: the divergence between a head's attention restricted to the pattern and its full attention, in nats, averaged over queries
+  relative KL: KL divided by that of uniform attention
+  mass outside: the share of the attention that lies outside the pattern
+  distance: the mean attention distance along the axes that the pattern limits, relative to uniform attention
   relative output error: >-
-    |o_full - o_pattern| / |o_full| of the head's output o, over all queries
+    |o_full - o_pattern| / |o_full| for the head's output o, over all queries
   output change: >-
-    (1 - m) |o_outside - o_pattern|, exactly |o_full - o_pattern|: root mean square over queries
-  written change: the same behind output projection and gate, as a share of the tokens' root mean square
-  layers left: >-
-    control: how many layers there are from this one on; an early head has more to spoil
-  within layers and patterns: >-
-    Spearman's correlation of ranks among the heads of one layer under one pattern: what is left when both are held fixed
+    the root mean square of |o_full - o_pattern| over queries
+  residual change: the output change after the output projection and gate, relative to the root mean square of the residual stream (`write_change`)
+  gradient importance: the latent MSE as estimated from a backward pass with a random cotangent, for all heads at once (`importance`)
+  remaining layers: a control; the number of layers from this one to the output
+  within layers and patterns: Spearman's correlation among the heads of one layer under one pattern
   intervals: >-
-    95 %, percentile bootstrap over clips and, independently, over the heads of every layer, arms stretched for few clips as Student's t is; all
-    statistics share the resamples, so that differences are paired
+    95 % confidence intervals from a percentile bootstrap over clips and, independently, over the heads of each layer, widened for few clips as in
+    Student's t. All statistics share the resamples, so differences are paired
 pictures:
   harm-map:
-    alt: a grid of layers and heads for each pattern, coloured by what narrowing that head costs
-    caption: Every square is a head; the brighter, the more the video loses when that head alone is narrowed.
+    alt: a heat map of layers and heads for each pattern, coloured by the error from restricting that head
+    caption: Error from restricting each head alone. Brighter heads are more important.
   harm-scatter:
-    alt: nine scatter plots of harm against a statistic, a point per head and pattern, coloured by layer
-    caption: A statistic that predicts harm makes a rising line. Bands of one colour show what depth alone explains.
+    alt: scatter plots of the rank by ablation error against the rank by each statistic, coloured by layer
+    caption: Each point is one head under one pattern. A good predictor gives a rising line; bands of one colour show the effect of depth.
   harm-forest:
-    alt: rank correlations of every statistic with harm as points with intervals
-    caption: Rank correlation with latent MSE. The last two statistics are controls.
+    alt: rank correlations of every statistic with the ablation error, with confidence intervals
+    caption: Rank correlation with the latent MSE of ablation. The last two statistics are controls.
   harm-additivity:
-    alt: joint harm against the sum of single harms, for pairs of heads and for whole layers, beside the diagonal
-    caption: On the dashed line harms add up; above it heads harm more together than alone.
+    alt: joint error against the sum of single-head errors, for pairs of heads and for whole layers
+    caption: Errors add up on the dashed line. Above it, heads cause more error together than separately.
 tables:
-  correlations.csv: rank correlations of every statistic with every kind of harm, and differences to KL
-  additivity.csv: how far the harm of pairs and layers is the sum of that of their heads
-  harms.csv: the harm of every change on every clip
-  changes.csv: what each pattern changes inside the layer of each head
-  heads.csv: the statistics of every head, as `oasis profile` measures them, on the same clips
+  correlations.csv: rank correlations of every statistic with every error metric, and their differences from KL
+  additivity.csv: how well summed single-head errors predict those of pairs and layers
+  harms.csv: the error of every variant on every clip
+  changes.csv: the change that each pattern causes inside the head's own layer
+  heads.csv: the statistics of every head on the same clips, as `oasis profile` measures them

@@ -1,16 +1,13 @@
-"""`oasis harm`: how much the output of a dense network changes when heads get a local attention pattern.
+"""`oasis harm`: head importance by ablation, as a front end of `oasis.redundancy.head_ablation`.
 
-On every clip each head is changed alone, then each layer as a whole, and a random sample of pairs of heads. A job is
-one clip and the first layer that changes; a resumed run skips the finished ones. `page` then shows which
-statistics predict the harm.
+On every clip, each head is restricted to a local pattern alone, then each layer as a whole, then a random sample of
+pairs of heads. Variants are batched by the first layer that changes. `page` shows which statistics predict the error.
 """
 
-import contextlib
 import functools
-import hashlib
 import itertools
 import json
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
 from typing import Any
@@ -21,16 +18,14 @@ from einops import einsum
 from jaxtyping import Float
 from torch import Tensor
 
-import oasis
 from oasis import files, runs
 from oasis.data import clips
 from oasis.errors import UserError
 from oasis.files import tables
 from oasis.heads import adapters
-from oasis.heads.probe import measure_heads
 from oasis.model.attention import attend
 from oasis.model.cost import attended_pairs
-from oasis.redundancy.effect import EffectMeter
+from oasis.redundancy.head_ablation import Batch, HeadAblation, HeadVariant, one_thread
 from oasis.report.chapters import Chapter
 from oasis.routing import GLOBAL, Pattern
 from oasis.routing.grid import Grid
@@ -46,9 +41,9 @@ UNTIL = Until(spread=0.05, seconds=10.0)
 
 @dataclass(frozen=True, kw_only=True)
 class HarmRequest(StudyRequest):
-    """What to change on which clips.
+    """Which heads to restrict on which clips.
 
-    `pairs`: number of pairs of heads, drawn with `seed`. Diffusers models read the clean clip where there is one.
+    `pairs` is the number of pairs of heads, drawn with `seed`. Diffusers models read the clean clip if there is one.
     """
 
     cut: clips.ClipSelection = field(default_factory=lambda: clips.ClipSelection(clips=4))
@@ -59,22 +54,28 @@ class HarmRequest(StudyRequest):
     def __post_init__(self) -> None:
         adapters.parse_local_patterns(self.patterns)
         if self.pairs < 0 or self.seed < 0:
-            raise UserError(f"pairs are {self.pairs}, the seed {self.seed}; allowed: at least 0")
+            raise UserError(f"--pairs is {self.pairs} and --seed is {self.seed}; use integers of at least 0")
+
+    @property
+    def ablation(self) -> HeadAblation:
+        """The model and the clips."""
+        names = ("model", "data", "cut", "device", "backend", "diffusers")
+        return HeadAblation(**{name: getattr(self, name) for name in names})
 
 
 def write_for_report(report: Report) -> None:
-    """Write the chapter for `oasis study`."""
+    """Write the report section for `oasis study`."""
     run(HarmRequest(**vars(report.request)), report.work / "chunks", report.out / "harm", workers=report.workers)
 
 
 def run(request: HarmRequest, work: Path, out: Path, *, workers: int = 1, engine: dist.Engine = "local") -> Chapter:
-    """Measure harm and write the chapter into `out`, with latency.csv, for `oasis route --latency`.
+    """Ablate the heads, and write the report into `out`, with latency.csv for `oasis route --latency`.
 
     A resumed run reuses the finished jobs in `work`, which only one program may use at a time.
     """
     with files.locked_folder(work):
         grid = write_harm_tables(request, work, out, workers=workers, engine=engine)
-        # In the folder of the jobs, because it is of their settings.
+        # Cached with the jobs, because it depends on the same settings.
         times = runs.Store(work / "chunks").file("latency.csv", functools.partial(time_patterns, request, grid))
         files.write_text(out / times.name, times.read_text(encoding="utf-8"))
         return harm_page.write_page(out)
@@ -88,19 +89,18 @@ def write_harm_tables(
     A resumed run reuses the finished jobs in `work`. Rows are in the order of the request, so interruptions and the
     number of workers do not change a byte.
     """
-    subject = load_subject(request)
-    loaded_clips = clips.load_selected_clips(request.data, request.cut, clean=subject.about.clean)
-    named_clips = [(clip.name, clip.lq) for clip in loaded_clips]
-    grid = adapters.common_grid(subject, named_clips)
+    ablation = request.ablation
+    subject, loaded_clips = ablation.subject, ablation.load_clips()
+    grid = adapters.common_grid(subject, [(clip.name, clip.lq) for clip in loaded_clips])
     patterns = adapters.parse_local_patterns(request.patterns, subject.about.text)
     for pattern in patterns:
         if attended_pairs(pattern, grid) == attended_pairs(replace(GLOBAL, text=pattern.text), grid):
             raise UserError(
                 f"pattern {pattern.name} covers the whole token grid {grid} (t, h, w) and changes nothing; "
-                "use longer clips"
+                "use longer clips or a smaller window"
             )
     settings = {
-        **fingerprint(subject, loaded_clips, request.data, request.cut, request.device),
+        **ablation.fingerprint(loaded_clips),
         "patterns": [pattern.name for pattern in patterns],
         "pairs": request.pairs,
         "seed": request.seed,
@@ -111,21 +111,22 @@ def write_harm_tables(
     store = runs.Store(work / "chunks")
     store.check_settings(settings, __name__)
     clip_count, layers = len(loaded_clips), subject.about.shape[0]
-    results = run_parts(_measure_layer, request, (clip_count, layers), store, workers=workers, engine=engine)
-    settings |= {"grid": [grid.t, grid.h, grid.w]}
-
-    @one_thread()
-    def measure_all_heads() -> dict[str, str]:
-        return {"csv": files.csv_of_dataframe(measure_heads(subject, named_clips, patterns).heads, 9)}
-
-    heads_csv = store.record("heads", measure_all_heads)["csv"]
-    changes = [tables.OutputChange(**row) for part in results for row in part["changes"]]
-    # Each job has returned the rows of its clip and layer in the order of `planned`.
-    rows = [iter(part["harms"]) for part in results]
     planned = plan_head_changes(subject.about.shape, patterns, pairs=request.pairs, seed=request.seed)
-    harms = [
-        tables.Harm(**next(rows[clip * layers + each.first_layer])) for clip in range(clip_count) for each in planned
+    batches = [
+        Batch(
+            [each.variant for each in planned if each.first_layer == layer],
+            functools.partial(_output_changes, number=layer, patterns=patterns),
+        )
+        for layer in range(layers)
     ]
+    results = ablation.execute(batches, clip_count, store, workers=workers, engine=engine)
+    settings |= {"grid": [grid.t, grid.h, grid.w]}
+    heads_csv = store.record(
+        "heads", lambda: {"csv": files.csv_of_dataframe(ablation.head_statistics(loaded_clips, patterns), 9)}
+    )["csv"]
+    changes = [tables.OutputChange(**row) for part in results for row in part["changes"]]
+    rows = [_harm_rows(part) for part in results]  # each in the order of `planned`
+    harms = [next(rows[clip * layers + each.first_layer]) for clip in range(clip_count) for each in planned]
     with replacing_results(out, "harm") as folder:
         tables.write_rows(folder / "changes.csv", tables.OutputChange, changes, settings)
         files.write_text(folder / "heads.csv", heads_csv)
@@ -133,73 +134,12 @@ def write_harm_tables(
     return grid
 
 
-def run_parts(
-    measure: Callable[[runs.ClipPart], dict[str, Any]],
-    request: Any,
-    shape: tuple[int, int],
-    store: runs.Store,
-    *,
-    workers: int,
-    engine: dist.Engine,
-) -> list[dict[str, Any]]:
-    """Return what `measure` finds in every part of every clip, clip by clip; a resumed run reuses what `store` holds.
-
-    `shape`: the number of clips, and that of parts.
-    """
-    jobs = [runs.ClipPart(request=request, clip=clip, part=part) for clip, part in np.ndindex(shape)]
-    results = store.run_jobs(measure, jobs, workers=workers, engine=engine, device=request.device)
-    dense_run_of_clip.cache_clear()
-    return list(results.values())
-
-
-def load_subject(request: HarmRequest) -> adapters.Subject:
-    """Return the requested model on its device; the last one is cached."""
-    return _load_cached(request.model, options=request.diffusers, backend=request.backend, device=request.device)
-
-
-_load_cached = functools.lru_cache(maxsize=1)(adapters.load)
-
-
-def fingerprint(
-    subject: adapters.Subject,
-    loaded_clips: Sequence[clips.LoadedClip],
-    data: str,
-    cut: clips.ClipSelection,
-    device: str,
-) -> dict[str, Any]:
-    """Return everything that decides measurements of a model on clips."""
-    return {
-        **subject.about.record,
-        "model": subject.about.name,
-        "trained": subject.about.trained,
-        "weights_sha256": subject.about.weights_sha256,
-        "dtype": subject.about.dtype,
-        "data": data,
-        "clips": {clip.name: sha256_of_clip(clip) for clip in loaded_clips},
-        "frames": cut.frames,
-        "crop": list(cut.crop),
-        "device": device,
-        "oasis": oasis.__version__,
-        "torch": torch.__version__,
-    }
-
-
-def sha256_of_clip(clip: clips.LoadedClip) -> str:
-    """Return the SHA-256 of a clip's pixels."""
-    parts = [part for part in (clip.lq, clip.hr) if part is not None]
-    content = (f"{tuple(part.shape)}".encode() + part.contiguous().numpy().tobytes() for part in parts)
-    return hashlib.sha256(b"".join(content)).hexdigest()
-
-
-@contextlib.contextmanager
-def one_thread() -> Iterator[None]:
-    """Use one thread in a block: more would add sums in another order, so results would depend on the workers."""
-    threads = torch.get_num_threads()
-    torch.set_num_threads(1)
-    try:
-        yield
-    finally:
-        torch.set_num_threads(threads)
+def _harm_rows(record: dict[str, Any]) -> Iterator[tables.Harm]:
+    """Yield the rows of harms.csv from the record of one batch."""
+    yield from (tables.Harm(**row) for row in record.get("harms", ()))  # as earlier versions cached them
+    for row in record.get("rows", ()):
+        dense, own = row.pop("psnr_y_dense"), row.pop("psnr_y")
+        yield tables.Harm(**row, psnr_y_loss=None if dense is None else dense - own)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -222,6 +162,11 @@ class HeadChange:
             return {"layers": str(self.first_layer), "heads": tables.ALL_HEADS, "patterns": self.patterns[0].name}
         layers, heads = (",".join(map(str, numbers)) for numbers in zip(*self.heads, strict=True))
         return {"layers": layers, "heads": heads, "patterns": ",".join(pattern.name for pattern in self.patterns)}
+
+    @property
+    def variant(self) -> HeadVariant:
+        """The variant to execute."""
+        return HeadVariant(dict(zip(self.heads, self.patterns, strict=True)), {"kind": self.kind, **self.columns})
 
 
 def plan_head_changes(
@@ -255,31 +200,8 @@ def plan_head_changes(
     return planned
 
 
-@functools.lru_cache(maxsize=1)
-def dense_run_of_clip(request: HarmRequest, number: int) -> tuple[str, EffectMeter]:
-    """Return the name of a clip by its number, and the meter of changes to its dense run; the last one is cached."""
-    subject = load_subject(request)
-    clip = clips.load_selected_clip(request.data, request.cut, number, clean=subject.about.clean)
-    return clip.name, EffectMeter(subject.dense(clip.lq), clip.hr)
-
-
-@one_thread()
-def _measure_layer(job: runs.ClipPart) -> dict[str, Any]:
-    """Run one job; return its rows of harms.csv and changes.csv as JSON values."""
-    request, subject = job.request, load_subject(job.request)
-    patterns = adapters.parse_local_patterns(request.patterns, subject.about.text)
-    clip, judge = dense_run_of_clip(request, job.clip)
-    rows = []
-    for variant in plan_head_changes(subject.about.shape, patterns, pairs=request.pairs, seed=request.seed):
-        if variant.first_layer == job.part:
-            effect = judge.effect_of(dict(zip(variant.heads, variant.patterns, strict=True)))
-            psnr_y = effect.pop("psnr_y")
-            psnr_y_loss = None if psnr_y is None or judge.psnr_y is None else judge.psnr_y - psnr_y
-            rows.append({"clip": clip, "kind": variant.kind, **variant.columns, **effect, "psnr_y_loss": psnr_y_loss})
-    return {
-        "harms": rows,
-        "changes": [asdict(row) for row in output_changes_of_layer(judge.dense, clip, job.part, patterns)],
-    }
+def _output_changes(dense: adapters.Dense, clip: str, *, number: int, patterns: Sequence[Pattern]) -> dict[str, Any]:
+    return {"changes": [asdict(row) for row in output_changes_of_layer(dense, clip, number, patterns)]}
 
 
 @torch.inference_mode()
@@ -315,7 +237,7 @@ def time_patterns(request: HarmRequest, grid: Grid, path: Path) -> None:
     Inputs are random, which does not change the time. A row times a whole layer; `heads` in the fingerprint is its
     number of heads.
     """
-    description = load_subject(request).about
+    description = request.ablation.subject.about
     heads = description.shape[1]
     generator = torch.Generator().manual_seed(0)
     shape = (1, heads, description.text + grid.tokens, description.head_dim)

@@ -1,4 +1,4 @@
-"""The page of `oasis harm`: from the rows of a run to tables, pictures and a chapter."""
+"""The report of `oasis harm`: tables, figures and findings from the rows of a run."""
 
 from collections import Counter
 from functools import partial
@@ -18,11 +18,11 @@ from oasis.studies.harm import tables
 from oasis.studies.resampling import mean_from_row
 
 SMALLEST_HARM = 1e-12
-"""Below the least harm that float32 shows: where a logarithmic axis begins for a harm of 0."""
+"""Stands for an error of 0 on a logarithmic axis; it is below what float32 resolves."""
 
 
 def write_page(folder: Path) -> Chapter:
-    """Read a run's rows in `folder`, and write correlations.csv, additivity.csv and the chapter there."""
+    """Read a run's rows in `folder`, and write correlations.csv, additivity.csv and the report there."""
     measured = tables.read_harm_arrays(folder)
     correlations = tables.correlation_table(measured)
     sums = tables.joint_and_summed_harm(measured.rows, "latent_mse")
@@ -30,7 +30,7 @@ def write_page(folder: Path) -> Chapter:
     indexed = correlations.set_index(["harm", "pattern", "control", "statistic"]).sort_index()
 
     def rank_correlation(statistic: str, pattern: str = "", control: str = "none") -> Mean:
-        """Return how well a statistic orders heads by their harm, by default under all patterns together."""
+        """Return a statistic's rank correlation with the ablation error, by default over all patterns."""
         pattern = pattern or (measured.patterns[0] if len(measured.patterns) == 1 else "all")
         return mean_from_row(indexed.loc["latent_mse", pattern, control, statistic], "spearman")
 
@@ -54,6 +54,7 @@ def write_page(folder: Path) -> Chapter:
         rho=rank_correlation,
         best=max(set(overall) - set(tables.CONTROLS), key=lambda name: overall[name].value),
         labels=tables.STATISTICS,
+        statistics=list(overall),
         verdicts=verdicts,
         upscaler=measured.record["model"] if "network" in measured.record else "",
         cases=measured.harms["latent_mse"][0].size,
@@ -69,13 +70,13 @@ def write_page(folder: Path) -> Chapter:
 
 
 def draw_harm_map(measured: tables.HarmArrays) -> Figure:
-    """Draw what the output loses when one head alone is narrowed, by layer and head, a panel for each pattern."""
+    """Draw the error from restricting each head alone, by layer and head, with one panel per pattern."""
     to_truth = "psnr_y_loss" in measured.harms
     means = measured.harms["psnr_y_loss" if to_truth else "latent_mse"].mean(axis=0)
     return charts.heat_maps(
-        {f"one head sees only: {name}": pd.DataFrame(means[..., i]) for i, name in enumerate(measured.patterns)},
+        {f"one head restricted to {name}": pd.DataFrame(means[..., i]) for i, name in enumerate(measured.patterns)},
         norm=Normalize(0, max(float(means.max()), SMALLEST_HARM)),
-        label="loss of PSNR to the true video (dB)" if to_truth else "latent MSE to dense",
+        label="PSNR-Y loss against ground truth (dB)" if to_truth else "latent MSE to the dense model",
         form="{:z.2f}".format if to_truth else "{:.0e}".format,
         xlabel="head",
         ylabel="layer",
@@ -83,11 +84,11 @@ def draw_harm_map(measured: tables.HarmArrays) -> Figure:
 
 
 def draw_correlations(correlations: pd.DataFrame) -> Figure:
-    """Draw how well every statistic orders heads by their latent MSE."""
+    """Draw the rank correlation of every statistic with the latent MSE of ablation."""
     rows = correlations[correlations["harm"] == "latent_mse"]
     series = rows["control"].map({"none": "over all heads", "within": "within layers and patterns"})
     rows = rows.assign(row=rows["statistic"].map(tables.STATISTICS), panel=rows["pattern"], series=series)
-    return charts.interval_dots(rows.rename(columns={"spearman": "value"}), xlabel="Spearman", xlim=(-1, 1))
+    return charts.interval_dots(rows.rename(columns={"spearman": "value"}), xlabel="rank correlation", xlim=(-1, 1))
 
 
 def draw_harm_scatters(measured: tables.HarmArrays, overall: dict[str, Mean]) -> Figure:
@@ -105,12 +106,12 @@ def draw_harm_scatters(measured: tables.HarmArrays, overall: dict[str, Mean]) ->
         )
         for name, values in measured.statistics.items()
     ]
-    title = "Rank of one head by the latent MSE that it causes, against its rank by statistics; Spearman's correlation"
+    title = "Rank of each head by ablation error against its rank by each statistic, with Spearman's correlation"
     return charts.scatter_chart(pd.concat(rows), title=title)
 
 
 def draw_additivity(sums: pd.DataFrame) -> Figure:
-    """Draw joint harm against the sum of single harms, means over clips: pairs and whole layers."""
+    """Draw the joint error of pairs and whole layers against the sum of single-head errors, as means over clips."""
     means = sums.groupby(["group", "what"], as_index=False)[["together", "apart"]].mean()
     rows = means.assign(
         x=means["apart"].clip(lower=SMALLEST_HARM),
@@ -118,5 +119,5 @@ def draw_additivity(sums: pd.DataFrame) -> Figure:
         series=means["group"],
         panel=np.where(means["group"] == tables.GROUPS[2], "whole layers", "pairs of heads"),
     )
-    labels: dict[str, Any] = {"xlabel": "sum of the single harms (latent MSE)", "ylabel": "joint harm (latent MSE)"}
+    labels: dict[str, Any] = {"xlabel": "sum of single-head errors (latent MSE)", "ylabel": "joint error (latent MSE)"}
     return charts.scatter_chart(rows, diagonal=True, xscale="log", yscale="log", **labels)

@@ -1,4 +1,4 @@
-"""Which statistic of a head predicts its harm, and whether harms add up: tables from the files of `oasis harm`."""
+"""Tables from the files of `oasis harm`: which statistics predict ablation errors, and whether errors add up."""
 
 import itertools
 from collections.abc import Iterator, Mapping, Sequence
@@ -16,7 +16,7 @@ from oasis.errors import UserError
 from oasis.files import tables
 from oasis.routing import parse_pattern
 from oasis.routing.decide import loss_array
-from oasis.routing.heads import KEY_COLUMNS, read_heads
+from oasis.routing.heads import IMPORTANCE, KEY_COLUMNS, read_heads
 from oasis.score import intervals, measures, verdict
 from oasis.studies import resampling
 
@@ -31,11 +31,12 @@ STATISTICS = {
     "entropy": "entropy",
     "dist": "distance",
     "out_change": "output change",
-    "write_change": "written change",
-    "depth": "layers left (control)",
+    "write_change": "residual change",
+    IMPORTANCE: "gradient importance",
+    "depth": "remaining layers (control)",
     "random": "random (control)",
 }
-"""Every predictor of harm and its label, in the order of correlations.csv; higher values should mean more harm."""
+"""Predictors of the ablation error and their labels, in the order of correlations.csv. Older runs lack `importance`."""
 CONTROLS = ("depth", "random")
 HARMS = {"latent_mse": "latent MSE", "pixel_mse": "pixel MSE", "psnr_y_loss": "loss of psnr@y"}
 GROUPS = ("pair, one layer", "pair, two layers", "layer")
@@ -62,7 +63,9 @@ def read_harm_arrays(folder: Path) -> HarmArrays:
     change_rows, change_record = tables.read_rows(folder / "changes.csv", tables.OutputChange)
     same_record = {**change_record, "kind": record["kind"]} == record
     if not same_record or record["weights_sha256"] != heads["weights_sha256"].iloc[0]:
-        raise UserError(f"{folder}: heads.csv, changes.csv and harms.csv are not of one run; measure again")
+        raise UserError(
+            f"{folder}: heads.csv, changes.csv and harms.csv come from different runs; run `oasis harm` again"
+        )
     axes = ["clip", *KEY_COLUMNS[:3]]
     frame = heads.merge(pd.DataFrame(change_rows), on=axes).sort_values(axes)
     clips, layers, per_layer, patterns = (sorted(set(frame[axis])) for axis in axes)
@@ -77,7 +80,7 @@ def read_harm_arrays(folder: Path) -> HarmArrays:
     return HarmArrays(
         clips=tuple(clips),
         patterns=tuple(patterns),
-        statistics={name: frame[name].to_numpy(np.float64).reshape(shape) for name in STATISTICS if name != "random"},
+        statistics={name: frame[name].to_numpy(np.float64).reshape(shape) for name in STATISTICS if name in frame},
         harms={name: loss_array(rows, name, clips, shape[1:3], patterns) for name in measured_harms},
         rows=rows,
         record=record,
@@ -91,7 +94,7 @@ def describe_clips(record: Mapping[str, Any]) -> str:
 
 
 def harm_of_worst_head(measured: HarmArrays) -> intervals.Mean:
-    """Return the harm of the most harmful head and pattern, averaged over clips, in dB.
+    """Return the ablation error of the most important head and pattern, averaged over clips, in dB.
 
     That is the loss of psnr@y or, without a ground truth, the negative PSNR to the dense network's output.
     """
@@ -109,7 +112,7 @@ MARGIN = measures.find("psnr@y").margin or 0.0
 
 
 def verdicts_against_dense(losses: Float[np.ndarray, "changes clips"]) -> NDArray[np.str_]:
-    """Return what `oasis verify` says of each change against none, from the psnr@y that it loses on every clip."""
+    """Return the verdict of `oasis verify` for each change against the dense model, from its psnr@y losses."""
     return verdict.answers_from_losses(losses, MARGIN)[2]
 
 
@@ -136,7 +139,7 @@ def rank_correlations(
     """Return the rank correlation of every statistic with harm: by pattern and over all, overall and within each layer.
 
     A point is a head under a pattern, averaged over clips. Columns: `spearman` with its interval `low` to `high`;
-    `kendall` (overall only); `more`, the Spearman correlation less that of KL, with its interval. Random numbers serve
+    `kendall` (overall only); `more`, the Spearman correlation minus that of KL, with its interval. Random numbers serve
     as a control.
 
     Resamples draw clips and, independently, heads within each layer; layers are not drawn, because a network has no

@@ -15,7 +15,7 @@ from oasis import files, heads
 from oasis.data import builtin, clips
 from oasis.errors import UserError
 from oasis.files import records
-from oasis.redundancy.effect import psnr_y
+from oasis.redundancy.quality import psnr_y
 from oasis.report.chapters import Chapter
 from oasis.routing import FRAME
 from oasis.studies.degraded import degrade
