@@ -102,6 +102,11 @@ def load_samples(
     return chosen, held_out
 
 
+def read_samples(lq: Clips | None, gt: Clips | None, cropping: Cropping) -> list[Sample]:
+    """Return a sample of every clip, without setting any aside for calibration."""
+    return [read() for read in _readers(lq, gt, cropping)]
+
+
 def _is_builtin(source: Clips | None) -> bool:
     return isinstance(source, str) and source in clips.BUILTIN
 

@@ -1,0 +1,74 @@
+"""Measure the time and memory that `oasis redundancy` takes with its defaults on two CPU cores.
+
+    python benchmarks/experiments/redundancy_cost.py --models rlfn basicvsr-reds4
+
+Run it on an idle Linux machine. Memory is the peak proportional set size (PSS) of the command and its workers.
+"""
+
+import argparse
+import contextlib
+import os
+import subprocess
+import sys
+import tempfile
+import time
+from pathlib import Path
+
+import pandas as pd
+import psutil
+
+from oasis import files
+
+STORED = Path(__file__).parents[2] / "reports" / "redundancy" / "cost.csv"
+CORES, SAMPLING_SECONDS = 2, 0.5
+
+
+def memory_of_tree(process: psutil.Process) -> int:
+    """Return the bytes that a process and its descendants hold, with shared pages counted once."""
+    total = 0
+    with contextlib.suppress(psutil.Error):  # it may have ended
+        for each in (process, *process.children(recursive=True)):
+            with contextlib.suppress(psutil.Error):
+                total += each.memory_full_info().pss
+    return total
+
+
+def measure(model: str, out: Path, options: list[str]) -> dict[str, object]:
+    """Analyse a model in a new folder, and return its row."""
+    command = [sys.executable, "-m", "oasis", "redundancy", "--model", model, "--out", str(out), *options]
+    started, peak = time.perf_counter(), 0
+    with psutil.Popen([*command, "--device", "cpu"]) as process:
+        while process.poll() is None:
+            peak = max(peak, memory_of_tree(process))
+            time.sleep(SAMPLING_SECONDS)
+    if process.returncode:
+        raise subprocess.CalledProcessError(process.returncode, command)
+    seconds = time.perf_counter() - started
+    counts = {name: len(pd.read_csv(out / f"{name}.csv")) for name in ("importance", "redundancy")}
+    return {
+        "network": model,
+        "units": counts["importance"],
+        "variants": counts["redundancy"],
+        "seconds": seconds,
+        "peak_gb": peak / 1e9,
+    }
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--models", nargs="+", default=["rlfn", "basicvsr-reds4"], metavar="MODEL")
+    parser.add_argument("--out", type=Path, default=STORED, help="the table to write")
+    parser.add_argument("options", nargs="*", help="after --: further options of `oasis redundancy`")
+    args = parser.parse_args()
+    os.sched_setaffinity(0, sorted(os.sched_getaffinity(0))[:CORES])
+    rows = []
+    for model in args.models:
+        with tempfile.TemporaryDirectory() as folder:
+            rows.append(measure(model, Path(folder) / "run", args.options))
+        print(rows[-1], flush=True)
+    args.out.parent.mkdir(parents=True, exist_ok=True)
+    files.write_csv(args.out, pd.DataFrame(rows), 4)
+
+
+if __name__ == "__main__":
+    main()
