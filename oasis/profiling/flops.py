@@ -231,6 +231,7 @@ _FORMULAS: dict[str, Callable[..., int]] = {
     "_scaled_dot_product_flash_attention_for_cpu": _attention,
     "torchvision::deform_conv2d": _convolution,
     "mkldnn_convolution": _convolution,
+    "oasis::int8_conv2d": _convolution,
     "mkldnn_rnn_layer": _lstm,
     "mv": lambda matrix, *_, **__: 2 * matrix.numel(),
     "dot": lambda vector, *_, **__: 2 * vector.numel(),

@@ -3,6 +3,7 @@
 import json
 import os
 import sys
+import warnings
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict, replace
 from pathlib import Path
@@ -18,6 +19,7 @@ from oasis.errors import UserError
 from oasis.model.oasis import Oasis
 from oasis.networks import loader
 from oasis.networks.spec import ModelSpec
+from oasis.redundancy import int8
 from oasis.redundancy.axes import apply_steps
 from oasis.redundancy.axis import Step
 from oasis.redundancy.network import root_of
@@ -88,6 +90,14 @@ def load_reduced(folder: Path, device: str = "cpu") -> loader.LoadedModel:
     model = Wrapped(model, model) if isinstance(model, Oasis) else model
     model.name = name
     model.to(device).eval().requires_grad_(False)
+    if any(isinstance(each, int8.Int8Conv2d) for each in model.modules()) and not (
+        device == "cpu" and int8.has_kernel()
+    ):
+        warnings.warn(
+            f"{folder} uses int8 convolutions, which are only simulated on {device} here and save no time; "
+            "run `oasis redundancy` on this device",
+            stacklevel=2,
+        )
     digest = files.sha256_of_text(files.sha256(folder / WEIGHTS_FILE) + json.dumps(recipe["steps"]))
     return loader.LoadedModel(model, name, digest, trained)
 

@@ -29,7 +29,8 @@ LADDER = (0.02, 0.04, 0.06, 0.08, 0.1, 0.125, 0.15, 0.18, 0.22, 0.26, 0.3, 0.36,
 """Shares of the model's FLOPs that combinations try to remove."""
 MAX_TIME_RATIO = 0.98
 """A model that is not at least this much faster is not offered."""
-ROUNDS = 2
+ROUNDS, FINAL_ROUNDS = 1, 3
+"""Timing rounds per clip: to choose among the candidates, and to measure the chosen one again."""
 _WORDS = {"channels": "removed", "blocks": "removed", "heads": "restricted"}
 
 
@@ -57,8 +58,9 @@ class Reducer:
         """Return the fastest candidate that the held-out clips accept, if any, and all that ran on them."""
         singles = self._best_single_axes(tolerance)
         precision, _ = singles.pop("precision", (None, None))
-        # A combination is worth trying only if it removes more than one axis alone does.
-        floor = max((1 - row["flops_ratio"] for _, row in singles.values()), default=0) * self.network.count.total
+        # A combination must remove more than one axis alone does, unless a lower precision uses part of the tolerance.
+        floor = max((1 - row["flops_ratio"] for _, row in singles.values() if not precision), default=0)
+        floor *= self.network.count.total
         ladder = [
             _combined(cuts, self.plans, precision) for cuts in self._ladder if sum(cut.flops for _, cut in cuts) > floor
         ]
@@ -74,8 +76,20 @@ class Reducer:
             )
             tried.append(self._judge(_as_combination(steps, words), tolerance, 0))
         tried = [each for each in {_key(each.variant, each.finetune): each for each in tried}.values() if each.row]
-        accepted = [each for each in tried if each.row["within_tolerance"] and each.row["time_ratio"] <= MAX_TIME_RATIO]
-        return min(accepted, key=lambda each: each.row["time_ratio"], default=None), tried
+        return self._fastest(tried, tolerance), tried
+
+    def _fastest(self, tried: list[Candidate], tolerance: Tolerance) -> Candidate | None:
+        """Return the fastest accepted candidate, and put its new row into `tried`.
+
+        It is timed again, because the fastest of several noisy measurements is a lucky one.
+        """
+        for at, each in sorted(enumerate(tried), key=lambda pair: pair[1].row["time_ratio"]):
+            if each.row["within_tolerance"] and each.row["time_ratio"] <= MAX_TIME_RATIO:
+                again = self._judge(each.variant, tolerance, each.finetune, FINAL_ROUNDS)
+                tried[at] = again if again.row else each
+                if again.row and again.row["within_tolerance"] and again.row["time_ratio"] <= MAX_TIME_RATIO:
+                    return again
+        return None
 
     def build(self, variant: Variant, finetune: int) -> nn.Module:
         """Return the model of a candidate."""
@@ -137,12 +151,12 @@ class Reducer:
             if candidate.row.get("within_tolerance"):
                 return
 
-    def _judge(self, variant: Variant, tolerance: Tolerance, finetune: int) -> Candidate:
+    def _judge(self, variant: Variant, tolerance: Tolerance, finetune: int, rounds: int = ROUNDS) -> Candidate:
         def evaluate() -> Result:
-            return self.held_out.execute(self.network, [variant], [self.build(variant, finetune)], rounds=ROUNDS)[0]
+            return self.held_out.execute(self.network, [variant], [self.build(variant, finetune)], rounds=rounds)[0]
 
         try:
-            result = self.store.record(f"reduced-{_key(variant, finetune)}", evaluate)
+            result = self.store.record(f"reduced-{_key(variant, finetune)}-{rounds}", evaluate)
         except (RuntimeError, NoGradient, MemoryError) as error:  # training asks more of a model than ranking does
             if not finetune:
                 raise
@@ -150,7 +164,8 @@ class Reducer:
             result = {"error": str(error)}
         if "error" in result:
             return Candidate(variant, finetune, result, {})
-        words = variant.description + (f", {finetune} steps of distillation" if finetune else "")
+        training = f", {finetune} steps of distillation" if finetune else ""
+        words = variant.description.removesuffix(training) + training
         variant = replace(variant, description=words, level=round(1 - result["flops_ratio"], 4))
         return Candidate(variant, finetune, result, summary_row(variant, result, tolerance))
 

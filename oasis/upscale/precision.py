@@ -35,8 +35,9 @@ def has_native_bfloat16() -> bool:
 
 def could_use_bfloat16(model: Network) -> bool:
     """Return whether a model runs in float32 on a CPU with native bfloat16."""
-    if any(vars(module).get("compute_dtype") in (torch.bfloat16, torch.float16) for module in model.modules()):
-        return False  # a reduced model that already runs under autocast
+    lower = (torch.bfloat16, torch.float16, torch.int8)
+    if any(getattr(module, "compute_dtype", None) in lower for module in model.modules()):
+        return False  # a reduced model that already runs in a lower precision
     dtypes = {parameter.dtype for parameter in model.parameters()}
     return model.device.type == "cpu" and dtypes == {torch.float32} and has_native_bfloat16()
 

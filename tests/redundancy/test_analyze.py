@@ -12,7 +12,7 @@ from torch import nn
 
 import oasis
 from oasis.errors import UserError
-from oasis.redundancy import planning
+from oasis.redundancy import execution, planning
 from oasis.redundancy.axes import precision
 from oasis.redundancy.findings import strongest_within_tolerance
 from oasis.redundancy.options import Tolerance
@@ -140,14 +140,30 @@ class WithNanGradient(planted.Net):
 
 
 @pytest.mark.parametrize(
-    ("model", "word"), [(WithoutAutograd(), "no_grad"), (WithNanGradient(), "NaN"), (planted.Net(), "memory")]
+    ("kind", "word"), [(WithoutAutograd, "no_grad"), (WithNanGradient, "NaN"), (planted.Net, "memory")]
 )
-def test_axes_that_need_gradients_say_why_they_failed_and_the_others_run(model, word, monkeypatch):
+def test_without_gradients_blocks_are_ranked_by_ablation_and_channels_say_why_not(kind, word, monkeypatch):
     if word == "memory":
         monkeypatch.setattr(planning, "MAX_SAVED_BYTES", 100)
-    report = analyze(model, axes="blocks,frames")
-    assert word in report.findings["blocks"]
-    assert set(report.variants["axis"]) == {"frames"}
+    report = analyze(kind(dead_block=True), axes="channels,blocks,frames")
+    assert word in report.findings["channels"] and word in report.findings["blocks"]
+    assert set(report.variants["axis"]) == {"blocks", "frames", "combined"}
+    blocks = report.importance.set_index("module")["importance"]
+    assert blocks.idxmin() == "body.1" and blocks.min() < 1e-6 * blocks.max()
+
+
+def test_the_chosen_model_is_timed_again(monkeypatch):
+    counted, execute = execution.seconds_of, execution.Judge.execute
+
+    def only_lucky_once(self, network, variants, models, *, rounds=1):
+        monkeypatch.setattr(execution, "seconds_of", counted if rounds == 1 else lambda call, device: call() or 1.0)
+        return execute(self, network, variants, models, rounds=rounds)
+
+    monkeypatch.setattr(execution.Judge, "execute", only_lucky_once)
+    report = analyze(planted.Net(dead_block=True), axes="blocks")
+    assert list(report.variants.query("axis == 'combined'")["time_ratio"]) == [1]
+    with pytest.raises(UserError, match="faster"):
+        report.reduce()
 
 
 class LateFusion(planted.Net):

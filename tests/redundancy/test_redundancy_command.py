@@ -119,6 +119,10 @@ REDUCTIONS = {
         Step("channels", {"dit.blocks.0.mlp.up:out": [0], "dit.blocks.0.mlp.down:in": [0]}),
     ],
     "animesr-v2": [Step("blocks", {"recurrent_cell.body_s1_first.1": []}), BFLOAT16],
+    "realesr-animevideov3": [
+        Step("channels", {"body.2:out": [0], "body.3:out": [0], "body.4:in": [0]}),
+        Step("precision", {"body.2": [], "body.4": []}, {"dtype": "int8", "simulated": False, "contiguous": False}),
+    ],
     "dat-light": [Step("blocks", {"layers.0.blocks.3": []})],
 }
 
@@ -138,10 +142,14 @@ def test_every_kind_of_reduced_model_survives_its_folder(name, published, tmp_pa
 
 
 @pytest.mark.slow
-def test_two_workers_give_the_same_quality(finished, monkeypatch):
+@pytest.mark.parametrize("engine", ["local", "ray"])
+def test_two_workers_give_the_same_quality(engine, finished, monkeypatch):
+    if engine == "ray":
+        pytest.importorskip("ray")
     monkeypatch.chdir(finished)
-    assert main([*COMMAND, "--workers", "2", "--out", "two"]) == 0
-    one, two = (pd.read_csv(f"{out}/redundancy.csv").query("axis != 'combined'") for out in (OUT, "two"))
+    monkeypatch.setenv("RAY_ADDRESS", "local")
+    assert main([*COMMAND, "--workers", "2", "--engine", engine, "--out", engine + "-run"]) == 0
+    one, two = (pd.read_csv(f"{out}/redundancy.csv").query("axis != 'combined'") for out in (OUT, engine + "-run"))
     assert list(two["psnr_to_original"]) == pytest.approx(list(one["psnr_to_original"]), abs=0.01)
 
 

@@ -1,25 +1,28 @@
-"""Precision: run layers in bfloat16 or float16, or simulate int8."""
+"""Precision: run layers in bfloat16, float16 or int8; a type without fast kernels is simulated."""
 
 import contextlib
 import functools
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any
 
 import torch
-import torch.nn.functional as F
 from torch import Tensor, nn
 
 from oasis.networks.base import PublishedNetwork, Recurrent
 from oasis.networks.custom import CustomNetwork
+from oasis.networks.state import seeded
+from oasis.redundancy import int8
 from oasis.redundancy.axis import IMPORTANCE, Axis, Cut, Plan, Step, Variant, ranked_batches
 from oasis.redundancy.gradients import cell_sums, tap
 from oasis.redundancy.layers import channel_dim
-from oasis.redundancy.network import Network, root_of
+from oasis.redundancy.network import Network, root_of, run
 from oasis.redundancy.wrappers import Autocast, Wrapped
 from oasis.runs.timing import measure
 
 HALF_TYPES = ("bfloat16", "float16")
-INT8_LEVELS = {0.5: True, 1.0: False}
+INT8_LEVELS = {0.5: True, 0.75: False, 0.9: False, 1.0: False}
+MIN_INT8_SHARE = 0.25
+"""If the int8 kernel covers a smaller share of the FLOPs, all layers are simulated instead."""
 MAX_SLOWDOWN = 1.5
 """A type whose convolution is slower than float32 by more than this has no native kernel, and is only simulated."""
 _LAYERS = (nn.Linear, nn.Conv1d, nn.Conv2d, nn.Conv3d)
@@ -72,22 +75,45 @@ class Precision(Axis):
         note = f"this device has no fast kernels for {' or '.join(slow)}" if slow else ""
         importance, flops = {name: float(error) for name, error in self.effects.means().items()}, self.network.flops
         names = [name for name in self.layers if name in importance]
-        cuts = [Cut({name: []}, 1, flops[name], importance[name] / flops[name]) for name in names]
-        cuts.sort(key=lambda cut: cut.error_per_flop)
-        if cuts:
-            template = Variant(
-                axis=self.name,
-                name="int8",
-                level=0,
-                description="{count} of {total} layers in int8",
-                steps=(Step(self.name, settings={"dtype": "int8", "simulated": True}),),
-                execution="simulated",
-                flops_ratio=1.0,
-            )
-            rankings = {(IMPORTANCE, None): cuts, **self.random_orders(cuts)}
-            batches += ranked_batches(template, rankings, INT8_LEVELS, total=len(cuts))
+        batches += self._int8_batches({name: importance[name] for name in names})
         units = [self.unit(name, 0, importance[name], flops[name]) for name in names]
         return Plan(units=units, batches=batches, note=note)
+
+    def _int8_batches(self, importance: Mapping[str, float]) -> list[list[Variant]]:
+        """Quantise the least sensitive layers first: convolutions on a real kernel, or all layers in simulation."""
+        flops = self.network.flops
+        names = [name for name in importance if int8.is_supported(self.layers[name])]
+        is_worth_it = sum(flops[name] for name in names) >= MIN_INT8_SHARE * self.network.count.total
+        settings = self._kernel_settings(names) if names and is_worth_it else None
+        cuts = [
+            Cut({name: []}, 1, flops[name], importance[name] / flops[name])
+            for name in (names if settings else importance)
+        ]
+        cuts.sort(key=lambda cut: cut.error_per_flop)
+        template = Variant(
+            axis=self.name,
+            name="int8",
+            level=0,
+            description=f"{{count}} of {{total}} {'convolutions' if settings else 'layers'} in int8",
+            steps=(Step(self.name, settings=settings or {"dtype": "int8", "simulated": True}),),
+            execution="real" if settings else "simulated",
+            flops_ratio=1.0,
+        )
+        rankings = {(IMPORTANCE, None): cuts, **self.random_orders(cuts)}
+        return ranked_batches(template, rankings, INT8_LEVELS, total=len(cuts)) if cuts else []
+
+    def _kernel_settings(self, names: Sequence[str]) -> dict[str, Any] | None:
+        """Return the settings with which the model runs on a fast int8 kernel, or None if there are none."""
+        if not has_fast_int8(self.network.options.device):
+            return None
+        for contiguous in (False, True):  # a model that calls `view` may not take channels-last tensors
+            step = Step(
+                self.name, dict.fromkeys(names, ()), {"dtype": "int8", "simulated": False, "contiguous": contiguous}
+            )
+            with contextlib.suppress(RuntimeError):
+                run(self.build(self.network.copy(), step, None), self.network.small_example)
+                return dict(step.settings)
+        return None
 
     def _half_variant(self, dtype: str, *, simulated: bool) -> Variant:
         units: dict[str, list[int]] = {name: [] for name in self.layers} if simulated else {}
@@ -103,11 +129,16 @@ class Precision(Axis):
 
     @staticmethod
     def build(model: nn.Module, step: Step, calibrated: Network | None) -> nn.Module:
-        """Wrap the model in autocast, or make layers round their weights and inputs."""
+        """Wrap the model in autocast, give convolutions the int8 kernel, or make layers round their operands."""
         dtype = step.settings["dtype"]
         if step.settings["simulated"]:
             for name in step.units:
                 _simulate(root_of(model).get_submodule(name), dtype)
+            return model
+        if dtype == "int8":
+            for name, layer in root_of(model).named_modules():  # some may have gone with a removed block
+                if name in step.units:
+                    int8.convert(layer, contiguous=bool(step.settings["contiguous"]))
             return model
         if dtype not in HALF_TYPES:
             raise KeyError(dtype)
@@ -116,13 +147,23 @@ class Precision(Axis):
 
 def half_precision_slowdown(dtype: str, device: str) -> float:
     """Return the measured time of a typical convolution in a 16-bit type, as a multiple of its time in float32."""
-    operands = torch.ones(1, 64, 32, 32, device=device), torch.ones(64, 64, 3, 3, device=device)
-    halves = [each.to(getattr(torch, dtype)) for each in operands]
-    calls = {
-        "float32": lambda: F.conv2d(*operands, padding=1),
-        dtype: lambda: F.conv2d(halves[0], halves[1], padding=1),
-    }
-    return measure(calls, 3, device=device)[dtype]["total"].ratio or 1.0
+    return _slowdown(lambda layer: layer.to(getattr(torch, dtype)), device)
+
+
+def has_fast_int8(device: str) -> bool:
+    """Return whether there is an int8 convolution that is fast enough to be worth timing in a model."""
+    if device != "cpu" or not int8.has_kernel():
+        return False
+    return _slowdown(functools.partial(int8.convert, contiguous=False), device) <= MAX_SLOWDOWN
+
+
+@torch.no_grad()
+def _slowdown(change: Callable[[nn.Conv2d], object], device: str) -> float:
+    with seeded():
+        layers = {name: nn.Conv2d(64, 64, 3, padding=1, device=device) for name in ("float32", "changed")}
+    change(layers["changed"])
+    calls = {name: functools.partial(layer, layer.weight.new_ones(1, 64, 48, 48)) for name, layer in layers.items()}
+    return measure(calls, 5, device=device)["changed"]["total"].ratio or 1.0
 
 
 def _with_autocast(model: Any, dtype: torch.dtype) -> nn.Module:
@@ -140,12 +181,7 @@ def _with_autocast(model: Any, dtype: torch.dtype) -> nn.Module:
 
 
 def _rounded(values: Tensor, dtype: str) -> Tensor:
-    """Round to a 16-bit type, or to 256 levels between the tensor's extremes (dynamic per-tensor int8)."""
-    if dtype in HALF_TYPES:
-        return values.to(getattr(torch, dtype)).to(values.dtype)
-    low, high = values.aminmax()
-    step = ((high.clamp(min=0) - low.clamp(max=0)) / 255).clamp(min=1e-30)
-    return (values / step).round() * step
+    return values.to(getattr(torch, dtype)).to(values.dtype) if dtype in HALF_TYPES else int8.round_inputs(values)
 
 
 @torch.no_grad()
@@ -154,6 +190,5 @@ def _simulate(layer: Any, dtype: str) -> None:
     if dtype in HALF_TYPES:
         layer.weight.copy_(_rounded(layer.weight, dtype))
         layer.register_forward_hook(lambda _, __, output: _rounded(output, dtype))
-    else:  # symmetric, with one scale for each output channel
-        step = (layer.weight.abs().amax(dim=tuple(range(1, layer.weight.ndim)), keepdim=True) / 127).clamp(min=1e-30)
-        layer.weight.copy_((layer.weight / step).round() * step)
+    else:
+        layer.weight.copy_(int8.round_weights(layer.weight, 127))

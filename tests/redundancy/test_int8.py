@@ -1,0 +1,100 @@
+"""The int8 convolution computes what its floating-point specification does, and behaves like a plain module."""
+
+import copy
+import io
+
+import planted
+import pytest
+import torch
+import torch.nn.functional as F
+from torch import nn
+
+import oasis
+from oasis.profiling.flops import count_flops
+from oasis.redundancy import int8
+from oasis.redundancy.axes import precision
+
+needs_kernel = pytest.mark.skipif(not int8.has_kernel(), reason="this torch has no int8 convolution for the CPU")
+INPUTS = {
+    "signed": lambda x: x,
+    "positive": lambda x: x.abs() + 3,
+    "negative": lambda x: -x.abs(),
+    "extreme": lambda x: x.sign(),  # every product is as large as it can be
+    "zero": lambda x: 0 * x,
+    "channels last": lambda x: x.contiguous(memory_format=torch.channels_last),
+    "strided": lambda x: x[:, :, ::2].mT,
+}
+
+
+def converted(*, contiguous=False, **options):
+    torch.manual_seed(0)
+    plain = nn.Conv2d(19, 9, **{"kernel_size": 3} | options).requires_grad_(False)
+    layer = copy.deepcopy(plain)
+    int8.convert(layer, contiguous=contiguous)
+    return plain, layer, torch.randn(2, 19, 14, 11)
+
+
+def by_hand(layer, x):
+    step = (x.max().clamp(min=0) - x.min().clamp(max=0)) / 254 + 1e-30
+    scales = layer.weight.abs().flatten(1).amax(1).view(-1, 1, 1, 1) / 63
+    operands = (x / step).round() * step, (layer.weight / scales).round() * scales
+    return F.conv2d(*operands, layer.bias, layer.stride, layer.padding, layer.dilation)
+
+
+@needs_kernel
+@pytest.mark.parametrize("kind", INPUTS)
+@pytest.mark.parametrize(
+    "options", [{"padding": 1}, {"stride": 2, "bias": False}, {"kernel_size": (3, 5), "padding": (0, 4), "dilation": 2}]
+)
+def test_the_kernel_agrees_with_rounding_by_hand(kind, options):
+    plain, layer, x = converted(**options)
+    if kind == "extreme":
+        for each in (plain, layer):
+            each.weight.sign_()
+    x = INPUTS[kind](x)
+    # A value halfway between two levels may round either way.
+    torch.testing.assert_close(layer(x), by_hand(plain, x), atol=5e-3, rtol=0)
+    assert (layer(x) - plain(x)).square().mean() <= 1e-3 * plain(x).square().mean()
+
+
+@pytest.mark.parametrize("has_kernel", [pytest.param(True, marks=needs_kernel), False])
+def test_it_saves_compiles_counts_and_follows_its_weights(has_kernel, monkeypatch):
+    monkeypatch.setattr(int8, "has_kernel", lambda: has_kernel)
+    plain, layer, x = converted(contiguous=True)
+    output, buffer = layer(x), io.BytesIO()
+    torch.save(layer, buffer)
+    assert output.is_contiguous()
+    assert torch.equal(torch.load(io.BytesIO(buffer.getvalue()), weights_only=False)(x), output)
+    assert torch.equal(torch.compile(layer, fullgraph=True, backend="aot_eager")(x), output)
+    assert count_flops(layer, x).total == count_flops(plain, x).total
+    layer.load_state_dict({name: -each for name, each in plain.state_dict().items()})
+    torch.testing.assert_close(layer(x), -output)
+    assert layer(x.index_fill(2, torch.tensor(0), torch.nan)).isnan().any()
+
+
+def test_gradients_pass_through_the_rounding():
+    plain, layer, x = converted()
+    own, exact = (torch.autograd.grad(each(x.requires_grad_()).sum(), x)[0] for each in (layer, plain))
+    torch.testing.assert_close(own, exact, atol=0.02, rtol=0)
+
+
+class Viewing(planted.Net):
+    """Its blocks are wide enough for the kernel, and it cannot take channels-last tensors."""
+
+    def __init__(self):
+        super().__init__()
+        torch.manual_seed(0)
+        self.body = nn.Sequential(nn.Conv2d(8, 32, 1), nn.Conv2d(32, 32, 3, padding=1), nn.Conv2d(32, 8, 3, padding=1))
+        self.body[1].register_forward_hook(lambda _, __, output: output.view(-1).view_as(output))
+
+
+@needs_kernel
+@pytest.mark.usefixtures("counted_time")
+@pytest.mark.parametrize(("is_fast", "execution", "layers"), [(True, "real", 2), (False, "simulated", 5)])
+def test_int8_is_timed_only_where_a_kernel_runs(is_fast, execution, layers, monkeypatch):
+    monkeypatch.setattr(precision, "has_fast_int8", lambda device: is_fast)
+    clips = {"calibration": planted.clips(1, side=48, seed=1), "crop": (16, 16), "frames": 2, "seeds": 1}
+    report = oasis.analyze(Viewing(), planted.clips(2, side=16), axes="precision", layout="btchw", **clips)
+    last = report.variants.query("variant == 'int8'").iloc[-1]
+    assert (last["execution"], last["level"]) == (execution, 1) and last["description"].startswith(f"{layers} of ")
+    assert (last["time_ratio"] > 0) == is_fast and 50 < last["psnr_to_original"] < 100
