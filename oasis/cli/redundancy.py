@@ -60,7 +60,7 @@ def add(commands: Commands) -> None:
         --modules GLOBS=*  change only modules whose names match, such as 'vae' or '*.conv1'; comma-separated
         --pattern NAME     local pattern for attention heads (default: window-1x1 inside windows, frame for video
                            attention, otherwise window-8x8)
-        --seeds N=2        number of random controls
+        --seeds N=1        number of random controls
         --seed INT=0       seed of all random choices
         --workers N={min(available_cpus(), MAX_DEFAULT_WORKERS)}      processes that execute variants
         --engine local|ray=local  run on this machine or on a Ray cluster

@@ -46,7 +46,7 @@ class Options:
     frames: int = 5
     crop: tuple[int, int] | None = None
     degradation: str | None = None
-    seeds: int = 2
+    seeds: int = 1
     seed: int = 0
     device: str = "cpu"
 
