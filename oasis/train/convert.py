@@ -37,11 +37,11 @@ _TOKENIZER = ("tokenizer.json", "spiece.model", "tokenizer_config.json")
 
 @dataclass(frozen=True, kw_only=True)
 class ConversionRequest:
-    """What is converted.
+    """The inputs and options of a conversion.
 
-    `source`, `vae`: see `find_networks`. `text_encoder`: embeds the `prompt`. `embedding`: the patch embedding is
-    fitted to built-in clips and those in `videos`, or random. `routing`: a table for these weights, or without a hash.
-    `colours`: see `OasisConfig`.
+    See `find_networks` for `source` and `vae`, and `OasisConfig` for `colours`. `text_encoder` embeds the `prompt`.
+    `embedding` initialises the patch embedding randomly, or fits it to the built-in clips and those in `videos`.
+    `routing` is a table made for these weights, or one without a weights hash.
     """
 
     source: Path
@@ -72,8 +72,8 @@ class ConversionRequest:
 def convert(request: ConversionRequest, out: Path) -> dict[str, Any]:
     """Write the folder of a model and return its record, conversion.json; equal files and seeds give equal weights.
 
-    Every tensor of the sources must fit in name and shape and be finite. ValueError, FileNotFoundError or OSError name
-    what does not fit, and leave nothing at `out`, which must be free.
+    Every source tensor must have the expected name and shape and be finite. On a mismatch, ValueError or OSError is
+    raised and nothing is written to `out`, which must not exist yet.
     """
     preset = _preset_of(request.source)
     config = replace(PRESETS[preset].config, colours=request.colours)
@@ -142,7 +142,7 @@ def _transformer_in(source: Path) -> Path:
 
 
 def _preset_of(source: Path) -> str:
-    """Return the preset of a transformer: the small one if it has that width, else the full size, which it must fit."""
+    """Return the small preset if the transformer has its width, and otherwise the full-size preset."""
     bias = tensors.read(_transformer_in(source)).get("patch_embedding.bias")
     return SMALL_PRESET if bias is not None and bias.shape == (PRESETS[SMALL_PRESET].config.dit.dim,) else PRESET
 
@@ -156,7 +156,7 @@ def _model_of_nan(config: OasisConfig) -> Oasis:
 
 
 def _read_routing(path: Path, config: OasisConfig) -> RoutingTable:
-    """Read a table, and refuse one that does not fit the network before anything is computed."""
+    """Read a routing table and check that it fits the network, before any expensive work."""
     table = RoutingTable.load(path)
     route(network_without_values(config), table, None)
     return table
@@ -197,12 +197,12 @@ def _hashes_of_files(path: Path) -> dict[str, str]:
 
 
 def _source_record(path: Path, names: Foreign | None) -> dict[str, Any]:
-    """Return whose names the tensors of a network have, by default as they tell, and the SHA-256 of its files."""
+    """Return the naming scheme of a network's tensors (detected by default) and the SHA-256 of its files."""
     return read_published(path, names, lambda _, naming: {"names": naming, "files": _hashes_of_files(path)})
 
 
 def _check_config(path: Path, config: OasisConfig) -> None:
-    """Refuse another configuration in what shapes do not show, such as the number of heads."""
+    """Check the config fields that tensor shapes do not reveal, such as the number of heads."""
     dit = config.dit
     expected: dict[str, dict[str, Any]] = {
         "WanModel": {"model_type": "t2v", "num_heads": dit.heads, "eps": dit.eps, "text_len": dit.text_len},

@@ -40,14 +40,14 @@ REAL_FRAMES = 100
 MEMORY_BYTES = 4 * 2**30
 """Bytes of videos that memory holds; further videos are decoded again whenever crops are cut out of them."""
 FPS = (8, 240)
-"""Frame rates of videos to train on: a lower one is a slide show, a higher one slow motion or a wrong time stamp."""
+"""Accepted frame rates of training videos; others suggest a slide show, slow motion or wrong timestamps."""
 _LARGE_SIDE = 1000  # pixels on the short side, above which a clip is reduced by 2: such clips are rarely sharp
 
 
 class Motion(NamedTuple):
-    """Where the points of each frame but the last are in the next frame, and whether that frame shows them.
+    """Forward optical flow between consecutive frames, and a mask of the points visible in the next frame.
 
-    `flow`: (dx, dy) in pixels. `seen` need not say whether a point leaves the frame, which follows from the flow.
+    `flow` is (dx, dy) in pixels. `seen` need not exclude points that leave the frame, which the flow determines.
     """
 
     flow: Float[Tensor, "*b pairs h w 2"]
@@ -102,7 +102,7 @@ class Batch(NamedTuple):
 
     @property
     def clean(self) -> Float[Tensor, "b 3 t y x"]:
-        """`hr`, for those who cannot do without; ValueError if it was left out."""
+        """The HR crops; raises UserError if the batch has only latents."""
         if self.hr is None:
             raise UserError(
                 "these crops contain latents but no HR pixels; create new shards with `oasis shards --stages FILE`"
@@ -114,7 +114,7 @@ class CropSource(Protocol):
     """Where crops come from: clips in memory, or shards on disk."""
 
     def check(self, sizes: Sequence[CropSize]) -> None:
-        """Raise ValueError if crops of these sizes cannot be had."""
+        """Raise ValueError if the source cannot provide crops of these sizes."""
 
     def draw_pair(self, size: CropSize, inconsistent: bool, generator: np.random.Generator) -> CropPair:
         """Draw a crop."""
@@ -123,9 +123,9 @@ class CropSource(Protocol):
 class Corpus(IterableDataset[Batch]):
     """An endless, seeded stream of batches, so that a resumed run sees the same crops as an uninterrupted one.
 
-    The batches take the `sizes` in turn. Process `rank` of `world` takes every `world`-th crop of a batch, so that all
-    processes together see the crops of a single one. `probability`: of inconsistent degradation, by the number of the
-    batch. Without `pixels`, batches that have latents leave their clean clips out, which are most of their bytes.
+    Batches cycle through `sizes`. Process `rank` takes every `world`-th crop of a batch, so that all processes together
+    see the same crops as a single one. `probability` maps a batch number to the probability of inconsistent
+    degradation. With `pixels=False`, batches that have latents omit the HR crops, which are most of their bytes.
     """
 
     def __init__(
@@ -188,12 +188,12 @@ class Corpus(IterableDataset[Batch]):
 
 
 def batches_ahead(workers: int) -> int:
-    """Return how many batches each of so many processes prepares before they are needed."""
+    """Return the number of batches that each loader worker prefetches."""
     return max(1, 4 // workers)
 
 
 class CropPlace(NamedTuple):
-    """The frames, rows and columns of a clip that become a crop; with `factor` 2, each 2x2 of their pixels one."""
+    """The slices of a clip that form a crop; with `factor` 2, the region is downscaled by 2."""
 
     where: tuple[slice, ...]
     factor: int
@@ -243,8 +243,8 @@ class ClipCrops:
     def draw_crop(self, size: CropSize, generator: np.random.Generator) -> tuple[Frames, Motion | None]:
         """Draw a clean crop and its motion, mirrored left to right and reversed in time with probability one half each.
 
-        Crops with motion are never reversed, because only forward motion is known. Those of the family "damaged" may
-        have something that moves in front of them.
+        Crops with motion are never reversed, because only forward flow is known. Crops of the family "damaged" may get
+        a moving foreground object.
         """
         hr, motion = self._draw_plain_crop(size, generator)
         if self.family == "damaged" and motion is None and generator.random() < objects.SHARE:
@@ -293,7 +293,7 @@ def cut_crop(clip: Frames | LazyVideo, place: CropPlace) -> Frames:
 
 
 def cut_motion(motion: Motion, place: CropPlace) -> Motion:
-    """Return the motion of a crop, cut out of its clip's; of 2x2 points that become one, all must be seen."""
+    """Crop a clip's motion. When downscaling, a point is visible only if all of its 2x2 source points are."""
     frames, rows, columns = place.where
     where = slice(frames.start, frames.stop - 1), rows, columns  # the last frame has no next one
     motion_flow, seen = motion.flow[where], motion.seen[where]
@@ -325,13 +325,13 @@ def builtin_training_clips() -> Iterator[tuple[str, BuiltinClip]]:
 
 
 def hashes_of_videos(folder: Path, *, judged: bool = False) -> dict[str, str]:
-    """Return the SHA-256 of every clip in `folder` that is trained on, or with `judged` of all, by its file's name."""
+    """Return the SHA-256 of each training clip in `folder` by relative path; `judged` includes test clips too."""
     found = clips.find_clips(folder).values() if judged else training_videos(folder)
     return {str(path.relative_to(folder)): folders.hash_clip_files(path) for path in found}
 
 
 def training_videos(folder: Path) -> list[Path]:
-    """Return the clips in `folder` without those that a data set keeps for its test, which a warning names."""
+    """Return the clips in `folder`, excluding (with a warning) those in a dataset's test split."""
     found = list(clips.find_clips(folder).values())
     held_out = _test_clips(found)
     if held_out:
@@ -347,7 +347,7 @@ def training_videos(folder: Path) -> list[Path]:
 
 
 def _test_clips(paths: Sequence[Path]) -> set[Path]:
-    """Return the clips that lists beside them name (Vimeo-90K's sep_testlist.txt), or cards of test sets (REDS4)."""
+    """Return the clips named by a nearby test list (Vimeo-90K's sep_testlist.txt) or a dataset card (REDS4)."""
     named = [*_clips_in_test_lists(paths), *_clips_on_cards()]
     ends = {Path(clip).with_suffix("").parts for clip in named if "/" in clip}
     lengths = {len(end) for end in ends}
@@ -360,7 +360,7 @@ def _test_clips(paths: Sequence[Path]) -> set[Path]:
 
 
 def _clips_in_test_lists(paths: Sequence[Path]) -> Iterator[str]:
-    """Yield the first word of each line of the lists that lie beside clips, or up to three folders above."""
+    """Yield the first word of each line of the test lists next to the clips, or up to three folders above."""
     parents = {path.absolute().parent for path in paths}
     for folder in {folder for parent in parents for folder in (parent, *parent.parents[:3])}:
         for file in (*folder.glob("*testlist*.txt"), *folder.glob("meta_info*test*.txt")):
@@ -368,7 +368,7 @@ def _clips_in_test_lists(paths: Sequence[Path]) -> Iterator[str]:
 
 
 def _clips_on_cards() -> Iterator[str]:
-    """Yield the places of test clips that lie among the training clips of their data set."""
+    """Yield the relative paths of test clips that are stored among their dataset's training clips."""
     for card in map(cards.load, cards.card_names()):
         for layout in card.layouts:
             if layout.with_others:
@@ -393,13 +393,13 @@ def _motion_of_video(path: Path, estimate: Estimate) -> Motion:
 def training_clips(
     videos: Path | None, family: str, *, moving: bool = False, device: str = "cpu", sizes: Sequence[CropSize] = ()
 ) -> ClipCrops:
-    """Return the built-in training clips, if crops of all `sizes` fit into them, and those in a folder.
+    """Return the clips in `videos`, plus the built-in training clips if they are large enough for all `sizes`.
 
-    They are to be degraded by a family. `moving`: with their motion, exact for built-in clips, else by RAFT on
-    `device`; `MissingWeights` without it. Videos are looked at first, because built-in clips take minutes: ValueError
-    if crops do not fit into them.
+    `family` selects the degradation. `moving` adds optical flow: exact for built-in clips, otherwise estimated by RAFT
+    on `device` (`MissingWeights` if unavailable). Videos are checked first, because rendering the built-in clips takes
+    minutes; UserError is raised if they are too small for the crops.
     """
-    # RAFT refuses frames with a side below 128 pixels, so whole clips are estimated, and their motion is cut.
+    # RAFT needs sides of at least 128 pixels, so flow is estimated on whole clips and then cropped.
     estimate = flow.Raft(network=flow.load_raft(flow.TORCHVISION, device), device=device) if moving and videos else None
     user_videos = read_videos(videos) if videos else {}
     if user_videos:
@@ -451,7 +451,7 @@ def read_videos(folder: Path) -> dict[str, Frames | LazyVideo]:
 
 @functools.lru_cache(maxsize=1)
 def first_frames(path: Path) -> Frames:
-    """Return the first frames of a video, averaged over 2x2 pixels above 1000 lines; the last answer is kept."""
+    """Return the first frames of a video, halved if the short side exceeds 1000 pixels. The last call is cached."""
     frames = itertools.islice(video.frame_arrays(path), REAL_FRAMES)
     return np.concatenate(
         [reduce_by_2(frame[None]) if min(frame.shape[:2]) > _LARGE_SIDE else frame[None] for frame in frames]

@@ -41,8 +41,8 @@ class WanEncoder(nn.Module):
     def encode(self, clip: Float[Tensor, "b 3 f y x"]) -> Float[Tensor, "b c t h w"]:
         """Return normalised latents (means, not samples) of a clip in [-1, 1] of 4k+1 frames, sides multiples of 8.
 
-        The first frame is encoded alone, then four at a time with cached activations, as in the official code. That
-        code drops the frames of an incomplete last group; here they are refused with a ValueError.
+        The first frame is encoded alone, then four at a time with cached activations, as in the official code. The
+        official code drops an incomplete last group; this method raises UserError instead.
         """
         frames, height, width = clip.shape[2:]
         if (frames - 1) % TEMPORAL_STRIDE or height % SPATIAL_STRIDE or width % SPATIAL_STRIDE:

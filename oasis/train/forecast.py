@@ -21,12 +21,12 @@ from oasis.train.stages import CropSize, Preset, Stage, sizes_of, sizes_without_
 
 UTILISATION = 0.4
 """Assumed share of a plain matrix product's speed that a whole step reaches."""
-_VGG_FLOPS, _ENCODER_FLOPS = 0.61e6, 5.1e6  # for a pixel, forward: of VGG-16's features, and of Wan2.1's encoder
-_KEPT = 2  # numbers that a backward pass keeps for each that a product reads or writes: norms and activations
+_VGG_FLOPS, _ENCODER_FLOPS = 0.61e6, 5.1e6  # forward, per pixel: VGG-16 features, Wan2.1's encoder
+_KEPT = 2  # values saved for backward per matmul input or output value, for norms and activations
 
 
 class StepCost(NamedTuple):
-    """FLOPs of a step, and the bytes of activations that a part of its batch keeps for the backward pass."""
+    """The FLOPs of a step, and the bytes of activations that one micro-batch saves for the backward pass."""
 
     flops: float
     activations: float
@@ -34,7 +34,7 @@ class StepCost(NamedTuple):
 
 @dataclass(frozen=True, kw_only=True)
 class Forecast:
-    """A run that is not yet begun. `crops`: of each size in its shards; None if they are cut while it trains."""
+    """A planned run. `crops` is the number of stored crops per size, or None if crops are cut during training."""
 
     preset: Preset
     stages: Sequence[Stage]
@@ -48,7 +48,7 @@ class Forecast:
 
     @property
     def stored_latents(self) -> bool:
-        """Whether batches bring their latents along."""
+        """Whether batches include precomputed latents."""
         return self.crops is not None and self.config.vae.kind != "small"
 
     def step_cost(self, stage: Stage) -> StepCost:
@@ -64,7 +64,8 @@ class Forecast:
         flops = kept = 0.0
         if stage.trains != "decoder":  # forward, and backward for inputs and for weights; checkpoints: forward again
             flops += dit.executed * (4 if self.preset.checkpointing else 3)
-            # Of checkpointed layers one is kept whole, and the inputs of all, which are about as much again.
+            # Checkpointing stores one layer's activations, plus the inputs of all layers, which take about as much
+            # again.
             kept += dit.activations * (2 / max(2, config.dit.layers) if self.preset.checkpointing else 1)
         if stage.compares_pixels:
             flops += decoder.executed * (2 if stage.trains == "transformer" else 3)
@@ -78,7 +79,7 @@ class Forecast:
         )
 
     def shard_bytes(self) -> int:
-        """Return the bytes of its shards: two LQ forms of each crop, latents in float16, and pixels where compared."""
+        """Return the shards' size in bytes: two LQ versions of each crop, float16 latents, and HR pixels if used."""
         without_pixels = sizes_without_pixels(self.stages) if self.stored_latents else ()
         total = 0
         for name, size in {size.name: size for size in sizes_of(self.stages)}.items():
@@ -89,7 +90,7 @@ class Forecast:
         return total
 
     def lines(self, folder: Path, device: str, speed: float) -> Iterator[str]:
-        """Yield a table of the stages, and what the run needs beside what there is; `speed`: see `product_speed`."""
+        """Yield a table of the stages, then required and available resources. See `product_speed` for `speed`."""
         name = "cpu" if device == "cpu" else torch.cuda.get_device_name(device)
         heads = "dense" if self.table is None else "routed"
         yield f"{self.config.name}, {heads}, {'bfloat16' if self.preset.bf16 else 'float32'}, on {name}"
@@ -131,7 +132,7 @@ class Forecast:
 
 
 def times_seen(stages: Sequence[Stage], crops: Mapping[str, int]) -> dict[str, float]:
-    """Return how often the stages draw each of so many crops, by the name of their size."""
+    """Return how often each stored crop is drawn on average, by size name."""
     seen = dict.fromkeys(crops, 0.0)
     for stage in stages:
         for size in stage.sizes:
@@ -141,7 +142,7 @@ def times_seen(stages: Sequence[Stage], crops: Mapping[str, int]) -> dict[str, f
 
 
 def product_speed(config: OasisConfig, device: str, bf16: bool) -> float:
-    """Return the FLOPs a second of the first product of the network's MLP: the best of a few."""
+    """Measure the FLOP/s of the first matrix product of the network's MLP, as the best of a few runs."""
     rows = 512 if device == "cpu" else 32768
     dtype = torch.bfloat16 if bf16 else torch.float32
     tokens = torch.randn(rows, config.dit.dim, device=device, dtype=dtype)

@@ -27,9 +27,9 @@ from oasis.train.stages import Schedule, Stage
 EMA_DECAY = 0.998
 CLIP_NORM = 1.0
 SAVE_SECONDS = 60.0
-"""Least seconds between two saves, times the seconds that a save takes if these are more than one."""
-# How sharply a head may look is decided by the gains of its norms alone. At the other weights' rate they moved by 5 %
-# in 570 steps, all upwards, and heads stayed near uniform attention.
+"""Minimum seconds between checkpoints; multiplied by the duration of a save if that exceeds one second."""
+# Only the gains of the query and key norms determine how sharp a head's attention can be. At the base learning rate
+# they grew by 5 % in 570 steps, and attention stayed nearly uniform.
 GAIN_RATE_FACTOR = 15.0
 
 
@@ -37,8 +37,8 @@ GAIN_RATE_FACTOR = 15.0
 class TrainingRun:
     """Settings that all stages share. `bf16`: matrix products in bfloat16, weights and optimiser in float32.
 
-    `after_stage` is called with each finished stage and the model with its averaged weights, before the state is saved:
-    what it writes is there once the state says so.
+    `after_stage` is called with each finished stage and the model with its averaged weights. It runs before the
+    checkpoint is saved, so its files exist whenever the checkpoint marks the stage as finished.
     """
 
     source: CropSource
@@ -64,8 +64,8 @@ def inconsistent_probability(schedule: Schedule, stages: Sequence[Stage], index:
 def train(model: Oasis, run: TrainingRun) -> Oasis:
     """Run the stages in order and return the model with the averaged weights of the last one.
 
-    `run.folder` receives state.pt (resumed from when it exists), log.csv and tensorboard/. A loss that is not finite,
-    or that rises without end, stops the run with a ValueError; the last good state stays.
+    `run.folder` receives state.pt (resumed from if it exists), log.csv and tensorboard/. A non-finite or diverging loss
+    raises UserError, and the last good checkpoint is kept.
     """
     run.folder.mkdir(parents=True, exist_ok=True)
     model.to(run.processes.device).train()
@@ -74,7 +74,7 @@ def train(model: Oasis, run: TrainingRun) -> Oasis:
         states.restore_weights(model, state.model)
         if run.processes.is_first:
             runs.say_what_was_there(run.folder, state.stage, len(run.stages))
-    for index, stage in enumerate(run.stages):  # what cannot run is refused now, not after the hours of other stages
+    for index, stage in enumerate(run.stages):  # validate all stages before hours of training
         Objective(model, stage, run.features, run.encoder)
         make_corpus(run, index)
     for index, stage in enumerate(run.stages):
@@ -85,7 +85,7 @@ def train(model: Oasis, run: TrainingRun) -> Oasis:
 
 
 def make_corpus(run: TrainingRun, index: int, start: int = 0) -> Corpus:
-    """Return the batches of a stage, from number `start` on; ValueError if the crops cannot be had."""
+    """Return a stage's batches from number `start` on; raise UserError if the source lacks suitable crops."""
     return Corpus(
         run.source,
         run.stages[index].sizes,
@@ -100,7 +100,7 @@ def make_corpus(run: TrainingRun, index: int, start: int = 0) -> Corpus:
 
 
 class Trainer:
-    """One stage, from its first step or from where a state left it."""
+    """Trains one stage, from its first step or from a checkpoint."""
 
     def __init__(
         self, model: Oasis, run: TrainingRun, index: int, stage: Stage, state: states.TrainingState | None
@@ -124,7 +124,7 @@ class Trainer:
             self.average = {name: shard_like(state.average[name], value) for name, value in self.average.items()}
             self.watch = states.DivergenceWatch(**state.watch)  # type: ignore[arg-type]
             self.first = state.step
-            self.started -= state.seconds  # time goes on from where it was
+            self.started -= state.seconds  # continue the elapsed time
 
     def run_stage(self) -> None:
         """Run all steps, then put the averaged weights into the model and save."""
@@ -162,7 +162,7 @@ class Trainer:
         return count
 
     def train_step(self, step: int, batch: Batch) -> dict[str, float]:
-        """Change the weights by one batch, and return the row of the log."""
+        """Run one optimiser step on a batch, and return the row for the log."""
         factor = learning_rate_factor(step, self.stage)
         for group in self.optimiser.param_groups:
             group["lr"] = self.stage.learning_rate * factor * group["pace"]
@@ -188,7 +188,7 @@ class Trainer:
         return {**means, "norm": float(gather_tensors(norm)), **schedule}
 
     def _noise_seeds(self, step: int, part: int, crops: int) -> list[int]:
-        """Return a seed for the noise of each crop of a part, the same however many processes share the batch."""
+        """Return a noise seed for each crop of a micro-batch, independent of the number of processes."""
         rank, world = self.processes.rank, self.processes.world
         numbers = (rank + (part * crops + index) * world for index in range(crops))
         return [
@@ -245,7 +245,7 @@ def _parameter_groups(module: nn.Module) -> list[dict[str, Any]]:
 
 
 def split_batch(batch: Batch, parts: int, device: str) -> list[Batch]:
-    """Split crops into equal parts, as many as asked for, or more if they do not divide by that; one has a crop."""
+    """Split a batch into at least `parts` equal micro-batches, or into single crops if there are fewer."""
     crops = len(batch.lq)  # of several processes each has a share, which may be fewer than `parts`
     count = next(count for count in range(min(parts, crops), crops + 1) if crops % count == 0)
     sides = [[None] * count if side is None else side.to(device, non_blocking=True).chunk(count) for side in batch]

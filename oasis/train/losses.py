@@ -18,7 +18,7 @@ from oasis.train.encoder import WanEncoder
 from oasis.train.perceptual import Features, perceptual_loss
 from oasis.train.stages import Stage
 
-LATENT_NOISE = 0.02  # of the latents' spread: the decoder will read latents that are not perfect
+LATENT_NOISE = 0.02  # relative to the latents' std; the decoder must tolerate imperfect latents
 
 
 def latent_loss(
@@ -55,10 +55,10 @@ def warped_difference_loss(
 ) -> Float[Tensor, ""]:
     """Charbonnier error of differences along the target's motion ("b t-1 h w"): points must change as the target's do.
 
-    The difference of a clip is frame t less frame t+1, sampled where the points of frame t went. Points that the next
-    frame does not show, or that leave it, do not count; with none left the loss is 0. It is the warping loss of Lai et
-    al. 2018 (Learning Blind Video Temporal Consistency), which asks for differences of 0, less the target's own
-    differences: changes of light, and the blur of sampling between pixels, which would reward blurred predictions.
+    The difference of a clip is frame t minus frame t+1 warped back along the flow. Points that are occluded or leave
+    the frame are ignored; if none remain, the loss is 0. This is the warping loss of Lai et al. 2018 (Learning Blind
+    Video Temporal Consistency), except that the target's own differences are subtracted. They come from lighting
+    changes and interpolation blur, and would otherwise reward blurred predictions.
     """
     b, _, t, h, w = predicted.shape
     if motion.flow.shape != (b, t - 1, h, w, 2):
@@ -125,7 +125,7 @@ class Objective(nn.Module):
         losses = self.stage.losses
         if self.stage.trains == "decoder":
             values: dict[str, Tensor] = {}
-            assert not isinstance(self.model.vae, WanDecoder)  # refused above
+            assert not isinstance(self.model.vae, WanDecoder)  # checked in __init__
             decoded = self.model.vae.decode(self._add_noise(self._target_latents(batch), seeds), batch.lq)
         else:
             latents = self.model.latents(batch.lq)
@@ -137,7 +137,7 @@ class Objective(nn.Module):
             decoded = decoded.float()
             values |= {name: loss(decoded, batch.clean) for name, loss in PIXEL_LOSSES.items() if name in losses}
             if "warped" in losses:
-                assert batch.flow is not None and batch.seen is not None  # run.py refuses crops without motion
+                assert batch.flow is not None and batch.seen is not None  # run.py rejects crops without motion
                 values["warped"] = warped_difference_loss(decoded, batch.clean, Motion(batch.flow, batch.seen))
             if "perceptual" in losses:
                 assert self.features is not None

@@ -16,7 +16,7 @@ from oasis.train.parallel import Processes
 from oasis.train.stages import CropSize, Stage
 
 SHARED_MEMORY = Path("/dev/shm")
-"""Batches travel through it from the processes that prepare them; a container has 64 MB unless it asks for more."""
+"""Loader workers pass batches through it. A container has 64 MB by default."""
 _FLOAT = 4
 
 
@@ -28,7 +28,7 @@ class WeightBytes(NamedTuple):
 
 
 def weight_bytes(config: OasisConfig, stage: Stage) -> WeightBytes:
-    """Return what the weights of a stage take, all in float32."""
+    """Return the memory and checkpoint size of a stage's weights, in float32."""
     model = network_without_values(config)
     decoder, transformer = (sum(weight.numel() for weight in part.parameters()) for part in (model.vae, model.dit))
     trained = {"decoder": decoder, "transformer": transformer, "all": decoder + transformer}[stage.trains]
@@ -37,12 +37,12 @@ def weight_bytes(config: OasisConfig, stage: Stage) -> WeightBytes:
 
 
 def disk_bytes(config: OasisConfig, stages: Sequence[Stage]) -> int:
-    """Return the most that a run has on disk: a state is written before the one that it replaces is removed."""
+    """Return a run's peak disk usage: two checkpoints, since the new one is written before the old is removed."""
     return 2 * max(weight_bytes(config, stage).state for stage in stages)
 
 
 def latent_numbers(config: OasisConfig, size: CropSize) -> int:
-    """Return how many numbers the latents of one crop have."""
+    """Return the number of elements in the latents of one crop."""
     frames = (size.frames - 1) // TEMPORAL_STRIDE + 1
     return config.vae.channels * frames * (size.height // SPATIAL_STRIDE) * (size.width // SPATIAL_STRIDE)
 
@@ -61,7 +61,7 @@ def batch_bytes(config: OasisConfig, stage: Stage, *, stored_latents: bool) -> i
 
 
 def free_disk(folder: Path) -> int:
-    """Return the free bytes of the disk on which a folder lies, or will lie."""
+    """Return the free bytes on the disk of a folder, which need not exist yet."""
     absolute = folder.absolute()
     return shutil.disk_usage(next(place for place in (absolute, *absolute.parents) if place.exists())).free
 
@@ -72,7 +72,7 @@ def free_memory(device: str) -> int:
 
 
 def shortages(config: OasisConfig, stages: Sequence[Stage], folder: Path, processes: Processes) -> list[str]:
-    """Return a sentence for everything of which a new run would certainly have too little."""
+    """Return a message for each resource that is certain to be insufficient for a new run."""
     weights = max(weight_bytes(config, stage) for stage in stages)
     sharing = processes.world if processes.parallel == "fsdp" else 1
     needs = [
@@ -94,7 +94,7 @@ def shortages(config: OasisConfig, stages: Sequence[Stage], folder: Path, proces
 
 
 def loader_processes(batch: int, processes: Processes) -> int:
-    """Return how many processes prepare batches of so many bytes: as many as cores and half of /dev/shm allow.
+    """Return the number of loader workers that the cores and half of /dev/shm allow, for `batch` bytes per batch.
 
     Training on the CPU needs all cores itself, and gets one.
     """
@@ -106,7 +106,7 @@ def loader_processes(batch: int, processes: Processes) -> int:
 
 
 def warn_of_shared_memory(stage: Stage, batch: int) -> None:
-    """Say that a stage prepares its batches itself."""
+    """Warn that a stage loads its data in the main process, because /dev/shm is too small."""
     warnings.warn(
         f"stage {stage.name}: {SHARED_MEMORY} has only {gigabytes(free_disk(SHARED_MEMORY))} free, too little for "
         f"batches of {gigabytes(batch)}, so data is loaded in the main process, which is slower; increase it, for "

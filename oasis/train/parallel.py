@@ -26,7 +26,7 @@ Parallel = Literal["ddp", "fsdp"]
 
 @dataclass(frozen=True, kw_only=True)
 class Processes:
-    """This process's number, how many there are, where it computes and how they share the network."""
+    """The rank, world size, device and parallelism strategy of this process."""
 
     rank: int = 0
     world: int = 1
@@ -39,7 +39,7 @@ class Processes:
         return self.rank == 0
 
     def check_stages(self, stages: Iterable[Stage]) -> None:
-        """Raise ValueError if a stage trains what these processes cannot share."""
+        """Raise UserError if a stage trains a part that FSDP does not shard."""
         for stage in stages:
             if self.world > 1 and self.parallel == "fsdp" and stage.trains != "transformer":
                 raise UserError(
@@ -119,7 +119,7 @@ def join_processes(device: str, parallel: Parallel) -> Iterator[Processes]:
 
 
 def gather_tensors(values: Any) -> Any:
-    """Return a tensor, or nested dictionaries and lists of them, whole and on the CPU; all processes must call it."""
+    """Gather a tensor, or nested containers of tensors, unsharded on the CPU. All processes must call this."""
 
     def gather(tensor: Tensor) -> Tensor:
         whole = tensor.full_tensor() if isinstance(tensor, DTensor) else tensor
@@ -129,7 +129,7 @@ def gather_tensors(values: Any) -> Any:
 
 
 def shard_like(value: Tensor, model: Tensor) -> Tensor:
-    """Return a whole tensor placed and sharded as `model` is."""
+    """Give a full tensor the device and sharding of the tensor `model`."""
     if isinstance(model, DTensor):
         return distribute_tensor(value.to(model.device), model.device_mesh, model.placements)
     return value.to(model.device)

@@ -20,14 +20,13 @@ VGG_AFTER = (3, 8, 15, 22, 29)
 """The layers of VGG-16 that LPIPS looks at; the last one needs frames of 16 pixels."""
 SQUEEZENET_AFTER, SQUEEZENET_MEAN = (1, 4, 7, 9, 10, 11, 12), (123.68, 116.779, 103.939)
 FLOOR = 0.1
-"""Length below which a feature vector counts as small: near zero, directions are noise and gradients have no bound."""
+"""Soft lower bound on feature norms; near zero, directions are noise and gradients are unbounded."""
 
 
 class Features(nn.Module):
-    """A frozen network of sequential layers, and after which of them its features count.
+    """A frozen sequential network that returns the outputs of the layers listed in `after`.
 
-    It reads frames of RGB in [-1, 1], less `mean` and over `std`, both by colour; their sides must have at least `side`
-    pixels.
+    Inputs are RGB frames in [-1, 1] with sides of at least `side` pixels, normalised per channel by `mean` and `std`.
     """
 
     mean: Float[Tensor, "3 1 1"]
@@ -127,8 +126,8 @@ def vgg_features() -> Features:
 def squeezenet_features(path: Path) -> Features:
     """Return SqueezeNet 1.1 (Iandola et al. 2016, arXiv 1602.07360) as trained in Caffe, without its classifier.
 
-    `path` holds its features under torchvision's names. Their first layer reads RGB in 0..255 less ImageNet's means;
-    torchvision's own training reads another range, and its file, which has a classifier, is refused.
+    `path` holds the feature weights under torchvision's names. The first layer expects RGB in 0..255 minus ImageNet's
+    means. torchvision's own checkpoint expects another range, and is rejected because it has a classifier.
     """
     from torchvision.models import squeezenet1_1
 
@@ -148,7 +147,7 @@ def _features_of_trained_network(
     fill_network(network, dict(state))
     for module in network.modules():
         if isinstance(module, nn.ReLU):
-            module.inplace = False  # as it is, it would overwrite features that are kept
+            module.inplace = False  # would overwrite the collected features
     return Features(network.features[: after[-1] + 1], after, **seen)
 
 

@@ -76,10 +76,10 @@ def publish(
 ) -> Path:
     """Write RUN/model, which `load_model` takes by its folder, and return it.
 
-    The weights are stored as float16, and everything else is measured with the stored ones. A model that was trained
-    with `routing` keeps its patterns; for a dense one `rule` decides them. `check`: videos that were not trained on.
-    RUN/notes.md, if it exists, is added to the card. Heads are measured on the built-in clips; those of a model that
-    names its tile on crops of that size from `shards`, because what a head needs depends on how much there is to see.
+    The weights are stored as float16, and all measurements use the stored weights. A model trained with `routing` keeps
+    its patterns; a dense model is routed by `rule`. `check` holds held-out videos. RUN/notes.md, if it exists, is added
+    to the card. Heads are profiled on the built-in clips or, if the model specifies a tile, on crops of that size from
+    `shards`, because a head's pattern depends on the input size.
     """
     crops = _crops_of_tile(model.config, shards)
     folder = run / "model"
@@ -129,9 +129,10 @@ def publish(
 
 
 def decided_before(folder: Path, weights_sha256: str) -> RoutingTable | None:
-    """Return the routing that an earlier call decided for these weights, if its heads.csv is still there.
+    """Return the routing table from a previous call, if it matches these weights and the current heads.csv.
 
-    A run that trains on with a table is resumed with the same file alone, and a new one would name other versions.
+    A run that fine-tunes with a table can only resume with the identical file, and a regenerated table could record
+    different versions.
     """
     path, heads_csv = folder / "routing.json", folder / "heads.csv"
     if not (path.exists() and heads_csv.exists()):
@@ -151,7 +152,7 @@ def _crops_of_tile(config: OasisConfig, shards: Path | None) -> list[tuple[str, 
 
 
 def _measure_heads(folder: Path, patterns: Sequence[str], crops: Sequence[tuple[str, Tensor]], device: str) -> None:
-    """Write the head statistics of a model's folder on LQ crops by name, without any on the built-in clips."""
+    """Write heads.csv for a model folder, from named LQ crops or, if there are none, the built-in clips."""
     subject = heads.load(str(folder), device=device)
     cut = clips.ClipSelection(frames=SEGMENT, crop=PROFILED_CROP)
     crops = crops or [(clip.name, clip.lq) for clip in clips.load_selected_clips("builtin", cut)]
@@ -298,7 +299,7 @@ def plot_loss(log: Path) -> Figure:
         for series, values in (("every tenth step", rows[column]), ("running median", median)):
             panel = f"{stage}: {_CURVES[column]}"
             curves.append(pd.DataFrame({"panel": panel, "series": series, "x": rows["step"], "value": values}))
-    small_dots = {"marker": ".", "markersize": 2}  # of a line through one point nothing else would be seen
+    small_dots = {"marker": ".", "markersize": 2}  # a single point is invisible without a marker
     styles = {"every tenth step": small_dots | {"color": "0.75", "linewidth": 0.8}, "running median": small_dots}
     return plots.line_chart(pd.concat(curves), styles=styles, beside=2, xlabel="step")
 

@@ -47,7 +47,7 @@ SEED = 2026
 MOST_TIMES_SEEN = 50
 """How often a pretrained transformer may see a crop without a warning."""
 _PLAN = 2
-"""In run.json: the run has the present form of its preset, not that of `EARLIER_PRESETS`."""
+"""Marks a run.json that uses the current form of its preset, rather than `EARLIER_PRESETS`."""
 _PACKAGES = ("torch", "numpy", "av", "diffusers", "opencv-python-headless")
 
 
@@ -55,11 +55,11 @@ _PACKAGES = ("torch", "numpy", "av", "diffusers", "opencv-python-headless")
 class TrainingSettings:
     """The settings of a run; None stands for the preset's choice.
 
-    Crops come from `shards`, or from the built-in clips and those in `videos`. `start`: a model to train further, with
-    `routing` if given. `backbone` and `vae`: files of Wan2.1; `embedding`: how the patch embedding starts, for which
-    the backbone has no weights that fit. `encoder`: a file of Wan's VAE, for crops without latents. `stages`: a file in
-    the form of stages.json. `features`: the network of the perceptual loss. `trial`: False leaves out the trial that
-    some presets begin with.
+    Crops come from `shards`, or from the built-in clips and those in `videos`. `start` is a model to fine-tune, with
+    `routing` if given. `backbone` and `vae` are Wan2.1 weight files. `embedding` initialises the patch embedding, for
+    which the backbone has no matching weights. `encoder` is Wan's VAE, for crops without latents. `stages` is a file in
+    the format of stages.json. `features` is the network of the perceptual loss. `trial=False` skips the sanity checks
+    that some presets begin with.
     """
 
     preset: str
@@ -110,7 +110,7 @@ class TrainingSettings:
         return preset.routed if self.routing is not None else preset.stages
 
     def chosen_preset(self, folder: Path) -> Preset:
-        """Return the preset with these settings; as it was in older versions, if one of them began the work."""
+        """Return the preset with these overrides, in its legacy form if an older version started the run."""
         preset = EARLIER_PRESETS[self.preset] if self.begun_earlier(folder) else PRESETS[self.preset]
         return replace(
             preset,
@@ -120,7 +120,7 @@ class TrainingSettings:
         )
 
     def begun_earlier(self, folder: Path) -> bool:
-        """Return whether the run in a folder, or else the shards, were made by the earlier form of the preset."""
+        """Return whether the run in `folder`, or else the shards, were made with the legacy form of the preset."""
         if self.preset not in EARLIER_PRESETS:
             return False
         if (folder / runs.SETTINGS_FILE).is_file():
@@ -132,7 +132,7 @@ class TrainingSettings:
 
 
 def forecast_run(settings: TrainingSettings, folder: Path) -> tuple[list[str], list[str]]:
-    """Return the lines of `oasis train --dry-run`, and what the machine has too little of; nothing is written."""
+    """Return the lines of `oasis train --dry-run` and the resource shortages, without writing anything."""
     preset = settings.chosen_preset(folder)
     plan = settings.chosen_stages(preset)
     crops = preset.crops if settings.videos is None and settings.stages is None else None
@@ -155,7 +155,7 @@ def run_training(
     preset = settings.chosen_preset(folder)
     plan = settings.chosen_stages(preset)
     is_new = not (folder / state.FILE).exists()
-    # What can be refused is refused first, because clips take minutes.
+    # Run the cheap checks first, because loading clips takes minutes.
     processes = Processes(world=process_count(), device=device_of_process(settings.device), parallel=settings.parallel)
     processes.check_stages(plan)
     if is_new and (lacking := memory_estimate.shortages(preset.config, plan, folder, processes)):
@@ -194,7 +194,7 @@ def run_training(
             trial.try_run(model, whole_run)
         model = train(model, whole_run)
     if settings.parallel == "fsdp" and group.world > 1:
-        # The parameters were spread over processes that have ended; the file has all.
+        # The parameters were sharded over processes that have ended, so reload them from the checkpoint.
         model = _initial_model(settings, preset, source, plan, folder)
         finished = state.load(folder)
         assert finished is not None
@@ -328,7 +328,7 @@ def _settings_record(
 
 
 def warn_of_trained_videos(held_out: Path, settings: TrainingSettings) -> None:
-    """Warn if videos that a model is to be scored on are among those it learns from; ValueError if there is none."""
+    """Warn if held-out videos are also in the training data; raise ValueError if `held_out` has no videos."""
     if settings.shards is not None:
         trained = Shards(settings.shards).index["videos"]
     else:

@@ -34,7 +34,7 @@ Encoder = Callable[[Frames], np.ndarray]
 
 
 class _Jobs(Sequence[tuple[Any, ...]]):
-    """A clean crop for every job, cut only when a worker takes it, because whole clips are too large to send.
+    """Lazy sequence of jobs. Each crop is cut when a worker requests it, as whole clips are too large to send.
 
     `order`: the numbers of the crops, those of one clip together, so that every video is decoded once.
     """
@@ -69,9 +69,9 @@ def write_shards(
 ) -> None:
     """Write crops of all sizes, as many as `count_crops` says.
 
-    Crop i of a size depends on the seed and on i alone, not on the workers. What `folder` held is replaced once
-    everything is there. Latents are computed in this process. `videos`: SHA-256 of the clips' files by name, for the
-    record. `without_pixels`: names of sizes of which latents are kept and clean crops are not.
+    Crop i of a size depends only on the seed and i, not on the workers. The contents of `folder` are replaced after all
+    crops are written. Latents are computed in this process. `videos` maps file names to the SHA-256 to record.
+    `without_pixels` names the sizes that store latents but no HR crops.
     """
     clips.check(sizes)
     crops_of_size = count_crops(sizes, count)
@@ -91,7 +91,7 @@ def write_shards(
 def count_crops(sizes: Sequence[CropSize], count: int | Mapping[str, int]) -> dict[str, int]:
     """Return the number of crops by the name of their size; ValueError if `count` names other sizes.
 
-    One number is that of the smallest size; larger ones get fewer, so that every size has as many pixels.
+    A single integer applies to the smallest size; larger sizes get fewer crops, for the same total of pixels.
     """
     pixels = {size.name: size.pixels for size in sizes}
     if isinstance(count, int):
@@ -123,7 +123,7 @@ def _write_arrays(folder: Path, jobs: _Jobs, workers: int, encoder: Encoder | No
 
 def _allocate_array(path: Path, count: int, like: np.ndarray) -> np.memmap:
     array: np.memmap = np.lib.format.open_memmap(path, mode="w+", dtype=like.dtype, shape=(count, *like.shape))
-    with open(path, "rb+") as file:  # now, or a disk that fills up ends the program by a signal
+    with open(path, "rb+") as file:  # allocate now: a full disk would later raise SIGBUS
         os.posix_fallocate(file.fileno(), 0, path.stat().st_size)
     return array
 
@@ -150,7 +150,7 @@ class Shards:
         self._maps: dict[str, np.ndarray] = {}
 
     def __reduce__(self) -> tuple[Any, ...]:
-        return Shards, (self.folder,)  # another process maps the arrays itself: pickled they would be copied whole
+        return Shards, (self.folder,)  # reopen the memory maps; pickling would copy the arrays
 
     def check(self, sizes: Sequence[CropSize]) -> None:
         """Raise ValueError if a size is missing, or if an array has another length than the index says."""
@@ -184,7 +184,7 @@ class Shards:
         return [(f"crop-{number}", frames_to_tensor(np.array(crop))) for number, crop in enumerate(crops)]
 
     def has_pixels(self, size: CropSize) -> bool:
-        """Return whether the clean crops of a size are there, and not their latents alone."""
+        """Return whether HR crops of this size are stored, rather than only their latents."""
         return size.name not in self.index.get("without_pixels", ())
 
     def _array_kinds(self, size: CropSize, *degradations: bool) -> Iterator[str]:

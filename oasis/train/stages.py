@@ -70,7 +70,7 @@ class CropSize:
 
 @dataclass(frozen=True, kw_only=True)
 class Stage:
-    """Some steps with one goal.
+    """A training stage: a number of steps with one objective.
 
     `trains`: the `decoder` learns to reconstruct HR clips from their noisy latents; the `transformer` learns through
     the frozen decoder; `all` learn together. `losses` are weights by name. The learning rate warms up over `warmup`
@@ -88,7 +88,7 @@ class Stage:
 
     @property
     def compares_pixels(self) -> bool:
-        """Whether a loss reads the clean clips, and not their latents alone."""
+        """Whether any loss needs HR pixels rather than only latents."""
         return bool(set(self.losses) - {"latent"})
 
 
@@ -193,5 +193,5 @@ _OPTIONAL = ("rule", "features", "crops", "trial")
 EARLIER_PRESETS = {
     name: preset.as_dataclass(Preset, optional=_OPTIONAL) for name, preset in _FILE.pop("earlier").mapping().items()
 }
-"""What presets of these names were in older versions, for the runs and the shards that those left."""
+"""Legacy forms of the presets, for runs and shards made by older versions."""
 PRESETS = {name: preset.as_dataclass(Preset, optional=_OPTIONAL) for name, preset in _FILE.items()}

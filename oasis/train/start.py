@@ -38,7 +38,7 @@ stay uniform for hundreds of steps."""
 Sample = tuple[Float[Tensor, "n i"], Float[Tensor, "n o"]]
 """Rows of inputs, and the outputs of each."""
 RIDGE = 1e-4
-"""Of the maps from pixels to latents; with less, their weights grow and cancel each other, which bfloat16 cannot."""
+"""Ridge of the pixel-to-latent fits. With less, large weights cancel each other, which fails in bfloat16."""
 
 
 def new_model(preset: Preset, source: CropSource, sizes: tuple[CropSize, ...], seed: int) -> Oasis:
@@ -74,7 +74,7 @@ def load_trained_model(model: str, routing: Path | None, preset: Preset) -> Oasi
 
 @torch.no_grad()
 def reopen_gates(model: Oasis, source: CropSource, size: CropSize, seed: int) -> None:
-    """Open the gates of a small model and scale its output to the errors on new crops; what it computes stays the same.
+    """Reparametrise a small model without changing its output: reset gates to 1, and rescale to the new errors.
 
     Training leaves some gates nearly closed, and an output scaled to small errors; from there new degradations are
     learned several times more slowly.
@@ -125,12 +125,12 @@ def load_backbone(
     names: Foreign | None = None,
     encoder: WanEncoder | None = None,
 ) -> Tensor | None:
-    """Fill the transformer with Wan2.1's weights, but for the patch embedding, which reads pixels here, not latents.
+    """Load Wan2.1's weights into the transformer, except the patch embedding, which takes pixels here.
 
-    `embedding` says how that one starts. `least-squares`: as the pretrained one after the best linear map from the
-    pixels of a patch to its latents, and the skip is fitted to the same crops; those without latents need the
-    `encoder`. The R^2 of the skip's estimate is returned, per latent channel. `random`: as in an untrained Wan2.1 and
-    with a skip that gives 0, for comparison. `names`: the naming of the file's tensors, detected by default.
+    With `embedding="least-squares"`, the patch embedding is the pretrained one composed with the best linear map from a
+    patch's pixels to its latents. The skip is fitted to the same crops, and its R^2 per latent channel is returned;
+    crops without latents need `encoder`. With `"random"`, a baseline, the embedding is initialised as in an untrained
+    Wan2.1 and the skip outputs 0. `names` is the naming scheme of the tensors, detected by default.
     """
     config = model.config.dit
     with torch.device("meta"):
@@ -166,7 +166,7 @@ def fit_to_latents(model: Oasis, pretrained: nn.Conv3d, pairs: Sequence[tuple[Te
 
 @torch.no_grad()
 def _clear_skip(skip: LinearSkip) -> None:
-    """Let a skip that cannot be fitted give 0, the mean of normalised latents."""
+    """Make an unfitted skip output 0, the mean of normalised latents."""
     for parameter in skip.parameters():
         parameter.zero_()
     skip.residual_std.fill_(1)
@@ -238,8 +238,8 @@ def fit_skip(
 def initialise_whitening(embedding: nn.Conv3d, samples: Float[Tensor, "n i"]) -> None:
     """Fold the whitening of the input channels into a patch embedding with unit-variance outputs.
 
-    The channels' variances span six orders of magnitude; without whitening the norms of the network drown the detail.
-    Variances below a millionth of the largest count as that.
+    The channel variances span six orders of magnitude; without whitening, the network's norms suppress the detail.
+    Variances are clamped to a millionth of the largest.
     """
     mean, values, vectors = principal_components(samples)
     whitening = vectors / (values.clamp(min=1e-6 * float(values.max()))).sqrt()
@@ -291,7 +291,7 @@ def least_squares(samples: Iterable[Sample], ridge: float) -> AffineFit:
 
 
 def compose_embedding(embedding: nn.Conv3d, pretrained: nn.Conv3d, fit: AffineFit) -> None:
-    """Set a patch embedding to a pretrained one after the map of a fit between whole patches, in float64."""
+    """Set `embedding` to the fitted affine map followed by the pretrained embedding, composed in float64."""
     weight, bias = (tensor.double().cpu() for tensor in pretrained.state_dict().values())
     composed = weight.flatten(1) @ fit.weight.T
     embedding.load_state_dict(

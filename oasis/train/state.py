@@ -29,7 +29,7 @@ DIVERGED, DOUBTFUL = 4.0, 1.5
 
 @dataclass(kw_only=True)
 class TrainingState:
-    """A place in a run; tensors are whole and on the CPU. Between stages there is neither optimiser nor average."""
+    """A checkpoint, with unsharded CPU tensors. Between stages it has no optimiser state or weight average."""
 
     stage: int
     step: int
@@ -113,11 +113,11 @@ class Log:
         self.progress = tqdm(total=stage.steps, initial=step, desc=stage.name, unit="step", dynamic_ncols=True)
 
     def write_step(self, number: int, row: Mapping[str, float]) -> None:
-        """Show a step, and write it if its turn has come."""
+        """Update the progress bar, and log every `EVERY`-th step."""
         if number % EVERY == 0:
             try:
                 self._write_row(number, row)
-            except OSError as error:  # of a full disk it names no file
+            except OSError as error:  # a full disk's error has no file name
                 raise OSError(error.errno, error.strerror, str(self.path)) from error
             self.progress.set_postfix(loss=f"{row['loss']:.4f}")
         self.progress.update()
@@ -177,5 +177,5 @@ class DivergenceWatch:
 
     @property
     def is_healthy(self) -> bool:
-        """Whether the present weights are worth keeping."""
+        """Whether the current weights are good enough to checkpoint."""
         return self.steps < SETTLING or self.average <= DOUBTFUL * self.lowest

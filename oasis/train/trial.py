@@ -26,16 +26,16 @@ from oasis.train.state import restore_weights
 RECORD = "trial.json"
 CROPS, STEPS = 8, 200
 DECODED = 0.5
-"""Most error of decoded latents, at the size of the LQ crops, in variances of these crops."""
+"""Maximum MSE of decoded latents at LQ resolution, relative to the variance of the LQ crops."""
 START = 1.5
-"""Most first loss, in errors of z; a velocity that is taken for the latents gives about 2 or more."""
+"""Maximum initial loss, relative to the linear estimate's error. Mistaking velocity for latents gives 2 or more."""
 LEARNED = 0.8
-"""Share of its first value, and of the error of z, to which the loss of `CROPS` crops must fall within `STEPS`."""
+"""The loss on `CROPS` crops must fall to this fraction of its initial value and of the linear estimate's error."""
 _ADVICE = "Nothing was trained; pass --no-trial to train anyway"
 
 
 def try_run(model: Oasis, run: TrainingRun) -> dict[str, Any]:
-    """Try a run in one process, and write what was found into its folder; ValueError says which check failed."""
+    """Run the sanity checks in one process and write trial.json; raise UserError if a check fails."""
     weights = {name: tensor.clone() for name, tensor in gather_tensors(model.state_dict()).items()}
     model.to(run.processes.device).train()
     found: dict[str, Any] = {}
@@ -70,7 +70,7 @@ def _check_decoding(model: Oasis, run: TrainingRun, batch: Batch) -> float:
     if batch.latents is not None:
         latents = batch.latents[:, :, :1].to(model.device)
     else:
-        assert run.encoder is not None  # a run without latents and without it has been refused
+        assert run.encoder is not None  # a run with neither latents nor encoder was rejected earlier
         latents = run.encoder.encode(batch.clean[:, :, :1].to(model.device))
     decoded = model.run_decoder(latents, lq)
     small = reduce(decoded, "b c t (h fh) (w fw) -> b c t h w", "mean", fh=model.scale, fw=model.scale)
@@ -86,7 +86,7 @@ def _check_decoding(model: Oasis, run: TrainingRun, batch: Batch) -> float:
 
 def _learn_by_heart(trainer: Trainer, batches: Sequence[Batch]) -> dict[str, float]:
     """Check the first loss, then train on the same batches until the loss has fallen."""
-    errors: list[float] = []  # in errors of z
+    errors: list[float] = []  # relative to the linear estimate's error
     for step, batch in zip(range(STEPS), itertools.cycle(batches)):
         errors.append(1 - trainer.train_step(step, batch)["explained"])
         if len(errors) < len(batches):
@@ -117,7 +117,7 @@ def _check_start(first: float) -> None:
 
 
 def _time_step(model: Oasis, run: TrainingRun, index: int) -> float:
-    """Return the mean seconds of a stage's steps, after one in which kernels are chosen and the optimiser is filled."""
+    """Return the mean seconds per step of a stage, after a warm-up step."""
     stage = run.stages[index]
     corpus = make_corpus(run, index)
     batches = [corpus.batch(number) for number in range(len(stage.sizes))]

@@ -32,11 +32,11 @@ ADVICE = (
 )
 """The message for when none of `FILM_NETWORKS` is installed."""
 SCALE = 4
-"""What all of these enlarge by."""
+"""The upscaling factor of all these networks."""
 PIXELS_OF_ATTENTION = 6800
-"""Pixels of a tile at which attention takes as long as all else (routed, CPU, by `oasis estimate --tile`)."""
+"""Tile area in pixels at which attention takes half of the time (routed, CPU, from `oasis estimate --tile`)."""
 SMALLEST_TILE = 32
-"""Rows or columns of a tile, at least: in smaller ones the network sees too little of what moves."""
+"""Minimum tile side; smaller tiles give the network too little context for motion."""
 
 
 LARGE_FRAME = 1280 * 720
@@ -66,9 +66,9 @@ def choose_network(outputs: Iterable[Path], *, replace: bool = False) -> tuple[s
 
 
 def choose_tiling(out: Path, height: int, width: int) -> Tiling:
-    """Return tiles for frames of this size: those that the output was made or begun with, else the cheapest."""
+    """Return the tiling recorded for an existing or partial output, or else the fastest for this frame size."""
     settings = _recorded_settings(out)
-    if settings.get("model") == PRESETS[DENSE].name and "tile" in settings:  # `oasis repair` notes none
+    if settings.get("model") == PRESETS[DENSE].name and "tile" in settings:  # `oasis repair` records no tile
         return Tiling.of(*map(int, settings["tile"].split("x")))
     return cheapest_tiling(height, width)
 
@@ -76,7 +76,7 @@ def choose_tiling(out: Path, height: int, width: int) -> Tiling:
 def cheapest_tiling(height: int, width: int) -> Tiling:
     """Return the tiles in which frames of this size are fastest on a CPU, by `PIXELS_OF_ATTENTION`.
 
-    Large frames come in chunks of 9, which still hold a group of bad frames and good ones beside it.
+    Large frames use chunks of 9 frames, still enough for a run of damaged frames and its clean neighbours.
     """
 
     def cost(division: tuple[tuple[int, int], tuple[int, int]]) -> float:
@@ -89,7 +89,7 @@ def cheapest_tiling(height: int, width: int) -> Tiling:
 
 
 def _divisions(length: int) -> list[tuple[int, int]]:
-    """Return numbers of tiles for a side, each with the shortest even length that covers it."""
+    """Return candidate (tile count, tile length) pairs, with the shortest even length that covers the side."""
     overlap = Tiling().overlap
     return [
         (count, 2 * -(-(length + overlap * (count - 1)) // (2 * count)))
@@ -98,19 +98,19 @@ def _divisions(length: int) -> list[tuple[int, int]]:
 
 
 def _known_network(settings: Mapping[str, Any]) -> str | None:
-    """Return the network of recorded settings by its name for `--model`, None if there is none or it has no name."""
+    """Return the `--model` name of the network in recorded settings, or None if it is not a known network."""
     if "code_sha256" in settings:
         return None
     if settings.get("model") in networks.NAMES:
         return str(settings["model"])
-    # Anybody's model may be called like ours, but not have its weights.
+    # A user's model may share a name with a bundled one, so compare the weights.
     hashes = {name: packaged_routing(name).weights_sha256 for name in TRAINED}
     hashes |= {name: name.partition("@")[2] for name in EARLIER}
     return next((name for name, start in hashes.items() if settings.get("weights_sha256", "").startswith(start)), None)
 
 
 def _recorded_settings(out: Path) -> Mapping[str, Any]:
-    """Return the settings with which an output was begun or made, none if it was not."""
+    """Return the recorded settings of a finished or partial output, or an empty mapping."""
     records = [FinishedSegments.beside(out).folder / runs.SETTINGS_FILE]
     if out.exists():
         records.append(record_path(out, RECORD))

@@ -48,7 +48,7 @@ class Chunk(Generic[_Frame]):
 
     @property
     def final_count(self) -> int:
-        """How many frames are final once it is joined to the chunk before."""
+        """The number of frames that are final after blending with the previous chunk."""
         return len(self.frames) - self.overlap_after
 
 
@@ -59,7 +59,7 @@ def chunks(frames: Iterable[tuple[_Frame, bool]], tiling: Tiling) -> Iterator[Ch
     """
     pending: list[_Frame] = []
     first = overlap = scene = 0
-    end: Any = (None, True)  # ends the last scene as another one would
+    end: Any = (None, True)  # sentinel that ends the last scene
     for frame, starts_scene in itertools.chain(frames, [end]):
         if pending and (starts_scene or len(pending) == tiling.frames):
             overlap_after = 0 if starts_scene else tiling.overlap_frames
@@ -141,8 +141,8 @@ def _upscale_frame_by_frame(
         if output is not None:
             check_output(output[:, :, None], lq[:, :, None], "the video", range(number, number + 1))
             levels = video.from_network(output)[0]
-        assert levels is not None  # the first frame is never as one before
-        yield levels.clone()  # whoever changes a frame must not change the next one, which may be the same
+        assert levels is not None  # the first frame is always computed
+        yield levels.clone()  # unchanged frames share a tensor, and the caller may modify it
 
 
 def retry_in_smaller_tiles(
@@ -180,9 +180,9 @@ def retry_in_smaller_tiles(
 
 
 def check_output(output: Float[Tensor, "1 3 t y x"], lq: Float[Tensor, "1 3 t h w"], name: object, span: range) -> None:
-    """ValueError, naming the frame, if an output has NaN or infinity, or is of one colour although its input is not."""
+    """Raise UserError if a frame has NaN or infinity, or is a single colour although its input is not."""
     if output.sum(dtype=torch.float32).isfinite() and _contrast(output[..., ::4, ::4]).min() >= _FLAT:
-        return  # the rest takes as long as some networks
+        return  # fast path: the full check takes as long as some networks
     finite = output.isfinite().flatten(3).all(dim=3)[0].all(dim=0)
     output_contrast, input_contrast = _contrast(output), _contrast(lq)
     for number, is_finite, contrast, expected_contrast in zip(
@@ -201,7 +201,7 @@ def check_output(output: Float[Tensor, "1 3 t y x"], lq: Float[Tensor, "1 3 t h 
 
 
 def _contrast(clip: Float[Tensor, "1 3 t h w"]) -> Float[Tensor, "t"]:
-    """Return the standard deviation of every frame in grey levels of 255, that of the liveliest colour."""
+    """Return each frame's standard deviation on a 0..255 scale, taking the maximum over colour channels."""
     return (clip[0].float().flatten(2).std(dim=2, correction=0).amax(dim=0) * 127.5).cpu()
 
 

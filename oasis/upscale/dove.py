@@ -26,9 +26,9 @@ LARGEST_TILE = (97, 192, 336)
 """Frames, rows and columns of the input; the authors advise less than 1360x768 pixels of output and 100 frames."""
 TIMESTEP = 399.0
 SEED = 42
-"""Of the latents that are drawn, as the official script draws them for the first clip of a run."""
+"""Seed for sampling the latents, matching the official script on the first clip of a run."""
 PROMPT = Path("prompt_embeddings", f"{files.sha256_of_text('')}.safetensors")
-"""The embedded empty prompt, where the official repository keeps it: beside the folder of the weights."""
+"""Path of the empty prompt's embedding, relative to the parent of the weights folder, as in the official code."""
 
 
 class Dove(PublishedNetwork):
@@ -53,7 +53,7 @@ class Dove(PublishedNetwork):
 
     @torch.no_grad()
     def forward(self, lq: Float[Tensor, "1 3 t h w"]) -> Float[Tensor, "1 3 t y x"]:
-        """Return a clip in [-1, 1] that is 4 times as large, of a clip in [-1, 1] of any length and size."""
+        """Upscale a clip in [-1, 1] of any length and size by a factor of 4."""
         t, h, w = lq.shape[2:]
         with section("encoder"):
             enlarged = F.interpolate(_pad(lq), scale_factor=(1, SCALE, SCALE), mode="trilinear")
@@ -72,15 +72,15 @@ class Dove(PublishedNetwork):
         inputs = CogVideoX(self.network, self.vae, {}).arguments(latents, latents, self.prompt, TIMESTEP)
         noised = inputs["hidden_states"]
         velocity = self.network(**inputs, return_dict=False)[0]
-        # sqrt(a) noised - sqrt(1 - a) velocity: the formula of a velocity, with these two in the places of noise and
-        # clip
+        # The clean latents are sqrt(a) * noised - sqrt(1 - a) * velocity. `get_velocity` computes this when the two are
+        # passed as noise and sample.
         clean = self.scheduler.get_velocity(velocity, noised, inputs["timestep"])
         clean = rearrange(clean, "b f c i j -> b c f i j")
-        return clean[:, :, -latents.shape[2] :]  # without what filled the first patch
+        return clean[:, :, -latents.shape[2] :]  # drop the padding of the first patch
 
 
 def _pad(lq: Float[Tensor, "1 3 t h w"]) -> Float[Tensor, "1 3 f i j"]:
-    """Repeat the last frame up to 8k+1, and put black rows and columns below and to the right up to multiples of 16."""
+    """Repeat the last frame up to 8k+1 frames, and pad the bottom and right with black to multiples of 16."""
     t, h, w = lq.shape[2:]
     longer = torch.cat([lq, lq[:, :, -1:].expand(-1, -1, -(t - 1) % 8, -1, -1)], dim=2)
     return F.pad(longer, (0, -w % 16, 0, -h % 16), value=-1.0)

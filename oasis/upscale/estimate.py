@@ -29,24 +29,24 @@ from oasis.upscale.work import SINGLE_PROCESS, SegmentWorker, fastest_kernels
 from oasis.video.film import read_frames
 
 SAMPLE = 96
-"""Frames from the start of a video that are enough to learn what reading it costs, and how scenes divide it."""
+"""Number of initial frames used to estimate the decoding cost and the frequency of scene cuts."""
 CALLS = 3
 """Timed calls for each size of tile, if they are short."""
 FEW = 3
 """Frames on which a recurrent network is timed."""
 _LONG_CALL = 2.0  # seconds; the first call is slower than the others, but not by that much
-_PIECE = 128  # rows and columns on which a CPU times networks that take whole frames
-_WRITTEN_PIXELS = 4_000_000  # of the input, whose enlarged frames are encoded to time that; two frames at least
-_MOMENTS = 6  # of a video, where is looked for what changes from frame to frame
+_PIECE = 128  # side of the crop on which whole-frame networks are timed on a CPU
+_WRITTEN_PIXELS = 4_000_000  # input pixels used to time encoding; at least two frames
+_MOMENTS = 6  # positions in the video at which frame-to-frame change is sampled
 
 
 @dataclass(frozen=True, kw_only=True)
 class Estimate:
-    """Time and memory of a run on this machine as it is now, in seconds and MiB; `device_mib` is None without CUDA.
+    """Estimated time (seconds) and memory (MiB) of a run on this machine; `device_mib` is None without CUDA.
 
-    `memory_grows`: with the length of the clip, because the network keeps features of every frame. `computed` is how
-    much of the video has to be computed, the rest being as in the frame before. `exact`: scenes, chunks and tiles were
-    counted in the whole video.
+    `memory_grows` is True if the network stores features of every frame, so memory grows with the clip's length.
+    `computed` is the fraction of the video that must be computed; the rest is unchanged from the previous frame.
+    `exact` is True if scenes, chunks and tiles were counted over the whole video.
     """
 
     frames: int
@@ -63,11 +63,11 @@ class Estimate:
 
 
 class _Part(NamedTuple):
-    """What was found on a part: `network_seconds` are for a frame, or for all that were read, see there."""
+    """Measurements on a sample. `network_seconds` is per frame in `_try_piece`, and a total in `_try_tiles`."""
 
     tiling: Tiling
     network_seconds: float
-    writing_seconds: float  # for a frame, with reading it
+    writing_seconds: float  # per frame, including decoding
     host_mib: float
     device_mib: float
 
@@ -76,13 +76,13 @@ class _Part(NamedTuple):
 def estimate(
     model: Network, job: Job, *, frames: int | None = None, log: Callable[[str], Any] = lambda text: None
 ) -> Estimate:
-    """Predict a run on a video of so many frames, of which the job's source may describe only the first ones.
+    """Estimate a run on a video with `frames` frames; the job's source may cover only the first of them.
 
     If memory runs out, the estimate continues with smaller tiles, as the run would, and tells `log`. Errors are those
     of `upscale_clip`.
     """
     frames = frames or len(job.times)
-    longer = frames / len(job.times)  # than what is read here
+    longer = frames / len(job.times)  # extrapolation factor from the sample
     start = time.perf_counter()
     lengths = Counter[int]()
     first = 0
@@ -113,7 +113,7 @@ def estimate(
         chunks=round(lengths.total() * longer),
         tiles=round(lengths.total() * longer) * part.tiling.calls((1, *size)).total(),
         network_seconds=network_seconds * longer,
-        # A run reads a video twice: at first to its end, to find damage.
+        # A run decodes the video twice; the first pass checks it for damage.
         other_seconds=(reading_seconds + max(part.writing_seconds, reading_seconds)) * frames,
         host_mib=part.host_mib + feature_mib if on_cpu else part.host_mib,
         device_mib=None if on_cpu else part.device_mib + feature_mib,
@@ -124,9 +124,9 @@ def estimate(
 
 
 def _try_piece(model: PublishedNetwork, job: Job, first: int, log: Callable[[str], Any]) -> _Part:
-    """Time a network on a piece of a frame, and all else on the first frames; return seconds for a frame.
+    """Time the network on a crop, and decoding and encoding on the first frames; return seconds per frame.
 
-    What whole frames take of memory is known without computing them.
+    The memory for whole frames is estimated without computing them.
     """
     size = (job.source.height, job.source.width)
     device = model.device
@@ -155,9 +155,9 @@ def _try_piece(model: PublishedNetwork, job: Job, first: int, log: Callable[[str
 
 
 def _try_tiles(model: Network, job: Job, first: int, lengths: Counter[int], log: Callable[[str], Any]) -> _Part:
-    """Upscale the first frames, in which the network runs once on each size of tile; return seconds for all `lengths`.
+    """Upscale the first frames, timing the network on each tile size; return the total seconds for `lengths`.
 
-    Their memory is that of the whole run, whose chunks may be longer.
+    Peak memory is extrapolated to the longest chunk of the run.
     """
     timed = _TimedNetwork(model)
     used_mib = psutil.Process().memory_info().rss / 2**20
@@ -170,7 +170,7 @@ def _try_tiles(model: Network, job: Job, first: int, lengths: Counter[int], log:
         for size in calls.keys() - timed.seconds.keys():
             timed(torch.zeros(1, 3, *size).to(model.device, model.dtype))
     peaks = peak_memory_mib(model.device)
-    longer = max(1.0, max(lengths) / first)  # than what was in memory here
+    longer = max(1.0, max(lengths) / first)  # ratio of the longest chunk to the sample
     return _Part(
         tiling=tiling,
         network_seconds=sum(count * timed.seconds[size] for size, count in calls.items()),
@@ -181,7 +181,7 @@ def _try_tiles(model: Network, job: Job, first: int, lengths: Counter[int], log:
 
 
 def _write_frames(model: Network, job: Job, first: int, log: Callable[[str], Any]) -> tuple[float, Tiling]:
-    """Make the first frames of an output and drop them; return the seconds that each took, and the tiling."""
+    """Upscale the first frames to a temporary output; return the seconds per frame, and the tiling."""
     with tempfile.TemporaryDirectory() as folder:
         first_job = replace(job, out=Path(folder, f"out{job.out.suffix}"), frames=first)
         worker = SegmentWorker(
@@ -193,7 +193,7 @@ def _write_frames(model: Network, job: Job, first: int, log: Callable[[str], Any
 
 
 def _share_of_film(model: SingleImage, job: Job, frames: int) -> float:
-    """Return how much of a video a network has to compute, by some moments of it."""
+    """Estimate the fraction of a video that must be computed, from a few sampled positions."""
     view = view_for_parts(model)
     film = replace(job.source, frames=frames)
     numbers = sorted({frames * (2 * moment + 1) // (2 * _MOMENTS) for moment in range(_MOMENTS)})
@@ -204,14 +204,14 @@ def _share_of_film(model: SingleImage, job: Job, frames: int) -> float:
 
 
 def _time_calls(call: Callable[[], Tensor], device: torch.device) -> float:
-    """Return the seconds that a call takes, by several unless they are long."""
+    """Return the mean duration of several calls in seconds, or that of a single call if it is slow."""
     clock = wall_clock(device)
     first = clock(call)[TOTAL]
     return first if first > _LONG_CALL else fmean(clock(call)[TOTAL] for _ in range(CALLS))
 
 
 class _TimedNetwork(PublishedNetwork):
-    """Stands in for a network: runs and times it on the first tile of every size, and only enlarges the others."""
+    """Proxy that times the network on the first tile of each size, and returns nearest-neighbour upscales."""
 
     network: Any
 
@@ -219,7 +219,7 @@ class _TimedNetwork(PublishedNetwork):
         super().__init__(model.name, model.scale, model)
         self.place = self.place.to(model.device, model.dtype)
         self.seconds: dict[tuple[int, int, int], float] = {}
-        self.spent = 0.0  # seconds in here, which are not reading, mixing or encoding
+        self.spent = 0.0  # seconds in `forward`, to subtract from the I/O time
 
     def forward(self, lq: Float[Tensor, "1 3 t h w"]) -> Float[Tensor, "1 3 t y x"]:
         start = time.perf_counter()

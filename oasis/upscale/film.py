@@ -62,14 +62,14 @@ def upscale_file(
     job = plan_job(loaded.model, path, out, options or UpscaleOptions(), log)
     with progress_bar(job, shown=progress is None, leave=False) as bar:
         finished = upscale_clip(loaded, job, progress=progress or bar.update, log=log)
-    assert finished is not None  # only processes beside the first get nothing
+    assert finished is not None  # only ranks other than 0 get None
     return finished
 
 
 def plan_job(model: Network, path: Path, out: Path, options: UpscaleOptions, log: Callable[[str], Any]) -> Job:
-    """Read a clip, and return the job that upscales it; ValueError if that cannot end well.
+    """Probe a clip and return the job that upscales it; raise UserError for an invalid input or option.
 
-    `log` gets what the user should know of the clip.
+    `log` receives notes about the clip for the user.
     """
     out = out.resolve() if out.is_symlink() else out
     source = describe_source(path, fps=options.fps or FPS, frames=options.frames)
@@ -99,12 +99,12 @@ def plan_job(model: Network, path: Path, out: Path, options: UpscaleOptions, log
 
 
 def sees_whole_clips(model: Network, options: UpscaleOptions) -> bool:
-    """Return whether a network gets all frames of a clip at once, scenes and all."""
+    """Return whether the network processes the whole clip at once, ignoring scene cuts."""
     return isinstance(model, Recurrent) and options.tiling is None
 
 
 def progress_bar(job: Job, *, shown: bool = True, leave: bool = True) -> "tqdm[Any]":
-    """Return a bar of a job's frames, which appears on a terminal if they take long."""
+    """Return a progress bar over a job's frames, shown on a terminal after a short delay."""
     return tqdm(
         desc=job.source.path.name,
         unit="frame",

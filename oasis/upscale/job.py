@@ -46,12 +46,12 @@ class FilmJob:
 
     @property
     def record(self) -> Path:
-        """Where the record lies: in a folder of PNG, or beside a file."""
+        """The path of the record: inside a folder of PNG files, or next to a file."""
         return record_path(self.out, self.record_name)
 
     def finished(self, settings: Mapping[str, Any]) -> dict[str, Any] | None:
-        """Return the record if the output is still what these settings made, in whatever version; else None."""
-        with contextlib.suppress(OSError, ValueError, KeyError, TypeError, AttributeError):  # there is none
+        """Return the record if the output is unmodified and was made with these settings by any version, or None."""
+        with contextlib.suppress(OSError, ValueError, KeyError, TypeError, AttributeError):  # no valid record
             record: dict[str, Any] = json.loads(self.record.read_text(encoding="utf-8"))
             is_same = compat.with_recorded_values(record, settings) == settings
             if is_same and record[self.hash_name] == folders.hash_clip_files(self.out):
@@ -64,10 +64,10 @@ class FilmJob:
         files.write_text(self.record, json.dumps(record, indent=1, allow_nan=False) + "\n")
 
     def write_output(self, segments: Sequence[Path], folder: Path, settings: Mapping[str, Any]) -> dict[str, Any]:
-        """Join segments to the output, which appears whole and after its record; return the record with its hash.
+        """Join the segments into the output atomically, and return the record with the output's hash.
 
-        Its "notes" say what was converted or lost. If it is stopped between both, the record lets the next run replace
-        what it left. `folder` is for temporary files.
+        A preliminary record is written first, so that the next run may replace what an interrupted one left. The
+        record's "notes" list what was converted or lost. `folder` holds temporary files.
         """
         versions = {name: version(name) for name in ("torch", "av", "imageio-ffmpeg")}
         record = dict(settings) | {
@@ -108,7 +108,7 @@ Segment: TypeAlias = tuple[Chunk[Pixels], ...]
 
 
 FrameObserver: TypeAlias = Callable[[Iterator[tuple[Pixels, bool]]], Iterator[tuple[Pixels, bool]]]
-"""Sees all frames of a clip on their way, with whether they start a scene, and passes them on unchanged."""
+"""Pass-through hook over all (frame, starts a scene) pairs of a clip."""
 
 
 def segments(job: Job, observe: FrameObserver = iter) -> Iterator[Segment]:
@@ -121,7 +121,7 @@ def segments(job: Job, observe: FrameObserver = iter) -> Iterator[Segment]:
 
 
 def settings_of_frames(settings: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the settings of an output without its other streams, which have no say in its frames."""
+    """Return the settings without the copied streams, which do not affect the frames."""
     return {**settings, "target": {name: value for name, value in settings["target"].items() if name != "carried"}}
 
 
@@ -131,7 +131,7 @@ def frame_range(segment: Segment) -> range:
 
 
 def format_time(seconds: float) -> str:
-    """Return a time as players show it."""
+    """Format seconds as M:SS or H:MM:SS."""
     minutes, rest = divmod(int(seconds), 60)
     hours, minutes = divmod(minutes, 60)
     return f"{hours}:{minutes:02}:{rest:02}" if hours else f"{minutes}:{rest:02}"
@@ -145,7 +145,7 @@ class FinishedSegments(runs.Store):
 
     @classmethod
     def beside(cls, out: Path) -> "FinishedSegments":
-        """Return the folder of an output."""
+        """Return the segment store of an output."""
         return cls(out.with_name(f".{out.name}.parts"))
 
     @contextlib.contextmanager
@@ -156,10 +156,10 @@ class FinishedSegments(runs.Store):
         log: Callable[[str], Any],
         choose_kernels: Callable[[], Mapping[Pattern, str]] = dict,
     ) -> Iterator[dict[int, dict[str, Any]]]:
-        """Keep other programs out, check the settings, and yield the notes of finished segments.
+        """Lock the folder, check the settings, and yield the records of finished segments.
 
-        Without segments, the settings are noted with the dense kernels that `choose_kernels` returns, which then hold
-        for all. If the block fails, it is said that segments are kept; the folder of none is removed.
+        A new run stores its settings and the dense kernels from `choose_kernels`, which all segments then use. If the
+        block raises, the user is told how to resume, or the folder is removed if no segment is finished.
         """
         settings = settings_of_frames(settings)
         with files.locked_folder(self.folder):
@@ -184,12 +184,12 @@ class FinishedSegments(runs.Store):
                 raise
 
     def kernels(self) -> dict[Pattern, str]:
-        """Return the noted dense kernels by pattern."""
+        """Return the recorded dense kernel of each pattern."""
         names = json.loads((self.folder / runs.SETTINGS_FILE).read_text(encoding="utf-8")).get("kernels", {})
         return {parse_pattern(pattern): name for pattern, name in names.items()}
 
     def path(self, number: int) -> Path:
-        """Return where a segment lies: a file, or a folder of PNG."""
+        """Return the path of a segment: a file, or a folder of PNG files."""
         return self.folder / f"segment-{number:06d}"
 
     def add(
@@ -202,9 +202,9 @@ class FinishedSegments(runs.Store):
         tile: str,
         computed_share: Callable[[], float] = lambda: 1.0,
     ) -> None:
-        """Encode a segment, then write its note, which marks it as finished.
+        """Encode a segment, then write the record that marks it as finished.
 
-        `computed_share` says how much of it was computed, and is asked once all its images were.
+        `computed_share` is called after `pictures` is exhausted, and returns the fraction that was computed.
         """
         path = self.path(number)
         write_segment(path, pictures, target)
@@ -212,17 +212,17 @@ class FinishedSegments(runs.Store):
         self.put(path.name, note | {"computed": computed_share()})
 
     def notes(self) -> dict[int, dict[str, Any]]:
-        """Return the notes of finished segments by number."""
+        """Return the records of finished segments, by segment number."""
         found = {path.stem: self.get(path.stem) for path in sorted(self.folder.glob("segment-*.json"))}
         return {int(name.removeprefix("segment-")): note for name, note in found.items() if note is not None}
 
     def computed_share(self) -> float:
-        """Return how much of all frames was computed, the rest being as in the frame before."""
+        """Return the fraction of all pixels that was computed rather than reused from the previous frame."""
         shares = [(note["frames"][1] - note["frames"][0], note.get("computed", 1.0)) for note in self.notes().values()]
         return sum(frames * share for frames, share in shares) / sum(frames for frames, _ in shares)
 
     def intact_notes(self) -> dict[int, dict[str, Any]]:
-        """Return the notes of segments whose files are intact, which some may not be after a power failure."""
+        """Return the records of segments whose files match their hash; a power failure can corrupt others."""
         notes = {}
         for number, note in self.notes().items():
             with contextlib.suppress(ValueError, OSError):

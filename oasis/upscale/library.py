@@ -82,9 +82,9 @@ def upscale_video(
 def assign_outputs(
     paths: Sequence[Path | str], largest_scale: int, name: str, *, scale: int | None, photos: bool, overwrite: bool
 ) -> dict[Path, Path]:
-    """Return all clips with their outputs, which a network of this name and factor is to make.
+    """Map each input clip to its output path, for a network with this name and maximum scale.
 
-    `paths` and errors as in `outputs.assign_output_paths`. `photos`: whether images may be clips of their own.
+    See `outputs.assign_output_paths` for `paths` and errors. With `photos`, images may count as separate clips.
     """
     scale = largest_scale if scale is None else scale
     if scale < 1 or largest_scale % scale:

@@ -7,14 +7,14 @@ from oasis.networks.base import PublishedNetwork, SingleImage
 from oasis.runs import limits
 
 _BYTES_OF_PIXEL = 28
-"""What a pixel of an enlarged frame takes while tiles are blended and levels rounded: two copies, and a weight."""
+"""Bytes per output pixel during tile blending and rounding: two copies and a weight."""
 
 
 def tiles_that_fit(model: SingleImage, name: object, size: tuple[int, int], tiling: Tiling) -> Tiling:
     """Return a tiling for frames of this size (rows, columns), halved until there is memory for the network.
 
-    ValueError, with the clip's name, if the enlarged frame does not fit by itself. On CUDA nothing is changed: torch
-    says there when memory ends, but Linux kills a program that writes to more than there is.
+    Raises UserError if the output frame alone does not fit. On CUDA the tiling is returned unchanged, because torch
+    raises a recoverable error there; on a CPU, Linux would kill the process.
     """
     if model.device.type != "cpu":
         return tiling
@@ -39,7 +39,7 @@ def output_bytes(model: PublishedNetwork, size: tuple[int, int]) -> int:
 
 
 def network_bytes(model: PublishedNetwork, size: tuple[int, int], frames: int = 1) -> int:
-    """Return how much memory a network takes for frames of this size; 0 if it does not run without content."""
+    """Return the network's peak memory for frames of this size, or 0 if it cannot be traced from shapes alone."""
     try:
         return peak_bytes(model, 1, 3, frames, *size)
     except (AttributeError, NotImplementedError, RuntimeError, TypeError, ValueError):  # it needs values

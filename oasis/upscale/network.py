@@ -45,7 +45,7 @@ def load_network(
 
 
 def kept_bytes(model: Recurrent, clip: Source) -> int:
-    """Return how much memory a network takes for the features of every frame, until that is done."""
+    """Return the bytes of features that a recurrent network stores per frame until that frame is upscaled."""
     return int(model.network.kept) * clip.height * clip.width * model.dtype.itemsize
 
 
@@ -77,7 +77,7 @@ class WholeClipUpscaler:
         )
         self.next = span.stop
         past = None
-        if span.start:  # the frame before, and the features of all before
+        if span.start:  # restore the previous frame and the recurrent state
             state = load_file(self._state_path(span.start), device=str(self.model.device))
             past = state["frame"], state["features"]
         state = {}
@@ -90,7 +90,7 @@ class WholeClipUpscaler:
             save_file(state, temporary)
 
     def _frames_with_features(self, first: int) -> Iterator[tuple[Frame, Features]]:
-        """Return all frames from `first` on, each with what the network knows of those behind it."""
+        """Return the frames from `first` on, each with the features propagated from later frames."""
         frames: Iterable[Frame] = (
             video.to_network(video.frames_to_tensor(frame)[None]).to(self.model.device, self.model.dtype)
             for frame in islice(source.upright_frames(self.clip), first, self.frames)
@@ -104,10 +104,10 @@ class WholeClipUpscaler:
         return zip(current, self.model.network.features_ahead(frames_again), strict=True)
 
     def _check_memory(self, count: int) -> None:
-        """ValueError if there is no memory for the features of so many frames."""
+        """Raise UserError if the features of `count` frames do not fit in memory."""
         device = self.model.device
         free = limits.available_memory()
-        if device.type == "cuda":  # there it includes what torch has reserved and does not use
+        if device.type == "cuda":  # include memory that torch has reserved but not allocated
             free = (
                 torch.cuda.mem_get_info(device)[0]
                 + torch.cuda.memory_reserved(device)

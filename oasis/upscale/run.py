@@ -46,16 +46,14 @@ def upscale_clip(
 ) -> UpscaledClip | None:
     """Write the upscaled clip and its record atomically, unless both already exist.
 
-    Finished segments lie in a folder beside the output until they are joined. If a run was stopped, the same settings
-    continue from them and give the same bytes. Of several processes, each makes every n-th segment, or all make every
-    segment together (then `loaded.model` is spread over them, see `model.tokens`); the first one joins them, the others
-    return None. If memory runs out, the segment is made again in smaller tiles, which also hold for the following ones
-    and stand in the record. On CUDA the first process times the dense attention kernels once; other processes and later
-    runs use its choice.
+    Finished segments are stored next to the output until they are joined, so an interrupted run with the same settings
+    resumes and gives identical bytes. With several processes, each computes every n-th segment, or all compute every
+    segment together (`loaded.model` is then sharded, see `model.tokens`). Rank 0 joins the segments, and the others
+    return None. If memory runs out, the segment is retried with smaller tiles, which are recorded and used from then
+    on. On CUDA, rank 0 times the dense attention kernels once; other ranks and resumed runs reuse its choice.
 
-    `progress` gets numbers of finished frames, `log` messages for the user; `observe` sees all frames on their way.
-    ValueError if the clip is damaged, the network's output is degenerate, or the segments were made with other
-    settings.
+    `progress` receives counts of finished frames, `log` messages for the user, and `observe` all input frames. Raises
+    UserError if the clip is damaged, the output is degenerate, or the segments were made with other settings.
     """
     settings = _settings(loaded, job) | {"context": process.world if process.shares_segments else None}
     if (record := job.finished(settings)) is not None:
@@ -80,14 +78,14 @@ def upscale_clip(
 
 
 def _has_its_frames(job: Job, settings: dict[str, Any]) -> bool:
-    """Return whether a job's output is there with other streams, and can stand for its segments."""
+    """Return whether the existing output differs only in its copied streams, so that its frames can be reused."""
     if job.target.suffix != ".mkv" and viewing_elements(job.source, job.target.suffix):  # added to Matroska alone
         return False
     return bool(job.target.suffix) and job.finished(settings_of_frames(settings)) is not None
 
 
 def _join_again(job: Job, settings: dict[str, Any], log: Callable[[str], Any]) -> UpscaledClip:
-    """Give the frames of a finished output the streams that a job asks for."""
+    """Remux a finished output with the streams that the job requests."""
     before = json.loads(job.record.read_text(encoding="utf-8"))
     with tempfile.TemporaryDirectory(dir=job.out.parent, prefix=".joining-") as folder:
         record = before | job.write_output([job.out], Path(folder), settings)
@@ -125,10 +123,10 @@ def _join_segments(worker: SegmentWorker, count: int, settings: dict[str, Any], 
 
 
 def _check_disk_space(job: Job, parts: FinishedSegments) -> None:
-    """ValueError if the disk cannot hold even the frames that are stored without reference to others.
+    """Raise UserError if the disk cannot hold even the key frames.
 
-    Some codecs store all frames so, others one in each segment. Their size is that of the first frame, enlarged without
-    new detail.
+    Intra-only codecs store every frame as a key frame, and others at least one per segment. The size of a key frame is
+    estimated from a nearest-neighbour upscale of the first frame.
     """
     count = len(job.times)
     free = shutil.disk_usage(parts.folder).free
@@ -139,7 +137,7 @@ def _check_disk_space(job: Job, parts: FinishedSegments) -> None:
     size = sum(path.stat().st_size for path in (parts.path(0), *parts.path(0).glob("*.png")))
     if job.target.codec not in ("ffv1", "png", "prores_ks"):
         count = -(-count // (CHUNKS_PER_SEGMENT * job.tiling.frames))
-    copies = 2 if job.target.suffix or job.source.profile else 1  # segments, and what they are joined to
+    copies = 2 if job.target.suffix or job.source.profile else 1  # the segments and the joined output
     needed = copies * size * count
     if needed > free:
         raise UserError(
@@ -149,7 +147,7 @@ def _check_disk_space(job: Job, parts: FinishedSegments) -> None:
 
 
 def _settings(loaded: LoadedNetwork, job: Job) -> dict[str, Any]:
-    """Return everything that decides the output, as JSON holds it: all fields of the job except paths."""
+    """Return the JSON-serialisable settings that determine the output, including all job fields except paths."""
     model = loaded.model
     settings: dict[str, Any] = {
         "format": FORMAT,
@@ -172,7 +170,7 @@ def _settings(loaded: LoadedNetwork, job: Job) -> dict[str, Any]:
     noted_otherwise = ("source", "out", "tiling", "frames", "target")
     settings |= {field.name: getattr(job, field.name) for field in fields(job) if field.name not in noted_otherwise}
     settings["target"] = asdict(job.target)
-    del settings["target"]["notes"]  # sentences for people
+    del settings["target"]["notes"]  # informational only
     return json.loads(json.dumps(settings, default=str))
 
 

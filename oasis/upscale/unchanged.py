@@ -19,13 +19,13 @@ from oasis.networks.view import measure_view
 from oasis.video.source import Pixels
 
 CELL = 8
-"""Rows and columns of pixels that count as changed together."""
+"""Side, in pixels, of the cells in which changes are tracked."""
 WORTHWHILE = 0.9
-"""Share of a frame above which it is computed whole."""
+"""Cost, as a fraction of a frame, above which the whole frame is computed instead."""
 
 
 class Box(NamedTuple):
-    """Rows and columns of a frame, from the first to the one after the last."""
+    """A rectangle in a frame; `bottom` and `right` are exclusive."""
 
     top: int
     bottom: int
@@ -33,7 +33,7 @@ class Box(NamedTuple):
     right: int
 
     def grown(self, margin: int, height: int, width: int) -> "Box":
-        """Return it with a margin, as far as the frame goes."""
+        """Return the box expanded by `margin`, clipped to the frame."""
         return Box(
             max(self.top - margin, 0),
             min(self.bottom + margin, height),
@@ -43,7 +43,7 @@ class Box(NamedTuple):
 
     @property
     def area(self) -> int:
-        """How many places it holds."""
+        """The number of pixels or cells in the box."""
         return (self.bottom - self.top) * (self.right - self.left)
 
     def slices(self, scale: int = 1) -> tuple[slice, slice]:
@@ -64,20 +64,20 @@ class FrameUpscaler:
         self.forget()
 
     def forget(self) -> None:
-        """Compute the next frame whole, as if it were the first."""
+        """Reset the state, so that the next frame is computed in full."""
         self._before: tuple[Tensor, Tensor] | None = None  # the last frame and its output
         self._computed = self._seen = 0  # pixels
 
     @property
     def computed_share(self) -> float:
-        """How much of all frames went through the network."""
+        """The fraction of all input pixels that went through the network."""
         return self._computed / max(self._seen, 1)
 
     @torch.no_grad()
     def upscale(self, lq: Float[Tensor, "1 3 h w"], tiling: Tiling) -> Float[Tensor, "1 3 y x"] | None:
-        """Return a frame in [-1, 1] enlarged, None if it is as the one before; the next call changes what it returned.
+        """Upscale a frame in [-1, 1]; return None if it equals the previous frame.
 
-        Tiles are those of a `tiling`, whatever its number of frames.
+        The next call may modify the returned tensor in place. Only the spatial sizes of `tiling` are used.
         """
         height, width = lq.shape[2:]
         self._seen += height * width
@@ -87,11 +87,11 @@ class FrameUpscaler:
             if not changed.any():
                 return None
             is_whole = tiling.height >= height and tiling.width >= width
-            # Where the camera moves, the view is not even looked for.
+            # With camera motion, skip even measuring the receptive field.
             if is_whole and changed.float().mean() <= WORTHWHILE / 2 and self._view is not None:
                 boxes = boxes_to_compute(changed.cpu().numpy(), self._view)
         if boxes is None:
-            self._before = None  # its memory is needed
+            self._before = None  # free its memory
             size = (tiling.height, tiling.width)
             output = run_in_tiles(
                 lambda tile: [self.model(tile)], lq[:, :, None], size, tiling.overlap, self.model.scale, frames=1
@@ -123,12 +123,12 @@ class FrameUpscaler:
 
 
 def view_for_parts(model: SingleImage) -> int | None:
-    """Return a network's view; None if it sees all, or computes in half precision, where parts would differ."""
+    """Return the receptive field's radius, or None if it is unbounded or half precision would make crops differ."""
     return measure_view(model) if model.dtype == torch.float32 else None
 
 
 def share_to_compute(frames: Sequence[Pixels], view: int | None) -> float:
-    """Return how much of frames, without the first one, a network with this view computes in a `FrameUpscaler`."""
+    """Return the fraction that `FrameUpscaler` computes after the first frame, for receptive field radius `view`."""
     shares = []
     for before, frame in pairwise(frames):
         changed = (frame != before).any(axis=2)
@@ -139,10 +139,10 @@ def share_to_compute(frames: Sequence[Pixels], view: int | None) -> float:
 
 
 def boxes_to_compute(changed: Bool[ndarray, "h w"], view: int) -> list[Box] | None:
-    """Return boxes that hold all changed pixels, such that a network with this view has little to compute.
+    """Cover all changed pixels with boxes that are cheap to recompute for receptive field radius `view`.
 
-    Around each it computes twice the view: pixels within the view change, and they see as far again. None if whole
-    frames cost hardly more.
+    Each box needs a margin of `2 * view`: outputs within `view` of a change are affected, and they depend on inputs up
+    to `view` further away. Returns None if the whole frame costs hardly more.
     """
     height, width = changed.shape
     rows, columns = -(-height // CELL), -(-width // CELL)
@@ -159,7 +159,7 @@ def boxes_to_compute(changed: Bool[ndarray, "h w"], view: int) -> list[Box] | No
 
 
 def _cheapest_boxes(cells: Bool[ndarray, "rows columns"], within: Box, margin: int) -> list[Box]:
-    """Return boxes around the true cells of a box, which is divided as long as that costs less."""
+    """Cover the true cells of `within` with boxes, splitting recursively while that lowers the cost."""
     whole = _shrink_to_true(cells, within)
     cuts = [
         *((whole._replace(bottom=row), whole._replace(top=row)) for row in range(whole.top + 1, whole.bottom)),
@@ -185,5 +185,5 @@ def _shrink_to_true(cells: Bool[ndarray, "rows columns"], within: Box) -> Box:
 
 
 def _cost(boxes: list[Box], cells: Bool[ndarray, "rows columns"], margin: int) -> int:
-    """Return how many cells a network sees of boxes with their margins."""
+    """Return the number of cells in the boxes, including their margins."""
     return sum(box.grown(margin, *cells.shape).area for box in boxes)

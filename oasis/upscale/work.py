@@ -31,9 +31,9 @@ from oasis.video.source import Pixels
 
 @dataclass(frozen=True)
 class ProcessRank:
-    """This process among those that torchrun started.
+    """The rank of this process among those started by torchrun.
 
-    With `shares_segments` they make every segment together, else each makes its own.
+    With `shares_segments`, all processes compute every segment together; otherwise each computes its own.
     """
 
     rank: int
@@ -123,8 +123,8 @@ class SegmentWorker:
         self.progress = progress
         self.log = log
         self.tiling = job.tiling
-        self.made = 0  # frames of the segment at hand
-        self.fits = False  # whether the tiles were held against the free memory
+        self.made = 0  # frames finished in the current segment
+        self.fits = False  # whether the tile size was checked against free memory
         self.notes = parts.intact_notes()  # read once: segments that others finish meanwhile must not change the plan
         self.before: Chunk[Pixels] | None = None
         self.tail: Tensor | None = None  # of the chunk before; None if this process did not make it
@@ -146,14 +146,14 @@ class SegmentWorker:
         return number + 1
 
     def _note_if_finished(self, number: int, segment: Segment) -> dict[str, Any] | None:
-        """Return the note of a finished segment, unless an older version cut the clip otherwise."""
+        """Return the record of a finished segment, or None if it is missing or covers different frames."""
         note = self.notes.get(number, {})
         frames = frame_range(segment)
         return note if note.get("frames") == [frames.start, frames.stop] else None
 
     def _make_segment(self, number: int, segment: Segment) -> None:
         if isinstance(self.model, SingleImage) and not self.fits:
-            self.fits = True  # looked at once: for some networks that takes seconds
+            self.fits = True  # check only once: it takes seconds for some networks
             size = (self.job.source.height, self.job.source.width)
             fitting = tiles_that_fit(self.model, self.job.source.path, size, self.tiling)
             if fitting != self.tiling:
@@ -205,15 +205,15 @@ class SegmentWorker:
             if output is not None:
                 levels = video.from_network(downscale(output, self.model.scale // self.job.scale), dtype)
                 pixels = levels[0].permute(1, 2, 0).cpu().numpy()
-            assert pixels is not None  # the first frame of a segment is never as one before
+            assert pixels is not None  # the first frame of a segment is always computed
             del output  # it may hold a whole chunk, while the next one is made
             yield pixels
             self.made += 1
             self.progress(1)
 
     def _frame_by_frame(self, upscaler: FrameUpscaler, segment: Segment) -> Iterator[Float[Tensor, "1 3 y x"] | None]:
-        """Yield enlarged frames, None for those that are as the one before."""
-        upscaler.forget()  # so that each segment is the same whoever makes it, and when
+        """Yield upscaled frames, or None for a frame that equals the previous one."""
+        upscaler.forget()  # makes a segment independent of process and order
         for chunk in segment:
             for number, frame in zip(chunk.span, chunk.frames[: chunk.final_count], strict=False):
                 lq = video.to_network(video.frames_to_tensor(frame)[None])
@@ -253,7 +253,7 @@ class SegmentWorker:
 
 
 def _as_noted(tiling: Tiling, tile: str) -> Tiling:
-    """Return a job's tiling with the tiles that a segment was made in: smaller ones, if memory ran out."""
+    """Return `tiling` with a segment's recorded tile size, which is smaller if memory ran out."""
     if tile == str(tiling):
         return tiling
     _, height, width = map(int, tile.split("x"))
@@ -262,7 +262,7 @@ def _as_noted(tiling: Tiling, tile: str) -> Tiling:
 
 
 def downscale(frame: Float[Tensor, "1 3 y x"], factor: int) -> Float[Tensor, "1 3 h w"]:
-    """Shrink a frame by a whole factor: bicubic, antialiased."""
+    """Downscale a frame by an integer factor, with antialiased bicubic interpolation."""
     if factor == 1:
         return frame
     size = (frame.shape[2] // factor, frame.shape[3] // factor)
@@ -293,7 +293,7 @@ def fastest_kernels(model: Network, job: Job) -> dict[Pattern, str]:
         )
 
     place = f"{job.source.path}: out of memory"
-    # Nothing is said of smaller tiles: the run itself will report them.
+    # Do not log smaller tiles here: the run itself will report them.
     kernels, _ = retry_in_smaller_tiles(time_kernels, job.tiling, model, place, lambda text: None)
     if model.prompt.is_cuda:
         torch.cuda.empty_cache()

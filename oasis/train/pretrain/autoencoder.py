@@ -22,20 +22,20 @@ SIZES = (
     CropSize(batch=2, frames=5, height=48, width=48),
     CropSize(batch=1, frames=17, height=40, width=40),
 )
-"""Taken in turn: many crops for colours, long ones for the causal convolutions, wide ones for inner places."""
+"""Used in turn: many crops for colour, long ones for the causal convolutions, large ones for interior pixels."""
 PICTURES = CropSize(batch=200, frames=1, height=64, width=64)
-"""What the linear core learns from."""
+"""The training images of the linear core."""
 LEARNING_RATE = 2e-5
 KL_WEIGHT = 1e-6
 _CONSTANT = 30.0
-"""Value of one channel before the last norm of each half, which would forget the brightness without it."""
+"""Constant value of one channel before the last norm of each half; without it, the norm discards brightness."""
 _SMALL = 0.02
-"""Gain of that norm: of small values, the SiLU behind it is linear. Residual branches begin as gently."""
+"""Gain of the last norm, small enough for the next SiLU to be linear. Residual branches start with it too."""
 
 
 @torch.no_grad()
 def new_autoencoder(config: VAEConfig) -> Any:
-    """Return an AutoencoderKLWan whose layers pass their channels on, and whose encoder takes means over time."""
+    """Return an AutoencoderKLWan initialised near the identity, with an encoder that averages over time."""
     from diffusers import AutoencoderKLWan  # slow to import
 
     vae: Any = AutoencoderKLWan(base_dim=config.width, z_dim=config.channels, num_res_blocks=config.blocks)
@@ -70,7 +70,7 @@ def _pass_channels_on(weight: Tensor, name: str) -> None:
 
 
 def train_resampling(vae: Any, crops: ClipCrops, steps: int, seed: int) -> None:
-    """Train the convolutions of a new VAE that halve and double frames, without all that lies between them."""
+    """Train only the spatial downsampling and upsampling convolutions of a new VAE, skipping the other layers."""
     halving = [block.resample[1] for block in vae.encoder.down_blocks if hasattr(block, "resample")]
     doubling = [block.upsamplers[0].resample[1] for block in vae.decoder.up_blocks[:-1]]
     pictures = draw_clips(crops, PICTURES, np.random.default_rng((seed, 3)))[:, :, 0]
@@ -83,7 +83,7 @@ def train_resampling(vae: Any, crops: ClipCrops, steps: int, seed: int) -> None:
 
 
 def draw_clips(crops: ClipCrops, size: CropSize, generator: np.random.Generator) -> Float[Tensor, "b 3 t h w"]:
-    """Draw clean crops in [-1, 1]; half of them have their colours exchanged, because few videos have few colours."""
+    """Draw clean crops in [-1, 1]; half get permuted colour channels, since a few videos cover few colours."""
     clips = []
     for _ in range(size.batch):
         frames, _ = crops.draw_crop(size, generator)

@@ -18,7 +18,7 @@ from oasis.train.pretrain.descent import descend
 from oasis.train.stages import CropSize
 
 PIECE = CropSize(batch=1, frames=17, height=160, width=160)
-"""What is encoded once; batches are cut out of the latents of such pieces."""
+"""Size of the pieces that are encoded once; batches are cropped from their latents."""
 CUTS = ((10, 3, 12), (3, 5, 16), (10, 3, 12), (2, 5, 20))
 """Crops in a batch, their latent frames, and their side in latents; taken in turn."""
 LEARNING_RATE = 3e-3
@@ -78,7 +78,7 @@ def train_transformer(
 def _cut(
     latents: Float[Tensor, "b c t h w"], frames: int, side: int, generator: np.random.Generator
 ) -> Float[Tensor, "c frames side side"]:
-    """Cut a square out of a piece, from its first latent frame on, which is of another kind than the later ones."""
+    """Crop a random square from a piece, starting at its first latent frame, which is encoded differently."""
     piece = latents[int(generator.integers(len(latents)))]
     top, left = (int(generator.integers(length - side + 1)) for length in piece.shape[2:])
     return piece[:, :frames, top : top + side, left : left + side]

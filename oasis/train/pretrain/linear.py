@@ -20,11 +20,11 @@ Kernel = Float[Tensor, "_o _i 3 3"]
 Pictures = Float[Tensor, "_b _c _h _w"]
 BATCH, LEARNING_RATE = 4, 6e-3
 SPREAD = 0.5
-"""Root mean square that every channel between the convolutions begins with, about that of pixels."""
+"""Initial RMS of every intermediate channel, roughly that of pixels."""
 
 
 def train_kernels(pictures: Pictures, widths: Sequence[int], steps: int, seed: int) -> list[Kernel]:
-    """Return the kernels that halve, to so many channels each, then those that double; by the squared error."""
+    """Train with MSE, and return the downsampling kernels (`widths` channels), then the upsampling kernels."""
     halving, levels = _principal_kernels(pictures, widths)
     doubling = _least_squares_kernels(levels)
     kernels = [kernel.contiguous().requires_grad_() for kernel in (*halving, *doubling)]

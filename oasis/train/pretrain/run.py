@@ -16,12 +16,12 @@ from oasis.train.pretrain import autoencoder, flow, layouts
 
 RECORD = "pretraining.json"
 CORE_STEPS = 50
-"""Steps of the VAE's linear core for each of the whole VAE."""
+"""Training steps of the VAE's linear core per step of the full VAE."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class PretrainingRequest:
-    """Steps of the VAE and of the transformer, and the number of `pieces` of clips on whose latents that one learns."""
+    """Training steps of the VAE and the transformer, and the number of clip `pieces` encoded for the latter."""
 
     videos: Path
     vae_steps: int = 60
