@@ -17,7 +17,7 @@ from typing import Any, TextIO
 from oasis.errors import UserError
 from oasis.files import cells
 
-_NAME_START = 40  # characters of a name that temporary names repeat: all of them might be too long for the disk
+_NAME_START = 40  # characters of a name reused in temporary names, to stay within the file name limit
 
 
 @contextlib.contextmanager
@@ -30,12 +30,12 @@ def replacing_file(path: Path) -> Iterator[Path]:
     prefix = f".{path.stem[:_NAME_START]}."
     temporary = path.with_name(f"{prefix}{secrets.token_hex(4)}{path.suffix}")
     with _name_path_in_errors(path, prefix):
-        temporary.touch(exist_ok=False)  # so that a place that cannot be written is known before the work
+        temporary.touch(exist_ok=False)  # fail before the work if the folder is not writable
         mode = temporary.stat().st_mode
         try:
             yield temporary
             if temporary.stat().st_mode != mode:  # safetensors leaves files that only their owner may read
-                temporary.chmod(mode)  # which fails on network drives that a desktop has opened
+                temporary.chmod(mode)  # only if needed: chmod fails on some network mounts
             temporary.replace(path)
         finally:
             temporary.unlink(missing_ok=True)
@@ -45,8 +45,8 @@ def replacing_file(path: Path) -> Iterator[Path]:
 def replacing_folder(path: Path) -> Iterator[Path]:
     """Yield a temporary folder beside `path`; move its entries into `path` if the block succeeds, remove it if not.
 
-    Entries that `path` already has are replaced one by one; others stay. So do files inside a replaced subfolder
-    whose suffix no new file in that subfolder has, because the user must have put them there.
+    Existing entries of the same name are replaced one by one; others are kept. Inside a replaced subfolder, files whose
+    suffix does not occur among the new files are kept too, because the user must have added them.
     """
     path = Path(path)
     path.parent.mkdir(parents=True, exist_ok=True)
@@ -96,7 +96,7 @@ def write_csv(path: Path, frame: Any, digits: int | None = 6, fingerprint: Mappi
 
 
 def csv_of_dataframe(dataframe: Any, digits: int | None = 6, fingerprint: Mapping[str, Any] | None = None) -> str:
-    """Return what `write_csv` writes."""
+    """Return the CSV text that `write_csv` writes."""
     columns = []
     for _, column in dataframe.items():
         present = column.notna()
@@ -115,7 +115,7 @@ def read_csv(path: Path, **options: Any) -> Any:
     dataframe = pd.read_csv(path, skiprows=int(fingerprint_first), **options).drop(
         columns=cells.FINGERPRINT, errors="ignore"
     )
-    if fingerprint_first:  # and texts as they were
+    if fingerprint_first:  # that version did not escape cells
         return dataframe
     for name, column in dataframe.items():
         if column.dtype.kind not in "biuf" and any(cells.unescape_cell(cell) is not cell for cell in column.tolist()):
@@ -196,7 +196,7 @@ def _holds_something(path: Path) -> bool:
 
 
 def _device_and_inode(path: Path) -> tuple[int, int]:
-    # All names of a file share them.
+    # Identifies a file across all its names and links.
     status = path.stat()
     return status.st_dev, status.st_ino
 

@@ -12,7 +12,7 @@ import re
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
-# The last column of tables that say how they were made: JSON, in the first row alone unless it is very long.
+# The last column, which records a table's provenance as JSON: in the first row, or split over rows if it is long.
 FINGERPRINT = "fingerprint"
 _MAX_CELL = 32_000  # characters; spreadsheets cut off what is longer
 _NUMBER = r"[+-]?(\d+\.?\d*|\.\d+)(e[+-]?\d+)?"

@@ -103,7 +103,7 @@ def _read_storage(file: BinaryIO, dtype: torch.dtype, file_size: int) -> torch.T
 
 
 def _with_tensors(content: Any, storages: dict[str, torch.Tensor]) -> Any:
-    """Return what a pickle held, with a tensor for each view."""
+    """Return the unpickled content with each `_View` replaced by its tensor."""
     if isinstance(content, _View):
         storage = storages[content.storage]
         if not storage.numel() and all(content.size):

@@ -202,7 +202,7 @@ def read_csv_texts(path: Path, columns: Mapping[str, object], optional: Collecti
     known = [name for name in columns if name.casefold() in positions]
     if not columns.keys() - optional <= set(known):
         return TextTable(header, [], [])
-    # Earlier versions wrote the fingerprint as a comment above the header, and below it texts as they were.
+    # Earlier versions wrote the fingerprint as a comment above the header, and did not escape cells.
     comment = _find_comment(above, separator)
     read_cell: Callable[[str], str] = str if comment.startswith("# {") else cells.unescape_cell
     decimal = [at for at, name in enumerate(known) if columns[name] and separator != ","]
@@ -259,7 +259,7 @@ def _find_comment(lines: list[str], separator: str) -> str:
 def _split_off_fingerprint(table: TextTable) -> TextTable:
     """Remove the last column, and join its cells into the table's fingerprint."""
     fingerprint = "".join(row.pop() for row in table.rows)
-    filled = [at for at, row in enumerate(table.rows) if any(row)]  # others hold a part of the fingerprint alone
+    filled = [at for at, row in enumerate(table.rows) if any(row)]  # other rows hold only part of the fingerprint
     rows = [table.rows[at] for at in filled]
     return table._replace(rows=rows, lines=[table.lines[at] for at in filled], fingerprint=fingerprint)
 

@@ -23,7 +23,7 @@ def device_name(device: str) -> str:
     """Return the name of the hardware behind "cpu" or "cuda"."""
     if device == "cpu":
         return f"CPU ({platform.machine()})"
-    import torch  # here, because most that reads a run needs none
+    import torch  # imported lazily: most readers of a run do not need torch
 
     return str(torch.cuda.get_device_name())
 

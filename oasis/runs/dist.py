@@ -67,20 +67,20 @@ def _run_in_processes(
                 number = running.pop(done)
                 answer = done.result()
                 if isinstance(answer, LostJob) and tries[number] < MAX_TRIES:
-                    waiting.append(number)  # not tried again in the thread: Ctrl-C ends workers, too
+                    waiting.append(number)  # requeue rather than retry in the thread: Ctrl-C also kills workers
                 else:
                     yield number, answer
 
 
 class _Workers(Generic[Job, Answer]):
-    """Worker processes, each a pool of its own, so that one that dies takes no other job with it."""
+    """Worker processes, each in its own pool, so that a dying worker does not break other jobs."""
 
     def __init__(self, function: Callable[[Job], Answer], count: int) -> None:
         self._function = function
         self._idle = [process_pool(1) for _ in range(count)]
 
     def run(self, job: Job) -> Answer | LostJob:
-        """Wait for a job's answer from an idle worker, of which there must be one; one that dies is replaced."""
+        """Run a job on an idle worker, which must exist, and replace the worker if it dies."""
         process = self._idle.pop()
         try:
             return process.submit(self._function, job).result()
@@ -96,7 +96,7 @@ class _Workers(Generic[Job, Answer]):
 
 
 def process_pool(workers: int) -> ProcessPoolExecutor:
-    """Return worker processes for any number of calls; each starts when it is needed."""
+    """Return a reusable pool of worker processes, which start on demand."""
     return ProcessPoolExecutor(workers, mp_context=_SPAWN, initializer=_exit_with_parent)
 
 

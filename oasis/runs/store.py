@@ -4,7 +4,7 @@
         found = store.run_jobs(_measure, jobs, workers=workers)  # {job.name: what _measure returned}
         times = store.file("times.csv", _write_times)  # its path; `_write_times` gets the one to write
 
-`_measure` takes one job, a `ClipPart`, and returns a dictionary that JSON can hold. What is there is not made again.
+`_measure` takes one job, a `ClipPart`, and returns a JSON-serialisable dictionary. Cached results are not recomputed.
 """
 
 import contextlib
@@ -89,7 +89,7 @@ class Store:
             return
         try:
             stored = json.loads(stored_path.read_text(encoding="utf-8"))
-            if stored_path != path:  # it held the settings alone
+            if stored_path != path:  # legacy file with only the settings
                 stored = {"settings": stored}
                 current["settings"] = json.loads(json.dumps(earlier_settings or settings))
             differences = _differing_settings(stored["settings"], current["settings"])
@@ -204,7 +204,7 @@ def _differing_settings(stored: Mapping[str, Any], current: Mapping[str, Any]) -
 
 
 def _without_none(value: Any) -> Any:
-    """Return a setting without its None values: their names may be newer than the run."""
+    """Drop None values recursively, because their keys may have been added after the run was recorded."""
     if isinstance(value, dict):
         return {name: _without_none(part) for name, part in value.items() if part is not None}
     return [_without_none(part) for part in value] if isinstance(value, list) else value

@@ -79,7 +79,7 @@ def _estimate_motion(first: Tensor, second: Tensor, estimate: Estimate) -> tuple
 class CropPair(NamedTuple):
     """One crop; `latents` ("c t4 h8 w8" float16) and `motion` are those of `hr`, where they are known.
 
-    `hr` may be left out beside its latents.
+    `hr` may be None if `latents` is given.
     """
 
     lq: Frames
@@ -91,7 +91,7 @@ class CropPair(NamedTuple):
 class Batch(NamedTuple):
     """Crops in [-1, 1], and latents and motion (`flow`, `seen`) of `hr`, where they are known.
 
-    `hr` may be left out beside its latents.
+    `hr` may be None if `latents` is given.
     """
 
     lq: Float[Tensor, "b 3 t h w"]

@@ -47,7 +47,7 @@ _ELSEWHERE = {"Colorspace": "av.video.reformatter", "Colour": "oasis.video.colou
 
 
 def __getattr__(name: str) -> Any:
-    """Return a name of one of the modules here, which is imported now."""
+    """Import a public name lazily from its submodule."""
     if name not in __all__:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     module = "oasis.video.source" if name in _IN_SOURCE else _ELSEWHERE.get(name, "oasis.video.tensors")

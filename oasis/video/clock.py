@@ -13,20 +13,20 @@ from av.video.frame import VideoFrame
 from oasis.video import containers
 
 FPS = Fraction(25)
-# The note on a recording whose times go back, or leap without audio in between.
+# The note for a recording whose timestamps jump backwards, or forwards with no audio in the gap.
 CLOCK_RESTARTED = "its timestamps restart midway; the parts are joined"
-# Steps in time, in seconds, beyond which ffmpeg assumes a new clock; the video must follow, because ffmpeg copies the
-# audio.
+# Timestamp jumps, in seconds, that ffmpeg treats as a discontinuity. The video must use the same limits to stay in sync
+# with the audio that ffmpeg copies.
 _MAX_STEP_BACK, _MAX_STEP_AHEAD = Fraction(-1, 10), 10
-# The same for a video without audio, where a long step is rather a pause.
+# The forward limit for a video without audio, where a long gap is more likely a pause.
 _MAX_SILENT_PAUSE = 3600
 
 
 class Clock:
-    """Gives the frames of a clip their times, one after the other; `say` gets a sentence on all that was repaired.
+    """Assigns timestamps to consecutive frames, and reports each repair to `say`.
 
-    Frames without stored times, as in folders and raw streams, are numbered from 0. A clock that starts again within a
-    recording is continued, and a frame without a time after the previous one gets one. For `origin` see `Source`.
+    Frames without timestamps, as in folders and raw streams, are numbered from 0. Discontinuities in a recording are
+    closed, and non-increasing timestamps are moved after the previous frame. See `Source` for `origin`.
     """
 
     def __init__(self, path: Path, origin: Fraction | None, say: Callable[[str], Any]) -> None:
@@ -38,7 +38,7 @@ class Clock:
         # In ticks:
         self._start = 0  # of the last frame
         self._duration = 0
-        self._shift = 0  # from stored times to those that are given
+        self._shift = 0  # offset from stored to assigned timestamps
 
     def time(self, frame: VideoFrame) -> tuple[VideoFrame, int, int]:
         """Return the next frame with its start and its usual duration, in ticks."""
@@ -47,7 +47,7 @@ class Clock:
             self._is_numbered = frame.pts is None
             self._shift = -round((self.origin or 0) / tick)
         stored = self._count if self._is_numbered else frame.pts
-        # The only frame of a video may not state its duration: then it is shown as at 25 per second.
+        # A single-frame video may not state a duration; assume 25 fps.
         self._duration = 1 if self._is_numbered else frame.duration or self._duration or max(1, round(1 / (FPS * tick)))
         self._start = self._start_after_last(stored, tick) if self._count else (stored or 0) + self._shift
         self._count += 1
@@ -68,22 +68,22 @@ class Clock:
 
 
 def _clock_restarts(path: Path, before: Fraction, after: Fraction) -> bool:
-    """Return whether a recording's clock starts anew between frames at these seconds; not if audio lies between."""
+    """Return whether two frame times, in seconds, span a discontinuity; a gap that contains audio is not one."""
     if after - before <= _MAX_STEP_AHEAD:
         return after - before < _MAX_STEP_BACK
     with containers.open_video(path) as (container, _):
         if not container.streams.audio:
             return after - before > _MAX_SILENT_PAUSE
         sound = (packet for packet in container.demux() if packet.stream.type == "audio" and packet.pts is not None)
-        # It is stored near its image, not exactly beside it.
+        # Allow a margin, because audio is interleaved only approximately with the video.
         return not any(before + 3 < (packet.pts or 0) * packet.time_base < after - 3 for packet in sound)
 
 
 def start_of_clock(film: containers.Film | None) -> tuple[Fraction | None, Fraction]:
     """Return `origin` and `start` of a source.
 
-    Of recordings ffmpeg joins the parts where their clock starts anew. Live streams in other containers go on counting,
-    so their start is that of a clock if nothing is there for a second; and outputs could not show what lies before 0.
+    For MPEG recordings, ffmpeg removes discontinuities itself. Live streams in other containers keep counting, so a
+    start time of 1 s or more is treated as an offset. So is a negative one, which outputs cannot represent.
     """
     if film is None or film[0].start_time is None:
         return None, Fraction(0)
@@ -96,16 +96,16 @@ def start_of_clock(film: containers.Film | None) -> tuple[Fraction | None, Fract
 def stated_rate(film: containers.Film, fps: Fraction) -> Fraction:
     """Return the frames per second that a video states; `fps` for a raw stream that does not."""
     container, video = film
-    # For a raw stream average_rate is always 25. Where it is unknown, the times of the frames will tell.
+    # For a raw stream, average_rate is always 25. An unknown rate is later derived from the timestamps.
     if container.format.flags & Flags.no_timestamps.value:  # type: ignore[operator]  # PyAV's stub has no numbers
         return Fraction(video.codec_context.framerate or fps)
     return Fraction(video.average_rate or 1 / (video.time_base or 1))
 
 
 def frame_rate(stated: Fraction, durations: list[int], tick: Fraction) -> Fraction:
-    """Return frames per second: as stated, or the mean if half of the frames last more than twice as long as that says.
+    """Return the stated frame rate, or the mean rate if the median frame lasts over twice the stated duration.
 
-    It is n * 1000/1001 if within 1e-6 of it: Matroska rounds the duration of a frame to nanoseconds.
+    A rate within 1e-6 of n * 1000/1001 is snapped to that value, because Matroska rounds durations to nanoseconds.
     """
     if durations and stated * tick * median(durations) > 2:
         stated = len(durations) / (sum(durations) * tick)

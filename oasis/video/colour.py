@@ -19,7 +19,7 @@ SCALER = (
     | Interpolation.ACCURATE_RND
     | Interpolation.BITEXACT
 )
-# By the codes of H.273, table 4, which streams carry.
+# Keyed by the matrix codes of H.273, table 4.
 MATRICES = {
     1: Colorspace.ITU709,
     4: Colorspace.FCC,
@@ -112,7 +112,7 @@ def frame_to_rgb(frame: VideoFrame, top: int = 255) -> UInt8[ndarray, "h w 3"] |
 
 
 def _in_readable_format(frame: VideoFrame) -> VideoFrame:
-    """Return a frame with samples of at least 8 bits; ValueError if its pixel format is not read."""
+    """Return the frame with at least 8 bits per sample; raise UserError if its pixel format is unsupported."""
     pixels = frame.format
     bits = frame.format.components[0].bits
     if bits < 8 and not pixels.name.startswith("bayer"):  # 1-bit, or 5 and 6 bits per colour
@@ -127,7 +127,7 @@ def _in_readable_format(frame: VideoFrame) -> VideoFrame:
 
 
 def _without_alpha(samples: ndarray, bits: int) -> ndarray:
-    """Return samples without their last channel; ValueError unless that says that all are opaque."""
+    """Drop the alpha channel; raise UserError unless every pixel is opaque."""
     if (samples[..., -1] != 2**bits - 1).any():
         raise UserError(TRANSPARENCY_MESSAGE)
     return samples[..., :-1]
@@ -144,7 +144,7 @@ def _is_grey_format(pixels: VideoFormat) -> bool:
 
 
 def convert_pixel_format(frame: VideoFrame, colour: Colour, target: str) -> VideoFrame:
-    """Convert a frame to another pixel format; `colour` says how the one of the two that is not RGB stores it."""
+    """Convert a frame to another pixel format; `colour` describes the non-RGB side of the conversion."""
     if colour.matrix is None:
         return frame.reformat(format=target)
     range_ = ColorRange.JPEG if colour.full_range else ColorRange.MPEG
@@ -155,7 +155,7 @@ def convert_pixel_format(frame: VideoFrame, colour: Colour, target: str) -> Vide
         src_color_range=ColorRange.JPEG if frame.format.is_rgb else range_,
         dst_color_range=ColorRange.JPEG if target.startswith("rgb") else range_,
         interpolation=SCALER,
-        threads=1,  # FFmpeg keeps others, for which a forked process waits for ever; they take more CPU time, too
+        threads=1,  # FFmpeg's thread pool would hang a forked process, and costs more CPU time
     )
 
 

@@ -26,12 +26,12 @@ Film: TypeAlias = tuple[InputContainer, VideoStream]
 """An opened file, and its video."""
 UPRIGHT = (1, 0, 0, 1)
 CHROMA_PLACES = ("left", "center", "topleft", "top", "bottomleft", "bottom")
-"""FFmpeg's names of the places where colours may lie among the pixels that share them."""
+"""FFmpeg's names of the chroma sample locations."""
 _USUAL = "asf avi dv flv h264 hevc ivf matroska mov mpeg mpegts mpegvideo mxf nut obu ogg rm yuv4mpegpipe"
 _SUFFIXES = {suffix for name in _USUAL.split() for suffix in ContainerFormat(name).extensions}
 _SUFFIXES -= {"avif", "heic", "heif", "isma", "m4a", "m4b", "mka", "mks", "ogg", "ra", "wma"}  # images, audio, text
 _PICTURES = {"image2", *(name for name in av.formats_available if name.endswith("_pipe"))}
-# Formats in which FFmpeg would read text as ANSI art, or playlists, which name other files and addresses.
+# Rejected formats: those that read text as ANSI art, and playlists, which refer to other files and URLs.
 _NO_VIDEOS = {"adf", "bin", "idf", "tty", "xbin"} | {
     "concat",
     "dash",
@@ -43,15 +43,15 @@ _NO_VIDEOS = {"adf", "bin", "idf", "tty", "xbin"} | {
 }
 # Without pattern_type, FFmpeg takes a file name with % or * for a sequence of images.
 _OPTIONS = {"format_whitelist": ",".join(av.formats_available - _NO_VIDEOS), "pattern_type": "none"}
-# Starts of raw images that are no TIFF: of Canon, Fujifilm, Minolta, Olympus, Panasonic and Sigma.
+# Magic bytes of non-TIFF camera raw formats: Canon, Fujifilm, Minolta, Olympus, Panasonic and Sigma.
 _RAW = (b"\0\0\0\x18ftypcrx", b"II\x1a\0\0\0HEAP", b"FUJIFILMCCD", b"\0MRM", b"IIR", b"MMOR", b"IIU\0", b"FOVb")
 _LOGGING = threading.Lock()
-# Brands of files that hold an animation beside the image that stands for it (ISO/IEC 23008-12, and AVIF).
+# Brands of files that contain an animation as well as a still image (ISO/IEC 23008-12, and AVIF).
 _SEQUENCES = ("avis", "msf1", "hevc", "hevx")
-# How ZIP, RAR, 7z, gzip, bzip2, xz and Zstandard begin.
+# Magic bytes of ZIP, RAR, 7z, gzip, bzip2, xz and Zstandard.
 _ARCHIVES = (b"PK\3\4", b"Rar!", b"7z\xbc\xaf", b"\x1f\x8b\x08", b"BZh", b"\xfd7zXZ", b"\x28\xb5\x2f\xfd")
 PROTECTED = "the video is encrypted (DRM) and cannot be decoded; use an unprotected copy"
-# How files begin that name the parts of a video, which lie elsewhere.
+# Magic bytes of playlists.
 _PLAYLISTS = (b"#EXTM3U", b"\xef\xbb\xbf#EXTM3U", b"ffconcat")
 
 
@@ -59,8 +59,8 @@ _PLAYLISTS = (b"#EXTM3U", b"\xef\xbb\xbf#EXTM3U", b"ffconcat")
 def open_video(path: Path) -> Iterator[tuple[InputContainer, VideoStream]]:
     """Open a file and find its video: the default one, or the first.
 
-    FileNotFoundError if there is no file; ValueError, with the path in it, if it cannot be read or is no video, or if
-    FFmpeg meets an error within the block.
+    Raises FileNotFoundError if the file is missing, and UserError if it is unreadable, is not a video, or FFmpeg fails
+    inside the block.
     """
     begin = _first_bytes_of_video(path)
     try:
@@ -72,7 +72,7 @@ def open_video(path: Path) -> Iterator[tuple[InputContainer, VideoStream]]:
 
 
 def open_file(file: Path | io.BytesIO) -> InputContainer:
-    """Open a file of any streams, but no playlist; errors are PyAV's."""
+    """Open any media file except a playlist. PyAV's errors are not translated."""
     # "file:" because FFmpeg takes "a:b.mp4" for the protocol "a".
     readable = f"file:{file}" if isinstance(file, Path) else file
     try:
@@ -82,7 +82,7 @@ def open_file(file: Path | io.BytesIO) -> InputContainer:
 
 
 def announced_frame_count(container: InputContainer, video: VideoStream) -> int:
-    """Return how many frames a container announces, 0 if it does not, with those that an edit list hides."""
+    """Return the frame count declared by the container (0 if none), including frames hidden by an edit list."""
     # The number in an MP4 includes groups of frames that its edit list removes.
     return len(video.index_entries) if container.format.name.startswith("mov") and video.frames else video.frames
 
@@ -93,20 +93,20 @@ def ffmpeg_description(container: Any) -> str:  # Any, because PyAV's stub lacks
         level = av.logging.get_level()
         skips = av.logging.get_skip_repeated()
         av.logging.set_level(av.logging.VERBOSE)
-        av.logging.set_libav_level(av.logging.VERBOSE)  # else the place of chroma is left out
+        av.logging.set_libav_level(av.logging.VERBOSE)  # otherwise the chroma location is omitted
         av.logging.set_skip_repeated(False)
         try:
             return container.dumps_format()
         finally:
             av.logging.set_level(level)
-            av.logging.set_libav_level(av.logging.INFO)  # FFmpeg's own; PyAV cannot tell what it was
+            av.logging.set_libav_level(av.logging.INFO)  # FFmpeg's default; PyAV cannot read the old level
             av.logging.set_skip_repeated(skips)
 
 
 def chroma_place(container: InputContainer, video: VideoStream) -> str:
-    """Return where colours lie among the pixels that share them, by FFmpeg's names: "left" if nothing says it.
+    """Return FFmpeg's name of the chroma sample location, or "left" if it is unspecified.
 
-    So it is in BT.601 to BT.2100, and zscale reads it so; swscale would take the centre.
+    "left" is the default of BT.601 to BT.2100 and of zscale; swscale would assume the centre.
     """
     stream = next(
         (line for line in ffmpeg_description(container).splitlines() if line.startswith(f"  Stream #0:{video.index}")),
@@ -142,7 +142,7 @@ def read_first_bytes(path: Path) -> bytes:
 
 
 def _first_bytes_of_video(path: Path) -> bytes:
-    """Return the first bytes of a file; errors for what FFmpeg would call "invalid data", or read wrongly."""
+    """Return the first bytes of a file, with specific errors for files that FFmpeg would reject or misread."""
     if not path.exists():
         raise FileNotFoundError(f"{path}: no such file or folder")
     if not path.is_file():
@@ -157,7 +157,7 @@ def _first_bytes_of_video(path: Path) -> bytes:
         or suffix == ".tar",
         "raw YUV samples do not record their frame size; add it with ffmpeg -s WIDTHxHEIGHT -i IN.yuv OUT.y4m": suffix
         == ".yuv",
-        # FFmpeg would find the small JPEG within some.
+        # FFmpeg would decode only the embedded JPEG preview of some.
         "camera raw images are not supported; save it as PNG or JPEG": begin.startswith(_RAW),
         # FFmpeg would read it as if it were complete.
         "the GIF is truncated": begin[:4] == b"GIF8" and not path.read_bytes().rstrip(b"\0").endswith(b";"),
@@ -167,7 +167,7 @@ def _first_bytes_of_video(path: Path) -> bytes:
 
 
 def refuse_first(path: Path, reasons: Mapping[str, bool]) -> None:
-    """Raise a ValueError with the first reason that applies to a file, if one does."""
+    """Raise UserError with the first reason whose condition is true."""
     for reason, applies in reasons.items():
         if applies:
             raise UserError(f"{path}: {reason}")
@@ -183,7 +183,7 @@ def _video_streams(container: InputContainer) -> list[VideoStream]:
 
 
 def stills_of_animation(container: InputContainer) -> list[int]:
-    """Return the numbers of streams that only belong to an AVIF or HEIF animation: stills of it, and its opacity."""
+    """Return the indices of the auxiliary streams of an AVIF or HEIF animation: still images and alpha."""
     if container.metadata.get("major_brand") not in _SEQUENCES:
         return []
     moving = [video for video in container.streams.video if video.duration is not None]
@@ -213,7 +213,7 @@ def _choose_video_stream(path: Path, container: InputContainer) -> VideoStream:
 
 
 def display_directions(frame: VideoFrame) -> tuple[int, int, int, int]:
-    """Return by which steps a player moves a pixel's right neighbour right and down, then its lower neighbour.
+    """Return the display offsets (x, y) of a pixel's right neighbour, followed by those of its lower neighbour.
 
     They are -1, 0 or 1, the signs in the display matrix of the container; `UPRIGHT` if there is none.
     """
@@ -237,7 +237,7 @@ def _is_animated_webp(begin: bytes) -> bool:
 
 
 def is_animated_picture(path: Path) -> bool:
-    """Return whether a file that is called like an image is an animation: WebP, AVIF or HEIF, by its first bytes."""
+    """Return whether a file with a WebP, AVIF or HEIF suffix is an animation, judging by its header."""
     if path.suffix.lower() not in (".webp", ".avif", ".avifs", ".heic", ".heif", ".heics", ".heifs", ".hif"):
         return False
     try:
@@ -248,7 +248,7 @@ def is_animated_picture(path: Path) -> bool:
 
 
 def _convert_animated_webp(path: Path) -> io.BytesIO:
-    # PyAV does not decode it. The copy has its times and alpha.
+    # PyAV cannot decode animated WebP. The FFV1 copy preserves timestamps and alpha.
     with tempfile.TemporaryDirectory() as folder:
         copy = Path(folder, "copy.mkv")
         options = ["-fps_mode", "passthrough", "-enc_time_base", "1/1000", "-c:v", "ffv1", "-pix_fmt", "bgra"]

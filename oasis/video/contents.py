@@ -17,16 +17,16 @@ from oasis.video import containers
 
 SLACK = 0.15
 """Seconds that a copy may lack: codecs pad, and containers cut at whole packets."""
-_SHORTEST_LAYOUT = 0.25  # seconds; damaged packets decode to any channels for a moment
-_STEP_BACK = 1.0  # seconds by which a clock goes back, at least, if it starts anew
+_SHORTEST_LAYOUT = 0.25  # seconds; damaged packets briefly decode to arbitrary layouts
+_STEP_BACK = 1.0  # seconds; a larger backward jump is a timestamp discontinuity
 
 
 @dataclass
 class Contents:
-    """What a stream holds.
+    """A summary of an audio or subtitle stream.
 
-    Of audio: `layouts`, the seconds that can be decoded, by FFmpeg's name of their channels, and `damaged`, those that
-    cannot. Of subtitles: `lines`, and `shown`, the seconds of all lines together.
+    For audio, `layouts` maps each channel layout to its decodable seconds, and `damaged` is the undecodable seconds.
+    For subtitles, `lines` is the number of lines and `shown` their total duration in seconds.
     """
 
     layouts: dict[str, float] = field(default_factory=lambda: defaultdict(float))
@@ -41,7 +41,7 @@ class Contents:
 
     @property
     def widest_layout(self) -> str:
-        """The layout with most channels, of those that last; "" without audio."""
+        """The layout with the most channels, ignoring very brief ones; "" without audio."""
         enough = min(_SHORTEST_LAYOUT, max(self.layouts.values(), default=0.0))
         lasting = [name for name, seconds in self.layouts.items() if seconds >= enough]
         return max(lasting, key=lambda name: AudioLayout(name).nb_channels, default="")
@@ -62,9 +62,9 @@ class Contents:
 
 
 def read_contents(container: InputContainer, numbers: Collection[int], end: float = math.inf) -> dict[int, Contents]:
-    """Return what streams of an opened video hold before its clock shows `end`, by number.
+    """Summarise the given streams of an open video up to time `end`, by stream index.
 
-    Streams that are neither audio nor subtitles, or have no decoder here, seem empty.
+    Streams that are neither audio nor subtitles, or that have no decoder, appear empty.
     """
     found = {number: Contents() for number in numbers}
     for packet, second in _timed_packets(container, numbers):
@@ -74,12 +74,12 @@ def read_contents(container: InputContainer, numbers: Collection[int], end: floa
 
 
 def _timed_packets(container: InputContainer, numbers: Collection[int]) -> Iterator[tuple["av.Packet[Any]", float]]:
-    """Yield the readable packets of audio and subtitles, each with its second on a clock that never restarts."""
+    """Yield the readable audio and subtitle packets with their time in seconds, with backward jumps removed."""
     streams = [container.streams[number] for number in numbers]
     readable = [each for each in streams if each.type in ("audio", "subtitle") and each.codec_context is not None]
     last = dict.fromkeys(numbers, -math.inf)
     shift = dict.fromkeys(numbers, 0.0)
-    with contextlib.suppress(av.FFmpegError):  # the rest of the file is damaged, which the frames have told
+    with contextlib.suppress(av.FFmpegError):  # the rest is damaged; decoding the video reported it
         for packet in container.demux(readable) if readable else ():
             number = packet.stream.index
             if packet.pts is not None:
@@ -91,14 +91,14 @@ def _timed_packets(container: InputContainer, numbers: Collection[int]) -> Itera
 
 
 def late_streams(container: InputContainer) -> list[str]:
-    """Return audio and subtitles that were unknown when a recording was opened, and turned up while it was read."""
+    """Describe the audio and subtitle streams that were discovered only while reading, not when opening."""
     listed = re.findall(r"Stream #0:(\d+)\S*: (Audio|Subtitle): (\w+)", containers.ffmpeg_description(container))
     known = len(container.streams)
     return [f"stream {number}: {kind.lower()} {codec}" for number, kind, codec in listed if int(number) >= known]
 
 
 def describe_lacks(original: Contents, copy: Contents) -> list[str]:
-    """Return in words what the copy of a stream lacks; nothing if it is whole."""
+    """Describe what is missing from the copy of a stream; the list is empty if it is complete."""
     lacks = []
     if copy.seconds < original.seconds - min(SLACK, original.seconds / 2):
         lacks.append(f"only {copy.seconds:.1f} s of its {original.seconds:.1f} s were copied")
@@ -115,7 +115,7 @@ def describe_lacks(original: Contents, copy: Contents) -> list[str]:
 
 
 def _same_channels(one: str, other: str) -> bool:
-    """Return whether two layouts have the same channels; where one does not name them, whether they are as many."""
+    """Return whether two layouts have the same channels, or the same number if either has unnamed channels."""
     places = [_places(name) for name in (one, other)]
     if any("NONE" in each for each in places):
         return len(places[0]) == len(places[1])
@@ -123,7 +123,7 @@ def _same_channels(one: str, other: str) -> bool:
 
 
 def _places(layout: str) -> list[str]:
-    """Return where the channels of a layout stand; codecs call the only surround pair "side" or "back" at will."""
+    """Return a layout's sorted channel names; a single surround pair counts as "back" even if labelled "side"."""
     names = [channel.name for channel in AudioLayout(layout).channels]
     if "BL" not in names:
         names = [{"SL": "BL", "SR": "BR"}.get(name, name) for name in names]

@@ -11,15 +11,15 @@ from numpy import ndarray
 
 from oasis.video import pixels
 
-# Least change of a scene cut: mean over the image, in grey levels.
+# Minimum change at a scene cut, as the mean absolute difference in grey levels.
 MIN_CHANGE = 10.0
 # How many times larger the change of a scene cut is than the changes before and after it.
 MIN_RATIO = 4.0
-# Frames from a cut on that must all be unlike those before it, so that a flash or damage of three frames is no cut.
+# Frames after a cut that must all differ from those before it, so that three flashed or damaged frames are not a cut.
 LOOKAHEAD = 4
-_BEFORE = LOOKAHEAD  # images of the scene that are remembered, so that it is known again after such damage
+_BEFORE = LOOKAHEAD  # recent images kept, to recognise the scene again after such damage
 _SAME = 0.5  # grey levels; frames with smaller changes show the same image, as in animation
-_BLACK = 16  # added to all levels, because what is nearly black tells little
+_BLACK = 16  # offset added to all levels, to stabilise the normalisation of dark frames
 
 _Item = TypeVar("_Item")
 Picture: TypeAlias = Float[ndarray, "h w"]
@@ -36,9 +36,9 @@ def find_scene_cuts(frames: Iterable[UInt8[ndarray, "h w 3"]]) -> tuple[int, ...
 def mark_scene_cuts(
     items: Iterable[_Item], picture: Callable[[_Item], UInt8[ndarray, "h w 3"]] | None
 ) -> Iterator[tuple[_Item, bool]]:
-    """Yield every item and whether its image starts a new scene; `LOOKAHEAD` items are in memory.
+    """Yield each item and whether it starts a new scene, buffering `LOOKAHEAD` items.
 
-    `picture` returns the image of an item; without it there are no cuts.
+    `picture` extracts an item's image. If it is None, no cuts are detected.
     """
     if picture is None:
         yield from ((item, False) for item in items)

@@ -24,7 +24,7 @@ _REVERSED = bytes(int(f"{byte:08b}"[::-1], 2) for byte in range(256))
 
 
 class Checked(NamedTuple):
-    """The bytes of a Matroska element that begins with a checksum: where it, its content and what follows start."""
+    """Byte offsets of a checksummed Matroska element: its start, its content and its end."""
 
     start: int
     content: int
@@ -32,7 +32,7 @@ class Checked(NamedTuple):
 
 
 class _Head(NamedTuple):
-    """The head of a Matroska element: where it and the content start; for `length` see `read_matroska_element`."""
+    """The header of a Matroska element, with byte offsets. See `read_matroska_element` for `length`."""
 
     start: int
     content: int
@@ -40,7 +40,7 @@ class _Head(NamedTuple):
     length: int | None
 
     def describe_flaw(self, end: int) -> str:
-        """Return in words why it cannot be a whole element of a file that ends there, "" if it can."""
+        """Describe why the element is invalid in a file of `end` bytes, or return "" if it is valid."""
         if self.start and self.identifier not in _PARTS:
             return f"damaged or truncated at byte {self.start}: no valid Matroska element starts there"
         if self.length is not None and not 0 <= self.length <= end - self.content:
@@ -51,13 +51,13 @@ class _Head(NamedTuple):
 def describe_missing_end(
     path: Path, container: InputContainer, video: VideoStream, last: av.Packet, end: Fraction
 ) -> str:
-    """Return in words why the end of a file must be missing, "" if it seems complete.
+    """Describe why a file appears truncated, or return "" if it seems complete.
 
     `last` is the last packet of the video, and `end` the time in seconds at which its frames end, 0 if they have no
     times.
     """
     rate = video.average_rate or 25
-    unstated = (last.duration or 0) * last.time_base * rate < Fraction(1, 10)  # as by browsers
+    unstated = (last.duration or 0) * last.time_base * rate < Fraction(1, 10)  # browsers omit the duration
     if end and end < _announced_end(container, video) - Fraction(1 + 2 * unstated, 2) / rate:
         return f"it ends after {float(end):.2f} s, before its declared duration"
     kind = container.format.name
@@ -97,7 +97,7 @@ def _ends_with_ogg_page(path: Path) -> bool:
 
 
 def _is_whole_hevc_frame(packet: bytes, parameters: bytes | None) -> bool:
-    """Return whether a frame of HEVC is complete: if bytes are missing, others appended to it change the image."""
+    """Return whether an HEVC frame is complete; appending bytes changes the decoded image only if it is not."""
     pictures = []
     for following in (b"", b"\xff" * 64):
         decoder = av.CodecContext.create("hevc", "r")
@@ -112,10 +112,10 @@ def _is_whole_hevc_frame(packet: bytes, parameters: bytes | None) -> bool:
 
 
 def matroska_elements(path: Path) -> tuple[str, list[Checked]]:
-    """Return in words how a Matroska file is cut off, "" if it is not, and the elements that have a checksum, in order.
+    """Return a description of a Matroska file's truncation ("" if none), and its checksummed elements in order.
 
-    Only the heads of elements are read, up to the first that does not state its length (RFC 8794, sections 4 to 6);
-    there are none in other files.
+    Only element headers are read, up to the first of unknown length (RFC 8794, sections 4 to 6). Other formats have no
+    elements.
     """
     checked: list[Checked] = []
     end = stop = path.stat().st_size
@@ -139,9 +139,9 @@ def matroska_elements(path: Path) -> tuple[str, list[Checked]]:
 
 
 def describe_first_wrong_checksum(path: Path, unread: deque[Checked], place: int | None) -> str:
-    """Take the elements that begin up to a place, None for all, from `unread`, and compare their checksums.
+    """Pop and verify the elements of `unread` that start at or before byte `place` (all if it is None).
 
-    Return in words the first that is wrong, after which no others are looked at; "" if all are right.
+    Returns a description of the first mismatch and clears `unread`, or returns "" if all checksums match.
     """
     while unread and (place is None or unread[0].start <= place):
         if wrong := describe_wrong_checksum(path, unread.popleft()):
@@ -151,7 +151,7 @@ def describe_first_wrong_checksum(path: Path, unread: deque[Checked], place: int
 
 
 def describe_wrong_checksum(path: Path, element: Checked) -> str:
-    """Return in words that the checksum of an element is wrong (RFC 8794, section 11.3.1), "" if it is right."""
+    """Describe an element's checksum mismatch (RFC 8794, section 11.3.1), or return "" if it matches."""
     with path.open("rb") as file:
         file.seek(element.content)
         checksum = file.read(_CRC_SIZE)

@@ -23,7 +23,7 @@ from oasis.video.tallies import DamageTrail, FrameTally
 # ResolutionUnit.
 CHECKS = defaultdict(lambda: {"err_detect": "crccheck+explode"}, tiff={"err_detect": "crccheck"})
 _PNG_CODECS = ("png", "apng")
-_CODEC_ERROR = 15  # levels by which a codec changes an even image of opacity, at most
+_CODEC_ERROR = 15  # maximum codec error, in levels, on a uniform alpha plane
 
 
 def decode_frames(
@@ -33,12 +33,12 @@ def decode_frames(
     say: Callable[[str], Any] | None = None,
     broken: set[int] | None = None,
 ) -> Iterator[VideoFrame]:
-    """Yield the frames of an opened file in order of display, without the borders that its container cuts away.
+    """Yield the frames of an open file in display order, cropped as the container specifies.
 
-    ValueError, with the path in it, if the file is damaged or cut off, or changes its size or pixel format; if frames
-    are missing at the end, after the last one. With `say` such files are read as ffmpeg does it, and `say` gets a
-    message: damaged frames are shown as far as they go, and all frames get the size and format of the first. `broken`
-    gets the numbers of frames that are damaged, or made of such ones: from there to the next key frame.
+    By default, UserError is raised if the file is damaged or truncated, or changes its size or pixel format; a missing
+    end is reported after the last frame. With `say`, such files are decoded as ffmpeg does and `say` receives a
+    message: damaged frames are decoded as far as possible, and all frames get the size and format of the first.
+    `broken` collects the numbers of damaged frames and of those after them up to the next key frame.
     """
     shaper = _prepare_decoder(path, container, video, say)
     _refuse_transparent_animation(path, container, video)
@@ -64,10 +64,10 @@ def decode_frames(
 def _prepare_decoder(
     path: Path, container: InputContainer, video: VideoStream, say: Callable[[str], Any] | None
 ) -> FrameShaper:
-    """Set a video's decoder up, strictly unless there is `say`; return what its frames must pass afterwards."""
+    """Configure the decoder, strictly unless `say` is given, and return the post-processor for its frames."""
     decoder = video.codec_context
-    # Threads by frame are faster but lose errors: damaged frames near the end would be missing without a message. Those
-    # by slice lose errors of H.264.
+    # Frame threading is faster but loses errors: damaged frames near the end would be dropped silently. Slice threading
+    # loses errors in H.264.
     video.thread_type = "SLICE"
     if decoder.name == "h264":
         decoder.thread_count = 1
@@ -96,8 +96,8 @@ def _decode_packets(
     trail: DamageTrail,
     say: Callable[[str], Any] | None,
 ) -> Iterator[VideoFrame]:
-    """Yield what the decoder makes of all packets; these are counted in `tally`, damaged ones noted in `trail`."""
-    # Browsers mark all that they record as transparent; frames that are have a grey image of their opacity with them.
+    """Decode all packets and yield the frames, counting packets in `tally` and recording damage in `trail`."""
+    # Browsers flag every recording as transparent, so check the alpha plane that accompanies the frames.
     may_be_transparent = video.metadata.get("alpha_mode") == "1"
     opacity = av.CodecContext.create(video.codec_context.name, "r") if may_be_transparent else None
     for packet in read_packets(path, container, video, say):
@@ -116,9 +116,9 @@ def _decode_packets(
 
 
 def _decode_packet(packet: "av.Packet[Any]", opacity: Any, where: str) -> tuple[list[VideoFrame], str]:
-    """Return the frames of a packet and "", or none and the reason in brackets; ValueError if they are transparent.
+    """Return (frames, ""), or ([], reason) if decoding fails; raise UserError if the frames are transparent.
 
-    `opacity` decodes what lies beside the frames of a video that may be transparent, and is None for others.
+    `opacity` is the decoder of the alpha side data, or None if the video is not flagged as transparent.
     """
     if packet.stream.codec_context.name in _PNG_CODECS:
         packet.update(hide_png_profile(bytes(packet)))
@@ -133,7 +133,7 @@ def _decode_packet(packet: "av.Packet[Any]", opacity: Any, where: str) -> tuple[
 
 
 def _is_partly_transparent(opacity: VideoFrame) -> bool:
-    # All of it is transparent where a page had drawn nothing yet. Codecs keep levels only nearly.
+    # A fully transparent frame only means that the page had not drawn yet. Allow for lossy coding of the levels.
     levels = np.frombuffer(memoryview(opacity.planes[0]), np.uint8).reshape(opacity.height, -1)[:, : opacity.width]
     return bool(levels.min() < 255 - _CODEC_ERROR and levels.max() > _CODEC_ERROR)
 
@@ -153,18 +153,18 @@ def read_packets(
 ) -> Iterator[av.Packet]:
     """Yield the packets of a video; ValueError if a checksum or the container says that one is damaged.
 
-    Checksums of a Matroska file are compared as far as packets are asked for. With `say`, damaged packets are marked as
-    corrupt instead, and `say` gets a message about damage in a Matroska file.
+    Matroska checksums are verified lazily, as packets are read. With `say`, damaged packets are marked as corrupt
+    instead, and damage in a Matroska file is reported to `say`.
     """
     cut_off, elements = damage.matroska_elements(path)
     if cut_off:
         _raise_or_report(path, cut_off, say)
     unread = deque(elements)
-    protected = set[bool | None]()  # whether frames of FFV1 have right checksums, or none: all must be alike
+    protected = set[bool | None]()  # FFV1 checksum results, which must be the same for all frames
     for number, packet in enumerate(_packets_up_to_damage(path, container, video, say)):
         if packet.has_sidedata("encryption_info"):
             raise UserError(f"{path}: {containers.PROTECTED}")
-        if wrong := damage.describe_first_wrong_checksum(path, unread, packet.pos):  # the last packet has no place
+        if wrong := damage.describe_first_wrong_checksum(path, unread, packet.pos):  # the flush packet has no pos
             _raise_or_report(path, wrong, say)
         if packet.size and video.codec_context.name == "ffv1":
             protected.add(damage.ffv1_checksums_match(bytes(packet)))
@@ -178,7 +178,7 @@ def read_packets(
 def _packets_up_to_damage(
     path: Path, container: InputContainer, video: VideoStream, say: Callable[[str], Any] | None
 ) -> Iterator[av.Packet]:
-    """Yield the packets that can be read, and an empty one, which makes the decoder give all frames."""
+    """Yield the readable packets, followed by an empty one that flushes the decoder."""
     count = 0
     try:
         for packet in container.demux(video):
@@ -187,7 +187,7 @@ def _packets_up_to_damage(
     except av.FFmpegError as error:
         if not count:
             raise
-        # Cameras end what they send with a line that announces a further image.
+        # Camera streams end with a multipart boundary that announces another image.
         if container.format.name != "mpjpeg" or not _ends_with_boundary(path):
             _raise_or_report(path, f"damaged or truncated after frame {count - 1} ({error.strerror})", say)
         flush: av.Packet[Any] = av.Packet()
@@ -196,7 +196,7 @@ def _packets_up_to_damage(
 
 
 def _ends_with_boundary(path: Path) -> bool:
-    """Return whether a file of JPEGs, as from a camera, ends with whole lines of text behind the last one."""
+    """Return whether a multipart JPEG stream ends with a text boundary after its last image."""
     _, end, text = path.read_bytes()[-4096:].rpartition(b"\xff\xd9")
     return bool(end) and text.strip().startswith(b"--") and text.isascii()
 
@@ -208,10 +208,10 @@ def _raise_or_report(path: Path, text: str, say: Callable[[str], Any] | None) ->
 
 
 def hide_png_profile(png: bytes) -> bytes:
-    """Return a PNG with its colour profile hidden from FFmpeg: PyAV frees the profile twice, which ends the program."""
+    """Return a PNG with its ICC profile hidden from FFmpeg, because PyAV frees the profile twice and crashes."""
     start = png.find(b"iCCP", 0, png.find(b"IDAT"))
     end = start + 4 + int.from_bytes(png[start - 4 : start], "big")
     if start < 0 or zlib.crc32(png[start:end]).to_bytes(4, "big") != png[end : end + 4]:
-        return png  # none, or damaged, which is an error
+        return png  # no profile, or a damaged one that the decoder will report
     passed = b"icCP" + png[start + 4 : end]
     return png[:start] + passed + zlib.crc32(passed).to_bytes(4, "big") + png[end + 4 :]

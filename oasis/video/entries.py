@@ -6,7 +6,7 @@ from pathlib import Path
 _SYSTEM = {
     *("thumbs.db", "desktop.ini", "__macosx", "$recycle.bin", "system volume information", "lost+found"),
     *("@eadir", "@recycle", "#recycle", "#snapshot"),  # of network drives
-    *("thmbnl", "avchdtn"),  # images of videos on the cards of cameras
+    *("thmbnl", "avchdtn"),  # video thumbnails on camera memory cards
 }
 
 

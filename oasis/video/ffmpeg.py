@@ -23,14 +23,14 @@ _DISK_FULL = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
 
 
 class FfmpegFailed(UserError):
-    """ffmpeg has not written what it was asked for."""
+    """Raised when the ffmpeg process fails."""
 
 
 def program() -> str:
-    """Return the path of ffmpeg; its package, 165 MB, is only needed where something is written.
+    """Return the path of ffmpeg. Its package (165 MB) is imported lazily, because only writing needs it.
 
-    That is the one which IMAGEIO_FFMPEG_EXE names, if it does all that is needed. People set this for other programs,
-    so else the package's own is taken, with a warning; ValueError if there is none either.
+    IMAGEIO_FFMPEG_EXE is used if that binary has all required features. The variable may be set for other programs, so
+    otherwise the bundled binary is used with a warning. Raises UserError if neither is usable.
     """
     import imageio_ffmpeg
 
@@ -62,7 +62,7 @@ def _choose_program(named: str, packaged: Path) -> str:
 
 
 def _answer(path: str, *options: str) -> str:
-    """Return what a program says to options, "" if it does not run."""
+    """Return a program's standard output, or "" if it cannot be run."""
     try:
         return subprocess.run([path, *options], stdin=subprocess.DEVNULL, capture_output=True, text=True).stdout
     except (OSError, ValueError):
@@ -70,8 +70,8 @@ def _answer(path: str, *options: str) -> str:
 
 
 def _describe_age(version: str) -> str:
-    """Return why an ffmpeg that says this of itself cannot be used, "" if it is new enough."""
-    # Builds between releases have no number of their own, but their libraries have.
+    """Describe why an ffmpeg with this `-version` output is unusable, or return "" if it is new enough."""
+    # Development builds have no release number, so compare the version of libavformat.
     found = re.match(r"ffmpeg version (\S+).*^libavformat +(\d+)\. *(\d+)", version, re.DOTALL | re.MULTILINE)
     if found is None:
         return "is not a working ffmpeg"
@@ -83,7 +83,7 @@ def ffmpeg_with_pipe(path: Path, arguments: Sequence[str], folder: Path | None =
     """Run ffmpeg in a folder, with a pipe that the block writes to; ValueError or OSError if it fails."""
     command = [program(), "-hide_banner", "-loglevel", "error", "-y", *arguments]
     with tempfile.TemporaryFile() as errors:
-        # ffmpeg must ignore SIGXFSZ, as Python does: a file that grows too large is then an error, not the end of it.
+        # Keep SIGXFSZ ignored, as in Python, so that an oversized file is an error instead of killing ffmpeg.
         process = subprocess.Popen(
             command, stdin=subprocess.PIPE, stdout=subprocess.DEVNULL, stderr=errors, cwd=folder, restore_signals=False
         )
@@ -109,7 +109,7 @@ def ffmpeg_with_pipe(path: Path, arguments: Sequence[str], folder: Path | None =
 
 
 def run_checked(path: Path, *arguments: str) -> None:
-    """Run ffmpeg on behalf of a file; errors as in `ffmpeg_with_pipe`."""
+    """Run ffmpeg, naming `path` in errors. See `ffmpeg_with_pipe` for the exceptions."""
     with ffmpeg_with_pipe(path, ["-nostdin", *arguments]):
         pass
 

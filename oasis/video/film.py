@@ -13,16 +13,16 @@ from oasis.video import containers, ffmpeg, folders, pixels
 from oasis.video.source import Pixels, Source, count_frames, describe_source, upright_frames, upright_pixels
 
 FRAMES = 16
-"""How many are taken at once: the fewest in which colours can be seen to drift (`colour@drift`)."""
+"""Frames read at once: the minimum that `colour@drift` needs to measure colour drift."""
 
-_SEEK_MARGIN = 10.0  # seconds; recordings have a frame that needs no others far more often
+_SEEK_MARGIN = 10.0  # seconds; far longer than the key frame interval of recordings
 
 
 def describe_film(path: Path) -> Source:
-    """Return what the first frames of a video say of it, which may be a folder of its frames or an image.
+    """Describe a video, a folder of frames or an image from its first frames.
 
-    `frames` is how many there are in all, or about how many where only their time is known. Errors are those of
-    `describe_source`.
+    `frames` is the total count, estimated from the duration if the container does not declare it. See `describe_source`
+    for errors.
     """
     film = describe_source(path, frames=FRAMES)
     if film.pictures:
@@ -43,7 +43,7 @@ def frame_at(film: Source, seconds: float) -> int:
 
 
 def read_frames(film: Source, first: int, most_columns: int | None = None) -> list[Pixels]:
-    """Return `FRAMES` frames from a number on, RGB 0..255; of a video at most `most_columns` wide."""
+    """Return `FRAMES` 8-bit RGB frames from number `first` on; a video is limited to `most_columns` in width."""
     with tempfile.TemporaryDirectory() as folder:
         piece = Path(folder, "piece.mkv")
         if film.pictures:
@@ -61,8 +61,7 @@ def _extract_frames(film: Source, piece: Path, first: int, most_columns: int | N
     with containers.open_video(film.path) as (_, video):
         number = video.index
     start = max(float(Fraction(2 * first - 1, 2) / film.fps), 0.0)  # half a frame early: files round times
-    # Recordings have no index: there ffmpeg begins at some later frame that needs no others, so it must seek well
-    # before.
+    # Recordings have no index, so ffmpeg starts at some later key frame. Seek well before the target.
     seek_to = max(start - _SEEK_MARGIN, 0.0) if film.origin is not None else start
     output_options = ["-map", f"0:{number}", "-frames:v", str(FRAMES), "-fps_mode", "passthrough", "-c:v", "ffv1"]
     output_options += [] if most_columns is None else ["-vf", f"scale=min({most_columns}\\,iw):-2"]

@@ -13,7 +13,7 @@ from oasis.video.colour import SCALER
 
 
 def apply_ffmpeg_filters(frames: list[VideoFrame], **filters: str) -> VideoFrame:
-    """Return what filters of FFmpeg, named with their options, make of frames of one kind."""
+    """Apply FFmpeg filters, given as name=options, to frames of one format, and return the first output frame."""
     graph = _filter_graph(frames[0], **filters)
     for frame in frames:
         graph.vpush(frame)
@@ -21,7 +21,7 @@ def apply_ffmpeg_filters(frames: list[VideoFrame], **filters: str) -> VideoFrame
 
 
 def _filter_graph(first: VideoFrame, **filters: str) -> Graph:
-    """Return filters for frames like the first one."""
+    """Build a filter graph for frames with the size and format of `first`."""
     graph = Graph()
     graph.threads = 1  # starting several takes up to a second
     start = graph.add_buffer(None, first.width, first.height, first.format.name, time_base=first.time_base)
@@ -31,10 +31,10 @@ def _filter_graph(first: VideoFrame, **filters: str) -> Graph:
 
 @dataclass
 class FrameShaper:
-    """Gives the frames of a video the size and format of its first one; without `say` others are a ValueError.
+    """Converts frames to the size and format of the first one; without `say`, a change raises UserError.
 
-    `crop`: options of the filter that cuts its borders away, or "". `chroma_place`: marked on every frame, because
-    swscale reads it there and some decoders leave it out; None if only the frames can tell it.
+    `crop` holds the options of the crop filter, or "". `chroma_place` is set on every frame, because swscale reads it
+    there and some decoders omit it; it is None if only the frames can provide it.
     """
 
     path: Path
@@ -45,7 +45,7 @@ class FrameShaper:
     _marking: Graph | None = None
 
     def shaped(self, frame: VideoFrame, number: int) -> VideoFrame:
-        """Return a frame like the first one, without borders, and with the place of its chroma."""
+        """Return the frame in the first frame's format, cropped and tagged with its chroma location."""
         frame = self._like_first(frame, number)
         if self.crop:
             frame = apply_ffmpeg_filters([frame], crop=self.crop)

@@ -18,9 +18,9 @@ _PICTURES = ContainerFormat("image2").extensions | {"heic", "heif", "hif", "jfif
 
 
 def fill_gaps(frames: Mapping[int, Path], longest: int) -> tuple[list[Path], list[str], list[int]]:
-    """Return images in order, the names of all frames without suffix, and which places are missing images.
+    """Fill gaps in a frame sequence; return the image paths, the frame names and the filled positions.
 
-    In gaps of at most `longest` images the one before stands for each.
+    Gaps of at most `longest` frames are filled by repeating the previous image. Names have no suffix.
     """
     pictures, names, missing = list[Path](), list[str](), list[int]()
     for number, path in frames.items():
@@ -39,14 +39,14 @@ def fill_gaps(frames: Mapping[int, Path], longest: int) -> tuple[list[Path], lis
 
 
 def frames_without_gaps(folder: Path, longest: int) -> tuple[list[Path], list[str], list[int]]:
-    """Return `fill_gaps` of a folder's frames; those that a clock names have no gaps."""
+    """Apply `fill_gaps` to a folder's frames. Frames named by timestamps have no gaps."""
     sequence = find_frame_sequence(folder)
     return fill_gaps(sequence.frames, longest if sequence.is_counted else 0)
 
 
 def _name_between(before: str, after: str, number: int) -> str:
-    """Return the name of a frame by those before and after it, which differ in a number."""
-    if number < 0:  # so is the one before, by its last number
+    """Return the name of the missing frame `number`, following the pattern of its neighbours' names."""
+    if number < 0:  # then the previous name ends in a negative number too
         return re.sub(r"\d+(?=\D*$)", lambda found: str(-number).zfill(len(found[0])), before)
     parts, others = re.split(r"(\d+)", before), re.split(r"(\d+)", after)
     place = next(place for place, pair in enumerate(zip(parts, others, strict=True)) if pair[0] != pair[1])
@@ -54,7 +54,7 @@ def _name_between(before: str, after: str, number: int) -> str:
 
 
 def is_picture(path: Path) -> bool:
-    """Return whether a file is an image, by its suffix: a folder may hold a million.
+    """Return whether a file is an image, judging by its suffix, because a folder may hold a million files.
 
     Only kinds that may be animations are opened: WebP, AVIF and HEIF.
     """
@@ -84,7 +84,7 @@ def pictures_of_clip(clip: Path) -> list[Path]:
 
 def decode_pictures(pictures: Iterable[Path], say: Callable[[str], Any] = lambda text: None) -> Iterator[VideoFrame]:
     """Yield the frame of every image; ValueError names one that is damaged, or of another size."""
-    codecs: dict[bytes, str] = {}  # by how files begin, whatever their endings say
+    codecs: dict[bytes, str] = {}  # keyed by magic bytes, since suffixes can be wrong
     size = None
     for picture in pictures:
         start = containers.read_first_bytes(picture)[:4]

@@ -31,7 +31,7 @@ def is_heif(start: bytes) -> bool:
 
 
 class _Items:
-    """The images that a file describes: `main` is the main one; `properties` and `references` are by image."""
+    """The items of a HEIF file: the primary item `main`, and each item's `properties` and `references`."""
 
     def __init__(self, content: bytes) -> None:
         meta = dict(_read_boxes(dict(_read_boxes(content))[b"meta"][4:]))
@@ -40,8 +40,8 @@ class _Items:
         said = dict(_read_boxes(meta[b"iprp"]))
         known = list(_read_boxes(said[b"ipco"]))
         uses = io.BytesIO(said[b"ipma"])
-        wide = uses.read(1)[0]  # the version: numbers of images have 4 bytes
-        long = uses.read(3)[2] & 1  # a flag: those of properties have 2
+        wide = uses.read(1)[0]  # version: item IDs have 4 bytes if it is not 0
+        long = uses.read(3)[2] & 1  # flag: property indices have 2 bytes
         self.properties = {}
         for _ in range(int.from_bytes(uses.read(4))):
             item = int.from_bytes(uses.read(4 if wide else 2))
@@ -91,13 +91,13 @@ def _read_item_kinds(box: bytes) -> dict[int, bytes]:
     """Return the kinds of a file's items, such as "Exif", by number, from its box "iinf"."""
     kinds = {}
     for _, entry in _read_boxes(box[8 if box[0] else 6 :]):
-        end = 8 if entry[0] > 2 else 6  # of the number, before 2 bytes and the kind
+        end = 8 if entry[0] > 2 else 6  # end of the item ID, which 2 bytes and the type follow
         kinds[int.from_bytes(entry[4:end])] = entry[end + 2 : end + 6]
     return kinds
 
 
 def _read_item_places(box: bytes) -> Iterator[tuple[int, bool, list[slice]]]:
-    """Yield from a box "iloc" each item's number, whether it lies in "idat" instead of the file, and its parts."""
+    """Yield each item's ID, whether it is stored in "idat", and its byte ranges, from an "iloc" box."""
     places = io.BytesIO(box)
     version, _, _, _, sizes, others = places.read(6)
     number_size = 4 if version == 2 else 2
@@ -110,7 +110,7 @@ def _read_item_places(box: bytes) -> Iterator[tuple[int, bool, list[slice]]]:
     for _ in range(read_number(number_size)):
         number = read_number(number_size)
         is_inside = bool(version and read_number(2))
-        read_number(2)  # in which file: always this one
+        read_number(2)  # data reference index: always this file
         start = read_number(start_size)
         parts = []
         for _ in range(read_number(2)):
@@ -173,7 +173,7 @@ def _clean_aperture(values: bytes, height: int, width: int) -> tuple[slice, slic
 
 
 def _join_tiles(tiles: list[VideoFrame], height: int, width: int) -> VideoFrame:
-    # Before their chroma is scaled, which would leave seams.
+    # Join the tiles before upsampling chroma, to avoid seams.
     columns, rows = -(-width // tiles[0].width), -(-height // tiles[0].height)
     return apply_ffmpeg_filters(tiles, tile=f"{columns}x{rows}", crop=f"{width}:{height}:0:0:exact=1")
 

@@ -18,7 +18,7 @@ _MOMENT = re.compile(
 class FrameSequence(NamedTuple):
     """The frames of a folder by number, in order, and its other images.
 
-    `is_counted`: the numbers count frames, so a gap means that some are missing; those of a clock only order them.
+    If `is_counted`, the numbers are frame indices and a gap means missing frames; otherwise they are timestamps.
     """
 
     frames: dict[int, Path]
@@ -27,7 +27,7 @@ class FrameSequence(NamedTuple):
 
     @property
     def missing(self) -> str:
-        """The numbers missing between frames, in words."""
+        """The missing frame numbers, formatted as ranges."""
         pairs = itertools.pairwise(self.frames) if self.is_counted else ()
         gaps = [(before + 1, after - 1) for before, after in pairs if after > before + 1]
         runs = [str(first) if first == last else f"{first} to {last}" for first, last in gaps]
@@ -42,14 +42,14 @@ class _Named(NamedTuple):
 
 
 _Words: TypeAlias = tuple[str, ...]
-"""What stands around the numbers of a name; the last word is its ending."""
+"""The text around the numbers in a file name; the last element is the suffix."""
 
 
 def order_pictures(folder: Path, pictures: Sequence[Path]) -> FrameSequence:
-    """Return the largest group of images whose names differ in numbers alone, in their order.
+    """Return the largest group of images whose names differ only in numbers, in frame order.
 
-    One number counts them, or several that grow together, also from below zero; or they are a date and a time.
-    ValueError if nothing orders them, or there are two such groups.
+    The order comes from one counter, several that increase together (possibly from below zero), or a date and time.
+    Raises UserError if the order is ambiguous or there are two such groups.
     """
     groups: dict[_Words, list[_Named]] = defaultdict(list)
     for path in pictures:
@@ -68,16 +68,16 @@ def order_pictures(folder: Path, pictures: Sequence[Path]) -> FrameSequence:
 
 
 def _join_negative_numbers(groups: dict[_Words, list[_Named]]) -> None:
-    """Take "-" before the last number for its sign where the same names also come without it; else it is a dash."""
+    """Treat "-" before the last number as a minus sign if the same names also occur without it."""
     for words in [words for words in groups if len(words) > 2 and words[-3].endswith("-")]:
         unsigned = (*words[:-3], words[-3][:-1], *words[-2:])
-        # Counting from below zero passes it.
+        # A sequence that starts below zero must include 0.
         if any(each.numbers[-1] == 0 for each in groups.get(unsigned, ())):
             groups[unsigned] += [_Named((*numbers[:-1], -numbers[-1]), path) for numbers, path in groups.pop(words)]
 
 
 def _join_other_endings(groups: dict[_Words, list[_Named]]) -> None:
-    """Add to the largest group the images that are named like it but for their ending, if it lacks their numbers."""
+    """Merge into the largest group the images that differ only in suffix and have numbers that it lacks."""
     words, largest = max(groups.items(), key=lambda item: len(item[1]))
     lengths = {len(each.path.stem) for each in largest}
     for other in [other for other in groups if other != words and other[:-1] == words[:-1]]:
@@ -87,7 +87,7 @@ def _join_other_endings(groups: dict[_Words, list[_Named]]) -> None:
 
 
 def _number_frames(folder: Path, named: Sequence[_Named]) -> tuple[dict[int, Path], bool]:
-    """Return images, which are sorted, by number, and whether these numbers count them."""
+    """Map frame numbers to the sorted images, and return whether the numbers are indices rather than timestamps."""
     columns = list(zip(*(each.numbers for each in named), strict=True))
     changing = [place for place, numbers in enumerate(columns) if len(set(numbers)) > 1]
     if len(named) == 1:
@@ -105,7 +105,7 @@ def _number_frames(folder: Path, named: Sequence[_Named]) -> tuple[dict[int, Pat
 
 
 def _join_digits(columns: Sequence[Sequence[int]]) -> list[int]:
-    """Return the numbers of every row written as one, each with as many digits as the largest of its column."""
+    """Concatenate the numbers of each row into one integer, zero-padding each column to its widest entry."""
     joined = [0] * len(columns[0])
     for column in columns:
         base = 10 ** len(str(max(column)))
@@ -114,9 +114,9 @@ def _join_digits(columns: Sequence[Sequence[int]]) -> list[int]:
 
 
 def _are_named_by_a_clock(named: Sequence[_Named]) -> bool:
-    """Return whether sorted images have a date and a time in their names, which go on from the first to the last."""
+    """Return whether the sorted images are named by strictly increasing dates and times."""
     moments = [found for each in named if (found := _MOMENT.search(each.path.stem))]
-    if len(moments) < len(named) or len({found[0] for found in moments}) == 1:  # as of a recording's start
+    if len(moments) < len(named) or len({found[0] for found in moments}) == 1:  # e.g. a recording's start time
         return False
     clock = [tuple(map(int, re.findall(r"\d+", found.string[found.start() :]))) for found in moments]
     return all(before < after for before, after in itertools.pairwise(clock))

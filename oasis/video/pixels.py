@@ -26,7 +26,7 @@ def rgb_to_grey(rgb: UInt8[ndarray, "h w 3"]) -> UInt8[ndarray, "h w"]:
 
 
 def through_yuv444(rgb: UInt8[ndarray, "h w 3"]) -> UInt8[ndarray, "h w 3"]:
-    """Return a frame as it comes back from lossless 8-bit video of luma and chroma, made by ffmpeg's defaults."""
+    """Return a frame after a round trip through 8-bit YUV 4:4:4, with ffmpeg's default conversion."""
     stored = av.VideoFrame.from_ndarray(np.ascontiguousarray(rgb), "rgb24").reformat(format="yuv444p")
     return stored.reformat(format="rgb24").to_ndarray()
 
@@ -66,7 +66,7 @@ def gaussian_weights(sigma: float, reach: int) -> NDArray[np.float64]:
 
 
 def filter_rows_and_columns(image: Float32[ndarray, "*c h w"], taps: NDArray[np.float64]) -> Float32[ndarray, "*c v u"]:
-    """Filter columns and rows with symmetric `taps`, an odd number of them; the result has only whole windows."""
+    """Apply a separable filter with an odd number of symmetric `taps`, without padding ("valid" mode)."""
     band = np.zeros((_BLOCK + len(taps) - 1, _BLOCK), dtype=np.float32)
     for column in range(_BLOCK):
         band[column : column + len(taps), column] = taps

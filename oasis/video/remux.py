@@ -39,13 +39,13 @@ def join_segments(
 ) -> list[str]:
     """Join segments of a target, in order, to the video `out`, which is written atomically; return notes.
 
-    `times` are (pts, duration) of every frame, in ticks of `source.time_base`. The streams that the target carries,
-    chapters and tags keep their position relative to the video, and end with it if the source is longer. Audio and
-    subtitles that do not arrive whole go another way; the notes are the target's, with all that changed or is lost.
+    `times` are (pts, duration) of every frame, in ticks of `source.time_base`. Copied streams, chapters and tags stay
+    in sync with the video, and end with it if the source is longer. Incompletely copied audio and subtitles are retried
+    with other codecs. The notes are the target's, updated with everything that was changed or lost.
 
-    PNG get the source's colour profile, and what its images carry; if there is neither, the segments' files are
-    linked, or copied if the disk has no links. ValueError if segments are damaged, were encoded with different
-    settings, or have another number of frames than `times`.
+    PNG outputs get the source's colour profile and image metadata. Without either, the segments' files are hard-linked,
+    or copied if links are unsupported. Raises UserError if segments are damaged, were encoded with different settings,
+    or do not match `times` in frame count.
     """
     out = Path(out)
     paths = [Path(part) for part in parts]
@@ -62,7 +62,7 @@ def join_segments(
 
 @dataclass(frozen=True)
 class _Joining:
-    """Segments on their way to `file`, which is to become `out`; `times` are (pts, duration) in units of `tick`."""
+    """Joins segments into `file`, the temporary name of `out`; `times` are (pts, duration) in units of `tick`."""
 
     out: Path
     file: Path
@@ -74,7 +74,7 @@ class _Joining:
     times: list[tuple[int, int]]
 
     def write_checked(self) -> list[str]:
-        """Write the file, again in other ways if streams do not arrive whole; return the notes on it."""
+        """Write the file, retrying with fallbacks for incomplete streams, and return notes for the user."""
         planned = [Way(number, codec) for number, codec in self.target.carried]
         attempt = self._attempt(planned)
         suspects = self.original.contents if attempt.failure else attempt.lacks
@@ -87,7 +87,7 @@ class _Joining:
         return [*self.original.notes(self.target, ways, attempt.lacks), *attempt.notes_on_picture]
 
     def _attempt(self, ways: Sequence[Way]) -> "_Attempt":
-        """Write the file, and hold it against the source."""
+        """Write the file and compare it with the source."""
         try:
             self._write(ways)
         except ffmpeg.FfmpegFailed as error:
@@ -119,7 +119,7 @@ class _Joining:
         """Return the container in which the video goes to ffmpeg, and its options."""
         if self.target.suffix == ".mkv":
             return "matroska", {}
-        if self.source.projection and self.target.suffix == ".mp4":  # MOV cannot say it of a part of a sphere
+        if self.source.projection and self.target.suffix == ".mp4":  # MOV cannot describe a partial sphere
             return "mp4", _FRAGMENTS | {"strict": "unofficial"}
         return "mov", _FRAGMENTS
 
@@ -152,14 +152,14 @@ class _Joining:
         start = ["-copyts"]
         if source.origin is not None or source.start:
             start = ["-itsoffset", _microseconds(self.times[0][0] * self.tick)]
-        # Else ffmpeg takes 10 s without audio for a new clock, and lets the audio go on at once.
+        # Otherwise ffmpeg treats 10 s without audio as a discontinuity and removes the gap.
         steady = [] if CLOCK_RESTARTED in source.notes else ["-dts_delta_threshold", "1e6"]
         options = ["-f", kind, *steady, *ffmpeg_hdr_options(self.target), *start, "-i", "pipe:0"]
         if not source.path.is_file() or source.pictures:
             return options
         path = source.path.absolute()
         options += [word for way in ways for word in way.input_options()]
-        if self.original.delay:  # ffmpeg starts the clock of a recording with the first stream that it takes of it
+        if self.original.delay:  # ffmpeg rebases a recording on the earliest stream that it maps
             options += ["-itsoffset", _microseconds(self.original.delay)]
         options += ["-i", f"file:{path}"]
         if any(way.codec.startswith(streams.CAPTIONS) for way in ways):
@@ -184,7 +184,7 @@ class _Joining:
     def _container_options(self) -> list[str]:
         """Return ffmpeg's options for the output as a whole."""
         suffix = self.target.suffix
-        # Until converted audio begins, which in a broadcast may be after an hour, all other audio must wait.
+        # Other audio is buffered until converted audio starts, which in a broadcast can take an hour.
         options = ["-muxing_queue_data_threshold", str(2**30)]
         if (end := self.original.length) is not None:
             # Subtitles that begin before the end must also end there.
@@ -204,7 +204,7 @@ class _Joining:
 
 @dataclass(frozen=True, kw_only=True)
 class _Attempt:
-    """How writing a video ended: why it failed, or what its streams lack, by their numbers in the source."""
+    """The result of one remux: an error message, or what is missing from each stream, by source index."""
 
     failure: str = ""
     lacks: Mapping[int, Sequence[str]] = field(default_factory=dict)
@@ -213,7 +213,7 @@ class _Attempt:
 
 @dataclass
 class _PatientPipe:
-    """A pipe that notes that its reader has gone, instead of raising an error, which PyAV would turn into another."""
+    """A pipe that records a BrokenPipeError instead of raising it, because PyAV would mask it with another error."""
 
     pipe: IO[bytes]
     is_broken: bool = False
@@ -263,7 +263,7 @@ def _link_pictures(out: Path, parts: list[Path], count: int, target: Target, sou
         with files.replacing_file(out) as picture:
             _link_or_copy_picture(frames[0], picture, next(chunks_of_frames))
         return
-    # As the source calls them: editors find a frame by its name.
+    # Keep the source's names, because editing software finds frames by name.
     names = source.names[:count] if len(source.names) >= count else [f"{number:08d}" for number in range(count)]
     with files.replacing_folder(out) as folder:
         for name, frame, chunks in zip(names, frames, chunks_of_frames, strict=False):

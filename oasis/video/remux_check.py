@@ -23,10 +23,11 @@ _USUAL_CHARSET = "Windows-1252"  # of subtitles that are no UTF-8
 
 @dataclass(frozen=True, kw_only=True)
 class Original:
-    """The audio and subtitles of a source that an output with this `suffix` is to hold, each by its number.
+    """The audio and subtitle streams of a source that an output with this `suffix` should contain, by index.
 
-    `length`: the seconds of the output if it ends before the source, else None. `late`: streams that no output holds.
-    `delay`: the seconds after the start of a recording at which the first carried stream begins.
+    `length` is the output's duration in seconds if it is shorter than the source, else None. `late` lists streams that
+    start too late to be copied. `delay` is the time in seconds from the start of a recording to its first copied
+    stream.
     """
 
     source: Source
@@ -39,7 +40,7 @@ class Original:
 
     @classmethod
     def read(cls, source: Source, target: Target, length: Fraction | None) -> "Original":
-        """Read what a target carries of a source."""
+        """Read the streams of `source` that `target` copies."""
         if not target.carried:
             return cls(source=source, suffix=target.suffix, length=length, contents={}, names={})
         end = math.inf if length is None else float(length + (source.origin or source.start))
@@ -54,7 +55,7 @@ class Original:
         )
 
     def lacks_of(self, film: Path, ways: Sequence[Way], first: int = 1) -> dict[int, list[str]]:
-        """Return in words what streams of the source lack in a video, which has them from its stream `first` on."""
+        """Describe what is missing from each copied stream in `film`, where the copies start at index `first`."""
         places = {way.number: place for place, way in enumerate(ways, first) if way.number in self.contents}
         if not places:
             return {}
@@ -67,9 +68,9 @@ class Original:
         return {number: words for number, words in lacks.items() if words}
 
     def better_ways(self, ways: Sequence[Way], suspects: Container[int], folder: Path) -> list[Way]:
-        """Return the ways with the best one for each suspected stream; one that has none is left out.
+        """Replace the plan of each suspect stream by the best one that works, or drop the stream if none does.
 
-        Each is tried by writing its stream whole, alone, into `folder`.
+        Each candidate is tested by writing the entire stream on its own into `folder`.
         """
         with tempfile.TemporaryDirectory(dir=folder, prefix=".streams-") as trials:
             trial = Path(trials, f"stream{self.suffix}")
@@ -77,7 +78,7 @@ class Original:
             return [way for way in best if way is not None]
 
     def _best_way(self, planned: Way, trial: Path) -> Way | None:
-        """Return the first way in which a stream arrives whole, else that in which most does; None if all fail."""
+        """Return the first plan that copies a stream completely, else the most complete, or None if all fail."""
         tried = []
         for way in self._ways_after(planned):
             if (copy := self._write_alone(way, trial)) is None:
@@ -89,7 +90,7 @@ class Original:
         return max(tried, key=lambda pair: pair[0])[1] if tried else None
 
     def _ways_after(self, planned: Way) -> list[Way]:
-        """Return the planned way of a stream, and then those to fall back on."""
+        """Return a stream's original plan, followed by its fallbacks."""
         layout = self.contents[planned.number].widest_layout
         if layout:
             return [
@@ -102,7 +103,7 @@ class Original:
         return list(dict.fromkeys([planned, converted, replace(converted, charset=_USUAL_CHARSET)]))
 
     def _write_alone(self, way: Way, trial: Path) -> Contents | None:
-        """Write one stream of the source to a file, and return what that holds; None if ffmpeg fails."""
+        """Write one stream of the source to a file and summarise the result, or return None if ffmpeg fails."""
         arguments = [*way.input_options(), "-i", f"file:{self.source.path}", *way.output_options(0, 0)]
         if self.length is not None:
             arguments += ["-t", f"{float(self.length):.6f}"]
@@ -114,7 +115,7 @@ class Original:
             return None
 
     def notes(self, target: Target, ways: Sequence[Way], lacks: Mapping[int, Sequence[str]]) -> list[str]:
-        """Return a target's notes as they are true once its streams went these ways, and arrived with these lacks."""
+        """Return the target's notes, updated for the plans actually used and for what is still missing."""
         taken = {way.number: way for way in ways}
         changed = [number for number, codec in target.carried if taken.get(number) != Way(number, codec)]
         outdated = tuple(f"stream {number}: " for number in changed)
@@ -152,7 +153,7 @@ def count_stored_frames(film: Path) -> int:
 
 
 def describe_changed_picture(film: Path, source: Source, target: Target) -> list[str]:
-    """Return in words where depth and colours of a joined video are not those of its source, as far as they can be."""
+    """Describe how the bit depth and colour tags of a joined video unexpectedly differ from the source."""
     found = describe_source(film, frames=0)
     notes = []
     if found.bits < min(source.bits, target.bits):

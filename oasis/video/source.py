@@ -1,8 +1,8 @@
 """Read the properties and frames of a clip: a video file, an image or a folder of images.
 
-`clip_info` and `frame_arrays` are strict, for scoring: they refuse damaged clips and return 8 bits.
-`describe_source` and `upright_frames` do what players do, for upscaling: they repair damage if possible, and give up
-to 16 bits. Both turn videos upright.
+`clip_info` and `frame_arrays` are strict, for scoring: they reject damaged clips and return 8 bits. `describe_source`
+and `upright_frames` behave like players, for upscaling: they conceal damage if possible, and return up to 16 bits. Both
+apply the display rotation of videos.
 """
 
 import contextlib
@@ -32,7 +32,7 @@ from oasis.video.upright import Pixels as Pixels
 from oasis.video.upright import sample_bits, top_level, turn_upright, turned_alike
 from oasis.video.upright import upright_pixels as upright_pixels
 
-_MOST_REORDERED = 16  # frames that codecs store, at most, before one that is shown earlier
+_MOST_REORDERED = 16  # maximum frame reordering depth of codecs
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -109,8 +109,8 @@ class Source(Info):
 def clip_info(path: Path | str, *, fps: Fraction = FPS, frames: int | None = None) -> Info:
     """Return the properties of a clip; folders do not state a frame rate, so they get `fps`.
 
-    A video is read to its end, or with `frames` for its first so many alone, which it then describes; only the first is
-    decoded. Errors as in `frame_arrays`, as far as they show so.
+    All packets of a video are read, or only the first `frames`, which the result then describes. Only the first frame
+    is decoded, so only some of the errors of `frame_arrays` are detected.
     """
     path = Path(path)
     with _open_clip(path) as (pictures, film):
@@ -132,12 +132,11 @@ def frame_arrays(path: Path | str, *, untagged: int | None = None) -> Iterator[U
     `untagged` is the colour matrix, a code of H.273, for frames that do not name one; by default it depends on their
     height.
 
-    FileNotFoundError if there is nothing at `path`; ValueError, with the path in it, if it is no video, is cut off or
-    damaged, has no frames or transparent ones, or is an image that must be turned for display: programs disagree on
-    those. A video is turned as players do it. Stated lengths are checked before the first frame, damage is reported
-    where it is met, and a missing end after the last frame. So what reads only the first frames takes no longer for a
-    long video, and is not stopped by damage behind them.
-    Some damage cannot be seen: H.264 has no checksums, and a raw .264 that is cut between two frames looks complete.
+    Videos are rotated as players do. Raises FileNotFoundError if `path` is missing, and UserError if it is not a video,
+    is truncated or damaged, has no frames or transparent ones, or is an image with a rotation flag (programs disagree
+    on those). Declared lengths are checked before the first frame, damage when it is reached, and a missing end after
+    the last frame. Reading only the first frames is therefore fast, and unaffected by later damage. Some damage is
+    undetectable: H.264 has no checksums, and a raw .264 file cut between two frames looks complete.
     """
     path = Path(path)
     with _open_clip(path) as (pictures, film):
@@ -166,9 +165,9 @@ def describe_source(
 ) -> Source:
     """Return the properties that upscaling needs; `fps` is for clips that state no frame rate.
 
-    Decodes the clip, so that damaged ones are refused here; with `frames` only so many, and one more. Errors are those
-    of `upright_frames`, but colours are checked for the first frame only. `observe` gets these frames
-    on their way, upright, and the numbers of those that turn out to be damaged.
+    The clip is decoded, so that unreadable clips fail early; with `frames`, only `frames + 1` frames are. Errors are
+    those of `upright_frames`, but colours are checked for the first frame only. `observe` receives the upright frames
+    as they are decoded, and the numbers of those found to be damaged.
     """
     path = Path(path)
     seen = _SeenFrames()
@@ -185,7 +184,7 @@ def describe_source(
         typical = seen.typical
         assert typical is not None  # decoding raises if there are no frames
         info = _info_from_first_frame(path, pictures, film, typical, fps)
-    upright_pixels(path, 0, typical)  # refuses colours that are not read
+    upright_pixels(path, 0, typical)  # raises for unsupported colours
     has_times = not pictures and typical.pts is not None and typical.time_base
     tick = Fraction(typical.time_base or 1) if has_times else 1 / info.fps
     durations = seen.durations()
@@ -218,7 +217,7 @@ def describe_source(
 
 @dataclass
 class _SeenFrames:
-    """What the frames of a clip have told so far; `typical` is the first with the most depth, then colour."""
+    """Accumulated frame properties. `typical` is the first frame with the highest depth, preferring colour."""
 
     typical: VideoFrame | None = None
     number_of_typical: int = 0
@@ -230,7 +229,7 @@ class _SeenFrames:
     broken: set[int] = field(default_factory=set)
 
     def add(self, frame: VideoFrame, start: int, duration: int) -> VideoFrame:
-        """Note a frame with its times in ticks, and return it."""
+        """Record a frame and its timing in ticks, and return the frame."""
         if self.typical is None or _richness(frame) > _richness(self.typical):
             self.typical = frame
             self.number_of_typical = len(self.starts)
@@ -250,14 +249,14 @@ def _richness(frame: VideoFrame) -> tuple[int, bool]:
 
 
 def _only_count(pictures: list[Path]) -> bool:
-    """Return whether images are called 0, 1 and on: outputs then count with 8 digits, as they always did."""
+    """Return whether the images are named 0, 1, 2 and so on; outputs then get 8-digit numbers."""
     return all(picture.stem.isdecimal() and int(picture.stem) == number for number, picture in enumerate(pictures))
 
 
 def with_missing_pictures(source: Source, longest: int) -> tuple[Source, list[int]]:
-    """Return a folder of images without gaps, and the numbers of frames that are missing, none for other clips.
+    """Fill the gaps in a folder of frames, and return the new source and the filled frame numbers.
 
-    In gaps of at most `longest` images, the one before is shown again.
+    Gaps of at most `longest` frames repeat the previous image. Other kinds of clips are returned unchanged.
     """
     if not source.path.is_dir():
         return source, []
@@ -270,16 +269,16 @@ def with_missing_pictures(source: Source, longest: int) -> tuple[Source, list[in
 def upright_frames(path: Path | str | Source) -> Iterator[Pixels]:
     """Yield the frames of a clip, upright, in bounded memory; those of a folder are the `pictures` of a source.
 
-    Errors as in `frame_arrays`, but damage is repaired as players do it: frames before the first whole one are left
-    out. ValueError if frames must be turned by an angle that is no multiple of 90 degrees, or not all by the same.
+    Errors are those of `frame_arrays`, but damage is concealed as players do, and frames before the first key frame are
+    skipped. Raises UserError if the rotation is not a multiple of 90 degrees or changes between frames.
     """
     return turn_upright(path.path if isinstance(path, Source) else Path(path), decoded_frames(path))
 
 
 def decoded_frames(path: Path | str | Source) -> Iterator[VideoFrame]:
-    """Yield the frames of `upright_frames` as their decoder gives them, not turned.
+    """Yield the frames of `upright_frames` as decoded, without rotation.
 
-    Images of a source that `is_mixed` all come in RGB of its depth, and upright.
+    If the source `is_mixed`, all images are converted to upright RGB at the source's bit depth.
     """
     if isinstance(path, Source) and path.path.is_dir():
         top = top_level(path.bits)
@@ -292,14 +291,14 @@ def decoded_frames(path: Path | str | Source) -> Iterator[VideoFrame]:
 
 
 def chroma_place_of_clip(path: Path) -> str:
-    """Return where colours lie among the pixels of a clip that share them, see `containers.chroma_place`."""
+    """Return the chroma sample location of a clip; see `containers.chroma_place`."""
     with _open_clip(path) as (_, film):
-        return containers.chroma_place(*film) if film else "center"  # so it is in JPEG
+        return containers.chroma_place(*film) if film else "center"  # as in JPEG
 
 
 @contextlib.contextmanager
 def _open_clip(path: Path) -> Iterator[tuple[list[Path], Film | None]]:
-    """Yield the images of a folder, or the file if it is an image, and None; or no images, and the opened video."""
+    """Yield (image paths, None) for a folder or a single image, and ([], opened video) for a video."""
     pictures = folders.pictures_of_clip(path)
     with contextlib.nullcontext() if pictures else containers.open_video(path) as film:
         yield pictures, film
@@ -322,7 +321,7 @@ def _decode_clip(
 def _info_from_first_frame(
     path: Path, pictures: list[Path], film: Film | None, first: VideoFrame, fps: Fraction
 ) -> Info:
-    """Return the properties of a clip by its first frame; what that cannot say is taken from the head of the file."""
+    """Return the properties of a clip from its first frame and the file's header."""
     try:
         colour = colour_of_frame(first)
     except ValueError as error:
@@ -343,4 +342,4 @@ def _info_from_first_frame(
         )
     if containers.display_directions(first)[0]:
         return info
-    return replace(info, height=info.width, width=info.height, pixel_aspect=1 / info.pixel_aspect)  # it lies
+    return replace(info, height=info.width, width=info.height, pixel_aspect=1 / info.pixel_aspect)  # rotated

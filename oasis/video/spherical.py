@@ -11,7 +11,7 @@ from av.video.stream import VideoStream
 from oasis.video import damage
 
 _VIDEO = (0x18538067, 0x1654AE6B, 0xAE, 0xE0)  # segment, tracks, track, its image
-_LEFT_OUT = (0xBF, 0x114D9B74)  # checksums and places, which would be wrong
+_LEFT_OUT = (0xBF, 0x114D9B74)  # checksums and seek positions, which would become wrong
 # Matroska's StereoMode by FFmpeg's kind (1 side by side, 2 top and bottom) and whether the right eye comes first.
 _STEREO_MODES = {(1, 0): 1, (1, 1): 11, (2, 0): 3, (2, 1): 2}
 
@@ -27,7 +27,7 @@ def projection_for_matroska(mapping: bytes) -> bytes:
 
 
 def stereo_mode_for_matroska(stereo: bytes) -> bytes:
-    """Return FFmpeg's AVStereo3D as an element of Matroska; b"" unless the eyes lie beside or above each other.
+    """Convert FFmpeg's AVStereo3D to a Matroska element; b"" unless the views are side by side or top and bottom.
 
     Upscaling would mix eyes that alternate by rows, columns or frames.
     """
@@ -48,7 +48,7 @@ def stream_template_with_element(segment: Path, element: bytes) -> VideoStream:
 
 
 def _insert_element(content: bytes, path: Sequence[int], added: bytes) -> bytes:
-    """Return elements, with another `added` to the one at this path."""
+    """Return the elements in `content`, with `added` appended to the element at `path`."""
     file = io.BytesIO(content)
     result = b""
     while file.tell() < len(content):

@@ -36,9 +36,9 @@ from oasis.video.colour import UNSPECIFIED_MATRICES
 
 _TIFF = (b"II*\0", b"II+\0", b"MM\0*", b"MM\0+")  # byte order, then 42, or 43 for BigTIFF
 _MODES = ("1", "L", "LA", "P", "PA", "RGB", "RGBA", "RGBX", "CMYK", "YCbCr")  # Pillow's modes of 8 bits or less
-_MARKER = re.compile(rb"\xff[^\x00\xff\xd0-\xd7]")  # of a JPEG's segment; the others may stand within compressed pixels
+_MARKER = re.compile(rb"\xff[^\x00\xff\xd0-\xd7]")  # segment markers, not those inside compressed data
 _XMP = "XML:com.adobe.xmp"
-# Errors of Pillow for what is no image, damaged, too large or after the last page; of `heif` for missing boxes.
+# Raised by Pillow for non-images, damaged or oversized images and missing pages, and by `heif` for missing boxes.
 _NO_PICTURE = (
     OSError,
     SyntaxError,
@@ -52,7 +52,7 @@ _NO_PICTURE = (
 
 
 def is_still_picture(path: Path) -> bool:
-    """Return whether a file is an image and no animation, by its content; other files may pass for images."""
+    """Return whether a file is a still image, judging by its content; non-video files may be false positives."""
     return path.is_file() and (
         (start := containers.read_first_bytes(path))[:4] in _TIFF
         or heif.is_heif(start)
@@ -69,7 +69,7 @@ def picture_codec(picture: Path) -> str:
 
 
 def decode_picture(picture: Path, kind: str, say: Callable[[str], Any] = lambda text: None) -> VideoFrame:
-    """Return the frame of an image; ValueError with the file in it if it is damaged, or has another codec than `kind`.
+    """Decode an image; raise UserError if it is damaged or its codec is not `kind`.
 
     `say` gets a message about content that is left out. If no colour matrix is named, it is BT.601, as in all viewers.
     """
@@ -101,7 +101,7 @@ def decode_picture(picture: Path, kind: str, say: Callable[[str], Any] = lambda 
 def _has_jpeg_end(jpeg: bytes) -> bool:
     """Return whether a JPEG has its end marker; without its last rows, FFmpeg decodes it without an error.
 
-    Goes from segment to segment, because thumbnails within the image and videos behind it hold such markers, too.
+    The segments are walked in order, because embedded thumbnails and appended videos also contain end markers.
     """
     marker = _MARKER.search(jpeg, 2)
     while marker and marker[0] != b"\xff\xd9":
@@ -120,7 +120,7 @@ def _read_tiff(picture: Path, content: bytes, say: Callable[[str], Any]) -> Vide
         Image.open(io.BytesIO(content)) as opened,
     ):
         assert isinstance(opened, TiffImageFile)
-        # Raw images begin with a small copy, which Canon and Phase One do not mark; Pillow reads no other page.
+        # Camera raw files start with a preview, which Canon and Phase One do not flag; Pillow cannot read the rest.
         while opened.tag_v2.get(ExifTags.Base.NewSubfileType, 0) & 1 or content[8:10] in (b"CR", b"II", b"MM"):
             opened.seek(opened.tell() + 1)
         tags = opened.tag_v2
@@ -153,7 +153,7 @@ def _tiff_pixels(page: TiffImageFile, deep: bool) -> np.ndarray | None:
 
 
 def read_picture_tags(picture: Path) -> dict[str, Any]:
-    """Return what an image carries under Pillow's names, such as "icc_profile", "exif", "xmp" and "text"."""
+    """Return an image's metadata under Pillow's names, such as "icc_profile", "exif", "xmp" and "text"."""
     with contextlib.suppress(*_NO_PICTURE), warnings.catch_warnings(action="ignore"), picture.open("rb") as file:
         if heif.is_heif(start := file.read(12)):
             return heif.read_heif_metadata(start + file.read())
@@ -172,7 +172,7 @@ def read_picture_tags(picture: Path) -> dict[str, Any]:
 
 
 def read_pixel_aspect(picture: Path) -> Fraction:
-    """Return a pixel's width divided by its height as ffmpeg notes it in PNG and JPEG, 1 if nothing is noted."""
+    """Return the pixel aspect ratio as ffmpeg stores it in PNG and JPEG, or 1 if there is none."""
     info = read_picture_tags(picture)
     width, height = info.get("aspect") or (info.get("jfif_unit") == 0 and info["jfif_density"]) or (1, 1)
     return Fraction(width, height) if width and height else Fraction(1)
@@ -200,9 +200,9 @@ def encode_png_chunk(kind: bytes, content: bytes) -> bytes:
 
 
 def _exif_of_upright_picture(exif: bytes, height: int, width: int) -> bytes:
-    """Return Exif data for an image that is stored upright in this size, b"" if they say nothing else.
+    """Update Exif data for an upright image of this size; return b"" if it has no other tags.
 
-    Everything keeps its place, because notes of cameras refer to places.
+    Tags are patched in place, because maker notes contain absolute offsets.
     """
     content = bytearray(re.sub(b"^(Exif\0\0)+", b"", exif))
     order = "<" if content.startswith(b"II") else ">"
@@ -212,7 +212,7 @@ def _exif_of_upright_picture(exif: bytes, height: int, width: int) -> bytes:
         **dict.fromkeys((0x101, 0xA003), height),
     }
     tags = set()
-    with contextlib.suppress(struct.error):  # damaged: it is passed on as far as it goes
+    with contextlib.suppress(struct.error):  # damaged Exif is patched as far as possible
         tables = list(struct.unpack_from(f"{order}I", content, 4))
         for table in tables:
             for entry in range(struct.unpack_from(f"{order}H", content, table)[0]):

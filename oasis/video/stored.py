@@ -19,10 +19,10 @@ from oasis.video.source import Pixels, chroma_place_of_clip, upright_pixels
 def write_with_changed_frames(
     path: Path, clip: Path, frames: Iterable[tuple[VideoFrame, Pixels | None]], rate: Fraction
 ) -> None:
-    """Write the decoded frames of `clip` to `path`, each with its new pixels if it has some.
+    """Write the decoded frames of `clip` to `path`, replacing those that come with new pixels.
 
-    These are upright, as `source.upright_frames` gives them. Frames that are to be turned for display, or are in a
-    format that FFV1 does not have, are written upright in RGB.
+    New pixels are upright, as from `source.upright_frames`. Frames with a display rotation, or in a format that FFV1
+    does not support, are written as upright RGB.
     """
     with (
         files.replacing_file(path) as temporary,
@@ -54,12 +54,12 @@ def write_with_changed_frames(
 
 
 def _in_stored_format(frame: VideoFrame, place: str) -> VideoFrame | None:
-    """Return a frame in the same samples, None if FFV1 in Matroska cannot hold them, or players would turn them."""
+    """Return the frame with unchanged samples, or None if it is rotated or FFV1 in Matroska cannot store it."""
     name = frame.format.name.replace("yuvj", "yuv")  # the old name of full range
     formats = {known.name for known in Codec("ffv1", "w").video_formats or ()}
     if containers.display_directions(frame) != containers.UPRIGHT or name not in formats:
         return None
-    if place.startswith("bottom") and not frame.format.is_rgb:  # Matroska knows no such place of chroma
+    if place.startswith("bottom") and not frame.format.is_rgb:  # Matroska lacks these chroma locations
         return None
     return frame if name == frame.format.name else convert_pixel_format(frame, colour_of_frame(frame), name)
 
@@ -70,8 +70,8 @@ def _ffv1_frame(pixels: Pixels) -> VideoFrame:
 
 
 def _with_pixels(frame: VideoFrame, pixels: Pixels, place: str) -> VideoFrame:
-    """Return a copy of a frame, with its colour tags, fields and place of chroma, that shows these pixels."""
-    fields = "tff" if frame.interlaced_frame else "prog"  # each has chroma of its own; which comes first is the same
+    """Return a copy of `frame` with new pixels, keeping its colour tags, interlacing and chroma location."""
+    fields = "tff" if frame.interlaced_frame else "prog"  # fields have separate chroma; their order is irrelevant
     like_frame = apply_ffmpeg_filters([rgb_frame(pixels)], setparams=f"chroma_location={place}:field_mode={fields}")
     new = convert_pixel_format(like_frame, colour_of_frame(frame), frame.format.name)
     copy = apply_ffmpeg_filters([frame], copy="")  # the decoder may still need the frame itself

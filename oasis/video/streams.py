@@ -27,7 +27,7 @@ ENCODERS = {
 """Lossless encoders for streams that a container cannot hold unchanged, the best first."""
 CONVERTIBLE = ("audio", "subtitle")
 LENIENT = ("-max_error_rate", "1")
-"""Options with which ffmpeg skips what it cannot decode, however much that is."""
+"""Options that make ffmpeg skip undecodable packets, however many there are."""
 # Prefix of the encoder for captions within the video, as in television (CEA-608), which become a stream of their own.
 CAPTIONS = "captions as "
 # Prefix of a cover's name in Matroska, which holds covers as files; as a stream it would be a second video.
@@ -40,7 +40,7 @@ _COVERS = {
     "bmp": ("bmp", "image/bmp"),
     "webp": ("webp", "image/webp"),
 }
-# Streams of MOV that FFmpeg creates again from tags, in its listing: timecode and chapter titles.
+# Matches the MOV streams that FFmpeg regenerates from tags: timecode and chapter titles.
 _WRITTEN_ANEW = re.compile(r"Stream #0:(\d+).*: Data: .*\((?:tmcd|text) /")
 # Tags about the container, not its content.
 _OF_CONTAINER = ("major_brand", "minor_version", "compatible_brands", "encoder", "ENCODER", "software")
@@ -50,9 +50,9 @@ _OF_GENERATORS = {"prompt", "workflow", "parameters"}
 
 @dataclass(frozen=True)
 class Way:
-    """How the stream of a source with this `number` reaches an output: `codec` as in `choose_other_streams`.
+    """The plan for copying or converting source stream `number`. See `choose_other_streams` for `codec`.
 
-    `layout`: the channels that audio is given throughout, with silence in its gaps. `charset`: how text is decoded.
+    `layout` forces one channel layout and fills gaps in the audio with silence. `charset` is the subtitle encoding.
     """
 
     number: int
@@ -61,11 +61,11 @@ class Way:
     charset: str = ""
 
     def input_options(self) -> list[str]:
-        """Return the options of ffmpeg that stand before the source."""
+        """Return the ffmpeg options that precede the input."""
         return [f"-sub_charenc:{self.number}", self.charset] if self.charset else []
 
     def output_options(self, source: int, place: int) -> list[str]:
-        """Return the options of ffmpeg, whose input number `source` has the stream, that write it as number `place`."""
+        """Return the ffmpeg options that map the stream from input `source` to output stream `place`."""
         options = ["-map", f"{source}:{self.number}", f"-c:{place}", self.codec]
         if self.layout:
             options += [f"-ch_layout:{place}", self.layout, f"-filter:{place}", "aresample=async=1:min_hard_comp=0.02"]
@@ -103,14 +103,14 @@ def choose_other_streams(
 
 
 def _streams_beside(container: InputContainer, video: Stream) -> list[Stream]:
-    """Return the streams of a video but its video, and but those that ffmpeg makes anew."""
+    """Return all streams except the main video and those that ffmpeg regenerates."""
     left_out = {video.index, *containers.stills_of_animation(container)}
     left_out.update(map(int, _WRITTEN_ANEW.findall(containers.ffmpeg_description(container))))
     return [each for each in container.streams if each.index not in left_out]
 
 
 def _parse_selection(selection: str, source: Source, others: Sequence[Stream]) -> set[str]:
-    """Return the words of a selection; ValueError if one of them means no stream."""
+    """Split a stream selection into its terms; raise UserError if one matches no stream."""
     selected = set(selection.split(","))
     allowed = {"all", "none", *(str(each.index) for each in others), *(each.type for each in others)}
     if source.captions:
@@ -122,7 +122,7 @@ def _parse_selection(selection: str, source: Source, others: Sequence[Stream]) -
 
 
 def _choose_codec(stream: Stream, source: Source, suffix: str, *, is_trimmed: bool) -> str:
-    """Return "copy" or an encoder with which a container takes the start of a stream, "" if there is none."""
+    """Return "copy" or the first encoder that can write the start of a stream, or "" if none can."""
     if _is_cover(stream) and suffix == ".mkv":
         return ATTACHED + _cover_name(stream)
     encoders = ENCODERS[suffix].get(stream.type, ())
@@ -139,7 +139,7 @@ def _is_cover(stream: Stream) -> bool:
 
 
 def _note_on_stream(stream: Stream, codec: str, suffix: str) -> str:
-    """Return what people should know of a stream that is written with this codec, "" if nothing."""
+    """Return a note for the user about writing a stream with this codec, or "" if none is needed."""
     if not codec:
         return f"{describe_stream(stream)}: lost, because {suffix} cannot store it"
     if codec in ENCODERS[suffix].get(stream.type, ()):
@@ -161,7 +161,7 @@ def _note_on_what_png_loses(source: Source, others: Sequence[Stream]) -> tuple[s
 
 
 def _cover_name(stream: Stream) -> str:
-    """Return the file name of a cover, by which players choose one: as it was, or the usual one."""
+    """Return a cover's original file name or the conventional one; players choose covers by name."""
     suffix, _ = _COVERS.get(stream.codec_context.name, ("jpg", ""))
     return stream.metadata.get("filename") or f"cover.{suffix}"
 
@@ -188,9 +188,9 @@ def container_timestamps(
 ) -> tuple[Fraction, list[tuple[int, int]]]:
     """Return a container's tick in seconds, and (pts, duration) of every frame in these ticks.
 
-    MP4 and MOV store times exactly. Those of a constant rate that the source had to round, as Matroska does, become
-    even again. Matroska stores milliseconds, so times are rounded, and a frame that would get the time of the one
-    before comes a millisecond later. ValueError if frames come faster than that throughout.
+    MP4 and MOV store times exactly, and constant-rate timestamps that the source rounded are made uniform again.
+    Matroska stores milliseconds, so times are rounded, and a frame that collides with the previous one is delayed by 1
+    ms. Raises UserError if frames are less than 1 ms apart on average.
     """
     tick = source.time_base
     step = 1 / source.fps
@@ -233,7 +233,8 @@ def ffmpeg_metadata_options(source: Source) -> list[str]:
 def muxer_options(source: Source, suffix: str) -> list[str]:
     """Return the options of ffmpeg that choose the container of an output.
 
-    MP4 and MOV hold either the tags that players know or tags of any name: the latter if a generator's are among them.
+    MP4 and MOV store either standard tags or arbitrary ones. The latter are chosen if the source has generation
+    metadata.
     """
     is_generated = not _OF_GENERATORS.isdisjoint(map(str.lower, source.metadata[0]))
     any_tags = ["-movflags", "use_metadata_tags"] if is_generated and suffix != ".mkv" else []
@@ -241,13 +242,13 @@ def muxer_options(source: Source, suffix: str) -> list[str]:
 
 
 def _can_write_streams(suffix: str, source: Source, *options: str, out: Path | str = os.devnull) -> bool:
-    # By writing their start.
+    # Test by writing the start of the streams.
     inputs = ["-f", "lavfi", "-i", "color=size=16x16:duration=0.04", "-i", f"file:{source.path}", "-map", "0:v"]
     return ffmpeg.run_ffmpeg(*LENIENT, *inputs, *options, "-fs", "1", *muxer_options(source, suffix), str(out))[0]
 
 
 def _has_trimmed_sound(container: InputContainer) -> bool:
-    # By an edit list, beyond the delay of the audio's codec; Matroska has no edit lists.
+    # Whether an edit list trims more than the audio codec's delay. Matroska has no edit lists.
     first = next(container.demux(audio=0)) if container.streams.audio else None
     return first is not None and first.pts is not None and (first.pts + (first.duration or 0)) * first.time_base < -0.1
 

@@ -12,11 +12,11 @@ from av.video.frame import VideoFrame
 
 @dataclass
 class FrameTally:
-    """The frames of a video that were shown so far, and those that are announced and never will be.
+    """Counts the frames shown so far, and the hidden ones that are declared but will never be shown.
 
-    `is_avi`: AVI stores only decoding times, so the n-th frame in order of display gets the n-th of them. `end`: the
-    second at which the shown frames end. `last`: the last packet with content. `headless`: the video begins with frames
-    that need others before them.
+    With `is_avi`, the n-th displayed frame gets the n-th decoding time, because AVI stores no others. `end` is the end
+    time of the shown frames in seconds. `last` is the last non-empty packet. `headless` is True if the video does not
+    start with a key frame.
     """
 
     is_avi: bool
@@ -30,11 +30,11 @@ class FrameTally:
 
     @property
     def waits_for_start(self) -> bool:
-        """Whether no frame can be expected yet, because the first whole one is still to come."""
+        """Whether the decoder is still waiting for its first decodable frame."""
         return self.headless and not self.shown
 
     def add_packet(self, packet: "av.Packet[Any]") -> bool:
-        """Count a packet; return whether it is for the decoder, which one that only repeats a frame is not."""
+        """Count a packet, and return whether to decode it; empty packets that only repeat a frame are skipped."""
         self.headless = self.headless or (self.last is None and not packet.is_keyframe)
         self.hidden += packet.is_discard  # an edit list may cut frames away
         if packet.size:
@@ -61,7 +61,7 @@ class FrameTally:
 
 @dataclass
 class DamageTrail:
-    """Which frames are damaged, or made of such ones: from a damaged packet to the next key frame."""
+    """Tracks the frames affected by damage: from a damaged packet to the next key frame."""
 
     was_damaged: bool = False
     _lasts: bool = False
@@ -74,7 +74,7 @@ class DamageTrail:
         self._since = next((frame.pts for frame in frames if frame.is_corrupt), packet.pts)
 
     def reaches(self, frame: VideoFrame) -> bool:
-        """Return whether damage reaches a frame; they must be asked for in order of display."""
+        """Return whether a frame is affected by damage. Must be called in display order."""
         if frame.pts is not None and self._since is not None and frame.pts < self._since:
             return False
         if frame.key_frame and not frame.is_corrupt and frame.pts != self._since:

@@ -112,7 +112,7 @@ def choose_target(
     pixels = _pixel_format_for_size(formats[bits], height, width)
     carried, notes = choose_other_streams(source, suffix, streams)
     if suffix and source.times:
-        container_timestamps(path, suffix, source, source.times)  # refuses times that the container cannot hold
+        container_timestamps(path, suffix, source, source.times)  # raises if the container cannot store the times
     if bits < source.bits:
         notes = (*notes, f"{source.bits} bits per sample: rounded to {bits}, the maximum of {codec}")
     result = Target(
@@ -137,7 +137,7 @@ def choose_target(
 
 
 def _choose_container(path: Path, source: Source) -> str:
-    """Return the suffix of a path's container, "" for PNG; ValueError if it is not written here."""
+    """Return the container suffix of a path, "" for PNG; raise UserError if it is unsupported."""
     suffix = path.suffix.lower()
     if suffix == ".png" and source.frames == 1:
         return ""
@@ -161,7 +161,7 @@ def _check_name_and_codec(path: Path, suffix: str, codec: str, lossless: bool) -
 
 
 def _choose_crf(path: Path, codec: str, lossless: bool, asked: int | None) -> int | None:
-    """Return the rate factor, None where there is none; ValueError if the one that is asked for does not fit."""
+    """Return the CRF, or None if the codec has none; raise UserError if the requested one is invalid."""
     has_factor = not lossless and codec != "prores"
     if asked is None:
         return _CRF if has_factor else None
@@ -174,7 +174,7 @@ def _choose_crf(path: Path, codec: str, lossless: bool, asked: int | None) -> in
 
 
 def _notes_on_lost_side_data(source: Source, suffix: str) -> list[str]:
-    """Return a sentence on everything that says how a source is shown, and has no place in a container."""
+    """Return a note for each piece of display metadata that the container cannot store."""
     holds_projection = suffix and (suffix != ".mov" or spherical.covers_whole_sphere(source.projection))
     is_lost: dict[str, object] = {
         PROFILE: source.profile and suffix,
@@ -187,7 +187,7 @@ def _notes_on_lost_side_data(source: Source, suffix: str) -> list[str]:
 
 
 def viewing_elements(source: Source, suffix: str) -> bytes:
-    """Return the elements of Matroska that say how an output is shown; MP4 says 3D only of a video in 360 degrees."""
+    """Return the Matroska elements for projection and stereo layout; MP4 stores stereo only for 360-degree video."""
     holds_stereo = suffix == ".mkv" or (suffix == ".mp4" and source.projection)
     return source.projection + (source.stereo if holds_stereo else b"")
 
@@ -237,9 +237,9 @@ def write_segment(
 ) -> None:
     """Write frames, RGB 0..255 or 0..65535, as a segment of a target.
 
-    It can be decoded alone, and equal frames give equal bytes on any number of cores. Its container is Matroska
-    whatever the target, because its checksums tell whether a segment is whole; a target without suffix gives a folder
-    of PNG. ValueError if there is no frame, or one of another size.
+    A segment is independently decodable, and its bytes do not depend on the number of cores. The container defaults to
+    Matroska for every target, because its checksums reveal corruption; a target without a suffix gives a folder of PNG
+    files. Raises UserError if there are no frames or one has the wrong size.
     """
     path = Path(path)
     count = 0
@@ -258,7 +258,7 @@ def write_segment(
 
 
 def remove_stale_frames(folder: Path, names: Sequence[str]) -> None:
-    """Remove the images that an earlier, longer clip left beside these, or one that had its own numbers."""
+    """Remove PNG frames that are not in `names` and were left by a longer or differently numbered output."""
     like_these = re.compile("|".join({r"\d{8}", re.sub(r"\d+", r"\\d+", re.escape(names[0]))}))
     for stale in {picture.stem for picture in folder.glob("*.png")}.difference(names):
         if like_these.fullmatch(stale):
@@ -271,7 +271,7 @@ def encoder_frame_rate(target: Target) -> Fraction:
 
 
 def _check_size(path: Path, target: Target, scale: int) -> None:
-    """ValueError, with what would do instead, if the encoder does not take a target's size; PNG takes any."""
+    """Raise UserError, suggesting alternatives, if the encoder rejects the target's size. PNG accepts any size."""
     if target.suffix and not _encoder_accepts_size(path, target):
         size = f"{target.width}x{target.height} pixels in {target.pixels}"
         allowed = _describe_alternatives(path, target, scale)
@@ -290,7 +290,7 @@ def _encoder_accepts_size(path: Path, target: Target) -> bool:
 
 
 def _describe_alternatives(path: Path, target: Target, scale: int) -> str:
-    """Return, in words, alternatives to a target whose size the encoder does not accept; they are tried, except PNG."""
+    """Describe alternatives to a target whose size the encoder rejects. All except PNG are tested first."""
     lossless = replace(target, codec="ffv1", pixels="bgr0", bits=8, lossless=True)
     alternatives = []
     for less in range(scale - 1, 0, -1):

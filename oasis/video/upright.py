@@ -49,7 +49,7 @@ def top_level(bits: int) -> int:
 
 
 def turned_alike(path: Path, frames: Iterable[VideoFrame]) -> Iterator[VideoFrame]:
-    """Yield frames; ValueError if they are not all to be turned the same way."""
+    """Yield the frames, raising UserError if their display rotation changes."""
     first = None
     for number, frame in enumerate(frames):
         placement = containers.display_directions(frame)

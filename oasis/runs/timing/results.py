@@ -28,8 +28,9 @@ class TimingSetting:
 class Timings:
     """Rows of subjects and their baselines, and how they were measured.
 
-    `kernels` of each subject; `harness_overhead`: the harness's own seconds as a share of the shortest time; `about`:
-    properties of the subjects that rows lack, and conclusions in words; `before` and `after`: the machine.
+    `kernels` lists the kernels of each subject. `harness_overhead` is the harness's own time relative to the shortest
+    measurement. `about` holds further properties of the subjects, and conclusions. `before` and `after` are the
+    machine's states.
     """
 
     setting: TimingSetting
@@ -56,7 +57,7 @@ class Timings:
         return row
 
     def write(self, path: Path) -> None:
-        """Write the rows below the fingerprint of the machine."""
+        """Write the rows, with the machine's record as their fingerprint."""
         assert self.before and self.after  # a profiler notes both
         path.parent.mkdir(parents=True, exist_ok=True)
         record = machine_record(self.setting.device, self.before, self.after, self.kernels, self.harness_overhead)

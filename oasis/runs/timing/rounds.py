@@ -75,11 +75,11 @@ class Until:
 
 @dataclass(frozen=True, kw_only=True)
 class Measurement:
-    """Seconds of one candidate, or of one of its phases, over the rounds, and its share of the first candidate's.
+    """Timing statistics of one candidate, or of one of its phases, over all rounds.
 
-    `p20` to `p80` are quantiles in seconds; `ratio` is the median over rounds of its time divided by the first
-    candidate's time in the same phase and round, which slow drifts of the machine leave alone (None where the first has
-    no such phase). `spread` is that of the median; `stopped` says what ended the rounds.
+    `p20` to `p80` are quantiles in seconds. `ratio` is the median over rounds of its time divided by the first
+    candidate's in the same phase and round, which cancels slow drift; it is None if the first candidate lacks the
+    phase. `spread` is the `median_spread`, and `stopped` the reason for stopping.
     """
 
     p20: float
