@@ -42,7 +42,7 @@ _TOLERANCE = 0.1
 
 @dataclass(kw_only=True)
 class _Costs:
-    """What is cached of one method. `timings` are in pytest-benchmark's format, and `machine` describes them."""
+    """The cached costs of one method. `timings` are in pytest-benchmark's format, and `machine` describes them."""
 
     parameters: int | None = None
     flops: int | None = None
@@ -123,7 +123,7 @@ def _cached_costs(
 
 
 def _measure(model: ModelSpec | LoadedModel | None, name: str, device: str, size: Size, turns: int) -> _Costs:
-    """Count a model on the timed clip, and time it if there are `turns`."""
+    """Count a model's FLOPs on the timed clip, and time it unless `turns` is 0."""
     assert model is not None
     loaded = loader.load(model, device=device) if isinstance(model, ModelSpec) else model
     try:
@@ -152,7 +152,7 @@ def _count(loaded: LoadedModel, size: Size) -> _Costs:
 
 
 def _time(model: Any, name: str, size: Size, turns: int, flops: int | None) -> Iterator[dict[str, Any]]:
-    """Yield the measurements that `timed.py` makes of a built-in network."""
+    """Time a model, and yield records in the format that `timed.py` produces for built-in networks."""
     pieces = speeds.pieces(model, size)
     if flops and not (works_frame_by_frame(model) or isinstance(model, Oasis) or size in pieces):
         scaled = sum(count_clip(model, piece).count.total * count for piece, count in pieces.items())

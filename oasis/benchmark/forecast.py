@@ -82,7 +82,7 @@ class Forecast:
             return None
         known = (seconds for start, seconds in NETWORK_SECONDS.items() if entrant.method.model.startswith(start))
         on_two_cores = next(known, None)
-        return on_two_cores and on_two_cores * (2 / limits.available_cpus()) ** 0.7  # cores help less and less
+        return on_two_cores and on_two_cores * (2 / limits.available_cpus()) ** 0.7  # sublinear speed-up
 
     def seconds(self, steps: Iterable[Step]) -> float:
         """Return the estimated seconds of these steps, excluding the run time of methods whose speed is unknown."""

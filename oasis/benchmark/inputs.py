@@ -215,7 +215,7 @@ def first_frames(path: Path, count: int, place: Path, matrix: int | None = None)
 
 
 def hash_if_there(path: Path) -> str:
-    """Return the SHA-256 of a clip's files, "" if there is no such clip."""
+    """Return the SHA-256 of a clip's files, or "" if the clip is missing or unreadable."""
     try:
         return folders.hash_clip_files(path)
     except (OSError, ValueError):

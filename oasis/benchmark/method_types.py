@@ -64,7 +64,7 @@ class Entrant(ABC):
         return None
 
     def release(self) -> None:  # noqa: B027
-        """Free what was kept from one clip to the next."""
+        """Free any resources held between clips."""
 
     def takes_part(self, benched: BenchedSet) -> bool:
         """Return whether the method gets a row in the dataset's table."""

@@ -147,7 +147,7 @@ def _ours(model: str, heads: Path) -> list[Method]:
 
 
 def is_known(name: str) -> bool:
-    """Return whether `choose_methods` takes a name: that of a network, or the folder or file of a model."""
+    """Return whether `choose_methods` accepts a name: a known network, or the folder or file of a model."""
     path = Path(name)
     if name == "oasis" or name in OURS or name in networks.NAMES or name in MODELS or name.startswith(DIFFUSERS_PREFIX):
         return True

@@ -30,7 +30,7 @@ class Scored:
 
 
 def measures_for(benched: BenchedSet, request: BenchRequest) -> tuple[str, ...]:
-    """Return the metrics of a dataset: those of its protocol, or the requested ones that it can have (maybe none)."""
+    """Return a dataset's standard metrics, or those of the requested metrics that apply to it (possibly none)."""
     if request.metrics is None:
         return measures_of_set(benched.card)
     asked = measures.parse_names(request.metrics)

@@ -87,7 +87,7 @@ def _words_of(command: str) -> list[str]:
 def _clips_in(folder: Path) -> list[Path]:
     try:
         with warnings.catch_warnings():
-            warnings.simplefilter("ignore")  # of logs and the like beside the frames
+            warnings.simplefilter("ignore")  # about logs and other files next to the frames
             return list(clips.find_clips(folder).values())
     except (FileNotFoundError, ValueError):
         return []

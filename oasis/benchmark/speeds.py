@@ -100,7 +100,7 @@ def seconds_per_frame(path: Path) -> dict[str, float]:
 
 
 def _was_busy(path: Path) -> bool:
-    """Return whether cached timings were disturbed by other programs and could now be taken better."""
+    """Return whether cached timings were taken under load and the machine is idle now."""
     try:
         return bool(tables.read_rows(path, tables.Timing)[1].get("busy")) and machine_is_idle()
     except ValueError:  # a damaged file is replaced too
@@ -142,7 +142,7 @@ def timed_call(network: Network, piece: Size, size: Size) -> Callable[[], None]:
 
 
 def describe_turn(subject: str, network: Network, size: Size, turn: int, count: float, *, busy: bool) -> dict[str, Any]:
-    """Return what `rows_of_benchmarks` needs to know about one timed call."""
+    """Return the metadata that `rows_of_benchmarks` needs for one timed call."""
     dtype = str(network.dtype).removeprefix("torch.")
     return {
         "subject": subject,

@@ -128,7 +128,7 @@ def _check_channels(count: int, channels: str | None) -> None:
 
 @functools.cache
 def _rgb_of_luma() -> UInt8[ndarray, "256 3"]:
-    """Return for each luma level the nearly grey colour that has it most exactly. Pure greys are up to 0.43 off."""
+    """Return the near-grey RGB colour that best matches each luma level. Pure greys are off by up to 0.43."""
     offsets = np.array(sorted(itertools.product((0, -1, 1), repeat=3), key=np.count_nonzero))
     levels = np.arange(256)
     colours = (np.rint((levels - 16) * 255 / 219)[:, None, None] + offsets).clip(0, 255)

@@ -128,7 +128,7 @@ def _find_region(job: ClipJob) -> Region | None:
 
 @functools.lru_cache(maxsize=3)  # output, ground truth and input
 def _decoded_clip(path: Path, matrix: int | None, kept: tuple[bool, ...] | None, by_opencv: bool) -> DecodedClip:
-    """Return the frames of a file that are `kept`, None for all."""
+    """Open a clip restricted to the `kept` frames, or with all frames if that is None."""
     untagged = None if matrix is None else MATRICES[matrix]
     every = functools.partial(video.frame_arrays, path, untagged=untagged)
     if by_opencv:
@@ -178,7 +178,7 @@ class _AlignedClips:
             self.settle_by_all_frames()
 
     def _open_clips(self, output: Path) -> dict[str, DecodedClip]:
-        """Return the clips "output", "reference" and "lq", as far as the job has them."""
+        """Open those of the clips "output", "reference" and "lq" that the job has."""
         job, matrices, rendered = self.job, self.stated.matrix, self.rendered
         kept_of_output, kept_of_other = self.kept or (None, None)
         clips = {"output": _decoded_clip(output, matrices.output, kept_of_output, job.opencv)}
@@ -218,7 +218,7 @@ class _AlignedClips:
         return ClipScores(facts=facts, values=values)
 
     def _sketching(self, frames: Mapping[str, Iterable[Rgb]]) -> dict[str, SketchingFrames]:
-        """Return the frames of the output and of what it is compared with, which are sketched on their way."""
+        """Wrap the frames of the output and its reference so that iterating them builds their sketches."""
         job = self.job
         grid: dict[str, Any] = {} if self.other == "reference" else {"scale": job.scale, "native": job.native}
         return {
@@ -227,7 +227,7 @@ class _AlignedClips:
         }
 
     def _settle(self, frames: Mapping[str, SketchingFrames], reference: FrameReader | None = None) -> None:
-        """Decide which parts are compared; `reference` may be decoded again, by default its beginning is looked at."""
+        """Decide which parts are compared. `reference` decodes the reference again; the default is its beginning."""
         clip, other_clip = self.clips["output"], self.clips[self.other]
         output, other = frames["output"].sketch(), frames[self.other].sketch()
         sizes = output.size, other.size
@@ -253,7 +253,7 @@ class _AlignedClips:
         )
         allowed = gate.check_gate(inspection, allowed, assumed)
         if allowed.resize and self.other == "lq" and not (allowed.crop or allowed.shift):
-            # An output keeps its size where it is measured without a ground truth, and its input is enlarged to that.
+            # Without ground truth, the output keeps its size and the input is upscaled to match.
             allowed = replace(allowed, resize=None)
             sizes = sizes[0], replace(sizes[0], frames=sizes[1].frames)
         self.allowed = allowed
@@ -296,7 +296,7 @@ class _AlignedClips:
         return tuple(number - frames.start for number in starts if 0 < number - frames.start < len(frames))
 
     def pairs(self) -> Iterator[tuple[Frame, Frame]]:
-        """Yield the compared frames of the output and of what it is compared with."""
+        """Yield the aligned frame pairs of the output and its reference."""
         return zip(*self._compared_parts(self.clips["output"](), self.clips[self.other]()), strict=False)
 
     def _compared_parts(self, output: Iterable[Rgb], other: Iterable[Rgb]) -> tuple[Iterator[Frame], Iterator[Frame]]:
@@ -338,7 +338,7 @@ class _AlignedClips:
                 raise UserError(f"the input has {frames} frames, but the ground truth has {expected}")
 
     def _make_meters(self, setting: Setting) -> tuple[list[MeterGroup], dict[str, Result]]:
-        """Return the meters of the job's measures, and the results of those that have none."""
+        """Return the meters of the job's metrics, and error results for the metrics that cannot run."""
         values: dict[str, Result] = {}
         own_groups = []
         for name in self.job.measures:
@@ -351,7 +351,7 @@ class _AlignedClips:
         return groups + own_groups, values | {name: _result_of_error(error) for name, error in refused.items()}
 
     def _measure_all(self) -> tuple[dict[str, Result], dict[str, HashingFrames]]:
-        """Return results by metric, and the clips, hashed to their ends."""
+        """Return the results by metric, and the fully hashed clips."""
         fit = self.fit
         setting = self.setting()
         groups, values = self._make_meters(setting)
@@ -456,7 +456,7 @@ def _errors_as_results(names: Sequence[str], values: dict[str, Result]) -> Itera
         yield
     except Exception as error:
         result = _result_of_error(error)
-        # Of several metrics only one may be at fault, and the others have a value without it.
+        # In a group, only one metric may be at fault, so do not cache the failure for all of them.
         values |= dict.fromkeys(names, replace(result, lasting=result.lasting and len(names) == 1))
 
 

@@ -121,7 +121,7 @@ def losses_by_clip(one: ScoreTable, two: ScoreTable) -> dict[str, dict[str, floa
 
 
 def describe_difference(name: str, losses: Sequence[float], names: tuple[str, str]) -> str:
-    """Say which of two methods is better on one metric, given the second's per-clip losses."""
+    """Describe which of two methods is better on one metric, given the second's per-clip losses."""
     measure = measures.find(name)
     mean = statistics.fmean(losses)
     if not mean:
@@ -232,7 +232,7 @@ def _difference_of_entry(name: str, left: Any, right: Any, compared: Collection[
     """Return the consequence of a difference between two fingerprints for the `compared` metrics, if any."""
     group, _, member = name.partition(".")
     if group == "weights":
-        # Weights of other metrics are in one file alone, or were not there, and changed no value that is compared.
+        # Ignore the weights of metrics that are not compared; they cannot have changed a compared value.
         used = any(member in measures.find(measure).weights for measure in compared)
         if used and not {left, right} <= weights.accepted_hashes(member):  # else the same tensors in another file
             return Reason(kind="different", text=f"{name}: {left} and {right}")
@@ -250,6 +250,6 @@ def _difference_of_entry(name: str, left: Any, right: Any, compared: Collection[
 
 
 def shorten_list(words: Collection[str]) -> str:
-    """Return up to eight words in order, and how many more there are."""
+    """Join up to eight sorted words, followed by the number of remaining ones."""
     in_order = sorted(words)
     return ", ".join(in_order[:8]) + (f" and {len(in_order) - 8} more" if len(in_order) > 8 else "") or "none"

@@ -28,7 +28,7 @@ def make_meter(name: str, given: Sequence[OwnMeasure], setting: Setting) -> Mete
 
 
 class _Caller:
-    """Calls a function with frames, and checks its answer."""
+    """Calls a metric function on frames, and validates its result."""
 
     def __init__(self, own: OwnMeasure, device: str) -> None:
         self.name = own.name
@@ -38,7 +38,7 @@ class _Caller:
             warnings.warn(f"{self.name} gets frames in {self.value_range}, because {evidence}", stacklevel=1)
         if isinstance(self.function, torch.nn.Module):
             with contextlib.suppress(RuntimeError, TypeError):  # it cannot be copied
-                self.function = copy.deepcopy(self.function)  # no state from other clips, and the user's stays as it is
+                self.function = copy.deepcopy(self.function)  # share no state with other clips or the user's module
             self.function.to(device).eval()
 
     def __call__(self, outputs: Sequence[Frame], references: Sequence[Frame | None]) -> float:
@@ -56,13 +56,13 @@ class _Caller:
             raise UserError(f"{self.name} returned {what}; it must return a single number") from error
 
     def _tensor(self, frames: Sequence[Frame]) -> Float32[Tensor, "t 3 h w"]:
-        """Return a copy, because other metrics share the frames, and the function may change what it gets."""
+        """Return the frames as a new tensor, because other metrics share them and the function may modify its input."""
         low, high = RANGES[self.value_range]
         return torch.cat([frame.tensor for frame in frames]).contiguous().to(self.device) * (high - low) + low
 
 
 class _WholeClip:
-    """Keeps all frames of a clip, for one call at its end."""
+    """Buffers all frames of a clip, and calls the metric once at the end."""
 
     def __init__(self, name: str, caller: _Caller) -> None:
         self._name = name

@@ -58,7 +58,7 @@ class OwnMeasure:
 
 
 def entry_points() -> dict[str, str]:
-    """Return where the metrics of installed packages are, by name; none is imported."""
+    """Return the locations of the metrics that installed packages register, by name, without importing them."""
     return {each.name.lower(): each.value.replace(" ", "") for each in metadata.entry_points(group=ENTRY_POINTS)}
 
 
@@ -83,7 +83,7 @@ def is_own(word: str) -> bool:
 
 
 def unique(found: Iterable[OwnMeasure]) -> tuple[OwnMeasure, ...]:
-    """Return metrics, each once. Raises ValueError if two have one name."""
+    """Remove duplicate metrics; raise UserError if two different ones have the same name."""
     by_name: dict[str, OwnMeasure] = {}
     for measure in found:
         first = by_name.setdefault(measure.name, measure)
@@ -151,7 +151,7 @@ def _import(source: str) -> _Loaded:
 
 
 def _table_name(name: str, function: Function) -> str:
-    """Return the name in tables, by the function's parameters and by attributes that pyiqa and torchmetrics have."""
+    """Derive the table name from the function's signature and from attributes of pyiqa and torchmetrics."""
     parts = [f"{re.sub('[^a-z0-9]+', '_', name.lower()).strip('_') or 'measure'}@own"]
     if not _takes_truth(name, function):
         parts.append("blind")

@@ -76,7 +76,7 @@ class Verdict:
 
 
 def with_unit(measure: str, number: float) -> str:
-    """Return a number as text with the unit of a metric, and without zeros at its end."""
+    """Format a number with a metric's precision and unit, without trailing zeros."""
     about = measures.find(measure)
     return f"{number:.{about.digits}f}".rstrip("0").rstrip(".") + f" {about.unit}".rstrip()
 
@@ -110,9 +110,9 @@ def margin_of(measure: str, stated: Mapping[str, float]) -> float | None:
 def judge_measure(
     measure: str, losses: Mapping[str, float], margin: float, *, noise: float | None = None, arms: int = 1
 ) -> Verdict:
-    """Return the verdict on how much worse a variant is, by clip.
+    """Run the equivalence test on a variant's per-clip losses.
 
-    `arms`: variants of one baseline that are judged together.
+    `arms` is the number of variants compared with the same baseline, for the Bonferroni correction.
     """
     values = np.array(list(losses.values()))
     (low,), (high,), (answer,) = answers_from_losses(values[None], margin, arms)
@@ -172,7 +172,7 @@ def reserves_for_unseen_clips(losses: NDArray[np.float64]) -> tuple[NDArray[np.f
 
 
 def count_missing_clips(losses: NDArray[np.float64], margin: float, arms: int = 1) -> int | None:
-    """Return how many more clips of the same spread would tell on which side of the margin the mean lies."""
+    """Estimate how many more clips of the same spread would decide on which side of the margin the mean lies."""
     if len(losses) < 2:
         return None
     mean = losses.mean()

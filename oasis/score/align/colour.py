@@ -51,11 +51,11 @@ _RANGE_MISTAKES = {
 
 
 def compare_colours(output: Float[ndarray, "n 3"], reference: Float[ndarray, "n 3"]) -> ColourFit:
-    """Compare colours of the same places, 0..255.
+    """Compare the colours (0..255) of corresponding pixels.
 
-    Mistakes of channel order and matrix are found by regressing the difference on the change that the mistake would
-    cause. A free gain and offset per channel keep a method's own colour drift from counting. Mistakes of range are
-    found by the mean squared difference.
+    Wrong channel orders and matrices are detected by regressing the difference on the change that each would cause. A
+    free gain and offset per channel absorb a method's own colour drift. Wrong ranges are detected by the mean squared
+    difference.
     """
     spread = reference - reference.mean(axis=0)
     variance = (spread**2).sum(axis=0)

@@ -36,9 +36,9 @@ class Limits:
 
 
 EXACT = Limits(shift=0.2, drift=0.3, gain=1.1, offset=10.0)
-"""Against a ground truth."""
+"""The limits for comparison with a ground truth."""
 DEGRADED = Limits(shift=1.0, drift=1.0, gain=1.6, offset=40.0)
-"""Against a low-quality input, which is blurred, noisy and slightly shifted, and whose contrast methods raise."""
+"""The limits for comparison with an LQ input, which is blurred, noisy, slightly shifted and lower in contrast."""
 
 
 UNSTATED = Matrix()
@@ -132,7 +132,7 @@ def suggest_policy(inspection: Inspection, assumed: Matrix = UNSTATED, stated: M
         policy = common
     if inspection.runs and not policy.frames:
         first = inspection.runs[0]
-        if 2 * (first.last + 1) >= inspection.output.frames:  # enough to stand for the clip
+        if 2 * (first.last + 1) >= inspection.output.frames:  # long enough to represent the clip
             policy = replace(policy, frames=Frames(start=first.lag, count=first.last + 1 - max(0, -first.lag)))
     if mismatches(inspection, _resolve_common(policy, inspection)):
         policy = replace(policy, as_is=True)
@@ -140,7 +140,7 @@ def suggest_policy(inspection: Inspection, assumed: Matrix = UNSTATED, stated: M
 
 
 def _matrix_for_colours(colour: ColourFit | None, assumed: Matrix, stated: Matrix) -> Matrix:
-    """Return the `stated` matrices, with the right one for a clip without a tag whose colours show a wrong one."""
+    """Return the `stated` matrices, corrected for an untagged clip whose colours reveal a wrong assumption."""
     if colour is None or colour.mistake not in _MATRICES_OF_MISTAKE:
         return stated
     encoded, decoded = _MATRICES_OF_MISTAKE[colour.mistake]
@@ -206,9 +206,9 @@ def _is_discoloured(fit: ColourFit, limits: Limits) -> bool:
 
 
 def _whole_pixels(measured: float, room: int, inspection: Inspection) -> int:
-    """Return the offset in whole pixels.
+    """Round a measured offset to an integer number of pixels.
 
-    Against a degraded reference a usual one (start, centre, end) if it is near.
+    Against an LQ reference, it snaps to a nearby typical crop position (start, centre or end).
     """
     usual = min((0, room // 2, room), key=lambda offset: abs(measured - offset))
     near = inspection.degraded and abs(measured - usual) <= _limits(inspection).shift

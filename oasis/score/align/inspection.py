@@ -19,11 +19,11 @@ from oasis.score.align.registration import Place, follow_place, register
 FrameReader = Callable[[], Iterator[UInt8[ndarray, "h w 3"]]]
 """Every call decodes the clip from its first frame on."""
 _REGISTERED_FRAMES = 5
-_BLOCK_SIDES = (16, 8)  # pixels; the smaller for frames that have too few of the larger
+_BLOCK_SIDES = (16, 8)  # pixels; the smaller is used if there are too few large blocks
 _LEAST_BLOCKS = 64  # per frame, needed for comparing colours
 _LARGEST_MOVE = {False: 0.5, True: 2.0}
 """Tolerated shift over time, in pixels. Correct pairs reach 0.13 against ground truth and 1.5 against LQ input."""
-_SAME_ERROR = 1.5  # ratio of mean squared differences up to which two places fit equally well
+_SAME_ERROR = 1.5  # MSE ratio up to which two positions fit equally well
 _LAG_COST_RATIO = 0.6  # a temporal offset is accepted if its cost is below this share of that without one
 
 
@@ -108,13 +108,13 @@ class Inspection:
 def measure_alignment(first: Sketch, second: Sketch, reference: FrameReader, *, degraded: bool = False) -> Inspection:
     """Measure how two clips are aligned, from the sketches of the output and of its reference.
 
-    The `reference` is read again if there may be a temporal offset. `degraded`: it is a low-quality input.
+    `reference` is decoded again if there may be a temporal offset. `degraded` says that it is an LQ input.
     """
     best = unshifted = _register_sketches(first, second, 0)
     likely = unshifted.lags([*([unshifted.place] if unshifted.place else []), *unshifted.usual])
     moments = sorted({each.lag for each in likely if each.error <= 4 * likely[0].error + 1})
     if any(moments) and unshifted.place:
-        # With a wrong temporal offset a moving image is registered at a wrong place, so all likely offsets are tried.
+        # A wrong temporal offset misregisters moving content, so try all likely offsets.
         numbers = {
             number + lag_tried
             for lag_tried in moments
@@ -143,7 +143,7 @@ def measure_alignment(first: Sketch, second: Sketch, reference: FrameReader, *, 
 
 @dataclass(frozen=True, kw_only=True)
 class _Registration:
-    """The place of an output, resized if that fits better, in a reference that is `lag` frames ahead."""
+    """The position of an output, resized if that fits better, in a reference that is `lag` frames ahead."""
 
     output: Sketch
     reference: Sketch
@@ -153,27 +153,27 @@ class _Registration:
 
     @property
     def usual(self) -> list[Place]:
-        """The places of crops at the start, in the middle and at the end."""
+        """The typical crop positions: top left, centre and bottom right."""
         output, reference = self.output.size, self.reference.size
         x, y = reference.width - output.width, reference.height - output.height
         return [Place(x=part * x, y=part * y) for part in (0.0, 0.5, 1.0)]
 
     @property
     def cost(self) -> float:
-        """A penalty in pixels for disagreement between regions and for distance from the usual places."""
+        """A penalty in pixels for disagreement between regions and for distance from the typical positions."""
         if self.place is None or not self.place.mostly_matched:
             return math.inf
         distance = min(math.dist((at.x, at.y), (self.place.x, self.place.y)) for at in self.usual)
         return _disagreement(self.place) + min(0.5, distance) + 0.1
 
     def lags(self, places: list[Place]) -> list[Lag]:
-        """Return the lag with the output at each place, the likeliest first."""
+        """Return the best lag for each candidate position, sorted by error."""
         lags = [each for place in places if (each := lag.find_lag(self.output, self.reference, place))]
         return sorted(lags, key=lambda each: each.error)
 
 
 def _register_sketches(output: Sketch, reference: Sketch, lag_tried: int) -> _Registration:
-    """Register the output; one of another size is tried as a part of the image and as the resized whole."""
+    """Register the output. If its size differs, try it both as a crop and as a resized full frame."""
     numbers = _frames_to_register(output, reference.kept, lag_tried)
     references = [reference.kept[number + lag_tried].luma for number in numbers]
 
@@ -191,7 +191,7 @@ def _register_sketches(output: Sketch, reference: Sketch, lag_tried: int) -> _Re
 
 
 def _frames_to_register(output: Sketch, references: Container[int], lag_tried: int) -> list[int]:
-    """Return a few frames that both clips have; not the first and last, which methods restore from padding."""
+    """Choose a few frames common to both clips, avoiding the first and last, which methods restore from padding."""
     numbers = sorted(number for number in output.kept if number + lag_tried in references)
     inner = numbers[1:-1] if len(numbers) > _REGISTERED_FRAMES else numbers
     chosen = np.linspace(0, len(inner) - 1, min(_REGISTERED_FRAMES, len(inner))).round().astype(int)
@@ -273,7 +273,7 @@ def _compare_colours(best: _Registration, degraded: bool) -> ColourFit | None:
 def _block_means(
     colours: Float[ndarray, "t v u 3"], pitch: tuple[float, float], block_side: int
 ) -> Float[ndarray, "n 3"]:
-    """Return means over blocks of cells, so large that blur does not count as a loss of contrast."""
+    """Average cells over blocks large enough that blur is not mistaken for a loss of contrast."""
     columns, rows = (max(1, math.ceil(block_side / side)) for side in pitch)
     v, u = colours.shape[1] // rows, colours.shape[2] // columns
     whole = colours[:, : v * rows, : u * columns].astype(np.float64)

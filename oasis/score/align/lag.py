@@ -20,14 +20,14 @@ _THUMBNAIL_COLUMNS = 64
 _KEPT_FRAMES = 8
 _LARGEST_LAG = 8  # largest lag that is tried, in frames; larger if the reference is longer
 _ERROR_RATIO = 1.2
-_ROUNDING_ERROR = 0.2  # mean square of the rounding of two thumbnails
-_LEAST_COMMON_CELLS = 256  # that both clips must show
-_BLUR_SIGMA = 1.5  # standard deviation in cells, of the clip with the larger ones
+_ROUNDING_ERROR = 0.2  # MSE caused by rounding two thumbnails
+_LEAST_COMMON_CELLS = 256  # minimum overlap of the two clips
+_BLUR_SIGMA = 1.5  # in cells of the clip with the larger cells
 
 
 @dataclass(frozen=True, kw_only=True)
 class KeptFrame:
-    """The luma of a frame on the grid of comparison, and its colours as a thumbnail."""
+    """A frame's luma on the comparison grid, and its colour thumbnail."""
 
     luma: UInt8[ndarray, "h w"]
     colour: UInt8[ndarray, "v u 3"]
@@ -35,7 +35,7 @@ class KeptFrame:
 
 @dataclass(frozen=True, kw_only=True)
 class Sketch:
-    """A clip on the grid of comparison, of `size`.
+    """A compact summary of a clip for alignment, on a comparison grid of `size`.
 
     `thumbnails`: means of the green channel over cells of `pitch` (columns, rows) pixels of that grid, from the top
     left corner on. `kept`: 8 to 16 evenly spaced frames (all of a shorter clip) by number.
@@ -58,10 +58,10 @@ class Sketch:
 
 
 class SketchingFrames:
-    """Iterates over the frames of a clip, and sketches them on the way.
+    """Iterates over the frames of a clip while building its `Sketch`.
 
-    The grid of comparison has the size of the frames times `scale`, or the size `native` (columns, rows); whole frames
-    are resampled to it by OpenCV's bicubic filter.
+    The comparison grid is the frame size times `scale`, or `native` (width, height). Frames are resampled to it with
+    OpenCV's bicubic filter.
     """
 
     def __init__(
@@ -132,7 +132,7 @@ def _shrink_factor(rows: int, columns: int) -> int:
 
 
 class Lag(NamedTuple):
-    """Output frame i shows reference frame i + lag. `told` says whether this is certain or only the best guess.
+    """Output frame i shows reference frame i + lag. `told` is True if this is certain, not just the best guess.
 
     `error` is the mean squared difference of the thumbnails at this lag.
     """
@@ -143,11 +143,11 @@ class Lag(NamedTuple):
 
 
 def find_lag(output: Sketch, reference: Sketch, place: Place) -> Lag | None:
-    """Return the lag between clips of which one lies in the other at `place`, None if they show too little in common.
+    """Return the lag between two clips with the output at `place`, or None if they overlap too little.
 
-    Each lag is judged by the mean squared difference of thumbnails, normalised to equal mean per frame and equal
-    contrast per clip. The best is `told` if its error is 1.2 times smaller than that of every other lag. It is 0 unless
-    another one is that much better. At least half of the shorter clip's frames overlap.
+    Each lag is scored by the MSE of thumbnails, normalised to equal mean per frame and equal contrast per clip. The
+    best lag is `told` if its error is 1.2 times smaller than every other. The result is 0 unless another lag beats 0 by
+    that factor. Only lags with an overlap of at least half of the shorter clip are tried.
     """
     curve = _errors_by_lag(output, reference, place)
     if not curve:
@@ -198,7 +198,7 @@ def find_runs(output: Sketch, reference: Sketch, place: Place, *, degraded: bool
 
 
 def _runs_along(path: Int[ndarray, "t"], lags: Int[ndarray, "lags"], errors: Float[ndarray, "t lags"]) -> list[Run]:
-    """Return the stretches of a path through `errors`, without single frames and changes of lag that are not clear."""
+    """Split a path through `errors` into runs of constant lag, ignoring single frames and doubtful changes."""
     ends = [*(np.flatnonzero(np.diff(path)) + 1).tolist(), len(path)]
     runs = list[Run]()
     for start, stop in itertools.pairwise([0, *ends]):
@@ -215,17 +215,17 @@ def _runs_along(path: Int[ndarray, "t"], lags: Int[ndarray, "lags"], errors: Flo
 
 def _is_clear_jump(before: Float[ndarray, "t"], after: Float[ndarray, "t"]) -> bool:
     """Return whether frames have clearly smaller errors at a new lag than at the one `before`."""
-    both = np.isfinite(before)  # a frame behind the reference's end shows something else, and is not a jump
+    both = np.isfinite(before)  # frames past the reference's end are no evidence of a jump
     return bool(both.sum() > 1 and before[both].mean() >= _JUMP_RATIO * after[both].mean())
 
 
 _JUMP_COST = {False: 3.0, True: 8.0}
-"""How many times the usual error a change of lag must save; more against a low-quality input (True)."""
+"""Cost of a change of lag, in multiples of the typical error; the key is whether the reference is an LQ input."""
 _JUMP_RATIO = 1.5
 
 
 def _cheapest_path(costs: Float[ndarray, "t lags"], change: float) -> Int[ndarray, "t"]:
-    """Return a column for each row, so that the sum of costs and of `change` for each change of column is least."""
+    """Choose one column per row to minimise the total cost, with a penalty of `change` per switch (Viterbi)."""
     total = costs[0]
     origins: list[ndarray] = []
     for row in costs[1:]:
@@ -252,7 +252,7 @@ def _errors_by_lag(output: Sketch, reference: Sketch, place: Place) -> dict[int,
 def _squares_at_lag(
     output: Float32[ndarray, "t cells"], reference: Float32[ndarray, "s cells"], lag: int
 ) -> tuple[slice, Float32[ndarray, "n cells"]]:
-    """Return which output frames have a partner at a lag, and the squared differences from it."""
+    """Return the output frames that have a counterpart at this lag, and their squared differences."""
     start = max(0, -lag)
     stop = max(start, min(len(output), len(reference) - lag))
     return slice(start, stop), (output[start:stop] - reference[start + lag : stop + lag]) ** 2
@@ -261,8 +261,8 @@ def _squares_at_lag(
 def _common_cells(
     output: Sketch, reference: Sketch, place: Place
 ) -> tuple[Float32[ndarray, "t cells"], Float32[ndarray, "s cells"]] | None:
-    """Return the cells that both clips show, of equal mean in every frame and of equal contrast; None for too few."""
-    # Cells of two sizes average differently; with equal smoothing little difference is left at the right lag.
+    """Return the overlapping cells of both clips, normalised in mean and contrast, or None if there are too few."""
+    # Cells of different sizes average differently; smoothing both to the same scale removes most of that difference.
     blur = [_BLUR_SIGMA * max(sides) for sides in zip(output.pitch, reference.pitch, strict=True)]
     output_cells = _smooth(output, blur)
     reference_cells = resample_to_output(output, reference, place, _smooth(reference, blur))
@@ -303,7 +303,7 @@ def resample_to_output(
 def _interpolation_weights(
     cells: int, count: int, output: float, reference: float, side: int, shift: float, drift: float
 ) -> Float32[ndarray, "count cells"]:
-    """Return how much each of the reference's `cells` counts for each of the output's.
+    """Return the linear interpolation weights from the reference's `cells` to the output's `count` cells.
 
     Pitches and sides are in pixels.
     """

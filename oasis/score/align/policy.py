@@ -87,8 +87,8 @@ _MINIMA = {"width": 1, "height": 1, "count": 1, "left": 0, "top": 0}
 class Fit:
     """The parts of two clips that are compared: frames in pairs, rows and columns.
 
-    `shown` is the part of an output frame, `seen` that of a reference frame. If the reference is not used, `seen` is
-    None and `reference_frames` empty.
+    `shown` is the region of an output frame, and `seen` the region of a reference frame. If the reference is not used,
+    `seen` is None and `reference_frames` is empty.
     """
 
     resize: ClipSize | None
@@ -148,7 +148,7 @@ class Fit:
         return np.ascontiguousarray(whole[self.shown])
 
     def reference(self, frame: UInt8[ndarray, "y x 3"]) -> UInt8[ndarray, "h w 3"]:
-        """Return the compared part of a reference frame; there is one if the reference is used."""
+        """Return the compared part of a reference frame. Requires that the reference is used."""
         return np.ascontiguousarray(frame[self.seen])
 
 
@@ -156,10 +156,10 @@ class Fit:
 class Policy:
     """All allowed differences; none by default.
 
-    `common` stands for the crop, shift and frames that a pair of clips needs, with which `gate.check_gate` replaces it.
-    `as_is` accepts any colour, shift, drift, scatter and temporal offset if sizes and counts fit. `unregistered` allows
-    only measures without a reference. `str` gives the canonical text for `parse`. Raises ValueError for sides and
-    counts below 1, crops that begin outside, unknown matrices, and `unregistered` with any part but `matrix`.
+    `gate.check_gate` replaces `common` by the crop, shift and frames that a pair of clips needs. `as_is` accepts any
+    colour, shift, drift, scatter and temporal offset if sizes and frame counts match. `unregistered` allows only
+    no-reference metrics. `str` gives the canonical text for `parse_policy`. Raises UserError for sides and counts below
+    1, negative crop offsets, unknown matrices, and `unregistered` with any part but `matrix`.
     """
 
     resize: Resize | None = None
@@ -283,7 +283,7 @@ def _part_text(name: str, part: Part) -> str:
 
 
 def _overlap(output: int, start: int, length: int, shift: int) -> tuple[slice, slice]:
-    """Return the pixels of an output row that a part of the reference also shows, and where it shows them."""
+    """Return the overlap of the output and a shifted part of the reference along one axis, as a slice of each."""
     first, last = max(0, -shift), min(output, length - shift)
     return slice(first, last), slice(start + shift + first, start + shift + last)
 

@@ -13,9 +13,9 @@ from scipy.ndimage import sobel
 from oasis.video import pixels
 
 LEAST_SIDE_FOR_DRIFT = 192
-"""Length from which a side is measured in three regions; a shorter one has a single region, and no drift."""
+"""Minimum side length for measuring in three regions; a shorter side has a single region, and no drift."""
 LARGEST_SCATTER = 0.5
-"""Pixels of scatter from which an image counts as distorted and cannot be registered."""
+"""Scatter, in pixels, at which an image counts as distorted and cannot be registered."""
 _SMALLEST_SIDE = 32  # the smallest side that can be registered
 _COARSE_SIDE = 320  # the longer side of the reduced frames in which the first search takes place
 _LARGEST_REGION = 256  # the longest side of a region, so that cost does not grow with resolution
@@ -23,7 +23,7 @@ _FOLLOWED_REGION = 128  # the same limit when every frame is inspected
 _FOLLOWED_REACH = 8  # pixels around such a region
 _SIGMAS = (4.0, 1.5)  # sigmas of the Gaussian filter, in pixels: wide to find a region, narrow to measure its shift
 _LEAST_TEXTURE = 0.05  # least mean squared slope of a region along its flattest direction, in grey levels per pixel
-_LEAST_CORRELATION = 0.5  # correlation coefficient from which a region counts as found again
+_LEAST_CORRELATION = 0.5  # minimum correlation coefficient for a region to match
 _MOST_STEPS = 10
 
 
@@ -51,7 +51,7 @@ class Place:
 
     @property
     def registered(self) -> bool:
-        """Whether regions were found, and agree on the place."""
+        """Whether most regions were found and agree on the position."""
         return self.mostly_matched and self.scatter < LARGEST_SCATTER
 
 
@@ -99,9 +99,9 @@ def register(outputs: Sequence[UInt8[ndarray, "h w"]], references: Sequence[UInt
 def follow_place(
     outputs: Sequence[UInt8[ndarray, "h w"]], references: Sequence[UInt8[ndarray, "y x"]], place: Place
 ) -> Float[ndarray, "frames 2"]:
-    """Return how far (x, y) each output frame lies from `place`; NaN for frames that do not tell.
+    """Return each output frame's offset (x, y) from `place`, or NaN where it cannot be measured.
 
-    Much cheaper than `register`: it looks at the middles of up to five regions, near where they are expected.
+    Much cheaper than `register`: it searches only for the centres of up to five regions, near their expected positions.
     """
     height, width = outputs[0].shape
     spans = [
@@ -126,7 +126,7 @@ def follow_place(
 def _deviation(
     output: UInt8[ndarray, "h w"], reference: UInt8[ndarray, "y x"], span: tuple[slice, slice], place: Place
 ) -> tuple[float, float]:
-    """Return how far a region lies from where `place` has it; NaN if it is flat or not found."""
+    """Return a region's offset from its expected position, or NaN if it is flat or not found."""
     patch = _Patch(_smooth(output[span], _SIGMAS[-1]))
     if patch.flat:
         return np.nan, np.nan
@@ -166,7 +166,7 @@ def _coarse_shift(outputs: Sequence[ndarray], references: Sequence[ndarray]) -> 
 
 
 def _correlation_map(field: Float32[ndarray, "y x"], patch: Float32[ndarray, "h w"]) -> Float[ndarray, "v u"]:
-    """Return the correlation coefficient of a patch with every place inside a field, 0 where one of them is flat."""
+    """Return the normalised cross-correlation of a patch at every position in a field, 0 where either is flat."""
     field, patch = (values.astype(np.float64) - values.mean() for values in (field, patch))
     places = tuple(slice(whole - part + 1) for whole, part in zip(field.shape, patch.shape, strict=True))
 
@@ -182,7 +182,7 @@ def _correlation_map(field: Float32[ndarray, "y x"], patch: Float32[ndarray, "h 
 
 def _shrink(luma: UInt8[ndarray, "h w"], factor: int) -> Float32[ndarray, "v u"]:
     if factor == 1:
-        return luma.astype(np.float32, order="F")  # as `shrink_by_area` leaves it: sums depend on the order
+        return luma.astype(np.float32, order="F")  # match `shrink_by_area`: sums depend on memory order
     rows, columns = (max(1, side // factor) for side in luma.shape)
     return pixels.shrink_by_area(luma[: rows * factor, : columns * factor], rows, columns)
 
@@ -195,7 +195,7 @@ def _smooth(luma: UInt8[ndarray, "h w"], sigma: float) -> Float32[ndarray, "h w"
 
 
 def _region_spans(side: int, largest: int = _LARGEST_REGION) -> list[slice]:
-    """Return the middles of the three thirds of a side, without its ends, where networks are weak.
+    """Return a span at the centre of each third of a side, avoiding the borders, where networks are weak.
 
     A short side is one span.
     """
@@ -215,8 +215,7 @@ def _locate_regions(
 ) -> Float[ndarray, "regions 5"]:
     """Locate every region of a frame, from the coarse scale to the fine.
 
-    A row holds its centre (in u and v, as `Place` has them), its shift (x, y) and its correlation there; NaN for a flat
-    one.
+    Each row holds a region's centre (u and v, as in `Place`), its shift (x, y) and its correlation; NaN if it is flat.
     """
     height, width = output.shape
     scales = [(_smooth(output, sigma), _smooth(reference, sigma)) for sigma in _SIGMAS]
@@ -257,7 +256,7 @@ class _Patch:
         return float(weights.sum(0) @ columns / weights.sum()), float(weights.sum(1) @ rows / weights.sum())
 
     def find(self, reference: Float32[ndarray, "y x"], corner: tuple[int, int], shift: Float[ndarray, "2"]) -> float:
-        """Move `shift` in place to where the reference shows the patch, and return the correlation there."""
+        """Refine `shift` in place to the patch's position in the reference, and return the final correlation."""
         likeness = 0.0
         for _ in range(_MOST_STEPS):
             seen = _interpolated_crop(reference, shift + corner, self.pixels.shape)
@@ -296,7 +295,7 @@ def _crop(image: Float32[ndarray, "y x"], rows: range, columns: range) -> Float3
 
 
 def _fit_line(positions: Float[ndarray, "n"], values: Float[ndarray, "n"], sloped: bool) -> tuple[float, float]:
-    """Return the value at 0 and the slope; pairs closer than half a unit have noisy slopes and do not count."""
+    """Fit a Theil-Sen line and return (intercept, slope), ignoring the noisy slopes of pairs closer than 0.5."""
     pairs = itertools.combinations(range(len(positions)), 2)
     far = [(i, j) for i, j in pairs if sloped and abs(positions[j] - positions[i]) > 0.5]
     slope = float(np.median([(values[j] - values[i]) / (positions[j] - positions[i]) for i, j in far])) if far else 0.0

@@ -18,7 +18,7 @@ WIDTH = 100
 
 
 def answer(plan: Plan, outcome: Outcome, command: Sequence[str], made: str = "") -> list[str]:
-    """Return the lines of the answer; `command` begins the command that scores, `made` says how the input was made."""
+    """Format the result. `command` is the start of the scoring command, and `made` describes the LQ input."""
     finding = outcome.finding
     if outcome.by_ffmpeg and outcome.explained:
         return _answer_of_ffmpeg(plan, outcome)
@@ -150,7 +150,7 @@ def _table(outcome: Outcome, chosen: Try | None) -> list[str]:
 
 
 def _alternatives(finding: Finding, chosen: Try) -> Iterator[str]:
-    """Say which other tries give the same digits, and what would tell them from the first."""
+    """Describe other protocols that give the same digits, and which value would distinguish them from `chosen`."""
     rivals = [each for each in finding.fitting[1:] if each.cost <= chosen.cost + 1][:3]
     same = [each for each in rivals if _difference(finding, chosen, each)[0] < 0.05]
     if same:
@@ -165,7 +165,7 @@ def _alternatives(finding: Finding, chosen: Try) -> Iterator[str]:
 
 
 def _difference(finding: Finding, one: Try, two: Try) -> tuple[float, str, float, float]:
-    """Return the value in which two tries differ most, in steps of the last digit, what it is of, and both values."""
+    """Return the largest difference between two tries in units of the last digit, its label, and both values."""
     units = {each.family: each.unit for each in finding.printed}
     clips = ["", *(clip.clip for clip in one.reading.clips)]
     if len(clips) == 2:

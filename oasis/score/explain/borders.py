@@ -1,7 +1,7 @@
 """Per-frame PSNR and SSIM under every protocol and every border crop, computed in one pass.
 
-`oasis.score.metrics.pixel` is the specification. Here what protocols share is computed once: errors of all linear lumas
-come from the six products of the errors of R, G and B, and one map of SSIM serves all borders.
+`oasis.score.metrics.pixel` is the reference implementation. This module computes shared terms once: the errors of all
+linear lumas come from the six products of the R, G and B errors, and one SSIM map serves all borders.
 """
 
 import functools
@@ -28,7 +28,7 @@ from oasis.score.request import ClipJob, Plan
 from oasis.video import pixels
 
 BORDERS = (0, 1, 2, 3, 4, 5, 6, 7, 8, 10, 12, 16, 20, 24, 32)
-"""Pixels that are cut off each side; scripts take the scale, twice the scale, or a round number."""
+"""Pixels cropped from each side; scripts use the scale, twice the scale, or a round number."""
 PROTOCOLS = tuple(
     name for name in pixel.PROTOCOLS if name.startswith(("psnr@", "ssim@")) and not name.endswith("@tecogan")
 )
@@ -50,7 +50,7 @@ class TriedClip:
 def try_clips(plan: Plan, workers: int, **changes: object) -> list[TriedClip]:
     """Score the clips of a plan by every protocol, in the plan's order; `changes` are fields of its jobs."""
     jobs = [replace(job, measures=(), **changes) for job in plan.jobs]  # type: ignore[arg-type]
-    # Workers that start here multiply matrices in one thread: small products wait longer for a second one.
+    # Limit the workers to one BLAS thread, because a second one slows down small products.
     stated = "OPENBLAS_NUM_THREADS" in os.environ
     os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")
     try:
@@ -66,7 +66,7 @@ def try_clips(plan: Plan, workers: int, **changes: object) -> list[TriedClip]:
 
 
 def try_clip(job: ClipJob) -> TriedClip:
-    """Read a clip once, and score it by every protocol; what is wrong with it becomes its `problem`."""
+    """Decode a clip once and score it under every protocol. An error is returned as its `problem`."""
     try:
         with clip.compared_frames(job) as (setting, pairs):
             scores = _score_pairs(setting, pairs)
@@ -141,7 +141,7 @@ def _means_inside(maps: Float32[ndarray, "h w n"]) -> Float64[ndarray, "borders 
 
 @functools.lru_cache(maxsize=32)
 def _cut_at_borders(length: int) -> tuple[list[int], Float64[ndarray, "borders pieces"]]:
-    """Return where the pieces between all borders start, and which of them lie inside each border."""
+    """Split an axis at all borders; return the start of each piece, and a mask of the pieces inside each border."""
     starts = sorted({place for border in BORDERS for place in (border, length - border) if 0 <= place < length})
     places, limits = np.array(starts), np.array(BORDERS)[:, None]
     return starts, ((places >= limits) & (places < length - limits)).astype(np.float64)
@@ -166,7 +166,7 @@ def _ssim_of_one_window(names: list[str], output: Frame, reference: Frame) -> Sc
     found: Scores = {}
     for name, parts in zip(names, zip(*products, strict=True), strict=True):
         scores = _means_inside(np.moveaxis(np.concatenate(parts, axis=1), 0, -1)).mean(axis=1)
-        # Cutting a frame first moves the edge over which windows reach, which one map cannot show.
+        # With padding, cropping first would move the padded edge, so one map cannot give the cropped scores.
         found[name] = np.where(np.array(BORDERS) > 0, math.nan, scores) if "beyond" in shared else scores
     return found
 
@@ -178,7 +178,7 @@ def _shared_part(name: str) -> tuple[int, int, str]:
 
 @functools.cache
 def _filter() -> Callable[[Float32[ndarray, "n c h w"], NDArray[np.float64]], Float32[ndarray, "n c v u"]]:
-    """Return `pixels.filter_rows_and_columns`, or OpenCV's way to do the same if it is here, the fastest."""
+    """Return OpenCV's faster equivalent of `pixels.filter_rows_and_columns` if available, else that function."""
     try:
         cv2 = opencv.load_opencv()
     except opencv.OpenCVMissing:

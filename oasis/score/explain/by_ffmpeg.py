@@ -20,7 +20,7 @@ _DIGITS = 1e-6
 
 
 class FilterValue(NamedTuple):
-    """A reported value, the part of ffmpeg's line that it is, and that part with all digits."""
+    """A reported value, the matching field of ffmpeg's output, and that field's value at full precision."""
 
     printed: Printed
     part: str
@@ -28,7 +28,7 @@ class FilterValue(NamedTuple):
 
 
 def find_parts(plan: Plan, printed: Sequence[Printed]) -> tuple[FilterValue, ...]:
-    """Return the parts of ffmpeg's lines that are the reported values; none unless there is one for each of them."""
+    """Match each reported value to a field of ffmpeg's output; return nothing unless all of them match."""
     lines = {}
     for job in plan.jobs:
         if not (job.output and job.reference):

@@ -12,7 +12,7 @@ from oasis.files import records
 from oasis.score import measures
 
 MEANS = re.compile(r"(average|avg\.?|mean|all|overall|total)( .*)?", re.IGNORECASE)
-"""What tables call the row of means."""
+"""Matches the labels of a table's mean row."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -41,9 +41,9 @@ class Printed:
 def read_printed(text: str, clips: Sequence[str], method: str, dataset: str = "") -> tuple[list[Printed], list[str]]:
     """Return the values of `--printed`, and notes on how they were understood.
 
-    `text` is a list of values, or the path of a table; `clips` are the names of the clips that values may be of,
-    `method` is the row of a table that has one for each method, `dataset` the column of one that has test sets.
-    ValueError says what is wrong.
+    `text` is a list of values or the path of a table. `clips` are the valid clip names. `method` selects the row of a
+    table with one row per method, and `dataset` the column of a table with several test sets. Raises UserError for
+    invalid input.
     """
     path = Path(text)
     if path.suffix.lower() in (".csv", ".tsv", ".txt") or ("=" not in text and path.exists()):
@@ -88,7 +88,7 @@ def _read_list(text: str) -> Iterator[tuple[str, str, str]]:
 
 
 def parse_value(name: str, text: str, where: str = "--printed") -> Printed:
-    """Return a number with its digits, as printed; decimal commas, "dB" and per cent are understood."""
+    """Parse a reported number and its precision; decimal commas, "dB" and "%" are accepted."""
     family, protocol = _family(name, where)
     match = re.fullmatch(r"[*\s]*([+-]?\d*(?:[.,]\d+)?)\s*(%|dB)?[*\s]*", text, re.IGNORECASE)
     if match is None or not re.search(r"\d", match[1]):
@@ -125,7 +125,7 @@ def is_measure(name: str) -> bool:
 
 
 def _put_right(printed: list[Printed]) -> tuple[list[Printed], list[str]]:
-    """Undo what tables often get wrong: columns in another order, and shares in per cent."""
+    """Correct common mistakes in tables: swapped PSNR and SSIM columns, and fractions given as percentages."""
     notes = []
     by_clip: dict[str, dict[str, Printed]] = {}
     for each in printed:
@@ -185,9 +185,9 @@ def _words(text: str) -> list[str]:
 
 
 def _part_of_test_set(path: Path, rows: list[list[str]], dataset: str, clips: Collection[str]) -> list[list[str]]:
-    """Return the first column and those below the name of a test set; all, if the first row does not name it.
+    """Keep only the first column and those under the test set's name, or all if the first row does not name it.
 
-    Its name stands above a column of means, or above the first of several, which the next row names.
+    The name heads either a column of means, or the first of several columns that the next row labels.
     """
     sets, *below = rows
     words = _words(dataset)
@@ -211,7 +211,7 @@ def _label(row: list[str]) -> str:
 
 
 def _rows_of_method(path: Path, body: list[list[str]], clips: Sequence[str], method: str) -> list[list[str]]:
-    """Return all rows if they are clips and their mean, else that of the method."""
+    """Return all rows if they are clips and their mean, and otherwise only the method's row."""
     known = {clip.casefold() for clip in clips}
     labels = list(map(_label, body))
     if known.isdisjoint(map(str.casefold, labels)):

@@ -27,7 +27,7 @@ FACTORS = (1, 100, 1000, 10)
 
 @dataclass(frozen=True, kw_only=True)
 class OtherMeasure:
-    """What was found for a metric that takes a network, or time: its name and its value, times `factor`.
+    """The closest protocol found for a slow metric (not PSNR or SSIM): its name, value and scale `factor`.
 
     `problem` says why there is no value.
     """
@@ -40,13 +40,13 @@ class OtherMeasure:
 
     @property
     def fits(self) -> bool:
-        """Whether it is the reported value."""
+        """Whether the scaled value matches the reported one."""
         return abs(self.value * self.factor - self.printed.value) <= 0.5 * self.printed.unit + 2e-4 * self.factor
 
 
 @dataclass(frozen=True, kw_only=True)
 class Outcome:
-    """All that was found. `finding` is None if neither PSNR nor SSIM was printed."""
+    """The result of a protocol search. `finding` is None if neither PSNR nor SSIM was reported."""
 
     finding: Finding | None
     others: tuple[OtherMeasure, ...]
@@ -82,9 +82,10 @@ def find_protocol(plan: Plan, printed: Sequence[Printed], workers: int) -> Outco
 
 
 def _search_readings(plan: Plan, printed: Sequence[Printed], workers: int) -> tuple[Finding, tuple[Reading, ...], str]:
-    """Read the clips in one way after another, until PSNR and SSIM are explained. Raises ValueError if no way will do.
+    """Try one way of decoding and aligning the clips after another, until PSNR and SSIM are explained.
 
-    Return what was found, the readings that could be scored, and why the first that could not was refused.
+    Returns the finding, the readings that could be scored, and the reason why the first rejected one failed. Raises
+    UserError if none can be scored.
     """
     readings: list[Reading] = []
     finding = None
@@ -103,7 +104,7 @@ def _search_readings(plan: Plan, printed: Sequence[Printed], workers: int) -> tu
 
 
 def _needed_clips(plan: Plan, printed: Sequence[Printed], *, truth: bool) -> Plan:
-    """Return the plan with the clips that values are of: all of them for a mean."""
+    """Restrict the plan to the clips that reported values refer to; a mean needs all clips."""
     wanted = {each.clip for each in printed}
     jobs = tuple(job for job in plan.jobs if "" in wanted or job.clip in wanted)
     if truth and not jobs[0].has_reference:
@@ -122,7 +123,7 @@ def _needed_clips(plan: Plan, printed: Sequence[Printed], *, truth: bool) -> Pla
 
 
 def _read_clips(plan: Plan, workers: int) -> Iterator[Reading]:
-    """Yield the ways in which the clips may have been read and aligned, each read when it is asked for."""
+    """Lazily yield the scores for each way in which the clips may have been decoded and aligned."""
     first = borders.try_clips(plan, workers)
     yield Reading(first)
     opencv = not plan.jobs[0].opencv and any(
@@ -136,7 +137,7 @@ def _read_clips(plan: Plan, workers: int) -> Iterator[Reading]:
 
 
 def _read_aligned_clips(plan: Plan, workers: int, *, opencv: bool) -> Iterator[Reading]:
-    """Yield the clips under each of `POLICIES`; with `opencv` also as that reads them, where the policy fits."""
+    """Yield the scores under each of `POLICIES` and, with `opencv`, also with OpenCV's decoder if the policy fits."""
     for policy in POLICIES:
         aligned = borders.try_clips(plan, workers, policy=policy)
         cost = 0 if policy == "common" else 1
@@ -147,7 +148,7 @@ def _read_aligned_clips(plan: Plan, workers: int, *, opencv: bool) -> Iterator[R
 
 
 def _other_measures(plan: Plan, printed: Sequence[Printed], best: Try | None, workers: int) -> tuple[OtherMeasure, ...]:
-    """Return what metrics that take longer give, read and averaged as the quick ones say."""
+    """Compute the slow metrics, with the decoding and averaging that were found for PSNR and SSIM."""
     jobs = [_read_as(job, best.reading) if best else job for job in plan.jobs]
     found: list[OtherMeasure] = []
     for family in dict.fromkeys(each.family for each in printed):
@@ -176,7 +177,7 @@ def _try_family(
 
 
 def _protocols_to_try(printed: Sequence[Printed]) -> list[str]:
-    """Return the metrics that values of one family may be of, the usual one first: others may take much longer."""
+    """Return the candidate protocols of one family, the standard one first, because others may be much slower."""
     stated = {each.protocol for each in printed}
     possible = [each for each in measures.measures_of_family(printed[0].family) if stated <= {"", each.name}]
     return [each.name for each in sorted(possible, key=lambda each: not each.usual)]
@@ -217,7 +218,7 @@ def _compare(printed: Printed, name: str, results: Mapping[str, Result], best: T
 
 
 def describe_input(plan: Plan) -> str:
-    """Say how the low-quality input was made from the ground truth, from the first frame of a clip; "" without one."""
+    """Identify the degradation of the LQ input from the first frame of one clip; return "" without an input."""
     job = next((job for job in plan.jobs if job.lq and job.reference), None)
     if job is None or job.lq is None or job.reference is None:
         return ""

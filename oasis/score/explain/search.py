@@ -48,7 +48,7 @@ PROTOCOLS = {
         "ssim@y-bgr": 2,
     },
 }
-"""What each protocol costs; the first ones are those of most papers."""
+"""The cost of each protocol; those of most papers cost 0."""
 TOGETHER = {
     ("psnr@y", "ssim@y"),
     ("psnr@rgb", "ssim@rgb"),
@@ -76,7 +76,7 @@ MOST = 3
 LUCK = 0.03
 """The largest probability of a coincidence at which a match counts as an explanation."""
 _ROUNDING = {"psnr": 2e-4, "ssim": 2e-5}
-"""By how much scripts in float32 differ from ours."""
+"""Tolerance for scripts that compute in float32."""
 WRONG = {"psnr": 1.0, "ssim": 0.03}
 """The typical error of wrong values, which is the typical difference between similar methods."""
 _DRAWS = 4000
@@ -92,7 +92,7 @@ class Reading(NamedTuple):
 
 @dataclass(frozen=True, kw_only=True)
 class Try:
-    """A protocol for each metric, and what it gives for each reported value."""
+    """A candidate: one protocol per metric, and the result that it gives for each reported value."""
 
     names: tuple[str, ...]
     border: int
@@ -116,11 +116,11 @@ class Try:
 
 @dataclass(frozen=True, kw_only=True)
 class Finding:
-    """What a search found.
+    """The result of a search.
 
-    `fitting`: tries that give every reported value, the most usual first. `luck`: the share of wrong values that a try
-    as usual as the first of them would have given, too; 1 if none fits. `nearest`: the usual try that comes nearest.
-    `tried`: how many tries there were; `others`: how many of them fit.
+    `fitting` holds the tries that match every reported value, the most common first. `luck` is the probability that
+    wrong values would match a try at least as common as the first, or 1 if none matches. `nearest` is the closest
+    common try. `tried` counts all tries, and `others` the matching ones.
     """
 
     printed: tuple[Printed, ...]
@@ -132,7 +132,7 @@ class Finding:
 
     @property
     def explained(self) -> bool:
-        """Whether a protocol gives the values, and hardly by coincidence."""
+        """Whether a protocol matches the values, and a coincidence is unlikely."""
         return bool(self.fitting) and self.luck <= LUCK
 
     @property
@@ -142,7 +142,7 @@ class Finding:
 
 
 class _Table(NamedTuple):
-    """All tries as arrays; `rows` counts borders: the first of them are those of the first of the `settings`."""
+    """All tries as arrays. Each entry of `rows` is `setting index * len(BORDERS) + border index`."""
 
     settings: list[tuple[Reading, str, str, tuple[str, ...]]]
     rows: Int64[ndarray, "tries"]
@@ -158,7 +158,7 @@ def search(readings: Sequence[Reading], printed: Sequence[Printed]) -> Finding:
     room = np.array([_ROUNDING[each.family] for each in in_order])
     off = np.abs(table.values - texts)
     fits = (off <= units / 2 + room).all(axis=1)
-    # A last digit that was cut off, not rounded, or came of rounded clips, is a point.
+    # A last digit that was truncated, or averaged from rounded per-clip values, costs one point.
     nearly = (off <= 1.5 * units).all(axis=1) & ~fits
     costs = table.costs + nearly
     kept = np.flatnonzero((fits | nearly) & (costs <= MOST))
@@ -219,7 +219,7 @@ def _possible_protocols(family: str, printed: Sequence[Printed]) -> list[str]:
 def _values_of_protocols(
     clips: Sequence[TriedClip], printed: Sequence[Printed], protocols: list[list[str]], frames: str, mean: str
 ) -> list[dict[str, Float64[ndarray, "borders printed"]]]:
-    """Return by family what its protocols give for its reported values; nothing if the clips are too short."""
+    """Return, per family, each protocol's results for the reported values; empty if the clips are too short."""
     found = []
     for names in protocols:
         family = names[0].partition("@")[0]
@@ -237,7 +237,7 @@ def _values_of_protocols(
 def _means_by_clip(
     clips: Sequence[TriedClip], name: str, frames: str, mean: str
 ) -> dict[str, Float64[ndarray, "borders"]] | None:
-    """Return what a protocol gives for each clip, and for all of them, ""; None if one is too short."""
+    """Return a protocol's mean for each clip, and the overall mean under ""; None if a clip is too short."""
     by_clip, lengths = {}, []
     for clip in clips:
         scores = _scores_that_count(clip, name, frames, mean)
@@ -258,7 +258,7 @@ def _scores_that_count(clip: TriedClip, name: str, frames: str, mean: str) -> Fl
 
 
 def choose_frames(suffix: str, length: int) -> range | None:
-    """Return the frames that a suffix of `FRAMES` leaves, None if that are none, or all though it leaves some out."""
+    """Return the frames that a suffix of `FRAMES` selects, or None if a non-empty suffix selects none or all."""
     frames = split_frames(f"psnr@y{suffix}")[1]
     assert isinstance(frames, slice)
     chosen = range(length)[frames]
@@ -283,10 +283,10 @@ def _chance(
     room: Float64[ndarray, "printed"],
     cost: int,
 ) -> float:
-    """Return the share of wrong values that a try of at most this cost gives.
+    """Estimate the probability that wrong values match a try of at most this cost.
 
-    Wrong values are drawn as another method would have them: better or worse than what a usual protocol gives, on the
-    whole by a tenth of `WRONG` up to all of it, and by a bit more or less for each value.
+    Wrong values simulate another method: the results of a common protocol, plus a shared offset on a scale of 0.1 to 1
+    times `WRONG`, plus a little noise per value.
     """
     random = np.random.default_rng(0)
     reach = np.array([WRONG[each.family] for each in printed])
@@ -305,7 +305,7 @@ def _chance(
 
 
 def value_of(found: Try, asked: Sequence[Printed]) -> list[float]:
-    """Return what a try gives for other values: NaN for metrics that it has no protocol of."""
+    """Return a try's results for other values, with NaN for metrics that it has no protocol for."""
     names = _protocols_by_family(found)
     protocols = [[names[family]] for family in PROTOCOLS if family in names]
     inside = [each for each in asked if each.family in names]
@@ -317,7 +317,7 @@ def value_of(found: Try, asked: Sequence[Printed]) -> list[float]:
 
 
 def _protocols_by_family(found: Try) -> dict[str, str]:
-    """Return the protocols of a try; one of a single metric gets the other that a usual script computes with it."""
+    """Return a try's protocols by family, adding the usual partner if it covers only PSNR or only SSIM."""
     if len(found.names) == 1:
         for psnr, ssim in TOGETHER:
             if found.names[0] in (psnr, ssim) and PROTOCOLS["psnr"][psnr] + PROTOCOLS["ssim"][ssim] < 2:

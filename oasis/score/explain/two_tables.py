@@ -14,7 +14,7 @@ from oasis.score.comparability import shorten_list
 from oasis.score.explain.printed import MEANS, is_measure, parse_value, read_cells
 
 LIMITED_TO_FULL = 20 * math.log10(255 / 219)
-"""By how many dB luma of limited range scores more than of full range."""
+"""PSNR gain in dB of limited-range luma over full-range luma."""
 MOST_OFFSET = 10
 """Frames by which two lists may be shifted."""
 
@@ -56,7 +56,7 @@ def compare_tables(mine: Path, theirs: Path) -> tuple[bool, list[str]]:
 
 
 def _counterparts(name: str, ours: Collection[str]) -> list[str]:
-    """Return which of our metrics one of theirs may be: that of its name, or else any of its family."""
+    """Return our candidates for one of their metrics: the one of the same name, or else all of its family."""
     return [name] if name in ours else [each for each in ours if _family(each) == _family(name)]
 
 
@@ -85,12 +85,12 @@ def _is_header(row: Sequence[str]) -> bool:
 
 
 def _is_long(header: Sequence[str]) -> bool:
-    """Return whether a table has a row for each value, as ours have, and not a column for each metric."""
+    """Return whether a table is in long format (one row per value), rather than one column per metric."""
     return {"measure", "value"} <= set(map(str.casefold, header))
 
 
 class _Columns:
-    """Where the rows of a table have their clip, their frame and their values, by its header."""
+    """Locates the clip, frame and value columns of a table from its header."""
 
     def __init__(self, header: Sequence[str], path: Path) -> None:
         self._header = header
@@ -102,15 +102,15 @@ class _Columns:
             self._clip = 0
 
     def filled(self, row: list[str]) -> list[str]:
-        """Return a row with the empty cells that were left out at its end."""
+        """Pad a row with empty cells to the length of the header."""
         return row + [""] * (len(self._header) - len(row))
 
     def clip(self, row: Sequence[str]) -> str:
-        """Return the clip of a row, "" in a table of one."""
+        """Return a row's clip, or "" if the table has no clip column."""
         return "" if self._clip is None else row[self._clip]
 
     def frame(self, row: Sequence[str], number: int) -> int | None:
-        """Return the frame of a row, None for a whole clip; where neither has a column, it is the row's `number`."""
+        """Return a row's frame, or None for a whole clip; without clip and frame columns, return `number`."""
         if self._frame is not None:
             return _whole(self._path, row[self._frame])
         return number if self._clip is None else None
@@ -129,7 +129,7 @@ class _Columns:
 
 
 def _shorten(text: str) -> str:
-    """Return a number without an exponent, which programs write for small ones."""
+    """Rewrite a number in scientific notation as a plain decimal."""
     try:
         return f"{float(text):.12f}" if "e" in text.lower() else text
     except ValueError:
@@ -172,14 +172,14 @@ def _compare(ours: Clips, theirs: Clips) -> _Found:
 def _compare_means(
     ours: Mapping[str, Value], theirs: Mapping[str, Value], clips: Sequence[str], unpaired: Sequence[str]
 ) -> _Found:
-    """Compare `clips`, which both have, by a value for each; `unpaired` says which others there are."""
+    """Compare the shared `clips` by one value each; `unpaired` describes the remaining clips."""
     text = _difference_of_clips({clip: (ours[clip], theirs[clip]) for clip in clips})
     distance = statistics.fmean(abs(theirs[clip].number - ours[clip].number) for clip in clips)
     return _Found(not (unpaired or text), distance, [*unpaired, text or f"all {len(clips)} clips agree"])
 
 
 def _compare_series(ours: Clips, theirs: Clips, clips: Sequence[str], unpaired: Sequence[str]) -> _Found:
-    """Compare `clips`, which both have, frame by frame; `unpaired` says which others there are."""
+    """Compare the shared `clips` frame by frame; `unpaired` describes the remaining clips."""
     texts = list(unpaired)
     distances = []
     for clip in clips:
@@ -191,7 +191,7 @@ def _compare_series(ours: Clips, theirs: Clips, clips: Sequence[str], unpaired: 
 
 
 def _difference_of_clips(pairs: Mapping[str, tuple[Value, Value]]) -> str:
-    """Return in which way clips differ, "" if they do not."""
+    """Describe how the clips' values differ, or return "" if they agree."""
     differing = {clip: pair for clip, pair in pairs.items() if not _same(*pair)}
     if not differing:
         return ""
@@ -207,7 +207,7 @@ def _difference_of_clips(pairs: Mapping[str, tuple[Value, Value]]) -> str:
 
 
 def _compare_frames(ours: dict[int, Value], theirs: dict[int, Value]) -> tuple[float, str]:
-    """Return how far two series are apart, which may be shifted, of another order, or lack frames, and in which way."""
+    """Return the mean absolute difference of two series, and a description of any shift, reordering or gap."""
     shared = sorted(ours.keys() & theirs.keys())
     distance = statistics.fmean(abs(theirs[n].number - ours[n].number) for n in shared) if shared else math.inf
     return distance, _difference_of_frames(ours, theirs, shared, distance)
@@ -216,7 +216,7 @@ def _compare_frames(ours: dict[int, Value], theirs: dict[int, Value]) -> tuple[f
 def _difference_of_frames(
     ours: dict[int, Value], theirs: dict[int, Value], shared: Sequence[int], distance: float
 ) -> str:
-    """Return in which way two series differ, "" if they do not."""
+    """Describe how two series differ, or return "" if they agree."""
     straight = _matches(ours, theirs, 0)
     if straight == len(ours) == len(theirs):
         return ""
@@ -240,7 +240,7 @@ def _difference_of_frames(
 
 
 def _constant(pairs: Sequence[tuple[Value, Value]]) -> str:
-    """Say by which constant or factor all values differ; "" if they do not."""
+    """Describe a constant offset or factor between all pairs, or return "" if there is none."""
     if len(pairs) < 2:
         return ""
     off = [two.number - one.number for one, two in pairs]
@@ -257,7 +257,7 @@ def _constant(pairs: Sequence[tuple[Value, Value]]) -> str:
 
 
 def _same_under_other_names(ours: Mapping[str, Value], theirs: Mapping[str, Value]) -> str:
-    """Say which clips have one another's values; "" unless that explains all of theirs."""
+    """Describe a permutation of clip names that explains all of their values, or return "" if there is none."""
     partner: dict[str, str] = {}
     for name, value in theirs.items():
         same = [other for other, candidate in ours.items() if _same(candidate, value)]
