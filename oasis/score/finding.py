@@ -16,15 +16,16 @@ BUILTIN = "built-in"
 TRUTH_NAMES = re.compile(
     r"(.*[ _-])?(gt|hr|hq|(ground)?truth|original|target|sharp|clean|reference)(mod\d+)?", re.IGNORECASE
 )
-"""Names of ground truth that lies beside other versions of the same clips: GT, val_sharp, ground-truth."""
+"""Matches ground-truth names next to other versions of the same clips: GT, val_sharp, ground-truth."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class FoundClips:
-    """The clips of a dataset, whose `names` are in its order.
+    """The clips found for a dataset, with `names` in the dataset's order.
 
-    `outputs`: by method, which is "" if the place holds one. `truth`: None for a missing clip, or if there is none at
-    all. `no_outputs`: names of clips that lie among the outputs, but are the ground truth or the input.
+    `outputs` is keyed by method, with the key "" if there is only one. `truth` is None without ground truth, and has
+    None for a missing clip. `no_outputs` names the clips among the outputs that are really the ground truth or the
+    input.
     """
 
     card: DatasetCard
@@ -38,9 +39,9 @@ class FoundClips:
 def find_clips_to_score(
     outputs: Path, gt: Path | None, lq: Path | None, *, dataset: str | None, rules: Sequence[str], needs_truth: bool
 ) -> FoundClips:
-    """Return the clips at the places of a `ScoreRequest`; ValueError or FileNotFoundError if none can be scored.
+    """Find the clips at the paths of a `ScoreRequest`; raise UserError or FileNotFoundError if there are none.
 
-    `rules` rename outputs and inputs. `needs_truth`: whether that of a `dataset` is looked for, if `gt` names none.
+    `rules` rename outputs and inputs. With `needs_truth` and no `gt`, the downloaded ground truth of `dataset` is used.
     """
     own_truth = None if dataset else gt
     pictures = _are_single_pictures(outputs, own_truth)
@@ -73,7 +74,7 @@ def find_clips_to_score(
 
 
 def _are_single_pictures(outputs: Path, truth: Path | None) -> bool:
-    """Return whether each image is a clip of its own, as in Set5, or where several methods made one image."""
+    """Return whether each image is a separate clip, as in Set5 or in several methods' versions of one image."""
     if truth is not None and truth.is_file():
         return folders.is_picture(truth) and outputs.is_dir() and len(clips.photographs_in_folder(outputs)) > 1
     return _holds_pictures(outputs) and (truth is None or _holds_pictures(truth))
@@ -98,9 +99,9 @@ def _in_order_of_card(card: DatasetCard, names: Iterable[str]) -> list[str]:
 def _without_given_clips(
     present: dict[str, Path], truth: Mapping[str, Path | None], inputs: Mapping[str, Path], of_one_clip: bool
 ) -> dict[str, Path]:
-    """Return clips without those that were given as ground truth or input, unless there is nothing else.
+    """Remove the clips that were given as ground truth or input, unless nothing else remains.
 
-    Among versions `of_one_clip`, one that is named like the ground truth, and as truths are, is a copy of it.
+    With `of_one_clip`, a clip with the same name as the ground truth counts as a copy if it matches `TRUTH_NAMES`.
     """
     places = {path.resolve() for path in (*truth.values(), *inputs.values()) if path}
     copies = set(filter(TRUTH_NAMES.fullmatch, truth)) if of_one_clip else set()
@@ -111,10 +112,10 @@ def _without_given_clips(
 def _outputs_by_method(
     outputs: dict[str, Path], names: Sequence[str], *, of_one_clip: bool, among_others: bool
 ) -> dict[str, dict[str, Path]]:
-    """Return the outputs of each method by clip, if they are called METHOD/CLIP, CLIP/METHOD or, `of_one_clip`, METHOD.
+    """Group outputs by method if they are named METHOD/CLIP, CLIP/METHOD or, with `of_one_clip`, METHOD.
 
-    Else all, of a method "". `among_others`: the ground truth or the input lies beside them, so that one method is
-    enough.
+    Otherwise all belong to the method "". `among_others` says that the ground truth or the input is stored next to
+    them, in which case a single method is accepted too.
     """
     if not outputs.keys().isdisjoint(names):
         return {"": outputs}
@@ -129,7 +130,7 @@ def _outputs_by_method(
 
 
 def _split_off_methods(outputs: dict[str, Path], names: Collection[str], place: int) -> dict[str, dict[str, Path]]:
-    """Return outputs by the part of their name at `place`, where the rest is the name of a clip."""
+    """Group outputs by the name component at index `place`, where the remaining components name a clip."""
     by_method = defaultdict[str, dict[str, Path]](dict)
     for name, path in outputs.items():
         parts = name.split("/")
@@ -140,10 +141,10 @@ def _split_off_methods(outputs: dict[str, Path], names: Collection[str], place: 
 
 
 def _truth_among_versions(versions: dict[str, Path], outputs: Collection[str], folder: Path) -> dict[str, Path]:
-    """Return the ground truth by clip: all clips, or those in `TRUTH_NAMES` beside other versions.
+    """Return the ground truth by clip: those matching `TRUTH_NAMES` among other versions, or else all clips.
 
-    Examples: CLIP/original beside CLIP/bicubic, truth/CLIP beside blur4/CLIP. If the other versions have `outputs`,
-    too, all clips are ground truth. A clip without another name has that of the outputs' `folder`.
+    Examples: CLIP/original next to CLIP/bicubic, or truth/CLIP next to blur4/CLIP. If the other versions have `outputs`
+    too, all clips are ground truth. A clip with no name of its own is named after the outputs' `folder`.
     """
     truths = _named_as_truth(versions, -1) or _named_as_truth(versions, 0)
     if not truths or any(name in versions and name not in truths for name in outputs):
@@ -154,9 +155,9 @@ def _truth_among_versions(versions: dict[str, Path], outputs: Collection[str], f
 
 
 def _named_as_truth(names: Collection[str], place: int) -> dict[str, str]:
-    """Return the names whose part at `place` is one of `TRUTH_NAMES`, each with its rest, the name of its clip.
+    """Map each name whose component at index `place` matches `TRUTH_NAMES` to its remainder, the clip name.
 
-    Nothing if all are, or if a clip would have two.
+    The result is empty if all names match, or if a clip would have two ground truths.
     """
     truths = {}
     for name in names:

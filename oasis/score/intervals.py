@@ -21,7 +21,7 @@ from scipy import special, stats
 RESAMPLES = 2000
 LEAST_CLIPS = 3
 SORTED_RESAMPLES = 1001
-"""Of 1001 sorted values the 2.5 % and 97.5 % quantiles are values, not interpolated."""
+"""With 1001 sorted values, the 2.5 % and 97.5 % quantiles need no interpolation."""
 PAIRS_AT_ONCE = 2_000_000
 """Pairs of points that `kendall` compares at a time: some tens of megabytes."""
 Values = Float[np.ndarray, "..."]
@@ -100,10 +100,10 @@ def interval_of_resamples(
 ) -> Mean:
     """Return a statistic with the percentile interval of resamples with replacement, widened for few clips.
 
-    `value`: that of the data, by default the first resample. The interval is widened as in `percentile_interval`, and
-    by the root of n / (n - 1), because the variance of such resamples is (n - 1)/n of the right one. If more than clips
-    was drawn, such as seeds, that part is widened, too, which is cautious. With a single clip the interval covers that
-    part alone.
+    `value` is the statistic of the data, by default the first resample. The interval is widened as in
+    `percentile_interval`, and by sqrt(n / (n - 1)), because such resamples underestimate the variance by (n - 1)/n.
+    Variance from anything else that was resampled, such as seeds, is widened too, which is conservative. With a single
+    clip, the interval reflects only that variance.
     """
     value = float(resampled[0] if value is None else value)
     low, _, high = _quantiles(resampled).tolist()
@@ -115,7 +115,7 @@ def interval_of_resamples(
 
 @lru_cache
 def stretched_weights(clips: tuple[str, ...]) -> Float[np.ndarray, "resamples clips"]:
-    """Return `clip_weights` spread further about equal ones: plain percentiles then equal `percentile_interval`.
+    """Return `clip_weights` stretched around uniform, so that plain percentiles equal `percentile_interval`.
 
     Some are negative. NaN for fewer than LEAST_CLIPS clips.
     """
@@ -145,7 +145,7 @@ def pairwise_differences(values: Float[np.ndarray, "methods clips"], clips: tupl
     Differences are taken in float64 and sorted as float32: seven digits, in half the time.
     """
     resampled = resampled_means(values, clips)
-    with np.errstate(invalid="ignore"):  # of two infinities
+    with np.errstate(invalid="ignore"):  # inf - inf
         intervals = [
             bounds_of_resamples((row - resampled[after:]).astype(np.float32))
             for after, row in enumerate(resampled[:-1], 1)
@@ -197,8 +197,8 @@ def distance_interval(estimate: Values, resampled: Values, clips: int, *, most: 
 def widen_to_resamples(interval: Interval, resampled: Values) -> Interval:
     """Return the interval, extended to hold 95 % of the resamples.
 
-    For discontinuous statistics, such as those of a chosen routing: a basic interval alone contains the ground truth in
-    70 to 90 % of cases, this one in 90 % or more (simulated, 8 clips, 24 and 48 heads).
+    For discontinuous statistics, such as those of a chosen routing: a basic interval alone covers the true value in 70
+    to 90 % of cases, and this one in 90 % or more (simulated, 8 clips, 24 and 48 heads).
     """
     low, _, high = _quantiles(resampled)
     return Interval(np.minimum(interval.low, low), np.maximum(interval.high, high))
@@ -289,7 +289,7 @@ def _few_clips_factor(clips: int) -> float:
 def _seeded_uniforms(clip: str, count: int, seed: int) -> Float[np.ndarray, "count"]:
     """Return random numbers in [0, 1), seeded by a clip's name.
 
-    Of raw bits, which are equal in all versions of numpy.
+    They are derived from raw bits, which are the same in all versions of NumPy.
     """
     digest = hashlib.sha256(json.dumps([clip, seed]).encode()).digest()
     return (np.random.PCG64(int.from_bytes(digest[:16], "big")).random_raw(count) >> 11) * 2.0**-53

@@ -9,7 +9,7 @@ from oasis.score.measures import Measure
 
 
 def list_measures() -> list[str]:
-    """Return a table of all metrics, the profiles, and the columns that nobody can reproduce."""
+    """Return a table of all metrics, the profiles, and the published columns that cannot be reproduced."""
     rows = [
         ("metric", "unit", "better", "needs", "available", "people agree", "among good", "licence"),
         *(

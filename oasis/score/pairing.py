@@ -13,7 +13,7 @@ BY_NAME = "paired by the numbers in their names"
 
 
 class PairedFrames(NamedTuple):
-    """For each frame of an output, and of the clip that it is compared with, whether it has a partner."""
+    """Masks of the frames that have a counterpart, for an output and for its reference."""
 
     output: tuple[bool, ...]
     other: tuple[bool, ...]
@@ -28,10 +28,10 @@ class PairedFrames(NamedTuple):
 
 
 def pair_frames_by_name(output: Path, other: Path) -> list[PairedFrames]:
-    """Return the possible pairings; none if no frame is missing in between, because then the frames pair in order.
+    """Return the candidate pairings by frame number, or none if there are no gaps and frames pair in order.
 
-    One clip may count from 0 and the other from 1. The offset that pairs most frames wins; of several that pair equally
-    many, all are returned, and the images decide.
+    One clip may count from 0 and the other from 1. The offset that pairs the most frames wins; ties are all returned,
+    for the alignment check to decide.
     """
     output_files, other_files = _numbered_files(output), _numbered_files(other)
     steps = _steps(output_files), _steps(other_files)
@@ -53,12 +53,12 @@ def _numbered_files(clip: Path) -> Mapping[int, Path] | None:
 
 
 def _steps(files: Mapping[int, Path] | None) -> set[int]:
-    """Return by how much the numbers of frames rise from one to the next."""
+    """Return the distinct differences between consecutive frame numbers."""
     return {1} if files is None else {after - before for before, after in itertools.pairwise(files)}
 
 
 def _numbers_of_namesakes(files: Mapping[int, Path], others: Mapping[int, Path]) -> list[int]:
-    """Return for each file the number of the other one of its name, or a number that no offset pairs."""
+    """Return for each file the frame number of its namesake in `others`, or a number that never pairs."""
     number_by_stem = {path.stem: number for number, path in others.items()}
     return [number_by_stem.get(path.stem, -2) for path in files.values()]
 
@@ -79,10 +79,10 @@ _MOMENT = re.compile(
 
 
 def pair_clips_by_name(names: Collection[str], others: Collection[str]) -> dict[str, str]:
-    """Return for clips of one run the clip of another whose name says the same; nothing if names do not tell.
+    """Map the clips of one run to the equivalently named clips of another; empty if the names are inconclusive.
 
-    Generated videos are often named by prompt and by what differs from run to run: the time, a running number, a random
-    id or the seed. What is left without that must be another text for every clip of a run.
+    Generated videos are often named by the prompt plus a part that varies between runs: a time, a counter, a random ID
+    or the seed. The rest of the name must be unique within a run.
     """
     in_both_runs = set(_words(" ".join(names))) & set(_words(" ".join(others)))
 
@@ -98,7 +98,7 @@ def pair_clips_by_name(names: Collection[str], others: Collection[str]) -> dict[
 def _pair_by_reading(
     names: Collection[str], others: Collection[str], read: Callable[[str], tuple[str, ...]]
 ) -> dict[str, str]:
-    """Pair names that read the same; nothing unless each reads unlike the rest of its run, and one run is used up."""
+    """Pair names with equal keys; empty unless keys are unique within each run and one run is fully paired."""
     one = {read(name): name for name in names}
     two = {read(name): name for name in others}
     shared = (one.keys() & two.keys()) - {()}

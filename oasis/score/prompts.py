@@ -6,7 +6,7 @@ from collections.abc import Iterable, Mapping
 
 
 def find_prompts(clips: Iterable[str]) -> dict[str, str]:
-    """Return the prompt of each clip, where all are named as by VBench: PROMPT-0, PROMPT-1, ...; else nothing.
+    """Return each clip's prompt if all are named as in VBench (PROMPT-0, PROMPT-1, ...), and otherwise nothing.
 
     One name with numbers, as in video-0 to video-29, is not taken for a prompt.
     """
@@ -22,7 +22,7 @@ def find_prompts(clips: Iterable[str]) -> dict[str, str]:
 
 
 def mean_by_prompt(values: Mapping[str, float], prompt_by_clip: Mapping[str, str]) -> dict[str, float]:
-    """Return the mean of values by clip for each prompt; a clip without one stays as it is."""
+    """Average per-clip values by prompt; a clip without a prompt forms its own group."""
     groups: dict[str, list[float]] = {}
     for clip, value in values.items():
         groups.setdefault(prompt_by_clip.get(clip, clip), []).append(value)

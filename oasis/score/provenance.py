@@ -24,7 +24,7 @@ def hash_of_all_code() -> str:
 
 
 def hash_of_code(measure: str) -> str:
-    """Return a hash of the sources that scoring a clip by one measure runs: other metrics may change."""
+    """Hash the sources that scoring a clip with one metric runs, excluding the code of other metrics."""
     of_measure = sources_of(custom_meter.__name__ if measures.find_own(measure) else groups.module_of(measure))
     sources = {
         path: digest

@@ -57,7 +57,7 @@ class ScoreRequest:
 
 @dataclass(frozen=True, kw_only=True)
 class KnownClip:
-    """A clip whose files need not be looked for, as in `ClipJob`; `frames` is its length."""
+    """A clip whose files are already known, with fields as in `ClipJob`; `frames` is its length."""
 
     name: str
     output: Path | None
@@ -68,7 +68,7 @@ class KnownClip:
 
 
 class Region(NamedTuple):
-    """What an output shows of the clip that it is compared with; `kept`: the frames that it has, None for all."""
+    """The part of its reference that an output covers. `kept` marks the paired frames, or is None for all."""
 
     kept: PairedFrames | None
     fit: Fit
@@ -106,7 +106,7 @@ class ClipJob:
     generated: bool
     opencv: bool = False
     regions: tuple[Region | None, ...] | None = None
-    own: tuple[OwnMeasure, ...] = field(default=(), repr=False)  # the text of a job is in the key of all its metrics
+    own: tuple[OwnMeasure, ...] = field(default=(), repr=False)  # a job's repr is in every metric's cache key
     device: str
     threads: int
 
@@ -138,7 +138,7 @@ class Plan:
 
 
 def plan(request: ScoreRequest) -> Plan:
-    """Return the plan for one method; errors as in `plan_all_methods`, and for outputs of several."""
+    """Return the plan for one method. Raises the errors of `plan_all_methods`, and UserError for several methods."""
     method_plans = plan_all_methods(request)
     if len(method_plans) > 1:
         method_folders = ", ".join(str(request.outputs / each.method) for each in method_plans)
@@ -167,9 +167,9 @@ def plan_all_methods(request: ScoreRequest) -> tuple[Plan, ...]:
 def plan_known_clips(
     method: str, card: DatasetCard, known: Sequence[KnownClip], names: tuple[str, ...], *, align: str, device: str
 ) -> Plan:
-    """Return the plan for some clips of a dataset, or pieces of them: their lengths and sizes may not be the card's.
+    """Return a plan for known clips of a dataset, whose lengths and sizes need not match the card.
 
-    Of the metrics `names`, a clip of one frame gets those that need no motion, if there are any.
+    A single-frame clip gets only the per-frame metrics among `names`, if there are any.
     """
     without_motion = tuple(name for name in names if measures.find(name).single_frames) or names
 
@@ -275,7 +275,7 @@ def _caveats(request: ScoreRequest, outputs: Mapping[str, Path]) -> Iterator[str
 
 
 def has_coarse_chroma(path: Path) -> bool:
-    """Return whether a file is a video whose chroma is stored at half size, which readers enlarge differently."""
+    """Return whether a file is a video with subsampled chroma, which decoders upsample differently."""
     if path.is_dir() or not containers.is_video(path):
         return False
     with contextlib.suppress(ValueError, OSError), containers.open_video(path) as (_, video):

@@ -18,13 +18,13 @@ _HEADERS = {".csv": "method,dataset,", ".md": "| method | dataset |"}
 def describe(scored: Sequence[ScoredMethod]) -> list[str]:
     """Return the table of several methods, and a significance test of the best method on each metric."""
     lines = tables.align_columns([[row[0], *row[2:]] for row in _rows(scored)], right=True)
-    if scored[0].plan.mean == "clips":  # which the rule for leads is about
+    if scored[0].plan.mean == "clips":  # the significance test applies to means over clips
         lines += significance.describe_leads({each.plan.method: each.outcome.paths[0] for each in scored})
     return lines
 
 
 def check_table_path(path: Path) -> None:
-    """Raise ValueError unless `write_table` knows the suffix, and would replace nothing but such a table."""
+    """Raise UserError if `write_table` does not support the suffix or would overwrite another kind of file."""
     header = _HEADERS.get(path.suffix.lower())
     if header is None:
         raise UserError(f"--table is {path}; it must end in .csv or .md")
@@ -67,5 +67,5 @@ def _cell(mean: MeasureMean) -> str:
 
 
 def _escape(text: str) -> str:
-    """Return a text that Markdown shows as it is: names of methods are those of files."""
+    """Escape Markdown characters, which method names may contain because they come from file names."""
     return re.sub(r"([\\`*_{}\[\]<>|~#!&])", r"\\\1", " ".join(text.split()))

@@ -26,8 +26,8 @@ from oasis.video import containers, folders
 class ScoreOutcome:
     """The files that a run wrote and the lines that it prints.
 
-    `complete` if every metric has a value for every clip. `scores`: the rows of scores.csv, `means` those of
-    summary.csv with their intervals. `fingerprint`: what scores.csv says of how its values came about.
+    `complete` is True if every metric has a value for every clip. `scores` are the rows of scores.csv, and `means`
+    those of summary.csv with confidence intervals. `fingerprint` is the provenance stored in scores.csv.
     """
 
     lines: tuple[str, ...]
@@ -74,7 +74,7 @@ def _warn_of_several_videos(jobs: Sequence[ClipJob]) -> None:
 def _collect(
     results: Iterable[tuple[int, ClipScores | dist.LostJob]], jobs: Sequence[ClipJob], state: "_RunState"
 ) -> None:
-    """Keep the results of jobs as they come, show the progress, and write the tables now and then."""
+    """Store results as they arrive, show progress, and rewrite the tables periodically."""
     total = sum(map(_progress_length, jobs))
     unit = "frame" if all(job.lengths for job in jobs) else "clip"
     written = 0
@@ -93,13 +93,13 @@ def _collect(
 
 
 _regions: dict[str, Region | None] = {}
-"""What outputs show of their references, by hashes of both: all methods that are scored together ask for it."""
+"""Cache of the reference region that each output covers, keyed by file hashes and shared by all methods."""
 
 
 def _with_regions(
     jobs: Sequence[ClipJob], hashes: Mapping[str, Mapping[str, str]], workers: int, engine: dist.Engine
 ) -> list[ClipJob]:
-    """Return jobs with what the outputs of other methods show, which is found once for all methods."""
+    """Add to each job the regions that the other methods' outputs cover, computing each region only once."""
     others = [_jobs_of_others(job, hashes.get(job.clip)) if job.regions is None else [] for job in jobs]
     missing = {key: other for each in others for key, other in each if key not in _regions}
     _find_regions(missing, workers, engine)
@@ -124,7 +124,7 @@ def _jobs_of_others(job: ClipJob, hashes: Mapping[str, str] | None) -> list[tupl
 
 
 def _find_regions(jobs: Mapping[str, ClipJob], workers: int, engine: dist.Engine) -> None:
-    """Put what the outputs of jobs show into `_regions`, under the jobs' keys."""
+    """Compute the region that each job's output covers, and store it in `_regions` under the job's key."""
     keys = list(jobs)
     found = dist.run_jobs(clip.find_region, [*jobs.values()], workers=max(1, min(workers, len(jobs))), engine=engine)
     for number, region in tqdm(
@@ -139,7 +139,7 @@ FILES = ("scores.csv", "summary.csv", "clips.csv", "frames.csv")
 def refuse_overwriting(plan: Plan, out: Path, table: Path | None = None, *, any_scores: bool = False) -> None:
     """Raise ValueError if the run would replace a file that no earlier run of this method on this dataset wrote.
 
-    `any_scores`: files of other runs may be replaced, too.
+    With `any_scores`, the score files of other runs may be replaced too.
     """
 
     def ours(path: Path) -> bool:
@@ -196,13 +196,13 @@ class _RunState:
         return replace(job, measures=missing) if missing else None
 
     def add(self, job: ClipJob, answer: ClipScores) -> None:
-        """Keep the results of a job.
+        """Record the results of a job, and cache them.
 
-        Those without a value are only stored if the next run would find none either: if the reason is the clip, or if
-        weights are missing, whose hash is in the key.
+        A result without a value is cached only if a rerun would fail too: if the clip is the cause, or if weights are
+        missing (their hash is part of the key).
         """
         before = self.found.get(job.clip, ClipScores())
-        facts = answer.facts if answer.facts.frames else before.facts  # a lost worker knows none
+        facts = answer.facts if answer.facts.frames else before.facts  # a lost job has no facts
         self.found[job.clip] = ClipScores(facts=facts, values=before.values | answer.values)
         if job.clip not in self.hashes:
             return

@@ -30,7 +30,7 @@ EARLIER = "earlier"
 
 @dataclass(frozen=True, kw_only=True)
 class ScoredMethod:
-    """What was scored of one method; `outcome` has its rows and means, `shared` are the files of `sharing`."""
+    """The result of scoring one method: its rows and means in `outcome`, and the files of `sharing` in `shared`."""
 
     plan: Plan
     folder: Path
@@ -132,7 +132,7 @@ def plan_with_folders(requests: Sequence[ScoreRequest], out: Path | None, *, cla
 
 
 def _plan_requests(requests: Sequence[ScoreRequest]) -> list[tuple[Plan, ScoreRequest]]:
-    """Return the plans of all methods but the ground truth itself, each with its request and a name of its own."""
+    """Return the plan and request of every method, with unique names, skipping the ground truth itself."""
     planned = [(plan, request) for request in requests for plan in plan_all_methods(request)]
     truths = [request.outputs for plan, request in planned if _is_the_truth(plan)]
     planned = [(plan, request) for plan, request in planned if request.outputs not in truths]
@@ -156,7 +156,7 @@ def _is_the_truth(plan: Plan) -> bool:
 
 
 def _distinct_names(planned: Sequence[tuple[Plan, ScoreRequest]]) -> list[str]:
-    """Return names of methods; equal ones, as of a/out and b/out, get those of the folders above them."""
+    """Return unique method names; duplicates, as of a/out and b/out, are prefixed with their parent folders."""
     names = [plan.method for plan, _ in planned]
     above = [list(request.outputs.resolve().parent.parts[1:]) for _, request in planned]
     while twice := [number for number, name in enumerate(names) if Counter(names)[name] > 1]:
@@ -194,7 +194,7 @@ def keeping_other_runs(folder: Path, table: Path | None = None, *, per_frame: bo
 
 
 def _values(path: Path) -> set[tuple[object, ...]]:
-    """Return the values of a score file, each with what it is a value of; none if it cannot be read."""
+    """Return (clip, metric, output hash, value) for each value of a score file, or nothing if it is unreadable."""
     try:
         rows, _ = tables.read_rows(path, Score)
     except (OSError, ValueError):
@@ -203,7 +203,7 @@ def _values(path: Path) -> set[tuple[object, ...]]:
 
 
 def _means(summary: bytes) -> set[tuple[bytes, ...]]:
-    """Return the metrics of a summary.csv that have a mean, with it."""
+    """Return the (metric, mean) pairs of a summary.csv, without empty means."""
     starts = {tuple(line.split(b",")[:2]) for line in summary.splitlines()[1:]}
     return {start for start in starts if start[-1]}
 

@@ -41,7 +41,7 @@ def write_results(plan: Plan, outcome: ScoreOutcome, folder: Path) -> tuple[Path
 
 
 def remove_results(folder: Path) -> None:
-    """Remove the values that `write_results` wrote for an earlier run; the card, which people fill in, stays."""
+    """Remove the results that `write_results` wrote earlier, but keep the user-edited method card."""
     if _may_write(folder / MODEL_INDEX):
         (folder / MODEL_INDEX).unlink(missing_ok=True)
     try:
@@ -54,7 +54,7 @@ def remove_results(folder: Path) -> None:
 def model_index(plan: Plan, means: list[MeasureMean]) -> dict[str, Any]:
     """Return an entry of `model-index`, as huggingface/hub-docs specifies it in modelcard.md.
 
-    What makes the numbers other than those of the whole set stands in the name of the dataset, which the page shows.
+    Deviations from the standard protocol are added to the dataset's name, which the model page displays.
     """
     unusual = []
     if plan.clips != "all":
@@ -110,7 +110,7 @@ def _contributed_scores(folder: Path, method: str, dataset: str) -> Path:
 
 
 def _method_card(method: str) -> str:
-    """Return a card that claims nothing but the method's name."""
+    """Return a method card template with only the name filled in."""
     names = yaml.safe_dump({"name": method, "title": method}, allow_unicode=True)
     return (
         f"{_MADE_HERE}: fill in what you know.\n{names}"

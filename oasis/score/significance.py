@@ -35,7 +35,7 @@ def least_lead(spread: ArrayLike, clips: ArrayLike, alpha: ArrayLike = ALPHA) ->
 def p_values(differences: NDArray[np.float64]) -> NDArray[np.float64]:
     """Return the two-sided p of Student's paired test of each row (pairs, clips).
 
-    It is 1 where the rule shows nothing: for fewer than LEAST_CLIPS clips, infinite differences, or none at all.
+    It is 1 if the test does not apply: for fewer than LEAST_CLIPS clips, or infinite or all-zero differences.
     """
     clips = differences.shape[-1]
     if clips < LEAST_CLIPS:
@@ -54,7 +54,7 @@ def clips_for_lead(lead: float, spread: float) -> int | None:
     normal = ((stats.norm.isf(ALPHA / 2) + stats.norm.ppf(POWER)) * spread / lead) ** 2
     if not normal < MOST_CLIPS:
         return None
-    counts = max(int(normal), LEAST_CLIPS) + np.arange(5)  # Student's t takes two or three more than the normal one
+    counts = max(int(normal), LEAST_CLIPS) + np.arange(5)  # the t-test needs 2 or 3 more than the z-test
     power = stats.nct.sf(stats.t.isf(ALPHA / 2, counts - 1), counts - 1, lead / spread * np.sqrt(counts))
     return int(counts[power >= POWER][0])
 
@@ -150,9 +150,9 @@ def judge_lead(measure: str, values: ValuesByMethod) -> Lead:
 
 
 def describe_leads(score_files: Mapping[str, Path]) -> list[str]:
-    """Return a sentence on the best method for each metric that all have for every clip; `score_files` by method.
+    """Describe the best method on each metric that is complete for all methods. `score_files` is keyed by method.
 
-    Nothing for a single method, and one sentence that says why for scores that are not comparable.
+    The result is empty for a single method, and a single explanation if the scores are not comparable.
     """
     (base, base_file), *others = score_files.items()
     table_by_method: dict[str, comparability.ScoreTable] = {}
@@ -187,8 +187,8 @@ def _have_all_clips(values: ValuesByMethod) -> bool:
 class LeadPlan:
     """The number of clips that detects a true `lead` with 80 % power. Counts above `MOST_CLIPS` are None.
 
-    `spread`: standard deviation of differences between clips; `among`: whose differences these are. `fewest`, `most`:
-    the clips at the bounds of the spread's 95 % confidence interval.
+    `spread` is the standard deviation of per-clip differences between the methods described by `among`. `fewest` and
+    `most` are the clip counts at the bounds of the spread's 95 % confidence interval.
     """
 
     measure: str

@@ -35,7 +35,7 @@ def mean_of_measures(
 ) -> list[MeasureMean]:
     """Return a mean for every metric in the order of the rows.
 
-    `clip_digits` rounds clips first, as some papers do; `by_frames` lets a clip count as often as it has frames.
+    `clip_digits` rounds each clip's value first, as some papers do. `by_frames` weights clips by their frame count.
     """
     groups: dict[str, list[Score]] = {}
     for score in scores:
@@ -44,7 +44,7 @@ def mean_of_measures(
 
 
 def with_intervals(means: Iterable[MeasureMean], scores: Sequence[Score]) -> list[MeasureMean]:
-    """Return means over clips with their intervals, which are the leaderboard's, but end where a metric does."""
+    """Add confidence intervals to the means, as on the leaderboard but clamped to each metric's range."""
     import pandas as pd  # these take a second to import
 
     from oasis.score import intervals
@@ -61,7 +61,7 @@ def with_intervals(means: Iterable[MeasureMean], scores: Sequence[Score]) -> lis
 
 
 def format_means(measure_means: Sequence[MeasureMean]) -> list[str]:
-    """Return the means as text for people."""
+    """Format the means as an aligned table."""
     rows = [("metric", "mean", "95 % CI", "clips", "unit", "better", "people agree", "among good methods")]
     for m in measure_means:
         measure = measures.find(m.measure)

@@ -14,7 +14,7 @@ from oasis.score.scoring import keeping_other_runs, score_method
 
 
 def default_measures(*, truth: bool) -> str:
-    """Return what is compared by default, with a ground truth or without one: measures whose weights are available."""
+    """Return the default metrics, with or without ground truth, limited to those whose weights are available."""
     profile = measures.PROFILES["verify" if truth else "generated"]
     return ",".join(name for name in profile.measures if listing.weights_state(measures.find(name)) == "yes")
 
@@ -34,10 +34,10 @@ def score_variants(
 ) -> dict[str, Path]:
     """Return a score file for each of the `outputs`, by name, written below `out`.
 
-    The `reference` is a ground `truth`, or else the baseline: generated videos drift apart, so nothing is aligned but
-    what `align` says in numbers. Clips that none has are left out. Raises ValueError for one that only some have.
-    `names_of_outputs`: rules for `clips.rename_clips`, if names alone do not tell which clips belong together.
-    `functions`: as in `ScoreRequest`.
+    `reference` is the ground truth if `truth` is set, and otherwise the baseline; generated videos drift apart, so then
+    only explicit offsets in `align` are applied. Clips that no output has are skipped, and a clip that only some have
+    raises UserError. `names_of_outputs` are rules for `clips.rename_clips`, for names that do not match. See
+    `ScoreRequest` for `functions`.
     """
     names = metrics or default_measures(truth=truth)
     plans = {}

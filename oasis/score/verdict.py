@@ -29,7 +29,7 @@ Against = Literal["truth", "repeat", "base"]
 """What the scores compare with: a ground truth, or the baseline itself, with or without a second run of it."""
 TwoTables = tuple[ScoreTable, ScoreTable]
 Losses = dict[str, dict[str, float]]
-"""By how much a variant is worse, by metric and clip."""
+"""How much worse a variant is, by metric and clip."""
 STATUSES = {"same": 0, "better": 0, "worse": 1, "cannot tell": 2, "not comparable": 3}
 
 
@@ -83,7 +83,7 @@ def _plan_by_published_spreads(margins: Mapping[str, float]) -> list[ClipPlan]:
         raise UserError(
             f"--plan: no published variance is known for {', '.join(missing)}; pass BASE and FAST with a few clips"
         )
-    # the furthest of some tens of losses is 2.5 standard deviations off
+    # The largest of a few dozen losses is about 2.5 standard deviations from the mean.
     return [_plan(name, margins, spread, 2.5 * RESERVED_CLIPS * spread, 1) for name, spread in known.items()]
 
 
@@ -276,12 +276,12 @@ def compare_score_files(
 
 
 def _called_same(verdicts: Iterable[Verdict]) -> list[Verdict]:
-    """Return the verdicts on identical outputs: it takes no further clips to tell that they are the same."""
+    """Mark all verdicts as "same", because identical outputs need no further clips."""
     return [replace(each, answer="same", more=None) for each in verdicts]
 
 
 def _differences_of_variant(tables: TwoTables, *, ours: bool) -> list[Reason]:
-    """Return why a variant may not be comparable with its baseline; of files that are `ours` nothing is unknown."""
+    """Return why a variant may not be comparable with its baseline, ignoring unknowns if the files are `ours`."""
     return [reason for reason in comparability.find_differences(*tables) if not (ours and reason.kind == "unknown")]
 
 
@@ -296,14 +296,14 @@ def _differences_of_reruns(reruns: TwoTables | None, base: str) -> list[Reason]:
 
 
 def _is_rerun_identical(base: ScoreTable, reruns: TwoTables | None, against: Against) -> bool:
-    """Return whether there is a second run of the baseline, and it has the pixels of the first."""
-    if against == "repeat":  # what it was scored against is the first run
+    """Return whether a second baseline run exists and is pixel-identical to the first."""
+    if against == "repeat":  # it was scored against the first run
         return comparability.is_identical(*(reruns or (base, base)), to_reference=True)
     return reruns is not None and comparability.is_identical(*reruns)
 
 
 def _prompts_of_clips(base: ScoreTable, against: Against) -> dict[str, str]:
-    """Return the prompt of each clip where names tell it; videos that have a ground truth have none."""
+    """Return each clip's prompt if the names reveal it; videos with a ground truth have no prompt."""
     return {} if against == "truth" else prompts.find_prompts(row.clip for row in base.rows)
 
 
@@ -311,7 +311,7 @@ def _losses_to_judge(tables: TwoTables, against: Against) -> Losses:
     losses = comparability.losses_by_clip(*tables)
     if against != "base":
         return losses
-    # Frames that equal themselves have no PSNR that another could miss by some dB.
+    # The baseline's PSNR against itself is infinite, so a loss in dB would be meaningless.
     return {name: each for name, each in losses.items() if measures.find(name).most == math.inf} or losses
 
 
@@ -322,11 +322,11 @@ def _stand_ins(losses: Losses, margins: Mapping[str, float], against: Against) -
 
 
 def _sure_difference(losses: Mapping[str, float]) -> float:
-    """Return how far the interval of the mean loss stays from 0."""
+    """Return the distance from 0 to the confidence interval of the mean loss, or 0 if the interval contains 0."""
     (low,), (high,), _ = answers_from_losses(np.array([list(losses.values())]), 0.0)
     return float(np.nanmax([low, -high, 0.0]))
 
 
 def _score_of_rerun(base: ScoreTable, measure: str, against: Against) -> float | None:
-    """Return the mean that a second run of the baseline scores against the first, None where the scores are others."""
+    """Return the mean score of a second baseline run against the first, or None if `against` is not "repeat"."""
     return float(np.mean([row.value for row in base.rows if row.measure == measure])) if against == "repeat" else None

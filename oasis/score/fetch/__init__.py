@@ -24,10 +24,10 @@ from oasis.score.measures import Example, Measure
 
 
 def resolve_names(names: Iterable[str]) -> tuple[list[str], list[str]]:
-    """Return the weights and the test sets that `names` stand for, each once.
+    """Resolve names to the weights and test sets to download, without duplicates.
 
-    A profile, a metric or a family stands for all weights that it needs. Other names are those of weights (models
-    included), of groups of them ("heads" for all "heads/...") and of test sets. Raises ValueError for any other.
+    A profile, metric or family expands to all weights that it needs. Other valid names are weights (including models),
+    groups of weights ("heads" for all "heads/...") and test sets. Raises UserError for an unknown name.
     """
     weight_names: list[str] = []
     testset_names: list[str] = []
@@ -102,7 +102,7 @@ def download(names: Iterable[str], *, copies: bool = False) -> Iterator[str]:
 
 
 def _with_failed_check(wanted: Iterable[str]) -> set[str]:
-    """Return those of the weights that belong to a metric whose last self-check failed."""
+    """Return the weights in `wanted` that belong to a metric whose last self-check failed."""
     failed = [each for each in measures.MEASURES.values() if each.example and failed_checks.reason(each.name)]
     return {weight for measure in failed for weight in measure.weights}.intersection(wanted)
 
@@ -128,7 +128,7 @@ def _check_new_measures(downloaded: set[str], downloads: Path) -> Iterator[str]:
 
 
 def _check_together(family: list[Measure], downloads: Path, failures: list[str]) -> Iterator[str]:
-    """Check protocols that share an input, record the outcomes, and add what is wrong to `failures`."""
+    """Check protocols that share an input, record the outcomes, and append any errors to `failures`."""
     from oasis.score.metrics import groups  # imports torch, which takes seconds
     from oasis.score.metrics.meter import Unavailable
 
@@ -168,7 +168,7 @@ def _advice(failed: Iterable[str], copies: bool) -> str:
 
 
 def _download_missing(name: str, downloads: Path, copies: bool, is_locked: bool) -> Iterator[str]:
-    """Download weights or a test set, and yield its licence before. Raises `Unreachable` if no source has it."""
+    """Yield the licence of weights or a test set, then download it. Raises `Unreachable` if no source has it."""
     if name in TESTSETS:
         yield f"{name}: licence {cards.load(name).licence}"
         download_testset(name, downloads)
@@ -241,7 +241,7 @@ def _size_text(path: Path, stated: int | None) -> str:
 TESTSETS = {
     "vid4": ("https://github.com/yhjo09/VSR-DUF/archive/f6b3c92b4fb746e9072953df4876168b1a83e449.tar.gz", "inputs/G"),
 }
-"""The tarball of a commit, whose hash the host may change, and the folder in it that holds the clips."""
+"""For each test set, the URL of a commit's tarball (whose hash may change) and the clips' folder inside it."""
 
 
 def download_testset(name: str, downloads: Path) -> None:

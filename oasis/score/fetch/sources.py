@@ -34,7 +34,7 @@ _ALLOWED_CLASSES = {
     ("numpy", "dtype"): np.dtype,
 }
 _ERROR_LINE = re.compile(r"^(?:ERROR:|npm (?:error|ERR!)) +(?!code |syscall |errno )(.+)$", re.MULTILINE)
-"""The line in which pip or npm says what went wrong."""
+"""Matches the error message in the output of pip or npm."""
 
 
 class Unreachable(UserError):
@@ -66,11 +66,11 @@ def download_checked(
 ) -> None:
     """Download a file to `path` from the first source that has it: an https address or a package.
 
-    The mirror `$OASIS_MIRROR` is asked first, for `path.name`. A partial download is continued if there is a hash to
-    check the whole, and made anew if it was the beginning of another file. `packages` is a folder that keeps downloaded
-    packages for further files. Raises `Unreachable` if no source has the right file, OSError if it cannot be written;
-    then `path` is left as it was. Another file at `path` is renamed, never overwritten. `part` is the partial file, by
-    default a hidden one beside `path`.
+    The mirror `$OASIS_MIRROR` is tried first, for `path.name`. A partial download is resumed if there is a hash to
+    verify the result, and restarted on a mismatch. `packages` is a folder that caches downloaded packages. Raises
+    `Unreachable` if no source has the right file, and OSError if it cannot be written; `path` is then unchanged. A
+    different file at `path` is renamed, never overwritten. `part` is the partial file, by default a hidden one next to
+    `path`.
     """
     part = part or path.with_name(f".{path.name}.part")
     mirror = os.environ.get("OASIS_MIRROR", "").rstrip("/")
@@ -130,11 +130,11 @@ def _download_from(source: Source, part: Path, sha256: str | None, packages: Pat
 
 
 def _download(address: str, path: Path, size: int | None = None) -> None:
-    """Download to `path`, continue a partial file, and try again after each interruption that brought more bytes.
+    """Download to `path`, resuming a partial file and retrying as long as each attempt makes progress.
 
-    With `size` it may end after so many bytes. A server whose file changes meanwhile sends the new one whole, if it
-    names versions. Raises `Unreachable` if the file stays incomplete; the partial file is kept. OSError if it cannot be
-    written.
+    With `size`, the download may stop after that many bytes. If the file changes on a server that sends ETags, the
+    download restarts. Raises `Unreachable` if the file stays incomplete (the partial file is kept), and OSError if it
+    cannot be written.
     """
     transfer = _Transfer(*_address_of_hub(address), path=path, size=size)
     while size is None or transfer.present_bytes < size:
@@ -153,7 +153,7 @@ def _download(address: str, path: Path, size: int | None = None) -> None:
 
 @dataclass
 class _Transfer:
-    """A download that may take several requests; `version`: what the server last called its file, "" if nothing."""
+    """A download that may take several requests. `version` is the last strong ETag, or ""."""
 
     address: str
     timeout: float
@@ -166,7 +166,7 @@ class _Transfer:
         return self.path.stat().st_size if self.path.exists() else 0
 
     def go_on(self) -> bool:
-        """Ask for what is missing; return whether the file is complete. Errors are those of requests."""
+        """Request the missing bytes, and return whether the file is complete. Errors of `requests` propagate."""
         present = self.present_bytes
         with requests.get(self.address, headers=self._headers(), stream=True, timeout=self.timeout) as response:
             if present and response.status_code == 416:  # the server's file ends at our last byte, or before it
@@ -176,7 +176,7 @@ class _Transfer:
                 return False
             response.raise_for_status()
             tag = response.headers.get("ETag", "")
-            self.version = "" if tag.startswith("W/") else tag  # weak ones may stay as they are where bytes change
+            self.version = "" if tag.startswith("W/") else tag  # a weak ETag does not guarantee equal bytes
             self._write(response, start=present if response.status_code == 206 else 0)  # 200: it ignored the range
         return True
 
@@ -202,7 +202,7 @@ HUB = "https://huggingface.co"
 
 
 def _address_of_hub(address: str) -> tuple[str, float]:
-    """Return an address and how long to wait for it, in seconds; both as the user's HF_* variables say for the hub."""
+    """Return the URL and its timeout in seconds, applying the HF_* variables to Hugging Face Hub URLs."""
     if not address.startswith(f"{HUB}/"):
         return address, 30
     from huggingface_hub import constants
@@ -254,11 +254,11 @@ def _extract_member(source: Packaged, path: Path, downloads: Path) -> None:
 
 
 def _download_package(source: Packaged, folder: Path) -> None:
-    """Download a package to an empty folder by npm, or by pip, which uv brings where it is missing.
+    """Download a package into an empty folder with npm or pip (through uv if pip is not installed).
 
-    Each asks the user's index.
+    Both use the user's configured index.
 
-    Raises `Unreachable` if that fails, or gives another archive.
+    Raises `Unreachable` if the download fails or the archive has the wrong hash.
     """
     tool, required, command = (
         ("npm", "npm", _npm_command) if "@" in source.package else ("pip", "pip or uv", _pip_command)

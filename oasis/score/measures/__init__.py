@@ -33,11 +33,11 @@ class Example:
 
 @dataclass(frozen=True, kw_only=True)
 class Agreement:
-    """How often a metric prefers the upscaled video that people prefer, with its 95 % confidence interval over sources.
+    """How often a metric agrees with human preference, with a 95 % confidence interval over source videos.
 
-    Most pairs hold a poor upscaler; `among_good` counts those of two good ones in which it does, of
-    `PEOPLE["pairs_of_good"]`. `of` names what was measured if its definition differs from ours.
-    benchmarks/agree_with_people.py computes the numbers.
+    Most pairs include a poor upscaler; `among_good` counts the agreements among the `PEOPLE["pairs_of_good"]` pairs of
+    two good ones. `of` names the measured variant if its definition differs from ours. benchmarks/agree_with_people.py
+    computes the numbers.
     """
 
     share: float
@@ -57,7 +57,7 @@ class Agreement:
 
     @property
     def sentence(self) -> str:
-        """Return it as a clause about the metric."""
+        """The agreement as a clause whose subject is the metric."""
         of = f"; measured with {self.of}" if self.of else ""
         return (
             f"agrees with viewers in {self} of {PEOPLE['pairs']} pairs of upscaled videos, most of which include a "
@@ -114,7 +114,7 @@ class Measure:
 
     @property
     def agreement_cells(self) -> tuple[str, str]:
-        """How often people agree with it, in all pairs and among good upscalers, for a table."""
+        """Table cells for the agreement with human preference, over all pairs and among good upscalers."""
         return (str(self.people), self.people.count_among_good) if self.people else ("?", "?")
 
     @property
@@ -131,10 +131,10 @@ class Measure:
 
 @dataclass(frozen=True, kw_only=True)
 class Profile:
-    """Metrics that are asked for by one name.
+    """A named group of metrics.
 
-    `clip_digits`: decimals to which a clip's value is rounded before the mean over clips, None for no rounding.
-    `reproduces`: whose numbers these are, and how far that was confirmed.
+    `clip_digits` is the number of decimals to which each clip's value is rounded before averaging, or None.
+    `reproduces` says whose published numbers the profile reproduces, and how far that was confirmed.
     """
 
     name: str
@@ -148,11 +148,11 @@ def _read_yaml(name: str) -> dict[str, Any]:
 
 
 PEOPLE = _read_yaml("people.yaml")
-"""Agreement with people by metric, and the number of `pairs` and `sources` that it comes from."""
+"""Agreement with human preference by metric, and the numbers of `pairs` and `sources` behind it."""
 
 
 def agreement_sentence(measure_by_label: Mapping[str, Measure]) -> str:
-    """Return how often people agree with measures, as a sentence without its full stop; "" if that is known of none."""
+    """Describe the metrics' agreement with human preference, without a final full stop; "" if none is known."""
     known = {label: measure.people for label, measure in measure_by_label.items() if measure.people}
     if not known:
         return ""
@@ -165,7 +165,7 @@ def agreement_sentence(measure_by_label: Mapping[str, Measure]) -> str:
 
 
 def _read_measures() -> Iterator[Measure]:
-    """Yield the metrics of metrics.yaml; a protocol inherits the fields of its family."""
+    """Yield the metrics of measures.yaml; a protocol inherits the fields of its family."""
     for family, common in _read_yaml("measures.yaml").items():
         for protocol, own in common.pop("protocols").items():
             fields_of_measure = {**common, **own}
@@ -225,7 +225,7 @@ def find_own(name: str) -> Measure | None:
 
 
 LISTED_BOUNDARIES = ("boundary@chunk-8", "boundary@chunk-13", "boundary@tile-160x288", "boundary@cut")
-"""The ones in lists of metrics; other sizes work, too. 13 and 160x288 are the strides of `oasis upscale` at x4."""
+"""The listed boundary metrics; other sizes work too. 13 and 160x288 are the strides of `oasis upscale` at x4."""
 MEASURES = _MEASURES_OF_FILE | {each.name: each for each in filter(None, map(find_boundary, LISTED_BOUNDARIES))}
 _PROFILES = _read_yaml("profiles.yaml")
 PROFILES = {name: Profile(name=name, **about) for name, about in _PROFILES["profiles"].items()}
@@ -267,7 +267,7 @@ def find(name: str) -> Measure:
 
 
 def _refuse_part_of_frames(name: str, measure: Measure) -> None:
-    """Raise ValueError if a metric cannot take only the frames that the last suffix of `name` leaves."""
+    """Raise UserError if a metric does not support the frame-selection suffix of `name`."""
     suffix = name.removeprefix(split_frames(name)[0])
     if measure.name.endswith("@tecogan"):
         raise UserError(f"{name}: TecoGAN's protocol selects its own frames; remove {suffix}")
@@ -284,7 +284,7 @@ def suggest(word: str, known: Iterable[str]) -> str:
 def split_frames(name: str) -> tuple[str, tuple[int, ...] | slice]:
     """Split off `-3f`, `-everyN`, `-firstN` or `-skipN`.
 
-    Return the metric's name without it, and the frames that count, as a slice or, if the clip must have them, numbers.
+    Returns the name without the suffix, and the selected frames: a slice, or a tuple of frames that the clip must have.
     """
     match = re.fullmatch(r"(.+)-(?:3f|(every|first|skip)([1-9][0-9]*))", name)
     if match is None:
@@ -314,7 +314,7 @@ class NameParts(NamedTuple):
 def split_name(name: str) -> NameParts:
     """Return the parts of a metric's full name.
 
-    Raises ValueError for other borders than integers of pixels from 1, and for metrics that cut none.
+    Raises UserError if the border is not a positive integer, or the metric does not support cropping.
     """
     stem, frames = split_frames(name)
     base, mark, border = stem.removesuffix("-pooled").partition("-crop")

@@ -48,7 +48,7 @@ class BoundaryMeter:
         self._seen += 1
 
     def result(self) -> dict[str, Result]:
-        """Return the ratios, of seams the mean over both directions."""
+        """Return the ratios; for tile seams, the mean over both directions."""
         return {
             name: Result(
                 value=statistics.fmean(boundary_ratio(self._errors[axis], masks) for axis, masks in places.items())
@@ -72,7 +72,7 @@ def boundary_ratio(errors: Float[ndarray, " n"], places: BoundaryMasks) -> float
 
 
 def _frame_pair_places(name: str, setting: Setting) -> dict[int, BoundaryMasks]:
-    """Return the places of pairs of frames, in the order of the later frame: 1, 2, ..."""
+    """Return the boundary masks of consecutive frame pairs, indexed by the later frame: 1, 2, ..."""
     later = np.arange(1, setting.frames)
     across = np.isin(later, setting.cuts)
     chunk = boundary_sizes(name)
@@ -90,7 +90,7 @@ def _frame_pair_places(name: str, setting: Setting) -> dict[int, BoundaryMasks]:
 
 
 def _seam_places(name: str, setting: Setting) -> dict[int, BoundaryMasks]:
-    """Return the places of steps between rows (1) and columns (2), in the order of the later one."""
+    """Return the seam masks for steps between rows (axis 1) and columns (axis 2), indexed by the later one."""
     masks_by_axis = {}
     for axis, (side, size) in enumerate(zip((setting.height, setting.width), boundary_sizes(name), strict=True), 1):
         seams = np.arange(1, side) % size == 0

@@ -35,7 +35,7 @@ CLIPS = 3
 INTERVAL = 2
 DRAWS = 5
 TOGETHER = 8
-"""Frames whose fragments lie at the same places in FasterVQA."""
+"""Number of consecutive frames that share fragment positions in FasterVQA."""
 CENTRE = {"technical": 0.1107, "aesthetic": -0.08285, "fastervqa": 0.14759505}
 SPREAD = {"technical": 0.07355, "aesthetic": 0.03774, "fastervqa": 0.03613452}
 BRANCH_WEIGHTS = {
@@ -67,7 +67,7 @@ class View:
 def draw_seeds(clip: str) -> tuple[int, ...]:
     """Return the seeds of a clip's draws.
 
-    They follow from its name, so that all methods are rated at the same places.
+    The seeds depend only on the clip's name, so that all methods are scored at the same positions.
     """
     return tuple(zlib.crc32(f"{clip} {number}".encode()) for number in range(DRAWS))
 
@@ -81,7 +81,7 @@ def fuse_scores(name: str, raw: Mapping[str, float]) -> float:
 
 
 class ViewCollector:
-    """Collects the images of views while the frames pass, for a network that scores them at the end.
+    """Collects the views of a clip frame by frame, for a network that scores them at the end.
 
     Five draws need at most 20 views of 5 MB each, whatever the clip's length and size.
     """
@@ -100,7 +100,7 @@ class ViewCollector:
         self._seen += 1
 
     def mean_score(self, network: Callable[[Tensor], Tensor], what: str, *views: View) -> float:
-        """Return the mean score of views, one after the other; ValueError, which says `what` gave it, if it is none."""
+        """Return the mean score of the concatenated views; raise UserError, naming `what`, if it is not finite."""
         pictures = np.concatenate([self._pictures[view] for view in views])
         clip = rearrange(torch.from_numpy(pictures), "t h w c -> c t h w").to(self._setting.device)
         with exact_inference():

@@ -54,7 +54,7 @@ class ConvBlock(nn.Module):
         self.gamma = nn.Parameter(torch.ones(dim))
 
     def forward(self, x: Float[Tensor, "c t h w"]) -> Float[Tensor, "c t h w"]:
-        """Update every place."""
+        """Apply the block."""
         y = self.norm(rearrange(self.dwconv(x), "c t h w -> t h w c"))
         y = self.gamma * self.pwconv2(F.gelu(self.pwconv1(y)))
         return x + rearrange(y, "t h w c -> c t h w")
@@ -112,7 +112,7 @@ class FragmentAttention(ShiftedWindowAttention3d):
 
     def _attended(self, x: Float[Tensor, "w n c"], place: Float[Tensor, "w n 3"]) -> Float[Tensor, "w n c"]:
         q, k, v = rearrange(self.qkv(x), "w n (qkv heads d) -> qkv w heads n d", qkv=3, heads=self.num_heads)
-        # For a window that was reduced to a small feature map, too, the authors read the first rows of the full index.
+        # The official code uses the first rows of the full index even if the window was shrunk to a small feature map.
         index = self.relative_position_index[: x.shape[1], : x.shape[1]]
         across = rearrange(self.relative_position_bias_table[index], "n m heads -> heads n m")
         same = self.fragment_position_bias_table
@@ -129,7 +129,7 @@ class FragmentAttention(ShiftedWindowAttention3d):
 
 
 def fragment_places(size: Sequence[int], window: Sequence[int], shift: Sequence[int]) -> Int[Tensor, "t h w 3"]:
-    """Return row and column of every token's fragment, and a number for the borders across which the shift carries it.
+    """Return each token's fragment row and column, and a code for the borders that the cyclic shift wraps it over.
 
     There are as many fragments, evenly spaced, as a window has rows and columns.
     """
@@ -220,7 +220,7 @@ def load_dover(path: Path) -> Dover:
 
 
 class FasterVqa(nn.Module):
-    """Window attention over fragments, and a score for every place; names are the authors'."""
+    """FasterVQA: window attention over fragments and a score per position, with the official parameter names."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -242,6 +242,6 @@ def load_fastervqa(path: Path) -> nn.Module:
 
 
 def normalise(clip: UInt8[Tensor, "3 t h w"]) -> Float[Tensor, "3 t h w"]:
-    """Return RGB 0..255 as these networks take it."""
+    """Normalise RGB in 0..255 with ImageNet's mean and standard deviation."""
     mean, std = (torch.tensor(values, device=clip.device).view(3, 1, 1, 1) for values in (MEAN, STD))
     return (clip - mean) / std

@@ -21,9 +21,9 @@ from oasis import files
 
 VARIABLE = "OASIS_FEATURES"
 BYTES_PER_PIXEL = 500
-"""Of the features of a frame."""
+"""Approximate size of a frame's features, in bytes per pixel."""
 SPARED_BYTES = 20e9
-"""So much of the disk stays free."""
+"""Disk space that the cache always leaves free."""
 
 
 @contextlib.contextmanager
@@ -39,7 +39,7 @@ def keeping_features(folder: Path) -> Iterator[None]:
 
 
 def with_kept_truth(network: Any, weights_sha256: str) -> Callable[[Tensor, Tensor], Tensor]:
-    """Return pyiqa's DISTS as a function of an output and its ground truth, which gives the same bits."""
+    """Wrap pyiqa's DISTS so that it caches the ground-truth features. The results are bit-identical."""
     comparison = copy.copy(network)
     comparison.forward_once = lambda features: features
 
@@ -56,7 +56,7 @@ def _features_of_truth(network: Any, truth: Tensor, weights_sha256: str) -> list
     about = f"{weights_sha256} {tuple(truth.shape)} {torch.__version__} {torch.get_num_threads()}"
     path = folder / f"{hashlib.sha256(about.encode() + truth.numpy().tobytes()).hexdigest()}.pt"
     if path.exists():
-        return torch.load(path, weights_only=True, mmap=True)  # with their strides, which order the sums
+        return torch.load(path, weights_only=True, mmap=True)  # keeps strides, which affect rounding
     features = network.forward_once(truth)
     folder.mkdir(parents=True, exist_ok=True)
     if shutil.disk_usage(folder).free > SPARED_BYTES + sum(each.nbytes for each in features):

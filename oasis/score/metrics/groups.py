@@ -27,9 +27,10 @@ class MeterGroup(NamedTuple):
 
 
 def make_meters(names: Sequence[str], setting: Setting) -> tuple[list[MeterGroup], dict[str, Exception]]:
-    """Return the meters for a clip, and the errors of metrics that have none.
+    """Return the meters for a clip, and the errors of the metrics that cannot run.
 
-    `Unavailable`, `weights.MissingWeights`: this machine lacks something. ValueError: the clip does not suit it.
+    `Unavailable` and `weights.MissingWeights` mean that something is missing on this machine; ValueError means that the
+    metric does not apply to the clip.
     """
     groups: dict[str, list[str]] = {}
     refused: dict[str, Exception] = {}
@@ -48,7 +49,7 @@ def make_meters(names: Sequence[str], setting: Setting) -> tuple[list[MeterGroup
 
 
 def _make_together(names: list[str], setting: Setting, refused: dict[str, Exception]) -> list[MeterGroup]:
-    """Return one meter for all metrics, or else one for each that has one; errors of the others go into `refused`."""
+    """Return one meter for all metrics or, if that fails, one per metric. Errors are recorded in `refused`."""
     try:
         meter = importlib.import_module(module_of(names[0])).make(names, setting)
     except (Unavailable, weights.MissingWeights, ValueError, ImportError, RuntimeError) as error:  # also of packages
@@ -67,8 +68,8 @@ def module_of(name: str) -> str:
 def _group_key(name: str) -> str:
     """Return the key of metrics that are computed together: their family, or the flow by which frames are warped.
 
-    All others have a meter of their own, because a meter that fails fails for all of its metrics: VIF is NaN on some
-    frames, and flicker learns only at a clip's end whether anything stood still.
+    Other metrics get their own meter, because a failing meter fails all of its metrics: VIF is NaN on some frames, and
+    flicker knows only at the end of a clip whether any pixels were static.
     """
     family, _, protocol = name.partition("@")
     if family in ("ewarp", "ewarp_excess"):

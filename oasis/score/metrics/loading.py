@@ -43,7 +43,7 @@ def pyiqa_class(name: str) -> Callable[..., nn.Module]:
 
 @contextlib.contextmanager
 def naming_wrong_file(path: Path, what: str) -> Iterator[None]:
-    """Turn any error of reading a file into a ValueError that names it."""
+    """Re-raise any error in the block as a UserError that names the file."""
     try:
         yield
     except Exception as error:
@@ -54,7 +54,7 @@ def naming_wrong_file(path: Path, what: str) -> Iterator[None]:
 
 @contextlib.contextmanager
 def without_trunk_downloads() -> Iterator[None]:
-    """Keep constructors of networks from downloading a backbone: it gets tensors without storage, to be filled later.
+    """Stop network constructors from downloading a backbone; it is built on the meta device, to be filled later.
 
     The state of torch's random generator stays as it is.
     """

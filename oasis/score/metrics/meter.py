@@ -65,7 +65,7 @@ class Frame:
 
     @cached_property
     def stored(self) -> "Frame":
-        """The frame as it comes back from lossless 8-bit video of luma and chroma."""
+        """The frame after a round trip through 8-bit YUV 4:4:4."""
         return Frame(pixels.through_yuv444(self.rgb))
 
     @cached_property
@@ -189,7 +189,7 @@ class ShownFrames(NamedTuple):
 
 
 PairScore = Callable[[int, ShownFrames, ShownFrames], float | str]
-"""Scores frame `number` and the one before it (number, before, now); a text says why the pair does not count."""
+"""Scores a pair of frames, given (number, previous, current); a string result says why the pair is skipped."""
 
 
 class Pairwise(Framewise):
@@ -272,9 +272,9 @@ def measure_clip(
     reference: Iterable[UInt8[ndarray, "h w 3"]] | None = None,
     **facts: Any,
 ) -> dict[str, Result]:
-    """Return the results of metrics, which the module with `make` computes, for a clip in memory.
+    """Compute metrics for a clip in memory, with the meter factory `make`.
 
-    `facts`: other fields of its `Setting` than the numbers of frames, rows and columns.
+    `facts` are further fields of `Setting`, besides the frame count and size.
     """
     frames = list(output)
     height, width, _ = frames[0].shape

@@ -35,7 +35,7 @@ from oasis.score.metrics.meter import Frame, Framewise, Setting, known, measure_
 from oasis.video.source import frame_arrays
 
 COMPARED_FRAMES = 4
-"""So many frames of two videos are compared by `distances_between_files`, evenly over them."""
+"""Number of evenly spaced frames that `distances_between_files` compares."""
 Score = Callable[[Frame, Frame | None], float]
 Distance = Callable[[Float[Tensor, "1 3 h w"], Float[Tensor, "1 3 h w"]], Float[Tensor, ""]]
 
@@ -60,9 +60,9 @@ def lpips_network(net: Literal["alex", "vgg"], device: str = "cpu") -> Distance:
 def distances_between_files(
     names: str, lengths: Mapping[Path, int], device: str
 ) -> dict[str, Callable[[Path, Path], float]]:
-    """Return a function of two videos for each metric; `lengths`: frames of all videos that are compared.
+    """Return a distance function of two videos for each metric. `lengths` gives each video's frame count.
 
-    Raises ValueError for metrics that are not distance between frames.
+    Raises UserError for a metric that is not a distance between frames.
     """
     compared = measures.parse_names(names)
     for name in compared:
@@ -144,7 +144,7 @@ def _load_dists(path: Path, trunk: Path, device: str) -> nn.Module:
 
 
 def _trunk_tensors(path: Path, network: nn.Module) -> dict[str, Tensor]:
-    """Return torchvision's features as `network` calls them: features.5 is slice2.5, for example."""
+    """Load torchvision's backbone tensors under `network`'s names, such as slice2.5 for features.5."""
     stored = load_tensors(path)
     missing = [name for name, value in network.state_dict().items() if value.is_meta]
     return {name: stored[f"features.{name.partition('.')[2]}"] for name in missing}
@@ -164,15 +164,15 @@ def _load_clipiqa(path: Path, device: str) -> nn.Module:
 def _load_koniq_network(name: str, path: Path, device: str, **options: float) -> nn.Module:
     architecture = pyiqa_class(
         name
-    )  # not below: its module would keep the functions that `without_trunk_downloads` replaces
+    )  # import first, or its module would keep the functions that `without_trunk_downloads` patches
     with without_trunk_downloads():
         network = architecture(pretrained=False, **options)
     with naming_wrong_file(path, name):
         return fill_network(network, load_tensors(path)).to(device)
 
 
-# Of pyiqa's networks with weights, by path or paths and device. 0.8 is the scale that its `maniqa` has for these
-# weights.
+# Loaders of pyiqa's networks, called with the weight paths and the device. 0.8 is the scale that pyiqa's `maniqa` uses
+# with these weights.
 _NETWORKS: dict[str, Callable[..., nn.Module]] = {
     "clipiqa@pyiqa": _load_clipiqa,
     "musiq@pyiqa": partial(_load_koniq_network, "MUSIQ"),

@@ -130,9 +130,9 @@ def ssim_and_contrast(
 ) -> tuple[float, float]:
     """Return SSIM (Wang et al. 2004, equation 13) of uint8 or float32 images, and its contrast term.
 
-    Both are means over whole windows and channels; a window is the outer product of `taps`. `sample`: sample variances,
-    n / (n - 1) times as large, as scikit-image uses by default. `clamp`: negative contrast counts as 0, as in pyiqa.
-    `beyond`: windows reach over the border, where images go on as `numpy.pad` says.
+    Both are means over all complete windows and channels; the window is the outer product of `taps`. `sample` uses
+    sample variances (a factor of n / (n - 1)), as scikit-image does by default. `clamp` sets negative contrast to 0, as
+    in pyiqa. `beyond` is a `numpy.pad` mode that lets windows extend past the border.
 
     For s = x + y and d = x - y, 4 m_x m_y is m_s^2 - m_d^2, the same holds for covariance and variances, and equation
     13 becomes (m_s^2 - m_d^2 + 2 C1) (v_s - v_d + 2 C2) / ((m_s^2 + m_d^2 + 2 C1) (v_s + v_d + 2 C2)). This needs four
@@ -159,8 +159,8 @@ def ssim_stripes(
 ) -> Iterator[tuple[Float32[ndarray, "c v u"], list[Float32[ndarray, "c v u"]]]]:
     """Yield SSIM's luminance term for stripes of rows, and its contrast term for each of the `variants`.
 
-    These have the options `sample` and `clamp` of `ssim_and_contrast`, as the others are. `blur` filters as
-    `pixels.filter_rows_and_columns` does.
+    Each variant holds the options `sample` and `clamp`; see `ssim_and_contrast` for these and the other options. `blur`
+    must be equivalent to `pixels.filter_rows_and_columns`.
     """
     windows, reach = len(taps) ** 2, len(taps) // 2
     if beyond:

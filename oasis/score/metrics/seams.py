@@ -17,20 +17,20 @@ from oasis.score.metrics.meter import Frame, Result, Setting, known
 LEAST_CHUNK, LEAST_TILE = 5, 64
 """The smallest distances of seams, in frames and in pixels."""
 GRIDS = {0: 4, 1: 32, 2: 32}
-"""Frames, rows and columns after which patterns of a network's own grid repeat, which are not seams."""
+"""Periods, in frames, rows and columns, of a network's own grid artefacts, which are not seams."""
 TEXTS = (
     "a jump every {0.distance} frames, first at frame {0.first}",
     "a seam every {0.distance} rows, first at {0.first}",
     "a seam every {0.distance} columns, first at {0.first}",
 )
 CLEAR = 6.0
-"""Standard errors by which changes at seams must exceed the others; a search over all distances reaches 5 at random."""
+"""Standard errors by which changes at seams must stand out; a search over all distances reaches 5 by chance."""
 BLOCK = 32
 """Pixels along a seam over which steps are averaged, so that texture does not count."""
 MOST_DISTANCES = 4000
-"""Distances that are searched; of more, those at which clear changes follow each other most."""
+"""Maximum number of distances to search; beyond it, those with the highest autocorrelation are chosen."""
 NOISE = 0.05
-"""Grey levels that are added to both changes, so that equal frames of a cartoon have a ratio, too."""
+"""Grey levels added to both changes, so that the ratio is defined for repeated frames, as in cartoons."""
 
 
 class Seams(NamedTuple):
@@ -65,7 +65,7 @@ class SeamMeter:
         self._seen += 1
 
     def result(self) -> dict[str, Result]:
-        """Return by how much more the output changes at seams than elsewhere, 1 without any, and say where they are."""
+        """Return the ratio of the output's change at seams to that elsewhere (1 without seams), and their positions."""
         results = {}
         for name in self._names:
             ratios, texts = [1.0], []
@@ -83,20 +83,20 @@ make = SeamMeter
 
 
 def _steps(image: Int16[ndarray, "h w 3"], axis: int) -> Float[ndarray, " n"]:
-    """Return the mean size of steps between neighbouring rows (1) or columns (2), of blocks along them."""
+    """Return the mean absolute step between adjacent rows (axis 1) or columns (axis 2), after block averaging."""
     steps = np.moveaxis(np.diff(image, axis=axis - 1), axis - 1, 0)
     starts = np.arange(0, max(steps.shape[1] - BLOCK, 0) + 1, BLOCK)
     return np.asarray(np.abs(np.add.reduceat(steps, starts, axis=1) / BLOCK).mean(axis=(1, 2)))
 
 
 def find_seams(changes: Float[ndarray, "2 n"], least: int, grid: int) -> Seams | None:
-    """Return where what the output adds changes more than elsewhere, at equal distances of at least `least`.
+    """Find periodic peaks, at least `least` apart, in the change of the residual (output minus input).
 
-    None if nowhere.
+    Returns None if there are none.
 
-    `changes`: of what the output adds to its input, and of the input, into frame, row or column 1, 2, ... The clearest
-    distance counts. Seams may begin anywhere if there are three; two must lie at multiples of their
-    distance, and one must stand out from all else.
+    `changes` holds the changes of the residual and of the input, into frame, row or column 1, 2, ... The most
+    significant period wins. Three or more seams may start anywhere; two must lie at multiples of their distance, and a
+    single one must stand out from all other changes.
     """
     if changes.shape[1] < 2 * least:
         return None
@@ -111,7 +111,7 @@ def find_seams(changes: Float[ndarray, "2 n"], least: int, grid: int) -> Seams |
     is_raised = scores > 1
     for distance in _likely_distances(scores, least):
         whole = (0, -len(scores) % distance)
-        # By the place of the first seam: whether the output changes more at all of them, and how much.
+        # For each phase: whether the change is raised at every seam, and by enough in total.
         raised = np.logical_and.reduce(np.pad(is_raised, whole, constant_values=True).reshape(-1, distance))
         raised[max(len(scores) - 2 * distance, 0) : -1] = False  # there are fewer than three
         raised &= np.pad(scores, whole).reshape(-1, distance).sum(axis=0) > clearest * (len(scores) // distance) ** 0.5
@@ -132,5 +132,5 @@ def _likely_distances(scores: Float[ndarray, " n"], least: int) -> list[int]:
     clear = np.where(scores > CLEAR / 2, scores, 0)
     likeness = signal.correlate(clear, clear, method="fft")[len(scores) - 1 :]
     likeness = np.append(likeness, 0)
-    likeness[clear.argmax() + 1] = np.inf  # a single seam has no other like it
+    likeness[clear.argmax() + 1] = np.inf  # a single seam has no autocorrelation peak
     return np.sort(distances[np.argsort(-likeness[distances], kind="stable")[:MOST_DISTANCES]]).tolist()

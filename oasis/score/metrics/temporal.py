@@ -62,7 +62,7 @@ def _flicker_of_vbench(name: str, setting: Setting) -> PairScore:
 
 
 def _compare_changes(change: Callable[[Frame, Frame], Any], score: Callable[[Any, Any], float]) -> PairScore:
-    """Return the score of how the output changes from frame to frame beside how the reference does."""
+    """Return a score that compares the output's frame-to-frame change with the reference's."""
     return lambda number, before, now: score(
         change(before.output, now.output), change(known(before.reference), known(now.reference))
     )
@@ -77,7 +77,7 @@ def _farneback_difference(name: str, setting: Setting) -> PairScore:
 
 
 def _raft_difference(name: str, setting: Setting) -> PairScore:
-    # The source never calls eval(): its batch norms take the statistics of the image at hand.
+    # The official code never calls eval(), so its batch norms use the statistics of the current input.
     network = flow.load_raft(flow.TORCHVISION, setting.device).train()
     estimate = flow.Raft(network=network, updates=12, sees=(0, 1), device=setting.device)
     return _compare_changes(

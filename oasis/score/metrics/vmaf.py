@@ -48,7 +48,7 @@ class Vmaf:
         try:
             self._pipe.write(np.stack([stacked, grey, grey]).tobytes())
         except BrokenPipeError:
-            self._ffmpeg.__exit__(None, None, None)  # raises what ffmpeg said
+            self._ffmpeg.__exit__(None, None, None)  # raises ffmpeg's error
             raise
         self._frames += 1
 

@@ -18,7 +18,7 @@ from oasis.score.metrics.meter import Frame, PairScore, Pairwise, Setting, Shown
 
 
 class VisibleMotion(NamedTuple):
-    """The flow from a frame to the next, and the mask of points that the next one does not show."""
+    """The flow from a frame to the next, and the mask of points that are occluded in the next."""
 
     flow: Float32[ndarray, "h w 2"]
     hidden: Bool[ndarray, "h w"]
@@ -68,7 +68,7 @@ def sample_along_flow(
 ) -> Float[Tensor, "n c h w"]:
     """Return images sampled along their flows `flow_maps` (dx, dy in pixels, of the same type).
 
-    `mode`: "bilinear", or "bicubic", which keeps more details. `outside`: what lies there, "border" or "zeros".
+    `mode` is "bilinear", or "bicubic", which keeps more detail. `outside` is the padding mode, "border" or "zeros".
     """
     height, width = flow_maps.shape[1:3]
     rows, columns = (torch.arange(length, dtype=flow_maps.dtype, device=flow_maps.device) for length in (height, width))
