@@ -21,9 +21,7 @@ SUBJECTS = {
     "chelsea": camera.PhotoSubject(226.0, 142.0, 118.0, 118.0),
     "page": camera.PhotoSubject(191.5, 95.0, 188.0, 92.0, power=12),
 }
-VIEWPOINT_SWAY = (
-    0.4  # amplitude of the viewpoint over a stereo photograph, as a share of the distance between its cameras
-)
+VIEWPOINT_SWAY = 0.4  # viewpoint amplitude, as a fraction of the stereo baseline
 
 
 class ClipSpec(NamedTuple):
@@ -84,7 +82,7 @@ def render_clip(
     seed: int | None = None,
     degraded: bool = True,
 ) -> BuiltinClip:
-    """Render a clip; equal arguments give equal bytes. Without its `degraded` copy `lq` is empty: that takes longest.
+    """Render a clip deterministically. With `degraded=False`, the slowest step is skipped and `lq` is empty.
 
     Another `seed` gives another camera path and degradation over the same photographs. Raises ValueError for an unknown
     name or a size that is not a multiple of 4.
@@ -124,7 +122,7 @@ class Shape(NamedTuple):
 
 
 View = tuple[Array, Array, Array, NDArray[np.bool_] | np.bool_]
-"""A rendered frame "3 h w", where its points are in the next one, as offsets from the middle, and which are hidden."""
+"""A rendered frame "3 h w", its points' next positions as offsets from the centre, and their occlusion mask."""
 
 
 def _render_scene(
@@ -149,7 +147,7 @@ def _render_frames(spec: ClipSpec, generator: np.random.Generator, shape: Shape,
     elif spec.motion == "over":
         yield from _render_object_over_background(generator, spec.photos[0], spec.photos[1], shape)
     else:
-        # One frame has the first photograph.
+        # A single-frame clip shows only the first photograph.
         for photo, start, stop in zip(spec.photos, [0, *cut], [*cut, shape.frames], strict=False):
             motion = ("pan", "zoom", "turn")[generator.integers(3)] if spec.motion == "cut" else spec.motion
             yield from _render_camera_move(generator, photo, motion, shape._replace(frames=stop - start))
@@ -207,7 +205,7 @@ def _render_stereo_photo(generator: np.random.Generator, shape: Shape) -> Iterat
 
 
 def _render_view(photo: str, path: camera.CameraPath, t: int, px: Array, py: Array) -> Array:
-    # A photograph that appears smaller than it is is reduced first.
+    # If the view shrinks the photograph, downscale it first to avoid aliasing.
     shrink = max(1.0, float(path.scale[t]))
     image = photos.photo_planes(photo, shrink)
     x, y = path.to_photo(t, px, py)

@@ -7,7 +7,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 Array = NDArray[np.float64]
-BORDER = 1.0  # of the photograph, in pixels, that no frame shows
+BORDER = 1.0  # margin of the photograph, in pixels, that no frame shows
 
 
 class CameraPath(NamedTuple):

@@ -37,10 +37,10 @@ class Flaw:
 def check_dataset_copy(card: DatasetCard, root: Path, role: Role | None = None) -> list[Flaw]:
     """Return the flaws of a card's clips below `root`, by role and clip.
 
-    Without `role`, ground truth and LQ are searched in all layouts of the card; a folder with nothing but clips counts
-    as ground truth, or as LQ if the card has none. Files are read by `inspect_clip`. If the card has a hash and nothing
-    else is wrong, all pixels of the ground truth are compared, too. Raises FileNotFoundError if there is no such
-    folder, Raises ValueError if a clip is there twice.
+    Without `role`, ground truth and LQ are searched in all layouts of the card; a folder that contains only clips
+    counts as ground truth, or as LQ if the dataset has none. Files are read by `inspect_clip`. If the card has a hash
+    and nothing else is wrong, the ground truth's pixels are verified too. Raises FileNotFoundError if the folder is
+    missing, and UserError if a clip occurs twice.
     """
     if not root.is_dir():
         raise FileNotFoundError(f"{root}: no such folder")
@@ -122,7 +122,7 @@ def _flaws_of_clip(card: DatasetCard, role: Role, name: str, clip: ClipFiles) ->
 def _flaws_of_pairs(
     card: DatasetCard, truths: list[dict[str, ClipFiles]], inputs: list[dict[str, ClipFiles]]
 ) -> Iterator[Flaw]:
-    """Yield where a copy of the LQ does not fit one of the ground truth."""
+    """Yield the mismatches between each LQ copy and each ground-truth copy."""
     for gt, lq in itertools.product(truths, inputs):
         for name, kind, message in _mismatched_pairs(card, gt, lq):
             yield Flaw(role="lq", clip=name, kind=kind, message=message)

@@ -33,8 +33,7 @@ from oasis.video import containers, folders
 # Names of the built-in clips, and the split that each stands for.
 BUILTIN: dict[str, builtin.Split | None] = dict(zip(data.BUILTIN, (None, "train", "test"), strict=True))
 _PREVIEW_SUFFIXES = {".lrv", ".lrf", ".thm"}  # of GoPro, DJI and Canon
-# Small copies of videos by path, and what turns each into that of its video: A001_Proxy, Proxy/A001, and Sony's
-# SUB/C0001S03.
+# Patterns that map the path of a proxy file to that of its video: A001_Proxy, Proxy/A001, and Sony's SUB/C0001S03.
 _PREVIEW_PATHS = {r"[ ._-]?proxy$": "", r"/proxy/(?=[^/]+$)": "/", r"/sub/([^/]+)s\d\d$": r"/clip/\1"}
 # The ratio of sizes between ground truth and LQ clip.
 SCALE = 4
@@ -59,9 +58,9 @@ def load_clips(
 ) -> Iterator[LoadedClip]:
     """Yield the clips of `source`: a name in `BUILTIN`, or a path for `find_clips`.
 
-    At most the first `frames` of a clip are read, by default all, and only the clips of these `numbers`. Errors of
-    `find_clips` are raised by the call itself, not with the first clip; errors of a clip are those of
-    `video.read_clip`. `each` renders the built-in clips: `map`, or that of a pool.
+    `frames` limits the frames read per clip, and `numbers` selects the clips. Errors of `find_clips` are raised
+    immediately, not on the first iteration; reading a clip raises the errors of `video.read_clip`. `each` is the `map`
+    function that renders the built-in clips, such as that of a pool.
     """
     if source in BUILTIN:
         if Path(source).exists():
@@ -77,10 +76,10 @@ def find_clips(
 ) -> dict[str, Path]:
     """Return the clips at a path by name, sorted: the file or folder of frames itself, or all that lie in a folder.
 
-    Names are paths in the folder, without parts that all share. Warnings name what is left out, and missing frames.
-    `photos`: images that are not the frames of one clip (see `photographs_in_folder`), and those that a camera took
-    beside its videos, are clips of their own. Outputs of an earlier run, for which `is_own_output` is true, are left
-    out unless there is nothing else.
+    Names are relative paths without the components that all share. Skipped files and missing frames cause warnings.
+    With `photos`, images that are not the frames of one clip (see `photographs_in_folder`), and camera photos next to
+    videos, count as separate clips. Earlier outputs, for which `is_own_output` is true, are skipped unless there is
+    nothing else.
 
     Raises FileNotFoundError if there is nothing at the path, ValueError if there is no clip.
     """
@@ -112,7 +111,7 @@ def find_clips(
 
 
 def find_clips_at(folder: Path, place: str = "{clip}") -> dict[str, Path]:
-    """Return the clips at a place such as "GT/{clip}/original" in a folder, by name, sorted; by default directly in it.
+    """Return the clips in a folder that match a path pattern such as "GT/{clip}/original", sorted by name.
 
     A name is that of the folder of frames or of the file, which keeps its suffix only if another clip has the same
     name.
@@ -125,7 +124,7 @@ def find_clips_at(folder: Path, place: str = "{clip}") -> dict[str, Path]:
 
 
 def without_camera_previews(paths: Collection[Path]) -> list[Path]:
-    """Return paths without the small copies that cameras store beside their videos, unless there is nothing else."""
+    """Remove the preview and proxy files that cameras store next to videos, unless nothing else remains."""
 
     def name_of_film(path: Path) -> str:
         return functools.reduce(
@@ -141,8 +140,8 @@ def without_camera_previews(paths: Collection[Path]) -> list[Path]:
 def photographs_in_folder(folder: Path) -> list[Path]:
     """Return the images of a folder if they are photographs, and nothing if they are the frames of one clip.
 
-    Frames are several images without a camera's metadata, whose names differ in one number and of which nine in ten
-    have one size. Of more than 1000, about so many are opened, evenly over all.
+    Images count as frames if there are several, none has camera metadata, their names differ in one number, and 90 %
+    have the same size. At most 1000 evenly spaced images are opened.
     """
     pictures: list[Path] = []
     try:
@@ -187,7 +186,7 @@ def clip_name(path: Path) -> str:
 def is_clip(path: Path) -> bool:
     """Return whether a path is a video or a folder of frames: no videos, and more images than folders of clips.
 
-    A link to nothing is taken for a clip, which then fails by its name instead of being skipped.
+    A broken symlink counts as a clip, so that it is reported instead of being skipped.
     """
     if not path.is_dir():
         return not folders.is_picture(path) and (containers.is_video(path) or (path.is_symlink() and not path.exists()))
@@ -209,8 +208,8 @@ def is_single_clip(path: Path, photos: bool) -> bool:
 def rename_clips(clips: dict[str, Path], rules: Iterable[str]) -> dict[str, Path]:
     """Return clips under new names, by rules of the form OLD=NEW, in which {clip} stands for any text, or OLD alone.
 
-    "{clip}_x4" renames "a_x4" to "a", and "b=calendar" renames "b" to "calendar". The first matching rule counts. Names
-    may hold "=", too: OLD alone is tried first, then each "=" as the one between OLD and NEW.
+    "{clip}_x4" renames "a_x4" to "a", and "b=calendar" renames "b" to "calendar". The first matching rule wins. Names
+    may contain "=": the whole rule is tried as OLD first, then each "=" as the separator.
     """
     names: dict[str, Path] = {}
     pairs = [
@@ -272,7 +271,8 @@ def _clips_below(folder: Path, photos: bool, folders_above: tuple[Path, ...] = (
 def _name_clips(folder: Path, paths: Collection[Path]) -> dict[str, Path]:
     """Return clips by their paths in a folder, sorted, without leading and trailing parts that all share.
 
-    A file keeps its suffix only if names would be equal without; a video among images of its name loses it.
+    A file keeps its suffix only if its name would otherwise be ambiguous. A video that shares its name only with images
+    drops the suffix.
     """
     namesakes = defaultdict[Path, list[Path]](list)
     for path in paths:
@@ -287,7 +287,7 @@ def _name_clips(folder: Path, paths: Collection[Path]) -> dict[str, Path]:
 
 
 def _without_shared_ends(names: list[tuple[str, ...]]) -> list[tuple[str, ...]]:
-    """Return the parts of paths without the first, then the last ones that all share; one part of each stays."""
+    """Strip the leading and then the trailing components that all paths share, keeping at least one."""
     for end, rest in ((0, slice(1, None)), (-1, slice(None, -1))):
         while names and min(map(len, names)) > 1 and len({parts[end] for parts in names}) == 1:
             names = [parts[rest] for parts in names]
@@ -340,8 +340,8 @@ def load_selected_clips(
 ) -> list[LoadedClip]:
     """Return the part `selection` of the clips that `load_clips` gives for `data`; errors as there.
 
-    `clean`: return the ground truth in place of the low-quality clip, if there is one. `numbers`: of other clips than
-    the first ones.
+    With `clean`, the ground truth replaces the LQ clip if there is one. `numbers` selects clips other than the first
+    ones.
     """
     loaded = load_clips(data, frames=selection.frames, numbers=numbers or slice(selection.clips))
     return [crop_clip(_add_ground_truth(clip, selection), selection, clean) for clip in loaded]

@@ -138,7 +138,7 @@ class _Search:
             return self._copy({}, {"": lq.clips}, lq) if lq else None
         own = [each for each in versions if self._naming(each) in ("this", "none", self._naming(truth))]
         inputs = pairs.inputs_of(truth, own, self.card.scale or named.SCALE)
-        by_name = {self._name_of_input(truth, each): each.clips for each in reversed(inputs)}  # the first one stays
+        by_name = {self._name_of_input(truth, each): each.clips for each in reversed(inputs)}  # the first one wins
         return self._copy(truth.clips, by_name, truth)
 
     def _copy(self, truth: Mapping[str, Path], inputs: Mapping[str, Mapping[str, Path]], main: Version) -> DatasetCopy:
@@ -153,7 +153,7 @@ class _Search:
         )
 
     def _listed_versions(self, versions: Sequence[Version]) -> Iterator[Version]:
-        """Yield the versions at the places of the card's layouts, in any letter case."""
+        """Yield the versions at the paths of the card's layouts, ignoring letter case."""
         seen = {each.place: each.clips for each in versions}
         roles: dict[str, pairs.Role] = {place: "gt" for each in self.card.layouts for place in each.gt}
         roles |= {place: "lq" for each in self.card.layouts for place in each.lq}
@@ -198,7 +198,7 @@ class _Search:
         return replace(version, clips=found) if same and not different else None
 
     def _are_telling(self, names: Sequence[str], present: int) -> bool:
-        """Return whether so many of these clip names identify the dataset without the help of a folder name."""
+        """Return whether finding `present` of these clip names identifies the dataset without a folder name."""
         if 2 * present <= len(names):
             return False
         if not all(map(str.isdecimal, names)):

@@ -15,7 +15,7 @@ from oasis.video import folders
 
 Role = Literal["gt", "lq", "outputs"]
 DEPTH = 3
-"""How far below the folder that is named sets are looked for."""
+"""Maximum depth below the given folder at which datasets are searched for."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -38,10 +38,10 @@ def find_dataset_clips(
 ) -> DatasetClips:
     """Return the clips of a card below `root`, in one of its layouts.
 
-    Outputs, and sets without layouts, are found as by `clips.find_clips`. `names` are rules for `clips.rename_clips`;
-    `clips_by_name` are the clips to choose from, where they are known. If the card and `root` have one clip each, they
-    match, whatever the name. Raises FileNotFoundError if there is nothing at `root`, or none of the clips. Raises
-    ValueError if a clip is there twice, or if several layouts with different files fit.
+    Outputs, and datasets without layouts, are found with `clips.find_clips`. `names` are rules for
+    `clips.rename_clips`, and `clips_by_name` are the candidate clips, if already known. If the card and `root` have one
+    clip each, they match regardless of the name. Raises FileNotFoundError if `root` is missing or has none of the
+    clips, and UserError if a clip occurs twice or several layouts match different files.
     """
     matches = find_in_every_layout(card, root, role, names, clips_by_name)
     if len(matches) > 1:
@@ -74,14 +74,14 @@ def find_in_every_layout(
 def _layouts_below(
     root: Path, folder: Path, card: DatasetCard, role: Role, clips_by_name: dict[str, Path] | None
 ) -> Iterator[DatasetClips]:
-    """Yield the layouts that begin with a folder, with their places from `root` on; the plain one only of `root`."""
+    """Yield the layouts rooted at `folder`, with paths relative to `root`; the plain layout only for `root`."""
     for match in layouts_of_folder(card, folder, role, clips_by_name):
         if match.layout or folder == root:
             yield replace(match, place=(folder.relative_to(root) / match.place).as_posix())
 
 
 def _first_of_equal(matches: Iterable[DatasetClips]) -> list[DatasetClips]:
-    """Return matches without those that have the same clips as one before."""
+    """Drop each match that has the same clips as an earlier one."""
     distinct: list[DatasetClips] = []
     for match in matches:
         if all(match.clips != other.clips for other in distinct):
@@ -90,7 +90,7 @@ def _first_of_equal(matches: Iterable[DatasetClips]) -> list[DatasetClips]:
 
 
 def _describe_absence(card: DatasetCard, root: Path, role: Role, clips_by_name: dict[str, Path] | None) -> str:
-    """Return in words what was looked for in a folder, where, and what is there instead."""
+    """Describe which clips were searched for in a folder, where, and what it contains instead."""
     expected = ", ".join((card.clips.names or ())[:6])
     if card.clips.count > 6:
         expected += ", ..."
@@ -107,14 +107,14 @@ def _describe_absence(card: DatasetCard, root: Path, role: Role, clips_by_name: 
 def folders_that_may_hold_sets(top: Path) -> Iterator[Path]:
     """Yield a folder and those up to `DEPTH` below it that are not clips, the nearest first."""
     found = [top]
-    for folder in found:  # it grows on the way
+    for folder in found:  # breadth-first: the list grows in the loop
         yield folder
         if len(folder.parts) < len(top.parts) + DEPTH:
             found += [each for each in folders.visible_entries(folder) if each.is_dir() and not clips.is_clip(each)]
 
 
 def _places(card: DatasetCard, role: Role) -> list[tuple[Layout | None, tuple[str, ...]]]:
-    """Return the layouts that clips may have, each with their places; the plain one, None, is the last."""
+    """Return the possible layouts with their path patterns; the plain layout, None, comes last."""
     layouts = () if role == "outputs" else card.layouts
     return [*((layout, layout.gt if role == "gt" else layout.lq) for layout in layouts), (None, ("{clip}",))]
 
@@ -187,7 +187,7 @@ def _candidate_clip_names(card: DatasetCard, layout: Layout | None) -> list[tupl
 def _match_names(
     place: str, clips_by_name: dict[str, Path], names: tuple[str, ...] | None, layout: Layout | None
 ) -> DatasetClips | None:
-    """Return the clips at a place, divided by the names of a card, None if none is on it; without names all are."""
+    """Split clips into found, missing and extra by `names`; None if none is found. Without names, all match."""
     names = names or ()
     found = _named_as_on_card(clips_by_name, names)
     _refuse_clips_of_one_name(found, names)
@@ -201,8 +201,8 @@ def _match_names(
 
 
 def _named_as_on_card(clips_by_name: dict[str, Path], names: Sequence[str]) -> dict[str, Path]:
-    """Return clips in the spelling of a card's names; the only clip gets the only name."""
-    spelling = {normalize("NFC", name): name for name in names}  # macOS writes accents as signs of their own
+    """Respell clip names as on the card; a single clip is matched to a single name."""
+    spelling = {normalize("NFC", name): name for name in names}  # macOS decomposes accented characters
     spelled = {spelling.get(normalize("NFC", name), name): path for name, path in clips_by_name.items()}
     if len(names) == len(spelled) == 1:
         return dict(zip(names, spelled.values(), strict=True))
@@ -213,7 +213,7 @@ def _refuse_clips_of_one_name(clips_by_name: dict[str, Path], names: Sequence[st
     paths_by_name = defaultdict(list)
     for key, path in clips_by_name.items():
         paths_by_name[key].append(path)
-        if key == path.name != path.stem:  # it has kept its suffix, because another clip is called alike
+        if key == path.name != path.stem:  # it kept its suffix because another clip has the same stem
             paths_by_name[path.stem].append(path)
     for name in names:
         if len(paths := paths_by_name[name]) > 1:

@@ -31,7 +31,7 @@ def load_opencv() -> ModuleType:
 
 def read_frames(path: Path) -> Iterator[UInt8[np.ndarray, "h w 3"]]:
     """Yield the frames of a clip as OpenCV decodes them. Raises UserError if it cannot."""
-    from oasis.video import folders  # imports torch, which those who only check their arguments do without
+    from oasis.video import folders  # imported lazily, so that argument checks stay fast
 
     cv2 = load_opencv()
     if pictures := folders.pictures_of_clip(path):

@@ -18,9 +18,9 @@ from oasis.video import containers, folders, stills
 class OutputNaming:
     """How a command names its outputs and recognises those of earlier runs.
 
-    `record`: file name of the record in a folder of PNG. `output`: its entry with the hash of the output, which
-    `sha256` computes. `beside`: gives the default path for the output of a clip. `photos`: photographs are clips of
-    their own.
+    `record` is the file name of the record in a folder of PNG files. `output` is the record's key for the output hash,
+    which `sha256` computes. `beside` returns the default output path of a clip. With `photos`, photographs count as
+    separate clips.
     """
 
     record: str
@@ -74,9 +74,9 @@ def assign_output_paths(
 ) -> dict[Path, Path]:
     """Return the clips at `paths`, each with its output path.
 
-    The last path is the output OUT if it does not exist, is a folder that is not a clip, or is an output of an earlier
-    run; with `overwrite`, always. OUT is the output of a single clip, or a folder for CLIP.mkv and PICTURE.png. An
-    empty folder becomes the clip, unless it was typed with a "/" behind. Outputs of earlier runs are not inputs, unless
+    The last path is the output OUT if it does not exist, is a folder that is not a clip, or is an earlier output; with
+    `overwrite`, it always is. OUT is the output of a single clip, or a folder for CLIP.mkv and PICTURE.png. An empty
+    folder receives the clip's frames, unless it was typed with a trailing "/". Earlier outputs are not inputs, unless
     there is nothing else.
 
     Raises ValueError or OSError, before anything is written, if an output cannot be written or would replace a user's
@@ -116,7 +116,7 @@ def _find_inputs(inputs: Sequence[Path], naming: OutputNaming, *, into_film: boo
     if into_film and len(inputs) > 1:
         folder = inputs[0].parent
         if {*inputs} == {*filter(folders.is_picture, folders.visible_entries(folder))}:
-            inputs = [folder]  # all its frames, as a shell writes them for frame_*.png
+            inputs = [folder]  # the shell expanded frame_*.png to all its frames
     photos = naming.photos and not into_film
     return {
         each: clips.find_clips(each, photos=photos, is_own_output=lambda path: naming.read_record(path) is not None)
@@ -127,7 +127,7 @@ def _find_inputs(inputs: Sequence[Path], naming: OutputNaming, *, into_film: boo
 def _group_by_place(
     clips_by_input: Mapping[Path, Mapping[str, Path]], out: Path | None, naming: OutputNaming
 ) -> list[tuple[Path, list[tuple[str, Path]]]]:
-    """Return places with the clips that go there, each with its name: all to `out`, or beside their inputs."""
+    """Group named clips by destination: `out` for all, or else a default path next to each input."""
     if out is not None:
         return [(out, _names_in_shared_folder(clips_by_input))]
     defaults = _default_output_paths(list(clips_by_input), naming)
@@ -148,7 +148,7 @@ def _check_folder_for_clips(place: Path, count: int, inputs: Sequence[Path]) -> 
 
 
 def _path_in_folder(folder: Path, name: str, source: Path, naming: OutputNaming, sources: set[Path]) -> Path:
-    """Return where the output of a clip lies in a folder for many; under its default name if it would hit a source."""
+    """Return a clip's output path in a shared folder, using its default name if it would overwrite a source."""
     path = folder / f"{name}{'.png' if stills.is_still_picture(source) else '.mkv'}"
     if naming.beside and path.resolve() in sources:
         return path.with_stem(naming.beside(source).stem)
@@ -186,13 +186,13 @@ def _split_inputs_and_output(
 
 
 def _without_earlier_outputs(paths: Sequence[Path], naming: OutputNaming) -> Sequence[Path]:
-    # By their records, or by their names.
+    # Earlier outputs are recognised by their records or their names.
     default_outputs = {naming.beside(each) for each in paths} if naming.beside else set()
     return [each for each in paths if not naming.read_record(each) and each.absolute() not in default_outputs] or paths
 
 
 def _names_in_shared_folder(clips_by_input: Mapping[Path, Mapping[str, Path]]) -> list[tuple[str, Path]]:
-    """Return the clips of all paths with names for one folder; if there are several paths, their names come first."""
+    """Name all clips for one output folder; with several inputs, each name is prefixed with its input's."""
     if len(clips_by_input) == 1:
         return [pair for clips_of_input in clips_by_input.values() for pair in clips_of_input.items()]
     names = _distinct_names(clips_by_input)
@@ -204,7 +204,7 @@ def _names_in_shared_folder(clips_by_input: Mapping[Path, Mapping[str, Path]]) -
 
 
 def _distinct_names(paths: Iterable[Path]) -> dict[Path, str]:
-    """Return a name for each path, which has its suffix or its folder only if others would be equal to it."""
+    """Return a name for each path, with its suffix or parent folder only if needed for uniqueness."""
     candidates = {}
     for path in paths:
         name = clips.clip_name(path)
@@ -250,7 +250,7 @@ def _check_output_paths(pairs: Mapping[Path, Path], naming: OutputNaming, overwr
 
     # With several clips and no OUT, --overwrite would turn the last clip into OUT.
     advice = "choose another output path, or replace it with --overwrite" if advise else "choose another output path"
-    # Paths with an unknown suffix are refused later, when they are written.
+    # Paths with an unknown suffix are rejected later, when they are written.
     written = [to for to in pairs.values() if not to.suffix or to.is_dir() or _has_file_suffix(to)]
     files.refuse_overwriting(
         [*written, *(record for record, to in records.items() if to.suffix)],

@@ -85,7 +85,7 @@ def prepare_builtin_clips(out: Path, *, dataset: str = "builtin", names: Sequenc
 
 @dataclass(frozen=True)
 class _CleanClip:
-    """A clean clip, cropped to multiples of 4; `cropped_from`: its height and width if that took any pixels."""
+    """A clean clip, cropped to multiples of 4; `cropped_from` is its original size if it was cropped."""
 
     source: Source
     content: PixelHash
@@ -149,7 +149,7 @@ class _PreparedFolder:
         return cls(out, settings | {"clips": clips})
 
     def clip_to_prepare(self, name: str, source: Source) -> _CleanClip | None:
-        """Return a clean clip whose files are not all there, None if they are."""
+        """Return the clean clip if any of its files is missing or stale, and otherwise None."""
         if not name or name.startswith(".") or Path(name).name != name or Path(name).suffix:
             raise UserError(f"the clip name {name!r} is invalid; it must be a plain folder name without '/' or '.'")
         truth = _CleanClip.read(source, f"clip {name!r}")
@@ -163,7 +163,7 @@ class _PreparedFolder:
         return truth
 
     def _has_recipe(self, name: str, listed: Mapping[str, Any]) -> bool:
-        sha256 = listed.get("recipe_sha256")  # none of fixed recipes, nor in earlier versions
+        sha256 = listed.get("recipe_sha256")  # absent for fixed recipes and in earlier versions
         path = self.out / "recipes" / f"{name}.json"
         return sha256 is None or (path.is_file() and files.sha256(path) == sha256)
 
@@ -176,7 +176,7 @@ class _PreparedFolder:
                 raise UserError(f"{truth.source}: this ground truth would be overwritten; write to another folder")
         self.out.mkdir(parents=True, exist_ok=True)
         self.record["clips"].pop(name, None)  # an earlier version, which is now replaced
-        self._save()  # also before the first clip, so that a run that is stopped there finds its folder again
+        self._save()  # before the first clip too, so that an interrupted run recognises its folder
         for part, frames in parts.items():
             with files.replacing_folder(self.out / part) as temporary:
                 video.write_clip(temporary / name, map(video.frames_to_tensor, frames), video.FPS)
@@ -306,7 +306,7 @@ def degrade_clip(job: PrepareJob) -> PreparedClip:
             Image.fromarray(np.ascontiguousarray(next(lq))).save(temporary)
     else:
         video.write_clip(job.out, map(video.frames_to_tensor, lq), fps)
-    # Before hashing, which takes long: only what has a record may be replaced by the run that follows a stopped one.
+    # Write the record before the slow hashing: a resumed run may only replace outputs that have a record.
     files.write_text(job.record, json.dumps(record, allow_nan=False) + "\n")
     record["lq_sha256"] = hash_pixels(video.frame_tensors(job.out)).sha256
     files.write_text(job.record, json.dumps(record, allow_nan=False) + "\n")
@@ -314,7 +314,7 @@ def degrade_clip(job: PrepareJob) -> PreparedClip:
 
 
 def _finished_record(out: Path, settings: Mapping[str, Any]) -> Mapping[str, Any] | None:
-    """Return the record of a degraded clip if that is still what these settings made, else None."""
+    """Return the record of a degraded clip if it is unmodified and was made with these settings, or None."""
     record = DEGRADED_OUTPUTS.read_record(out)
     if record is None:
         return None

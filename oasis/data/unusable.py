@@ -20,7 +20,7 @@ def is_pointer(path: Path) -> bool:
         with path.open("rb") as file:
             return file.read(len(_POINTER)) == _POINTER
     except OSError:
-        return False  # whoever reads it says why
+        return False  # reported when the file is read
 
 
 def refuse_unusable(clips: Iterable[Path]) -> None:
@@ -30,7 +30,7 @@ def refuse_unusable(clips: Iterable[Path]) -> None:
             files = [path for path in folders.visible_entries(clip) if folders.is_picture(path)]
         except NotADirectoryError:
             files = [clip]
-        except OSError:  # whoever reads it says why
+        except OSError:  # reported when the clip is read
             continue
         if files != [clip] and (said := _describe_backslashes(files)):  # a single video may be called anything
             raise UserError(f"{clip}: {said}")

@@ -42,9 +42,10 @@ class Packaged:
 
 @dataclass(frozen=True, kw_only=True)
 class PublishedTensors:
-    """The tensors of a published file whose names begin with `tensors`; they become safetensors of the same names.
+    """The tensors of a published file whose names start with `tensors`, to be saved as safetensors.
 
-    `address`: that of a .safetensors, of which no more than these is downloaded, or of a .pth.
+    `address` is the URL of a .pth file, or of a .safetensors file, which is downloaded only up to the last needed
+    tensor.
     """
 
     address: str

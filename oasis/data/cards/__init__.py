@@ -139,7 +139,7 @@ def _paragraphs_of_field(card: DatasetCard, name: str) -> list[str]:
 
 
 def _texts_of_value(value: Any) -> list[str]:
-    """Return the parts of a record, a mapping or a list as texts, or a plain value as the only one."""
+    """Format the items of a dataclass, mapping or tuple as strings, or a plain value as a single string."""
     if is_dataclass(value):
         value = {name.replace("_", " "): part for name, part in vars(value).items() if part not in ("", ())}
     if isinstance(value, dict):

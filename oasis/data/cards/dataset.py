@@ -95,8 +95,8 @@ Places = tuple[Annotated[str, _parse_clip_place], ...]
 class Clips:
     """The clips of a dataset and their lengths.
 
-    `names`: None if they are taken from the folder. `frames`: the length of each clip by name, or all lengths that
-    occur; a single one holds for all clips, none means unknown.
+    `names` is None if the names come from the folder. `frames` is each clip's length by name, or a tuple of all lengths
+    that occur: a single one applies to all clips, and an empty tuple means unknown.
     """
 
     names: Annotated[
@@ -182,7 +182,7 @@ class DatasetCard:
 
 
 def read_card(path: Path) -> DatasetCard:
-    """Read a card; FileNotFoundError or ValueError with the path, the field, its value and what is allowed."""
+    """Read and validate a card. Raises FileNotFoundError, or UserError naming the invalid field."""
     return records.parse_file(path, _parse_card)
 
 
@@ -220,7 +220,7 @@ def _check_clips(card: DatasetCard, file_fields: dict[str, Field]) -> None:
 
 
 def _check_mapping_by_clip(value: Field, names: tuple[str, ...] | None) -> None:
-    """Refuse a mapping whose keys are not the names of the clips; other values hold for all clips."""
+    """Reject a mapping whose keys are not the clip names. A non-mapping value applies to all clips."""
     if not isinstance(value.value, dict):
         return
     if names is None:

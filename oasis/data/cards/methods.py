@@ -15,8 +15,8 @@ Link = Annotated[str, lambda field: field.text("(https?://.*)?", "a URL that sta
 class MethodCard:
     """One method.
 
-    `name`: its name in score files. `title`: its name for people. `venue`, `link`: its publication, "" if there is
-    none. `parameters`: None if unknown. `ran_by`: who or what produced the scored outputs.
+    `name` is used in score files and `title` in tables. `venue` and `link` describe its publication, or are "".
+    `parameters` is None if unknown. `ran_by` says who or what produced the scored outputs.
     """
 
     name: str

@@ -13,7 +13,7 @@ from oasis.files import records
 
 @dataclass(frozen=True, kw_only=True)
 class Reported:
-    """One published result; `protocol` names whose way of measuring was used, `source` the table or page."""
+    """One published result; `protocol` names the evaluation protocol, and `source` the table or page."""
 
     method: str
     venue: str
@@ -48,10 +48,10 @@ class Efficiency:
 class Comparable:
     """The metric of this project that corresponds to a published column.
 
-    `status`: "same", it has the definition of `measure`; "inferred", very likely so, but its authors do not say it;
-    "unknown", they do not say what they computed; "irreproducible", published code gives other numbers. `factor` times
-    our value is the published one. `scale`: the range of published values, if papers use several. The input clips may
-    still differ.
+    `status` is "same" if the column has the definition of `measure`, "inferred" if that is very likely but not stated,
+    "unknown" if the authors do not say what they computed, and "irreproducible" if the published code gives other
+    numbers. The published value is `factor` times ours. `scale` is the range of published values, if papers use
+    several. The input clips may still differ.
     """
 
     measure: str | None

@@ -39,7 +39,7 @@ FIXED: dict[str, Callable[[Pixels], Pixels]] = {
     "bd-pfnl": partial(stages.blur_and_decimate, phase="pfnl"),
 }
 FIXED |= {"bi": FIXED["bi-uint8"], "bd": FIXED["bd-mmagic"]}  # short names, which stored recipes use
-# What draws the strengths of a degradation, by name, from a generator, the number of frames, their height and width.
+# For each degradation, the function that samples its strengths from a generator, frame count, height and width.
 DRAWS: dict[str, Callable[[np.random.Generator, int, int, int], dict[str, Any]]] = {
     "standard": lambda generator, frames, *_: draw_strengths(generator, frames, inconsistent=False),
     "standard-inconsistent": lambda generator, frames, *_: draw_strengths(generator, frames, inconsistent=True),
@@ -87,14 +87,14 @@ def apply_recipe(
 def load_recipe(path: Path) -> dict[str, Any]:
     """Read a recipe, or the record that `oasis degrade` writes beside a clip, and return the recipe.
 
-    ValueError, one sentence with file, field, value and what is allowed, for anything that `draw_recipe` cannot give:
-    missing and unknown fields, wrong types, values out of range, lists of another length than the clip.
+    Raises UserError, naming the field and what is allowed, for anything that `draw_recipe` cannot produce: missing or
+    unknown fields, wrong types, values out of range, or lists whose length is not the clip's.
     """
     return records.parse_file(path, _parse_recipe)
 
 
 def generator_and_noise_seed(*clip_and_seed: str | int) -> tuple[np.random.Generator, int]:
-    """Return what draws a clip's recipe, and the seed of its noise; both follow from its name and the user's seed."""
+    """Return the generator for a clip's recipe and its noise seed, both derived from its name and the seed."""
     digest = hashlib.sha256(json.dumps(clip_and_seed).encode()).digest()
     return np.random.default_rng(int.from_bytes(digest[:16], "big")), int.from_bytes(digest[16:20], "big")
 

@@ -29,7 +29,7 @@ SCALE = 4
 Frame = Float32[ndarray, "h w 3"]
 Frames = Iterator[Frame]
 Stage = Mapping[str, Any]
-# Gets the numbers of a step and of a frame, and returns what draws the frame's noise.
+# Maps a step index and a frame index to the generator for that frame's noise.
 NoiseSource = Callable[[int, int], np.random.Generator]
 StageObserver = Callable[[Stage, Frames], Frames]
 Domain = Literal["unit", "byte"]
@@ -57,7 +57,7 @@ KERNELS = {
 }
 STAGES = ("blur", "resize", "gaussian_noise", "poisson_noise", "jpeg", "video")
 BLUR_SIGMA = 1.6  # of the Gaussian of BD, in pixels of the clean clip
-# With its AVX-512 code x264 (core 165) gave other bytes in 16 of 400 encodings of one small clip; without it in none.
+# With AVX-512, x264 (core 165) gave different bytes in 16 of 400 encodings of one small clip, and without it in none.
 _CODEC_OPTIONS: dict[Codec, dict[str, str]] = {"libx264": {"x264-params": "asm=SSE4.2"}, "mpeg4": {}}
 _ROWS_AT_A_TIME = 16  # so that they stay in the cache while the taps are summed
 
@@ -134,7 +134,7 @@ def _blend_with_next_frame(frames: Frames, shares: Sequence[float]) -> Frames:
 
 
 def _repeat_rows(frames: Frames, lost: Sequence[slice]) -> Frames:
-    """Yield every frame with its lost rows as the frame before shows them."""
+    """Yield each frame with its lost rows copied from the previous frame."""
     before = None
     for frame, rows in zip(frames, lost, strict=False):
         if before is not None:

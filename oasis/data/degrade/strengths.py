@@ -15,24 +15,24 @@ from numpy.typing import NDArray
 
 from oasis.data.degrade.stages import FILTERS, SCALE, Stage, StageObserver, apply_stages, ignore_stages, random_walk
 
-# Of moderate strengths.
+# Ranges of the moderate strengths.
 LIMITS = {"blur_sigma": (0.2, 2.0), "noise_sigma": (0.0, 6.0), "jpeg_quality": (60.0, 95.0)}
 MAX_STEPS = {"blur_sigma": 0.05, "noise_sigma": 0.2, "jpeg_quality": 2.0}  # from one frame to the next
 DIGITS = {"blur_sigma": 3, "noise_sigma": 3, "jpeg_quality": 0}
 JUMP_PROBABILITY = 0.05  # that a strength is drawn anew, per frame and strength
 
-# Frames of uneven clips that are good or bad together, after the first frame: as many as a video VAE encodes in one
-# latent frame, so that lost details can be found in other latent frames only.
+# Size of the groups of frames, after the first frame, that are good or bad together. It matches a video VAE's latent
+# frame, so that lost details can be found only in other latent frames.
 GROUP = 4
 # Strengths of bad frames: sigma in pixels of the clean clip, and in grey levels.
 UNEVEN = {"blur_sigma": (5.0, 10.0), "noise_sigma": (4.0, 16.0)}
 DAMAGED = {"blur_sigma": (2.0, 12.0), "noise_sigma": (0.0, 16.0)}
 LIGHT = (0.7, 1.3)  # factors of flickering light
-BITS = (0.02, 0.3)  # low bit rates, per pixel and frame: the key frame uses most of it, and the others lack it
+BITS = (0.02, 0.3)  # low bit rates, in bits per pixel and frame; the key frame takes most, starving the others
 FLICKERS, DROPS, STARVES = 0.1, 0.1, 0.2  # shares of clips with flicker, dropped frames and a low bit rate
 STRETCHES = (1, 1, 1, 2, 3, 4, 6, 8, 12)  # lengths of damaged stretches and of those between them
 DAMAGE_KINDS = {"soft": 0.6, "repeated": 0.1, "blended": 0.1, "torn": 0.2}  # and how often they occur
-TORN = (0.15, 0.6)  # share of a torn frame's rows that a decoder lost; the frame before shows there
+TORN = (0.15, 0.6)  # fraction of a torn frame's rows that are lost and show the previous frame
 
 
 class Recipe(NamedTuple):
@@ -86,10 +86,10 @@ def draw_strengths(generator: np.random.Generator, frames: int, *, inconsistent:
 
 
 def draw_uneven_strengths(generator: np.random.Generator, frames: int, height: int, width: int) -> dict[str, Any]:
-    """Draw the strengths of an uneven clip: moderate ones, and what only clips with bad frames have.
+    """Draw the strengths of an uneven clip: the moderate ones, plus the fields for bad frames.
 
-    `bad`: which frames are bad. `light`: a factor per frame. `shown`: the number of the visible frame, an earlier one
-    if a frame was dropped. `bits`: those per frame for H.264, 0 without it.
+    `bad` flags the bad frames. `light` is a brightness factor per frame. `shown` is the number of the visible frame, an
+    earlier one if a frame was dropped. `bits` is the H.264 budget per frame, or 0 for no compression.
     """
     strengths = _repeat_strengths(draw_recipe(generator), frames)
     bad = _draw_bad_groups(generator, frames)
@@ -103,10 +103,10 @@ def draw_uneven_strengths(generator: np.random.Generator, frames: int, height: i
 
 
 def draw_damaged_strengths(generator: np.random.Generator, frames: int, height: int, width: int) -> dict[str, Any]:
-    """Draw the strengths of a damaged clip: those of an uneven one, and what only such clips have.
+    """Draw the strengths of a damaged clip: the fields of an uneven clip, plus `blended` and `torn`.
 
-    `blended`: the share of the next frame that shines through. `torn`: the first row and the number of rows that are
-    lost, in pixels of the degraded clip.
+    `blended` is the weight of the next frame in each frame. `torn` holds the first lost row and the number of lost
+    rows, in pixels of the degraded clip.
     """
     strengths = _repeat_strengths(draw_recipe(generator), frames)
     bad = _draw_damaged_frames(generator, frames)
@@ -189,7 +189,7 @@ def _draw_damaged_frames(generator: np.random.Generator, frames: int) -> list[bo
 def _soften_bad_frames(
     generator: np.random.Generator, strengths: Mapping[str, Any], bad: list[bool]
 ) -> dict[str, list[float]]:
-    """Return the strengths of `DAMAGED`, each raised in bad frames to one value that is drawn."""
+    """Raise each strength of `DAMAGED` in the bad frames to at least one sampled value."""
     raised = {}
     for name, limits in DAMAGED.items():
         least = round(generator.uniform(*limits), 3)
