@@ -56,16 +56,16 @@ class PublishedTensors:
 
 
 Source = str | Packaged | PublishedTensors
-"""An https address, or a part of what lies at one or in a package."""
+"""An https URL, a subset of the tensors at a URL, or a file inside a package."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class Weight:
     """One published file.
 
-    `sha256` and `size` (in bytes) are None if unknown. `sources`: those of its authors, in the order in which they are
-    tried, and copies in packages of others, which must be asked for. `network`: the module of `oasis.networks` that
-    uses the file. `instead`: another file that does as well, for machines that reach none of these sources.
+    `sha256` and `size` (in bytes) are None if unknown. `sources` lists the authors' locations in the order they are
+    tried, and copies in third-party packages, which are used only on request. `network` is the module of
+    `oasis.networks` that uses the file. `instead` is an equivalent file for machines that cannot reach these sources.
     """
 
     name: str
@@ -103,7 +103,7 @@ WEIGHTS = {weight.name: weight for weight in _read_weight_lists()}
 
 
 def find_weights(name: str) -> Path:
-    """Return the file of weights `name`. Raises `MissingWeights` if it is not here, ValueError if its hash is wrong."""
+    """Return the path of the weights `name`. Raises `MissingWeights` if absent, `UserError` on a hash mismatch."""
     path, sha256 = _find_weight_file(name)
     if not path.is_file():
         raise MissingWeights(
@@ -124,7 +124,7 @@ def _shorten_home(folder: Path) -> str:
 
 
 def hash_weights(name: str) -> str:
-    """Return the sha256 of the file that has the name of these weights, right or wrong."""
+    """Return the actual SHA-256 of the local file for these weights, even if it is not the expected one."""
     path, _ = _find_weight_file(name)
     stat = path.stat()
     return _hash_file_once(path, stat.st_size, stat.st_mtime_ns)
@@ -161,5 +161,5 @@ def weights_state(name: str) -> State:
 
 @functools.cache
 def _hash_file_once(path: Path, size: int, modified: int) -> str:
-    # Again if its size or time of modification changes.
+    # # Size and modification time are part of the cache key, so a changed file is hashed again.
     return files.sha256(path)

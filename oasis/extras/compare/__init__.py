@@ -1,7 +1,6 @@
 """`oasis compare`: run several upscalers on a few frames of a video and show them side by side.
 
-`excerpt` chooses frames and stores them as a clip, `upscalers` runs and measures models on it, `finished` adds the
-outputs of other programs, which `placing` finds in the video, and `page` shows the results. All files are in one
-folder,
-and a second call reuses them.
+`excerpt` selects frames and stores them as a clip, `upscalers` runs and scores models on it, `finished` adds outputs of
+other programs, `placing` aligns those outputs with the video, and `page` shows the results. All files are stored in one
+folder and are reused by later calls.
 """

@@ -1,6 +1,6 @@
 """Cut the excerpt to compare (a crop of a few frames) from a video and from its ground truth, if any.
 
-By default that is where there is most detail and motion, because there upscalers differ most.
+The default excerpt is the one with the most detail and motion, where upscalers differ most.
 """
 
 import json
@@ -21,18 +21,18 @@ from oasis.video.film import FRAMES, describe_film, read_frames
 from oasis.video.source import Pixels, Source
 
 SIDES = (128, 224)
-"""Rows and columns of the video that are compared: 4 times as large, a page shows them pixel by pixel."""
+"""Height and width of the compared crop; small enough for the page to show the 4x output unscaled."""
 SCALE = 4
 CLIP = "excerpt.mkv"
-"""What the clip is called in every folder: `oasis score` pairs clips by their names."""
+"""File name of the clip, the same in every folder because `oasis score` pairs clips by name."""
 RECORD = "excerpt.json"
 PICTURES = "frames"
 RESULTS = ("input", "truth", "outputs", "scores", PICTURES)
 _FORMAT = 1
 POSITIONS = 12
-"""Moments in `read_previews`."""
+"""Number of positions that `read_previews` samples."""
 PREVIEW_COLUMNS = 320
-_ENOUGH_MOTION = 8.0  # grey levels from frame to frame; more motion tells no more
+_ENOUGH_MOTION = 8.0  # # grey levels per frame; the score saturates here
 
 Region = tuple[slice, slice]
 """Rows and columns of a video."""
@@ -40,9 +40,9 @@ Region = tuple[slice, slice]
 
 @dataclass(frozen=True, kw_only=True)
 class Excerpt:
-    """A part of a video's frames from number `first` on, and the folder for it and for what upscalers make of it.
+    """A crop of the frames starting at `first`, and the folder that stores it and the upscaled outputs.
 
-    `within`: where the part must lie, None for anywhere.
+    `within` restricts the crop to a region; None allows the whole frame.
     """
 
     film: Source
@@ -51,7 +51,7 @@ class Excerpt:
     within: Region | None = None
 
     def region(self, pictures: Sequence[Pixels] | None = None) -> Region:
-        """Return the part; `pictures` are the whole frames, which are read if they are not given."""
+        """Return the crop region. `pictures` are the full frames, which are read if not given."""
         film = self.film
         rows, columns = self.within or (slice(0, film.height), slice(0, film.width))
         allowed = [picture[rows, columns] for picture in pictures or read_frames(film, self.first)]
@@ -69,24 +69,24 @@ class Excerpt:
 
     @property
     def truth(self) -> Path | None:
-        """What their outputs should look like, None where nobody knows."""
+        """The path of the ground-truth clip, or None if there is none."""
         path = self.folder / "truth" / CLIP
         return path if path.exists() else None
 
 
 def enlarged(region: Region, scale: int) -> Region:
-    """Return where a part of a video lies in one that is so many times as large."""
+    """Return a region scaled by `scale`."""
     rows, columns = region
     return slice(scale * rows.start, scale * rows.stop), slice(scale * columns.start, scale * columns.stop)
 
 
 def is_comparison_folder(folder: Path) -> bool:
-    """Return whether a folder is one of a comparison, whose contents may be replaced."""
+    """Return whether a folder holds a comparison, so that its contents may be replaced."""
     return (folder / RECORD).is_file()
 
 
 def compared_film(folder: Path) -> Path | None:
-    """Return the video whose comparison a folder holds, None if it holds none."""
+    """Return the path of the video that was compared in a folder, or None."""
     try:
         return Path(json.loads((folder / RECORD).read_text(encoding="utf-8"))["asked"]["files"][0][0])
     except (OSError, ValueError, LookupError, TypeError):
@@ -94,7 +94,7 @@ def compared_film(folder: Path) -> Path | None:
 
 
 def describe_truth(film: Source, path: Path) -> Source:
-    """Return the ground truth of a video; ValueError if it is not 4 times as large, or of another rate."""
+    """Describe the ground truth of a video. Raises `UserError` unless it is 4x the size with the same frame rate."""
     truth = describe_film(path)
     if (truth.height, truth.width, truth.fps) != (SCALE * film.height, SCALE * film.width, film.fps):
         descriptions = [
@@ -116,10 +116,10 @@ def cut_excerpt(
     log: Callable[[str], Any] = lambda text: None,
     within: Region | None = None,
 ) -> Excerpt:
-    """Write the excerpt that begins at frame `first`, by default at the liveliest of `previews`, into a folder.
+    """Write the excerpt that starts at frame `first` to a folder; the default is the liveliest of `previews`.
 
-    If the same excerpt is there already, it is kept, else all that was made of the one before is removed, and `log`
-    is told.
+    An identical existing excerpt is reused. Otherwise the results of the previous excerpt are deleted, with a message
+    to `log`.
     """
     excerpt = Excerpt(film=film, folder=folder, first=liveliest(previews) if first is None else first, within=within)
     clips = _cut_clips(excerpt, truth)
@@ -128,7 +128,7 @@ def cut_excerpt(
         return excerpt
     if before := compared_film(folder):
         log(f"{folder}: replacing an earlier comparison of other frames from {before}; pass --out to keep both")
-    files.write_text(folder / RECORD, "{}\n")  # marks the folder as ours before anything else is in it
+    files.write_text(folder / RECORD, "{}\n")  # # claim the folder before writing anything else to it
     for name in RESULTS:
         shutil.rmtree(folder / name, ignore_errors=True)
     for name, pictures in clips.items():
@@ -139,7 +139,7 @@ def cut_excerpt(
 
 
 def _cut_clips(excerpt: Excerpt, truth: Source | None) -> dict[str, list[Pixels]]:
-    """Return the frames of an excerpt, and of its truth if there is one, by the folders that they belong in."""
+    """Return the cropped input frames and, if available, ground-truth frames, keyed by subfolder."""
     pictures = read_frames(excerpt.film, excerpt.first)
     region = excerpt.region(pictures)
     clips = {"input": [picture[region] for picture in pictures]}
@@ -161,9 +161,9 @@ def _describe_request(film: Source, truth: Source | None, first: int | None, wit
 
 
 def _is_there(excerpt: Excerpt, asked: Mapping[str, Any], clips: Mapping[str, Sequence[Pixels]]) -> bool:
-    """Return whether an excerpt's folder holds these clips, cut for the same request.
+    """Return whether the excerpt's folder already holds these clips, cut for the same request.
 
-    Pixels are compared, too: the time of a folder stays when one of its images is written anew.
+    Pixels are compared too, because a folder's modification time does not change when an image in it is overwritten.
     """
     folder = excerpt.folder
     record = json.loads((folder / RECORD).read_text(encoding="utf-8")) if is_comparison_folder(folder) else {}
@@ -179,13 +179,13 @@ def _hash_clips(folder: Path) -> dict[str, str]:
 
 
 def write_pictures(path: Path, pictures: Sequence[Pixels], film: Source) -> None:
-    """Write images as a clip with the frame rate of a video; its folder is made."""
+    """Write images as a clip at the frame rate of `film`, creating the parent folder."""
     path.parent.mkdir(parents=True, exist_ok=True)
     video.write_clip(path, (video.frames_to_tensor(picture.copy()) for picture in pictures), film.fps)
 
 
 def holds_pictures(path: Path, pictures: Sequence[Pixels]) -> bool:
-    """Return whether a clip is there, and is made of these images."""
+    """Return whether a clip exists and consists of exactly these images."""
     try:
         return np.array_equal(list(video.frame_arrays(path)), pictures)
     except (OSError, ValueError):
@@ -193,14 +193,14 @@ def holds_pictures(path: Path, pictures: Sequence[Pixels]) -> bool:
 
 
 def read_previews(film: Source) -> dict[int, list[Pixels]]:
-    """Return small frames of moments that lie evenly over a video, by the number of the first one of each."""
+    """Return downscaled frames from evenly spaced positions of a video, keyed by first frame number."""
     last = max(film.frames - FRAMES, 0)
     numbers = sorted({last * (2 * position + 1) // (2 * POSITIONS) for position in range(POSITIONS)})
     return {number: read_frames(film, number, PREVIEW_COLUMNS) for number in numbers}
 
 
 def liveliest(previews: Mapping[int, Sequence[Pixels]]) -> int:
-    """Return the first frame of the moment in which there is most to see."""
+    """Return the first frame number of the preview with the highest `liveliness`."""
     return max(previews, key=lambda number: liveliness(previews[number]))
 
 
@@ -211,7 +211,7 @@ def liveliness(pictures: Sequence[Pixels]) -> float:
 
 
 def busiest_region(pictures: Sequence[Pixels], height: int, width: int) -> tuple[slice, slice]:
-    """Return rows and columns of the part with the most detail, weighted by motion; smaller frames whole."""
+    """Return the crop with the most motion-weighted detail; its size is limited to the frame size."""
     detail, motion = _detail_and_motion(pictures)
     height, width = min(height, detail.shape[0]), min(width, detail.shape[1])
     sums = np.pad(detail * (1 + motion), ((1, 0), (1, 0))).cumsum(axis=0).cumsum(axis=1)
@@ -221,7 +221,7 @@ def busiest_region(pictures: Sequence[Pixels], height: int, width: int) -> tuple
 
 
 def _detail_and_motion(pictures: Sequence[Pixels]) -> tuple[Float[ndarray, "h w"], Float[ndarray, "h w"]]:
-    """Return how much grey changes from column to column, and from frame to frame, in the mean over frames."""
+    """Return the mean absolute horizontal and temporal differences of the luma, per pixel."""
     grey = np.stack([pixels.rgb_to_grey(picture) for picture in pictures]).astype(np.float32)
     detail = np.abs(np.diff(grey, axis=2, append=grey[:, :, -1:])).mean(axis=0, dtype=np.float64)
     motion = np.abs(np.diff(grey, axis=0)).mean(axis=0, dtype=np.float64) if len(grey) > 1 else np.zeros_like(detail)

@@ -18,7 +18,7 @@ from oasis.video.source import Pixels, Source
 
 @dataclass(frozen=True, kw_only=True)
 class FinishedOutput:
-    """The output of another upscaler under its name, and the seconds that all of it took, None if nobody says."""
+    """A named output of another upscaler, with its total run time in seconds (None if unknown)."""
 
     name: str
     clip: Source
@@ -26,9 +26,9 @@ class FinishedOutput:
 
 
 def describe_output(name: str, path: Path, film: Source, seconds: float | None = None) -> FinishedOutput:
-    """Return an output of a video; without `seconds` those in PATH.json count, as `oasis upscale` writes them.
+    """Describe an upscaled version of `film`. `seconds` defaults to the value `oasis upscale` wrote to PATH.json.
 
-    ValueError if it is no video, or has far more frames than its input.
+    Raises `UserError` if the file is not a video or has far more frames than the input.
     """
     clip = describe_film(path)
     if clip.frames > 1.25 * film.frames + LARGEST_LAG:
@@ -49,9 +49,10 @@ def _recorded_seconds(path: Path) -> float | None:
 def place_outputs(
     film: Source, outputs: Sequence[FinishedOutput], previews: Mapping[int, Sequence[Pixels]], first: int | None
 ) -> tuple[int | None, list[tuple[FinishedOutput, Placement]]]:
-    """Return the first frame of an excerpt that all outputs hold, and where each lies in the video.
+    """Return the first frame of an excerpt that all outputs contain, and the placement of each output.
 
-    It is `first`, or as near to it as can be; None stands for the liveliest of `previews`, also in what is returned.
+    The frame is as close to `first` as possible. In both the argument and the result, None means the liveliest of
+    `previews`.
     """
     if not outputs:
         return first, []
@@ -65,12 +66,12 @@ def place_outputs(
     wanted = liveliest(held or {0: previews[min(previews)]}) if first is None else first
     placed = [(output, find_placement(film, output.clip, wanted)) for output in outputs]
     common = _common_first_frame(film, placed, wanted)
-    # An excerpt that was chosen without these outputs is kept, with all that was made of it.
+    # # Return None for the default choice, so that an existing excerpt and its results are reused.
     return None if first is None and common == liveliest(previews) else common, placed
 
 
 def _common_first_frame(film: Source, placed: Sequence[tuple[FinishedOutput, Placement]], first: int) -> int:
-    """Return the frame nearest to `first` from which all outputs have an excerpt; ValueError if there is none."""
+    """Return the start frame closest to `first` that all outputs cover. Raises `UserError` if there is none."""
     count = min(FRAMES, film.frames - first)
     earliest = max([0, *(-placement.lag for _, placement in placed)])
     latest = min([film.frames, *(output.clip.frames - placement.lag for output, placement in placed)]) - count
@@ -83,7 +84,7 @@ def _common_first_frame(film: Source, placed: Sequence[tuple[FinishedOutput, Pla
 
 
 def common_region(film: Source, placements: Sequence[Placement]) -> Region | None:
-    """Return the part of a video that all outputs show, None if that is all of it."""
+    """Return the region of the video that all outputs cover, or None if it is the whole frame."""
     whole = slice(0, film.height), slice(0, film.width)
     rows, columns = (
         slice(max(side.start for side in sides), min(side.stop for side in sides))
@@ -93,7 +94,7 @@ def common_region(film: Source, placements: Sequence[Placement]) -> Region | Non
 
 
 def cut_output(output: FinishedOutput, placement: Placement, excerpt: Excerpt) -> UpscaledExcerpt:
-    """Write what an output shows of an excerpt, 4 times as large as that, unless it is there."""
+    """Crop an output to the excerpt, resize it to 4x and write it, unless an identical clip exists."""
     count = video.count_frames(excerpt.clip)
     frames = read_frames(output.clip, excerpt.first + placement.lag)[:count]
     if len(frames) < count:
@@ -113,7 +114,7 @@ def cut_output(output: FinishedOutput, placement: Placement, excerpt: Excerpt) -
 
 
 def describe_placement(placement: Placement, film: Source) -> str:
-    """Return in words how an output differs from the video 4 times as large, and so what was done to it."""
+    """Describe how an output differs from a plain 4x upscale in size, crop and frame offset."""
     facts = ["{}x{}".format(*placement.size)]
     if placement.scale != (SCALE, SCALE):
         factors = " by ".join(dict.fromkeys(f"{scale:.3g}x" for scale in placement.scale))

@@ -21,7 +21,7 @@ from oasis.upscale.job import format_time
 from oasis.video.source import Pixels
 
 DETAIL = (48, 64)
-"""Rows and columns of the video that all show beside each other."""
+"""Height and width, in input pixels, of the detail crops that are shown side by side."""
 TRUTH = "ground truth"
 NAMES = {FLICKER: "Flicker", SHIFT: "Colour shift", DRIFT: "Colour drift"}
 NOTE = (
@@ -35,7 +35,7 @@ NOTE_ON_OTHERS = (
 
 
 def write_page(excerpt: Excerpt, outputs: Sequence[UpscaledExcerpt], answer: str, best: str) -> Path:
-    """Write index.html and what it shows into the folder of a comparison; `best` is the model that is shown first."""
+    """Write index.html and its assets to the comparison folder. `best` is the model shown first."""
     film, folder = excerpt.film, excerpt.folder
     _write_scripts_and_styles(folder / "site")
     pictures = list(video.frame_arrays(excerpt.clip))
@@ -73,12 +73,12 @@ def write_page(excerpt: Excerpt, outputs: Sequence[UpscaledExcerpt], answer: str
 
 
 def upscale_command(film: Path, model: str) -> str:
-    """Return what upscales a whole video, as a shell takes it."""
+    """Return the shell command that upscales the whole video."""
     return shlex.join(["oasis", "upscale", str(film), "--model", model])
 
 
 def _write_scripts_and_styles(site: Path) -> None:
-    """Write the board's own scripts and styles, and the few styles that are this page's."""
+    """Write the leaderboard's scripts and styles, plus the styles specific to this page."""
     site.mkdir(exist_ok=True)
     for name in ("board.js", "viewer.js"):
         files.write_text(site / name, (TEMPLATES / name).read_text(encoding="utf-8"))
@@ -87,7 +87,7 @@ def _write_scripts_and_styles(site: Path) -> None:
 
 
 def _frame_images(folder: Path, clip: Path, scale: int, numbers: Sequence[int], detail: Region) -> list[str]:
-    """Write frames of a clip and a detail of the middle one, unless they are there; return their addresses."""
+    """Write frames of a clip and a detail crop of the middle one, unless up to date; return their URLs."""
     store = runs.Store(folder / PICTURES / clip.parent.name)
     paths = [store.folder / f"{name}.png" for name in (*numbers, "detail")]
     rows, columns = enlarged(detail, scale)
@@ -134,7 +134,7 @@ def _score_table(outputs: Sequence[UpscaledExcerpt], frames: int) -> BoardTable:
 
 
 def _cells_of_time(output: UpscaledExcerpt, frames: int) -> list[Cell]:
-    """Return the seconds of a frame, and the time of all; what was not measured here is marked."""
+    """Return the cells for time per frame and total time, marking times that were not measured here."""
     if output.seconds is None:
         return [Cell(), Cell()]
     texts = tables.three_digits(output.seconds), format_duration(output.seconds * frames)

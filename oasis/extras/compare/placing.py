@@ -17,20 +17,20 @@ from oasis.video.film import FRAMES, read_frames
 from oasis.video.source import Source
 
 LARGEST_LAG = 8
-"""Frames by which an output may be early or late."""
-_CLEARLY_BETTER = 0.8  # share of the mismatch that a less usual placement must stay below
-_LARGEST_MISMATCH = 0.4  # 1 - correlation, above which an output shows something else
-_LEAST_SHIFT = 0.4  # pixels of the video; degraded videos are not located more exactly
+"""Maximum frame offset of an output, in either direction."""
+_CLEARLY_BETTER = 0.8  # # a less common placement must reduce the mismatch to this fraction
+_LARGEST_MISMATCH = 0.4  # # 1 - correlation; above this, the output is of a different video
+_LEAST_SHIFT = 0.4  # # input pixels; degraded videos cannot be registered more precisely
 
 Luma = UInt8[ndarray, "h w"]
 
 
 @dataclass(frozen=True, kw_only=True)
 class Placement:
-    """Where an output of `size` (columns, rows) lies in a video.
+    """The position of an output of `size` (width, height) relative to the input video.
 
-    `scale`: its pixels for one of the video, across and down. `corner`: its upper left one, in pixels of the video.
-    Frame n of the video is its frame n + `lag`.
+    `scale` is the horizontal and vertical scale factor, and `corner` the output's top left corner in input pixels.
+    Input frame n corresponds to output frame n + `lag`.
     """
 
     size: tuple[int, int]
@@ -39,7 +39,7 @@ class Placement:
     lag: int = 0
 
     def covered(self, film: Source) -> Region:
-        """Return the part of a video that the output shows."""
+        """Return the region of the input video that the output covers."""
         columns, rows = (
             slice(max(math.ceil(start), 0), min(math.floor(start + length / scale + 1e-6), side))
             for start, length, scale, side in zip(
@@ -49,7 +49,7 @@ class Placement:
         return rows, columns
 
     def cut(self, frame: ndarray, region: Region, factor: int) -> ndarray:
-        """Return what a frame of the output shows of a region, `factor` times as large as that; exactly if it can."""
+        """Crop an output frame to an input region and resize it to `factor` times the region's size, if needed."""
         rows, columns = region
         left, right = ((side - self.corner[0]) * self.scale[0] for side in (columns.start, columns.stop))
         top, bottom = ((side - self.corner[1]) * self.scale[1] for side in (rows.start, rows.stop))
@@ -59,7 +59,7 @@ class Placement:
 
 
 def find_placement(film: Source, output: Source, first: int) -> Placement:
-    """Return where an output lies in a video, by the frames from number `first` on; ValueError if it shows another."""
+    """Align an output with a video, using frames from `first` on. Raises `UserError` if they do not match."""
     ours = _read_lumas(film, first)
     start = max(first - LARGEST_LAG, 0)
     theirs = _read_lumas(output, start) | _read_lumas(output, start + FRAMES)
@@ -87,7 +87,7 @@ def _read_lumas(clip: Source, first: int) -> dict[int, Luma]:
 
 
 def _usual_geometries(film: Source, output: Source) -> Iterator[Placement]:
-    """Yield the whole image, resized; then enlarged evenly and cropped or padded, around its middle or at its end."""
+    """Yield candidate placements: a plain resize, then uniform scales with a centred or top-left crop or padding."""
     size = output.width, output.height
     ratios = output.width / film.width, output.height / film.height
     yield Placement(size=size, scale=ratios)
@@ -100,7 +100,7 @@ def _usual_geometries(film: Source, output: Source) -> Iterator[Placement]:
 
 
 def _mismatch(pairs: Sequence[tuple[Luma, Luma]]) -> float:
-    """Return 1 - the correlation of frames, which other contrast or light does not change; next to 0 for flat ones."""
+    """Return 1 - correlation, which is invariant to brightness and contrast; close to 0 for flat frames."""
     one, other = (np.stack(frames).astype(np.float32).ravel() for frames in zip(*pairs, strict=True))
     one, other = one - one.mean(), other - other.mean()
     spread = math.sqrt((np.mean(one**2) + 1) * (np.mean(other**2) + 1))
@@ -110,7 +110,7 @@ def _mismatch(pairs: Sequence[tuple[Luma, Luma]]) -> float:
 def _with_measured_shift(
     placement: Placement, film: Source, ours: Mapping[int, Luma], theirs: Mapping[int, Luma]
 ) -> Placement:
-    """Return a placement moved to where the output is found, if that is surely elsewhere; by its whole pixels."""
+    """Shift a placement by the measured offset, in whole output pixels, if the offset is reliable and large enough."""
     region = placement.covered(film)
     numbers = [number for number in ours if number + placement.lag in theirs][::4]
     reduced = [placement.cut(theirs[number + placement.lag], region, 1) for number in numbers]

@@ -27,15 +27,15 @@ FLICKER = "ewarp@dis-output-full-occ-x1000"
 SHIFT, DRIFT = "colour@shift", "colour@drift"
 TRUTH_MEASURES = ("lpips@alex", "psnr@y")
 """The first available metric decides which output is best; LPIPS agrees with viewers more often."""
-_TRIAL_SHAPE = (1, 3, 4, 48, 48)  # of a clip, on which networks are timed
+_TRIAL_SHAPE = (1, 3, 4, 48, 48)  # # shape of the clip that is used to time networks
 
 
 @dataclass(frozen=True, kw_only=True)
 class UpscaledExcerpt:
-    """What a model made of an excerpt, with seconds for a frame of the whole video, and values by measure.
+    """A model's output for an excerpt, with the seconds per full frame and the metric values.
 
-    `origin`: in words, the file of an output that was made elsewhere, "" for ours; its `seconds` are as its maker says,
-    or None.
+    `origin` describes the file of an output made by another program, and is "" otherwise. For such outputs, `seconds`
+    is the stated time, or None.
     """
 
     name: str
@@ -47,7 +47,7 @@ class UpscaledExcerpt:
 
 
 def estimate_seconds(model: Network, excerpt: Excerpt) -> float:
-    """Return about how many seconds a model takes for an excerpt, from a small piece."""
+    """Estimate the seconds that a model needs for an excerpt by timing a small clip."""
     clip = describe_source(excerpt.clip)
     trial = torch.zeros(_TRIAL_SHAPE, device=model.device, dtype=model.dtype)
     with torch.inference_mode():
@@ -57,13 +57,13 @@ def estimate_seconds(model: Network, excerpt: Excerpt) -> float:
 
 
 def _processed_pixels(model: Network, frames: int, height: int, width: int) -> int:
-    """Return how many pixels a model sees of a clip; those that tiles share count for each."""
+    """Return the number of pixels that a model processes for a clip, counting tile overlaps repeatedly."""
     calls = model.tiling(height, width).calls((frames, height, width))
     return sum(t * h * w * times for (t, h, w), times in calls.items())
 
 
 def share_of_film(model: Network, film: Source, previews: Iterable[Sequence[Pixels]]) -> float:
-    """Return about how much of a video a model has to compute, by small frames of some moments."""
+    """Estimate from preview frames the fraction of a video that a model must compute."""
     moments = [moment for moment in previews if len(moment) > 1]
     if not isinstance(model, SingleImage) or not moments:
         return 1.0
@@ -73,7 +73,7 @@ def share_of_film(model: Network, film: Source, previews: Iterable[Sequence[Pixe
 
 
 def output_path(name: str, excerpt: Excerpt) -> Path:
-    """Return where the output of a model lies, or will."""
+    """Return the path of a model's output."""
     return excerpt.folder / "outputs" / file_names([name])[name] / CLIP
 
 
@@ -85,9 +85,10 @@ def upscale_excerpt(
     log: Callable[[str], Any],
     previews: Iterable[Sequence[Pixels]] = (),
 ) -> UpscaledExcerpt:
-    """Return what a model makes of an excerpt, or has made; `progress` and `log` as in `upscale_file`.
+    """Upscale an excerpt, or reuse an earlier result. `progress` and `log` are as in `upscale_file`.
 
-    `previews`: frames of some moments of the video, which tell how much of it stands still and costs nothing.
+    `previews` are frames sampled from the video. They are used to estimate how much of it is static and therefore
+    skipped.
     """
     model = loaded.model
     source = describe_source(excerpt.clip)
@@ -104,7 +105,7 @@ def upscale_excerpt(
 
 
 def with_scores(upscaled: UpscaledExcerpt, excerpt: Excerpt) -> UpscaledExcerpt:
-    """Return an output with its flicker and colours, and how near it is to the ground truth where that is known."""
+    """Add flicker and colour metrics to an output, and full-reference metrics if there is a ground truth."""
     truth_measures = measures.PROFILES["verify"].measures if excerpt.truth else ()
     available = [
         name
@@ -119,7 +120,7 @@ def with_scores(upscaled: UpscaledExcerpt, excerpt: Excerpt) -> UpscaledExcerpt:
         scale=upscaled.scale,
         metrics=" ".join((*available, FLICKER, SHIFT, DRIFT)),
         method=method.name,
-        align="as-is",  # they were made here: nothing is shifted, and other colours are what is to be measured
+        align="as-is",  # # already aligned, and colour changes must be measured, not corrected
         threads=torch.get_num_threads(),
     )
     rows = score_method(request, excerpt.folder / "scores" / method.name).scores
@@ -127,9 +128,9 @@ def with_scores(upscaled: UpscaledExcerpt, excerpt: Excerpt) -> UpscaledExcerpt:
 
 
 def recommend(outputs: Sequence[UpscaledExcerpt]) -> tuple[str, str]:
-    """Return a sentence that recommends a model, and the model's name, "" if it is not among those found.
+    """Return a recommendation sentence and the recommended model's name ("" if it was not compared).
 
-    With a truth that is the model nearest to it, without one `RECOMMENDED`.
+    With a ground truth this is the model closest to it; otherwise it is `RECOMMENDED`.
     """
     for measure in map(measures.find, TRUTH_MEASURES):
         values = {each.name: each.values[measure.name] for each in outputs if measure.name in each.values}

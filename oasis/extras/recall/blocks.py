@@ -14,9 +14,9 @@ from oasis.routing.grid import Grid
 
 @dataclass(frozen=True, eq=False)
 class Blocks:
-    """The blocks of a sequence. `shape`: their number along each axis. `of_token`: the one of each token.
+    """A partition of a sequence into blocks: `shape` counts them per axis, and `of_token` maps tokens to them.
 
-    They are those of the keys, and of the queries, too, unless these have `other_queries`.
+    These are the key blocks. They are also the query blocks, unless `other_queries` is set.
     """
 
     shape: tuple[int, ...]
@@ -47,14 +47,14 @@ class Blocks:
         return sums.index_add_(2, self.of_token, vectors) / self._sizes[:, None]
 
     def distances(self, block: int) -> Float[Tensor, "blocks"]:
-        """Return how far all blocks are from one of the queries, counted in blocks."""
+        """Return the distance of every key block from a query block, in blocks."""
         numbers = torch.arange(self.count, device=self.of_token.device)
         places = torch.stack(torch.unravel_index(numbers, self.shape), dim=-1).double()
         centre = places[self.of_token[self.queries.tokens(block)]].mean(dim=0)
         return (places - centre).norm(dim=-1)
 
     def split(self, parts: int) -> "Blocks":
-        """Return the blocks, each cut into `parts` runs of neighbouring tokens; small ones leave some empty."""
+        """Split each block into `parts` runs of consecutive tokens; some runs of small blocks may be empty."""
         order = self.of_token.argsort(stable=True)
         starts = self._sizes.cumsum(0) - self._sizes
         place = torch.empty_like(order)
@@ -68,9 +68,10 @@ class Blocks:
 
 
 def cut_into_blocks(size: Sequence[int], count: int, grid: Grid | None, device: torch.device) -> Blocks:
-    """Cut `count` tokens into runs of one `size`, or their grid into cubes of three; those at the border are smaller.
+    """Partition `count` tokens into runs (one size) or their grid into cubes (three sizes).
 
-    Two sizes are the runs of queries and of keys. ValueError for cubes where no grid is known.
+    Two sizes give the run lengths for queries and for keys. Blocks at the border may be smaller. Raises `UserError` for
+    cubes without a grid.
     """
     if len(size) == 2:
         queries, keys = (cut_into_blocks([length], count, grid, device) for length in size)

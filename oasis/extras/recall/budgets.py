@@ -19,16 +19,16 @@ from oasis.runs.wording import format_ranges
 __all__ = ["DENSE", "ENGINES", "READERS", "SERVED", "STA_TILE", "format_ranges", "write_budgets"]
 
 STA_TILE = (6, 8, 8)
-"""Frames, rows and columns of a tile of Sliding Tile Attention, which FastVideo had, and SGLang has."""
+"""Tile size (frames, height, width) of Sliding Tile Attention, in SGLang and formerly in FastVideo."""
 Settings = dict[str, Any]
 
 
 class Reader(NamedTuple):
-    """An engine that reads a file of settings.
+    """An inference engine that reads a settings file.
 
-    `tried_with`: the version whose own code has read such a file. `use`: how it gets the file. `make`: returns the
-    settings. `blocks`: the sizes that its kernel has, none if the settings are written for all. `strict`: whether it
-    refuses names that it does not know, so that the file itself cannot say `tried_with`.
+    `tried_with` is the engine version that the file was checked against, `use` says how to pass the file, and `make`
+    builds the settings. `blocks` lists the kernel's block sizes; if empty, settings are written for any size. A
+    `strict` engine rejects unknown keys, so its file cannot include `tried_with`.
     """
 
     engine: str
@@ -42,8 +42,8 @@ class Reader(NamedTuple):
 def _tau(density: float) -> float:
     """Return the threshold at which Sol-Attn keeps at least this share of the blocks, if scores are Gaussian.
 
-    It keeps the blocks whose score is more than `tau` standard deviations above the mean: 16 % at 1.0, 7 % at 1.5.
-    ComfyUI's node has steps of 0.05, from 0.
+    Sol-Attn keeps blocks that score more than `tau` standard deviations above the mean: 16 % at 1.0, 7 % at 1.5. The
+    ComfyUI node accepts non-negative multiples of 0.05.
     """
     return math.floor(20 * NormalDist().inv_cdf(1 - min(density, 0.5))) / 20
 
@@ -81,7 +81,7 @@ def _subblock(needs: Needs) -> Settings:
 
 
 def _sparge(needs: Needs) -> Settings:
-    """SpargeAttn rounds its number of blocks down, so the share lies above what is needed."""
+    """SpargeAttn rounds its block count down, so the ratio is set just above the required one."""
     enough = schedules.density_for_all(needs.of("needed_mean"))
     return {"topk": min(math.floor(100 * enough + 1e-6) + 1, 100) / 100}
 
@@ -107,7 +107,7 @@ def _rainfusion(needs: Needs) -> Settings:
     block_sparse = {
         "sparsity": round(1 - schedule.density, 2),
         "start_step": schedule.steps.start,
-        "end_step": len(needs.steps) - schedule.steps.stop,  # how many stay dense at the end
+        "end_step": len(needs.steps) - schedule.steps.stop,  # # number of dense steps at the end
         "skip_layers": schedule.dense_layers,
     }
     return {"per_role": {"self": {"backend": "RAINFUSION_ATTN", "block_sparse": block_sparse}}}
@@ -178,7 +178,7 @@ READERS = {
         strict=True,
     ),
 }
-"""Who reads which file of JSON; docs/sparse-attention.md says what of it."""
+"""The engine for each JSON file; see docs/sparse-attention.md for the fields."""
 _SVOO = {
     "file": "density.csv",
     "engine": "SVOO",
@@ -186,14 +186,15 @@ _SVOO = {
     "tried_with": "SVOO at commit e4ae67b",
 }
 ENGINES = {_SVOO["file"]: _SVOO["engine"]} | {name: reader.engine for name, reader in READERS.items()}
-"""All files that engines read."""
+"""The engine name for every exported file."""
 
 
 def write_budgets(folder: Path, rows: pd.DataFrame, blocks: Sequence[int], run_steps: int | None = None) -> None:
-    """Write the files of `ENGINES` from the rows of recall.csv, and engines.csv, which says how each is used.
+    """Write the files in `ENGINES` from the rows of recall.csv, and engines.csv with usage instructions.
 
-    They fit a run of `run_steps` updates, as `Needs` says. An engine whose kernel has other `blocks` gets no file, and
-    the densities need layers with equal numbers of heads. ValueError if a step was measured that the run does not have.
+    The budgets are for a run of `run_steps` updates; see `Needs`. Engines whose kernel does not support `blocks` get no
+    file, and density.csv requires the same number of heads in every layer. Raises `UserError` if a measured step is
+    outside the run.
     """
     needs = Needs(rows, tuple(blocks), run_steps)
     lines = [_write_settings(folder / name, reader, needs) for name, reader in READERS.items()]

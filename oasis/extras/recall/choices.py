@@ -21,15 +21,15 @@ from oasis.routing import Pattern, RoutingTable, parse_pattern
 from oasis.routing.blocks import visible_keys
 
 Choice: TypeAlias = Callable[[AttentionCall, Blocks, Sequence[int]], Iterator[Bool[Tensor, "#b #heads #r n"]]]
-"""Yields for each of some blocks of queries which keys they see. Tokens are those of the grid, where one is known."""
+"""Yields the visible keys for each given query block. If the grid is known, only its tokens are included."""
 Estimate: TypeAlias = Callable[[AttentionCall, Blocks, Sequence[int]], Float[Tensor, "b heads s blocks"]]
-"""Returns for each of some blocks of queries a score of every block of keys."""
+"""Returns a score for every key block, for each given query block."""
 SUB_BLOCKS = 4
-"""Parts of a block that `subblocks` and `top-p` compare one by one."""
+"""Number of sub-blocks per block in `subblocks` and `top-p`."""
 ALL = "all"
-"""The choice that skips nothing: for a kernel that is dense, or does not show its blocks."""
+"""The choice that skips nothing, for kernels that are dense or do not expose their blocks."""
 HIDES = "hides"
-"""Stands before a mask whose 1 hides a key, as in `nn.MultiheadAttention`."""
+"""Prefix for a mask in which 1 means masked, as in `nn.MultiheadAttention`."""
 MASK_SUFFIXES = (".npy", ".safetensors", ".pt", ".pth")
 ALLOWED = (
     "mean:ratio=R, subblocks:ratio=R, top-p:mass=P, a pattern such as frame or window-8x8, routing.json, all, a mask "
@@ -38,7 +38,7 @@ ALLOWED = (
 
 
 def parse_choice(text: str) -> Choice:
-    """Return the choice that a text stands for; ValueError says what is allowed."""
+    """Parse a choice. Raises `UserError` with the allowed forms if it is invalid."""
     name, _, parameter = text.partition(":")
     if text == ALL:
         return _choose_all
@@ -72,7 +72,7 @@ def _parse_estimate(text: str) -> Choice:
 
 
 def _parse_mask(text: str) -> Bool[Tensor, "... q k"]:
-    """Return what is seen by MASK or hides:MASK; ValueError for a mask whose 1 seems to hide, though nobody says so."""
+    """Load the visibility mask for MASK or hides:MASK. Raises `UserError` if a plain MASK looks inverted."""
     if text.startswith(f"{HIDES}:"):
         return read_mask(Path(text.removeprefix(f"{HIDES}:")), ones_hide=True)
     mask = read_mask(Path(text))
@@ -85,34 +85,34 @@ def _parse_mask(text: str) -> Bool[Tensor, "... q k"]:
 
 
 def grid_tokens(call: AttentionCall) -> slice:
-    """Return where the tokens lie that may be skipped: those of the grid, or all where none is known."""
+    """Return the slice of tokens that may be skipped: the grid tokens, or all tokens if there is no grid."""
     return slice(0, call.key.shape[2]) if call.tokens is None else call.tokens.video
 
 
 def unmasked_blocks(call: AttentionCall, blocks: Blocks, block: int) -> Bool[Tensor, "blocks"]:
-    """Return which blocks the model lets the queries of a block see: in causal attention none that come later."""
+    """Return the key blocks that the model's own mask (e.g. causal) leaves visible to a query block."""
     where = grid_tokens(call)
     keys = call.visible_keys(blocks.queries.tokens(block) + where.start).any(dim=0)
     return blocks.sums(keys[where].float()) > 0
 
 
 def mean_scores(call: AttentionCall, blocks: Blocks, queries: Sequence[int]) -> Float[Tensor, "b heads s blocks"]:
-    """Return the product of the mean query of some blocks and the mean key of all."""
+    """Return the scaled dot products of the given blocks' mean queries with every block's mean key."""
     query = blocks.queries.means(call.query[:, :, grid_tokens(call)].float())
     key = blocks.means(call.key[:, :, grid_tokens(call)].float())
     return call.scale * query[:, :, queries] @ key.mT
 
 
 def subblock_scores(call: AttentionCall, blocks: Blocks, queries: Sequence[int]) -> Float[Tensor, "b heads s blocks"]:
-    """Return the log-sum-exp of the products between the parts of some blocks of queries and all blocks of keys."""
+    """Score each pair of query and key blocks by the log-sum-exp of their sub-blocks' `mean_scores`."""
     parts = blocks.split(SUB_BLOCKS)
     rows = [SUB_BLOCKS * block + part for block in queries for part in range(SUB_BLOCKS)]
-    scores = mean_scores(call, parts, rows).nan_to_num(nan=-torch.inf)  # of parts without tokens
+    scores = mean_scores(call, parts, rows).nan_to_num(nan=-torch.inf)  # # empty sub-blocks give NaN
     return rearrange(scores, "b h (s i) (k j) -> b h s k (i j)", i=SUB_BLOCKS, j=SUB_BLOCKS).logsumexp(dim=-1)
 
 
 def keep_highest(ratio: float, scores: Float[Tensor, "*batch blocks"]) -> Bool[Tensor, "*batch blocks"]:
-    """Keep this share of the blocks that have a score, those of the highest."""
+    """Keep the highest-scoring `ratio` of the blocks with a finite score."""
     number = (ratio * scores.isfinite().sum(dim=-1, keepdim=True).double()).round().clamp(min=1)
     return scores.argsort(dim=-1, descending=True).argsort(dim=-1) < number
 
@@ -128,7 +128,7 @@ ESTIMATES = {
     "subblocks": (subblock_scores, keep_highest, "ratio"),
     "top-p": (subblock_scores, keep_mass, "mass"),
 }
-"""Choices by an estimate of each block's attention: the estimate, what is kept by it, and the parameter of that."""
+"""Score-based choices: the scoring function, the selection rule, and the name of the rule's parameter."""
 
 
 def unmasked_scores(
@@ -183,12 +183,12 @@ def _choose_by_patterns(
 def _choose_by_mask(
     mask: Bool[Tensor, "... q k"], name: str, call: AttentionCall, blocks: Blocks, queries: Sequence[int]
 ) -> Iterator[Tensor]:
-    """Read a mask over blocks or tokens, the same for all heads, or for each head, or for each layer and head."""
+    """Apply a block or token mask that is shared by all heads, per head, or per layer and head."""
     of_blocks = (blocks.queries.count, blocks.count)
     tokens = len(blocks.of_token)
     heads = call.query.shape[1]
     layer = call.layer or 0
-    own = mask[0] if mask.ndim == 4 and len(mask) == 1 else mask  # a batch of one, as kernels take it
+    own = mask[0] if mask.ndim == 4 and len(mask) == 1 else mask  # # kernels take masks with a batch axis of 1
     own = own[layer] if own.ndim == 4 and layer < len(own) else own
     if own.shape[-2:] not in (of_blocks, (tokens, tokens)) or own.shape[:-2] not in ((), (1,), (heads,)):
         raise UserError(
@@ -207,7 +207,7 @@ def _choose_by_mask(
 def _choose_by_function(
     function: UserFunction, call: AttentionCall, blocks: Blocks, queries: Sequence[int]
 ) -> Iterator[Tensor]:
-    """Call a function of "heads n d" for each item of the batch; it returns a mask, or numbers of blocks to keep."""
+    """Call a function on "heads n d" tensors for each batch item; it returns a mask or block indices."""
     by_item = []
     for query, key in zip(*(x[:, :, grid_tokens(call)] for x in (call.query, call.key)), strict=True):
         mask = mask_of_result(function(call.module, query, key), function.title, blocks)

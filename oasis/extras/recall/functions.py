@@ -15,7 +15,7 @@ from oasis.errors import UserError
 
 @dataclass(frozen=True)
 class UserFunction:
-    """A function of tensors. `role`: what it stands for, such as "kernel". `name`: MODULE:NAME."""
+    """A user's function of tensors, with its `role` (such as "kernel") and its `name` (MODULE:NAME)."""
 
     role: str
     name: str
@@ -23,7 +23,7 @@ class UserFunction:
 
     @classmethod
     def named(cls, role: str, function: str | Callable[..., Any], allowed: str) -> "UserFunction":
-        """Return a function, or the one that MODULE:NAME stands for; ValueError says what is `allowed`."""
+        """Wrap a callable, or import one from MODULE:NAME. On failure, raises `UserError` quoting `allowed`."""
         if not isinstance(function, str):
             return cls(role, getattr(function, "__name__", type(function).__name__), function)
         module, _, name = function.partition(":")
@@ -42,11 +42,11 @@ class UserFunction:
 
     @property
     def title(self) -> str:
-        """What messages call it."""
+        """The name used in messages."""
         return f"{self.role} {self.name!r}"
 
     def __call__(self, where: str, *tensors: Tensor, **options: Any) -> Any:
-        """Return its result; ValueError if it fails. It gets copies, because kernels may write into their input."""
+        """Call the function on copies, since kernels may modify their input. Raises `UserError` on failure."""
         try:
             return self.function(*(tensor.clone() for tensor in tensors), **options)
         except (Exception, SystemExit) as error:
@@ -57,7 +57,7 @@ class UserFunction:
 
 
 def _describe(error: BaseException) -> str:
-    """Return an error in one line, with its place in the first file that is the user's."""
+    """Format an exception as one line, with its location in the first user file of the traceback."""
     text = " ".join(f"{type(error).__name__}: {error}".split()).removesuffix(":")
     frames = [
         frame

@@ -19,14 +19,14 @@ ALLOWED = (
 
 
 def run(kernel: UserFunction, call: AttentionCall) -> Float[Tensor, "b heads n e"]:
-    """Return the kernel's output for an attention; ValueError if it fails, or returns something else."""
+    """Run the kernel on an attention call. Raises `UserError` if it fails or returns an invalid result."""
     if call.logits is not None:
         raise UserError(
             f"{call.module}: computes its attention scores explicitly, so a kernel on q, k and v cannot replace it; "
             "switch the model to scaled_dot_product_attention"
         )
     result = kernel(call.module, call.query, call.key, call.value, **_options(call))
-    output = result[0] if isinstance(result, tuple) and result else result  # kernels add their log-sum-exps
+    output = result[0] if isinstance(result, tuple) and result else result  # # kernels may also return the log-sum-exp
     expected = (*call.query.shape[:3], call.value.shape[-1])
     if not isinstance(output, Tensor) or output.shape != expected or not output.is_floating_point():
         found = f"{output.dtype} {tuple(output.shape)}" if isinstance(output, Tensor) else f"a {type(output).__name__}"
@@ -37,9 +37,10 @@ def run(kernel: UserFunction, call: AttentionCall) -> Float[Tensor, "b heads n e
 
 
 def errors(call: AttentionCall, output: Float[Tensor, "b heads n e"]) -> dict[str, Float[Tensor, "heads"]]:
-    """Return how far outputs lie from dense attention in float32 at least, over all queries, relative to its length.
+    """Return per-head relative errors over all queries, against dense attention in at least float32.
 
-    `kernel_error`: that of the kernel, NaN or infinite if it gave such. `rounding`: that of torch's dense attention.
+    `kernel_error` is the kernel's error, and is not finite if its output is not. `rounding` is the error of PyTorch's
+    dense attention in the input precision.
     """
     precision = torch.promote_types(call.query.dtype, torch.float32)
     options = _options(call)
@@ -58,7 +59,7 @@ def _length(vectors: Float[Tensor, "b heads n e"]) -> Float[Tensor, "heads"]:
 
 
 def _options(call: AttentionCall) -> dict[str, Any]:
-    """Return the arguments of `scaled_dot_product_attention` that an attention needs beside q, k and v."""
+    """Return the arguments of `scaled_dot_product_attention` for a call, other than q, k and v."""
     options: dict[str, Any] = {}
     if call.mask is not None:
         options["attn_mask"] = call.mask

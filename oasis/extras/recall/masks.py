@@ -16,14 +16,14 @@ from oasis.files.pth import read_pth
 from oasis.model import tensors
 
 HIDING = -1e3
-"""A mask that is added to scores hides a key by this or less."""
+"""Values of an additive mask at or below this threshold mask the key."""
 
 
 def read_mask(path: Path, *, ones_hide: bool = False) -> Bool[Tensor, "... q k"]:
-    """Return the mask in a file: one tensor, with a name or without, or a list with one for each layer.
+    """Read a mask file: a single tensor, named or not, or a list with one tensor per layer.
 
-    It holds booleans, 0 and 1, or an additive mask of 0 and minus infinity. With `ones_hide`, 1 and True hide a key.
-    ValueError for anything else.
+    The values are booleans, 0 and 1, or 0 and -inf (additive). With `ones_hide`, 1 and True mean masked. Raises
+    `UserError` for anything else.
     """
     stored = _load(files.existing_path(path))
     if isinstance(stored, dict):
@@ -43,7 +43,7 @@ def read_mask(path: Path, *, ones_hide: bool = False) -> Bool[Tensor, "... q k"]
 
 
 def _load(path: Path) -> Any:
-    """Return what a file holds; no code in it is run."""
+    """Load a file without executing any code in it."""
     if path.suffix == ".safetensors":
         return tensors.read(path)
     try:
@@ -60,7 +60,7 @@ def _load(path: Path) -> Any:
 
 
 def _truth_values(mask: Tensor, ones_hide: bool = False) -> Tensor | None:
-    """Return which keys an additive mask, or one of 0 and 1, leaves visible; None for other numbers."""
+    """Convert an additive or 0/1 mask to a boolean mask of visible keys; return None for other values."""
     if mask.is_floating_point() and bool(((mask == 0) | (mask <= HIDING)).all()):  # all zeros: a dense layer
         return mask == 0
     if bool(((mask == 0) | (mask == 1)).all()):
@@ -69,9 +69,9 @@ def _truth_values(mask: Tensor, ones_hide: bool = False) -> Tensor | None:
 
 
 def mask_of_result(result: Any, title: str, blocks: Blocks) -> Bool[Tensor, "... q k"]:
-    """Return the mask that a function means: a mask, a BlockMask, or numbers of blocks, of which -1 is none.
+    """Convert a function's result to a mask. It may be a mask, a BlockMask, or block indices (-1 for none).
 
-    ValueError, which begins with `title`, for anything else.
+    Raises `UserError`, prefixed with `title`, for anything else.
     """
     allowed = f"expected a mask, or for each query block the indices of its key blocks, 0 to {blocks.count - 1}"
     try:
@@ -81,7 +81,7 @@ def mask_of_result(result: Any, title: str, blocks: Blocks) -> Bool[Tensor, "...
     if kept.ndim < 2 or not kept.numel() or kept.is_complex():
         raise UserError(f"{title} returned {kept.dtype} of shape {tuple(kept.shape)}; {allowed}")
     mask = _truth_values(kept)
-    # Numbers of blocks are 0 and 1 alone, too, if they are few: then there are fewer of them than blocks.
+    # # Block indices can also consist of 0 and 1 only; the length of the last axis tells them from a mask.
     if mask is not None and (kept.dtype == torch.bool or kept.shape[-1] in (blocks.count, len(blocks.of_token))):
         return mask
     if kept.is_floating_point() or int(kept.min()) < -1 or int(kept.max()) >= blocks.count:

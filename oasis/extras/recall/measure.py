@@ -30,24 +30,24 @@ if TYPE_CHECKING:
     from oasis.data.clips import ClipSelection
 
 PAIRS = 2**26
-"""Pairs of queries and keys up to which all of a head are measured; of longer sequences, some queries are."""
+"""Maximum number of query-key pairs measured per head; longer sequences use a sample of the queries."""
 LEAST_BLOCKS = 4
-"""The fewest blocks of queries that are measured."""
+"""Minimum number of query blocks to measure."""
 PAIRS_AT_ONCE = 2**23
-"""Pairs whose attention is in memory at a time, a few copies of 32 MB, but for one head it may be more."""
+"""Query-key pairs held in memory at once (a few copies of 32 MB); a single head may exceed this."""
 ENGINE_ESTIMATES = ("mean", "subblocks")
-"""The estimates by which engines choose blocks, for each of which it is measured how many it needs."""
+"""The block scoring methods that engines use; the required density is measured for each."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class RecallRequest:
-    """What to measure: a `choice` of keys, see `choices.ALLOWED`, on stored attentions or on those of a model.
+    """A request to measure a key `choice` (see `choices.ALLOWED`) on saved attention inputs or on a model.
 
-    `paths`: a file or folder of queries, keys and values for each clip, with `tokens` and `layout` as `read_calls` has
-    them; if there are none, `model` runs on the clips of `data`. `blocks`: tokens of a kernel's block, those of its
-    queries and of its keys, or frames, rows and columns of a cube. `share`: how much of its attention a budget leaves
-    to a head. `run_steps`: denoising updates of the run for which budgets are, by default as many as were measured.
-    `kernel`: MODULE:NAME of a function that is called like torch's `scaled_dot_product_attention`, and is judged, too.
+    `paths` has one file or folder of queries, keys and values per clip; see `read_calls` for `tokens` and `layout`.
+    Without paths, `model` is run on the clips of `data`. `blocks` is the kernel's block size: one length, query and key
+    lengths, or the frames, height and width of a cube. `share` is the attention mass that a budget must retain per
+    head. `run_steps` is the number of denoising updates to export budgets for, by default the number measured. `kernel`
+    is the MODULE:NAME of a function to evaluate too, with the signature of `scaled_dot_product_attention`.
     """
 
     choice: str
@@ -67,13 +67,13 @@ class RecallRequest:
 
 
 class RecallTable:
-    """Collects recall.csv from attentions of files, or of a model that runs: pass it to `heads.watch`.
+    """Collects the rows of recall.csv from saved attention calls or, via `heads.watch`, from a running model.
 
-    The arguments are those of `RecallRequest`; `kernel` may be the function itself. `clip`: the name of what runs next;
-    of padded texts every text is a clip.
+    See `RecallRequest` for the arguments; `kernel` may also be a callable. Set `clip` to name the next input. In a
+    padded batch of texts, each text counts as a clip.
     """
 
-    layers = 1  # at least, see `heads.Observer`
+    layers = 1  # # a minimum; see `heads.Observer`
     whole_layers = True
 
     def __init__(
@@ -94,10 +94,10 @@ class RecallTable:
         self.run_steps = run_steps
         self.clip = "clip"
         self.rows: list[dict[str, Any]] = []
-        self.first_steps: dict[str, int] = {}  # by clip: a model that is watched counts on
+        self.first_steps: dict[str, int] = {}  # # per clip, since a watched model's step count is not reset
 
     def __call__(self, call: AttentionCall) -> None:
-        """Add a row for each head; attention to a prompt, or over channels, is passed by."""
+        """Add a row for each head, ignoring cross-attention and channel attention."""
         if call.layer is None:
             return
         first = self.first_steps.setdefault(self.clip, call.step)
@@ -106,10 +106,10 @@ class RecallTable:
             self.rows += [{"clip": clip, **row, "step": row["step"] - first} for row in rows]
 
     def save(self, folder: Path | str) -> Summary:
-        """Write recall.csv, index.html and the files of `budgets.ENGINES` into a folder; return what they say in short.
+        """Write recall.csv, index.html and the files in `budgets.ENGINES` to a folder, and return a summary.
 
-        Results of another run that lie there are moved into its folder replaced-N. ValueError if no self-attention was
-        seen, or the folder holds results of another command.
+        Results of an earlier run are moved to a subfolder replaced-N. Raises `UserError` if no self-attention was
+        recorded, or if the folder holds results of another command.
         """
         if not self.rows:
             raise UserError(
@@ -128,16 +128,16 @@ class RecallTable:
 
 
 def measure(request: RecallRequest, out: Path) -> Summary:
-    """Write recall.csv, the budgets and the page into `out`, and return what the terminal says of them."""
+    """Write recall.csv, the budgets and the page to `out`, and return the summary for the terminal."""
     table = RecallTable(request.choice, request.blocks, request.share, request.run_steps, request.kernel)
     table.record["command"] = request.command
     for path in request.paths:
         table.clip = str(path)
-        table.first_steps[table.clip] = 0  # files have numbers of their own
+        table.first_steps[table.clip] = 0  # # keep the step numbers given in the files
         for call in read_calls(path, request.tokens, request.layout, request.device):
             table(call)
     if not request.paths:
-        from oasis.data import clips  # here, because stored attentions need no PyAV
+        from oasis.data import clips  # # imported lazily: saved attention inputs do not need PyAV
 
         cut = request.cut or clips.ClipSelection()
         subject = heads.load(request.model, options=request.diffusers, device=request.device)
@@ -153,15 +153,19 @@ def measure(request: RecallRequest, out: Path) -> Summary:
 def measure_call(
     call: AttentionCall, choose: Choice, size: Sequence[int], share: float, kernel: UserFunction | None = None
 ) -> Iterator[dict[str, Any]]:
-    """Yield a row for each head: means over queries, of which long sequences have only those of some blocks measured.
+    """Yield one row per head, averaged over queries; long sequences use a sample of the query blocks.
 
-    `kept`: share of its attention to the tokens of the grid that the choice keeps; `best`: that of the best choice of
-    as many blocks, `nearest`: of the nearest ones. `density`: share of the blocks that a kernel multiplies, which is
-    also what blocks chosen at random keep. `error`: of the head's output, relative to its length. `needed`: the least
-    density at which the best blocks keep `share`. `needed_ESTIMATE`: at which those of an estimate do. `window`: the
-    smallest window of cubes that does. `on_KIND`: attention to tokens outside the grid, which are never skipped. Blocks
-    that the model itself masks, such as those after the queries in causal attention, do not count. With a `kernel`,
-    the numbers of `kernels.errors`, and `kernel_mismatch`: its error against exact attention to what is chosen.
+    `kept` is the fraction of the attention mass on grid tokens that the choice retains; `best` and `nearest` are the
+    same for as many of the best and of the nearest blocks. `density` is the fraction of blocks that a kernel computes,
+    which is also the mass that random blocks retain. `error` is the relative error of the head's output.
+
+    `needed` is the lowest density at which the best blocks retain `share`, and `needed_ESTIMATE` is the same for blocks
+    ranked by an estimate. `window` is the smallest window of cubes that retains `share`. `on_KIND` is the mass on
+    tokens outside the grid, which are never skipped. Blocks that the model itself masks, as in causal attention, are
+    not counted.
+
+    With a `kernel`, rows also have the values of `kernels.errors` and `kernel_mismatch`, the kernel's error against
+    exact attention to the chosen keys.
     """
     if not all(bool(torch.isfinite(x).all()) for x in (call.query, call.key, call.value)):
         raise UserError(
@@ -193,7 +197,7 @@ def measure_call(
 
 
 def _spread_blocks(blocks: Blocks, keys: int, with_last: bool) -> list[int]:
-    """Return the blocks of queries to measure, all or some that are spread evenly; kernels go wrong at the last."""
+    """Return evenly spaced query blocks to measure. `with_last` includes the last, where kernels tend to fail."""
     count = blocks.queries.count
     size = int(blocks.queries.of_token.bincount().max())
     number = min(count, max(LEAST_BLOCKS, PAIRS // (keys * size)))
@@ -202,7 +206,7 @@ def _spread_blocks(blocks: Blocks, keys: int, with_last: bool) -> list[int]:
 
 
 class _QueryBlock(NamedTuple):
-    """A block of queries: which keys the choice shows to them, and how each estimate scores the blocks of keys."""
+    """A query block, with the keys that the choice leaves visible and each estimate's key block scores."""
 
     number: int
     tokens: Int[Tensor, "r"]
@@ -213,7 +217,7 @@ class _QueryBlock(NamedTuple):
 def _mean_over_queries(
     call: AttentionCall, choose: Choice, blocks: Blocks, chosen: Sequence[int], output: Tensor | None
 ) -> tuple[dict[str, Tensor], int]:
-    """Return the means of what `_measure_block` gives over some blocks of queries, and how many queries these are."""
+    """Average `_measure_block` over the chosen query blocks; also return the number of queries."""
     estimates = {name: unmasked_scores(ESTIMATES[name][0], call, blocks, chosen) for name in ENGINE_ESTIMATES}
     sums: dict[str, Any] = defaultdict(float)
     measured = 0
@@ -234,9 +238,9 @@ def _mean_over_queries(
 def _measure_block(
     call: AttentionCall, heads: slice, block: _QueryBlock, blocks: Blocks, output: Tensor | None
 ) -> dict[str, Float[Tensor, "heads ..."]]:
-    """Return the numbers of `measure_call` for the queries of a block, as means over the batch.
+    """Compute the values of `measure_call` for one query block, averaged over the batch.
 
-    Errors are still squares, and `needed` is what is kept at every density. `output`: that of a kernel.
+    Errors are still squared, and `needed` holds the retained mass at every density. `output` is the kernel's output.
     """
     where = grid_tokens(call)
     attention = call.scores(block.tokens + where.start, heads).softmax(dim=-1)
@@ -257,7 +261,7 @@ def _measure_block(
     best = of_blocks.sort(dim=-1, descending=True).values.cumsum(-1)
     distances = blocks.distances(block.number).masked_fill(~unmasked, torch.inf)
     nearest = of_blocks[..., distances.argsort(stable=True)].cumsum(-1)
-    # At the same share of the unmasked blocks, so that blocks of queries which see few and many have one mean.
+    # # Index by fraction of unmasked blocks, so that query blocks with few and many visible keys can be averaged.
     last = -(-torch.arange(1, blocks.count + 1, device=best.device) * unmasked.sum() // blocks.count) - 1
     numbers |= {
         "kept": (weights * kept[..., where].sum(dim=-1, keepdim=True)).sum(dim=(-2, -1)),
@@ -288,14 +292,14 @@ def _sum_of_first(sums: Float[Tensor, "b heads blocks"], count: Int[Tensor, "b h
 
 
 def window_sizes(count: int) -> list[int]:
-    """Return the sizes that a window may have along an axis: odd numbers of cubes, or all."""
+    """Return the allowed window sizes along an axis: odd numbers of cubes, or the whole axis."""
     return sorted({*range(1, count, 2), count})
 
 
 def _mass_in_windows(
     of_blocks: Float[Tensor, "b heads blocks"], blocks: Blocks, block: int
 ) -> Float[Tensor, "b heads t h w"]:
-    """Return the attention inside windows of every size around a cube; at a border they move inwards."""
+    """Return the attention mass in windows of every size around a cube; windows shift inwards at borders."""
     inside = []
     for count, at in zip(blocks.shape, torch.unravel_index(torch.tensor(block), blocks.shape), strict=True):
         centres = [min(max(int(at), size // 2), max(count - 1 - size // 2, 0)) for size in window_sizes(count)]

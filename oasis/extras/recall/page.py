@@ -21,13 +21,13 @@ COMPARED = {
     "nearest": "the nearest blocks",
     "density": "random blocks",
 }
-"""Columns of recall.csv that say how much of the attention is kept, and their names."""
+"""The retained-mass columns of recall.csv and their labels."""
 WORST = 5
-"""Heads that are named."""
+"""Number of worst heads to list."""
 
 
 def write_page(folder: Path, rows: pd.DataFrame, record: Mapping[str, Any], share: float) -> Summary:
-    """Write the chapter into the folder of recall.csv; `share` is what budgets keep."""
+    """Write the page next to recall.csv. `share` is the attention mass that budgets retain."""
     columns = [*COMPARED, "error", "needed"]
     by_clip = rows.groupby("clip")[columns].mean()
     means = {name: mean_with_interval(by_clip[name]) for name in columns}
@@ -59,13 +59,13 @@ def write_page(folder: Path, rows: pd.DataFrame, record: Mapping[str, Any], shar
 
 
 def draw_choices(means: Mapping[str, Mean]) -> Figure:
-    """Draw what is kept by the choice, and by others of the same density."""
+    """Plot the mass retained by the choice and by baselines of the same density."""
     rows = pd.DataFrame([{"row": text, **means[name]._asdict()} for name, text in COMPARED.items()])
     return charts.interval_dots(rows, zero=False, xlabel="share of attention mass retained", xlim=(0, 1.02))
 
 
 def draw_heads(heads: pd.DataFrame) -> Figure:
-    """Draw for every layer and head what the choice keeps, what the best one would, and how many blocks it needs."""
+    """Plot, per layer and head, the mass retained by the choice and by the best choice, and the density needed."""
     panels = {
         "kept": "retained by this choice",
         "best": "retained by the best choice",
@@ -76,7 +76,7 @@ def draw_heads(heads: pd.DataFrame) -> Figure:
 
 
 def draw_steps(rows: pd.DataFrame) -> Figure:
-    """Draw over denoising steps what is kept, and how many blocks heads need."""
+    """Plot the retained mass and the required density over denoising steps."""
     means = rows.groupby("step")[[*COMPARED, "needed"]].mean().rename(columns={**COMPARED, "needed": "blocks needed"})
     lines = means.reset_index().melt("step", var_name="series").rename(columns={"step": "x"})
     return charts.line_chart(lines, xlabel="denoising step", ylabel="share", ylim=(0, 1.02))

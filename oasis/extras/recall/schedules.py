@@ -13,7 +13,7 @@ from oasis.errors import UserError
 from oasis.routing import densities
 
 SERVED = 0.9
-"""Share of the heads of a layer or step that must get what they need; engines give all of them the same."""
+"""Fraction of the heads in a layer or step whose need must be met; engines use one density for all."""
 DENSE = 0.5
 """Density above which a layer or step stays dense, because a sparse kernel saves nothing there."""
 DENSITIES = tuple(percent / 100 for percent in range(1, round(100 * DENSE) + 1))
@@ -21,9 +21,10 @@ DENSITIES = tuple(percent / 100 for percent in range(1, round(100 * DENSE) + 1))
 
 @dataclass(frozen=True, eq=False)
 class Needs:
-    """What heads need in a run: the rows of recall.csv, and the `blocks` with which they were measured.
+    """The densities that heads need in a run, from the rows of recall.csv measured with `blocks`.
 
-    The run has `run_steps` updates, by default those that were measured. ValueError if it lacks one that was.
+    The run has `run_steps` updates, by default the number measured. Raises `UserError` if a measured step is outside
+    the run.
     """
 
     rows: pd.DataFrame
@@ -44,16 +45,16 @@ class Needs:
         return range(self.run_steps or self.rows["step"].nunique())
 
     def for_run(self, values: Float[np.ndarray, "measured *rest"]) -> Float[np.ndarray, "run *rest"]:
-        """Return values for every step of the run; one between two that were measured gets the larger of both."""
+        """Expand values to every step of the run; an unmeasured step gets the larger of its measured neighbours."""
         measured = sorted(self.rows["step"].unique()) if self.run_steps else self.steps
         return densities.for_run(values, measured, self.steps)
 
     def of(self, column: str) -> "pd.Series[float]":
-        """Return a density by step of the run, layer and head; of several clips the one that needs most counts.
+        """Return a density column indexed by step, layer and head, taking the maximum over clips.
 
-        A head that was not measured in some step needs what it does most in the others.
+        A head that was not measured at some step gets its maximum over the other steps.
         """
-        column = column if column in self.rows else "needed"  # rows of older versions know the best blocks alone
+        column = column if column in self.rows else "needed"  # # older versions recorded only `needed`
         table = self.rows.pivot_table(column, "step", ["layer", "head"], "max")
         values = self.for_run(table.fillna(table.max()).to_numpy())
         places = [(step, layer, head) for step in self.steps for layer, head in table.columns]
@@ -61,7 +62,7 @@ class Needs:
 
 
 class Schedule(NamedTuple):
-    """In these `steps` all but the `dense_layers` keep this `density` of the blocks; all else is dense."""
+    """During `steps`, all layers except `dense_layers` run at `density`; everything else is dense."""
 
     density: float
     steps: range
@@ -85,11 +86,11 @@ def cheapest(
     to_the_end: bool = False,
     first_layers: bool = False,
 ) -> Schedule:
-    """Return a schedule that skips many blocks, and gives `SERVED` of the heads of each sparse step and layer enough.
+    """Return the cheapest schedule found that satisfies `SERVED` of the heads in each sparse step and layer.
 
-    `heads`: the densities of `Needs.of`. `allowed`: those to try. `to_the_end`: whether sparse steps must reach to the
-    last. `first_layers`: whether only the first layers can be dense; otherwise the neediest are. Where nothing can be
-    skipped, the density is 1, and no step is sparse.
+    `heads` comes from `Needs.of`, and `allowed` lists the densities to try. With `to_the_end`, the sparse steps must
+    include the last step. With `first_layers`, only leading layers can be dense; otherwise the most demanding layers
+    are. If nothing can be skipped, the density is 1 and no step is sparse.
     """
     table = heads.unstack("head")
     layers = table.index.unique("layer").to_numpy()
@@ -108,9 +109,9 @@ def cheapest(
 def _sparse_parts(
     spare: Float[np.ndarray, "steps layers"], order: Int[np.ndarray, "layers"], to_the_end: bool
 ) -> Iterator[tuple[range, Int[np.ndarray, "sparse"]]]:
-    """Yield steps and layers that may be sparse together, with ever more of the layers in `order` left dense.
+    """Yield feasible pairs of sparse steps and layers, leaving a growing prefix of `order` dense.
 
-    `spare`: how many more heads may get too little; negative where too many do.
+    `spare` is the number of further heads that may be underserved; it is negative where too many are.
     """
     for dense in range(len(order)):
         sparse = order[dense:]
@@ -121,6 +122,6 @@ def _sparse_parts(
 
 
 def _runs(marked: Bool[np.ndarray, "steps"]) -> list[range]:
-    """Return the runs of neighbouring steps that are marked."""
+    """Return the ranges of consecutive marked steps."""
     edges = np.flatnonzero(np.diff(marked, prepend=False, append=False)).tolist()
     return list(itertools.starmap(range, zip(edges[::2], edges[1::2], strict=True)))

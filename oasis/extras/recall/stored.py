@@ -22,11 +22,11 @@ _NUMBERS = {"layer": re.compile(r"(?i)(?:layer|block)s?\D?(\d+)"), "step": re.co
 def read_calls(
     path: Path, tokens: Tokens | None = None, layout: Layout = "hnd", device: str = "cpu"
 ) -> Iterator[AttentionCall]:
-    """Yield the attentions of a file or of all files in a folder, by step and layer; one file is in memory at a time.
+    """Yield the attention calls in a file or folder, ordered by step and layer, loading one file at a time.
 
-    A file holds tensors q, k and v, or several such triples under names like `step3.layer7.q`. Numbers of steps and
-    layers are read from these names and from the file's; without any, layers are numbered as they come. `layout`: the
-    order of heads, tokens and channels; a batch may stand before them. ValueError names the file and what is allowed.
+    A file holds tensors q, k and v, or several such triples with names like `step3.layer7.q`. Step and layer numbers
+    are parsed from the tensor and file names; unnumbered layers are counted in order. `layout` is the order of the
+    head, token and channel axes, which may follow a batch axis. Raises `UserError` for an invalid file.
     """
     paths = [path] if path.is_file() else [file for file in sorted(path.iterdir()) if file.suffix in SUFFIXES]
     if not paths:
@@ -48,7 +48,7 @@ def read_calls(
 
 
 def _read_triples(file: Path) -> dict[str, dict[str, Tensor]]:
-    """Return q, k and v by what stands before them in their names; ValueError if there are none, or one is missing."""
+    """Return q, k and v grouped by name prefix. Raises `UserError` if there is no triple or one is incomplete."""
     triples: dict[str, dict[str, Tensor]] = {}
     for name, tensor in tensors.read(file).items():
         if match := _NAME.match(name):
@@ -61,7 +61,7 @@ def _read_triples(file: Path) -> dict[str, dict[str, Tensor]]:
 
 
 def _numbers_in(name: str) -> tuple[int, int]:
-    """Return the numbers of the step and of the layer that a name holds, -1 for none."""
+    """Parse the step and layer numbers from a name; a missing number is -1."""
     matches = [_NUMBERS[kind].search(name) for kind in ("step", "layer")]
     step, layer = (int(match[1]) if match else -1 for match in matches)
     return step, layer
@@ -81,7 +81,7 @@ def _arrange(tensor: Tensor, layout: Layout, where: str) -> Tensor:
 def _make_call(
     query: Tensor, key: Tensor, value: Tensor, where: str, step: int, layer: int, tokens: Tokens | None
 ) -> AttentionCall:
-    """Return an attention; keys and values of grouped queries are repeated."""
+    """Build an attention call, repeating keys and values for grouped-query attention."""
     groups, rest = divmod(query.shape[1], key.shape[1])
     key, value = (x.repeat_interleave(max(groups, 1), dim=1) if groups != 1 else x for x in (key, value))
     count = query.shape[2]
@@ -108,7 +108,7 @@ def _make_call(
 
 
 def parse_tokens(text: str) -> Tokens:
-    """Return what lies in a sequence from a text such as `text=256,video=13x30x45`; ValueError if it does not fit."""
+    """Parse a sequence layout such as `text=256,video=13x30x45`. Raises `UserError` if it is malformed."""
     parts = dict(part.partition("=")[::2] for part in text.split(","))
     if not all(re.fullmatch(r"\d+(x\d+x\d+)?", size) for size in parts.values()):
         raise UserError(

@@ -9,13 +9,14 @@ import pandas as pd
 from oasis.extras.recall.choices import ALL
 
 ROUNDING, LEAST_ROUNDING = 3, 1e-4
-"""A kernel may be off by so many times what dense attention is in the same precision, and by this in any."""
+"""Kernel tolerance: a multiple of dense attention's rounding error at the same precision, and a lower bound."""
 
 
 class Summary(NamedTuple):
-    """The result in a line, and one more for a kernel, and the share of the attention that the choice keeps on average.
+    """The summary text (one line, plus one for a kernel) and the mean attention mass that the choice retains.
 
-    `error`: the largest of any head's output, that of the kernel if there is one; infinite if that gave NaN.
+    `error` is the largest output error of any head. With a kernel it is the kernel's error, and infinite if the kernel
+    returned NaN.
     """
 
     line: str
@@ -24,13 +25,13 @@ class Summary(NamedTuple):
 
 
 def summarize(rows: pd.DataFrame, lines: Sequence[str]) -> Summary:
-    """Return some lines with the numbers by which a run passes or fails."""
+    """Combine the summary lines with the values that decide whether a run passes."""
     errors = rows["kernel_error"].fillna(math.inf) if "kernel_error" in rows else rows["error"]
     return Summary("\n".join(lines), float(rows.groupby("clip")["kept"].mean().mean()), float(errors.max()))
 
 
 def summary_without_page(rows: pd.DataFrame, record: Mapping[str, Any]) -> Summary:
-    """Return the summary of the light package, which draws nothing."""
+    """Return the summary for the light package, which has no plotting dependencies."""
     means = rows.groupby("clip")[["kept", "best", "density"]].mean().mean()
     line = (
         f"It retains {means['kept']:.0%} of the attention mass with {means['density']:.0%} of the blocks; the best "
@@ -41,7 +42,7 @@ def summary_without_page(rows: pd.DataFrame, record: Mapping[str, Any]) -> Summa
 
 
 def describe_kernel(rows: pd.DataFrame, record: Mapping[str, Any]) -> list[str]:
-    """Return a line on what the kernel of a run does to the output of heads; none without a kernel."""
+    """Return a line that describes the kernel's output error, or no lines if there is no kernel."""
     if "kernel" not in record:
         return []
     name = record["kernel"]
