@@ -16,15 +16,15 @@ from oasis.extras.references.sketch import Content, Sketch
 
 SUFFIXES = (".npy", ".safetensors", ".pt", ".pth")
 RANGE = "range of values"
-"""The name under which the form of an array says what its numbers mean."""
+"""The key in `form` that holds an array's value range."""
 LATENT_SCALE = 50.0
-"""Latents have a spread of about 1, grey levels one of about 50."""
+"""Scales latents (standard deviation about 1) to match grey levels (about 50)."""
 _LATENTS = "latents"
 _FLOAT_RANGES = {"0 to 1": (0, 1), "-1 to 1": (-1, 1), "0 to 255": (0, 255)}
 _TYPES = {"Double": "f8", "Float": "f4", "Half": "f2", "BFloat16": "u2", "Long": "i8", "Int": "i4", "Short": "i2"}
 _TYPES |= {"Char": "i1", "Byte": "u1", "UInt16": "u2"}
 _TYPES |= {"F64": "f8", "F32": "f4", "F16": "f2", "BF16": "u2", "U8": "u1", "U16": "u2"}
-"""What torch calls its storages, and safetensors its tensors, as types of NumPy."""
+"""NumPy dtypes for PyTorch storage names and safetensors dtype names."""
 
 
 class Frames(NamedTuple):
@@ -35,17 +35,17 @@ class Frames(NamedTuple):
 
 
 def read_array_file(path: Path) -> Frames:
-    """Return the frames in a file, without opacity; errors as in `content_of_file`."""
+    """Return the frames in a file, without alpha; see `content_of_file` for errors."""
     return _without_opacity(content_of_file(path))
 
 
 def frames_of_object(video: Any) -> Frames:
-    """Return the frames of what `content_of_object` takes, without opacity."""
+    """Like `content_of_object`, but return only the frames, without alpha."""
     return _without_opacity(content_of_object(video))
 
 
 def frames_of_array(array: Shaped[ndarray, "..."]) -> Frames:
-    """Return the frames of what `content_of_array` takes, without opacity."""
+    """Like `content_of_array`, but return only the frames, without alpha."""
     return _without_opacity(content_of_array(array))
 
 
@@ -55,7 +55,7 @@ def _without_opacity(content: Content) -> Frames:
 
 
 def content_of_file(path: Path, like: Sketch | None = None) -> Content:
-    """Return the run in a file; ValueError, with the path in it, if it holds no array, or several."""
+    """Read a run from a file. Raises `UserError` unless the file holds exactly one array."""
     try:
         if path.suffix.lower() == ".npy":
             array = np.load(path, allow_pickle=False)
@@ -84,7 +84,7 @@ def content_of_object(video: Any, like: Sketch | None = None) -> Content:
 
 
 def _to_numpy(video: Any) -> ndarray:
-    if hasattr(video, "detach"):  # a tensor of torch, perhaps on a GPU, perhaps in bfloat16, which NumPy lacks
+    if hasattr(video, "detach"):  # # a PyTorch tensor, possibly on a GPU or in bfloat16, which NumPy lacks
         video = video.detach().cpu()
         if video.is_floating_point():
             video = video.float()
@@ -96,12 +96,12 @@ def _to_numpy(video: Any) -> ndarray:
 
 
 def content_of_array(array: Shaped[ndarray, "..."], like: Sketch | None = None) -> Content:
-    """Return the run in an array whose axes are found by their lengths.
+    """Read a run from an array, inferring the axes from their lengths.
 
-    Three channels are an image, first, second or last: integers of 8 or 16 bits, which may have opacity, too, or
-    floats from 0 to 1, from -1 to 1, or to 255. Floats with other numbers of channels are latents: channels, frames,
-    rows, columns. The range of floats is guessed from their extremes, unless the range of `like`, another run of the
-    same prompt, fits better.
+    An axis of three channels (first, second or last) means images: 8-bit or 16-bit integers, optionally with alpha, or
+    floats in [0, 1], [-1, 1] or [0, 255]. Floats with any other channel count are latents of shape (channels, frames,
+    height, width). The float range is guessed from the extremes, unless the range of `like`, another run of the same
+    prompt, fits better.
     """
     shape = array.shape
     while array.ndim > 4 and array.shape[0] == 1:  # a batch of one
@@ -137,18 +137,18 @@ def _channels_last(array: Shaped[ndarray, "..."]) -> Shaped[ndarray, "t h w c"]:
 
 
 def range_of(run: Sketch) -> str | None:
-    """Return how the numbers of a run were read, such as "-1 to 1"; None for videos and images."""
+    """Return the value range that a run was read with, such as "-1 to 1"; None for video and image files."""
     return _LATENTS if run.latent else run.form.get(RANGE)
 
 
 def _content_of_floats(frames: Shaped[ndarray, "t h w c"], like: Sketch | None) -> Content:
-    """Return images in the range that their values suggest, or latents."""
+    """Interpret floats as images in the range that their values suggest, or as latents."""
     guessed = _guess_range(frames)
     content = _in_range(frames, guessed)
     other = range_of(like) if like else None
     if like is None or other == guessed or other not in (_LATENTS, *_FLOAT_RANGES) or frames.shape[-1] not in (1, 3):
         return content
-    # A single pixel can tip the guess. If the range really changed, the guess gives the usual brightness, and stays.
+    # # One pixel can flip the guess. If the range really changed, the guess matches the usual brightness and wins.
     usual = float(like.looks[:, : like.shape[3]].mean())
     return min(content, _in_range(frames, other), key=lambda each: abs(float(np.asarray(each.frames).mean()) - usual))
 
@@ -159,7 +159,7 @@ def _guess_range(frames: Shaped[ndarray, "t h w c"]) -> str:
         return _LATENTS
     if high >= 2:
         return "0 to 255"
-    return "-1 to 1" if low < -0.25 else "0 to 1"  # networks overshoot a little, so a few values below 0 say nothing
+    return "-1 to 1" if low < -0.25 else "0 to 1"  # # networks overshoot, so slightly negative values are ignored
 
 
 def _in_range(frames: Shaped[ndarray, "t h w c"], name: str) -> Content:
@@ -173,7 +173,7 @@ def _in_range(frames: Shaped[ndarray, "t h w c"], name: str) -> Content:
 
 
 def _read_values(data: bytes, kind: str) -> Shaped[ndarray, "n"]:
-    """Return stored numbers; NumPy has no bfloat16, whose bits are the upper half of a float32."""
+    """Decode raw values. NumPy has no bfloat16, so it is widened to the upper half of a float32."""
     values = np.frombuffer(data, _TYPES[kind])
     return (values.astype(np.uint32) << 16).view(np.float32) if kind in ("BFloat16", "BF16") else values
 
@@ -203,7 +203,7 @@ def _read_pt(path: Path) -> dict[str, ndarray]:
 
 
 class _Tensors(pickle.Unpickler):
-    """Reads tensors as arrays, plain values as they are, and refuses everything else."""
+    """An unpickler that loads tensors as arrays, allows plain values, and rejects everything else."""
 
     def __init__(self, file: io.BytesIO, archive: zipfile.ZipFile, folder: str) -> None:
         super().__init__(file)
@@ -224,7 +224,7 @@ class _Tensors(pickle.Unpickler):
 
 
 def _strided(storage: ndarray, offset: int, size: Sequence[int], stride: Sequence[int], *_: Any) -> ndarray:
-    """Return a tensor's values; ValueError if it would reach beyond its storage."""
+    """Rebuild a tensor as an array. Raises `UserError` if it is empty or extends beyond its storage."""
     last = offset + sum((length - 1) * step for length, step in zip(size, stride, strict=True))
     if offset < 0 or min(stride, default=0) < 0 or min(size, default=1) < 1 or last >= len(storage):
         raise UserError("the tensor is empty, or larger than its stored data")

@@ -13,20 +13,20 @@ from oasis.errors import UserError
 from oasis.extras.references import noise
 
 ROUNDING = 1e-5
-"""Differences of so small a part are as good as none."""
+"""Relative differences below this are negligible."""
 SPREAD = 5.0
-"""Nothing is known of how far attention usually lies apart before references are seen."""
+"""A wide prior, since the typical distance between traces is unknown without references."""
 
 
 class Trace(NamedTuple):
-    """What every attention of a run gave, in the order in which they ran: its name, and some numbers."""
+    """The name and summary values of every attention call of a run, in execution order."""
 
     names: tuple[str, ...]
     values: Float32[ndarray, "attentions numbers"]
 
 
 def read_trace(path: Path) -> Trace:
-    """Return a trace; ValueError for files of another kind."""
+    """Read a trace. Raises `UserError` if the file is not a valid trace."""
     try:
         with np.load(path, allow_pickle=False) as stored:
             trace = Trace(tuple(stored["names"].tolist()), stored["values"])
@@ -40,7 +40,7 @@ def read_trace(path: Path) -> Trace:
 
 
 def first_difference(references: Sequence[Trace], new: Trace) -> str:
-    """Return the name of the first attention that differs beyond the noise, "" if none does or too few are known."""
+    """Return the name of the first call that differs beyond noise; "" if none does or references are too few."""
     names = [name for name in new.names if all(name in each.names for each in references)]
     if len(references) < noise.LEAST or not names:
         return ""

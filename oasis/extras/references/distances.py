@@ -11,22 +11,22 @@ from numpy import ndarray
 from oasis.extras.references.sketch import SCALES, Sketch
 
 CELL = 4
-"""Side of the squares of small images, in their pixels, of which the one that differs most counts as `place`."""
+"""Cell size in thumbnail pixels; the `place` distance is that of the most different cell."""
 _BESIDE = 4
-"""Columns on either side whose median a seam stands out from."""
+"""A seam is measured against the median of this many columns on either side."""
 COLOUR = 0.13
 CONTRAST = 0.075
 SHARPNESS = 0.0055
 STEP = 0.0075
-"""By how much runs of one prompt usually differ in what `Sketch.looks` holds: measured on Wan2.1, see reports/noise."""
+"""Typical differences in `Sketch.looks` between runs of one prompt, measured on Wan2.1; see reports/noise."""
 
 
 class Way(NamedTuple):
-    """A way to tell two runs apart.
+    """One kind of distance between two runs.
 
-    `what`: what it says, in words. `least`: distances below count as this, so that references which are nearly the same
-    do not make everything else a change. `usual`, `spread`: the logarithm of distances between runs of one prompt, and
-    how much it differs from prompt to prompt. `distance`: of two runs, for ways that are not in `WAYS`.
+    `what` describes it. `least` is a lower bound on distances, so that nearly identical references do not make every
+    other run look changed. `usual` and `spread` are the mean log distance between runs of one prompt and its variation
+    across prompts. `distance` is the distance function, for kinds that are not in `WAYS`.
     """
 
     what: str
@@ -44,18 +44,18 @@ WAYS = {
     "place": Way("the content of one region", 2.0, 3.6, 1.5),
     "seams": Way("seams between columns or rows, such as tile borders", 0.1, -2.1, 1.0),
 }
-"""All are scaled alike by whoever compares: how far, against how far references are from each other."""
+"""Each distance is judged relative to the same distance among the references."""
 OPACITY_WAYS = {name: WAYS[name] for name in ("pixels", "place")}
-"""Those for alpha channels, whose mean and sharpness drift with the outline of what is opaque."""
+"""The distances for alpha channels, whose mean and sharpness drift with the outline of the opaque area."""
 
 
 def usual_differences(channels: int) -> Float[ndarray, "looks"]:
-    """Return by how much the numbers of `Sketch.looks` usually differ."""
+    """Return the typical difference of each feature in `Sketch.looks`."""
     return np.repeat([COLOUR, CONTRAST, SHARPNESS, STEP], [channels, 1, 3 * SCALES, 1])
 
 
 def log_distances(one: Sketch, other: Sketch, ways: Mapping[str, Way] = WAYS) -> Float[ndarray, "ways"]:
-    """Return the logarithms of the distances between two runs of one size; `ways` begin with `WAYS`."""
+    """Return the log distances between two runs of the same size. `ways` must start with `WAYS`."""
     scale = usual_differences(one.shape[3])
     looks = np.abs(one.looks.astype(np.float64) - other.looks) / scale
     mean = np.abs(one.looks.mean(axis=0, dtype=np.float64) - other.looks.mean(axis=0, dtype=np.float64)) / scale
@@ -82,7 +82,7 @@ def opacity_distances(one: Sketch, other: Sketch) -> Float[ndarray, "ways"]:
 
 
 def in_cells(squares: Shaped[ndarray, "t h w c"]) -> Float[ndarray, "t rows columns"]:
-    """Return the means over squares of `CELL` pixels; smaller ones at the borders count as whole."""
+    """Average over cells of `CELL` x `CELL` pixels; partial cells at the borders count as full cells."""
     for axis in (1, 2):
         edges = np.arange(0, squares.shape[axis], CELL)
         counts = np.diff([*edges, squares.shape[axis]])
@@ -93,14 +93,14 @@ def in_cells(squares: Shaped[ndarray, "t h w c"]) -> Float[ndarray, "t rows colu
 
 
 def lines_standing_out(references: Sequence[Sketch], new: Sketch, side: str) -> list[int]:
-    """Return before which columns or rows the new video has lines that the references lack."""
+    """Return the columns or rows that are preceded by a seam in the new video but not in the references."""
     profiles = [_standing_out(getattr(each, side)) for each in (*references, new)]
     more = profiles[-1] - np.max(profiles[:-1], axis=0)
     return [int(number) + 1 for number in np.flatnonzero(more > max(0.5 * more.max(initial=0), WAYS["seams"].least))]
 
 
 def _standing_out(profile: Float[ndarray, "n"]) -> Float[ndarray, "n"]:
-    """Return by how much every column stands out from those beside it, as a logarithm."""
+    """Return the log ratio of each profile value to the median of its neighbourhood."""
     if len(profile) <= 2 * _BESIDE:
         return np.zeros(len(profile))
     logs = np.log(profile.astype(np.float64) + 0.5)

@@ -15,17 +15,17 @@ from oasis.extras.references.sketch import Sketch, sketch_frames
 Video = Shaped[ndarray, "t h w c"]
 Frame = Float32[ndarray, "h w c"]
 OUTCOMES: dict[Answer, str] = {"changed": "caught", "too few references": "asks for more references", "noise": "missed"}
-"""What an answer of the test means for a fault; the first two fail a test."""
+"""The outcome of an injected fault for each answer; the first two fail a test."""
 
 
 def _repeat(video: Video, number: int, frames: float) -> Frame:
-    """The frame before the middle stands still, in place of those that follow."""
+    """Freeze the frame before the middle, replacing the next `frames` frames."""
     held = max(len(video) // 2 - 1, 0)
     return video[held if held < number <= held + frames else number].astype(np.float32)
 
 
 def _drift(video: Video, number: int, levels: float) -> Frame:
-    """Ever more red and less blue, by `levels` in the last frame."""
+    """Gradually add red and remove blue, reaching `levels` in the last frame."""
     frame = video[number].astype(np.float32)
     shift = levels * (number + 1) / len(video)
     frame[..., :1] += shift
@@ -34,7 +34,7 @@ def _drift(video: Video, number: int, levels: float) -> Frame:
 
 
 def _seam(video: Video, number: int, levels: float) -> Frame:
-    """A step of brightness between two tiles, which fades to both sides and leaves the mean as it is."""
+    """Add a brightness step between two tiles that fades out on both sides and preserves the mean."""
     width = video.shape[2]
     offset = np.arange(width, dtype=np.float32) - width // 2 + 0.5
     step = levels / 2 * np.sign(offset) * np.clip(1 - (np.abs(offset) - 0.5) / (width / 8), 0, 1)
@@ -42,13 +42,13 @@ def _seam(video: Video, number: int, levels: float) -> Frame:
 
 
 def _jump(video: Video, number: int, pixels: float) -> Frame:
-    """The second half lies further to the right."""
+    """Shift the second half of the video to the right."""
     shift = int(pixels) if 0 < len(video) // 2 <= number else 0
     return video[number][:, np.maximum(np.arange(video.shape[2]) - shift, 0)].astype(np.float32)
 
 
 def _blur(video: Video, number: int, percent: float) -> Frame:
-    """Every pixel is mixed with the mean of its four neighbours."""
+    """Blend every pixel with the mean of its four neighbours."""
     frame = video[number].astype(np.float32)
     wide = np.pad(frame, ((1, 1), (1, 1), (0, 0)), mode="edge")
     around = (wide[:-2, 1:-1] + wide[2:, 1:-1] + wide[1:-1, :-2] + wide[1:-1, 2:]) / 4
@@ -56,7 +56,7 @@ def _blur(video: Video, number: int, percent: float) -> Frame:
 
 
 def _patch(video: Video, number: int, percent: float) -> Frame:
-    """A part of the middle frame is black."""
+    """Black out a part of the middle frame."""
     frame = video[number].astype(np.float32)
     if number == len(video) // 2:
         height, width = (max(round(side * (percent / 100) ** 0.5), 1) for side in frame.shape[:2])
@@ -65,7 +65,7 @@ def _patch(video: Video, number: int, percent: float) -> Frame:
 
 
 class Fault(NamedTuple):
-    """A fault in `grades` of a `unit`, the faintest first. `frame`: returns a frame of a video with it."""
+    """A fault with its severities (`grades`, ascending, in `unit`) and a function that renders a faulty `frame`."""
 
     unit: str
     grades: tuple[float, ...]
@@ -80,11 +80,11 @@ FAULTS = {
     "blur": Fault("% of the neighbours", (5, 10, 25, 50), _blur),
     "a black patch in one frame": Fault("% of the frame", (0.25, 1, 4, 16), _patch),
 }
-"""Levels are those of 0..255, and of latents fiftieths."""
+"""Levels are on a scale of 0..255; for latents, one level is 1/50."""
 
 
 class Faulty(NamedTuple):
-    """A video with one grade of a fault: "t h w c", in the type of the good one's grey levels, without opacity."""
+    """A video with a fault at one severity: "t h w c", in the dtype of the original frames, without alpha."""
 
     fault: str
     grade: float
@@ -92,10 +92,10 @@ class Faulty(NamedTuple):
 
 
 def faulty_videos(video: Any, like: Sketch | None = None) -> Iterator[Faulty]:
-    """Yield a path, an array, a tensor or a list of images with every grade of every fault, for a gate of any kind.
+    """Yield copies of a video (path, array, tensor or images) with each fault at each severity, for any test.
 
-    Grades that change nothing, or no more than the one before, are left out: an image repeats no frame.
-    `like`: a sketch that says how to read a float array.
+    Severities that have no effect, or the same effect as the previous one, are skipped; a single image, for example,
+    cannot repeat a frame. `like` is a sketch that determines how a float array is read.
     """
     content = runs.read_content(video, like)
     good = np.stack([frame if content.latent else frame[..., :3] for frame in content.frames])
@@ -120,9 +120,9 @@ def _with_fault(good: Video, fault: Fault, grade: float, latent: bool) -> Video:
 
 @dataclass(frozen=True)
 class Trial:
-    """What a gate says of a `good` video that is called `name`, and its `answers` by fault and grade.
+    """The finding for the `good` video called `name`, and the test's `answers` by fault and severity.
 
-    There are none unless the good video passes, because a gate that fails everything catches nothing.
+    `answers` is empty unless the good video passes, because a test that fails everything detects nothing.
     """
 
     name: str
@@ -144,13 +144,13 @@ class Trial:
         )
 
     def rows(self) -> Iterator[tuple[str, ...]]:
-        """Yield for each fault its name and unit, and its grades with each of the `OUTCOMES` in words, "" for none."""
+        """Yield one row per fault: its name and unit, then the severities for each of `OUTCOMES` ("" if none)."""
         for fault, grades in self.answers.items():
             lists = [", ".join(f"{grade:g}" for grade in grades if grades[grade] == answer) for answer in OUTCOMES]
             yield (f"{fault} ({FAULTS[fault].unit})", *lists)
 
     def lines(self) -> list[str]:
-        """Return a sentence on all faults, and a line for each."""
+        """Return a summary sentence followed by one line per fault."""
         lines = [str(self)]
         for fault, *cells in self.rows():
             parts = [f"{outcome} at {cell}" for outcome, cell in zip(OUTCOMES.values(), cells, strict=True) if cell]
@@ -158,7 +158,7 @@ class Trial:
         return lines
 
     def record(self) -> dict[str, Any]:
-        """Return all of it for JSON."""
+        """Return the trial as a JSON-serializable dict."""
         faults = [
             {"fault": fault, "grade": grade, "unit": FAULTS[fault].unit, "answer": answer}
             for fault, grades in self.answers.items()
@@ -168,7 +168,7 @@ class Trial:
 
 
 def try_faults(prompt: gate.Sketched, video: Any, name: str, others: Sequence[gate.Sketched] = ()) -> Trial:
-    """Return what the test says of the new run of a prompt, `video`, with every fault; `others`: its other prompts."""
+    """Inject every fault into `video`, the prompt's new run, and judge it. `others` are the other prompts."""
     judge = gate.judge_of_prompt(replace(prompt, traces=()), others)
     good = judge(prompt.new)
     answers: dict[str, dict[float, Answer]] = {}

@@ -22,9 +22,9 @@ if TYPE_CHECKING:
 
 
 class References:
-    """The references in a folder; with a list `recorded` new videos are added to them, and the list says so.
+    """The references in a folder. If `recorded` is a list, new videos are recorded and reported in it.
 
-    A list `tried` gets lines on which faults are caught in videos that pass.
+    If `tried` is a list, it receives a report on which faults would be caught in each video that passes.
     """
 
     def __init__(
@@ -36,9 +36,9 @@ class References:
     def check(self, video: Any, prompt: str) -> None:
         """Fail unless a video differs from the references of its prompt by no more than noise.
 
-        `video`: a path, an array, a tensor or a list of images; latents, too. `prompt`: a name, such as
-        "wan-t2v/hiker". Too few references fail, too, because nobody knows whether the video is good, unless it is
-        identical to one.
+        `video` is a path, an array, a tensor or a list of images, and may hold latents. `prompt` is a name such as
+        "wan-t2v/hiker". The check also fails if there are too few references to decide, unless the video is identical
+        to one of them.
         """
         from oasis.extras.references import faults, gate, runs
 
@@ -89,7 +89,7 @@ class References:
         return f"{path}: recorded{doubt}"
 
     def _others(self, prompt: str) -> "list[Sketched]":
-        """Return the sketches of other prompts, which tell how much prompts differ; videos would take too long."""
+        """Load the other prompts' sketches to estimate variation across prompts; videos are too slow to read."""
         from oasis.extras.references import gate, runs
 
         groups: dict[Path, list[Sketch]] = {}

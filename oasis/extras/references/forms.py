@@ -17,7 +17,7 @@ LABELS = {
 
 
 def differences(references: Sequence[Sketch], new: Sketch) -> list[str]:
-    """Return a sentence for each part of its form in which a run is like none of the references that have this part."""
+    """Return a sentence for each metadata property that matches none of the references that have it."""
     sentences = []
     for name, own in new.form.items():
         known = sorted({each.form[name] for each in references if name in each.form})
@@ -33,7 +33,7 @@ def differences(references: Sequence[Sketch], new: Sketch) -> list[str]:
 
 
 def not_compared(references: Sequence[Sketch], new: Sketch) -> Iterator[str]:
-    """Yield a sentence for what a run holds, and the answer says nothing about."""
+    """Yield a note for each part of a run that the comparison does not cover."""
     if new.opacity and not any(each.form for each in references):
         yield (
             "its alpha channel is not compared, because the references were recorded by an older version; record "

@@ -18,17 +18,18 @@ from oasis.extras.references.places import Place, describe_change, find_place
 from oasis.extras.references.sketch import Sketch
 
 STATUSES: dict[Answer, int] = {"noise": 0, "changed": 1, "too few references": 2}
-"""As those of `oasis verify` for same, worse and cannot tell."""
+"""Exit codes, matching those of `oasis verify` for same, worse and cannot tell."""
 _WORST_FIRST: tuple[Answer, ...] = ("changed", "too few references", "noise")
 
 
 @dataclass(frozen=True, kw_only=True)
 class Finding:
-    """What is known of the new video of one prompt.
+    """The test result for the new video of one prompt.
 
-    `references`: how many there are, copies counted once. `more`: how many further ones it takes. `times`: how far the
-    new video lies from them in each of `WAYS`, against how far they lie from each other; `deviations`: the same in
-    standard deviations. `why`: a sentence. `place`: where a change begins; `layer`: the first attention that differs.
+    `references` counts distinct references, and `more` is the number of additional ones needed. `times` is the new
+    video's distance from the references, relative to their distance from each other, for each of `WAYS`; `deviations`
+    is the same in standard deviations. `why` explains the answer, `place` is where a change begins, and `layer` is the
+    first attention call that differs.
     """
 
     prompt: str
@@ -46,7 +47,7 @@ class Finding:
         return f"{self.prompt}: {self.answer}{f': record {self.more} more' if self.more else ''}; {self.why}"
 
     def record(self) -> dict[str, Any]:
-        """Return all of it for JSON."""
+        """Return the finding as a JSON-serializable dict."""
         place = self.place and {
             "first_frame": self.place.first,
             "last_frame": self.place.last,
@@ -85,9 +86,10 @@ class Report:
 
 @dataclass(frozen=True, kw_only=True)
 class Sketched:
-    """A prompt whose runs have been read; `names` are those of the references.
+    """A prompt with the sketches of its runs; `names` are the names of the references.
 
-    `traces`: those of the attention of references and, at the end, of the new run; none if that has none.
+    `traces` holds the attention traces of the references, then that of the new run; it is empty if the new run has
+    none.
     """
 
     name: str
@@ -111,9 +113,9 @@ def read_prompt(prompt: runs.Prompt) -> Sketched:
 
 
 def judge(prompts: Sequence[Sketched], ways: Mapping[str, Way] = WAYS) -> Report:
-    """Return what is known of every prompt, and of all together; ValueError if references of one differ in size.
+    """Judge each prompt and all prompts together. Raises `UserError` if a prompt's references differ in size.
 
-    `ways`: in which videos are compared, `WAYS` and perhaps others behind them.
+    `ways` are the distances to use: `WAYS`, optionally followed by others.
     """
     among = [_among_references(prompt, ways) for prompt in prompts]
     findings = [_judge_with(prompt, among, number, ways)(prompt.new) for number, prompt in enumerate(prompts)]
@@ -134,7 +136,7 @@ def _among_references(prompt: Sketched, ways: Mapping[str, Way]) -> Float[np.nda
 def _judge_with(
     prompt: Sketched, among: Sequence[Float[np.ndarray, "n n ways"]], number: int, ways: Mapping[str, Way]
 ) -> Callable[[Sketch], Finding]:
-    """Return the judge of a prompt; `among`: the distances of the references of all prompts, at `number` its own."""
+    """Return the judge for a prompt. `among` has every prompt's reference distances, this one's at `number`."""
     references = _without_copies(prompt)
     usual = noise.learn_usual(among, number, noise.nothing_known(ways))
 
@@ -147,7 +149,7 @@ def _judge_with(
 
 
 def _without_copies(prompt: Sketched) -> list[Sketch]:
-    """Return the references that differ from each other; ValueError if they are not of one size."""
+    """Return the distinct references. Raises `UserError` if they differ in size."""
     for name, each in zip(prompt.names, prompt.references, strict=True):
         if _size([each]) != _size(prompt.references):
             raise UserError(
@@ -177,7 +179,7 @@ def _judge_prompt(
     usual: noise.Usual,
     ways: Mapping[str, Way],
 ) -> Finding:
-    """Return what is known of a prompt: by size, by form, then by colours and opacity, of which the worse counts."""
+    """Judge a prompt by size, then metadata, then colour and alpha, of which the worse result counts."""
     changed = Finding(prompt=prompt.name, answer="changed", references=len(references), why="")
     if not references:
         return replace(changed, answer="too few references", why="it has no references", more=noise.LEAST)
@@ -205,7 +207,7 @@ def _judge_prompt(
 
 
 def _judge_opacity(prompt: Sketched) -> Finding | None:
-    """Return what is known of the alpha channel, as of a grey video; None unless the run and references have one."""
+    """Judge the alpha channel as a grey video; return None unless the run and a reference both have one."""
     known = [(name, each.opacity) for name, each in zip(prompt.names, prompt.references, strict=True) if each.opacity]
     if prompt.new.opacity is None or not known:
         return None
@@ -224,7 +226,7 @@ def _judge_distances(
     usual: noise.Usual,
     ways: Mapping[str, Way],
 ) -> Finding:
-    """Return what the distances say of a run that has the size and form of its references."""
+    """Judge a run by its distances, given that its size and metadata match the references."""
     count = len(references)
     notes = list(_odd_references(prompt, references, distances.among, usual))
     if copies := len(prompt.references) - count:
@@ -252,7 +254,7 @@ def _judge_distances(
 
 
 def _with_change(finding: Finding, prompt: Sketched, references: Sequence[Sketch], way: str) -> Finding:
-    """Return a finding as changed, with what looks different, where, and from which layer on."""
+    """Mark a finding as changed, adding what differs, where, and the first differing layer."""
     place = find_place(references, prompt.new)
     what = describe_change(references, prompt.new, way, place)
     layer = first_difference(prompt.traces[:-1], prompt.traces[-1]) if prompt.traces else ""
@@ -263,7 +265,7 @@ def _with_change(finding: Finding, prompt: Sketched, references: Sequence[Sketch
 
 
 def _odd_references(prompt: Sketched, references: Sequence[Sketch], among: Any, usual: noise.Usual) -> Iterator[str]:
-    """Yield a sentence for each reference that lies beyond the noise of the others."""
+    """Yield a warning for each reference that is an outlier among the others."""
     if len(references) <= noise.LEAST:
         return
     names = {each.sha256: name for name, each in zip(prompt.names, prompt.references, strict=True)}
@@ -277,7 +279,7 @@ def _odd_references(prompt: Sketched, references: Sequence[Sketch], among: Any, 
 
 
 def _judge_together(findings: Sequence[Finding], ways: Mapping[str, Way]) -> tuple[Answer, str]:
-    """Return the answer for all prompts: small changes may only show over all of them."""
+    """Return the overall answer; small changes may be significant only across all prompts."""
     by_answer = {answer: [each.prompt for each in findings if each.answer == answer] for answer in STATUSES}
     if changed := by_answer["changed"]:
         verb = "differs" if len(changed) == 1 else "differ"
@@ -296,7 +298,7 @@ def _judge_together(findings: Sequence[Finding], ways: Mapping[str, Way]) -> tup
 
 
 def _way_that_all_differ_in(findings: Sequence[Finding], ways: Mapping[str, Way]) -> Way | None:
-    """Return the way in which prompts with enough references together lie furthest beyond the noise, if they do."""
+    """Return the most significant distance pooled over prompts with enough references, or None if all are noise."""
     scored = [list(each.deviations.values()) for each in findings if each.deviations and each.references >= noise.LEAST]
     if len(scored) < 2:
         return None

@@ -1,8 +1,8 @@
 """The decision rule: compare a new video's distance from the references with the distances among the references.
 
-Distances are compared as logarithms. That of two runs is taken for the sum of what is usual for the prompt, of a part
-for each run, because some runs are odd, and of chance. What is usual for a prompt is learned from its references and,
-where these are few, from other prompts; how odd runs are, from how far single references lie from the others.
+Log distances are modelled as the sum of a per-prompt mean, one term per run (some runs are atypical), and a random term
+per pair. The prompt mean is estimated from its references and, if these are few, from other prompts. The run variance
+is estimated from each reference's distance to the others.
 """
 
 import itertools
@@ -19,26 +19,26 @@ from oasis.extras.references.distances import WAYS, Way
 Run = TypeVar("Run")
 Answer = Literal["noise", "changed", "too few references"]
 LEAST = 3
-"""With fewer references nothing is called noise."""
+"""Minimum number of references needed to classify a difference as noise."""
 ODD, CHANCE = 0.25, 0.30
-"""Standard deviations of the parts of a logarithm that belong to a run and to a pair."""
+"""Standard deviations of the per-run and per-pair terms of a log distance."""
 SURE, DOUBTFUL = 4.0, 3.0
-"""Standard deviations beyond which a video is changed, and below which it is noise."""
+"""Thresholds in standard deviations: changed above the first, noise below the second."""
 PRIOR = 12
-"""The built-in spread counts as much as so many references."""
+"""Weight of the built-in spread, as an equivalent number of references."""
 MOST = 30
 """The largest number of references that is ever asked for."""
 
 
 class Distances(NamedTuple):
-    """Logarithms of distances: `among` the references of a prompt, and of the `new` video `to` each of them."""
+    """Log distances `among` the references of a prompt, and from the new video `to` each reference."""
 
     among: Float[ndarray, "n n ways"]
     to: Float[ndarray, "n ways"]
 
 
 class Usual(NamedTuple):
-    """What other prompts tell: the mean logarithm of distances, how much it varies, and how odd runs are (1: usual)."""
+    """The prior from other prompts: mean and spread of log distances, and a noise scale (1 is typical)."""
 
     mean: Float[ndarray, "ways"]
     spread: Float[ndarray, "ways"]
@@ -46,14 +46,14 @@ class Usual(NamedTuple):
 
 
 def nothing_known(ways: Mapping[str, Way] = WAYS) -> Usual:
-    """Return what is taken for usual before any references are seen."""
+    """Return the built-in prior, used before any references are seen."""
     return Usual(np.array([way.usual for way in ways.values()]), np.array([way.spread for way in ways.values()]), 1.0)
 
 
 class Score(NamedTuple):
-    """How far a video lies from references: `times` as far as they are from each other, and by how many `deviations`.
+    """A video's distance from the references, as a ratio to their own (`times`) and in standard `deviations`.
 
-    `more`: how many further references would make it sure that a doubtful one is changed.
+    `more` is the number of additional references needed to confirm a borderline change.
     """
 
     times: Float[ndarray, "ways"]
@@ -64,7 +64,7 @@ class Score(NamedTuple):
 def measure_distances(
     references: Sequence[Run], new: Run | None, distance: Callable[[Run, Run], Float[ndarray, "ways"]], ways: int
 ) -> Distances:
-    """Return how far references, and a new run, lie apart; `distance`: of two runs, in so many ways."""
+    """Compute the distances among references and to a new run. `distance` returns `ways` values per pair."""
     count = len(references)
     among = np.full((count, count, ways), np.nan)
     for one, other in itertools.combinations(range(count), 2):
@@ -74,7 +74,7 @@ def measure_distances(
 
 
 def score_video(distances: Distances, usual: Usual) -> Score:
-    """Return how far the new video lies from the references, in every way."""
+    """Score the new video against the references for every kind of distance."""
     count = len(distances.to)
     expected = usual.mean
     weight, deviation = _weight_and_deviation(count, usual)
@@ -92,9 +92,9 @@ def _mean_among(among: Float[ndarray, "n n ways"]) -> Float[ndarray, "ways"]:
 
 
 def _weight_and_deviation(count: int, usual: Usual) -> tuple[Float[ndarray, "ways"], Float[ndarray, "ways"]]:
-    """Return how much the distances among references count against what is usual, and the deviation that is left.
+    """Return the weight of the references' distances against the prior, and the residual standard deviation.
 
-    The weight is the one that leaves least.
+    The weight minimizes that standard deviation.
     """
     prompt = usual.spread**2
     odd = (ODD * usual.oddness) ** 2
@@ -108,9 +108,9 @@ def _weight_and_deviation(count: int, usual: Usual) -> tuple[Float[ndarray, "way
 
 
 def learn_usual(prompts: Sequence[Float[ndarray, "n n ways"]], number: int, start: Usual) -> Usual:
-    """Return what the references of all prompts tell about prompt `number`; `start` counts as one more prompt.
+    """Estimate the prior for prompt `number` from all references; `start` counts as one more prompt.
 
-    Its own references count in how odd runs are; how far apart they usually lie is that of the others.
+    The prompt's own references contribute to `oddness`; the mean and spread come from the other prompts only.
     """
     others = [among for place, among in enumerate(prompts) if place != number and len(among) > 1]
     means = np.array([_mean_among(among) for among in others]).reshape(-1, len(start.mean))
@@ -123,7 +123,7 @@ def learn_usual(prompts: Sequence[Float[ndarray, "n n ways"]], number: int, star
 
 
 def score_references(among: Float[ndarray, "n n ways"], usual: Usual) -> list[Score]:
-    """Return for each reference how far it lies from the others; nothing for fewer than three."""
+    """Return a leave-one-out score for each reference, or an empty list if there are fewer than three."""
     scores = []
     for number in range(len(among) if len(among) >= LEAST else 0):
         others = [each for each in range(len(among)) if each != number]

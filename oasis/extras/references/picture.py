@@ -19,15 +19,15 @@ from oasis.extras.references.sketch import Sketch
 HEIGHT, WIDEST = 240, 640
 """Size of a frame in the image."""
 MOST = 12
-"""Prompts in the image."""
+"""Maximum number of prompts in the image."""
 _SOFTWARE = "OASIS, oasis verify --references"
-"""What the image says of its origin."""
+"""The PNG Software tag that identifies images written here."""
 _GAP, _LINE, _TEXT = 6, 22, 14
 _HOT = np.array([255, 70, 0], np.float32)
 
 
 class Row(NamedTuple):
-    """A changed prompt: paths and sketches of a reference and of the new video, None for a video in memory."""
+    """A changed prompt, with the path (None if in memory) and sketch of a reference and of the new video."""
 
     prompt: str
     place: Place
@@ -36,7 +36,7 @@ class Row(NamedTuple):
 
 
 def write_picture(path: Path, rows: Sequence[Row]) -> None:
-    """Write the image of up to `MOST` changed prompts as PNG; ValueError if it would replace another file."""
+    """Write a PNG of up to `MOST` changed prompts. Raises `UserError` rather than overwrite an unrelated file."""
     strips = [_draw_row(row) for row in rows[:MOST]]
     width = max(strip.width for strip in strips)
     sheet = Image.new("RGB", (width, sum(strip.height for strip in strips)), "white")
@@ -73,13 +73,13 @@ def _draw_row(row: Row) -> Image.Image:
         left = place * (size[0] + _GAP)
         strip.paste(frame.resize(size), (left, _LINE))
         while len(text) > 3 and draw.textlength(text, font=font) > size[0]:
-            text = text[1:]  # the end tells more
+            text = text[1:]  # # the end of the label is more informative
         draw.text((left, 2), text, fill="black", font=font)
     return strip
 
 
 def _read_frame(path: Path | None, sketch: Sketch, number: int) -> Image.Image:
-    """Return a frame in the size of the image: as it is, or from the sketch where there is no more."""
+    """Return a frame at display size, falling back to the sketch's thumbnail if the frame is unavailable."""
     pixels = None
     number = min(number, sketch.shape[0] - 1)
     if path is not None and not sketch.latent and not path.name.endswith(SKETCH):
@@ -94,9 +94,9 @@ def _read_frame(path: Path | None, sketch: Sketch, number: int) -> Image.Image:
 
 
 def _as_rgb(pixels: Float[ndarray, "h w c"] | UInt8[ndarray, "h w c"], latent: bool) -> UInt8[ndarray, "h w 3"]:
-    """Return pixels as RGB; of latents the mean channel, from its least to its largest value.
+    """Convert pixels to RGB; latents are shown as their channel mean, stretched to the full range.
 
-    What is transparent lies on a chequerboard.
+    Transparent pixels are composited over a chequerboard.
     """
     if latent:
         grey = pixels.astype(np.float32).mean(axis=2, keepdims=True)

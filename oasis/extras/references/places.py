@@ -12,22 +12,22 @@ from oasis.extras.references.distances import in_cells, lines_standing_out, usua
 from oasis.extras.references.sketch import Sketch
 
 TIMES = 2.0
-"""A frame, or a place in it, differs if it does so this many times as much as in any reference."""
+"""A frame or region is changed if it deviates this many times as much as in any reference."""
 USUAL_FRAME, USUAL_PIXELS = 12.0, 8.0
-"""What stands for that with a single reference."""
+"""Assumed reference deviations when there is only one reference."""
 FAINT_PIXELS = 1.0
-"""Grey levels that are never beyond the noise."""
+"""Differences up to this many grey levels are always noise."""
 WHOLE = 0.6
-"""From this part on the region is the whole image."""
+"""A region that covers at least this fraction is reported as the whole frame."""
 NEXT = 4
-"""Frames from the first on that tell the region."""
+"""Number of changed frames, from the first, that determine the region."""
 _ROWS, _COLUMNS = ("top", "middle", "bottom"), ("left", "middle", "right")
 
 
 class Place(NamedTuple):
-    """Where a change begins: its first frame, the last one before the video is as it should be again, and the region.
+    """The location of a change: its first frame, its last frame before the video recovers, and its region.
 
-    `beyond`: how far each place of the first frame differs beyond the noise, from 0 to 1.
+    `beyond` is a map of the excess over the noise at the start of the change, from 0 to 1.
     """
 
     first: int
@@ -62,7 +62,7 @@ def find_place(references: Sequence[Sketch], new: Sketch) -> Place:
         np.stack([each.pictures[each.numbers.index(number)] for number in numbers]).astype(np.float32)
         for each in (*references, new)
     ]
-    times = deviating(slice(None, -1))  # the step to a frame also differs if the frame before does
+    times = deviating(slice(None, -1))  # # omit the temporal difference, which also reacts to the previous frame
     seen = _beyond_references(pictures, lambda difference: np.sqrt(np.square(difference).mean((1, 2, 3))), USUAL_PIXELS)
     times[numbers] = np.maximum(times[numbers], seen)
     if times.max() < 1:
@@ -71,7 +71,7 @@ def find_place(references: Sequence[Sketch], new: Sketch) -> Place:
     first = int(differs.argmax())
     after = ~differs[first:]
     last = first + int(after.argmax()) - 1 if after.any() else count - 1
-    if after.any() and differs[first:].mean() > 0.5:  # it comes and goes, as noise is larger in some frames
+    if after.any() and differs[first:].mean() > 0.5:  # # intermittent, since some frames are noisier
         last = count - 1
     chosen = [place for place, number in enumerate(numbers) if first <= number <= last][:NEXT]
     chosen = chosen or [int(np.abs(np.array(numbers) - first).argmin())]
@@ -82,7 +82,7 @@ def find_place(references: Sequence[Sketch], new: Sketch) -> Place:
 def _beyond_references(
     runs: Sequence[Float[ndarray, "t ..."]], size: Callable[[ndarray], Float[ndarray, "t"]], usual: float
 ) -> Float[ndarray, "t"]:
-    """Return how far the last of some runs differs in each frame, 1 being `TIMES` as much as any of the others does."""
+    """Return the last run's deviation per frame, scaled so that 1 is `TIMES` the largest reference deviation."""
     difference, noise = _difference_and_noise(runs, size, usual)
     near = np.pad(noise, 2, mode="edge")
     noise = np.maximum(np.lib.stride_tricks.sliding_window_view(near, 5).max(axis=1), noise.mean())
@@ -90,7 +90,7 @@ def _beyond_references(
 
 
 def _beyond_in_cells(runs: Sequence[Float[ndarray, "t h w c"]]) -> Float[ndarray, "rows columns"]:
-    """Return by how much the last of some runs differs in each place beyond what the others do, the most being 1."""
+    """Return the last run's excess deviation over the references per cell, normalized to a maximum of 1."""
     difference, noise = _difference_and_noise(runs, lambda pixels: in_cells(np.square(pixels)), USUAL_PIXELS**2)
     left = np.sqrt(np.maximum(difference - TIMES**2 * noise - FAINT_PIXELS**2, 0).mean(axis=0))
     return left / left.max() if left.max() > 0 else left
@@ -99,9 +99,9 @@ def _beyond_in_cells(runs: Sequence[Float[ndarray, "t h w c"]]) -> Float[ndarray
 def _difference_and_noise(
     runs: Sequence[ndarray], size: Callable[[ndarray], ndarray], usual: float
 ) -> tuple[ndarray, ndarray]:
-    """Return how far the last of some runs lies from the mean of the others, and how far one of these does at most.
+    """Return the last run's deviation from the reference mean, and the largest leave-one-out reference deviation.
 
-    `usual` stands for that where there is one alone.
+    With a single reference, `usual` replaces the latter.
     """
     *references, new = runs
     difference = size(new - np.mean(references, axis=0))
@@ -112,7 +112,7 @@ def _difference_and_noise(
 
 
 def _name_region(differs: Bool[ndarray, "rows columns"]) -> str:
-    """Return where the marked places lie, by thirds of the image."""
+    """Name the region of the marked cells, dividing the frame into thirds."""
     if not differs.any() or differs.mean() >= WHOLE:
         return "the whole frame"
     names = []
@@ -130,7 +130,7 @@ def _name_region(differs: Bool[ndarray, "rows columns"]) -> str:
 
 
 def describe_change(references: Sequence[Sketch], new: Sketch, way: str, place: Place) -> str:
-    """Return what looks different, in words; "" where nothing but the image itself does."""
+    """Describe what looks different; return "" if only the image content differs."""
     if way == "seams":
         sides = {"columns": "between columns", "rows": "between rows"}
         lines = {side: lines_standing_out(references, new, side) for side in sides}

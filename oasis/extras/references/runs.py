@@ -17,17 +17,17 @@ from oasis.extras.references.sketch import PICTURES, SCALES, Content, Sketch, sk
 from oasis.video.entries import visible_entries
 
 SKETCH = ".sketch.npz"
-"""How names of files end that hold a sketch instead of the frames."""
+"""Suffix of files that hold a sketch instead of frames."""
 ATTENTION = ".attention.npz"
-"""How names of files end that `oasis.heads.AttentionTrace` writes beside a run."""
+"""Suffix of the files that `oasis.heads.AttentionTrace` writes next to a run."""
 _VERSION = 1
 _PARTS = ("shape", "latent", "looks", "columns", "rows", "pictures", "numbers", "sha256")
 _OPACITY = "opacity_"
-"""Stands before the parts that are those of the alpha channel."""
+"""Key prefix for the arrays of the alpha channel."""
 
 
 class Prompt(NamedTuple):
-    """A prompt, the runs of it that are known to be good, and the new one."""
+    """A prompt with its known-good runs and its new run."""
 
     name: str
     references: list[Path]
@@ -35,10 +35,11 @@ class Prompt(NamedTuple):
 
 
 def find_prompts(references: Path, new: Path) -> list[Prompt]:
-    """Return the prompts of new videos with their references: NEW/PROMPT.mp4, say, and REFERENCES/PROMPT/RUN.mp4.
+    """Match new videos with their references, e.g. NEW/PROMPT.mp4 with REFERENCES/PROMPT/RUN.mp4.
 
-    PROMPT may name folders in folders. Without them, one new video is compared with the runs that lie in REFERENCES.
-    ValueError if a prompt has references and no new video, or two new ones, or if there is none at all.
+    PROMPT may be a nested path. Without prompt folders, a single new video is compared with the runs directly in
+    REFERENCES. Raises `UserError` if there are no new videos, or if a prompt has two, or has references but no new
+    video.
     """
     if not references.is_dir():
         raise UserError(f"{references}: is a file; pass a folder with one subfolder of runs per prompt")
@@ -65,9 +66,9 @@ def find_prompts(references: Path, new: Path) -> list[Prompt]:
 
 
 def hold_out(references: Path) -> list[Prompt]:
-    """Return the prompts in a folder of references, each with the last of its runs that has frames as the new one.
+    """Return the prompts in a reference folder, holding out each one's last run with frames as the new run.
 
-    ValueError if there is no prompt, or one has too few runs to spare one, or only sketches.
+    Raises `UserError` if there are no prompts, or if a prompt has too few runs or only sketches.
     """
     if not references.is_dir():
         raise UserError(f"{references}: is a file; pass a folder with one subfolder of runs per prompt")
@@ -106,7 +107,7 @@ def run_name(path: Path) -> str:
 
 
 def trace_beside(run: Path) -> Path:
-    """Return where the trace of a run's attention would lie: RUN.attention.npz beside RUN.mp4."""
+    """Return the path of a run's attention trace: RUN.attention.npz next to RUN.mp4."""
     return run.with_name(run_name(run) + ATTENTION)
 
 
@@ -123,7 +124,7 @@ def _new_runs(folder: Path, references: Path, prefix: str) -> Iterator[tuple[str
 
 
 def _is_run(path: Path, references: Path | None = None) -> bool:
-    """Return whether a path is a run; a folder of images is none if `references` has folders for them."""
+    """Return whether a path is a run. A folder of images is not, if `references` has a prompt folder for one."""
     if path.is_dir():
         pictures = [each for each in visible_entries(path) if each.is_file() and _is_picture(each)]
         return bool(pictures) and not any(references and (references / each.stem).is_dir() for each in pictures)
@@ -131,7 +132,7 @@ def _is_run(path: Path, references: Path | None = None) -> bool:
         return False
     if _holds_arrays(path):
         return True
-    from oasis.video import containers  # here, because arrays and sketches need no PyAV
+    from oasis.video import containers  # # imported lazily: arrays and sketches do not need PyAV
 
     return _is_picture(path) or containers.is_video(path)
 
@@ -162,7 +163,7 @@ def _prompts_without(folder: Path, found: Collection[str], name: str = "") -> It
 
 
 def sketch_run(path: Path) -> Sketch:
-    """Return the sketch of a run; ValueError, with the path in it, if it cannot be read."""
+    """Return the sketch of a run. Raises `UserError` if it cannot be read."""
     if path.name.endswith(SKETCH):
         return read_sketch(path)
     return sketch_content(read_content(path))
@@ -200,7 +201,7 @@ def sketch_together(references: Sequence[Any], new: Any) -> tuple[list[Sketch], 
 
 
 def read_content(video: Any, like: Sketch | None = None) -> Content:
-    """Return what a path, an array, a tensor or a list of images holds; ValueError for a sketch.
+    """Read a path, an array, a tensor or a list of images. Raises `UserError` for a sketch file.
 
     `like`: see `arrays.content_of_array`.
     """
@@ -211,7 +212,7 @@ def read_content(video: Any, like: Sketch | None = None) -> Content:
         raise UserError(f"{path}: is a sketch, which has no frames; pass a video, images or an array")
     if path.suffix.lower() in arrays.SUFFIXES and path.is_file():
         return arrays.content_of_file(path, like)
-    from oasis.extras.references import videos  # here, because arrays and sketches need no PyAV
+    from oasis.extras.references import videos  # # imported lazily: arrays and sketches do not need PyAV
 
     return videos.content_of_clip(path)
 
@@ -226,7 +227,7 @@ def write_sketch(path: Path, sketch: Sketch) -> None:
 
 
 def read_sketch(path: Path) -> Sketch:
-    """Return a sketch that `write_sketch` wrote; ValueError for other files."""
+    """Read a sketch written by `write_sketch`. Raises `UserError` for any other file."""
     try:
         with np.load(path, allow_pickle=False) as stored:
             if int(stored["version"]) != _VERSION:

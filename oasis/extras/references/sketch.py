@@ -1,8 +1,8 @@
 """Sketches, the compact summaries of runs that are compared: per-frame statistics, seams and thumbnails.
 
-It is some hundred times smaller than the frames, and all that is ever compared: verdicts are the same whether a run is
-kept as a video or as its sketch. The numbers of a frame (`looks`) hardly change where objects of a generated video
-drift from run to run, which moves most pixels; that is why they tell far smaller changes than PSNR does.
+A sketch is several hundred times smaller than the frames. Only sketches are compared, so verdicts are the same whether
+a run is stored as a video or as a sketch. The per-frame statistics (`looks`) are nearly invariant to objects drifting
+between runs, which changes most pixels, so they detect far smaller changes than PSNR does.
 """
 
 import hashlib
@@ -19,24 +19,26 @@ from oasis.errors import UserError
 SCALES = 4
 """Sharpness is measured at full size, a half, a quarter and an eighth."""
 SHORT_SIDE = 32
-"""Of small images, in pixels."""
+"""Short side of the thumbnails, in pixels."""
 PICTURES = 64
-"""Frames of a run that are kept as small images."""
+"""Maximum number of thumbnails per run."""
 FAINT = 0.1
-"""Differences of so many grey levels are as good as none, in logarithms."""
+"""Offset added before taking logarithms; smaller differences in grey levels are negligible."""
 _LUMA = np.array([0.299, 0.587, 0.114], np.float32)
 
 
 @dataclass(frozen=True, kw_only=True)
 class Sketch:
-    """What is compared of a run; numbers are grey levels of 0..255, for latents their own.
+    """The summary of a run that is compared. Values are grey levels in 0..255, or scaled latent values.
 
-    `shape`: frames, rows, columns, channels. `looks`: for every frame the mean of each channel, contrast, logarithms of
-    sharpness across and along columns and of detail at each of `SCALES`, and of the step from the frame before (that of
-    the first is copied). `columns`, `rows`: mean difference between neighbouring columns and rows, in which seams
-    show. `pictures`: small ones, of the frames `numbers`. `sha256`: of all values of the colours.
-    `form`, `overshoot`: as in `Content`; sketches of older versions know no form. `opacity`: the sketch of the alpha
-    channel, None where nothing is transparent.
+    `shape` is (frames, height, width, channels). `looks` holds, per frame, the channel means, the contrast, the log
+    horizontal sharpness, vertical sharpness and detail at each of `SCALES`, and the log difference from the previous
+    frame (the first frame copies the second's). `columns` and `rows` are the mean differences between adjacent columns
+    and rows, which reveal seams.
+
+    `pictures` are thumbnails of the frames in `numbers`, and `sha256` hashes all colour values. `form` and `overshoot`
+    are as in `Content`; sketches from older versions have no `form`. `opacity` is the sketch of the alpha channel, or
+    None if the run is opaque.
     """
 
     shape: tuple[int, int, int, int]
@@ -59,10 +61,10 @@ class Sketch:
 
 
 class Content(NamedTuple):
-    """All that a run holds. `frames`: grey levels of 0..255, perhaps with opacity as a fourth channel, or latents.
+    """A decoded run. `frames` holds grey levels in 0..255, optionally with a fourth alpha channel, or latents.
 
-    `form`: what it says beside them, in words by name, such as its frame rate. `overshoot`: by how many grey levels its
-    values lay outside their range, before they were clipped.
+    `form` holds metadata as strings, such as the frame rate. `overshoot` is how far the values exceeded their range
+    before clipping, in grey levels.
     """
 
     frames: Iterable[Shaped[ndarray, "h w c"]]
@@ -72,7 +74,7 @@ class Content(NamedTuple):
 
 
 def sketch_content(content: Content) -> Sketch:
-    """Return the sketch of a run with its form and opacity, reading its frames once; errors as in `sketch_frames`."""
+    """Sketch a run, including metadata and alpha, in one pass; see `sketch_frames` for errors."""
     if content.latent:
         return sketch_frames(content.frames, latent=True)
     colours, alpha = _Sketcher(), _Sketcher()
@@ -80,7 +82,7 @@ def sketch_content(content: Content) -> Sketch:
         colours.add(frame[..., :3])
         if alpha.looks or (frame.shape[2] == 4 and frame[..., 3].min() < 255):
             opaque = np.full_like(frame[..., :1], 255)
-            while len(alpha.looks) < number:  # the frames before the first that is transparent
+            while len(alpha.looks) < number:  # # backfill the opaque frames before the first transparent one
                 alpha.add(opaque)
             alpha.add(frame[..., 3:] if frame.shape[2] == 4 else opaque)
     return replace(
@@ -92,7 +94,7 @@ def sketch_content(content: Content) -> Sketch:
 
 
 def sketch_frames(frames: Iterable[Shaped[ndarray, "h w c"]], latent: bool = False) -> Sketch:
-    """Return the sketch of a run, reading its frames once; ValueError if there are none, or of several sizes."""
+    """Sketch frames in one pass. Raises `UserError` if there are none or their sizes differ."""
     sketcher = _Sketcher(latent)
     for frame in frames:
         sketcher.add(frame)
@@ -100,7 +102,7 @@ def sketch_frames(frames: Iterable[Shaped[ndarray, "h w c"]], latent: bool = Fal
 
 
 class _Sketcher:
-    """Makes a sketch of frames as they come."""
+    """Builds a sketch incrementally, frame by frame."""
 
     def __init__(self, latent: bool = False) -> None:
         self.latent = latent
@@ -175,7 +177,7 @@ def _halve(planes: Float[ndarray, "c h w"]) -> Float[ndarray, "c h/2 w/2"]:
 
 
 def _shrink(frame: Float[ndarray, "h w c"]) -> Float[ndarray, "y x c"]:
-    """Return the means over areas of a frame, SHORT_SIDE pixels high or wide; smaller frames stay."""
+    """Downscale a frame by area averaging to a short side of `SHORT_SIDE`; smaller frames are unchanged."""
     scale = min(1.0, SHORT_SIDE / min(frame.shape[:2]))
     for axis in (0, 1):
         length = frame.shape[axis]

@@ -14,14 +14,14 @@ from oasis.video.colour import TRANSPARENCY_MESSAGE, colour_of_frame, convert_pi
 from oasis.video.source import clip_info
 
 _HDR = {16: "PQ", 18: "HLG"}
-"""Transfer functions by their code in H.273; all others are shown alike, and encoders name them or not."""
+"""HDR transfer functions by H.273 code. The others display alike and are not tagged consistently."""
 
 
 def content_of_clip(path: Path) -> Content:
-    """Return a video, an image or a folder of images, whose frames are decoded as they are asked for.
+    """Open a video, an image or a folder of images; frames are decoded lazily.
 
-    ValueError, with the path in it, as for `oasis.video.source.frame_arrays`; but frames may be transparent, unless the
-    file keeps opacity as a second video (WebM, AVIF, HEIC).
+    Raises the same errors as `oasis.video.source.frame_arrays`, but allows transparency unless the file stores alpha as
+    a second video stream (WebM, AVIF, HEIC).
     """
     info = clip_info(path)
     first = next(_decode(path))

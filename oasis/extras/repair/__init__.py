@@ -1,5 +1,5 @@
 """`oasis repair`: detect and restore briefly degraded frames of a video.
 
-`find` finds bad frames by their `quality`; `restore` makes them anew from what they still show and from their
-neighbours; `run` writes the video, in which all other frames stay as they are, and `page` shows before and after.
+`find` detects bad frames from their `quality` features, `restore` reconstructs them from their remaining content and
+their neighbours, `run` writes the video with all other frames unchanged, and `page` shows them before and after.
 """

@@ -19,7 +19,7 @@ from oasis.video import cuts, folders, pixels
 from oasis.video.source import Pixels, Source, describe_source, with_missing_pictures
 
 LONGEST_DEFECT = 8
-"""Frames, at most, that are bad one after another; longer stretches are how the video is."""
+"""Maximum number of consecutive bad frames; longer stretches are considered part of the content."""
 SOFT = "details are lost"
 NOISY = "noise"
 RUINED = "the picture is ruined"
@@ -28,38 +28,38 @@ DAMAGED = "damaged in the file"
 MISSING = "there is no such picture"
 COLOURLESS = "its colours are lost"
 SOFT_SHARE = 0.2
-"""Share of the energy of details around it that a soft frame has, at most."""
-_LIGHT_SHARES = 0.6, 1.4  # of the light around it, between which a soft frame lies: it is no fade and no flash
-# Times the noise around it, and the energy beyond that, which a noisy frame has; 60 are 3 grey levels.
+"""A soft frame has at most this fraction of its neighbours' detail energy."""
+_LIGHT_SHARES = 0.6, 1.4  # # brightness range of a soft frame relative to its neighbours; excludes fades and flashes
+# # A noisy frame exceeds its neighbours' noise energy by this factor plus this margin (60 is 3 grey levels).
 _NOISE = (4.0, 60.0)
-_LONGEST_RUIN = 3  # frames, at most, that are ruined one after another within a scene
-# Levels by which neighbours of a ruined part differ at most, and the part from them at least.
+_LONGEST_RUIN = 3  # # maximum number of consecutive ruined frames within a scene
+# # In a ruined region: the maximum difference between the neighbours, and the minimum from them, in levels.
 _ALIKE, _UNLIKE = 8.0, 25.0
-# Share of the image that must be ruined, and how many times more than motion does to frames around it.
+# # Minimum ruined fraction of a frame, and its minimum ratio to the fraction that motion causes in nearby frames.
 _PART, _USUAL = 0.12, 4.0
-_KEPT = 0.27  # share of what its neighbours share that a ruined image still has; one with less is another image
-_TWO_TONES = 0.7  # share of an image that is as light or dark as any of it, if it is drawn in two tones
-_SAME_DRAWING = 0.7  # correlation of the light in two images of one drawing
-_SAME_SCENE = 0.6  # share of the image that is alike before and after a few frames, if it is the same scene
-_LIGHT_LEFT = 20.0  # levels by which the light of an image differs at most that lost only its colours
-_SNOW = 4000.0  # energy even in the calmest parts, of a screen without an image
-_SUDDEN = 0.25  # share of the image that is ruined from the first to the last of many ruined frames, at least
-_MOVING = 0.3  # share of a ruined part that changes from one frame to the next around it, at most
-_FLAT = 12.0  # levels between which a frame lies that shows nothing
-_REPEAT_SHARE = 0.15  # share of the usual change that is left in a repeated frame
-_JUMP = 0.4  # how far the change after a repeated frame lies between that of one frame and that of two, at least
-_LONGEST_FREEZE = 3  # frames, at most, that repeat one after another
-_COLOUR_LEFT = 0.25  # share of the spread of colours around it that a frame without colours has, at most
-_LEAST_COLOUR = 3.0  # spread of colours in levels, below which a video has none to lose
-_FIELD_BALANCES = 0.3, 0.8  # below which every other line of a frame is blank, and above which none is
-_SLOWEST = 0.3  # usual change in levels, below which a repeated frame harms nobody
+_KEPT = 0.27  # # a ruined frame retains this fraction of what its neighbours share; less means a different image
+_TWO_TONES = 0.7  # # minimum fraction of pixels near the brightness extremes in a two-tone image
+_SAME_DRAWING = 0.7  # # minimum luma correlation between two versions of the same drawing
+_SAME_SCENE = 0.6  # # minimum fraction of similar pixels between nearby frames of the same scene
+_LIGHT_LEFT = 20.0  # # maximum luma difference, in levels, of a frame that lost only its colour
+_SNOW = 4000.0  # # noise energy of TV static, even in its flattest blocks
+_SUDDEN = 0.25  # # minimum ruined fraction in the first and last frames of a long ruined run
+_MOVING = 0.3  # # maximum fraction of a ruined region that moves in the surrounding frames
+_FLAT = 12.0  # # maximum contrast of a blank frame, in levels
+_REPEAT_SHARE = 0.15  # # maximum change in a repeated frame, as a fraction of the usual change
+_JUMP = 0.4  # # minimum change after a repeat, on a scale from one frame's change (0) to two frames' (1)
+_LONGEST_FREEZE = 3  # # maximum number of consecutive repeated frames
+_COLOUR_LEFT = 0.25  # # maximum colour spread of a colourless frame, relative to its neighbours
+_LEAST_COLOUR = 3.0  # # colour spread, in levels, below which a video counts as monochrome
+_FIELD_BALANCES = 0.3, 0.8  # # one field is blank below the first value; both are intact above the second
+_SLOWEST = 0.3  # # usual change, in levels, below which a repeated frame is harmless
 
 Neighbourhood: TypeAlias = Sequence[FrameQuality | None]
-"""The frames around one, which is in the middle; None where there are none, or those of another scene."""
+"""A window centred on one frame; entries outside the video or the scene are None."""
 
 
 class _Seen(NamedTuple):
-    """A frame that was looked at, and the number of its scene."""
+    """The scene index and quality features of an analysed frame."""
 
     scene: int
     quality: FrameQuality
@@ -72,12 +72,12 @@ class Survey:
     bad: dict[int, str] = field(default_factory=dict)
     cuts: list[int] = field(default_factory=list)
     broken: Container[int] = ()
-    """Frames of which the decoder says that they are damaged: nothing is judged by them."""
+    """Frames that the decoder reports as damaged; they are not used to judge other frames."""
     _interruptions: set[int] = field(default_factory=set)
-    """The first frames of short stretches after which the scene before them goes on."""
+    """First frames of short interruptions after which the previous scene resumes."""
 
     def observe(self, film: Iterable[tuple[Pixels, bool]]) -> Iterator[tuple[Pixels, bool]]:
-        """Yield all that comes, frames with whether they start a scene, and note what is found, a few frames later."""
+        """Pass (frame, starts_scene) pairs through, recording defects with a delay of a few frames."""
         length = 2 * LONGEST_DEFECT + 1
         window: deque[_Seen | None] = deque([None] * length, maxlen=length)
         number = -1
@@ -95,7 +95,7 @@ class Survey:
         self.cuts = self.scenes_without(self.bad, number + 1)
 
     def _judge_frame(self, window: Sequence[_Seen | None], number: int) -> None:
-        """Judge the frame in the middle of a window, which has this number."""
+        """Judge frame `number`, which is at the centre of the window."""
         middle = window[LONGEST_DEFECT]
         if middle is None:
             return
@@ -111,9 +111,10 @@ class Survey:
             self.bad[number] = defect
 
     def scenes_without(self, bad: Container[int], count: int) -> list[int]:
-        """Return the cuts of a video of so many frames, if what consists of bad frames alone is no scene of its own.
+        """Return the cuts of a video of `count` frames, dropping scenes that consist only of bad frames.
 
-        It belongs to the scene before it, and to the one after it, too, if that is the same; or to the first scene.
+        Such a scene is merged into the previous one, and also with the next if the same scene resumes. At the start of
+        the video it is merged into the next scene.
         """
         left_out = set[int]()
         for first, stop in itertools.pairwise([0, *self.cuts, count]):
@@ -127,16 +128,16 @@ def _nearest_of_another_scene(frame: _Seen, others: Iterable[_Seen | None]) -> F
 
 
 def survey_film(frames: Iterable[Pixels], broken: Container[int] = ()) -> Survey:
-    """Look at every frame once; a few are in memory. `broken` are those that the decoder calls damaged."""
+    """Analyse frames in one streaming pass. `broken` lists those that the decoder reports as damaged."""
     result = Survey(broken=broken)
     deque(result.observe(cuts.mark_scene_cuts(frames, pixels.to_8_bits)), maxlen=0)
     return result
 
 
 def survey_clip(path: Path) -> tuple[Source, Survey, list[int]]:
-    """Read a clip once; return it without gaps, what a look at it tells, and the numbers of images that are missing.
+    """Read a clip once; return its source with gaps filled, its survey, and the numbers of missing images.
 
-    In place of a missing image the one before is looked at again.
+    A missing image is analysed as a repeat of the previous one.
     """
     surveys: list[Survey] = []
 
@@ -152,7 +153,7 @@ def survey_clip(path: Path) -> tuple[Source, Survey, list[int]]:
 
 
 def defect_of_frame(neighbourhood: Neighbourhood) -> str:
-    """Return what is wrong with the frame in the middle, "" if nothing is."""
+    """Return the defect of the centre frame, or "" if it has none."""
     frame = neighbourhood[LONGEST_DEFECT]
     assert frame is not None
     distances = list(_neighbour_distances(neighbourhood))
@@ -168,16 +169,16 @@ def defect_of_frame(neighbourhood: Neighbourhood) -> str:
 def _frame_and_neighbours(
     neighbourhood: Neighbourhood, back: int, ahead: int
 ) -> tuple[FrameQuality, FrameQuality, FrameQuality]:
-    """Return the frame in the middle, the one so far `back` and the one so far `ahead`, which must be there."""
+    """Return the centre frame and the frames at distances `back` and `ahead`, which must exist."""
     frame, before, after = (neighbourhood[LONGEST_DEFECT + offset] for offset in (0, -back, ahead))
     assert frame is not None and before is not None and after is not None
     return frame, before, after
 
 
 def _defect_between(neighbourhood: Neighbourhood, back: int, ahead: int) -> str:
-    """Return what is wrong with the frame in the middle if those so far `back` and `ahead` are good, "" if nothing."""
+    """Return the centre frame's defect or "", assuming that the frames `back` and `ahead` of it are good."""
     frame, before, after = _frame_and_neighbours(neighbourhood, back, ahead)
-    # Else it is dark, as within a fade.
+    # # A frame that goes blank gradually is part of a fade.
     if _changes_at_once(neighbourhood, back, ahead) and _shows_nothing(frame, before, after):
         return RUINED
     is_ruined = _is_ruined(neighbourhood, back, ahead)
@@ -193,7 +194,7 @@ def _defect_between(neighbourhood: Neighbourhood, back: int, ahead: int) -> str:
 
 
 def _is_ruined(neighbourhood: Neighbourhood, back: int, ahead: int) -> bool:
-    """Return whether much of the frame in the middle is unlike two others, and neither motion nor intent is why."""
+    """Return whether much of the centre frame differs from two neighbours, other than by motion or by design."""
     frame, before, after = _frame_and_neighbours(neighbourhood, back, ahead)
     return (
         (back + ahead <= _LONGEST_RUIN + 1 or _is_sudden(neighbourhood, back, ahead))
@@ -212,7 +213,7 @@ def _is_soft(frame: FrameQuality, before: FrameQuality, after: FrameQuality) -> 
 
 
 def _lost_part(frame: FrameQuality, before: FrameQuality, after: FrameQuality) -> str:
-    """Return what is wrong with a frame whose colours, or one of whose two fields, were never filled; else ""."""
+    """Return the defect of a frame that lacks its colour or one of its two fields, or ""."""
     blank, whole = _FIELD_BALANCES
     if frame.field_balance < blank and min(before.field_balance, after.field_balance) > whole:
         return RUINED
@@ -226,7 +227,7 @@ def _lost_part(frame: FrameQuality, before: FrameQuality, after: FrameQuality) -
 
 
 def _neighbour_distances(neighbourhood: Neighbourhood) -> Iterator[tuple[int, int]]:
-    """Yield how far a frame before and one after the middle are away: what lies between may all be bad."""
+    """Yield the (back, ahead) distances of all frame pairs that could enclose a run of bad frames."""
     for back, ahead in itertools.product(range(1, LONGEST_DEFECT + 1), repeat=2):
         sides = neighbourhood[LONGEST_DEFECT - back], neighbourhood[LONGEST_DEFECT + ahead]
         if back + ahead <= LONGEST_DEFECT + 1 and None not in sides:
@@ -234,7 +235,7 @@ def _neighbour_distances(neighbourhood: Neighbourhood) -> Iterator[tuple[int, in
 
 
 def ruined_share(frame: FrameQuality, before: FrameQuality, after: FrameQuality) -> float:
-    """Return which part of a frame is unlike both neighbours, which are alike there; 0 if it is a flash of light."""
+    """Return the fraction of a frame that differs from both neighbours where they agree; 0 for a flash."""
     darker, lighter = _unlike_parts(frame, before, after)
     return 0.0 if lighter.sum() > 9 * darker.sum() else float((darker | lighter).mean())
 
@@ -242,9 +243,9 @@ def ruined_share(frame: FrameQuality, before: FrameQuality, after: FrameQuality)
 def _unlike_parts(
     frame: FrameQuality, before: FrameQuality, after: FrameQuality
 ) -> tuple[Bool[ndarray, "h w"], Bool[ndarray, "h w"]]:
-    """Return where a frame is darker, and where it is lighter than both neighbours, which are alike there.
+    """Return masks of where a frame is darker and lighter than both neighbours, where those agree.
 
-    One of red, green and blue is enough: a frame may have lost its colours alone.
+    A difference in one RGB channel is enough, since a frame may have lost only its colour.
     """
     differences = frame.colours - before.colours, frame.colours - after.colours
     alike = (np.abs(before.thumbnail - after.thumbnail) < _ALIKE) & (_largest_difference(before, after) < 2 * _ALIKE)
@@ -259,10 +260,10 @@ def _largest_difference(one: FrameQuality, other: FrameQuality) -> Float32[ndarr
 
 
 def _is_meant_to_be(frame: FrameQuality, before: FrameQuality, after: FrameQuality) -> bool:
-    """Return whether a frame is another image on purpose, as at an impact in animation, or in a short shot.
+    """Return whether a frame differs intentionally, like an impact frame in animation or a very short shot.
 
-    It is the same drawing in other colours and light, or has nothing of its neighbours at all. Damage leaves parts as
-    they were, shows one colour or snow, or takes the colours and leaves the light.
+    Such a frame is the same drawing in different colours, or shares nothing with its neighbours. Damage instead leaves
+    parts intact, shows a flat colour or static, or removes the colour and preserves the luma.
     """
     if _is_flat(frame) or frame.noise > _SNOW:
         return False
@@ -278,21 +279,21 @@ def _is_meant_to_be(frame: FrameQuality, before: FrameQuality, after: FrameQuali
 
 
 def _is_in_two_tones(frame: FrameQuality, neighbours: Iterable[FrameQuality]) -> bool:
-    """Return whether a frame shows the drawing of a neighbour in light and dark alone, or in their negative."""
+    """Return whether a frame is a two-tone version of a neighbour, or the negative of one."""
     light = frame.thumbnail.ravel()
     margin = (light.max() - light.min()) / 10
     at_an_end = (light < light.min() + margin) | (light > light.max() - margin)
     if at_an_end.mean() < _TWO_TONES:
         return False
     others = (other.thumbnail.ravel() for other in neighbours if not _is_flat(other))
-    # A video that has two tones throughout, such as text, is judged as any other.
+    # # Require higher contrast than the neighbour, so that two-tone videos, such as text, are judged normally.
     return any(
         abs(np.corrcoef(light, other)[0, 1]) > _SAME_DRAWING and light.std() > 1.5 * other.std() for other in others
     )
 
 
 def _is_flat(frame: FrameQuality) -> bool:
-    """Return whether a frame is of one colour, but for a few pixels."""
+    """Return whether a frame is a single colour, apart from a few pixels."""
     return frame.contrast < _FLAT
 
 
@@ -302,10 +303,10 @@ def _is_noisy(frame: FrameQuality, before: FrameQuality, after: FrameQuality) ->
 
 
 def _stands_still_around(neighbourhood: Neighbourhood, frame: FrameQuality, back: int, ahead: int) -> bool:
-    """Return whether the image also stands still before and after, where a frame is unlike its neighbours.
+    """Return whether the region where a frame differs from its neighbours is static before and after them.
 
-    If it moves there, one of the neighbours must be an older image, which a decoder put into a hole, and this frame
-    is good. The neighbours are so many frames `back` and `ahead`.
+    If it moves, one of the neighbours must be an older image that a decoder used to fill a gap, and this frame is good.
+    The neighbours are at distances `back` and `ahead`.
     """
     first, last = LONGEST_DEFECT - back, LONGEST_DEFECT + ahead
     before, after = neighbourhood[first], neighbourhood[last]
@@ -320,9 +321,9 @@ def _stands_still_around(neighbourhood: Neighbourhood, frame: FrameQuality, back
 
 
 def _changes_at_once(neighbourhood: Neighbourhood, back: int, ahead: int) -> bool:
-    """Return whether the image changes at once after the frame so far `back`, and again before the one `ahead`.
+    """Return whether the image changes abruptly both after the frame `back` and before the frame `ahead`.
 
-    What only passes before the camera comes and goes over several frames, and so does a fade.
+    Fades and objects passing the camera change the image gradually instead.
     """
     first, last = LONGEST_DEFECT - back, LONGEST_DEFECT + ahead
     sides = neighbourhood[first : first + 2], neighbourhood[last - 1 : last + 1]
@@ -333,7 +334,7 @@ def _changes_at_once(neighbourhood: Neighbourhood, back: int, ahead: int) -> boo
 
 
 def _is_sudden(neighbourhood: Neighbourhood, back: int, ahead: int) -> bool:
-    """Return whether all that lies between two frames is ruined, from the first to the last."""
+    """Return whether the run between two frames starts and ends abruptly, with ruined frames at both ends."""
     if not _changes_at_once(neighbourhood, back, ahead):
         return False
     first, last = LONGEST_DEFECT - back, LONGEST_DEFECT + ahead
@@ -343,9 +344,9 @@ def _is_sudden(neighbourhood: Neighbourhood, back: int, ahead: int) -> bool:
 
 
 def _shows_nothing(frame: FrameQuality, before: FrameQuality, after: FrameQuality) -> bool:
-    """Return whether a frame is of one colour, or has lost its colours but not its light, within a scene.
+    """Return whether a frame within a scene is blank, or has lost its colour but not its luma.
 
-    Images are compared by how often they have each level, which motion does not change.
+    Frames are compared by their histograms, which are invariant to motion.
     """
     if _difference_of_levels(before.colour_levels, after.colour_levels) > _ALIKE or _is_flat(before):
         return False
@@ -368,9 +369,9 @@ def _is_same_scene(before: FrameQuality, after: FrameQuality) -> bool:
 
 
 def _defect_between_scenes(frame: FrameQuality, before: FrameQuality, after: FrameQuality) -> str:
-    """Return what is wrong with a frame between two cuts that are only a few frames apart, "" if it is a short shot.
+    """Return the defect of a frame between two nearby cuts, or "" if it belongs to a short shot.
 
-    `before` and `after` are the frames before the first and behind the second cut, of the same scene.
+    `before` and `after` are the frames before the first cut and after the second; they show the same scene.
     """
     if frame.noise > _SNOW:
         return NOISY
@@ -382,7 +383,7 @@ def _defect_between_scenes(frame: FrameQuality, before: FrameQuality, after: Fra
 
 
 def _share_ruined_by_motion(neighbourhood: Neighbourhood) -> float:
-    """Return the largest part of a frame, some way from the one in the middle, that is unlike its neighbours."""
+    """Return the largest `ruined_share` among frames far from the centre, as a baseline for motion."""
     shares = []
     for place in range(1, len(neighbourhood) - 1):
         before, frame, after = neighbourhood[place - 1 : place + 2]
@@ -392,9 +393,9 @@ def _share_ruined_by_motion(neighbourhood: Neighbourhood) -> float:
 
 
 def _is_repeated(neighbourhood: Neighbourhood) -> bool:
-    """Return whether a frame is one of a few that show the one before again, though the image moves and then jumps.
+    """Return whether a frame is part of a short freeze in a moving scene that is followed by a jump.
 
-    Where frames are repeated often, as in animation, it is how the video is.
+    Frequent repeats, as in animation, are considered part of the content.
     """
     shown = {place: each.thumbnail for place, each in enumerate(neighbourhood) if each is not None}
 
@@ -410,10 +411,10 @@ def _is_repeated(neighbourhood: Neighbourhood) -> bool:
 
 
 def _is_frozen(run: range, places: Set[int], change: Callable[[int, int], float]) -> bool:
-    """Return whether the frames at a run of places, and no others near them, stand still, and the next one jumps.
+    """Return whether the frames in `run` are static, no nearby frames are, and the next frame jumps.
 
-    It jumps if it changes by what as many frames as were missed change elsewhere, rather than one. `change` says how
-    much the frame at one of `places` differs from that so many before.
+    A jump is a change that matches the number of skipped frames rather than a single frame. `change(last, count)` is
+    the difference between the frames at `last` and `last - count`.
     """
     leap = len(run) + 1
     if not places >= {*range(run.start - 1 - leap, run.stop + leap + 2)}:

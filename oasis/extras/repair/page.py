@@ -15,11 +15,11 @@ from oasis.video import pixels
 from oasis.video.source import Pixels, upright_frames
 
 MOST_PICTURES = 8
-"""Frames that are shown, evenly over all bad ones."""
+"""Maximum number of frames shown, sampled evenly from the bad ones."""
 
 
 class RepairPage:
-    """The page of a repaired video, which gets its images while the video is written, or else from both videos."""
+    """The page for a repaired video. Images are collected during the repair, or else read from both videos."""
 
     def __init__(self, job: RepairJob) -> None:
         self.job = job
@@ -28,7 +28,7 @@ class RepairPage:
         self._pictures: dict[int, tuple[str, str] | None] = {bad[place]: None for place in places}
 
     def add(self, number: int, before: Pixels, after: Pixels) -> None:
-        """Take a frame before and after, if the page is to show it."""
+        """Store the before and after images of a frame, if the page shows it."""
         if number in self._pictures:
             self._pictures[number] = _image_address(before), _image_address(after)
 
@@ -50,7 +50,7 @@ class RepairPage:
 
 
 def _image_address(frame: Pixels) -> str:
-    """Return a frame as the address of an image that holds it."""
+    """Encode a frame as a JPEG data URL."""
     buffer = io.BytesIO()
     Image.fromarray(pixels.to_8_bits(frame)).save(buffer, "JPEG", quality=92)
     return f"data:image/jpeg;base64,{base64.b64encode(buffer.getvalue()).decode()}"

@@ -10,22 +10,22 @@ from numpy import ndarray
 from oasis.video import pixels
 
 MOST_COLUMNS = 640
-"""Columns, at most, in which details are looked for: larger frames are reduced by a whole factor."""
+"""Maximum width for measuring detail; wider frames are downscaled by an integer factor."""
 _THUMBNAIL_COLUMNS = 80  # columns of the small image
-_BLOCK = 16  # sides of the parts that are compared within a frame
+_BLOCK = 16  # # size of the blocks whose energies are compared within a frame
 LUMA_WEIGHTS = np.array([0.299, 0.587, 0.114], dtype=np.float32)
 _DIRECTIONS = ((0, 1), (1, 0), (1, 1), (1, -1))
 
 
 @dataclass(frozen=True, kw_only=True)
 class FrameQuality:
-    """What a frame shows about its quality.
+    """The quality features of a frame.
 
-    `details`: energy of fine structure along rows, columns and both diagonals, without noise, relative to the light; a
-    moving camera blurs some of these directions, a bad frame lacks all. `noise`: the energy that is even in the calmest
-    parts. `colours`: the image in RGB, 80 columns wide; `thumbnail`: the same in grey. `brightness`: its mean level,
-    above one that is as good as black. `colour_spread`: by how many levels its colours differ from place to place,
-    light aside. `field_balance`: the contrast of every other line over that of the rest, or the reverse; 0 to 1.
+    `details` is the fine-detail energy along rows, columns and both diagonals, excluding noise and relative to
+    brightness; motion blur removes it in some directions, a bad frame in all. `noise` is the energy of the flattest
+    blocks. `colours` is an RGB thumbnail 80 pixels wide, and `thumbnail` its grey version. `brightness` is the mean
+    level plus an offset for black. `colour_spread` is the spatial standard deviation of the chroma, in levels.
+    `field_balance` is the ratio of the lower to the higher contrast of the two fields, from 0 to 1.
     """
 
     details: Float[ndarray, "4"]
@@ -36,11 +36,11 @@ class FrameQuality:
     colour_spread: float
     field_balance: float
 
-    # These are kept, because a frame is held against dozens of pairs of its neighbours.
+    # # Cached, because each frame is compared with dozens of pairs of neighbours.
 
     @cached_property
     def colour_levels(self) -> Float32[ndarray, "n 3"]:
-        """The levels of `colours`, each colour sorted."""
+        """The values of `colours`, sorted per channel."""
         return np.sort(self.colours.reshape(-1, 3), axis=0)
 
     @cached_property
@@ -50,13 +50,13 @@ class FrameQuality:
 
     @cached_property
     def contrast(self) -> float:
-        """How many levels lie between the lowest and the highest of a colour at most, a few pixels aside."""
+        """The largest range of any channel, in levels, ignoring outlier pixels."""
         lowest, highest = np.percentile(self.colours, [2, 98], axis=(0, 1))
         return float((highest - lowest).max())
 
 
 def measure_quality(rgb: UInt8[ndarray, "h w 3"]) -> FrameQuality:
-    """Return what a frame shows about its quality."""
+    """Compute the quality features of a frame."""
     grey = pixels.rgb_to_grey(rgb)
     height, width = grey.shape
     colours = pixels.shrink_by_area(rgb, max(1, round(_THUMBNAIL_COLUMNS * height / width)), _THUMBNAIL_COLUMNS)
@@ -95,7 +95,7 @@ def _shrink(grey: UInt8[ndarray, "h w"], factor: int) -> Float32[ndarray, "y x"]
 
 
 def _second_difference(picture: Float32[ndarray, "h w"], down: int, right: int) -> Float32[ndarray, "y x"]:
-    """Return how much every pixel inside the borders differs from its two neighbours in a direction."""
+    """Return the second difference of the interior pixels along a direction."""
     rows, columns = picture.shape
     one = picture[1 - down : rows - 1 - down, 1 - right : columns - 1 - right]
     other = picture[1 + down : rows - 1 + down, 1 + right : columns - 1 + right]

@@ -27,16 +27,16 @@ from oasis.video.source import Pixels
 
 Picture = Float[Tensor, "1 3 h w"]
 """A frame in [-1, 1]."""
-_NOISE = 4 / 127.5  # by which a codec's frames differ where nothing else does
+_NOISE = 4 / 127.5  # # typical codec noise between otherwise identical frames
 _USUAL_RATIO = 2.0
-"""The squared difference of two images of a frame over the squared error of their mean, where it is not measured."""
+"""Default ratio of the squared difference between two predictions to the squared error of their mean."""
 
 
 class Guess(NamedTuple):
-    """What a bad frame may look like, made in two ways from good ones.
+    """A prediction of a bad frame: the mean `picture` of two estimates from good frames.
 
-    `doubt`: by how much these two differ around every pixel, `error`: by how much their mean, `picture`, is probably
-    wrong there; both are mean squares.
+    `doubt` is the local mean squared difference between the two estimates, and `error` is the expected local mean
+    squared error of `picture`.
     """
 
     picture: Picture
@@ -45,7 +45,7 @@ class Guess(NamedTuple):
 
     @classmethod
     def from_two(cls, one: Picture, other: Picture) -> "Guess":
-        """Return the mean of two images, whose error is taken to be the usual one for their difference."""
+        """Average two estimates, deriving the error from their difference with `_USUAL_RATIO`."""
         doubt = _local_mean_square(one - other)
         return cls((one + other) / 2, doubt, doubt / _USUAL_RATIO)
 
@@ -54,16 +54,14 @@ class Guess(NamedTuple):
 def restore_frames(
     model: Oasis, frames: Sequence[Pixels], defects: Mapping[int, str], places: Sequence[int] | None = None
 ) -> list[Pixels]:
-    """Return the bad frames of a stretch of video anew; keys of `defects` are their places in it, values what is wrong.
+    """Restore the bad frames in a stretch of video. `defects` maps their indices in `frames` to their defects.
 
-    With `places` only those of them: the others are known to be bad, and cost next to nothing.
+    If `places` is given, only those frames are returned; the other defects are still treated as bad, at almost no cost.
 
-    Frames that are ruined in parts, or only repeat the one before, are made of what is left of them and of good frames
-    on both sides, interpolated along the motion; those without colours take only these. The others still show motion
-    and coarse structure: the network estimates them at half the video's size, and details come from good frames that
-    are
-    moved onto this estimate. At the ends of a scene, frames that show nothing of it continue the motion of the good
-    ones beside them.
+    Partly ruined and repeated frames are rebuilt from their intact parts and from motion-compensated interpolation of
+    the good frames on both sides; colourless frames take only their colour from it. Other bad frames still show motion
+    and coarse structure: the network estimates them from half resolution, and detail is warped onto that estimate from
+    good frames. At the ends of a scene, frames with no usable content are extrapolated from the adjacent good frames.
     """
     places = list(defects) if places is None else places
     stretch = _Stretch(
@@ -77,7 +75,7 @@ def restore_frames(
         elif place in places:
             blurred.append(place)
     if blurred:
-        # One good frame before the bad ones: these then fill latent frames of their own.
+        # # Start one good frame before the bad ones, so that they get latent frames of their own.
         start = max(min(places) - 1, 0) if max(places) + 1 < len(frames) else 0
         for place, estimate in zip(blurred, stretch.estimates(model, blurred, start), strict=True):
             stretch.clip[place] = stretch.with_details(place, estimate)
@@ -88,7 +86,7 @@ def restore_frames(
 
 @dataclass(kw_only=True)
 class _Stretch:
-    """Frames of a scene while the bad ones are replaced, the places of the good ones, and what was interpolated."""
+    """The working state of a restoration: the frames, the indices of the good ones, and the interpolations."""
 
     clip: list[Picture]
     good: list[int]
@@ -96,7 +94,7 @@ class _Stretch:
     _errors: dict[tuple[int, int], Float[Tensor, "1 1 h w"] | None] = field(default_factory=dict)
 
     def from_neighbours(self, place: int, defect: str) -> Picture | None:
-        """Return a bad frame as good ones alone can make it; None if the network must estimate it."""
+        """Reconstruct a bad frame from good frames alone; return None if it needs the network."""
         sides = _nearest_good_frames(self.good, place)
         if not sides:
             return None
@@ -116,13 +114,13 @@ class _Stretch:
         return None
 
     def _measured_interpolation(self, place: int, before: int, after: int) -> Guess:
-        """Return the interpolation of a frame, with the error that the same way makes on good frames beside it."""
+        """Interpolate a frame, calibrating the error by interpolating the adjacent good frames the same way."""
         guess = _interpolate(self.clip, before, after, place)
         if (before, after) not in self._errors:
             self._errors[before, after] = _interpolation_error(self.clip, self.good, before, after)
         if (error := self._errors[before, after]) is None:
             return guess
-        distance = min(place - before, after - place)  # it was 1 where the error was measured
+        distance = min(place - before, after - place)  # # the error was measured at distance 1
         return guess._replace(error=distance * (guess.doubt * error).sqrt())
 
     def _at_an_end(self, place: int, defect: str) -> Picture | None:
@@ -137,14 +135,14 @@ class _Stretch:
         return None
 
     def estimates(self, model: Oasis, places: Sequence[int], start: int) -> Sequence[Picture]:
-        """Return the network's estimates of the frames at some places; it sees all from `start` on."""
+        """Return the network's estimates of the frames at `places`, given all frames from `start` on."""
         certain = [_certain_parts(self.clip[place], self.interpolated.get(place)) for place in places]
         seen = torch.stack(self.clip[start:], dim=2)
         shown_places = [place - start for place in places]
         return _network_estimate(model, seen, shown_places, torch.stack(certain, dim=2)).unbind(2)
 
     def with_details(self, place: int, estimate: Picture) -> Picture:
-        """Return the estimate of a frame with the details of the two nearest good ones, which are moved onto it."""
+        """Add detail to an estimated frame by warping the two nearest good frames onto it."""
         neighbours = [self.clip[side] for side in _nearest_good_frames(self.good, place)]
         if len(neighbours) < 2:
             return estimate
@@ -155,24 +153,24 @@ class _Stretch:
 
 
 def _with_colours_of(picture: Picture, other: Picture) -> Picture:
-    """Return the light of an image in the colours of another."""
+    """Combine the luma of `picture` with the chroma of `other`."""
     light = torch.einsum("bchw,c->bhw", picture - other, torch.from_numpy(LUMA_WEIGHTS))
     return other + light[:, None]
 
 
 def _nearest_good_frames(good: Sequence[int], place: int) -> list[int]:
-    """Return the good frames nearest to a place: one on each side, or two on one side if there is no other."""
+    """Return the nearest good frames: one on each side if possible, otherwise up to two on one side."""
     before, after = [each for each in good if each < place], [each for each in good if each > place]
     return [before[-1], after[0]] if before and after else (before[-2:] or after[:2])
 
 
 def _is_copy(picture: Picture, before: Picture, after: Picture) -> bool:
-    """Return whether an image only shows the one before again."""
+    """Return whether a frame repeats the previous one."""
     return bool((picture - before).abs().mean() < 0.1 * (after - before).abs().mean())
 
 
 def _certain_parts(picture: Picture, guess: Guess | None) -> Picture:
-    """Return a guess, NaN where it is in doubt by more than noise, or the image shows something else."""
+    """Return the guess, with NaN where its doubt exceeds the noise or it disagrees with the frame."""
     if guess is None:
         return torch.full_like(picture, torch.nan)
     away = _local_mean(picture - guess.picture).abs().amax(dim=1, keepdim=True)
@@ -182,7 +180,7 @@ def _certain_parts(picture: Picture, guess: Guess | None) -> Picture:
 def _network_estimate(
     model: Oasis, clip: Float[Tensor, "1 3 t h w"], places: list[int], certain: Float[Tensor, "1 3 n h w"]
 ) -> Float[Tensor, "1 3 n h w"]:
-    """Return the network's estimate of some frames at the video's own size, except in tiles where all is certain."""
+    """Estimate frames with the network at the input resolution, skipping tiles where `certain` has no NaN."""
 
     def estimate_tile(tile: Float[Tensor, "1 3 s h w"]) -> list[Float[Tensor, "1 3 n h w"]]:
         seen, guesses = tile.split([clip.shape[2], len(places)], dim=2)
@@ -205,9 +203,10 @@ def _resize(frames: Float[Tensor, "t 3 y x"], size: tuple[int, ...]) -> Float[Te
 
 
 def _combine(guess: Guess, measured: Guess) -> Guess:
-    """Return the mean of two guesses, each counting the more the less it is wrong.
+    """Average two guesses, weighted by inverse error.
 
-    Only one has a measured error. What that does not explain of their difference is the error of the other.
+    Only `measured` has a measured error. The part of their difference that it does not explain is attributed to
+    `guess`.
     """
     unexplained = _unexplained(_local_mean_square(guess.picture - measured.picture), measured)
     ratio = (unexplained / guess.doubt.mean().clamp(min=1e-9)).clamp(min=1 / (2 * _USUAL_RATIO))
@@ -218,10 +217,10 @@ def _combine(guess: Guess, measured: Guess) -> Guess:
 
 
 def _replace_where_better(picture: Picture, guess: Guess, *, in_parts: bool) -> Picture:
-    """Mix an image with a guess, each counting the more the less it is wrong.
+    """Blend a frame with a guess, weighted by inverse error.
 
-    The image is wrong by what the error of the guess does not explain of their difference: around every pixel, if it
-    is bad in parts, else everywhere alike.
+    The frame's error is the part of their difference that the guess's error does not explain. It is estimated locally
+    with `in_parts`, and globally otherwise.
     """
     difference = _local_mean_square(picture - guess.picture)
     error = (difference - guess.error).clamp(min=0) if in_parts else _unexplained(difference, guess)
@@ -230,16 +229,17 @@ def _replace_where_better(picture: Picture, guess: Guess, *, in_parts: bool) -> 
 
 
 def _unexplained(difference: Float[Tensor, "1 1 h w"], guess: Guess) -> Float[Tensor, ""]:
-    """Return how much of a difference from a guess its error leaves, all over the image; a tenth at least."""
+    """Return the mean difference from a guess that its error does not explain, at least a tenth of the total."""
     return (difference - guess.error).mean().clamp(min=difference.mean() / 10)
 
 
 def _interpolation_error(
     clip: Sequence[Picture], good: Sequence[int], before: int, after: int
 ) -> Float[Tensor, "1 1 h w"] | None:
-    """Return how wrong interpolations between two good frames are: `Guess.error` squared, for each unit of doubt.
+    """Estimate the interpolation error between two good frames, as `Guess.error` squared per unit of doubt.
 
-    These two are interpolated themselves, each between the other and the next good frame; None if there is no such.
+    Each of the two frames is itself interpolated from the other and its outer neighbour. Returns None if neither outer
+    neighbour is good.
     """
     trials = [
         (_interpolate(clip, first, last, known), clip[known])
@@ -254,9 +254,9 @@ def _interpolation_error(
 
 
 def _interpolate(clip: Sequence[Picture], first: int, last: int, place: int) -> Guess:
-    """Return the mean of two frames, each moved towards the other as far as the place is away.
+    """Interpolate the frame at `place` by warping the frames `first` and `last` to it and averaging them.
 
-    The motion is estimated in both directions; around every pixel that one counts after which the two are more alike.
+    Flow is estimated in both directions; each pixel uses the direction for which the warped frames agree better.
     """
     before = clip[first]
     after = clip[last]
@@ -269,10 +269,10 @@ def _interpolate(clip: Sequence[Picture], first: int, last: int, place: int) -> 
 
 
 def _extrapolate(clip: Sequence[Picture], good: Sequence[int], place: int) -> Guess:
-    """Return the nearest good frame, moved on as it moved before, for a place that has good frames on one side only.
+    """Extrapolate the motion of the nearest good frame, for a frame with good frames on one side only.
 
-    It stays as it is if that was nearer to the ground truth one frame earlier, or if there are too few good frames to
-    tell.
+    The nearest frame is copied instead if copying was more accurate one frame earlier, or if there are too few good
+    frames to tell.
     """
     near, *others = sorted(good, key=lambda each: abs(each - place))
     picture = clip[near]
@@ -288,12 +288,12 @@ def _extrapolate(clip: Sequence[Picture], good: Sequence[int], place: int) -> Gu
 
 
 def _move_on(clip: Sequence[Picture], near: int, far: int, place: int) -> Picture:
-    """Return the frame `near`, moved on to a place by the motion from `far` to it."""
+    """Extrapolate frame `near` to `place`, using the motion from `far` to `near`."""
     return _warp(clip[near], abs(place - near) / abs(near - far) * _optical_flow(clip[near], clip[far]))
 
 
 def _shows_another_picture(picture: Picture, guess: Picture) -> bool:
-    """Return whether an image is unlike a guess even where both are coarse: what it shows helps nobody."""
+    """Return whether a frame differs from a guess even at low resolution, so that its content is useless."""
     difference = F.avg_pool2d(picture - guess, 8, ceil_mode=True, count_include_pad=False)
     return float(difference.abs().mean()) > 3 * _NOISE
 
@@ -315,7 +315,7 @@ def _warp(picture: Picture, flow: Float32[ndarray, "h w 2"]) -> Picture:
 
 
 def _optical_flow(first: Picture, second: Picture) -> Float32[ndarray, "h w 2"]:
-    """Return the way of every pixel from one image to another; without OpenCV, or in tiny images, none moves."""
+    """Return the optical flow between two frames; it is zero without OpenCV and for tiny frames."""
     height, width = first.shape[2:]
     if min(height, width) >= OPENCV_SIDE:
         try:

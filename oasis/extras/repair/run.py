@@ -20,15 +20,15 @@ FORMAT = 1
 RECORD = "repair.json"
 """Name of the record in a folder of PNG."""
 _LONGEST_STRETCH = 16
-"""Bad frames, at most, that are made anew together, with good ones on both sides; people may name more in a row."""
+"""Maximum number of bad frames restored together; users may mark longer runs, which are split."""
 _LATENT_FRAMES = 4
-"""Frames that the network sees as one: it restores bad frames best if they fill such groups, after the first frame."""
-_MOST_BEFORE = _LATENT_FRAMES + 1  # frames that a stretch has, at most, before its first bad one
+"""Frames per latent frame; restoration is best when bad frames fill such groups after the first frame."""
+_MOST_BEFORE = _LATENT_FRAMES + 1  # # maximum number of context frames before the first bad one
 
 
 @dataclass(frozen=True, kw_only=True)
 class RepairJob(FilmJob):
-    """A video to repair: its bad frames with what is wrong, and the frames that start a new scene, by number."""
+    """A video to repair, with its bad frames (number to defect) and its scene cuts."""
 
     record_name = RECORD
     hash_name = "repaired_sha256"
@@ -37,12 +37,12 @@ class RepairJob(FilmJob):
 
     @property
     def page(self) -> Path:
-        """Where the page that shows before and after lies."""
+        """The path of the before-and-after page."""
         return self.record.with_suffix(".html")
 
 
 def plan_stretches(bad: Iterable[int], cuts: Sequence[int], count: int) -> list[tuple[range, list[int]]]:
-    """Return which frames the network must see to restore the bad ones, of which each stretch names some.
+    """Plan the restoration as stretches: the range of frames that the network sees, and the bad frames to restore.
 
     A stretch lies within a scene, and has good frames on both sides of the bad ones if there are any.
     """
@@ -60,13 +60,13 @@ def plan_stretches(bad: Iterable[int], cuts: Sequence[int], count: int) -> list[
         has_good_after = run[-1] + 1 < stop
         seen = max(run[0] - 1 - (0 if has_good_after else _LATENT_FRAMES), start)
         last = seen + 1 + _LATENT_FRAMES * (-(-(run[-1] - seen) // _LATENT_FRAMES) + 1)
-        first = max(seen - has_good_after, start)  # one more tells how well good frames are interpolated
+        first = max(seen - has_good_after, start)  # # an extra frame to calibrate the interpolation error
         plan.append((range(first, min(last, stop)), run))
     return plan
 
 
 def finished_repair(loaded: Loaded, job: RepairJob) -> dict[str, Any] | None:
-    """Return the record of the repaired video if it is there, and still what these settings made; else None."""
+    """Return the record of an existing, unmodified output made with these settings, or None."""
     return job.finished(_settings(loaded, job))
 
 
@@ -80,9 +80,9 @@ def repair_film(
 ) -> dict[str, Any]:
     """Write the repaired video and its record atomically; return the record.
 
-    The video is decoded once. Restored frames lie in a folder beside the output until it is complete, so that a stopped
-    run continues. `progress` gets numbers of restored frames, `log` messages for the user, `show` each bad frame before
-    and after.
+    The video is decoded once. Restored frames are stored in a folder next to the output until it is complete, so an
+    interrupted run can resume. `progress` receives counts of restored frames, `log` messages for the user, and `show`
+    each bad frame before and after.
     """
     parts = FinishedSegments.beside(job.out)
     settings = _settings(loaded, job)
@@ -92,10 +92,10 @@ def repair_film(
         pictures = choose_target(parts.folder / "pictures", job.source, scale=1)
 
         def restore(number: int, frames: Iterator[Pixels]) -> Iterator[Pixels]:
-            """Return the bad frames of a stretch anew, from the folder if they are there."""
+            """Restore the bad frames of a stretch, reusing saved frames if they exist."""
             span, numbers = planned[number]
             made = [numbers[0], numbers[-1] + 1]
-            if notes.get(number, {}).get("frames") != made:  # an older version cut the video otherwise
+            if notes.get(number, {}).get("frames") != made:  # # missing, or split differently by an older version
                 defects = {each - span.start: defect for each, defect in job.bad.items() if each in span}
                 new_frames = restore_frames(
                     loaded.model, list(frames), defects, [each - span.start for each in numbers]
@@ -134,7 +134,7 @@ def _restored_film(
 ) -> Iterator[tuple[VideoFrame, Pixels | None]]:
     """Decode a video once, and yield every frame with the pixels that replace it; one stretch is in memory.
 
-    `restore` gets the number of each stretch, in order, and the frames that it needs.
+    `restore` is called for each stretch in order, with its index and its input frames.
     """
     decoded = enumerate(decoded_frames(job.source))
     held = dict[int, VideoFrame]()
@@ -161,7 +161,7 @@ def _restored_film(
 
 
 def _write_film(path: Path, job: RepairJob, film: Iterable[tuple[VideoFrame, Pixels | None]]) -> None:
-    """Write all frames: in FFV1 as they are stored, else as `oasis upscale` does it."""
+    """Write all frames: in their stored format for FFV1, otherwise encoded as in `oasis upscale`."""
     clip = job.source.path
     if job.target.codec == "ffv1":
         stored.write_with_changed_frames(path, clip, film, encoder_frame_rate(job.target))
