@@ -67,16 +67,19 @@ class Tags(NamedTuple):
 class Source(Info):
     """The properties of a clip that upscaling needs.
 
-    `bits`: depth of the stored samples, 8 to 16. `time_base`: seconds per tick; a tick is a frame if the file stores no
-    times. `times`: when every frame is shown, and for how long. `origin`: the second at which the clock of a recording
-    starts, which `times` do not include; None for other files. `start`: the second at which another video starts, which
-    `times` include and outputs leave out. `display`, `light`: mastering display and light levels of HDR10 in ffmpeg's
-    format, or "". `projection`, `stereo`: how a video in 360 degrees or in 3D is shown, see `spherical`. `captions`:
-    the video contains closed captions. `profile`: ICC profile of RGB images. `names`: those of a folder's images,
-    without suffix. `pictures`: the files that are its frames, none for a video. `is_mixed`: they are stored in several
-    pixel formats, of which the deepest stands for all. `metadata`: tags of the file and of its video. `notes`:
-    sentences on what was repaired. `broken`: numbers of frames that are damaged in the file. `lost`: side data that no
-    output can hold, by name. `size`: length in bytes when it was read; a video that is still recorded grows on.
+    `bits` is the stored bit depth, 8 to 16. `time_base` is seconds per tick; a tick is one frame if the file has no
+    timestamps. `times` holds each frame's timestamp and duration. `origin` is the start of a recording's clock in
+    seconds, excluded from `times`, and None for other files. `start` is the start time of any other video in seconds,
+    included in `times` but omitted from outputs.
+
+    `display` and `light` are the HDR10 mastering display and light levels in ffmpeg's format, or "". `projection` and
+    `stereo` describe 360-degree and 3D video; see `spherical`. `captions` is true if there are closed captions.
+    `profile` is the ICC profile of RGB images. `metadata` holds the tags of the file and its video stream.
+
+    `pictures` lists the frame files (empty for a video), and `names` the stems of a folder's images. `is_mixed` means
+    that they use several pixel formats, of which the deepest is reported. `notes` describes any repairs, `broken` lists
+    the frames that are damaged in the file, and `lost` names side data that no output can store. `size` is the file
+    size in bytes when it was read, since a video may still be recording.
     """
 
     path: Path
