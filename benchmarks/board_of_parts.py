@@ -181,7 +181,9 @@ def _card(method: str) -> MethodCard:
 
 def _conditions(part: Part, of_bench: Conditions) -> Conditions:
     """Return the bench's conditions with the words of a piece; its times are not those of one machine at rest."""
-    caveats = [each for each in of_bench.caveats if not each.startswith("Outputs of")]  # the piece says it of all
+    caveats = [
+        each for each in of_bench.caveats if not each.startswith(("Outputs of", "The outputs of"))
+    ]  # the piece says it of all
     words = ", ".join(filter(None, (part.words, of_bench.part)))
     return replace(of_bench, part=words, caveats=(*caveats, *part.caveats), seconds=None, busy=False)
 

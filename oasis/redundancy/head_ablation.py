@@ -92,10 +92,14 @@ class HeadAblation:
         }
 
     @one_thread()
-    def head_statistics(self, loaded_clips: Sequence[clips.LoadedClip], patterns: Sequence[Pattern]) -> pd.DataFrame:
-        """Return the rows of heads.csv, with the column `importance` if the model allows a backward pass."""
+    def head_statistics(
+        self, loaded_clips: Sequence[clips.LoadedClip], patterns: Sequence[Pattern], *, importance: bool = True
+    ) -> pd.DataFrame:
+        """Return the rows of heads.csv; with the column `importance` if the model allows a backward pass."""
         named = [(clip.name, clip.lq) for clip in loaded_clips]
         heads = measure_heads(self.subject, named, patterns).heads
+        if not importance:
+            return heads
         try:
             return with_importance(heads, self.subject, named, patterns)
         except (NoGradient, RuntimeError, *OUT_OF_MEMORY) as error:  # such as an operator without a derivative

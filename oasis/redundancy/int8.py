@@ -25,9 +25,14 @@ _packed = WeakIdKeyDictionary()
 
 
 class Int8Conv2d(nn.Conv2d):
-    """A convolution that runs in int8. Its output is channels-last unless `contiguous` is set."""
+    """A convolution that runs in int8.
 
-    compute_dtype, contiguous = torch.int8, False
+    Its output is channels-last, which is faster, unless `contiguous` is set, or `contiguous_batches` for a batch of
+    several images: a model that calls `view` may not take that layout.
+    """
+
+    compute_dtype = torch.int8
+    contiguous = contiguous_batches = False
 
     def forward(self, input: Tensor) -> Tensor:
         """Convolve a float tensor, and return a float tensor."""
@@ -36,7 +41,7 @@ class Int8Conv2d(nn.Conv2d):
         if needs_gradient or input.ndim != 4 or not input.dtype == self.weight.dtype == torch.float32:
             return simulate_conv2d(input, *arguments)  # type: ignore[arg-type]
         output = _conv2d(input, *arguments)
-        return output.contiguous() if self.contiguous else output
+        return output.contiguous() if self.contiguous or (self.contiguous_batches and len(input) > 1) else output
 
 
 def is_supported(layer: nn.Module) -> bool:
@@ -50,23 +55,26 @@ def is_supported(layer: nn.Module) -> bool:
     )
 
 
-def convert(layer: Any, *, contiguous: bool) -> None:
+def convert(layer: Any, *, contiguous: bool, contiguous_batches: bool = False) -> None:
     """Make a plain `nn.Conv2d` run in int8, in place, so that its hooks and all references to it stay."""
     if type(layer) is nn.Conv2d:
-        layer.__class__, layer.contiguous = Int8Conv2d, contiguous  # type: ignore[assignment]
+        vars(layer).update(contiguous=contiguous, contiguous_batches=contiguous_batches)
+        layer.__class__ = Int8Conv2d
 
 
 def round_inputs(values: Tensor) -> Tensor:
     """Round to 8 bits between the extremes of the whole tensor; zero stays exact."""
-    low, high = values.aminmax()
+    if not values.numel():
+        return values
+    low, high = values.float().aminmax()
     step = ((high.clamp(min=0) - low.clamp(max=0)) / STEPS).clamp(min=1e-30)
-    return (values / step).round() * step
+    return ((values.float() / step).round() * step).to(values.dtype)
 
 
 def round_weights(weight: Tensor, largest: int = MAX_WEIGHT) -> Tensor:
     """Round symmetrically to integers up to `largest`, with one scale for each output channel."""
-    step = _weight_steps(weight, largest)
-    return (weight / step).round() * step
+    step = _weight_steps(weight.float(), largest)
+    return ((weight.float() / step).round() * step).to(weight.dtype)
 
 
 def simulate_conv2d(
@@ -149,7 +157,8 @@ def _on_onednn(
 
 def _pack(weight: Tensor, layout: tuple[Any, ...]) -> tuple[Tensor, Tensor, Tensor]:
     """Return the packed weight, its scales and its zero points; they are cached until the weight changes."""
-    version = (weight.data_ptr(), 0 if weight.is_inference() else weight._version, layout)
+    # The sum notices writes through `.data`, which the version counter misses.
+    version = (weight.data_ptr(), 0 if weight.is_inference() else weight._version, float(weight.detach().sum()), layout)
     if _packed.get(weight, (None,))[0] != version:
         steps = _weight_steps(weight.detach(), MAX_WEIGHT)
         levels = (weight.detach() / steps).round().to(torch.int8).contiguous()

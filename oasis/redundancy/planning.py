@@ -41,7 +41,9 @@ def plan_axes(network: Network, names: Sequence[str]) -> dict[str, Plan]:
 
 def _plan(axis: Axis, failure: str | None) -> Plan:
     if failure is not None:
-        axis.effects = _effects_by_ablation(axis)
+        axis.effects = Effects()
+        with _failure_as_note(lambda _: None):  # the note on the backward pass stands
+            axis.effects = _effects_by_ablation(axis)
         failure = f"ranked by ablation, because {failure}" if axis.effects.passes else failure
     try:
         plan = axis.plan()

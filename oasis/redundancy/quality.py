@@ -26,6 +26,7 @@ MIN_MARGIN = 10.0
 Otherwise a GAN model that merely got blurrier, which raises its PSNR, would count as unchanged.
 """
 _MIN_LPIPS_SIDE = 64
+_MIN_CONTRAST, _MAX_PSNR_TO_GT = 1.0, 60.0
 
 
 def to_frames(output: Float[Tensor, "1 3 t y x"]) -> Float[Tensor, "t 3 y x"]:
@@ -70,7 +71,10 @@ def scores(frames: Tensor, gt: Tensor | None, lpips_device: str | None) -> dict[
     """Return `psnr` and, if possible, `lpips` of frames in 0..1 as they would be saved; nothing without `gt`."""
     if gt is None:
         return {}
-    found = {"psnr": min(MAX_PSNR, psnr_y(frames, gt))}
+    # A flat frame, as in a fade to black, has an unbounded PSNR that would decide the mean.
+    is_textured = gt.float().std(dim=(2, 3)).amax(1) >= _MIN_CONTRAST
+    scored = is_textured if is_textured.any() else slice(None)
+    found = {"psnr": min(_MAX_PSNR_TO_GT, psnr_y(frames[scored], gt[scored]))}
     if lpips_device and min(gt.shape[2:]) >= _MIN_LPIPS_SIDE:
         some = slice(1, None, 2) if len(gt) > 1 else slice(None)  # on a CPU it can take longer than the model
         if (distance := lpips((255 * frames[some]).round() / 255, gt[some], lpips_device)) is not None:

@@ -16,7 +16,7 @@ from oasis.redundancy import execution, planning
 from oasis.redundancy.axes import precision
 from oasis.redundancy.findings import strongest_within_tolerance
 from oasis.redundancy.options import Tolerance
-from oasis.redundancy.quality import is_within
+from oasis.redundancy.quality import is_within, scores
 from oasis.redundancy.samples import Cropping, load_samples
 
 pytestmark = pytest.mark.usefixtures("counted_time")
@@ -219,6 +219,13 @@ def test_a_model_that_returns_nan_is_rejected():
 def test_bad_input_is_named(options, word):
     with pytest.raises(UserError, match=word):
         analyze(planted.Net(), **options)
+
+
+def test_a_black_frame_does_not_decide_the_psnr():
+    gt = (255 * planted.clips(1)[0]).to(torch.uint8).index_fill(0, torch.tensor(0), 0)
+    output = 0.9 * gt / 255
+    assert scores(output, gt, None) == scores(output[1:], gt[1:], None)
+    assert scores(output[:1], gt[:1], None) == {"psnr": 60}
 
 
 def test_no_clip_both_calibrates_and_judges():

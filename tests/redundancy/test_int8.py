@@ -69,7 +69,24 @@ def test_it_saves_compiles_counts_and_follows_its_weights(has_kernel, monkeypatc
     assert count_flops(layer, x).total == count_flops(plain, x).total
     layer.load_state_dict({name: -each for name, each in plain.state_dict().items()})
     torch.testing.assert_close(layer(x), -output)
+    layer.weight.data.neg_()  # as a moving average of weights does
+    layer.bias.data.neg_()
+    assert torch.equal(layer(x), output)
+    assert layer(x[:0]).shape == plain(x[:0]).shape
     assert layer(x.index_fill(2, torch.tensor(0), torch.nan)).isnan().any()
+
+
+def test_zeros_stay_finite_in_float16():
+    _, layer, x = converted()
+    layer.weight[0] = 0
+    assert layer.half()(0 * x.half()).isfinite().all()
+
+
+@needs_kernel
+def test_an_untried_layout_is_not_used_for_batches():
+    layer, _, x = converted()
+    int8.convert(layer, contiguous=False, contiguous_batches=True)
+    assert layer(x).is_contiguous() and not layer(x[:1]).is_contiguous()
 
 
 def test_gradients_pass_through_the_rounding():

@@ -11,12 +11,13 @@ import pytest
 import torch
 from little import checkpoint
 
+import oasis
 from oasis import video
 from oasis.cli import main
 from oasis.errors import UserError
 from oasis.networks import loader
 from oasis.profiling.flops import count_flops
-from oasis.redundancy import analysis
+from oasis.redundancy import analysis, int8
 from oasis.redundancy.axes import apply_steps
 from oasis.redundancy.axis import Step
 from oasis.redundancy.network import run
@@ -143,14 +144,26 @@ def test_every_kind_of_reduced_model_survives_its_folder(name, published, tmp_pa
 
 @pytest.mark.slow
 @pytest.mark.parametrize("engine", ["local", "ray"])
-def test_two_workers_give_the_same_quality(engine, finished, monkeypatch):
+def test_two_workers_give_the_same_quality(engine, finished, monkeypatch, request):
     if engine == "ray":
         pytest.importorskip("ray")
+    else:
+        request.getfixturevalue("warm_processes")
     monkeypatch.chdir(finished)
     monkeypatch.setenv("RAY_ADDRESS", "local")
     assert main([*COMMAND, "--workers", "2", "--engine", engine, "--out", engine + "-run"]) == 0
     one, two = (pd.read_csv(f"{out}/redundancy.csv").query("axis != 'combined'") for out in (OUT, engine + "-run"))
     assert list(two["psnr_to_original"]) == pytest.approx(list(one["psnr_to_original"]), abs=0.01)
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(not int8.has_kernel(), reason="this torch has no int8 convolution for the CPU")
+def test_int8_runs_on_a_published_network(published, monkeypatch):
+    monkeypatch.setenv("OASIS_WEIGHTS", str(published("basicvsr-reds4")))
+    report = oasis.analyze("basicvsr-reds4", axes="precision", max_clips=1, frames=2, crop=(16, 16), device="cpu")
+    rows = report.variants.query("variant == 'int8' and selection == 'importance'")
+    assert set(rows["execution"]) == {"real"} and rows["psnr_to_original"].between(38, 99).all()
+    assert rows["psnr_to_original"].iloc[0] > report.variants.query("selection == 'random'")["psnr_to_original"].max()
 
 
 @pytest.mark.slow

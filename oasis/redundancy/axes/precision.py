@@ -13,9 +13,9 @@ from oasis.networks.custom import CustomNetwork
 from oasis.networks.state import seeded
 from oasis.redundancy import int8
 from oasis.redundancy.axis import IMPORTANCE, Axis, Cut, Plan, Step, Variant, ranked_batches
-from oasis.redundancy.gradients import cell_sums, tap
+from oasis.redundancy.gradients import OUT_OF_MEMORY, cell_sums, tap
 from oasis.redundancy.layers import channel_dim
-from oasis.redundancy.network import Network, root_of, run
+from oasis.redundancy.network import Network, is_frame_wise, root_of, run
 from oasis.redundancy.wrappers import Autocast, Wrapped
 from oasis.runs.timing import measure
 
@@ -106,12 +106,12 @@ class Precision(Axis):
         """Return the settings with which the model runs on a fast int8 kernel, or None if there are none."""
         if not has_fast_int8(self.network.options.device):
             return None
-        for contiguous in (False, True):  # a model that calls `view` may not take channels-last tensors
-            step = Step(
-                self.name, dict.fromkeys(names, ()), {"dtype": "int8", "simulated": False, "contiguous": contiguous}
-            )
-            with contextlib.suppress(RuntimeError):
-                run(self.build(self.network.copy(), step, None), self.network.small_example)
+        # A single-image model runs on one image here, so the layout cannot be tried on its batches.
+        common = {"dtype": "int8", "simulated": False, "contiguous_batches": is_frame_wise(self.network.model)}
+        for contiguous in (False, True):
+            step = Step(self.name, dict.fromkeys(names, ()), common | {"contiguous": contiguous})
+            with contextlib.suppress(RuntimeError, *OUT_OF_MEMORY):
+                run(self.build(self.network.copy(), step, None), self.network.example)
                 return dict(step.settings)
         return None
 
@@ -136,9 +136,10 @@ class Precision(Axis):
                 _simulate(root_of(model).get_submodule(name), dtype)
             return model
         if dtype == "int8":
+            layout = {name: bool(step.settings.get(name)) for name in ("contiguous", "contiguous_batches")}
             for name, layer in root_of(model).named_modules():  # some may have gone with a removed block
                 if name in step.units:
-                    int8.convert(layer, contiguous=bool(step.settings["contiguous"]))
+                    int8.convert(layer, **layout)
             return model
         if dtype not in HALF_TYPES:
             raise KeyError(dtype)

@@ -121,9 +121,10 @@ def write_harm_tables(
     ]
     results = ablation.execute(batches, clip_count, store, workers=workers, engine=engine)
     settings |= {"grid": [grid.t, grid.h, grid.w]}
-    heads_csv = store.record(
-        "heads", lambda: {"csv": files.csv_of_dataframe(ablation.head_statistics(loaded_clips, patterns), 9)}
-    )["csv"]
+    # A run that an earlier version began keeps its columns, because `oasis frontier` checks the file's hash.
+    is_new = not any("harms" in part for part in results)
+    statistics = functools.partial(ablation.head_statistics, loaded_clips, patterns, importance=is_new)
+    heads_csv = store.record("heads", lambda: {"csv": files.csv_of_dataframe(statistics(), 9)})["csv"]
     changes = [tables.OutputChange(**row) for part in results for row in part["changes"]]
     rows = [_harm_rows(part) for part in results]  # each in the order of `planned`
     harms = [next(rows[clip * layers + each.first_layer]) for clip in range(clip_count) for each in planned]
