@@ -143,7 +143,7 @@ def test_profile_refuses(world, refused, change, facts):
         ("@nothing @out", "@nothing clips"),
         ("@clip.mkv @out.gif", "@out.gif .mp4 .mkv .mov"),
         ("@clip.mkv @none/out.mkv", "@none/out.mkv folder"),
-        ("@clip.mkv @clip.mkv", "@clip.mkv same"),
+        ("@clip.mkv @clip.mkv", "@clip.mkv input output"),
         ("@clip.mkv @out --routing @clip.mkv", "@clip.mkv JSON"),
         ("@clip.mkv @out --routing @other.json", "routing weights abab"),
         ("@clip.mkv @out --model huge", "huge tiny-routed random-tiny"),
@@ -182,7 +182,7 @@ def test_other_commands_refuse(world, refused, tmp_path):
         (world("route @none.csv --rule all"), "none.csv"),
         (["route", str(table), "--rule", "all"], f"heads.csv 'a' model {COLUMNS[-1]}"),
         (world("plot @none"), f"{world.root}/none"),
-        (world("plot @nothing"), "nothing heads.csv routing.json"),
+        (world("plot @nothing"), "nothing heads.csv profile"),
     ):
         assert_mentions(refused(arguments), facts)
     assert list(tmp_path.iterdir()) == [table]
