@@ -106,7 +106,7 @@ def test_a_network_without_room_says_so_and_the_others_go_on() -> None:
     chosen = {"greedy": partial(Greedy, SMALL), "heavy": Heavy, "ours": partial(Oasis, SMALL)}
     found = peers.time_peers(Profile(setting=ONCE), chosen, CLIP)
     assert [row.phase for row in found.rows] == [TOTAL, *STEPS] and {row.baseline for row in found.rows} == {"ours"}
-    assert list(found.about["not timed"]) == ["greedy", "heavy"]
+    assert sorted(found.about["not timed"]) == ["greedy", "heavy"]
     for reason in found.about["not timed"].values():
         assert_mentions(reason, "memory ours")
     with raises_about("cpu 9x8x12", ValueError):
