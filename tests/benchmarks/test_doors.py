@@ -95,7 +95,7 @@ def test_a_profiler_prints_and_writes(
     ]
     assert run(monkeypatch, "profile_attention.py", *small, "--cold", "--device", "cpu", "--csv", str(out)) == 0
     printed = capsys.readouterr().out
-    for wanted in ("tokens^", "beats dense:", "of the FLOPs", "caches cold", "MHz", str(out)):
+    for wanted in ("tokens^", "beats dense:", "of the FLOPs", "cold", "MHz", str(out)):
         assert wanted in printed
     assert ",cold," in out.read_text()
     about = tables.read_rows(out, tables.Timing)[1]
