@@ -8,6 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from little import checkpoint, moving, network
 from little_pipelines import pipeline
+from messages import raises_about
 
 from oasis import heads as subjects
 from oasis import video
@@ -85,7 +86,7 @@ def test_nothing_is_left_of_a_run_that_fails(undrawn, tmp_path):
     video.write_clip(tmp_path / "clip.mkv", moving(6, 32, 36), 25)
     model = checkpoint(tmp_path / "little", layers=1, heads=2)
     request = StudyRequest(model=str(model), data=str(tmp_path / "clip.mkv"), cut=ClipSelection(frames=5))
-    with pytest.raises(ValueError, match="2 heads"):
+    with raises_about("heads 4 2"):
         redundancy.run(request, tmp_path / "out")
     assert sorted(path.name for path in tmp_path.iterdir()) == ["clip.mkv", "little"]
 
