@@ -27,6 +27,7 @@ from oasis.redundancy.planning import plan_axes
 from oasis.redundancy.reduction import Reducer
 from oasis.redundancy.samples import Clips, Cropping, Sample, load_samples
 from oasis.runs import dist
+from oasis.runs.limits import release_memory
 from oasis.runs.timing.machine import processor_name
 
 METHOD = 2
@@ -193,7 +194,9 @@ def _execute(
     workers = max(1, min(workers, len(missing)))
     if job.spec is None or not missing or (job.options.device != "cpu" and engine == "local"):
         workers, engine = 1, "local"  # processes that share a GPU would disturb each other's timing
-    job = job if (workers, engine) == (1, "local") else job.for_worker()
+    if (workers, engine) != (1, "local"):
+        job = job.for_worker()
+        release_memory()  # of the backward passes
     jobs = [replace(job, variants=batches[name]) for name in missing]
     with tqdm(total=sum(len(each.variants) for each in jobs), desc="executing", unit="variant", leave=False) as bar:
         for at, record in dist.run_jobs(run_job, jobs, workers=workers, engine=engine, device=job.options.device):

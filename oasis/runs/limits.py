@@ -1,5 +1,8 @@
 """CPUs and memory available to this process, respecting the limits of containers and batch jobs."""
 
+import contextlib
+import ctypes
+import gc
 import math
 import os
 import re
@@ -38,6 +41,13 @@ def available_memory() -> int:
                 files = re.search(r"^inactive_file (\d+)", stat.read_text() if stat.exists() else "", re.MULTILINE)
                 limits.append(limit - used + int(files[1] if files else 0))
     return max(0, min(limits))
+
+
+def release_memory() -> None:
+    """Return freed memory to the system, so that other processes can use it; glibc would keep it for this one."""
+    gc.collect()
+    with contextlib.suppress(AttributeError, OSError, TypeError):  # other C libraries
+        ctypes.CDLL(None).malloc_trim(0)
 
 
 def _control_groups() -> Iterator[Path]:
