@@ -123,15 +123,15 @@ def test_it_shows_its_functions_and_finds_its_rooms() -> None:
 
 def test_upscale_video_writes_what_the_command_writes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
-    video.write_clip(Path("film.mp4"), torch.randint(256, (2, 3, 16, 16), dtype=torch.uint8), 25)
+    video.write_clip(Path("video.mp4"), torch.randint(256, (2, 3, 16, 16), dtype=torch.uint8), 25)
     assert doctest.testmod(library) == (0, 2)
-    assert main(["upscale", "film.mp4", "command.mp4", "--model", "bicubic"]) == 0
+    assert main(["upscale", "video.mp4", "command.mp4", "--model", "bicubic"]) == 0
     assert Path("larger.mp4").read_bytes() == Path("command.mp4").read_bytes()
-    assert oasis.upscale_video("film.mp4", model="bicubic", scale=2) == tmp_path / "film-x2.mp4"
-    Path("mine.mp4").write_bytes(Path("film.mp4").read_bytes())
+    assert oasis.upscale_video("video.mp4", model="bicubic", scale=2) == tmp_path / "video-x2.mp4"
+    Path("mine.mp4").write_bytes(Path("video.mp4").read_bytes())
     with raises_about("mine.mp4 already"):
-        oasis.upscale_video("film.mp4", "mine.mp4", model="bicubic")
-    assert Path("mine.mp4").read_bytes() == Path("film.mp4").read_bytes()
+        oasis.upscale_video("video.mp4", "mine.mp4", model="bicubic")
+    assert Path("mine.mp4").read_bytes() == Path("video.mp4").read_bytes()
 
 
 def test_the_light_package_has_the_bounds_of_the_whole_and_never_asks_for_torch() -> None:

@@ -2,7 +2,7 @@
 
 A page that needs something else has a file beside this one, named as its test is (`metrics_page.py`), with any of:
 
-    FILES = {"film.mp4": make}     make(path) is called before the first example that names a missing path
+    FILES = {"video.mp4": make}     make(path) is called before the first example that names a missing path
     OBJECTS = {"pipe": make}       make() gives a name that blocks of Python use and do not define
     WORDS = {"NAME": "udm10"}      what the reader types in place of a word
     WEIGHTS = ("alexnet",)         published weights that the reader has fetched
@@ -106,7 +106,7 @@ def wan_pipeline() -> Any:
 
 FILES: dict[str, Callable[[Path], object]] = {
     **dict.fromkeys(("analysis", "benchmarks", "reports"), from_the_clone),
-    **dict.fromkeys(("film.mp4", "film.mkv", "clip.mp4", "in.mp4"), film),
+    **dict.fromkeys(("video.mp4", "video.mkv", "clip.mp4", "in.mp4"), film),
     **dict.fromkeys(("truth", "clean", "clips", "FOLDER"), clips),
     "TRUTH": scored_clips,
     **dict.fromkeys(("OUTPUTS", "SLOW", "FAST"), functools.partial(scored_clips, noise=1)),

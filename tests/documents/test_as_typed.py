@@ -75,7 +75,7 @@ def test_a_reader_notices_what_fails(machine: Machine, tmp_path: Path) -> None:
     ]
     assert "status 3, not 0:\nlast words of ['3']" in failures[0]
     assert "NameError" in failures[2]
-    assert (tmp_path / "folder" / "seen.txt").read_text() == "film.mp4 kept"
+    assert (tmp_path / "folder" / "seen.txt").read_text() == "video.mp4 kept"
 
 
 FAULTY_PAGE = """<!-- saved as `ends.py` -->
@@ -93,7 +93,7 @@ python ends.py 3
 oasis route missing.csv
 python ends.py 4
 python ends.py $NONE
-ls film.mp4 | tr '\\n' ' ' > seen.txt
+ls video.mp4 | tr '\\n' ' ' > seen.txt
 ```
 `oasis train` is a name, `oasis route --rule` a part.
 ```python

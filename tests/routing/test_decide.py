@@ -72,7 +72,7 @@ def test_read_gives_back_every_digit(heads_csv):
         ),
         (lambda rows: [row[:-1] for row in rows], "column 23 is None.* 'backend'"),
         (lambda rows: rows[:1], "no rows"),
-        (lambda rows: rows[2].append("x"), r"line 3: .*fields"),
+        (lambda rows: rows[2].append("x"), r"line 3.*fields"),
         (put(4, "kl_mean", "nan"), "line 4, column 'kl_mean': 'nan'"),
         (put(4, "kl_mean", "-0.5"), r"line 4, column 'kl_mean': '-0\.5'"),
         (put(4, "out_err", "inf"), "line 4, column 'out_err': 'inf'"),

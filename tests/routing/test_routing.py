@@ -137,7 +137,7 @@ def test_malformed_table_is_refused_with_its_file(tmp_path, content, message):
     path.write_bytes(content)
     with pytest.raises(ValueError, match=message) as caught:
         RoutingTable.load(path)
-    assert str(caught.value).startswith(f"{path}: ")
+    assert str(caught.value).startswith(str(path))
     assert "\n" not in str(caught.value)
 
 

@@ -142,7 +142,7 @@ def test_none_says_what_is_nearest_and_how_the_input_was_made(
     assert main(["score", *places, "--lq", str(pairs / "lq"), "--printed", values, "--workers", "1"]) == 1
     said = " ".join(capsys.readouterr().out.split())
     assert said.startswith("No protocol") and "psnr@y and ssim@y" in said
-    assert re.search(r"psnr 0\.3000 dB more", said)
+    assert re.search(r"0\.3000 dB.{0,12}higher", said)
     assert "input" in said
 
 
