@@ -51,7 +51,7 @@ NETWORKS = {
 def measure(name: str, source: str, gt: Path, work: Path, stored: Path) -> None:
     """Analyse one network, and replace its rows and its record in `stored`."""
     entry, out = NETWORKS[name], work / name
-    print(oasis.analyze(source, gt=gt, degradation=entry.degradation, crop=entry.crop, seeds=1, out=out), flush=True)
+    print(oasis.analyze(source, gt=gt, degradation=entry.degradation, crop=entry.crop, out=out), flush=True)
     record = json.loads((out / "redundancy.json").read_text(encoding="utf-8"))
     kept = ("weights_sha256", "parameters", "processor", "torch", "reduced", "findings")
     about = {key: record[key] for key in kept} | {"crop": record["options"]["crop"], "clips": [*record["held_out"]]}
@@ -108,6 +108,13 @@ def selections(rows: pd.DataFrame, axis: str, level: float) -> pd.DataFrame:
     return table.loc[[name for name in NETWORKS if name in table.index]].rename(lambda name: NETWORKS[name].title)
 
 
+def on_whole_frames(rows: pd.DataFrame) -> dict:
+    """Return the frames per clip, and the mean changes and speed-up of each model in whole_frames.csv."""
+    means = rows.groupby("model")[["psnr", "lpips", "seconds"]].mean()
+    changes = (means - means.loc["original"]).assign(speed=means.loc["original", "seconds"] / means["seconds"])
+    return {"frames": rows["frames"].max(), **changes.to_dict("index")}
+
+
 def page_text(stored: Path) -> str:
     """Return reports/redundancy.md."""
     rows, records = read(stored)
@@ -125,6 +132,8 @@ def page_text(stored: Path) -> str:
         },
         titles={name: entry.title for name, entry in NETWORKS.items()},
         heads=pd.read_csv(stored / "head_importance.csv"),
+        costs=pd.read_csv(stored / "cost.csv"),
+        whole=on_whole_frames(pd.read_csv(stored / "whole_frames.csv")),
     )
 
 
