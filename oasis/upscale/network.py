@@ -87,7 +87,7 @@ class WholeClipUpscaler:
             state = {"frame": frame, "features": features}
             yield output
         with files.replacing_file(self._state_path(span.stop)) as temporary:
-            save_file(state, temporary)
+            save_file({name: tensor.contiguous() for name, tensor in state.items()}, temporary)
 
     def _frames_with_features(self, first: int) -> Iterator[tuple[Frame, Features]]:
         """Return the frames from `first` on, each with the features propagated from later frames."""

@@ -20,7 +20,7 @@ from oasis.profiling.flops import count_flops
 from oasis.redundancy import analysis, int8
 from oasis.redundancy.axes import apply_steps
 from oasis.redundancy.axis import Step
-from oasis.redundancy.network import run
+from oasis.redundancy.network import root_of, run
 from oasis.redundancy.recipe import save_reduced
 
 pytestmark = pytest.mark.usefixtures("counted_time")
@@ -164,6 +164,22 @@ def test_int8_runs_on_a_published_network(published, monkeypatch):
     rows = report.variants.query("variant == 'int8' and selection == 'importance'")
     assert set(rows["execution"]) == {"real"} and rows["psnr_to_original"].between(38, 99).all()
     assert rows["psnr_to_original"].iloc[0] > report.variants.query("selection == 'random'")["psnr_to_original"].max()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", ["basicvsr-reds4", "animesr-v2"])
+def test_a_recurrent_model_in_int8_upscales_a_file(name, published, tmp_path, monkeypatch):
+    monkeypatch.setenv("OASIS_WEIGHTS", str(published(name)))
+    monkeypatch.chdir(tmp_path)
+    original = loader.load(name)
+    layers = {key: [] for key, layer in root_of(original.model).named_modules() if int8.is_supported(layer)}
+    steps = [Step("precision", layers, {"dtype": "int8", "simulated": False, "contiguous": False})]
+    save_reduced(Path("fast"), original, apply_steps(loader.load(name).model, steps), steps, {})
+    video.write_clip(Path("in.mkv"), (255 * planted.clips(1, side=16)[0]).to(torch.uint8), 25)
+    for model in ("fast", name):
+        assert main(["upscale", "in.mkv", f"{model}-out/", "--model", model]) == 0
+    fast, exact = (video.read_clip(Path(f"{model}-out")).frames.float() for model in ("fast", name))
+    assert 0 < (fast - exact).abs().mean() < 8
 
 
 @pytest.mark.slow
