@@ -15,7 +15,7 @@ answer: |
   {% if gain.low > 0 %}
   Random selection is {{ gain.value | form(".0f") }} dB further from the dense output than selection by KL.
   {% elif half["by ablation"][1].low > 0 %}
-  At half of the attention FLOPs, selection by ablation is {{ half["by ablation"][1].value | form(".0f") }} dB closer to the dense output than random
+  At {{ middle | form(".0%") }} of the attention FLOPs, selection by ablation is {{ half["by ablation"][1].value | form(".0f") }} dB closer to the dense output than random
   selection. Selection by KL is not significantly better than random.
   {% else %}
   Selection by KL is not significantly better than random.
@@ -53,12 +53,12 @@ findings: |
 
 
   {% for words, (quality, fidelity) in half.items() %}
-  {{ fidelity | verdict }}: At half of the attention FLOPs, with heads chosen {{ words }}, the PSNR to the dense output differs from random selection by
+  {{ fidelity | verdict }}: At {{ middle | form(".0%") }} of the attention FLOPs, with heads chosen {{ words }}, the PSNR to the dense output differs from random selection by
   {{ fidelity | form("+.1f dB") }}{% if truth %}, and PSNR-Y against the ground truth changes by {{ quality | form("+.2f dB") }}{% endif %}.
 
   {% endfor %}
   {% if lpips %}
-  shown: At half of the attention FLOPs, LPIPS (lower is better) is
+  shown: At {{ middle | form(".0%") }} of the attention FLOPs, LPIPS (lower is better) is
   {% for words, value in lpips.items() %}{{ value | form(".3f") }} {{ words }}{{ "." if loop.last else ", " }}{% endfor %}
 
 

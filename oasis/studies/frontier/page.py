@@ -56,6 +56,7 @@ def write_page(folder: Path) -> Chapter:
     costs |= dict(zip(rows["arm"], rows["attention_flops_ratio"], strict=True))
     timings, _ = tables.read_rows(folder / "seconds.csv", tables.Timing)
     shares = {words: share_without_loss(means[means["arm"] == arm]) for arm, words in _main_arms(means).items()}
+    middle = min(means["ratio"].dropna(), key=lambda ratio: abs(ratio - 0.5))
     controls = {arm: {"color": "0.6"} for arm in means.loc[means["control"] == 1, "arm"]}
     return write_chapter(
         folder,
@@ -83,7 +84,8 @@ def write_page(folder: Path) -> Chapter:
             for row in predicted[predicted["statistic"] == name].to_dict("records")
         ],
         timings=[(each.subject, each.ratio, costs[each.subject]) for each in timings if each.subject in costs],
-        half=_results_at_half(means),
+        middle=middle,
+        half=_results_at(means, middle),
         lpips=_lpips_by_arm(folder / "lpips.csv"),
         upscaler=record["model"] if "network" in record else "",
         routings=int(predicted["routings"].iloc[0]),
@@ -95,10 +97,9 @@ def _main_arms(rows: pd.DataFrame) -> dict[str, str]:
     return {arm: words for arm, words in MAIN_ARMS.items() if arm in set(rows["arm"])}
 
 
-def _results_at_half(means: pd.DataFrame) -> dict[str, tuple[Mean, Mean]]:
-    """Return the change in PSNR-Y and the fidelity gain over random by selection, at the budget nearest to half."""
-    half = min(means["ratio"].dropna(), key=lambda ratio: abs(ratio - 0.5))
-    rows = means[means["ratio"] == half].set_index("arm")
+def _results_at(means: pd.DataFrame, ratio: float) -> dict[str, tuple[Mean, Mean]]:
+    """Return the change in PSNR-Y and the fidelity gain over random by selection, at one budget."""
+    rows = means[means["ratio"] == ratio].set_index("arm")
     return {
         words: (mean_from_row(rows.loc[arm], "gain"), mean_from_row(rows.loc[arm], "over_random"))
         for arm, words in _main_arms(means).items()
