@@ -64,7 +64,7 @@ def main() -> None:
     )
     calibration = load_samples(None, args.gt, None, crops)[0]
     clips = read_samples(None, args.gt, replace(crops, frames=args.frames, crop=WHOLE))
-    builders = {
+    builders: dict[str, Callable[[], nn.Module]] = {
         "original": lambda: original,
         "pruned": functools.cache(lambda: pruned(original, calibration)),
         "reduced": lambda: reduced.model,
