@@ -161,5 +161,5 @@ def weights_state(name: str) -> State:
 
 @functools.cache
 def _hash_file_once(path: Path, size: int, modified: int) -> str:
-    # # Size and modification time are part of the cache key, so a changed file is hashed again.
+    # Size and modification time are part of the cache key, so a changed file is hashed again.
     return files.sha256(path)

@@ -32,7 +32,7 @@ _FORMAT = 1
 POSITIONS = 12
 """Number of positions that `read_previews` samples."""
 PREVIEW_COLUMNS = 320
-_ENOUGH_MOTION = 8.0  # # grey levels per frame; the score saturates here
+_ENOUGH_MOTION = 8.0  # grey levels per frame; the score saturates here
 
 Region = tuple[slice, slice]
 """Rows and columns of a video."""
@@ -128,7 +128,7 @@ def cut_excerpt(
         return excerpt
     if before := compared_film(folder):
         log(f"{folder}: replacing an earlier comparison of other frames from {before}; pass --out to keep both")
-    files.write_text(folder / RECORD, "{}\n")  # # claim the folder before writing anything else to it
+    files.write_text(folder / RECORD, "{}\n")  # claim the folder before writing anything else to it
     for name in RESULTS:
         shutil.rmtree(folder / name, ignore_errors=True)
     for name, pictures in clips.items():

@@ -66,7 +66,7 @@ def place_outputs(
     wanted = liveliest(held or {0: previews[min(previews)]}) if first is None else first
     placed = [(output, find_placement(film, output.clip, wanted)) for output in outputs]
     common = _common_first_frame(film, placed, wanted)
-    # # Return None for the default choice, so that an existing excerpt and its results are reused.
+    # Return None for the default choice, so that an existing excerpt and its results are reused.
     return None if first is None and common == liveliest(previews) else common, placed
 
 

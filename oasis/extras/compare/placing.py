@@ -18,9 +18,9 @@ from oasis.video.source import Source
 
 LARGEST_LAG = 8
 """Maximum frame offset of an output, in either direction."""
-_CLEARLY_BETTER = 0.8  # # a less common placement must reduce the mismatch to this fraction
-_LARGEST_MISMATCH = 0.4  # # 1 - correlation; above this, the output is of a different video
-_LEAST_SHIFT = 0.4  # # input pixels; degraded videos cannot be registered more precisely
+_CLEARLY_BETTER = 0.8  # a less common placement must reduce the mismatch to this fraction
+_LARGEST_MISMATCH = 0.4  # 1 - correlation; above this, the output is of a different video
+_LEAST_SHIFT = 0.4  # input pixels; degraded videos cannot be registered more precisely
 
 Luma = UInt8[ndarray, "h w"]
 

@@ -27,7 +27,7 @@ FLICKER = "ewarp@dis-output-full-occ-x1000"
 SHIFT, DRIFT = "colour@shift", "colour@drift"
 TRUTH_MEASURES = ("lpips@alex", "psnr@y")
 """The first available metric decides which output is best; LPIPS agrees with viewers more often."""
-_TRIAL_SHAPE = (1, 3, 4, 48, 48)  # # shape of the clip that is used to time networks
+_TRIAL_SHAPE = (1, 3, 4, 48, 48)  # shape of the clip that is used to time networks
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -120,7 +120,7 @@ def with_scores(upscaled: UpscaledExcerpt, excerpt: Excerpt) -> UpscaledExcerpt:
         scale=upscaled.scale,
         metrics=" ".join((*available, FLICKER, SHIFT, DRIFT)),
         method=method.name,
-        align="as-is",  # # already aligned, and colour changes must be measured, not corrected
+        align="as-is",  # already aligned, and colour changes must be measured, not corrected
         threads=torch.get_num_threads(),
     )
     rows = score_method(request, excerpt.folder / "scores" / method.name).scores

@@ -107,7 +107,7 @@ def _rainfusion(needs: Needs) -> Settings:
     block_sparse = {
         "sparsity": round(1 - schedule.density, 2),
         "start_step": schedule.steps.start,
-        "end_step": len(needs.steps) - schedule.steps.stop,  # # number of dense steps at the end
+        "end_step": len(needs.steps) - schedule.steps.stop,  # number of dense steps at the end
         "skip_layers": schedule.dense_layers,
     }
     return {"per_role": {"self": {"backend": "RAINFUSION_ATTN", "block_sparse": block_sparse}}}

@@ -107,7 +107,7 @@ def subblock_scores(call: AttentionCall, blocks: Blocks, queries: Sequence[int])
     """Score each pair of query and key blocks by the log-sum-exp of their sub-blocks' `mean_scores`."""
     parts = blocks.split(SUB_BLOCKS)
     rows = [SUB_BLOCKS * block + part for block in queries for part in range(SUB_BLOCKS)]
-    scores = mean_scores(call, parts, rows).nan_to_num(nan=-torch.inf)  # # empty sub-blocks give NaN
+    scores = mean_scores(call, parts, rows).nan_to_num(nan=-torch.inf)  # empty sub-blocks give NaN
     return rearrange(scores, "b h (s i) (k j) -> b h s k (i j)", i=SUB_BLOCKS, j=SUB_BLOCKS).logsumexp(dim=-1)
 
 
@@ -188,7 +188,7 @@ def _choose_by_mask(
     tokens = len(blocks.of_token)
     heads = call.query.shape[1]
     layer = call.layer or 0
-    own = mask[0] if mask.ndim == 4 and len(mask) == 1 else mask  # # kernels take masks with a batch axis of 1
+    own = mask[0] if mask.ndim == 4 and len(mask) == 1 else mask  # kernels take masks with a batch axis of 1
     own = own[layer] if own.ndim == 4 and layer < len(own) else own
     if own.shape[-2:] not in (of_blocks, (tokens, tokens)) or own.shape[:-2] not in ((), (1,), (heads,)):
         raise UserError(

@@ -26,7 +26,7 @@ def run(kernel: UserFunction, call: AttentionCall) -> Float[Tensor, "b heads n e
             "switch the model to scaled_dot_product_attention"
         )
     result = kernel(call.module, call.query, call.key, call.value, **_options(call))
-    output = result[0] if isinstance(result, tuple) and result else result  # # kernels may also return the log-sum-exp
+    output = result[0] if isinstance(result, tuple) and result else result  # kernels may also return the log-sum-exp
     expected = (*call.query.shape[:3], call.value.shape[-1])
     if not isinstance(output, Tensor) or output.shape != expected or not output.is_floating_point():
         found = f"{output.dtype} {tuple(output.shape)}" if isinstance(output, Tensor) else f"a {type(output).__name__}"

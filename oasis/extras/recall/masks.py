@@ -81,7 +81,7 @@ def mask_of_result(result: Any, title: str, blocks: Blocks) -> Bool[Tensor, "...
     if kept.ndim < 2 or not kept.numel() or kept.is_complex():
         raise UserError(f"{title} returned {kept.dtype} of shape {tuple(kept.shape)}; {allowed}")
     mask = _truth_values(kept)
-    # # Block indices can also consist of 0 and 1 only; the length of the last axis tells them from a mask.
+    # Block indices can also consist of 0 and 1 only; the length of the last axis tells them from a mask.
     if mask is not None and (kept.dtype == torch.bool or kept.shape[-1] in (blocks.count, len(blocks.of_token))):
         return mask
     if kept.is_floating_point() or int(kept.min()) < -1 or int(kept.max()) >= blocks.count:

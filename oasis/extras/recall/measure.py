@@ -73,7 +73,7 @@ class RecallTable:
     padded batch of texts, each text counts as a clip.
     """
 
-    layers = 1  # # a minimum; see `heads.Observer`
+    layers = 1  # a minimum; see `heads.Observer`
     whole_layers = True
 
     def __init__(
@@ -94,7 +94,7 @@ class RecallTable:
         self.run_steps = run_steps
         self.clip = "clip"
         self.rows: list[dict[str, Any]] = []
-        self.first_steps: dict[str, int] = {}  # # per clip, since a watched model's step count is not reset
+        self.first_steps: dict[str, int] = {}  # per clip, since a watched model's step count is not reset
 
     def __call__(self, call: AttentionCall) -> None:
         """Add a row for each head, ignoring cross-attention and channel attention."""
@@ -133,11 +133,11 @@ def measure(request: RecallRequest, out: Path) -> Summary:
     table.record["command"] = request.command
     for path in request.paths:
         table.clip = str(path)
-        table.first_steps[table.clip] = 0  # # keep the step numbers given in the files
+        table.first_steps[table.clip] = 0  # keep the step numbers given in the files
         for call in read_calls(path, request.tokens, request.layout, request.device):
             table(call)
     if not request.paths:
-        from oasis.data import clips  # # imported lazily: saved attention inputs do not need PyAV
+        from oasis.data import clips  # imported lazily: saved attention inputs do not need PyAV
 
         cut = request.cut or clips.ClipSelection()
         subject = heads.load(request.model, options=request.diffusers, device=request.device)
@@ -261,7 +261,7 @@ def _measure_block(
     best = of_blocks.sort(dim=-1, descending=True).values.cumsum(-1)
     distances = blocks.distances(block.number).masked_fill(~unmasked, torch.inf)
     nearest = of_blocks[..., distances.argsort(stable=True)].cumsum(-1)
-    # # Index by fraction of unmasked blocks, so that query blocks with few and many visible keys can be averaged.
+    # Index by fraction of unmasked blocks, so that query blocks with few and many visible keys can be averaged.
     last = -(-torch.arange(1, blocks.count + 1, device=best.device) * unmasked.sum() // blocks.count) - 1
     numbers |= {
         "kept": (weights * kept[..., where].sum(dim=-1, keepdim=True)).sum(dim=(-2, -1)),

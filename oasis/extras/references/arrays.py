@@ -84,7 +84,7 @@ def content_of_object(video: Any, like: Sketch | None = None) -> Content:
 
 
 def _to_numpy(video: Any) -> ndarray:
-    if hasattr(video, "detach"):  # # a PyTorch tensor, possibly on a GPU or in bfloat16, which NumPy lacks
+    if hasattr(video, "detach"):  # a PyTorch tensor, possibly on a GPU or in bfloat16, which NumPy lacks
         video = video.detach().cpu()
         if video.is_floating_point():
             video = video.float()
@@ -148,7 +148,7 @@ def _content_of_floats(frames: Shaped[ndarray, "t h w c"], like: Sketch | None) 
     other = range_of(like) if like else None
     if like is None or other == guessed or other not in (_LATENTS, *_FLOAT_RANGES) or frames.shape[-1] not in (1, 3):
         return content
-    # # One pixel can flip the guess. If the range really changed, the guess matches the usual brightness and wins.
+    # One pixel can flip the guess. If the range really changed, the guess matches the usual brightness and wins.
     usual = float(like.looks[:, : like.shape[3]].mean())
     return min(content, _in_range(frames, other), key=lambda each: abs(float(np.asarray(each.frames).mean()) - usual))
 
@@ -159,7 +159,7 @@ def _guess_range(frames: Shaped[ndarray, "t h w c"]) -> str:
         return _LATENTS
     if high >= 2:
         return "0 to 255"
-    return "-1 to 1" if low < -0.25 else "0 to 1"  # # networks overshoot, so slightly negative values are ignored
+    return "-1 to 1" if low < -0.25 else "0 to 1"  # networks overshoot, so slightly negative values are ignored
 
 
 def _in_range(frames: Shaped[ndarray, "t h w c"], name: str) -> Content:

@@ -73,7 +73,7 @@ def _draw_row(row: Row) -> Image.Image:
         left = place * (size[0] + _GAP)
         strip.paste(frame.resize(size), (left, _LINE))
         while len(text) > 3 and draw.textlength(text, font=font) > size[0]:
-            text = text[1:]  # # the end of the label is more informative
+            text = text[1:]  # the end of the label is more informative
         draw.text((left, 2), text, fill="black", font=font)
     return strip
 

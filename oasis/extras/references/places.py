@@ -62,7 +62,7 @@ def find_place(references: Sequence[Sketch], new: Sketch) -> Place:
         np.stack([each.pictures[each.numbers.index(number)] for number in numbers]).astype(np.float32)
         for each in (*references, new)
     ]
-    times = deviating(slice(None, -1))  # # omit the temporal difference, which also reacts to the previous frame
+    times = deviating(slice(None, -1))  # omit the temporal difference, which also reacts to the previous frame
     seen = _beyond_references(pictures, lambda difference: np.sqrt(np.square(difference).mean((1, 2, 3))), USUAL_PIXELS)
     times[numbers] = np.maximum(times[numbers], seen)
     if times.max() < 1:
@@ -71,7 +71,7 @@ def find_place(references: Sequence[Sketch], new: Sketch) -> Place:
     first = int(differs.argmax())
     after = ~differs[first:]
     last = first + int(after.argmax()) - 1 if after.any() else count - 1
-    if after.any() and differs[first:].mean() > 0.5:  # # intermittent, since some frames are noisier
+    if after.any() and differs[first:].mean() > 0.5:  # intermittent, since some frames are noisier
         last = count - 1
     chosen = [place for place, number in enumerate(numbers) if first <= number <= last][:NEXT]
     chosen = chosen or [int(np.abs(np.array(numbers) - first).argmin())]

@@ -132,7 +132,7 @@ def _is_run(path: Path, references: Path | None = None) -> bool:
         return False
     if _holds_arrays(path):
         return True
-    from oasis.video import containers  # # imported lazily: arrays and sketches do not need PyAV
+    from oasis.video import containers  # imported lazily: arrays and sketches do not need PyAV
 
     return _is_picture(path) or containers.is_video(path)
 
@@ -212,7 +212,7 @@ def read_content(video: Any, like: Sketch | None = None) -> Content:
         raise UserError(f"{path}: is a sketch, which has no frames; pass a video, images or an array")
     if path.suffix.lower() in arrays.SUFFIXES and path.is_file():
         return arrays.content_of_file(path, like)
-    from oasis.extras.references import videos  # # imported lazily: arrays and sketches do not need PyAV
+    from oasis.extras.references import videos  # imported lazily: arrays and sketches do not need PyAV
 
     return videos.content_of_clip(path)
 

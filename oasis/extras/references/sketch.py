@@ -82,7 +82,7 @@ def sketch_content(content: Content) -> Sketch:
         colours.add(frame[..., :3])
         if alpha.looks or (frame.shape[2] == 4 and frame[..., 3].min() < 255):
             opaque = np.full_like(frame[..., :1], 255)
-            while len(alpha.looks) < number:  # # backfill the opaque frames before the first transparent one
+            while len(alpha.looks) < number:  # backfill the opaque frames before the first transparent one
                 alpha.add(opaque)
             alpha.add(frame[..., 3:] if frame.shape[2] == 4 else opaque)
     return replace(

@@ -29,30 +29,30 @@ MISSING = "there is no such picture"
 COLOURLESS = "its colours are lost"
 SOFT_SHARE = 0.2
 """A soft frame has at most this fraction of its neighbours' detail energy."""
-_LIGHT_SHARES = 0.6, 1.4  # # brightness range of a soft frame relative to its neighbours; excludes fades and flashes
-# # A noisy frame exceeds its neighbours' noise energy by this factor plus this margin (60 is 3 grey levels).
+_LIGHT_SHARES = 0.6, 1.4  # brightness range of a soft frame relative to its neighbours; excludes fades and flashes
+# A noisy frame exceeds its neighbours' noise energy by this factor plus this margin (60 is 3 grey levels).
 _NOISE = (4.0, 60.0)
-_LONGEST_RUIN = 3  # # maximum number of consecutive ruined frames within a scene
-# # In a ruined region: the maximum difference between the neighbours, and the minimum from them, in levels.
+_LONGEST_RUIN = 3  # maximum number of consecutive ruined frames within a scene
+# In a ruined region: the maximum difference between the neighbours, and the minimum from them, in levels.
 _ALIKE, _UNLIKE = 8.0, 25.0
-# # Minimum ruined fraction of a frame, and its minimum ratio to the fraction that motion causes in nearby frames.
+# Minimum ruined fraction of a frame, and its minimum ratio to the fraction that motion causes in nearby frames.
 _PART, _USUAL = 0.12, 4.0
-_KEPT = 0.27  # # a ruined frame retains this fraction of what its neighbours share; less means a different image
-_TWO_TONES = 0.7  # # minimum fraction of pixels near the brightness extremes in a two-tone image
-_SAME_DRAWING = 0.7  # # minimum luma correlation between two versions of the same drawing
-_SAME_SCENE = 0.6  # # minimum fraction of similar pixels between nearby frames of the same scene
-_LIGHT_LEFT = 20.0  # # maximum luma difference, in levels, of a frame that lost only its colour
-_SNOW = 4000.0  # # noise energy of TV static, even in its flattest blocks
-_SUDDEN = 0.25  # # minimum ruined fraction in the first and last frames of a long ruined run
-_MOVING = 0.3  # # maximum fraction of a ruined region that moves in the surrounding frames
-_FLAT = 12.0  # # maximum contrast of a blank frame, in levels
-_REPEAT_SHARE = 0.15  # # maximum change in a repeated frame, as a fraction of the usual change
-_JUMP = 0.4  # # minimum change after a repeat, on a scale from one frame's change (0) to two frames' (1)
-_LONGEST_FREEZE = 3  # # maximum number of consecutive repeated frames
-_COLOUR_LEFT = 0.25  # # maximum colour spread of a colourless frame, relative to its neighbours
-_LEAST_COLOUR = 3.0  # # colour spread, in levels, below which a video counts as monochrome
-_FIELD_BALANCES = 0.3, 0.8  # # one field is blank below the first value; both are intact above the second
-_SLOWEST = 0.3  # # usual change, in levels, below which a repeated frame is harmless
+_KEPT = 0.27  # a ruined frame retains this fraction of what its neighbours share; less means a different image
+_TWO_TONES = 0.7  # minimum fraction of pixels near the brightness extremes in a two-tone image
+_SAME_DRAWING = 0.7  # minimum luma correlation between two versions of the same drawing
+_SAME_SCENE = 0.6  # minimum fraction of similar pixels between nearby frames of the same scene
+_LIGHT_LEFT = 20.0  # maximum luma difference, in levels, of a frame that lost only its colour
+_SNOW = 4000.0  # noise energy of TV static, even in its flattest blocks
+_SUDDEN = 0.25  # minimum ruined fraction in the first and last frames of a long ruined run
+_MOVING = 0.3  # maximum fraction of a ruined region that moves in the surrounding frames
+_FLAT = 12.0  # maximum contrast of a blank frame, in levels
+_REPEAT_SHARE = 0.15  # maximum change in a repeated frame, as a fraction of the usual change
+_JUMP = 0.4  # minimum change after a repeat, on a scale from one frame's change (0) to two frames' (1)
+_LONGEST_FREEZE = 3  # maximum number of consecutive repeated frames
+_COLOUR_LEFT = 0.25  # maximum colour spread of a colourless frame, relative to its neighbours
+_LEAST_COLOUR = 3.0  # colour spread, in levels, below which a video counts as monochrome
+_FIELD_BALANCES = 0.3, 0.8  # one field is blank below the first value; both are intact above the second
+_SLOWEST = 0.3  # usual change, in levels, below which a repeated frame is harmless
 
 Neighbourhood: TypeAlias = Sequence[FrameQuality | None]
 """A window centred on one frame; entries outside the video or the scene are None."""
@@ -178,7 +178,7 @@ def _frame_and_neighbours(
 def _defect_between(neighbourhood: Neighbourhood, back: int, ahead: int) -> str:
     """Return the centre frame's defect or "", assuming that the frames `back` and `ahead` of it are good."""
     frame, before, after = _frame_and_neighbours(neighbourhood, back, ahead)
-    # # A frame that goes blank gradually is part of a fade.
+    # A frame that goes blank gradually is part of a fade.
     if _changes_at_once(neighbourhood, back, ahead) and _shows_nothing(frame, before, after):
         return RUINED
     is_ruined = _is_ruined(neighbourhood, back, ahead)
@@ -286,7 +286,7 @@ def _is_in_two_tones(frame: FrameQuality, neighbours: Iterable[FrameQuality]) ->
     if at_an_end.mean() < _TWO_TONES:
         return False
     others = (other.thumbnail.ravel() for other in neighbours if not _is_flat(other))
-    # # Require higher contrast than the neighbour, so that two-tone videos, such as text, are judged normally.
+    # Require higher contrast than the neighbour, so that two-tone videos, such as text, are judged normally.
     return any(
         abs(np.corrcoef(light, other)[0, 1]) > _SAME_DRAWING and light.std() > 1.5 * other.std() for other in others
     )

@@ -12,7 +12,7 @@ from oasis.video import pixels
 MOST_COLUMNS = 640
 """Maximum width for measuring detail; wider frames are downscaled by an integer factor."""
 _THUMBNAIL_COLUMNS = 80  # columns of the small image
-_BLOCK = 16  # # size of the blocks whose energies are compared within a frame
+_BLOCK = 16  # size of the blocks whose energies are compared within a frame
 LUMA_WEIGHTS = np.array([0.299, 0.587, 0.114], dtype=np.float32)
 _DIRECTIONS = ((0, 1), (1, 0), (1, 1), (1, -1))
 
@@ -36,7 +36,7 @@ class FrameQuality:
     colour_spread: float
     field_balance: float
 
-    # # Cached, because each frame is compared with dozens of pairs of neighbours.
+    # Cached, because each frame is compared with dozens of pairs of neighbours.
 
     @cached_property
     def colour_levels(self) -> Float32[ndarray, "n 3"]:

@@ -27,7 +27,7 @@ from oasis.video.source import Pixels
 
 Picture = Float[Tensor, "1 3 h w"]
 """A frame in [-1, 1]."""
-_NOISE = 4 / 127.5  # # typical codec noise between otherwise identical frames
+_NOISE = 4 / 127.5  # typical codec noise between otherwise identical frames
 _USUAL_RATIO = 2.0
 """Default ratio of the squared difference between two predictions to the squared error of their mean."""
 
@@ -75,7 +75,7 @@ def restore_frames(
         elif place in places:
             blurred.append(place)
     if blurred:
-        # # Start one good frame before the bad ones, so that they get latent frames of their own.
+        # Start one good frame before the bad ones, so that they get latent frames of their own.
         start = max(min(places) - 1, 0) if max(places) + 1 < len(frames) else 0
         for place, estimate in zip(blurred, stretch.estimates(model, blurred, start), strict=True):
             stretch.clip[place] = stretch.with_details(place, estimate)
@@ -120,7 +120,7 @@ class _Stretch:
             self._errors[before, after] = _interpolation_error(self.clip, self.good, before, after)
         if (error := self._errors[before, after]) is None:
             return guess
-        distance = min(place - before, after - place)  # # the error was measured at distance 1
+        distance = min(place - before, after - place)  # the error was measured at distance 1
         return guess._replace(error=distance * (guess.doubt * error).sqrt())
 
     def _at_an_end(self, place: int, defect: str) -> Picture | None:

@@ -23,7 +23,7 @@ _LONGEST_STRETCH = 16
 """Maximum number of bad frames restored together; users may mark longer runs, which are split."""
 _LATENT_FRAMES = 4
 """Frames per latent frame; restoration is best when bad frames fill such groups after the first frame."""
-_MOST_BEFORE = _LATENT_FRAMES + 1  # # maximum number of context frames before the first bad one
+_MOST_BEFORE = _LATENT_FRAMES + 1  # maximum number of context frames before the first bad one
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -60,7 +60,7 @@ def plan_stretches(bad: Iterable[int], cuts: Sequence[int], count: int) -> list[
         has_good_after = run[-1] + 1 < stop
         seen = max(run[0] - 1 - (0 if has_good_after else _LATENT_FRAMES), start)
         last = seen + 1 + _LATENT_FRAMES * (-(-(run[-1] - seen) // _LATENT_FRAMES) + 1)
-        first = max(seen - has_good_after, start)  # # an extra frame to calibrate the interpolation error
+        first = max(seen - has_good_after, start)  # an extra frame to calibrate the interpolation error
         plan.append((range(first, min(last, stop)), run))
     return plan
 
@@ -95,7 +95,7 @@ def repair_film(
             """Restore the bad frames of a stretch, reusing saved frames if they exist."""
             span, numbers = planned[number]
             made = [numbers[0], numbers[-1] + 1]
-            if notes.get(number, {}).get("frames") != made:  # # missing, or split differently by an older version
+            if notes.get(number, {}).get("frames") != made:  # missing, or split differently by an older version
                 defects = {each - span.start: defect for each, defect in job.bad.items() if each in span}
                 new_frames = restore_frames(
                     loaded.model, list(frames), defects, [each - span.start for each in numbers]

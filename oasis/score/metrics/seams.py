@@ -24,7 +24,7 @@ TEXTS = (
     "a seam every {0.distance} columns, first at {0.first}",
 )
 CLEAR = 6.0
-"""Standard errors by which changes at seams must stand out; a search over all distances reaches 5 by chance."""
+"""Standard errors by which changes at seams must stand out; a search over all distances reaches 5 on noise."""
 BLOCK = 32
 """Pixels along a seam over which steps are averaged, so that texture does not count."""
 MOST_DISTANCES = 4000
