@@ -28,6 +28,7 @@ from oasis.networks.custom import CustomNetwork, FunctionModule
 from oasis.networks.loader import LoadedModel, ModelSpec
 from oasis.networks.state import preserved_state, seeded
 from oasis.runs import limits, user_code
+from oasis.runs.precision import exact_float32
 
 PLAUSIBLE_MEAN = (-0.25, 1.5)
 """Networks overshoot, but frames with a mean outside these bounds are not in 0..1."""
@@ -172,6 +173,7 @@ def _load_and_write(spec: ModelSpec, device: str, clip: Clip, out: Path, title: 
     return _write_output(_load_once(spec, title, device), clip, out, title)
 
 
+@exact_float32()
 def _write_output(loaded: LoadedModel, clip: Clip, out: Path, title: str) -> tuple[Path, Lap]:
     _check_memory(loaded.model, clip, title)
     stopwatch = Stopwatch()

@@ -31,6 +31,7 @@ from oasis.networks.base import Recurrent
 from oasis.networks.custom import CustomNetwork
 from oasis.profiling.clips import Size, works_frame_by_frame
 from oasis.routing.shares import THIRDS
+from oasis.runs.precision import exact_float32
 from oasis.runs.timing.machine import MachineState, machine_record, machine_state, processor_name
 from oasis.upscale.network import Network
 
@@ -132,6 +133,7 @@ def timed_call(network: Network, piece: Size, size: Size) -> Callable[[], None]:
     clip = torch.randint(0, 256, (frames, 3, height, width), dtype=torch.uint8, generator=generator)
 
     @torch.no_grad()
+    @exact_float32()
     def upscale_clip() -> None:
         for _ in upscale.upscale(network, clip, network.tiling(*size[1:])):
             pass

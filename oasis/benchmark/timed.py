@@ -19,6 +19,7 @@ from oasis.benchmark.speeds import VARIABLE, describe_turn, timed_call
 from oasis.model.attention import attend
 from oasis.routing.grid import Grid
 from oasis.routing.shares import patterns_by_shares
+from oasis.runs.precision import exact_float32
 from oasis.upscale.network import Network
 
 HEADS, HEAD_WIDTH = 12, 64
@@ -74,6 +75,7 @@ def test_attention(benchmark: BenchmarkFixture, turn: int, case: dict[str, Any])
     q, k, v = torch.randn(3, 1, HEADS, grid.tokens, HEAD_WIDTH, generator=generator).to(device, dtype)
 
     @torch.inference_mode()
+    @exact_float32()
     def run_attention() -> None:
         attend(q, k, v, patterns, grid)
         _finish(device)

@@ -235,12 +235,13 @@ def _load_network(args: argparse.Namespace, name: str, process: "ProcessRank | N
     from oasis.model.sequence_parallel import set_attention_backend
     from oasis.networks.loader import kind_of
     from oasis.routing import RoutingTable
+    from oasis.runs.precision import disable_tf32
     from oasis.upscale.network import load_network
 
     if kind_of(name) != "oasis" and (oasis_options := _given_oasis_options(args)):
         raise UserError(f"{', '.join(oasis_options)} applies only to OASIS models, and {name!r} is not one")
     target_device = choose_device(args.device)
-    torch.backends.cudnn.allow_tf32 = False  # torch's default is True, which rounds float32 without being asked
+    disable_tf32()
     if target_device == "cuda" and process is not None and process.world > 1:
         target_device = f"cuda:{process.rank % torch.cuda.device_count()}"
     routing = RoutingTable.load(args.routing) if args.routing else None

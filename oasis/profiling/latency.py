@@ -15,6 +15,7 @@ from oasis.networks.base import Recurrent, SingleImage
 from oasis.networks.custom import CustomNetwork
 from oasis.profiling.clips import Size, random_clip
 from oasis.runs import limits
+from oasis.runs.precision import exact_float32, tf32_enabled
 from oasis.runs.timing import TOTAL, Until, measure, wall_clock
 from oasis.runs.timing.machine import processor_name
 
@@ -37,6 +38,7 @@ class Latency:
         rounds: Number of timed calls.
         hardware: The processor, with the number of threads for a CPU.
         dtype: The precision.
+        tf32: Whether float32 operands could be rounded to TF32. OASIS turns that off.
     """
 
     seconds: float
@@ -48,12 +50,14 @@ class Latency:
     rounds: int
     hardware: str
     dtype: str
+    tf32: bool = False
 
     def __str__(self) -> str:
         spread = f"{1e3 * self.seconds_p20:,.1f} to {1e3 * self.seconds_p80:,.1f} ms"
+        tf32 = "on" if self.tf32 else "off"
         return "\n".join(
             [
-                f"Measured on {self.hardware}, {self.dtype}; median of {self.rounds} calls after warm-up",
+                f"Measured on {self.hardware}, {self.dtype}, TF32 {tf32}; median of {self.rounds} calls after warm-up",
                 f"Latency              {1e3 * self.seconds:,.1f} ms per clip (20th to 80th percentile: {spread})",
                 f"Throughput           {self.frames_per_second:,.2f} frames/s",
                 f"Time to first frame  {1e3 * self.first_frame_seconds:,.1f} ms",
@@ -81,7 +85,7 @@ def measure_latency(model: Any, size: Size, *, rounds: int | None = None, larges
         raise UserError(f"rounds is {rounds}; it must be at least 1")
     _check_memory(model, size, largest_bytes)
     try:
-        with torch.no_grad():
+        with torch.no_grad(), exact_float32():
             return _measure(model, random_clip(model, size), rounds or ROUNDS)
     except torch.OutOfMemoryError as error:
         raise UserError(f"{_too_large(size)}: the device ran out of memory. Use a smaller --size") from error
@@ -107,6 +111,7 @@ def _measure(model: Any, clip: Tensor, rounds: int | Until) -> Latency:
         rounds=whole.rounds,
         hardware=processor_name(clip.device) + threads,
         dtype=str(clip.dtype).removeprefix("torch."),
+        tf32=tf32_enabled(),
     )
 
 

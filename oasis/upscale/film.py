@@ -15,6 +15,7 @@ from tqdm import tqdm
 from oasis.model.oasis import Oasis
 from oasis.model.tiling import Tiling
 from oasis.networks.base import Recurrent
+from oasis.runs.precision import exact_float32
 from oasis.upscale import choice
 from oasis.upscale.job import Job
 from oasis.upscale.network import LoadedNetwork, Network
@@ -43,6 +44,7 @@ class UpscaleOptions:
     find_cuts: bool = True
 
 
+@exact_float32()
 def upscale_file(
     loaded: LoadedNetwork,
     path: Path,

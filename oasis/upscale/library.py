@@ -5,8 +5,6 @@ import sys
 from collections.abc import Sequence
 from pathlib import Path
 
-import torch
-
 from oasis import files
 from oasis.data import outputs
 from oasis.errors import UserError
@@ -74,8 +72,7 @@ def upscale_video(
         log("UNTRAINED WEIGHTS: the output is not representative of a trained model")
     target = _one_output(paths, loaded.model.scale, loaded.model.name, scale, overwrite)
     options = UpscaleOptions(frames=frames, scale=scale, lossless=lossless, cheapest_tiles=model is None)
-    with torch.backends.cudnn.flags(enabled=True, allow_tf32=False):  # by default, cuDNN computes float32 in TF32
-        upscale_file(loaded, path, target, options, log=log)
+    upscale_file(loaded, path, target, options, log=log)
     return target
 
 

@@ -81,6 +81,7 @@ def machine_record(
         "cores": os.cpu_count(),
         "threads": torch.get_num_threads(),
         "memory_gib": round(memory / 2**30, 1),
+        "tf32": False,  # every timing loop runs under `exact_float32`
         "torch": torch.__version__,
         "python": platform.python_version(),
         "oasis": oasis.__version__,

@@ -13,6 +13,7 @@ import torch
 from tqdm import tqdm
 
 from oasis.errors import UserError
+from oasis.runs.precision import exact_float32
 
 TOTAL = "total"
 Clock = Callable[[Callable[[], Any]], dict[str, float]]
@@ -91,6 +92,7 @@ class Measurement:
     stopped: Stopped
 
 
+@exact_float32()
 def measure(
     functions: Mapping[str, Callable[[], Any]],
     rounds: int | Until,
@@ -104,6 +106,7 @@ def measure(
 
     `ratio` refers to the first function. `before_call` runs before each call, outside the clock. `warm_up` rounds are
     run first and not counted. `clock`: by default the CPU's or, on CUDA, that of events on the current stream.
+    TF32 is off, so that a timing in float32 is one.
     """
     clock = clock or device_clock(device)
     seconds_of_calls: dict[str, list[dict[str, float]]] = {name: [] for name in functions}

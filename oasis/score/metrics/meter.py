@@ -22,6 +22,7 @@ from torch import Tensor
 
 from oasis.errors import UserError
 from oasis.files.tables import Status
+from oasis.runs.precision import disable_tf32, exact_float32
 from oasis.score.measures import split_name
 from oasis.video import pixels
 
@@ -254,7 +255,8 @@ def scored_region(name: str, setting: Setting) -> tuple[slice, slice]:
 @contextlib.contextmanager
 def exact_inference() -> Iterator[None]:
     """Run networks without gradients and in full float32; cuDNN's TF32, the default, changes LPIPS by up to 1e-3."""
-    with torch.inference_mode(), torch.backends.cudnn.flags(enabled=True, deterministic=True, allow_tf32=False):
+    with torch.inference_mode(), exact_float32(), torch.backends.cudnn.flags(enabled=True, deterministic=True):
+        disable_tf32()  # `flags` sets torch's default again
         yield
 
 

@@ -1,0 +1,50 @@
+"""The TF32 policy: what OASIS calls float32 is computed in IEEE float32, on every device.
+
+On Ampere and newer GPUs, cuDNN by default rounds the operands of float32 convolutions to TF32, which has a 10-bit
+mantissa. That error of about 1e-3 exceeds the tolerance of exact comparisons, and a timing would be that of another
+type than its label says. Inference, metrics, comparisons and timings therefore turn it off. Training does not.
+"""
+
+import contextlib
+from collections.abc import Iterator
+from typing import Any
+
+import torch
+
+
+def disable_tf32() -> None:
+    """Compute float32 convolutions and matrix products in full precision from now on, in the whole process."""
+    # torch has two APIs for this, and raises an error on reading if they disagree, so both are set.
+    torch.backends.cudnn.allow_tf32 = False
+    torch.set_float32_matmul_precision("highest")
+    for operator in _operators():
+        operator.fp32_precision = "ieee"
+
+
+@contextlib.contextmanager
+def exact_float32() -> Iterator[None]:
+    """Turn TF32 off in a block or a decorated function, and restore the caller's settings afterwards."""
+    precisions = [operator.fp32_precision for operator in _operators()]
+    cudnn_allows_tf32, matmul_precision = True, "highest"  # torch's defaults
+    with contextlib.suppress(RuntimeError):  # unreadable after the caller has used `fp32_precision`
+        cudnn_allows_tf32 = torch.backends.cudnn.allow_tf32
+    with contextlib.suppress(RuntimeError):
+        matmul_precision = torch.get_float32_matmul_precision()
+    disable_tf32()
+    try:
+        yield
+    finally:
+        torch.backends.cudnn.allow_tf32 = cudnn_allows_tf32
+        torch.set_float32_matmul_precision(matmul_precision)
+        for operator, precision in zip(_operators(), precisions, strict=True):
+            operator.fp32_precision = precision
+
+
+def tf32_enabled() -> bool:
+    """Return whether float32 convolutions or matrix products may currently run in reduced precision."""
+    return any(operator.fp32_precision not in ("ieee", "none") for operator in _operators())
+
+
+def _operators() -> list[Any]:
+    backends: Any = torch.backends
+    return [backends.cudnn.conv, backends.cudnn.rnn, backends.cuda.matmul, backends.mkldnn.conv, backends.mkldnn.matmul]

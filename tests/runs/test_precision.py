@@ -1,0 +1,72 @@
+import contextlib
+from collections.abc import Callable, Iterator
+from typing import Any
+
+import pytest
+import torch
+import torch.nn.functional as F
+
+import oasis
+from oasis.runs.precision import exact_float32, tf32_enabled
+from oasis.runs.timing import measure
+from oasis.score.metrics.meter import exact_inference
+
+backends: Any = torch.backends
+USER_SETTINGS = {
+    "default": lambda: None,
+    "matmul precision": lambda: torch.set_float32_matmul_precision("medium"),
+    "allow_tf32": lambda: setattr(backends.cuda.matmul, "allow_tf32", True),
+    "fp32_precision of one operator": lambda: setattr(backends.cudnn.conv, "fp32_precision", "ieee"),
+    "fp32_precision of products": lambda: setattr(backends.cuda.matmul, "fp32_precision", "tf32"),
+}
+
+
+@pytest.fixture(autouse=True)
+def torch_defaults() -> Iterator[None]:
+    with exact_float32():
+        backends.cudnn.allow_tf32 = True
+        yield
+
+
+def settings() -> list[Any]:
+    operators = (backends.cudnn.conv, backends.cudnn.rnn, backends.cuda.matmul, backends.mkldnn.matmul)
+    values = [operator.fp32_precision for operator in operators]
+    for read in (lambda: backends.cudnn.allow_tf32, torch.get_float32_matmul_precision):
+        with contextlib.suppress(RuntimeError):
+            values.append(read())
+    return values
+
+
+@pytest.mark.parametrize("policy", [exact_float32, exact_inference])
+@pytest.mark.parametrize("apply", USER_SETTINGS.values(), ids=USER_SETTINGS)
+def test_tf32_is_off_inside_and_restored_after(policy: Callable[[], Any], apply: Callable[[], None]) -> None:
+    apply()
+    before = settings()
+    assert tf32_enabled()
+    with pytest.raises(KeyError), policy():
+        assert settings() == ["ieee"] * 4 + [False, "highest"]
+        raise KeyError
+    assert settings() == before
+
+
+def test_timings_run_without_tf32_and_record_it() -> None:
+    states = []
+
+    def upscale(frames: torch.Tensor) -> torch.Tensor:
+        states.append(tf32_enabled())
+        return F.interpolate(frames, scale_factor=2)
+
+    latency = oasis.profile_model(upscale, (1, 8, 8), time=True, rounds=1, device="cpu").latency
+    assert latency is not None and latency.tf32 is False and states[-1] is False
+    states.clear()
+    measure({"upscale": lambda: upscale(torch.zeros(1, 3, 2, 2))}, 1)
+    assert states == [False, False] and tf32_enabled()
+
+
+@pytest.mark.gpu
+@pytest.mark.skipif(not torch.cuda.is_available(), reason="needs a CUDA device")
+def test_a_float32_convolution_on_cuda_is_exact() -> None:
+    image, weight = torch.randn(1, 64, 32, 32), torch.randn(64, 64, 3, 3) / 24
+    with exact_float32():
+        output = F.conv2d(image.cuda(), weight.cuda())
+    torch.testing.assert_close(output.cpu().double(), F.conv2d(image.double(), weight.double()), atol=1e-4, rtol=0)
