@@ -11,6 +11,8 @@ PACKAGES_OF_MODULES = {
     "imageio_ffmpeg": "imageio-ffmpeg",
     "jinja2": "jinja2",
     "lpips": "lpips",
+    "onnx": "onnx",
+    "openvino": "openvino",
     "pyiqa": "pyiqa",
     "pytest_benchmark": "pytest-benchmark",
     "requests": "requests",
