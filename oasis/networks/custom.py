@@ -80,6 +80,13 @@ class CustomNetwork(PublishedNetwork):
             if self.convention.stateful:
                 is_function = isinstance(self.network, FunctionModule)
                 stack.enter_context(self.network.temporary_state() if is_function else preserved_state(self.network))  # type: ignore[operator]
+            stack.enter_context(self.environment())
+            yield
+
+    @contextlib.contextmanager
+    def environment(self) -> Iterator[None]:
+        """Provide what any call into the user's code needs."""
+        with contextlib.ExitStack() as stack:
             if not torch.compiler.is_compiling():
                 stack.enter_context(self.scope.entered())
             yield
