@@ -70,12 +70,13 @@ def _entrants_of_spec(title: str, spec: ModelSpec, request: BenchRequest, heads:
     code = None if INPUT in spec.source else split_reference(spec.source)
     if code is None and spec == ModelSpec(spec.source):
         return _entrants_of_text(title, spec.source, request, heads)
-    if code is None and (spec.declared() or spec.source not in networks.NAMES):
+    takes_options = networks.is_onnx(spec.source) or (spec.source in networks.NAMES and not spec.declared())
+    if code is None and not takes_options:
         raise UserError(
             f"--weights and the calling convention do not apply to {spec.source!r}; put them directly after the "
-            "--method that names your code (file.py:Name)"
+            "--method that names your code (file.py:Name) or an ONNX file"
         )
-    title = title or (code[1].partition("(")[0] if code else Path(spec.weights or "").stem)
+    title = title or (code[1].partition("(")[0] if code else Path(spec.weights or spec.source).stem)
     return [IsolatedEntrant(_name(title), title, spec, request.device)]
 
 

@@ -27,6 +27,7 @@ from oasis.networks.base import SCALE, PublishedNetwork, SingleImage
 from oasis.networks.custom import CustomNetwork, FunctionModule
 from oasis.networks.loader import LoadedModel, ModelSpec
 from oasis.networks.state import preserved_state, seeded
+from oasis.profiling.flops import is_external
 from oasis.runs import limits, user_code
 from oasis.runs.precision import exact_float32
 
@@ -135,11 +136,12 @@ def _load(model: loader.Model, title: str, device: str, *, isolated: bool) -> Lo
 
 def _summarize(loaded: LoadedModel, model_identity: str) -> _Summary:
     is_function = isinstance(getattr(loaded.model, "network", None), FunctionModule)
+    counts_parameters = not is_function and not any(map(is_external, loaded.model.modules()))
     return _Summary(
         spec=loaded.spec,
         identity=model_identity,
         scale=loaded.model.scale,
-        parameters=None if is_function else sum(each.numel() for each in loaded.model.parameters()),
+        parameters=sum(each.numel() for each in loaded.model.parameters()) if counts_parameters else None,
         assumed=loaded.assumed,
     )
 

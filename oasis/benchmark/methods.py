@@ -152,7 +152,7 @@ def is_known(name: str) -> bool:
     if name == "oasis" or name in OURS or name in networks.NAMES or name in MODELS or name.startswith(DIFFUSERS_PREFIX):
         return True
     if os.path.isfile(path):
-        return path.suffix in spandrel.SUFFIXES
+        return path.suffix in spandrel.SUFFIXES or networks.is_onnx(path)
     return any(os.path.exists(path / each) for each in ("model.safetensors", "transformer", "reduced.json"))
 
 

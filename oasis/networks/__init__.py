@@ -25,6 +25,7 @@ class LoadedPublishedNetwork(NamedTuple):
 
 
 BICUBIC = "bicubic"
+ONNX_SUFFIX = ".onnx"
 NAMES = (BICUBIC, *(name for name, weight in weights.WEIGHTS.items() if weight.network))
 """The names of all published networks. They are the names of their weights, which also tell the training data."""
 
@@ -39,6 +40,11 @@ def build(name: str) -> PublishedNetwork:
 def is_published(source: str) -> bool:
     """Return whether `load` accepts a source: a name in `NAMES`, or a weights file."""
     return source in NAMES or Path(source).suffix.lower() in spandrel.SUFFIXES
+
+
+def is_onnx(source: str | Path) -> bool:
+    """Return whether a source is named like an ONNX file, which `onnx_model.load_onnx` loads."""
+    return Path(source).suffix.lower() == ONNX_SUFFIX
 
 
 def load(source: str) -> LoadedPublishedNetwork:

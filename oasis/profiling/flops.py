@@ -2,6 +2,9 @@
 
 Convolutions, matrix products and attention are counted, at 2 FLOPs per multiply-add (MAC). Other operators, such as
 normalisation, activations and interpolation, are listed by name and not counted, as is usual in papers.
+
+A module that computes outside PyTorch declares the cost of a call with a method ``external_cost(*inputs)``, which
+returns an object like `oasis.networks.onnx_graph.GraphCost`.
 """
 
 import contextlib
@@ -88,6 +91,7 @@ class FlopCounter(TorchDispatchMode):
         self._by_module = Counter[str]()
         self._by_operator = Counter[str]()
         self._uncounted = Counter[str]()
+        self._external_parameters: dict[int, tuple[str, int]] = {}
         self._register(model, "")
 
     def run(self, *inputs: Any) -> FlopCount:
@@ -98,6 +102,8 @@ class FlopCounter(TorchDispatchMode):
         for sources, size in self._use.used():
             owners = [set(_lineage(self._owners.get(source, [""])[0])) for source in sources]
             parameters.update(dict.fromkeys(set.intersection(*owners), size))
+        for name, size in self._external_parameters.values():
+            parameters.update(dict.fromkeys(_lineage(name), size))
         return FlopCount(
             total=self._by_module[""],
             by_module=dict(self._by_module),
@@ -105,7 +111,7 @@ class FlopCounter(TorchDispatchMode):
             uncounted=dict(self._uncounted.most_common()),
             parameters=parameters[""],
             parameters_by_module=dict(parameters),
-            stored_parameters=self._use.stored,
+            stored_parameters=self._use.stored + sum(size for _, size in self._external_parameters.values()),
         )
 
     def execute(self, func: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
@@ -117,6 +123,12 @@ class FlopCounter(TorchDispatchMode):
         if id(module) not in self._paths:
             self._register(module, ".".join(filter(None, (self._stack[-1], type(module).__name__))))
         self._stack.append(self._nearest(self._paths[id(module)]))
+        if is_external(module):
+            cost = module.external_cost(*args)  # type: ignore[operator]
+            for operator, flops in cost.by_operator.items():
+                self._add(operator, flops, ())
+            self._uncounted.update(cost.uncounted)
+            self._external_parameters[id(module)] = self._stack[-1], cost.parameters
 
     def _leave_module(self, *_: Any) -> None:
         if len(self._stack) > 1:
@@ -173,6 +185,11 @@ class FlopCounter(TorchDispatchMode):
             names.update(owner if self._stack[-1] in owner else ())
         self._by_module.update(dict.fromkeys(names, flops))
         self._by_operator[operator] += flops
+
+
+def is_external(module: nn.Module) -> bool:
+    """Return whether a module computes outside PyTorch, and declares its cost."""
+    return hasattr(type(module), "external_cost")
 
 
 def tensors_in(values: Sequence[Any]) -> list[Tensor]:

@@ -14,6 +14,7 @@ from oasis.errors import UserError
 from oasis.networks.base import Recurrent, SingleImage
 from oasis.networks.custom import CustomNetwork
 from oasis.profiling.clips import Size, random_clip
+from oasis.profiling.flops import is_external
 from oasis.runs import limits
 from oasis.runs.precision import exact_float32, tf32_enabled
 from oasis.runs.timing import TOTAL, Until, measure, wall_clock
@@ -34,7 +35,8 @@ class Latency:
         frames_per_second: Throughput at batch size 1.
         first_frame_seconds: Median time until the first output frame exists. It equals `seconds` for a model that
             returns the whole clip at once.
-        peak_bytes: Peak of torch's allocator during the warm-up call, plus weights and input.
+        peak_bytes: Peak of torch's allocator during the warm-up call, plus weights and input. None for a
+            model that runs partly in another runtime, whose memory torch does not see.
         rounds: Number of timed calls.
         hardware: The processor, with the number of threads for a CPU.
         dtype: The precision.
@@ -46,7 +48,7 @@ class Latency:
     seconds_p80: float
     frames_per_second: float
     first_frame_seconds: float
-    peak_bytes: int
+    peak_bytes: int | None
     rounds: int
     hardware: str
     dtype: str
@@ -54,6 +56,9 @@ class Latency:
 
     def __str__(self) -> str:
         spread = f"{1e3 * self.seconds_p20:,.1f} to {1e3 * self.seconds_p80:,.1f} ms"
+        memory = "not measured (the model runs outside PyTorch)"
+        if self.peak_bytes is not None:
+            memory = f"{self.peak_bytes / 2**20:,.1f} MiB (weights, input and activations)"
         tf32 = "on" if self.tf32 else "off"
         return "\n".join(
             [
@@ -61,7 +66,7 @@ class Latency:
                 f"Latency              {1e3 * self.seconds:,.1f} ms per clip (20th to 80th percentile: {spread})",
                 f"Throughput           {self.frames_per_second:,.2f} frames/s",
                 f"Time to first frame  {1e3 * self.first_frame_seconds:,.1f} ms",
-                f"Peak memory          {self.peak_bytes / 2**20:,.1f} MiB (weights, input and activations)",
+                f"Peak memory          {memory}",
             ]
         )
 
@@ -107,7 +112,7 @@ def _measure(model: Any, clip: Tensor, rounds: int | Until) -> Latency:
         seconds_p80=whole.p80,
         frames_per_second=clip.shape[2] / whole.p50,
         first_frame_seconds=times.get("first", times["clip"])[TOTAL].p50,
-        peak_bytes=peak,
+        peak_bytes=None if any(map(is_external, model.modules())) else peak,
         rounds=whole.rounds,
         hardware=processor_name(clip.device) + threads,
         dtype=str(clip.dtype).removeprefix("torch."),
