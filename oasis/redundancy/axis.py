@@ -79,6 +79,9 @@ class Plan:
         batches: Variants from the mildest to the strongest; those of one batch are timed together.
         cuts: Removals that a reduced model may combine, cheapest first, with the `settings` of their step.
         note: A remark for the report, or why there are no variants.
+        reach: The share of the model's FLOPs that the axis could analyse; None if that is unknown.
+        unreached: Why it could not analyse the rest.
+        profile: Rows of the temporal profile (see `oasis.redundancy.temporal`); only the frames axis has them.
     """
 
     units: Sequence[Mapping[str, Any]] = ()
@@ -86,6 +89,9 @@ class Plan:
     cuts: Sequence[Cut] = ()
     settings: Mapping[str, Any] = field(default_factory=dict)
     note: str = ""
+    reach: float | None = None
+    unreached: str = ""
+    profile: Sequence[Mapping[str, Any]] = ()
 
     def to_json(self) -> dict[str, Any]:
         """Return the plan as JSON values."""
@@ -145,6 +151,12 @@ class Axis(ABC):
         """Yield the seed and the generator of each random control."""
         options = self.network.options
         return ((seed, np.random.default_rng(seed)) for seed in range(options.seed, options.seed + options.seeds))
+
+
+def describe_unreached(flops_by_reason: Mapping[str, float], total: float) -> str:
+    """Return the three largest shares of the FLOPs that are out of reach, as in "12 % in grouped convolutions"."""
+    largest = sorted(flops_by_reason.items(), key=lambda item: item[1], reverse=True)[:3]
+    return ", ".join(f"{100 * flops / total:.0f} % {reason}" for reason, flops in largest if flops > 0.005 * total)
 
 
 def merge_cuts(cuts: Iterable[Cut]) -> dict[str, list[int]]:

@@ -6,8 +6,9 @@ from typing import Any
 import torch
 from torch import Tensor, nn
 
-_CONVOLUTIONS = (nn.Conv1d, nn.Conv2d, nn.Conv3d)
-_BATCH_NORMS = (nn.BatchNorm1d, nn.BatchNorm2d, nn.BatchNorm3d)
+TRANSPOSED = (nn.ConvTranspose1d, nn.ConvTranspose2d, nn.ConvTranspose3d)
+CONVOLUTIONS = (nn.Conv1d, nn.Conv2d, nn.Conv3d, *TRANSPOSED)
+_CHANNEL_NORMS = (nn.BatchNorm1d, nn.BatchNorm2d, nn.BatchNorm3d, nn.InstanceNorm2d)
 
 
 def _is_plain(layer: nn.Module, kinds: tuple[type[nn.Module], ...]) -> bool:
@@ -17,27 +18,41 @@ def _is_plain(layer: nn.Module, kinds: tuple[type[nn.Module], ...]) -> bool:
 
 def is_dense(layer: nn.Module) -> bool:
     """Return whether every output channel of a layer reads every input channel."""
-    return _is_plain(layer, (nn.Linear, *_CONVOLUTIONS)) and getattr(layer, "groups", 1) == 1
+    return _is_plain(layer, (nn.Linear, *CONVOLUTIONS)) and getattr(layer, "groups", 1) == 1
 
 
 def is_per_channel(layer: Any) -> bool:
     """Return whether a layer has weights for each channel and never mixes channels."""
-    if _is_plain(layer, _CONVOLUTIONS):
+    if _is_plain(layer, CONVOLUTIONS):
         return bool(1 < layer.groups == layer.in_channels == layer.out_channels)
-    return _is_plain(layer, _BATCH_NORMS) or (_is_plain(layer, (nn.PReLU,)) and layer.num_parameters > 1)
+    return _is_plain(layer, _CHANNEL_NORMS) or (_is_plain(layer, (nn.PReLU,)) and layer.num_parameters > 1)
+
+
+def is_group_norm(layer: nn.Module) -> bool:
+    """Return whether a layer is a plain GroupNorm, from which whole groups of channels can be removed."""
+    return _is_plain(layer, (nn.GroupNorm,))
+
+
+def filters(layer: Any) -> Tensor:
+    """Return a view of a dense layer's weight, with output channels first and input channels second."""
+    return layer.weight.transpose(0, 1) if isinstance(layer, TRANSPOSED) else layer.weight
 
 
 def channel_dim(layer: Any, source: Tensor) -> int:
     """Return the negative index of the channel dimension in a layer's input and output."""
-    if isinstance(layer, (nn.Linear, *_CONVOLUTIONS)):
+    if isinstance(layer, (nn.Linear, *CONVOLUTIONS)):
         return 1 - layer.weight.ndim
     return 1 - source.ndim
 
 
 def widths(layer: Any) -> tuple[int, int]:
     """Return the numbers of input and output channels."""
-    outputs = layer.num_features if isinstance(layer, _BATCH_NORMS) else len(layer.weight)
-    return layer.weight.shape[1] if is_dense(layer) else outputs, outputs
+    if is_dense(layer):
+        return filters(layer).shape[1], len(filters(layer))
+    if isinstance(layer, nn.GroupNorm):
+        return layer.num_channels, layer.num_channels
+    width = layer.num_features if isinstance(layer, _CHANNEL_NORMS) else len(layer.weight)
+    return width, width
 
 
 def remaining(width: int, removed: Collection[int]) -> list[int]:
@@ -47,20 +62,23 @@ def remaining(width: int, removed: Collection[int]) -> list[int]:
 
 def remove_inputs(layer: Any, channels: Collection[int]) -> None:
     """Remove input channels of a dense layer, in place."""
-    keep = remaining(layer.weight.shape[1], channels)
-    layer.weight = _selected(layer.weight, 1, keep)
+    keep = remaining(widths(layer)[0], channels)
+    layer.weight = _selected(layer.weight, 0 if isinstance(layer, TRANSPOSED) else 1, keep)
     setattr(layer, "in_features" if isinstance(layer, nn.Linear) else "in_channels", len(keep))
 
 
 def remove_outputs(layer: Any, channels: Collection[int]) -> None:
-    """Remove output channels of a dense or per-channel layer, in place."""
+    """Remove output channels of a dense or per-channel layer, or whole groups of a GroupNorm, in place."""
     keep = remaining(widths(layer)[1], channels)
-    sizes = ["out_features", "out_channels", "num_features", "num_parameters"]
+    sizes = ["out_features", "out_channels", "num_features", "num_parameters", "num_channels"]
+    weight_dim = int(is_dense(layer) and isinstance(layer, TRANSPOSED))
+    if isinstance(layer, nn.GroupNorm):
+        layer.num_groups = layer.num_groups * len(keep) // layer.num_channels
     if is_per_channel(layer):
         sizes += ["in_channels", "groups"]
     for name in ("weight", "bias", "running_mean", "running_var"):
         if getattr(layer, name, None) is not None:
-            setattr(layer, name, _selected(getattr(layer, name), 0, keep))
+            setattr(layer, name, _selected(getattr(layer, name), weight_dim if name == "weight" else 0, keep))
     vars(layer).update({name: len(keep) for name in sizes if name in vars(layer)})
 
 

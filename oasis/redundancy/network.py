@@ -5,19 +5,24 @@ import functools
 from collections.abc import Sequence
 
 import torch
+import torch.nn.functional as F
 from jaxtyping import Float
 from torch import Tensor, nn
 
+from oasis.errors import UserError
 from oasis.model.spandrel import SpandrelNetwork
 from oasis.networks.base import PublishedNetwork, SingleImage
 from oasis.networks.custom import CustomNetwork
 from oasis.networks.state import copy_module, seeded
 from oasis.profiling.flops import FlopCount, count_flops
+from oasis.redundancy.gradients import OUT_OF_MEMORY
 from oasis.redundancy.options import Options
 from oasis.redundancy.refit import InputStatistics
 from oasis.redundancy.samples import Sample
 
 _TRACE_SIDE = 32
+_LARGE_PROBE = (67, 99)
+"""Height and width of the second input for tracing. Odd sides show how a model rounds when it downsamples."""
 
 
 def root_of(model: nn.Module) -> nn.Module:
@@ -75,6 +80,20 @@ class Network:
     def small_example(self) -> Float[Tensor, "1 3 t h w"]:
         """A small input for tracing; it has all frames, so that every recurrent path runs."""
         return self.example[..., :_TRACE_SIDE, :_TRACE_SIDE].contiguous()
+
+    @functools.cached_property
+    def probes(self) -> list[Float[Tensor, "1 3 _ _ _"]]:
+        """Inputs of two sizes and lengths for tracing, because some layers run only on large frames or long clips."""
+        height, width = _LARGE_PROBE
+        frames = 2 if self.example.shape[2] > 2 else 3
+        frames = 1 if is_frame_wise(self.model) else frames
+        size = frames, max(height, self.example.shape[3]), max(width, self.example.shape[4])
+        large = F.interpolate(self.example, size=size, mode="trilinear")
+        try:
+            run(self.model, large)
+        except (RuntimeError, ValueError, AssertionError, UserError, *OUT_OF_MEMORY):  # the model takes only one size
+            return [self.small_example]
+        return [self.small_example, large]
 
     @functools.cached_property
     def count(self) -> FlopCount:

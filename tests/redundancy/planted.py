@@ -4,6 +4,11 @@ import torch
 import torch.nn.functional as F
 from torch import nn
 
+from oasis.networks import loader
+from oasis.redundancy.network import Network
+from oasis.redundancy.options import Options
+from oasis.redundancy.samples import Cropping, read_samples
+
 WIDTH = 8
 
 
@@ -72,3 +77,90 @@ class Attention(nn.Module):
         attended = F.scaled_dot_product_attention(q, k, v).transpose(1, 2).reshape(b, h * w, 16)
         detail = F.pixel_shuffle(self.out(attended).transpose(1, 2).reshape(b, 12, h, w), 2)
         return F.interpolate(x, scale_factor=2.0) + detail
+
+
+def conv(inputs, outputs, **options):
+    return nn.Conv2d(inputs, outputs, 3, padding=1, **options)
+
+
+def two_layers(inputs, outputs, **options):
+    return nn.Sequential(conv(inputs, WIDTH, **options), nn.ReLU(), conv(WIDTH, outputs))
+
+
+def warp(features, flow):
+    height, width = flow.shape[2:]
+    grid = torch.stack(torch.meshgrid(torch.arange(width), torch.arange(height), indexing="xy"), -1)
+    points = (grid + flow.permute(0, 2, 3, 1)) / flow.new_tensor([width - 1, height - 1])
+    return F.grid_sample(features, 2 * points - 1, align_corners=True)
+
+
+class Flow(nn.Module):
+    """A pyramid of two levels. The coarse one has a stride, and the fine one corrects nothing."""
+
+    def __init__(self):
+        super().__init__()
+        self.coarse, self.fine = two_layers(6, 2, stride=2), two_layers(8, 2)
+        for weight in self.fine[2].parameters():
+            weight.data *= 1e-5
+
+    def forward(self, frame, neighbour):
+        pair = torch.cat([frame, neighbour], 1)
+        flow = 8 * F.interpolate(self.coarse(pair) + F.avg_pool2d(pair[:, :2], 1, 2), size=frame.shape[2:])
+        return flow + self.fine(torch.cat([pair, flow], 1))
+
+
+class Gate(nn.Module):
+    def __init__(self):
+        super().__init__()
+        self.attention = two_layers(WIDTH, WIDTH)
+
+    def forward(self, x):
+        return x * self.attention(x).sigmoid()
+
+
+class TupleBlock(Block):
+    def forward(self, x, size):
+        hidden = F.relu(self.conv1(x))
+        return x + self.conv2(hidden), hidden, size, None
+
+
+class Align(nn.Module):
+    def __init__(self):
+        super().__init__()
+        self.offsets = two_layers(2 * WIDTH, 2)
+
+    def forward(self, features):
+        return warp(features[0], self.offsets(torch.cat(features, 1)))
+
+
+class Branched(nn.Module):
+    """A x2 video network with every kind of branch. `twin` computes a linear function of what `trunk` computes."""
+
+    def __init__(self):
+        super().__init__()
+        with torch.random.fork_rng():
+            torch.manual_seed(0)
+            self.head, self.flow, self.align = conv(3, WIDTH), Flow(), Align()
+            self.trunk, self.twin = two_layers(WIDTH, WIDTH), two_layers(WIDTH, WIDTH)
+            self.fusion, self.gate, self.block = nn.Conv2d(2 * WIDTH, WIDTH, 1), Gate(), TupleBlock()
+            self.tail = conv(WIDTH, 12)
+        self.twin.load_state_dict(self.trunk.state_dict())
+        self.twin[2].weight.data *= -3
+
+    def forward(self, x):
+        frames, previous = x.flatten(0, 1), x.roll(1, 1).flatten(0, 1)
+        features = self.head(4 * frames - 2)
+        features = self.align([warp(self.head(4 * previous - 2), self.flow(frames, previous)), features])
+        features = self.fusion(torch.cat([self.trunk(features), self.twin(features)], 1))
+        features, _, _, _ = self.block(self.gate(features), frames.shape[2:])
+        detail = F.pixel_shuffle(self.tail(features), 2)
+        return (F.interpolate(frames, scale_factor=2.0) + detail).unflatten(0, x.shape[:2])
+
+
+def network(module, frames=3, **options):
+    """Return a x2 module for (b, t, c, h, w) as the axes see it, calibrated on two clips of 16x16."""
+    convention = {"layout": "btchw", "value_range": "0..1", "scale": 2, "size_multiple": 1, "min_size": 1}
+    model = loader.load(module, stateful=False, **convention).model
+    cropping = Cropping(frames=frames, crop=(16, 16), scale=2, max_clips=2, degradation="bicubic")
+    samples = read_samples(None, clips(2, frames, side=48, seed=1), cropping)
+    return Network(model, samples, Options(frames=frames, **options))

@@ -1,144 +1,203 @@
-"""Blocks: replace residual blocks and transformer layers by the identity."""
+"""Blocks: replace residual blocks by the identity, and branches by zeros or their mean."""
 
 import contextlib
 import functools
-from collections.abc import Hashable, Iterator
+from collections.abc import Hashable, Iterator, Mapping, Sequence
 from typing import Any
 
-import torch
 from torch import Tensor, nn
 
-from oasis.redundancy.axis import IMPORTANCE, Axis, Cut, NotApplicable, Plan, Step, Variant, ranked_batches
+from oasis.redundancy.axis import (
+    IMPORTANCE,
+    Axis,
+    Cut,
+    NotApplicable,
+    Plan,
+    Step,
+    Variant,
+    describe_unreached,
+    ranked_batches,
+)
+from oasis.redundancy.branches import find_removable, fit_stand_ins, refit_readers
+from oasis.redundancy.dataflow import returned_values
 from oasis.redundancy.gradients import cell_sums, tap
-from oasis.redundancy.network import Network, root_of, run
+from oasis.redundancy.network import Network, root_of
+from oasis.redundancy.stand_ins import FIRST_INPUT, Description, Skip, make_stand_in, outermost, replace_modules
+
+__all__ = ["BRANCH", "Blocks", "Skip"]  # pickled models name `Skip` in this module
 
 LEVELS = {0.05: False, 0.1: True, 0.25: True, 0.5: True}
-
-
-class Skip(nn.Module):
-    """Stands in for a removed block: returns its first argument."""
-
-    def forward(self, x: Tensor, *_: Any, **__: Any) -> Tensor:
-        """Return the input."""
-        return x
+BRANCH = "branch "
+"""The name of a variant without one branch is this prefix and the module's name."""
+MIN_BRANCH_SHARE = 0.01
+HEAVIEST_BRANCHES, EXECUTED_BRANCHES = 4, 6
+"""Of the branches with enough FLOPs, the heaviest are executed one by one, and then the least important others."""
+FITTING_CLIPS = 3
+_REPLACEMENTS = {"zeros": "zeros", "mean": "its mean", "gain": "a constant gain", "input": "its input"}
 
 
 class Blocks(Axis):
-    """Finds the innermost modules that are the identity when their weights are zero."""
+    """Ranks the modules that `oasis.redundancy.branches` finds by the effect of their stand-ins."""
 
     name = "blocks"
     needs_gradients = True
 
     def __init__(self, network: Network) -> None:
         super().__init__(network)
-        self.blocks = [name for name in _residual_blocks(network) if network.selects(name)]
-        if not self.blocks:
-            raise NotApplicable("no module adds its result to its input and returns one tensor")
-        self._inputs: dict[str, Tensor] = {}
+        self._removable = find_removable(network)
+        self.units = {name: unit for name, unit in self._removable.items() if network.selects(name)}
+        if not self.units:
+            raise NotApplicable("no module adds its result to its input, or merges it with other features")
+        self._descriptions = {name: unit.description for name, unit in self.units.items()}
+        self._stand_ins = _stand_ins(network.model, self._descriptions)
+        if any(_needs_fitting(description) for description in self._descriptions.values()):
+            fit_stand_ins(network.model, self._stand_ins, _fitting_inputs(network))
+        self._substitutes: dict[str, list[Any]] = {}
 
     @contextlib.contextmanager
     def probing(self) -> Iterator[None]:
-        """Record what each block adds, and the gradient at its output."""
+        """Record how each stand-in would change the output of its module, and the gradient there."""
         with contextlib.ExitStack() as hooks:
-            for name in self.blocks:
-                block = self.network.root.get_submodule(name)
-                hooks.enter_context(block.register_forward_pre_hook(functools.partial(self._keep_input, name)))
-                hooks.enter_context(block.register_forward_hook(functools.partial(self._tap_output, name)))
+            for name in self.units:
+                module, substitute = self.network.root.get_submodule(name), functools.partial(self._substitute, name)
+                hooks.enter_context(module.register_forward_pre_hook(substitute, with_kwargs=True))
+                hooks.enter_context(module.register_forward_hook(functools.partial(self._tap_outputs, name)))
             yield
 
-    def _keep_input(self, name: str, _: nn.Module, args: Any) -> None:
-        self._inputs[name] = args[0].detach().clone()  # the block may add in place
+    def _substitute(self, name: str, _: nn.Module, args: Any, kwargs: Any) -> None:
+        values = returned_values(self._stand_ins[name](*args, **kwargs))
+        # The module may change its input in place.
+        self._substitutes[name] = [value.detach().clone() if isinstance(value, Tensor) else None for value in values]
 
-    def _tap_output(self, name: str, _: nn.Module, __: Any, output: Tensor) -> Tensor:
-        delta = self._inputs.pop(name) - output.detach()
+    def _tap_outputs(self, name: str, _: nn.Module, __: Any, result: Any) -> Any:
+        values = []
+        for value, substitute in zip(returned_values(result), self._substitutes.pop(name), strict=True):
+            if substitute is not None and value.is_floating_point():
+                values.append(tap(value, functools.partial(self._record, name, substitute - value.detach())).clone())
+            else:
+                values.append(value)
+        return type(result)(values) if isinstance(result, tuple | list) else values[0]
 
-        def record(gradient: Tensor) -> None:
-            # The layout is unknown: tokens and 5D features usually have their channels last, images first.
-            self.effects.add(name, cell_sums(gradient * delta, 1 if delta.ndim == 4 else -1).sum(0, keepdim=True))
-
-        return tap(output, record).clone()
+    def _record(self, name: str, delta: Tensor, gradient: Tensor) -> None:
+        # The layout is unknown: tokens and 5D features usually have their channels last, images first.
+        self.effects.add(name, cell_sums(gradient * delta, 1 if delta.ndim == 4 else -1).sum(0, keepdim=True))
 
     def single_removals(self) -> dict[Hashable, list[Step]]:
-        """Return the removal of each block."""
-        return {name: [Step(self.name, {name: []})] for name in self.blocks}
+        """Return the removal of each block and branch."""
+        return {name: [self._step(name)] for name in self.units}
+
+    def _step(self, name: str) -> Step:
+        return Step(self.name, {name: []}, self._settings([name]))
+
+    def _settings(self, names: Sequence[str]) -> dict[str, Any]:
+        descriptions = {name: self._descriptions[name] for name in names if self._descriptions[name] != FIRST_INPUT}
+        return {"stand_ins": descriptions} if descriptions else {}
 
     def plan(self) -> Plan:
-        """Rank blocks by error per FLOP."""
+        """Rank blocks and branches by error per FLOP. Blocks are removed in growing sets, branches one by one."""
         importance = {name: float(error) for name, error in self.effects.means().items()}
-        names, flops = [name for name in self.blocks if name in importance], self.network.flops
+        names, flops = [name for name in self.units if name in importance], self.network.flops
         if not names:
             raise NotApplicable("no gradient reaches a block; remove torch.no_grad() from the forward")
-        cuts = [Cut({name: []}, 1, flops[name], importance[name] / max(flops[name], 1)) for name in names]
-        cuts.sort(key=lambda cut: cut.error_per_flop)
-        template = Variant(
-            axis=self.name, name=self.name, level=0, description="{count} of {total} blocks removed", steps=()
-        )
+        ranking = sorted(names, key=lambda name: importance[name] / flops[name])
+        cuts = {name: Cut({name: []}, 1, flops[name], importance[name] / flops[name]) for name in ranking}
+        blocks = {name: cut for name, cut in cuts.items() if self.units[name].is_block}
+        branches = [name for name in ranking if name not in blocks]
+        reach, unreached = self._reach(names)
         return Plan(
             units=[self.unit(name, 0, importance[name], flops[name]) for name in names],
-            batches=ranked_batches(
-                template, {(IMPORTANCE, None): cuts, **self.random_orders(cuts)}, LEVELS, total=len(cuts)
-            ),
-            cuts=cuts,
+            batches=[*self._block_batches(blocks), *self._branch_batches(branches)],
+            cuts=list(cuts.values()),
+            settings=self._settings(names),
+            reach=reach,
+            unreached=unreached,
         )
+
+    def _block_batches(self, blocks: Mapping[str, Cut]) -> list[list[Variant]]:
+        if not blocks:
+            return []
+        cuts = list(blocks.values())
+        template = Variant(
+            axis=self.name,
+            name=self.name,
+            level=0,
+            description="{count} of {total} blocks removed",
+            steps=(Step(self.name, settings=self._settings(list(blocks))),),
+        )
+        rankings = {(IMPORTANCE, None): cuts, **self.random_orders(cuts)}
+        return ranked_batches(template, rankings, LEVELS, total=len(cuts))
+
+    def _branch_batches(self, ranking: Sequence[str]) -> list[list[Variant]]:
+        flops, total = self.network.flops, self.network.count.total
+        heavy = [name for name in ranking if flops[name] >= MIN_BRANCH_SHARE * total] or ranking[:2]
+        heaviest = sorted(heavy, key=flops.__getitem__, reverse=True)[:HEAVIEST_BRANCHES]
+        chosen = list(dict.fromkeys([*heaviest, *heavy]))[:EXECUTED_BRANCHES]
+        variants = [
+            Variant(
+                axis=self.name,
+                name=BRANCH + name,
+                level=round(flops[name] / total, 4),
+                description=f"{name} replaced by {_REPLACEMENTS[self._descriptions[name]['outputs'][0]['kind']]}",
+                steps=(self._step(name),),
+            )
+            for name in heavy
+            if name in chosen
+        ]
+        return [variants[start : start + 3] for start in range(0, len(variants), 3)]
+
+    def _reach(self, ranked: Sequence[str]) -> tuple[float, str]:
+        total = self.network.count.total
+        reached, selected, removable = (
+            sum(self.network.flops[name] for name in outermost(names))
+            for names in (ranked, self.units, self._removable)
+        )
+        reasons = {
+            "on the main path, outside any block or branch": total - removable,
+            "excluded by --modules": removable - selected,
+            "without a gradient": selected - reached,
+        }
+        return min(1.0, reached / total), describe_unreached(reasons, total)
 
     @staticmethod
     def build(model: nn.Module, step: Step, calibrated: Network | None) -> nn.Module:
-        """Replace the blocks, under every name that they have."""
-        root = root_of(model)
-        removed = {root.get_submodule(name) for name in step.units}
-        for parent in list(root.modules()):
-            parent._modules.update({name: Skip() for name, child in parent._modules.items() if child in removed})
+        """Replace the modules. `step.settings["stand_ins"]` describes every stand-in that is not the identity."""
+        described = step.settings.get("stand_ins", {})
+        descriptions = {name: described.get(name, FIRST_INPUT) for name in outermost(step.units)}
+        stand_ins = _stand_ins(model, descriptions)
+        if calibrated is not None:
+            _calibrate(model, stand_ins, descriptions, calibrated)
+        replace_modules(root_of(model), stand_ins)
         return model
 
 
-def _residual_blocks(network: Network) -> list[str]:
-    """Return the innermost residual modules that can be replaced by `Skip`, in execution order."""
-    model = network.copy()
+def _calibrate(
+    model: nn.Module, stand_ins: Mapping[str, nn.Module], descriptions: Mapping[str, Description], original: Network
+) -> None:
+    """Fit the stand-ins and the layers behind them to a model that may have lost channels already."""
+    kinds = {name: description["outputs"][0]["kind"] for name, description in descriptions.items()}
+    if any(_needs_fitting(description) for description in descriptions.values()):
+        fit_stand_ins(model, stand_ins, _fitting_inputs(original))
+    elif any(kind == "zeros" and _is_narrowed(model, original, name) for name, kind in kinds.items()):
+        fit_stand_ins(model, stand_ins, [original.example])
+    if branches := [name for name, kind in kinds.items() if kind == "mean"]:
+        refit_readers(model, branches, _fitting_inputs(original), original.small_example)
+
+
+def _is_narrowed(model: nn.Module, original: Network, name: str) -> bool:
+    shapes = [
+        [weight.shape for weight in root.get_submodule(name).parameters()] for root in (root_of(model), original.root)
+    ]
+    return shapes[0] != shapes[1]
+
+
+def _stand_ins(model: nn.Module, descriptions: Mapping[str, Description]) -> dict[str, nn.Module]:
     root = root_of(model)
-    blocks: list[str] = []
-    for name, (args, kwargs) in _calls_that_keep_the_shape(model, network.small_example).items():
-        is_innermost = not any(other.startswith(f"{name}.") for other in blocks)  # children finish first
-        if is_innermost and _is_identity_without_weights(root.get_submodule(name), args, kwargs):
-            blocks.append(name)
-    return _replaceable(network, blocks)
+    return {name: make_stand_in(description, root.get_submodule(name)) for name, description in descriptions.items()}
 
 
-def _calls_that_keep_the_shape(model: nn.Module, lq: Tensor) -> dict[str, tuple[Any, Any]]:
-    calls: dict[str, tuple[Any, Any]] = {}
-    unfit = set()
-
-    def record(name: str, _: nn.Module, args: Any, kwargs: Any, output: Any) -> None:
-        if args and isinstance(args[0], Tensor) and isinstance(output, Tensor) and output.shape == args[0].shape:
-            calls.setdefault(name, (args, kwargs))
-        else:
-            unfit.add(name)
-
-    with contextlib.ExitStack() as hooks:
-        for name, module in root_of(model).named_modules():
-            if name and any(module.children()) and next(module.parameters(), None) is not None:
-                hooks.enter_context(module.register_forward_hook(functools.partial(record, name), with_kwargs=True))
-        run(model, lq)
-    return {name: call for name, call in calls.items() if name not in unfit}
+def _needs_fitting(description: Description) -> bool:
+    return any(output["kind"] in ("mean", "gain") for output in description["outputs"])
 
 
-@torch.no_grad()
-def _is_identity_without_weights(module: nn.Module, args: Any, kwargs: Any) -> bool:
-    if not args[0].is_floating_point():
-        return False
-    probe = torch.randn(args[0].shape, generator=torch.Generator().manual_seed(0)).to(args[0])
-    zeros = {name: torch.zeros_like(weight) for name, weight in module.named_parameters()}
-    output = torch.func.functional_call(module, zeros, (probe.clone(), *args[1:]), kwargs)
-    # Some blocks end with a ReLU after the sum; they are the identity on what the block before them returns.
-    return bool(torch.allclose(output, probe, atol=1e-4) or (args[0].min() >= 0 and output.equal(probe.relu())))
-
-
-def _replaceable(network: Network, names: list[str]) -> list[str]:
-    """Return the blocks without which the model still runs; a parent may read attributes of a block."""
-    if not names:
-        return []
-    try:
-        run(Blocks.build(network.copy(), Step(Blocks.name, dict.fromkeys(names, ())), None), network.small_example)
-    except (AttributeError, TypeError, RuntimeError):
-        half = len(names) // 2
-        return _replaceable(network, names[:half]) + _replaceable(network, names[half:]) if half else []
-    return names
+def _fitting_inputs(network: Network) -> list[Tensor]:
+    return [sample.input(network.options.device) for sample in network.calibration[:FITTING_CLIPS]]

@@ -1,0 +1,119 @@
+"""The blocks axis finds branches, and their stand-ins equal a hook that overwrites the output, at any size."""
+
+import json
+from dataclasses import asdict
+
+import planted
+import pytest
+import torch
+from torch import nn
+
+from oasis.profiling.flops import count_flops
+from oasis.redundancy.axes import apply_steps
+from oasis.redundancy.axis import Plan, Step, merge_cuts
+from oasis.redundancy.network import root_of, run
+from oasis.redundancy.planning import plan_axes
+from oasis.redundancy.stand_ins import Skip, StandIn
+
+KINDS = {
+    "flow.coarse": ["zeros"],
+    "flow.fine": ["zeros"],
+    "flow": ["zeros"],
+    "align.offsets": ["zeros"],
+    "align": ["input"],
+    "trunk": ["mean"],
+    "twin": ["mean"],
+    "gate.attention": ["mean"],
+    "gate": ["gain"],
+    "block": ["input", "mean", "input", "none"],
+}
+
+
+@pytest.fixture(scope="module")
+def network():
+    return planted.network(planted.Branched())
+
+
+@pytest.fixture(scope="module")
+def plans(network):
+    plans = plan_axes(network, ["channels", "blocks"])
+    return {name: Plan.from_json(json.loads(json.dumps(plan.to_json()))) for name, plan in plans.items()}
+
+
+def removal(plans, *names):
+    return Step("blocks", dict.fromkeys(names, ()), plans["blocks"].settings)
+
+
+def clip(frames, height, width):
+    return torch.rand(1, 3, frames, height, width, generator=torch.Generator().manual_seed(0)) * 2 - 1
+
+
+def test_every_kind_of_branch_is_found_and_the_main_path_is_not(network, plans):
+    plan = plans["blocks"]
+    assert {name: [out["kind"] for out in s["outputs"]] for name, s in plan.settings["stand_ins"].items()} == KINDS
+    assert {name for cut in plan.cuts for name in cut.units} == set(KINDS)
+    assert list(plan.cuts[0].units) == ["flow.fine"]
+    main_path = sum(network.flops[name] for name in ("head", "fusion", "tail"))
+    assert plan.reach == pytest.approx(1 - main_path / network.count.total)
+    assert "branch flow.fine" in [variant.name for batch in plan.batches for variant in batch]
+
+
+@pytest.mark.parametrize("name", ["flow.coarse", "flow.fine", "flow", "align.offsets"])
+@pytest.mark.parametrize("size", [(1, 16, 16), (4, 21, 38), (2, 50, 17)])
+def test_an_added_branch_becomes_zeros_at_any_size(network, plans, name, size):
+    reduced, lq = apply_steps(network.copy(), [removal(plans, name)], network), clip(*size)
+    with network.root.get_submodule(name).register_forward_hook(lambda _, __, output: torch.zeros_like(output)):
+        torch.testing.assert_close(run(reduced, lq), run(network.model, lq))
+    assert count_flops(reduced, network.example).total == network.count.total - network.flops[name]
+
+
+def test_the_layer_behind_a_concatenation_takes_over(network, plans):
+    lq = network.example.flip(3)
+    errors = [
+        (run(apply_steps(network.copy(), [removal(plans, "twin")], calibrated), lq) - run(network.model, lq)).std()
+        for calibrated in (network, None)
+    ]
+    assert errors[0] < 0.01 * errors[1]
+
+
+def test_a_constant_gate_is_replaced_exactly(plans):
+    module = planted.Branched()
+    nn.init.zeros_(module.gate.attention[2].weight)
+    module.gate.attention[2].bias.data = torch.linspace(-2, 2, planted.WIDTH)
+    network, lq = planted.network(module), clip(2, 19, 24)
+    for name in ("gate", "gate.attention"):
+        reduced = apply_steps(network.copy(), [removal(plans, name)], network)
+        torch.testing.assert_close(run(reduced, lq), run(network.model, lq))
+
+
+def test_narrowed_and_nested_branches_are_rebuilt_from_json(network, plans):
+    channels = Step("channels", merge_cuts(plans["channels"].cuts), plans["channels"].settings)
+    steps = [channels, removal(plans, "flow", "flow.fine", "twin", "gate", "block")]
+    reduced = apply_steps(network.copy(), steps, network)
+    assert len(root_of(reduced).twin.outputs[0].value) < planted.WIDTH
+    loaded = apply_steps(network.copy(), [Step(**json.loads(json.dumps(asdict(step)))) for step in steps])
+    loaded.load_state_dict(reduced.state_dict())
+    lq = clip(5, 23, 30)
+    assert torch.equal(run(loaded, lq), run(reduced, lq))
+
+
+def test_a_stand_in_is_exported_with_free_height_and_width(network, plans):
+    stand_in = StandIn(plans["blocks"].settings["stand_ins"]["flow.coarse"])
+    pair, free = torch.zeros(1, 6, 20, 24), torch.export.Dim.DYNAMIC
+    exported = torch.export.export(nn.Sequential(stand_in), (pair,), dynamic_shapes=({2: free, 3: free},)).module()
+    assert exported(torch.zeros(1, 6, 33, 47)).shape == (1, 2, 17, 24)
+
+
+def test_a_step_without_descriptions_skips_blocks():
+    network = planted.network(planted.Net())
+    assert plan_axes(network, ["blocks"])["blocks"].settings == {}
+    assert isinstance(root_of(apply_steps(network.copy(), [Step("blocks", {"body.1": []})])).body[1], Skip)
+
+
+def test_a_branch_whose_attributes_are_read_is_left_alone():
+    class Reading(planted.Branched):
+        def forward(self, x):
+            return super().forward(x) * self.twin[0].groups
+
+    plan = plan_axes(planted.network(Reading()), ["blocks"])["blocks"]
+    assert {unit["module"] for unit in plan.units} == set(KINDS) - {"twin"}
