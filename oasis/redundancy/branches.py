@@ -29,6 +29,7 @@ from oasis.redundancy.stand_ins import (
     outermost,
     replace_modules,
 )
+from oasis.runs.precision import exact_float32
 
 _WHOLE_BLOCK = 0.95
 """A branch with this share of the FLOPs of the block around it is the same unit as that block."""
@@ -115,6 +116,7 @@ def _gains_without_weights(network: Network, names: Sequence[str]) -> dict[str, 
 
 
 @torch.no_grad()
+@exact_float32()
 def _gain(module: nn.Module, args: Any, kwargs: Any) -> float | None:
     if not args[0].is_floating_point():
         return None
@@ -281,6 +283,7 @@ def refit_readers(model: nn.Module, branches: Sequence[str], inputs: Sequence[Te
     for reader, indices in lost.items():
         layer: Any = root.get_submodule(reader)
         # A layer without a bias needs the constant input to supply the mean.
-        if layer.bias is not None and len(indices) < layers.widths(layer)[0]:
+        has_bias = layer.bias is not None and not isinstance(layer, layers.TRANSPOSED)
+        if has_bias and len(indices) < layers.widths(layer)[0]:
             statistics.refit(reader, layer, sorted(indices))
             layers.filters(layer)[:, sorted(indices)] = 0

@@ -2,27 +2,31 @@
 
 Every output channel of a convolution or linear layer gets a label, which follows the tensor through the operations
 that are known here. Sums and products tie labels together. Any other operation pins the labels that it sees, and pinned
-channels are never removed. torch-pruning 1.6 does the same job, but fails on RRDBNet and does not finish on CRAFT.
+channels are never removed. The channels of one group of a GroupNorm are tied, so that whole groups go and the
+statistics of the others stay.
+
+torch-pruning 1.6 does the same job, but fails on RRDBNet and does not finish on CRAFT.
 """
 
 import contextlib
 import functools
-import itertools
 import math
-from collections import defaultdict
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections import Counter, defaultdict
+from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Literal, NamedTuple
 
 import torch
 from torch import Tensor, nn
 from torch.overrides import TorchFunctionMode
+from torch.utils.weak import WeakIdKeyDictionary
 
 from oasis.profiling.flops import tensors_in
-from oasis.redundancy.layers import channel_dim, is_dense, is_per_channel, widths
+from oasis.redundancy.layers import channel_dim, is_dense, is_group_norm, is_per_channel, widths
 
 Side = Literal["in", "out"]
 _PINNED = 0
+_FIXED_WIDTH = "meet a tensor of fixed width"
 _ELEMENTWISE = frozenset(
     """
     abs add clamp clip clone contiguous detach div dropout dropout2d elu float gelu hardsigmoid hardswish hardtanh
@@ -72,20 +76,33 @@ class _Labels(NamedTuple):
     ids: list[int]
 
 
-def find_groups(root: nn.Module, run: Callable[[], Tensor]) -> list[Group]:
-    """Return the groups of removable channels in `root`, in execution order; `run` makes one forward pass."""
+class Coupling(NamedTuple):
+    """The groups of removable channels in execution order, and by layer what pins most of its other output channels."""
+
+    groups: list[Group]
+    pinned_by: dict[str, str]
+
+
+def trace_coupling(root: nn.Module, passes: Iterable[Callable[[], Tensor]]) -> Coupling:
+    """Return the coupling of channels in `root` that holds for all of some forward passes."""
     tracer = _Tracer()
     with contextlib.ExitStack() as hooks, torch.no_grad():
         for name, layer in root.named_modules():
-            if is_dense(layer) or is_per_channel(layer):
+            if is_dense(layer) or is_per_channel(layer) or (is_group_norm(layer) and layer.num_groups != 1):
                 tracer.owners |= {id(parameter): name for parameter in layer.parameters()}
                 hooks.enter_context(layer.register_forward_pre_hook(tracer.enter))
                 hook = functools.partial(tracer.leave, name)
                 hooks.enter_context(layer.register_forward_hook(hook, with_kwargs=True))
-        with tracer:
-            output = run()
-    tracer.pin([output])
-    return tracer.groups()
+        for run in passes:
+            with tracer:
+                output = run()
+            tracer.pin([output], "are the output")
+    return tracer.coupling()
+
+
+def find_groups(root: nn.Module, run: Callable[[], Tensor]) -> list[Group]:
+    """Return the groups of removable channels in `root`, in execution order; `run` makes one forward pass."""
+    return trace_coupling(root, [run]).groups
 
 
 class _Tracer(TorchFunctionMode):
@@ -97,7 +114,8 @@ class _Tracer(TorchFunctionMode):
         self._depth = 0
         self._parents = [_PINNED]
         self._sides: dict[tuple[str, Side], list[int]] = {}
-        self._labels: dict[int, tuple[Tensor, _Labels]] = {}  # holds the tensor, so that its id stays its own
+        self._labels: Any = WeakIdKeyDictionary()
+        self._pins: dict[int, str] = {_PINNED: _FIXED_WIDTH}
         self._used_directly: set[str] = set()
 
     def enter(self, *_: Any) -> None:
@@ -109,7 +127,9 @@ class _Tracer(TorchFunctionMode):
         written = self._side(name, "out", outputs)
         read = self._side(name, "in", inputs) if is_dense(layer) else written
         self._tie(read, self._ids(source, dim))
-        self._labels[id(output)] = output, _Labels(dim, written)
+        if isinstance(layer, nn.GroupNorm):
+            self._tie_runs(written, outputs // layer.num_groups)
+        self._labels[output] = _Labels(dim, written)
         self._depth -= 1
 
     def __torch_function__(self, func: Any, types: Any, args: Sequence[Any] = (), kwargs: Any = None) -> Any:
@@ -120,12 +140,12 @@ class _Tracer(TorchFunctionMode):
             return result
         operands = tensors_in((*args, *kwargs.values()))
         self._used_directly.update(self.owners[id(each)] for each in operands if id(each) in self.owners)
-        if any(id(each) in self._labels for each in operands):
+        if any(operand in self._labels for operand in operands):
             labels = self._follow(name, args, kwargs, result) if isinstance(result, Tensor) and args else None
             if labels is None:
-                self.pin(operands)
+                self.pin(operands, f"pass through {name}")
             else:
-                self._labels[id(result)] = result, labels
+                self._labels[result] = labels
         return result
 
     def _follow(self, name: str, args: Sequence[Any], kwargs: Mapping[str, Any], result: Tensor) -> _Labels | None:
@@ -138,11 +158,10 @@ class _Tracer(TorchFunctionMode):
         labels = self._of(args[0])
         if labels is None:
             return None
-        self.pin(tensors_in((*args[1:], *kwargs.values())))
+        self.pin(tensors_in((*args[1:], *kwargs.values())), f"pass through {name}")
         if name == "pixel_shuffle" and labels.dim == -3:
             step = len(labels.ids) // result.shape[-3]
-            for offset in range(1, step):
-                self._tie(labels.ids[::step], labels.ids[offset::step])
+            self._tie_runs(labels.ids, step)
             return _Labels(-3, labels.ids[::step])
         if name == "getitem":
             return self._indexed(labels, args[0], args[1])
@@ -183,24 +202,39 @@ class _Tracer(TorchFunctionMode):
         cut = items[labels.dim]
         if not isinstance(cut, slice) or cut.step not in (None, 1) or min(cut.start or 0, cut.stop or 0) < 0:
             return None
-        self._tie(labels.ids[: cut.stop or cut.start or 0], itertools.repeat(_PINNED))
+        self._pin_ids(labels.ids[: cut.stop or cut.start or 0], "are sliced at fixed positions")
         dropped = sum(isinstance(item, int) for item in items[labels.dim :])
         return _Labels(labels.dim + dropped, labels.ids[cut])
 
-    def pin(self, tensors: Iterable[Tensor]) -> None:
+    def pin(self, tensors: Iterable[Tensor], cause: str = _FIXED_WIDTH) -> None:
         for labels in filter(None, map(self._of, tensors)):
-            self._tie(labels.ids, itertools.repeat(_PINNED))
+            self._pin_ids(labels.ids, cause)
 
-    def groups(self) -> list[Group]:
-        """Collect the free channels that have the same members."""
+    def _pin_ids(self, ids: Iterable[int], cause: str) -> None:
+        for label in ids:
+            if self._pins.get(label, _FIXED_WIDTH) == _FIXED_WIDTH:
+                self._pins[label] = cause
+
+    def coupling(self) -> Coupling:
         for (name, _), ids in self._sides.items():
             if name in self._used_directly:
-                self._tie(ids, itertools.repeat(_PINNED))
+                self._pin_ids(ids, "have weights that the model's code reads")
+        pins = sorted(self._pins.items(), key=lambda pin: pin[1] != _FIXED_WIDTH)  # specific causes take precedence
+        causes = {self._find(label): cause for label, cause in pins}
+        pinned_by = {}
+        for (name, side), ids in self._sides.items():
+            counts = Counter(causes[root] for root in map(self._find, ids) if root in causes)
+            if side == "out" and counts:
+                pinned_by[name] = counts.most_common(1)[0][0]
+        return Coupling(self._groups(causes), pinned_by)
+
+    def _groups(self, pinned: Container[int]) -> list[Group]:
+        """Collect the free channels that have the same members."""
         places = defaultdict[int, list[tuple[str, Side, int]]](list)
         for (name, side), ids in self._sides.items():
-            for index, label in enumerate(ids):
-                places[self._find(label)].append((name, side, index))
-        places.pop(_PINNED, None)
+            for index, root in enumerate(map(self._find, ids)):
+                if root not in pinned:
+                    places[root].append((name, side, index))
         alike = defaultdict[tuple[tuple[str, Side], ...], list[list[int]]](list)
         for channel in places.values():
             channel.sort(key=lambda place: place[1] == "in")
@@ -212,7 +246,7 @@ class _Tracer(TorchFunctionMode):
         ]
 
     def _of(self, tensor: Any) -> _Labels | None:
-        return self._labels[id(tensor)][1] if id(tensor) in self._labels else None
+        return self._labels.get(tensor) if isinstance(tensor, Tensor) else None
 
     def _ids(self, tensor: Tensor, dim: int) -> list[int]:
         """Return the labels along a dimension; labels along another one are pinned."""
@@ -231,7 +265,15 @@ class _Tracer(TorchFunctionMode):
     def _tie(self, some: Iterable[int], others: Iterable[int]) -> None:
         for one, other in zip(some, others, strict=False):
             low, high = sorted((self._find(one), self._find(other)))
-            self._parents[high] = low
+            if low == _PINNED:  # not merged, so that every set of channels keeps its own cause
+                self._pin_ids([high], _FIXED_WIDTH)
+            else:
+                self._parents[high] = low
+
+    def _tie_runs(self, ids: Sequence[int], length: int) -> None:
+        """Tie the labels within each run of consecutive channels."""
+        for offset in range(1, length):
+            self._tie(ids[::length], ids[offset::length])
 
     def _find(self, label: int) -> int:
         while (parent := self._parents[label]) != label:

@@ -27,7 +27,7 @@ def plan_axes(network: Network, names: Sequence[str]) -> dict[str, Plan]:
     plans: dict[str, Plan] = {}
     axes: list[Axis] = []
     for name in names:
-        with _failure_as_note(lambda note, name=name: plans.update({name: Plan(note=note)})):  # type: ignore[misc]
+        with _failure_as_note(lambda note, name=name: plans.update({name: Plan(note=note, reach=0.0)})):  # type: ignore[misc]
             axes.append(AXES[name](network))
     ranked = [axis for axis in axes if axis.needs_gradients]
     failures: dict[str, str] = {}
@@ -48,7 +48,7 @@ def _plan(axis: Axis, failure: str | None) -> Plan:
     try:
         plan = axis.plan()
     except NotApplicable as reason:
-        return Plan(note=failure or str(reason))
+        return Plan(note=failure or str(reason), reach=0.0)
     return plan if failure is None else replace(plan, note="; ".join(filter(None, (plan.note, failure))))
 
 
@@ -58,9 +58,10 @@ def ablate(network: Network, steps: Sequence[Step], clips: int) -> Float[Tensor,
     originals = [run(network.model, lq) for lq in inputs]
     errors = torch.zeros(len(steps))
     for at, step in enumerate(tqdm(steps, desc="ablating", unit="unit", leave=False)):
-        model = apply_steps(network.copy(), [step])
+        model = apply_steps(network.copy(), [step], network)
         for lq, original in zip(inputs, originals, strict=True):
             errors[at] += float(((run(model, lq) - original) / 2).square().mean()) / len(inputs)
+        del model  # before the next copy is made
     return errors
 
 

@@ -11,7 +11,7 @@ import torch.nn.functional as F
 from jaxtyping import Float
 from torch import Tensor, nn
 
-from oasis.redundancy.layers import channel_dim, remaining
+from oasis.redundancy.layers import TRANSPOSED, channel_dim, filters, remaining
 
 MAX_PATCH_FEATURES = 1200
 MAX_PATCH_ENTRIES = 64_000_000
@@ -96,10 +96,12 @@ class InputStatistics:
     @torch.no_grad()
     def refit(self, name: str, layer: Any, removed: Collection[int]) -> None:
         """Change a layer's other weights, in place, so that they stand in for the input channels `removed`."""
-        weight = layer.weight.cpu().double().reshape(*layer.weight.shape[:2], -1)
-        outputs, channels, taps = weight.shape
+        kernel = filters(layer)
+        weight = kernel.cpu().double().reshape(*kernel.shape[:2], -1)
+        _, channels, taps = weight.shape
         gram = self._patches.get(name)
-        has_bias = layer.bias is not None
+        # A transposed convolution turns a constant into a periodic pattern, which its bias cannot produce.
+        has_bias = layer.bias is not None and not isinstance(layer, TRANSPOSED)
         if gram is not None and 2 * gram.rows >= ROWS_PER_FEATURE * channels * taps:
             lost = [channel * taps + tap for channel in removed for tap in range(taps)]
             change = weight.flatten(1)[:, lost] @ _regression(gram, lost, has_bias)
@@ -110,7 +112,7 @@ class InputStatistics:
             weight_change, bias_change = change[:, :-1], change[:, -1].sum(1)
         else:
             return
-        layer.weight += weight_change.reshape(outputs, channels, *layer.weight.shape[2:]).to(layer.weight)
+        kernel += weight_change.reshape(kernel.shape).to(kernel)
         if has_bias:
             layer.bias += bias_change.to(layer.bias)
 

@@ -182,15 +182,15 @@ def _downscaled(name: str, clip: Any, cropping: Cropping) -> Sample:
 
 
 def _degraded(name: str, gt: Frames, scale: int) -> Frames:
-    """Return the clip after blur, x4 downscaling, noise and compression."""
-    from oasis.data.degrade import named
+    """Return the clip after blur, downscaling, noise and compression."""
+    from oasis.data.degrade import named, strengths
 
-    if scale != named.SCALE:
-        raise UserError(f"--degradation standard makes x{named.SCALE} input, but the model is x{scale}; use bicubic")
     generator, seed = named.generator_and_noise_seed(name, 0)
-    recipe = named.draw_recipe("standard", generator, len(gt), *gt.shape[2:])
+    drawn = strengths.draw_strengths(generator, len(gt), inconsistent=False)
+    # The blur is drawn for x4, in pixels of the clean clip; it keeps its width in LQ pixels.
+    drawn |= {"scale": scale, "blur_sigma": [sigma * scale / named.SCALE for sigma in drawn["blur_sigma"]]}
     frames = np.ascontiguousarray(gt.movedim(1, 3).numpy())
-    return video.frames_to_tensor(np.stack(list(named.apply_recipe(recipe, frames, seed))))
+    return video.frames_to_tensor(np.stack(list(strengths.degrade_frames(drawn, frames, seed))))
 
 
 def _builtin(split: builtin.Split, cropping: Cropping) -> list[Callable[[], Sample]]:

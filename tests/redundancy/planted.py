@@ -157,10 +157,10 @@ class Branched(nn.Module):
         return (F.interpolate(frames, scale_factor=2.0) + detail).unflatten(0, x.shape[:2])
 
 
-def network(module, frames=3, **options):
-    """Return a x2 module for (b, t, c, h, w) as the axes see it, calibrated on two clips of 16x16."""
+def network(module, frames=3, side=16, **options):
+    """Return a x2 module for (b, t, c, h, w) as the axes see it, calibrated on two clips."""
     convention = {"layout": "btchw", "value_range": "0..1", "scale": 2, "size_multiple": 1, "min_size": 1}
     model = loader.load(module, stateful=False, **convention).model
-    cropping = Cropping(frames=frames, crop=(16, 16), scale=2, max_clips=2, degradation="bicubic")
-    samples = read_samples(None, clips(2, frames, side=48, seed=1), cropping)
+    cropping = Cropping(frames=frames, crop=(side, side), scale=2, max_clips=2, degradation="bicubic")
+    samples = read_samples(None, clips(2, frames, side=2 * side + 16, seed=1), cropping)
     return Network(model, samples, Options(frames=frames, **options))

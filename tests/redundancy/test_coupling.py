@@ -39,7 +39,13 @@ CASES = {
     "tokens": (lambda m, x: m.b(F.gelu(tokens(m.a(x)))), {"a": (3, 6), "b": nn.Linear(6, 3)}, {"a": 6}),
     "open slice": (lambda m, x: m.b(m.a(x)[:, 2:]), {"a": (3, 7), "b": (5, 3)}, {"a": 5}),
     "chunk": (lambda m, x: m.b(torch.mul(*m.a(x).chunk(2, 1))), {"a": (3, 8), "b": (4, 3)}, {}),
-    "norm": (lambda m, x: m.b(m.n(m.a(x))), {"a": (3, 6), "n": nn.GroupNorm(2, 6), "b": (6, 3)}, {}),
+    "norm": (lambda m, x: m.b(m.n(m.a(x))), {"a": (3, 6), "n": nn.GroupNorm(3, 6), "b": (6, 3)}, {"a": 3}),
+    "layer norm": (lambda m, x: m.b(m.n(m.a(x))), {"a": (3, 6), "n": nn.GroupNorm(1, 6), "b": (6, 3)}, {}),
+    "transposed": (
+        lambda m, x: m.b(m.up(m.a(x)).relu()),
+        {"a": (3, 6), "up": nn.ConvTranspose2d(6, 5, 4, 2, 1), "b": nn.ConvTranspose2d(5, 3, 3, 2)},
+        {"a": 6, "up": 5},
+    ),
     "zero state": (lambda m, x: m.b(m.a(x) + x.new_zeros(1, 6, 8, 8)), {"a": (3, 6), "b": (6, 3)}, {}),
     "own weight": (lambda m, x: m.b(m.a(x)) * m.a.weight.sum(), {"a": (3, 6), "b": (6, 3)}, {}),
 }
@@ -54,7 +60,7 @@ def test_removal_equals_masking(case):
     assert {group.name: group.width for group in groups} == expected
     for group in groups:
         for reader in group.readers:
-            model.get_submodule(reader.module).weight[:, reader.indices[1]] = 0
+            layers.filters(model.get_submodule(reader.module))[:, reader.indices[1]] = 0
         masked, removed = model(x), {}
         for module, side, indices in group.members:
             removed.setdefault((module, side), []).append(indices[1])
@@ -65,7 +71,12 @@ def test_removal_equals_masking(case):
 
 
 @pytest.mark.parametrize(
-    "make", [lambda: nn.Conv2d(4, 3, 3, padding=1), lambda: nn.Conv2d(4, 3, 3, dilation=2, bias=False)]
+    "make",
+    [
+        lambda: nn.Conv2d(4, 3, 3, padding=1),
+        lambda: nn.Conv2d(4, 3, 3, dilation=2, bias=False),
+        lambda: nn.ConvTranspose2d(4, 3, 4, 2, 1),
+    ],
 )
 @torch.no_grad()
 def test_refitting_recovers_a_channel_that_the_others_determine(make):

@@ -3,8 +3,9 @@
 import contextlib
 import functools
 import itertools
-from collections import defaultdict
-from collections.abc import Iterator, Sequence
+import math
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
 
 import numpy as np
@@ -21,17 +22,22 @@ from oasis.redundancy.axis import (
     Plan,
     Step,
     Variant,
+    describe_unreached,
     merge_cuts,
     ranked_batches,
 )
-from oasis.redundancy.coupling import Group, Member, find_groups
+from oasis.redundancy.branches import passing
+from oasis.redundancy.coupling import Group, Member, trace_coupling
 from oasis.redundancy.elimination import elimination_order
 from oasis.redundancy.gradients import cell_sums, tap
 from oasis.redundancy.network import Network, root_of, run
+from oasis.runs.precision import exact_float32
 
 LEVELS = {0.05: False, 0.1: True, 0.15: False, 0.25: True, 0.5: True}
-WIDTH_MULTIPLE = 8
-"""Wide layers shrink in steps of this many channels, because ragged widths save FLOPs but no time."""
+WIDTH_MULTIPLES = {48: 16, 32: 8}
+"""From these widths on, layers shrink to multiples of so many channels. Other widths save FLOPs but no time, and int8
+kernels gain nothing even from widths such as 24 or 40."""
+NARROW_STEPS = 8
 
 
 class Channels(Axis):
@@ -42,35 +48,59 @@ class Channels(Axis):
 
     def __init__(self, network: Network) -> None:
         super().__init__(network)
-        groups = find_groups(network.root, lambda: run(network.model, network.small_example))
-        self._expected_scale = float(run(network.model, network.small_example).abs().max())
-        self.groups = self._verified([group for group in groups if network.selects(group.name)])
+        coupling = trace_coupling(network.root, [functools.partial(run, network.model, lq) for lq in network.probes])
+        # Why each layer would be out of reach if it ended up in no group; every filter below overwrites the reason.
+        self._reasons = {name: f"in layers whose channels {cause}" for name, cause in coupling.pinned_by.items()}
+        self._note(coupling.groups, "excluded by --modules")
+        groups = [group for group in coupling.groups if network.selects(group.name)]
+        self._note(groups, "in layers that are coupled to one that runs only on larger frames than --crop")
+        groups = [group for group in groups if all(network.flops[reader.module] for reader in group.readers)]
+        self._note(groups, "in layers whose width is written into the code")
+        self.groups = passing(groups, self._equals_masking)
+        self._note(self.groups, "without a gradient")
         if not self.groups:
-            raise NotApplicable("no convolution or linear layer has channels that can be removed on their own")
+            unreached = self._reach([])[1]
+            reasons = f" (of the FLOPs, {unreached})" if unreached else ""
+            raise NotApplicable(
+                f"no convolution or linear layer has channels that can be removed on their own{reasons}"
+            )
         self.readers = sorted({member.module for group in self.groups for member in group.readers})
         self.statistics = network.input_statistics(self.readers)
         self._activations: dict[int, Any] = defaultdict(float)
         self._gradients: dict[int, Any] = defaultdict(float)
 
-    def _verified(self, groups: list[Group]) -> list[Group]:
-        """Return the groups whose removal equals masking them, which fails where a width is written into the code."""
-        if not groups or self._equals_masking(groups):
-            return groups
-        half = len(groups) // 2
-        return self._verified(groups[:half]) + self._verified(groups[half:]) if half else []
+    def _note(self, groups: Sequence[Group], reason: str) -> None:
+        self._reasons |= {member.module: reason for group in groups for member in group.members}
+
+    def _reach(self, groups: Iterable[Group]) -> tuple[float, str]:
+        """Return the share of the FLOPs in layers that can shrink, and why the others cannot."""
+        flops, total = self.network.flops, self.network.count.total
+        reached = {member.module for group in groups for member in group.members}
+        reasons = Counter[str]()
+        for name, layer in self.network.root.named_modules():
+            if name in reached:
+                continue
+            if layers.is_dense(layer) or layers.is_per_channel(layer):
+                reasons[self._reasons.get(name, "in layers whose channels are all coupled")] += flops[name]
+            elif isinstance(layer, layers.CONVOLUTIONS) and layer.groups > 1:
+                reasons["in grouped convolutions"] += flops[name]
+        reach = sum(flops[name] for name in reached)
+        reasons["in attention products or custom layers"] = total - reach - reasons.total()
+        return min(1.0, reach / max(total, 1)), describe_unreached(reasons, total)
 
     @torch.no_grad()
+    @exact_float32()
     def _equals_masking(self, groups: Sequence[Group]) -> bool:
-        cuts = [self._cut(group, [0]) for group in groups]
-        model, lq = self.network.copy(), self.network.small_example
+        """Return whether removing a channel of each group equals masking it; a width in the code prevents that."""
+        model, probes = self.network.copy(), self.network.probes
         for reader in (member for group in groups for member in group.readers):
-            root_of(model).get_parameter(f"{reader.module}.weight".lstrip("."))[:, reader.indices[0]] = 0
-        masked = run(model, lq)
+            layers.filters(root_of(model).get_submodule(reader.module))[:, reader.indices[0]] = 0
+        masked = [run(model, lq) for lq in probes]
         try:
-            pruned = run(self.build(model, Step(self.name, merge_cuts(cuts)), None), lq)
+            model = self.build(model, Step(self.name, merge_cuts(self._cut(group, [0]) for group in groups)), None)
+            return all(_is_close(run(model, lq), expected) for lq, expected in zip(probes, masked, strict=True))
         except (RuntimeError, ValueError, AssertionError, IndexError):  # the model's own checks of its shapes
             return False
-        return pruned.shape == masked.shape and torch.allclose(pruned, masked, atol=2e-3 * self._expected_scale)
 
     @contextlib.contextmanager
     def probing(self) -> Iterator[None]:
@@ -136,7 +166,8 @@ class Channels(Axis):
             steps=(Step(self.name, settings=settings),),
         )
         batches = ranked_batches(template, rankings, LEVELS, total=len(units))
-        return Plan(units=units, batches=batches, cuts=cuts, settings=settings)
+        reach, unreached = self._reach(groups.values())
+        return Plan(units=units, batches=batches, cuts=cuts, settings=settings, reach=reach, unreached=unreached)
 
     def _cut(self, group: Group, channels: Sequence[int], error_per_flop: float = 0.0) -> Cut:
         units, flops = defaultdict[str, list[int]](list), 0.0
@@ -148,7 +179,7 @@ class Channels(Axis):
 
     def _cuts(self, group: Group, order: Sequence[int], errors: Sequence[float] | None = None) -> list[Cut]:
         """Split an order of removal into cuts; the last step stays. Prices never fall, so sorting keeps the order."""
-        step = WIDTH_MULTIPLE if group.width >= 4 * WIDTH_MULTIPLE else max(1, group.width // WIDTH_MULTIPLE)
+        step = _step_size(group)
         bounds = [0, *range(group.width % step or step, group.width - step + 1, step)]
         flops, price, cuts = max(self._cut(group, [0]).flops, 1.0), 0.0, []
         for start, stop in itertools.pairwise(bounds):
@@ -167,7 +198,7 @@ class Channels(Axis):
     def _by_magnitude(self, group: Group) -> list[int]:
         writers = [(self.network.root.get_submodule(name), rows) for name, side, rows in group.members if side == "out"]
         norms = [
-            layer.get_parameter("weight")[list(rows)].abs().flatten(1).sum(1)
+            layers.filters(layer)[list(rows)].abs().flatten(1).sum(1)
             for layer, rows in writers
             if layers.is_dense(layer)
         ]
@@ -187,3 +218,17 @@ class Channels(Axis):
                 calibrated.input_statistics(step.settings["readers"]).refit(name, layer, channels)
             layers.remove_inputs(layer, channels)
         return model
+
+
+def _step_size(group: Group) -> int:
+    """Return how many units of a group go together. Behind a GroupNorm, each unit is several channels."""
+    channels_per_unit = min(Counter(member[:2] for member in group.members).values())
+    for min_width, multiple in WIDTH_MULTIPLES.items():
+        step = multiple // math.gcd(multiple, channels_per_unit)
+        if group.width * channels_per_unit >= min_width and group.width >= 3 * step:
+            return step
+    return max(1, group.width // NARROW_STEPS)
+
+
+def _is_close(output: Tensor, expected: Tensor) -> bool:
+    return output.shape == expected.shape and torch.allclose(output, expected, atol=2e-3 * float(expected.abs().max()))

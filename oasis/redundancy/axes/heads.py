@@ -12,7 +12,17 @@ from oasis.errors import UserError
 from oasis.heads import AttentionCall, Observer, change, watch
 from oasis.heads.dit import as_probe
 from oasis.model.oasis import Oasis
-from oasis.redundancy.axis import IMPORTANCE, Axis, Cut, NotApplicable, Plan, Step, Variant, ranked_batches
+from oasis.redundancy.axis import (
+    IMPORTANCE,
+    Axis,
+    Cut,
+    NotApplicable,
+    Plan,
+    Step,
+    Variant,
+    describe_unreached,
+    ranked_batches,
+)
 from oasis.redundancy.head_importance import PASSES, HeadProbe, Site, flops_saved_per_head
 from oasis.redundancy.network import Network, root_of, run
 from oasis.routing import GLOBAL, Pattern, parse_pattern
@@ -68,8 +78,10 @@ class Heads(Axis):
         if not calls:
             raise NotApplicable("no self-attention runs over a known grid of pixels (channel attention has none)")
         self.pattern = parse_pattern(network.options.pattern or _default_pattern(model, calls[0].grid))
-        self.saved = Counter[str]()
+        self.saved, self._attention_flops = Counter[str](), Counter[str]()
         for call in calls:
+            pairs = call.query.shape[:3].numel() * call.query.shape[2]
+            self._attention_flops[call.module] += 2 * pairs * (call.query.shape[-1] + call.value.shape[-1])
             self.saved[call.module] += flops_saved_per_head(call, self.pattern)
         self.saved = +self.saved
         if not self.saved:
@@ -123,6 +135,11 @@ class Heads(Axis):
             execution="real" if is_native else "hooked",
         )
         total_flops = 0 if is_native else self.network.count.total
+        total, reached = self.network.count.total, sum(self._attention_flops[name] for name in {n for n, _ in errors})
+        reasons = {
+            "outside the products of spatial self-attention": total - self._attention_flops.total(),
+            "in attention that the pattern covers, or without a gradient": self._attention_flops.total() - reached,
+        }
         return Plan(
             units=[
                 self.unit(self._module(name), head, error, self.saved[name]) for (name, head), error in errors.items()
@@ -130,6 +147,8 @@ class Heads(Axis):
             batches=ranked_batches(template, rankings, LEVELS, total=len(cuts), total_flops=total_flops),
             cuts=ranked if is_native else (),
             settings=settings,
+            reach=min(1.0, reached / max(total, 1)),
+            unreached=describe_unreached(reasons, total),
         )
 
     def _by_head(self, values: Mapping[Site, Tensor]) -> defaultdict[Head, float]:

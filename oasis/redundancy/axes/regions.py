@@ -78,7 +78,7 @@ class Regions(Axis):
             ]
             for kind, (words, eligible) in kinds.items()
         ]
-        return Plan(batches=batches)
+        return Plan(batches=batches, reach=1.0)
 
     @staticmethod
     def build(model: nn.Module, step: Step, calibrated: Network | None) -> nn.Module:
