@@ -178,17 +178,18 @@ def _load_and_write(spec: ModelSpec, device: str, clip: Clip, out: Path, title: 
 @exact_float32()
 def _write_output(loaded: LoadedModel, clip: Clip, out: Path, title: str) -> tuple[Path, Lap]:
     _check_memory(loaded.model, clip, title)
-    stopwatch = Stopwatch()
-    lq = video.read_clip(clip.lq)
 
-    def frames() -> Iterator[UInt8[Tensor, "3 y x"]]:
+    def frames(lq: UInt8[Tensor, "t 3 h w"]) -> Iterator[UInt8[Tensor, "3 y x"]]:
         with user_code.reporting_errors(f"{title} failed on {clip.name}"):
-            for piece in _upscale(loaded.model, lq.frames):
+            for piece in _upscale(loaded.model, lq):
                 yield from (_to_8_bits(_checked(frame)) for frame in piece)
 
-    with torch.no_grad(), seeded(), contextlib.closing(frames()) as outputs:  # type: ignore[type-var]
-        video.write_clip(out, outputs, lq.fps)
-    return out, stopwatch.lap()
+    with torch.no_grad(), seeded():
+        stopwatch = Stopwatch()
+        lq = video.read_clip(clip.lq)
+        with contextlib.closing(frames(lq.frames)) as outputs:  # type: ignore[type-var]
+            video.write_clip(out, outputs, lq.fps)
+        return out, stopwatch.lap()
 
 
 def _upscale(model: Oasis | PublishedNetwork, frames: UInt8[Tensor, "t 3 h w"]) -> Iterator[Float[Tensor, "_ 3 y x"]]:

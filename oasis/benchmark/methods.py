@@ -14,10 +14,11 @@ from oasis.model import spandrel
 from oasis.model.configs import MODELS
 from oasis.model.loading import packaged_routing
 from oasis.model.oasis import Oasis
+from oasis.networks import loader
 from oasis.networks.loader import DIFFUSERS_PREFIX, LoadedModel, kind_of
 from oasis.report.html import file_names
 from oasis.routing import RoutingTable
-from oasis.upscale.network import Network, load_network
+from oasis.upscale.network import Network
 
 OURS = {"tiny": ("oasis-tiny-dense", "OASIS tiny"), "tiny-routed": ("oasis-tiny-trained-routed", "OASIS tiny, routed")}
 """Row name and title of each built-in OASIS model."""
@@ -63,7 +64,7 @@ class Method:
 
     def load(self, device: str) -> LoadedModel:
         """Load the network on a device. Raises `MissingWeights` if its weights were not downloaded."""
-        return load_network(self.model, device, "float32" if self.ours else None, self.table)
+        return loader.load(self.model, device=device, dtype="float32" if self.ours else None, routing=self.table)
 
     def card(self, loaded: LoadedModel | None) -> MethodCard:
         """Return its card, without the number of parameters if it could not be loaded."""

@@ -12,6 +12,8 @@ from torch import Tensor, nn
 
 Sources = frozenset[int]
 """The `id` of every parameter from which a tensor was computed."""
+CAST_FROM = "cast_from"
+"""The attribute by which a cached copy of a parameter, in another dtype, refers to that parameter."""
 
 
 class ParameterUse:
@@ -32,6 +34,7 @@ class ParameterUse:
 
     def sources(self, tensor: Tensor) -> Sources:
         """Return the parameters behind a weight; the empty set for an activation."""
+        tensor = getattr(tensor, CAST_FROM, tensor)
         if isinstance(tensor, nn.Parameter):
             self._parameters[id(tensor)] = tensor
             return frozenset([id(tensor)])

@@ -36,12 +36,20 @@ def is_published(name: str) -> bool:
 def load_network(
     name: loader.Model, device: str, dtype: str | None = None, routing: RoutingTable | None = None
 ) -> LoadedModel:
-    """Load anything that `oasis.networks.loader` takes. On CUDA, OASIS models default to bfloat16."""
+    """Load anything that `oasis.networks.loader` takes. On CUDA, OASIS models, also reduced, default to bfloat16."""
     loaded = loader.load(name, device=device, dtype=dtype, routing=routing)
     is_named = not isinstance(name, LoadedModel)
-    if dtype is None and is_named and loaded.spec and loader.kind_of(loaded.spec.source) == "oasis":
-        loaded.model.to(torch.float32 if device == "cpu" else torch.bfloat16)
+    is_stored = is_named and loaded.spec and loader.kind_of(loaded.spec.source) in ("oasis", "reduced")
+    if dtype is None and is_stored and (default := default_dtype(loaded.model, device)):
+        loaded.model.to(default)
     return loaded
+
+
+def default_dtype(model: torch.nn.Module, device: str) -> torch.dtype | None:
+    """Return the type in which an OASIS model or a reduced one upscales; None for others, which keep their own."""
+    if not any(isinstance(module, Oasis) for module in model.modules()):
+        return None
+    return torch.float32 if device == "cpu" else torch.bfloat16
 
 
 def kept_bytes(model: Recurrent, clip: Source) -> int:
