@@ -14,10 +14,11 @@ from torch import nn
 from oasis.redundancy.gradients import Effects
 from oasis.redundancy.network import Network
 
-Execution = Literal["real", "hooked", "simulated", "upper bound"]
+Execution = Literal["real", "untimed", "hooked", "simulated", "upper bound"]
 """How a variant runs.
 
 - real: FLOPs are counted and time is measured on the variant itself.
+- untimed: FLOPs are counted on the variant itself, but it is not meant to save time.
 - hooked: a hook changes the attention, so FLOPs are what a kernel would save, and the time includes the hook.
 - simulated: values are rounded in float32, so there is no time.
 - upper bound: the whole output is computed and then partly replaced, so there is no time, and FLOPs ignore any halo.

@@ -6,7 +6,9 @@ from typing import Any
 
 import pandas as pd
 
-from oasis.redundancy.axis import IMPORTANCE
+from oasis.redundancy import temporal
+from oasis.redundancy.axes.blocks import BRANCH
+from oasis.redundancy.axis import IMPORTANCE, Plan
 from oasis.redundancy.options import Tolerance
 
 
@@ -41,6 +43,8 @@ def describe_saving(row: Mapping[Any, Any]) -> str:
         return f"at most {flops}, not timed"
     if row["execution"] == "simulated":
         return "simulated, not timed"
+    if row["execution"] == "untimed":
+        return f"{flops}, not timed" if row["flops_ratio"] < 0.995 else "not timed"
     speed = f"{1 / row['time_ratio']:.2f}x as fast"
     if row["time_ratio"] < 1 <= row["time_ratio_high"]:
         speed += ", not significant"
@@ -73,3 +77,84 @@ def describe_axis(axis: str, rows: pd.DataFrame, note: str) -> str:
             parts.append(f"{names} (at worst {describe_quality(worst)}; {describe_saving(worst)})")
         text = "; ".join(parts)
     return f"{text}; {note}" if note else text
+
+
+def describe_plan(axis: str, plan: Plan, rows: pd.DataFrame, clips: pd.DataFrame, note: str) -> dict[str, str]:
+    """Return the lines of one axis by their labels. Branches and the temporal profile get lines of their own.
+
+    Args:
+        axis: The name of the axis.
+        plan: Its plan.
+        rows: The executed variants, as in redundancy.csv.
+        clips: Their scores on each clip, as in clips.csv.
+        note: Remarks, or why there are no variants.
+    """
+    is_branch = (rows["axis"] == axis) & rows["variant"].str.startswith(BRANCH)
+    if is_branch.any() and is_branch.sum() == (rows["axis"] == axis).sum():
+        note = "; ".join(filter(None, ("the model has branches, but no residual block", note)))
+    lines = {axis: "; ".join(filter(None, (describe_axis(axis, rows[~is_branch], note), describe_reach(plan))))}
+    if is_branch.any():
+        lines["branches"] = describe_branches(rows[is_branch], clips)
+    if plan.profile:
+        lines["context"] = describe_profile(plan.profile)
+    return lines
+
+
+def describe_reach(plan: Plan) -> str:
+    """Return the share of the FLOPs that an axis analysed and why not the rest; nothing if that is all or none."""
+    if not plan.reach or plan.reach >= 0.995:
+        return ""
+    reasons = f" (not analysed: {plan.unreached})" if plan.unreached else ""
+    return f"reach {100 * plan.reach:.0f} % of the FLOPs{reasons}"
+
+
+def describe_branches(rows: pd.DataFrame, clips: pd.DataFrame) -> str:
+    """Return what the removal of each executed branch costs, with the range over clips."""
+    metric, form = ("psnr_change", "+.2f") if rows["psnr_change"].notna().any() else ("psnr_to_original", ".1f")
+    unit = "dB" if metric == "psnr_change" else "dB to the original"
+    can_go, needed = [], []
+    for row in rows.sort_values("psnr_to_original", ascending=False).to_dict("records"):
+        scores = clips[clips["variant"] == row["variant"]].sort_values(metric).to_dict("records")
+        text = f"{row[metric]:{form}} {unit}"
+        if len(scores) > 1:
+            text += f", from {scores[-1][metric]:{form}} on {scores[-1]['clip']}"
+            text += f" to {scores[0][metric]:{form}} on {scores[0]['clip']}"
+        name = row["variant"].removeprefix(BRANCH)
+        if row["within_tolerance"]:
+            can_go.append(f"{name} ({text}; {describe_saving(row)})")
+        else:
+            needed.append(f"{name} ({text})")
+    groups = {"each of these can go": can_go, "needed": needed}
+    return "; ".join(f"{label}: {', '.join(names)}" for label, names in groups.items() if names)
+
+
+def describe_profile(profile: temporal.Profile) -> str:
+    """Return which frames the output depends on, and what the executed variants lose."""
+    shares, table = temporal.mean_shares(profile), temporal.profile_table(profile)
+    past, future = (shares[side & (shares > 0)] for side in (shares.index < 0, shares.index > 0))
+    if past.empty and future.empty:
+        return "the output depends on no other frame"
+    sides = [
+        f"{100 * side.sum():.0f} % on {name} frames ({_describe_offsets(side, shares)})"
+        if len(side)
+        else f"not on {name} frames"
+        for name, side in (("past", past), ("future", future))
+    ]
+    metric = "psnr_change" if table["psnr_change"].notna().any() else "psnr_to_original"
+    means = table[table["measurement"].isin((temporal.CONTEXT, temporal.PAST_ONLY))]
+    results = []
+    for (measurement, radius), score in means.groupby(["measurement", "offset"])[metric].mean().items():  # type: ignore[misc,has-type]
+        label = f"±{radius} frame{'s' * (radius > 1)}" if radius else "no other frame"
+        value = f"{score:+.2f} dB" if metric == "psnr_change" else f"{score:.1f} dB to the original"
+        results.append(f"{label if measurement == temporal.CONTEXT else 'past frames only'} {value}")
+    text = f"the output depends {100 * shares[0]:.0f} % on its own frame, {sides[0]}, and {sides[1]}"
+    return f"{text}; with {', '.join(results)}" if results else text
+
+
+def _describe_offsets(side: "pd.Series[float]", shares: "pd.Series[float]") -> str:
+    offsets = sorted(side.index, key=abs)
+    if len(offsets) > 2 and abs(offsets[-1]) == len(offsets):
+        text = f"t{offsets[0]:+d} to t{offsets[-1]:+d}"
+    else:
+        text = ", ".join(f"t{offset:+d}" for offset in offsets)
+    return f"{text}, as far as measured" if offsets[-1] in (shares.index[0], shares.index[-1]) else text

@@ -8,7 +8,7 @@ squares over spatial cells gives many samples from one backward pass, and ignore
 import contextlib
 import math
 from collections.abc import Callable, Hashable, Sequence
-from typing import Any
+from typing import Any, TypeVar
 
 import torch
 import torch.nn.functional as F
@@ -16,10 +16,14 @@ from jaxtyping import Float
 from torch import Tensor
 
 from oasis.errors import UserError
+from oasis.redundancy.options import MIN_SIDE
 from oasis.runs.limits import available_memory
 
 CELLS_PER_SIDE = 8
 OUT_OF_MEMORY = (MemoryError, torch.OutOfMemoryError)
+MAX_SAVED_BYTES = 2**30
+"""Activations that one backward pass on a CPU may save; the hooks and the allocator need about as much again."""
+_Result = TypeVar("_Result")
 
 
 class NoGradient(UserError):
@@ -81,6 +85,18 @@ def memory_limit(max_bytes: float = math.inf) -> contextlib.AbstractContextManag
         return tensor.detach()
 
     return torch.autograd.graph.saved_tensors_hooks(pack, lambda tensor: tensor)
+
+
+def on_largest_crop(function: Callable[[Tensor], _Result], lq: Tensor, shrink: float = 1.0) -> tuple[_Result, float]:
+    """Call a function on a copy of the largest crop that fits into memory; also return the share of each side."""
+    while True:
+        height, width = (max(MIN_SIDE, round(shrink * side / 8) * 8) if shrink < 1 else side for side in lq.shape[3:])
+        try:
+            return function(lq[..., :height, :width].clone()), shrink
+        except OUT_OF_MEMORY:
+            if max(height, width) <= MIN_SIDE:
+                raise
+        shrink *= 0.7
 
 
 def cell_sums(values: Tensor, unit_dim: int, per_side: int = CELLS_PER_SIDE) -> Float[Tensor, "units cells"]:

@@ -1,6 +1,7 @@
 """Rank the units of all axes on the calibration clips, and plan the variants to execute."""
 
 import contextlib
+import functools
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 
@@ -12,18 +13,27 @@ from tqdm import tqdm
 from oasis.networks.state import seeded
 from oasis.redundancy.axes import AXES, apply_steps
 from oasis.redundancy.axis import Axis, NotApplicable, Plan, Step
-from oasis.redundancy.gradients import OUT_OF_MEMORY, Effects, NoGradient, backpropagate_noise, memory_limit
+from oasis.redundancy.gradients import (
+    MAX_SAVED_BYTES,
+    OUT_OF_MEMORY,
+    Effects,
+    NoGradient,
+    backpropagate_noise,
+    memory_limit,
+    on_largest_crop,
+)
 from oasis.redundancy.network import Network, run
-from oasis.redundancy.options import MIN_SIDE
+from oasis.redundancy.temporal import Profile
 
-MAX_SAVED_BYTES = 2**30
-"""Activations that one backward pass on a CPU may save; the hooks and the allocator need about as much again."""
 ABLATED_CLIPS, MAX_ABLATED_UNITS = 2, 256
 """Without gradients, blocks and heads are removed one at a time on a few clips, unless there are too many."""
 
 
-def plan_axes(network: Network, names: Sequence[str]) -> dict[str, Plan]:
-    """Return the plan of every axis. One that cannot be analysed has no variants, and a note that says why."""
+def plan_axes(network: Network, names: Sequence[str], profile: Profile = ()) -> dict[str, Plan]:
+    """Return the plan of every axis. One that cannot be analysed has no variants, and a note that says why.
+
+    The temporal `profile` becomes part of the plan of the frames axis.
+    """
     plans: dict[str, Plan] = {}
     axes: list[Axis] = []
     for name in names:
@@ -36,6 +46,8 @@ def plan_axes(network: Network, names: Sequence[str]) -> dict[str, Plan]:
         failures |= rank_by_gradients(network, group)
     for axis in axes:
         plans[axis.name] = _plan(axis, failures.get(axis.name))
+    if "frames" in plans:
+        plans["frames"] = replace(plans["frames"], profile=profile)
     return {name: plans[name] for name in names}
 
 
@@ -99,21 +111,9 @@ def rank_by_gradients(network: Network, axes: Sequence[Axis]) -> dict[str, str]:
     with _failure_as_note(lambda note: failures.update({axis.name: note for axis in axes})):
         for number, sample in enumerate(tqdm(network.calibration, desc=label, unit="clip", leave=False)):
             lq = sample.input(network.options.device)
-            shrink = _backward_within_memory(network, axes, lq, network.options.seed + number, shrink)
+            backward = functools.partial(_backward, network, axes, seed=network.options.seed + number)
+            _, shrink = on_largest_crop(backward, lq, shrink)
     return failures
-
-
-def _backward_within_memory(network: Network, axes: Sequence[Axis], lq: Tensor, seed: int, shrink: float) -> float:
-    """Make one pass on the largest part of a clip that fits into memory; return the share of each side it took."""
-    while True:
-        height, width = (max(MIN_SIDE, round(shrink * side / 8) * 8) if shrink < 1 else side for side in lq.shape[3:])
-        try:
-            _backward(network, axes, lq[..., :height, :width].clone(), seed)
-            return shrink
-        except OUT_OF_MEMORY:
-            if max(height, width) <= MIN_SIDE:
-                raise
-        shrink *= 0.7
 
 
 def _backward(network: Network, axes: Sequence[Axis], lq: Tensor, seed: int) -> None:

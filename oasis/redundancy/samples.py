@@ -103,8 +103,8 @@ def load_samples(
 
 
 def read_samples(lq: Clips | None, gt: Clips | None, cropping: Cropping) -> list[Sample]:
-    """Return a sample of every clip, without setting any aside for calibration."""
-    return [read() for read in _readers(lq, gt, cropping)]
+    """Return a sample of the first `cropping.max_clips` clips, without setting any aside for calibration."""
+    return [read() for read in _readers(lq, gt, cropping)[: cropping.max_clips]]
 
 
 def _is_builtin(source: Clips | None) -> bool:

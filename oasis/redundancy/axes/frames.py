@@ -33,7 +33,9 @@ class Frames(Axis):
 
     def plan(self) -> Plan:
         """Try chunks of ..., 4, 2 and 1 frames."""
-        sizes = [2**power for power in reversed(range((self.network.options.frames - 1).bit_length()))]
+        frames = self.network.options.frames
+        largest = min(frames - 1, max(4, frames // 2))
+        sizes = [2**power for power in reversed(range(largest.bit_length()))]
         batch = [
             Variant(
                 axis=self.name,
@@ -41,10 +43,11 @@ class Frames(Axis):
                 level=size,
                 description=f"chunks of {size} frames" if size > 1 else "every frame on its own",
                 steps=(Step(self.name, settings={"frames": size}),),
+                execution="untimed",
             )
             for size in sizes
         ]
-        return Plan(batches=[batch])
+        return Plan(batches=[batch], reach=1.0)
 
     @staticmethod
     def build(model: nn.Module, step: Step, calibrated: Network | None) -> nn.Module:
