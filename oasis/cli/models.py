@@ -33,6 +33,10 @@ _OPTIONS: dict[str, dict[str, Any]] = {
         "choices": ("replicate", "reflection", "reflection_circle"),
         "help": "fills windows at the ends of a clip, as in BasicSR (default: replicate)",
     },
+    "cell": {
+        "metavar": "ROLES",
+        "help": "run a recurrent cell over the clip; the role of each argument, as in frame,previous,state:64",
+    },
     "size_multiple": {"metavar": "N", "type": int, "help": "pad height and width to a multiple of N"},
     "min_size": {"metavar": "N", "type": int, "help": "pad height and width to at least N"},
     "frame_multiple": {"metavar": "RULE", "help": "pad clips to a length such as 4 (a multiple) or 8n+1"},

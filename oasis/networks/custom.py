@@ -1,6 +1,7 @@
 """Adapt a user's module or function, whatever its calling convention, to the interface of the built-in networks."""
 
 import contextlib
+import functools
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any
 
@@ -13,6 +14,7 @@ from torch import Tensor, nn
 
 from oasis.errors import UserError
 from oasis.model.tiling import Tiling
+from oasis.networks import cells, cuda_calls, recomputation
 from oasis.networks.base import OVERLAP, PublishedNetwork
 from oasis.networks.spec import RANGES, Convention
 from oasis.networks.state import preserved_state
@@ -28,12 +30,12 @@ class FunctionModule(nn.Module):
 
     def __init__(self, function: Callable[..., Any], reload: Callable[[], Callable[..., Any]] | None = None) -> None:
         super().__init__()
-        self.function, self.reload = lambda frames: function(frames), reload  # a lambda is shared by deep copies
+        self.function, self.reload = lambda *inputs: function(*inputs), reload  # a lambda is shared by deep copies
         self.owner = lambda: function
 
-    def forward(self, frames: Tensor) -> Any:
+    def forward(self, *inputs: Any) -> Any:
         """Call the function."""
-        return self.function(frames)
+        return self.function(*inputs)
 
     @contextlib.contextmanager
     def temporary_state(self) -> Iterator[None]:
@@ -45,7 +47,7 @@ class FunctionModule(nn.Module):
         finally:
             if self.reload is not None:
                 fresh = self.reload()
-                self.function, self.owner = lambda frames: fresh(frames), lambda: fresh
+                self.function, self.owner = lambda *inputs: fresh(*inputs), lambda: fresh
             elif callable(reset := getattr(owner, "reset", None)):
                 reset()
 
@@ -85,10 +87,14 @@ class CustomNetwork(PublishedNetwork):
 
     @contextlib.contextmanager
     def environment(self) -> Iterator[None]:
-        """Provide what any call into the user's code needs."""
+        """Provide the user's imports and device for a call into their code, without gradient checkpointing."""
         with contextlib.ExitStack() as stack:
             if not torch.compiler.is_compiling():
                 stack.enter_context(self.scope.entered())
+                if not self.training:
+                    stack.enter_context(recomputation.disabled())
+            if self.convention.redirect_cuda and self.device.type != "cuda":
+                stack.enter_context(cuda_calls.redirected(self.device))
             yield
 
     def upscale_frames(self, frames: Float[Tensor, "t 3 h w"]) -> Iterator[Float[Tensor, "_ 3 y x"]]:
@@ -107,7 +113,10 @@ class CustomNetwork(PublishedNetwork):
             yield self._restore(padded, len(padded))[: len(chunk)]
 
     def call(self, frames: Float[Tensor, "t 3 h w"]) -> Any:
-        """Convert RGB frames in 0..1 to the model's convention, without padding, and return its raw result."""
+        """Convert RGB frames in 0..1 to the model's convention, without padding, and return its raw result.
+
+        The results of a cell are returned as one tensor, ``(t, c, h, w)``.
+        """
         convention = self.convention
         low, high = RANGES[convention.value_range or "0..1"]
         frames = _bicubic(frames.to(self.device), convention.pre_upsample or 1)
@@ -116,15 +125,21 @@ class CustomNetwork(PublishedNetwork):
         elif convention.channels == "bgr":
             frames = frames.flip(1)
         scaled = frames * (high - low) + low  # always a copy: some models modify their input
-        inputs = _to_layout(scaled, convention.layout or "tchw").to(self.dtype).contiguous()
-        return getattr(self.network, self.method)(inputs) if self.method else self.network(inputs)
+        step = getattr(self.network, self.method) if self.method else self.network
+        if convention.cell:
+            return _run_cell(step, scaled.to(self.dtype), convention)
+        return step(_to_layout(scaled, convention.layout or "tchw").to(self.dtype).contiguous())
 
     def _restore(self, frames: Float[Tensor, "t 3 h w"], count: int) -> Float[Tensor, "n 3 y x"]:
         convention = self.convention
         height, width = frames.shape[2:]
         padded = _pad(frames, convention.padded_side(height) - height, convention.padded_side(width) - width)
-        result = as_tensor(select(self.call(padded), convention.output_key))
-        output = None if result is None else from_layout(result, convention.output_layout or convention.layout or "")
+        if convention.cell:
+            result = output = self.call(padded)
+        else:
+            result = as_tensor(select(self.call(padded), convention.output_key))
+            layout = convention.output_layout or convention.layout or ""
+            output = None if result is None else from_layout(result, layout)
         expected = (count, 1 if convention.channels == "y" else 3, *(self.scale * side for side in padded.shape[2:]))
         if output is None or output.shape != expected:
             found = "no tensor" if result is None else f"shape {tuple(result.shape)}"
@@ -155,6 +170,44 @@ class CustomNetwork(PublishedNetwork):
         """Return the size that the model really processes."""
         convention = self.convention
         return convention.padded_length(size[0]), convention.padded_side(size[1]), convention.padded_side(size[2])
+
+
+def _run_cell(step: Callable[..., Any], frames: Float[Tensor, "t c h w"], convention: Convention) -> Tensor:
+    """Run a recurrent cell over frames that already have its channels and range."""
+    arguments, last = cells.parse(str(convention.cell)), len(frames) - 1
+    layout = convention.layout or "bchw"
+
+    def frames_at(indices: list[int]) -> Tensor:
+        if convention.window_padding in ("reflection", "reflection_circle"):
+            indices = [last - abs(last - abs(index)) for index in indices]
+        return _to_layout(torch.stack([frames[min(max(index, 0), last)] for index in indices]), layout).contiguous()
+
+    scale = (convention.scale or 1) // (convention.pre_upsample or 1)
+    initial = [cells.initial_value(argument, frames[:1], scale) for argument in arguments]
+    output_of = functools.partial(_cell_output, convention=convention)
+    outputs = cells.unroll(step, arguments, initial, len(frames), frames_at, output_of)
+    return torch.cat([frame for output in outputs if (frame := _as_frame(output, convention)) is not None])
+
+
+def _cell_output(result: Any, convention: Convention) -> Tensor:
+    """Return the entry of a cell's result that is the restored frame: the declared one, or else the largest."""
+    key = convention.output_key
+    entries = cells.entries(result) if key is None else [select(result, key)]
+    frames: list[Tensor] = [entry for entry in entries if _as_frame(entry, convention) is not None]
+    largest = [frame for frame in frames if frame.numel() == max(map(torch.numel, frames))]
+    if not largest or not all(frame is largest[0] or torch.equal(frame, largest[0]) for frame in largest):
+        problem = "several frames" if largest else "no frame"
+        raise UserError(f"the cell returned {problem}; select the restored frame with --output-key")
+    return largest[0]
+
+
+def _as_frame(value: Any, convention: Convention) -> Float[Tensor, "1 c h w"] | None:
+    layouts = [convention.output_layout] if convention.output_layout else [convention.layout or "bchw", "bchw"]
+    for layout in layouts if isinstance(value, Tensor) else ():
+        frame = from_layout(value, layout)
+        if frame is not None and frame.shape[:2] == (1, 1 if convention.channels == "y" else 3):
+            return frame
+    return None
 
 
 def window_indices(number: int, length: int, convention: Convention) -> list[int]:

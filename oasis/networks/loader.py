@@ -8,7 +8,6 @@ import secrets
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, fields, replace
 from pathlib import Path
-from types import MethodType, ModuleType
 from typing import Any, Literal, TypeAlias
 
 import torch
@@ -21,10 +20,12 @@ from oasis.model import spandrel, tensors
 from oasis.model.configs import EARLIER, MODELS
 from oasis.model.loading import load_model
 from oasis.model.oasis import Oasis
-from oasis.networks import detection
+from oasis.networks import detection, recomputation
 from oasis.networks.base import PublishedNetwork
+from oasis.networks.building import UserCode, module_of
 from oasis.networks.checkpoints import load_weights
 from oasis.networks.custom import CustomNetwork, FunctionModule
+from oasis.networks.onnx_weights import load_onnx_weights
 from oasis.networks.spec import Convention, ModelSpec, describe
 from oasis.networks.state import copy_module, seeded
 from oasis.routing import RoutingTable
@@ -38,8 +39,6 @@ SOURCES = (
     "a weights file that spandrel supports, the folder of an OASIS or reduced model, diffusers:PATH, or your own code "
     "as file.py:Name"
 )
-_LARGEST_REBUILT = 50_000_000
-"""Parameters up to which a model is built twice to see whether its weights are random."""
 
 
 @dataclass(frozen=True)
@@ -236,7 +235,7 @@ def _load_architecture(spec: ModelSpec, path: Path) -> LoadedModel:
         raise UserError(f"{spec.source} takes no --weights; pass the file itself as the model: {path}")
     with seeded():
         model = networks.build(spec.source).eval().requires_grad_(False)
-    line = load_weights(model.network, path, spec.weights_key)
+    line = _load_weights(model.network, path, spec.weights_key)
     model.name = path.stem
     sha256 = tensors.sha256_of_state(model.network.state_dict())
     return LoadedModel(model, model.name, sha256, assumed=(f"{spec.source}: {line}",))
@@ -246,21 +245,20 @@ def _load_code(spec: ModelSpec, device: str | torch.device, name: str | None) ->
     place, expression = user_code.split_reference(spec.source) or ("", "")
     if spec.weights is not None:
         files.existing_path(spec.weights)
-    with user_code.reporting_errors(f"{spec.source} cannot be loaded"), seeded():
-        module, scope = user_code.import_source(place)
-        with scope.entered():
-            target = _build(module, expression)
-            trained = spec.weights is not None or not _has_random_weights(target, module, expression)
+    source = UserCode(place, expression)
+    with user_code.reporting_errors(f"{spec.source} cannot be loaded"):
+        target = source.load()
+        trained = spec.weights is not None or not source.has_random_weights(target)
+    module, scope = source.module, source.scope
     if not callable(target):
         raise UserError(f"{spec.source} is a {type(target).__name__}; name a torch module, a class or a function")
 
     def reload() -> Callable[..., Any]:
-        with seeded():
-            fresh, model.scope = user_code.import_source(place)
-            with model.scope.entered():
-                return _build(fresh, expression)
+        fresh = source.load()
+        model.scope = source.scope
+        return fresh
 
-    network, method = _module_of(target) or (FunctionModule(target, reload), "")
+    network, method = module_of(target) or (FunctionModule(target, reload), "")
     if isinstance(network, Oasis | PublishedNetwork) and not method:
         loaded = _load_object(network, spec, device, name)
     else:
@@ -269,44 +267,12 @@ def _load_code(spec: ModelSpec, device: str | torch.device, name: str | None) ->
         )
         loaded = _prepare(model, spec, device, trained=trained)
         spec, scope = replace(spec, **model.convention.declared()), model.scope
+    if source.pretends_cuda:
+        line = f"{loaded.name}: built with the layers that its code adds only where CUDA is available"
+        loaded = replace(loaded, assumed=(line, *loaded.assumed))
     sources = {*scope.source_files(), *map(Path, filter(None, [getattr(module, "__file__", None)]))}
     code = runs.hash_of_values(files=sorted(map(files.sha256, sources)), name=expression, convention=spec.declared())
     return replace(loaded, spec=_with_absolute_paths(spec), code_sha256=code)
-
-
-def _build(module: ModuleType, expression: str) -> Any:
-    """Evaluate a name; instantiate a class, and call a factory function that needs no arguments."""
-    target = user_code.evaluate(module, expression)
-    if not (inspect.isclass(target) or inspect.isfunction(target)):
-        return target
-    parameters = inspect.signature(target).parameters.values()
-    variadic = (inspect.Parameter.VAR_POSITIONAL, inspect.Parameter.VAR_KEYWORD)
-    required = [each.name for each in parameters if each.default is each.empty and each.kind not in variadic]
-    if inspect.isclass(target) and required:
-        example = ", ".join(f"{name}=..." for name in required)
-        raise UserError(f"its constructor needs arguments; name it as '{expression}({example})'")
-    takes_frames = required or any(each.kind is each.VAR_POSITIONAL for each in parameters)
-    return target() if inspect.isclass(target) or not takes_frames else target
-
-
-def _module_of(target: object) -> tuple[nn.Module, str] | None:
-    """Return a module and the name of the method to call, if `target` is a module or a method of one."""
-    if isinstance(target, MethodType) and isinstance(target.__self__, nn.Module):
-        return target.__self__, target.__name__
-    if isinstance(target, nn.DataParallel):
-        return target.module, ""
-    return (target, "") if isinstance(target, nn.Module) else None
-
-
-def _has_random_weights(target: object, module: ModuleType, expression: str) -> bool:
-    """Return whether building a module again with another seed gives other weights."""
-    first = _module_of(target)
-    parameters = [each for each in first[0].parameters() if not nn.parameter.is_lazy(each)] if first else []
-    if not 0 < sum(each.numel() for each in parameters) < _LARGEST_REBUILT:
-        return False
-    with seeded(1):
-        second = _module_of(_build(module, expression))
-    return second is not None and not all(map(torch.equal, parameters, second[0].parameters()))
 
 
 def _load_object(target: object, spec: ModelSpec, device: str | torch.device, name: str | None) -> LoadedModel:
@@ -321,7 +287,7 @@ def _load_object(target: object, spec: ModelSpec, device: str | torch.device, na
     if not callable(target):
         raise UserError(f"the model is a {type(target).__name__}; pass a module, a callable, a name or a path")
     name = name or str(getattr(target, "__name__", type(target).__name__))
-    network, method = _module_of(target) or (FunctionModule(target), "")
+    network, method = module_of(target) or (FunctionModule(target), "")
     with user_code.reporting_errors(f"{name} cannot be copied; pass a function that calls it"):
         network = copy_module(network)
     if not isinstance(network, Oasis | PublishedNetwork) or method:
@@ -339,8 +305,10 @@ def _prepare(model: CustomNetwork, spec: ModelSpec, device: str | torch.device, 
     if spec.weights is not None:
         if isinstance(network, FunctionModule):
             raise UserError(f"--weights needs a torch module, but {model.name} is a function; name the module's class")
-        lines.append(f"{model.name}: {load_weights(network, Path(spec.weights), spec.weights_key)}")
-    network.eval()  # in a statement of its own: some modules override train() and return None
+        lines.append(f"{model.name}: {_load_weights(network, Path(spec.weights), spec.weights_key)}")
+    recomputation.remove_wrappers(network)
+    with model.scope.entered():
+        network.eval()  # in a statement of its own: some modules override train() and return None
     model.training = False
     first = next((each for each in network.parameters() if each.is_floating_point()), model.place)
     model.place = model.place.to(first.dtype)
@@ -354,6 +322,14 @@ def _prepare(model: CustomNetwork, spec: ModelSpec, device: str | torch.device, 
     sha256 = tensors.sha256_of_state(state) if state else ""
     lines += [f"warning: {each}" for each in doubts]
     return LoadedModel(model, model.name, sha256, trained, None, tuple(lines), secrets.token_hex(32))
+
+
+def _load_weights(network: nn.Module, path: Path, key: str | None) -> str:
+    if path.suffix.lower() != ".onnx":
+        return load_weights(network, path, key)
+    if key is not None:
+        raise UserError(f"--weights-key {key} does not apply to {path}, which has one set of weights; leave it out")
+    return load_onnx_weights(network, path)
 
 
 def _is_dense(value: object) -> bool:

@@ -8,6 +8,7 @@ from dataclasses import asdict, dataclass, fields
 from typing import Any
 
 from oasis.errors import UserError
+from oasis.networks import cells
 from oasis.score.metric_conventions import RANGES as RANGES
 
 LAYOUTS = ("tchw", "btchw", "bcthw", "cthw", "thwc", "bthwc", "bchw", "bhwc", "chw", "hwc")
@@ -53,6 +54,9 @@ class Convention:
         output_layout: Axes of the output, if they differ from those of the input.
         output_range: Value range of the output, if it differs from that of the input.
         stateful: The model keeps state between calls, which is reset after every clip.
+        cell: The model restores one frame per call and takes several arguments, with these roles, as in
+            ``"frame,previous,state:64"``. `layout` then describes its frames.
+        redirect_cuda: The model calls ``.cuda()`` or names the device ``"cuda"``; use the model's device instead.
     """
 
     layout: str | None = None
@@ -72,6 +76,8 @@ class Convention:
     output_layout: str | None = None
     output_range: str | None = None
     stateful: bool | None = None
+    cell: str | None = None
+    redirect_cuda: bool | None = None
 
     def __post_init__(self) -> None:
         """Normalize alternative spellings, such as ``"(b, t, c, h, w)"`` and ``(-1, 1)``, and validate."""
@@ -87,6 +93,11 @@ class Convention:
                 f"max_frames is {self.max_frames}, but the shortest allowed clip has {self.padded_length(1)} frames"
             )
         self.padded_length(1)
+        if self.cell is not None:
+            object.__setattr__(self, "cell", re.sub(r"\s", "", str(self.cell)))
+            cells.parse(str(self.cell))
+            if self.window:
+                raise UserError("--cell and --window exclude each other; join frames as in --cell previous+frame+next")
 
     def declared(self) -> dict[str, Any]:
         """Return the fields of the calling convention that are set."""
@@ -100,8 +111,8 @@ class Convention:
 
     @property
     def takes_clips(self) -> bool:
-        """Whether one call restores several frames."""
-        return "t" in (self.layout or "t") and not self.window
+        """Whether the model is given whole clips: in one call, or as a cell that is run over the frames."""
+        return bool(self.cell) or ("t" in (self.layout or "t") and not self.window)
 
     @property
     def target_index(self) -> int:
@@ -188,7 +199,9 @@ def describe(convention: Convention, declared: Convention) -> str:
         values += " (assumed; see --value-range)"
     window = f"index {found.target_index}, {found.window_padding or 'replicate'} padding"
     rule = str(found.frame_multiple)
+    cell = f"a recurrent cell with the arguments {found.cell}" + ("" if declared.cell else " (assumed; see --cell)")
     optional = {
+        cell: found.cell,
         f"one frame from a window of {found.window} ({window})": found.window,
         "on bicubically upsampled input": found.pre_upsample,
         f"output in {found.output_range}": found.output_range,
@@ -200,6 +213,7 @@ def describe(convention: Convention, declared: Convention) -> str:
         f"clips padded to at least {found.min_frames} frames": found.min_frames,
         f"chunks of at most {found.max_frames} frames": found.max_frames,
         "state reset after every clip": found.stateful,
+        "its CUDA calls run on the chosen device": found.redirect_cuda,
     }
     return ", ".join(
         [format_layout(str(found.layout)), f"x{found.scale}", channels, values, *filter(optional.get, optional)]

@@ -4,7 +4,7 @@ import contextlib
 import copy
 import random
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from functools import partial
 from types import FunctionType, MethodType, ModuleType
 from typing import Any, TypeVar
@@ -33,6 +33,19 @@ def seeded(seed: int = 0) -> Iterator[None]:
         finally:
             random.setstate(python_state)
             np.random.set_state(numpy_state)
+
+
+@contextlib.contextmanager
+def patched(owner: object, replacements: Mapping[str, Any]) -> Iterator[None]:
+    """Replace attributes of an object for a block."""
+    originals = {name: getattr(owner, name) for name in replacements}
+    try:
+        for name, value in replacements.items():
+            setattr(owner, name, value)
+        yield
+    finally:
+        for name, value in originals.items():
+            setattr(owner, name, value)
 
 
 def copy_module(module: _Module) -> _Module:

@@ -14,13 +14,14 @@ import re
 import sys
 import sysconfig
 import traceback
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from importlib.machinery import PathFinder
 from pathlib import Path
 from types import ModuleType
 from typing import Any, ClassVar
 
 from oasis.errors import UserError
+from oasis.runs.deferred_packages import DeferredPackages, failing_packages
 
 _REFERENCE = re.compile(r"(.+?\.py|[A-Za-z_][\w.]*):([A-Za-z_][\w.]*(?:\(.*\)[\w.]*)?)", re.DOTALL)
 _NEVER_SHADOWED = sys.stdlib_module_names | {"__main__", "oasis", "torch", "numpy"}
@@ -47,12 +48,14 @@ def is_library_file(path: str) -> bool:
 class ImportScope:
     """The ``sys.path``, ``sys.argv`` and imported modules of one piece of user code.
 
-    Its modules stay in ``sys.modules`` until another scope is entered, so that their classes can be pickled.
+    Its modules stay in ``sys.modules`` until another scope is entered, so that their classes can be pickled. The
+    packages in `deferred` are imported without running their ``__init__.py``.
     """
 
     _latest: ClassVar["ImportScope | None"] = None
 
-    def __init__(self, folders: Sequence[str] = (), program: str = "") -> None:
+    def __init__(self, folders: Sequence[str] = (), program: str = "", deferred: Collection[str] = ()) -> None:
+        self.deferred = DeferredPackages(deferred)
         self.folders, self.program = list(folders), program
         self.modules: dict[str, ModuleType] = {}
         self._names = {module.name for module in pkgutil.iter_modules(self.folders)} - _NEVER_SHADOWED
@@ -64,7 +67,7 @@ class ImportScope:
 
     def __reduce__(self) -> tuple[Any, ...]:
         """Modules cannot be pickled; they are imported again on demand."""
-        return ImportScope, (self.folders, self.program)
+        return ImportScope, (self.folders, self.program, self.deferred.names)
 
     @contextlib.contextmanager
     def entered(self) -> Iterator[None]:
@@ -81,7 +84,8 @@ class ImportScope:
         sys.path[:0], sys.argv = self.folders, [self.program]
         sys.dont_write_bytecode = True  # cached bytecode misses an edit within the same second
         try:
-            yield
+            with self.deferred.installed():
+                yield
         finally:
             self.folders = list(dict.fromkeys(each for each in sys.path if each in self.folders or each not in path))
             self.modules |= {name: sys.modules[name] for name in sys.modules.keys() - known if self._owns(name)}
@@ -91,25 +95,33 @@ class ImportScope:
 
     def withdraw(self, *, only_shadowing: bool = False) -> None:
         """Remove this scope's modules from ``sys.modules``, or only those that would hide an installed package."""
+        incomplete = self.deferred.top_level_names.difference(self._names)
         for name, module in self.modules.items():
-            if sys.modules.get(name) is module and (not only_shadowing or _is_installed(name.partition(".")[0])):
+            package = name.partition(".")[0]
+            if sys.modules.get(name) is module and (not only_shadowing or package in incomplete or _is_installed(package)):
                 del sys.modules[name]
 
     def source_files(self) -> list[Path]:
         """Return the files of all modules that were imported from the user's folders."""
-        return sorted({Path(file) for module in self.modules.values() if (file := vars(module).get("__file__"))})
+        paths = (vars(module).get("__file__") for module in self.modules.values())
+        return sorted({Path(path) for path in paths if path and self._contains(path)})
 
     def _hide_namesakes(self) -> dict[str, ModuleType]:
         taken = {name for name in self._names if sys.modules.get(name) not in (None, self.modules.get(name))}
         return {name: sys.modules.pop(name) for name in list(sys.modules) if taken and name.split(".")[0] in taken}
 
     def _owns(self, name: str) -> bool:
+        if name.partition(".")[0] in self.deferred.top_level_names:
+            return True  # other code must not find an incomplete package
         attributes = getattr(sys.modules[name], "__dict__", {})
         place = attributes.get("__file__")
         if not place:
             with contextlib.suppress(KeyError, TypeError):
                 place = next(iter(attributes.get("__path__", ())), None)
-        if not isinstance(place, str) or is_library_file(place):
+        return isinstance(place, str) and self._contains(place)
+
+    def _contains(self, place: str) -> bool:
+        if is_library_file(place):
             return False
         return os.path.abspath(place).startswith(tuple(os.path.join(os.path.abspath(f), "") for f in self.folders))
 
@@ -133,19 +145,48 @@ def import_source(place: str) -> tuple[ModuleType, ImportScope]:
     """
     importlib.invalidate_caches()
     if not place.endswith(".py"):
-        scope = ImportScope([os.getcwd()], place)
-        with scope.entered():
-            return importlib.import_module(place), scope
+        return _import_deferring([os.getcwd()], place, lambda: importlib.import_module(place), _parents(place))
     path = Path(place).expanduser().resolve(strict=True)
     packages = _packages_around(path)
+    folders = _search_path(path, packages)
     if not packages:
-        scope = ImportScope(_search_path(path, packages), str(path))
-        with scope.entered():
-            return _run_file(path), scope
-    try:
-        return _import_from_package(path, packages, run_init=True)
-    except ImportError:  # the __init__.py of a training framework imports far more than one architecture needs
-        return _import_from_package(path, packages, run_init=False)
+        return _import_deferring(folders, str(path), lambda: _run_file(path), [])
+    name = ".".join([*(folder.name for folder in packages), path.stem]).removesuffix(".__init__")
+    return _import_deferring(folders, str(path), lambda: importlib.import_module(name), _parents(name))
+
+
+def _parents(name: str) -> list[str]:
+    return [name[:index] for index, letter in enumerate(name) if letter == "."]
+
+
+def _import_deferring(
+    folders: Sequence[str], program: str, run: Callable[[], ModuleType], parents: Sequence[str]
+) -> tuple[ModuleType, ImportScope]:
+    """Import code, and try again without the ``__init__.py`` of its packages and of each package that fails."""
+    deferred: set[str] = set()
+    causes: dict[str, str] = {}
+    while True:
+        scope = ImportScope(folders, program, deferred)
+        try:
+            with scope.entered():
+                return run(), scope
+        except (ImportError, OSError, AttributeError) as error:
+            scope.withdraw()
+            failing = [name for name in failing_packages(error) if name.partition(".")[0] not in _NEVER_SHADOWED]
+            if not failing or failing[0] in deferred:
+                raise _import_failure(error, causes) from error
+            causes[failing[0]] = describe_error(error)
+            deferred |= {failing[0], *parents}
+
+
+def _import_failure(error: Exception, causes: dict[str, str]) -> UserError:
+    message = describe_error(error)
+    related = [
+        f"{package} could not be initialised: {cause}" for package, cause in causes.items() if package in message
+    ]
+    if isinstance(error, ModuleNotFoundError):
+        return UserError(f"{message}; install the package that provides it, or add its folder to PYTHONPATH")
+    return UserError("; ".join([message, *related[-1:]]))
 
 
 def _packages_around(path: Path) -> list[Path]:
@@ -190,19 +231,25 @@ def _import_installed(name: str) -> ModuleType:
         sys.path[:] = path
 
 
-def _import_from_package(path: Path, packages: Sequence[Path], *, run_init: bool) -> tuple[ModuleType, ImportScope]:
-    scope = ImportScope(_search_path(path, packages), str(path))
-    names = [folder.name for folder in packages]
-    with scope.entered():
-        for depth, folder in enumerate(() if run_init else packages, 1):
-            package = ModuleType(".".join(names[:depth]))
-            package.__path__ = [str(folder)]
-            sys.modules.setdefault(package.__name__, package)
-        return importlib.import_module(".".join(names if path.stem == "__init__" else [*names, path.stem])), scope
+class Options(dict[Any, Any]):
+    """A dictionary whose keys are also attributes. It stands in for an argparse namespace or a configuration object."""
+
+    def __getattr__(self, name: str) -> Any:
+        """Return an option."""
+        if name not in self:
+            raise AttributeError(f"the options have no {name!r}; add it to the dictionary")
+        return self[name]
+
+    def __setattr__(self, name: str, value: Any) -> None:
+        """Set an option."""
+        self[name] = value
 
 
 def evaluate(module: ModuleType, expression: str) -> Any:
-    """Look up ``Name``, ``Name(width=32)`` or ``Name().method`` in a module. Arguments must be Python literals."""
+    """Look up ``Name``, ``Name(width=32)`` or ``Name().method`` in a module. Arguments must be Python literals.
+
+    Dictionaries among the arguments become `Options`.
+    """
 
     def value_of(node: ast.expr) -> Any:
         if isinstance(node, ast.Name):
@@ -219,9 +266,18 @@ def evaluate(module: ModuleType, expression: str) -> Any:
 
 def _literal(node: ast.expr) -> Any:
     try:
-        return ast.literal_eval(node)
+        return _with_options(ast.literal_eval(node))
     except ValueError as error:
-        raise UserError(f"the argument {ast.unparse(node)} must be a literal such as 64, 'text' or [1, 2]") from error
+        raise UserError(
+            f"the argument {ast.unparse(node)} must be a literal such as 64, 'text', [1, 2] or {{'scale': 4}}. For "
+            "other objects, write a function that builds the model and name it as file.py:build"
+        ) from error
+
+
+def _with_options(value: Any) -> Any:
+    if isinstance(value, dict):
+        return Options({key: _with_options(item) for key, item in value.items()})
+    return type(value)(map(_with_options, value)) if isinstance(value, list | tuple) else value
 
 
 def describe_error(error: BaseException) -> str:

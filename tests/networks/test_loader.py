@@ -197,7 +197,7 @@ def test_state_that_cannot_be_reset_is_rejected_but_noise_is_not() -> None:
         (lambda x: (up(x), up(x) + 0.01), {}, "--output-key 0 or 1"),
         (lambda x: up(x.mean(dim=0, keepdim=True)), {}, "--window"),
         (lambda x: up(x).flip(1), {}, "BGR"),
-        (lambda x: 1 / 0, {}, r"\(b, t, c, h, w\): ZeroDivisionError.*--layout"),
+        (lambda x: 1 / 0, {}, r"\(b, t, c, h, w\).*: ZeroDivisionError.*--layout"),
         (up, {"layout": "whc"}, "'whc'.*btchw"),
         (up, {"frame_multiple": "odd"}, r"'odd'.*8n\+1"),
         (up, {"range": "0..1"}, "'range'.*value_range"),

@@ -1,0 +1,80 @@
+"""Import modules from packages whose ``__init__.py`` fails.
+
+The ``__init__.py`` of a training framework imports datasets, losses and loggers, with far more dependencies than one
+architecture needs. A deferred package starts empty, so its submodules can be imported. Its ``__init__.py`` runs only
+when a name is requested that is not a submodule, and statements that fail are then skipped.
+"""
+
+import __future__
+
+import ast
+import contextlib
+import sys
+import traceback
+from collections.abc import Collection, Iterator, Sequence
+from importlib.abc import Loader, MetaPathFinder
+from importlib.machinery import ModuleSpec, PathFinder
+from pathlib import Path
+from types import ModuleType
+from typing import Any
+
+
+def failing_packages(error: BaseException) -> list[str]:
+    """Return the packages whose ``__init__.py`` was running when an error was raised, outermost first."""
+    frames = (frame for frame, _ in traceback.walk_tb(error.__traceback__) if frame.f_code.co_name == "<module>")
+    return [frame.f_globals["__name__"] for frame in frames if "__path__" in frame.f_globals]
+
+
+class DeferredPackages(MetaPathFinder, Loader):
+    """Defers the packages in `names` while it is `installed`."""
+
+    def __init__(self, names: Collection[str]) -> None:
+        self.names = frozenset(names)
+        self.top_level_names = frozenset(name.partition(".")[0] for name in names)
+
+    @contextlib.contextmanager
+    def installed(self) -> Iterator[None]:
+        """Take part in imports for a block."""
+        if not self.names:
+            yield
+            return
+        sys.meta_path.insert(0, self)
+        try:
+            yield
+        finally:
+            sys.meta_path.remove(self)
+
+    def find_spec(self, name: str, path: Sequence[str] | None, target: ModuleType | None = None) -> ModuleSpec | None:
+        """Find a deferred package as Python would, and take over its loading."""
+        if name not in self.names:
+            return None
+        finders = (finder for finder in sys.meta_path if not isinstance(finder, DeferredPackages))
+        spec = next(filter(None, (finder.find_spec(name, path) for finder in finders)), None)
+        if spec is not None and str(spec.origin).endswith("__init__.py"):
+            spec.loader = self
+        return spec
+
+    def exec_module(self, module: ModuleType) -> None:
+        """Leave the package empty until one of its names is needed."""
+
+        def find_attribute(name: str) -> Any:
+            is_special = name.startswith("__") and name not in ("__all__", "__version__")
+            is_submodule = PathFinder.find_spec(name, module.__path__) is not None
+            if is_special or is_submodule or self not in sys.meta_path:
+                raise AttributeError(f"module {module.__name__!r} has no attribute {name!r}")
+            del vars(module)["__getattr__"]
+            _run_what_works(module)
+            return getattr(module, name)
+
+        vars(module)["__getattr__"] = find_attribute
+
+
+def _run_what_works(module: ModuleType) -> None:
+    """Run a package's ``__init__.py`` statement by statement, and skip those that fail."""
+    path = str(module.__file__)
+    flags = 0
+    for statement in ast.parse(Path(path).read_bytes(), path).body:
+        code = compile(ast.Module([statement], []), path, "exec", flags)
+        flags |= code.co_flags & __future__.annotations.compiler_flag
+        with contextlib.suppress(Exception):  # a missing import also breaks the statements that use it
+            exec(code, vars(module))
