@@ -13,14 +13,14 @@ if TYPE_CHECKING:
 
 MODEL_HELP = (
     "file.py:Name or package.module:Name (see --weights), a published network such as basicvsr-reds4, a weights file "
-    "that spandrel supports, an OASIS or reduced-model folder, or diffusers:PATH"
+    "that spandrel supports, an .onnx file, an OASIS or reduced-model folder, or diffusers:PATH"
 )
 _RANGES = ("0..1", "-1..1", "0..255")
 _OPTIONS: dict[str, dict[str, Any]] = {
     "weights": {
         "metavar": "FILE",
         "type": existing_path,
-        "help": "checkpoint, as saved by BasicSR, mmagic, KAIR, Lightning, torch.save or safetensors",
+        "help": "checkpoint, as saved by BasicSR, mmagic, KAIR, Lightning, torch.save, safetensors or torch.onnx",
     },
     "weights_key": {"metavar": "KEY", "help": "state dict to use if there are several, such as params (default: EMA)"},
     "layout": {"metavar": "AXES", "help": "axes of the input, such as btchw, bcthw, tchw, or bchw for single frames"},

@@ -33,11 +33,11 @@ from oasis.runs import user_code
 
 __all__ = ["Convention", "LoadedModel", "Model", "ModelSpec", "kind_of", "load"]
 
-Kind: TypeAlias = Literal["published", "spandrel", "oasis", "reduced", "diffusers", "code"]
+Kind: TypeAlias = Literal["published", "spandrel", "onnx", "oasis", "reduced", "diffusers", "code"]
 DIFFUSERS_PREFIX = "diffusers:"
 SOURCES = (
-    "a weights file that spandrel supports, the folder of an OASIS or reduced model, diffusers:PATH, or your own code "
-    "as file.py:Name"
+    "a weights file that spandrel supports, an .onnx file, the folder of an OASIS or reduced model, diffusers:PATH, or "
+    "your own code as file.py:Name"
 )
 
 
@@ -87,11 +87,11 @@ def load(
     """Load any model behind one calling convention.
 
     Args:
-        model: A published name such as ``"basicvsr-reds4"``, a weights file that spandrel supports, the folder of an
-            OASIS model or of a reduced model, ``"diffusers:PATH"``, ``"file.py:Name"``, ``"package.module:Name"``
-            (both may have literal arguments, as in ``"file.py:Name(width=32)"``), a `ModelSpec`, or any module or
-            callable. A module is copied, so the original is never changed.
-        weights: A checkpoint for a module or for a published architecture.
+        model: A published name such as ``"basicvsr-reds4"``, a weights file that spandrel supports, an ONNX file, the
+            folder of an OASIS model or of a reduced model, ``"diffusers:PATH"``, ``"file.py:Name"``,
+            ``"package.module:Name"`` (both may have literal arguments, as in ``"file.py:Name(width=32)"``), a
+            `ModelSpec`, or any module or callable. A module is copied, so the original is never changed.
+        weights: A checkpoint for a module or for a published architecture, or an ONNX file exported from it.
         device: Where the model runs.
         dtype: ``"float32"``, ``"bfloat16"`` or ``"float16"``. By default the model keeps its precision.
         routing: A routing table for an OASIS model that is given by name or path.
@@ -154,6 +154,8 @@ def kind_of(source: str) -> Kind:
         return "code"
     if path.suffix.lower() in spandrel.SUFFIXES:
         return "spandrel"
+    if networks.is_onnx(path):
+        return "onnx"
     if path.suffix == ".py":
         raise UserError(f"{source}: add the name of the class or function, as in {source}:Net")
     names = (*MODELS, *networks.NAMES)
@@ -188,6 +190,8 @@ def _load_spec(
         raise UserError(f"--routing applies to OASIS models, and {spec.source} is not one")
     if kind == "code":
         return _load_code(spec, device, name)
+    if kind == "onnx":
+        return _load_onnx(spec, device, dtype, name)
     _refuse_options(spec, spec.source, takes_weights=kind == "published")
     if kind == "reduced":
         from oasis.redundancy.recipe import load_reduced
@@ -220,6 +224,15 @@ def _with_absolute_paths(spec: ModelSpec) -> ModelSpec:
     elif source not in (*networks.NAMES, *MODELS, *EARLIER):
         source = os.path.abspath(source)
     return replace(spec, source=source, weights=spec.weights and os.path.abspath(spec.weights))
+
+
+def _load_onnx(spec: ModelSpec, device: str | torch.device, dtype: str | None, name: str | None) -> LoadedModel:
+    from oasis.networks.onnx_model import load_onnx
+
+    model = load_onnx(spec, device, dtype, name)
+    convention = model.convention.declared()
+    spec, code = _with_absolute_paths(replace(spec, **convention)), runs.hash_of_values(convention=convention)
+    return LoadedModel(model, model.name, model.weights_sha256, spec=spec, assumed=model.assumed, code_sha256=code)
 
 
 def _load_pipeline(folder: Path, dtype: str | None) -> LoadedModel:
@@ -325,7 +338,7 @@ def _prepare(model: CustomNetwork, spec: ModelSpec, device: str | torch.device, 
 
 
 def _load_weights(network: nn.Module, path: Path, key: str | None) -> str:
-    if path.suffix.lower() != ".onnx":
+    if not networks.is_onnx(path):
         return load_weights(network, path, key)
     if key is not None:
         raise UserError(f"--weights-key {key} does not apply to {path}, which has one set of weights; leave it out")

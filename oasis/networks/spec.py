@@ -138,8 +138,8 @@ class ModelSpec(Convention):
     """A model that any process can load. It also takes the fields of `Convention` as keyword arguments.
 
     Attributes:
-        source: A published name, a weights file that spandrel supports, an OASIS or reduced-model folder,
-            ``diffusers:PATH``, ``file.py:Name`` or ``package.module:Name``.
+        source: A published name, a weights file that spandrel supports, an ONNX file, an OASIS or reduced-model
+            folder, ``diffusers:PATH``, ``file.py:Name`` or ``package.module:Name``.
         weights: A checkpoint to load into the model.
         weights_key: Selects one of several state dicts in the checkpoint, such as ``"params"``.
     """

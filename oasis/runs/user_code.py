@@ -98,7 +98,9 @@ class ImportScope:
         incomplete = self.deferred.top_level_names.difference(self._names)
         for name, module in self.modules.items():
             package = name.partition(".")[0]
-            if sys.modules.get(name) is module and (not only_shadowing or package in incomplete or _is_installed(package)):
+            if sys.modules.get(name) is module and (
+                not only_shadowing or package in incomplete or _is_installed(package)
+            ):
                 del sys.modules[name]
 
     def source_files(self) -> list[Path]:
