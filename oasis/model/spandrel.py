@@ -15,11 +15,18 @@ from oasis.files.pth import read_pth
 SUFFIXES = (".pth", ".pt", ".ckpt", ".safetensors")
 
 
+def is_recognised(state: dict[str, Tensor]) -> bool:
+    """Return whether the names in a state dict are those of an architecture that spandrel knows."""
+    from spandrel import MAIN_REGISTRY
+
+    return any(architecture.detect(state) for architecture in MAIN_REGISTRY.architectures("detection"))
+
+
 class SpandrelNetwork(nn.Module):
     """A network with its spandrel descriptor, which provides the scale and pads images to supported sizes."""
 
-    def __init__(self, path: Path) -> None:
-        """Load a weights file without running code; UserError unless it is an RGB super-resolution network."""
+    def __init__(self, path: Path, state: dict[str, Tensor] | None = None) -> None:
+        """Load a weights file without running code, or a `state` from it; UserError unless it is an RGB upscaler."""
         from spandrel import ImageModelDescriptor, ModelLoader, UnsupportedModelError, canonicalize_state_dict
 
         super().__init__()
@@ -27,7 +34,7 @@ class SpandrelNetwork(nn.Module):
         try:
             with warnings.catch_warnings():
                 warnings.simplefilter("ignore")  # some architectures warn of torch's own old names
-                descriptor = ModelLoader().load_from_state_dict(canonicalize_state_dict(read(path)))
+                descriptor = ModelLoader().load_from_state_dict(canonicalize_state_dict(state or read(path)))
         except UnsupportedModelError as error:
             raise UserError(
                 f"{path}: spandrel does not recognise the architecture of these weights; name the architecture as "

@@ -12,7 +12,7 @@ from oasis import files
 from oasis.data import weights
 from oasis.files.pth import read_pth
 from oasis.model import spandrel
-from oasis.networks import ncnn
+from oasis.networks import checkpoints, ncnn
 from oasis.networks.base import SCALE, Bicubic, PublishedNetwork, SingleImage
 
 
@@ -60,8 +60,10 @@ def load(source: str) -> LoadedPublishedNetwork:
     path = weights.find_weights(source) if named else Path(source)
     module = weights.WEIGHTS[source].network if named else "spandrel"
     if module == "spandrel":
-        upscaler = spandrel.SpandrelNetwork(path)
+        chosen, line = checkpoints.find_network(path, spandrel.is_recognised) or (None, "")
+        upscaler = spandrel.SpandrelNetwork(path, chosen)
         published: PublishedNetwork = SingleImage(Path(source).stem, upscaler.scale, upscaler)
+        vars(published)["assumed"] = (f"{published.name}: {line}",) if line else ()
     else:
         published = build(source)
         if path.suffix == ncnn.SUFFIX:

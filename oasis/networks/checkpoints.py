@@ -3,9 +3,10 @@
 import contextlib
 import functools
 import pickle
+import re
 import zipfile
 from collections import OrderedDict
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
@@ -19,6 +20,12 @@ from oasis.model import tensors
 State = dict[str, Tensor]
 _WRAPPERS = ("module", "_orig_mod", "_forward_module")  # added by DataParallel, torch.compile and Lightning
 _BOOKKEEPING = ("num_batches_tracked", "total_ops", "total_params", "step_counter", "n_averaged")
+_CONTAINER = re.compile(
+    r"((ema|averaged|generator|gen|g|model|module|netg?|network|orig|mod|params)_?)+", re.IGNORECASE
+)
+"""Names under which a training framework keeps a whole network, such as ``generator_ema`` and ``net_g``."""
+_SWAPPED = "ema_state_dict"
+"""Where mmengine's EMAHook stores the raw weights; it saves the averaged ones as ``state_dict``."""
 _STORAGES = {"Float": "float32", "Half": "float16", "Double": "float64", "BFloat16": "bfloat16", "Long": "int64"}
 _STORAGES |= {"Int": "int32", "Short": "int16", "Char": "int8", "Byte": "uint8", "Bool": "bool"}
 
@@ -44,7 +51,8 @@ def load_weights(module: nn.Module, path: Path, key: str | None = None) -> str:
     expected = _normalized(own)
     if not expected:
         raise UserError(f"{path}: the model has no parameters to load these weights into")
-    stored = _normalized(dict(_flatten(read_checkpoint(path))))
+    content = read_checkpoint(path)
+    stored = _normalized(_without_step_counters(dict(_flatten(content))))
     if not stored:
         raise UserError(f"{path} contains no named tensors; save the model's state_dict(), not the model itself")
     candidates = dict(_candidates(stored, expected))
@@ -55,13 +63,51 @@ def load_weights(module: nn.Module, path: Path, key: str | None = None) -> str:
             f"{path} does not fit {type(module).__name__}: {'; '.join(problems[:3])} ({len(problems)} mismatches). "
             "If the model needs constructor arguments, name it as 'file.py:Name(key=value)'"
         )
-    chosen = _choose(fitting, key, path)
+    chosen = _choose(fitting, _preferred(fitting, content) if key is None else _selected(fitting, key))
+    if chosen is None:
+        problem = "several state dicts fit the model"
+        if key is not None and not _selected(fitting, key):
+            problem = f"no state dict called {key!r} fits the model"
+        raise UserError(f"{path}: {problem}; choose with --weights-key from {', '.join(map(repr, fitting))}")
     state = fitting[chosen]
     tensors.refuse_not_finite({name: state[name] for name in _normalized(dict(module.named_parameters()))}, str(path))
     module.load_state_dict({name: state.get(_plain_name(name), value) for name, value in own.items()})
     others = ", ".join(name or "the top level" for name in fitting if name != chosen)
     where = f" from {chosen!r}" if chosen else ""
-    return f"weights{where} in {path.name}" + (f" (--weights-key selects {others})" if others else "")
+    weights = "EMA weights" if _is_swapped(content) and chosen.startswith("state_dict") else "weights"
+    return f"{weights}{where} in {path.name}" + (f" (--weights-key selects {others})" if others else "")
+
+
+def find_network(path: Path, is_known: Callable[[State], bool]) -> tuple[State, str] | None:
+    """Find the weights for inference in a checkpoint whose architecture is not named.
+
+    Args:
+        path: A checkpoint, as for `load_weights`.
+        is_known: Whether a state dict is that of a known architecture.
+
+    Returns:
+        The state dict, and a line about it if there was a choice. None if the file is unreadable or has no known one.
+
+    Raises:
+        UserError: If it has several with equal claims.
+    """
+    try:
+        content = read_checkpoint(path)
+    except UserError:
+        return None
+    known = dict(_known_states(content, "", is_known))
+    if not known:
+        return None
+    names = _preferred(known, content)
+    usual = [name for name in names if name.partition(".")[0] in ("state_dict", "model_state_dict", "params", "model")]
+    chosen = _choose(known, usual or names)
+    if chosen is None:
+        raise UserError(
+            f"{path} contains several networks ({', '.join(map(repr, known))}); save one of them to a file of its own, "
+            f"or name the architecture as file.py:Name and pass --weights {path} --weights-key KEY"
+        )
+    others = ", ".join(repr(name) for name in known if name != chosen)
+    return known[chosen], f"weights from {chosen!r} in {path.name}, not from {others}" if others else ""
 
 
 def read_checkpoint(path: Path) -> Any:
@@ -164,13 +210,54 @@ def _mismatches(state: State, expected: State) -> list[str]:
     ]
 
 
-def _choose(fitting: dict[str, State], key: str | None, path: Path) -> str:
-    if key is None:
-        names = [name for name in fitting if "ema" in name.lower().replace("_", ".").split(".")] or list(fitting)
-    else:
-        names = [name for name in fitting if f".{key.strip('.')}." in f".{name}."]
-    first = fitting[names[0]] if names else {}
-    if names and all(torch.equal(value, fitting[other][name]) for other in names[1:] for name, value in first.items()):
-        return names[0]
-    problem = "several state dicts fit the model" if names else f"no state dict called {key!r} fits the model"
-    raise UserError(f"{path}: {problem}; choose with --weights-key from {', '.join(map(repr, fitting))}")
+def _known_states(
+    content: Any, name: str, is_known: Callable[[State], bool], depth: int = 5
+) -> Iterator[tuple[str, State]]:
+    """Yield the known state dicts in nested dictionaries, and behind prefixes such as ``generator.``."""
+    if not isinstance(content, Mapping) or not depth:
+        return
+    state = _without_step_counters({str(key): value for key, value in content.items() if isinstance(value, Tensor)})
+    if state and is_known(state):
+        yield name, state
+        return
+    parts = {str(key): value for key, value in content.items() if isinstance(value, Mapping)}
+    for key, tensor in state.items():
+        prefix, _, rest = key.partition(".")
+        if rest and _CONTAINER.fullmatch(prefix.lstrip("_")):
+            parts.setdefault(prefix, {})[rest] = tensor  # type: ignore[index]
+    for key, part in parts.items():
+        yield from _known_states(part, f"{name}.{key}".lstrip("."), is_known, depth - 1)
+
+
+def _without_step_counters(state: State) -> State:
+    """Drop the ``steps`` that mmengine's averaged models store beside their ``module``."""
+    counters = {name.partition("module.")[0] + "steps" for name in state if "module." in name}
+    return {name: value for name, value in state.items() if name not in counters}
+
+
+def _is_swapped(content: Any) -> bool:
+    """Return whether mmengine's EMAHook saved a checkpoint."""
+    swapped = content.get(_SWAPPED) if isinstance(content, Mapping) and "state_dict" in content else None
+    return isinstance(swapped, Mapping) and "steps" in swapped
+
+
+def _preferred(names: Collection[str], content: Any) -> list[str]:
+    """Return the names of the averaged (EMA) state dicts, or all names if there are none."""
+    if _is_swapped(content):
+        names = [name for name in names if not name.startswith(_SWAPPED)] or names
+    return [name for name in names if "ema" in re.split(r"[._-]", name.lower())] or list(names)
+
+
+def _selected(names: Collection[str], key: str) -> list[str]:
+    return [name for name in names if f".{key.strip('.')}." in f".{name}."]
+
+
+def _choose(states: Mapping[str, State], names: list[str]) -> str | None:
+    """Return the first of some names if all their state dicts are equal, else None."""
+    if not names:
+        return None
+    first = states[names[0]]
+    for other in (states[name] for name in names[1:]):
+        if other.keys() != first.keys() or not all(torch.equal(first[key], other[key]) for key in first):
+            return None
+    return names[0]

@@ -11,6 +11,7 @@ import torch
 from safetensors.torch import save_file
 from torch import nn
 
+from oasis import networks
 from oasis.errors import UserError
 from oasis.networks.checkpoints import load_weights
 
@@ -45,6 +46,20 @@ FORMATS: dict[str, Callable[[dict, dict], Any]] = {
         | prefixed("generator.", other)
         | prefixed("generator_ema.", right),
     },
+    "mmagic with an averaged model": lambda right, other: {
+        "state_dict": prefixed("generator.", other)
+        | prefixed("generator_ema.module.", right)
+        | {"generator_ema.steps": torch.tensor(9)},
+    },
+    "mmengine's EMAHook": lambda right, other: {
+        "state_dict": prefixed("generator.", right),
+        "ema_state_dict": {"steps": torch.tensor(9)} | prefixed("module.generator.", other),
+    },
+    "mmengine's EMAHook on a bare network": lambda right, other: {
+        "state_dict": right,
+        "ema_state_dict": {"steps": torch.tensor(9)} | prefixed("module.", other),
+    },
+    "EMA beside the state dict": lambda right, other: {"state_dict": other, "ema_state_dict": right},
     "Lightning": lambda right, other: {
         "state_dict": prefixed("net.", right) | {"loss.vgg.weight": torch.zeros(2)},
         "hyper_parameters": AttributeDict(lr=1e-4, args=argparse.Namespace(root=Path("data"))),
@@ -64,6 +79,26 @@ def test_the_weights_for_inference_are_loaded_and_no_code_runs(name: str, tmp_pa
     load_weights(module, tmp_path / "net.ckpt")
     assert_has(module, right)
     assert not capsys.readouterr().out
+
+
+def compact() -> dict:
+    from spandrel.architectures.Compact import Compact
+
+    return Compact(num_feat=8, num_conv=2, upscale=2).state_dict()
+
+
+@pytest.mark.parametrize("name", FORMATS)
+def test_the_same_weights_are_loaded_if_no_architecture_is_named(name: str, tmp_path: Path, capsys) -> None:
+    right = compact()
+    torch.save(FORMATS[name](right, compact()), tmp_path / "net.pth")
+    assert_has(networks.load(str(tmp_path / "net.pth")).model.network.network, right)
+    assert not capsys.readouterr().out
+
+
+def test_two_known_networks_in_one_file_are_named(tmp_path: Path) -> None:
+    torch.save({"teacher": compact(), "student": compact()}, tmp_path / "net.pth")
+    with pytest.raises(UserError, match="'teacher', 'student'"):
+        networks.load(str(tmp_path / "net.pth"))
 
 
 def test_safetensors_and_the_format_before_torch_1_6(tmp_path: Path) -> None:
