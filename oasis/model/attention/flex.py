@@ -43,16 +43,29 @@ def flex(q: Heads, k: Heads, v: Heads, patterns: Sequence[Pattern], grid: Grid) 
                 "torch.no_grad()"
             )
     mask = block_mask(tuple(patterns), grid, q.device)
+    options = kernel_options(torch.cuda.get_device_capability(q.device), q.shape[-1]) if q.is_cuda else None
     # Past its limit of recompilations torch would silently run the unfused path, which holds all scores at once.
     with torch._dynamo.config.patch(fail_on_recompile_limit_hit=True, recompile_limit=GRAPHS):
         try:
-            return _compiled_flex_attention()(q, k, v, block_mask=mask)
+            return _compiled_flex_attention()(q, k, v, block_mask=mask, kernel_options=options)
         except torch._inductor.exc.InductorError as error:
             reason = str(error).splitlines()[0]
             raise UserError(
                 f"attention backend 'flex' failed to compile ({reason}); check that a C++ compiler is installed, or "
                 "use 'folded'"
             ) from error
+
+
+def kernel_options(capability: tuple[int, int], head_width: int) -> dict[str, int] | None:
+    """Return smaller forward blocks for wide heads on GPUs with little shared memory; None keeps torch's choice.
+
+    Torch gives these GPUs (RTX 30 and 40, A10, L4, L40) the blocks of an A100, which has 163 KiB of shared memory per
+    block where they have 99. At width 128 in 16 bits, its 128 queries and two buffers of 64 keys and values take 96 KiB
+    before the mask is loaded. These blocks take 32 KiB, or 64 in float32.
+    """
+    if capability in ((8, 6), (8, 9)) and 64 < head_width <= 128:
+        return {"fwd_BLOCK_M": 64, "fwd_BLOCK_N": 32, "fwd_num_stages": 2, "fwd_num_warps": 4}
+    return None
 
 
 @cached(32)

@@ -25,6 +25,8 @@ MAX_WIDTH = 64
 """Widest head that the kernel takes; the same as in narrow.c."""
 MIN_PAIRS = 50_000_000
 """Query-key pairs of a layer from which compiling the kernel pays off."""
+_MAX_MAGNITUDE = 1e18
+"""No sum of `MAX_WIDTH` products of smaller numbers overflows float32."""
 _FLAGS = ("-O3", "-march=native", "-ffp-contract=fast", "-shared", "-fPIC")
 _COMPILING = threading.Lock()
 _Kernel = Callable[..., None]
@@ -38,7 +40,13 @@ def is_faster(q: Tensor, k: Tensor, v: Tensor) -> bool:
 def _takes(q: Tensor, k: Tensor, v: Tensor) -> bool:
     plain = all(type(x) is Tensor and x.is_cpu and x.dtype == torch.float32 and x.numel() for x in (q, k, v))
     same_heads = q.ndim == k.ndim == 4 and k.shape == v.shape and q.shape[:2] == k.shape[:2]
-    return plain and same_heads and q.shape[3] == k.shape[3] <= MAX_WIDTH
+    return plain and same_heads and q.shape[3] == k.shape[3] <= MAX_WIDTH and _stays_finite(q, k, v)
+
+
+def _stays_finite(q: Tensor, k: Tensor, v: Tensor) -> bool:
+    """Return whether all inputs and scores are finite. The kernel clamps its exponents, which would hide a NaN."""
+    peaks = [float(x.detach().abs().max()) for x in (q, k, v)]
+    return all(peak < _MAX_MAGNITUDE for peak in peaks)
 
 
 def load_kernel() -> _Kernel | None:
@@ -81,7 +89,7 @@ def narrow_attention(
     """
     kernel = load_kernel()
     if kernel is None or not _takes(q, k, v):
-        raise UserError(f"the narrow kernel needs a C compiler, AVX2, and float32 CPU heads of width <= {MAX_WIDTH}")
+        raise UserError(f"the narrow kernel needs a C compiler, AVX2, and finite float32 heads of width <= {MAX_WIDTH}")
     out, lse = q.new_empty(q.shape), q.new_empty(q.shape[:3])
     tensors = [x.detach().contiguous().flatten(0, 1) for x in (q, k, v, out, lse)]
 

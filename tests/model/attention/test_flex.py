@@ -9,7 +9,7 @@ from strategies import patterns
 from torch import Tensor
 
 from oasis.model.attention import attend
-from oasis.model.attention.flex import BLOCK, block_mask
+from oasis.model.attention.flex import BLOCK, block_mask, kernel_options
 from oasis.model.attention.masked import pattern_mask
 from oasis.routing import FRAME, GLOBAL, Pattern, window
 from oasis.routing.grid import Grid
@@ -63,3 +63,11 @@ def test_compiled_kernel_equals_the_mask_for_all_kinds_at_once() -> None:
     torch.testing.assert_close(
         attend(q, k, v, MIXED, grid, backend="flex").double(), expected, rtol=0, atol=189 * 2.0**-24
     )
+
+
+def test_wide_heads_get_blocks_that_fit_the_shared_memory_of_an_rtx_4090() -> None:
+    options = kernel_options((8, 9), 128)
+    assert options is not None and BLOCK % options["fwd_BLOCK_M"] == BLOCK % options["fwd_BLOCK_N"] == 0
+    rows = options["fwd_BLOCK_M"] + 2 * options["fwd_BLOCK_N"] * options["fwd_num_stages"]
+    assert rows * 128 * torch.float32.itemsize < 99 * 1024
+    assert kernel_options((8, 0), 128) is kernel_options((9, 0), 128) is kernel_options((8, 9), 64) is None

@@ -53,6 +53,17 @@ def test_tensors_that_the_kernel_cannot_read_are_rejected(monkeypatch: pytest.Mo
             narrow.narrow_attention(*tensors)
 
 
+@pytest.mark.usefixtures("compiled")
+@pytest.mark.parametrize("value", [torch.nan, torch.inf, -torch.inf, 3e38])
+@pytest.mark.parametrize("operand", range(3))
+def test_what_is_not_finite_is_left_to_torch(monkeypatch: pytest.MonkeyPatch, operand: int, value: float) -> None:
+    monkeypatch.setattr(narrow, "MIN_PAIRS", 0)
+    tensors = draw(4, 6, 8)
+    assert narrow.is_faster(*tensors)
+    tensors[operand][1, 2, 3, 4] = value
+    assert not narrow.is_faster(*tensors)
+
+
 def test_dense_attention_by_key_frames_also_gives_the_frame_pattern() -> None:
     grid = Grid(3, 4, 5)
     q, k, v = (x.double() for x in draw(grid.tokens, grid.tokens, 6, scale=20.0))
