@@ -97,10 +97,12 @@ def test_long_clips_show_the_frames_around_the_query(query: int, expected: range
     assert attention_maps.shown_frames(9, query) == expected
 
 
-def test_heat_is_scaled_to_the_percentile_or_the_largest_value() -> None:
-    assert attention_maps.peak_attention(np.linspace(0, 1, 101)) == pytest.approx(0.99)
-    assert attention_maps.peak_attention(np.eye(1, 1000)) == 1.0
-    assert attention_maps.peak_attention(np.array([0.0, 0.0])) == 1.0
+def test_a_head_that_attends_to_one_frame_is_dark_on_the_others() -> None:
+    attention = np.full((5, 20, 30), 1e-6)
+    attention[2, 10, 10:13] = (0.2, 0.6, 0.197)
+    heat = attention_maps.brightness(attention)
+    assert heat[2, 10, 11] == 1 > heat[2, 10, 10] > 0.5 and heat[[0, 1, 3, 4]].max() < 0.01
+    assert not attention_maps.brightness(np.zeros(2)).any()
 
 
 def test_a_picture_shows_heat_where_attention_is_and_marks_the_query() -> None:

@@ -19,7 +19,7 @@ from oasis.heads import Subject, probe
 from oasis.report.chapters import Chapter, write_chapter
 from oasis.report.charts import palette
 from oasis.routing import RoutingTable
-from oasis.studies.profile.attention_maps import Picture, draw_mosaic, overlay, peak_attention
+from oasis.studies.profile.attention_maps import Picture, brightness, draw_mosaic, overlay
 from oasis.studies.profile.results import ProfiledRun, read_run
 from oasis.studies.report import Report
 
@@ -103,7 +103,7 @@ def draw_panel(
 ) -> Picture:
     """Return one head's panel: its attention map, a strip with the mass per frame, and a coloured border."""
     heat, by_frame = attention[query[0]], attention.sum(axis=(1, 2))
-    picture = overlay(frame, heat / peak_attention(heat), query[1:])
+    picture = overlay(frame, brightness(heat), query[1:])
     strip = matplotlib.colormaps["inferno"](by_frame / by_frame.max())[:, :3]
     strip = strip[np.arange(picture.shape[1]) * len(strip) // picture.shape[1]]
     whole = np.concatenate([picture, np.broadcast_to(strip, (STRIP_HEIGHT, *strip.shape))])

@@ -29,7 +29,7 @@ def draw_attention_maps(maps: AttentionMaps) -> Figure:
     columns = shown_frames(len(maps["frames"]), int(maps["query"][0]))
     panels = [[maps["frames"][frame] / 255 for frame in columns]]
     for attention in maps["attention"]:
-        heat = attention / peak_attention(attention)
+        heat = brightness(attention)
         marks = [query[1:] if frame == query[0] else None for frame in columns]
         panels.append([overlay(maps["frames"][t], heat[t], mark) for t, mark in zip(columns, marks, strict=True)])
     rows = [
@@ -51,8 +51,13 @@ def shown_frames(total: int, query: int) -> range:
 
 
 def peak_attention(attention: Float[np.ndarray, "..."]) -> float:
-    """Return the value that is drawn brightest: the 99th percentile, or the maximum if that is 0."""
-    return float(np.percentile(attention, 99)) or float(attention.max()) or 1.0
+    """Return the value that is drawn brightest: the maximum, or 1 if there is no attention."""
+    return float(attention.max()) or 1.0
+
+
+def brightness(attention: Float[np.ndarray, "..."]) -> Float[np.ndarray, "..."]:
+    """Map attention to 0..1 without saturating. The square root keeps a broad pattern visible beside one peak."""
+    return np.sqrt(attention / peak_attention(attention))
 
 
 def overlay(frame: UInt8[np.ndarray, "y x 3"], heat: Float[np.ndarray, "h w"], query: Sequence[int] | None) -> Picture:

@@ -64,7 +64,7 @@ pictures:
   looks:
     alt: Attention heat maps over the frames of a clip, one row per head, with the query token marked in cyan.
     caption: >-
-      Attention maps of representative heads for one query token (cyan) on the clip {{ clip }}. Columns are latent frames. Brighter means more attention, and
+      Attention maps of representative heads for one query token (cyan) on the clip {{ clip }}. Columns are latent frames. Brighter means more attention (on a square-root scale), and
       each row has its own colour scale.
   routing:
     alt: Grid of layers by heads with the letter of each head's pattern.
