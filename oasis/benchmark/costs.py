@@ -70,7 +70,8 @@ def profile_methods(entrants: Sequence[Entrant], request: BenchRequest, results:
         tables.read_rows(count_networks(ours, work, full_size=request.studies_heads), tables.Cost)[0] if ours else []
     )
     own = [each.name for each in entrants if not isinstance(each, NetworkEntrant)]
-    results.put_rows([], {}, tables.Timing, request.device, own)
+    outdated = own if request.timed else [each.name for each in entrants]  # the method behind a name may have changed
+    results.put_rows([], {}, tables.Timing, request.device, outdated)
     for entrant in entrants:
         if entrant in ours or entrant.profiled is None:
             continue
@@ -108,7 +109,8 @@ def _cached_costs(
         was_busy = bool(costs.timings) and all(each["extra_info"]["busy"] for each in costs.timings)
         if not (was_busy and machine_is_idle()):
             return costs
-    results.say(f"counting{' and timing' * timed} {entrant.title} for a clip of {speeds.describe_size()}")
+    action, advice = ("counting and timing", speeds.HOW_TO_SKIP) if timed else ("counting", "")
+    results.say(f"{action} {entrant.title} for a clip of {speeds.describe_size()}{advice}")
     arguments = (model, entrant.name, request.device, speeds.SIZE, turns)
     try:
         is_path = isinstance(model, ModelSpec)

@@ -28,6 +28,7 @@ def bench(
     workers: int = 1,
     version: str | Mapping[str, str] | None = None,
     cache: bool = True,
+    timing: bool = True,
     reported: Path | str | None = None,
     figure: Sequence[str] | str = (),
 ) -> BenchResult:
@@ -59,6 +60,7 @@ def bench(
         version: A cache key for methods in memory, or a key per method name. Their outputs are reused only while the
             key and the weights stay the same. Without a key they always run again.
         cache: If False, every method runs again.
+        timing: If False, models are not timed on a 32x180x320 clip; the table shows their time on the dataset.
         reported: A CSV file of results from other papers, which are added to the table and marked.
         figure: Places for the qualitative figure, as ``CLIP[:FRAME[:X,Y,WxH]]``.
 
@@ -82,6 +84,7 @@ def bench(
         device=device if device and device != "cuda" else choose_device(device or None),
         may_download=fetch,
         cache=cache,
+        timed=timing,
         versions=tuple((str(name), str(key)) for name, key in versions.items()),
         reported=None if reported is None else Path(reported).expanduser(),
         figure=(figure,) if isinstance(figure, str) else tuple(figure),

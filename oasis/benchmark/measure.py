@@ -199,7 +199,8 @@ class Bench:
             self._profile_heads()
         if not self.request.timed:
             return
-        self.say(f"timing {', '.join(each.name for each in self.networks)} for a clip of {speeds.describe_size()}")
+        names = ", ".join(each.name for each in self.networks)
+        self.say(f"timing {names} for a clip of {speeds.describe_size()}{speeds.HOW_TO_SKIP}")
         path = speeds.time_networks(self.networks, self.request.device, self.work, attention=self.request.studies_heads)
         self.results.put_costs(path, tables.Timing, self.request.device, [each.name for each in self.entrants])
         self.forecast.measured |= speeds.seconds_per_frame(path)

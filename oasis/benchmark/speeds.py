@@ -42,6 +42,7 @@ SIZE = (32, 180, 320)
 FRAME_PIECE, CLIP_PIECE = 2, 4
 """Frames that are timed on a CPU, for models that work frame by frame and for those that take a whole clip."""
 TURNS = 3
+HOW_TO_SKIP = " (--no-timing skips the timing)"
 LENGTHS, FRAME = (1, 3, 5, 9), (16, 24)
 """Latent frames on which attention is timed, and the tokens of each; nine stand for 33 frames."""
 ATTENTION = {
@@ -159,7 +160,7 @@ def describe_turn(subject: str, network: Network, size: Size, turn: int, count: 
 
 def describe_machine(device: str, timer: str, before: MachineState | None = None) -> dict[str, Any]:
     """Return the fingerprint of a file of timings; `before` is the machine's state when they began."""
-    now = machine_state(device, lambda: None)
+    now = machine_state(device)
     record = machine_record(device, before or now, now, kernels={}, harness_overhead=0.0)
     about = {name: value for name, value in record.items() if name not in ("kernels", "harness_overhead")}
     return about | {"measured_with": timer, "size": describe_size()} | ({} if before else {"throttled": None})
@@ -167,7 +168,7 @@ def describe_machine(device: str, timer: str, before: MachineState | None = None
 
 def _write_times(wanted: dict[str, Any], work: Path, path: Path) -> None:
     device = wanted["device"]
-    before = machine_state(device, lambda: None)
+    before = machine_state(device)
     with tempfile.TemporaryDirectory(prefix="oasis-timing.") as scratch:
         results = _run_pytest_benchmark(wanted, work, Path(scratch))
     files.write_text(work / "speeds.json", json.dumps(results, indent=4) + "\n")

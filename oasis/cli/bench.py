@@ -34,6 +34,8 @@ def add(commands: Commands) -> None:
         --fetch            first download missing weights of metrics and of small networks
         --dry-run          only list the datasets and methods, with estimated time and disk space
         --no-cache         run every method again instead of reusing its cached outputs
+        --no-timing        skip the timing on a 32x180x320 clip, which can take minutes on a CPU; the table then
+                           shows the time on the dataset itself, including file I/O
         [subsets]
         --sets NAMES       only these test sets of the folder, such as reds4,udm10
         --clips N          only the first N clips of each test set
@@ -79,6 +81,7 @@ def _bench(args: argparse.Namespace) -> int:
         named=_named_methods(args, args.method if is_oasis else [*args.method, args.model]),
         model=args.model if is_oasis else BenchRequest.model,
         cache=not args.no_cache,
+        timed=not args.no_timing,
         figure=tuple(args.figure),
         sets=_names(args.sets),
         frames=args.limit,

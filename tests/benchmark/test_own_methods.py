@@ -18,7 +18,7 @@ from messages import assert_mentions, raises_about
 from PIL import Image
 
 from oasis import bench, video
-from oasis.benchmark import inputs, library, load, speeds
+from oasis.benchmark import inputs, load, speeds
 from oasis.cli import main
 from oasis.data.degrade import named
 
@@ -236,13 +236,22 @@ def test_other_colours_are_scored_where_the_bench_ran_the_method_and_refused_whe
     assert bench({"brought": "dark"}, data="clips", metrics="psnr", align="as-is").complete
 
 
-def test_bicubic_on_reds4_has_its_known_psnr(empty_folder: None, shared, monkeypatch) -> None:
+def test_bicubic_on_reds4_has_its_known_psnr(empty_folder: None, shared) -> None:
     Path("REDS4/011").mkdir(parents=True)
     film = shared("data/testsets/reds4/011_truth.mp4")
     subprocess.run([imageio_ffmpeg.get_ffmpeg_exe(), "-i", film, "-frames:v", "9", "REDS4/011/%08d.png"], check=True)
-    monkeypatch.setattr(library, "BenchRequest", functools.partial(library.BenchRequest, timed=False))
-    table = str(bench("bicubic", data=".", limit=8, metrics="psnr@rgb"))
+    table = str(bench("bicubic", data=".", limit=8, metrics="psnr@rgb", timing=False))
     assert " 26.26 " in table and "1 of 4 clips, first 8 frames" in table
+
+
+def test_no_timing_runs_models_on_the_dataset_only(empty_folder: None, monkeypatch: pytest.MonkeyPatch) -> None:
+    save(Path("clips/a"), clip(3))
+    monkeypatch.setattr("oasis.benchmark.speeds.time_networks", lambda *_, **__: pytest.fail("it was timed"))
+    Path("my_vsr.py").write_text(MY_VSR.format(mode="nearest"))
+    methods = ["--method", "bicubic", "--method", "mine=my_vsr.py:upscale"]
+    assert main(["bench", "--data", "clips", *methods, "--metrics", "psnr", "--workers", "1", "--no-timing"]) == 0
+    assert not list(Path("runs/bench/results/timings").glob("*.csv")) and not list(Path().rglob("speeds.json"))
+    assert "file I/O" in Path("runs/bench/table.md").read_text(encoding="utf-8")
 
 
 def test_a_film_that_names_no_matrix_is_cut_in_the_colours_that_are_stated(empty_folder: None) -> None:

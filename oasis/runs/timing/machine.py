@@ -1,11 +1,13 @@
 """Record the context of a timing: hardware and clock rates, peak memory, and the kernels that ran."""
 
-import math
+import functools
 import os
 import platform
 import re
 import subprocess
+import time
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from pathlib import Path
@@ -16,11 +18,10 @@ import torch
 from torch.profiler import ProfilerActivity
 
 import oasis
-from oasis.runs.timing.rounds import TOTAL, device_clock
 
 _CPU = Path("/sys/devices/system/cpu")
 _LOAD_SECONDS = 1.0
-"""Seconds of work to queue on a CUDA device before reading its clocks."""
+"""Seconds for which a CUDA device works before its clocks are read."""
 _SLOWDOWNS = ("sw_thermal_slowdown", "hw_thermal_slowdown", "hw_power_brake_slowdown", "sw_power_cap")
 
 
@@ -32,8 +33,11 @@ class MachineState:
     slowdowns: int | None
 
 
-def machine_state(device: torch.device | str, load: Callable[[], Any]) -> MachineState:
-    """Return the machine's state; on CUDA while it repeats `load`, because an idle device lowers its clocks."""
+def machine_state(device: torch.device | str, load: Callable[[], Any] | None = None) -> MachineState:
+    """Return the machine's state.
+
+    An idle GPU lowers its clocks, so they are read while it repeats `load`, by default a matrix product.
+    """
     if torch.device(device).type != "cuda":
         clock = psutil.cpu_freq()
         counts = [
@@ -42,13 +46,24 @@ def machine_state(device: torch.device | str, load: Callable[[], Any]) -> Machin
         return MachineState(
             clocks_mhz=round(clock.current, 1) if clock else None, slowdowns=sum(counts) if counts else None
         )
-    seconds = device_clock(device)(load)[TOTAL]
-    for _ in range(math.ceil(_LOAD_SECONDS / seconds)):
-        load()
-    clocks = _query_nvidia_smi(device, "clocks.sm")
+    if load is None:
+        matrix = torch.ones(2048, 2048, device=device)
+        load = functools.partial(torch.mm, matrix, matrix)
+    device = torch.empty(0, device=device).device  # with its index, which another thread does not inherit
+    start = time.perf_counter()
+    _keep_busy(device, load, lambda: time.perf_counter() - start > _LOAD_SECONDS)
+    with ThreadPoolExecutor(1) as pool:
+        query = pool.submit(_query_nvidia_smi, device, "clocks.sm")
+        _keep_busy(device, load, query.done)
+    clocks = query.result()
     slowdowns = _query_nvidia_smi(device, ",".join(f"clocks_event_reasons_counters.{name}" for name in _SLOWDOWNS))
-    torch.cuda.synchronize(device)
     return MachineState(clocks_mhz=clocks[0] if clocks else None, slowdowns=int(sum(slowdowns)) if slowdowns else None)
+
+
+def _keep_busy(device: torch.device, load: Callable[[], Any], is_done: Callable[[], bool]) -> None:
+    while not is_done():
+        load()
+        torch.cuda.synchronize(device)
 
 
 def was_throttled(before: MachineState, after: MachineState) -> bool | None:

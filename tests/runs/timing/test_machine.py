@@ -1,3 +1,6 @@
+import threading
+
+import pytest
 import torch
 
 from oasis.runs.timing import machine
@@ -25,3 +28,16 @@ def test_the_kernels_of_attention_are_named() -> None:
         "attention" in name for name in kernel_names(lambda: torch.nn.functional.scaled_dot_product_attention(q, k, v))
     )
     assert all("attention" not in name for name in kernel_names(lambda: q @ k.mT))
+
+
+@pytest.mark.gpu
+@pytest.mark.skipif(not torch.cuda.is_available(), reason="needs a CUDA device")
+def test_the_clocks_of_a_gpu_are_read_under_load(monkeypatch: pytest.MonkeyPatch) -> None:
+    working = threading.Event()
+
+    def query(*_: object) -> list[float]:
+        working.clear()
+        return [1980.0 if working.wait(timeout=2) else 210.0]
+
+    monkeypatch.setattr(machine, "_query_nvidia_smi", query)
+    assert machine.machine_state("cuda", working.set).clocks_mhz == 1980.0
