@@ -2,6 +2,7 @@
 
 import json
 import os
+import warnings
 from pathlib import Path
 
 import av
@@ -10,6 +11,7 @@ import pytest
 
 from oasis import cli
 from oasis.cli import failures
+from oasis.cli.failures import exit_status
 from oasis.errors import UserError
 
 ERRORS = [
@@ -71,3 +73,14 @@ def test_a_batch_continues_after_any_error_and_tells_the_two_kinds_apart(capsys)
     first, second, total = capsys.readouterr().err.splitlines()
     assert first == "error: a.mkv: too small" and second.startswith("error: b.mkv: unexpected KeyError")
     assert "2 of 3" in total
+
+
+@pytest.mark.filterwarnings("default")
+def test_each_warning_is_printed_once(capsys: pytest.CaptureFixture[str]) -> None:
+    def run() -> None:
+        for text in ("first", "second", "first", "first"):
+            with warnings.catch_warnings():  # makes Python forget what it has shown
+                warnings.warn(text, stacklevel=1)
+
+    assert exit_status(run) == 0
+    assert capsys.readouterr().err.splitlines() == ["warning: first", "warning: second"]

@@ -1,6 +1,7 @@
 """Turn exceptions into messages and exit statuses, and show tracebacks on request."""
 
 import contextlib
+import functools
 import io
 import json
 import os
@@ -33,7 +34,7 @@ def exit_status(run: Callable[[], int | None]) -> int:
     if isinstance(sys.stdout, io.TextIOWrapper):
         sys.stdout.reconfigure(errors="backslashreplace")  # file names need not be UTF-8
     with warnings.catch_warnings():
-        warnings.showwarning = _print_warning
+        warnings.showwarning = functools.partial(_print_warning, set())
         try:
             status = int(run() or 0)
             print(end="", flush=True)
@@ -127,5 +128,8 @@ def _print_message(kind: str, message: str) -> None:
     print(f"{kind}:", " ".join(message.split()), file=sys.stderr)
 
 
-def _print_warning(message: Warning | str, *_: Any, **__: Any) -> None:
-    _print_message("warning", str(message))
+def _print_warning(printed: set[str], message: Warning | str, *_: Any, **__: Any) -> None:
+    """Print a warning once. Python forgets which it has shown whenever any library changes the filters."""
+    if str(message) not in printed:
+        printed.add(str(message))
+        _print_message("warning", str(message))

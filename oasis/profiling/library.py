@@ -20,7 +20,9 @@ from oasis.profiling.flops import FlopCount
 from oasis.profiling.latency import Latency, measure_latency
 from oasis.runs.user_code import reporting_errors
 
-_EXPENSIVE = re.compile(r"::|fft|rnn|lstm|gru|linalg|cdist|conv|attention|mm$|linear$|kernel")
+_EXPENSIVE = re.compile(
+    r"::|fft|rnn|lstm|gru|linalg(?!_vector_norm|_cross|_check|__?powsum)|cdist|conv|attention|mm$|linear$|kernel"
+)
 """Names of operators that may be a large part of the work if they are not counted."""
 
 

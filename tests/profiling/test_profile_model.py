@@ -153,6 +153,14 @@ def test_an_expensive_operator_without_a_formula_is_named():
     assert profile.uncounted["_fft_c2c"] == 2 and profile.missing_operators == ["_fft_c2c"]
 
 
+def test_a_norm_is_no_large_part_of_the_work():
+    def upscale(frames):
+        return F.interpolate(frames + 0 * F.normalize(frames, dim=1) * frames.norm(), scale_factor=2)
+
+    profile = profile_model(upscale, (1, 8, 8), device="cpu")
+    assert "linalg_vector_norm" in profile.uncounted and profile.missing_operators == []
+
+
 def test_timing_leaves_out_the_warm_up_and_finds_the_peak():
     warm = set()
 
