@@ -44,11 +44,13 @@ _OPTIONS: dict[str, dict[str, Any]] = {
     "max_frames": {"metavar": "N", "type": int, "help": "split clips into chunks of at most N frames"},
     "output_key": {"metavar": "KEY", "help": "index or key of the frames in a tuple or dict result"},
     "output_range": {"choices": _RANGES, "help": "range of the output, if it differs from that of the input"},
+    "align_corners": {"nargs": 0, "help": "make align_corners=True the default of grid_sample, as before PyTorch 1.3"},
     "stateless": {
         "nargs": 0,
         "help": "the model keeps no state between calls; the benchmark then loads it once, not for every clip",
     },
 }
+_SWITCHES = {"stateless": {"stateful": False}, "align_corners": {"align_corners": True}}
 
 
 class _ModelOption(argparse.Action):
@@ -58,7 +60,7 @@ class _ModelOption(argparse.Action):
         methods = getattr(namespace, "method", None)
         number = max(len(methods) - 1, 0) if isinstance(methods, list) else 0
         name = self.option_strings[0].removeprefix("--").replace("-", "_")
-        given = {"stateful": False} if name == "stateless" else {name: values}
+        given = _SWITCHES.get(name, {name: values})
         namespace.model_options = namespace.model_options | {number: namespace.model_options.get(number, {}) | given}
 
 

@@ -14,7 +14,7 @@ from torch import Tensor, nn
 
 from oasis.errors import UserError
 from oasis.model.tiling import Tiling
-from oasis.networks import cells, cuda_calls, recomputation
+from oasis.networks import cells, cuda_calls, recomputation, sampling
 from oasis.networks.base import OVERLAP, PublishedNetwork
 from oasis.networks.spec import RANGES, Convention
 from oasis.networks.state import preserved_state
@@ -95,6 +95,8 @@ class CustomNetwork(PublishedNetwork):
                     stack.enter_context(recomputation.disabled())
             if self.convention.redirect_cuda and self.device.type != "cuda":
                 stack.enter_context(cuda_calls.redirected(self.device))
+            if self.convention.align_corners:
+                stack.enter_context(sampling.AlignedCorners())
             yield
 
     def upscale_frames(self, frames: Float[Tensor, "t 3 h w"]) -> Iterator[Float[Tensor, "_ 3 y x"]]:

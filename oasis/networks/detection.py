@@ -17,6 +17,7 @@ import torch
 from torch import Tensor
 
 from oasis.errors import UserError
+from oasis.networks import sampling
 from oasis.networks.custom import CustomNetwork
 from oasis.networks.spec import RANGES, Convention
 from oasis.networks.trial import BROKEN_DB, Fit, Trial
@@ -51,8 +52,9 @@ def detect(model: CustomNetwork, *, trained: bool = True) -> list[str]:
         UserError: If no convention works, or if the result is ambiguous.
     """
     trial = _Detection(model)
-    with warnings.catch_warnings(), torch.no_grad(), exact_float32(), _without_compilation():
+    with warnings.catch_warnings(record=True) as caught, torch.no_grad(), exact_float32(), _without_compilation():
         warnings.simplefilter("ignore")  # the model sees many inputs that it was not made for
+        warnings.filterwarnings("always", sampling.DEFAULT_WARNING)
         fit = trial.with_state(trial.first_fit())
         fit = trial.with_lengths(fit)
         fit, doubts = trial.with_ranges(fit) if trained else (fit, [])
@@ -60,6 +62,12 @@ def detect(model: CustomNetwork, *, trained: bool = True) -> list[str]:
     found = replace(fit.convention, redirect_cuda=True) if trial.needs_cuda else fit.convention
     model.convention = replace(found, value_range=found.value_range or "0..1", channels=found.channels or "rgb")
     model.scale = found.scale or 1
+    leaves_corners_open = any(str(warning.message).startswith(sampling.DEFAULT_WARNING) for warning in caught)
+    if trained and leaves_corners_open and found.align_corners is None:
+        doubts.append(
+            f"{model.name} calls grid_sample without align_corners; if it was trained with PyTorch before 1.3, pass "
+            "--align-corners"
+        )
     return doubts
 
 

@@ -57,6 +57,7 @@ class Convention:
         cell: The model restores one frame per call and takes several arguments, with these roles, as in
             ``"frame,previous,state:64"``. `layout` then describes its frames.
         redirect_cuda: The model calls ``.cuda()`` or names the device ``"cuda"``; use the model's device instead.
+        align_corners: The default of ``grid_sample`` is ``align_corners=True``, as it was before PyTorch 1.3.
     """
 
     layout: str | None = None
@@ -78,6 +79,7 @@ class Convention:
     stateful: bool | None = None
     cell: str | None = None
     redirect_cuda: bool | None = None
+    align_corners: bool | None = None
 
     def __post_init__(self) -> None:
         """Normalize alternative spellings, such as ``"(b, t, c, h, w)"`` and ``(-1, 1)``, and validate."""
@@ -214,6 +216,7 @@ def describe(convention: Convention, declared: Convention) -> str:
         f"chunks of at most {found.max_frames} frames": found.max_frames,
         "state reset after every clip": found.stateful,
         "its CUDA calls run on the chosen device": found.redirect_cuda,
+        "grid_sample aligns corners by default": found.align_corners,
     }
     return ", ".join(
         [format_layout(str(found.layout)), f"x{found.scale}", channels, values, *filter(optional.get, optional)]

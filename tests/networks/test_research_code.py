@@ -192,6 +192,19 @@ def test_limits_that_apply_only_from_a_later_frame_are_found(first_frame: int, m
     torch.testing.assert_close(upscaled(model), CLIP)
 
 
+def test_code_for_old_torch_gets_the_old_default_of_grid_sample() -> None:
+    def network(image: Tensor, **options: bool) -> Tensor:
+        grid = F.affine_grid(torch.eye(2, 3).expand(len(image), 2, 3), image.shape, align_corners=True)
+        return F.grid_sample(image, grid, padding_mode="border", **options)
+
+    assert "--align-corners" in load(network).assumed[-1]
+    loaded = load(network, align_corners=True)
+    assert len(loaded.assumed) == 1
+    torch.testing.assert_close(upscaled(loaded.model), CLIP)
+    explicit = functools.partial(network, align_corners=False)
+    torch.testing.assert_close(upscaled(load(explicit, align_corners=True).model), explicit(CLIP))
+
+
 class Merged(nn.Module):
     def __init__(self) -> None:
         super().__init__()
