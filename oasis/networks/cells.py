@@ -22,6 +22,8 @@ CELL_HELP = (
 _OFFSETS = {"previous": -1, "frame": 0, "next": 1}
 _FEEDBACK = re.compile(r"(state|output)(?::([1-9]\d*)(?:@(\d*\.?\d+))?)?")
 _STATE_WORDS = {"state", "states", "hidden", "h", "hx", "memory", "cache", "carry"}
+_FRAME_WORDS = {"frame", "cur", "curr", "current", "x", "lr", "lq", "input", "img", "image"}
+_NEXT_WORDS = {"next", "future"}
 _PREVIOUS_WORDS = {"prev", "previous", "last", "pre", "past"}
 _OUTPUT_WORDS = {"o", "out", "output", "hr", "sr", "y", "pred", "prediction", "est"}
 _MAX_GUESSES = 100
@@ -154,16 +156,15 @@ def guesses(names: Sequence[str], network: nn.Module) -> Iterator[str]:
     widths = list(dict.fromkeys(layer.out_channels for layer in layers))
     widths += [width // 4 for width in widths if width % 4 == 0 and width // 4 not in widths]  # the gates of an LSTM
     options = [_roles_for(name, widths) for name in names]
-    if any("frame" in roles for roles in options):
-        yield from map(",".join, itertools.islice(_with_one_frame(options), _MAX_GUESSES))
-        return
+    position = next((index for index, name in enumerate(names) if _is_frame(name)), 0)
     for frames in ("frame", "previous+frame"):
-        yield from map(",".join, itertools.islice(itertools.product([frames], *options[1:]), _MAX_GUESSES))
+        options[position] = [frames]
+        yield from map(",".join, itertools.islice(itertools.product(*options), _MAX_GUESSES))
 
 
-def _with_one_frame(options: Sequence[Sequence[str]]) -> Iterator[tuple[str, ...]]:
-    first = next(index for index, roles in enumerate(options) if "frame" in roles)
-    return itertools.product(*options[:first], ["frame"], *options[first + 1 :])
+def _is_frame(name: str) -> bool:
+    words = _words(name)
+    return bool(words & _FRAME_WORDS) and not words & (_STATE_WORDS | _PREVIOUS_WORDS | _OUTPUT_WORDS | _NEXT_WORDS)
 
 
 def _words(name: str) -> set[str]:
@@ -181,6 +182,4 @@ def _roles_for(name: str, widths: Sequence[int]) -> list[str]:
         return ["output", *(f"output:{width}" for width in widths if width % 3 == 0), *states]
     if words & _PREVIOUS_WORDS:
         return ["previous", "output", *states]
-    if words & {"next", "future"}:
-        return ["next"]
-    return ["frame"] if words & {"frame", "cur", "curr", "current"} else states
+    return ["next"] if words & _NEXT_WORDS else states

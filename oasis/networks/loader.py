@@ -203,7 +203,7 @@ def _load_spec(
         loaded = _load_architecture(spec, Path(spec.weights))
     else:
         model, sha256, trained = load_model(spec.source, routing) if kind == "oasis" else networks.load(spec.source)
-        loaded = LoadedModel(model, model.name, sha256, trained)
+        loaded = LoadedModel(model, model.name, sha256, trained, assumed=getattr(model, "assumed", ()))
     loaded.model.to(device)
     return replace(loaded, spec=_with_absolute_paths(spec))
 

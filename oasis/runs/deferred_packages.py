@@ -3,12 +3,15 @@
 The ``__init__.py`` of a training framework imports datasets, losses and loggers, with far more dependencies than one
 architecture needs. A deferred package starts empty, so its submodules can be imported. Its ``__init__.py`` runs only
 when a name is requested that is not a submodule, and statements that fail are then skipped.
+
+A framework that is not installed at all is often needed only for its registry of architectures, which gets a stand-in.
 """
 
 import __future__
 
 import ast
 import contextlib
+import re
 import sys
 import traceback
 from collections.abc import Collection, Iterator, Sequence
@@ -25,8 +28,32 @@ def failing_packages(error: BaseException) -> list[str]:
     return [frame.f_globals["__name__"] for frame in frames if "__path__" in frame.f_globals]
 
 
+def missing_registry(error: BaseException) -> str | None:
+    """Return the module of a statement such as ``from basicsr.utils.registry import ...``, if it was not found."""
+    frames = [frame for frame in traceback.extract_tb(error.__traceback__) if frame.name == "<module>"]
+    if not frames or not isinstance(error, ModuleNotFoundError):
+        return None
+    match = re.match(r"from\s+(\w[\w.]*\.registry)\s+import", frames[-1].line or "")
+    return match[1] if match and f"{match[1]}.".startswith(f"{error.name}.") else None
+
+
+class _Registry:
+    """Stands in for a registry, or for its class. Its decorators return what they are given."""
+
+    def __call__(self, *_: Any, **__: Any) -> "_Registry":
+        return self
+
+    def register(self, target: Any = None, *_: Any, **__: Any) -> Any:
+        return target if callable(target) else self.register
+
+    register_module = register
+
+    def __getattr__(self, name: str) -> Any:
+        raise AttributeError(f"the registry's {name!r} needs its framework, which is not installed")
+
+
 class DeferredPackages(MetaPathFinder, Loader):
-    """Defers the packages in `names` while it is `installed`."""
+    """While it is `installed`, defers the packages in `names`, and stands in for those that do not exist."""
 
     def __init__(self, names: Collection[str]) -> None:
         self.names = frozenset(names)
@@ -50,12 +77,19 @@ class DeferredPackages(MetaPathFinder, Loader):
             return None
         finders = (finder for finder in sys.meta_path if not isinstance(finder, DeferredPackages))
         spec = next(filter(None, (finder.find_spec(name, path) for finder in finders)), None)
-        if spec is not None and str(spec.origin).endswith("__init__.py"):
+        if spec is None:
+            return ModuleSpec(name, self, is_package=True)
+        if str(spec.origin).endswith("__init__.py"):
             spec.loader = self
         return spec
 
     def exec_module(self, module: ModuleType) -> None:
         """Leave the package empty until one of its names is needed."""
+
+        def find_registry(name: str) -> _Registry:
+            if name.startswith("_") or not module.__name__.endswith(".registry"):
+                raise AttributeError(f"{module.__name__} is not installed, and {name!r} has no stand-in")
+            return _Registry()
 
         def find_attribute(name: str) -> Any:
             is_special = name.startswith("__") and name not in ("__all__", "__version__")
@@ -66,7 +100,7 @@ class DeferredPackages(MetaPathFinder, Loader):
             _run_what_works(module)
             return getattr(module, name)
 
-        vars(module)["__getattr__"] = find_attribute
+        vars(module)["__getattr__"] = find_attribute if "__file__" in vars(module) else find_registry
 
 
 def _run_what_works(module: ModuleType) -> None:

@@ -21,7 +21,7 @@ from types import ModuleType
 from typing import Any, ClassVar
 
 from oasis.errors import UserError
-from oasis.runs.deferred_packages import DeferredPackages, failing_packages
+from oasis.runs.deferred_packages import DeferredPackages, failing_packages, missing_registry
 
 _REFERENCE = re.compile(r"(.+?\.py|[A-Za-z_][\w.]*):([A-Za-z_][\w.]*(?:\(.*\)[\w.]*)?)", re.DOTALL)
 _NEVER_SHADOWED = sys.stdlib_module_names | {"__main__", "oasis", "torch", "numpy"}
@@ -175,10 +175,14 @@ def _import_deferring(
         except (ImportError, OSError, AttributeError) as error:
             scope.withdraw()
             failing = [name for name in failing_packages(error) if name.partition(".")[0] not in _NEVER_SHADOWED]
-            if not failing or failing[0] in deferred:
+            if failing and failing[0] not in deferred:
+                causes[failing[0]] = describe_error(error)
+                deferred |= {failing[0], *parents}
+            elif (registry := missing_registry(error)) and registry not in deferred:
+                causes[registry.partition(".")[0]] = describe_error(error)
+                deferred |= {registry, *_parents(registry)}
+            else:
                 raise _import_failure(error, causes) from error
-            causes[failing[0]] = describe_error(error)
-            deferred |= {failing[0], *parents}
 
 
 def _import_failure(error: Exception, causes: dict[str, str]) -> UserError:

@@ -57,8 +57,8 @@ class HiddenState(Layers):
 
 
 class PreviousFrameFirst(HiddenState):
-    def forward(self, x_prev: Tensor, x_curr: Tensor, h: Tensor) -> Any:
-        features, output = self.restore(x_curr, x_prev, h)
+    def forward(self, x_prev: Tensor, x: Tensor, h: Tensor) -> Any:
+        features, output = self.restore(x, x_prev, h)
         return {"flow": features[:, :2], "sr": output, "h": features}
 
 

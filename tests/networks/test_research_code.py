@@ -140,6 +140,16 @@ def test_a_dependency_that_is_really_needed_is_named(framework: Path, imports: s
         load(write(framework / "archs" / "net_arch.py", imports))
 
 
+def test_the_registry_of_a_framework_that_is_not_installed_gets_a_stand_in(tmp_path: Path) -> None:
+    imports = "from absent.utils.registry import ARCHS, Registry\nMODELS = Registry('model')\n"
+    decorators = "@ARCHS.register()\n@ARCHS.register\n@MODELS.register_module('name')"
+    assert_doubles(load(write(tmp_path / "net.py", imports + decorators)))
+    assert "absent" not in sys.modules
+    for other in ("from absent.archs import warp", "from absent.utils import logger"):
+        with pytest.raises(UserError, match="No module named 'absent"):
+            load(write(tmp_path / "net.py", imports + other))
+
+
 def _checkpointed_forward(forward: Any, reference: Any, x: Tensor) -> Tensor:
     """Has the name and the weak reference of fairscale's wrapper."""
     with torch.no_grad():
