@@ -45,12 +45,16 @@ def add(commands: Commands) -> None:
         --max-drop NUMBER=0.1    tolerated loss of PSNR-Y against the ground truth, in dB
         --max-lpips NUMBER=0.01  tolerated increase of LPIPS, if its weights are installed
         --min-psnr NUMBER=45     required PSNR-Y against the original's output, if there is no ground truth
+        --max-flicker NUMBER=0.1  tolerated relative increase of flicker
+        --runtime openvino|torch  what the reduced model runs in; int8 needs OpenVINO (default: openvino on a CPU)
+        --size HxW         LQ frame size at which models are timed (default: that of the first held-out clip)
+        --budget NUMBER=300      seconds that the original may take for the clips that verify the reduced model
         --finetune INT=0         steps of distillation, which lets the reduced model lose more units
         [clips]
         --calibration CLIPS  clean clips on which units are ranked and refitted (default: every second clip, or the
                            built-in training clips if there are fewer than six)
         --clips N=6        use at most N calibration clips and N held-out clips
-        --frames N         use the first N frames of each clip (default: 5)
+        --frames N         use the first N frames of each clip (default: 5 to 9, chosen from the temporal profile)
         --crop HxW         central crop in LQ pixels (default: 48x48, or 64x64 for single-image models)
         --degradation bicubic|standard  how clean clips are downscaled; standard adds blur, noise and compression
                            (default: bicubic, or standard for OASIS models)
@@ -74,8 +78,9 @@ def _redundancy(args: argparse.Namespace) -> None:
     """Find where any super-resolution network is redundant, and save a faster one.
 
     Ranks the network's layers, channels, blocks and attention heads all at once, by their gradients. Variants with less
-    precision, fewer units, less temporal context or skipped regions are then run and timed on held-out clips, beside
-    random controls. The fastest combination within the tolerance is saved to OUT/reduced.
+    precision, fewer units, less temporal context or skipped regions are then scored on held-out clips, beside random
+    controls, and timed on whole frames. The fastest combination is saved to OUT/reduced, as ONNX where the network
+    exports, and is verified from there on whole frames.
 
     Dense OASIS models and diffusers pipelines also get pages on similar heads and layers, repeated tokens, the prompt
     and the timestep, unless --axes is given. A diffusers pipeline gets only these pages by default.
@@ -85,7 +90,10 @@ def _redundancy(args: argparse.Namespace) -> None:
 
     if args.finetune < 0:
         raise UserError(f"--finetune is {args.finetune}; use an integer of at least 0")
-    kind, device = loader.kind_of(model_spec(args).source), choose_device(args.device)
+    kind, device = (
+        loader.kind_of(model_spec(args).source),
+        choose_device(args.device or ("cpu" if args.runtime == "openvino" else None)),
+    )
     if (kind != "diffusers" or args.axes) and diffusers_options(args) is not None:
         raise UserError(
             "--timestep, --clean, --prompt-embeds, --dtype and --variant apply only to --model diffusers:PATH "
@@ -109,28 +117,34 @@ def _analyze(args: argparse.Namespace, device: str) -> None:
 
     from oasis.networks import loader
     from oasis.redundancy.analysis import Data, run_analysis
-    from oasis.redundancy.options import AXES, Options, Tolerance
+    from oasis.redundancy.options import AXES, Options, Tolerance, Workload
     from oasis.redundancy.report import RedundancyReport
 
-    tolerance = Tolerance(max_drop=args.max_drop, max_lpips=args.max_lpips, min_psnr=args.min_psnr)
+    tolerance = Tolerance(
+        max_drop=args.max_drop, max_lpips=args.max_lpips, min_psnr=args.min_psnr, max_flicker=args.max_flicker
+    )
+    workload = Workload(size=parse_sizes("--size", args.size, 2) if args.size else None, budget=args.budget)
     options = Options(
         axes=tuple(dict.fromkeys(args.axes.split(","))) if args.axes else AXES,
         modules=args.modules,
         pattern=args.pattern,
         max_clips=args.clips,
-        frames=args.frames or Options.frames,
+        frames=args.frames,
         crop=parse_sizes("--crop", args.crop, 2) if args.crop else None,
         degradation=args.degradation,
         seeds=args.seeds,
         seed=args.seed,
         device=device,
+        runtime=args.runtime,
     )
     loaded = loader.load(model_spec(args), device=device)
     print_assumed(loaded.assumed)
     out = _result_folder(args)
     with locked_folder(out / "work"), torch.no_grad():
         data = Data(args.data, args.gt, args.calibration)
-        analysis = run_analysis(loaded, data, options, out / "work", workers=args.workers, engine=args.engine)
+        analysis = run_analysis(
+            loaded, data, options, out / "work", workload=workload, workers=args.workers, engine=args.engine
+        )
         report = RedundancyReport(analysis, tolerance, args.finetune)
         with replacing_results(out, "redundancy") as folder:
             report.write(folder, _sections(args, device, folder) if not args.axes and _is_dense_oasis(loaded) else {})

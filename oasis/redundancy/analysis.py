@@ -13,24 +13,30 @@ from tqdm import tqdm
 
 import oasis
 from oasis import runs
+from oasis.deploy.dispatch import remove_graphs
 from oasis.errors import UserError
 from oasis.model.oasis import Oasis
 from oasis.networks.loader import LoadedModel
-from oasis.redundancy import quality
+from oasis.redundancy import quality, temporal
 from oasis.redundancy.axis import Plan, Variant
 from oasis.redundancy.breakdown import cost_by_part
 from oasis.redundancy.execution import Job, Judge, Result, run_job
+from oasis.redundancy.folding import find_folds
 from oasis.redundancy.gradients import OUT_OF_MEMORY
 from oasis.redundancy.network import Network, is_frame_wise, run
-from oasis.redundancy.options import Options
+from oasis.redundancy.options import MIN_SIDE, Options, Workload
 from oasis.redundancy.planning import plan_axes
+from oasis.redundancy.preparation import prepare, use_default_dtype
 from oasis.redundancy.reduction import Reducer
-from oasis.redundancy.samples import Clips, Cropping, Sample, load_samples
+from oasis.redundancy.samples import Clips, Cropping, Sample, load_samples, read_samples
+from oasis.redundancy.timing import Timer
+from oasis.redundancy.verification import HeldOut, Verifier
 from oasis.runs import dist
 from oasis.runs.limits import release_memory
+from oasis.runs.precision import exact_float32
 from oasis.runs.timing.machine import processor_name
 
-METHOD = 2
+METHOD = 3
 """Part of the cache key; raise it when rankings or scores change."""
 IMAGE_CROP, VIDEO_CROP = (64, 64), (48, 48)
 """Default crops in LQ pixels. A single-image model runs on one frame of each clip, so it gets a larger one."""
@@ -58,16 +64,25 @@ class Data:
     calibration: Clips | None = None
 
 
+@exact_float32()
 def run_analysis(
-    loaded: LoadedModel, data: Data, options: Options, work: Path, *, workers: int = 1, engine: dist.Engine = "local"
+    loaded: LoadedModel,
+    data: Data,
+    options: Options,
+    work: Path,
+    *,
+    workload: Workload | None = None,
+    workers: int = 1,
+    engine: dist.Engine = "local",
 ) -> Analysis:
-    """Rank the units of a model on calibration clips, and execute variants of it on held-out clips.
+    """Rank the units of a model on calibration clips, and score variants of it on held-out clips.
 
     Args:
-        loaded: The model. It is hooked into but not changed.
+        loaded: The model. Its computed weights are folded in place, and it gets the type in which users run it.
         data: The clips.
         options: What to analyse.
         work: The cache. Each combination of model, clips and options gets its own subfolder.
+        workload: On what the result's `reducer` times and verifies models.
         workers: Processes that execute variants. A model that exists only in memory uses this process.
         engine: Whether they run on this machine or on a Ray cluster.
 
@@ -75,32 +90,26 @@ def run_analysis(
         UserError: If the clips do not fit, or if the model gives no finite output for them.
     """
     model = loaded.model
-    options = replace(
-        options,
-        crop=options.crop or (IMAGE_CROP if is_frame_wise(model) else VIDEO_CROP),
-        degradation=options.degradation or ("standard" if isinstance(model, Oasis) and model.scale == 4 else "bicubic"),
-    )
-    assert options.crop is not None and options.degradation is not None
-    cropping = Cropping(
-        frames=options.frames,
-        crop=options.crop,
-        scale=model.scale,
-        max_clips=options.max_clips,
-        degradation=options.degradation,
-    )
+    remove_graphs(model)
+    options, cropping, profile = _with_defaults(loaded, data, options, work)
     calibration, held_out = load_samples(data.lq, data.gt, data.calibration, cropping)
     held_out = held_out if is_frame_wise(model) else _longest(held_out)
-    options = replace(options, frames=min(len(sample.lq) for sample in held_out))
-    network = Network(model, [sample.with_length(options.frames) for sample in calibration], options)
+    frames = min(len(sample.lq) for sample in held_out)
+    options, held_out = replace(options, frames=frames), [sample.part(slice(frames)) for sample in held_out]
+    network = Network(model, [sample.with_length(frames) for sample in calibration], options)
+    folds = find_folds(model, network.small_example)
+    prepare(model, folds)
     if not any(network.selects(name) for name, _ in network.root.named_modules()):
         names = ", ".join(name for name, _ in network.root.named_children())
         raise UserError(f"--modules {options.modules!r} matches no module; the top-level modules are {names}")
-    judge = _judge(network, [sample.part(slice(options.frames)) for sample in held_out])
+    judge = _judge(network, held_out)
     record = _record(loaded, network, judge)
     key = runs.hash_of_values(**record)[:12]
     with runs.Store(work / key).opened(record, __name__) as store:
-        stored = store.record("plans", lambda: _plans_and_parts(network))
+        stored = store.record("plans", lambda: _plans_and_parts(network, profile))
         plans = {name: Plan.from_json(plan) for name, plan in stored["plans"].items()}
+        if use_default_dtype(model, options.device):  # units are ranked in float32, but variants compare in this type
+            judge = _judge(network, held_out)
         job = Job(
             key=key,
             variants=(),
@@ -108,19 +117,57 @@ def run_analysis(
             spec=loaded.spec,
             calibration=network.calibration,
             options=options,
+            folds=folds,
             network=network,
         )
         results = _execute(plans, job, store, workers, engine)
-    executed = [(variant, result) for variant, result in results if "error" not in result]
+    sources = HeldOut(data.lq, data.gt, [sample.name for sample in judge.samples], cropping)
+    timer = Timer(network, store, workload or Workload(), sources.sizes[0])
+    verifier = Verifier(network, sources, timer, store, record["ground_truth"], judge.lpips_device)
+    costs = {"flops": network.count.total, "parameters": network.count.parameters}
     return Analysis(
         loaded=loaded,
-        record={**record, "flops": network.count.total, "parameters": network.count.parameters},
+        record={**record, **costs, "dtype": str(model.dtype).removeprefix("torch."), "folded": bool(folds)},
         plans=plans,
-        executed=executed,
+        executed=[(variant, result) for variant, result in results if "error" not in result],
         failures=[(variant, result["error"]) for variant, result in results if "error" in result],
         parts=stored["parts"],
-        reducer=Reducer(network, plans, executed, judge, store),
+        reducer=Reducer(loaded, network, folds, plans, judge, timer, verifier, store),
     )
+
+
+def _with_defaults(
+    loaded: LoadedModel, data: Data, options: Options, work: Path
+) -> tuple[Options, Cropping, temporal.Profile]:
+    """Fill in what the user left open; the temporal profile chooses the length of the clips."""
+    model = loaded.model
+    cropping = Cropping(
+        frames=options.frames or temporal.PROFILE_FRAMES,
+        crop=options.crop or (IMAGE_CROP if is_frame_wise(model) else VIDEO_CROP),
+        scale=model.scale,
+        max_clips=options.max_clips,
+        degradation=options.degradation or ("standard" if isinstance(model, Oasis) and model.scale == 4 else "bicubic"),
+    )
+    needs_profile = ("frames" in options.axes or options.frames is None) and not is_frame_wise(model)
+    profile = _profile(loaded, data, cropping, options.device, work) if needs_profile else []
+    frames = options.frames or (temporal.clip_length(profile) if profile else temporal.MIN_LENGTH)
+    if options.crop is None and options.frames is None:  # longer clips get smaller crops, at about the same cost
+        height, width = (
+            max(MIN_SIDE, round(side * (temporal.MIN_LENGTH / frames) ** 0.5 / 8) * 8) for side in cropping.crop
+        )
+        cropping = replace(cropping, crop=(height, width))
+    runtime = options.runtime or ("openvino" if options.device == "cpu" else "torch")
+    options = replace(options, crop=cropping.crop, degradation=cropping.degradation, runtime=runtime)
+    return options, replace(cropping, frames=frames), profile
+
+
+def _profile(loaded: LoadedModel, data: Data, cropping: Cropping, device: str, work: Path) -> temporal.Profile:
+    clips = [sample.digest for sample in read_samples(data.lq, data.gt, cropping)]
+    identity = {"weights": loaded.weights_sha256, "code": loaded.code_sha256, "name": loaded.name, "device": device}
+    name = f"profile-{runs.hash_of_values(method=METHOD, clips=clips, **identity)[:12]}"
+    return runs.Store(work).record(
+        name, lambda: {"rows": temporal.profile_model(loaded.model, data.lq, data.gt, cropping, device)}
+    )["rows"]
 
 
 def _longest(samples: Sequence[Sample]) -> list[Sample]:
@@ -133,8 +180,8 @@ def _longest(samples: Sequence[Sample]) -> list[Sample]:
     return [sample for sample in samples if len(sample.lq) == length]
 
 
-def _plans_and_parts(network: Network) -> dict[str, Any]:
-    plans = plan_axes(network, network.options.axes)
+def _plans_and_parts(network: Network, profile: temporal.Profile) -> dict[str, Any]:
+    plans = plan_axes(network, network.options.axes, profile)
     return {"plans": {name: plan.to_json() for name, plan in plans.items()}, "parts": cost_by_part(network)}
 
 
@@ -193,7 +240,7 @@ def _execute(
     runs.say_what_was_there(store.folder, len(batches) - len(missing), len(batches))
     workers = max(1, min(workers, len(missing)))
     if job.spec is None or not missing or (job.options.device != "cpu" and engine == "local"):
-        workers, engine = 1, "local"  # processes that share a GPU would disturb each other's timing
+        workers, engine = 1, "local"  # each process would hold its own copies on the GPU
     if (workers, engine) != (1, "local"):
         job = job.for_worker()
         release_memory()  # of the backward passes

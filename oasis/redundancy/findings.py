@@ -43,13 +43,12 @@ def describe_saving(row: Mapping[Any, Any]) -> str:
         return f"at most {flops}, not timed"
     if row["execution"] == "simulated":
         return "simulated, not timed"
-    if row["execution"] == "untimed":
+    ratio, high = row["time_ratio_lossless"], row["time_ratio_lossless_high"]
+    if math.isnan(ratio):
         return f"{flops}, not timed" if row["flops_ratio"] < 0.995 else "not timed"
-    speed = f"{1 / row['time_ratio']:.2f}x as fast"
-    if row["time_ratio"] < 1 <= row["time_ratio_high"]:
+    speed = f"{1 / ratio:.2f}x as fast as lossless"
+    if ratio < 1 <= high:
         speed += ", not significant"
-    elif math.isnan(row["time_ratio_high"]):
-        speed += ", too few clips to test"
     if row["execution"] == "hooked":
         return f"{flops} with a sparse kernel; {speed} through the hook"
     return f"{flops}, {speed}" if row["flops_ratio"] < 0.995 else speed

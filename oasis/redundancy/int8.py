@@ -1,4 +1,4 @@
-"""Convolutions in int8 with dynamically quantised inputs, on the CPU kernels of oneDNN.
+"""Dynamic int8 on the CPU kernels of oneDNN, for reduced models of format 1; new ones use `oasis.deploy.quantization`.
 
 Weights stay in float32 in the module and its state dict, and are packed on first use. Where there is no kernel, and
 for gradients, `simulate_conv2d` computes the same values in floating point.
@@ -6,7 +6,7 @@ for gradients, `simulate_conv2d` computes the same values in floating point.
 
 import functools
 import math
-from collections.abc import Sequence
+from collections.abc import Collection, Mapping, Sequence
 from typing import Any
 
 import torch
@@ -19,8 +19,6 @@ MAX_WEIGHT = 63
 """Weights have 7 bits: without VNNI, CPUs add pairs of products in 16 bits, which would saturate."""
 STEPS = 254
 """Steps between an input's extremes; one of the 255 is left for rounding the zero point."""
-MIN_INPUTS, MIN_OUTPUTS = 128, 8
-"""With fewer weights per filter, or fewer filters, quantising the input takes longer than the kernel saves."""
 _packed = WeakIdKeyDictionary()
 
 
@@ -44,15 +42,12 @@ class Int8Conv2d(nn.Conv2d):
         return output.contiguous() if self.contiguous or (self.contiguous_batches and len(input) > 1) else output
 
 
-def is_supported(layer: nn.Module) -> bool:
-    """Return whether a layer can become an `Int8Conv2d`, and is large enough to gain from it."""
-    return (
-        type(layer) is nn.Conv2d
-        and (layer.groups, layer.padding_mode) == (1, "zeros")
-        and not isinstance(layer.padding, str)
-        and layer.weight[0].numel() >= MIN_INPUTS
-        and layer.out_channels >= MIN_OUTPUTS
-    )
+def convert_layers(root: nn.Module, names: Collection[str], settings: Mapping[str, Any]) -> None:
+    """Apply the int8 step of a stored recipe, in place; some of its layers may have gone with a removed block."""
+    layout = {name: bool(settings.get(name)) for name in ("contiguous", "contiguous_batches")}
+    for name, layer in root.named_modules():
+        if name in names:
+            convert(layer, **layout)
 
 
 def convert(layer: Any, *, contiguous: bool, contiguous_batches: bool = False) -> None:

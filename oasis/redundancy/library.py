@@ -5,6 +5,7 @@ import sys
 import tempfile
 import weakref
 from collections.abc import Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -13,8 +14,9 @@ from torch import nn
 
 from oasis.errors import UserError
 from oasis.networks import loader
+from oasis.networks.state import copy_module
 from oasis.redundancy.analysis import Data, run_analysis
-from oasis.redundancy.options import AXES, Options, Tolerance
+from oasis.redundancy.options import AXES, Options, Tolerance, Workload
 from oasis.redundancy.report import RedundancyReport, check_folder
 from oasis.redundancy.samples import Clips
 from oasis.runs.dist import Engine
@@ -30,9 +32,13 @@ def analyze(
     max_drop: float = Tolerance.max_drop,
     max_lpips: float = Tolerance.max_lpips,
     min_psnr: float = Tolerance.min_psnr,
+    max_flicker: float = Tolerance.max_flicker,
     finetune: int = 0,
+    runtime: str | None = None,
+    size: tuple[int, int] | None = None,
+    budget: float = Workload.budget,
     max_clips: int = Options.max_clips,
-    frames: int = Options.frames,
+    frames: int | None = None,
     crop: tuple[int, int] | None = None,
     degradation: str | None = None,
     modules: str = "*",
@@ -47,8 +53,9 @@ def analyze(
 ) -> RedundancyReport:
     """Find where a super-resolution network is redundant, as `oasis redundancy` does.
 
-    Units are ranked on calibration clips. Variants without the least important ones are then built, scored and timed
-    on held-out clips, beside random controls. The model itself is never changed.
+    Units are ranked on calibration clips. Variants without the least important ones are then scored on held-out clips,
+    beside random controls, and timed in the runtime. The fastest combination is verified on whole frames. The model
+    itself is never changed.
 
     Args:
         model: A module, a callable, or anything that `--model` takes.
@@ -61,9 +68,13 @@ def analyze(
         max_drop: Tolerated loss of PSNR-Y against the ground truth, in dB.
         max_lpips: Tolerated increase of LPIPS, if its weights are installed.
         min_psnr: Required PSNR-Y against the original's output, if there is no ground truth.
+        max_flicker: Tolerated relative increase of flicker in the reduced model.
         finetune: Steps of distillation for the reduced model.
+        runtime: "openvino" (the default on a CPU, and needed for int8) or "torch".
+        size: Height and width of the LQ frames that are timed. Defaults to those of the first held-out clip.
+        budget: Seconds that the original may take for the clips that verify the reduced model.
         max_clips: Use at most this many calibration clips, and as many held-out clips.
-        frames: Use the first frames of each clip.
+        frames: Use the first frames of each clip. By default the temporal profile chooses 5 to 9.
         crop: Height and width of the central crop, in LQ pixels. Defaults to 48x48, or 64x64 for single-image models.
         degradation: How clean clips are downscaled: "bicubic", or "standard" with blur, noise and compression (the
             default for OASIS models).
@@ -79,7 +90,8 @@ def analyze(
         **model_options: `weights`, and the calling convention, such as `layout="btchw"` or `value_range="-1..1"`.
 
     Returns:
-        A report that prints as a table. Its `save` writes the figure, and its `reduce` returns the reduced model.
+        A report that prints as a table. Its `save` writes the figure, `export` the ONNX file, and `reduce` returns the
+        reduced module.
 
     Raises:
         UserError: If the model, the clips or an option cannot be used.
@@ -87,11 +99,13 @@ def analyze(
     Example:
         >>> report = oasis.analyze(net, gt="Vid4/GT")  # doctest: +SKIP
         >>> report.save("redundancy.pdf")  # doctest: +SKIP
+        >>> report.export("fast.onnx")  # doctest: +SKIP
         >>> fast = report.reduce(max_psnr_drop=0.1)  # doctest: +SKIP
     """
     if finetune < 0:
         raise UserError(f"finetune is {finetune}; use an integer of at least 0")
-    tolerance = Tolerance(max_drop=max_drop, max_lpips=max_lpips, min_psnr=min_psnr)
+    tolerance = Tolerance(max_drop=max_drop, max_lpips=max_lpips, min_psnr=min_psnr, max_flicker=max_flicker)
+    workload = Workload(size=size and (size[0], size[1]), budget=budget)
     options = Options(
         axes=tuple(dict.fromkeys(axes.split(",") if isinstance(axes, str) else axes)),
         modules=modules,
@@ -102,20 +116,24 @@ def analyze(
         degradation=degradation,
         seeds=seeds,
         seed=seed,
-        device=device or ("cuda" if torch.cuda.is_available() else "cpu"),
+        device=device or ("cuda" if torch.cuda.is_available() and runtime != "openvino" else "cpu"),
+        runtime=runtime,
     )
     folder = None if out is None else Path(out).expanduser()
     if folder is not None:
         check_folder(folder)
     with torch.inference_mode(False):
         loaded = loader.load(model, device=options.device, **model_options)
+        if isinstance(model, loader.LoadedModel):  # the analysis folds layers in place
+            loaded = replace(loaded, model=copy_module(loaded.model))
         sys.stderr.writelines(f"{line}\n" for line in loaded.assumed)
         # Nothing identifies the code of an object in memory, so its results are not reused.
         work = folder / "work" if folder and loaded.spec else Path(tempfile.mkdtemp(prefix="oasis-"))
         if not (folder and loaded.spec):
             weakref.finalize(loaded.model, shutil.rmtree, work, ignore_errors=True)
-        analysis = run_analysis(loaded, Data(clips, gt, calibration), options, work, workers=workers, engine=engine)
-        report = RedundancyReport(analysis, tolerance, finetune, unwrap=isinstance(model, nn.Module))
+        data = Data(clips, gt, calibration)
+        analysis = run_analysis(loaded, data, options, work, workload=workload, workers=workers, engine=engine)
+        report = RedundancyReport(analysis, tolerance, finetune, module=model if isinstance(model, nn.Module) else None)
     if folder is not None:
         report.save(folder)
     return report

@@ -2,19 +2,22 @@
 
 import contextlib
 import functools
+import itertools
 import math
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 import numpy as np
 import torch
+import torch.nn.functional as F
 from einops import rearrange
-from jaxtyping import Float, UInt8
+from jaxtyping import Bool, Float, UInt8
 from torch import Tensor
 
 from oasis import video
 from oasis.data.weights import MissingWeights
 from oasis.redundancy.options import Tolerance
+from oasis.redundancy.samples import Sample
 from oasis.score.metrics import pixel
 from oasis.score.metrics.meter import measure_frames
 
@@ -25,6 +28,8 @@ MIN_MARGIN = 10.0
 
 Otherwise a GAN model that merely got blurrier, which raises its PSNR, would count as unchanged.
 """
+MAX_LPIPS_FRAMES = 4
+"""Frames of a clip that LPIPS scores; on a CPU it can take longer than the model."""
 _MIN_LPIPS_SIDE = 64
 _MIN_CONTRAST, _MAX_PSNR_TO_GT = 1.0, 60.0
 
@@ -67,28 +72,93 @@ def lpips(clip: Float[Tensor, "t 3 y x"], truth: UInt8[Tensor, "t 3 y x"], devic
     return float(np.mean([float(distance(*pair)) for pair in zip(clip.split(1), (truth / 255).split(1), strict=True)]))
 
 
-def scores(frames: Tensor, gt: Tensor | None, lpips_device: str | None) -> dict[str, float]:
-    """Return `psnr` and, if possible, `lpips` of frames in 0..1 as they would be saved; nothing without `gt`."""
+def is_textured(frames: UInt8[Tensor, "t 3 y x"]) -> Bool[Tensor, "t"]:
+    """Return which frames are not flat. A flat frame, as in a fade to black, is the same for almost any model."""
+    return torch.stack([frame.float().std(dim=(1, 2)).amax() >= _MIN_CONTRAST for frame in frames])
+
+
+def scores(frames: Tensor, gt: Tensor | None, lpips_device: str | None) -> dict[str, Any]:
+    """Return `psnr`, `psnr_by_frame` and, if possible, `lpips` of frames in 0..1 as they would be saved.
+
+    Flat frames are left out of the means. Without `gt`, nothing is returned.
+    """
     if gt is None:
         return {}
-    # A flat frame, as in a fade to black, has an unbounded PSNR that would decide the mean.
-    is_textured = gt.float().std(dim=(2, 3)).amax(1) >= _MIN_CONTRAST
-    scored = is_textured if is_textured.any() else slice(None)
-    found = {"psnr": min(_MAX_PSNR_TO_GT, psnr_y(frames[scored], gt[scored]))}
+    scored = _scored_frames(gt)
+    by_frame = [min(_MAX_PSNR_TO_GT, psnr_y(*pair)) for pair in zip(frames.split(1), gt.split(1), strict=True)]
+    result = {"psnr": float(np.mean([by_frame[index] for index in scored])), "psnr_by_frame": by_frame}
     if lpips_device and min(gt.shape[2:]) >= _MIN_LPIPS_SIDE:
-        some = slice(1, None, 2) if len(gt) > 1 else slice(None)  # on a CPU it can take longer than the model
+        step = max(2, -(-len(scored) // MAX_LPIPS_FRAMES))
+        some = scored[step - 1 :: step] or scored
         if (distance := lpips((255 * frames[some]).round() / 255, gt[some], lpips_device)) is not None:
-            found["lpips"] = distance
-    return found
+            result["lpips"] = distance
+    return result
+
+
+def _scored_frames(reference: UInt8[Tensor, "t 3 y x"]) -> list[int]:
+    return is_textured(reference).nonzero().flatten().tolist() or list(range(len(reference)))
+
+
+def compare(
+    frames: Tensor, original: Tensor, sample: Sample, baseline: Mapping[str, Any], lpips_device: str | None
+) -> dict[str, Any]:
+    """Return a row of clips.csv: what a variant's frames in 0..1 lose against the original's, whose scores are known.
+
+    Under `frames`, it has the same for every frame.
+    """
+    variant = scores(frames, sample.gt, lpips_device)
+    reference = sample.lq if sample.gt is None else sample.gt
+    distances = [psnr_between(*pair) for pair in zip(frames.split(1), original.split(1), strict=True)]
+    changes = np.subtract(*(side.get("psnr_by_frame", [math.nan] * len(frames)) for side in (variant, baseline)))
+    return {
+        "clip": sample.name,
+        # Flat frames count only if they make the result worse.
+        "psnr_to_original": min(pooled_psnr(distances), pooled_psnr([distances[i] for i in _scored_frames(reference)])),
+        "psnr_original": baseline.get("psnr", math.nan),
+        **{f"{name}_change": variant.get(name, math.nan) - baseline.get(name, math.nan) for name in ("psnr", "lpips")},
+        "flat": not bool(is_textured(reference).any()),
+        "frames": {"psnr_change": changes.tolist(), "psnr_to_original": distances},
+    }
+
+
+def pooled_psnr(values: Sequence[float]) -> float:
+    """Return the PSNR of the mean squared error. In a mean of decibels, one perfect value would hide poor ones."""
+    return min(MAX_PSNR, -10 * math.log10(float(np.mean(10 ** (-np.asarray(values) / 10)))))
+
+
+def flicker(frames: Float[Tensor, "t 3 y x"], sample: Sample) -> float:
+    """Return how much the error of frames in 0..1 changes from one frame to the next: the mean in levels of luma.
+
+    The error is the difference to the ground truth or, without one, to the LQ frames upscaled bicubically.
+    """
+
+    def error(index: int) -> Tensor:
+        if sample.gt is None:
+            reference = F.interpolate(sample.lq[index][None].float(), frames.shape[2:], mode="bicubic")
+        else:
+            reference = sample.gt[index][None].float()
+        return pixel.luma(255 * frames[index][None] - reference)
+
+    errors = map(error, _scored_frames(sample.lq))
+    changes = [float((later - earlier).abs().mean()) for earlier, later in itertools.pairwise(errors)]
+    return float(np.mean(changes)) if changes else math.nan
+
+
+def tolerance_used(means: Mapping[str, Any], tolerance: Tolerance) -> dict[str, float]:
+    """Return the share of each limit that a variant's mean scores use; missing scores are NaN.
+
+    The shares are about proportional to the squared error, so those of independent changes add up.
+    """
+    required, losses = tolerance.min_psnr, {"flicker": (means.get("flicker_change", math.nan), tolerance.max_flicker)}
+    if not math.isnan(means["psnr_change"]):
+        margin = min(MIN_MARGIN, -10 * math.log10(10 ** (tolerance.max_drop / 10) - 1 + 1e-12))
+        required = min(means["psnr_original"] + margin, MAX_PSNR)
+        losses["psnr"] = -means["psnr_change"], tolerance.max_drop
+        losses["lpips"] = means["lpips_change"], tolerance.max_lpips
+    shares = {name: max(0.0, loss) / max(limit, 1e-9) for name, (loss, limit) in losses.items() if not math.isnan(loss)}
+    return shares | {"distance": 10 ** (min(required - means["psnr_to_original"], 300) / 10)}
 
 
 def is_within(means: Mapping[str, Any], tolerance: Tolerance) -> bool:
     """Return whether a variant's mean scores are within the tolerance; missing values are NaN."""
-    if math.isnan(means["psnr_change"]):
-        return bool(means["psnr_to_original"] >= tolerance.min_psnr)
-    margin = min(MIN_MARGIN, -10 * math.log10(10 ** (tolerance.max_drop / 10) - 1 + 1e-12))
-    return bool(
-        means["psnr_change"] >= -tolerance.max_drop
-        and means["psnr_to_original"] >= min(means["psnr_original"] + margin, MAX_PSNR)
-        and not means["lpips_change"] > tolerance.max_lpips
-    )
+    return max(tolerance_used(means, tolerance).values()) <= 1

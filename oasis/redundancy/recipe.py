@@ -1,8 +1,10 @@
-"""The folder of a reduced model: reduced.json says how to change the architecture, model.safetensors has weights."""
+"""The folder of a reduced model.
+
+reduced.json says how to change the original's architecture and how to run the result, model.safetensors has the float
+weights, and the ONNX graphs have the int8 ones.
+"""
 
 import json
-import os
-import sys
 import warnings
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict, replace
@@ -10,29 +12,40 @@ from pathlib import Path
 from typing import Any
 
 from safetensors import SafetensorError
-from safetensors.torch import load_file, save_file
+from safetensors.torch import load_file
 from torch import nn
 
-from oasis import files, networks
-from oasis.data.weights import WEIGHTS
+from oasis import files
+from oasis.deploy import runtime
+from oasis.deploy.deployment import EAGER, MODES, OPENVINO, Deployment, Graph
+from oasis.deploy.parts import Part
 from oasis.errors import UserError
 from oasis.model.oasis import Oasis
 from oasis.networks import loader
-from oasis.networks.spec import ModelSpec
-from oasis.redundancy import int8
+from oasis.redundancy import exporting, int8
+from oasis.redundancy.architecture import load_architecture, save_architecture, save_weights
 from oasis.redundancy.axes import apply_steps
+from oasis.redundancy.axes.precision import HALF_TYPES, has_kernels
 from oasis.redundancy.axis import Step
-from oasis.redundancy.network import root_of
+from oasis.redundancy.folding import apply_folds
 from oasis.redundancy.wrappers import Wrapped
-from oasis.runs.user_code import split_reference
 
-FORMAT = 1
-RECIPE, WEIGHTS_FILE, ARCHITECTURE = "reduced.json", "model.safetensors", "original.safetensors"
+FORMAT = 2
+"""Format 1 had no `folds` and no `runtime`, and its int8 was dynamic."""
+RECIPE, WEIGHTS_FILE = "reduced.json", "model.safetensors"
 STORED_AXES = ("channels", "blocks", "heads", "precision")
+_MISFITS = (AttributeError, IndexError, KeyError, TypeError, RuntimeError, SafetensorError)
 
 
 def save_reduced(
-    folder: Path, original: loader.LoadedModel, model: nn.Module, steps: Sequence[Step], measured: Mapping[str, Any]
+    folder: Path,
+    original: loader.LoadedModel,
+    model: nn.Module,
+    steps: Sequence[Step],
+    measured: Mapping[str, Any],
+    *,
+    folds: Mapping[str, Any] | None = None,
+    deployment: Deployment | None = None,
 ) -> None:
     """Write a reduced model into a new folder.
 
@@ -42,94 +55,130 @@ def save_reduced(
         model: The reduced model, in the loader's calling convention.
         steps: What turns the original into it.
         measured: Its scores, for people who read the recipe.
+        folds: The layers of the original that were folded before the steps.
+        deployment: How it is run; by default in eager PyTorch.
     """
-    assert original.spec is not None
-    folder.mkdir(parents=True)
-    spec = replace(original.spec, weights=None, weights_key=None)
-    if _is_built_by_spandrel(spec.source):  # spandrel reads the architecture off the tensors
-        _save(root_of(original.model), folder / ARCHITECTURE)
-        spec = ModelSpec(ARCHITECTURE)
-    _save(model, folder / WEIGHTS_FILE)
+    deployment = deployment or Deployment()
+    folder.mkdir(parents=True, exist_ok=True)
+    save_weights(model, folder / WEIGHTS_FILE)
     recipe = {
         "format": FORMAT,
         "name": f"{original.name}-reduced",
         "trained": original.trained,
-        "original": spec.to_json(),
+        **save_architecture(folder, original),
         "original_weights_sha256": original.weights_sha256,
         "measured": measured,
+        "runtime": {
+            "mode": deployment.mode,
+            "device": original.model.device.type,
+            "graphs": [_save_graph(folder, graph) for graph in deployment.graphs],
+        },
+        "folds": folds or {},
         "steps": [asdict(replace(step, settings=_without_readers(step.settings))) for step in steps],
     }
     files.write_text(folder / RECIPE, json.dumps(recipe, allow_nan=False) + "\n")
 
 
+def add_measurements(folder: Path, measured: Mapping[str, Any]) -> None:
+    """Store in a recipe what was measured on its folder."""
+    recipe = _read_recipe(folder) | {"measured": measured}
+    files.write_text(folder / RECIPE, json.dumps(recipe, allow_nan=False) + "\n")
+
+
 def load_reduced(folder: Path, device: str = "cpu") -> loader.LoadedModel:
-    """Load a reduced model. If its architecture is the user's code, the file is named before it is imported.
+    """Load a reduced model, with a warning if it is slower on this device than where it was made.
+
+    If its architecture is the user's code, the file is named before it is imported.
 
     Raises:
-        UserError: If the recipe is damaged or does not fit the architecture.
+        UserError: If a file is damaged, or if the recipe does not fit the architecture.
     """
+    recipe = _read_recipe(folder)
+    steps = [Step(**step) for step in recipe["steps"]]
+    if not (folder / WEIGHTS_FILE).is_file():
+        raise UserError(f"{folder / WEIGHTS_FILE} is missing; copy the whole folder, or run `oasis redundancy` again")
+    architecture = load_architecture(folder, recipe)
+    try:
+        apply_folds(architecture, recipe.get("folds", {}))
+        model: Any = apply_steps(architecture, steps)
+        model.load_state_dict(load_file(folder / WEIGHTS_FILE))
+        model = Wrapped(model, model) if isinstance(model, Oasis) else model
+        model.name = str(recipe["name"])
+        model.to(device).eval().requires_grad_(False)
+        _deployment(folder, recipe, model, device).install(model)
+    except _MISFITS as error:
+        reason = " ".join(str(error).split())[:200]
+        raise UserError(
+            f"{folder} does not fit {recipe['original']['source']} ({reason}); restore that code, or run "
+            "`oasis redundancy` again"
+        ) from error
+    if problem := _slowdown(steps, device):
+        warnings.warn(f"{folder} {problem}; run `oasis redundancy` on this device", stacklevel=2)
+    graphs = "".join(graph["sha256"] for graph in recipe.get("runtime", {}).get("graphs", ()))
+    digest = files.sha256_of_text(files.sha256(folder / WEIGHTS_FILE) + json.dumps(recipe["steps"]) + graphs)
+    return loader.LoadedModel(model, model.name, digest, bool(recipe["trained"]))
+
+
+def _read_recipe(folder: Path) -> dict[str, Any]:
     try:
         recipe = json.loads((folder / RECIPE).read_text(encoding="utf-8-sig"))
-        if recipe["format"] != FORMAT:
-            raise UserError(f"{folder / RECIPE} has format {recipe['format']!r}, not {FORMAT}; update OASIS")
-        spec, name, trained = ModelSpec.from_json(recipe["original"]), str(recipe["name"]), bool(recipe["trained"])
-        steps = [Step(**step) for step in recipe["steps"]]
-        if any(step.axis not in STORED_AXES for step in steps):
+        if recipe["format"] not in range(1, FORMAT + 1):
+            raise UserError(f"{folder / RECIPE} has format {recipe['format']!r}, not 1 or {FORMAT}; update OASIS")
+        if missing := {"name", "trained", "original"} - recipe.keys():
+            raise KeyError(min(missing))
+        if any(Step(**step).axis not in STORED_AXES for step in recipe["steps"]):
             raise KeyError("steps")
     except (json.JSONDecodeError, UnicodeDecodeError, KeyError, TypeError) as error:
         raise UserError(f"{folder / RECIPE} is not a valid recipe ({error!r}); run `oasis redundancy` again") from error
-    architecture = _architecture(spec, folder)
-    try:
-        model: Any = apply_steps(architecture, steps)
-        model.load_state_dict(load_file(folder / WEIGHTS_FILE))
-    except (AttributeError, IndexError, KeyError, TypeError, RuntimeError, SafetensorError) as error:
-        reason = " ".join(str(error).split())[:200]
-        raise UserError(
-            f"{folder} does not fit {spec.source} ({reason}); restore that code, or run `oasis redundancy` again"
-        ) from error
-    model = Wrapped(model, model) if isinstance(model, Oasis) else model
-    model.name = name
-    model.to(device).eval().requires_grad_(False)
-    if any(isinstance(each, int8.Int8Conv2d) for each in model.modules()) and not (
-        device == "cpu" and int8.has_kernel()
-    ):
+    return dict(recipe)
+
+
+def _save_graph(folder: Path, graph: Graph) -> dict[str, Any]:
+    path = folder / graph.file
+    path.parent.mkdir(exist_ok=True)
+    path.write_bytes(graph.content)
+    return {"part": asdict(graph.runner) if isinstance(graph.runner, Part) else None, "sha256": files.sha256(path)}
+
+
+def _deployment(folder: Path, recipe: Mapping[str, Any], model: nn.Module, device: str) -> Deployment:
+    stored = recipe.get("runtime", {"mode": EAGER})
+    if stored["mode"] not in MODES:
+        raise KeyError(stored["mode"])
+    if stored["mode"] != OPENVINO:
+        return Deployment(stored["mode"])
+    if reason := (runtime.unavailable_reason() if device == "cpu" else f"OpenVINO does not run on {device}"):
         warnings.warn(
-            f"{folder} uses int8 convolutions, which are only simulated on {device} here and save no time; "
-            "run `oasis redundancy` on this device",
-            stacklevel=2,
+            f"{folder} was made for OpenVINO on a CPU, but {reason}. It runs in PyTorch in floating point, without "
+            "the measured speed-up; run `oasis redundancy` on this device",
+            stacklevel=3,
         )
-    digest = files.sha256_of_text(files.sha256(folder / WEIGHTS_FILE) + json.dumps(recipe["steps"]))
-    return loader.LoadedModel(model, name, digest, trained)
+        return Deployment()
+    return Deployment(OPENVINO, [_load_graph(folder, graph, model) for graph in stored["graphs"]])
 
 
-def _architecture(spec: ModelSpec, folder: Path) -> nn.Module:
-    """Return the original model; its weights are about to be replaced, so they need not be installed."""
-    if spec.source == ARCHITECTURE:
-        return loader.load(folder / ARCHITECTURE).model
-    if spec.source in networks.NAMES:
-        return networks.build(spec.source).eval().requires_grad_(False)
-    if os.path.abspath(spec.source) == os.path.abspath(folder):
-        raise UserError(f"{folder / RECIPE} names its own folder as the original; run `oasis redundancy` again")
-    if loader.kind_of(spec.source) == "code" and (parts := split_reference(spec.source)):
-        place, expression = parts
-        if place.endswith(".py") and not Path(place).is_file():
-            copy = folder / Path(place).name
-            if not copy.is_file():
-                raise UserError(f"{folder} needs the source file {place}, which is missing; put a copy at {copy}")
-            place = str(copy)
-        sys.stderr.write(f"{folder}: importing {place!r} for the architecture {expression!r}\n")
-        spec = replace(spec, source=f"{place}:{expression}")
-    return loader.load(spec).model
+def _load_graph(folder: Path, stored: Mapping[str, Any], model: nn.Module) -> Graph:
+    graph = (
+        exporting.part_graph(model, Part(**stored["part"]), b"")
+        if stored["part"]
+        else exporting.frame_graph(model, b"")
+    )
+    getattr(type(model.get_submodule(graph.module)), graph.method)  # it must exist
+    path = folder / graph.file
+    if not path.is_file() or files.sha256(path) != stored["sha256"]:
+        raise UserError(f"{path} is missing or has changed; copy the whole folder, or run `oasis redundancy` again")
+    return replace(graph, content=path.read_bytes())
 
 
-def _is_built_by_spandrel(source: str) -> bool:
-    return loader.kind_of(source) == "spandrel" or (source in WEIGHTS and WEIGHTS[source].network == "spandrel")
+def _slowdown(steps: Sequence[Step], device: str) -> str | None:
+    """Return why a precision that saved time where the model was made does not on this device."""
+    for settings in (step.settings for step in steps if step.axis == "precision"):
+        dtype = settings["dtype"]
+        if dtype in HALF_TYPES and not has_kernels(dtype, device):
+            return f"computes in {dtype}, for which this {device.upper()} has no kernels, so it can be slower than the original"
+        if dtype == "int8" and not settings.get("static") and not (device == "cpu" and int8.has_kernel()):
+            return f"uses int8 convolutions, which are only simulated on {device} here and save no time"
+    return None
 
 
 def _without_readers(settings: Mapping[str, Any]) -> dict[str, Any]:
     return {name: value for name, value in settings.items() if name != "readers"}  # only refitting needs them
-
-
-def _save(module: nn.Module, path: Path) -> None:
-    with files.replacing_file(path) as temporary:
-        save_file({name: each.cpu().contiguous().clone() for name, each in module.state_dict().items()}, temporary)

@@ -1,194 +1,315 @@
-"""Find the fastest combination of precision, channels, blocks and heads that stays within a tolerance.
+"""Find the fastest model within a tolerance: time what the search proposes, verify it, and step back if it fails.
 
-The axes share one budget, because importance is the same quantity for all of them. The calibration clips choose how
-much to remove. The held-out clips accept or reject candidates and time them, but never rank, refit or train.
+The held-out clips accept or reject finished models, but never rank, refit, calibrate or train.
 """
 
-import bisect
-import itertools
-import json
+import contextlib
+import functools
+import math
+import shutil
+import statistics
+import time
 import warnings
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import asdict, dataclass, replace
+from dataclasses import dataclass, field, replace
 from functools import cached_property
+from pathlib import Path
 from typing import Any
 
 from safetensors.torch import load_model, save_model
 from torch import nn
+from tqdm import tqdm
 
-from oasis import runs
-from oasis.redundancy.axis import IMPORTANCE, Cut, Plan, Step, Variant, merge_cuts
+from oasis import files, runs
+from oasis.deploy.deployment import EAGER
+from oasis.networks.loader import LoadedModel
+from oasis.profiling.flops import count_flops
+from oasis.redundancy import exporting, fresh_process, recipe, static_int8, verification
+from oasis.redundancy.axes import apply_steps
+from oasis.redundancy.axes.precision import is_static_int8
+from oasis.redundancy.axis import IMPORTANCE, Plan, Variant
 from oasis.redundancy.distillation import distil
-from oasis.redundancy.execution import Judge, Result, build
-from oasis.redundancy.gradients import NoGradient
-from oasis.redundancy.network import Network, run
+from oasis.redundancy.execution import Judge, Result
+from oasis.redundancy.gradients import OUT_OF_MEMORY, NoGradient
+from oasis.redundancy.network import Network
 from oasis.redundancy.options import Tolerance
-from oasis.redundancy.results import summary_row
+from oasis.redundancy.quality import is_within
+from oasis.redundancy.results import mean_scores
+from oasis.redundancy.search import FLOAT32, Change, Proposal, Search, key_of
+from oasis.redundancy.timing import Runnable, Timer, Timing
+from oasis.redundancy.verification import HELD_OUT, Verification, Verifier
+from oasis.runs.limits import release_memory
 
-LADDER = (0.02, 0.04, 0.06, 0.08, 0.1, 0.125, 0.15, 0.18, 0.22, 0.26, 0.3, 0.36, 0.43, 0.5, 0.6)
-"""Shares of the model's FLOPs that combinations try to remove."""
-MAX_TIME_RATIO = 0.98
-"""A model that is not at least this much faster is not offered."""
-ROUNDS, FINAL_ROUNDS = 1, 3
-"""Timing rounds per clip: to choose among the candidates, and to measure the chosen one again."""
-_WORDS = {"channels": "removed", "blocks": "removed", "heads": "restricted"}
+TARGET, ACCEPTED = 0.8, 0.9
+"""Shares of the tolerance: what the search aims for, and what verification accepts. The rest is for unseen frames."""
+MAX_ATTEMPTS = 4
+MAX_TIME_RATIO = 0.97
+"""A change that does not save at least this much measured time is not applied."""
+MIN_TIMED_VARIANTS = 2
+_FAILURES = (RuntimeError, TypeError, *OUT_OF_MEMORY)
 
 
 @dataclass(frozen=True)
 class Candidate:
-    """A combination that ran on the held-out clips; `finetune` is its number of distillation steps."""
+    """A model that was saved and verified. Its `result` has the scores on the held-out clips, and its timing."""
 
     variant: Variant
     finetune: int
     result: Result
-    row: Mapping[str, Any]
+    verification: Verification
+    mode: str
+
+
+@dataclass(frozen=True)
+class Reduction:
+    """The outcome of a search: the model to hand over, those that were rejected with the reason, and failures."""
+
+    best: Candidate | None
+    rejected: Sequence[tuple[Candidate, str]]
 
 
 @dataclass
 class Reducer:
-    """Searches combinations. Every evaluation is cached in `store`, so another tolerance reuses them."""
+    """Builds, times, saves and verifies models. All results are cached in `store`, so another tolerance reuses them."""
 
+    loaded: LoadedModel
     network: Network
+    folds: Mapping[str, Any]
     plans: Mapping[str, Plan]
-    executed: Sequence[tuple[Variant, Result]]
     held_out: Judge
+    timer: Timer
+    verifier: Verifier
     store: runs.Store
+    _current: dict[str, Runnable] = field(default_factory=dict, repr=False)
+    """The last model that was deployed. There is never more than one copy beside the original."""
 
-    def search(self, tolerance: Tolerance, finetune: int = 0) -> tuple[Candidate | None, list[Candidate]]:
-        """Return the fastest candidate that the held-out clips accept, if any, and all that ran on them."""
-        singles = self._best_single_axes(tolerance)
-        precision, _ = singles.pop("precision", (None, None))
-        # A combination must remove more than one axis alone does, unless a lower precision uses part of the tolerance.
-        floor = max((1 - row["flops_ratio"] for _, row in singles.values() if not precision), default=0)
-        floor *= self.network.count.total
-        ladder = [
-            _combined(cuts, self.plans, precision) for cuts in self._ladder if sum(cut.flops for _, cut in cuts) > floor
-        ]
-        reach = bisect.bisect_left(ladder, True, key=lambda variant: not self._passes_calibration(variant, tolerance))
-        tried = list(self._descend(ladder[max(0, reach - 3) : reach], tolerance, 0))
-        if finetune:
-            tried += self._descend(ladder[reach : reach + 3], tolerance, finetune)
-        alone = [[variant] for variant, _ in singles.values()]
-        for parts in [*alone, *([[*each, precision] for each in [*alone, []]] if precision else [])]:
-            steps, words = (
-                [step for each in parts for step in each.steps],
-                ", ".join(each.description for each in parts),
-            )
-            tried.append(self._judge(_as_combination(steps, words), tolerance, 0))
-        tried = [each for each in {_key(each.variant, each.finetune): each for each in tried}.values() if each.row]
-        return self._fastest(tried, tolerance), tried
+    def time_variants(self, executed: Sequence[tuple[Variant, Result]], tolerance: Tolerance) -> dict[str, Timing]:
+        """Time variants of single axes within a third of the budget, and return their timings by `key_of`.
 
-    def _fastest(self, tried: list[Candidate], tolerance: Tolerance) -> Candidate | None:
-        """Return the fastest accepted candidate, and put its new row into `tried`.
-
-        It is timed again, because the fastest of several noisy measurements is a lucky one.
+        The strongest acceptable variant of each curve comes first, because the report names it. Controls are not timed.
         """
-        for at, each in sorted(enumerate(tried), key=lambda pair: pair[1].row["time_ratio"]):
-            if each.row["within_tolerance"] and each.row["time_ratio"] <= MAX_TIME_RATIO:
-                again = self._judge(each.variant, tolerance, each.finetune, FINAL_ROUNDS)
-                tried[at] = again if again.row else each
-                if again.row and again.row["within_tolerance"] and again.row["time_ratio"] <= MAX_TIME_RATIO:
-                    return again
-        return None
+        timeable = [(variant, result) for variant, result in executed if self._is_timeable(variant)]
+        acceptable = [
+            (variant, result) for variant, result in timeable if is_within(mean_scores(result["clips"]), tolerance)
+        ]
+        strongest = {variant.name: (variant, result) for variant, result in acceptable}.values()
+        first = sorted(strongest, key=lambda pair: pair[1]["flops_ratio"] - (pair[0].axis == "precision"))
+        variants = {key_of(variant): variant for variant, _ in (*first, *timeable)}
+
+        def time_within_budget() -> dict[str, Any]:
+            deadline, keys = time.monotonic() + self.timer.workload.budget / 3, list[str]()
+            for key, variant in tqdm(variants.items(), desc="timing", unit="variant", leave=False):
+                if len(keys) >= MIN_TIMED_VARIANTS and time.monotonic() > deadline:
+                    break
+                self._timing(variant, 0)
+                keys.append(key)
+            return {"keys": keys}
+
+        self.timer.baseline  # noqa: B018  # it has a budget of its own
+        name = f"timed-{self.timer.key}-{runs.hash_of_values(keys=list(variants))[:8]}"
+        return {key: self._timing(variants[key], 0) for key in self.store.record(name, time_within_budget)["keys"]}
+
+    def search(self, tolerance: Tolerance, finetune: int = 0) -> Reduction:
+        """Return the fastest model that passes verification; the unchanged one if no change does."""
+        families = self._search.families(with_int8=self.timer.has_openvino)
+        axes, target, rejected = list(self.plans), TARGET, list[tuple[Candidate, str]]()
+        for _ in range(MAX_ATTEMPTS):
+            if (proposal := self._fastest(families, axes, tolerance, target, finetune)) is None:
+                break
+            candidate = self._verified(proposal)
+            used = verification.tolerance_used(candidate.verification, tolerance)
+            if used <= ACCEPTED:
+                candidate = self._with_final_timing(candidate)
+                if _median(candidate.result["timing"]) <= MAX_TIME_RATIO:
+                    return self._finish(candidate, rejected)
+            rejected.append((candidate, _reason(candidate, used)))
+            if ACCEPTED < used < math.inf:
+                target = proposal.used * min(0.75, TARGET / used) / len(rejected) ** 0.5
+            elif proposal.pruning.steps:
+                axes = []
+            else:
+                del families[proposal.family]
+        return self._finish(self._lossless(tolerance, rejected), rejected)
 
     def build(self, variant: Variant, finetune: int) -> nn.Module:
-        """Return the model of a candidate."""
-        model = build(self.network, variant)
+        """Return the model of a variant. Distillation comes before any change of precision."""
+        self._current.clear()
+        precision = [step for step in variant.steps if step.axis == "precision"]
+        pruned = replace(variant, steps=tuple(step for step in variant.steps if step not in precision))
+        model = apply_steps(self.network.copy(), pruned.steps, self.network)
         if finetune:
 
-            def train(path: Any) -> None:
+            def train(path: Path) -> None:
                 distil(self.network, model, finetune)
                 save_model(model, str(path))
 
-            load_model(model, self.store.file(f"distilled-{_key(variant, finetune)}.safetensors", train))
-        return model
+            load_model(model, self.store.file(f"distilled-{key_of(pruned, finetune)}.safetensors", train))
+        return apply_steps(model, precision, self.network)
 
-    def _best_single_axes(self, tolerance: Tolerance) -> dict[str, tuple[Variant, Mapping[str, Any]]]:
-        """Return by axis the executed variant that would make the best reduced model on its own, with its row."""
-        rows = [
-            (variant, summary_row(variant, result, tolerance))
-            for variant, result in self.executed
-            if (variant.selection, variant.execution) == (IMPORTANCE, "real") and variant.axis != "frames"
-        ]
-        rows.sort(key=lambda pair: (pair[1]["flops_ratio"], pair[1]["time_ratio"]), reverse=True)
-        return {
-            variant.axis: (variant, row)
-            for variant, row in rows
-            if row["within_tolerance"] and row["time_ratio"] <= (MAX_TIME_RATIO if variant.axis == "precision" else 1)
-        }
+    def folder_of(self, candidate: Candidate) -> Path:
+        """Return the cached folder of a candidate: its ONNX files, and its recipe if the original has a `spec`."""
+        return self._saved(candidate.variant, candidate.finetune)
 
     @cached_property
-    def _ladder(self) -> list[list[tuple[str, Cut]]]:
-        """The cheapest cuts of all axes together, for each share of `LADDER`."""
-        cuts = [(axis, cut) for axis, plan in self.plans.items() for cut in plan.cuts]
-        cuts.sort(key=lambda pair: pair[1].error_per_flop)
-        saved = list(itertools.accumulate(cut.flops for _, cut in cuts))
-        counts = {min(len(cuts), bisect.bisect_left(saved, share * self.network.count.total) + 1) for share in LADDER}
-        return [cuts[:count] for count in sorted(counts) if count]
+    def _search(self) -> Search:
+        return Search(self.network, self.plans, self.held_out, self.store, self._build_or_warn)
 
-    @cached_property
-    def _calibration(self) -> Judge:
-        samples, device = self.network.calibration, self.network.options.device
-        outputs = [run(self.network.model, sample.input(device)).cpu() for sample in samples]
-        return replace(self.held_out, samples=samples, outputs=outputs)
-
-    def _passes_calibration(self, variant: Variant, tolerance: Tolerance) -> bool:
-        def evaluate() -> Result:
-            uncounted = replace(variant, flops_ratio=1.0, execution="simulated")
-            return self._calibration.execute(self.network, [uncounted], [self.build(variant, 0)], rounds=0)[0]
-
-        result = self.store.record(f"search-{_key(variant, 0)}", evaluate)
-        if "error" in result:
-            return False
-        if self.held_out.samples[0].gt is None:  # the built-in clips have ground truth, but the user's criterion counts
-            return bool(summary_row(variant, result, tolerance)["psnr_to_original"] >= tolerance.min_psnr)
-        return bool(summary_row(variant, result, tolerance)["within_tolerance"])
-
-    def _descend(self, variants: Sequence[Variant], tolerance: Tolerance, finetune: int) -> Iterator[Candidate]:
-        """Judge variants from the strongest down, until one is within the tolerance."""
-        for variant in reversed(variants):
-            yield (candidate := self._judge(variant, tolerance, finetune))
-            if candidate.row.get("within_tolerance"):
-                return
-
-    def _judge(self, variant: Variant, tolerance: Tolerance, finetune: int, rounds: int = ROUNDS) -> Candidate:
-        def evaluate() -> Result:
-            return self.held_out.execute(self.network, [variant], [self.build(variant, finetune)], rounds=rounds)[0]
-
+    def _build_or_warn(self, variant: Variant, finetune: int) -> nn.Module:
         try:
-            result = self.store.record(f"reduced-{_key(variant, finetune)}-{rounds}", evaluate)
+            return self.build(variant, finetune)
         except (RuntimeError, NoGradient, MemoryError) as error:  # training asks more of a model than ranking does
-            if not finetune:
-                raise
-            warnings.warn(f"--finetune failed, so the model is reduced without it: {error}", stacklevel=2)
-            result = {"error": str(error)}
-        if "error" in result:
-            return Candidate(variant, finetune, result, {})
-        training = f", {finetune} steps of distillation" if finetune else ""
-        words = variant.description.removesuffix(training) + training
-        variant = replace(variant, description=words, level=round(1 - result["flops_ratio"], 4))
-        return Candidate(variant, finetune, result, summary_row(variant, result, tolerance))
+            if finetune:
+                warnings.warn(f"--finetune failed, so the model is reduced without it: {error}", stacklevel=2)
+            raise RuntimeError(str(error)) from error
+
+    def _is_timeable(self, variant: Variant) -> bool:
+        if any(map(is_static_int8, variant.steps)) and not self.timer.has_openvino:
+            return False
+        return variant.selection == IMPORTANCE and variant.execution in ("real", "hooked")
+
+    def _fastest(
+        self,
+        families: Mapping[str, Sequence[Change]],
+        axes: Sequence[str],
+        tolerance: Tolerance,
+        target: float,
+        finetune: int,
+    ) -> Proposal | None:
+        """Return the proposal with the least measured time. Pruning must beat the same precision without it."""
+        best, best_time = None, 1.0
+        for family, levels in sorted(families.items(), key=lambda item: item[1][0].time):
+            if family == FLOAT32 and best is not None and not best.pruning.steps and best_time < 0.7:
+                continue  # what pruning could not add to this precision cannot beat it alone
+            for proposal in self._search.propose(family, levels, axes, tolerance, target, finetune):
+                if proposal.expected_time < best_time * 1.05:
+                    measured = _median(self._timing(proposal.variant, proposal.finetune))
+                    if measured <= MAX_TIME_RATIO * best_time:
+                        best, best_time = proposal, measured
+        return best
+
+    def _lossless(self, tolerance: Tolerance, rejected: list[tuple[Candidate, str]]) -> Candidate | None:
+        """Return the unchanged model in its fastest runtime; None if that is the original as it is, without a file."""
+        mode = self.timer.baseline["mode"]
+        if mode == EAGER and not self.timer.export_plan.whole:
+            return None
+        candidate = self._verified(Proposal(FLOAT32, Change(), Change(), 0.0))
+        exact = replace(tolerance, max_drop=max(tolerance.max_drop, 0.01), max_lpips=max(tolerance.max_lpips, 1e-3))
+        if (
+            used := verification.tolerance_used(
+                candidate.verification, replace(exact, min_psnr=min(exact.min_psnr, 60), max_flicker=1)
+            )
+        ) > 1:
+            rejected.append((candidate, _reason(candidate, used)))
+            return None
+        ratios = self.timer.baseline_ratios(mode)
+        timing = {"time_ratio": ratios, "time_ratio_lossless": [1.0] * len(ratios), "size": self.timer.baseline["size"]}
+        return replace(candidate, result=candidate.result | {"timing": timing})
+
+    def _finish(self, best: Candidate | None, rejected: Sequence[tuple[Candidate, str]]) -> Reduction:
+        self._release()
+        for candidate, _ in rejected:
+            shutil.rmtree(self._folder(candidate.variant, candidate.finetune), ignore_errors=True)
+        return Reduction(best, rejected)
+
+    def _runnable(self, variant: Variant, finetune: int) -> Runnable:
+        """Return a variant as it is handed over: float layers in PyTorch, and any int8 layers in its graphs."""
+        key = key_of(variant, finetune)
+        if key not in self._current:
+            model = self.build(variant, finetune)
+            deployment = self.timer.deploy(variant, model)
+            static_int8.detach_int8(model)
+            self._current[key] = Runnable(model, deployment)
+        return self._current[key]
+
+    def _timing(self, variant: Variant, finetune: int) -> Timing:
+        def measure() -> Timing:
+            with contextlib.suppress(*_FAILURES):  # a variant that cannot be exported or run has no time
+                return self.timer.compare(self._runnable(variant, finetune))
+            return {}
+
+        return self.store.record(f"time-{self.timer.key}-{key_of(variant, finetune)}", measure)
+
+    def _with_final_timing(self, candidate: Candidate) -> Candidate:
+        """Time a candidate again, because the fastest of several noisy measurements is a lucky one."""
+
+        def measure() -> dict[str, Any]:
+            timing = self.timer.compare_with_both(self._runnable(candidate.variant, candidate.finetune))
+            return {**timing, "size": self.timer.final_size}
+
+        name = f"final-time-{self.timer.key}-{key_of(candidate.variant, candidate.finetune)}"
+        return replace(candidate, result=candidate.result | {"timing": self.store.record(name, measure)})
+
+    def _verified(self, proposal: Proposal) -> Candidate:
+        variant, finetune = proposal.variant, proposal.finetune
+
+        def verify() -> dict[str, Any]:
+            total, runnable = self.network.count.total, self._runnable(variant, finetune)
+            flops = count_flops(runnable.model, self.network.example).total / total if total else math.nan
+            mode = runnable.deployment.mode
+            del runnable
+            upscale = functools.partial(self._upscale, variant, finetune)
+            return {"flops_ratio": flops, "mode": mode, **self.verifier.verify(upscale)}
+
+        record = self.store.record(f"verified-{self.verifier.key}-{self._folder(variant, finetune).name}", verify)
+        clips = verification.rows_of(record, HELD_OUT)
+        result = {
+            "flops_ratio": record["flops_ratio"],
+            "clips": clips,
+            "timing": self._timing(variant, finetune) if variant.steps else {},
+        }
+        level = round(1 - record["flops_ratio"], 4)
+        return Candidate(replace(variant, level=level), finetune, result, record, record["mode"])
+
+    def _upscale(self, variant: Variant, finetune: int, clips: Sequence[Any]) -> Iterator[Any]:
+        """Run a model from its saved folder in a new process. A module that exists only in memory runs here."""
+        device = self.network.options.device
+        if self.loaded.spec is None:
+            runnable = self._runnable(variant, finetune)
+            with runnable.deployment.installed(runnable.model):
+                yield from (fresh_process.upscale(runnable.model, lq, device) for lq in clips)
+        else:
+            folder = self._saved(variant, finetune)
+            self._release(
+                keep_model=device == "cpu" and self.network.count.stored_parameters < exporting.MAX_PARAMETERS
+            )
+            yield from fresh_process.upscale_in_new_process(folder, clips, device)
+
+    def _release(self, *, keep_model: bool = False) -> None:
+        for runnable in self._current.values():
+            runnable.deployment.release()
+        if not keep_model:
+            self._current.clear()
+        self.timer.release()
+        release_memory()
+
+    def _folder(self, variant: Variant, finetune: int) -> Path:
+        mode = runs.hash_of_values(mode=self.timer.baseline["mode"])[:4]
+        return self.store.folder / f"model-{key_of(variant, finetune)}-{mode}"
+
+    def _saved(self, variant: Variant, finetune: int) -> Path:
+        folder = self._folder(variant, finetune)
+        if folder.is_dir():
+            return folder
+        runnable = self._runnable(variant, finetune)
+        with files.replacing_folder(folder) as staging:
+            if self.loaded.spec is not None:
+                options = {"folds": self.folds, "deployment": runnable.deployment}
+                recipe.save_reduced(staging, self.loaded, runnable.model, variant.steps, {}, **options)  # type: ignore[arg-type]
+            if self.timer.export_plan.whole:
+                graph = runnable.deployment.graphs[0].content if runnable.deployment.graphs else None
+                del runnable
+                plain = replace(variant, steps=tuple(step for step in variant.steps if step.axis != "precision"))
+                exported = exporting.export_frame(self.build(plain, finetune).cpu().float())
+                (staging / exporting.FLOAT_FILE).write_bytes(exported)
+                (staging / exporting.MODEL_FILE).write_bytes(graph or exported)
+        return folder
 
 
-def _combined(cuts: Sequence[tuple[str, Cut]], plans: Mapping[str, Plan], precision: Variant | None) -> Variant:
-    blocks = tuple(f"{name}." for axis, cut in cuts if axis == "blocks" for name in cut.units)
-    # What lies inside a removed block goes with it.
-    cuts = [(axis, cut) for axis, cut in cuts if not all(key.startswith(blocks) for key in cut.units)]
-    by_axis = {axis: [cut for name, cut in cuts if name == axis] for axis in _WORDS}
-    steps = [Step(axis, merge_cuts(own), plans[axis].settings) for axis, own in by_axis.items() if own]
-    words = [_counted(sum(cut.count for cut in own), axis) for axis, own in by_axis.items() if own]
-    if precision is not None:
-        steps, words = [*steps, *precision.steps], [*words, precision.description]
-    return _as_combination(steps, ", ".join(words))
+def _median(timing: Timing) -> float:
+    return statistics.median(timing.get("time_ratio_lossless") or [math.inf])
 
 
-def _counted(count: int, axis: str) -> str:
-    return f"{count} {axis if count > 1 else axis.removesuffix('s')} {_WORDS[axis]}"
-
-
-def _as_combination(steps: Sequence[Step], description: str) -> Variant:
-    return Variant(axis="combined", name="combined", level=0, description=description, steps=tuple(steps))
-
-
-def _key(variant: Variant, finetune: int) -> str:
-    return runs.hash_of_values(steps=json.dumps([asdict(step) for step in variant.steps]), finetune=finetune)[:16]
+def _reason(candidate: Candidate, used: float) -> str:
+    if "error" in candidate.verification:
+        return f"failed: {candidate.verification['error']}"
+    return f"used {100 * used:.0f} % of the tolerance" if used > ACCEPTED else "was no faster when timed again"

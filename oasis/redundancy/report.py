@@ -4,6 +4,7 @@ import base64
 import itertools
 import json
 import math
+import shutil
 import warnings
 from collections.abc import Mapping
 from dataclasses import asdict, replace
@@ -12,15 +13,23 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import pandas as pd
+import torch
 from torch import nn
 
 from oasis import files
+from oasis.deploy.export import ExportError
 from oasis.errors import UserError
 from oasis.files.ownership import visible_names
 from oasis.networks.custom import CustomNetwork
-from oasis.redundancy import findings, recipe, results
+from oasis.redundancy import exporting, findings, recipe, results
 from oasis.redundancy.analysis import Analysis
+from oasis.redundancy.axes.precision import is_static_int8
+from oasis.redundancy.axis import Variant
 from oasis.redundancy.options import Tolerance
+from oasis.redundancy.reduction import Candidate
+from oasis.redundancy.search import key_of
+from oasis.redundancy.summary import describe_reduction, measurements
+from oasis.runs.precision import exact_float32
 
 if TYPE_CHECKING:
     from matplotlib.figure import Figure
@@ -40,28 +49,82 @@ class RedundancyReport:
         tolerance: The quality that a variant may lose.
     """
 
-    def __init__(self, analysis: Analysis, tolerance: Tolerance, finetune: int = 0, *, unwrap: bool = False) -> None:
-        """Search for the reduced model; with `unwrap`, `reduce` returns it in the user's calling convention."""
-        self._analysis, self._finetune, self._unwrap = analysis, finetune, unwrap
+    def __init__(
+        self, analysis: Analysis, tolerance: Tolerance, finetune: int = 0, *, module: nn.Module | None = None
+    ) -> None:
+        """Time the variants and search for the reduced model. `reduce` returns it in the form of the user's `module`."""
+        self._analysis, self._finetune, self._unwrap = analysis, finetune, module is not None
+        self._frozen = (
+            {name for name, weight in module.named_parameters() if not weight.requires_grad}
+            if module is not None
+            else set()
+        )
         self.tolerance = tolerance
-        self._reduced, tried = analysis.reducer.search(tolerance, finetune)
-        self._executed = [*analysis.executed, *((each.variant, each.result) for each in tried)]
+        with exact_float32():
+            timings = analysis.reducer.time_variants(analysis.executed, tolerance)
+            self._reduction = analysis.reducer.search(tolerance, finetune)
+        best = self._reduction.best
+        candidates = [*(candidate for candidate, _ in self._reduction.rejected), *filter(None, [best])]
+        timings |= {key_of(model.variant, model.finetune): model.result["timing"] for model in candidates}
+        self._executed = [
+            (self._as_executed(variant), result | {"timing": timings.get(key_of(variant), {})})
+            for variant, result in analysis.executed
+        ]
+        self._executed += [(model.variant, model.result) for model in candidates if model.result["clips"]]
         rows = [results.summary_row(variant, result, tolerance) for variant, result in self._executed]
+        self._reduced_row = None if best is None else rows[-1]
         self.variants = pd.DataFrame(rows, columns=results.COLUMNS).astype({"seed": "Int64", "within_tolerance": bool})
         units = [unit for plan in analysis.plans.values() for unit in plan.units]
         self.importance = pd.DataFrame(units, columns=["axis", "module", "unit", "importance", "flops"])
         self.costs = pd.DataFrame(analysis.parts, columns=["part", "flops_share", "time_share"])
 
+    def _as_executed(self, variant: Variant) -> Variant:
+        """Call int8 simulated if the network turned out not to run in OpenVINO."""
+        is_simulated = any(map(is_static_int8, variant.steps)) and not self._analysis.reducer.timer.has_openvino
+        return replace(variant, execution="simulated") if is_simulated else variant
+
+    @cached_property
+    def clips(self) -> pd.DataFrame:
+        """The scores of every variant on each clip, as in clips.csv."""
+        columns = ["psnr_to_original", "psnr_original", "psnr_change", "lpips_change"]
+        times = self.variants["time_ratio"]
+        rows = [
+            results.identity(variant) | row | {"time_ratio": time}
+            for (variant, result), time in zip(self._executed, times, strict=True)
+            for row in result["clips"]
+        ]
+        return pd.DataFrame(rows, columns=[*results.KEYS, "variant", "clip", *columns, "time_ratio"])
+
+    @cached_property
+    def loss_by_frame(self) -> pd.DataFrame:
+        """What the reduced model loses on each frame that verified it, as in verification.csv."""
+        best = self._reduction.best
+        rows = [
+            {
+                "group": row["group"],
+                "clip": row["clip"],
+                "frame": frame,
+                "psnr_change": change,
+                "psnr_to_original": psnr,
+            }
+            for row in (best.verification["clips"] if best else ())
+            for frame, (change, psnr) in enumerate(
+                zip(row["frames"]["psnr_change"], row["frames"]["psnr_to_original"], strict=True)
+            )
+        ]
+        return pd.DataFrame(rows, columns=["group", "clip", "frame", "psnr_change", "psnr_to_original"])
+
     @cached_property
     def findings(self) -> dict[str, str]:
-        """One line for each axis, and one for the reduced model."""
-        lines = {}
+        """Lines on each axis, on the lossless baseline, and on the reduced model and its verification."""
+        lines: dict[str, str] = {}
         for axis, plan in self._analysis.plans.items():
-            failed = {each.description: why for each, why in self._analysis.failures if each.axis == axis}
+            failed = {variant.description: why for variant, why in self._analysis.failures if variant.axis == axis}
             notes = [plan.note, *(f"{what} failed: {why}" for what, why in list(failed.items())[:2])]
-            lines[axis] = findings.describe_axis(axis, self.variants, "; ".join(filter(None, notes)))
-        none = "none; no combination is both within the tolerance and measurably faster"
-        return lines | {REDUCED: none if self._reduced is None else findings.describe_row(self._reduced.row)}
+            if axis == "precision" and self._analysis.record["folded"]:
+                notes.append("weights that the model computes were folded into plain layers first")
+            lines |= findings.describe_plan(axis, plan, self.variants, self.clips, "; ".join(filter(None, notes)))
+        return lines | describe_reduction(self._reduction, self._analysis.reducer)
 
     @property
     def _heading(self) -> str:
@@ -88,34 +151,115 @@ class RedundancyReport:
         from oasis.redundancy.figure import draw
 
         title = f"Redundancy of {self._analysis.record['model']}"
-        reduced = self._reduced and self._reduced.row
-        return draw(self.variants, self.importance, self.costs, self.tolerance, title, reduced)
+        return draw(self.variants, self.importance, self.costs, self.tolerance, title, self._reduced_row)
 
     def reduce(
         self, max_psnr_drop: float | None = None, *, min_psnr: float | None = None, finetune: int | None = None
     ) -> nn.Module:
-        """Return the fastest combination of precision, channels, blocks and heads within a tolerance.
+        """Return the reduced model as a plain, trainable module with float weights.
 
-        It has been checked against the original on the held-out clips. If a module was analysed, the result is called
-        like that module. Otherwise it maps `(1, 3, t, h, w)` RGB in [-1, 1] to the same at a larger size.
+        It has the pruning of the fastest verified model, and any 16-bit autocast. int8 exists only in the ONNX graphs:
+        see `export`, and the reduced folder. If a module was analysed, the result is called like that module. Otherwise
+        it maps `(1, 3, t, h, w)` RGB in [-1, 1] to the same at a larger size. If no pruning saves measured time, it is
+        a copy of the original, and a warning says so.
 
         Args:
             max_psnr_drop: Largest loss of PSNR-Y against the ground truth, in dB. Defaults to the report's.
             min_psnr: Smallest PSNR-Y against the original's output, if there is no ground truth.
             finetune: Steps of distillation on the calibration clips.
+        """
+        best, reducer = self._best(max_psnr_drop, min_psnr, finetune), self._analysis.reducer
+        steps = tuple(step for step in best.variant.steps if not is_static_int8(step)) if best else ()
+        if best is None or not steps:
+            advice = (
+                "its speed-up comes from int8, which `export` writes"
+                if best and best.variant.steps
+                else "allow a larger loss, or pass finetune=300"
+            )
+            warnings.warn(f"nothing was removed, so this is a copy of the original; {advice}", stacklevel=2)
+        with torch.inference_mode(False):
+            model = (
+                reducer.network.copy()
+                if best is None
+                else reducer.build(replace(best.variant, steps=steps), best.finetune)
+            )
+        model = model.network if self._unwrap and isinstance(model, CustomNetwork) else model
+        for name, weight in model.named_parameters():
+            weight.requires_grad_(weight.is_floating_point() and name not in self._frozen)
+        return model
+
+    def export(
+        self,
+        path: str | Path,
+        max_psnr_drop: float | None = None,
+        *,
+        quantized: bool = True,
+        clip_size: tuple[int, int, int] | None = None,
+    ) -> Path:
+        """Write the reduced model as one ONNX file, which needs neither OASIS nor PyTorch.
+
+        Its input `input` is float32 RGB in 0..1 of shape `(1, 3, h, w)`, at any height and width. A sliding-window
+        network takes its frames stacked as channels, oldest first.
+
+        Args:
+            path: The file to write. It must not exist, unless OASIS exported it.
+            max_psnr_drop: Largest loss of PSNR-Y against the ground truth, in dB. Defaults to the report's.
+            quantized: Keep the int8 layers, which are for OpenVINO on a CPU. Pass False for a GPU runtime.
+            clip_size: Frames, height and width, for a network that does not export at any size, such as a recurrent
+                one. The file then takes exactly `(1, t, 3, h, w)`. It is not verified, and short clips cost quality.
+
+        Returns:
+            The file.
 
         Raises:
-            UserError: If no combination is both within the tolerance and measurably faster.
+            UserError: If the network cannot be exported, or if another file would be overwritten.
         """
-        given = {"max_drop": max_psnr_drop, "min_psnr": min_psnr}
-        tolerance = replace(self.tolerance, **{name: value for name, value in given.items() if value is not None})
+        path, reducer = Path(path).expanduser(), self._analysis.reducer
+        exporting.check_destination(path)
+        plan, best = reducer.timer.export_plan, self._best(max_psnr_drop, None, None)
+        if clip_size is not None:
+            content = self._export_clip(best, clip_size, quantized=quantized)
+        elif plan.whole and best is not None:
+            content = (
+                reducer.folder_of(best) / (exporting.MODEL_FILE if quantized else exporting.FLOAT_FILE)
+            ).read_bytes()
+        else:
+            reason = plan.reason or "its graph failed verification"
+            raise UserError(
+                f"{self._analysis.record['model']} does not export at every size ({reason}); use its reduced folder, "
+                "or pass clip_size=(frames, height, width) for a file of that one size"
+            )
+        path.parent.mkdir(parents=True, exist_ok=True)
+        with files.replacing_file(path) as temporary:
+            temporary.write_bytes(content)
+        return path
+
+    def _export_clip(self, best: Candidate | None, size: tuple[int, int, int], *, quantized: bool) -> bytes:
         reducer = self._analysis.reducer
-        best, _ = reducer.search(tolerance, self._finetune if finetune is None else finetune)
-        if best is None:
-            criterion = findings.describe_tolerance(tolerance, self._analysis.record)
-            raise UserError(f"no faster variant keeps to {criterion}; allow a larger loss, or pass finetune=300")
-        model = reducer.build(best.variant, best.finetune)
-        return model.network if self._unwrap and isinstance(model, CustomNetwork) else model
+        if len(size) != 3 or min(size) < 1:
+            raise UserError(f"clip_size is {size}; pass three positive integers (frames, height, width)")
+        variant, finetune = (best.variant, best.finetune) if best else (None, 0)
+        if variant is None:
+            model = reducer.network.copy()
+        else:
+            steps = [step for step in variant.steps if step.axis != "precision" or (quantized and is_static_int8(step))]
+            model = reducer.build(replace(variant, steps=tuple(steps)), finetune)
+        try:
+            return exporting.export_clip(model.cpu().float(), torch.full((1, size[0], 3, *size[1:]), 0.5))
+        except ExportError as error:
+            raise UserError(
+                f"{self._analysis.record['model']} cannot be exported ({error}); use its reduced folder"
+            ) from error
+
+    def _best(self, max_drop: float | None, min_psnr: float | None, finetune: int | None) -> Candidate | None:
+        given = {
+            name: value for name, value in {"max_drop": max_drop, "min_psnr": min_psnr}.items() if value is not None
+        }
+        tolerance, finetune = replace(self.tolerance, **given), self._finetune if finetune is None else finetune
+        if (tolerance, finetune) == (self.tolerance, self._finetune):
+            return self._reduction.best
+        with torch.inference_mode(False), exact_float32():
+            return self._analysis.reducer.search(tolerance, finetune).best
 
     def save(self, path: str | Path) -> Path:
         """Write the figure (.pdf, .png or .svg), the variants (.csv), or a folder with everything.
@@ -151,18 +295,19 @@ class RedundancyReport:
         from oasis.report import charts
         from oasis.report.html import render_template
 
-        loaded, best = self._analysis.loaded, self._reduced
-        by_clip = [results.identity(variant) | row for variant, result in self._executed for row in result["clips"]]
-        tables = {"redundancy": self.variants, "importance": self.importance, "costs": self.costs}
-        for name, table in (tables | {"clips": pd.DataFrame(by_clip)}).items():
+        reducer, best, row = self._analysis.reducer, self._reduction.best, self._reduced_row
+        tables = {"redundancy": self.variants, "importance": self.importance, "costs": self.costs, "clips": self.clips}
+        for name, table in (tables | {"verification": self.loss_by_frame}).items():
             files.write_csv(folder / f"{name}.csv", table)
-        measured = best and {name: _json_value(value) for name, value in best.row.items()}
+        measured = _json_value({**row, **measurements(best, reducer.timer)}) if best and row else None
         record = {"format": FORMAT, **self._analysis.record, "tolerance": asdict(self.tolerance)}
-        record |= {"finetune": self._finetune, "findings": self.findings, REDUCED: measured}
+        record |= {"finetune": self._finetune, "findings": self.findings, "lossless": reducer.timer.baseline}
+        record |= {"reach": {axis: plan.reach for axis, plan in self._analysis.plans.items()}, REDUCED: measured}
         files.write_text(folder / RECORD, json.dumps(record, indent=1, allow_nan=False) + "\n")
-        if best is not None and loaded.spec is not None:
-            model = self._analysis.reducer.build(best.variant, best.finetune)
-            recipe.save_reduced(folder / REDUCED, loaded, model, best.variant.steps, measured or {})
+        if best is not None and any(reducer.folder_of(best).iterdir()):
+            shutil.copytree(reducer.folder_of(best), folder / REDUCED, ignore=shutil.ignore_patterns("__pycache__"))
+            if self._analysis.loaded.spec is not None:
+                recipe.add_measurements(folder / REDUCED, measured or {})
         with charts.errors_as_warnings("redundancy.png"):
             _write_figure(self.figure(), folder / "redundancy.png", folder / "redundancy.pdf")
         page = render_template(
@@ -203,4 +348,6 @@ def _write_figure(figure: "Figure", *paths: Path) -> None:
 
 
 def _json_value(value: Any) -> Any:
+    if isinstance(value, dict):
+        return {name: _json_value(item) for name, item in value.items()}
     return None if isinstance(value, float) and not math.isfinite(value) else value

@@ -1,17 +1,22 @@
-"""Turn the results of executed variants into rows: means over clips, with 95 % confidence intervals."""
+"""Turn scores and timings into rows: means over clips and medians over rounds, with 95 % confidence intervals."""
 
 import math
-from collections.abc import Mapping
+import statistics
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 import pandas as pd
 
 from oasis.redundancy.axis import Variant
 from oasis.redundancy.options import Tolerance
-from oasis.redundancy.quality import is_within
+from oasis.redundancy.quality import is_within, pooled_psnr
+from oasis.runs.timing.rounds import median_spread
 from oasis.score.intervals import mean_with_interval
 
+TIMES = ("time_ratio", "time_ratio_lossless")
+"""A variant's time as a share of the original's: in eager PyTorch, and in the fastest lossless way to run it."""
 METRICS = ("time_ratio", "psnr_to_original", "psnr_change", "lpips_change")
+_LATER_METRICS = ("time_ratio_lossless", "flicker_change")
 KEYS = ("axis", "selection", "seed", "level")
 COLUMNS = (
     *KEYS,
@@ -19,6 +24,7 @@ COLUMNS = (
     *METRICS,
     *("variant", "description", "execution", "within_tolerance", "psnr_original"),
     *(f"{metric}_{bound}" for metric in METRICS for bound in ("low", "high")),
+    *(f"{metric}{bound}" for metric in _LATER_METRICS for bound in ("", "_low", "_high")),
 )
 """The columns of redundancy.csv."""
 
@@ -30,10 +36,33 @@ def identity(variant: Variant) -> dict[str, Any]:
 
 def summary_row(variant: Variant, result: Mapping[str, Any], tolerance: Tolerance) -> dict[str, Any]:
     """Return a variant's row of redundancy.csv."""
-    clips = pd.DataFrame(result["clips"]).set_index("clip")
     row = identity(variant) | {"description": variant.description, "execution": variant.execution}
-    row |= {"flops_ratio": result["flops_ratio"], "psnr_original": float(clips["psnr_original"].mean())}
-    for metric in METRICS:
-        mean = (math.nan,) * 3 if clips[metric].isna().any() else mean_with_interval(clips[metric])
-        row |= dict(zip((metric, f"{metric}_low", f"{metric}_high"), mean, strict=True))
+    row |= {"flops_ratio": result["flops_ratio"], **mean_scores(result["clips"])}
+    for name in TIMES:
+        row |= _with_bounds(name, median_with_interval(result.get("timing", {}).get(name, ())))
     return row | {"within_tolerance": is_within(row, tolerance)}
+
+
+def mean_scores(rows: Sequence[Mapping[str, Any]]) -> dict[str, float]:
+    """Return the means over clips with their bounds. Flat clips count only where they make the result worse."""
+    everything = pd.DataFrame(rows).set_index("clip")
+    clips = everything if everything["flat"].all() else everything[~everything["flat"]]
+    means = {"psnr_original": float(clips["psnr_original"].mean())}
+    for name in ("psnr_change", "lpips_change", "flicker_change"):
+        values = clips[name].dropna() if name in clips else ()
+        means |= _with_bounds(name, mean_with_interval(values) if len(values) else (math.nan,) * 3)  # type: ignore[arg-type]
+    distances = min((part["psnr_to_original"] for part in (clips, everything)), key=pooled_psnr)
+    interval = mean_with_interval(distances)
+    shift = pooled_psnr(distances) - interval[0]
+    return means | _with_bounds("psnr_to_original", [value + shift for value in interval])
+
+
+def median_with_interval(values: Sequence[float]) -> tuple[float, float, float]:
+    """Return the median of some rounds and its bounds, which are NaN for fewer than two."""
+    median = statistics.median(values) if values else math.nan
+    spread = median_spread(list(values)) if len(values) > 1 else math.nan
+    return median, median / (1 + spread), median * (1 + spread)
+
+
+def _with_bounds(name: str, values: Sequence[float]) -> dict[str, float]:
+    return dict(zip((name, f"{name}_low", f"{name}_high"), map(float, values), strict=True))

@@ -107,6 +107,17 @@ def read_samples(lq: Clips | None, gt: Clips | None, cropping: Cropping) -> list
     return [read() for read in _readers(lq, gt, cropping)[: cropping.max_clips]]
 
 
+def read_named(lq: Clips | None, gt: Clips | None, names: Sequence[str], cropping: Cropping) -> list[Sample]:
+    """Return the samples of some clips; no other clip is decoded."""
+    readers = {reader.args[0]: reader for reader in _readers(lq, gt, cropping)}  # type: ignore[attr-defined]
+    return [readers[name]() for name in names]
+
+
+def are_builtin(lq: Clips | None, gt: Clips | None) -> bool:
+    """Return whether the built-in clips are used, which have no size of their own."""
+    return gt is None and (lq is None or _is_builtin(lq))
+
+
 def _is_builtin(source: Clips | None) -> bool:
     return isinstance(source, str) and source in clips.BUILTIN
 

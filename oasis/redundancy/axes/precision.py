@@ -1,35 +1,31 @@
-"""Precision: run layers in bfloat16, float16 or int8; a type without fast kernels is simulated."""
+"""Precision: run layers in bfloat16, float16 or static int8; a type without kernels is simulated."""
 
 import contextlib
 import functools
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections import Counter
+from collections.abc import Iterator, Mapping
 from typing import Any
 
 import torch
 from torch import Tensor, nn
 
+from oasis.deploy import quantization
 from oasis.networks.base import PublishedNetwork, Recurrent
 from oasis.networks.custom import CustomNetwork
-from oasis.networks.state import seeded
-from oasis.redundancy import int8
+from oasis.redundancy import int8, static_int8
 from oasis.redundancy.axis import IMPORTANCE, Axis, Cut, Plan, Step, Variant, ranked_batches
-from oasis.redundancy.gradients import OUT_OF_MEMORY, cell_sums, tap
-from oasis.redundancy.layers import channel_dim
-from oasis.redundancy.network import Network, is_frame_wise, root_of, run
+from oasis.redundancy.gradients import cell_sums, tap
+from oasis.redundancy.network import Network, root_of
 from oasis.redundancy.wrappers import Autocast, Wrapped
-from oasis.runs.timing import measure
 
 HALF_TYPES = ("bfloat16", "float16")
 INT8_LEVELS = {0.5: True, 0.75: False, 0.9: False, 1.0: False}
-MIN_INT8_SHARE = 0.25
-"""If the int8 kernel covers a smaller share of the FLOPs, all layers are simulated instead."""
-MAX_SLOWDOWN = 1.5
-"""A type whose convolution is slower than float32 by more than this has no native kernel, and is only simulated."""
-_LAYERS = (nn.Linear, nn.Conv1d, nn.Conv2d, nn.Conv3d)
+STATIC_INT8 = {"dtype": "int8", "static": True}
+"""The settings of a step that quantises layers."""
 
 
 class Precision(Axis):
-    """Runs the whole model in each 16-bit type, and ranks layers by the effect of int8 activations."""
+    """Runs the whole model in each 16-bit type, and ranks layers by the effect of quantising them to int8."""
 
     name = "precision"
 
@@ -38,82 +34,86 @@ class Precision(Axis):
         self.layers = {
             name: layer
             for name, layer in network.root.named_modules()
-            if isinstance(layer, _LAYERS) and network.flops[name] and network.selects(name)
+            if isinstance(layer, quantization.LAYERS) and network.flops[name] and network.selects(name)
         }
-        self.needs_gradients = bool(self.layers)
+        self.quantized = static_int8.parameters_of_original(network)
+        self.needs_gradients = bool(self.quantized)
 
     @contextlib.contextmanager
     def probing(self) -> Iterator[None]:
-        """Record the gradient at the input of every layer."""
+        """Record how int8 changes the output of every layer, and the gradient there."""
         with contextlib.ExitStack() as hooks:
-            for name, layer in self.layers.items():
-                hooks.enter_context(layer.register_forward_pre_hook(functools.partial(self._tap_input, name)))
+            for name in self.quantized:
+                hook = functools.partial(self._tap_output, name)
+                hooks.enter_context(self.network.root.get_submodule(name).register_forward_hook(hook, with_kwargs=True))
             yield
 
-    def _tap_input(self, name: str, layer: nn.Module, args: Any) -> Any:
-        if not args:
-            return None
-        inputs, dim = args[0].detach(), channel_dim(layer, args[0])
+    def _tap_output(self, name: str, layer: nn.Module, args: Any, kwargs: Any, output: Tensor) -> Tensor:
+        with torch.no_grad():
+            error = quantization.Int8Forward(layer, self.quantized[name])(*args, **kwargs) - output
+        dim = -1 if isinstance(layer, nn.Linear) else 1 - layer.weight.ndim  # type: ignore[operator]
 
         def record(gradient: Tensor) -> None:
-            effect = gradient * (_rounded(inputs, "int8") - inputs)
-            self.effects.add(name, cell_sums(effect.sum(dim, keepdim=True), dim))
+            self.effects.add(name, cell_sums((gradient * error).sum(dim, keepdim=True), dim))
 
-        return (tap(args[0], record), *args[1:])
+        return tap(output, record).clone()  # an activation may follow in place
 
     def plan(self) -> Plan:
         """Execute a 16-bit type if the device has kernels for it, and simulate it otherwise."""
-        device = self.network.options.device
-        slowdowns = {dtype: half_precision_slowdown(dtype, device) for dtype in HALF_TYPES}
-        slow = [dtype for dtype, ratio in slowdowns.items() if ratio > MAX_SLOWDOWN]
+        device, flops = self.network.options.device, self.network.flops
+        missing = [dtype for dtype in HALF_TYPES if not has_kernels(dtype, device)]
         is_partial = self.network.options.modules != "*"  # autocast would change the other modules too
         batches = [
-            [self._half_variant(dtype, simulated=dtype in slow or is_partial)]
+            [self._half_variant(dtype, simulated=dtype in missing or is_partial)]
             for dtype in HALF_TYPES
-            if self.layers or dtype not in slow
+            if self.layers or dtype not in missing
         ]
-        note = f"this device has no fast kernels for {' or '.join(slow)}" if slow else ""
-        importance, flops = {name: float(error) for name, error in self.effects.means().items()}, self.network.flops
-        names = [name for name in self.layers if name in importance]
-        batches += self._int8_batches({name: importance[name] for name in names})
-        units = [self.unit(name, 0, importance[name], flops[name]) for name in names]
-        return Plan(units=units, batches=batches, note=note)
-
-    def _int8_batches(self, importance: Mapping[str, float]) -> list[list[Variant]]:
-        """Quantise the least sensitive layers first: convolutions on a real kernel, or all layers in simulation."""
-        flops = self.network.flops
-        names = [name for name in importance if int8.is_supported(self.layers[name])]
-        is_worth_it = sum(flops[name] for name in names) >= MIN_INT8_SHARE * self.network.count.total
-        settings = self._kernel_settings(names) if names and is_worth_it else None
-        cuts = [
-            Cut({name: []}, 1, flops[name], importance[name] / flops[name])
-            for name in (names if settings else importance)
-        ]
+        importance = {name: float(error) for name, error in self.effects.means().items() if name in self.layers}
+        cuts = [Cut({name: []}, 1, flops[name], error / flops[name]) for name, error in importance.items()]
         cuts.sort(key=lambda cut: cut.error_per_flop)
+        total = max(self.network.count.total, 1)
+        return Plan(
+            units=[self.unit(name, 0, importance[name], flops[name]) for name in self.layers if name in importance],
+            batches=[*batches, *self._int8_batches(cuts)],
+            cuts=cuts,
+            settings=STATIC_INT8,
+            note=f"this device has no kernels for {' or '.join(missing)}" if missing else "",
+            reach=sum(cut.flops for cut in cuts) / total,
+            unreached=self._left_in_float(importance, total),
+        )
+
+    def _int8_batches(self, cuts: list[Cut]) -> list[list[Variant]]:
+        """Quantise the least sensitive layers first. All variants form one batch, because they share a calibration."""
+        options = self.network.options
         template = Variant(
             axis=self.name,
             name="int8",
             level=0,
-            description=f"{{count}} of {{total}} {'convolutions' if settings else 'layers'} in int8",
-            steps=(Step(self.name, settings=settings or {"dtype": "int8", "simulated": True}),),
-            execution="real" if settings else "simulated",
+            description="{count} of {total} layers in int8",
+            steps=(Step(self.name, settings=STATIC_INT8),),
+            execution="real" if options.runtime == "openvino" else "simulated",
             flops_ratio=1.0,
         )
         rankings = {(IMPORTANCE, None): cuts, **self.random_orders(cuts)}
-        return ranked_batches(template, rankings, INT8_LEVELS, total=len(cuts)) if cuts else []
+        batches = ranked_batches(template, rankings, INT8_LEVELS, total=len(cuts)) if cuts else []
+        return [[variant for batch in batches for variant in batch]] if batches else []
 
-    def _kernel_settings(self, names: Sequence[str]) -> dict[str, Any] | None:
-        """Return the settings with which the model runs on a fast int8 kernel, or None if there are none."""
-        if not has_fast_int8(self.network.options.device):
-            return None
-        # A single-image model runs on one image here, so the layout cannot be tried on its batches.
-        common = {"dtype": "int8", "simulated": False, "contiguous_batches": is_frame_wise(self.network.model)}
-        for contiguous in (False, True):
-            step = Step(self.name, dict.fromkeys(names, ()), common | {"contiguous": contiguous})
-            with contextlib.suppress(RuntimeError, *OUT_OF_MEMORY):
-                run(self.build(self.network.copy(), step, None), self.network.example)
-                return dict(step.settings)
-        return None
+    def _left_in_float(self, ranked: Mapping[str, float], total: int) -> str:
+        """Return which layers cannot run in int8, and why."""
+        names, flops = dict[str, list[str]](), Counter[str]()
+        for name in (name for name in self.layers if name not in ranked):
+            fallback = "without a gradient" if name in self.quantized else "whose weights are used without calling them"
+            reason = quantization.exclusion(self.layers[name]) or fallback
+            names.setdefault(reason, []).append(name)
+            flops[reason] += self.network.flops[name]
+        parts = [
+            f"{100 * count / total:.1f} % in layers {reason} ({', '.join(names[reason][:2])}{', ...' * (len(names[reason]) > 2)})"
+            for reason, count in flops.most_common()
+        ]
+        rest = 1 - sum(self.network.flops[name] for name in self.layers) / total
+        return ", ".join(
+            [*parts, *([f"{100 * rest:.0f} % in other operations"] if self.layers and rest > 0.005 else [])]
+        )
 
     def _half_variant(self, dtype: str, *, simulated: bool) -> Variant:
         units: dict[str, list[int]] = {name: [] for name in self.layers} if simulated else {}
@@ -129,42 +129,38 @@ class Precision(Axis):
 
     @staticmethod
     def build(model: nn.Module, step: Step, calibrated: Network | None) -> nn.Module:
-        """Wrap the model in autocast, give convolutions the int8 kernel, or make layers round their operands."""
+        """Quantise layers, wrap the model in autocast, or make layers round their operands.
+
+        Without `calibrated`, static int8 changes nothing: a saved model has its int8 weights in its ONNX graphs.
+        """
         dtype = step.settings["dtype"]
-        if step.settings["simulated"]:
-            for name in step.units:
-                _simulate(root_of(model).get_submodule(name), dtype)
-            return model
-        if dtype == "int8":
-            layout = {name: bool(step.settings.get(name)) for name in ("contiguous", "contiguous_batches")}
-            for name, layer in root_of(model).named_modules():  # some may have gone with a removed block
-                if name in step.units:
-                    int8.convert(layer, **layout)
-            return model
-        if dtype not in HALF_TYPES:
+        if is_static_int8(step):
+            if calibrated is not None:
+                static_int8.attach_int8(calibrated, model, step.units)
+        elif dtype == "int8":
+            int8.convert_layers(root_of(model), step.units, step.settings)
+        elif dtype not in HALF_TYPES:
             raise KeyError(dtype)
-        return _with_autocast(model, getattr(torch, dtype))
+        elif step.settings["simulated"]:
+            for name in step.units:
+                _simulate(root_of(model).get_submodule(name), getattr(torch, dtype))
+        else:
+            return _with_autocast(model, getattr(torch, dtype))
+        return model
 
 
-def half_precision_slowdown(dtype: str, device: str) -> float:
-    """Return the measured time of a typical convolution in a 16-bit type, as a multiple of its time in float32."""
-    return _slowdown(lambda layer: layer.to(getattr(torch, dtype)), device)
+def is_static_int8(step: Step) -> bool:
+    """Return whether a step quantises layers for an ONNX runtime."""
+    return step.axis == Precision.name and bool(step.settings.get("static"))
 
 
-def has_fast_int8(device: str) -> bool:
-    """Return whether there is an int8 convolution that is fast enough to be worth timing in a model."""
-    if device != "cpu" or not int8.has_kernel():
-        return False
-    return _slowdown(functools.partial(int8.convert, contiguous=False), device) <= MAX_SLOWDOWN
-
-
-@torch.no_grad()
-def _slowdown(change: Callable[[nn.Conv2d], object], device: str) -> float:
-    with seeded():
-        layers = {name: nn.Conv2d(64, 64, 3, padding=1, device=device) for name in ("float32", "changed")}
-    change(layers["changed"])
-    calls = {name: functools.partial(layer, layer.weight.new_ones(1, 64, 48, 48)) for name, layer in layers.items()}
-    return measure(calls, 5, device=device)["changed"]["total"].ratio or 1.0
+def has_kernels(dtype: str, device: str) -> bool:
+    """Return whether a device has instructions for a 16-bit type."""
+    if device != "cpu":
+        return dtype == "float16" or torch.cuda.get_device_capability(device)[0] >= 8
+    if dtype == "float16":
+        return bool(torch.cpu._is_amx_fp16_supported())
+    return bool(torch.cpu._is_avx512_bf16_supported())
 
 
 def _with_autocast(model: Any, dtype: torch.dtype) -> nn.Module:
@@ -181,15 +177,11 @@ def _with_autocast(model: Any, dtype: torch.dtype) -> nn.Module:
     return model
 
 
-def _rounded(values: Tensor, dtype: str) -> Tensor:
-    return values.to(getattr(torch, dtype)).to(values.dtype) if dtype in HALF_TYPES else int8.round_inputs(values)
-
-
 @torch.no_grad()
-def _simulate(layer: Any, dtype: str) -> None:
-    layer.register_forward_pre_hook(lambda _, args: (_rounded(args[0], dtype), *args[1:]) if args else None)
-    if dtype in HALF_TYPES:
-        layer.weight.copy_(_rounded(layer.weight, dtype))
-        layer.register_forward_hook(lambda _, __, output: _rounded(output, dtype))
-    else:
-        layer.weight.copy_(int8.round_weights(layer.weight, 127))
+def _simulate(layer: Any, dtype: torch.dtype) -> None:
+    def rounded(values: Tensor) -> Tensor:
+        return values.to(dtype).to(values.dtype)
+
+    layer.weight.copy_(rounded(layer.weight))
+    layer.register_forward_pre_hook(lambda _, args: (rounded(args[0]), *args[1:]) if args else None)
+    layer.register_forward_hook(lambda _, __, output: rounded(output))

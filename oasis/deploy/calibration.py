@@ -1,0 +1,127 @@
+"""Statistics of the inputs of layers, from which `quantization` chooses scales and rounds weights."""
+
+import contextlib
+import functools
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Any
+
+import torch
+import torch.nn.functional as F
+from einops import rearrange
+from jaxtyping import Float
+from torch import Tensor, nn
+
+MAX_FEATURES = 1200
+"""Largest Gram matrix. A layer with larger patches gets several, each for some of its input channels."""
+ROWS_PER_FEATURE, MIN_ROWS = 16, 4096
+"""Patches that are sampled from all clips together."""
+TRANSPOSED = (nn.ConvTranspose1d, nn.ConvTranspose2d, nn.ConvTranspose3d)
+
+
+@dataclass(frozen=True)
+class Pass:
+    """One forward pass over a calibration clip: how to run it, its number of frames, and the weight of its errors."""
+
+    run: Callable[[], object]
+    frames: int
+    weight: float = 1.0
+
+
+@dataclass
+class LayerStatistics:
+    """The range of each input channel of a layer, and the moments of its input patches.
+
+    Attributes:
+        low: The smallest value of each channel.
+        high: The largest.
+        grams: Weighted sums of products of features, for each block of `channel_blocks`.
+        sums: Weighted sums of all features.
+        weight: The sum of the weights.
+    """
+
+    low: Any = torch.inf
+    high: Any = -torch.inf
+    grams: list[Tensor] = field(default_factory=list)
+    sums: Any = 0.0
+    weight: float = 0.0
+
+
+def channel_blocks(layer: Any) -> list[slice]:
+    """Split the input channels into blocks within one group, whose patches have at most `MAX_FEATURES`."""
+    channels = layer.in_features if isinstance(layer, nn.Linear) else layer.in_channels
+    per_group = channels // getattr(layer, "groups", 1)
+    size = -(-per_group // -(-per_group * taps_of(layer) // MAX_FEATURES))
+    return [
+        slice(start, min(start + size, first + per_group))
+        for first in range(0, channels, per_group)
+        for start in range(first, first + per_group, size)
+    ]
+
+
+def taps_of(layer: Any) -> int:
+    """Return the pixels in a patch. Each tap of a transposed convolution is treated as a filter of its own."""
+    return 1 if isinstance(layer, TRANSPOSED) else int(layer.weight.shape[2:].numel())
+
+
+def collect_statistics(layers: Mapping[str, nn.Module], passes: Sequence[Pass]) -> dict[str, LayerStatistics]:
+    """Run the calibration passes, and return the statistics of every layer that ran with finite inputs."""
+    statistics = {name: LayerStatistics() for name in layers}
+    generator, total_frames = torch.Generator().manual_seed(0), sum(clip.frames for clip in passes)
+    for clip in passes:
+        with contextlib.ExitStack() as hooks, torch.no_grad():
+            for name, layer in layers.items():
+                record = functools.partial(_record, statistics[name], clip.weight, total_frames, generator)
+                hooks.enter_context(layer.register_forward_pre_hook(record, with_kwargs=True))
+            clip.run()
+    return {
+        name: layer
+        for name, layer in statistics.items()
+        if layer.weight
+        and all(gram.isfinite().all() for gram in layer.grams)
+        and (layer.high - layer.low).isfinite().all()
+    }
+
+
+def _record(
+    statistics: LayerStatistics,
+    weight: float,
+    total_frames: int,
+    generator: torch.Generator,
+    layer: Any,
+    args: Sequence[Tensor],
+    kwargs: Mapping[str, Tensor],
+) -> None:
+    inputs = (args[0] if args else kwargs["input"]).float()
+    if not inputs.numel():
+        return
+    if isinstance(layer, nn.Linear):
+        inputs = inputs.reshape(-1, inputs.shape[-1]).T[None]
+    inputs = inputs.reshape(-1, *inputs.shape[-max(layer.weight.ndim - 1, 2) :])
+    others = [0, *range(2, inputs.ndim)]
+    statistics.low = inputs.amin(others).clamp(max=statistics.low)
+    statistics.high = inputs.amax(others).clamp(min=statistics.high)
+    blocks, taps = channel_blocks(layer), taps_of(layer)
+    rows = max(MIN_ROWS, ROWS_PER_FEATURE * taps * blocks[0].stop) * len(inputs) // total_frames + 1
+    patches = _sample_patches(layer, inputs, rows, generator)
+    features = [patches[:, block].flatten(1) for block in blocks]
+    grams = [weight * (block.T @ block) for block in features]
+    statistics.grams = (
+        [old + new for old, new in zip(statistics.grams, grams, strict=True)] if statistics.grams else grams
+    )
+    statistics.sums = statistics.sums + weight * patches.sum(0)
+    statistics.weight += weight * len(patches)
+
+
+def _sample_patches(layer: Any, inputs: Tensor, count: int, generator: torch.Generator) -> Float[Tensor, "n c taps"]:
+    """Return the patches that the layer's filters see at some random positions."""
+    spatial = inputs.ndim - 2
+    if taps_of(layer) > 1:
+        mode = "constant" if layer.padding_mode == "zeros" else layer.padding_mode
+        inputs = F.pad(inputs, layer._reversed_padding_repeated_twice, mode=mode)
+        for dim, (size, dilation) in enumerate(zip(layer.kernel_size, layer.dilation, strict=True), start=2):
+            inputs = inputs.unfold(dim, (size - 1) * dilation + 1, 1)[..., ::dilation]
+    patches = inputs.movedim(1, spatial + 1)
+    grid = patches.shape[: spatial + 1]
+    positions = torch.randperm(grid.numel(), generator=generator)[:count]
+    return rearrange(patches[torch.unravel_index(positions, grid)], "n c ... -> n c (...)")

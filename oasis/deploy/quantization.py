@@ -1,0 +1,224 @@
+"""Static int8 for convolutions and linear layers.
+
+Each input channel gets its own step, so that all use the whole range of 8 bits (equalisation). The weights absorb these
+steps, are adjusted to pass on as little rounding noise as possible (a Wiener filter), and are rounded with error
+feedback (GPTQ, Frantar et al. 2022). The bias absorbs the mean error that remains.
+
+A quantised layer keeps its float weights. It computes the int8 result in floating point, and exports as the
+QuantizeLinear and DequantizeLinear nodes that runtimes fuse into an int8 kernel.
+"""
+
+from dataclasses import dataclass
+from typing import Any
+
+import torch
+import torch.nn.functional as F
+from einops import rearrange, repeat
+from jaxtyping import Float
+from torch import Tensor, nn
+
+from oasis.deploy.calibration import TRANSPOSED, LayerStatistics, channel_blocks, taps_of
+
+MAX_WEIGHT = 63
+"""Weights have 7 bits: without VNNI, CPUs add pairs of products in 16 bits, which would saturate."""
+MAX_LEVEL = 255
+SYMMETRIC = 128
+"""The zero point of inputs that are exported as signed integers."""
+DAMPING = 1e-4
+"""Added to the variance of every input, as a share of it, so that weights do not fit the sampling noise."""
+MIN_RANGE = 0.05
+"""Of a channel, as a share of the layer's mean: one that was nearly silent during calibration may not always be."""
+MIN_CHANNELS = 8
+LAYERS = (nn.Linear, nn.Conv1d, nn.Conv2d, nn.Conv3d, *TRANSPOSED)
+_BLOCK = 64
+
+
+@dataclass(frozen=True)
+class Int8Parameters:
+    """What a layer needs to run in int8.
+
+    Attributes:
+        gain: Multiplies each input channel, so that one level is 1.
+        zero_point: The level of 0.
+        weight: int8, in the shape of the layer's weight.
+        scale: The value of one weight level, for each filter.
+        bias: float32.
+    """
+
+    gain: Tensor
+    zero_point: int
+    weight: Tensor
+    scale: Tensor
+    bias: Tensor
+
+
+def exclusion(layer: Any) -> str | None:
+    """Return why a convolution or linear layer cannot run faster in int8, or None if it may."""
+    if not any(type(layer).forward is kind.forward for kind in LAYERS) or "forward" in vars(layer):
+        return "with a forward of their own"
+    if "weight" not in layer._parameters:
+        return "with computed weights"
+    groups = getattr(layer, "groups", 1)
+    if isinstance(layer, TRANSPOSED) and groups > 1:
+        return "both transposed and grouped, for which there is no kernel"
+    if groups == 1 and layer.weight.shape[0 if isinstance(layer, TRANSPOSED) else 1] < MIN_CHANNELS:
+        return f"with fewer than {MIN_CHANNELS} input channels, too few to gain"
+    return None
+
+
+def always_gains(layer: Any) -> bool:
+    """Return whether int8 pays for a layer on any CPU. For linear, transposed and depthwise layers that depends."""
+    return not isinstance(layer, (nn.Linear, *TRANSPOSED)) and layer.weight.shape[1] >= MIN_CHANNELS
+
+
+@torch.no_grad()
+def quantize(layer: Any, statistics: LayerStatistics) -> Int8Parameters:
+    """Return the int8 parameters of a convolution or a linear layer, given the statistics of its input."""
+    filters = _as_filters(layer)
+    steps, zero_point = _input_steps(layer, filters, statistics)
+    groups, taps = len(filters), taps_of(layer)
+    filters = filters * steps.view(groups, 1, -1, 1)
+    means = (statistics.sums.cpu() / statistics.weight / steps[:, None]).view(groups, -1, taps)
+    scale = _filter_scales(layer, filters)
+    levels = torch.empty_like(filters)
+    for block, gram in zip(channel_blocks(layer), statistics.grams, strict=True):
+        group, start = divmod(block.start, filters.shape[2])
+        channels = slice(start, start + block.stop - block.start)
+        divisor, mean = steps[block].repeat_interleave(taps).double(), means[group, channels].flatten().double()
+        covariance = gram.cpu().double() / statistics.weight / divisor / divisor[:, None] - torch.outer(mean, mean)
+        target = filters[group, :, channels].flatten(1) / scale[group, :, None]
+        levels[group, :, channels] = _round_with_feedback(target, covariance).unflatten(1, (-1, taps))
+    error = torch.einsum("goct,gct->go", filters - levels * scale[..., None, None], means)
+    return _in_layout_of(layer, 1 / steps, zero_point, levels, scale, error)
+
+
+def _as_filters(layer: Any) -> Float[Tensor, "groups filters channels taps"]:
+    weight, groups = layer.weight.detach().float().cpu(), getattr(layer, "groups", 1)
+    if isinstance(layer, TRANSPOSED):
+        return rearrange(weight.flatten(2), "(g c) o k -> g (o k) c 1", g=groups)
+    return rearrange(weight, "(g o) c ... -> g o c (...)", g=groups)
+
+
+def _filter_scales(layer: Any, filters: Tensor) -> Float[Tensor, "groups filters"]:
+    largest = filters.abs().amax((2, 3))
+    if isinstance(layer, TRANSPOSED):  # one scale for all taps of an output channel
+        taps = layer.weight.shape[2:].numel()
+        largest = repeat(largest.view(-1, taps).amax(1), "o -> 1 (o k)", k=taps)
+    return (largest / MAX_WEIGHT).clamp(min=1e-20)
+
+
+def _in_layout_of(
+    layer: Any, gain: Tensor, zero_point: int, levels: Tensor, scale: Tensor, error: Tensor
+) -> Int8Parameters:
+    if isinstance(layer, TRANSPOSED):
+        taps = layer.weight.shape[2:].numel()
+        levels, scale = rearrange(levels, "1 (o k) c 1 -> c o k", k=taps), scale[:, ::taps]
+        error = error.view(-1, taps).sum(1) / torch.Size(layer.stride).numel()
+    bias = error.flatten() + (0 if layer.bias is None else layer.bias.detach().float().cpu())
+    weight = levels.reshape(layer.weight.shape).to(torch.int8)
+    device = layer.weight.device
+    return Int8Parameters(gain.to(device), zero_point, weight.to(device), scale.flatten().to(device), bias.to(device))
+
+
+def _input_steps(layer: Any, filters: Tensor, statistics: LayerStatistics) -> tuple[Float[Tensor, "c"], int]:
+    """Return the step of each channel, and the zero point that they share, with the least noise in the output."""
+    low, high = statistics.low.cpu().clamp(max=0), statistics.high.cpu().clamp(min=0)
+    smallest = (MIN_RANGE * (high - low).mean() / MAX_LEVEL).clamp(min=1e-12)
+    if not low.any():
+        return (high / MAX_LEVEL).clamp(min=smallest), 0
+    # The kernels of other layers than plain convolutions take no zero point.
+    is_symmetric = isinstance(layer, (nn.Linear, *TRANSPOSED))
+    zero_points = torch.tensor([SYMMETRIC] if is_symmetric else [z for z in range(1, MAX_LEVEL) if z != SYMMETRIC])[
+        :, None
+    ]
+    steps = torch.maximum(high / (MAX_LEVEL - zero_points), -low / zero_points).clamp(min=smallest)
+    best = int((steps.square() @ filters.square().sum((1, 3)).flatten()).argmin())
+    return steps[best], int(zero_points[best])
+
+
+def _round_with_feedback(weights: Float[Tensor, "filters d"], covariance: Float[Tensor, "d d"]) -> Tensor:
+    """Round weights to integers one input at a time, and let the later inputs make up for each error.
+
+    The covariance is in squared levels of the input, so rounding the input adds 1/12 to its diagonal.
+    """
+    variance = covariance.diagonal().clamp(min=0)
+    order = variance.argsort(descending=True)
+    noise = (variance / 12).clamp(max=1 / 12)[order] + 1e-4
+    hessian = covariance[order][:, order] + (noise + DAMPING * (variance[order] + variance.mean() * 0.1)).diag()
+    inverse = torch.cholesky_inverse(torch.linalg.cholesky(hessian))
+    weights = weights[:, order].double()
+    weights = weights - (weights * noise) @ inverse  # average correlated inputs, whose noise is independent
+    feedback = torch.linalg.cholesky(inverse, upper=True)
+    feedback = (feedback / feedback.diagonal()[:, None]).float().numpy()
+    columns = weights.T.float().contiguous().numpy()
+    for start in range(0, len(columns), _BLOCK):
+        stop = min(start + _BLOCK, len(columns))
+        errors = columns[start:stop].copy()
+        for index in range(start, stop):
+            exact = columns[index] - feedback[start:index, index] @ errors[: index - start]
+            columns[index] = exact.round().clip(-MAX_WEIGHT, MAX_WEIGHT)
+            errors[index - start] = exact - columns[index]
+        columns[stop:] -= feedback[start:stop, stop:].T @ errors
+    return torch.from_numpy(columns).T[:, order.argsort()]
+
+
+class Int8Forward:
+    """Stands in for the `forward` of a layer, so that the layer keeps its name, its hooks and its float weights."""
+
+    __slots__ = ("layer", "parameters")
+
+    def __init__(self, layer: Any, parameters: Int8Parameters) -> None:
+        self.layer, self.parameters = layer, parameters
+
+    def __call__(self, input: Tensor, output_size: Any = None) -> Tensor:
+        """Return what the int8 kernel computes; the arguments are those of the layer's own `forward`."""
+        layer, parameters = self.layer, self.parameters
+        if isinstance(layer, nn.Linear):
+            weight = _Dequantize.apply(parameters.weight, parameters.scale, 0)
+            return (self._rounded(input) @ weight.T + parameters.bias).to(input.dtype)
+        dims = len(layer.kernel_size)
+        weight = _Dequantize.apply(parameters.weight, parameters.scale, int(layer.transposed))
+        if layer.transposed:
+            geometry = (layer.stride, layer.padding, layer.kernel_size, dims, layer.dilation)
+            options = (layer.padding, layer._output_padding(input, output_size, *geometry), 1, layer.dilation)
+            convolve = getattr(F, f"conv_transpose{dims}d")
+        else:
+            input, padding = _padded(layer, input)
+            options = (padding, layer.dilation, layer.groups)
+            convolve = getattr(F, f"conv{dims}d")
+        return convolve(self._rounded(input), weight, parameters.bias, layer.stride, *options).to(input.dtype)
+
+    def _rounded(self, values: Tensor) -> Tensor:
+        gain = self.parameters.gain.view(-1, *[1] * (self.parameters.weight.ndim - 2))
+        return _RoundInput.apply(values * gain, self.parameters.zero_point)
+
+
+def _padded(layer: Any, values: Tensor) -> tuple[Tensor, list[int]]:
+    """Apply any padding that the kernel cannot, and return the padding that is left to it."""
+    pads = layer._reversed_padding_repeated_twice
+    if layer.padding_mode == "zeros" and pads[::2] == pads[1::2]:
+        return values, list(pads[::-2])
+    mode = "constant" if layer.padding_mode == "zeros" else layer.padding_mode
+    return F.pad(values, pads, mode=mode), [0] * len(layer.kernel_size)
+
+
+class _RoundInput(torch.autograd.Function):
+    @staticmethod
+    def forward(_: Any, values: Tensor, zero_point: int) -> Tensor:
+        return values.round().clamp(-zero_point, MAX_LEVEL - zero_point)
+
+    @staticmethod
+    def symbolic(graph: Any, values: Any, zero_point: int) -> Any:
+        level = torch.tensor(0, dtype=torch.int8) if zero_point == SYMMETRIC else torch.tensor(zero_point).byte()
+        scale, zero = graph.op("Constant", value_t=torch.tensor(1.0)), graph.op("Constant", value_t=level)
+        return graph.op("DequantizeLinear", graph.op("QuantizeLinear", values, scale, zero), scale, zero)
+
+
+class _Dequantize(torch.autograd.Function):
+    @staticmethod
+    def forward(_: Any, levels: Tensor, scale: Tensor, axis: int) -> Tensor:
+        return levels * scale.view(-1, *[1] * (levels.ndim - 1 - axis))
+
+    @staticmethod
+    def symbolic(graph: Any, levels: Any, scale: Any, axis: int) -> Any:
+        return graph.op("DequantizeLinear", levels, scale, axis_i=axis)

@@ -1,0 +1,207 @@
+"""Turn a loaded model, or a variant of it, into ONNX graphs: one for whole frames where possible, else parts."""
+
+import contextlib
+import functools
+import json
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+import torch
+import torch.nn.functional as F
+from jaxtyping import Float
+from torch import Tensor, nn
+
+from oasis.deploy.deployment import OPENVINO, Deployment, Graph
+from oasis.deploy.export import ExportError, agrees, check_graph, export_graph
+from oasis.deploy.parts import Part, export_parts, find_parts
+from oasis.deploy.runtime import Session
+from oasis.errors import UserError
+from oasis.model.spandrel import SpandrelNetwork
+from oasis.networks.base import SingleImage
+from oasis.networks.custom import CustomNetwork
+from oasis.networks.state import seeded
+from oasis.redundancy.network import Network, root_of, run
+
+MODEL_FILE, FLOAT_FILE, PARTS_FOLDER = "model.onnx", "model-float.onnx", "parts"
+PROBES = ((3, 37, 45), (2, 70, 35), (2, 32, 96))
+"""Frames, height and width. The first is traced, and is odd so that a model's own padding becomes part of the graph.
+
+Heights and widths still differ after rounding up to 32 or 64, as flow pyramids do.
+"""
+MAX_PARAMETERS = 200_000_000
+"""A larger model is not exported: its graphs would be two more copies of its weights."""
+_PROPERTY = "oasis.convention"
+_FREE_SIZE = {2: "height", 3: "width"}
+
+
+@dataclass(frozen=True)
+class ExportPlan:
+    """How the original exports; its variants follow the same plan.
+
+    Attributes:
+        whole: Whether one graph upscales a frame.
+        parts: Otherwise, the methods that run as graphs.
+        share: The share of the FLOPs that the graphs cover.
+        reason: Why there is no graph for a whole frame.
+    """
+
+    whole: bool = False
+    parts: Sequence[Part] = ()
+    share: float = 0.0
+    reason: str = ""
+
+    @classmethod
+    def from_json(cls, stored: Mapping[str, Any]) -> "ExportPlan":
+        """Rebuild a plan from `dataclasses.asdict`."""
+        return cls(**{**stored, "parts": [Part(**part) for part in stored["parts"]]})
+
+
+def plan_export(network: Network, model: nn.Module, *, with_parts: bool) -> ExportPlan:
+    """Find out how a float model on the CPU exports, by checking its graphs at several sizes and lengths."""
+    if network.count.stored_parameters > MAX_PARAMETERS:
+        return ExportPlan(reason=f"it has more than {MAX_PARAMETERS // 10**6} M parameters")
+    try:
+        check_graph(export_frame(model), [_frame_call(network, model, size) for size in PROBES])
+        return ExportPlan(whole=True, share=1.0)
+    except (RuntimeError, ValueError) as error:
+        reason = " ".join(str(error).split())[:160]
+    if not with_parts or not network.count.total:
+        return ExportPlan(reason=reason)
+    try:
+        shares = {name: flops / network.count.total for name, flops in network.flops.items()}
+        parts, share = find_parts(
+            root_of(model), shares, _probes(network, model), functools.partial(_environment, model)
+        )
+        plan = ExportPlan(parts=parts, share=share, reason=reason)
+        return plan if parts and _keeps_the_output(network, model, plan) else ExportPlan(reason=reason)
+    except (RuntimeError, ValueError):  # the model takes only certain sizes
+        return ExportPlan(reason=reason)
+
+
+def deploy(network: Network, model: nn.Module, plan: ExportPlan) -> Deployment:
+    """Export a variant, with its int8 layers if it has any.
+
+    Raises:
+        ExportError: If the variant cannot be traced.
+    """
+    if plan.whole:
+        return Deployment(OPENVINO, [frame_graph(model, export_frame(model))])
+    environment = functools.partial(_environment, model)
+    parts = export_parts(root_of(model), plan.parts, _probes(network, model), environment)
+    return Deployment(OPENVINO, [part_graph(model, part, content) for part, content in parts])
+
+
+def export_frame(model: nn.Module) -> bytes:
+    """Return the graph that upscales one frame: RGB in 0..1 at any size, with a window stacked as channels."""
+    window, restore = _frame_function(model)
+    example = torch.full((1, 3 * window, *PROBES[0][1:]), 0.5)
+    convention = model.convention.declared() if isinstance(model, CustomNetwork) else {}
+    properties = {
+        name: convention[name] for name in ("window", "window_target", "window_padding") if name in convention
+    }
+    metadata = {_PROPERTY: json.dumps({"scale": model.scale, **properties})}
+    outputs = {"output": {dim: f"output_{name}" for dim, name in _FREE_SIZE.items()}}
+    with seeded(), _environment(model):
+        return export_graph(restore, model, [example], {"input": _FREE_SIZE}, outputs, metadata)
+
+
+def export_clip(model: nn.Module, example: Float[Tensor, "1 t 3 h w"]) -> bytes:
+    """Return the graph that upscales clips of exactly the example's length and size, RGB in 0..1."""
+
+    def restore(clip: Tensor) -> Tensor:
+        return (model(clip.transpose(1, 2) * 2 - 1).transpose(1, 2) + 1) / 2
+
+    with seeded():
+        return export_graph(
+            restore, model, [example], {"input": {}}, {"output": {}}, {_PROPERTY: json.dumps({"scale": model.scale})}
+        )
+
+
+def check_destination(path: Path) -> None:
+    """Raise UserError unless a path is a new ONNX file, or one that OASIS exported."""
+    if path.suffix.lower() != ".onnx" or path.is_dir():
+        raise UserError(f"cannot export to {path}; name a file that ends in .onnx")
+    if path.exists() and _PROPERTY.encode() not in path.read_bytes()[-4096:]:  # properties end the file
+        raise UserError(f"{path} exists and was not exported by OASIS; name another file")
+
+
+def frame_graph(model: nn.Module, content: bytes) -> Graph:
+    """Return `export_frame`'s file as what stands in for the model's computation of a frame."""
+    if isinstance(model, SingleImage):
+        return Graph(MODEL_FILE, content, "network", "forward", functools.partial(_run_on_image, model.white))
+    return Graph(MODEL_FILE, content, "", "_restore", _run_on_window)
+
+
+def part_graph(model: nn.Module, part: Part, content: bytes) -> Graph:
+    """Return the file of a part as what stands in for its method."""
+    prefix = next(name for name, module in model.named_modules() if module is root_of(model))
+    return Graph(f"{PARTS_FOLDER}/{part.name}.onnx", content, f"{prefix}.{part.module}".strip("."), part.method, part)
+
+
+def _run_on_image(white: float, session: Session, args: Sequence[Any], _: Any) -> Tensor | None:
+    return session(args[0] / white)[0].mul_(white) if len(args) == 1 and len(args[0]) == 1 else None
+
+
+def _run_on_window(session: Session, args: Sequence[Any], _: Any) -> Tensor:
+    return session(args[0].flatten(0, 1)[None])[0]
+
+
+def _frame_call(network: Network, model: nn.Module, size: tuple[int, int, int]) -> tuple[list[Tensor], list[Tensor]]:
+    """Return an input of `export_frame`'s graph, and the output that the model itself gives for it."""
+    window, _ = _frame_function(model)
+    clip = _probe(network, (window, *size[1:]))
+    target = model.convention.target_index if isinstance(model, CustomNetwork) else 0
+    return [(clip.transpose(1, 2).flatten(1, 2) + 1) / 2], [(run(model, clip)[:, :, target] + 1) / 2]
+
+
+def _frame_function(model: Any) -> tuple[int, Callable[[Tensor], Tensor]]:
+    """Return the frames in a model's window, and the function from them, stacked as channels, to one output frame."""
+    if isinstance(model, SingleImage):
+        white = model.white
+        if isinstance(model.network, SpandrelNetwork):
+            return 1, functools.partial(_call_spandrel, model.network.call)
+        return 1, model.network if white == 1 else lambda image: model.network(image * white) / white
+    if not isinstance(model, CustomNetwork) or model.convention.takes_clips:
+        raise ExportError("it takes whole clips")
+    if model.convention.stateful:
+        raise ExportError("it keeps state between frames")
+    window = model.convention.window or 1
+    return window, lambda stack: model._restore(stack.reshape(window, 3, *stack.shape[2:]) if window > 1 else stack, 1)
+
+
+def _call_spandrel(descriptor: Any, image: Tensor) -> Tensor:
+    """Call a spandrel model. Its own padding branches on the size, so a trace of it would hold for one size only."""
+    sizes, rules = image.shape[2:], descriptor.size_requirements
+    if rules.multiple_of > 1 or rules.square:
+        padded = [torch.as_tensor(side).clamp(min=rules.minimum) for side in sizes]
+        padded = [(side + rules.multiple_of - 1) // rules.multiple_of * rules.multiple_of for side in padded]
+        for dim, side in enumerate([torch.maximum(*padded)] * 2 if rules.square else padded):
+            last, positions = sizes[dim] - 1, torch.arange(side)
+            image = image.index_select(dim + 2, (last - (positions - last).abs()).clamp(min=0))  # reflects
+    output = descriptor._call_fn(descriptor.model, image).clamp(0, 1)
+    return output[..., : descriptor.scale * sizes[0], : descriptor.scale * sizes[1]]
+
+
+def _environment(model: nn.Module) -> contextlib.AbstractContextManager[None]:
+    return model.running() if isinstance(model, CustomNetwork) else contextlib.nullcontext()
+
+
+def _probe(network: Network, size: tuple[int, int, int]) -> Float[Tensor, "1 3 t h w"]:
+    """Return a clip of some size, whose frames differ even if the calibration clips have only one."""
+    frames, height, width = size
+    scene = F.interpolate(network.example[0, :, :1].transpose(0, 1).cpu(), (height, width + frames), mode="bilinear")
+    return torch.stack([scene[..., shift : shift + width] for shift in range(frames)], dim=2)
+
+
+def _probes(network: Network, model: nn.Module) -> list[Callable[[], Tensor]]:
+    return [functools.partial(run, model, _probe(network, size)) for size in PROBES]
+
+
+def _keeps_the_output(network: Network, model: nn.Module, plan: ExportPlan) -> bool:
+    """Return whether the parts work together: a graph lacks the side effects of its method."""
+    probe = _probes(network, model)[1]  # not the size that was traced
+    expected = probe()
+    with deploy(network, model, plan).installed(model):
+        return agrees(probe(), expected)

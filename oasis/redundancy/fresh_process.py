@@ -1,0 +1,73 @@
+"""Run a reduced folder in a new Python process, which shows that the folder holds all that the model needs."""
+
+import os
+import subprocess
+import sys
+import tempfile
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+
+import torch
+from safetensors.torch import load_file, save_file
+from torch import nn
+
+import oasis
+from oasis import video
+from oasis.redundancy.network import run
+from oasis.redundancy.samples import Frames, Sample
+from oasis.runs.precision import exact_float32
+from oasis.runs.user_code import describe_error
+from oasis.upscale.network import load_network
+
+
+def upscale_in_new_process(folder: Path, clips: Sequence[Frames], device: str) -> Iterator[Frames]:
+    """Load a model as `oasis upscale` does, and yield its output for each clip.
+
+    Raises:
+        RuntimeError: If the model cannot be loaded or run.
+    """
+    with tempfile.TemporaryDirectory(prefix="oasis-") as exchange:
+        save_file({str(number): lq.contiguous().clone() for number, lq in enumerate(clips)}, Path(exchange, "lq"))
+        arguments = [str(folder.resolve()), exchange, device, str(torch.get_num_threads())]
+        # The same OASIS as here, and not a module of the working directory that has the name of a dependency.
+        path = os.pathsep.join(filter(None, (os.environ.get("PYTHONPATH"), str(Path(oasis.__file__).parents[1]))))
+        done = subprocess.run(
+            [sys.executable, "-m", __name__, *arguments],
+            env=os.environ | {"PYTHONPATH": path, "PYTHONSAFEPATH": "1"},
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            text=True,
+            errors="replace",
+        )
+        if done.returncode:
+            lines = done.stderr.strip().splitlines() if done.returncode > 0 else []
+            raise RuntimeError(lines[-1][:300] if lines else "its process was killed, probably for lack of memory")
+        for number in range(len(clips)):
+            yield load_file(Path(exchange, str(number)))["frames"]
+
+
+@exact_float32()
+def upscale(model: nn.Module, lq: Frames, device: str) -> Frames:
+    """Return a model's output for a whole clip, as it would be saved.
+
+    Raises:
+        RuntimeError: If the output is not finite.
+    """
+    output = run(model, Sample("", lq, None).input(device).to(getattr(model, "dtype", torch.float32)))
+    if not output.isfinite().all():
+        raise RuntimeError("its output contains NaN or infinity")
+    return torch.stack([video.from_network(frame).cpu() for frame in output[0].unbind(1)])
+
+
+def _main(folder: str, exchange: str, device: str, threads: str) -> None:
+    torch.set_num_threads(int(threads))
+    try:
+        model = load_network(folder, device).model
+        for name, lq in load_file(Path(exchange, "lq")).items():
+            save_file({"frames": upscale(model, lq, device).contiguous()}, Path(exchange, name))
+    except Exception as error:  # the user's code may raise anything; the parent reports it
+        sys.exit(describe_error(error))
+
+
+if __name__ == "__main__":
+    _main(*sys.argv[1:])

@@ -1,0 +1,231 @@
+"""Choose how far to quantise and prune, from the calibration clips and from smooth footage.
+
+The axes share one budget, because importance is the same quantity for all of them. Their errors are nearly independent,
+so a combination uses about the sum of what its parts use of the tolerance, and need not be built to be ruled out.
+"""
+
+import bisect
+import itertools
+import json
+import math
+from collections import Counter
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import asdict, dataclass, replace
+from functools import cached_property
+
+import torch
+from torch import nn
+
+from oasis import runs
+from oasis.deploy.quantization import always_gains
+from oasis.redundancy import content, quality, static_int8
+from oasis.redundancy.axes.precision import HALF_TYPES, STATIC_INT8
+from oasis.redundancy.axis import Cut, Plan, Step, Variant, merge_cuts
+from oasis.redundancy.execution import Judge, Result
+from oasis.redundancy.network import Network, run
+from oasis.redundancy.options import Tolerance
+from oasis.redundancy.results import mean_scores
+from oasis.redundancy.samples import Sample
+
+PRUNING_SHARES = (0.04, 0.06, 0.08, 0.1, 0.125, 0.15, 0.18, 0.22, 0.26, 0.3, 0.36, 0.43, 0.5, 0.6, 0.7)
+"""Shares of the model's FLOPs that combinations try to remove."""
+INT8_SHARES = (1.0, 0.99, 0.97, 0.94, 0.9, 0.85, 0.8, 0.7, 0.6, 0.45, 0.3)
+"""Shares of the quantisable FLOPs that they try to run in int8."""
+TRADED_LEVELS = 3
+"""Levels of int8 that are tried from the strongest acceptable one: a milder one leaves more to pruning."""
+MIN_OPTIONAL_SHARE = 0.05
+"""Linear, transposed and depthwise layers are tried in int8 if they have at least this share of the FLOPs."""
+FLOAT32, INT8, INT8_EVERYWHERE = "float32", "int8", "int8, also in linear, transposed and depthwise layers"
+_WORDS = {"channels": "removed", "blocks": "removed", "heads": "restricted"}
+
+
+@dataclass(frozen=True)
+class Change:
+    """A level of pruning or of precision, and the share of the lossless time that it is expected to leave."""
+
+    steps: tuple[Step, ...] = ()
+    description: str = ""
+    time: float = 1.0
+
+
+@dataclass(frozen=True)
+class Proposal:
+    """A precision and a pruning, with the share of the tolerance that they use together on the calibration clips."""
+
+    family: str
+    precision: Change
+    pruning: Change
+    used: float
+    finetune: int = 0
+
+    @property
+    def variant(self) -> Variant:
+        """The combination as a variant."""
+        words = [self.pruning.description, f"{self.finetune} steps of distillation" * bool(self.finetune)]
+        description = ", ".join(filter(None, [*words, self.precision.description])) or "unchanged"
+        return _as_variant(self.pruning.steps + self.precision.steps, description)
+
+    @property
+    def expected_time(self) -> float:
+        """An optimistic estimate of its share of the lossless time. It only decides what is worth timing."""
+        return self.precision.time * self.pruning.time
+
+
+@dataclass
+class Search:
+    """Proposes combinations. Every evaluation is cached in `store`, so another tolerance reuses them.
+
+    Attributes:
+        held_out: Says how clips are scored; its own clips are not used here.
+        build: Returns the model of a variant after some steps of distillation.
+    """
+
+    network: Network
+    plans: Mapping[str, Plan]
+    held_out: Judge
+    store: runs.Store
+    build: Callable[[Variant, int], nn.Module]
+
+    def families(self, *, with_int8: bool) -> dict[str, list[Change]]:
+        """Return the levels of each precision that has kernels here, from the strongest to the mildest."""
+        plan, families = self.plans.get("precision", Plan()), {}
+        if with_int8:
+            core = [cut for cut in plan.cuts if always_gains(self.network.root.get_submodule(min(cut.units)))]
+            families[INT8] = self._int8_levels(core, len(plan.cuts))
+            if sum(cut.flops for cut in plan.cuts if cut not in core) >= MIN_OPTIONAL_SHARE * self.network.count.total:
+                families[INT8_EVERYWHERE] = self._int8_levels(plan.cuts, len(plan.cuts))
+        is_float32 = getattr(self.network.model, "dtype", None) == torch.float32
+        for variant in itertools.chain(*plan.batches):
+            if variant.name in HALF_TYPES and variant.execution == "real" and is_float32:
+                families[variant.name] = [Change(variant.steps, variant.name, 0.4)]
+        return {name: levels for name, levels in families.items() if levels} | {FLOAT32: [Change()]}
+
+    def propose(
+        self,
+        family: str,
+        levels: Sequence[Change],
+        axes: Sequence[str],
+        tolerance: Tolerance,
+        target: float,
+        finetune: int,
+    ) -> list[Proposal]:
+        """Return the strongest level of a precision that uses less than `target`, and its best mix with pruning."""
+
+        def combine(precision: Change, pruning: Change, steps: int = 0) -> Proposal:
+            used = Counter(self._used(precision, tolerance, 0)) + Counter(self._used(pruning, tolerance, steps))
+            return Proposal(family, precision, pruning, max(used.values(), default=0.0), steps)
+
+        first = bisect.bisect_left(levels, True, key=lambda level: combine(level, Change()).used < target)
+        if first == len(levels):
+            return []
+        ladder, mixes = self._pruning_levels(axes), []
+        for precision in levels[first : first + TRADED_LEVELS] if ladder else ():
+            # Only a pruning that beats the best mix so far is worth evaluating.
+            bound = min((mix.expected_time for mix in mixes), default=levels[first].time)
+            useful = [pruning for pruning in ladder if precision.time * pruning.time < bound]
+            reach = _count_while(useful, lambda pruning, precision=precision: combine(precision, pruning).used < target)  # type: ignore[misc]
+            mixes += [combine(precision, pruning) for pruning in useful[:reach][-1:]]
+            if finetune and precision is levels[first]:
+                distilled = (combine(precision, pruning, finetune) for pruning in reversed(useful[reach : reach + 3]))
+                mixes += itertools.islice((mix for mix in distilled if mix.used < target), 1)
+        unpruned = [combine(levels[first], Change())] if levels[first].steps else []
+        return unpruned + sorted(mixes, key=lambda mix: mix.expected_time)[:1]
+
+    def _int8_levels(self, cuts: Sequence[Cut], total_layers: int) -> list[Change]:
+        quantized = list(itertools.accumulate(cut.flops for cut in cuts))
+        counts = {bisect.bisect_right(quantized, share * quantized[-1]) for share in INT8_SHARES} if cuts else set()
+        has_vnni = torch.cpu._is_vnni_supported() or not torch.cpu._is_avx2_supported()
+        saving = (0.75 if has_vnni else 0.5) / max(self.network.count.total, 1)
+        return [
+            Change(
+                (Step("precision", merge_cuts(cuts[:count]), STATIC_INT8),),
+                f"{count} of {total_layers} layers in int8",
+                1 - saving * quantized[count - 1],
+            )
+            for count in sorted(counts - {0}, reverse=True)
+        ]
+
+    def _pruning_levels(self, axes: Sequence[str]) -> list[Change]:
+        """Return the cheapest cuts of some axes together, for each of `PRUNING_SHARES`."""
+        cuts = [(axis, cut) for axis in axes if axis in _WORDS for cut in self.plans[axis].cuts]
+        cuts.sort(key=lambda pair: pair[1].error_per_flop)
+        saved, total = list(itertools.accumulate(cut.flops for _, cut in cuts)), max(self.network.count.total, 1)
+        counts = {min(len(cuts), bisect.bisect_left(saved, share * total) + 1) for share in PRUNING_SHARES}
+        # A cheap cut must not be hidden behind a large one that follows it.
+        counts |= {
+            count
+            for count in range(1, len(cuts))
+            if cuts[count][1].flops > PRUNING_SHARES[0] * total and saved[count - 1] > 0.02 * total
+        }
+        return [
+            _pruning(cuts[:count], self.plans, max(0.05, 1 - saved[count - 1] / total))
+            for count in sorted(counts - {0})
+        ]
+
+    def _used(self, change: Change, tolerance: Tolerance, finetune: int) -> dict[tuple[str, str], float]:
+        """Return the share of each limit that a change uses, by group of clips and limit."""
+        if not change.steps:
+            return {}
+        variant = replace(_as_variant(change.steps, change.description), flops_ratio=1.0)
+
+        def evaluate() -> dict[str, Result]:
+            try:
+                model = self.build(variant, finetune)
+            except (RuntimeError, MemoryError) as error:
+                return {"failed": {"error": str(error)}}
+            return {group: judge.score(self.network, variant, model) for group, judge in self._judges.items()}
+
+        used = {}
+        for group, result in self.store.record(f"search-{key_of(variant, finetune)}", evaluate).items():
+            if "error" in result:
+                return {(group, "error"): math.inf}
+            used |= {
+                (group, name): share
+                for name, share in quality.tolerance_used(mean_scores(result["clips"]), tolerance).items()
+            }
+        return used
+
+    @cached_property
+    def _judges(self) -> dict[str, Judge]:
+        smooth = content.smooth_samples("train", static_int8.generated_cropping(self.network))
+        judges = {"calibration": self._judge(self.network.calibration), "smooth": self._judge(smooth)}
+        return {group: judge for group, judge in judges.items() if judge.samples}
+
+    def _judge(self, clips: Sequence[Sample]) -> Judge:
+        if self.held_out.samples[0].gt is None:  # these clips have ground truth, but the user's criterion counts
+            clips = [replace(clip, gt=None) for clip in clips]
+        outputs = [(clip, run(self.network.model, clip.input(self.network.options.device)).cpu()) for clip in clips]
+        finite = [(clip, output) for clip, output in outputs if output.isfinite().all()]
+        return replace(self.held_out, samples=[clip for clip, _ in finite], outputs=[output for _, output in finite])
+
+
+def _count_while(levels: Sequence[Change], passes: Callable[[Change], bool]) -> int:
+    """Return how many of the first levels pass. The mildest is tried first, because often even that one fails."""
+    if not levels or not passes(levels[0]):
+        return 0
+    return bisect.bisect_left(levels, True, 1, key=lambda level: not passes(level))
+
+
+def _pruning(cuts: Sequence[tuple[str, Cut]], plans: Mapping[str, Plan], time: float) -> Change:
+    blocks = tuple(f"{name}." for axis, cut in cuts if axis == "blocks" for name in cut.units)
+    # What lies inside a removed block goes with it.
+    cuts = [(axis, cut) for axis, cut in cuts if not all(key.startswith(blocks) for key in cut.units)]
+    by_axis = {axis: own for axis in _WORDS if (own := [cut for name, cut in cuts if name == axis])}
+    steps = tuple(Step(axis, merge_cuts(own), plans[axis].settings) for axis, own in by_axis.items())
+    return Change(
+        steps, ", ".join(_counted(sum(cut.count for cut in own), axis) for axis, own in by_axis.items()), time
+    )
+
+
+def _counted(count: int, axis: str) -> str:
+    return f"{count} {axis if count > 1 else axis.removesuffix('s')} {_WORDS[axis]}"
+
+
+def _as_variant(steps: Sequence[Step], description: str) -> Variant:
+    return Variant(axis="combined", name="combined", level=0, description=description, steps=tuple(steps))
+
+
+def key_of(variant: Variant, finetune: int = 0) -> str:
+    """Return what identifies a model in the cache. Variants with the same steps share it, and so their figures."""
+    steps = json.dumps([asdict(step) for step in variant.steps], sort_keys=True)
+    return runs.hash_of_values(steps=steps, finetune=finetune)[:16]

@@ -1,0 +1,94 @@
+"""Calibrate the int8 parameters of a network's layers, and attach them to a variant."""
+
+import functools
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import replace
+from weakref import WeakKeyDictionary
+
+import torch
+from torch import nn
+
+from oasis.deploy import quantization
+from oasis.deploy.calibration import Pass, collect_statistics
+from oasis.deploy.quantization import Int8Forward, Int8Parameters
+from oasis.redundancy import content, quality
+from oasis.redundancy.network import Network, root_of, run
+from oasis.redundancy.samples import Cropping, Sample
+
+TYPICAL_PSNR, MAX_PSNR = 30.0, 45.0
+"""The PSNR that is assumed for a clip without ground truth, and beyond which a clip gets no more weight."""
+GENERATED_FRAMES = 3
+_clips = WeakKeyDictionary[Network, list[tuple[Sample, float]]]()
+_of_original = WeakKeyDictionary[Network, dict[str, Int8Parameters]]()
+
+
+def generated_cropping(network: Network) -> Cropping:
+    """Return the size, length and degradation of the generated clips that calibrate."""
+    frames, height, width = network.example.shape[2:]
+    return Cropping(
+        frames=min(frames, GENERATED_FRAMES),
+        crop=(height, width),
+        scale=int(network.model.scale),  # type: ignore[arg-type]
+        max_clips=network.options.max_clips,
+        degradation=network.options.degradation or "bicubic",
+    )
+
+
+def parameters_of_original(network: Network) -> Mapping[str, Int8Parameters]:
+    """Return the int8 parameters of all layers of the original that can be quantised; they are cached."""
+    if network not in _of_original:
+        modules = network.root.named_modules()
+        names = [name for name, layer in modules if isinstance(layer, quantization.LAYERS) and network.selects(name)]
+        _of_original[network] = _calibrate(network, network.model, names)
+    return _of_original[network]
+
+
+def attach_int8(network: Network, model: nn.Module, names: Iterable[str]) -> None:
+    """Make layers of a variant compute in int8, in place. A pruned variant is calibrated again."""
+    names = list(names)
+    parameters = (
+        parameters_of_original(network) if _is_copy(model, network.model) else _calibrate(network, model, names)
+    )
+    for name in parameters.keys() & names:
+        layer = root_of(model).get_submodule(name)
+        vars(layer)["forward"] = Int8Forward(layer, parameters[name])
+
+
+def detach_int8(model: nn.Module) -> None:
+    """Let all layers compute in floating point again, in place."""
+    for layer in model.modules():
+        if isinstance(vars(layer).get("forward"), Int8Forward):
+            del vars(layer)["forward"]
+
+
+def _is_copy(model: nn.Module, original: nn.Module) -> bool:
+    state, expected = (dict(module.named_parameters()) for module in (model, original))
+    return state.keys() == expected.keys() and all(torch.equal(state[name], expected[name]) for name in state)
+
+
+def _calibrate(network: Network, model: nn.Module, names: Sequence[str]) -> dict[str, Int8Parameters]:
+    modules = dict(root_of(model).named_modules())  # some layers may have gone with a removed block
+    layers = {name: modules[name] for name in names if name in modules and not quantization.exclusion(modules[name])}
+    passes = [
+        Pass(functools.partial(run, model, sample.input(network.options.device)), len(sample.lq), weight)
+        for sample, weight in (_weighted_clips(network) if layers else ())
+    ]
+    statistics = collect_statistics(layers, passes)
+    return {name: quantization.quantize(layers[name], statistics.pop(name)) for name in list(statistics)}
+
+
+def _weighted_clips(network: Network) -> list[tuple[Sample, float]]:
+    """Return the calibration clips, with smooth and drawn ones, and the weight of each.
+
+    The loss in decibels is the added error divided by the original's own, so the weight is the inverse of that.
+    """
+    if network not in _clips:
+        cropping = generated_cropping(network)
+        drawn = content.drawn_samples("train", replace(cropping, frames=min(cropping.frames, 2)))
+        _clips[network] = []
+        for sample in (*network.calibration, *content.smooth_samples("train", cropping), *drawn):
+            output = run(network.model, sample.input(network.options.device))
+            if output.isfinite().all():
+                psnr = quality.scores(quality.to_frames(output), sample.gt, None).get("psnr", TYPICAL_PSNR)
+                _clips[network].append((sample, 10 ** ((min(psnr, MAX_PSNR) - TYPICAL_PSNR) / 10)))
+    return _clips[network]

@@ -1,0 +1,150 @@
+"""What a reduced model is, how fast it is and how it was verified, in sentences."""
+
+import math
+import statistics
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+from oasis.deploy import runtime
+from oasis.deploy.deployment import EAGER, OPENVINO
+from oasis.redundancy import exporting
+from oasis.redundancy.axes.precision import is_static_int8
+from oasis.redundancy.reduction import Candidate, Reducer, Reduction
+from oasis.redundancy.results import TIMES, mean_scores, median_with_interval
+from oasis.redundancy.timing import Timer
+from oasis.redundancy.verification import DRAWN, HELD_OUT, SMOOTH, rows_of
+
+MAX_NAMED_LAYERS = 4
+
+
+def describe_reduction(reduction: Reduction, reducer: Reducer) -> dict[str, str]:
+    """Return the lines on the lossless baseline and on the reduced model, by their labels."""
+    best, timer = reduction.best, reducer.timer
+    lines = {"lossless": _describe_baseline(timer, best)}
+    if best is None:
+        lines["reduced"] = "none; nothing within the tolerance is faster than the original as it is"
+    else:
+        lines["reduced"] = _describe_model(best, reducer)
+        where = "in this process" if reducer.loaded.spec is None else "loaded from its folder in a new process"
+        notes = {HELD_OUT: where, SMOOTH: "", DRAWN: "with subtitles; reported, not required"}
+        for (group, note), label in zip(notes.items(), ("verified", "smooth", "drawn"), strict=True):
+            if rows := rows_of(best.verification, group):
+                lines[label] = "; ".join(filter(None, (_describe_scores(rows), _describe_clips(rows, group), note)))
+    if reduction.rejected:
+        lines["rejected"] = "; ".join(f"{model.variant.description} {reason}" for model, reason in reduction.rejected)
+    return lines | {"export": _describe_export(timer, best)}
+
+
+def measurements(best: Candidate, timer: Timer) -> dict[str, Any]:
+    """Return how a reduced model was timed, and its mean and worst scores on each group of clips, as JSON values."""
+    verified = {
+        group: mean_scores(rows)
+        | {
+            "worst_psnr_change": min(row["psnr_change"] for row in rows),
+            "clips": {row["clip"]: row["size"] for row in rows},
+        }
+        for group in (HELD_OUT, SMOOTH, DRAWN)
+        if (rows := rows_of(best.verification, group))
+    }
+    versions = {"openvino": runtime.version()} if OPENVINO in (best.mode, timer.baseline["mode"]) else {}
+    timed = {"size": best.result["timing"]["size"], "threads": timer.threads, "tf32": False, **versions}
+    return {"runtime": best.mode, "lossless": timer.baseline["mode"], "timed": timed, "verified": verified}
+
+
+def _describe_baseline(timer: Timer, best: Candidate | None) -> str:
+    """Return the speed of the lossless baseline; from the reduced model's own rounds, so that the figures agree."""
+    fastest, timing = timer.baseline["mode"], best.result["timing"] if best else {}
+    others = [mode for mode in timer.baseline["seconds"] if mode not in (EAGER, fastest)]
+    if fastest == EAGER:
+        return f"eager PyTorch is the fastest way to run the original{''.join(f', {mode} is no faster' for mode in others)}"
+    ratios = [eager / lossless for eager, lossless in zip(*map(timing.get, TIMES), strict=True)] if timing else None
+    speed = 1 / statistics.median(ratios or timer.baseline_ratios(fastest))
+    beside = "".join(f"; {mode} is slower" for mode in others)
+    return f"the unchanged network in {fastest} is {speed:.2f}x as fast as in eager PyTorch{beside}"
+
+
+def _describe_model(best: Candidate, reducer: Reducer) -> str:
+    timer, timing = reducer.timer, best.result["timing"]
+    frames, height, width = timing["size"]
+    hardware = (
+        f"{timer.threads} thread{'s' * (timer.threads > 1)}" if reducer.network.options.device == "cpu" else "CUDA"
+    )
+    workload = f"timed on {frames} frame{'s' * (frames > 1)} of {height}x{width} LQ pixels with {hardware}"
+    if not best.variant.steps:
+        return f"no change within the tolerance beats the lossless baseline, so this is the unchanged network in {best.mode}; {workload}"
+    to_eager, to_lossless = (_describe_speed(timing[name]) for name in TIMES)
+    flops = f" ({100 * (1 - ratio):.0f} % fewer FLOPs)" if (ratio := best.result["flops_ratio"]) < 0.995 else ""
+    return (
+        f"{best.variant.description}{flops}, in {best.mode}: {to_eager} as fast as eager PyTorch, {to_lossless} as fast "
+        f"as the lossless baseline; {workload}{_describe_float_layers(best, reducer)}"
+    )
+
+
+def _describe_speed(ratios: Sequence[float]) -> str:
+    median, low, high = median_with_interval(ratios)
+    return f"{1 / median:.2f}x ({1 / high:.2f} to {1 / low:.2f})"
+
+
+def _describe_float_layers(best: Candidate, reducer: Reducer) -> str:
+    """Name the layers that could run in int8 but do not, most sensitive first."""
+    step = next(filter(is_static_int8, best.variant.steps), None)
+    if step is None:
+        return ""
+    cuts = reducer.plans["precision"].cuts
+    last = max(index for index, cut in enumerate(cuts) if min(cut.units) in step.units)
+    groups = {
+        "too sensitive for int8": [min(cut.units) for cut in reversed(cuts[last + 1 :])],
+        "no faster in int8 on this CPU": [min(cut.units) for cut in cuts[:last] if min(cut.units) not in step.units],
+    }
+    return "".join(f"; {reason}: {_some(names)}" for reason, names in groups.items() if names)
+
+
+def _some(names: Sequence[str]) -> str:
+    more = len(names) - MAX_NAMED_LAYERS
+    return ", ".join(names[:MAX_NAMED_LAYERS]) + (f" and {more} more" if more > 0 else "")
+
+
+def _describe_scores(rows: Sequence[Mapping[str, Any]]) -> str:
+    means = mean_scores(rows)
+    has_gt = not math.isnan(means["psnr_change"])
+    name, form, unit = (
+        ("psnr_change", "+.2f", "dB PSNR-Y") if has_gt else ("psnr_to_original", ".1f", "dB to the original")
+    )
+    parts = [f"{means[name]:{form}} {unit}"]
+    if not math.isnan(means[f"{name}_low"]):
+        worst = min(rows, key=lambda row: row[name])
+        interval = f"95 % CI {means[f'{name}_low']:{form}} to {means[f'{name}_high']:{form}}"
+        parts[0] += f" ({interval}; worst {worst[name]:{form}} on {worst['clip']})"
+    if not math.isnan(means["lpips_change"]):
+        parts.append(f"LPIPS {means['lpips_change']:+.3f}")
+    if not math.isnan(means["flicker_change"]):
+        parts.append(f"flicker {100 * means['flicker_change']:+.1f} %")
+    return ", ".join([*parts, *([f"{means['psnr_to_original']:.1f} dB to the original"] if has_gt else [])])
+
+
+def _describe_clips(rows: Sequence[Mapping[str, Any]], group: str) -> str:
+    lengths = sorted({row["size"][0] for row in rows})
+    length = str(lengths[0]) if len(lengths) == 1 else f"{lengths[0]} to {lengths[-1]}"
+    _, height, width = max((row["size"] for row in rows), key=lambda size: size[1] * size[2])
+    clips = f"{len(rows)} {'held-out' if group == HELD_OUT else 'generated'} clip{'s' * (len(rows) > 1)}"
+    if group != HELD_OUT:
+        return f"{clips} of {length} frames at {height}x{width}"
+    if all(row["whole"] for row in rows):
+        return f"{clips} of {length} whole frames, up to {height}x{width}"
+    return f"{clips} of {length} frames, cropped to {height}x{width} to fit --budget or memory"
+
+
+def _describe_export(timer: Timer, best: Candidate | None) -> str:
+    plan = timer.export_plan
+    if plan.whole and best is not None:
+        if not any(map(is_static_int8, best.variant.steps)):
+            return f"{exporting.MODEL_FILE} and {exporting.FLOAT_FILE} are the same float32 graph, for any ONNX runtime"
+        return f"{exporting.MODEL_FILE} is for OpenVINO on a CPU; {exporting.FLOAT_FILE} has no int8, for GPU runtimes"
+    if plan.whole:
+        return "no file was written"
+    text = f"no {exporting.MODEL_FILE}, because the network does not export in one piece ({plan.reason})"
+    if best is not None and best.mode == OPENVINO:
+        parts = _some([part.name for part in plan.parts])
+        return f"{text}; {100 * plan.share:.0f} % of its FLOPs run in OpenVINO ({parts}), and the rest in PyTorch"
+    is_fallback = timer.network.options.runtime == "openvino" and not plan.share
+    return f"{text}; it runs in PyTorch, without int8" if is_fallback else text

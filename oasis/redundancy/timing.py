@@ -1,0 +1,225 @@
+"""Time variants as they will be run: in their runtime, on whole frames, in turns with the original."""
+
+import functools
+import math
+import statistics
+from collections.abc import Callable, Mapping
+from dataclasses import asdict, dataclass
+from functools import cached_property
+from typing import Any
+
+import torch
+from jaxtyping import Float
+from torch import Tensor, nn
+
+from oasis import runs
+from oasis.deploy import runtime
+from oasis.deploy.deployment import CHANNELS_LAST, EAGER, OPENVINO, Deployment
+from oasis.deploy.export import agrees
+from oasis.networks.base import SingleImage
+from oasis.networks.custom import CustomNetwork
+from oasis.networks.state import seeded
+from oasis.redundancy import execution, exporting
+from oasis.redundancy.axes.precision import is_static_int8
+from oasis.redundancy.axis import Variant
+from oasis.redundancy.exporting import ExportPlan
+from oasis.redundancy.network import Network, run
+from oasis.redundancy.options import MIN_SIDE, Workload
+from oasis.runs.timing.rounds import TOTAL, measure
+
+MIN_ROUNDS, MAX_ROUNDS, MAX_FINAL_ROUNDS = 3, 7, 15
+"""Rounds are added while they take less than a hundredth of the budget, or a twentieth for the reduced model."""
+TIE = 1.03
+"""OpenVINO is the lossless baseline unless it takes longer than PyTorch by more than this: it gives a portable file."""
+Timing = dict[str, list[float]]
+"""For each of `results.TIMES`, a ratio for every round."""
+
+
+@dataclass(frozen=True)
+class Runnable:
+    """A model with the way in which it runs."""
+
+    model: nn.Module
+    deployment: Deployment
+
+
+class Timer:
+    """Finds the fastest lossless way to run the original, and times variants against it. Results are cached.
+
+    Args:
+        network: The original.
+        store: The cache.
+        workload: The frame size and the budget.
+        frame_size: The size of the held-out clips.
+    """
+
+    def __init__(self, network: Network, store: runs.Store, workload: Workload, frame_size: tuple[int, int]) -> None:
+        self.network, self.store, self.workload, self.frame_size = network, store, workload, frame_size
+        self.threads = torch.get_num_threads()
+        self.key = runs.hash_of_values(**asdict(workload), frame_size=frame_size, threads=self.threads)[:8]
+
+    @cached_property
+    def export_plan(self) -> ExportPlan:
+        """How the original exports to ONNX."""
+
+        def plan() -> dict[str, Any]:
+            if reason := runtime.unavailable_reason():
+                return asdict(ExportPlan(reason=reason))
+            on_cpu = self.network.model if self.network.options.device == "cpu" else self.network.copy().cpu()
+            with_parts = self.network.options.runtime == "openvino"
+            return asdict(exporting.plan_export(self.network, on_cpu, with_parts=with_parts))
+
+        return ExportPlan.from_json(self.store.record("export", plan))
+
+    @property
+    def has_openvino(self) -> bool:
+        """Whether variants can run in OpenVINO, and so in int8."""
+        return self.network.options.runtime == "openvino" and self.export_plan.share > 0
+
+    @cached_property
+    def baseline(self) -> Mapping[str, Any]:
+        """`mode`: the fastest lossless one; `seconds`: those of every lossless mode, by round; `size`: what was timed."""
+        return self.store.record(f"baseline-{self.key}", self._measure_baseline)
+
+    @property
+    def seconds_per_pixel(self) -> float:
+        """The time of the original in eager PyTorch for one LQ pixel of one frame."""
+        return float(statistics.median(self.baseline["seconds"][EAGER]) / math.prod(self.baseline["size"]))
+
+    def baseline_ratios(self, mode: str) -> list[float]:
+        """Return the time of the original in a mode as a share of that in eager PyTorch, for every round."""
+        return _ratios(self.baseline["seconds"][mode], self.baseline["seconds"][EAGER])
+
+    @cached_property
+    def lossless(self) -> Deployment:
+        """The fastest lossless deployment of the original."""
+        return self._deployment(self.network.model, self.baseline["mode"])
+
+    def deploy(self, variant: Variant, model: nn.Module) -> Deployment:
+        """Return how a variant runs: int8 in OpenVINO, 16-bit types and hooks in PyTorch, the rest as the baseline."""
+        mode = self.baseline["mode"]
+        if any(map(is_static_int8, variant.steps)):
+            mode = OPENVINO
+        elif variant.execution == "hooked":
+            mode = EAGER
+        elif mode == OPENVINO and any(step.axis == "precision" for step in variant.steps):
+            mode = CHANNELS_LAST if CHANNELS_LAST in self.baseline["seconds"] else EAGER
+        return self._deployment(model, mode)
+
+    def compare(self, variant: Runnable) -> Timing:
+        """Time a variant against the lossless baseline. Its ratio to eager PyTorch follows from the baseline's."""
+        runnables = {"lossless": Runnable(self.network.model, self.lossless), "variant": variant}
+        seconds = self._rounds(runnables, self.baseline["size"], self.workload.budget / 100, MAX_ROUNDS)
+        ratios = _ratios(seconds["variant"], seconds["lossless"])
+        to_eager = statistics.median(self.baseline_ratios(self.baseline["mode"]))
+        return {"time_ratio": [to_eager * ratio for ratio in ratios], "time_ratio_lossless": ratios}
+
+    def compare_with_both(self, variant: Runnable) -> Timing:
+        """Time a reduced model for longer, in the same rounds as eager PyTorch and the lossless baseline."""
+        runnables = {"variant": variant, EAGER: Runnable(self.network.model, Deployment())}
+        runnables[self.lossless.mode] = Runnable(self.network.model, self.lossless)
+        seconds = self._rounds(runnables, self.final_size, self.workload.budget / 20, MAX_FINAL_ROUNDS)
+        references = {"time_ratio": EAGER, "time_ratio_lossless": self.lossless.mode}
+        return {name: _ratios(seconds["variant"], seconds[mode]) for name, mode in references.items()}
+
+    @property
+    def final_size(self) -> tuple[int, int, int]:
+        """Frames, height and width of the clip on which a reduced model is timed."""
+        _, height, width = self.baseline["size"]
+        return self._frames(self.workload.budget / 25 / (self.seconds_per_pixel * height * width)), height, width
+
+    def release(self) -> None:
+        """Free the memory of the compiled baseline."""
+        if "lossless" in vars(self):
+            self.lossless.release()
+
+    def _measure_baseline(self) -> dict[str, Any]:
+        model, size = self.network.model, self._size()
+        deployments = [Deployment(), *self._lossless_alternatives()]
+        runnables = {deployment.mode: Runnable(model, deployment) for deployment in deployments}
+        seconds = self._rounds(runnables, size, self.workload.budget / 30, MAX_FINAL_ROUNDS)
+        costs = {mode: statistics.median(_ratios(rounds, seconds[EAGER])) for mode, rounds in seconds.items()}
+        bias = {EAGER: 1.0, CHANNELS_LAST: TIE, OPENVINO: 1 / TIE}  # a tie is no reason to change the layout
+        return {"mode": min(costs, key=lambda mode: costs[mode] * bias[mode]), "seconds": seconds, "size": size}
+
+    def _lossless_alternatives(self) -> list[Deployment]:
+        """Return the other ways in which the original runs, and gives the same output."""
+        model, lq, alternatives = self.network.model, self.network.small_example, []
+        has_convolutions = any(isinstance(layer, nn.Conv2d) for layer in model.modules())
+        expected = run(model, lq)
+        for mode in [CHANNELS_LAST] * has_convolutions + [OPENVINO] * self.has_openvino:
+            try:
+                deployment = self._deployment(model, mode)
+                with deployment.installed(model):
+                    if agrees(run(model, lq), expected):
+                        alternatives.append(deployment)
+            except RuntimeError:  # a model that calls `view` may not take channels-last tensors
+                continue
+        return alternatives
+
+    def _deployment(self, model: nn.Module, mode: str) -> Deployment:
+        return exporting.deploy(self.network, model, self.export_plan) if mode == OPENVINO else Deployment(mode)
+
+    def _size(self) -> tuple[int, int, int]:
+        """Return the clip to time. The clips' own frames are cropped if one call would take a twentieth of the budget."""
+        example, device = self.network.example, self.network.options.device
+        call = functools.partial(run, self.network.model, example)
+        per_pixel = min(execution.seconds_of(call, device) for _ in range(2)) / example[0, 0].numel()
+        height, width = self.workload.size or self.frame_size
+        if self.workload.size is None:
+            height, width = shrunk((height, width), self.workload.budget / 20 / per_pixel / self._frames(0))
+        return self._frames(self.workload.budget / 100 / (per_pixel * height * width)), height, width
+
+    def _frames(self, affordable: float) -> int:
+        """Return the length of a timed clip: one frame shows the cost of an image or sliding-window network."""
+        model = self.network.model
+        if isinstance(model, SingleImage):
+            return 1
+        if isinstance(model, CustomNetwork) and not (model.convention.takes_clips or model.convention.stateful):
+            return 1
+        return min(max(int(affordable), 2), self.network.example.shape[2])
+
+    def _rounds(
+        self, runnables: Mapping[str, Runnable], size: tuple[int, int, int], seconds: float, max_rounds: int
+    ) -> dict[str, list[float]]:
+        """Return the seconds of every round by name. Seeding and switching the runtime happen outside the clock."""
+        lq, device = _clip_of_size(self.network.example, size), self.network.options.device
+        recorded: dict[str, list[float]] = {name: [] for name in runnables}
+
+        def clock(name: Callable[[], str]) -> dict[str, float]:
+            runnable = runnables[name()]
+            with runnable.deployment.installed(runnable.model), torch.no_grad(), seeded():
+                recorded[name()].append(execution.seconds_of(functools.partial(runnable.model, lq), device))
+            return {TOTAL: recorded[name()][-1]}
+
+        names = {name: functools.partial(str, name) for name in runnables}
+        # On a CPU, only OpenVINO's first call differs enough from the others to need a round of its own.
+        cold = [name for name, item in runnables.items() if device != "cpu" or item.deployment.graphs]
+        if cold:
+            measure({name: names[name] for name in cold}, 1, warm_up=0, clock=clock)
+        recorded = {name: [] for name in runnables}
+        measure(names, MIN_ROUNDS, warm_up=0, clock=clock)
+        per_round = sum(map(statistics.median, recorded.values()))
+        if (more := min(max_rounds, int(seconds / per_round)) - MIN_ROUNDS) > 0:
+            measure(names, more, warm_up=0, clock=clock)
+        return recorded
+
+
+def shrunk(size: tuple[int, int], max_pixels: float) -> tuple[int, int]:
+    """Return the largest crop with the same aspect ratio and at most so many pixels."""
+    factor = math.sqrt(max_pixels / (size[0] * size[1]))
+    if factor >= 1:
+        return size
+    height, width = (min(side, max(2 * MIN_SIDE, int(factor * side) // 4 * 4)) for side in size)
+    return height, width
+
+
+def _ratios(seconds: list[float], reference: list[float]) -> list[float]:
+    return [own / other for own, other in zip(seconds, reference, strict=True)]
+
+
+def _clip_of_size(example: Tensor, size: tuple[int, int, int]) -> Float[Tensor, "1 3 t h w"]:
+    """Repeat a calibration clip in space; time does not depend on the content."""
+    frames, height, width = size
+    repeats = -(-height // example.shape[3]), -(-width // example.shape[4])
+    return example[:, :, :frames].repeat(1, 1, 1, *repeats)[..., :height, :width].contiguous()

@@ -1,0 +1,170 @@
+"""Judge a finished model on whole frames of longer clips, on smooth footage, and on drawn frames."""
+
+import itertools
+import math
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass, replace
+from functools import cached_property
+from pathlib import Path
+from typing import Any
+
+from safetensors.torch import load_file, save_file
+from tqdm import tqdm
+
+from oasis import runs
+from oasis.errors import UserError
+from oasis.redundancy import content, fresh_process, quality, samples
+from oasis.redundancy.gradients import OUT_OF_MEMORY
+from oasis.redundancy.network import Network
+from oasis.redundancy.options import MAX_SIDE, Tolerance
+from oasis.redundancy.results import mean_scores
+from oasis.redundancy.samples import Clips, Cropping, Frames, Sample
+from oasis.redundancy.timing import Timer, shrunk
+
+FRAMES = 20
+"""Consecutive frames of each clip."""
+MIN_CLIPS = 3
+"""If the budget does not allow so many clips with whole frames, the frames are cropped."""
+MAX_PIXELS = 2**21
+"""Of one output frame; the outputs of a whole clip are in memory at once."""
+BUILTIN_SIZE, GENERATED_SIZE = (96, 128), (56, 76)
+"""LQ sizes of the built-in clips and of the generated ones, which no crop of the analysis has by default."""
+GENERATED_SHARE, DRAWN_FRAMES = 0.2, 4
+HELD_OUT, SMOOTH, DRAWN = "held-out", "smooth", "drawn"
+REQUIRED = (HELD_OUT, SMOOTH)
+"""The groups of clips that must be within the tolerance. Drawn frames are only reported."""
+Verification = Mapping[str, Any]
+"""`clips`: a row for each clip, with its `group`, `size` and scores; or an `error`."""
+
+
+@dataclass(frozen=True)
+class HeldOut:
+    """Where the held-out clips come from, so that they can be read again at another size and length."""
+
+    lq: Clips | None
+    gt: Clips | None
+    names: Sequence[str]
+    cropping: Cropping
+
+    def read(self, count: int, frames: int, crop: tuple[int, int]) -> list[Sample]:
+        """Return the first frames of the first clips."""
+        cropping = replace(self.cropping, frames=frames, crop=crop, max_clips=len(self.names))
+        return samples.read_named(self.lq, self.gt, self.names[:count], cropping)
+
+    @cached_property
+    def sizes(self) -> list[tuple[int, int]]:
+        """Height and width of each clip, in LQ pixels."""
+        if samples.are_builtin(self.lq, self.gt):
+            return [BUILTIN_SIZE] * len(self.names)
+        first_frames = replace(self, cropping=replace(self.cropping, degradation="bicubic"))
+        return [(clip.lq.shape[2], clip.lq.shape[3]) for clip in first_frames.read(len(self.names), 1, (MAX_SIDE,) * 2)]
+
+
+@dataclass
+class Verifier:
+    """Chooses clips within the budget, and compares a model's outputs for them with the original's."""
+
+    network: Network
+    held_out: HeldOut
+    timer: Timer
+    store: runs.Store
+    has_gt: bool
+    lpips_device: str | None
+
+    @cached_property
+    def groups(self) -> dict[str, list[Sample]]:
+        """The clips by group."""
+        pixels = self.timer.workload.budget / self.timer.seconds_per_pixel
+        affordable = GENERATED_SHARE * pixels / math.prod(GENERATED_SIZE) / (len(content.SMOOTH_CLIPS["test"]) + 1)
+        frames = min(FRAMES, max(2, int(affordable)))
+        generated = replace(self.held_out.cropping, frames=frames, crop=GENERATED_SIZE, max_clips=FRAMES)
+        groups = {
+            HELD_OUT: self._whole_clips((1 - GENERATED_SHARE) * pixels / FRAMES),
+            SMOOTH: content.smooth_samples("test", generated),
+            DRAWN: content.drawn_samples("test", replace(generated, frames=min(frames, DRAWN_FRAMES))),
+        }
+        # Without the user's ground truth, the distance to the original is the criterion everywhere.
+        return {
+            name: [clip if self.has_gt else replace(clip, gt=None) for clip in clips] for name, clips in groups.items()
+        }
+
+    @cached_property
+    def key(self) -> str:
+        """Identifies the clips."""
+        return runs.hash_of_values(clips=[clip.digest for clip in self._clips])[:8]
+
+    @property
+    def _clips(self) -> list[Sample]:
+        return [clip for clips in self.groups.values() for clip in clips]
+
+    def _whole_clips(self, pixels: float) -> list[Sample]:
+        """Return as many clips as possible with whole frames, whose areas together have at most so many pixels."""
+        sizes = self.held_out.sizes
+        count = sum(total <= pixels for total in itertools.accumulate(map(math.prod, sizes)))
+        largest = MAX_PIXELS / self.held_out.cropping.scale**2
+        if count < min(MIN_CLIPS, len(sizes)):
+            count = min(MIN_CLIPS, len(sizes))
+            largest = min(largest, pixels / count)
+        height, width = map(max, zip(*(shrunk(size, largest) for size in sizes[:count]), strict=True))
+        return self.held_out.read(count, FRAMES, (height, width))
+
+    def verify(self, upscale: Callable[[Sequence[Frames]], Iterable[Frames]]) -> Verification:
+        """Score the outputs of a model; `upscale` yields one for each LQ clip."""
+        clips = [(group, clip) for group, members in self.groups.items() for clip in members]
+        clips = [
+            (group, clip) for group, clip in tqdm(clips, "original", unit="clip", leave=False) if self._original(clip)
+        ]
+        if not any(group == HELD_OUT for group, _ in clips):
+            raise UserError("the original fails on all whole clips, or does not fit into memory; lower --budget")
+        try:
+            with tqdm(desc="verifying", total=len(clips), unit="clip", leave=False) as bar:
+                rows = []
+                for (group, clip), output in zip(clips, upscale([clip.lq for _, clip in clips]), strict=True):
+                    rows.append({"group": group, **self._compare(clip, output)})
+                    bar.update()
+        except (RuntimeError, UserError, *OUT_OF_MEMORY) as error:
+            return {"error": " ".join(str(error).split())[:300] or type(error).__name__}
+        return {"clips": rows}
+
+    def _original(self, clip: Sample) -> dict[str, Any]:
+        """Return the original's scores for a clip; they are empty if it fails on it."""
+
+        def score() -> dict[str, Any]:
+            try:
+                frames = self._original_frames(clip) / 255
+            except (RuntimeError, *OUT_OF_MEMORY):
+                return {}
+            return quality.scores(frames, clip.gt, self.lpips_device) | {"flicker": quality.flicker(frames, clip)}
+
+        return self.store.record(f"original-{clip.digest}", score)
+
+    def _original_frames(self, clip: Sample) -> Frames:
+        def write(path: Path) -> None:
+            frames = fresh_process.upscale(self.network.model, clip.lq, self.network.options.device)
+            save_file({"frames": frames.contiguous()}, path)
+
+        return load_file(self.store.file(f"original-{clip.digest}.safetensors", write))["frames"]
+
+    def _compare(self, clip: Sample, output: Frames) -> dict[str, Any]:
+        frames, original, baseline = output / 255, self._original_frames(clip), self._original(clip)
+        if output.shape != original.shape:
+            raise RuntimeError(f"its output for {clip.name} has the shape {tuple(output.shape)}")
+        row = quality.compare(frames, original / 255, clip, baseline, self.lpips_device)
+        # A change of less than a level in a nearly still error is not visible, however large its share.
+        flicker = (quality.flicker(frames, clip) - baseline["flicker"]) / max(baseline["flicker"], 1.0)
+        height, width = clip.lq.shape[2:]
+        is_whole = (height, width) in self.held_out.sizes
+        return row | {"flicker_change": flicker, "size": [len(clip.lq), height, width], "whole": is_whole}
+
+
+def rows_of(verification: Verification, group: str) -> list[Mapping[str, Any]]:
+    """Return the rows of one group of clips."""
+    return [row for row in verification.get("clips", ()) if row["group"] == group]
+
+
+def tolerance_used(verification: Verification, tolerance: Tolerance) -> float:
+    """Return the largest share of any limit that a model uses on a required group; infinite if it did not run."""
+    groups = [rows for group in REQUIRED if (rows := rows_of(verification, group))]
+    return max(
+        (max(quality.tolerance_used(mean_scores(rows), tolerance).values()) for rows in groups), default=math.inf
+    )
