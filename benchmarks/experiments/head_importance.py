@@ -77,7 +77,7 @@ def half_of_the_heads(model: Any, gt: Path, other_kl: Path | None) -> dict[str, 
         step = Step("heads", merge_cuts(Cut({each["module"]: [each["unit"]]}, 1, 0) for each in lowest), plan.settings)
         half.append(replace(half[0], selection="kl_other_clips", steps=(step,)))
     judge = Judge(held_out, [run(model, sample.input("cpu")) for sample in held_out], "cpu", with_lpips=False)
-    results = judge.execute(network, half, [build(network, variant) for variant in half], rounds=0)
+    results = [judge.score(network, variant, build(network, variant)) for variant in half]
     scores = pd.Series(
         [pd.DataFrame(result["clips"])["psnr_to_original"].mean() for result in results],
         [variant.selection for variant in half],

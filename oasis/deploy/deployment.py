@@ -40,6 +40,7 @@ class Deployment:
     mode: str = EAGER
     graphs: Sequence[Graph] = ()
     _sessions: dict[str, Session] = field(default_factory=dict, repr=False)
+    _sizes: set[tuple[int, ...]] = field(default_factory=set, repr=False)
 
     def install(self, model: nn.Module) -> None:
         """Make a model run in this way, in place."""
@@ -65,8 +66,15 @@ class Deployment:
             for graph in self.graphs:
                 del vars(model.get_submodule(graph.module))[graph.method]
 
+    def needs_warm_up(self, size: Sequence[int]) -> bool:
+        """Return whether graphs must still be compiled for clips of this size; the caller is expected to do so."""
+        is_new = tuple(size) not in self._sizes
+        self._sizes.add(tuple(size))
+        return is_new and bool(self.graphs)
+
     def release(self) -> None:
         """Free the memory of the compiled graphs."""
+        self._sizes.clear()
         self._sessions.clear()
 
 

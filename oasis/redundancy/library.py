@@ -116,7 +116,7 @@ def analyze(
         degradation=degradation,
         seeds=seeds,
         seed=seed,
-        device=device or ("cuda" if torch.cuda.is_available() and runtime != "openvino" else "cpu"),
+        device=device or _default_device(runtime),
         runtime=runtime,
     )
     folder = None if out is None else Path(out).expanduser()
@@ -137,3 +137,7 @@ def analyze(
     if folder is not None:
         report.save(folder)
     return report
+
+
+def _default_device(runtime: str | None) -> str:
+    return "cuda" if torch.cuda.is_available() and runtime != "openvino" else "cpu"

@@ -174,7 +174,7 @@ def _slowdown(steps: Sequence[Step], device: str) -> str | None:
     for settings in (step.settings for step in steps if step.axis == "precision"):
         dtype = settings["dtype"]
         if dtype in HALF_TYPES and not has_kernels(dtype, device):
-            return f"computes in {dtype}, for which this {device.upper()} has no kernels, so it can be slower than the original"
+            return f"computes in {dtype}, for which this {device.upper()} has no kernels, so it is probably slow"
         if dtype == "int8" and not settings.get("static") and not (device == "cpu" and int8.has_kernel()):
             return f"uses int8 convolutions, which are only simulated on {device} here and save no time"
     return None

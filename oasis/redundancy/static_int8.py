@@ -6,17 +6,17 @@ from dataclasses import replace
 from weakref import WeakKeyDictionary
 
 import torch
-from torch import nn
+from torch import Tensor, nn
 
 from oasis.deploy import quantization
 from oasis.deploy.calibration import Pass, collect_statistics
 from oasis.deploy.quantization import Int8Forward, Int8Parameters
-from oasis.redundancy import content, quality
+from oasis.redundancy import content
 from oasis.redundancy.network import Network, root_of, run
 from oasis.redundancy.samples import Cropping, Sample
 
-TYPICAL_PSNR, MAX_PSNR = 30.0, 45.0
-"""The PSNR that is assumed for a clip without ground truth, and beyond which a clip gets no more weight."""
+TYPICAL_ERROR, MIN_ERROR = 1e-3, 3e-5
+"""Mean squared errors in 0..1: that assumed without ground truth (30 dB), and the least that counts (45 dB)."""
 GENERATED_FRAMES = 3
 _clips = WeakKeyDictionary[Network, list[tuple[Sample, float]]]()
 _of_original = WeakKeyDictionary[Network, dict[str, Int8Parameters]]()
@@ -89,6 +89,12 @@ def _weighted_clips(network: Network) -> list[tuple[Sample, float]]:
         for sample in (*network.calibration, *content.smooth_samples("train", cropping), *drawn):
             output = run(network.model, sample.input(network.options.device))
             if output.isfinite().all():
-                psnr = quality.scores(quality.to_frames(output), sample.gt, None).get("psnr", TYPICAL_PSNR)
-                _clips[network].append((sample, 10 ** ((min(psnr, MAX_PSNR) - TYPICAL_PSNR) / 10)))
+                _clips[network].append((sample, TYPICAL_ERROR / _squared_error(output, sample)))
     return _clips[network]
+
+
+def _squared_error(output: Tensor, sample: Sample) -> float:
+    if sample.gt is None:
+        return TYPICAL_ERROR
+    frames = ((output[0].transpose(0, 1).cpu() + 1) / 2).clamp(0, 1)
+    return max(MIN_ERROR, float((frames - sample.gt / 255).square().mean()))

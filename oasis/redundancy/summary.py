@@ -56,10 +56,12 @@ def _describe_baseline(timer: Timer, best: Candidate | None) -> str:
     fastest, timing = timer.baseline["mode"], best.result["timing"] if best else {}
     others = [mode for mode in timer.baseline["seconds"] if mode not in (EAGER, fastest)]
     if fastest == EAGER:
-        return f"eager PyTorch is the fastest way to run the original{''.join(f', {mode} is no faster' for mode in others)}"
+        return "eager PyTorch is the fastest way to run the original" + "".join(
+            f"; {mode} is no faster" for mode in others
+        )
     ratios = [eager / lossless for eager, lossless in zip(*map(timing.get, TIMES), strict=True)] if timing else None
     speed = 1 / statistics.median(ratios or timer.baseline_ratios(fastest))
-    beside = "".join(f"; {mode} is slower" for mode in others)
+    beside = "".join(f"; {mode} is no faster" for mode in others)
     return f"the unchanged network in {fastest} is {speed:.2f}x as fast as in eager PyTorch{beside}"
 
 
@@ -71,12 +73,12 @@ def _describe_model(best: Candidate, reducer: Reducer) -> str:
     )
     workload = f"timed on {frames} frame{'s' * (frames > 1)} of {height}x{width} LQ pixels with {hardware}"
     if not best.variant.steps:
-        return f"no change within the tolerance beats the lossless baseline, so this is the unchanged network in {best.mode}; {workload}"
+        return f"nothing within the tolerance is faster, so this is the unchanged network in {best.mode}; {workload}"
     to_eager, to_lossless = (_describe_speed(timing[name]) for name in TIMES)
     flops = f" ({100 * (1 - ratio):.0f} % fewer FLOPs)" if (ratio := best.result["flops_ratio"]) < 0.995 else ""
     return (
-        f"{best.variant.description}{flops}, in {best.mode}: {to_eager} as fast as eager PyTorch, {to_lossless} as fast "
-        f"as the lossless baseline; {workload}{_describe_float_layers(best, reducer)}"
+        f"{best.variant.description}{flops}, in {best.mode}: {to_eager} as fast as eager PyTorch, "
+        f"{to_lossless} as fast as the lossless baseline; {workload}{_describe_float_layers(best, reducer)}"
     )
 
 
@@ -96,7 +98,11 @@ def _describe_float_layers(best: Candidate, reducer: Reducer) -> str:
         "too sensitive for int8": [min(cut.units) for cut in reversed(cuts[last + 1 :])],
         "no faster in int8 on this CPU": [min(cut.units) for cut in cuts[:last] if min(cut.units) not in step.units],
     }
-    return "".join(f"; {reason}: {_some(names)}" for reason, names in groups.items() if names)
+    removed = tuple(f"{name}." for other in best.variant.steps if other.axis == "blocks" for name in other.units)
+    remaining = {
+        reason: [name for name in names if not f"{name}.".startswith(removed)] for reason, names in groups.items()
+    }
+    return "".join(f"; {reason}: {_some(names)}" for reason, names in remaining.items() if names)
 
 
 def _some(names: Sequence[str]) -> str:
@@ -111,10 +117,10 @@ def _describe_scores(rows: Sequence[Mapping[str, Any]]) -> str:
         ("psnr_change", "+.2f", "dB PSNR-Y") if has_gt else ("psnr_to_original", ".1f", "dB to the original")
     )
     parts = [f"{means[name]:{form}} {unit}"]
-    if not math.isnan(means[f"{name}_low"]):
-        worst = min(rows, key=lambda row: row[name])
-        interval = f"95 % CI {means[f'{name}_low']:{form}} to {means[f'{name}_high']:{form}}"
-        parts[0] += f" ({interval}; worst {worst[name]:{form}} on {worst['clip']})"
+    if len(rows) > 1:
+        worst, low, high = min(rows, key=lambda row: row[name]), means[f"{name}_low"], means[f"{name}_high"]
+        interval = "" if math.isnan(low) else f"95 % CI {low:{form}} to {high:{form}}; "
+        parts[0] += f" ({interval}worst {worst[name]:{form}} on {worst['clip']})"
     if not math.isnan(means["lpips_change"]):
         parts.append(f"LPIPS {means['lpips_change']:+.3f}")
     if not math.isnan(means["flicker_change"]):

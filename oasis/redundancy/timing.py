@@ -78,7 +78,7 @@ class Timer:
 
     @cached_property
     def baseline(self) -> Mapping[str, Any]:
-        """`mode`: the fastest lossless one; `seconds`: those of every lossless mode, by round; `size`: what was timed."""
+        """The fastest lossless `mode`, the `seconds` of each mode in every round, and the `size` of the clip."""
         return self.store.record(f"baseline-{self.key}", self._measure_baseline)
 
     @property
@@ -161,7 +161,7 @@ class Timer:
         return exporting.deploy(self.network, model, self.export_plan) if mode == OPENVINO else Deployment(mode)
 
     def _size(self) -> tuple[int, int, int]:
-        """Return the clip to time. The clips' own frames are cropped if one call would take a twentieth of the budget."""
+        """Return the clip to time. The clips' frames are cropped if a call would take a twentieth of the budget."""
         example, device = self.network.example, self.network.options.device
         call = functools.partial(run, self.network.model, example)
         per_pixel = min(execution.seconds_of(call, device) for _ in range(2)) / example[0, 0].numel()
@@ -194,7 +194,7 @@ class Timer:
 
         names = {name: functools.partial(str, name) for name in runnables}
         # On a CPU, only OpenVINO's first call differs enough from the others to need a round of its own.
-        cold = [name for name, item in runnables.items() if device != "cpu" or item.deployment.graphs]
+        cold = [name for name, item in runnables.items() if device != "cpu" or item.deployment.needs_warm_up(size)]
         if cold:
             measure({name: names[name] for name in cold}, 1, warm_up=0, clock=clock)
         recorded = {name: [] for name in runnables}

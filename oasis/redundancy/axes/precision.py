@@ -72,12 +72,15 @@ class Precision(Axis):
         cuts = [Cut({name: []}, 1, flops[name], error / flops[name]) for name, error in importance.items()]
         cuts.sort(key=lambda cut: cut.error_per_flop)
         total = max(self.network.count.total, 1)
+        notes = [f"this device has no kernels for {' or '.join(missing)}"] if missing else []
+        if cuts and self.network.options.runtime != "openvino":
+            notes.append("int8 saves time only with --runtime openvino on a CPU")
         return Plan(
             units=[self.unit(name, 0, importance[name], flops[name]) for name in self.layers if name in importance],
             batches=[*batches, *self._int8_batches(cuts)],
             cuts=cuts,
             settings=STATIC_INT8,
-            note=f"this device has no kernels for {' or '.join(missing)}" if missing else "",
+            note="; ".join(notes),
             reach=sum(cut.flops for cut in cuts) / total,
             unreached=self._left_in_float(importance, total),
         )
@@ -106,14 +109,14 @@ class Precision(Axis):
             reason = quantization.exclusion(self.layers[name]) or fallback
             names.setdefault(reason, []).append(name)
             flops[reason] += self.network.flops[name]
-        parts = [
-            f"{100 * count / total:.1f} % in layers {reason} ({', '.join(names[reason][:2])}{', ...' * (len(names[reason]) > 2)})"
-            for reason, count in flops.most_common()
-        ]
+        parts = []
+        for reason, count in flops.most_common():
+            examples = ", ".join(names[reason][:2]) + (", ..." if len(names[reason]) > 2 else "")
+            parts.append(f"{100 * count / total:.1f} % in layers {reason} ({examples})")
         rest = 1 - sum(self.network.flops[name] for name in self.layers) / total
-        return ", ".join(
-            [*parts, *([f"{100 * rest:.0f} % in other operations"] if self.layers and rest > 0.005 else [])]
-        )
+        if self.layers and rest > 0.005:
+            parts.append(f"{100 * rest:.0f} % in other operations")
+        return ", ".join(parts)
 
     def _half_variant(self, dtype: str, *, simulated: bool) -> Variant:
         units: dict[str, list[int]] = {name: [] for name in self.layers} if simulated else {}
