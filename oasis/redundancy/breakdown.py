@@ -1,18 +1,31 @@
-"""Where the FLOPs and the time of a model go, by part."""
+"""Where the FLOPs and the time of a model go, and what can be removed, by part."""
 
 import contextlib
 import functools
 import time
 from collections import Counter
+from collections.abc import Mapping, Sequence
 from typing import Any
 
+import pandas as pd
 import torch
 
+from oasis.redundancy import layers
+from oasis.redundancy.axes.blocks import BRANCH
+from oasis.redundancy.axis import Step, Variant
+from oasis.redundancy.findings import strongest_within_tolerance
 from oasis.redundancy.network import Network, run
+from oasis.redundancy.stand_ins import is_inside, outermost
 
 MAX_PARTS = 10
 MAX_SHARE = 0.3
 """A part with more of the FLOPs is split into its children, as long as they fit into the list."""
+REDUCED_MODEL = "reduced model"
+REMOVABLE = {
+    **{name: f"removable_{name}" for name in ("channels", "blocks", "branches", "heads")},
+    REDUCED_MODEL: "removed",
+}
+"""Columns of costs.csv: the share of a part's FLOPs that one axis can remove, and that the reduced model lacks."""
 
 
 def cost_by_part(network: Network) -> list[dict[str, Any]]:
@@ -31,6 +44,70 @@ def cost_by_part(network: Network) -> list[dict[str, Any]]:
     ]
     rest = {column: max(0.0, 1 - sum(row[column] for row in rows)) for column in ("flops_share", "time_share")}
     return [*rows, {"part": "other", **rest}]
+
+
+def tolerated_removals(variants: Sequence[Variant], rows: pd.DataFrame) -> dict[str, list[Sequence[Step]]]:
+    """Return by key of `REMOVABLE` the steps of the strongest variants within the tolerance; `rows` score them."""
+    strongest = set(strongest_within_tolerance(rows).index)
+    removals: dict[str, list[Sequence[Step]]] = {}
+    for index, variant in zip(rows.index, variants, strict=True):
+        key = "branches" if variant.name.startswith(BRANCH) else variant.axis
+        if key in REMOVABLE:
+            removals.setdefault(key, []).extend([variant.steps] if index in strongest else [])
+    return removals
+
+
+def with_removable(
+    network: Network, parts: pd.DataFrame, importance: pd.DataFrame, removals: Mapping[str, Sequence[Sequence[Step]]]
+) -> pd.DataFrame:
+    """Return the rows of `cost_by_part` with the columns of `REMOVABLE`.
+
+    Args:
+        network: The original model.
+        parts: Its parts.
+        importance: Its units, as in importance.csv.
+        removals: By key of `REMOVABLE`, the steps of variants within the tolerance; the largest removal from a part
+            counts. The column of a missing key is empty.
+    """
+    table = parts.assign(**dict.fromkeys(REMOVABLE.values(), float("nan")))
+    if table.empty:
+        return table
+    names, flops = list(parts["part"][:-1]), parts["flops_share"] * network.count.total
+    for key, variants in removals.items():
+        removed = [
+            _removed_by_part(network, names, _removed_by_module(network, importance, steps)) for steps in variants
+        ]
+        largest = pd.DataFrame([[0.0] * len(parts), *removed], columns=parts.index).max()
+        table[REMOVABLE[key]] = (largest / flops.clip(lower=1)).clip(0, 1).round(4)
+    return table
+
+
+def _removed_by_module(network: Network, importance: pd.DataFrame, steps: Sequence[Step]) -> dict[str, float]:
+    """Return the FLOPs that steps remove, by the outermost module that they change."""
+    units = {step.axis: step.units for step in steps}
+    remaining: dict[str, float] = {}
+    for key, channels in units.get("channels", {}).items():
+        name, _, side = key.rpartition(":")
+        width = layers.widths(network.root.get_submodule(name))[side == "out"]
+        remaining[name] = remaining.get(name, 1.0) * (1 - len(channels) / width)
+    removed = {name: (1 - share) * network.flops[name] for name, share in remaining.items()}
+    per_head = importance[importance["axis"] == "heads"].groupby("module")["flops"].first()
+    removed |= {name: len(heads) * float(per_head[name]) for name, heads in units.get("heads", {}).items()}
+    blocks = outermost(units.get("blocks", {}))
+    removed = {name: flops for name, flops in removed.items() if not is_inside(name, blocks)}
+    return removed | {name: network.flops[name] for name in blocks}
+
+
+def _removed_by_part(network: Network, parts: Sequence[str], removed: Mapping[str, float]) -> list[float]:
+    """Return the removed FLOPs of each part, and last those of everything else."""
+    gone = [name for name, flops in removed.items() if flops == network.flops.get(name)]
+    by_part = [
+        network.flops[part]
+        if is_inside(part, gone)
+        else sum(flops for name, flops in removed.items() if name == part or is_inside(name, [part]))
+        for part in parts
+    ]
+    return [*by_part, sum(removed.values()) - sum(by_part)]
 
 
 def _parts(network: Network) -> list[str]:

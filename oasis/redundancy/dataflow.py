@@ -31,7 +31,7 @@ _SAMPLERS = frozenset(("grid_sample", "deform_conv2d"))
 _PRODUCTS = frozenset(
     """
     conv1d conv2d conv3d conv_transpose1d conv_transpose2d conv_transpose3d linear matmul bmm einsum
-    scaled_dot_product_attention multi_head_attention_forward
+    deform_conv2d scaled_dot_product_attention multi_head_attention_forward
     """.split()  # noqa: SIM905
 )
 _SHAPE_ONLY = frozenset(("new_zeros", "new_ones", "new_empty", "new_full", "new_tensor", "zeros_like", "ones_like"))
@@ -113,11 +113,15 @@ def trace_usage(root: nn.Module, run: Callable[[Tensor], Tensor], inputs: Sequen
 
 def tensor_arguments(args: Sequence[Any], kwargs: Mapping[str, Any]) -> Iterator[tuple[Path, Tensor]]:
     """Yield the tensors among the arguments of a call, including those in lists."""
-    for key, value in (*enumerate(args), *kwargs.items()):
+    for key, value in _by_key(args, kwargs):
         if isinstance(value, Tensor):
             yield (key,), value
         elif isinstance(value, list | tuple):
             yield from (((key, index), item) for index, item in enumerate(value) if isinstance(item, Tensor))
+
+
+def _by_key(args: Sequence[Any], kwargs: Mapping[str, Any]) -> list[tuple[int | str, Any]]:
+    return [*enumerate(args), *kwargs.items()]
 
 
 def returned_values(output: Any) -> Sequence[Any]:
@@ -129,6 +133,7 @@ class _Tracer(TorchFunctionMode):
     def __init__(self) -> None:
         super().__init__()
         self.origins: Any = WeakIdKeyDictionary()
+        self._weights: Any = WeakIdKeyDictionary()  # tensors that are computed from parameters alone
         self._usage = defaultdict[str, Usage](Usage)
         self._order: dict[str, None] = {}
         self._running: list[tuple[str, Any]] = []
@@ -176,9 +181,13 @@ class _Tracer(TorchFunctionMode):
             origin = self._follow(name, operands)
             if name in ("cat", "concat") and outputs[0].ndim > 1:
                 origin = origin._replace(channels=self._concatenated(operands, outputs[0]))
-            for output in outputs:
-                self.origins[output] = origin
+            _label(self.origins, outputs, origin)
+        elif self._has_weights(operands):
+            _label(self._weights, outputs, True)
         return result
+
+    def _has_weights(self, operands: Sequence[Tensor]) -> bool:
+        return any(isinstance(operand, nn.Parameter) or operand in self._weights for operand in operands)
 
     def _follow(self, function: str, operands: Sequence[Tensor]) -> _Origin:
         """Return the origin of a function's result."""
@@ -186,7 +195,8 @@ class _Tracer(TorchFunctionMode):
         modules = frozenset[str]().union(*(origin.modules for origin in origins))
         if function in _SAMPLERS:
             modules = self._sample(operands[0], modules)
-        if function in _PRODUCTS or function == "deform_conv2d":
+        is_fixed_filter = len(origins) == 1 and not self._has_weights(operands)  # such as bicubic upsampling
+        if function in _PRODUCTS and not is_fixed_filter:
             self.mark_essential(modules)
             return _Origin(is_learned=True)
         residuals = frozenset[str]().union(*(origin.residuals for origin in origins))
@@ -231,6 +241,11 @@ class _Tracer(TorchFunctionMode):
         return tuple(channels)
 
 
+def _label(labels: Any, tensors: Sequence[Tensor], value: object) -> None:
+    for tensor in tensors:
+        labels[tensor] = value
+
+
 def _is_map(tensor: Tensor, features: torch.Size) -> bool:
     """Return whether a constant covers the image, as a grid of coordinates or an initial flow does, unlike a bias."""
     covers_image = tensor.shape == features or sum(size > 1 for size in tensor.shape) > 1
@@ -238,7 +253,7 @@ def _is_map(tensor: Tensor, features: torch.Size) -> bool:
 
 
 def _describe_call(args: Sequence[Any], kwargs: Mapping[str, Any], output: Any) -> Call | None:
-    arguments = [*enumerate(args), *kwargs.items()]
+    arguments = _by_key(args, kwargs)
     outputs: list[torch.Size | Path | None] = []
     for value in returned_values(output):
         if value is None:

@@ -1,63 +1,156 @@
-"""The figure of an analysis: cost saved against quality lost, importance by layer, and where the cost goes."""
+"""The figure of an analysis: cost saved against quality lost, and the layout of the panels below."""
 
+import functools
 import io
-from collections.abc import Mapping
-from typing import Any
+import string
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, NamedTuple
 
 import matplotlib
-import numpy as np
 import pandas as pd
 from matplotlib.axes import Axes
-from matplotlib.colors import LogNorm
 from matplotlib.figure import Figure, SubFigure
 from matplotlib.lines import Line2D
-from matplotlib.ticker import FuncFormatter, MaxNLocator, PercentFormatter
+from matplotlib.ticker import EngFormatter, MaxNLocator, PercentFormatter
 
+from oasis.redundancy import panels
+from oasis.redundancy.axes.blocks import BRANCH
 from oasis.redundancy.axis import IMPORTANCE
+from oasis.redundancy.network import Network
 from oasis.redundancy.options import Tolerance
+from oasis.redundancy.panels import COLOURS
+from oasis.redundancy.temporal import Profile
 from oasis.report import charts
 
-COLOURS = {
-    "channels": charts.COLORS[0],
-    "blocks": charts.COLORS[1],
-    "heads": charts.COLORS[2],
-    "frames": charts.COLORS[3],
-    "flat tiles": charts.COLORS[4],
-    "unchanged tiles": charts.COLORS[5],
-    "bfloat16": charts.COLORS[9],
-    "float16": charts.COLORS[6],
-    "int8": charts.COLORS[7],
-}
 CONTROLS: dict[str, tuple[Any, str]] = {
     "random": ("--", "random selection"),
     "magnitude": (":", "by weight magnitude"),
     "kl": ("-.", "by KL divergence"),
 }
-_MAPS = ("channels", "heads", "blocks")
+_COST_LABELS = {
+    "flops_ratio": "FLOPs of the whole model saved",
+    "time_ratio": "measured time saved",
+    "time_ratio_lossless": "time saved against the fastest lossless run",
+}
+_CURVES_HEIGHT, _ROW_HEIGHT, _TITLE_HEIGHT = 3.5, 2.65, 0.5  # inches
+
+
+class _Panel(NamedTuple):
+    title: str
+    width: float
+    draw: Callable[[SubFigure], object]
 
 
 @matplotlib.rc_context(charts.STYLE)
 def draw(
-    rows: pd.DataFrame, importance: pd.DataFrame, parts: pd.DataFrame, tolerance: Tolerance, title: str, reduced: Any
+    rows: pd.DataFrame,
+    importance: pd.DataFrame,
+    parts: pd.DataFrame,
+    tolerance: Tolerance,
+    title: str,
+    reduced: Any,
+    *,
+    clips: pd.DataFrame | None = None,
+    profile: Profile = (),
+    loss_by_frame: pd.DataFrame | None = None,
 ) -> Figure:
-    """Draw the figure; `reduced` is the row of the reduced model, or None."""
-    has_details = not (importance.empty and parts.empty)
-    figure = Figure(figsize=(charts.WIDTH, 7.6 if has_details else 4.6), layout="constrained")
-    places: Any = figure.subfigures(2, height_ratios=(4.6, 3.0)) if has_details else (figure, None)
-    upper, lower = places
+    """Draw the figure. Panels without data are left out.
+
+    Args:
+        rows: The executed variants, as in redundancy.csv.
+        importance: The units, as in importance.csv.
+        parts: The parts of the model, as in costs.csv.
+        tolerance: The quality that a variant may lose.
+        title: One or two lines.
+        reduced: The row of the reduced model, or None.
+        clips: The scores of the variants on each clip, as in clips.csv.
+        profile: The temporal profile.
+        loss_by_frame: The reduced model's `psnr_change` and `psnr_to_original` by `clip` and `frame`.
+    """
+    if clips is None or clips.empty:
+        clips = rows.assign(clip="mean")
+    layout = [
+        _frame_panels(clips, profile, loss_by_frame, tolerance),
+        _structure_panels(rows, clips, parts, tolerance),
+        _unit_panels(rows, importance, tolerance),
+    ]
+    if len(layout[0]) == 1:
+        layout[:2] = [layout[1] + layout[0]]
+    layout = [row for row in layout if row]
+    curves = rows[~rows["axis"].isin(("frames", "precision", "combined"))]
+    has_curves = not curves.empty or reduced is not None or not layout
+    heights = [_CURVES_HEIGHT] * has_curves + [_ROW_HEIGHT] * len(layout)
+    figure = Figure(figsize=(charts.WIDTH, sum(heights) + _TITLE_HEIGHT), layout="constrained")
     figure.suptitle(title)
-    panels = upper.subplots(1, 2, sharey=True)
-    for axes, cost in zip(panels, ("flops_ratio", "time_ratio"), strict=True):
-        draw_curves(axes, rows, cost, tolerance, reduced)
-    panels[1].set_ylabel("")
-    handles = legend_handles(rows, has_reduced=reduced is not None)
-    upper.legend(handles=handles, loc="outside lower center", ncols=min(5, len(handles)), frameon=False)
-    if lower is not None:
-        maps, costs = lower.subfigures(1, 2, width_ratios=(3, 2))
-        _draw_importance(maps, importance)
-        if not parts.empty:
-            _draw_parts(costs.subplots(), parts)
+    strips: Any = figure.subfigures(len(heights), squeeze=False, height_ratios=heights)
+    if has_curves:
+        _draw_tradeoffs(strips[0, 0], curves, panels.time_column(rows), tolerance, reduced)
+    letters = iter(string.ascii_lowercase[2 * has_curves :])
+    for strip, row in zip(strips[int(has_curves) :, 0], layout, strict=True):
+        subfigures = strip.subfigures(1, len(row), squeeze=False, width_ratios=[panel.width for panel in row])[0]
+        for subfigure, panel in zip(subfigures, row, strict=True):
+            panel.draw(subfigure)
+            subfigure.suptitle(f"({next(letters)}) {panel.title}", fontsize=charts.STYLE["axes.titlesize"])
     return figure
+
+
+def describe_original(network: Network, rows: pd.DataFrame) -> str:
+    """Return the PSNR, parameters and FLOPs of the original model, as far as they are known."""
+    count, (frames, height, width), facts = network.count, network.example.shape[2:], []
+    if len(psnr := rows["psnr_original"].dropna()):
+        facts.append(f"{psnr.iloc[0]:.2f} dB PSNR-Y on the test crops")
+    if count.parameters:
+        facts.append(f"{count.parameters / 1e6:.3g} M parameters")
+    if count.total:
+        facts.append(f"{EngFormatter('FLOPs', places=1)(count.total / frames)} per {width}x{height} LQ frame")
+    return f"Original: {', '.join(facts)}" if facts else ""
+
+
+def _frame_panels(
+    clips: pd.DataFrame, profile: Profile, losses: pd.DataFrame | None, tolerance: Tolerance
+) -> list[_Panel]:
+    row, chunks = [], clips[clips["axis"] == "frames"]
+    if profile:
+        row.append(_Panel("Dependence on each frame", 1, functools.partial(panels.draw_profile, profile=profile)))
+    if len(chunks) or any(entry["psnr_to_original"] is not None for entry in profile):
+        context = functools.partial(panels.draw_context, profile=profile, chunks=chunks, tolerance=tolerance)
+        row.append(_Panel("With fewer frames", 1, context))
+    if losses is not None and len(losses):
+        by_frame = functools.partial(panels.draw_loss_by_frame, losses=losses, tolerance=tolerance)
+        row.append(_Panel("Reduced model, by frame", 1, by_frame))
+    return row
+
+
+def _structure_panels(
+    rows: pd.DataFrame, clips: pd.DataFrame, parts: pd.DataFrame, tolerance: Tolerance
+) -> list[_Panel]:
+    row, branches = [], rows[rows["variant"].str.startswith(BRANCH)]
+    if len(parts):
+        row.append(_Panel("Parts of the network", 1.6, functools.partial(panels.draw_parts, parts=parts)))
+    if len(branches):
+        removals = functools.partial(panels.draw_branches, rows=branches, clips=clips, tolerance=tolerance)
+        row.append(_Panel("Without one branch", 1, removals))
+    return row
+
+
+def _unit_panels(rows: pd.DataFrame, importance: pd.DataFrame, tolerance: Tolerance) -> list[_Panel]:
+    row, units = [], importance[importance["axis"].isin(panels.MAPS)]
+    if units["importance"].max() > 0:
+        maps = functools.partial(panels.draw_importance, importance=units)
+        row.append(_Panel("Importance of units, by layer", 2.3, maps))
+    if len(formats := rows[(rows["axis"] == "precision") & (rows["selection"] == IMPORTANCE)]):
+        row.append(_Panel("Precision", 1, functools.partial(panels.draw_precision, rows=formats, tolerance=tolerance)))
+    return row
+
+
+def _draw_tradeoffs(strip: SubFigure, rows: pd.DataFrame, time: str, tolerance: Tolerance, reduced: Any) -> None:
+    left, right = strip.subplots(1, 2, sharey=True)
+    draw_curves(left, rows, "flops_ratio", tolerance, reduced)
+    draw_curves(right, rows, time, tolerance, reduced)
+    left.set_title("(a) Quality against FLOPs")
+    right.set(title="(b) Quality against time", ylabel="")
+    if handles := legend_handles(rows, has_reduced=reduced is not None):
+        strip.legend(handles=handles, loc="outside lower center", ncols=min(5, len(handles)), frameon=False)
 
 
 @matplotlib.rc_context({**charts.STYLE, "pdf.fonttype": 42})
@@ -72,40 +165,30 @@ def render(figure: Figure, kind: str) -> bytes:
 
 def draw_curves(axes: Axes, rows: pd.DataFrame, cost: str, tolerance: Tolerance, reduced: Any = None) -> None:
     """Draw quality against the saved share of `cost`, a column of ratios: one curve per axis, controls dashed."""
-    metric = "psnr_change" if rows["psnr_change"].notna().any() else "psnr_to_original"
+    star = None if reduced is None else pd.DataFrame([reduced])
+    metric = panels.quality_metric(rows if star is None else star)
     shown = rows[rows[cost].notna() & (rows["axis"] != "combined")]
-    for (name, selection), curve in shown.groupby(["variant", "selection"], sort=False):
+    for (name, selection), curve in shown.groupby([_curve_names(shown), "selection"], sort=False):
+        colour = COLOURS.get(str(name), "0.3")
         if selection == IMPORTANCE:
-            _draw_points(axes, curve, cost, metric, color=COLOURS[str(name)], linewidth=1.6, markersize=4)
+            marks: dict[str, Any] = {"marker": "D", "linestyle": ""} if name == "branches" else {"linewidth": 1.6}
+            _draw_points(axes, curve, cost, metric, color=colour, markersize=4, **marks)
             continue
         steps = curve.groupby("seed", dropna=False).cumcount()  # seeds are averaged at each step
         means = curve.groupby(steps)[[cost, metric]].mean()
         style = CONTROLS[str(selection)][0]
-        axes.plot(
-            1 - means[cost],
-            means[metric],
-            color=COLOURS[str(name)],
-            linestyle=style,
-            linewidth=1,
-            marker=".",
-            markersize=3,
-        )
-    if reduced is not None:
-        _draw_points(axes, pd.DataFrame([reduced]), cost, metric, color="black", marker="*", markersize=11, zorder=5)
-    if metric == "psnr_change":
-        axes.set_yscale("symlog", linthresh=max(tolerance.max_drop, 0.01), linscale=0.7, subs=(2, 5))
-        axes.yaxis.set_major_formatter(FuncFormatter(lambda value, _: f"{value:g}"))
-        axes.axhspan(-tolerance.max_drop, 0, color="#e3f1e7", linewidth=0, zorder=0)
-        axes.set_ylabel("change in PSNR-Y (dB)")
-    else:
-        axes.axhline(tolerance.min_psnr, color="#9ccfab", linewidth=3, zorder=0)
-        axes.set_ylabel("PSNR-Y to the original's output (dB)")
+        axes.plot(1 - means[cost], means[metric], color=colour, linestyle=style, linewidth=1, marker=".", markersize=3)
+    if star is not None:
+        _draw_points(axes, star, cost, metric, color="black", marker="*", markersize=11, zorder=5)
+    panels.style_quality_axis(axes, "y", metric, tolerance)
     axes.axvline(0, color="0.6", linewidth=0.6)
     axes.xaxis.set_major_formatter(PercentFormatter(1, decimals=0))
     axes.xaxis.set_major_locator(MaxNLocator(6, steps=[1, 2, 5, 10]))
-    axes.set_xlabel("FLOPs of the whole model saved" if cost == "flops_ratio" else "measured time saved")
-    axes.grid(color="0.92")
-    axes.spines[["top", "right"]].set_visible(False)
+    axes.set_xlabel(_COST_LABELS[cost])
+
+
+def _curve_names(rows: pd.DataFrame) -> "pd.Series[str]":
+    return rows["variant"].mask(rows["variant"].str.startswith(BRANCH), "branches")
 
 
 def _draw_points(axes: Axes, curve: pd.DataFrame, cost: str, metric: str, **style: Any) -> None:
@@ -113,60 +196,25 @@ def _draw_points(axes: Axes, curve: pd.DataFrame, cost: str, metric: str, **styl
     x, y = 1 - curve[cost].to_numpy(float), curve[metric].to_numpy(float)
     faint: dict[str, Any] = {"color": style["color"], "linewidth": 0.8, "alpha": 0.45}
     axes.vlines(x, curve[f"{metric}_low"], curve[f"{metric}_high"], **faint)
-    if cost == "time_ratio":
-        axes.hlines(y, 1 - curve["time_ratio_high"], 1 - curve["time_ratio_low"], **faint)
+    if cost != "flops_ratio":
+        axes.hlines(y, 1 - curve[f"{cost}_high"], 1 - curve[f"{cost}_low"], **faint)
     is_hollow = cost == "flops_ratio" and (curve["execution"] != "real").any()
     axes.plot(x, y, **{"marker": "o", "markerfacecolor": "white" if is_hollow else style["color"], **style})
 
 
-def legend_handles(rows: pd.DataFrame, *, has_reduced: bool) -> list[Line2D]:
+def legend_handles(rows: pd.DataFrame, *, has_reduced: bool) -> Sequence[Line2D]:
     """Return a legend entry for every curve and kind of control in the rows."""
-    words: Mapping[str, str] = {"upper bound": " (upper bound)", "simulated": " (simulated)"}
-    handles = []
+    remarks: Mapping[str, str] = {"upper bound": " (upper bound)", "simulated": " (simulated)"}
+    handles, names = [], _curve_names(rows)
     for name, colour in COLOURS.items():
-        if not (own := rows[rows["variant"] == name]).empty:
-            execution = own["execution"].iloc[0]
-            face = colour if execution == "real" else "white"
-            label = name + words.get(execution, "")
-            handles.append(Line2D([], [], color=colour, marker="o", markersize=4, markerfacecolor=face, label=label))
-    for selection, (style, label) in CONTROLS.items():
+        if not (curve := rows[names == name]).empty:
+            execution = curve["execution"].iloc[0]
+            style: dict[str, Any] = {"marker": "D", "linestyle": ""} if name == "branches" else {"marker": "o"}
+            style["markerfacecolor"] = colour if execution == "real" else "white"
+            handles.append(Line2D([], [], color=colour, markersize=4, label=name + remarks.get(execution, ""), **style))
+    for selection, (line, label) in CONTROLS.items():
         if (rows["selection"] == selection).any():
-            handles.append(Line2D([], [], color="0.3", linestyle=style, linewidth=1, label=label))
+            handles.append(Line2D([], [], color="0.3", linestyle=line, linewidth=1, label=label))
     if has_reduced:
         handles.append(Line2D([], [], color="black", marker="*", markersize=9, linestyle="", label="reduced model"))
     return handles
-
-
-def _draw_importance(place: SubFigure, importance: pd.DataFrame) -> None:
-    """Draw a column for each layer, with its units sorted from the most important at the bottom."""
-    names = [name for name in _MAPS if (importance["axis"] == name).any()]
-    shown = importance[importance["axis"].isin(names)]
-    if not names or not shown["importance"].max() > 0:
-        return
-    top = float(shown["importance"].max())
-    norm = LogNorm(max(float(shown["importance"].quantile(0.02)), top * 1e-7) * 0.999, top, clip=True)
-    heights = [{"channels": 4, "heads": 2.5, "blocks": 1}[name] for name in names]
-    panels = place.subplots(len(names), squeeze=False, height_ratios=heights)[:, 0]
-    for axes, name in zip(panels, names, strict=True):
-        layers = shown[shown["axis"] == name].groupby("module", sort=False)["importance"]
-        columns = [np.sort(each.to_numpy())[::-1][np.arange(96) * len(each) // 96] for _, each in layers]
-        cells = np.maximum(np.stack(columns, axis=1), norm.vmin or 0)
-        image = axes.imshow(cells, norm=norm, aspect="auto", origin="lower", interpolation="nearest")
-        axes.set_yticks([])
-        axes.xaxis.set_major_locator(MaxNLocator(integer=True))
-        axes.set_ylabel(name, rotation=0, horizontalalignment="right", verticalalignment="center")
-    panels[0].set_title("Importance of units, sorted within each layer")
-    panels[-1].set_xlabel("layer, in execution order")
-    place.colorbar(image, ax=list(panels), label="estimated output MSE", format="%.0e")
-
-
-def _draw_parts(axes: Axes, parts: pd.DataFrame) -> None:
-    places = np.arange(len(parts))
-    axes.barh(places - 0.2, parts["flops_share"], height=0.4, color="0.25", label="FLOPs")
-    axes.barh(places + 0.2, parts["time_share"], height=0.4, color="0.7", label="time")
-    axes.set_yticks(places, [name if len(name) <= 26 else f"...{name[-23:]}" for name in parts["part"]])
-    axes.invert_yaxis()
-    axes.xaxis.set_major_formatter(PercentFormatter(1, decimals=0))
-    axes.set_title("Where the cost goes")
-    axes.legend(frameon=False)
-    axes.spines[["top", "right"]].set_visible(False)

@@ -134,7 +134,7 @@ def describe_profile(profile: temporal.Profile) -> str:
     if past.empty and future.empty:
         return "the output depends on no other frame"
     sides = [
-        f"{100 * side.sum():.0f} % on {name} frames ({_describe_offsets(side, shares)})"
+        f"{_percent(side.sum())} on {name} frames ({_describe_offsets(side, shares)})"
         if len(side)
         else f"not on {name} frames"
         for name, side in (("past", past), ("future", future))
@@ -142,12 +142,16 @@ def describe_profile(profile: temporal.Profile) -> str:
     metric = "psnr_change" if table["psnr_change"].notna().any() else "psnr_to_original"
     means = table[table["measurement"].isin((temporal.CONTEXT, temporal.PAST_ONLY))]
     results = []
-    for (measurement, radius), score in means.groupby(["measurement", "offset"])[metric].mean().items():  # type: ignore[misc,has-type]
+    for (measurement, radius), score in means.groupby(["measurement", "offset"])[metric].mean().items():
         label = f"±{radius} frame{'s' * (radius > 1)}" if radius else "no other frame"
         value = f"{score:+.2f} dB" if metric == "psnr_change" else f"{score:.1f} dB to the original"
         results.append(f"{label if measurement == temporal.CONTEXT else 'past frames only'} {value}")
     text = f"the output depends {100 * shares[0]:.0f} % on its own frame, {sides[0]}, and {sides[1]}"
     return f"{text}; with {', '.join(results)}" if results else text
+
+
+def _percent(share: float) -> str:
+    return f"{100 * share:.0f} %" if share >= 0.01 else "under 1 %"
 
 
 def _describe_offsets(side: "pd.Series[float]", shares: "pd.Series[float]") -> str:

@@ -54,12 +54,14 @@ class Network:
         root: The user's module inside it.
         frames: The frames of each sample that are needed: all, or only one for a single-image model.
         calibration: The calibration samples, cut to these frames.
+        clip_length: The number of frames in each held-out clip.
     """
 
     def __init__(self, model: nn.Module, calibration: Sequence[Sample], options: Options) -> None:
         self.model, self.root, self.options = model, root_of(model), options
         self.frames = slice(1) if is_frame_wise(model) else slice(None)
         self.calibration = [sample.part(self.frames) for sample in calibration]
+        self.clip_length = options.frames or len(calibration[0].lq)
         self._statistics: dict[tuple[str, ...], InputStatistics] = {}
 
     def copy(self) -> nn.Module:

@@ -21,7 +21,7 @@ from oasis.deploy.export import ExportError
 from oasis.errors import UserError
 from oasis.files.ownership import visible_names
 from oasis.networks.custom import CustomNetwork
-from oasis.redundancy import exporting, findings, recipe, results
+from oasis.redundancy import breakdown, exporting, findings, recipe, results, temporal
 from oasis.redundancy.analysis import Analysis
 from oasis.redundancy.axes.precision import is_static_int8
 from oasis.redundancy.axis import Variant
@@ -29,6 +29,7 @@ from oasis.redundancy.options import Tolerance
 from oasis.redundancy.reduction import Candidate
 from oasis.redundancy.search import key_of
 from oasis.redundancy.summary import describe_reduction, measurements
+from oasis.redundancy.verification import HELD_OUT
 from oasis.runs.precision import exact_float32
 
 if TYPE_CHECKING:
@@ -45,14 +46,15 @@ class RedundancyReport:
     Attributes:
         variants: One row per variant that was executed on the held-out clips, as in redundancy.csv.
         importance: One row per unit, as in importance.csv.
-        costs: The share of the FLOPs and of the time that each part of the model takes.
+        costs: The share of the FLOPs and of the time that each part of the model takes, and what can go from it.
+        temporal_profile: The dependence of the output on each past and future frame, as in temporal.csv.
         tolerance: The quality that a variant may lose.
     """
 
     def __init__(
         self, analysis: Analysis, tolerance: Tolerance, finetune: int = 0, *, module: nn.Module | None = None
     ) -> None:
-        """Time the variants and search for the reduced model. `reduce` returns it in the form of the user's `module`."""
+        """Time the variants and search for the reduced model. `reduce` returns it in the form of `module`."""
         self._analysis, self._finetune, self._unwrap = analysis, finetune, module is not None
         self._frozen = (
             {name for name, weight in module.named_parameters() if not weight.requires_grad}
@@ -76,7 +78,12 @@ class RedundancyReport:
         self.variants = pd.DataFrame(rows, columns=results.COLUMNS).astype({"seed": "Int64", "within_tolerance": bool})
         units = [unit for plan in analysis.plans.values() for unit in plan.units]
         self.importance = pd.DataFrame(units, columns=["axis", "module", "unit", "importance", "flops"])
-        self.costs = pd.DataFrame(analysis.parts, columns=["part", "flops_share", "time_share"])
+        removals = breakdown.tolerated_removals([variant for variant, _ in self._executed], self.variants)
+        removals |= {breakdown.REDUCED_MODEL: [best.variant.steps]} if best else {}
+        parts = pd.DataFrame(analysis.parts, columns=["part", "flops_share", "time_share"])
+        self.costs = breakdown.with_removable(analysis.reducer.network, parts, self.importance, removals)
+        self._profile = analysis.plans["frames"].profile if "frames" in analysis.plans else ()
+        self.temporal_profile = temporal.profile_table(self._profile)
 
     def _as_executed(self, variant: Variant) -> Variant:
         """Call int8 simulated if the network turned out not to run in OpenVINO."""
@@ -147,11 +154,23 @@ class RedundancyReport:
         return render_template("redundancy_summary.html.j2", image=f"data:image/png;base64,{image}", **self._summary())
 
     def figure(self) -> "Figure":
-        """Return the matplotlib figure: cost saved against quality lost, importance by layer, and cost by part."""
-        from oasis.redundancy.figure import draw
+        """Return the matplotlib figure: quality against cost, and panels on frames, parts, units and precision."""
+        from oasis.redundancy.figure import describe_original, draw
 
-        title = f"Redundancy of {self._analysis.record['model']}"
-        return draw(self.variants, self.importance, self.costs, self.tolerance, title, self._reduced_row)
+        analysis = self._analysis
+        name = analysis.record["model"] + ("" if analysis.record["trained"] else " (random weights)")
+        title = f"Redundancy of {name}\n{describe_original(analysis.reducer.network, self.variants)}"
+        return draw(
+            self.variants,
+            self.importance,
+            self.costs,
+            self.tolerance,
+            title.strip(),
+            self._reduced_row,
+            clips=self.clips,
+            profile=self._profile,
+            loss_by_frame=self.loss_by_frame[self.loss_by_frame["group"] == HELD_OUT],
+        )
 
     def reduce(
         self, max_psnr_drop: float | None = None, *, min_psnr: float | None = None, finetune: int | None = None
@@ -297,7 +316,8 @@ class RedundancyReport:
 
         reducer, best, row = self._analysis.reducer, self._reduction.best, self._reduced_row
         tables = {"redundancy": self.variants, "importance": self.importance, "costs": self.costs, "clips": self.clips}
-        for name, table in (tables | {"verification": self.loss_by_frame}).items():
+        tables |= {"verification": self.loss_by_frame} | ({"temporal": self.temporal_profile} if self._profile else {})
+        for name, table in tables.items():
             files.write_csv(folder / f"{name}.csv", table)
         measured = _json_value({**row, **measurements(best, reducer.timer)}) if best and row else None
         record = {"format": FORMAT, **self._analysis.record, "tolerance": asdict(self.tolerance)}
@@ -316,6 +336,12 @@ class RedundancyReport:
             record=record,
             rows=self.variants.astype(object).where(self.variants.notna(), None).to_dict("records"),
             has_reduced=(folder / REDUCED).exists(),
+            files=[
+                "redundancy.pdf",
+                *(f"{name}.csv" for name in tables),
+                RECORD,
+                *(f"{REDUCED}/{path.name}" for path in sorted((folder / REDUCED).glob("*.onnx"))),
+            ],
             links=links or {},
             **self._summary(),
         )

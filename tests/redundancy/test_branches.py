@@ -53,8 +53,8 @@ def test_every_kind_of_branch_is_found_and_the_main_path_is_not(network, plans):
     assert {name: [out["kind"] for out in s["outputs"]] for name, s in plan.settings["stand_ins"].items()} == KINDS
     assert {name for cut in plan.cuts for name in cut.units} == set(KINDS)
     assert list(plan.cuts[0].units) == ["flow.fine"]
-    main_path = sum(network.flops[name] for name in ("head", "fusion", "tail"))
-    assert plan.reach == pytest.approx(1 - main_path / network.count.total)
+    reached = sum(network.flops[name] for name in KINDS if "." not in name)
+    assert plan.reach == pytest.approx(reached / network.count.total)
     assert "branch flow.fine" in [variant.name for batch in plan.batches for variant in batch]
 
 
@@ -117,3 +117,17 @@ def test_a_branch_whose_attributes_are_read_is_left_alone():
 
     plan = plan_axes(planted.network(Reading()), ["blocks"])["blocks"]
     assert {unit["module"] for unit in plan.units} == set(KINDS) - {"twin"}
+
+
+def test_a_fixed_filter_does_not_hide_the_branch_before_it():
+    class Smoothed(nn.Module):
+        def __init__(self):
+            super().__init__()
+            self.flow, self.tail = planted.Flow(), planted.conv(3, 12)
+
+        def forward(self, x):
+            flow = nn.functional.conv2d(self.flow(x[0], x[0].flip(0)), x.new_ones(2, 1, 3, 3), padding=1, groups=2)
+            return nn.functional.pixel_shuffle(self.tail(planted.warp(x[0], flow)), 2)[None]
+
+    plan = plan_axes(planted.network(Smoothed()), ["blocks"])["blocks"]
+    assert {unit["module"] for unit in plan.units} == {"flow", "flow.coarse", "flow.fine"}

@@ -29,7 +29,7 @@ __all__ = ["BRANCH", "Blocks", "Skip"]  # pickled models name `Skip` in this mod
 LEVELS = {0.05: False, 0.1: True, 0.25: True, 0.5: True}
 BRANCH = "branch "
 """The name of a variant without one branch is this prefix and the module's name."""
-MIN_BRANCH_SHARE = 0.01
+MIN_BRANCH_SHARE = 0.005
 HEAVIEST_BRANCHES, EXECUTED_BRANCHES = 4, 6
 """Of the branches with enough FLOPs, the heaviest are executed one by one, and then the least important others."""
 FITTING_CLIPS = 3

@@ -28,12 +28,12 @@ class Frames(Axis):
         super().__init__(network)
         if is_frame_wise(network.model):
             raise NotApplicable("the model upscales every frame on its own")
-        if network.options.frames < 2:
+        if network.clip_length < 2:
             raise NotApplicable("clips have one frame; use longer clips and --frames 2 or more")
 
     def plan(self) -> Plan:
         """Try chunks of ..., 4, 2 and 1 frames."""
-        frames = self.network.options.frames
+        frames = self.network.clip_length
         largest = min(frames - 1, max(4, frames // 2))
         sizes = [2**power for power in reversed(range(largest.bit_length()))]
         batch = [

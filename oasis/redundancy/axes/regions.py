@@ -55,7 +55,7 @@ class Regions(Axis):
 
     def plan(self) -> Plan:
         """Replace the flattest tiles, and those that changed least; the controls replace random tiles."""
-        frames = self.network.options.frames
+        frames = self.network.clip_length
         seeds = [None, self.network.options.seed]  # one control draws hundreds of tiles
         kinds = {FLAT: ("of the tiles by bicubic", 1.0)}
         if frames > 1:
