@@ -14,7 +14,7 @@ from torch import Tensor, nn
 
 MAX_FEATURES = 1200
 """Largest Gram matrix. A layer with larger patches gets several, each for some of its input channels."""
-ROWS_PER_FEATURE, MIN_ROWS = 16, 4096
+ROWS_PER_FEATURE, MIN_ROWS, MAX_ROWS = 16, 4096, 10_000
 """Patches that are sampled from all clips together."""
 TRANSPOSED = (nn.ConvTranspose1d, nn.ConvTranspose2d, nn.ConvTranspose3d)
 
@@ -71,7 +71,7 @@ def collect_statistics(layers: Mapping[str, nn.Module], passes: Sequence[Pass]) 
     for clip in passes:
         with contextlib.ExitStack() as hooks, torch.no_grad():
             for name, layer in layers.items():
-                record = functools.partial(_record, statistics[name], clip.weight, total_frames, generator)
+                record = functools.partial(_record, statistics[name], clip.weight, total_frames, len(passes), generator)
                 hooks.enter_context(layer.register_forward_pre_hook(record, with_kwargs=True))
             clip.run()
     return {
@@ -87,6 +87,7 @@ def _record(
     statistics: LayerStatistics,
     weight: float,
     total_frames: int,
+    passes: int,
     generator: torch.Generator,
     layer: Any,
     args: Sequence[Tensor],
@@ -102,7 +103,8 @@ def _record(
     statistics.low = inputs.amin(others).clamp(max=statistics.low)
     statistics.high = inputs.amax(others).clamp(min=statistics.high)
     blocks, taps = channel_blocks(layer), taps_of(layer)
-    rows = max(MIN_ROWS, ROWS_PER_FEATURE * taps * blocks[0].stop) * len(inputs) // total_frames + 1
+    rows = min(max(MIN_ROWS, ROWS_PER_FEATURE * taps * blocks[0].stop), MAX_ROWS)
+    rows = -(-rows * len(inputs) // total_frames) if layer.weight.ndim == 4 else -(-rows // passes)
     patches = _sample_patches(layer, inputs, rows, generator)
     features = [patches[:, block].flatten(1) for block in blocks]
     grams = [weight * (block.T @ block) for block in features]

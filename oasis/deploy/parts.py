@@ -69,8 +69,8 @@ class _Record:
 
 def find_parts(
     root: nn.Module, shares: Mapping[str, float], probes: Sequence[Callable[[], object]], environment: Callable[[], Any]
-) -> tuple[list[Part], float]:
-    """Return the outermost methods whose graphs reproduce all their calls, and their share of the FLOPs.
+) -> tuple[list[Part], list[str]]:
+    """Return the outermost methods whose graphs reproduce all their calls, and the outermost modules in them.
 
     Args:
         root: A float model.
@@ -99,7 +99,7 @@ def find_parts(
             parts[key] = part
     covered = [key[0] for key in records if key[1] == "forward" and (key in parts or _is_inside(records[key], parts))]
     outermost = [name for name in covered if not any(other != name and _contains(other, name) for other in covered)]
-    return list(parts.values()), min(1.0, sum(shares[name] for name in outermost))
+    return list(parts.values()), outermost
 
 
 def export_parts(

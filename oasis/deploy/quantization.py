@@ -126,8 +126,8 @@ def _input_steps(layer: Any, filters: Tensor, statistics: LayerStatistics) -> tu
     smallest = (MIN_RANGE * (high - low).mean() / MAX_LEVEL).clamp(min=1e-12)
     if not low.any():
         return (high / MAX_LEVEL).clamp(min=smallest), 0
-    # The kernels of other layers than plain convolutions take no zero point.
-    is_symmetric = isinstance(layer, (nn.Linear, *TRANSPOSED))
+    # OpenVINO has no fast kernel with a zero point for these layers.
+    is_symmetric = isinstance(layer, (nn.Linear, *TRANSPOSED)) or layer.padding_mode == "circular"
     zero_points = torch.tensor([SYMMETRIC] if is_symmetric else [z for z in range(1, MAX_LEVEL) if z != SYMMETRIC])[
         :, None
     ]

@@ -241,10 +241,10 @@ def _execute(
     workers = max(1, min(workers, len(missing)))
     if job.spec is None or not missing or (job.options.device != "cpu" and engine == "local"):
         workers, engine = 1, "local"  # each process would hold its own copies on the GPU
-    if (workers, engine) != (1, "local"):
-        job = job.for_worker()
-        release_memory()  # of the backward passes
     jobs = [replace(job, variants=batches[name]) for name in missing]
+    if (workers, engine) != (1, "local"):
+        jobs = [job.for_worker() for job in jobs]
+        release_memory()  # of the backward passes
     with tqdm(total=sum(len(each.variants) for each in jobs), desc="executing", unit="variant", leave=False) as bar:
         for at, record in dist.run_jobs(run_job, jobs, workers=workers, engine=engine, device=job.options.device):
             if isinstance(record, dist.LostJob):

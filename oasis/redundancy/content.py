@@ -26,13 +26,16 @@ SUBTITLES = {
     "train": ("Where are you going?", "We leave at 7:45!"),
     "test": ("I knew you'd come back.", "Hold on, Quinn... why?"),
 }
+MIN_SMOOTH_SIZE = 80, 104
+"""Smaller crops are cut from this LQ size; a whole photograph in fewer pixels would not be smooth."""
 _MARGIN = 8  # LQ pixels that downscaling uses up
 _SUPERSAMPLING = 2
 
 
 def smooth_samples(split: builtin.Split, cropping: Cropping) -> list[Sample]:
     """Return out-of-focus clips, on which networks for bicubic x4 input reach about 42 dB."""
-    size = _size(cropping)
+    height, width = map(max, _size(cropping), MIN_SMOOTH_SIZE)
+    size = height, width
     clips = {
         f"smooth-{name}": _smooth_clip(name, cropping.frames, size, cropping.scale) for name in SMOOTH_CLIPS[split]
     }

@@ -9,10 +9,13 @@ from typing import Any
 import torch
 from torch import Tensor, nn
 
+from oasis.deploy.quantization import Int8Parameters
 from oasis.networks import loader
+from oasis.networks.state import seeded
 from oasis.profiling.flops import count_flops
-from oasis.redundancy import quality
+from oasis.redundancy import quality, static_int8
 from oasis.redundancy.axes import apply_steps
+from oasis.redundancy.axes.precision import is_static_int8
 from oasis.redundancy.axes.regions import Composite
 from oasis.redundancy.axis import Variant
 from oasis.redundancy.gradients import OUT_OF_MEMORY
@@ -44,36 +47,44 @@ class Judge:
 
     def score(self, network: Network, variant: Variant, model: nn.Module) -> Result:
         """Count a variant's FLOPs, and score it on every clip. A failure costs this variant, not the analysis."""
+        frames = slice(None) if isinstance(model, Composite) else network.frames
+        samples, ratio, clips = [sample.part(frames) for sample in self.samples], variant.flops_ratio, []
         try:
-            ratio, total = variant.flops_ratio, network.count.total
-            if ratio is None:
-                ratio = count_flops(model, network.example).total / total if total else math.nan
-            frames = slice(None) if isinstance(model, Composite) else network.frames
-            clips = [self._score_clip(model, number, frames) for number in range(len(self.samples))]
+            for number, sample in enumerate(samples):
+                original = self.outputs[number][:, :, frames]
+                if isinstance(model, Composite):  # it only edits the original's output, which is known
+                    output = model.replace_tiles(sample.input("cpu"), original)
+                elif ratio is None:
+                    output, ratio = _run_and_count(network, model, sample.input(self.device))
+                else:
+                    output = run(model, sample.input(self.device))
+                clips.append(self._score_clip(output, original, sample))
         except _FAILURES as error:
             return _failure(error)
         return {"flops_ratio": ratio, "clips": clips}
 
-    def _score_clip(self, model: nn.Module, number: int, frames: slice) -> dict[str, Any]:
-        sample, original = self.samples[number].part(frames), self.outputs[number][:, :, frames]
-        # A composite only edits the original's output, which is known.
-        is_composite = isinstance(model, Composite)
-        output = (
-            model.replace_tiles(sample.input("cpu"), original)
-            if is_composite
-            else run(model, sample.input(self.device))
-        )  # type: ignore[operator]
+    def _score_clip(self, output: Tensor, original: Tensor, sample: Sample) -> dict[str, Any]:
         if not output.isfinite().all():
             raise RuntimeError(f"it gives no finite output for {sample.name}")
-        key, reference = (number, len(sample.lq)), quality.to_frames(original)
+        key, reference = (sample.name, len(sample.lq)), quality.to_frames(original)
         if key not in self._baselines:
             self._baselines[key] = quality.scores(reference, sample.gt, self.lpips_device)
         return quality.compare(quality.to_frames(output), reference, sample, self._baselines[key], self.lpips_device)
 
     @cached_property
-    def _baselines(self) -> dict[tuple[int, int], Mapping[str, Any]]:
-        """The original's scores, by the number of the clip and its length."""
+    def _baselines(self) -> dict[tuple[str, int], Mapping[str, Any]]:
+        """The original's scores, by the name of the clip and its length."""
         return {}
+
+
+def _run_and_count(network: Network, model: nn.Module, lq: Tensor) -> tuple[Tensor, float]:
+    """Return a variant's output and its share of the original's FLOPs; from one pass if the clip has the usual size."""
+    outputs = list[Tensor]()
+    is_usual = lq.shape == network.example.shape
+    with model.register_forward_hook(lambda _, __, output: outputs.append(output.float())), seeded():
+        flops = count_flops(model, lq if is_usual else network.example).total
+    total = network.count.total
+    return outputs[-1] if is_usual else run(model, lq), flops / total if total else math.nan
 
 
 def _failure(error: BaseException) -> Result:
@@ -105,10 +116,15 @@ class Job:
     options: Options
     folds: Mapping[str, Any]
     network: Network | None = field(default=None, repr=False)
+    int8: Mapping[str, Int8Parameters] | None = field(default=None, repr=False)
 
     def for_worker(self) -> "Job":
-        """Return the job without what cannot be sent to another process."""
-        return replace(self, network=None)
+        """Return the job without what cannot be sent to another process, and with the calibration that it needs."""
+        assert self.network is not None
+        needs_int8 = any(is_static_int8(step) for variant in self.variants for step in variant.steps)
+        return replace(
+            self, network=None, int8=static_int8.parameters_of_original(self.network) if needs_int8 else None
+        )
 
 
 _loaded: dict[str, Network] = {}
@@ -119,6 +135,8 @@ _loaded: dict[str, Network] = {}
 def run_job(job: Job) -> dict[str, Any]:
     """Execute one batch, one variant at a time, and return its results as JSON values."""
     network = job.network or _network_of_worker(job)
+    if job.int8 is not None:
+        static_int8.adopt_parameters(network, job.int8)
     return {"results": [_execute(network, job.judge, variant) for variant in job.variants]}
 
 

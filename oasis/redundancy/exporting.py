@@ -43,14 +43,20 @@ class ExportPlan:
     Attributes:
         whole: Whether one graph upscales a frame.
         parts: Otherwise, the methods that run as graphs.
+        modules: The outermost modules that run within the graphs.
         share: The share of the FLOPs that the graphs cover.
         reason: Why there is no graph for a whole frame.
     """
 
     whole: bool = False
     parts: Sequence[Part] = ()
+    modules: Sequence[str] = ()
     share: float = 0.0
     reason: str = ""
+
+    def covers(self, layer: str) -> bool:
+        """Return whether a layer runs within a graph, and so can run in int8."""
+        return any(not module or f"{layer}.".startswith(f"{module}.") for module in self.modules)
 
     @classmethod
     def from_json(cls, stored: Mapping[str, Any]) -> "ExportPlan":
@@ -64,17 +70,18 @@ def plan_export(network: Network, model: nn.Module, *, with_parts: bool) -> Expo
         return ExportPlan(reason=f"it has more than {MAX_PARAMETERS // 10**6} M parameters")
     try:
         check_graph(export_frame(model), [_frame_call(network, model, size) for size in PROBES])
-        return ExportPlan(whole=True, share=1.0)
+        return ExportPlan(whole=True, modules=[""], share=1.0)
     except (RuntimeError, ValueError) as error:
         reason = " ".join(str(error).split())[:160]
     if not with_parts or not network.count.total:
         return ExportPlan(reason=reason)
     try:
         shares = {name: flops / network.count.total for name, flops in network.flops.items()}
-        parts, share = find_parts(
+        parts, modules = find_parts(
             root_of(model), shares, _probes(network, model), functools.partial(_environment, model)
         )
-        plan = ExportPlan(parts=parts, share=share, reason=reason)
+        share = min(1.0, sum(shares[name] for name in modules))
+        plan = ExportPlan(parts=parts, modules=modules, share=share, reason=reason)
         return plan if parts and _keeps_the_output(network, model, plan) else ExportPlan(reason=reason)
     except (RuntimeError, ValueError):  # the model takes only certain sizes
         return ExportPlan(reason=reason)

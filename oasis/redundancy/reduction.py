@@ -111,7 +111,7 @@ class Reducer:
 
     def search(self, tolerance: Tolerance, finetune: int = 0) -> Reduction:
         """Return the fastest model that passes verification; the unchanged one if no change does."""
-        families = self._search.families(with_int8=self.timer.has_openvino)
+        families = self._search.families(lambda layer: self.timer.has_openvino and self.timer.export_plan.covers(layer))
         axes, target, rejected = list(self.plans), TARGET, list[tuple[Candidate, str]]()
         for _ in range(MAX_ATTEMPTS):
             if (proposal := self._fastest(families, axes, tolerance, target, finetune)) is None:
@@ -124,7 +124,7 @@ class Reducer:
                     return self._finish(candidate, rejected)
             rejected.append((candidate, _reason(candidate, used)))
             if ACCEPTED < used < math.inf:
-                target = proposal.used * min(0.75, TARGET / used) / len(rejected) ** 0.5
+                target = proposal.used * min(max(TARGET / used, 0.2), 0.75) / len(rejected)
             elif proposal.pruning.steps:
                 axes = []
             else:

@@ -86,14 +86,18 @@ class Search:
     store: runs.Store
     build: Callable[[Variant, int], nn.Module]
 
-    def families(self, *, with_int8: bool) -> dict[str, list[Change]]:
-        """Return the levels of each precision that has kernels here, from the strongest to the mildest."""
-        plan, families = self.plans.get("precision", Plan()), {}
-        if with_int8:
-            core = [cut for cut in plan.cuts if always_gains(self.network.root.get_submodule(min(cut.units)))]
-            families[INT8] = self._int8_levels(core, len(plan.cuts))
-            if sum(cut.flops for cut in plan.cuts if cut not in core) >= MIN_OPTIONAL_SHARE * self.network.count.total:
-                families[INT8_EVERYWHERE] = self._int8_levels(plan.cuts, len(plan.cuts))
+    def families(self, in_graph: Callable[[str], bool]) -> dict[str, list[Change]]:
+        """Return the levels of each precision that has kernels here, from the strongest to the mildest.
+
+        Only layers for whose name `in_graph` is true can run in int8.
+        """
+        plan = self.plans.get("precision", Plan())
+        cuts = [cut for cut in plan.cuts if in_graph(min(cut.units))]
+        core = [cut for cut in cuts if always_gains(self.network.root.get_submodule(min(cut.units)))]
+        families = {INT8: self._int8_levels(core, len(plan.cuts))}
+        optional = sum(cut.flops for cut in cuts) - sum(cut.flops for cut in core)
+        if optional > MIN_OPTIONAL_SHARE * self.network.count.total:
+            families[INT8_EVERYWHERE] = self._int8_levels(cuts, len(plan.cuts))
         is_float32 = getattr(self.network.model, "dtype", None) == torch.float32
         for variant in itertools.chain(*plan.batches):
             if variant.name in HALF_TYPES and variant.execution == "real" and is_float32:

@@ -43,6 +43,11 @@ def parameters_of_original(network: Network) -> Mapping[str, Int8Parameters]:
     return _of_original[network]
 
 
+def adopt_parameters(network: Network, parameters: Mapping[str, Int8Parameters]) -> None:
+    """Use the int8 parameters that another process calibrated for the same original."""
+    _of_original[network] = dict(parameters)
+
+
 def attach_int8(network: Network, model: nn.Module, names: Iterable[str]) -> None:
     """Make layers of a variant compute in int8, in place. A pruned variant is calibrated again."""
     names = list(names)

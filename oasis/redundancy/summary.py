@@ -92,11 +92,13 @@ def _describe_float_layers(best: Candidate, reducer: Reducer) -> str:
     step = next(filter(is_static_int8, best.variant.steps), None)
     if step is None:
         return ""
-    cuts = reducer.plans["precision"].cuts
-    last = max(index for index, cut in enumerate(cuts) if min(cut.units) in step.units)
+    layers = [min(cut.units) for cut in reducer.plans["precision"].cuts]
+    in_graphs = list(filter(reducer.timer.export_plan.covers, layers))
+    last = max(index for index, name in enumerate(in_graphs) if name in step.units)
     groups = {
-        "too sensitive for int8": [min(cut.units) for cut in reversed(cuts[last + 1 :])],
-        "no faster in int8 on this CPU": [min(cut.units) for cut in cuts[:last] if min(cut.units) not in step.units],
+        "too sensitive for int8": in_graphs[:last:-1],
+        "no faster in int8 on this CPU": [name for name in in_graphs[:last] if name not in step.units],
+        "left in PyTorch": [name for name in layers if name not in in_graphs],
     }
     removed = tuple(f"{name}." for other in best.variant.steps if other.axis == "blocks" for name in other.units)
     remaining = {

@@ -1,7 +1,7 @@
 import pytest
 
 from oasis.profiling.flops import count_flops
-from oasis.redundancy import execution, quality
+from oasis.redundancy import execution, quality, timing, verification
 
 
 @pytest.fixture(scope="module")
@@ -16,4 +16,6 @@ def counted_time():
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(execution, "seconds_of", lambda function, device: 1.0 + count_flops(Call(), function).total)
         patch.setattr(quality, "lpips_function", lambda device: None)
+        patch.setattr(timing, "MIN_ROUNDS", 1)
+        patch.setattr(verification, "GENERATED_SIZE", (20, 28))
         yield

@@ -164,3 +164,19 @@ def network(module, frames=3, side=16, **options):
     cropping = Cropping(frames=frames, crop=(side, side), scale=2, max_clips=2, degradation="bicubic")
     samples = read_samples(None, clips(2, frames, side=2 * side + 16, seed=1), cropping)
     return Network(model, samples, Options(frames=frames, **options))
+
+
+class Window(nn.Module):
+    """Restores the middle of `frames` BGR frames in -1..1, whose sides must be even."""
+
+    def __init__(self, frames=1):
+        super().__init__()
+        torch.manual_seed(0)
+        self.head, self.tail = nn.Conv2d(3 * frames, 8, 3, padding=1), nn.Conv2d(8, 48, 3, padding="same")
+        self.body = nn.Sequential(Block(), Block())
+
+    def forward(self, clip):
+        features = self.body(F.avg_pool2d(self.head(clip.flatten(1, 2)), 2))
+        return F.interpolate(clip[:, clip.shape[1] // 2], scale_factor=2.0) + 0.1 * F.pixel_shuffle(
+            self.tail(features), 4
+        )

@@ -12,12 +12,13 @@ from torch import nn
 
 import oasis
 from oasis.errors import UserError
-from oasis.redundancy import execution, planning
+from oasis.redundancy import planning
 from oasis.redundancy.axes import precision
 from oasis.redundancy.findings import strongest_within_tolerance
 from oasis.redundancy.options import Tolerance
-from oasis.redundancy.quality import is_within, scores
-from oasis.redundancy.samples import Cropping, load_samples
+from oasis.redundancy.quality import compare, flicker, is_within, scores
+from oasis.redundancy.results import mean_scores
+from oasis.redundancy.samples import Cropping, Sample, load_samples
 
 pytestmark = pytest.mark.usefixtures("counted_time")
 CONVENTION = {
@@ -29,6 +30,7 @@ CONVENTION = {
     "stateful": False,
 }
 SMALL = {"calibration": planted.clips(2, side=48, seed=1), "crop": (16, 16), "frames": 3, "seeds": 1, "device": "cpu"}
+SMALL |= {"runtime": "torch"}
 LQ = planted.clips(3, side=16)
 
 
@@ -65,14 +67,14 @@ def test_nothing_is_claimed_for_a_network_without_redundancy():
     report = analyze(planted.Net(gain=0.4), axes="channels,blocks,frames,regions")
     assert set(report.variants["axis"]) >= {"channels", "blocks", "frames", "regions"}
     assert not report.variants["within_tolerance"].any()
-    with pytest.raises(UserError, match="45"):
-        report.reduce()
+    with pytest.warns(UserWarning, match="copy of the original"):
+        assert report.reduce().state_dict().keys() == planted.Net().state_dict().keys()
 
 
 def test_the_reduced_model_is_a_plain_module_with_the_users_call(redundant):
     model, _, report = redundant
     fast, clip = report.reduce(), planted.clips(1, frames=2, side=24, seed=5)[0][None]
-    assert type(fast) is planted.Net
+    assert type(fast) is planted.Net and all(weight.requires_grad for weight in fast.parameters())
     assert sum(each.numel() for each in fast.parameters()) < 0.7 * sum(each.numel() for each in model.parameters())
     buffer = io.BytesIO()
     torch.save(fast, buffer)
@@ -103,12 +105,13 @@ def test_distillation_lets_more_go():
     report = analyze(planted.Net(), axes="channels", min_psnr=30)
     reducer = report._analysis.reducer
     variant = reducer.plans["channels"].batches[-1][0]
-    before, after = (reducer._judge(variant, report.tolerance, steps).row["psnr_to_original"] for steps in (0, 60))
+    results = (reducer.held_out.score(reducer.network, variant, reducer.build(variant, steps)) for steps in (0, 60))
+    before, after = (mean_scores(result["clips"])["psnr_to_original"] for result in results)
     assert after > before + 0.2
 
 
 def test_bfloat16_is_executed_where_it_has_kernels(monkeypatch):
-    monkeypatch.setattr(precision, "half_precision_slowdown", lambda dtype, _: 0.5 if dtype == "bfloat16" else 9.0)
+    monkeypatch.setattr(precision, "has_kernels", lambda dtype, _: dtype == "bfloat16")
     report = analyze(planted.Net(), axes="precision")
     rows = report.variants.set_index("variant")
     assert (rows.loc["bfloat16", "execution"], rows.loc["float16", "execution"]) == ("real", "simulated")
@@ -119,7 +122,7 @@ def test_bfloat16_is_executed_where_it_has_kernels(monkeypatch):
 @pytest.mark.gpu
 @pytest.mark.skipif(not torch.cuda.is_available(), reason="needs a CUDA device")
 def test_cuda_finds_what_the_cpu_finds(monkeypatch):
-    monkeypatch.setattr(precision, "half_precision_slowdown", lambda dtype, _: 9.0)
+    monkeypatch.setattr(precision, "has_kernels", lambda dtype, _: False)
     model = planted.Net(dead_block=True)
     on_cuda, on_cpu = (analyze(model, device=device).importance for device in ("cuda", "cpu"))
     assert list(on_cuda["module"]) == list(on_cpu["module"])
@@ -150,20 +153,6 @@ def test_without_gradients_blocks_are_ranked_by_ablation_and_channels_say_why_no
     assert set(report.variants["axis"]) == {"blocks", "frames", "combined"}
     blocks = report.importance.set_index("module")["importance"]
     assert blocks.idxmin() == "body.1" and blocks.min() < 1e-6 * blocks.max()
-
-
-def test_the_chosen_model_is_timed_again(monkeypatch):
-    counted, execute = execution.seconds_of, execution.Judge.execute
-
-    def only_lucky_once(self, network, variants, models, *, rounds=1):
-        monkeypatch.setattr(execution, "seconds_of", counted if rounds == 1 else lambda call, device: call() or 1.0)
-        return execute(self, network, variants, models, rounds=rounds)
-
-    monkeypatch.setattr(execution.Judge, "execute", only_lucky_once)
-    report = analyze(planted.Net(dead_block=True), axes="blocks")
-    assert list(report.variants.query("axis == 'combined'")["time_ratio"]) == [1]
-    with pytest.raises(UserError, match="faster"):
-        report.reduce()
 
 
 class LateFusion(planted.Net):
@@ -211,6 +200,9 @@ def test_a_model_that_returns_nan_is_rejected():
     [
         ({"axes": "layers"}, "--axes"),
         ({"max_drop": -1}, "--max-drop"),
+        ({"runtime": "tensorrt"}, "--runtime"),
+        ({"size": (8, 64)}, "--size"),
+        ({"budget": 0}, "--budget"),
         ({"modules": "decoder"}, "body"),
         ({"gt": planted.clips(3, side=48)}, "48x48"),
         ({"calibration": [255.0 * LQ[0]]}, r"0\.\.1"),
@@ -224,8 +216,32 @@ def test_bad_input_is_named(options, word):
 def test_a_black_frame_does_not_decide_the_psnr():
     gt = (255 * planted.clips(1)[0]).to(torch.uint8).index_fill(0, torch.tensor(0), 0)
     output = 0.9 * gt / 255
-    assert scores(output, gt, None) == scores(output[1:], gt[1:], None)
-    assert scores(output[:1], gt[:1], None) == {"psnr": 60}
+    assert scores(output, gt, None)["psnr"] == scores(output[1:], gt[1:], None)["psnr"]
+    assert scores(output[:1], gt[:1], None)["psnr"] == 60
+
+
+@pytest.mark.parametrize("with_gt", [True, False])
+@pytest.mark.parametrize("flat_error", [0.0, 0.1])
+def test_flat_frames_and_clips_count_only_if_they_make_the_result_worse(with_gt, flat_error):
+    textured = (255 * planted.clips(1)[0]).to(torch.uint8)
+    clips = {"textured": textured, "fading": textured.index_fill(0, torch.tensor([0, 1]), 0), "black": 0 * textured}
+    rows = []
+    for name, frames in clips.items():
+        sample, original = Sample(name, frames, frames if with_gt else None), 0.95 * frames / 255
+        is_flat = (frames == 0).flatten(1).all(1).view(-1, 1, 1, 1)
+        output = original + torch.where(is_flat, flat_error, -0.01)
+        rows.append(compare(output, original, sample, scores(original, sample.gt, None), None))
+    means, alone = mean_scores(rows), mean_scores(rows[:1])
+    assert alone["psnr_to_original"] == pytest.approx(41.32, abs=0.01)  # 1 % of the range of luma
+    assert means["psnr_to_original"] == pytest.approx(23.8 if flat_error else 41.32, abs=0.1)
+    assert means["psnr_change"] == pytest.approx(alone["psnr_change"], abs=0.1, nan_ok=True)
+
+
+def test_flicker_sees_an_error_that_changes_but_not_one_that_stays():
+    gt = (200 * planted.clips(1, frames=4)[0]).to(torch.uint8)
+    sample, signs = Sample("clip", gt, gt), torch.tensor([1, -1, 1, -1]).view(4, 1, 1, 1)
+    assert flicker((gt + 5) / 255, sample) == pytest.approx(0, abs=1e-3)
+    assert flicker((gt + 5 * signs) / 255, sample) == pytest.approx(10 * 219 / 255, abs=1e-2)
 
 
 def test_no_clip_both_calibrates_and_judges():

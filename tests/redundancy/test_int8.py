@@ -1,18 +1,15 @@
-"""The int8 convolution computes what its floating-point specification does, and behaves like a plain module."""
+"""The dynamic int8 convolution of stored reduced models computes what its floating-point specification does."""
 
 import copy
 import io
 
-import planted
 import pytest
 import torch
 import torch.nn.functional as F
 from torch import nn
 
-import oasis
 from oasis.profiling.flops import count_flops
 from oasis.redundancy import int8
-from oasis.redundancy.axes import precision
 
 needs_kernel = pytest.mark.skipif(not int8.has_kernel(), reason="this torch has no int8 convolution for the CPU")
 INPUTS = {
@@ -93,25 +90,3 @@ def test_gradients_pass_through_the_rounding():
     plain, layer, x = converted()
     own, exact = (torch.autograd.grad(each(x.requires_grad_()).sum(), x)[0] for each in (layer, plain))
     torch.testing.assert_close(own, exact, atol=0.02, rtol=0)
-
-
-class Viewing(planted.Net):
-    """Its blocks are wide enough for the kernel, and it cannot take channels-last tensors."""
-
-    def __init__(self):
-        super().__init__()
-        torch.manual_seed(0)
-        self.body = nn.Sequential(nn.Conv2d(8, 32, 1), nn.Conv2d(32, 32, 3, padding=1), nn.Conv2d(32, 8, 3, padding=1))
-        self.body[1].register_forward_hook(lambda _, __, output: output.view(-1).view_as(output))
-
-
-@needs_kernel
-@pytest.mark.usefixtures("counted_time")
-@pytest.mark.parametrize(("is_fast", "execution", "layers"), [(True, "real", 2), (False, "simulated", 5)])
-def test_int8_is_timed_only_where_a_kernel_runs(is_fast, execution, layers, monkeypatch):
-    monkeypatch.setattr(precision, "has_fast_int8", lambda device: is_fast)
-    clips = {"calibration": planted.clips(1, side=48, seed=1), "crop": (16, 16), "frames": 2, "seeds": 1}
-    report = oasis.analyze(Viewing(), planted.clips(2, side=16), axes="precision", layout="btchw", **clips)
-    last = report.variants.query("variant == 'int8'").iloc[-1]
-    assert (last["execution"], last["level"]) == (execution, 1) and last["description"].startswith(f"{layers} of ")
-    assert (last["time_ratio"] > 0) == is_fast and 50 < last["psnr_to_original"] < 100

@@ -17,7 +17,7 @@ from oasis.cli import main
 from oasis.errors import UserError
 from oasis.networks import loader
 from oasis.profiling.flops import count_flops
-from oasis.redundancy import analysis, int8
+from oasis.redundancy import analysis
 from oasis.redundancy.axes import apply_steps
 from oasis.redundancy.axis import Step
 from oasis.redundancy.network import root_of, run
@@ -52,7 +52,8 @@ def test_the_folder_has_tables_figures_and_a_reduced_model_without_pickles(finis
     assert list(pd.read_csv(out / "importance.csv")["module"]) == ["body.0", "body.1", "body.2"]
     columns = "axis selection seed level flops_ratio time_ratio psnr_to_original psnr_change lpips_change"
     assert list(pd.read_csv(out / "redundancy.csv").columns[:9]) == columns.split()
-    assert {path.name for path in (out / "reduced").iterdir()} == {"reduced.json", "model.safetensors"}
+    assert {path.suffix for path in (out / "reduced").rglob("*.*")} - {".py"} == {".json", ".safetensors", ".onnx"}
+    assert set(pd.read_csv(out / "verification.csv")["group"]) == {"held-out", "smooth", "drawn"}
 
 
 def test_a_second_run_executes_nothing_and_gives_the_same_rows(finished, monkeypatch):
@@ -67,7 +68,7 @@ def test_a_second_run_executes_nothing_and_gives_the_same_rows(finished, monkeyp
 def test_the_reduced_model_loads_without_the_checkpoint_and_names_its_source(finished, tmp_path, capsys):
     folder = shutil.copytree(finished / OUT / "reduced", tmp_path / "fast")
     fast, clip = loader.load(folder).model, planted.clips(1, side=20, seed=3)[0]
-    assert str(finished / "my_net.py") in capsys.readouterr().err
+    assert "my_net.py" in capsys.readouterr().err
     expected = planted.Net(dead_block=True)(clip[None])[0].transpose(0, 1)[None] * 2 - 1
     torch.testing.assert_close(fast(clip.transpose(0, 1)[None] * 2 - 1), expected, atol=1e-3, rtol=0)
     assert not list(fast.network.body[1].parameters())
@@ -79,7 +80,8 @@ def test_the_reduced_model_loads_without_the_checkpoint_and_names_its_source(fin
 @pytest.mark.parametrize(
     "damage",
     [
-        {"format": 2},
+        {"format": 3},
+        {"runtime": {"mode": "tensorrt"}},
         {"steps": [{"axis": "regions"}]},
         {"steps": [{"axis": "blocks", "units": {"no": []}}]},
         {"steps": []},
@@ -157,7 +159,6 @@ def test_two_workers_give_the_same_quality(engine, finished, monkeypatch, reques
 
 
 @pytest.mark.slow
-@pytest.mark.skipif(not int8.has_kernel(), reason="this torch has no int8 convolution for the CPU")
 def test_int8_runs_on_a_published_network(published, monkeypatch):
     monkeypatch.setenv("OASIS_WEIGHTS", str(published("basicvsr-reds4")))
     report = oasis.analyze("basicvsr-reds4", axes="precision", max_clips=1, frames=2, crop=(16, 16), device="cpu")
@@ -168,11 +169,11 @@ def test_int8_runs_on_a_published_network(published, monkeypatch):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["basicvsr-reds4", "animesr-v2"])
-def test_a_recurrent_model_in_int8_upscales_a_file(name, published, tmp_path, monkeypatch):
+def test_a_stored_recurrent_model_in_dynamic_int8_upscales_a_file(name, published, tmp_path, monkeypatch):
     monkeypatch.setenv("OASIS_WEIGHTS", str(published(name)))
     monkeypatch.chdir(tmp_path)
     original = loader.load(name)
-    layers = {key: [] for key, layer in root_of(original.model).named_modules() if int8.is_supported(layer)}
+    layers = {key: [] for key, layer in root_of(original.model).named_modules() if type(layer) is torch.nn.Conv2d}
     steps = [Step("precision", layers, {"dtype": "int8", "simulated": False, "contiguous": False})]
     save_reduced(Path("fast"), original, apply_steps(loader.load(name).model, steps), steps, {})
     video.write_clip(Path("in.mkv"), (255 * planted.clips(1, side=16)[0]).to(torch.uint8), 25)

@@ -1,0 +1,141 @@
+"""Static int8: the simulation equals rounding by hand and the runtimes' kernels, and beats plain rounding."""
+
+import copy
+import functools
+
+import numpy as np
+import pytest
+import torch
+import torch.nn.functional as F
+from torch import nn
+
+from oasis.deploy import quantization
+from oasis.deploy.calibration import Pass, collect_statistics
+from oasis.deploy.export import export_graph
+from oasis.deploy.runtime import Session
+
+IMAGE = (1, 16, 20, 24)
+LAYERS = {
+    "3x3": (lambda: nn.Conv2d(16, 12, 3, padding=1), IMAGE),
+    "1x1 without bias": (lambda: nn.Conv2d(16, 12, 1, bias=False), IMAGE),
+    "same": (lambda: nn.Conv2d(16, 12, 3, padding="same"), IMAGE),
+    "same, even and dilated": (lambda: nn.Conv2d(16, 12, (2, 4), padding="same", dilation=(1, 2)), IMAGE),
+    "valid and strided": (lambda: nn.Conv2d(16, 12, 3, stride=2, padding="valid"), IMAGE),
+    "unequal padding": (lambda: nn.Conv2d(16, 12, (3, 5), padding=(0, 2)), IMAGE),
+    "reflect": (lambda: nn.Conv2d(16, 12, 3, padding=1, padding_mode="reflect"), IMAGE),
+    "replicate": (lambda: nn.Conv2d(16, 12, 3, padding=1, padding_mode="replicate"), IMAGE),
+    "circular": (lambda: nn.Conv2d(16, 12, 3, padding=1, padding_mode="circular"), IMAGE),
+    "grouped": (lambda: nn.Conv2d(16, 16, 3, padding=1, groups=2), IMAGE),
+    "depthwise": (lambda: nn.Conv2d(16, 16, 3, padding=1, groups=16), IMAGE),
+    "several Gram matrices": (lambda: nn.Conv2d(16, 8, 9, padding=4), IMAGE),
+    "transposed": (lambda: nn.ConvTranspose2d(16, 12, 3, 2, 1, output_padding=1), IMAGE),
+    "3d": (lambda: nn.Conv3d(16, 12, 3, padding=1), (1, 16, 4, 10, 12)),
+    "linear": (lambda: nn.Linear(16, 12), (2, 240, 16)),
+}
+
+
+def features(layer, shape, seed, *, signed=True):
+    """Return correlated channels whose ranges differ thirtyfold, as those of trained networks do."""
+    dim = -1 if isinstance(layer, nn.Linear) else 1
+    mixing = torch.randn(4, 16, generator=torch.Generator().manual_seed(0))
+    generator = torch.Generator().manual_seed(seed)
+    size = torch.empty(shape).movedim(dim, -1).shape
+    values = (torch.rand(*size[:-1], 4, generator=generator) - 0.4) @ mixing + 0.1 * torch.rand(
+        size, generator=generator
+    )
+    values = (values if signed else values.relu()) * torch.logspace(0, -1.5, 16)
+    return values.movedim(-1, dim).contiguous()
+
+
+@functools.cache
+def quantized(kind, signed):
+    make, shape = LAYERS[kind]
+    torch.manual_seed(0)
+    plain = make().requires_grad_(False)
+    if not isinstance(plain, nn.ConvTranspose2d) and plain.weight.shape[1] == 16:  # every channel matters
+        plain.weight *= torch.logspace(0, 1.5, 16).view(-1, *[1] * (plain.weight.ndim - 2))
+    layer = copy.deepcopy(plain)
+    passes = [Pass(functools.partial(layer, features(layer, shape, seed, signed=signed)), 1) for seed in range(8)]
+    parameters = quantization.quantize(layer, collect_statistics({"": layer}, passes)[""])
+    layer.forward = quantization.Int8Forward(layer, parameters)
+    return plain, layer, parameters, features(layer, shape, 99, signed=signed)
+
+
+def relative_error(actual, expected):
+    return float((actual - expected).norm() / expected.norm())
+
+
+def with_weights(layer, weight, bias, inputs):
+    twin = copy.deepcopy(layer)
+    twin.weight.data, twin.bias = weight, bias if bias is None else nn.Parameter(bias, requires_grad=False)
+    return twin(inputs)
+
+
+@pytest.mark.parametrize("signed", [True, False])
+@pytest.mark.parametrize("kind", LAYERS)
+def test_the_simulation_equals_rounding_by_hand_and_is_near_the_float_layer(kind, signed):
+    plain, layer, parameters, inputs = quantized(kind, signed)
+    trailing = [1] * (plain.weight.ndim - 2)
+    zero = parameters.zero_point
+    levels = ((inputs * parameters.gain.view(-1, *trailing)).round() + zero).clamp(0, 255) - zero
+    scale = parameters.scale.view((1, -1, *trailing) if kind == "transposed" else (-1, 1, *trailing))
+    expected = with_weights(plain, parameters.weight * scale, parameters.bias, levels)
+    torch.testing.assert_close(layer(inputs), expected, atol=1e-4, rtol=1e-4)
+    assert relative_error(layer(inputs), plain(inputs)) < 0.02
+    assert parameters.weight.abs().max() <= 63 and (zero == 0) == (not signed)
+
+
+@pytest.mark.parametrize("signed", [True, False])
+@pytest.mark.parametrize("kind", LAYERS)
+def test_both_runtimes_compute_the_simulation(kind, signed, onnxruntime):
+    _, layer, _, inputs = quantized(kind, signed)
+    graph = export_graph(layer, layer, [inputs], {"input": {}}, {"output": {}})
+    session = Session(graph)
+    other = torch.from_numpy(onnxruntime.InferenceSession(graph).run(None, {"input": inputs.numpy()})[0])
+    for output in (session(inputs)[0], other):  # a value halfway between two levels may round either way
+        assert relative_error(output, layer(inputs)) < 1e-3
+    kernels = [kernel for kernel in session.kernels([inputs.shape]) if kernel["layerType"] == "Convolution"]
+    if quantization.always_gains(layer):
+        assert [kernel["runtimePrecision"] in ("u8", "i8") for kernel in kernels] == [True]
+
+
+@pytest.mark.parametrize("kind", ["3x3", "1x1 without bias", "linear"])
+def test_it_is_far_more_exact_than_min_max_rounding(kind):
+    plain, layer, _, inputs = quantized(kind, True)
+    step = (inputs.max() - inputs.min()) / 255
+    scale = plain.weight.abs().flatten(1).amax(1).view(-1, *[1] * (plain.weight.ndim - 1)) / 63
+    naive = with_weights(plain, (plain.weight / scale).round() * scale, plain.bias, (inputs / step).round() * step)
+    assert relative_error(layer(inputs), plain(inputs)) < 0.3 * relative_error(naive, plain(inputs))
+    assert abs(float((layer(inputs) - plain(inputs)).mean())) < 1e-3 * float(plain(inputs).std())
+
+
+def test_the_largest_products_do_not_saturate():
+    layer = nn.Conv2d(64, 16, 3, bias=False).requires_grad_(False)
+    nn.init.ones_(layer.weight)
+    inputs = torch.rand(1, 64, 24, 24, generator=torch.Generator().manual_seed(0))
+    statistics = collect_statistics({"": layer}, [Pass(lambda: layer(inputs), 1)])[""]
+    layer.forward = quantization.Int8Forward(layer, quantization.quantize(layer, statistics))
+    brightest = torch.ones_like(inputs)
+    output = Session(export_graph(layer, layer, [brightest], {"input": {}}, {"output": {}}))(brightest)[0]
+    np.testing.assert_allclose(output, 64 * 9, rtol=0.02)
+
+
+def test_silent_inputs_stay_finite_and_nan_inputs_get_no_statistics():
+    layer = nn.Conv2d(8, 8, 3).requires_grad_(False)
+    zeros = torch.zeros(1, 8, 8, 8)
+    statistics = collect_statistics({"": layer}, [Pass(lambda: layer(zeros), 1)])[""]
+    torch.testing.assert_close(
+        quantization.Int8Forward(layer, quantization.quantize(layer, statistics))(zeros), layer(zeros)
+    )
+    assert collect_statistics({"": layer}, [Pass(lambda: layer(zeros / 0), 1)]) == {}
+
+
+def test_layers_without_a_kernel_say_why():
+    class Scaled(nn.Conv2d):
+        def forward(self, x):
+            return F.conv2d(x, 2 * self.weight)
+
+    assert "forward" in quantization.exclusion(Scaled(8, 8, 1))
+    assert "channels" in quantization.exclusion(nn.Conv2d(3, 64, 3))
+    assert "grouped" in quantization.exclusion(nn.ConvTranspose2d(16, 16, 2, groups=2))
+    assert all(quantization.exclusion(make()) is None for make, _ in LAYERS.values())
