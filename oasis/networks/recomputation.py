@@ -7,6 +7,7 @@ analysis have left. Architectures such as VRT and PSRT have no option to turn it
 import contextlib
 import functools
 from collections.abc import Callable, Iterator
+from types import SimpleNamespace
 from typing import Any
 
 import torch.utils.checkpoint
@@ -34,6 +35,7 @@ def disabled() -> contextlib.AbstractContextManager[None]:
         "CheckpointFunction": _DirectCall,
         "_checkpoint_without_reentrant_generator": _no_bookkeeping,
         "_checkpoint_without_reentrant_generator_impl": _no_bookkeeping,
+        "warnings": SimpleNamespace(warn=lambda *_, **__: None),  # its advice on use_reentrant no longer applies
     }
     known = {name: value for name, value in replacements.items() if hasattr(torch.utils.checkpoint, name)}
     return patched(torch.utils.checkpoint, known)
