@@ -4,7 +4,9 @@ import contextlib
 import gc
 import inspect
 import warnings
+from collections.abc import Collection
 from dataclasses import dataclass, field
+from pathlib import Path
 from types import MethodType, ModuleType
 from typing import Any
 
@@ -12,7 +14,7 @@ import torch
 from torch import nn
 
 from oasis.errors import UserError
-from oasis.networks import cuda_calls
+from oasis.networks import cuda_calls, restrictions
 from oasis.networks.state import seeded
 from oasis.runs import user_code
 
@@ -25,12 +27,18 @@ class UserCode:
     """A module of the user, and an expression that builds a model from it.
 
     Attributes:
+        root: The folder from which a dotted `place` is imported, instead of the working directory.
+        deferred: Packages whose ``__init__.py`` is known to fail.
+        is_restricted: `place` and `expression` come from a file, and may only name an architecture.
         redirects_cuda: Importing or building uses CUDA, which this machine lacks.
         pretends_cuda: The constructor leaves out layers unless it is told that CUDA is available.
     """
 
     place: str
     expression: str
+    root: Path | None = None
+    deferred: Collection[str] = ()
+    is_restricted: bool = False
     redirects_cuda: bool = False
     pretends_cuda: bool = False
     module: ModuleType = field(init=False)
@@ -38,6 +46,8 @@ class UserCode:
 
     def load(self) -> Any:
         """Import the code afresh, and return what the expression names. Random weights are always the same."""
+        if self.is_restricted:
+            restrictions.check_place(self.place)
         try:
             return self._load()
         except (AssertionError, RuntimeError, TypeError) as error:
@@ -57,7 +67,7 @@ class UserCode:
     def _load(self) -> Any:
         with seeded():
             with self._devices():
-                self.module, self.scope = user_code.import_source(self.place)
+                self.module, self.scope = user_code.import_source(self.place, self.root, self.deferred)
             with warnings.catch_warnings(record=True) as caught:
                 target, asked_for_cuda = self._build()
         if asked_for_cuda and not self.pretends_cuda and (complete := self._build_as_with_cuda(target)) is not None:
@@ -82,9 +92,16 @@ class UserCode:
         """Return the model, and whether it asked for CUDA on a machine without it."""
         with self.scope.entered(), self._devices():
             if torch.cuda.is_available():
-                return _instantiate(self.module, self.expression), False
+                return _instantiate(self._evaluate(), self.expression), False
             with cuda_calls.availability(self.pretends_cuda) as callers:
-                return _instantiate(self.module, self.expression), bool(callers)
+                return _instantiate(self._evaluate(), self.expression), bool(callers)
+
+    def _evaluate(self) -> Any:
+        if not self.is_restricted:
+            return user_code.evaluate(self.module, self.expression)
+        target = user_code.evaluate(self.module, self.expression, restrictions.check_call)
+        restrictions.check_model(target)
+        return target
 
     def _devices(self) -> contextlib.AbstractContextManager[None]:
         is_needed = self.redirects_cuda or self.pretends_cuda
@@ -105,9 +122,8 @@ def _parameters(target: object) -> list[nn.Parameter]:
     return list(owner[0].parameters()) if owner else []
 
 
-def _instantiate(module: ModuleType, expression: str) -> Any:
-    """Evaluate a name; instantiate a class, and call a factory function that needs no arguments."""
-    target = user_code.evaluate(module, expression)
+def _instantiate(target: Any, expression: str) -> Any:
+    """Instantiate a class, and call a factory function that needs no arguments."""
     if not (inspect.isclass(target) or inspect.isfunction(target)):
         return target
     parameters = inspect.signature(target).parameters.values()

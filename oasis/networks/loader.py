@@ -6,7 +6,7 @@ import json
 import os
 import secrets
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass, fields, replace
+from dataclasses import dataclass, field, fields, replace
 from pathlib import Path
 from typing import Any, Literal, TypeAlias
 
@@ -55,6 +55,7 @@ class LoadedModel:
         assumed: Lines for the user about what was detected or assumed, and about output that looks wrong.
         code_sha256: Identifies user code with its arguments and calling convention; empty for built-in models. It
             is random for objects in memory, which may have changed in any way.
+        scope: The imported files of code that was named by its path.
     """
 
     model: Oasis | PublishedNetwork
@@ -64,6 +65,7 @@ class LoadedModel:
     spec: ModelSpec | None = None
     assumed: tuple[str, ...] = ()
     code_sha256: str = ""
+    scope: user_code.ImportScope | None = field(default=None, compare=False, repr=False)
 
     def __iter__(self) -> Iterator[Any]:
         """Unpack as ``model, weights_sha256, trained``, like the results of the loaders that came before."""
@@ -189,7 +191,8 @@ def _load_spec(
     if routing is not None and kind != "oasis":
         raise UserError(f"--routing applies to OASIS models, and {spec.source} is not one")
     if kind == "code":
-        return _load_code(spec, device, name)
+        place, expression = user_code.split_reference(spec.source) or ("", "")
+        return load_user_code(spec, UserCode(place, expression), device, name)
     if kind == "onnx":
         return _load_onnx(spec, device, dtype, name)
     _refuse_options(spec, spec.source, takes_weights=kind == "published")
@@ -254,14 +257,17 @@ def _load_architecture(spec: ModelSpec, path: Path) -> LoadedModel:
     return LoadedModel(model, model.name, sha256, assumed=(f"{spec.source}: {line}",))
 
 
-def _load_code(spec: ModelSpec, device: str | torch.device, name: str | None) -> LoadedModel:
-    place, expression = user_code.split_reference(spec.source) or ("", "")
+def load_user_code(
+    spec: ModelSpec, source: UserCode, device: str | torch.device = "cpu", name: str | None = None
+) -> LoadedModel:
+    """Load the model that `source` builds, with the weights and the calling convention of `spec`."""
+    expression = source.expression
     if spec.weights is not None:
         files.existing_path(spec.weights)
-    source = UserCode(place, expression)
     with user_code.reporting_errors(f"{spec.source} cannot be loaded"):
         target = source.load()
-        trained = spec.weights is not None or not source.has_random_weights(target)
+        gets_weights = spec.weights is not None or source.is_restricted  # those of a reduced model follow
+        trained = gets_weights or not source.has_random_weights(target)
     module, scope = source.module, source.scope
     if not callable(target):
         raise UserError(f"{spec.source} is a {type(target).__name__}; name a torch module, a class or a function")
@@ -285,7 +291,7 @@ def _load_code(spec: ModelSpec, device: str | torch.device, name: str | None) ->
         loaded = replace(loaded, assumed=(line, *loaded.assumed))
     sources = {*scope.source_files(), *map(Path, filter(None, [getattr(module, "__file__", None)]))}
     code = runs.hash_of_values(files=sorted(map(files.sha256, sources)), name=expression, convention=spec.declared())
-    return replace(loaded, spec=_with_absolute_paths(spec), code_sha256=code)
+    return replace(loaded, spec=_with_absolute_paths(spec), code_sha256=code, scope=scope)
 
 
 def _load_object(target: object, spec: ModelSpec, device: str | torch.device, name: str | None) -> LoadedModel:

@@ -1,7 +1,8 @@
-"""How a reduced folder refers to the architecture of the original."""
+"""The architecture of the original in a reduced folder, which needs nothing outside itself but installed packages."""
 
+import contextlib
 import os
-import sys
+import shutil
 from collections.abc import Mapping
 from dataclasses import replace
 from pathlib import Path
@@ -14,12 +15,16 @@ from oasis import files, networks
 from oasis.data.weights import WEIGHTS
 from oasis.deploy.dispatch import remove_graphs
 from oasis.errors import UserError
+from oasis.model.configs import EARLIER, MODELS
 from oasis.networks import loader
 from oasis.networks.spec import ModelSpec
 from oasis.redundancy.network import root_of
+from oasis.redundancy.stored_code import load_code, save_code
 from oasis.runs.user_code import split_reference
 
 ARCHITECTURE = "original.safetensors"
+_COPIES = {"oasis": "original", "reduced": "original", "diffusers": "original", "onnx": "original.onnx"}
+"""Where a reduced folder keeps an original of each kind that is a folder or a file."""
 
 
 def save_architecture(folder: Path, original: loader.LoadedModel) -> dict[str, Any]:
@@ -29,30 +34,76 @@ def save_architecture(folder: Path, original: loader.LoadedModel) -> dict[str, A
     if _is_built_by_spandrel(spec.source):  # spandrel reads the architecture off the tensors
         save_weights(root_of(loader.load(original.spec).model), folder / ARCHITECTURE)  # as it was before folding
         spec = ModelSpec(ARCHITECTURE)
+    elif (kind := loader.kind_of(spec.source)) == "code":
+        spec, code = save_code(folder, original, spec)
+        return {"original": spec.to_json(), "code": code}
+    elif spec.source not in (*networks.NAMES, *MODELS, *EARLIER):
+        prefix = loader.DIFFUSERS_PREFIX if kind == "diffusers" else ""
+        _copy_original(Path(spec.source.removeprefix(prefix)), folder / _COPIES[kind], with_folders=kind != "oasis")
+        spec = replace(spec, source=prefix + _COPIES[kind])
     return {"original": spec.to_json()}
 
 
 def load_architecture(folder: Path, recipe: Mapping[str, Any]) -> nn.Module:
-    """Return the original model; its weights are about to be replaced, so they need not be installed."""
-    spec = ModelSpec.from_json(recipe["original"])
+    """Return the original model; its weights are about to be replaced, so they need not be installed.
+
+    Raises:
+        UserError: If the recipe names anything but an architecture, or if its code is missing or has changed.
+    """
+    spec = replace(ModelSpec.from_json(recipe["original"]), weights=None, weights_key=None)
+    is_legacy = recipe["format"] == 1
     if spec.source == ARCHITECTURE:
         return loader.load(folder / ARCHITECTURE).model
     if spec.source in networks.NAMES:
         return networks.build(spec.source).eval().requires_grad_(False)
-    if os.path.abspath(spec.source) == os.path.abspath(folder):
-        raise UserError(f"{folder} names itself as the original; run `oasis redundancy` again")
-    if loader.kind_of(spec.source) == "code" and (parts := split_reference(spec.source)):
-        place, expression = parts
-        if place.endswith(".py") and not Path(place).is_file():
-            copy = folder / Path(place).name
-            if not copy.is_file():
-                raise UserError(f"{folder} needs the source file {place}, which is missing; put a copy at {copy}")
-            place = str(copy)
-        sys.stderr.write(f"{folder}: importing {place!r} for the architecture {expression!r}\n")
-        spec = replace(spec, source=f"{place}:{expression}")
+    if split_reference(spec.source) and not (is_legacy and os.path.exists(spec.source)):
+        try:
+            return load_code(folder, spec, None if is_legacy else recipe["code"])
+        except UserError:
+            raise
+        except (AttributeError, KeyError, TypeError, ValueError) as error:
+            raise UserError(f"{folder} has no valid recipe ({error!r}); run `oasis redundancy` again") from error
+    if spec.source not in (*MODELS, *EARLIER):
+        spec = replace(spec, source=_locate(folder, spec.source, is_legacy=is_legacy))
     model = loader.load(spec).model
     remove_graphs(model)  # the original may be a reduced model itself
     return model
+
+
+def _locate(folder: Path, source: str, *, is_legacy: bool) -> str:
+    """Return the source of an original that is a folder or a file. Format 1 refers to it by its absolute path."""
+    name = source.removeprefix(loader.DIFFUSERS_PREFIX)
+    if not is_legacy and name not in _COPIES.values():
+        raise UserError(f"the recipe in {folder} names {source!r}, which is not in it; run `oasis redundancy` again")
+    path = (Path(name) if is_legacy else folder / name).resolve()
+    if path == folder.resolve():
+        raise UserError(f"{folder} names itself as the original; run `oasis redundancy` again")
+    if not path.exists():
+        raise UserError(f"{folder} needs the original model {path}, which is missing")
+    return source.removesuffix(name) + str(path)
+
+
+def _copy_original(source: Path, target: Path, *, with_folders: bool) -> None:
+    """Copy a file or a model's folder, without the results that were written into it. Weights are hard-linked."""
+    if source.is_file():
+        shutil.copyfile(source, target)
+        return
+    target.mkdir()
+    for path in sorted(source.iterdir()):
+        if path.name.startswith(".") or target.resolve().is_relative_to(path.resolve()):
+            continue
+        if path.is_dir() and with_folders:
+            shutil.copytree(path, target / path.name, copy_function=_link_or_copy)
+        elif path.is_file() and (with_folders or path.suffix in (".json", ".safetensors")):
+            _link_or_copy(str(path), str(target / path.name))
+
+
+def _link_or_copy(source: str, target: str) -> None:
+    if source.endswith(".safetensors"):
+        with contextlib.suppress(OSError):  # another file system, or one without links
+            os.link(os.path.realpath(source), target)
+            return
+    shutil.copyfile(source, target)
 
 
 def _is_built_by_spandrel(source: str) -> bool:

@@ -50,6 +50,10 @@ class ImportScope:
 
     Its modules stay in ``sys.modules`` until another scope is entered, so that their classes can be pickled. The
     packages in `deferred` are imported without running their ``__init__.py``.
+
+    Attributes:
+        entry: The name of the module that `import_source` returned.
+        sources: The file of each module that is not installed, and its content when it was imported.
     """
 
     _latest: ClassVar["ImportScope | None"] = None
@@ -58,6 +62,8 @@ class ImportScope:
         self.deferred = DeferredPackages(deferred)
         self.folders, self.program = list(folders), program
         self.modules: dict[str, ModuleType] = {}
+        self.entry = ""
+        self.sources: dict[str, tuple[Path, bytes]] = {}
         self._names = {module.name for module in pkgutil.iter_modules(self.folders)} - _NEVER_SHADOWED
         self._is_entered = False
 
@@ -88,7 +94,8 @@ class ImportScope:
                 yield
         finally:
             self.folders = list(dict.fromkeys(each for each in sys.path if each in self.folders or each not in path))
-            self.modules |= {name: sys.modules[name] for name in sys.modules.keys() - known if self._owns(name)}
+            for name in filter(self._owns, sys.modules.keys() - known):
+                self._adopt(name)
             sys.path[:], sys.argv, sys.dont_write_bytecode, self._is_entered = path, argv, bytecode, False
             self.withdraw(only_shadowing=True)
             sys.modules.update(hidden)
@@ -107,6 +114,12 @@ class ImportScope:
         """Return the files of all modules that were imported from the user's folders."""
         paths = (vars(module).get("__file__") for module in self.modules.values())
         return sorted({Path(path) for path in paths if path and self._contains(path)})
+
+    def _adopt(self, name: str) -> None:
+        self.modules[name] = sys.modules[name]
+        path = getattr(sys.modules[name], "__dict__", {}).get("__file__")
+        if isinstance(path, str) and os.path.isfile(path) and not is_library_file(path):
+            self.sources[name] = Path(path), Path(path).read_bytes()
 
     def _hide_namesakes(self) -> dict[str, ModuleType]:
         taken = {name for name in self._names if sys.modules.get(name) not in (None, self.modules.get(name))}
@@ -134,20 +147,25 @@ def _is_installed(name: str) -> bool:
     return spec is not None and spec.origin is not None
 
 
-def import_source(place: str) -> tuple[ModuleType, ImportScope]:
+def import_source(
+    place: str, root: Path | None = None, deferred: Collection[str] = ()
+) -> tuple[ModuleType, ImportScope]:
     """Import a file or a module in a new scope.
 
     A file can import its neighbours, its package, and modules in its repository or in the working directory.
 
     Args:
         place: The path of a ``.py`` file, or the dotted name of a module.
+        root: The folder in which a dotted name is looked up, instead of the working directory.
+        deferred: Packages of a dotted name whose ``__init__.py`` is known to fail.
 
     Returns:
         The module, and the scope in which its code should be called.
     """
     importlib.invalidate_caches()
     if not place.endswith(".py"):
-        return _import_deferring([os.getcwd()], place, lambda: importlib.import_module(place), _parents(place))
+        run = functools.partial(importlib.import_module, place)
+        return _import_deferring([str(root or os.getcwd())], place, run, _parents(place), deferred)
     path = Path(place).expanduser().resolve(strict=True)
     packages = _packages_around(path)
     folders = _search_path(path, packages)
@@ -162,16 +180,22 @@ def _parents(name: str) -> list[str]:
 
 
 def _import_deferring(
-    folders: Sequence[str], program: str, run: Callable[[], ModuleType], parents: Sequence[str]
+    folders: Sequence[str],
+    program: str,
+    run: Callable[[], ModuleType],
+    parents: Sequence[str],
+    known: Collection[str] = (),
 ) -> tuple[ModuleType, ImportScope]:
     """Import code, and try again without the ``__init__.py`` of its packages and of each package that fails."""
-    deferred: set[str] = set()
+    deferred = set(known)
     causes: dict[str, str] = {}
     while True:
         scope = ImportScope(folders, program, deferred)
         try:
             with scope.entered():
-                return run(), scope
+                module = run()
+            scope.entry = module.__name__
+            return module, scope
         except (ImportError, OSError, AttributeError) as error:
             scope.withdraw()
             failing = [name for name in failing_packages(error) if name.partition(".")[0] not in _NEVER_SHADOWED]
@@ -251,10 +275,10 @@ class Options(dict[Any, Any]):
         self[name] = value
 
 
-def evaluate(module: ModuleType, expression: str) -> Any:
+def evaluate(module: ModuleType, expression: str, check: Callable[[Any], object] = lambda _: None) -> Any:
     """Look up ``Name``, ``Name(width=32)`` or ``Name().method`` in a module. Arguments must be Python literals.
 
-    Dictionaries among the arguments become `Options`.
+    Dictionaries among the arguments become `Options`. `check` sees everything before it is called, and may raise.
     """
 
     def value_of(node: ast.expr) -> Any:
@@ -265,7 +289,9 @@ def evaluate(module: ModuleType, expression: str) -> Any:
         if not isinstance(node, ast.Call):
             raise UserError(f"{ast.unparse(node)} is not a name; write Name or Name(key=value)")
         keywords = {str(keyword.arg): _literal(keyword.value) for keyword in node.keywords}
-        return value_of(node.func)(*map(_literal, node.args), **keywords)
+        function = value_of(node.func)
+        check(function)
+        return function(*map(_literal, node.args), **keywords)
 
     return value_of(ast.parse(expression, mode="eval").body)
 

@@ -1,0 +1,205 @@
+"""The user's code in a reduced folder: a copy of every imported file, laid out by module name and checked by hash.
+
+The recipe's entry ``code`` has the hashes in ``files``. If the copy does not work, it has those of the original files
+in ``external`` instead. ``installed`` has the hashes of the installed modules that define layers.
+"""
+
+import ast
+import contextlib
+import hashlib
+import inspect
+import os
+import shutil
+import sys
+import tempfile
+import warnings
+from collections.abc import Callable, Iterator, Mapping
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+from torch import nn
+
+from oasis import files
+from oasis.errors import UserError
+from oasis.networks import loader
+from oasis.networks.building import UserCode
+from oasis.networks.restrictions import NotAnArchitectureError
+from oasis.networks.spec import ModelSpec
+from oasis.runs import user_code
+
+CODE, _ARGUMENTS, _BUILDER = "code", "_arguments", "_architecture"
+_REMEDY = "restore it, or run `oasis redundancy` again"
+
+
+def save_code(folder: Path, original: loader.LoadedModel, spec: ModelSpec) -> tuple[ModelSpec, dict[str, Any]]:
+    """Copy the code of a model into a reduced folder; return the spec and the ``code`` entry for its recipe."""
+    place, expression = user_code.split_reference(spec.source) or ("", "")
+    scope = original.scope if original.scope and original.scope.entry else user_code.import_source(place)[1]
+    root = folder / CODE
+    entry: dict[str, Any] = {"deferred": sorted(scope.deferred.names)}
+    entry["installed"] = {
+        name: digest for name, digest in _layer_hashes(original.model).items() if name not in scope.sources
+    }
+    for name, (path, content) in scope.sources.items():
+        _write(root / _path_of(name, path), content)
+    try:
+        source = _working_source(root, scope, expression)
+    except (Exception, SystemExit) as error:
+        shutil.rmtree(root, ignore_errors=True)
+        warnings.warn(
+            f"the reduced model needs {place} where it is now, because a copy of the code does not work on its own "
+            f"({user_code.describe_error(error)})",
+            stacklevel=2,
+        )
+        external = {str(path): hashlib.sha256(content).hexdigest() for path, content in scope.sources.values()}
+        return spec, entry | {"external": external}
+    copies = {
+        path.relative_to(root).as_posix(): files.sha256(path) for path in sorted(root.rglob("*")) if path.is_file()
+    }
+    return replace(spec, source=source), entry | {"files": copies}
+
+
+def load_code(folder: Path, spec: ModelSpec, entry: Mapping[str, Any] | None) -> nn.Module:
+    """Build the architecture that a recipe names; `entry` is None for format 1, which had no copy and no hashes."""
+    place, expression = user_code.split_reference(spec.source) or ("", "")
+    root = None
+    if entry is None:
+        place = _legacy_place(folder, place)
+    elif "external" in entry:
+        _check_hashes(folder, {Path(path): digest for path, digest in entry["external"].items()})
+        if place.endswith(".py") and os.path.realpath(place) not in map(os.path.realpath, entry["external"]):
+            raise UserError(f"{folder} has no hash of {place}; run `oasis redundancy` again")
+    else:
+        root = (folder / CODE).resolve()
+        _check_copy(folder, root, place, entry["files"])
+        expression = _with_absolute_arguments(expression, root)
+    origin = f" from {str(folder / CODE)!r}" if root and root.is_dir() else ""
+    sys.stderr.write(f"{folder}: importing {place!r}{origin} for the architecture {expression!r}\n")
+    source = UserCode(place, expression, root=root, deferred=(entry or {}).get("deferred", ()), is_restricted=True)
+    try:
+        model = loader.load_user_code(replace(spec, source=f"{place}:{expression}"), source).model
+    except UserError as error:
+        raise UserError(f"{folder}: {error}") from error
+    current = _layer_hashes(model)
+    for name, digest in (entry or {}).get("installed", {}).items():
+        if current.get(name, digest) != digest:
+            warnings.warn(f"{name} has changed since {folder} was made, so its output may differ", stacklevel=2)
+    return model
+
+
+def _path_of(module: str, original: Path) -> Path:
+    """Return the relative path from which Python imports a module of this name."""
+    *packages, name = module.split(".")
+    if original.name == "__init__.py":
+        return Path(*packages, name, original.name)
+    return Path(*packages, f"{name}.py" if original.suffix == ".py" else original.name)
+
+
+def _write(path: Path, content: bytes) -> None:
+    path.parent.mkdir(parents=True, exist_ok=True)
+    path.write_bytes(content)
+
+
+def _working_source(root: Path, scope: user_code.ImportScope, expression: str) -> str:
+    """Return the ``module:expression`` that builds the model from the copy, having tried it."""
+    root = root.resolve()
+    relative = _with_copied_arguments(expression, root)
+    try:
+        _try_building(root, scope, scope.entry, _with_absolute_arguments(relative, root))
+    except NotAnArchitectureError:  # such as a factory function of a library, which only code may call
+        name = next(node.id for node in ast.walk(ast.parse(expression)) if isinstance(node, ast.Name))
+        builder = f"from {scope.entry} import {name}\n\n\ndef build():\n    return {expression}\n"
+        _write(root / f"{_BUILDER}.py", builder.encode())
+        _try_building(root, scope, _BUILDER, "build()")
+        return f"{_BUILDER}:build()"
+    return f"{scope.entry}:{relative}"
+
+
+def _try_building(root: Path, scope: user_code.ImportScope, module: str, expression: str) -> None:
+    with _empty_working_directory(), warnings.catch_warnings():
+        warnings.simplefilter("ignore")  # the original has given them
+        UserCode(module, expression, root=root, deferred=scope.deferred.names, is_restricted=True).load()
+
+
+@contextlib.contextmanager
+def _empty_working_directory() -> Iterator[None]:
+    previous = os.getcwd()
+    with tempfile.TemporaryDirectory() as folder:
+        os.chdir(folder)
+        try:
+            yield
+        finally:
+            os.chdir(previous)
+
+
+def _with_copied_arguments(expression: str, root: Path) -> str:
+    """Copy the files that arguments name, such as the weights of a flow network, and refer to the copies."""
+
+    def copy(text: str) -> str:
+        if not os.path.isfile(text):
+            return text
+        relative = f"{_ARGUMENTS}/{files.sha256(Path(text))[:8]}/{Path(text).name}"
+        _write(root / relative, Path(text).read_bytes())
+        return relative
+
+    return _map_strings(expression, copy)
+
+
+def _with_absolute_arguments(expression: str, root: Path) -> str:
+    return _map_strings(expression, lambda text: str(root / text) if text.startswith(f"{_ARGUMENTS}/") else text)
+
+
+def _map_strings(expression: str, function: Callable[[str], str]) -> str:
+    try:
+        tree = ast.parse(expression, mode="eval")
+    except SyntaxError as error:
+        raise ValueError(f"{expression!r} is not an expression") from error
+    keys = {key for node in ast.walk(tree) if isinstance(node, ast.Dict) for key in node.keys}
+    for node in ast.walk(tree):
+        if isinstance(node, ast.Constant) and isinstance(node.value, str) and node not in keys:
+            node.value = function(node.value)
+    return ast.unparse(tree)
+
+
+def _layer_hashes(model: nn.Module) -> dict[str, str]:
+    """Return the hash of every module, outside torch and OASIS, that defines the ``forward`` of a layer."""
+    functions = {inspect.unwrap(inspect.getattr_static(type(layer), "forward")) for layer in model.modules()}
+    paths = {function.__module__: function.__code__.co_filename for function in filter(inspect.isfunction, functions)}
+    return {
+        name: files.sha256(Path(path))
+        for name, path in sorted(paths.items())
+        if name.partition(".")[0] not in ("torch", "oasis") and os.path.isfile(path)
+    }
+
+
+def _check_copy(folder: Path, root: Path, place: str, hashes: Mapping[str, str]) -> None:
+    expected = {(root / name).resolve(): digest for name, digest in hashes.items()}
+    if place.endswith(".py") or not all(path.is_relative_to(folder.resolve()) for path in expected):
+        raise UserError(f"the recipe in {folder} names code outside that folder; run `oasis redundancy` again")
+    if added := sorted(set(root.rglob("*.py")) - expected.keys()):
+        raise UserError(f"{added[0]} was added after {folder} was made; remove it")
+    _check_hashes(folder, expected)
+
+
+def _check_hashes(folder: Path, expected: Mapping[Path, str]) -> None:
+    for path, digest in expected.items():
+        if not path.is_file():
+            raise UserError(f"{folder} needs {path}, which is missing; {_REMEDY}")
+        if files.sha256(path) != digest:
+            raise UserError(f"{path} has changed since {folder} was made; {_REMEDY}")
+
+
+def _legacy_place(folder: Path, place: str) -> str:
+    """Return the file to import for format 1: the original, unless the folder has a copy that differs from it."""
+    if not place.endswith(".py"):
+        return place
+    original, copy = Path(place), folder / Path(place).name
+    if not original.is_file() and not copy.is_file():
+        raise UserError(f"{folder} needs the source file {place}, which is missing; put a copy at {copy}")
+    if not original.is_file():
+        return str(copy)
+    if copy.is_file() and copy.read_bytes() != original.read_bytes():
+        warnings.warn(f"{place} differs from its copy in {folder}; the copy is used", stacklevel=2)
+        return str(copy)
+    return place

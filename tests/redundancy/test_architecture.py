@@ -1,0 +1,211 @@
+"""A reduced folder holds its own architecture, and its recipe can name nothing else."""
+
+import json
+import shutil
+import sys
+from pathlib import Path
+from typing import Any
+
+import pytest
+import torch
+
+from oasis.errors import UserError
+from oasis.networks import loader
+from oasis.redundancy.network import run
+from oasis.redundancy.recipe import save_reduced
+
+LQ = torch.rand(1, 3, 2, 16, 16, generator=torch.Generator().manual_seed(0)) * 2 - 1
+NETWORK = """
+import os
+from os import mkdir
+from pathlib import Path
+import torch
+from torch import nn
+{imports}
+
+class Net(nn.Module):
+    def __init__(self, path=None):
+        super().__init__()
+        self.conv = nn.Conv2d(3, 3, 1)
+        self.gain = float(Path(path).read_text()) if path else 1.0
+
+    def forward(self, x):
+        return x + 0.1 * self.gain * SLOPE * self.conv(x)
+
+    def infer(self, x):
+        return 0.9 * self(x)
+
+def build():
+    return Net()
+"""
+PLAIN = NETWORK.format(imports="SLOPE = 1.0")
+
+
+@pytest.fixture(autouse=True)
+def in_project(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    (tmp_path / "project").mkdir()
+    monkeypatch.chdir(tmp_path / "project")
+
+
+def write(sources: dict[str, str]) -> None:
+    for name, text in sources.items():
+        Path(name).parent.mkdir(parents=True, exist_ok=True)
+        Path(name).write_text(text)
+
+
+def save(source: str, name: str = "fast") -> tuple[Path, torch.Tensor]:
+    original, folder = loader.load(source), Path.cwd().parent / name
+    save_reduced(folder, original, original.model, [], {})
+    return folder, run(original.model, LQ)
+
+
+def output(folder: Path) -> torch.Tensor:
+    return run(loader.load(folder).model, LQ)
+
+
+def edit_recipe(folder: Path, **changes: Any) -> None:
+    path = folder / "reduced.json"
+    path.write_text(json.dumps(json.loads(path.read_text()) | changes))
+
+
+PROJECTS = {
+    "net.py:Net": {"net.py": PLAIN},
+    "net:build": {"net.py": PLAIN},
+    "my-net.py:Net().eval().infer": {"my-net.py": PLAIN},
+    "net.py:Net(path='{here}/gain.txt')": {"net.py": PLAIN, "gain.txt": "0.5"},
+    "net.py:Net().requires_grad_(False)": {"net.py": PLAIN},
+    "frame/archs/net.py:Net": {
+        "frame/__init__.py": "import a_missing_logger",
+        "frame/archs/__init__.py": "",
+        "frame/archs/net.py": NETWORK.format(imports="from ..utils import SLOPE\nfrom absent.registry import MODELS"),
+        "frame/utils/__init__.py": "from constants import SLOPE",
+        "constants.py": "SLOPE = 0.7",
+    },
+    "torch.nn:Conv2d(3, 3, 1)": {},
+}
+
+
+@pytest.mark.parametrize("source", PROJECTS)
+def test_a_moved_folder_loads_after_the_project_is_gone(
+    source: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    write(PROJECTS[source])
+    folder, expected = save(source.format(here=Path.cwd()))
+    monkeypatch.chdir(tmp_path)
+    shutil.rmtree("project")
+    write({"net.py": "raise SystemExit", "constants.py": "SLOPE = 9"})  # namesakes in the working directory
+    moved = folder.rename(tmp_path / "moved")
+    assert torch.equal(output(moved), expected)
+    assert not any(str(tmp_path).encode() in path.read_bytes() for path in moved.rglob("*") if path.is_file())
+
+
+def test_the_copy_is_the_code_that_was_analysed() -> None:
+    write({"net.py": PLAIN})
+    original = loader.load("net.py:Net")
+    write({"net.py": PLAIN.replace("SLOPE = 1.0", "SLOPE = 0.5")})
+    save_reduced(Path("fast"), original, original.model, [], {})
+    assert torch.equal(output(Path("fast")), run(original.model, LQ))
+
+
+@pytest.mark.parametrize(("name", "cause"), [("net.py", "has changed"), ("einops.py", "was added")])
+def test_changed_code_is_refused_before_it_runs(name: str, cause: str) -> None:
+    write({"net.py": PLAIN})
+    folder, _ = save("net.py:Net")
+    (folder / "code" / name).write_text("open('called', 'w')")
+    with pytest.raises(UserError, match=f"{name} {cause}"):
+        loader.load(folder)
+    assert not Path("called").exists()
+
+
+def test_code_that_cannot_be_copied_stays_where_it_is_and_is_checked() -> None:
+    code = NETWORK.format(imports="SLOPE = float(Path(__file__).with_name('slope.txt').read_text())")
+    write({"net.py": code, "slope.txt": "0.5"})
+    with pytest.warns(UserWarning, match=r"slope\.txt"):
+        folder, expected = save("net.py:Net")
+    assert torch.equal(output(folder), expected)
+    write({"net.py": code + "SLOPE = 2"})
+    with pytest.raises(UserError, match=r"net\.py has changed"):
+        loader.load(folder)
+
+
+def test_a_changed_dependency_is_named(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    write({"../packages/layers_of_others.py": PLAIN, "net.py": "from layers_of_others import Net"})
+    monkeypatch.syspath_prepend(tmp_path / "packages")
+    folder, _ = save("net.py:Net")
+    write({"../packages/layers_of_others.py": PLAIN + "SLOPE = 2"})
+    with pytest.warns(UserWarning, match="layers_of_others has changed"):
+        loader.load(folder)
+    del sys.modules["layers_of_others"]
+
+
+def test_originals_that_are_folders_are_copied(tmp_path: Path) -> None:
+    write({"net.py": PLAIN})
+    first, expected = save("net.py:Net")
+    second, _ = save(str(first), "faster")
+    shutil.rmtree(first)
+    assert torch.equal(output(second), expected)
+
+    shutil.copytree(Path(loader.__file__).parents[1] / "assets" / "tiny", "checkpoint")
+    original = loader.load("checkpoint")
+    save_reduced(Path("checkpoint/out/reduced"), original, original.model, [], {})
+    moved = Path("checkpoint/out/reduced").rename(tmp_path / "moved")
+    shutil.rmtree("checkpoint")
+    torch.testing.assert_close(output(moved), run(original.model, LQ))
+
+
+@pytest.mark.parametrize("version", [1, 2])
+@pytest.mark.parametrize(
+    "source",
+    [
+        "pathlib:Path('called').touch()",
+        "torch:save(1, 'called')",
+        "torch.serialization:os.mkdir('called')",
+        f"{shutil.__file__}:os.mkdir('called')",
+        "net:os.mkdir('called')",
+        "net:mkdir('called')",
+        "net:os.makedirs('called')",
+        "net:Path('called').touch",
+        "net:Net().forward.__globals__.get('mkdir')('called')",
+        "net:torch.save",
+        "oasis.__main__:main",
+    ],
+)
+def test_a_recipe_can_only_name_an_architecture(source: str, version: int) -> None:
+    write({"net.py": PLAIN})
+    folder, _ = save("net.py:Net")
+    edit_recipe(folder, format=version, original={"source": source})
+    with pytest.raises(UserError, match=r"only name an architecture|outside"):
+        loader.load(folder)
+    assert not Path("called").exists()
+
+
+@pytest.mark.parametrize(
+    "changes",
+    [
+        {"original": {"source": "../project/net.py:Net"}},
+        {"original": {"source": "../project"}},
+        {"original": {"source": "net:Net(]))"}},
+        {"code": {"files": {"../../project/net.py": ""}}},
+        {"code": []},
+    ],
+)
+def test_a_recipe_cannot_leave_its_folder(changes: dict[str, Any]) -> None:
+    write({"net.py": PLAIN})
+    folder, _ = save("net.py:Net")
+    edit_recipe(folder, **changes)
+    with pytest.raises(UserError, match="fast"):
+        loader.load(folder)
+
+
+def test_format_1_follows_its_path_but_prefers_a_copy() -> None:
+    write({"net.py": PLAIN})
+    folder, expected = save("net.py:Net")
+    shutil.rmtree(folder / "code")
+    edit_recipe(folder, format=1, original=loader.load("net.py:Net").spec.to_json())
+    assert torch.equal(output(folder), expected)
+    shutil.copy("net.py", folder)
+    write({"net.py": PLAIN + "SLOPE = 2"})
+    with pytest.warns(UserWarning, match="differs"):
+        assert torch.equal(output(folder), expected)
+    Path("net.py").unlink()
+    assert torch.equal(output(folder), expected)
