@@ -10,6 +10,7 @@ SWAPPED = "red and blue swapped"
 _LEAST_CHANGE = 0.5  # mean squared change, in grey levels, below which a mistake cannot be detected
 _SHARE_OF_MISTAKE = (0.6, 1.4)  # regression coefficients that count as this mistake; 1 is an exact match
 _LEAST_REDUCTION = 3.0  # factor by which undoing a mistake of range must reduce the mean squared difference
+_LEAST_CHANNEL_REDUCTION = 1.5  # the same for channels; the colour changes of published networks reach 1.25
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -54,8 +55,9 @@ def compare_colours(output: Float[ndarray, "n 3"], reference: Float[ndarray, "n 
     """Compare the colours (0..255) of corresponding pixels.
 
     Wrong channel orders and matrices are detected by regressing the difference on the change that each would cause. A
-    free gain and offset per channel absorb a method's own colour drift. Wrong ranges are detected by the mean squared
-    difference.
+    free gain and offset per channel absorb a method's own colour drift. A GAN's changes of saturation can resemble a
+    wrong matrix, so the mistake must also explain a good part of the difference. Wrong ranges are detected by the mean
+    squared difference.
     """
     spread = reference - reference.mean(axis=0)
     variance = (spread**2).sum(axis=0)
@@ -72,8 +74,10 @@ def _channel_mistake(output: Float[ndarray, "n 3"], reference: Float[ndarray, "n
         expected, observed = (_residuals_of_gain(values, reference) for values in (change, output - reference))
         power = float(np.mean(expected**2))
         share = float(np.mean(expected * observed)) / power if power else 0.0
-        if power >= _LEAST_CHANGE and _SHARE_OF_MISTAKE[0] <= share <= _SHARE_OF_MISTAKE[1]:
-            error_by_mistake[name] = float(np.mean((observed - expected) ** 2))
+        before, after = float(np.mean(observed**2)), float(np.mean((observed - expected) ** 2))
+        is_similar = power >= _LEAST_CHANGE and _SHARE_OF_MISTAKE[0] <= share <= _SHARE_OF_MISTAKE[1]
+        if is_similar and before >= _LEAST_CHANNEL_REDUCTION * after:
+            error_by_mistake[name] = after
     return min(error_by_mistake, key=lambda name: error_by_mistake[name]) if error_by_mistake else None
 
 

@@ -1,16 +1,19 @@
 """The alignment check, which runs before any metric: can two clips be compared under the given policy?
 
-The limits lie between the values of correct pairs (27 pairs of public outputs as web encodes, whole clips; 11 against a
-ground truth, 16 against a low-quality input) and those of faulty ones:
+The limits lie between the values of correct pairs and those of faulty ones. The correct pairs are 27 public outputs as
+web encodes, and 359 outputs of twelve published networks and bicubic on 35 real clips (one or two frames of each):
 
-    measured, largest        ground truth     input                       wrong                          limit
-    shift                    0.05 px          0.75 px (STAR)              crops of 6 to 32 px            0.2, 1.0
-    drift to the borders     0.05 px          0.61 px (SeedVR2-7B)        1.45 to 1.52 (align_corners)   0.3, 1.0
-    scatter                  0.10 px          0.40 px (SeedVR)            0.72 px (VEnhancer)            0.5
-    gain, from 1             0.02             0.19 (FlashVSR)             0.14 to 0.16 (range)           0.1, 0.6
-    offset                   2.5              9.0                         -                              10, 40
-    share of a matrix mix-up 0.09             1.2 (so not judged)         0.8 to 1.1 (mixed on purpose)  0.6
-    lag, second best / best  2.6 (smallest)   1.1 (spmcs STAR: not told)  -                              1.2
+    measured, largest        ground truth        input                  wrong                          limit
+    shift                    0.22 px (GAN)       0.75 px (STAR)         crops of 6 to 32 px            0.26, 1.0
+    drift to the borders     0.50 px (GAN)       0.97 px (AnimeSR)      1.45 to 1.52 (align_corners)   0.3, 1.0 (*)
+    scatter                  0.16 px             0.40 px (SeedVR)       0.72 px (VEnhancer)            0.5
+    gain, from 1             0.09 (AnimeSR)      0.19 (FlashVSR)        0.14 to 0.16 (range)           0.13, 0.6
+    offset                   5.9                 9.0                    -                              10, 40
+    error with / without     1.25 (GAN)          not judged             2.3 and more (on outputs that  1.5
+      a matrix mix-up                                                   keep the colours)
+    lag, second best / best  2.6 (smallest)      1.1 (STAR: not told)   -                              1.2
+
+(*) or more if the regions disagree, as they do where a GAN has moved edges.
 """
 
 import math
@@ -35,7 +38,7 @@ class Limits:
     offset: float
 
 
-EXACT = Limits(shift=0.2, drift=0.3, gain=1.1, offset=10.0)
+EXACT = Limits(shift=0.26, drift=0.3, gain=1.13, offset=10.0)
 """The limits for comparison with a ground truth."""
 DEGRADED = Limits(shift=1.0, drift=1.0, gain=1.6, offset=40.0)
 """The limits for comparison with an LQ input, which is blurred, noisy, slightly shifted and lower in contrast."""
@@ -192,12 +195,13 @@ def _is_misplaced(inspection: Inspection, policy: Policy) -> bool:
     if not inspection.registered or inspection.resized != (other_size and policy.resize is not None):
         return True
     crop, shift = policy.crop or Crop(), policy.shift or Shift()
-    # Deviations within three standard errors do not count; the error of a slope is about twice as large.
+    # Deviations within three standard errors do not count. The error of a slope is about twice as large, and that is
+    # doubled because a network's distortions are correlated between regions.
     noise = 3 * place.scatter / math.sqrt(place.matched)
     largest = limits.shift * max(1, LEAST_SIDE_FOR_DRIFT / min(inspection.output.height, inspection.output.width))
     distance = max(abs(place.x - crop.left - shift.x), abs(place.y - crop.top - shift.y))
     drift = max(abs(place.drift_x), abs(place.drift_y))
-    return distance > max(largest, noise) or drift > max(limits.drift, 2 * noise)
+    return distance > max(largest, noise) or drift > max(limits.drift, 4 * noise)
 
 
 def _is_discoloured(fit: ColourFit, limits: Limits) -> bool:

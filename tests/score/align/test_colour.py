@@ -66,3 +66,9 @@ def test_flat_colours(level):
 def test_grey_pictures_cannot_be_swapped():
     grey = REFERENCE.mean(axis=1, keepdims=True).repeat(3, axis=1)
     assert colour.compare_colours(grey[:, ::-1], grey).mistake is None
+
+
+def test_a_change_that_only_resembles_a_wrong_matrix_is_no_mistake():
+    change = np.clip(decoded_as_bt709(REFERENCE), 0, 255) - REFERENCE
+    local = np.random.default_rng(0).normal(0, 3 * change.std(), REFERENCE.shape)  # as a GAN recolours objects
+    assert colour.compare_colours(REFERENCE + 0.8 * change + local, REFERENCE).mistake is None

@@ -3,11 +3,13 @@ from functools import cache
 
 import numpy as np
 import pytest
+import torch
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from messages import raises_about
+from PIL import Image
 
-from oasis import video
+from oasis import networks, video
 from oasis.data import builtin
 from oasis.score.align import gate, inspection
 from oasis.score.align.lag import SketchingFrames
@@ -208,3 +210,16 @@ def test_published_outputs_lie_where_they_are_known_to_lie(shared, folder, name,
         gate.check_gate(found, NONE)
     else:
         assert is_advised(found, policy)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", ["testsets/vid4/walk.mkv", "peers/vimeo7_data2/gt.mp4"])
+def test_the_output_of_a_gan_is_accepted(name, shared, published, monkeypatch):
+    monkeypatch.setenv("OASIS_WEIGHTS", str(published("realesr-general-x4v3")))
+    truth = np.stack(list(itertools.islice(video.frame_arrays(shared(f"data/{name}")), 2)))
+    size = truth.shape[2] // 4, truth.shape[1] // 4
+    lq = np.stack([Image.fromarray(frame).resize(size, Image.Resampling.BICUBIC) for frame in truth])
+    output = networks.load("realesr-general-x4v3").model(torch.from_numpy(lq).permute(3, 0, 1, 2)[None] / 127.5 - 1)
+    frames = ((output[0].permute(1, 2, 3, 0) + 1) * 127.5).clamp(0, 255).round().byte().numpy()
+    gate.check_gate(inspect(frames, truth), NONE)
+    assert inspect(frames[..., ::-1], truth).colour.mistake == "red and blue swapped"
