@@ -46,6 +46,10 @@ PACKAGES = {
     "diffusers": "diffusers",
     "av": "av",
     "imageio_ffmpeg": "imageio-ffmpeg",
+    "seaborn": "seaborn",
+    "skimage": "scikit-image",
+    "onnx": "onnx",
+    "pytest_benchmark": "pytest-benchmark py-cpuinfo",
 }
 """What the steps import beside torch with torchvision, by module."""
 
@@ -53,8 +57,8 @@ PACKAGES = {
 class Step(NamedTuple):
     """A command that writes `file`, and the seconds after which it is stopped; profilers are files beside this one.
 
-    Training goes on where it was stopped; its file lies in the checkout, not beside the timings, for its state is
-    large.
+    Training and the redundancy analysis resume where they were stopped. Their files are large, so they lie in the
+    checkout, not beside the timings.
     """
 
     file: str
@@ -63,7 +67,7 @@ class Step(NamedTuple):
 
     def path(self, out: Path) -> Path:
         """Return where the file is."""
-        return (HERE.parent if self.command[0] == "train" else out) / self.file
+        return (HERE.parent if self.command[0] in ("train", "redundancy") else out) / self.file
 
     def arguments(self, out: Path) -> list[str]:
         """Return the whole command."""
@@ -74,6 +78,8 @@ class Step(NamedTuple):
             return [sys.executable, "-m", *self.command, "-o", "addopts=", f"--junit-xml={path}"]
         if name == "train":
             return [sys.executable, "-m", "oasis", name, str(path.parents[1]), "--device", "cuda", *options]
+        if name == "redundancy":
+            return [sys.executable, "-m", "oasis", name, "--out", str(path.parent), "--device", "cuda", *options]
         common = ["--device", "cuda", "--rounds", str(ROUNDS), "--csv", str(path)]
         return [sys.executable, str(HERE / f"profile_{name}.py"), *common, *options]
 
@@ -99,6 +105,7 @@ ATTENTION = ("--frames", "", "--sizes", "", "--d", "128", "--backend", "flex")
 STEPS = (
     Step("tests_cuda.xml", 420, ("pytest", "-q", "-m", "gpu", *files_with_gpu_tests())),
     Step("model_cuda.csv", 300, ("model", *FULL, *KERNELS)),
+    Step("runs/redundancy-basicvsr-cuda/index.html", 600, ("redundancy", "--model", "basicvsr-reds4")),
     Step("decoder_cuda.csv", 300, ("decoder", *DECODER, "--compile", "--graph")),
     Step("model_fast_cuda.csv", 120, ("model", "--model", "random-wan-1.3b-fast", "--clip", CLIP)),
     Step("model_compiled_cuda.csv", 300, ("model", *FULL, "--fp8", "--compile", "--no-memory")),
@@ -190,8 +197,8 @@ def plan_lines(out: Path) -> Iterator[str]:
     missing = [names for module, names in PACKAGES.items() if importlib.util.find_spec(module) is None]
     yield (
         "\nOn a machine without a package index, bring wheels of the missing packages; if you bring av, do not copy "
-        f"reports/:\n  {' '.join(PACKAGES.values())}\nMissing here: {' '.join(missing) or 'none'}\nTraining reads the "
-        "vgg16 weights (`oasis fetch vgg16`, 56 MiB) from the folder that OASIS_WEIGHTS names."
+        f"reports/:\n  {' '.join(PACKAGES.values())}\nMissing here: {' '.join(missing) or 'none'}\nTraining and "
+        "the analysis read their weights (`oasis fetch vgg16 basicvsr-reds4`) from the folder that OASIS_WEIGHTS names."
     )
 
 

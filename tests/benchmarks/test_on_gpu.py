@@ -8,6 +8,8 @@ from pathlib import Path
 import on_gpu
 import pytest
 
+from oasis import cli
+
 
 def test_the_plan_says_what_is_done_and_what_is_estimated(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     (tmp_path / "model_cuda.csv").touch()
@@ -27,6 +29,12 @@ def test_every_step_is_a_command_that_its_program_takes(tmp_path: Path) -> None:
     done = subprocess.run([program, *options, "-p", "no:timeout", "--collect-only", *files], capture_output=True)
     assert done.returncode == 0, done.stdout.decode()
     assert train.arguments(tmp_path)[3:5] == ["train", str(on_gpu.HERE.parent / "runs" / "tiny-gpu")]
+
+
+def test_basicvsr_is_analysed_on_cuda(tmp_path: Path) -> None:
+    step = next(step for step in on_gpu.STEPS if step.command[0] == "redundancy")
+    args = cli._MainParser().parse_args(step.arguments(tmp_path)[3:])
+    assert (args.model, args.device, args.out) == ("basicvsr-reds4", "cuda", step.path(tmp_path).parent)
 
 
 def test_gpu_tests_of_every_folder_are_run(tmp_path: Path) -> None:

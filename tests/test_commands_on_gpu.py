@@ -1,0 +1,81 @@
+"""`oasis redundancy`, `oasis flops --time` and `oasis bench` on CUDA, against the CPU.
+
+`test_on_standin.py` runs them on a stand-in device, which shows neither the speed nor the rounding of a real one.
+"""
+
+import csv
+import os
+import sys
+from pathlib import Path
+
+import pytest
+import torch
+from little import moving
+
+import oasis
+from oasis import video
+from oasis.cli import main
+from oasis.files import tables
+from oasis.networks import loader
+
+pytestmark = [pytest.mark.gpu, pytest.mark.skipif(not torch.cuda.is_available(), reason="needs a CUDA device")]
+NET = """
+import torch
+from torch import nn
+
+class Net(nn.Module):
+    def __init__(self):
+        super().__init__()
+        torch.manual_seed(0)
+        self.body = nn.Sequential(nn.Conv2d(3, 16, 3, padding=1), nn.ReLU(), nn.Conv2d(16, 48, 3, padding=1))
+
+    def forward(self, x):
+        detail = nn.functional.pixel_shuffle(self.body(x), 4)
+        return nn.functional.interpolate(x, scale_factor=4, mode="bicubic") + 0.01 * detail
+"""
+
+
+@pytest.fixture(autouse=True)
+def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    Path("net.py").write_text(NET)
+    Path("clips").mkdir()
+    video.write_clip(Path("clips/a"), moving(3, 64, 80), 25)
+
+
+@pytest.mark.parametrize("dtype", ["float32", "bfloat16"])
+def test_flops_times_a_model(dtype: str) -> None:
+    options = f"--size 2x16x16 --time --rounds 1 --dtype {dtype} --device cuda --csv cost.csv"
+    assert main(["flops", "--model", "net.py:Net", *options.split()]) == 0
+    with open("cost.csv", encoding="utf-8") as file:
+        total = next(csv.DictReader(file))
+    assert int(total["macs"]) == 2 * 16 * 16 * 9 * (3 * 16 + 16 * 48)
+    assert total["hardware"] == torch.cuda.get_device_name() and total["dtype"] == dtype
+    assert total["tf32"].lower() == "false" and int(total["peak_bytes"]) > 0
+
+
+def test_bench_gives_the_scores_of_the_cpu(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("oasis.benchmark.speeds.SIZE", (2, 24, 32))
+    monkeypatch.setattr("oasis.report.board.pictures.write_pictures", lambda *_: [])
+    if "standin_gpu" in sys.modules:  # built-in networks are timed in a process of their own, which needs it too
+        Path("site").mkdir()
+        Path("site/sitecustomize.py").write_text("import standin\n")
+        monkeypatch.setenv("PYTHONPATH", str(Path("site").absolute()), prepend=os.pathsep)
+    methods = {"bicubic": "bicubic", "mine": loader.load("net.py:Net").model.network}
+    on_cpu, on_cuda = (
+        oasis.bench(methods, data="clips", metrics="psnr", out=device, device=device, timing=device == "cuda")
+        for device in ("cpu", "cuda")
+    )
+    assert list(on_cuda.values["value"]) == pytest.approx(list(on_cpu.values["value"]), abs=0.01)
+    rows, about = tables.read_rows(Path("cuda/results/timings/bench-cuda.csv"), tables.Timing)
+    assert {(row.subject, row.device) for row in rows} == {("bicubic", "cuda"), ("mine", "cuda")}
+    assert about["tf32"] is False
+
+
+@pytest.mark.usefixtures("undrawn")
+def test_redundancy_ranks_and_writes_its_page() -> None:
+    options = "--gt clips --clips 1 --frames 2 --crop 16x16 --workers 1 --device cuda --out out"
+    assert main(["redundancy", "--model", "net.py:Net", *options.split()]) == 0
+    with open("out/importance.csv", encoding="utf-8") as file:
+        assert {"precision", "channels"} <= {row[0] for row in csv.reader(file)}
+    assert Path("out/index.html").is_file()
