@@ -1,0 +1,234 @@
+"""ONNX files as models, compared with the PyTorch networks from which they were exported."""
+
+import json
+import warnings
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import onnx
+import pytest
+import torch
+import torch.nn.functional as F
+from little import moving
+from onnx import TensorProto, helper, numpy_helper
+from torch import Tensor, nn
+
+import oasis
+from oasis import networks, video
+from oasis.cli import main
+from oasis.errors import UserError
+from oasis.networks import loader
+from oasis.networks.onnx_graph import OnnxGraph
+from oasis.networks.onnx_model import CONVENTION_KEY, OnnxModule
+from oasis.profiling.flops import count_flops
+
+
+class Net(nn.Module):
+    """Upscales the centre frame of a window, which comes in some layout."""
+
+    def __init__(self, window: int = 1, channels: int = 3, layout: str = "bchw", stride: int = 1) -> None:
+        super().__init__()
+        torch.manual_seed(0)
+        self.window, self.channels, self.layout, self.stride = window, channels, layout, stride
+        self.conv = nn.Conv2d(window * channels, channels * (2 * stride) ** 2, 3, stride, padding=1)
+
+    def forward(self, frames: Tensor) -> Tensor:
+        frames = frames.permute(0, 3, 1, 2) if self.layout == "bhwc" else frames.flatten(1, -3)
+        centre = frames.narrow(1, self.window // 2 * self.channels, self.channels)
+        output = F.interpolate(centre, scale_factor=2) + 0.02 * F.pixel_shuffle(self.conv(frames), 2 * self.stride)
+        return output.permute(0, 2, 3, 1) if self.layout == "bhwc" else output
+
+
+def export(module: nn.Module, path: Path, shape: tuple[int, ...], free: tuple[int, ...] = (2, 3)) -> Path:
+    example = torch.zeros(shape, dtype=next(module.parameters(), torch.zeros(())).dtype)
+    axes = {"input": {axis: f"axis{axis}" for axis in free}}
+    with warnings.catch_warnings():
+        warnings.simplefilter("ignore")
+        torch.onnx.export(module.eval(), (example,), path, input_names=["input"], dynamic_axes=axes, dynamo=False)
+    return path
+
+
+def with_metadata(path: Path, text: str) -> Path:
+    model = onnx.load(path)
+    helper.set_model_props(model, {CONVENTION_KEY: text})
+    onnx.save(model, path)
+    return path
+
+
+def clip(height: int = 21, width: int = 45) -> Tensor:
+    return moving(6, height, width).transpose(0, 1)[None] / 127.5 - 1
+
+
+@pytest.fixture(scope="module")
+def window_file(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    return export(Net(window=5), tmp_path_factory.mktemp("onnx") / "window.onnx", (1, 15, 8, 8))
+
+
+@pytest.mark.parametrize(
+    ("options", "shape", "free"),
+    [
+        ({}, (1, 3, 8, 8), (0, 2, 3)),
+        ({"window": 5}, (1, 15, 8, 8), (2, 3)),
+        ({"window": 5, "layout": "btchw"}, (1, 5, 3, 8, 8), (3, 4)),
+        ({"window": 3, "layout": "btchw"}, (1, 3, 3, 8, 8), (3, 4)),
+        ({"channels": 1}, (1, 1, 8, 8), (2, 3)),
+        ({"channels": 1, "window": 3}, (1, 3, 8, 8), (2, 3)),
+        ({"layout": "bhwc"}, (1, 8, 8, 3), (1, 2)),
+        ({"stride": 4}, (1, 3, 8, 8), (2, 3)),
+    ],
+    ids=str,
+)
+def test_a_file_gives_the_output_and_flops_of_its_network(
+    tmp_path: Path, options: dict[str, Any], shape: tuple[int, ...], free: tuple[int, ...]
+) -> None:
+    net = Net(**options)
+    loaded = loader.load(export(net, tmp_path / "net.onnx", shape, free))
+    convention = {"layout": net.layout, "channels": "y" if net.channels == 1 else "rgb", "size_multiple": net.stride}
+    original = loader.load(net, window=net.window if net.window > 1 else None, **convention)
+    torch.testing.assert_close(loaded.model(clip()), original.model(clip()), atol=1e-5, rtol=0)
+    counted, expected = (oasis.profile_model(model, (7, 181, 322), device="cpu") for model in (loaded, original))
+    assert (counted.flops, counted.parameters, counted.estimated) == (expected.flops, expected.parameters, False)
+
+
+def test_a_float16_file_runs(tmp_path: Path) -> None:
+    loaded = loader.load(export(Net().half(), tmp_path / "half.onnx", (1, 3, 8, 8)))
+    torch.testing.assert_close(loaded.model(clip()), loader.load(Net()).model(clip()), atol=4e-3, rtol=0)
+
+
+@pytest.mark.parametrize("size", [(24, 32), (25, 33), (61, 70), (9, 70)], ids=str)
+def test_a_fixed_size_is_padded_or_tiled_without_seams(tmp_path: Path, size: tuple[int, int]) -> None:
+    loaded = loader.load(export(Net(), tmp_path / "fixed.onnx", (1, 3, 24, 32), free=()))
+    output, expected = (model.model(clip(*size)) for model in (loaded, loader.load(Net())))
+    rows = slice(-2 if size[0] < 24 else None)  # padding changes what the last row sees
+    torch.testing.assert_close(output[..., rows, :], expected[..., rows, :], atol=1e-5, rtol=0)
+    assert oasis.profile_model(loaded, (1, *size), device="cpu").flops % (2 * 24 * 32 * 12 * 27) == 0
+
+
+def test_metadata_is_honoured_and_options_override_it(tmp_path: Path) -> None:
+    stated = {"scale": 2, "window": 3, "window_target": 2, "window_padding": "reflection", "size_multiple": 4}
+    path = with_metadata(export(Net(window=3), tmp_path / "net.onnx", (1, 9, 8, 8)), json.dumps(stated))
+    loaded, changed = loader.load(path), loader.load(path, window_padding="replicate")
+    assert stated.items() <= loaded.model.convention.declared().items()
+    assert changed.model.convention.window_padding == "replicate" and changed.code_sha256 != loaded.code_sha256
+    assert loader.load(loaded.spec).model.convention == loaded.model.convention
+
+
+@pytest.mark.parametrize("text", ["{", "[1]", '{"scale": 0}', '{"colour": 1}', '{"scale": 3}', '{"min_size": 99999}'])
+def test_wrong_metadata_is_an_error(tmp_path: Path, text: str) -> None:
+    with pytest.raises(UserError, match="net"):
+        loader.load(with_metadata(export(Net(), tmp_path / "net.onnx", (1, 3, 8, 8)), text))
+
+
+def graph_of(nodes: list[onnx.NodeProto], inputs: dict[str, Any], **weights: np.ndarray) -> onnx.ModelProto:
+    graph = helper.make_graph(
+        nodes,
+        "graph",
+        [helper.make_tensor_value_info(name, TensorProto.FLOAT, shape) for name, shape in inputs.items()],
+        [helper.make_tensor_value_info("y", TensorProto.FLOAT, None)],
+        [numpy_helper.from_array(array, name) for name, array in weights.items()],
+    )
+    return helper.make_model(graph, opset_imports=[helper.make_opsetid("", 17)], ir_version=8)
+
+
+def test_damaged_and_unsuitable_files_are_errors(tmp_path: Path, window_file: Path) -> None:
+    image, content = [1, 3, "h", "w"], window_file.read_bytes()
+    graphs = {
+        "2 inputs": graph_of([helper.make_node("Add", ["x", "z"], ["y"])], {"x": image, "z": image}),
+        "shape 1x10": graph_of([helper.make_node("Relu", ["x"], ["y"])], {"x": [1, 10]}),
+        "to 1x3x1x1": graph_of([helper.make_node("GlobalAveragePool", ["x"], ["y"])], {"x": image}),
+        "Unheard": graph_of([helper.make_node("Unheard", ["x"], ["y"])], {"x": image}),
+    }
+    contents = {problem: graph.SerializeToString() for problem, graph in graphs.items()}
+    contents |= {"no complete": b"", "cannot be read": content[: len(content) // 2], "complete": b"<html>Not found"}
+    for problem, damaged in contents.items():
+        (tmp_path / "bad.onnx").write_bytes(damaged)
+        with pytest.raises(UserError, match=rf"bad\.onnx.*{problem}"):
+            loader.load(tmp_path / "bad.onnx")
+
+
+def test_external_weights_are_read_and_missed(tmp_path: Path, window_file: Path) -> None:
+    path = tmp_path / "split.onnx"
+    onnx.save(onnx.load(window_file), path, save_as_external_data=True, location="split.data")
+    assert loader.load(path).model(clip()).equal(loader.load(window_file).model(clip()))
+    (tmp_path / "split.data").unlink()
+    with pytest.raises(UserError, match="external weights"):
+        loader.load(path)
+
+
+@pytest.mark.parametrize(
+    ("options", "advice"),
+    [({"device": "cuda"}, "--device cpu"), ({"dtype": "float16"}, "--dtype"), ({"weights": "a.pth"}, "--weights")],
+)
+def test_options_that_cannot_apply_are_errors(window_file: Path, options: dict[str, str], advice: str) -> None:
+    with pytest.raises(UserError, match=advice):
+        loader.load(window_file, **options)
+
+
+class Mixed(nn.Module):
+    def __init__(self) -> None:
+        super().__init__()
+        self.up, self.grouped = nn.ConvTranspose2d(3, 8, 4, 2, 1), nn.Conv2d(8, 8, 3, groups=4, dilation=2)
+        self.linear, self.head = nn.Linear(8, 6), nn.Linear(6, 4)
+
+    def forward(self, image: Tensor) -> Tensor:
+        tokens = self.linear(self.grouped(self.up(image)).flatten(2).transpose(1, 2))[:, : image.shape[2] // 2]
+        attended = F.scaled_dot_product_attention(tokens[None], tokens[None], tokens[None])[0]
+        return self.head(torch.einsum("bnc,bnd->bcd", attended, tokens)[0])
+
+
+@pytest.mark.parametrize("name", ["mixed", "rlfn"])
+def test_flops_of_a_graph_are_those_of_torch(tmp_path: Path, name: str) -> None:
+    module = Mixed() if name == "mixed" else networks.build(name).network
+    graph = OnnxModule(export(module, tmp_path / "net.onnx", (1, 3, 32, 32)).read_bytes())
+    for image in (torch.zeros(1, 3, 19, 23), torch.zeros(1, 3, 40, 17)):
+        assert count_flops(graph, image).total == count_flops(module, image).total
+        assert graph(image.to("meta"))[0].shape == module(image).shape
+
+
+def test_quantised_convolutions_are_counted_and_unknown_work_is_named() -> None:
+    nodes = [
+        helper.make_node("QuantizeLinear", ["x", "step"], ["q"]),
+        helper.make_node("DequantizeLinear", ["q", "step"], ["image"]),
+        helper.make_node("DequantizeLinear", ["w", "steps"], ["weight"], axis=0),
+        helper.make_node("Conv", ["image", "weight"], ["y"], pads=[1] * 4),
+        helper.make_node("Fused", ["y"], ["z"], domain="vendor"),
+    ]
+    weights = {"w": np.ones((8, 3, 3, 3), np.int8), "step": np.array(1, np.float32), "steps": np.ones(8, np.float32)}
+    cost = OnnxGraph(graph_of(nodes, {"x": [1, 3, "h", "w"]}, **weights)).cost([(1, 3, 10, 20)])
+    assert (cost.flops, cost.parameters, cost.output_shapes) == (2 * 200 * 216, 216, ((1, 8, 10, 20),))
+    assert cost.uncounted == {"QuantizeLinear": 1, "DequantizeLinear": 1, "onnx::Fused": 1}
+
+
+def test_upscale_and_flops_take_a_file(tmp_path: Path, window_file: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    video.write_clip(tmp_path / "lq", moving(6, 21, 45), 25)
+    model = ["--model", str(window_file), "--device", "cpu"]
+    assert main(["upscale", str(tmp_path / "lq"), f"{tmp_path}/sr.mkv", "--lossless", *model]) == 0
+    expected = (loader.load(Net(window=5), window=5).model(clip())[0].transpose(0, 1).clamp(-1, 1) + 1) * 127.5
+    assert (video.read_clip(tmp_path / "sr.mkv").frames - expected).abs().max() < 0.51
+    assert main(["flops", "--size", "2x16x16", "--time", "--rounds", "1", *model]) == 0
+    assert "frames/s" in capsys.readouterr().out
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("undrawn")
+def test_bench_scores_counts_and_times_a_file(
+    tmp_path: Path, window_file: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("oasis.benchmark.speeds.SIZE", (2, 24, 32))
+    monkeypatch.setattr("oasis.report.board.pictures.write_pictures", lambda *_: [])
+    truth = moving(6, 64, 96)
+    for name in ("gt", "lq"):
+        (tmp_path / "data" / name).mkdir(parents=True)
+    video.write_clip(tmp_path / "data/gt/a", truth, 25)
+    video.write_clip(tmp_path / "data/lq/a", F.avg_pool2d(truth.float(), 2).round().byte(), 25)
+    methods = {
+        "file": window_file,
+        "declared": loader.ModelSpec(str(window_file), window_padding="replicate"),
+        "torch": loader.load(Net(window=5), window=5),
+    }
+    result = oasis.bench(methods, data=tmp_path / "data", metrics="psnr", out=tmp_path / "out", device="cpu")
+    scores = result.values.query("measure == 'psnr'")["value"]
+    assert len(scores) == 3 and scores.max() - scores.min() < 0.01
+    assert list(result.rows.costs["flops"]) == [2 * 2 * 24 * 32 * 12 * 15 * 9] * 3
+    assert set(result.rows.timings["subject"]) == set(methods)
