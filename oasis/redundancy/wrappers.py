@@ -64,7 +64,7 @@ class Autocast(nn.Module):
     @contextlib.contextmanager
     def _using_cast_weights(self) -> Iterator[None]:
         """Replace `forward` of the layers for one call. Other code that reads their weights still gets float32."""
-        if torch.compiler.is_compiling() or torch.jit.is_tracing():
+        if torch.compiler.is_compiling() or torch.jit.is_tracing():  # type: ignore[attr-defined]
             yield
             return
         if self._cast_layers is None:
