@@ -69,7 +69,7 @@ def style_quality_axis(axes: Axes, direction: str, metric: str, tolerance: Toler
     axis.set_major_formatter(FuncFormatter(lambda value, _: f"{value:g}".replace("-", "\N{MINUS SIGN}")))
     for bound in (-limit, limit) if axis.get_data_interval()[1] > limit else (-limit,):
         line(bound, color="0.35", linewidth=0.7, linestyle=(0, (1, 2)), zorder=1)
-    axis.set_label_text(f"change in PSNR-Y (dB)\nlogarithmic beyond ±{limit:g} (dotted)")
+    axis.set_label_text(f"change in PSNR-Y (dB)\nlog scale beyond ±{limit:g} (dotted)")
 
 
 def draw_profile(panel: SubFigure, profile: temporal.Profile) -> None:
@@ -146,12 +146,12 @@ def draw_parts(panel: SubFigure, parts: pd.DataFrame) -> None:
     axes.barh(positions - 0.2, parts["flops_share"], height=0.4, color="0.25", label="FLOPs")
     axes.barh(positions + 0.2, parts["time_share"], height=0.4, color="0.7", label="time")
     _label_rows(axes, [*_module_labels(list(parts["part"][:-1])), parts["part"].iloc[-1]])
-    axes.set_xlabel("share of the whole model")
+    axes.set_xlabel("share of the\nwhole model")
     for number, (name, column) in enumerate(columns.items()):
         height = 0.8 / len(columns)
         centres = positions - 0.4 + (number + 0.5) * height
         others[0].barh(centres, parts[column], height=height, color=COLOURS.get(name, "black"), label=name, linewidth=0)
-        others[0].set(xlabel="share of the part that can go", xlim=(0, 1))
+        others[0].set(xlabel="share of the part\nthat can go", xlim=(0, 1))
     for bars in (axes, *others):
         bars.xaxis.set_major_formatter(PercentFormatter(1, decimals=0))
         bars.grid(axis="x", color="0.92")

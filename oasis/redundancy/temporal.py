@@ -44,6 +44,7 @@ MIN_LENGTH, MAX_LENGTH = 5, 9
 """Limits of the clip length that the profile chooses. The cost of an analysis grows with it."""
 _MAX_CLIPS, _MAX_PERTURBED_CLIPS, _MAX_SIDE = 4, 2, 32
 _RADII = (0, 1, 2, 4)
+_MAX_MISSING = 6
 _NEGLIGIBLE_SHARE = 0.01
 _NOISE, _NO_CHANGE = 0.02, 1e-11
 """The standard deviation of a perturbation, and the mean squared response up to which it is rounding error."""
@@ -173,7 +174,9 @@ def _variants(shares: Mapping[int, float]) -> dict[tuple[str, int], list[int]]:
         variants[PAST_ONLY, 0] = [offset for offset in offsets if offset <= 0]
     read = sorted((offset for offset in offsets if offset and shares[offset] > 0), key=abs)
     is_window = not (shares[offsets[0]] or shares[offsets[-1]])
-    for missing in read[: 6 if is_window else 2]:
+    if len(read) > _MAX_MISSING:  # each variant runs on the whole clip, and one frame of many matters little
+        read = read[:2] if is_window else []
+    for missing in read:
         neighbour = missing - 1 if missing > 0 else missing + 1
         variants[WITHOUT, missing] = [neighbour if offset == missing else offset for offset in offsets]
     return variants
