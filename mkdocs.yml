@@ -50,6 +50,7 @@ nav:
       - Supported models: docs/supported-models.md
   - Analyse:
       - Redundancy analysis: docs/redundancy.md
+      - Reduced models: docs/reduced-models.md
       - Attention heads: docs/attention-heads.md
       - Routing: docs/routing.md
       - FLOPs and speed: docs/flops-and-speed.md

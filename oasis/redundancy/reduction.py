@@ -109,9 +109,13 @@ class Reducer:
         name = f"timed-{self.timer.key}-{runs.hash_of_values(keys=list(variants))[:8]}"
         return {key: self._timing(variants[key], 0) for key in self.store.record(name, time_within_budget)["keys"]}
 
-    def search(self, tolerance: Tolerance, finetune: int = 0) -> Reduction:
-        """Return the fastest model that passes verification; the unchanged one if no change does."""
-        families = self._search.families(lambda layer: self.timer.has_openvino and self.timer.export_plan.covers(layer))
+    def search(self, tolerance: Tolerance, finetune: int = 0, *, as_module: bool = False) -> Reduction:
+        """Return the fastest model that passes verification; the unchanged one if no change does.
+
+        With `as_module`, only changes that a PyTorch module can hold are tried, and there may be no result.
+        """
+        with_int8 = self.timer.has_openvino and not as_module
+        families = self._search.families(lambda layer: with_int8 and self.timer.export_plan.covers(layer))
         axes, target, rejected = list(self.plans), TARGET, list[tuple[Candidate, str]]()
         for _ in range(MAX_ATTEMPTS):
             if (proposal := self._fastest(families, axes, tolerance, target, finetune)) is None:
@@ -129,7 +133,7 @@ class Reducer:
                 axes = []
             else:
                 del families[proposal.family]
-        return self._finish(self._lossless(tolerance, rejected), rejected)
+        return self._finish(None if as_module else self._lossless(tolerance, rejected), rejected)
 
     def build(self, variant: Variant, finetune: int) -> nn.Module:
         """Return the model of a variant. Distillation comes before any change of precision."""

@@ -177,31 +177,25 @@ class RedundancyReport:
     ) -> nn.Module:
         """Return the reduced model as a plain, trainable module with float weights.
 
-        It has the pruning of the fastest verified model, and any 16-bit autocast. int8 exists only in the ONNX graphs:
-        see `export`, and the reduced folder. If a module was analysed, the result is called like that module. Otherwise
-        it maps `(1, 3, t, h, w)` RGB in [-1, 1] to the same at a larger size. If no pruning saves measured time, it is
-        a copy of the original, and a warning says so.
+        It is the fastest verified combination of pruning and 16-bit autocast; int8 exists only in the ONNX graphs of
+        `export` and of the reduced folder. If a module was analysed, the result is called like that module. Otherwise
+        it maps `(1, 3, t, h, w)` RGB in [-1, 1] to the same at a larger size. If nothing saves measured time, it is a
+        copy of the original, and a warning says so.
 
         Args:
             max_psnr_drop: Largest loss of PSNR-Y against the ground truth, in dB. Defaults to the report's.
             min_psnr: Smallest PSNR-Y against the original's output, if there is no ground truth.
             finetune: Steps of distillation on the calibration clips.
         """
-        best, reducer = self._best(max_psnr_drop, min_psnr, finetune), self._analysis.reducer
-        steps = tuple(step for step in best.variant.steps if not is_static_int8(step)) if best else ()
-        if best is None or not steps:
-            advice = (
-                "its speed-up comes from int8, which `export` writes"
-                if best and best.variant.steps
-                else "allow a larger loss, or pass finetune=300"
+        best, reducer = self._best(max_psnr_drop, min_psnr, finetune, as_module=True), self._analysis.reducer
+        if best is None or not best.variant.steps:
+            warnings.warn(
+                "no pruning within the tolerance is measurably faster, so this is a copy of the original; allow a "
+                "larger loss, pass finetune=300, or use `export` for int8",
+                stacklevel=2,
             )
-            warnings.warn(f"nothing was removed, so this is a copy of the original; {advice}", stacklevel=2)
         with torch.inference_mode(False):
-            model = (
-                reducer.network.copy()
-                if best is None
-                else reducer.build(replace(best.variant, steps=steps), best.finetune)
-            )
+            model = reducer.network.copy() if best is None else reducer.build(best.variant, best.finetune)
         model = model.network if self._unwrap and isinstance(model, CustomNetwork) else model
         for name, weight in model.named_parameters():
             weight.requires_grad_(weight.is_floating_point() and name not in self._frozen)
@@ -270,15 +264,17 @@ class RedundancyReport:
                 f"{self._analysis.record['model']} cannot be exported ({error}); use its reduced folder"
             ) from error
 
-    def _best(self, max_drop: float | None, min_psnr: float | None, finetune: int | None) -> Candidate | None:
-        given = {
-            name: value for name, value in {"max_drop": max_drop, "min_psnr": min_psnr}.items() if value is not None
-        }
-        tolerance, finetune = replace(self.tolerance, **given), self._finetune if finetune is None else finetune
-        if (tolerance, finetune) == (self.tolerance, self._finetune):
-            return self._reduction.best
+    def _best(
+        self, max_drop: float | None, min_psnr: float | None, finetune: int | None, *, as_module: bool = False
+    ) -> Candidate | None:
+        given = {"max_drop": max_drop, "min_psnr": min_psnr}
+        tolerance = replace(self.tolerance, **{name: value for name, value in given.items() if value is not None})
+        best, finetune = self._reduction.best, self._finetune if finetune is None else finetune
+        has_int8 = best is not None and any(map(is_static_int8, best.variant.steps))
+        if (tolerance, finetune) == (self.tolerance, self._finetune) and not (as_module and has_int8):
+            return best
         with torch.inference_mode(False), exact_float32():
-            return self._analysis.reducer.search(tolerance, finetune).best
+            return self._analysis.reducer.search(tolerance, finetune, as_module=as_module).best
 
     def save(self, path: str | Path) -> Path:
         """Write the figure (.pdf, .png or .svg), the variants (.csv), or a folder with everything.

@@ -45,7 +45,8 @@ import onnxruntime, openvino
 
 path, image = sys.argv[1], np.load(sys.argv[2])
 compiled = openvino.Core().compile_model(path, "CPU", {"INFERENCE_PRECISION_HINT": "f32"})
-np.savez(sys.argv[3], openvino=compiled(image)[0], onnxruntime=onnxruntime.InferenceSession(path).run(None, {"input": image})[0])
+(other,) = onnxruntime.InferenceSession(path).run(None, {"input": image})
+np.savez(sys.argv[3], openvino=compiled(image)[0], onnxruntime=other)
 """
 
 

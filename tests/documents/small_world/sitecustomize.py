@@ -147,6 +147,16 @@ def small_crops(analysis: Any) -> None:
     change(analysis, IMAGE_CROP=(16, 16), VIDEO_CROP=(16, 16))
 
 
+@shrinks("oasis.redundancy.verification")
+def short_verification(verification: Any) -> None:
+    change(verification, FRAMES=2, BUILTIN_SIZE=(16, 24), GENERATED_SIZE=(16, 24))
+
+
+@shrinks("oasis.redundancy.timing")
+def few_timings(timing: Any) -> None:
+    change(timing, MAX_ROUNDS=3, MAX_FINAL_ROUNDS=3)
+
+
 @shrinks("oasis.redundancy.axis")
 def one_level(axis: Any) -> None:
     ranked_batches = axis.ranked_batches
