@@ -22,6 +22,7 @@ from typing import Any, ClassVar
 
 from oasis.errors import UserError
 from oasis.runs.deferred_packages import DeferredPackages, failing_packages, missing_registry
+from oasis.runs.registries import RegistryConflicts
 
 _REFERENCE = re.compile(r"(.+?\.py|[A-Za-z_][\w.]*):([A-Za-z_][\w.]*(?:\(.*\)[\w.]*)?)", re.DOTALL)
 _NEVER_SHADOWED = sys.stdlib_module_names | {"__main__", "oasis", "torch", "numpy"}
@@ -189,6 +190,7 @@ def _import_deferring(
     """Import code, and try again without the ``__init__.py`` of its packages and of each package that fails."""
     deferred = set(known)
     causes: dict[str, str] = {}
+    conflicts = RegistryConflicts()
     while True:
         scope = ImportScope(folders, program, deferred)
         try:
@@ -196,6 +198,10 @@ def _import_deferring(
                 module = run()
             scope.entry = module.__name__
             return module, scope
+        except (AssertionError, KeyError) as error:
+            scope.withdraw()
+            if not conflicts.resolve(error):
+                raise
         except (ImportError, OSError, AttributeError) as error:
             scope.withdraw()
             failing = [name for name in failing_packages(error) if name.partition(".")[0] not in _NEVER_SHADOWED]

@@ -5,6 +5,7 @@ import sys
 import warnings
 import weakref
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -148,6 +149,28 @@ def test_the_registry_of_a_framework_that_is_not_installed_gets_a_stand_in(tmp_p
     for other in ("from absent.archs import warp", "from absent.utils import logger"):
         with pytest.raises(UserError, match="No module named 'absent"):
             load(write(tmp_path / "net.py", imports + other))
+
+
+def test_a_file_registers_again_in_a_framework_that_stays_imported(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    class Registry:
+        def __init__(self) -> None:
+            self.classes: dict[str, type] = {}
+
+        def register(self, network: type) -> type:
+            assert network.__name__ not in self.classes, f"'{network.__name__}' was already registered"
+            self.classes[network.__name__] = network
+            return network
+
+    archs, layers = Registry(), Registry()
+    archs.classes = {"Net": nn.Linear, "Other": nn.Conv2d}
+    monkeypatch.setitem(sys.modules, "installed", SimpleNamespace(ARCHS=archs, LAYERS=layers))
+    imports = "from installed import ARCHS, LAYERS\n@ARCHS.register\nclass A: pass\n@LAYERS.register\nclass B: pass\n"
+    source = write(tmp_path / "net.py", imports + "@ARCHS.register")
+    for _ in range(2):
+        assert_doubles(load(source))
+    assert archs.classes["Other"] is nn.Conv2d
 
 
 def _checkpointed_forward(forward: Any, reference: Any, x: Tensor) -> Tensor:
