@@ -64,6 +64,14 @@ def taps_of(layer: Any) -> int:
     return 1 if isinstance(layer, TRANSPOSED) else int(layer.weight.shape[2:].numel())
 
 
+def padding_of(layer: Any) -> list[int]:
+    """Return a convolution's padding as `F.pad` takes it. With zeros, torch obeys later changes of the attribute."""
+    if layer.padding_mode == "zeros" and not isinstance(layer.padding, str):
+        sides = [layer.padding] * len(layer.kernel_size) if isinstance(layer.padding, int) else layer.padding
+        return [side for side in reversed(sides) for _ in range(2)]
+    return list(layer._reversed_padding_repeated_twice)
+
+
 def collect_statistics(layers: Mapping[str, nn.Module], passes: Sequence[Pass]) -> dict[str, LayerStatistics]:
     """Run the calibration passes, and return the statistics of every layer that ran with finite inputs."""
     statistics = {name: LayerStatistics() for name in layers}
@@ -120,7 +128,7 @@ def _sample_patches(layer: Any, inputs: Tensor, count: int, generator: torch.Gen
     spatial = inputs.ndim - 2
     if taps_of(layer) > 1:
         mode = "constant" if layer.padding_mode == "zeros" else layer.padding_mode
-        inputs = F.pad(inputs, layer._reversed_padding_repeated_twice, mode=mode)
+        inputs = F.pad(inputs, padding_of(layer), mode=mode)
         for dim, (size, dilation) in enumerate(zip(layer.kernel_size, layer.dilation, strict=True), start=2):
             inputs = inputs.unfold(dim, (size - 1) * dilation + 1, 1)[..., ::dilation]
     patches = inputs.movedim(1, spatial + 1)

@@ -17,7 +17,7 @@ from einops import rearrange, repeat
 from jaxtyping import Float
 from torch import Tensor, nn
 
-from oasis.deploy.calibration import TRANSPOSED, LayerStatistics, channel_blocks, taps_of
+from oasis.deploy.calibration import TRANSPOSED, LayerStatistics, channel_blocks, padding_of, taps_of
 
 MAX_WEIGHT = 63
 """Weights have 7 bits: without VNNI, CPUs add pairs of products in 16 bits, which would saturate."""
@@ -195,7 +195,7 @@ class Int8Forward:
 
 def _padded(layer: Any, values: Tensor) -> tuple[Tensor, list[int]]:
     """Apply any padding that the kernel cannot, and return the padding that is left to it."""
-    pads = layer._reversed_padding_repeated_twice
+    pads = padding_of(layer)
     if layer.padding_mode == "zeros" and pads[::2] == pads[1::2]:
         return values, list(pads[::-2])
     mode = "constant" if layer.padding_mode == "zeros" else layer.padding_mode

@@ -22,6 +22,7 @@ from oasis.model.spandrel import SpandrelNetwork
 from oasis.networks.base import SingleImage
 from oasis.networks.custom import CustomNetwork
 from oasis.networks.state import seeded
+from oasis.profiling.flops import is_external
 from oasis.redundancy.network import Network, root_of, run
 
 MODEL_FILE, FLOAT_FILE, PARTS_FOLDER = "model.onnx", "model-float.onnx", "parts"
@@ -32,6 +33,7 @@ Heights and widths still differ after rounding up to 32 or 64, as flow pyramids 
 """
 MAX_PARAMETERS = 200_000_000
 """A larger model is not exported: its graphs would be two more copies of its weights."""
+ALREADY_ONNX = "it is an ONNX file already; name its PyTorch source to prune or quantise it"
 _PROPERTY = "oasis.convention"
 _FREE_SIZE = {2: "height", 3: "width"}
 
@@ -66,6 +68,8 @@ class ExportPlan:
 
 def plan_export(network: Network, model: nn.Module, *, with_parts: bool) -> ExportPlan:
     """Find out how a float model on the CPU exports, by checking its graphs at several sizes and lengths."""
+    if any(map(is_external, model.modules())):
+        return ExportPlan(reason=ALREADY_ONNX)
     if network.count.stored_parameters > MAX_PARAMETERS:
         return ExportPlan(reason=f"it has more than {MAX_PARAMETERS // 10**6} M parameters")
     try:

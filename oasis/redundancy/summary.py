@@ -148,6 +148,8 @@ def _describe_export(timer: Timer, best: Candidate | None) -> str:
         if not any(map(is_static_int8, best.variant.steps)):
             return f"{exporting.MODEL_FILE} and {exporting.FLOAT_FILE} are the same float32 graph, for any ONNX runtime"
         return f"{exporting.MODEL_FILE} is for OpenVINO on a CPU; {exporting.FLOAT_FILE} has no int8, for GPU runtimes"
+    if plan.reason == exporting.ALREADY_ONNX:
+        return f"none, because {plan.reason}"
     if plan.whole:
         return "no file was written"
     text = f"no {exporting.MODEL_FILE}, because the network does not export in one piece ({plan.reason})"

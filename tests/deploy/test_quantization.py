@@ -22,6 +22,7 @@ LAYERS = {
     "same, even and dilated": (lambda: nn.Conv2d(16, 12, (2, 4), padding="same", dilation=(1, 2)), IMAGE),
     "valid and strided": (lambda: nn.Conv2d(16, 12, 3, stride=2, padding="valid"), IMAGE),
     "unequal padding": (lambda: nn.Conv2d(16, 12, (3, 5), padding=(0, 2)), IMAGE),
+    "padding set later": (lambda: with_padding(nn.Conv2d(16, 12, 3), (1, 2)), IMAGE),
     "reflect": (lambda: nn.Conv2d(16, 12, 3, padding=1, padding_mode="reflect"), IMAGE),
     "replicate": (lambda: nn.Conv2d(16, 12, 3, padding=1, padding_mode="replicate"), IMAGE),
     "circular": (lambda: nn.Conv2d(16, 12, 3, padding=1, padding_mode="circular"), IMAGE),
@@ -32,6 +33,11 @@ LAYERS = {
     "3d": (lambda: nn.Conv3d(16, 12, 3, padding=1), (1, 16, 4, 10, 12)),
     "linear": (lambda: nn.Linear(16, 12), (2, 240, 16)),
 }
+
+
+def with_padding(layer, padding):
+    layer.padding = padding
+    return layer
 
 
 def features(layer, shape, seed, *, signed=True):

@@ -20,7 +20,8 @@ import json, os, sys
 events = []
 
 def refuse(event, arguments):
-    if event.startswith(("socket.", "urllib.", "subprocess.", "os.fork", "os.posix_spawn")) and event != "socket.gethostname":
+    is_outgoing = event.startswith(("socket.", "urllib.", "subprocess.", "os.fork", "os.posix_spawn"))
+    if is_outgoing and event != "socket.gethostname":
         events.append(event)
         raise OSError("this test allows no connection")
 
@@ -33,11 +34,13 @@ from oasis.deploy.runtime import Session, import_openvino
 layer, image = torch.nn.Conv2d(3, 4, 3), torch.rand(1, 3, 8, 8)
 (output,) = Session(export_graph(layer, layer, [image], {"input": {}}, {"output": {}}))(image)
 links = [os.readlink(entry.path) for entry in os.scandir("/proc/self/fd") if os.path.exists(entry.path)]
+senders = ("openvino_telemetry", "openvino.tools", "onnxruntime")
+switches = ("CI", "NNCF_CI", "ORT_DISABLE_TELEMETRY")
 print(json.dumps({
     "events": events,
     "sockets": [link for link in links if link.startswith("socket:")],
-    "modules": [name for name in sys.modules if name.startswith(("openvino_telemetry", "openvino.tools", "onnxruntime"))],
-    "changed": [name for name in ("CI", "NNCF_CI", "ORT_DISABLE_TELEMETRY") if os.environ.get(name) != environment.get(name)],
+    "modules": [name for name in sys.modules if name.startswith(senders)],
+    "changed": [name for name in switches if os.environ.get(name) != environment.get(name)],
     "correct": torch.allclose(output, layer(image), atol=1e-5),
 }))
 """
