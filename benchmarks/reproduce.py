@@ -154,6 +154,7 @@ def _time_methods(work: Path, out: Path) -> int:
         raise ValueError(f"{work} contains no Vid4 clip. Run this script without --time first.")
     lq = video.read_clip(inputs[0]).frames[:FRAMES]
     names = {path.name.rpartition("-vid4-")[0] for path in (out / "results" / "measured").glob("*-vid4-*.csv")}
+    names = {name for name in names if not name.endswith("-reduced")}  # these are timed for the atlas
     loaded = {name: load_network(MODELS.get(name, name), "cpu").model for name in sorted(names)}
     timings = time_functions(
         {name: partial(_upscale_clip, network, lq) for name, network in loaded.items()},

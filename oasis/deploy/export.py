@@ -33,6 +33,7 @@ class _Function(nn.Module):
         return self
 
     def forward(self, *inputs: Tensor) -> Any:
+        torch._C._jit_set_onnx_log_enabled(False)  # the exporter turns it on, and prints the whole graph if it fails
         return self.function[0](*inputs)
 
 

@@ -290,4 +290,20 @@ def _pad(frames: Tensor, rows: int, columns: int) -> Tensor:
 
 
 def _bicubic(frames: Tensor, scale: int) -> Tensor:
-    return frames if scale == 1 else F.interpolate(frames, scale_factor=scale, mode="bicubic", antialias=True)
+    if scale == 1:
+        return frames
+    if torch.jit.is_tracing():  # ONNX runtimes lack this interpolation
+        return _bicubic_by_convolution(frames, scale)
+    return F.interpolate(frames, scale_factor=scale, mode="bicubic", antialias=True)
+
+
+def _bicubic_by_convolution(frames: Float[Tensor, "t 3 h w"], scale: int) -> Float[Tensor, "t 3 y x"]:
+    """Apply Keys's kernel (a = -0.5) for each output phase; at the borders its weights are normalised, as in Pillow."""
+    distance = np.abs(np.arange(-2, 3) - ((np.arange(scale) + 0.5) / scale - 0.5)[:, None])
+    near, far = np.polyval([1.5, -2.5, 0, 1], distance), np.polyval([-0.5, 2.5, -4, 2], distance)
+    taps = np.where(distance <= 1, near, far * (distance < 2))
+    kernels = np.einsum("pi,qj->pqij", taps, taps).reshape(-1, 1, 5, 5)
+    weight = torch.tensor(np.tile(kernels, (4, 1, 1, 1)), dtype=frames.dtype)
+    planes = torch.cat([frames, torch.ones_like(frames[:, :1])], dim=1)
+    enlarged = F.pixel_shuffle(F.conv2d(planes, weight, padding=2, groups=4), scale)
+    return enlarged[:, :3] / enlarged[:, 3:]

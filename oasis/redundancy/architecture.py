@@ -98,6 +98,12 @@ def _copy_original(source: Path, target: Path, *, with_folders: bool) -> None:
             _link_or_copy(str(path), str(target / path.name))
 
 
+def copy_folder(source: Path, target: Path) -> None:
+    """Copy the files of a reduced model into a folder, which may exist. Weights are hard-linked."""
+    ignore = shutil.ignore_patterns("__pycache__")
+    shutil.copytree(source, target, copy_function=_link_or_copy, ignore=ignore, dirs_exist_ok=True)
+
+
 def _link_or_copy(source: str, target: str) -> None:
     if source.endswith(".safetensors"):
         with contextlib.suppress(OSError):  # another file system, or one without links

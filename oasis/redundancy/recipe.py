@@ -46,6 +46,7 @@ def save_reduced(
     *,
     folds: Mapping[str, Any] | None = None,
     deployment: Deployment | None = None,
+    architecture: Mapping[str, Any] | None = None,
 ) -> None:
     """Write a reduced model into a new folder.
 
@@ -57,6 +58,7 @@ def save_reduced(
         measured: Its scores, for people who read the recipe.
         folds: The layers of the original that were folded before the steps.
         deployment: How it is run; by default in eager PyTorch.
+        architecture: What `save_architecture` returned, if its files are in the folder already.
     """
     deployment = deployment or Deployment()
     folder.mkdir(parents=True, exist_ok=True)
@@ -65,7 +67,7 @@ def save_reduced(
         "format": FORMAT,
         "name": f"{original.name}-reduced",
         "trained": original.trained,
-        **save_architecture(folder, original),
+        **(architecture or save_architecture(folder, original)),
         "original_weights_sha256": original.weights_sha256,
         "measured": measured,
         "runtime": {

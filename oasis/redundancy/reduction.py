@@ -25,6 +25,7 @@ from oasis.deploy.deployment import EAGER
 from oasis.networks.loader import LoadedModel
 from oasis.profiling.flops import count_flops
 from oasis.redundancy import exporting, fresh_process, recipe, static_int8, verification
+from oasis.redundancy.architecture import copy_folder, save_architecture
 from oasis.redundancy.axes import apply_steps
 from oasis.redundancy.axes.precision import is_static_int8
 from oasis.redundancy.axis import IMPORTANCE, Plan, Variant
@@ -46,6 +47,8 @@ MAX_ATTEMPTS = 4
 MAX_TIME_RATIO = 0.97
 """A change that does not save at least this much measured time is not applied."""
 MIN_TIMED_VARIANTS = 2
+_LOSSLESS = Tolerance(max_drop=0.01, max_lpips=0.002, min_psnr=55, max_flicker=0.02)
+"""What the unchanged model must keep to in another runtime, whatever the user tolerates."""
 _FAILURES = (RuntimeError, TypeError, *OUT_OF_MEMORY)
 
 
@@ -62,7 +65,7 @@ class Candidate:
 
 @dataclass(frozen=True)
 class Reduction:
-    """The outcome of a search: the model to hand over, those that were rejected with the reason, and failures."""
+    """The outcome of a search: the model to hand over, and those that were rejected, with the reason."""
 
     best: Candidate | None
     rejected: Sequence[tuple[Candidate, str]]
@@ -114,6 +117,8 @@ class Reducer:
 
         With `as_module`, only changes that a PyTorch module can hold are tried, and there may be no result.
         """
+        if self.loaded.spec is not None:
+            self._architecture()
         with_int8 = self.timer.has_openvino and not as_module
         families = self._search.families(lambda layer: with_int8 and self.timer.export_plan.covers(layer))
         axes, target, rejected = list(self.plans), TARGET, list[tuple[Candidate, str]]()
@@ -133,7 +138,7 @@ class Reducer:
                 axes = []
             else:
                 del families[proposal.family]
-        return self._finish(None if as_module else self._lossless(tolerance, rejected), rejected)
+        return self._finish(None if as_module else self._lossless(rejected), rejected)
 
     def build(self, variant: Variant, finetune: int) -> nn.Module:
         """Return the model of a variant. Distillation comes before any change of precision."""
@@ -191,18 +196,13 @@ class Reducer:
                         best, best_time = proposal, measured
         return best
 
-    def _lossless(self, tolerance: Tolerance, rejected: list[tuple[Candidate, str]]) -> Candidate | None:
+    def _lossless(self, rejected: list[tuple[Candidate, str]]) -> Candidate | None:
         """Return the unchanged model in its fastest runtime; None if that is the original as it is, without a file."""
         mode = self.timer.baseline["mode"]
         if mode == EAGER and not self.timer.export_plan.whole:
             return None
         candidate = self._verified(Proposal(FLOAT32, Change(), Change(), 0.0))
-        exact = replace(tolerance, max_drop=max(tolerance.max_drop, 0.01), max_lpips=max(tolerance.max_lpips, 1e-3))
-        if (
-            used := verification.tolerance_used(
-                candidate.verification, replace(exact, min_psnr=min(exact.min_psnr, 60), max_flicker=1)
-            )
-        ) > 1:
+        if (used := verification.tolerance_used(candidate.verification, _LOSSLESS)) > 1:
             rejected.append((candidate, _reason(candidate, used)))
             return None
         ratios = self.timer.baseline_ratios(mode)
@@ -237,8 +237,10 @@ class Reducer:
         """Time a candidate again, because the fastest of several noisy measurements is a lucky one."""
 
         def measure() -> dict[str, Any]:
-            timing = self.timer.compare_with_both(self._runnable(candidate.variant, candidate.finetune))
-            return {**timing, "size": self.timer.final_size}
+            with contextlib.suppress(*_FAILURES):
+                timing = self.timer.compare_with_both(self._runnable(candidate.variant, candidate.finetune))
+                return {**timing, "size": self.timer.final_size}
+            return {}
 
         name = f"final-time-{self.timer.key}-{key_of(candidate.variant, candidate.finetune)}"
         return replace(candidate, result=candidate.result | {"timing": self.store.record(name, measure)})
@@ -294,19 +296,38 @@ class Reducer:
         folder = self._folder(variant, finetune)
         if folder.is_dir():
             return folder
-        runnable = self._runnable(variant, finetune)
         with files.replacing_folder(folder) as staging:
             if self.loaded.spec is not None:
-                options = {"folds": self.folds, "deployment": runnable.deployment}
-                recipe.save_reduced(staging, self.loaded, runnable.model, variant.steps, {}, **options)  # type: ignore[arg-type]
+                self._save_recipe(staging, variant, finetune)
             if self.timer.export_plan.whole:
-                graph = runnable.deployment.graphs[0].content if runnable.deployment.graphs else None
-                del runnable
-                plain = replace(variant, steps=tuple(step for step in variant.steps if step.axis != "precision"))
-                exported = exporting.export_frame(self.build(plain, finetune).cpu().float())
-                (staging / exporting.FLOAT_FILE).write_bytes(exported)
-                (staging / exporting.MODEL_FILE).write_bytes(graph or exported)
+                self._save_graphs(staging, variant, finetune)
         return folder
+
+    def _architecture(self) -> dict[str, Any]:
+        """Save the original's architecture once. That builds it again, so no variant may exist meanwhile."""
+        folder = self.store.folder / "architecture"
+        if not folder.is_dir() or self.store.get(folder.name) is None:
+            self._current.clear()
+            with files.replacing_folder(folder) as staging:
+                self.store.put(folder.name, save_architecture(staging, self.loaded))
+        return self.store.get(folder.name) or {}
+
+    def _save_recipe(self, folder: Path, variant: Variant, finetune: int) -> None:
+        architecture = self._architecture()
+        copy_folder(self.store.folder / "architecture", folder)
+        runnable = self._runnable(variant, finetune)
+        options: dict[str, Any] = {"folds": self.folds, "deployment": runnable.deployment, "architecture": architecture}
+        recipe.save_reduced(folder, self.loaded, runnable.model, variant.steps, {}, **options)
+
+    def _save_graphs(self, folder: Path, variant: Variant, finetune: int) -> None:
+        graphs = self._runnable(variant, finetune).deployment.graphs
+        steps = tuple(step for step in variant.steps if step.axis != "precision" or is_static_int8(step))
+        if steps == variant.steps and self.network.options.device == "cpu":
+            exported = exporting.export_frame(self._runnable(variant, finetune).model)
+        else:  # without autocast, on the CPU
+            exported = exporting.export_frame(self.build(replace(variant, steps=steps), finetune).cpu().float())
+        (folder / exporting.FLOAT_FILE).write_bytes(exported)
+        (folder / exporting.MODEL_FILE).write_bytes(graphs[0].content if graphs else exported)
 
 
 def _median(timing: Timing) -> float:

@@ -4,7 +4,6 @@ import base64
 import itertools
 import json
 import math
-import shutil
 import warnings
 from collections.abc import Mapping
 from dataclasses import asdict, replace
@@ -23,6 +22,7 @@ from oasis.files.ownership import visible_names
 from oasis.networks.custom import CustomNetwork
 from oasis.redundancy import breakdown, exporting, findings, recipe, results, temporal
 from oasis.redundancy.analysis import Analysis
+from oasis.redundancy.architecture import copy_folder
 from oasis.redundancy.axes.precision import is_static_int8
 from oasis.redundancy.axis import Variant
 from oasis.redundancy.options import Tolerance
@@ -321,7 +321,7 @@ class RedundancyReport:
         record |= {"reach": {axis: plan.reach for axis, plan in self._analysis.plans.items()}, REDUCED: measured}
         files.write_text(folder / RECORD, json.dumps(record, indent=1, allow_nan=False) + "\n")
         if best is not None and any(reducer.folder_of(best).iterdir()):
-            shutil.copytree(reducer.folder_of(best), folder / REDUCED, ignore=shutil.ignore_patterns("__pycache__"))
+            copy_folder(reducer.folder_of(best), folder / REDUCED)
             if self._analysis.loaded.spec is not None:
                 recipe.add_measurements(folder / REDUCED, measured or {})
         with charts.errors_as_warnings("redundancy.png"):

@@ -3,6 +3,7 @@
 import functools
 import math
 import statistics
+import warnings
 from collections.abc import Callable, Mapping
 from dataclasses import asdict, dataclass
 from functools import cached_property
@@ -16,6 +17,7 @@ from oasis import runs
 from oasis.deploy import runtime
 from oasis.deploy.deployment import CHANNELS_LAST, EAGER, OPENVINO, Deployment
 from oasis.deploy.export import agrees
+from oasis.errors import UserError
 from oasis.networks.base import SingleImage
 from oasis.networks.custom import CustomNetwork
 from oasis.networks.state import seeded
@@ -23,9 +25,11 @@ from oasis.redundancy import execution, exporting
 from oasis.redundancy.axes.precision import is_static_int8
 from oasis.redundancy.axis import Variant
 from oasis.redundancy.exporting import ExportPlan
+from oasis.redundancy.gradients import OUT_OF_MEMORY
 from oasis.redundancy.network import Network, run
 from oasis.redundancy.options import MIN_SIDE, Workload
 from oasis.runs.timing.rounds import TOTAL, measure
+from oasis.runs.user_code import describe_error
 
 MIN_ROUNDS, MAX_ROUNDS, MAX_FINAL_ROUNDS = 3, 7, 15
 """Rounds are added while they take less than a hundredth of the budget, or a twentieth for the reduced model."""
@@ -137,7 +141,15 @@ class Timer:
         model, size = self.network.model, self._size()
         deployments = [Deployment(), *self._lossless_alternatives()]
         runnables = {deployment.mode: Runnable(model, deployment) for deployment in deployments}
-        seconds = self._rounds(runnables, size, self.workload.budget / 30, MAX_FINAL_ROUNDS)
+        try:
+            seconds = self._rounds(runnables, size, self.workload.budget / 30, MAX_FINAL_ROUNDS)
+        except (RuntimeError, UserError, *OUT_OF_MEMORY) as error:
+            problem = f"the model does not run on frames of {size[1]}x{size[2]} ({describe_error(error)[:120]})"
+            if self.workload.size is not None:
+                raise UserError(f"{problem}; use a smaller --size") from error
+            warnings.warn(f"{problem}, so it is timed on a crop; set another size with --size", stacklevel=2)
+            size = size[0], self.network.example.shape[3], self.network.example.shape[4]
+            seconds = self._rounds(runnables, size, self.workload.budget / 30, MAX_FINAL_ROUNDS)
         costs = {mode: statistics.median(_ratios(rounds, seconds[EAGER])) for mode, rounds in seconds.items()}
         bias = {EAGER: 1.0, CHANNELS_LAST: TIE, OPENVINO: 1 / TIE}  # a tie is no reason to change the layout
         return {"mode": min(costs, key=lambda mode: costs[mode] * bias[mode]), "seconds": seconds, "size": size}

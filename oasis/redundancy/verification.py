@@ -77,7 +77,7 @@ class Verifier:
         pixels = self.timer.workload.budget / self.timer.seconds_per_pixel
         affordable = GENERATED_SHARE * pixels / math.prod(GENERATED_SIZE) / (len(content.SMOOTH_CLIPS["test"]) + 1)
         frames = min(FRAMES, max(2, int(affordable)))
-        generated = replace(self.held_out.cropping, frames=frames, crop=GENERATED_SIZE, max_clips=FRAMES)
+        generated = replace(self.held_out.cropping, frames=frames, crop=GENERATED_SIZE, max_clips=MIN_CLIPS)
         groups = {
             HELD_OUT: self._whole_clips((1 - GENERATED_SHARE) * pixels / FRAMES),
             SMOOTH: content.smooth_samples("test", generated),
@@ -115,7 +115,7 @@ class Verifier:
             (group, clip) for group, clip in tqdm(clips, "original", unit="clip", leave=False) if self._original(clip)
         ]
         if not any(group == HELD_OUT for group, _ in clips):
-            raise UserError("the original fails on all whole clips, or does not fit into memory; lower --budget")
+            return {"error": "the original fails on whole clips, or does not fit into memory; lower --budget"}
         try:
             with tqdm(desc="verifying", total=len(clips), unit="clip", leave=False) as bar:
                 rows = []
