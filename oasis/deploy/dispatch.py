@@ -36,7 +36,9 @@ class GraphCall:
         return getattr(type(self.module), self.method)(self.module, *args, **kwargs)
 
     def _applies(self, tensors: Sequence[Tensor]) -> bool:
-        if torch.compiler.is_compiling() or torch.jit.is_tracing() or torch._C._len_torch_dispatch_stack():
+        if torch.compiler.is_compiling() or torch.jit.is_tracing():  # type: ignore[attr-defined]
+            return False
+        if torch._C._len_torch_dispatch_stack():
             return False
         weight = next(self.module.parameters(), None)
         tensors = [*tensors, *([] if weight is None else [weight])]

@@ -180,7 +180,12 @@ class Int8Forward:
         weight = _Dequantize.apply(parameters.weight, parameters.scale, int(layer.transposed))
         if layer.transposed:
             geometry = (layer.stride, layer.padding, layer.kernel_size, dims, layer.dilation)
-            options = (layer.padding, layer._output_padding(input, output_size, *geometry), 1, layer.dilation)
+            options: tuple[Any, ...] = (
+                layer.padding,
+                layer._output_padding(input, output_size, *geometry),
+                1,
+                layer.dilation,
+            )
             convolve = getattr(F, f"conv_transpose{dims}d")
         else:
             input, padding = _padded(layer, input)

@@ -93,7 +93,7 @@ class Session:
         try:
             request = self._request(tuple(array.shape for array in arrays))
             for index, (port, array) in enumerate(zip(request.model_inputs, arrays, strict=True)):
-                array = np.require(array, port.get_element_type().to_dtype(), "CW")
+                array = np.require(array, port.get_element_type().to_dtype(), ["C", "W"])
                 request.set_input_tensor(index, openvino.Tensor(array, shared_memory=True))
                 arrays[index] = array  # must stay alive during the call
             outputs = [_bind_output(request, index) for index in range(len(request.model_outputs))]

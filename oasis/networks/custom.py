@@ -292,7 +292,7 @@ def _pad(frames: Tensor, rows: int, columns: int) -> Tensor:
 def _bicubic(frames: Tensor, scale: int) -> Tensor:
     if scale == 1:
         return frames
-    if torch.jit.is_tracing():  # ONNX runtimes lack this interpolation
+    if torch.jit.is_tracing():  # type: ignore[attr-defined]  # ONNX runtimes lack this interpolation
         return _bicubic_by_convolution(frames, scale)
     return F.interpolate(frames, scale_factor=scale, mode="bicubic", antialias=True)
 

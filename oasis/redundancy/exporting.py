@@ -186,9 +186,10 @@ def _call_spandrel(descriptor: Any, image: Tensor) -> Tensor:
     """Call a spandrel model. Its own padding branches on the size, so a trace of it would hold for one size only."""
     sizes, rules = image.shape[2:], descriptor.size_requirements
     if rules.multiple_of > 1 or rules.square:
-        padded = [torch.as_tensor(side).clamp(min=rules.minimum) for side in sizes]
+        padded: list[Any] = [torch.as_tensor(side).clamp(min=rules.minimum) for side in sizes]
         padded = [(side + rules.multiple_of - 1) // rules.multiple_of * rules.multiple_of for side in padded]
-        for dim, side in enumerate([torch.maximum(*padded)] * 2 if rules.square else padded):
+        padded = [torch.maximum(*padded)] * 2 if rules.square else padded
+        for dim, side in enumerate(padded):
             last, positions = sizes[dim] - 1, torch.arange(side)
             image = image.index_select(dim + 2, (last - (positions - last).abs()).clamp(min=0))  # reflects
     output = descriptor._call_fn(descriptor.model, image).clamp(0, 1)

@@ -43,6 +43,8 @@ from oasis.runs.limits import release_memory
 
 TARGET, ACCEPTED = 0.8, 0.9
 """Shares of the tolerance: what the search aims for, and what verification accepts. The rest is for unseen frames."""
+MIN_TARGET = 0.001
+"""Below this share, scores on crops cannot tell two proposals apart."""
 MAX_ATTEMPTS = 4
 MAX_TIME_RATIO = 0.97
 """A change that does not save at least this much measured time is not applied."""
@@ -119,6 +121,7 @@ class Reducer:
         """
         if self.loaded.spec is not None:
             self._architecture()
+        self._search.rejected_times.clear()
         with_int8 = self.timer.has_openvino and not as_module
         families = self._search.families(lambda layer: with_int8 and self.timer.export_plan.covers(layer))
         axes, target, rejected = list(self.plans), TARGET, list[tuple[Candidate, str]]()
@@ -133,7 +136,8 @@ class Reducer:
                     return self._finish(candidate, rejected)
             rejected.append((candidate, _reason(candidate, used)))
             if ACCEPTED < used < math.inf:
-                target = proposal.used * min(max(TARGET / used, 0.2), 0.75) / len(rejected)
+                self._search.rejected_times[proposal.family] = proposal.expected_time
+                target = max(proposal.used * min(max(TARGET / used, 0.2), 0.75) / len(rejected), MIN_TARGET)
             elif proposal.pruning.steps:
                 axes = []
             else:

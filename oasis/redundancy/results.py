@@ -10,7 +10,7 @@ import pandas as pd
 from oasis.redundancy.axis import Variant
 from oasis.redundancy.options import Tolerance
 from oasis.redundancy.quality import is_within, pooled_psnr
-from oasis.runs.timing.rounds import median_spread
+from oasis.runs.timing.rounds import median_bounds
 from oasis.score.intervals import mean_with_interval
 
 TIMES = ("time_ratio", "time_ratio_lossless")
@@ -50,7 +50,7 @@ def mean_scores(rows: Sequence[Mapping[str, Any]]) -> dict[str, float]:
     means = {"psnr_original": float(clips["psnr_original"].mean())}
     for name in ("psnr_change", "lpips_change", "flicker_change"):
         values = clips[name].dropna() if name in clips else ()
-        means |= _with_bounds(name, mean_with_interval(values) if len(values) else (math.nan,) * 3)  # type: ignore[arg-type]
+        means |= _with_bounds(name, mean_with_interval(values) if len(values) else (math.nan,) * 3)
     distances = min((part["psnr_to_original"] for part in (clips, everything)), key=pooled_psnr)
     interval = mean_with_interval(distances)
     shift = pooled_psnr(distances) - interval[0]
@@ -60,8 +60,7 @@ def mean_scores(rows: Sequence[Mapping[str, Any]]) -> dict[str, float]:
 def median_with_interval(values: Sequence[float]) -> tuple[float, float, float]:
     """Return the median of some rounds and its bounds, which are NaN for fewer than two."""
     median = statistics.median(values) if values else math.nan
-    spread = median_spread(list(values)) if len(values) > 1 else math.nan
-    return median, median / (1 + spread), median * (1 + spread)
+    return median, *(median_bounds(values) if len(values) > 1 else (math.nan, math.nan))
 
 
 def _with_bounds(name: str, values: Sequence[float]) -> dict[str, float]:

@@ -10,7 +10,7 @@ import json
 import math
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import asdict, dataclass, replace
+from dataclasses import asdict, dataclass, field, replace
 from functools import cached_property
 
 import torch
@@ -78,6 +78,7 @@ class Search:
     Attributes:
         held_out: Says how clips are scored; its own clips are not used here.
         build: Returns the model of a variant after some steps of distillation.
+        rejected_times: By family, the expected time of a proposal that failed; only milder ones are proposed.
     """
 
     network: Network
@@ -85,6 +86,7 @@ class Search:
     held_out: Judge
     store: runs.Store
     build: Callable[[Variant, int], nn.Module]
+    rejected_times: dict[str, float] = field(default_factory=dict)
 
     def families(self, in_graph: Callable[[str], bool]) -> dict[str, list[Change]]:
         """Return the levels of each precision that has kernels here, from the strongest to the mildest.
@@ -116,13 +118,15 @@ class Search:
         """Return the strongest level of a precision that uses less than `target`, and its best mix with pruning."""
 
         def combine(precision: Change, pruning: Change, steps: int = 0) -> Proposal:
+            if precision.time * pruning.time <= self.rejected_times.get(family, 0):
+                return Proposal(family, precision, pruning, math.inf, steps)
             used = Counter(self._used(precision, tolerance, 0)) + Counter(self._used(pruning, tolerance, steps))
             return Proposal(family, precision, pruning, max(used.values(), default=0.0), steps)
 
         first = bisect.bisect_left(levels, True, key=lambda level: combine(level, Change()).used < target)
         if first == len(levels):
             return []
-        ladder, mixes = self._pruning_levels(axes), []
+        ladder, mixes = self._pruning_levels(axes), list[Proposal]()
         for precision in levels[first : first + TRADED_LEVELS] if ladder else ():
             # Only a pruning that beats the best mix so far is worth evaluating.
             bound = min((mix.expected_time for mix in mixes), default=levels[first].time)
@@ -179,7 +183,7 @@ class Search:
                 return {"failed": {"error": str(error)}}
             return {group: judge.score(self.network, variant, model) for group, judge in self._judges.items()}
 
-        used = {}
+        used: dict[tuple[str, str], float] = {}
         for group, result in self.store.record(f"search-{key_of(variant, finetune)}", evaluate).items():
             if "error" in result:
                 return {(group, "error"): math.inf}

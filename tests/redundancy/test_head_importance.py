@@ -34,7 +34,7 @@ def test_the_estimate_is_the_error_of_ablation():
 @pytest.mark.usefixtures("counted_time")
 def test_the_heads_axis_restricts_the_head_that_writes_nothing():
     report = heads_axis(planted.Attention())
-    rows = report.variants.query("selection == 'importance'").set_index("level")
+    rows = report.variants.query("selection == 'importance' and axis == 'heads'").set_index("level")
     assert list(rows["within_tolerance"]) == [True, False, False]
     assert rows.loc[0.25, "psnr_to_original"] == 100 and rows.loc[0.25, "flops_ratio"] < 0.85
     assert set(report.variants["selection"]) == {"importance", "random", "kl"}

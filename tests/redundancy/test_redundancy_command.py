@@ -68,7 +68,7 @@ def test_a_second_run_executes_nothing_and_gives_the_same_rows(finished, monkeyp
 def test_the_reduced_model_loads_without_the_checkpoint_and_names_its_source(finished, tmp_path, capsys):
     folder = shutil.copytree(finished / OUT / "reduced", tmp_path / "fast")
     fast, clip = loader.load(folder).model, planted.clips(1, side=20, seed=3)[0]
-    assert "my_net.py" in capsys.readouterr().err
+    assert str(folder / "code") in capsys.readouterr().err
     expected = planted.Net(dead_block=True)(clip[None])[0].transpose(0, 1)[None] * 2 - 1
     torch.testing.assert_close(fast(clip.transpose(0, 1)[None] * 2 - 1), expected, atol=1e-3, rtol=0)
     assert not list(fast.network.body[1].parameters())

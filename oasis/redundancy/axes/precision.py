@@ -48,10 +48,10 @@ class Precision(Axis):
                 hooks.enter_context(self.network.root.get_submodule(name).register_forward_hook(hook, with_kwargs=True))
             yield
 
-    def _tap_output(self, name: str, layer: nn.Module, args: Any, kwargs: Any, output: Tensor) -> Tensor:
+    def _tap_output(self, name: str, layer: Any, args: Any, kwargs: Any, output: Tensor) -> Tensor:
         with torch.no_grad():
             error = quantization.Int8Forward(layer, self.quantized[name])(*args, **kwargs) - output
-        dim = -1 if isinstance(layer, nn.Linear) else 1 - layer.weight.ndim  # type: ignore[operator]
+        dim = -1 if isinstance(layer, nn.Linear) else 1 - layer.weight.ndim
 
         def record(gradient: Tensor) -> None:
             self.effects.add(name, cell_sums((gradient * error).sum(dim, keepdim=True), dim))

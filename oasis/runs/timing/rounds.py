@@ -4,7 +4,7 @@ import itertools
 import math
 import statistics
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Literal
 
@@ -141,20 +141,21 @@ def _time_round(
     return seconds
 
 
-def median_spread(values: list[float]) -> float:
-    """Return half the width of the median's 95 % confidence interval, as a share of the median.
+def median_bounds(values: Sequence[float]) -> tuple[float, float]:
+    """Return the median's 95 % confidence interval.
 
-    The interval lies between two order statistics (n -+ 1.96 sqrt(n)) / 2 places in, so that no distribution is
-    assumed; for few values it is their whole range. For one value it is infinite.
+    It lies between two order statistics (n -+ 1.96 sqrt(n)) / 2 places in, so that no distribution is assumed; for few
+    values it is their whole range.
     """
-    if len(values) == 1:
-        return math.inf
-    ordered = sorted(values)
-    n = len(values)
+    ordered, n = sorted(values), len(values)
     half = 1.96 * math.sqrt(n) / 2
-    low, high = max(math.floor(n / 2 - half) - 1, 0), min(math.ceil(n / 2 + half), n - 1)
-    middle = statistics.median(ordered)
-    return (ordered[high] - ordered[low]) / 2 / middle if middle else math.inf
+    return ordered[max(math.floor(n / 2 - half) - 1, 0)], ordered[min(math.ceil(n / 2 + half), n - 1)]
+
+
+def median_spread(values: list[float]) -> float:
+    """Return half the width of `median_bounds`, as a share of the median. For one value it is infinite."""
+    (low, high), middle = median_bounds(values), statistics.median(values)
+    return (high - low) / 2 / middle if middle and len(values) > 1 else math.inf
 
 
 def _stop_reason(rounds: int | Until, seconds: Mapping[str, list[float]]) -> Stopped | None:
