@@ -119,8 +119,7 @@ class Reducer:
 
         With `as_module`, only changes that a PyTorch module can hold are tried, and there may be no result.
         """
-        if self.loaded.spec is not None:
-            self._architecture()
+        self._architecture()
         self._search.rejected_times.clear()
         with_int8 = self.timer.has_openvino and not as_module
         families = self._search.families(lambda layer: with_int8 and self.timer.export_plan.covers(layer))
@@ -310,7 +309,8 @@ class Reducer:
     def _architecture(self) -> dict[str, Any]:
         """Save the original's architecture once. That builds it again, so no variant may exist meanwhile."""
         folder = self.store.folder / "architecture"
-        if not folder.is_dir() or self.store.get(folder.name) is None:
+        is_saved = folder.is_dir() and self.store.get(folder.name) is not None
+        if self.loaded.spec is not None and not is_saved:
             self._current.clear()
             with files.replacing_folder(folder) as staging:
                 self.store.put(folder.name, save_architecture(staging, self.loaded))
