@@ -1,15 +1,17 @@
-"""Analyse published networks with `oasis.analyze`, and write the atlas: reports/redundancy.md and its figure.
+"""Analyse published networks with `oasis.analyze`, and write the atlas: reports/redundancy.md and its figures.
 
-    python benchmarks/experiments/redundancy_atlas.py --gt Vid4/GT --files craft=CRAFT.pth ditn=DITN.pth
+    python benchmarks/experiments/redundancy_atlas.py --gt Vid4/GT --animation CLIPS --files craft=CRAFT.pth
 
-An interrupted run resumes. Without --gt, the page and the figure are made again from the stored rows.
+An interrupted run resumes, and a finished analysis in --work is taken as it is. Without --gt, the page and the figures
+are made again from the stored rows.
 """
 
 import argparse
 import json
+import statistics
 import sys
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import matplotlib
 import pandas as pd
@@ -18,7 +20,8 @@ from matplotlib.figure import Figure
 
 import oasis
 from oasis import files
-from oasis.redundancy import figure, findings
+from oasis.redundancy import figure, findings, panels, temporal
+from oasis.redundancy.axes.blocks import BRANCH
 from oasis.redundancy.options import Tolerance
 from oasis.report import charts
 
@@ -26,93 +29,129 @@ REPORTS = Path(__file__).parents[2] / "reports"
 
 
 class Entry(NamedTuple):
-    """A network of the atlas, and the input that it was trained for."""
+    """A network of the atlas, the input that it was trained for, and its options for `oasis.analyze`."""
 
     title: str
-    degradation: str = "bicubic"
-    crop: tuple[int, int] | None = None
+    options: dict[str, Any]
+    is_video: bool = False
+    is_for_animation: bool = False
 
 
+DEGRADED = {"degradation": "standard"}
+SURVEY = {"max_clips": 4, "crop": (32, 32), "budget": 30}
+"""Smaller than the defaults, which only BasicVSR, RLFN, SPAN and the general Real-ESRGAN get."""
 NETWORKS = {
-    "basicvsr-reds4": Entry("BasicVSR"),
-    "animesr-v2": Entry("AnimeSR", "standard"),
-    "tiny": Entry("OASIS tiny", "standard"),
-    "rlfn": Entry("RLFN"),
-    "imdn": Entry("IMDN"),
-    "span-48": Entry("SPAN"),
-    "realesr-general-x4v3": Entry("Real-ESRGAN general", "standard"),
-    "realesr-animevideov3": Entry("Real-ESRGAN anime", "standard"),
-    "dat-light": Entry("DAT-light", crop=(32, 32)),
-    "craft": Entry("CRAFT", crop=(32, 32)),
-    "ditn": Entry("DITN"),
+    "basicvsr-reds4": Entry("BasicVSR", {}, is_video=True),
+    "sof-vsr": Entry("SOF-VSR", SURVEY | {"align_corners": True, "frames": 4}, is_video=True),
+    "vespcn": Entry("VESPCN", SURVEY, is_video=True),
+    "animesr-v2": Entry("AnimeSR", SURVEY | DEGRADED, is_video=True, is_for_animation=True),
+    "tspan": Entry("TSPAN", SURVEY | DEGRADED, is_video=True, is_for_animation=True),
+    "tiny": Entry("OASIS tiny", SURVEY | DEGRADED | {"frames": 5}, is_video=True),
+    "rlfn": Entry("RLFN", {}),
+    "span-48": Entry("SPAN", {}),
+    "realesr-general-x4v3": Entry("Real-ESRGAN general", DEGRADED),
+    "realesr-animevideov3": Entry("Real-ESRGAN anime", SURVEY | DEGRADED | {"crop": (48, 48)}, is_for_animation=True),
+    "imdn": Entry("IMDN", SURVEY | {"crop": (48, 48)}),
+    "dat-light": Entry("DAT-light", SURVEY),
+    "craft": Entry("CRAFT", SURVEY),
+    "ditn": Entry("DITN", SURVEY),
 }
+RECORDED = ("weights_sha256", "parameters", "processor", "torch", "reduced", "lossless", "reach", "findings")
 
 
-def measure(name: str, source: str, gt: Path, work: Path, stored: Path) -> None:
+def measure(name: str, model: dict[str, Any], gt: Path, work: Path, stored: Path) -> None:
     """Analyse one network, and replace its rows and its record in `stored`."""
-    entry, out = NETWORKS[name], work / name
-    print(oasis.analyze(source, gt=gt, degradation=entry.degradation, crop=entry.crop, out=out), flush=True)
+    out = work / name
+    if not (out / "redundancy.json").exists():
+        print(oasis.analyze(**model, gt=gt, out=out, **NETWORKS[name].options), flush=True)
     record = json.loads((out / "redundancy.json").read_text(encoding="utf-8"))
-    kept = ("weights_sha256", "parameters", "processor", "torch", "reduced", "findings")
-    about = {key: record[key] for key in kept} | {"crop": record["options"]["crop"], "clips": [*record["held_out"]]}
-    rows, records = read(stored)
-    rows = pd.concat([rows[rows["network"] != name], pd.read_csv(out / "redundancy.csv").assign(network=name)])
+    summary = {key: record[key] for key in RECORDED} | {"clips": [*record["held_out"]]}
+    summary |= {key: record["options"][key] for key in ("crop", "frames")}
+    tables = {"atlas": pd.read_csv(out / "redundancy.csv")}
+    if NETWORKS[name].is_video:
+        clips = pd.read_csv(out / "clips.csv")
+        tables["branches"] = clips.loc[clips["variant"].str.startswith(BRANCH), ["variant", "clip", "psnr_change"]]
+        tables |= {"temporal": pd.read_csv(out / "temporal.csv"), "parts": pd.read_csv(out / "costs.csv")}
     stored.mkdir(parents=True, exist_ok=True)
-    files.write_csv(stored / "atlas.csv", rows.sort_values("network", kind="stable"), 4)
-    files.write_text(
-        stored / "atlas.json", json.dumps(dict(sorted((records | {name: about}).items())), indent=1) + "\n"
-    )
+    for table, rows in tables.items():
+        path = stored / f"{table}.csv"
+        others = [pd.read_csv(path).query("network != @name")] if path.exists() else []
+        files.write_csv(path, pd.concat([*others, rows.assign(network=name)]).sort_values("network", kind="stable"), 4)
+    files.write_text(stored / "atlas.json", json.dumps(read(stored)[1] | {name: summary}, indent=1) + "\n")
 
 
 def read(stored: Path) -> tuple[pd.DataFrame, dict[str, dict]]:
-    """Return the stored rows, and the record of each network."""
+    """Return the stored rows, and the record of each network in the order of `NETWORKS`."""
     if not (stored / "atlas.json").exists():
         return pd.DataFrame({"network": pd.Series(dtype=str)}), {}
-    return pd.read_csv(stored / "atlas.csv"), json.loads((stored / "atlas.json").read_text(encoding="utf-8"))
+    records = json.loads((stored / "atlas.json").read_text(encoding="utf-8"))
+    return pd.read_csv(stored / "atlas.csv"), {name: records[name] for name in NETWORKS if name in records}
 
 
 @matplotlib.rc_context(charts.STYLE)
 def draw(rows: pd.DataFrame, records: dict[str, dict]) -> Figure:
-    """Draw one panel per network: quality against FLOPs saved, with the reduced model's measured speed-up."""
-    rows, names = rows[rows["axis"] != "precision"], [name for name in NETWORKS if name in records]
-    lines = -(-len(names) // 4)
-    page = Figure(figsize=(charts.WIDTH, 2.05 * lines + 1), layout="constrained")
-    panels = page.subplots(lines, 4, sharex=True, sharey=True, squeeze=False).flatten()
-    for axes, name in zip(panels, names, strict=False):
-        reduced = records[name]["reduced"]
-        figure.draw_curves(axes, rows[rows["network"] == name], "flops_ratio", Tolerance(), reduced)
-        speed = f"{1 / reduced['time_ratio']:.2f}x" if reduced and reduced["time_ratio_high"] < 1 else "no gain"
-        axes.set(title=f"{NETWORKS[name].title}: {speed}", xlabel="", ylabel="", ylim=(-12, 2), xlim=(-0.03, 0.8))
+    """Draw one panel per network: quality against FLOPs saved by pruning alone."""
+    rows = rows[~rows["axis"].isin(("precision", "frames", "combined"))]
+    lines = -(-len(records) // 4)
+    page = Figure(figsize=(charts.WIDTH, 1.9 * lines + 1), layout="constrained")
+    grid = page.subplots(lines, 4, sharex=True, sharey=True, squeeze=False).flatten()
+    for axes, name in zip(grid, records, strict=False):
+        figure.draw_curves(axes, rows[rows["network"] == name], "flops_ratio", Tolerance())
+        axes.set(title=NETWORKS[name].title, xlabel="", ylabel="", ylim=(-12, 2), xlim=(-0.03, 0.8))
         axes.title.set_fontsize(8.5)
-    for axes in panels[len(names) :]:
+    for axes in grid[len(records) :]:
         axes.set_visible(False)
-    page.supylabel("change in PSNR-Y on Vid4 crops (dB)", fontsize=9)
-    panels[4 * (lines - 1) + 1].set_xlabel("FLOPs of the whole model saved", x=1)
+    for axes in grid[: len(records)][-4:]:
+        axes.tick_params(labelbottom=True)
+        axes.set_xlabel("FLOPs saved")
+    page.supylabel("change in PSNR-Y on crops (dB), log scale beyond ±0.1", fontsize=9)
     page.legend(
-        handles=figure.legend_handles(rows, has_reduced=True), loc="outside lower center", ncols=5, frameon=False
+        handles=figure.legend_handles(rows, has_reduced=False), loc="outside lower center", ncols=5, frameon=False
     )
+    return page
+
+
+@matplotlib.rc_context(charts.STYLE)
+def draw_video(stored: Path) -> Figure:
+    """Draw one row per video network: its temporal profile, and its parts."""
+    profiles, parts = (pd.read_csv(stored / f"{table}.csv") for table in ("temporal", "parts"))
+    names = [name for name in NETWORKS if name in set(profiles["network"])]
+    page = Figure(figsize=(charts.WIDTH, 2.3 * len(names)), layout="constrained")
+    rows: Any = page.subfigures(len(names), 2, squeeze=False, width_ratios=[1, 2.2])
+    for (left, right), name in zip(rows, names, strict=True):
+        panels.draw_profile(left, profiles[profiles["network"] == name].to_dict("records"))
+        left.axes[0].set_xlim(-6.6, 6.6)
+        panels.draw_parts(right, parts[parts["network"] == name])
+        left.suptitle(NETWORKS[name].title, fontweight="bold", fontsize=10)
     return page
 
 
 def table_row(name: str, rows: pd.DataFrame, record: dict) -> dict:
     """Return what one network can lose along each curve; None where nothing can go, no key where it does not apply."""
     best = {row["variant"]: row for row in findings.strongest_within_tolerance(rows).to_dict("records")}
-    return {"title": NETWORKS[name].title, **record, "best": {curve: best.get(curve) for curve in rows["variant"]}}
+    curves = {curve: best.get(curve) for curve in rows["variant"]}
+    return {"name": name, **NETWORKS[name]._asdict(), **record, "best": curves}
 
 
 def selections(rows: pd.DataFrame, axis: str, level: float) -> pd.DataFrame:
     """Return PSNR to the original by network and selection, at the level of an axis that is nearest to `level`."""
-    own = rows[rows["axis"] == axis]
+    own = rows[rows["variant"] == axis]
     nearest = own.loc[(own["level"] - level).abs().groupby([own["network"], own["selection"]]).idxmin()]
     table = nearest.pivot(index="network", columns="selection", values="psnr_to_original")
     return table.loc[[name for name in NETWORKS if name in table.index]].rename(lambda name: NETWORKS[name].title)
 
 
-def on_whole_frames(rows: pd.DataFrame) -> dict:
-    """Return the frames per clip, and the mean changes and speed-up of each model in whole_frames.csv."""
-    means = rows.groupby("model")[["psnr", "lpips", "seconds"]].mean()
-    changes = (means - means.loc["original"]).assign(speed=means.loc["original", "seconds"] / means["seconds"])
-    return {"frames": rows["frames"].max(), **changes.to_dict("index")}
+def context_row(profile: pd.DataFrame) -> dict[str, float]:
+    """Return the shares of the current, past and future frames, and the change in PSNR with fewer frames."""
+    shares = profile.groupby("offset")["share"].mean()
+    changes = profile.groupby(["measurement", "offset"])["psnr_change"].mean()
+    past_only = profile.loc[profile["measurement"] == temporal.PAST_ONLY, "psnr_change"].mean()
+    row = {"current": shares[0], "past": shares[shares.index < 0].sum(), "future": shares[shares.index > 0].sum()}
+    return (
+        row
+        | {"past_only": past_only}
+        | {f"radius{radius}": changes.get((temporal.CONTEXT, radius)) for radius in (0, 1, 4)}
+    )
 
 
 def page_text(stored: Path) -> str:
@@ -122,40 +161,53 @@ def page_text(stored: Path) -> str:
     environment = Environment(
         undefined=StrictUndefined, trim_blocks=True, lstrip_blocks=True, keep_trailing_newline=True
     )
+    names = ("head_importance", "cost", "whole_frames", "nncf", "runtimes", "temporal", "branches")
+    tables = {name: pd.read_csv(stored / f"{name}.csv") for name in names}
+    speeds = tables["nncf"].pivot(index="network", columns="method", values="speed")
     return environment.from_string(template).render(
-        networks=[
-            table_row(name, rows[rows["network"] == name], records[name]) for name in NETWORKS if name in records
-        ],
-        compared={
-            axis: selections(rows, axis, level)
-            for axis, level in (("channels", 0.25), ("blocks", 0.25), ("heads", 0.5))
-        },
+        networks={name: table_row(name, rows[rows["network"] == name], records[name]) for name in records},
+        compared={axis: selections(rows, axis, 0.25) for axis in ("channels", "blocks")},
+        contexts={name: context_row(profile) for name, profile in tables["temporal"].groupby("network")},
+        against_nncf=statistics.geometric_mean(speeds["oasis"] / speeds["nncf"]),
         titles={name: entry.title for name, entry in NETWORKS.items()},
-        heads=pd.read_csv(stored / "head_importance.csv"),
-        costs=pd.read_csv(stored / "cost.csv"),
-        whole=on_whole_frames(pd.read_csv(stored / "whole_frames.csv")),
+        **tables,
     )
+
+
+def write_page(reports: Path) -> None:
+    """Write the page and its figures from the stored rows."""
+    stored = reports / "redundancy"
+    files.write_text(reports / "redundancy.md", page_text(stored))
+    for name, page in {"atlas": draw(*read(stored)), "video": draw_video(stored)}.items():
+        with files.replacing_file(stored / f"{name}.png") as temporary:
+            temporary.write_bytes(figure.render(page, "png"))
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--gt", type=Path, help="ground truth of Vid4, one clip per folder or video file")
-    parser.add_argument("--files", nargs="*", default=[], metavar="NAME=FILE", help="weights of craft and ditn")
+    parser.add_argument(
+        "--animation", type=Path, help="clean animated clips, for the networks made for them (default: --gt)"
+    )
+    parser.add_argument(
+        "--files", nargs="*", default=[], metavar="NAME=MODEL", help="models that `oasis fetch` lacks, as for --model"
+    )
+    parser.add_argument("--weights", nargs="*", default=[], metavar="NAME=FILE", help="their checkpoints")
     parser.add_argument(
         "--only", nargs="*", default=[*NETWORKS], choices=NETWORKS, metavar="NAME", help="these networks"
     )
     parser.add_argument("--work", type=Path, default=Path("runs/atlas"), help="folder for the analyses")
     parser.add_argument("--reports", type=Path, default=REPORTS, help="folder of the atlas")
     args = parser.parse_args()
-    sources, stored = dict(each.partition("=")[::2] for each in args.files), args.reports / "redundancy"
+    sources, weights = (dict(pair.partition("=")[::2] for pair in pairs) for pairs in (args.files, args.weights))
     for name in args.only if args.gt else ():
+        model = {"model": sources.get(name, name), "weights": weights.get(name)}
+        gt = args.animation if args.animation and NETWORKS[name].is_for_animation else args.gt
         try:
-            measure(name, sources.get(name, name), args.gt, args.work, stored)
+            measure(name, model, gt, args.work, args.reports / "redundancy")
         except (ValueError, OSError) as error:
             print(f"warning: {name} was skipped: {error}", file=sys.stderr)
-    files.write_text(args.reports / "redundancy.md", page_text(stored))
-    with files.replacing_file(stored / "atlas.png") as temporary:
-        temporary.write_bytes(figure.render(draw(*read(stored)), "png"))
+    write_page(args.reports)
     print(args.reports / "redundancy.md")
 
 

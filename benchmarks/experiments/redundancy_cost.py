@@ -1,6 +1,6 @@
 """Measure the time and memory that `oasis redundancy` takes with its defaults on two CPU cores.
 
-    python benchmarks/experiments/redundancy_cost.py --models rlfn basicvsr-reds4
+    python benchmarks/experiments/redundancy_cost.py --models rlfn basicvsr-reds4 --work runs/atlas -- --gt Vid4/GT
 
 Run it on an idle Linux machine. Memory is the peak proportional set size (PSS) of the command and its workers.
 """
@@ -58,13 +58,17 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--models", nargs="+", default=["rlfn", "basicvsr-reds4"], metavar="MODEL")
     parser.add_argument("--out", type=Path, default=STORED, help="the table to write")
+    parser.add_argument("--work", type=Path, help="keep each analysis in a new folder WORK/MODEL")
     parser.add_argument("options", nargs="*", help="after --: further options of `oasis redundancy`")
     args = parser.parse_args()
     os.sched_setaffinity(0, sorted(os.sched_getaffinity(0))[:CORES])
     rows = []
     for model in args.models:
         with tempfile.TemporaryDirectory() as folder:
-            rows.append(measure(model, Path(folder) / "run", args.options))
+            out = args.work / model if args.work else Path(folder) / "run"
+            if out.exists():
+                parser.error(f"{out} exists, and its cache would shorten the run; name another --work")
+            rows.append(measure(model, out, args.options))
         print(rows[-1], flush=True)
     args.out.parent.mkdir(parents=True, exist_ok=True)
     files.write_csv(args.out, pd.DataFrame(rows), 4)

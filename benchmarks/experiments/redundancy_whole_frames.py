@@ -1,16 +1,15 @@
-"""Check on whole frames what the atlas found on crops: BasicVSR with fewer channels, and its reduced model.
+"""Check reduced models on footage that took no part in their analysis: whole test sets, and smooth real videos.
 
-    python benchmarks/experiments/redundancy_whole_frames.py --gt Vid4/GT --reduced runs/atlas/basicvsr-reds4/reduced
+    python benchmarks/experiments/redundancy_whole_frames.py --gt Vid4/GT --reduced runs/atlas/rlfn/reduced
+    python benchmarks/experiments/redundancy_whole_frames.py --gt VIDEOS --crop 96x128 --frames 10 --reduced ...
 
-The pruned model lacks a quarter of the hidden channels of its residual blocks; it is refitted, but not trained.
-It is calibrated on the built-in clips and, with --calibration, a second time on longer crops of real videos.
-Each clip runs once through each model. An interrupted run resumes.
+Each folder must be in the result folder of a published network's analysis. The rows of other networks and other
+footage stay in the table. An interrupted run resumes.
 """
 
 import argparse
 import functools
-from collections.abc import Callable
-from dataclasses import replace
+import json
 from pathlib import Path
 from typing import Any
 
@@ -20,69 +19,53 @@ from torch import nn
 from oasis import files, runs
 from oasis.networks import loader
 from oasis.redundancy import quality
-from oasis.redundancy.analysis import VIDEO_CROP
-from oasis.redundancy.execution import build, seconds_of
-from oasis.redundancy.network import Network, run
-from oasis.redundancy.options import Options
-from oasis.redundancy.planning import plan_axes
-from oasis.redundancy.samples import Cropping, Sample, load_samples, read_samples
+from oasis.redundancy.fresh_process import upscale
+from oasis.redundancy.options import MAX_SIDE
+from oasis.redundancy.samples import Cropping, Sample, read_samples
 
 STORED = Path(__file__).parents[2] / "reports" / "redundancy" / "whole_frames.csv"
-MODEL, HIDDEN_CHANNELS, SHARE = "basicvsr-reds4", "*trunk*.conv1", 0.25
-WHOLE = (2**14, 2**14)
-REAL_CLIPS, REAL_FRAMES = 10, 10
+MAX_CLIPS = 30
 
 
-def pruned(model: nn.Module, calibration: list[Sample]) -> nn.Module:
-    """Return a copy of BasicVSR without its least important hidden channels."""
-    network = Network(model, calibration, Options(modules=HIDDEN_CHANNELS))
-    batches = plan_axes(network, ["channels"])["channels"].batches
-    return build(network, next(batch[0] for batch in batches if batch[0].level == SHARE))
+def score(model: nn.Module, sample: Sample) -> dict[str, Any]:
+    """Return the PSNR-Y and the LPIPS of a model on one clip."""
+    return quality.scores(upscale(model, sample.lq, "cpu") / 255, sample.gt, "cpu")
 
 
-def score(builder: Callable[[], nn.Module], sample: Sample) -> dict[str, Any]:
-    """Return the PSNR-Y, the LPIPS and the time of a model on one clip."""
-    model, lq, outputs = builder(), sample.input("cpu"), []
-    run(model, lq[:, :, :2])  # warm-up
-    seconds = seconds_of(lambda: outputs.append(run(model, lq)), "cpu")
-    scores = quality.scores(quality.to_frames(outputs[0]), sample.gt, "cpu")
-    return {"clip": sample.name, "frames": len(sample.lq), "seconds": seconds, **scores}
+def compare(folder: Path, gt: Path, frames: int, crop: tuple[int, int], store: runs.Store) -> list[dict[str, Any]]:
+    """Return what a reduced model loses on each clip."""
+    record = json.loads((folder.parent / "redundancy.json").read_text(encoding="utf-8"))
+    models, rows = [loader.load(source) for source in (record["model"], folder)], []
+    scale, degradation = models[0].model.scale, record["options"]["degradation"]
+    cropping = Cropping(frames=frames, crop=crop, scale=scale, max_clips=MAX_CLIPS, degradation=degradation)
+    for clip in read_samples(None, gt, cropping):
+        original, reduced = (
+            store.record(f"{model.weights_sha256[:16]}-{clip.digest}", functools.partial(score, model.model, clip))
+            for model in models
+        )
+        row = {"network": record["model"], "footage": gt.name, "clip": clip.name, "frames": len(clip.lq)}
+        changes = {f"{name}_change": reduced[name] - original[name] for name in ("psnr", "lpips") if name in original}
+        rows.append(row | {"psnr_original": original["psnr"]} | changes)
+    return rows
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--gt", type=Path, required=True, help="ground truth of Vid4")
-    parser.add_argument("--reduced", type=Path, required=True, help="the reduced BasicVSR of the atlas")
-    parser.add_argument("--calibration", type=Path, help="a folder of clean videos other than Vid4")
+    parser.add_argument("--gt", type=Path, required=True, help="a folder of clean clips")
+    parser.add_argument("--reduced", type=Path, nargs="+", required=True, help="reduced models of the atlas")
     parser.add_argument("--frames", type=int, default=50, help="use the first FRAMES of each clip")
+    parser.add_argument("--crop", default=f"{MAX_SIDE}x{MAX_SIDE}", metavar="HxW", help="in LQ pixels (default: none)")
+    parser.add_argument("--calibration", help="has no effect; calibration is part of `oasis redundancy`")
     parser.add_argument("--work", type=Path, default=Path("runs/whole-frames"), help="folder for the cache")
-    parser.add_argument("--out", type=Path, default=STORED, help="the table to write")
+    parser.add_argument("--out", type=Path, default=STORED, help="the table to update")
     args = parser.parse_args()
-    original, reduced = loader.load(MODEL).model, loader.load(args.reduced)
-    crops = Cropping(
-        frames=Options.frames, crop=VIDEO_CROP, scale=4, max_clips=Options.max_clips, degradation="bicubic"
-    )
-    calibration = load_samples(None, args.gt, None, crops)[0]
-    clips = read_samples(None, args.gt, replace(crops, frames=args.frames, crop=WHOLE))
-    builders: dict[str, Callable[[], nn.Module]] = {
-        "original": lambda: original,
-        "pruned": functools.cache(lambda: pruned(original, calibration)),
-        "reduced": lambda: reduced.model,
-    }
-    if args.calibration:
-        real = load_samples(None, args.gt, args.calibration, replace(crops, frames=REAL_FRAMES, max_clips=REAL_CLIPS))[
-            0
-        ]
-        builders["pruned_on_videos"] = functools.cache(lambda: pruned(original, real))
-    settings = {"clips": {clip.name: clip.digest for clip in clips}, "reduced": reduced.weights_sha256}
-    with runs.Store(args.work).opened(settings, __name__) as store:
-        rows = [
-            {"model": name} | store.record(f"{name}-{number}", functools.partial(score, builder, clip))
-            for number, clip in enumerate(clips)
-            for name, builder in builders.items()
-        ]
-    files.write_csv(args.out, pd.DataFrame(rows), 6)
-    print(pd.DataFrame(rows).groupby("model").mean(numeric_only=True))
+    height, width = map(int, args.crop.split("x"))
+    for folder in args.reduced:
+        table = pd.DataFrame(compare(folder, args.gt, args.frames, (height, width), runs.Store(args.work)))
+        print(table.to_string(), flush=True)
+        if args.out.exists() and "footage" in (stored := pd.read_csv(args.out, dtype={"clip": str})):
+            table = pd.concat([stored, table]).drop_duplicates(["network", "footage", "clip"], keep="last")
+        files.write_csv(args.out, table, 4)
 
 
 if __name__ == "__main__":
