@@ -4,6 +4,7 @@ import contextlib
 import errno
 import fcntl
 import hashlib
+import itertools
 import os
 import re
 import secrets
@@ -17,6 +18,8 @@ from typing import Any, TextIO
 from oasis.errors import UserError
 from oasis.files import cells
 
+REPLACED = "replaced-"
+"""Prefix of the numbered subfolders that hold the results of previous runs."""
 _NAME_START = 40  # characters of a name reused in temporary names, to stay within the file name limit
 
 
@@ -79,6 +82,31 @@ def _replace_subfolder(old: Path, new: Path) -> None:
         if path.suffix in written:
             path.unlink()
     shutil.copytree(new, old, copy_function=os.replace, dirs_exist_ok=True)
+
+
+def first_unused_path(folder: Path, prefix: str = REPLACED) -> Path:
+    """Return the first of `folder`/`prefix`1, `folder`/`prefix`2, ... that does not exist."""
+    candidates = (folder / f"{prefix}{number}" for number in itertools.count(1))
+    return next(path for path in candidates if not path.exists())
+
+
+def set_aside(folder: Path, paths: Iterable[Path], backup: Path | None = None) -> Path:
+    """Move old results into a backup folder instead of overwriting them.
+
+    Args:
+        folder: The result folder.
+        paths: Files or folders below `folder`. They keep their relative paths; missing ones are skipped.
+        backup: The backup folder, by default a new `folder`/replaced-N.
+
+    Returns:
+        The backup folder.
+    """
+    backup = backup or first_unused_path(folder)
+    for path in [path for path in paths if os.path.lexists(path)]:
+        target = backup / path.relative_to(folder)
+        target.parent.mkdir(parents=True, exist_ok=True)
+        path.rename(target)
+    return backup
 
 
 def write_text(path: Path, text: str) -> None:
