@@ -1,7 +1,4 @@
 """Input files for the examples of README.md."""
 
-import redundancy_page
-
 WORDS = {"rlfn": "span-48"}  # RLFN's weights are on GitHub alone, which tests do not reach
 WEIGHTS = ("span-48",)
-FILES = redundancy_page.FILES

@@ -2,4 +2,4 @@
 
 import redundancy_page
 
-FILES, OBJECTS = redundancy_page.FILES, redundancy_page.OBJECTS
+FILES = redundancy_page.FILES
