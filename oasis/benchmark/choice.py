@@ -20,12 +20,11 @@ from oasis.report.html import file_names
 from oasis.runs.user_code import split_reference
 
 
-def choose_entrants(request: BenchRequest, work: Path, heads: Path) -> list[Entrant]:
+def choose_entrants(request: BenchRequest, heads: Path) -> list[Entrant]:
     """Return all methods of a request, in the user's order. User code is loaded and tried; networks are not yet.
 
     Args:
         request: The methods and their options.
-        work: Unused.
         heads: See `methods.choose_methods`.
 
     Raises:

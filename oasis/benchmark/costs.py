@@ -1,11 +1,10 @@
 """Parameters and FLOPs of every method of a benchmark, and the runtime of the user's own models.
 
-Built-in networks are timed before the run by `speeds`. The user's models are timed afterwards, when they are known to
-work, by the same protocol; code named by path gets a process of its own.
+All timing is done by `speeds`: for built-in networks before the run, and for the user's models afterwards, when they
+are known to work. Code named by path gets a process of its own.
 """
 
-import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
 from typing import Any
@@ -16,7 +15,7 @@ import oasis
 from oasis import runs
 from oasis.benchmark import isolation, speeds
 from oasis.benchmark.fvcore_count import count_with_fvcore
-from oasis.benchmark.load import Stopwatch, machine_is_idle
+from oasis.benchmark.load import machine_is_idle
 from oasis.benchmark.method_types import Entrant, NetworkEntrant
 from oasis.benchmark.request import BenchRequest
 from oasis.benchmark.results import ResultsFolder
@@ -42,14 +41,23 @@ _TOLERANCE = 0.1
 
 @dataclass(kw_only=True)
 class _Costs:
-    """The cached costs of one method. `timings` are in pytest-benchmark's format, and `machine` describes them."""
+    """The cached costs of one method. `machine` describes where `timings` were measured."""
 
     parameters: int | None = None
     flops: int | None = None
     remark: str = ""
-    timings: list[dict[str, Any]] = field(default_factory=list)
+    timings: list[speeds.TimedCall] = field(default_factory=list)
     machine: dict[str, Any] = field(default_factory=dict)
     failures: list[str] = field(default_factory=list)
+
+    @classmethod
+    def from_record(cls, record: dict[str, Any]) -> "_Costs":
+        timings = []
+        for fields in record.get("timings", ()):
+            if "extra_info" in fields:  # a legacy record, in pytest-benchmark's format
+                fields = fields["extra_info"] | {"seconds": fields["stats"]["median"]}
+            timings.append(speeds.TimedCall(**fields))
+        return cls(**record | {"timings": timings})
 
 
 def profile_methods(entrants: Sequence[Entrant], request: BenchRequest, results: ResultsFolder, work: Path) -> None:
@@ -64,22 +72,24 @@ def profile_methods(entrants: Sequence[Entrant], request: BenchRequest, results:
         work: The work folder, in which the numbers are cached.
     """
     # A command can only be timed from file to file, and then the table shows that time for every method.
-    is_timed = request.timed and not any(each.gets_input and each.profiled is None for each in entrants)
-    ours = [each for each in entrants if isinstance(each, NetworkEntrant) and each.method.ours]
-    counts = (
-        tables.read_rows(count_networks(ours, work, full_size=request.studies_heads), tables.Cost)[0] if ours else []
-    )
-    own = [each.name for each in entrants if not isinstance(each, NetworkEntrant)]
-    outdated = own if request.timed else [each.name for each in entrants]  # the method behind a name may have changed
+    has_command = any(entrant.gets_input and entrant.profiled is None for entrant in entrants)
+    is_timed = request.timed and not has_command
+    ours = [entrant for entrant in entrants if isinstance(entrant, NetworkEntrant) and entrant.method.ours]
+    counts: list[tables.Cost] = []
+    if ours:
+        counts, _ = tables.read_rows(count_networks(ours, work, full_size=request.studies_heads), tables.Cost)
+    names = [entrant.name for entrant in entrants]
+    custom_names = [entrant.name for entrant in entrants if not isinstance(entrant, NetworkEntrant)]
+    outdated = custom_names if request.timed else names  # the method behind a name may have changed
     results.put_rows([], {}, tables.Timing, request.device, outdated)
     for entrant in entrants:
         if entrant in ours or entrant.profiled is None:
             continue
-        costs = _cached_costs(entrant, request, results, work, timed=is_timed and entrant.name in own)
+        costs = _cached_costs(entrant, request, results, work, timed=is_timed and entrant.name in custom_names)
         if costs.flops is not None:
             counts.append(_total_row(entrant.name, speeds.SIZE, "executed", costs.flops, costs.parameters or 0))
         _put_costs(entrant, costs, results, request.device)
-    results.put_rows(counts, _about_counts(), tables.Cost, request.device, [each.name for each in entrants])
+    results.put_rows(counts, _about_counts(), tables.Cost, request.device, names)
 
 
 def _put_costs(entrant: Entrant, costs: _Costs, results: ResultsFolder, device: str) -> None:
@@ -90,7 +100,7 @@ def _put_costs(entrant: Entrant, costs: _Costs, results: ResultsFolder, device: 
     if costs.parameters is not None:
         results.put_card(replace(entrant.card(), parameters=costs.parameters))
     if costs.timings:
-        rows, busy = speeds.rows_of_benchmarks({"benchmarks": costs.timings}, device)
+        rows, busy = speeds.timing_rows(costs.timings, device)
         results.put_rows(rows, costs.machine | {"busy": busy}, tables.Timing, device, [entrant.name])
 
 
@@ -105,8 +115,8 @@ def _cached_costs(
     )[:16]
     store = runs.Store(work / "costs")
     if request.cache and (record := store.get(key)):
-        costs = _Costs(**record)
-        was_busy = bool(costs.timings) and all(each["extra_info"]["busy"] for each in costs.timings)
+        costs = _Costs.from_record(record)
+        was_busy = bool(costs.timings) and all(call.busy for call in costs.timings)
         if not (was_busy and machine_is_idle()):
             return costs
     action, advice = ("counting and timing", speeds.HOW_TO_SKIP) if timed else ("counting", "")
@@ -118,7 +128,7 @@ def _cached_costs(
     except ValueError as error:  # its process died
         return _Costs(failures=[f"could not be profiled: {error}"])
     if costs.timings:
-        costs.machine = speeds.describe_machine(request.device, "time.perf_counter")
+        costs.machine = speeds.describe_machine(request.device)
     if not costs.failures:
         store.put(key, asdict(costs))
     return costs
@@ -132,9 +142,12 @@ def _measure(model: ModelSpec | LoadedModel | None, name: str, device: str, size
         costs = _count(loaded, size)
     except ValueError as error:
         costs = _Costs(failures=[f"could not be counted: {describe_error(error)}"])
+    if not turns:
+        return costs
     try:
         with reporting_errors("could not be timed in memory"):
-            costs.timings = list(_time(loaded.model, name, size, turns, costs.flops)) if turns else []
+            calls = speeds.model_calls(name, loaded.model, size, _timed_pieces(loaded.model, size, costs.flops))
+            costs.timings = speeds.time_calls(calls, turns, device)
     except ValueError as error:
         costs.failures.append(str(error))
     return costs
@@ -153,21 +166,13 @@ def _count(loaded: LoadedModel, size: Size) -> _Costs:
     return _Costs(parameters=first.parameters, flops=flops, remark=remark)
 
 
-def _time(model: Any, name: str, size: Size, turns: int, flops: int | None) -> Iterator[dict[str, Any]]:
-    """Time a model, and yield records in the format that `timed.py` produces for built-in networks."""
+def _timed_pieces(model: Any, size: Size, flops: int | None) -> Mapping[Size, float]:
+    """Return `speeds.pieces`, or the whole clip if the model's `flops` do not grow linearly with its length."""
     pieces = speeds.pieces(model, size)
-    if flops and not (works_frame_by_frame(model) or isinstance(model, Oasis) or size in pieces):
-        scaled = sum(count_clip(model, piece).count.total * count for piece, count in pieces.items())
-        pieces = pieces if abs(scaled / flops - 1) < _TOLERANCE else {size: 1}
-    for piece, count in pieces.items():
-        call = speeds.timed_call(model, piece, size)
-        call()
-        for turn in range(turns):
-            stopwatch, start = Stopwatch(), time.perf_counter()
-            call()
-            seconds = time.perf_counter() - start
-            about = speeds.describe_turn(name, model, size, turn, count, busy=stopwatch.lap().busy)
-            yield {"extra_info": about, "stats": {"median": seconds}}
+    if not flops or works_frame_by_frame(model) or isinstance(model, Oasis) or size in pieces:
+        return pieces
+    extrapolated_flops = sum(count_clip(model, piece).count.total * count for piece, count in pieces.items())
+    return pieces if abs(extrapolated_flops / flops - 1) < _TOLERANCE else {size: 1}
 
 
 def count_networks(networks: Sequence[NetworkEntrant], work: Path, *, full_size: bool) -> Path:

@@ -70,7 +70,7 @@ class Bench:
         self.results = ResultsFolder(self.out, self.say)
         self.forecast = Forecast(asked.device, self.workers)
         check_folders(self.out, self.work)
-        self.entrants = choose_entrants(asked, self.work, self.heads)
+        self.entrants = choose_entrants(asked, self.heads)
         given = [Path(what) for _, what in asked.named if isinstance(what, str | Path) and os.path.isdir(what)]
         self.remarks = list(self._choose_sets([self.out, self.work, *given]))
         self.remarks += [remark for entrant in self.entrants for remark in entrant.prepare(self.sets)]
@@ -128,7 +128,7 @@ class Bench:
         networks = RECOMMENDED if is_default else [each.method.model for each in self.networks]
         self.unreachable = missing.download_weights([*itertools.chain(*self.measures.values()), *networks], self.say)
         if is_default:
-            self.entrants = choose_entrants(self.request, self.work, self.heads)
+            self.entrants = choose_entrants(self.request, self.heads)
             for name in self.unreachable.intersection(RECOMMENDED):
                 self.say(f"{name} is skipped: {missing.why_missing(name, was_tried=True)}")
 
@@ -202,7 +202,8 @@ class Bench:
         names = ", ".join(each.name for each in self.networks)
         self.say(f"timing {names} for a clip of {speeds.describe_size()}{speeds.HOW_TO_SKIP}")
         path = speeds.time_networks(self.networks, self.request.device, self.work, attention=self.request.studies_heads)
-        self.results.put_costs(path, tables.Timing, self.request.device, [each.name for each in self.entrants])
+        rows, fingerprint = tables.read_rows(path, tables.Timing)
+        self.results.put_rows(rows, fingerprint, tables.Timing, self.request.device, self.results.order)
         self.forecast.measured |= speeds.seconds_per_frame(path)
 
     def _fill_table(self, material: Material, steps: Sequence[Step], all_steps: list[Step]) -> None:

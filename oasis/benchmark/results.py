@@ -18,7 +18,6 @@ from oasis import files
 from oasis.benchmark.request import Say
 from oasis.benchmark.result import BenchResult
 from oasis.benchmark.scores import Scored
-from oasis.benchmark.work import check_folders
 from oasis.data.cards.methods import MethodCard, load_method_cards
 from oasis.files import tables
 from oasis.report.board import rows
@@ -44,10 +43,6 @@ class ResultsFolder:
     order: tuple[str, ...] = ()
     reported: tuple[ReportedRow, ...] = ()
     remarks: tuple[str, ...] = ()
-
-    def check(self) -> None:
-        """Raise UserError if the folder has files of the user's that a benchmark would replace."""
-        check_folders(self.out, self.out / "work")
 
     def scores_path(self, method: str, dataset: str) -> Path:
         """Return the path of a method's score file for a dataset."""
@@ -91,13 +86,10 @@ class ResultsFolder:
 
     @cached_property
     def _replaced(self) -> Path:
-        return next(path for number in itertools.count(1) if not (path := self.out / f"replaced-{number}").exists())
+        return files.first_unused_path(self.out)
 
     def _set_aside(self, paths: Collection[Path], what: str) -> None:
-        for path in filter(Path.exists, paths):
-            kept = self._replaced / path.relative_to(self.out)
-            kept.parent.mkdir(parents=True, exist_ok=True)
-            path.rename(kept)
+        files.set_aside(self.out, paths, self._replaced)
         self.say(f"{self.out} contained {what}; they were moved to {self._replaced}")
 
     def drop_provisional(self, dataset: str) -> None:
@@ -117,10 +109,6 @@ class ResultsFolder:
                 return
             card = replace(present, parameters=card.parameters)
         files.write_text(path, yaml.safe_dump(asdict(card), sort_keys=False, allow_unicode=True, width=128))
-
-    def put_costs(self, source: Path, row_type: type[Any], device: str, subjects: Collection[str]) -> None:
-        """Call `put_rows` with the rows of a file."""
-        self.put_rows(*tables.read_rows(source, row_type), row_type, device, subjects)
 
     def put_rows(
         self, new: Sequence[Any], about: dict[str, Any], row_type: type[Any], device: str, subjects: Collection[str]
@@ -149,10 +137,7 @@ class ResultsFolder:
     def put_fidelity(self, source: Path, device: str) -> None:
         """Write the table of each routing's fidelity to the dense model."""
         path = self._path_of_kind(tables.Fidelity, device)
-        if (
-            path.exists()
-            and len({tables.read_rows(each, tables.Fidelity)[1].get("weights_sha256") for each in (path, source)}) > 1
-        ):
+        if path.exists() and _weights_of_fidelity(path) != _weights_of_fidelity(source):
             self._set_aside([path], "the routings of another model")
         files.write_text(path, source.read_text(encoding="utf-8"))
 
@@ -173,3 +158,7 @@ class ResultsFolder:
         for name in TABLES:
             result.save(self.out / name)
         return result
+
+
+def _weights_of_fidelity(path: Path) -> str | None:
+    return tables.read_rows(path, tables.Fidelity)[1].get("weights_sha256")

@@ -12,7 +12,7 @@ WORK_ENTRIES = (
     *("costs", "fidelity", "first-[0-9]*", "functions", "heads", "outputs"),
     *("pictures", "scores", "sets", "speeds.json", "times"),
 )
-"""Glob patterns of everything that a benchmark keeps in its work folder, apart from hidden files."""
+"""Glob patterns of everything that a benchmark keeps in its work folder, in any version, apart from hidden files."""
 _WORK_MARKER, _OUTPUT_MARKER = ".oasis-bench-work", ".oasis-bench-out"
 
 

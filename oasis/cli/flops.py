@@ -1,6 +1,7 @@
 """The command `oasis flops`."""
 
 import argparse
+import os
 from dataclasses import asdict
 from typing import TYPE_CHECKING
 
@@ -74,6 +75,8 @@ def _flops(args: argparse.Namespace) -> None:
     size = parse_sizes("--size", args.size, 3)
     if args.rounds and not args.time:
         raise UserError(f"--rounds {args.rounds} needs --time")
+    if args.time:  # torch's profiler, which finds the peak memory, would log to stderr
+        os.environ.setdefault("KINETO_LOG_LEVEL", "6")
     if config := _oasis_config(args.model):
         _profile_oasis(args, config, size)
     else:

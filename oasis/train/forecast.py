@@ -1,6 +1,5 @@
 """`oasis train --dry-run`: estimate the steps, time, memory and disk space of a run from tensor shapes."""
 
-import time
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -13,6 +12,7 @@ from oasis.model import cost
 from oasis.model.configs import WAN_1_3B, OasisConfig
 from oasis.model.cost.operations import OperationCount
 from oasis.routing import RoutingTable
+from oasis.runs.timing import TOTAL, Until, measure
 from oasis.train import memory_estimate
 from oasis.train.encoder import encoder_config
 from oasis.train.memory_estimate import gigabytes
@@ -142,17 +142,13 @@ def times_seen(stages: Sequence[Stage], crops: Mapping[str, int]) -> dict[str, f
 
 
 def product_speed(config: OasisConfig, device: str, bf16: bool) -> float:
-    """Measure the FLOP/s of the first matrix product of the network's MLP, as the best of a few runs."""
+    """Measure the FLOP/s of the first matrix product of the network's MLP, from the faster of a few runs."""
     rows = 512 if device == "cpu" else 32768
     dtype = torch.bfloat16 if bf16 else torch.float32
     tokens = torch.randn(rows, config.dit.dim, device=device, dtype=dtype)
     weight = torch.randn(config.dit.ffn_dim, config.dit.dim, device=device, dtype=dtype)
-    seconds: list[float] = []
-    while len(seconds) < 2 or (len(seconds) < 20 and sum(seconds) < 1):
-        started = time.perf_counter()
-        F.linear(tokens, weight)[0, 0].item()  # waits for the device
-        seconds.append(time.perf_counter() - started)
-    return 2 * rows * weight.numel() / min(seconds)
+    times = measure({"product": lambda: F.linear(tokens, weight)}, Until(seconds=1.0, least=2), device=device)
+    return 2 * rows * weight.numel() / times["product"][TOTAL].p20
 
 
 def _hours(hours: float) -> str:

@@ -4,9 +4,10 @@ import contextlib
 import itertools
 import json
 import sys
-import time
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
+from functools import partial
+from statistics import fmean
 from typing import Any
 
 import torch
@@ -17,6 +18,7 @@ from oasis import files
 from oasis.errors import UserError
 from oasis.model.oasis import Oasis
 from oasis.model.wan_decoder import WanDecoder
+from oasis.runs.timing import TOTAL, wall_clock
 from oasis.train.dataset import Batch
 from oasis.train.loop import Trainer, TrainingRun, make_corpus
 from oasis.train.parallel import gather_tensors
@@ -124,10 +126,8 @@ def _time_step(model: Oasis, run: TrainingRun, index: int) -> float:
     with _naming_lack_of_memory(stage):
         trainer = Trainer(model, run, index, stage, None)
         trainer.train_step(0, batches[0])
-        started = time.monotonic()
-        for batch in batches:
-            trainer.train_step(0, batch)
-    return (time.monotonic() - started) / len(batches)
+        clock = wall_clock(run.processes.device)  # not `measure`, which turns off the TF32 that training uses
+        return fmean(clock(partial(trainer.train_step, 0, batch))[TOTAL] for batch in batches)
 
 
 @contextlib.contextmanager

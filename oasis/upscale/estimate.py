@@ -19,7 +19,7 @@ from torch import Tensor, nn
 from oasis.model.attention import sdpa
 from oasis.model.tiling import Tiling
 from oasis.networks.base import PublishedNetwork, Recurrent, SingleImage
-from oasis.runs.timing import TOTAL, wall_clock
+from oasis.runs.timing import TOTAL, measure, wall_clock
 from oasis.upscale.job import CHUNKS_PER_SEGMENT, FinishedSegments, Job, segments
 from oasis.upscale.memory import network_bytes, tiles_that_fit
 from oasis.upscale.network import Network, kept_bytes
@@ -187,9 +187,8 @@ def _write_frames(model: Network, job: Job, first: int, log: Callable[[str], Any
         worker = SegmentWorker(
             model, first_job, FinishedSegments(Path(folder)), SINGLE_PROCESS, progress=lambda count: None, log=log
         )
-        start = time.perf_counter()
-        worker.run(segments(first_job))
-        return (time.perf_counter() - start) / first, worker.tiling
+        seconds = wall_clock(model.device)(lambda: worker.run(segments(first_job)))[TOTAL]
+        return seconds / first, worker.tiling
 
 
 def _share_of_film(model: SingleImage, job: Job, frames: int) -> float:
@@ -204,10 +203,12 @@ def _share_of_film(model: SingleImage, job: Job, frames: int) -> float:
 
 
 def _time_calls(call: Callable[[], Tensor], device: torch.device) -> float:
-    """Return the mean duration of several calls in seconds, or that of a single call if it is slow."""
+    """Return the median duration of several calls in seconds, or that of a single call if it is slow."""
     clock = wall_clock(device)
     first = clock(call)[TOTAL]
-    return first if first > _LONG_CALL else fmean(clock(call)[TOTAL] for _ in range(CALLS))
+    if first > _LONG_CALL:
+        return first
+    return measure({"call": call}, CALLS, warm_up=0, clock=clock)["call"][TOTAL].p50
 
 
 class _TimedNetwork(PublishedNetwork):

@@ -1,16 +1,16 @@
 """Tell the user what ``--dtype bfloat16`` would gain on a CPU that computes it natively."""
 
 import math
-import statistics
-import time
+from functools import partial
 
 import torch
-from torch import Tensor
 
 from oasis.model.oasis import Oasis
 from oasis.networks.base import SingleImage
 from oasis.networks.detection import trial_clip
 from oasis.networks.state import copy_module
+from oasis.runs.timing import TOTAL, measure
+from oasis.score.metrics.psnr import psnr_from_mse
 from oasis.upscale.network import Network
 
 ROUNDS = 3
@@ -60,23 +60,18 @@ def measured_gain(model: Network) -> str | None:
     lq = trial_clip(frames, *PIECE[1:]).transpose(0, 1)[None] * 2 - 1
     try:
         reduced = copy_module(model).to(torch.bfloat16)
-        error = float((reduced(lq.bfloat16()).float() - model(lq)).square().mean()) / 4  # also the warm-up
+        mse = float((reduced(lq.bfloat16()).float() - model(lq)).square().mean())  # also the warm-up
     except (RuntimeError, TypeError, ValueError):  # an operator has no bfloat16 kernel, or the model mixes precisions
         return f"{model.name} does not run with --dtype bfloat16"
-    if not math.isfinite(error):
+    if not math.isfinite(mse):
         return f"{model.name} returns NaN or infinity with --dtype bfloat16"
-    gain = statistics.median(_seconds(model, lq) / _seconds(reduced, lq.bfloat16()) for _ in range(ROUNDS))
+    calls = {"bfloat16": partial(reduced, lq.bfloat16()), "float32": partial(model, lq)}
+    gain = measure(calls, ROUNDS, warm_up=0)["float32"][TOTAL].ratio or 1.0
     measured = f"measured here on a {PIECE[2]}x{PIECE[1]} clip"
     if gain < WORTHWHILE:
         return f"--dtype bfloat16 is not worthwhile: it is {gain:.2f} times as fast as float32 ({measured})"
-    psnr = -10 * math.log10(max(error, 1e-10))
+    psnr = psnr_from_mse(mse, data_range=2, max_psnr=100)
     return (
         f"--dtype bfloat16 makes the network {gain:.2f} times as fast, at {psnr:.0f} dB PSNR relative to float32 "
         f"({measured})"
     )
-
-
-def _seconds(model: Network, lq: Tensor) -> float:
-    start = time.perf_counter()
-    model(lq)
-    return time.perf_counter() - start

@@ -108,9 +108,9 @@ def test_the_page_has_a_table_for_each_set_and_pictures(ran: Ran) -> None:
     assert "random routing" in page.lower() and "little-routed" in (ran.out / "index.html").read_text()
 
 
-def test_times_come_from_what_pytest_benchmark_stored(ran: Ran) -> None:
+def test_networks_and_attention_are_timed_against_a_baseline(ran: Ran) -> None:
     rows, about = tables.read_rows(ran.out / "results" / "timings" / "bench-cpu.csv", tables.Timing)
-    assert about["measured_with"].startswith("pytest-benchmark ") and max(row.rounds for row in rows) <= speeds.TURNS
+    assert about["measured_with"] == "time.perf_counter" and max(row.rounds for row in rows) <= speeds.TURNS
     models = [row for row in rows if row.what == "model"]
     assert {row.subject for row in models} == {"little-dense", "little-routed", "bicubic"}
     assert next(row.ratio for row in models if row.subject == models[0].baseline) == 1

@@ -38,7 +38,7 @@ def clips(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> list[Clip]:
 
 
 def entrant(what: What, name: str = "mine", **options: object) -> Entrant:
-    return choose_entrants(BenchRequest(named=((name, what),), **options), Path("work"), Path("heads"))[0]
+    return choose_entrants(BenchRequest(named=((name, what),), **options), Path("heads"))[0]
 
 
 def output(method: Entrant, clip: Clip) -> Tensor:

@@ -7,6 +7,7 @@ import shutil
 import subprocess
 import sys
 from collections.abc import Iterator
+from dataclasses import asdict, replace
 from pathlib import Path
 
 import imageio_ffmpeg
@@ -18,7 +19,7 @@ from messages import assert_mentions, raises_about
 from PIL import Image
 
 from oasis import bench, video
-from oasis.benchmark import inputs, load, speeds
+from oasis.benchmark import costs, inputs, load, speeds
 from oasis.cli import main
 from oasis.data.degrade import named
 
@@ -250,7 +251,7 @@ def test_no_timing_runs_models_on_the_dataset_only(empty_folder: None, monkeypat
     Path("my_vsr.py").write_text(MY_VSR.format(mode="nearest"))
     methods = ["--method", "bicubic", "--method", "mine=my_vsr.py:upscale"]
     assert main(["bench", "--data", "clips", *methods, "--metrics", "psnr", "--workers", "1", "--no-timing"]) == 0
-    assert not list(Path("runs/bench/results/timings").glob("*.csv")) and not list(Path().rglob("speeds.json"))
+    assert not list(Path("runs/bench/results/timings").glob("*.csv"))
     assert "file I/O" in Path("runs/bench/table.md").read_text(encoding="utf-8")
 
 
@@ -310,19 +311,31 @@ def test_a_method_that_does_not_fit_is_refused_in_one_sentence(empty_folder: Non
     assert_mentions(error, said)
 
 
-def test_times_of_a_busy_machine_count_only_where_there_are_no_others() -> None:
-    def timed(subject: str, turn: int, seconds: float, busy: bool, count: int = 16) -> dict:
-        about = {
-            "subject": subject,
-            "what": "model",
-            "case": [32, 180, 320],
-            "turn": turn,
-            "count": count,
-            "busy": busy,
-        }
-        return {"extra_info": about, "stats": {"median": seconds}}
+CALL = speeds.TimedCall(subject="a", what="model", case=[32, 180, 320], dtype="float32")
 
-    results = [timed("a", 0, 9, True), timed("a", 1, 1, False), timed("a", 1, 2, False, 1), timed("a", 2, 9, True)]
-    rows, busy = speeds.rows_of_benchmarks({"benchmarks": results + [timed("b", n, 2, True) for n in range(3)]}, "cpu")
+
+def test_calls_are_timed_in_interleaved_rounds_after_one_warm_up() -> None:
+    order: list[str] = []
+    calls = {lambda name=name: order.append(name): replace(CALL, subject=name) for name in "ab"}
+    timed_calls = speeds.time_calls(calls, 2, "cpu")
+    assert "".join(order) == "ababab" and all(call.seconds > 0 for call in timed_calls)
+    assert [(call.subject, call.turn) for call in timed_calls] == [("a", 0), ("b", 0), ("a", 1), ("b", 1)]
+
+
+def test_timings_cached_in_the_format_of_pytest_benchmark_are_read() -> None:
+    fields = {"subject": "a", "what": "model", "case": [32, 180, 320], "dtype": "float32"}
+    legacy = {"extra_info": fields | {"turn": 1, "count": 8.0, "busy": True}, "stats": {"median": 0.4}}
+    cached = costs._Costs.from_record({"flops": 7, "timings": [legacy]})
+    assert cached.timings == [replace(CALL, turn=1, count=8.0, busy=True, seconds=0.4)] and cached.flops == 7
+    assert costs._Costs.from_record(asdict(cached)) == cached
+
+
+def test_times_of_a_busy_machine_count_only_where_there_are_no_others() -> None:
+    def timed(subject: str, turn: int, seconds: float, busy: bool, count: int = 16) -> speeds.TimedCall:
+        return replace(CALL, subject=subject, turn=turn, seconds=seconds, busy=busy, count=count)
+
+    calls = [timed("a", 0, 9, True), timed("a", 1, 1, False), timed("a", 1, 2, False, 1), timed("a", 2, 9, True)]
+    rows, busy = speeds.timing_rows(calls + [timed("b", n, 2, True) for n in range(3)], "cpu")
+    assert [(row.baseline, row.ratio) for row in rows] == [("a", 1), ("a", 32 / 144)]
     assert [(row.subject, row.p50, row.rounds) for row in rows] == [("a", 18, 1), ("b", 32, 3)] and busy == ["b"]
     assert load.Lap(10, 5 * os.cpu_count()).busy and not load.Lap(10, 0.1).busy
