@@ -527,7 +527,7 @@ def test_every_backend_can_be_asked_for(world, tmp_path, monkeypatch, capsys):
         used.append(model.dit.backend)
         return lq.repeat_interleave(4, -1).repeat_interleave(4, -2)
 
-    monkeypatch.setattr("oasis.upscale.work.upscale_chunk", nearest)
+    monkeypatch.setattr("oasis.upscale.chunks.upscale_chunk", nearest)
     for backend in BACKENDS:
         assert (
             main([*world("upscale @clip.mkv --model @model"), str(tmp_path / f"{backend}.mkv"), "--backend", backend])

@@ -27,17 +27,18 @@ def write_pictures(clip: Path, folder: Path, name: str, checked: runs.Store) -> 
     """
     paths = folder / f"{name}.png", folder / f"{name}{SLICE}.png"
     key = runs.hash_of_values(picture=paths[0].parts[-3:])
-    shown = {"of": hash_if_there(clip)}
-    if all(path.exists() for path in paths) and checked.get(key) == shown:
-        return
+    is_missing = not all(path.exists() for path in paths)
+    checked.refresh(key, lambda: _write_previews(clip, paths), lambda _: {"of": hash_if_there(clip)}, force=is_missing)
+
+
+def _write_previews(clip: Path, paths: tuple[Path, Path]) -> None:
     parts = []
     for frame in islice(video.frame_arrays(clip), MOST_FRAMES):
         top, left = (max(side - most, 0) // 2 for side, most in zip(frame.shape[:2], SHOWN, strict=True))
         parts.append(frame[top : top + SHOWN[0], left : left + SHOWN[1]].copy())
     rows_over_time = np.stack([part[part.shape[0] // 2] for part in parts])
     pictures = parts[2 * len(parts) // 3], repeat(rows_over_time, "t w c -> (t tall) w c", tall=SLICE_HEIGHT)
-    folder.mkdir(parents=True, exist_ok=True)
+    paths[0].parent.mkdir(parents=True, exist_ok=True)
     for path, pixels in zip(paths, pictures, strict=True):
         with files.replacing_file(path) as temporary:
             Image.fromarray(np.ascontiguousarray(pixels)).save(temporary, format="PNG", optimize=True)
-    checked.put(key, shown)

@@ -30,6 +30,7 @@ from oasis.networks.state import preserved_state, seeded
 from oasis.profiling.flops import is_external
 from oasis.runs import limits, user_code
 from oasis.runs.precision import exact_float32
+from oasis.upscale.network import forward_clip
 
 PLAUSIBLE_MEAN = (-0.25, 1.5)
 """Networks overshoot, but frames with a mean outside these bounds are not in 0..1."""
@@ -162,7 +163,8 @@ def _sample_output(model: Oasis | PublishedNetwork) -> str:
     """Hash the output for a tiny clip, which also reflects environment variables and installed packages."""
     frames = (255 * detection.trial_clip(2, 32, 32)).byte()
     with contextlib.suppress(Exception, SystemExit), torch.no_grad(), seeded():
-        return hashlib.sha256(_to_8_bits(torch.cat(list(_upscale(model, frames)))).numpy().tobytes()).hexdigest()
+        output = _to_8_bits(torch.cat(list(_unrounded_output(model, frames))))
+        return hashlib.sha256(output.numpy().tobytes()).hexdigest()
     return ""
 
 
@@ -181,7 +183,7 @@ def _write_output(loaded: LoadedModel, clip: Clip, out: Path, title: str) -> tup
 
     def frames(lq: UInt8[Tensor, "t 3 h w"]) -> Iterator[UInt8[Tensor, "3 y x"]]:
         with user_code.reporting_errors(f"{title} failed on {clip.name}"):
-            for piece in _upscale(loaded.model, lq):
+            for piece in _unrounded_output(loaded.model, lq):
                 yield from (_to_8_bits(_checked(frame)) for frame in piece)
 
     with torch.no_grad(), seeded():
@@ -192,8 +194,14 @@ def _write_output(loaded: LoadedModel, clip: Clip, out: Path, title: str) -> tup
         return out, stopwatch.lap()
 
 
-def _upscale(model: Oasis | PublishedNetwork, frames: UInt8[Tensor, "t 3 h w"]) -> Iterator[Float[Tensor, "_ 3 y x"]]:
-    """Yield the output in 0..1, piece by piece."""
+def _unrounded_output(
+    model: Oasis | PublishedNetwork, frames: UInt8[Tensor, "t 3 h w"]
+) -> Iterator[Float[Tensor, "_ 3 y x"]]:
+    """Yield the output in 0..1, piece by piece.
+
+    Unlike `upscale.upscale`, it passes a video model the whole clip and does not clamp its output, so that a wrong
+    value range can be reported.
+    """
     if isinstance(model, CustomNetwork):
         with model.running(), preserved_state(model.network):  # also state that the trial did not reveal
             yield from model.upscale_frames(frames / 255)
@@ -201,7 +209,7 @@ def _upscale(model: Oasis | PublishedNetwork, frames: UInt8[Tensor, "t 3 h w"]) 
         yield from (frame[None] / 255 for frame in upscale.upscale(model, frames, model.tiling(*frames.shape[2:])))
     else:
         lq = video.to_network(frames).transpose(0, 1)[None].to(model.device, model.dtype)
-        yield from ((frame.float() + 1) / 2 for frame in model(lq).unbind(2))
+        yield from ((frame + 1) / 2 for frame in forward_clip(model, lq).unbind(2))
 
 
 def _checked(frame: Float[Tensor, "3 y x"]) -> Float[Tensor, "3 y x"]:

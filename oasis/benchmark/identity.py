@@ -19,10 +19,10 @@ MOST_HASHED = 200e6
 _SYSTEM = ("/proc/", "/sys/", "/dev/", "/etc/")
 
 
-def hashes_of_named_files(words: Iterable[str], beside: Path = Path()) -> list[str]:
-    """Hash the files that `words` refer to (relative to the working directory or `beside`), following scripts."""
+def hashes_of_named_files(words: Iterable[str]) -> list[str]:
+    """Hash the files that `words` refer to (relative to the working directory), following scripts."""
     hashes: dict[str, str] = {}
-    todo = [(word.rpartition("=")[2], beside) for word in words]
+    todo = [(word.rpartition("=")[2], Path()) for word in words]
     while todo:
         word, folder = todo.pop()
         for path in _files_called(word, folder):

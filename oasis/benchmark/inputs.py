@@ -170,14 +170,15 @@ class Material:
         """Return the generated LQ input of a clip, and its ground truth cropped to multiples of 4."""
         lq = folder / "lq" / stem
         cropped = folder / "gt" / stem
-        store = runs.Store(folder / "checked")
-        made_of = self.benched.hashes.get(truth) or folders.hash_clip_files(truth)
-        if store.get(stem) != {"of": made_of, "made": _hashes(lq, cropped)}:
+        gt_hash = self.benched.hashes.get(truth) or folders.hash_clip_files(truth)
+
+        def degrade() -> None:
             shutil.rmtree(cropped, ignore_errors=True)
             prepare.prepare_dataset(
                 {stem: truth}, folder, dataset=self.benched.name, recipe=self.benched.recipe, seed=SEED
             )
-            store.put(stem, {"of": made_of, "made": _hashes(lq, cropped)})
+
+        runs.Store(folder / "checked").refresh(stem, degrade, lambda _: {"of": gt_hash, "made": _hashes(lq, cropped)})
         return lq, cropped if cropped.exists() else truth
 
 
@@ -185,10 +186,11 @@ def _rendered(name: str, folder: Path) -> tuple[Path, Path]:
     """Return the LQ input and ground truth of a built-in clip."""
     lq = folder / "lq" / name
     truth = folder / "gt" / name
-    store = runs.Store(folder / "checked")
-    if store.get(name) != {"made": _hashes(lq, truth)}:
+
+    def render() -> None:
         prepare.prepare_builtin_clips(folder, dataset=BUILTIN, names=[name])
-        store.put(name, {"made": _hashes(lq, truth)})
+
+    runs.Store(folder / "checked").refresh(name, render, lambda _: {"made": _hashes(lq, truth)})
     return lq, truth
 
 
@@ -204,13 +206,14 @@ def first_frames(path: Path, count: int, place: Path, matrix: int | None = None)
             (place / picture.name).symlink_to(picture.resolve())
         return place
     film = place.with_name(f"{place.name}.mkv")
-    store = runs.Store(place.parent / "checked")
     made_of = [folders.hash_clip_files(path), matrix]
-    if store.get(place.name) != {"of": made_of, "made": _hashes(film)}:
+
+    def write() -> None:
         film.parent.mkdir(parents=True, exist_ok=True)
         frames = itertools.islice(video.frame_arrays(path, untagged=matrix and MATRICES[matrix]), count)
         video.write_clip(film, map(video.frames_to_tensor, frames), video.clip_info(path, frames=2).fps)
-        store.put(place.name, {"of": made_of, "made": _hashes(film)})
+
+    runs.Store(place.parent / "checked").refresh(place.name, write, lambda _: {"of": made_of, "made": _hashes(film)})
     return film
 
 

@@ -24,8 +24,7 @@ from oasis.benchmark.load import Lap
 from oasis.benchmark.method_types import Entrant, NetworkEntrant, Output
 from oasis.benchmark.methods import RECOMMENDED
 from oasis.benchmark.paper import Paper
-from oasis.benchmark.request import BenchRequest as BenchRequest
-from oasis.benchmark.request import Say
+from oasis.benchmark.request import BenchRequest, Say
 from oasis.benchmark.result import BenchResult
 from oasis.benchmark.results import ResultsFolder
 from oasis.benchmark.scores import Scored, measures_for, plans_on_common_region, score_outputs, score_plan, with_reasons
@@ -35,8 +34,6 @@ from oasis.data.clips import summarise_names
 from oasis.errors import UserError
 from oasis.files import tables
 from oasis.report.board.clips import set_name, title
-from oasis.report.board.columns import WITH_TRUTH as WITH_TRUTH
-from oasis.report.board.columns import WITHOUT_TRUTH as WITHOUT_TRUTH
 from oasis.report.board.columns import describe_protocol
 from oasis.report.board.conditions import Conditions
 from oasis.report.board.site import TRUTH
@@ -44,11 +41,6 @@ from oasis.score.metrics.feature_cache import keeping_features
 
 Outputs = tuple[list[Output], dict[str, str]]
 """A method's outputs for all clips, and the error message for each clip on which it failed."""
-
-
-def run_bench(request: BenchRequest, out: Path, work: Path, *, workers: int, say: Say = tqdm.write) -> bool:
-    """Run a `Bench`, and return whether every method that has weights has all scores."""
-    return Bench(request, out, work, workers, say).run().complete
 
 
 @dataclass

@@ -4,10 +4,10 @@ import contextlib
 import shutil
 from abc import ABC, abstractmethod
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from functools import cached_property
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from oasis import files, runs, video
 from oasis.benchmark.inputs import Clip, first_frames, hash_if_there
@@ -248,14 +248,19 @@ class CalledEntrant(Entrant):
     def output(self, clip: Clip, say: Say) -> Output:
         """Return the cached output, or compute a new one."""
         folder = clip.output_path(self.name).parent
-        store = runs.Store(folder / "checked")
-        made_of = [self.identity, hash_if_there(clip.lq)]
-        record = store.get(clip.stem) if self.uses_cache else None
-        if record and record["of"] == made_of and record["made"] == hash_if_there(folder / record["path"]):
-            return Output(folder / record["path"], Lap(*record["lap"]), kept=True)
-        folder.mkdir(parents=True, exist_ok=True)
-        path, lap = self.write_output(clip)
-        store.put(
-            clip.stem, {"of": made_of, "path": str(path.relative_to(folder)), "made": hash_if_there(path), "lap": lap}
-        )
-        return Output(path, lap)
+        input_hashes = [self.identity, hash_if_there(clip.lq)]
+        is_cached = True
+
+        def run() -> dict[str, Any]:
+            nonlocal is_cached
+            is_cached = False
+            folder.mkdir(parents=True, exist_ok=True)
+            path, lap = self.write_output(clip)
+            return {"path": str(path.relative_to(folder)), "lap": lap}
+
+        def fingerprint(record: Mapping[str, Any]) -> dict[str, Any]:
+            path = record.get("path")  # missing if a built-in network had this name before
+            return {"of": input_hashes, "made": path and hash_if_there(folder / path)}
+
+        record = runs.Store(folder / "checked").refresh(clip.stem, run, fingerprint, force=not self.uses_cache)
+        return Output(folder / record["path"], Lap(*record["lap"]), kept=is_cached)

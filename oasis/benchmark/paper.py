@@ -97,11 +97,15 @@ class Paper:
         if not comparisons:
             return []
         key = runs.hash_of_values(methods=identities, material=material.content, place=str(place))
-        record = drawn.get(path.name) or {}
-        if not path.exists() or (record.get("of"), record.get("sha256")) != (key, files.sha256(path)):
+
+        def draw() -> dict[str, str]:
             chosen = complete_place(list(comparisons.values()), place)
             _write(path, comparisons[chosen.clip].as_pdf(chosen))
-            drawn.put(path.name, record := {"of": key, "sha256": files.sha256(path), "place": str(chosen)})
+            return {"place": str(chosen)}
+
+        record = drawn.refresh(
+            path.name, draw, lambda _: {"of": key, "sha256": files.sha256(path)}, force=not path.exists()
+        )
         self.say(f"{path.name} shows --figure {record['place']}")
         return [path]
 

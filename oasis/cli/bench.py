@@ -96,7 +96,7 @@ def _bench(args: argparse.Namespace) -> int:
     print(f"\n{result}\n")
     for name in ("table.tex", "leaderboard.md", "index.html"):
         print(args.out / name)
-    for path in getattr(result, "figures", ()):
+    for path in result.figures:
         print(path)
     if args.data is None:
         print(

@@ -27,8 +27,8 @@ if TYPE_CHECKING:
     from oasis.model.oasis import Oasis
     from oasis.upscale.job import Job
     from oasis.upscale.network import LoadedNetwork, Network
+    from oasis.upscale.processes import ProcessRank
     from oasis.upscale.run import UpscaledClip
-    from oasis.upscale.work import ProcessRank
 
 OASIS_DEFAULTS = {
     "routing": None,
@@ -111,7 +111,7 @@ def _upscale(args: argparse.Namespace) -> int:
 
     from oasis.model import sequence_parallel
     from oasis.upscale import precision
-    from oasis.upscale.work import join_processes
+    from oasis.upscale.processes import join_processes
 
     if args.graph and args.parallel == "context":
         raise UserError(

@@ -54,7 +54,7 @@ class Subject(Protocol):
         """Return one background image per frame of the token grid, for attention maps."""
 
     def run(self, frames: UInt8[Tensor, "t 3 h w"], observe: Observer | None = None) -> Tensor:
-        """Run one deterministic forward pass and return the latents.
+        """Run one deterministic forward pass for its attention, and return the latents; it does not upscale a clip.
 
         `observe` is called once per layer; a tensor that it returns replaces that layer's attention output.
         """

@@ -38,7 +38,7 @@ from oasis.routing.grid import Grid
 class OasisSubject(VideoSubject):
     """Model adapter for OASIS. Running or changing a routed model raises UserError."""
 
-    loaded: Loaded
+    loaded: Loaded[Oasis]
 
     @property
     def about(self) -> SubjectDescription:

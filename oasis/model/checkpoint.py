@@ -7,7 +7,7 @@ import re
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 from pathlib import Path
-from typing import Any, Literal, NamedTuple, get_args
+from typing import Any, Generic, Literal, NamedTuple, TypeVar, get_args
 
 import torch
 from torch import Tensor, nn
@@ -21,6 +21,7 @@ from oasis.model.dit import DiT
 from oasis.model.oasis import Oasis, network_without_values
 from oasis.model.wan_decoder import WanDecoder
 
+_Model = TypeVar("_Model", bound=nn.Module)
 FORMAT = 1
 CONFIG = "config.json"
 _DTYPES = (torch.float64, torch.float32, torch.bfloat16, torch.float16)
@@ -36,12 +37,12 @@ VAE_HALVES = {
 """Prefixes of the tensors of each half of Wan2.1's VAE in its file, by naming."""
 
 
-class Loaded(NamedTuple):
-    """A model, the SHA-256 of the weights that it was given, and whether they come from training."""
+class Loaded(NamedTuple, Generic[_Model]):
+    """A network, the SHA-256 of its weights ("" if it has none), and whether they come from training."""
 
-    model: Oasis
+    model: _Model
     weights_sha256: str
-    trained: bool
+    trained: bool = True
 
 
 @dataclasses.dataclass(frozen=True, kw_only=True)
@@ -75,7 +76,7 @@ def save(
     return digest
 
 
-def load(folder: Path, *, dtype: torch.dtype = torch.float32) -> Loaded:
+def load(folder: Path, *, dtype: torch.dtype = torch.float32) -> Loaded[Oasis]:
     """Load a checkpoint that `save` wrote, converted to `dtype`; UserError on any mismatch."""
     stored, config = read_config(Path(folder) / CONFIG)
     path = tensors.main_file(Path(folder))

@@ -55,7 +55,7 @@ def route(model: Oasis, table: RoutingTable, weights_sha256: str | None) -> None
     model.dit.route(table)
 
 
-def load_model(source: str | Path, table: RoutingTable | None = None) -> Loaded:
+def load_model(source: str | Path, table: RoutingTable | None = None) -> Loaded[Oasis]:
     """Load an OASIS model for inference: in eval mode, without gradients, and with constants folded.
 
     Args:
@@ -89,7 +89,7 @@ def find_config(source: str | Path) -> OasisConfig | None:
     return read_config(path)[1] if path.is_file() else None
 
 
-def _load_unrouted(source: str | Path) -> Loaded:
+def _load_unrouted(source: str | Path) -> Loaded[Oasis]:
     if source in (*TRAINED, *EARLIER):
         folder = _packaged_folder(str(source))
         loaded = load(folder)

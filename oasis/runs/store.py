@@ -134,6 +134,32 @@ class Store:
             self.put(name, make())
         return self._read_back(name)
 
+    def refresh(
+        self,
+        name: str,
+        make: Callable[[], Mapping[str, Any] | None],
+        fingerprint: Callable[[Mapping[str, Any]], Mapping[str, Any]],
+        *,
+        force: bool = False,
+    ) -> dict[str, Any]:
+        """Make files outside the store, unless a record shows that neither they nor their inputs have changed.
+
+        Args:
+            name: The name of the record.
+            make: Writes the files. It may return further fields for the record, which are never compared.
+            fingerprint: Gets those fields, and returns the current hashes of inputs and outputs as JSON values.
+            force: Make the files in any case.
+
+        Returns:
+            The record: the fields of `make` and the fingerprint.
+        """
+        record = None if force else self.get(name)
+        if record is None or record != {**record, **fingerprint(record)}:
+            fields = make() or {}
+            record = {**fields, **fingerprint(fields)}
+            self.put(name, record)
+        return record
+
     def _read_back(self, name: str) -> dict[str, Any]:
         """Return a record that was just stored. Raises OSError if it cannot be read."""
         if (record := self.get(name)) is None:

@@ -1,4 +1,8 @@
-"""The upscaling loop: frames are cut into chunks and chunks into tiles, whose overlaps are blended."""
+"""The upscaling loop: frames are cut into chunks and chunks into tiles, whose overlaps are blended.
+
+`upscale` streams frames in memory, and `work.SegmentWorker` writes resumable segments of a file. Both compute their
+output with `run_chunk` and `run_frame`.
+"""
 
 import itertools
 import warnings
@@ -119,11 +123,9 @@ def upscale(
     tail = None
     marked_frames = cuts.mark_scene_cuts(frames, _as_array if find_cuts else None)
     for chunk in chunks(marked_frames, tiling):
-        lq = rearrange(video.to_network(torch.stack(chunk.frames)), "t c h w -> 1 c t h w")
-        attempt = partial(upscale_chunk, model, lq.to(model.device, model.dtype))
-        place = f"out of memory at frame {chunk.first}"
-        output, tiling = retry_in_smaller_tiles(attempt, tiling, model, place, partial(warnings.warn, stacklevel=2))
-        check_output(output, lq, "the video", chunk.span)
+        attempt = partial(run_chunk, model, torch.stack(chunk.frames), "the video", chunk.span)
+        failed_at = f"out of memory at frame {chunk.first}"
+        output, tiling = retry_in_smaller_tiles(attempt, tiling, model, failed_at, partial(warnings.warn, stacklevel=2))
         ready, tail = blend_chunk(chunk, output, tail)
         yield from video.from_network(ready[0].transpose(0, 1))
 
@@ -134,15 +136,34 @@ def _upscale_frame_by_frame(
     upscaler = FrameUpscaler(model)
     levels = None
     for number, frame in enumerate(frames):
-        lq = video.to_network(frame[None]).to(model.device, model.dtype)
-        attempt = partial(upscaler.upscale, lq)
-        place = f"out of memory at frame {number}"
-        output, tiling = retry_in_smaller_tiles(attempt, tiling, model, place, partial(warnings.warn, stacklevel=3))
+        attempt = partial(run_frame, upscaler, frame, "the video", number)
+        failed_at = f"out of memory at frame {number}"
+        output, tiling = retry_in_smaller_tiles(attempt, tiling, model, failed_at, partial(warnings.warn, stacklevel=3))
         if output is not None:
-            check_output(output[:, :, None], lq[:, :, None], "the video", range(number, number + 1))
             levels = video.from_network(output)[0]
         assert levels is not None  # the first frame is always computed
         yield levels.clone()  # unchanged frames share a tensor, and the caller may modify it
+
+
+def run_chunk(
+    model: Network, frames: UInt8[Tensor, "t 3 h w"], name: object, span: range, tiling: Tiling
+) -> Float[Tensor, "1 3 t y x"]:
+    """Upscale the frames `span` of the clip `name` to [-1, 1], and check the output."""
+    lq = rearrange(video.to_network(frames), "t c h w -> 1 c t h w")
+    output = upscale_chunk(model, lq.to(model.device, model.dtype), tiling)
+    check_output(output, lq, name, span)
+    return output
+
+
+def run_frame(
+    upscaler: FrameUpscaler, frame: UInt8[Tensor, "3 h w"], name: object, number: int, tiling: Tiling
+) -> Float[Tensor, "1 3 y x"] | None:
+    """Like `run_chunk`, for a single-image network. Returns None if the frame equals the previous one."""
+    lq = video.to_network(frame[None])
+    output = upscaler.upscale(lq.to(upscaler.model.device, upscaler.model.dtype), tiling)
+    if output is not None:
+        check_output(output[:, :, None], lq[:, :, None], name, range(number, number + 1))
+    return output
 
 
 def retry_in_smaller_tiles(

@@ -22,10 +22,12 @@ from oasis.networks.base import PublishedNetwork, Recurrent, SingleImage
 from oasis.runs.timing import TOTAL, measure, wall_clock
 from oasis.upscale.job import CHUNKS_PER_SEGMENT, FinishedSegments, Job, segments
 from oasis.upscale.memory import network_bytes, tiles_that_fit
-from oasis.upscale.network import Network, kept_bytes
+from oasis.upscale.network import Network
+from oasis.upscale.processes import SINGLE_PROCESS
+from oasis.upscale.recurrent import kept_bytes
 from oasis.upscale.run import peak_memory_mib
 from oasis.upscale.unchanged import share_to_compute, view_for_parts
-from oasis.upscale.work import SINGLE_PROCESS, SegmentWorker, fastest_kernels
+from oasis.upscale.work import SegmentWorker, fastest_kernels
 from oasis.video.film import read_frames
 
 SAMPLE = 96

@@ -19,7 +19,8 @@ from oasis.model.attention import sdpa
 from oasis.model.oasis import Oasis
 from oasis.upscale.job import CHUNKS_PER_SEGMENT, FinishedSegments, FrameObserver, Job, segments, settings_of_frames
 from oasis.upscale.network import LoadedNetwork
-from oasis.upscale.work import SINGLE_PROCESS, ProcessRank, SegmentWorker, fastest_kernels
+from oasis.upscale.processes import SINGLE_PROCESS, ProcessRank
+from oasis.upscale.work import SegmentWorker, fastest_kernels
 from oasis.video import folders
 from oasis.video.source import upright_frames
 from oasis.video.target import viewing_elements, write_segment
@@ -48,9 +49,9 @@ def upscale_clip(
 
     Finished segments are stored next to the output until they are joined, so an interrupted run with the same settings
     resumes and gives identical bytes. With several processes, each computes every n-th segment, or all compute every
-    segment together (`loaded.model` is then sharded, see `model.tokens`). Rank 0 joins the segments, and the others
-    return None. If memory runs out, the segment is retried with smaller tiles, which are recorded and used from then
-    on. On CUDA, rank 0 times the dense attention kernels once; other ranks and resumed runs reuse its choice.
+    segment together (`loaded.model` is then sharded, see `model.sequence_parallel`). Rank 0 joins the segments, and
+    the others return None. If memory runs out, the segment is retried with smaller tiles, which are recorded and used
+    from then on. On CUDA, rank 0 times the dense attention kernels once; other ranks and resumed runs reuse its choice.
 
     `progress` receives counts of finished frames, `log` messages for the user, and `observe` all input frames. Raises
     UserError if the clip is damaged, the output is degenerate, or the segments were made with other settings.

@@ -1,10 +1,8 @@
 """The worker that upscales one process's segments of a clip, chunk by chunk."""
 
-import contextlib
-import datetime
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import Any
 
 import numpy as np
@@ -20,77 +18,14 @@ from oasis.model.oasis import Oasis
 from oasis.model.tiling import Tiling, latent_grid
 from oasis.networks.base import Recurrent, SingleImage
 from oasis.routing import GLOBAL, Pattern
-from oasis.runs import torchrun
-from oasis.upscale.chunks import Chunk, blend_chunk, check_output, retry_in_smaller_tiles, upscale_chunk
+from oasis.upscale.chunks import Chunk, blend_chunk, check_output, retry_in_smaller_tiles, run_chunk, run_frame
 from oasis.upscale.job import FinishedSegments, Job, Segment, frame_range
 from oasis.upscale.memory import tiles_that_fit
-from oasis.upscale.network import Network, WholeClipUpscaler
+from oasis.upscale.network import Network
+from oasis.upscale.processes import ProcessRank
+from oasis.upscale.recurrent import WholeClipUpscaler
 from oasis.upscale.unchanged import FrameUpscaler
 from oasis.video.source import Pixels
-
-
-@dataclass(frozen=True)
-class ProcessRank:
-    """The rank of this process among those started by torchrun.
-
-    With `shares_segments`, all processes compute every segment together; otherwise each computes its own.
-    """
-
-    rank: int
-    world: int
-    shares_segments: bool = False
-
-    @property
-    def is_first(self) -> bool:
-        """Whether this process prints messages and joins segments."""
-        return self.rank == 0
-
-    @contextlib.contextmanager
-    def wait_for_all(self) -> Iterator[None]:
-        """Wait for all processes at the end of the block; an error in one is raised in all, so they stay in step.
-
-        Processes that share every segment also wait for one another within the block, so there an error ends the run.
-        """
-        own_error: Exception | None = None
-        try:
-            yield
-        except Exception as error:
-            if self.shares_segments or self.world == 1:
-                raise
-            own_error = error
-        if self.world == 1:
-            return
-        errors: list[Exception | None] = [None] * self.world
-        torch.distributed.all_gather_object(errors, own_error and _for_other_processes(own_error, self.rank))
-        if own_error:
-            raise own_error
-        if other_error := next(filter(None, errors), None):
-            raise other_error
-
-
-def _for_other_processes(error: Exception, rank: int) -> Exception:
-    """Return a picklable stand-in for an error. It is a UserError only if the user can fix the original."""
-    if isinstance(error, UserError | OSError):
-        return UserError(str(error) or type(error).__name__)
-    return RuntimeError(f"process {rank} failed with {type(error).__name__}: {error}")
-
-
-SINGLE_PROCESS = ProcessRank(rank=0, world=1)
-
-
-@contextlib.contextmanager
-def join_processes(device: str, *, share_segments: bool = False) -> Iterator[ProcessRank]:
-    """Join the processes that `torchrun` started, if any; `device` is "cpu" or "cuda"."""
-    world = torchrun.process_count()
-    if world == 1:
-        yield SINGLE_PROCESS
-        return
-    # NCCL allows one process per device, and only exchanged tensors need it.
-    backend = "cpu:gloo,cuda:nccl" if share_segments and device == "cuda" else "gloo"
-    # Processes with segments of their own only wait for one another at the end, and the slowest may be hours behind.
-    timeout = datetime.timedelta(minutes=10) if share_segments else datetime.timedelta(days=7)
-    with torchrun.process_group(backend, timeout) as rank:
-        yield ProcessRank(rank=rank, world=world, shares_segments=share_segments)
 
 
 class SegmentWorker:
@@ -216,17 +151,14 @@ class SegmentWorker:
         upscaler.forget()  # makes a segment independent of process and order
         for chunk in segment:
             for number, frame in zip(chunk.span, chunk.frames[: chunk.final_count], strict=False):
-                lq = video.to_network(video.frames_to_tensor(frame)[None])
-                output = upscaler.upscale(lq.to(self.model.device, self.model.dtype), self.tiling)
-                if output is not None:
-                    self._check(output, lq, number)
-                yield output
+                yield run_frame(upscaler, video.frames_to_tensor(frame), self.job.source.path, number, self.tiling)
 
     def _in_whole_clip(self, upscaler: WholeClipUpscaler, segment: Segment) -> Iterator[Float[Tensor, "1 3 y x"]]:
         """Yield enlarged frames of a network that passes features from frame to frame."""
         for chunk in segment:
             for number, frame, output in zip(chunk.span, chunk.frames, upscaler.upscale(chunk.span), strict=True):
-                self._check(output, video.to_network(video.frames_to_tensor(frame)[None]), number)
+                lq = video.to_network(video.frames_to_tensor(frame)[None])
+                check_output(output[:, :, None], lq[:, :, None], self.job.source.path, range(number, number + 1))
                 yield output
 
     def _in_chunks(self, segment: Segment) -> Iterator[Float[Tensor, "1 3 y x"]]:
@@ -241,15 +173,9 @@ class SegmentWorker:
             del ready
         self.tail = tail
 
-    def _check(self, output: Float[Tensor, "1 3 y x"], lq: Float[Tensor, "1 3 h w"], number: int) -> None:
-        check_output(output[:, :, None], lq[:, :, None], self.job.source.path, range(number, number + 1))
-
     def _upscale(self, chunk: Chunk[Pixels]) -> Float[Tensor, "1 3 t y x"]:
         frames = video.frames_to_tensor(np.stack(chunk.frames))
-        lq = video.to_network(frames).transpose(0, 1)[None]
-        output = upscale_chunk(self.model, lq.to(self.model.device, self.model.dtype), self.tiling)
-        check_output(output, lq, self.job.source.path, chunk.span)
-        return output
+        return run_chunk(self.model, frames, self.job.source.path, chunk.span, self.tiling)
 
 
 def _as_noted(tiling: Tiling, tile: str) -> Tiling:

@@ -19,7 +19,7 @@ from oasis.cli import main
 from oasis.data import builtin
 from oasis.data.cards import methods as cards
 from oasis.files import tables
-from oasis.report.board import pictures
+from oasis.report.board import columns, pictures
 from oasis.runs import Store
 
 pytestmark = pytest.mark.slow
@@ -34,7 +34,7 @@ class Ran:
     said: list[str]
 
     def again(self) -> None:
-        measure.run_bench(self.request, self.out, self.out / "work", workers=1)
+        measure.Bench(self.request, self.out, self.out / "work", 1, print).run()
 
     def rows(self, method: str, dataset: str) -> dict[str, tables.Score]:
         path = self.out / "results" / "measured" / f"{method}-{dataset}.csv"
@@ -73,7 +73,7 @@ def ran(warm_python: str, tmp_path_factory: pytest.TempPathFactory):  # type: ig
         patch.chdir(folder)  # paths are relative, as people type them
         request = measure.BenchRequest(data=Path("sets"), model="little", methods=("oasis", "bicubic", "imdn"))
         said: list[str] = []
-        assert measure.run_bench(request, Path("out"), Path("out/work"), workers=1, say=said.append)
+        assert measure.Bench(request, Path("out"), Path("out/work"), 1, said.append).run().complete
         yield Ran(request, Path("out"), said)
 
 
@@ -88,7 +88,7 @@ def test_every_method_has_a_card_and_scores_on_every_set(ran: Ran) -> None:
     dense, routed = (ran.rows(f"little-{kind}", "vid4-bi") for kind in ("dense", "routed"))
     assert dense["psnr@y"].status == "ok" and dense["psnr@y"].value != routed["psnr@y"].value
     assert {"psnr@rgb", "ssim@rgb"} < set(ran.rows("bicubic", "reds4-bi"))
-    assert set(ran.rows("bicubic", "videolq")) == set(measure.WITHOUT_TRUTH)
+    assert set(ran.rows("bicubic", "videolq")) == set(columns.WITHOUT_TRUTH)
 
 
 def test_an_empty_cell_says_why_and_which_command_fills_it(ran: Ran) -> None:

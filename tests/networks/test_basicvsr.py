@@ -141,7 +141,7 @@ def test_a_clip_whose_features_fit_nowhere_is_refused(
 ) -> None:
     monkeypatch.setattr(type(loaded.model.network), "kept", 2**40)
     monkeypatch.setattr(
-        "oasis.upscale.network.source.upright_frames", lambda path: map(pytest.fail, [f"{path} is read"])
+        "oasis.upscale.recurrent.source.upright_frames", lambda path: map(pytest.fail, [f"{path} is read"])
     )
     with pytest.raises(ValueError, match=r"9 frames.* --tile 60x10x13"):
         upscale_clip(loaded, job(clip, tmp_path / "out.mkv"))

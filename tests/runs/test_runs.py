@@ -107,6 +107,26 @@ def test_a_run_goes_on_after_an_update_of_a_package_and_says_so(updated: str, tm
         store.check_settings({"seed": 1, updated: "2.0"})
 
 
+def test_refresh_makes_files_only_if_an_input_or_output_changed(tmp_path: Path) -> None:
+    store, source, copy = runs.Store(tmp_path / "checked"), tmp_path / "source", tmp_path / "copy"
+    versions = iter(range(9))
+
+    def make() -> dict[str, int]:
+        copy.write_text(source.read_text())
+        return {"version": next(versions)}
+
+    def version(force: bool = False) -> int:
+        record = store.refresh("a", make, lambda _: {"of": source.read_text(), "made": copy.read_text()}, force=force)
+        return record["version"]
+
+    source.write_text("first")
+    assert (version(), version(), version(force=True)) == (0, 0, 1)
+    source.write_text("second")
+    assert (version(), version()) == (2, 2)
+    copy.write_text("damaged")
+    assert version() == 3 and store.get("a") == {"version": 3, "of": "second", "made": "second"}
+
+
 def test_a_file_is_made_again_if_it_or_its_record_is_damaged(tmp_path: Path) -> None:
     def kept() -> str:
         return runs.Store(tmp_path).file("a.csv", lambda path: path.write_text("whole")).read_text()

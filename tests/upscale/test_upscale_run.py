@@ -35,7 +35,7 @@ from oasis.model.loading import load_model
 from oasis.model.tiling import Tiling
 from oasis.routing import FRAME, GLOBAL
 from oasis.routing.grid import Grid
-from oasis.upscale import upscale, work
+from oasis.upscale import processes, upscale, work
 from oasis.upscale.job import FinishedSegments, Job
 from oasis.upscale.run import UpscaledClip, upscale_clip
 from oasis.upscale.work import fastest_kernels
@@ -544,7 +544,7 @@ def test_two_processes_go_on_after_a_clip_that_fails_in_its_middle(tmp_path: Pat
 
 def three_turns_of_which_one_fails_in_the_second_process() -> list[str]:
     said = []
-    with work.join_processes("cpu") as here:
+    with processes.join_processes("cpu") as here:
         for turn in range(3):
             try:
                 with here.wait_for_all():
@@ -570,7 +570,7 @@ def test_only_exchanged_tensors_need_nccl(monkeypatch: pytest.MonkeyPatch) -> No
     monkeypatch.setattr(torch.distributed, "get_rank", lambda: 0)
     monkeypatch.setattr(torch.distributed, "destroy_process_group", lambda: None)
     for device, together in (("cuda", False), ("cpu", True), ("cuda", True)):
-        with work.join_processes(device, share_segments=together):
+        with processes.join_processes(device, share_segments=together):
             pass
     assert backends == ["gloo", "gloo", "cpu:gloo,cuda:nccl"]
 
@@ -623,7 +623,7 @@ def test_a_bug_in_another_process_is_not_reported_as_a_user_error(
         gathered[1] = pickle.loads(sent[0])
 
     monkeypatch.setattr(torch.distributed, "all_gather_object", all_gather)
-    with pytest.raises(type(error)), work.ProcessRank(rank=1, world=2).wait_for_all():
+    with pytest.raises(type(error)), processes.ProcessRank(rank=1, world=2).wait_for_all():
         raise error
-    with pytest.raises(reported, match=error.args[0]), work.ProcessRank(rank=0, world=2).wait_for_all():
+    with pytest.raises(reported, match=error.args[0]), processes.ProcessRank(rank=0, world=2).wait_for_all():
         pass
