@@ -23,7 +23,7 @@ from oasis.redundancy.breakdown import cost_by_part
 from oasis.redundancy.execution import Job, Judge, Result, run_job
 from oasis.redundancy.folding import find_folds
 from oasis.redundancy.gradients import OUT_OF_MEMORY
-from oasis.redundancy.network import Network, is_frame_wise, run
+from oasis.redundancy.network import Network, is_frame_wise
 from oasis.redundancy.options import MIN_SIDE, Options, Workload
 from oasis.redundancy.planning import plan_axes
 from oasis.redundancy.preparation import prepare, use_default_dtype
@@ -118,6 +118,7 @@ def run_analysis(
             calibration=network.calibration,
             options=options,
             folds=folds,
+            untimed=network.untimed,
             network=network,
         )
         results = _execute(plans, job, store, workers, engine)
@@ -191,7 +192,7 @@ def _judge(network: Network, samples: Sequence[Sample]) -> Judge:
     if "regions" not in network.options.axes:
         samples = [sample.part(network.frames) for sample in samples]
     try:
-        outputs = [run(network.model, sample.input(device)).cpu() for sample in samples]
+        outputs = [network.output(sample) for sample in samples]
     except OUT_OF_MEMORY as error:
         raise UserError("the model does not fit into memory; use a smaller --crop or fewer --frames") from error
     finite = [at for at, output in enumerate(outputs) if output.isfinite().all()]

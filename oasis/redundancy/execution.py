@@ -9,6 +9,7 @@ from typing import Any
 import torch
 from torch import Tensor, nn
 
+from oasis.deploy.deployment import Deployment
 from oasis.deploy.quantization import Int8Parameters
 from oasis.networks import loader
 from oasis.networks.state import seeded
@@ -47,21 +48,24 @@ class Judge:
 
     def score(self, network: Network, variant: Variant, model: nn.Module) -> Result:
         """Count a variant's FLOPs, and score it on every clip. A failure costs this variant, not the analysis."""
-        frames = slice(None) if isinstance(model, Composite) else network.frames
-        samples, ratio, clips = [sample.part(frames) for sample in self.samples], variant.flops_ratio, []
         try:
-            for number, sample in enumerate(samples):
-                original = self.outputs[number][:, :, frames]
-                if isinstance(model, Composite):  # it only edits the original's output, which is known
-                    output = model.replace_tiles(sample.input("cpu"), original)
-                elif ratio is None:
-                    output, ratio = _run_and_count(network, model, sample.input(self.device))
-                else:
-                    output = run(model, sample.input(self.device))
-                clips.append(self._score_clip(output, original, sample))
+            with network.untimed.installed(model):
+                return self._score(network, model, variant.flops_ratio)
         except _FAILURES as error:
             return _failure(error)
-        return {"flops_ratio": ratio, "clips": clips}
+
+    def _score(self, network: Network, model: nn.Module, flops_ratio: float | None) -> Result:
+        frames, clips = slice(None) if isinstance(model, Composite) else network.frames, []
+        for whole_sample, whole_output in zip(self.samples, self.outputs, strict=True):
+            sample, original = whole_sample.part(frames), whole_output[:, :, frames]
+            if isinstance(model, Composite):  # it only edits the original's output, which is known
+                output = model.replace_tiles(sample.input("cpu"), original)
+            elif flops_ratio is None:
+                output, flops_ratio = _run_and_count(network, model, sample.input(self.device))
+            else:
+                output = run(model, sample.input(self.device))
+            clips.append(self._score_clip(output, original, sample))
+        return {"flops_ratio": flops_ratio, "clips": clips}
 
     def _score_clip(self, output: Tensor, original: Tensor, sample: Sample) -> dict[str, Any]:
         if not output.isfinite().all():
@@ -115,6 +119,7 @@ class Job:
     calibration: Sequence[Sample]
     options: Options
     folds: Mapping[str, Any]
+    untimed: Deployment
     network: Network | None = field(default=None, repr=False)
     int8: Mapping[str, Int8Parameters] | None = field(default=None, repr=False)
 
@@ -156,4 +161,5 @@ def _network_of_worker(job: Job) -> Network:
         prepare(model, job.folds)
         use_default_dtype(model, job.options.device)
         _loaded[job.key] = Network(model, job.calibration, job.options)
+        _loaded[job.key].untimed = job.untimed
     return _loaded[job.key]

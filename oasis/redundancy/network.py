@@ -9,6 +9,9 @@ import torch.nn.functional as F
 from jaxtyping import Float
 from torch import Tensor, nn
 
+from oasis.data.clips import hash_pixels
+from oasis.deploy.deployment import CHANNELS_LAST, EAGER, Deployment
+from oasis.deploy.export import agrees
 from oasis.errors import UserError
 from oasis.model.spandrel import SpandrelNetwork
 from oasis.networks.base import PublishedNetwork, SingleImage
@@ -46,6 +49,28 @@ def run(model: nn.Module, lq: Float[Tensor, "1 3 t h w"]) -> Float[Tensor, "1 3 
         return model(lq).float()
 
 
+def is_lossless(model: nn.Module, deployment: Deployment, lq: Float[Tensor, "1 3 t h w"]) -> bool:
+    """Return whether a model runs in a deployment, and gives the same output but for rounding."""
+    expected = run(model, lq)
+    try:
+        with deployment.installed(model):
+            return agrees(run(model, lq), expected)
+    except RuntimeError:  # a model that calls `view` may not take channels-last tensors
+        return False
+
+
+def untimed_deployment(model: nn.Module, lq: Float[Tensor, "1 3 t h w"]) -> Deployment:
+    """Return how passes run that are only scored: channels-last on a CPU if possible, which saves a fifth."""
+    channels_last = Deployment(CHANNELS_LAST)
+    is_worth_trying = lq.is_cpu and has_convolutions(model)
+    return channels_last if is_worth_trying and is_lossless(model, channels_last, lq) else Deployment(EAGER)
+
+
+def has_convolutions(model: nn.Module) -> bool:
+    """Return whether the memory format of a model's weights can matter."""
+    return any(isinstance(layer, nn.Conv2d) for layer in model.modules())
+
+
 class Network:
     """A loaded model and the clips on which its units are ranked and refitted.
 
@@ -63,6 +88,7 @@ class Network:
         self.calibration = [sample.part(self.frames) for sample in calibration]
         self.clip_length = options.frames or len(calibration[0].lq)
         self._statistics: dict[tuple[str, ...], InputStatistics] = {}
+        self._outputs: dict[tuple[str, object], Tensor] = {}
 
     def copy(self) -> nn.Module:
         """Return an independent copy of the model."""
@@ -82,6 +108,19 @@ class Network:
     def small_example(self) -> Float[Tensor, "1 3 t h w"]:
         """A small input for tracing; it has all frames, so that every recurrent path runs."""
         return self.example[..., :_TRACE_SIDE, :_TRACE_SIDE].contiguous()
+
+    @functools.cached_property
+    def untimed(self) -> Deployment:
+        """How the model and its variants run in passes that are only scored."""
+        return untimed_deployment(self.model, self.small_example)
+
+    def output(self, sample: Sample) -> Float[Tensor, "1 3 t y x"]:
+        """Return the original's output for a crop, on the CPU; it is cached."""
+        key = hash_pixels(sample.lq).sha256, self.model.dtype
+        if key not in self._outputs:
+            with self.untimed.installed(self.model):
+                self._outputs[key] = run(self.model, sample.input(self.options.device)).cpu()
+        return self._outputs[key]
 
     @functools.cached_property
     def probes(self) -> list[Float[Tensor, "1 3 _ _ _"]]:

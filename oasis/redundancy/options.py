@@ -86,7 +86,7 @@ class Workload:
     Attributes:
         size: Height and width of the LQ frames that are timed; by default those of the first held-out clip.
         budget: Seconds that the original may take for the clips that verify a reduced model. Timing the variants of
-            single axes gets a third as much again.
+            single axes gets a fifth as much again.
     """
 
     size: tuple[int, int] | None = None

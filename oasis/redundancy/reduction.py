@@ -3,7 +3,6 @@
 The held-out clips accept or reject finished models, but never rank, refit, calibrate or train.
 """
 
-import contextlib
 import functools
 import math
 import shutil
@@ -40,6 +39,7 @@ from oasis.redundancy.search import FLOAT32, Change, Proposal, Search, key_of
 from oasis.redundancy.timing import Runnable, Timer, Timing
 from oasis.redundancy.verification import HELD_OUT, Verification, Verifier
 from oasis.runs.limits import release_memory
+from oasis.runs.user_code import describe_error
 
 TARGET, ACCEPTED = 0.8, 0.9
 """Shares of the tolerance: what the search aims for, and what verification accepts. The rest is for unseen frames."""
@@ -89,7 +89,7 @@ class Reducer:
     """The last model that was deployed. There is never more than one copy beside the original."""
 
     def time_variants(self, executed: Sequence[tuple[Variant, Result]], tolerance: Tolerance) -> dict[str, Timing]:
-        """Time variants of single axes within a third of the budget, and return their timings by `key_of`.
+        """Time variants of single axes within a fifth of the budget, and return their timings by `key_of`.
 
         The strongest acceptable variant of each curve comes first, because the report names it. Controls are not timed.
         """
@@ -102,7 +102,7 @@ class Reducer:
         variants = {key_of(variant): variant for variant, _ in (*first, *timeable)}
 
         def time_within_budget() -> dict[str, Any]:
-            deadline, keys = time.monotonic() + self.timer.workload.budget / 3, list[str]()
+            deadline, keys = time.monotonic() + self.timer.workload.budget / 5, list[str]()
             for key, variant in tqdm(variants.items(), desc="timing", unit="variant", leave=False):
                 if len(keys) >= MIN_TIMED_VARIANTS and time.monotonic() > deadline:
                     break
@@ -230,9 +230,11 @@ class Reducer:
 
     def _timing(self, variant: Variant, finetune: int) -> Timing:
         def measure() -> Timing:
-            with contextlib.suppress(*_FAILURES):  # a variant that cannot be exported or run has no time
+            try:
                 return self.timer.compare(self._runnable(variant, finetune))
-            return {}
+            except _FAILURES as error:
+                warnings.warn(f"{variant.description} is not timed: {describe_error(error)[:200]}", stacklevel=2)
+                return {}
 
         return self.store.record(f"time-{self.timer.key}-{key_of(variant, finetune)}", measure)
 
@@ -240,10 +242,11 @@ class Reducer:
         """Time a candidate again, because the fastest of several noisy measurements is a lucky one."""
 
         def measure() -> dict[str, Any]:
-            with contextlib.suppress(*_FAILURES):
+            try:
                 timing = self.timer.compare_with_both(self._runnable(candidate.variant, candidate.finetune))
-                return {**timing, "size": self.timer.final_size}
-            return {}
+            except _FAILURES as error:
+                return {"error": describe_error(error)[:200]}
+            return {**timing, "size": self.timer.final_size}
 
         name = f"final-time-{self.timer.key}-{key_of(candidate.variant, candidate.finetune)}"
         return replace(candidate, result=candidate.result | {"timing": self.store.record(name, measure)})
@@ -339,6 +342,6 @@ def _median(timing: Timing) -> float:
 
 
 def _reason(candidate: Candidate, used: float) -> str:
-    if "error" in candidate.verification:
-        return f"failed: {candidate.verification['error']}"
+    if error := candidate.verification.get("error") or candidate.result["timing"].get("error"):
+        return f"failed: {error}"
     return f"used {100 * used:.0f} % of the tolerance" if used > ACCEPTED else "was no faster when timed again"

@@ -22,7 +22,7 @@ from oasis.redundancy import content, quality, static_int8
 from oasis.redundancy.axes.precision import HALF_TYPES, STATIC_INT8
 from oasis.redundancy.axis import Cut, Plan, Step, Variant, merge_cuts
 from oasis.redundancy.execution import Judge, Result
-from oasis.redundancy.network import Network, run
+from oasis.redundancy.network import Network
 from oasis.redundancy.options import Tolerance
 from oasis.redundancy.results import mean_scores
 from oasis.redundancy.samples import Sample
@@ -202,7 +202,7 @@ class Search:
     def _judge(self, clips: Sequence[Sample]) -> Judge:
         if self.held_out.samples[0].gt is None:  # these clips have ground truth, but the user's criterion counts
             clips = [replace(clip, gt=None) for clip in clips]
-        outputs = [(clip, run(self.network.model, clip.input(self.network.options.device)).cpu()) for clip in clips]
+        outputs = [(clip, self.network.output(clip)) for clip in clips]
         finite = [(clip, output) for clip, output in outputs if output.isfinite().all()]
         return replace(self.held_out, samples=[clip for clip, _ in finite], outputs=[output for _, output in finite])
 

@@ -78,7 +78,8 @@ def _calibrate(network: Network, model: nn.Module, names: Sequence[str]) -> dict
         Pass(functools.partial(run, model, sample.input(network.options.device)), len(sample.lq), weight)
         for sample, weight in (_weighted_clips(network) if layers else ())
     ]
-    statistics = collect_statistics(layers, passes)
+    with network.untimed.installed(model):
+        statistics = collect_statistics(layers, passes)
     return {name: quantization.quantize(layers[name], statistics.pop(name)) for name in list(statistics)}
 
 
@@ -92,7 +93,7 @@ def _weighted_clips(network: Network) -> list[tuple[Sample, float]]:
         drawn = content.drawn_samples("train", replace(cropping, frames=min(cropping.frames, 2)))
         _clips[network] = []
         for sample in (*network.calibration, *content.smooth_samples("train", cropping), *drawn):
-            output = run(network.model, sample.input(network.options.device))
+            output = network.output(sample)
             if output.isfinite().all():
                 _clips[network].append((sample, TYPICAL_ERROR / _squared_error(output, sample)))
     return _clips[network]
@@ -101,5 +102,5 @@ def _weighted_clips(network: Network) -> list[tuple[Sample, float]]:
 def _squared_error(output: Tensor, sample: Sample) -> float:
     if sample.gt is None:
         return TYPICAL_ERROR
-    frames = ((output[0].transpose(0, 1).cpu() + 1) / 2).clamp(0, 1)
+    frames = ((output[0].transpose(0, 1) + 1) / 2).clamp(0, 1)
     return max(MIN_ERROR, float((frames - sample.gt / 255).square().mean()))

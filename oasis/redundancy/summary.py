@@ -61,7 +61,7 @@ def _describe_baseline(timer: Timer, best: Candidate | None) -> str:
         )
     ratios = [eager / lossless for eager, lossless in zip(*map(timing.get, TIMES), strict=True)] if timing else None
     speed = 1 / statistics.median(ratios or timer.baseline_ratios(fastest))
-    beside = "".join(f"; {mode} is no faster" for mode in others)
+    beside = "".join(f"; {mode} does not beat that" for mode in others)
     return f"the unchanged network in {fastest} is {speed:.2f}x as fast as in eager PyTorch{beside}"
 
 

@@ -16,6 +16,7 @@ from jaxtyping import Float
 from torch import Tensor, nn
 from tqdm import tqdm
 
+from oasis.deploy.deployment import Deployment
 from oasis.errors import UserError
 from oasis.networks.custom import CustomNetwork
 from oasis.networks.state import seeded
@@ -27,7 +28,7 @@ from oasis.redundancy.gradients import (
     memory_limit,
     on_largest_crop,
 )
-from oasis.redundancy.network import is_frame_wise, run
+from oasis.redundancy.network import is_frame_wise, run, untimed_deployment
 from oasis.redundancy.samples import Clips, Cropping, Sample, read_samples
 from oasis.runs.precision import exact_float32
 
@@ -72,12 +73,15 @@ def profile_model(model: nn.Module, lq: Clips | None, gt: Clips | None, cropping
     samples = read_samples(lq, gt, replace(cropping, frames=frames, crop=crop, max_clips=clips))
     length = max(len(sample.lq) for sample in samples)
     samples = [sample for sample in samples if len(sample.lq) == length > 1]
+    deployment = Deployment()
+    with contextlib.suppress(*_FAILURES):  # the analysis itself reports a model that does not run
+        deployment = untimed_deployment(model, samples[0].input(device)[:, :, :MIN_LENGTH])
     rows: list[dict[str, Any]] = []
     method = GRADIENT
     for number, sample in enumerate(tqdm(samples, desc="temporal profile", unit="clip", leave=False)):
         if method == PERTURBATION and number >= _MAX_PERTURBED_CLIPS:
             break
-        with contextlib.suppress(*_FAILURES):  # the analysis itself reports a model that does not run
+        with contextlib.suppress(*_FAILURES), deployment.installed(model):
             method, clip_rows = _profile_clip(model, sample, device, method)
             rows += [dict.fromkeys(COLUMNS) | {"clip": sample.name} | row for row in clip_rows]
     return rows

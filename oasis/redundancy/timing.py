@@ -1,5 +1,6 @@
 """Time variants as they will be run: in their runtime, on whole frames, in turns with the original."""
 
+import contextlib
 import functools
 import math
 import statistics
@@ -16,7 +17,7 @@ from torch import Tensor, nn
 from oasis import runs
 from oasis.deploy import runtime
 from oasis.deploy.deployment import CHANNELS_LAST, EAGER, OPENVINO, Deployment
-from oasis.deploy.export import agrees
+from oasis.deploy.export import ExportError
 from oasis.errors import UserError
 from oasis.networks.base import SingleImage
 from oasis.networks.custom import CustomNetwork
@@ -26,7 +27,7 @@ from oasis.redundancy.axes.precision import is_static_int8
 from oasis.redundancy.axis import Variant
 from oasis.redundancy.exporting import ExportPlan
 from oasis.redundancy.gradients import OUT_OF_MEMORY
-from oasis.redundancy.network import Network, run
+from oasis.redundancy.network import Network, has_convolutions, is_lossless, run
 from oasis.redundancy.options import MIN_SIDE, Workload
 from oasis.runs.timing.rounds import TOTAL, measure
 from oasis.runs.user_code import describe_error
@@ -94,10 +95,10 @@ class Timer:
         """Return the time of the original in a mode as a share of that in eager PyTorch, for every round."""
         return _ratios(self.baseline["seconds"][mode], self.baseline["seconds"][EAGER])
 
-    @cached_property
+    @property
     def lossless(self) -> Deployment:
         """The fastest lossless deployment of the original."""
-        return self._deployment(self.network.model, self.baseline["mode"])
+        return self._openvino if self.baseline["mode"] == OPENVINO else Deployment(self.baseline["mode"])
 
     def deploy(self, variant: Variant, model: nn.Module) -> Deployment:
         """Return how a variant runs: int8 in OpenVINO, 16-bit types and hooks in PyTorch, the rest as the baseline."""
@@ -134,8 +135,8 @@ class Timer:
 
     def release(self) -> None:
         """Free the memory of the compiled baseline."""
-        if "lossless" in vars(self):
-            self.lossless.release()
+        if "_openvino" in vars(self):
+            self._openvino.release()
 
     def _measure_baseline(self) -> dict[str, Any]:
         model, size = self.network.model, self._size()
@@ -156,18 +157,19 @@ class Timer:
 
     def _lossless_alternatives(self) -> list[Deployment]:
         """Return the other ways in which the original runs, and gives the same output."""
-        model, lq, alternatives = self.network.model, self.network.small_example, []
-        has_convolutions = any(isinstance(layer, nn.Conv2d) for layer in model.modules())
-        expected = run(model, lq)
-        for mode in [CHANNELS_LAST] * has_convolutions + [OPENVINO] * self.has_openvino:
-            try:
-                deployment = self._deployment(model, mode)
-                with deployment.installed(model):
-                    if agrees(run(model, lq), expected):
-                        alternatives.append(deployment)
-            except RuntimeError:  # a model that calls `view` may not take channels-last tensors
-                continue
+        model, alternatives = self.network.model, []
+        if self.network.options.device == "cpu":
+            alternatives += [self.network.untimed] if self.network.untimed.mode == CHANNELS_LAST else []
+        elif has_convolutions(model) and is_lossless(model, Deployment(CHANNELS_LAST), self.network.small_example):
+            alternatives.append(Deployment(CHANNELS_LAST))
+        with contextlib.suppress(ExportError):
+            if self.has_openvino and is_lossless(model, self._openvino, self.network.small_example):
+                alternatives.append(self._openvino)
         return alternatives
+
+    @cached_property
+    def _openvino(self) -> Deployment:
+        return self._deployment(self.network.model, OPENVINO)
 
     def _deployment(self, model: nn.Module, mode: str) -> Deployment:
         return exporting.deploy(self.network, model, self.export_plan) if mode == OPENVINO else Deployment(mode)

@@ -140,7 +140,8 @@ class Verifier:
 
     def _original_frames(self, clip: Sample) -> Frames:
         def write(path: Path) -> None:
-            frames = fresh_process.upscale(self.network.model, clip.lq, self.network.options.device)
+            with self.network.untimed.installed(self.network.model):
+                frames = fresh_process.upscale(self.network.model, clip.lq, self.network.options.device)
             save_file({"frames": frames.contiguous()}, path)
 
         return load_file(self.store.file(f"original-{clip.digest}.safetensors", write))["frames"]
