@@ -148,11 +148,10 @@ class Material:
         elif benched.recipe in named.FIXED:
             lq, truth = self._degraded(cut(benched.truths[name], "gt"), stem, folder / "made")
         else:  # sampled strengths depend on the length, so degrade the whole clip
-            lq, truth = (
-                _rendered(name, whole)
-                if benched.name == BUILTIN
-                else self._degraded(benched.truths[name], stem, whole / "made")
-            )
+            if benched.name == BUILTIN:
+                lq, truth = _rendered(name, whole)
+            else:
+                lq, truth = self._degraded(benched.truths[name], stem, whole / "made")
             lq, truth = cut(lq, "lq"), cut(truth, "gt")
         return Clip(
             name=name,

@@ -7,7 +7,6 @@ run with more methods, datasets or weights computes only what is missing.
 import contextlib
 import itertools
 import os
-import shutil
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property
@@ -37,6 +36,7 @@ from oasis.report.board.clips import set_name, title
 from oasis.report.board.columns import describe_protocol
 from oasis.report.board.conditions import Conditions
 from oasis.report.board.site import TRUTH
+from oasis.runs import limits
 from oasis.score.metrics.feature_cache import keeping_features
 
 Outputs = tuple[list[Output], dict[str, str]]
@@ -147,8 +147,7 @@ class Bench:
         for line in (*self.remarks, *missing.empty_columns(self.without_weights)):
             self.say(line)
         steps = [step for material in self._with_beginnings(self.materials) for step in self._steps_of(material)]
-        place = next(path for path in (self.work.absolute(), *self.work.absolute().parents) if path.exists())
-        free = shutil.disk_usage(place).free
+        free = limits.free_disk(self.work)
         for line in self.forecast.describe(steps, studies_heads=self.request.studies_heads, free_bytes=free):
             self.say(line)
 
@@ -166,10 +165,9 @@ class Bench:
 
     def _steps(self) -> list[Step]:
         """Order the steps: provisional tables first, and within a table the user's methods, then the fastest."""
-        networks = self.networks
-        self.entrants.sort(
-            key=lambda each: (self.forecast.seconds_for_frame(each) or 0.0) if each in networks else -1.0
-        )
+        custom = [entrant for entrant in self.entrants if not isinstance(entrant, NetworkEntrant)]
+        networks = sorted(self.networks, key=lambda network: self.forecast.seconds_for_frame(network) or 0.0)
+        self.entrants = [*custom, *networks]
         unfinished = [each for each in self.materials if not all(map(self._is_published, self._steps_of(each)))]
         return [step for material in self._with_beginnings(unfinished) for step in self._steps_of(material)]
 

@@ -86,7 +86,9 @@ class Method:
     def _kind(self) -> Literal["classic", "ours", "published", "own"]:
         if self.model == networks.BICUBIC:
             return "classic"
-        return "ours" if self.ours else "own" if self.is_path else "published"
+        if self.ours:
+            return "ours"
+        return "own" if self.is_path else "published"
 
     def _note(self, loaded: LoadedModel | None) -> str:
         if not self.is_path and (known := weights.WEIGHTS.get(self.model)):
@@ -164,10 +166,8 @@ def _named(name: str) -> Method:
         return _published(name)
     if is_known(name) or Path(name).is_dir():
         path = Path(name.removeprefix(DIFFUSERS_PREFIX))
-        is_namesake = name not in MODELS and path.stem.casefold() in (
-            *networks.NAMES,
-            *(row for row, _ in OURS.values()),
-        )
+        builtin_rows = [*networks.NAMES, *(row for row, _ in OURS.values())]
+        is_namesake = name not in MODELS and path.stem.casefold() in builtin_rows
         title = f"{path.stem}-custom" if is_namesake else path.stem  # never the row of a published network
         return Method(name=title, title=title, model=str(path) if path.is_dir() and name not in MODELS else name)
     allowed = ", ".join(("oasis (dense and routed)", *OURS, *networks.NAMES))

@@ -100,9 +100,7 @@ def narrowed_heads(table: RoutingTable) -> dict[tuple[int, int], Pattern]:
     return {head: pattern for head, pattern in table.pattern_by_head.items() if pattern.kind != GLOBAL.kind}
 
 
-def patterns_by_layer(
-    changes: Changes, shape: tuple[int, int], unchanged: Pattern = GLOBAL
-) -> tuple[tuple[Pattern, ...], ...]:
+def patterns_by_layer(changes: Changes, shape: tuple[int, int]) -> tuple[tuple[Pattern, ...], ...]:
     """Return the pattern of every head, layer by layer; `shape`: (layers, heads)."""
     layers, heads = shape
-    return tuple(tuple(changes.get((layer, head), unchanged) for head in range(heads)) for layer in range(layers))
+    return tuple(tuple(changes.get((layer, head), GLOBAL) for head in range(heads)) for layer in range(layers))

@@ -151,7 +151,7 @@ class ProcessorRouting:
                 self._awaiting_backward.add(self.layout)
             return self.layout
         self._has_recomputed = True
-        fitting = [each for each in self._awaiting_backward if each[0] + each[1] * each[2] * each[3] + each[4] == count]
+        fitting = [layout for layout in self._awaiting_backward if _token_count(layout) == count]
         if len(fitting) > 1:
             raise UserError(
                 f"gradient checkpointing recomputes {layer.name}, but forward passes on {len(fitting)} different "
@@ -176,6 +176,11 @@ def named_layers(model: nn.Module, found: Mapping[str, nn.Module], names: Sequen
             f"layers= names {unknown[0]!r}, which is not an attention module of {type(model).__name__}"
         )
     return {name: found[name] for name in (found if names is None else names)}
+
+
+def _token_count(layout: Layout) -> int:
+    before_video, frames, rows, columns, after_video = layout
+    return before_video + frames * rows * columns + after_video
 
 
 def _layout_of(tokens: Tokens) -> Layout:

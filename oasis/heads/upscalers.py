@@ -144,10 +144,9 @@ class DenseUpscaler:
         self._layers: list[AttentionLayer] = []
         self._outputs: dict[str, Any] = {}
         network = model.network.network
+        parents = dict.fromkeys(_block_name(network, group.module).rpartition(".")[0] for group in model.layers)
         with contextlib.ExitStack() as hooks, torch.inference_mode():
-            for parent in dict.fromkeys(
-                _block_name(network, group.module).rpartition(".")[0] for group in model.layers
-            ):
+            for parent in parents:
                 for name, block in network.get_submodule(parent).named_children():
                     record = partial(self._record_output, f"{parent}.{name}")
                     hooks.enter_context(block.register_forward_hook(record))

@@ -1,4 +1,4 @@
-"""CPUs and memory available to this process, respecting the limits of containers and batch jobs."""
+"""CPUs, memory and disk space available to this process, respecting the limits of containers and batch jobs."""
 
 import contextlib
 import ctypes
@@ -6,6 +6,7 @@ import gc
 import math
 import os
 import re
+import shutil
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -41,6 +42,12 @@ def available_memory() -> int:
                 files = re.search(r"^inactive_file (\d+)", stat.read_text() if stat.exists() else "", re.MULTILINE)
                 limits.append(limit - used + int(files[1] if files else 0))
     return max(0, min(limits))
+
+
+def free_disk(folder: Path) -> int:
+    """Return the free bytes on the disk of a folder, which need not exist yet."""
+    absolute = folder.absolute()
+    return shutil.disk_usage(next(path for path in (absolute, *absolute.parents) if path.exists())).free
 
 
 def release_memory() -> None:

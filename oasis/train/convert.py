@@ -84,10 +84,11 @@ def convert(request: ConversionRequest, out: Path) -> dict[str, Any]:
     transformer, vae = find_networks(request.source, request.vae, config)
     sources = {name: _source_record(path, request.names) for name, path in (("transformer", transformer), ("vae", vae))}
     encoder = read_encoder(vae, config.vae, request.names)
-    prompt = None
+    prompt = prompt_record = None
     if request.text_encoder is not None:
         prompt = embed_prompt(request.text_encoder, request.prompt or "", config.dit, request.device)
         config = replace(config, prompt_tokens=prompt.embedding.shape[1])
+        prompt_record = {"text": prompt.text, "tokens": config.prompt_tokens, "files": prompt.files}
     model = _model_of_nan(config)
     model.prompt.copy_(torch.zeros_like(model.prompt) if prompt is None else prompt.embedding)
     load_vae(model, vae, request.names)
@@ -126,9 +127,7 @@ def convert(request: ConversionRequest, out: Path) -> dict[str, Any]:
                 "r_squared_by_latent": None if explained is None else explained.tolist(),
                 "crops": crops,
             },
-            "prompt": None
-            if prompt is None
-            else {"text": prompt.text, "tokens": prompt.embedding.shape[1], "files": prompt.files},
+            "prompt": prompt_record,
             "routing": table is not None,
         }
         files.write_text(folder / RECORD, json.dumps(record, indent=2, ensure_ascii=False) + "\n")

@@ -129,9 +129,9 @@ class Trainer:
     def run_stage(self) -> None:
         """Run all steps, then put the averaged weights into the model and save."""
         earlier_steps = sum(stage.steps for stage in self.run.stages[: self.index])
-        log = (
-            states.Log(self.run.folder, self.stage, self.first, base=earlier_steps) if self.processes.is_first else None
-        )
+        log = None
+        if self.processes.is_first:
+            log = states.Log(self.run.folder, self.stage, self.first, base=earlier_steps)
         last_save, save_interval = time.monotonic(), SAVE_SECONDS
         corpus = make_corpus(self.run, self.index, self.first)
         workers = self._loader_processes(corpus)
@@ -232,13 +232,11 @@ def _parameter_groups(module: nn.Module) -> list[dict[str, Any]]:
     """Group trained weights: matrices, which decay, vectors, and gains of query and key norms, which learn faster."""
     trained = {name: p for name, p in module.named_parameters() if p.requires_grad}
     gains = {name: p for name, p in trained.items() if name.endswith(("query_norm.weight", "key_norm.weight"))}
+    matrices = [p for p in trained.values() if p.ndim >= 2]
+    vectors = [p for name, p in trained.items() if p.ndim < 2 and name not in gains]
     groups: list[dict[str, Any]] = [
-        {"params": [p for p in trained.values() if p.ndim >= 2], "pace": 1.0},
-        {
-            "params": [p for name, p in trained.items() if p.ndim < 2 and name not in gains],
-            "pace": 1.0,
-            "weight_decay": 0.0,
-        },
+        {"params": matrices, "pace": 1.0},
+        {"params": vectors, "pace": 1.0, "weight_decay": 0.0},
         {"params": list(gains.values()), "pace": GAIN_RATE_FACTOR, "weight_decay": 0.0},
     ]
     return [group for group in groups if group["params"]]

@@ -1,6 +1,5 @@
 """Estimate the disk space, memory and /dev/shm that a run needs, and check them before it starts."""
 
-import shutil
 import warnings
 from collections.abc import Sequence
 from pathlib import Path
@@ -11,6 +10,7 @@ import torch
 from oasis.model.configs import SPATIAL_STRIDE, TEMPORAL_STRIDE, OasisConfig
 from oasis.model.oasis import network_without_values
 from oasis.runs import limits
+from oasis.runs.limits import free_disk as free_disk
 from oasis.train.dataset import batches_ahead
 from oasis.train.parallel import Processes
 from oasis.train.stages import CropSize, Stage
@@ -58,12 +58,6 @@ def batch_bytes(config: OasisConfig, stage: Stage, *, stored_latents: bool) -> i
         return size.batch * (lq + clean + latents + motion)
 
     return _FLOAT * max(map(numbers, stage.sizes))
-
-
-def free_disk(folder: Path) -> int:
-    """Return the free bytes on the disk of a folder, which need not exist yet."""
-    absolute = folder.absolute()
-    return shutil.disk_usage(next(place for place in (absolute, *absolute.parents) if place.exists())).free
 
 
 def free_memory(device: str) -> int:

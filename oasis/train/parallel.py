@@ -58,9 +58,7 @@ class Processes:
         self.check_stages([objective.stage])
         model = objective.model
         if not isinstance(model, FSDPModule):
-            mesh = init_device_mesh(
-                torch.device(self.device).type, (self.world,)
-            )  # by default it would take CUDA devices
+            mesh = init_device_mesh(torch.device(self.device).type, (self.world,))  # the default would be CUDA
             # Not whole blocks: their modulation, and keys and values of the prompt, are read before any block runs.
             for block in model.dit.blocks:
                 for attention in (block.self_attention, block.cross_attention):

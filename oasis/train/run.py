@@ -293,7 +293,7 @@ def _initial_model(
         return model
     if (folder / state.FILE).exists():
         return Oasis(preset.config if state.has_skip(folder) else replace(preset.config, skip=False, velocity=False))
-    sizes = tuple(size for stage in plan for size in stage.sizes)
+    sizes = tuple(sizes_of(plan))
     model = new_model(preset, source, sizes, settings.seed)
     if settings.vae is not None:
         load_vae(model, settings.vae)
@@ -323,7 +323,7 @@ def _settings_record(
     if isinstance(source, Shards):
         return record | {"crops": source.index}
     videos = hashes_of_videos(settings.videos) if settings.videos else {}
-    builtin_clips = holds_crops(BUILTIN_SHAPE, [size for stage in plan for size in stage.sizes])
+    builtin_clips = holds_crops(BUILTIN_SHAPE, sizes_of(plan))
     return record | {"crops": {"family": preset.family, "built-in": builtin_clips, "videos": videos}}
 
 

@@ -76,15 +76,12 @@ def restore_optimiser(optimiser: torch.optim.Optimizer, state: dict[str, Any]) -
     parameters = [parameter for group in optimiser.param_groups for parameter in group["params"]]
     numbers = [number for group in state["param_groups"] for number in group["params"]]
     parameter_of_number = dict(zip(numbers, parameters, strict=True))
-    values_of_number = {
-        number: {
-            name: shard_like(value, parameter_of_number[number])
-            if isinstance(value, Tensor) and value.shape == parameter_of_number[number].shape
-            else value
-            for name, value in values.items()
-        }
-        for number, values in state["state"].items()
-    }
+    values_of_number = {number: dict(values) for number, values in state["state"].items()}
+    for number, values in values_of_number.items():
+        parameter = parameter_of_number[number]
+        for name, value in values.items():
+            if isinstance(value, Tensor) and value.shape == parameter.shape:
+                values[name] = shard_like(value, parameter)
     optimiser.load_state_dict(state | {"state": values_of_number})
 
 
