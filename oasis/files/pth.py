@@ -7,26 +7,28 @@ followed by the bytes of each storage that the fifth lists.
 
 import pickle
 import zipfile
-from collections import OrderedDict
+from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, BinaryIO
 
 import torch
 
+from oasis.files import pickles
+
 _BEGINNING = pickle.dumps(0x1950A86A20F9469CFC6C, protocol=2)
 """The first pickle of the old format."""
 _DTYPES = {
-    "FloatStorage": torch.float32,
-    "DoubleStorage": torch.float64,
-    "HalfStorage": torch.float16,
-    "BFloat16Storage": torch.bfloat16,
-    "LongStorage": torch.int64,
-    "IntStorage": torch.int32,
-    "ShortStorage": torch.int16,
-    "CharStorage": torch.int8,
-    "ByteStorage": torch.uint8,
-    "BoolStorage": torch.bool,
+    "Float": torch.float32,
+    "Double": torch.float64,
+    "Half": torch.float16,
+    "BFloat16": torch.bfloat16,
+    "Long": torch.int64,
+    "Int": torch.int32,
+    "Short": torch.int16,
+    "Char": torch.int8,
+    "Byte": torch.uint8,
+    "Bool": torch.bool,
 }
 
 
@@ -49,6 +51,21 @@ def read_pth(path: Path, *, mmap: bool = False) -> Any:
     return torch.load(path, map_location="cpu", weights_only=True, mmap=mmap)
 
 
+def read_archive(path: Path, substitute: Callable[[str, str], Any]) -> Any:
+    """Read the tensors of a zip archive that also holds other objects; see `pickles.AllowList` for `substitute`."""
+
+    def make_tensor(storage: torch.Tensor, offset: int, size: tuple[int, ...], stride: tuple[int, ...]) -> torch.Tensor:
+        return storage.as_strided(size, stride, offset)
+
+    allowed = pickles.AllowList(pickles.tensor_objects(_DTYPES, make_tensor), substitute)
+    return pickles.read_archive(path, allowed, _make_storage)
+
+
+def _make_storage(content: bytearray, dtype: Any) -> torch.Tensor:
+    dtype = dtype if isinstance(dtype, torch.dtype) else torch.uint8  # a stand-in for an unknown storage class
+    return torch.frombuffer(content, dtype=dtype) if content else torch.empty(0, dtype=dtype)
+
+
 @dataclass(frozen=True, slots=True)
 class _View:
     """A tensor whose bytes come later in the file."""
@@ -59,39 +76,26 @@ class _View:
     stride: tuple[int, ...]
 
 
-class _TensorsOnly(pickle.Unpickler):
-    """Unpickles with a `_View` in place of each tensor, and collects the `dtypes` of the storages."""
+def _read_old_format(file: BinaryIO, file_size: int) -> Any:
+    allowed = pickles.AllowList(pickles.tensor_objects(_DTYPES, _View))
+    dtypes: dict[str, torch.dtype] = {}
 
-    def __init__(self, file: BinaryIO) -> None:
-        super().__init__(file, encoding="utf-8")
-        self.dtypes: dict[str, torch.dtype] = {}
-
-    def find_class(self, module: str, name: str) -> Any:
-        if module in ("torch", "torch.cuda") and name in _DTYPES:
-            return _DTYPES[name]
-        if (module, name) == ("collections", "OrderedDict"):
-            return OrderedDict
-        if module == "torch._utils" and name in ("_rebuild_tensor", "_rebuild_tensor_v2"):
-            return lambda storage, offset, size, stride, *_: _View(storage, offset, tuple(size), tuple(stride))
-        if (module, name) == ("torch._utils", "_rebuild_parameter"):
-            return lambda tensor, *_: tensor
-        raise pickle.UnpicklingError(f"it contains {module}.{name}, but only weights can be loaded")
-
-    def persistent_load(self, saved: Any) -> str:
-        if saved[0] != "storage" or not isinstance(saved[1], torch.dtype) or saved[5] is not None:
+    def record_storage(reference: Any) -> str:
+        if reference[0] != "storage" or not isinstance(reference[1], torch.dtype) or reference[5] is not None:
             raise pickle.UnpicklingError(
                 "it contains a whole module or a view of a storage, but only weights can be loaded"
             )
-        self.dtypes[saved[2]] = saved[1]
-        return saved[2]
+        _, dtype, key, *_ = reference
+        dtypes[key] = dtype
+        return key
 
+    def read_pickle() -> Any:
+        return pickles.RestrictedUnpickler(file, allowed, record_storage).load()
 
-def _read_old_format(file: BinaryIO, file_size: int) -> Any:
-    _TensorsOnly(file).load()  # the version of the format
-    _TensorsOnly(file).load()  # the machine that wrote it; numbers are little-endian on all
-    reader = _TensorsOnly(file)
-    content = reader.load()
-    storages = {key: _read_storage(file, reader.dtypes[key], file_size) for key in _TensorsOnly(file).load()}
+    read_pickle()  # the version of the format
+    read_pickle()  # the machine that wrote it; numbers are little-endian on all
+    content = read_pickle()
+    storages = {key: _read_storage(file, dtypes[key], file_size) for key in read_pickle()}
     return _with_tensors(content, storages)
 
 
@@ -99,7 +103,7 @@ def _read_storage(file: BinaryIO, dtype: torch.dtype, file_size: int) -> torch.T
     size = int.from_bytes(file.read(8), "little") * dtype.itemsize
     if size > file_size - file.tell():
         raise EOFError("the file is truncated")
-    return torch.frombuffer(bytearray(file.read(size)), dtype=dtype) if size else torch.empty(0, dtype=dtype)
+    return _make_storage(bytearray(file.read(size)), dtype)
 
 
 def _with_tensors(content: Any, storages: dict[str, torch.Tensor]) -> Any:

@@ -1,11 +1,8 @@
 """Load checkpoints as BasicSR, mmagic, KAIR and Lightning save them, without running code from the file."""
 
-import contextlib
-import functools
 import pickle
 import re
 import zipfile
-from collections import OrderedDict
 from collections.abc import Callable, Collection, Iterator, Mapping
 from pathlib import Path
 from typing import Any
@@ -14,7 +11,7 @@ import torch
 from torch import Tensor, nn
 
 from oasis.errors import UserError
-from oasis.files.pth import read_pth
+from oasis.files.pth import read_archive, read_pth
 from oasis.model import tensors
 
 State = dict[str, Tensor]
@@ -26,8 +23,6 @@ _CONTAINER = re.compile(
 """Names under which a training framework keeps a whole network, such as ``generator_ema`` and ``net_g``."""
 _SWAPPED = "ema_state_dict"
 """Where mmengine's EMAHook stores the raw weights; it saves the averaged ones as ``state_dict``."""
-_STORAGES = {"Float": "float32", "Half": "float16", "Double": "float64", "BFloat16": "bfloat16", "Long": "int64"}
-_STORAGES |= {"Int": "int32", "Short": "int16", "Char": "int8", "Byte": "uint8", "Bool": "bool"}
 
 
 def load_weights(module: nn.Module, path: Path, key: str | None = None) -> str:
@@ -117,17 +112,20 @@ def read_checkpoint(path: Path) -> Any:
     if path.is_dir() or ".safetensors" in path.name:
         return tensors.read(path)
     try:
-        with (
-            contextlib.suppress(pickle.UnpicklingError, UserError)
-            if zipfile.is_zipfile(path)
-            else contextlib.ExitStack()
-        ):
-            return read_pth(path)
-        with zipfile.ZipFile(path) as archive:
-            return _TensorUnpickler(archive).load()
+        return _read_pickled(path)
     except Exception as error:  # pickle, zip and torch each have their own
         reason = " ".join(str(error).split())[:160] or type(error).__name__
         raise UserError(f"{path}: cannot read the checkpoint ({reason}); save the model's state_dict()") from error
+
+
+def _read_pickled(path: Path) -> Any:
+    try:
+        return read_pth(path)
+    except (pickle.UnpicklingError, UserError):
+        if not zipfile.is_zipfile(path):
+            raise
+    # Each gets a class of its own, because a pickle can set attributes on what it refers to.
+    return read_archive(path, lambda module, name: type("Placeholder", (_Placeholder,), {}))
 
 
 class _Placeholder:
@@ -140,31 +138,6 @@ class _Placeholder:
         pass
 
     __setstate__ = __setitem__ = __call__ = append = extend = add = _ignore
-
-
-class _TensorUnpickler(pickle.Unpickler):
-    """Reads a `torch.save` archive without importing or calling anything that it names."""
-
-    def __init__(self, archive: zipfile.ZipFile) -> None:
-        name = next(name for name in archive.namelist() if name.endswith("/data.pkl"))
-        super().__init__(archive.open(name))
-        self._read = functools.cache(lambda key: bytearray(archive.read(f"{name.removesuffix('.pkl')}/{key}")))
-
-    def find_class(self, module: str, name: str) -> Any:
-        if module == "torch" and name.removesuffix("Storage") in _STORAGES:
-            return getattr(torch, _STORAGES[name.removesuffix("Storage")])
-        if (module, name) == ("collections", "OrderedDict"):
-            return OrderedDict
-        if (module, name) == ("torch._utils", "_rebuild_tensor_v2"):
-            return lambda storage, offset, size, stride, *_: storage.as_strided(size, stride, offset)
-        if (module, name) == ("torch._utils", "_rebuild_parameter"):
-            return lambda tensor, *_: tensor
-        return type("Placeholder", (_Placeholder,), {})
-
-    def persistent_load(self, saved: Any) -> Tensor:
-        dtype = saved[1] if isinstance(saved[1], torch.dtype) else torch.uint8
-        content = self._read(saved[2])
-        return torch.frombuffer(content, dtype=dtype) if content else torch.empty(0, dtype=dtype)
 
 
 def _flatten(content: Any, prefix: str = "", depth: int = 4) -> Iterator[tuple[str, Tensor]]:

@@ -1,11 +1,10 @@
 """Read arrays and latents as frames, from memory or from .npy, .safetensors and .pt files, without PyTorch."""
 
-import io
 import pickle
 import zipfile
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any
 
 import numpy as np
 from jaxtyping import Shaped
@@ -13,6 +12,7 @@ from numpy import ndarray
 
 from oasis.errors import UserError
 from oasis.extras.references.sketch import Content, Sketch
+from oasis.files import pickles
 
 SUFFIXES = (".npy", ".safetensors", ".pt", ".pth")
 RANGE = "range of values"
@@ -25,33 +25,6 @@ _TYPES = {"Double": "f8", "Float": "f4", "Half": "f2", "BFloat16": "u2", "Long":
 _TYPES |= {"Char": "i1", "Byte": "u1", "UInt16": "u2"}
 _TYPES |= {"F64": "f8", "F32": "f4", "F16": "f2", "BF16": "u2", "U8": "u1", "U16": "u2"}
 """NumPy dtypes for PyTorch storage names and safetensors dtype names."""
-
-
-class Frames(NamedTuple):
-    """Frames as (t, h, w, c): grey levels of 0..255, or latents times `LATENT_SCALE`."""
-
-    values: Shaped[ndarray, "t h w c"]
-    latent: bool
-
-
-def read_array_file(path: Path) -> Frames:
-    """Return the frames in a file, without alpha; see `content_of_file` for errors."""
-    return _without_opacity(content_of_file(path))
-
-
-def frames_of_object(video: Any) -> Frames:
-    """Like `content_of_object`, but return only the frames, without alpha."""
-    return _without_opacity(content_of_object(video))
-
-
-def frames_of_array(array: Shaped[ndarray, "..."]) -> Frames:
-    """Like `content_of_array`, but return only the frames, without alpha."""
-    return _without_opacity(content_of_array(array))
-
-
-def _without_opacity(content: Content) -> Frames:
-    values = np.asarray(content.frames)
-    return Frames(values if content.latent else values[..., :3], content.latent)
 
 
 def content_of_file(path: Path, like: Sketch | None = None) -> Content:
@@ -172,7 +145,7 @@ def _in_range(frames: Shaped[ndarray, "t h w c"], name: str) -> Content:
     return Content(levels, False, {RANGE: name}, scale * overshoot)
 
 
-def _read_values(data: bytes, kind: str) -> Shaped[ndarray, "n"]:
+def _read_values(data: bytes | bytearray, kind: str) -> Shaped[ndarray, "n"]:
     """Decode raw values. NumPy has no bfloat16, so it is widened to the upper half of a float32."""
     values = np.frombuffer(data, _TYPES[kind])
     return (values.astype(np.uint32) << 16).view(np.float32) if kind in ("BFloat16", "BF16") else values
@@ -192,38 +165,16 @@ def _read_safetensors(path: Path) -> dict[str, ndarray]:
 
 def _read_pt(path: Path) -> dict[str, ndarray]:
     """Return the tensors that `torch.save` wrote, without running code that a pickle may hold."""
+    objects = pickles.tensor_objects({name: name for name in _TYPES}, _strided)
     try:
-        with zipfile.ZipFile(path) as archive:
-            (index,) = (name for name in archive.namelist() if name.endswith("/data.pkl") or name == "data.pkl")
-            saved = _Tensors(io.BytesIO(archive.read(index)), archive, index.removesuffix("data.pkl")).load()
+        saved = pickles.read_archive(path, pickles.AllowList(objects, description="tensors"), _read_values)
     except (zipfile.BadZipFile, pickle.UnpicklingError, AttributeError, KeyError, IndexError, TypeError) as error:
         raise UserError(f"not a tensor written by torch.save ({error}); save only the tensor, or use .npy") from error
     found = saved if isinstance(saved, dict) else {"tensor": saved}
     return {str(name): each for name, each in found.items() if isinstance(each, ndarray)}
 
 
-class _Tensors(pickle.Unpickler):
-    """An unpickler that loads tensors as arrays, allows plain values, and rejects everything else."""
-
-    def __init__(self, file: io.BytesIO, archive: zipfile.ZipFile, folder: str) -> None:
-        super().__init__(file)
-        self.archive, self.folder = archive, folder
-
-    def find_class(self, module: str, name: str) -> Callable[..., Any]:
-        if (module, name) == ("torch._utils", "_rebuild_tensor_v2"):
-            return _strided
-        if (module, name) == ("collections", "OrderedDict"):
-            return dict
-        if module == "torch" and name.removesuffix("Storage") in _TYPES:
-            return lambda: name
-        raise pickle.UnpicklingError(f"it contains a {module}.{name}")
-
-    def persistent_load(self, pid: Any) -> ndarray:
-        _, storage, key, *_ = pid
-        return _read_values(self.archive.read(f"{self.folder}data/{key}"), storage().removesuffix("Storage"))
-
-
-def _strided(storage: ndarray, offset: int, size: Sequence[int], stride: Sequence[int], *_: Any) -> ndarray:
+def _strided(storage: ndarray, offset: int, size: Sequence[int], stride: Sequence[int]) -> ndarray:
     """Rebuild a tensor as an array. Raises `UserError` if it is empty or extends beyond its storage."""
     last = offset + sum((length - 1) * step for length, step in zip(size, stride, strict=True))
     if offset < 0 or min(stride, default=0) < 0 or min(size, default=1) < 1 or last >= len(storage):

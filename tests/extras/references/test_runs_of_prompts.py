@@ -63,9 +63,9 @@ def test_latents_are_read_without_torch_as_torch_wrote_them(dtype: torch.dtype, 
     save_file({"latents": latents}, tmp_path / "a.safetensors")
     expected = latents[0].float().movedim(0, 3).numpy() * arrays.LATENT_SCALE
     for name in ("a.pt", "a.safetensors"):
-        frames = arrays.read_array_file(tmp_path / name)
-        assert frames.latent
-        np.testing.assert_array_equal(frames.values, expected)
+        content = arrays.content_of_file(tmp_path / name)
+        assert content.latent
+        np.testing.assert_array_equal(content.frames, expected)
 
 
 def test_a_pickle_that_would_run_code_is_refused(tmp_path: Path) -> None:

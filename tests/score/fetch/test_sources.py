@@ -29,7 +29,7 @@ from oasis.cli import main
 from oasis.data import weights
 from oasis.data.weights import Packaged, PublishedTensors
 from oasis.score import fetch
-from oasis.score.fetch.sources import save_convolutions
+from oasis.score.fetch.packages import save_convolutions
 
 Publish = Callable[..., None]
 CHANGES = {"files": {"/toy.pth": b"old" * len(TOY)}, "newer": {"/toy.pth": TOY}, "breaks": [5 << 16]}
