@@ -28,6 +28,7 @@ from scripts import refuse_foreign_report, run_commands, run_script
 from oasis import files
 from oasis.data import weights
 from oasis.files import records
+from oasis.files.markdown import markdown_table
 from oasis.score import intervals, measures
 
 RECIPES = {
@@ -116,14 +117,13 @@ def page_lines(rows: pd.DataFrame) -> Iterator[str]:
 ## {heading}
 
 {table.index.nunique()} videos; the most common size is {of_recipe["size"].mode()[0]} pixels.
+"""
+            header = ["Network", *MEASURES.values(), f"PSNR-Y gain of `{OUR_MODEL}`"]
+            yield from markdown_table(header, _ranked_rows(table), "lr").splitlines()
 
-| Network | {" | ".join(MEASURES.values())} | PSNR-Y gain of `{OUR_MODEL}` |
-|---|{"---:|" * (len(MEASURES) + 1)}"""
-            yield from _ranked_rows(table)
 
-
-def _ranked_rows(table: pd.DataFrame) -> Iterator[str]:
-    """Yield one Markdown row per method, from a table with a row per clip and a column per (metric, method)."""
+def _ranked_rows(table: pd.DataFrame) -> Iterator[list[str]]:
+    """Yield one row per method, from a table with a row per clip and a column per (metric, method)."""
     first = next(iter(MEASURES))
     for method in table[first].mean().sort_values(ascending=measures.find(first).better == "lower").index:
         means = {name: intervals.mean_with_interval(table[name, method].dropna()) for name in MEASURES}
@@ -132,7 +132,7 @@ def _ranked_rows(table: pd.DataFrame) -> Iterator[str]:
         if method != OUR_MODEL and OUR_MODEL in table["psnr@y"]:
             difference = (table["psnr@y", OUR_MODEL] - table["psnr@y", method]).dropna()
             gain = format(intervals.mean_with_interval(difference), "+.2f dB")
-        yield f"| {method} | {' | '.join(cells)} | {gain} |"
+        yield [method, *cells, gain]
 
 
 if __name__ == "__main__":

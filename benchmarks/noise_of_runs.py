@@ -32,6 +32,7 @@ from oasis import files
 from oasis.extras.references import noise
 from oasis.extras.references.distances import WAYS, log_distances
 from oasis.extras.references.sketch import Sketch, sketch_frames
+from oasis.files.markdown import markdown_table
 from oasis.report import charts
 from oasis.score import intervals
 from oasis.video.source import frame_arrays
@@ -261,21 +262,23 @@ def _how_far_runs_lie_apart(prompts: Sequence[Prompt]) -> Iterator[str]:
         "`benchmarks/noise_of_runs.py` generates this page from [results/noise.csv](results/noise.csv)."
     )
     yield ""
-    yield "| Model/prompt | Pipeline versions | Pairs | Mean PSNR | Range |"
-    yield "|---|---|---:|---|---|"
+    rows = []
     for prompt in prompts:
         names = list(prompt.runs)
         for one, other in [(name, name) for name in names] + list(itertools.pairwise(names)):
-            yield _row_of_psnr(prompt, one, other)
+            rows.append(_row_of_psnr(prompt, one, other))
+    yield from markdown_table(
+        ["Model/prompt", "Pipeline versions", "Pairs", "Mean PSNR", "Range"], rows, "llrl"
+    ).splitlines()
 
 
-def _row_of_psnr(prompt: Prompt, one: str, other: str) -> str:
+def _row_of_psnr(prompt: Prompt, one: str, other: str) -> list[object]:
     """Return the table's row for the runs of two pipelines, or of one."""
     pairs = {tuple(sorted(pair)) for pair in itertools.product(prompt.runs[one], prompt.runs[other])}
     values = [prompt.psnr[first, second] for first, second in pairs if first != second]
     what = f"same: {one}" if one == other else f"{one} vs. {other}"
     psnr = format(mean_psnr(prompt, one, other), ".1f dB")
-    return f"| {prompt.case} | {what} | {len(values)} | {psnr} | {min(values):.1f} to {max(values):.1f} |"
+    return [prompt.case, what, len(values), psnr, f"{min(values):.1f} to {max(values):.1f}"]
 
 
 def _how_often_the_gate_is_right(prompts: Sequence[Prompt]) -> Iterator[str]:
@@ -290,31 +293,28 @@ def _how_often_the_gate_is_right(prompts: Sequence[Prompt]) -> Iterator[str]:
     yield ""
     yield "**False alarms.** The new run comes from the same pipeline version as the references."
     yield ""
-    yield "| Model/prompt | Pipeline version | References | Changed | Too few references | Noise |"
-    yield "|---|---|---:|---:|---:|---:|"
-    for prompt in prompts:
-        yield from _rows_of_same_pipeline(prompt)
+    counts = ["References", "Changed", "Too few references", "Noise"]
+    rows = [row for prompt in prompts for row in _rows_of_same_pipeline(prompt)]
+    yield from markdown_table(["Model/prompt", "Pipeline version", *counts], rows, "llr").splitlines()
     yield ""
     yield "**Detections.** The new run comes from another pipeline version."
     yield ""
-    yield "| Model/prompt | Pipeline change | References | Changed | Too few references | Noise |"
-    yield "|---|---|---:|---:|---:|---:|"
-    for prompt in prompts:
-        yield from _rows_of_changed_pipeline(prompt)
+    rows = [row for prompt in prompts for row in _rows_of_changed_pipeline(prompt)]
+    yield from markdown_table(["Model/prompt", "Pipeline change", *counts], rows, "llr").splitlines()
 
 
-def _rows_of_same_pipeline(prompt: Prompt) -> Iterator[str]:
+def _rows_of_same_pipeline(prompt: Prompt) -> Iterator[list[object]]:
     for name, count in itertools.product(prompt.runs, COUNTS):
         if answers := prompt.shares(name, name, count):
             mark = " (calibration)" if (prompt.case, name) == CHOSEN_ON else ""
-            yield f"| {prompt.case} | {name}{mark} | {count} | {_cells(answers)} |"
+            yield [prompt.case, f"{name}{mark}", count, *_cells(answers)]
 
 
-def _rows_of_changed_pipeline(prompt: Prompt) -> Iterator[str]:
+def _rows_of_changed_pipeline(prompt: Prompt) -> Iterator[list[object]]:
     for pair in itertools.pairwise(prompt.runs):
         for (one, other), count in itertools.product((pair, pair[::-1]), (2, 3)):
             if answers := prompt.shares(one, other, count):
-                yield f"| {prompt.case} | {one} to {other} | {count} | {_cells(answers)} |"
+                yield [prompt.case, f"{one} to {other}", count, *_cells(answers)]
 
 
 def _faults_put_in(prompts: Sequence[Prompt]) -> Iterator[str]:
@@ -322,11 +322,13 @@ def _faults_put_in(prompts: Sequence[Prompt]) -> Iterator[str]:
     yield ""
     yield f"Detection rate over {DRAWS} draws of 3 references. Faint faults are missed where the noise floor is high."
     yield ""
-    yield f"| Fault | {' | '.join(f'{Path(each).parent} ({Path(each).name[:10]})' for each in FAULTY)} |"
-    yield f"|---|{'---:|' * len(FAULTY)}"
+    videos = [Path(name) for name in FAULTY]
+    rows = []
     for fault in FAULTS:
-        cells = [_share_caught(prompts, Path(video), fault) for video in FAULTY]
-        yield f"| {FAULT_LABELS.get(fault, fault)} | {' | '.join(cells)} |"
+        rows.append([FAULT_LABELS.get(fault, fault), *(_share_caught(prompts, video, fault) for video in videos)])
+    yield from markdown_table(
+        ["Fault", *(f"{video.parent} ({video.name[:10]})" for video in videos)], rows, "lr"
+    ).splitlines()
 
 
 def _share_caught(prompts: Sequence[Prompt], video: Path, fault: str) -> str:
@@ -355,8 +357,8 @@ def _limits() -> Iterator[str]:
     yield "- The test detects changes; it does not say whether a changed video is worse."
 
 
-def _cells(answers: dict[str, int]) -> str:
-    return " | ".join(f"{answers[name] / DRAWS:.1%}" for name in ("changed", "too few references", "noise"))
+def _cells(answers: dict[str, int]) -> list[str]:
+    return [f"{answers[name] / DRAWS:.1%}" for name in ("changed", "too few references", "noise")]
 
 
 def draw_distances(rows: pd.DataFrame) -> Figure:

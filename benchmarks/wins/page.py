@@ -1,6 +1,7 @@
 """Compute the tables and numbers of reports/wins.md, and render page.md.j2."""
 
-from collections.abc import Iterable, Sequence
+import functools
+from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -11,6 +12,7 @@ from scipy import stats
 from wins import by_clip, choices, claims, errors, printed, spreads
 
 from oasis import files
+from oasis.files.markdown import markdown_table
 from oasis.score import significance
 from oasis.score.verdict import ALPHA
 
@@ -28,6 +30,9 @@ class Rows:
     def spread(self) -> dict[str, float]:
         """The spread among good upscalers, by metric."""
         return spreads.pooled(self.pairs)
+
+
+_table = functools.partial(markdown_table, padded_rule=True)
 
 
 def read_rows(reports: Path) -> Rows:
@@ -90,11 +95,6 @@ def _span(shares: Sequence[float]) -> str:
 
 def _count(carried: "pd.Series[bool]") -> str:
     return f"{carried.sum()} of {len(carried)}"
-
-
-def _table(header: Sequence[object], rows: Iterable[Sequence[object]]) -> str:
-    lines = [header, ["---"] * len(header), *rows]
-    return "\n".join(f"| {' | '.join(map(str, line))} |" for line in lines)
 
 
 def _table_of_least(judged: pd.DataFrame, spread: dict[str, float]) -> str:

@@ -3,7 +3,6 @@
 import argparse
 import json
 import math
-import re
 import sys
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -12,6 +11,7 @@ from typing import TYPE_CHECKING
 
 from oasis.cli.options import choose_device
 from oasis.errors import UserError
+from oasis.files.markdown import escape_with_backslashes, markdown_table
 from oasis.runs.places import default_folder
 
 if TYPE_CHECKING:
@@ -94,10 +94,9 @@ def _try_faults(args: argparse.Namespace) -> int:
 
 
 def _markdown_of_faults(trials: "Sequence[Trial]") -> str:
-    lines = ["| Prompt | Fault | Caught | Asks for more references | Missed |", "|---|---|---|---|---|"]
-    for trial in trials:
-        lines += [f"| {' | '.join(map(_cell, (trial.good.prompt, *row)))} |" for row in trial.rows()]
-    return "\n".join([*lines, *(f"\n{_cell(str(trial))}" for trial in trials)])
+    rows = [[*map(escape_with_backslashes, (trial.good.prompt, *row))] for trial in trials for row in trial.rows()]
+    table = markdown_table(["Prompt", "Fault", "Caught", "Asks for more references", "Missed"], rows)
+    return "\n\n".join([table, *(escape_with_backslashes(str(trial)) for trial in trials)])
 
 
 def _ways(args: argparse.Namespace, prompts: "Sequence[Prompt]", sketched: "Sequence[Sketched]") -> "dict[str, Way]":
@@ -148,13 +147,10 @@ def _write_picture(
 
 def _markdown(report: "Report") -> str:
     """Return a table for a pull request."""
-    lines = ["| Prompt | Answer | References | Why |", "|---|---|---|---|"]
+    rows = []
     for finding in report.findings:
+        prompt, reason = escape_with_backslashes(finding.prompt), escape_with_backslashes(finding.why)
         answer = f"**{finding.answer}**" + (f", record {finding.more} more" if finding.more else "")
-        lines.append(f"| {_cell(finding.prompt)} | {answer} | {finding.references} | {_cell(finding.why)} |")
-    return "\n".join([*lines, "", _cell(str(report))])
-
-
-def _cell(text: str) -> str:
-    """Escape Markdown in a table cell, which may contain the user's file names."""
-    return re.sub(r"([\\`*_{}\[\]<>|~#!&])", r"\\\1", " ".join(text.split()))
+        rows.append([prompt, answer, finding.references, reason])
+    table = markdown_table(["Prompt", "Answer", "References", "Why"], rows)
+    return f"{table}\n\n{escape_with_backslashes(str(report))}"

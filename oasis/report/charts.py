@@ -22,6 +22,7 @@ from matplotlib.ticker import MaxNLocator
 from PIL import Image
 
 from oasis import files
+from oasis.video import luma
 
 WIDTH = 9.6  # inches; the same for all figures, so that their text has the same size on a page
 MAX_NUMBERS = 24
@@ -260,12 +261,16 @@ def heat_maps(
     return figure
 
 
+def text_color(background: np.ndarray) -> str:
+    """Return black for a light background (RGB or RGBA, 0..1), and white for a dark one."""
+    return "black" if background[:3] @ luma.BT601 > 0.5 else "white"
+
+
 def _write_numbers(axes: Axes, cells: np.ndarray, grounds: np.ndarray, form: Callable[[float], str]) -> None:
-    """Annotate the cells of a heat map, in black on light backgrounds (`grounds`, RGBA) and in white on dark ones."""
+    """Annotate the cells of a heat map; `grounds` are their colours."""
     for (row, column), value in np.ndenumerate(cells):
-        ink = "black" if np.dot(grounds[row, column, :3], (0.299, 0.587, 0.114)) > 0.5 else "white"
         text = form(value) if np.isfinite(value) else ""
-        axes.text(column, row, text, ha="center", va="center", color=ink, fontsize=7)
+        axes.text(column, row, text, ha="center", va="center", color=text_color(grounds[row, column]), fontsize=7)
 
 
 def pair_matrices(

@@ -61,8 +61,7 @@ def _draw_needed(axes: Axes, needs: Needs, colors: np.ndarray) -> None:
     if has_numbers:
         for (layer, head), kept in np.ndenumerate(needs.kept_by(needed)):
             if needed[layer, head]:
-                is_light = np.dot(colors[needed[layer, head]], (0.299, 0.587, 0.114)) > 0.5
-                ink = "black" if is_light else "white"
+                ink = charts.text_color(colors[needed[layer, head]])
                 axes.text(head, layer, f"{100 * kept:.0f}", ha="center", va="center", color=ink, fontsize=9)
 
 

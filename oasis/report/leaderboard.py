@@ -19,7 +19,7 @@ from oasis.report.escaping import LATEX_CHARACTERS as LATEX_CHARACTERS
 from oasis.report.escaping import escape_latex as escape_latex
 from oasis.report.escaping import escape_markdown as escape_markdown
 from oasis.report.html import render_template
-from oasis.report.paper_table import latex_cell, markdown_cell
+from oasis.report.table_formats import latex_cell, markdown_board
 from oasis.score import measures
 
 COLUMNS_PER_PAGE = 7
@@ -64,7 +64,9 @@ def write_tables(rows: Rows, out: Path) -> list[Path]:
     from oasis.report.board import pictures  # matplotlib and seaborn are slow to import
 
     written = [*(out / name for name in texts), *pictures.write_pictures(rows, out)]
-    if {"OASIS"} <= {*rows.reported["protocol"]} & {*rows.efficiency["method"]}:
+    has_paper_scores = (rows.reported["protocol"] == "OASIS").any()
+    has_paper_costs = (rows.efficiency["method"] == "OASIS").any()
+    if has_paper_scores and has_paper_costs:
         from oasis.report import paper  # matplotlib is slow to import
 
         written += paper.write_pictures(rows.reported, rows.efficiency, out / "oasis-paper")
@@ -84,9 +86,8 @@ def markdown(rows: Rows, template: str = "leaderboard.md.j2") -> str:
         with_unit_prefix=tables.with_unit_prefix,
         links={name: Markup(quote(card.link, safe=":/?&=#%~+,;@")) for name, card in rows.cards.items()},
         here=KINDS["measured"],
-        shown=_main_columns,
-        written=markdown_cell,
-        meanings=lambda printed: dict.fromkeys(f"{one.name}: {one.note}" for table in printed for one in table.columns),
+        board=markdown_board,
+        meanings=_describe_columns,
     )
 
 
@@ -100,12 +101,12 @@ def latex(rows: Rows) -> str:
         wide=COLUMNS_PER_PAGE,
         signs=SIGNS,
         written=latex_cell,
-        shown=_main_columns,
     )
 
 
-def _main_columns(table: BoardTable) -> list[int]:
-    return [place for place, column in enumerate(table.columns) if column.main]
+def _describe_columns(board_tables: list[BoardTable]) -> list[str]:
+    """Return the name and note of every distinct column."""
+    return list(dict.fromkeys(f"{column.name}: {column.note}" for table in board_tables for column in table.columns))
 
 
 def _values_csv(rows: Rows) -> str:

@@ -19,6 +19,7 @@ from oasis.report.board.rows import Rows
 from oasis.report.escaping import escape_latex, escape_markdown
 from oasis.report.html import render_template
 from oasis.report.reported_rows import COST_COLUMNS, KIND, ReportedRow, with_reported
+from oasis.report.table_formats import latex_cell, markdown_board
 from oasis.score import measures
 
 FIRST = ("psnr", "ssim", "lpips", "dists")
@@ -62,30 +63,26 @@ def _in_order(table: BoardTable, order: Sequence[str]) -> BoardTable:
 
 
 def _for_paper(table: BoardTable, every_measure: bool) -> BoardTable:
-    filled = _filled_columns(table)
-    scores = [(column, own) for column, own in filled.values() if column.measure and (column.main or every_measure)]
+    by_key = {
+        column.key: (column, [line.cells[index] for line in table.lines]) for index, column in enumerate(table.columns)
+    }
+    scores = [
+        (column._replace(main=True), column_cells)
+        for column, column_cells in by_key.values()
+        if column.measure and (column.main or every_measure)
+    ]
     scores.sort(key=lambda each: _place_in_papers(each[0]))
-    shown = [*scores, *_columns_of_costs(filled), *_columns_of_extent(table)]
+    shown = [*scores, *_columns_of_costs(by_key), *_columns_of_extent(table)]
     lines = [line._replace(cells=tuple(own[at] for _, own in shown)) for at, line in enumerate(table.lines)]
     narrowed = replace(table, columns=tuple(column for column, _ in shown), lines=tuple(lines))
     return replace(narrowed, caveats=tuple(_caption(narrowed)))
 
 
-def _filled_columns(table: BoardTable) -> dict[str, _ColumnWithCells]:
-    """Return the columns in which any cell has a text, by key."""
-    filled = {}
-    for at, column in enumerate(table.columns):
-        own = [line.cells[at] for line in table.lines]
-        if any(cell.text for cell in own):
-            filled[column.key] = column, own
-    return filled
-
-
-def _columns_of_costs(filled: Mapping[str, _ColumnWithCells]) -> Iterator[_ColumnWithCells]:
+def _columns_of_costs(by_key: Mapping[str, _ColumnWithCells]) -> Iterator[_ColumnWithCells]:
     """Yield parameters, FLOPs and runtime, where any is known, in the units of papers."""
     for column, unit in _COSTS:
-        if column.key in filled:
-            measured, own = filled[column.key]
+        if column.key in by_key:
+            measured, own = by_key[column.key]
             yield column._replace(note=measured.note), [_in_unit(cell, unit) for cell in own]
 
 
@@ -172,28 +169,9 @@ def _plain_line(line: Line) -> list[str]:
     return [line.title, *(f"{cell.text or '-'}{mark:2}" for cell, mark in zip(line.cells, marks, strict=True))]
 
 
-def _form_of_rank(cell: Cell, *, best: str, second: str) -> str:
-    if cell.best:
-        return best
-    return second if cell.second else "{}"
-
-
-def markdown_cell(cell: Cell) -> Markup:
-    """Return a cell in Markdown: the best bold, the second underlined."""
-    form = _form_of_rank(cell, best="**{}**", second="<ins>{}</ins>")
-    return Markup(form.format(escape_markdown(cell.text)) + cell.sign)
-
-
-def latex_cell(cell: Cell) -> Markup:
-    """Return a cell in LaTeX: the best bold, the second underlined."""
-    form = _form_of_rank(cell, best=r"\textbf{{{}}}", second=r"\underline{{{}}}")
-    sign = rf"\rlap{{{escape_latex(cell.sign)}}}" if cell.sign else ""
-    return Markup(form.format(escape_latex(cell.text) or "--") + sign)
-
-
 def as_markdown(printed: Sequence[BoardTable]) -> str:
     """Return tables in Markdown."""
-    return render_template("table.md.j2", escape_markdown, tables=printed, shown=markdown_cell)
+    return render_template("table.md.j2", escape_markdown, tables=printed, board=markdown_board)
 
 
 def as_latex(printed: Sequence[BoardTable]) -> str:

@@ -1,12 +1,12 @@
 """Comparison table of methods that were scored together: one row per method, one column per metric."""
 
-import re
 from collections.abc import Sequence
 from pathlib import Path
 
 from oasis import files
 from oasis.errors import UserError
 from oasis.files import cells, tables
+from oasis.files.markdown import escape_with_backslashes, markdown_table
 from oasis.score import measures, significance
 from oasis.score.scoring import ScoredMethod
 from oasis.score.summary import MeasureMean
@@ -42,8 +42,8 @@ def write_table(scored: Sequence[ScoredMethod], path: Path) -> None:
     header, *rows = _rows(scored)
     path.parent.mkdir(parents=True, exist_ok=True)
     if path.suffix.lower() == ".md":
-        lines = [header, ["---", "---", *["---:"] * (len(header) - 2)], *([*map(_escape, row)] for row in rows)]
-        files.write_text(path, "".join(f"| {' | '.join(line)} |\n" for line in lines))
+        escaped = [[escape_with_backslashes(cell) for cell in row] for row in rows]
+        files.write_text(path, markdown_table(header, escaped, "llr", padded_rule=True) + "\n")
         return
     values = [[each.plan.method, each.plan.card.name, *map(_whole_mean, each.outcome.means)] for each in scored]
     files.write_text(path, cells.csv_of_rows(["method", "dataset", *scored[0].plan.measures], values))
@@ -64,8 +64,3 @@ def _cell(mean: MeasureMean) -> str:
     if mean.n_ok in (0, mean.n_expected):
         return mean.format()
     return f"{mean.format()} ({mean.n_ok} of {mean.n_expected} clips)"
-
-
-def _escape(text: str) -> str:
-    """Escape Markdown characters, which method names may contain because they come from file names."""
-    return re.sub(r"([\\`*_{}\[\]<>|~#!&])", r"\\\1", " ".join(text.split()))

@@ -73,7 +73,7 @@ class BoardTable:
         title: The heading.
         columns: The columns.
         lines: The rows.
-        notes: Background information.
+        notes: Background information; for a dataset, why a column is left out.
         caveats: Sentences that must accompany the numbers wherever they are shown.
         sorted_by: The key of the column that orders the rows.
         is_partial: Whether the table covers only some clips or frames of its dataset.
@@ -87,6 +87,11 @@ class BoardTable:
     caveats: tuple[str, ...] = ()
     sorted_by: str = ""
     is_partial: bool = False
+
+    @property
+    def main_indices(self) -> list[int]:
+        """The indices of the columns that are always shown."""
+        return [index for index, column in enumerate(self.columns) if column.main]
 
 
 def three_digits(value: float) -> str:

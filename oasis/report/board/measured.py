@@ -2,7 +2,7 @@
 
 import math
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass
 from functools import cached_property
 from typing import Any, TypeAlias
@@ -32,6 +32,8 @@ ColumnWithCells: TypeAlias = tuple[Column, Mapping[Entry, Cell]]
 FLOPS_NOTE = "per frame upscaled from 320x180 to 1280x720, counting 2 per multiply-add"
 DEMONSTRATION = "oasis-tiny"
 """What the names of the packaged demonstration models start with."""
+TUNING_SET = "vid4"
+"""The dataset on whose crops their training was tuned; see their model card."""
 
 
 def measured_tables(rows: Rows) -> Iterator[BoardTable]:
@@ -107,9 +109,9 @@ class _ScoredSet:
     @cached_property
     def table(self) -> BoardTable:
         all_columns: list[ColumnWithCells] = [(one, self._cells_of_measure(one.key)) for one in self.measure_columns]
-        all_columns += [each for each in (self._times(), self._flops()) if each is not None]
-        all_columns.append(self._parameters())
-        cells_by_key = {column.key: cells for column, cells in all_columns}
+        all_columns += [self._times(), self._flops(), self._parameters()]
+        filled = [(column, cells) for column, cells in all_columns if any(cell.text for cell in cells.values())]
+        cells_by_key = {column.key: cells for column, cells in filled}
         lead = self.leading.key if self.leading else ""
 
         def place(entry: Entry) -> tuple[float, str]:
@@ -117,16 +119,16 @@ class _ScoredSet:
             return distance, self.rows.cards[entry[0]].title
 
         lines = [
-            self._line(entry, tuple(cells.get(entry, Cell()) for _, cells in all_columns))
+            self._line(entry, tuple(cells.get(entry, Cell()) for _, cells in filled))
             for entry in sorted(self.conditions, key=place)
         ]
         return BoardTable(
             name=self.dataset,
             title=", ".join((clips.title(self.dataset), *self.parts)),
-            columns=tuple(column for column, _ in all_columns),
+            columns=tuple(column for column, _ in filled),
             lines=tuple(lines),
-            notes=tuple(self._notes()),
-            caveats=(*self._caveats(), *self._demonstration_caveat()),
+            notes=tuple(self._omitted_metrics(cells_by_key)),
+            caveats=(*self._caveats(), *self._demonstration_caveat(), *self._tuning_caveat()),
             sorted_by=lead,
             is_partial=bool(self.parts),
         )
@@ -135,6 +137,8 @@ class _ScoredSet:
         method, kind = entry
         card, frames = self.rows.cards[method], self._frames.get(entry, [])
         venue = card.venue or ("demonstration model" if method.startswith(DEMONSTRATION) else "")
+        if self._was_tuned_here(method):
+            venue += ", tuned on crops of Vid4"
         return Line(method, card.title, venue, kind, cells, clips=len(frames), frames=sum(frames))
 
     @cached_property
@@ -150,7 +154,9 @@ class _ScoredSet:
         count, listed = int(self.means["n_expected"].max()), clips.clip_count(self.dataset)
         stated = list(dict.fromkeys(each.part for each in self.conditions.values() if each.part))
         some = f"{count} of {listed} clips"
-        return [some, *stated] if count < listed and not any(some in part for part in stated) else stated
+        if count >= listed or any(some in part for part in stated):
+            return stated
+        return [some, *stated]
 
     def _cells_of_measure(self, name: str) -> dict[Entry, Cell]:
         measure = measures.find(name)
@@ -177,7 +183,7 @@ class _ScoredSet:
         first = self.scores[self.scores["status"] != "ok"].drop_duplicates(["method", "kind", "measure"])
         return {(row["method"], row["kind"], row["measure"]): row["reason"] for row in first.to_dict("records")}
 
-    def _times(self) -> ColumnWithCells | None:
+    def _times(self) -> ColumnWithCells:
         """Return the time column: from the timing run, or from this dataset if a method (a script) has no timing."""
         timed = costs.seconds_per_frame(self.rows)
         on_set = {entry: each for entry, each in self.conditions.items() if each.seconds is not None}
@@ -189,13 +195,13 @@ class _ScoredSet:
             if method in timed.index and kind == KINDS["measured"]:
                 run = timed.loc[method]
                 cells[method, kind] = _time_cell(run["p50"], f"{run['p20']:.3g} to {run['p80']:.3g} s", run["busy"])
-        return (Column("Time", "time", "lower", costs.describe_timing(timed)), cells) if cells else None
+        return Column("Time", "time", "lower", costs.describe_timing(timed) if cells else ""), cells
 
-    def _flops(self) -> ColumnWithCells | None:
+    def _flops(self) -> ColumnWithCells:
         flops = costs.flops_per_frame(self.rows.costs)
         counts = {entry: float(flops[entry[0]]) for entry in self.conditions if entry[0] in flops.index}
         cells = {entry: Cell(with_unit_prefix(count, "kMGT"), f"{count:.4g}", count) for entry, count in counts.items()}
-        return (Column("FLOPs", "flops", "lower", FLOPS_NOTE), cells) if cells else None
+        return Column("FLOPs", "flops", "lower", FLOPS_NOTE), cells
 
     def _parameters(self) -> ColumnWithCells:
         cells = {}
@@ -228,15 +234,19 @@ class _ScoredSet:
                 "degraded (blurred, noisy, compressed) input, not the model of the paper"
             )
 
-    def _notes(self) -> Iterator[str]:
-        main = {column.name: column.measure for column in self.measure_columns if column.main and column.measure}
-        filled = {
-            name: one for name, one in main.items() if self.means[self.means["measure"] == one.name]["n_ok"].any()
-        }
-        for name, measure in main.items():
-            reason = next((text for key, text in self._reasons.items() if key[2] == measure.name), "")
-            if name not in filled and reason:
-                yield f"{name} is empty: {reason.replace('`', '')}"  # tables show texts as they are
+    def _was_tuned_here(self, method: str) -> bool:
+        return method.startswith(DEMONSTRATION) and clips.set_name(self.dataset) == TUNING_SET
+
+    def _tuning_caveat(self) -> Iterator[str]:
+        if any(self._was_tuned_here(method) for method, _ in self.conditions):
+            yield "Vid4 is not held out for OASIS tiny, whose crop sizes and training steps were tuned on crops of it"
+
+    def _omitted_metrics(self, shown_keys: Collection[str]) -> Iterator[str]:
+        """Yield why each metric that no method has a value for is missing."""
+        for column in self.measure_columns:
+            if column.key not in shown_keys:
+                reason = next(text for (_, _, metric), text in self._reasons.items() if metric == column.key)
+                yield f"{column.name} is missing ({reason.replace('`', '')})"  # tables show texts as they are
 
 
 def _is_ranked(mean: Mapping[Any, Any]) -> bool:

@@ -228,10 +228,10 @@ def draw_fidelity(table: pd.DataFrame) -> Figure:
 def flops_by_part(counted: pd.DataFrame) -> pd.DataFrame:
     """Return the executed TFLOPs per 320x180 input frame of the OASIS models, by component."""
     rows = counted[counted["case"].astype(str).str.endswith(f"x{costs.TIMED}") & (counted["kind"] == "executed")]
-    rows = rows[
-        ((rows["phase"] == "dit") & (rows["part"] != "") & ~rows["part"].str.contains(": ")) | (rows["phase"] != "dit")
-    ]
-    rows = rows[(rows["phase"] == "dit") | ((rows["part"] == "") & ~rows["phase"].isin(("total", "setup")))]
+    is_dit, is_whole_phase = rows["phase"] == "dit", rows["part"] == ""
+    is_part_of_dit = is_dit & ~is_whole_phase & ~rows["part"].str.contains(": ")
+    is_other_phase = ~is_dit & is_whole_phase & ~rows["phase"].isin(("total", "setup"))
+    rows = rows[is_part_of_dit | is_other_phase]
     if rows.empty:
         return pd.DataFrame()
     names = [

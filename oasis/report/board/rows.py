@@ -163,11 +163,9 @@ def _read_all_scores(
         inputs = [str(hashes.get(clip, "")) for clip in part["clip"]]
         regions = [str((fingerprint.get("compared") or {}).get(clip, "")) for clip in part["clip"]]
         parts.append(part.assign(lq_sha256=inputs, region=regions).astype(dict.fromkeys(ADDED_COLUMNS, "category")))
-    frame = (
-        pd.concat(parts)
-        if parts
-        else pd.DataFrame(columns=[*(field.name for field in fields(Score)), "line", *ADDED_COLUMNS])
-    )
+    if not parts:
+        parts.append(pd.DataFrame(columns=[*(field.name for field in fields(Score)), "line", *ADDED_COLUMNS]))
+    frame = pd.concat(parts)
     frame = frame.astype(dict.fromkeys((*TEXT_COLUMNS, *ADDED_COLUMNS), "category"))
     frame = frame.sort_values(["dataset", "measure", "kind", "method", "clip"], kind="stable", ignore_index=True)
     checks.check_rows(frame)

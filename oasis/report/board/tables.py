@@ -72,16 +72,12 @@ def contents(rows: Rows) -> dict[str, Any]:
 
 def shared_notes(measured: Sequence[BoardTable]) -> Iterator[str]:
     """Yield what holds for the columns of all tables, so that it is stated once: costs, and agreement with viewers."""
-    columns = [(table, place, column) for table in measured for place, column in enumerate(table.columns)]
-    yield from dict.fromkeys(f"{one.name}: {one.note}" for _, _, one in columns if one.key in ("time", "flops"))
-    filled = {
-        column.name: column.measure
-        for table, place, column in columns
-        if column.main and column.measure and any(line.cells[place].text for line in table.lines)
-    }
-    if any(measure.name.startswith("clipiqa@pyiqa") for measure in filled.values()):
+    columns = [column for table in measured for column in table.columns]
+    yield from dict.fromkeys(f"{column.name}: {column.note}" for column in columns if column.key in ("time", "flops"))
+    metrics = {column.name: column.measure for column in columns if column.main and column.measure}
+    if any(measure.name.startswith("clipiqa@pyiqa") for measure in metrics.values()):
         yield "CLIP-IQA (RGB) lacks the yuv444p round trip of DOVE and VSREval, so it is not comparable with CLIP-IQA"
-    yield from filter(None, [measures.agreement_sentence(filled)])
+    yield from filter(None, [measures.agreement_sentence(metrics)])
 
 
 def unmeasured_sets(rows: Rows) -> list[str]:
@@ -96,9 +92,8 @@ def warn_of_few_clips(rows: Rows) -> str:
     tested = rows.comparisons[rows.comparisons["p"].notna()]
     for dataset, part in tested.groupby("dataset", observed=True, sort=True):
         count, pairs = int(part["n"].max()), part["measure"].value_counts()
-        if (
-            pairs[pairs > 0].min() * 2.0 ** (1 - count) >= ALPHA
-        ):  # the smallest possible p of Wilcoxon's test, corrected
+        min_p = 2.0 ** (1 - count)  # of Wilcoxon's test, when one method wins on every clip
+        if min_p * pairs[pairs > 0].min() >= ALPHA:  # Holm's correction multiplies it by the number of pairs
             counts_by_title[clips.title(str(dataset))] = count
     every = len(counts_by_title) == rows.summary["dataset"].nunique()
     titles = "any dataset here" if every else "; ".join(counts_by_title)
@@ -109,11 +104,10 @@ def warn_of_few_clips(rows: Rows) -> str:
 def routing_tables(rows: Rows) -> Iterator[BoardTable]:
     """Yield a table per model with the costs of each routing and its loss in every metric; lower is always better."""
     for model, data in rows.routings.groupby("model", sort=True):
-        losses = {
-            (row["rule"], name): badness(row["quality"], name) - badness(row["quality_dense"], name)
-            for row in data.to_dict("records")
-            for name in [row["measure"]]
-        }
+        losses = {}
+        for row in data.to_dict("records"):
+            metric = row["measure"]
+            losses[row["rule"], metric] = badness(row["quality"], metric) - badness(row["quality_dense"], metric)
         measure_names = sorted(data["measure"].unique())
         lines = []
         for row in data.drop_duplicates("rule").to_dict("records"):

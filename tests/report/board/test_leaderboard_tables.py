@@ -56,10 +56,10 @@ def texts(board: Path) -> dict[str, str]:
 
 def test_a_table_is_short_sorted_and_marks_the_best_and_the_second(texts: dict[str, str]) -> None:
     page = texts["leaderboard.md"]
-    assert cells(page, "Two") == ["**32.62**", ""] and cells(page, "One") == ["<ins>31.50</ins>", ""]
-    assert cells(page, "Part") == ["3 of 4 clips", ""]
+    assert cells(page, "Two") == ["**32.62**"] and cells(page, "One") == ["<ins>31.50</ins>"]
+    assert cells(page, "Part") == ["3 of 4 clips"]
     assert page.index("| Two ") < page.index("| One ") < page.index("| Part ")
-    assert "| Method | PSNR (Y) ↑ | Parameters ↓ |" in page
+    assert "| Method | PSNR (Y) ↑ |\n" in page
     assert "too few clips" in page
     # What others measured says so, and is never marked.
     (line,) = [line for line in page.splitlines() if "Their" in line]
@@ -353,7 +353,27 @@ def test_a_table_opens_on_real_video_with_its_main_measures_and_time_per_frame(t
     texts = written(root)
     real, rendered = texts["leaderboard.md"].split("\n## ")[1:3]
     assert real.startswith("Vid4, blurred") and rendered.startswith("Built-in clips")
-    assert "| Method | LPIPS ↓ | SSIM (Y) ↑ | Time ↓ | Parameters ↓ |" in real and "SSIM (Y): `ssim@y`" in real
+    assert "| Method | LPIPS ↓ | SSIM (Y) ↑ | Time ↓ |\n" in real and "SSIM (Y): `ssim@y`" in real
     for table in (real, rendered):  # one definition of time
         assert [cells(table, name)[2] for name in ("One", "Two")] == ["0.700 s", "0.800 s"]
     assert "ssim@rgb" in texts["leaderboard.csv"]
+
+
+def test_a_column_without_any_value_is_left_out_with_its_reason(tmp_path: Path) -> None:
+    board_rows.card(tmp_path, "one")
+    missing = board_rows.of_values("one", [None, None], measure="dover@fused", reason="no weights")
+    board_rows.scores(tmp_path, "one.csv", [*board_rows.of_values("one", [30.0, 31.0]), *missing])
+    (table,) = tables.measured_tables(rows.load(tmp_path / "results", tmp_path / "methods"))
+    assert [column.key for column in table.columns] == ["psnr@y"]
+    (line,) = (line for line in written(tmp_path)["leaderboard.md"].splitlines() if "DOVER" in line)
+    assert "no weights" in line and not line.startswith("|")
+
+
+@pytest.mark.parametrize(("dataset", "is_tuned"), [("vid4-bi", True), ("reds4-bi", False)])
+def test_the_tiny_model_is_marked_on_the_dataset_it_was_tuned_on(tmp_path: Path, dataset: str, is_tuned: bool) -> None:
+    board_rows.card(tmp_path, "oasis-tiny-dense")
+    clip = cards.load(dataset).clips.names[0]
+    board_rows.scores(tmp_path, "tiny.csv", [board_rows.score(method="oasis-tiny-dense", dataset=dataset, clip=clip)])
+    (table,) = tables.measured_tables(rows.load(tmp_path / "results", tmp_path / "methods"))
+    assert ("tuned" in table.lines[0].venue) == is_tuned
+    assert any("tuned" in caveat for caveat in table.caveats) == is_tuned

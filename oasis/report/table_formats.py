@@ -1,0 +1,36 @@
+"""Format the tables of methods, of the leaderboard and of papers, in Markdown and LaTeX."""
+
+from collections.abc import Callable
+
+from markupsafe import Markup
+
+from oasis.files.markdown import markdown_table
+from oasis.report.board.cells import BoardTable, Cell, Line
+from oasis.report.escaping import escape_latex, escape_markdown
+
+
+def markdown_board(table: BoardTable, format_title: Callable[[Line], str]) -> Markup:
+    """Return the main columns of a table in Markdown. `format_title` returns the first cell of a row, escaped."""
+    indices = table.main_indices
+    header = ["Method", *(escape_markdown(table.columns[index].head) for index in indices)]
+    rows = [[format_title(line), *(markdown_cell(line.cells[index]) for index in indices)] for line in table.lines]
+    return Markup(markdown_table(header, rows, "lr") + "\n")
+
+
+def markdown_cell(cell: Cell) -> Markup:
+    """Return a cell in Markdown: the best bold, the second underlined."""
+    form = _form_of_rank(cell, best="**{}**", second="<ins>{}</ins>")
+    return Markup(form.format(escape_markdown(cell.text)) + cell.sign)
+
+
+def latex_cell(cell: Cell) -> Markup:
+    """Return a cell in LaTeX: the best bold, the second underlined."""
+    form = _form_of_rank(cell, best=r"\textbf{{{}}}", second=r"\underline{{{}}}")
+    sign = rf"\rlap{{{escape_latex(cell.sign)}}}" if cell.sign else ""
+    return Markup(form.format(escape_latex(cell.text) or "--") + sign)
+
+
+def _form_of_rank(cell: Cell, *, best: str, second: str) -> str:
+    if cell.best:
+        return best
+    return second if cell.second else "{}"
