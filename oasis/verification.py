@@ -10,7 +10,8 @@ from oasis import files
 from oasis.errors import UserError
 from oasis.runs.places import default_folder
 from oasis.score import arrays, custom_metrics, measures
-from oasis.score.calling import Metrics, choose_device, parse_metrics, undisturbed_torch
+from oasis.score.calling import Metrics, parse_metrics, undisturbed_torch
+from oasis.score.devices import choose_device
 
 if TYPE_CHECKING:
     from oasis.extras.references.gate import Report

@@ -35,6 +35,7 @@ from oasis.files.ownership import holds_results
 from oasis.model.configs import BACKENDS
 from oasis.runs.places import default_folder
 from oasis.runs.user_code import split_reference
+from oasis.score.devices import choose_device as choose_device
 
 if TYPE_CHECKING:
     from oasis.heads import DiffusersOptions
@@ -96,15 +97,6 @@ def multiplies_in_bfloat16(args: argparse.Namespace) -> bool | None:
 def crop_size(args: argparse.Namespace, ours: str, theirs: str) -> tuple[int, int]:
     """Return --crop as (height, width), by default `ours` for OASIS models and `theirs` for diffusers' models."""
     return parse_sizes("--crop", args.crop or (theirs if args.model.startswith("diffusers:") else ours), 2)
-
-
-def choose_device(name: str | None) -> str:
-    """Return the device to use, by default CUDA if available. Raises UserError if CUDA is requested but missing."""
-    import torch
-
-    if name == "cuda" and not torch.cuda.is_available():
-        raise UserError("--device is cuda, but torch finds no CUDA device; use --device cpu")
-    return name or ("cuda" if torch.cuda.is_available() else "cpu")
 
 
 def check_result_folder(path: Path, *result_names: str) -> Path:

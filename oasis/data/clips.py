@@ -212,11 +212,10 @@ def rename_clips(clips: dict[str, Path], rules: Iterable[str]) -> dict[str, Path
     may contain "=": the whole rule is tried as OLD first, then each "=" as the separator.
     """
     names: dict[str, Path] = {}
-    pairs = [
-        (rule[:end], rule[end + 1 :])
-        for rule in rules
-        for end in (len(rule), *(at for at, sign in enumerate(rule) if sign == "="))
-    ]
+    pairs = []
+    for rule in rules:
+        pairs.append((rule, ""))
+        pairs += [(rule[: sign.start()], rule[sign.end() :]) for sign in re.finditer("=", rule)]
     for name, path in clips.items():
         for old, new in pairs:
             pattern = re.escape(old).replace(r"\{clip\}", "(?P<clip>.+)", 1).replace(r"\{clip\}", "(?P=clip)")

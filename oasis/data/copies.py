@@ -131,7 +131,8 @@ class _Search:
 
     def copy_among(self, versions: Sequence[Version]) -> DatasetCopy | None:
         listed = list(self._listed_versions(versions))
-        versions = [*listed, *(each for each in versions if all(each.place != one.place for one in listed))]
+        listed_paths = [version.place for version in listed]
+        versions = listed + [version for version in versions if version.place not in listed_paths]
         truth = self._best(versions, "gt") if self.card.has_gt else None
         if truth is None:
             lq = self._best(versions, "lq")

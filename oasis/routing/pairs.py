@@ -30,10 +30,10 @@ def uniform_kl(pattern: Pattern, grid: Grid) -> float:
     Text tokens count in N and in every S_i; the mean is over the video queries, because text queries lose nothing.
     """
     counts = itertools.product(*(Counter(axis.keys).items() for axis in pattern_axes(pattern, grid)))
-    logs = (
-        math.prod(queries) * math.log((grid.tokens + pattern.text) / (math.prod(keys) + pattern.text))
-        for keys, queries in (zip(*axis_counts, strict=True) for axis_counts in counts)
-    )
+    logs = []
+    for axis_counts in counts:
+        keys, queries = zip(*axis_counts, strict=True)
+        logs.append(math.prod(queries) * math.log((grid.tokens + pattern.text) / (math.prod(keys) + pattern.text)))
     return math.fsum(logs) / grid.tokens
 
 

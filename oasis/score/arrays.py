@@ -17,12 +17,12 @@ from PIL import Image
 from oasis import files
 from oasis.errors import UserError
 from oasis.score.metric_conventions import RANGES, parse_range
+from oasis.video.luma import BT601_LIMITED
 
 OVERSHOOT = 0.5
 """How far floats may lie outside 0..1, as outputs of networks do; they are clamped."""
 _CHANNELS = (3, 1)
 _LAYOUTS = ("tchw", "thwc", "cthw")
-_LUMA = np.array([65.481, 128.553, 24.966]) / 255
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -132,7 +132,7 @@ def _rgb_of_luma() -> UInt8[ndarray, "256 3"]:
     offsets = np.array(sorted(itertools.product((0, -1, 1), repeat=3), key=np.count_nonzero))
     levels = np.arange(256)
     colours = (np.rint((levels - 16) * 255 / 219)[:, None, None] + offsets).clip(0, 255)
-    nearest = np.abs(16 + colours @ _LUMA - levels[:, None]).argmin(axis=1)
+    nearest = np.abs(16 + colours @ BT601_LIMITED - levels[:, None]).argmin(axis=1)
     return np.asarray(colours[levels, nearest], np.uint8)
 
 

@@ -6,6 +6,7 @@ from typing import Any
 
 from oasis.errors import UserError
 from oasis.score import custom_metrics
+from oasis.score.devices import choose_device as choose_device
 
 Metric = str | Callable[..., Any]
 Metrics = Metric | Sequence[Metric] | Mapping[str, Callable[..., Any]]
@@ -32,18 +33,6 @@ def _listed(metrics: Metrics) -> list[str | custom_metrics.OwnMeasure]:
         return [custom_metrics.of_function(each, name) for name, each in metrics.items()]
     several = [metrics] if isinstance(metrics, str) or callable(metrics) else metrics
     return [custom_metrics.of_function(each) if callable(each) else str(each) for each in several]
-
-
-def choose_device(name: str | None) -> str:
-    """Return the device to use, by default CUDA if available. Raises UserError if the requested one is missing."""
-    import torch
-
-    present = ["cpu", "cuda"] if torch.cuda.is_available() else ["cpu"]
-    if str(name) == "cuda" and "cuda" not in present:
-        raise UserError("--device is cuda, but torch finds no CUDA device; use --device cpu")
-    if name is not None and str(name) not in present:
-        raise UserError(f"device is {name!r}; available devices: {', '.join(present)}")
-    return str(name or present[-1])
 
 
 @contextlib.contextmanager

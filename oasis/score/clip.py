@@ -15,7 +15,6 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
-import torch
 from tqdm import tqdm
 
 from oasis import video
@@ -30,6 +29,7 @@ from oasis.score.align.lag import SketchingFrames
 from oasis.score.align.policy import MATRICES, Matrix, Policy
 from oasis.score.decoded import CACHED_BYTES as CACHED_BYTES
 from oasis.score.decoded import DecodedClip, Rgb
+from oasis.score.devices import torch_threads
 from oasis.score.measures import Measure
 from oasis.score.metrics.groups import MeterGroup, make_meters
 from oasis.score.metrics.meter import Frame, NoScore, Result, Setting, Unavailable
@@ -68,7 +68,7 @@ def score_clip(job: ClipJob) -> ClipScores:
     """Compute all metrics of a clip. Errors are never raised; they become the `reason` of results without a value."""
     values: dict[str, Result] = {}
     # Whatever is wrong with one clip must not stop the others.
-    with _torch_threads(job.threads), _errors_as_results(job.measures, values), _aligned_clips(job) as clips:
+    with torch_threads(job.threads), _errors_as_results(job.measures, values), _aligned_clips(job) as clips:
         return clips.scores()
     return ClipScores(values=values)
 
@@ -80,22 +80,11 @@ def compared_frames(job: ClipJob) -> Iterator[tuple[Setting, Iterator[tuple[Fram
     Raises:
         UserError: If the alignment check fails, or there is nothing to compare with.
     """
-    with _torch_threads(job.threads), _aligned_clips(job) as clips:
+    with torch_threads(job.threads), _aligned_clips(job) as clips:
         clips.settle_by_all_frames()
         if clips.fit.seen is None:
             raise UserError("there is no ground truth for this clip")
         yield clips.setting(), clips.pairs()
-
-
-@contextlib.contextmanager
-def _torch_threads(count: int) -> Iterator[None]:
-    """Temporarily set torch's thread count, which determines the order of sums and therefore the last digits."""
-    before = torch.get_num_threads()
-    torch.set_num_threads(count)
-    try:
-        yield
-    finally:
-        torch.set_num_threads(before)
 
 
 @contextlib.contextmanager
@@ -334,7 +323,8 @@ class _AlignedClips:
         if measure.needs == "input":
             lq = self.clips["lq"]
             expected = self.sizes[1].frames
-            if lq.frames != expected and (frames := sum(1 for _ in lq())) != expected:
+            frames = expected if lq.frames == expected else sum(1 for _ in lq())  # a file may state a wrong number
+            if frames != expected:
                 raise UserError(f"the input has {frames} frames, but the ground truth has {expected}")
 
     def _make_meters(self, setting: Setting) -> tuple[list[MeterGroup], dict[str, Result]]:

@@ -13,7 +13,8 @@ import pandas as pd
 from oasis import files
 from oasis.errors import UserError
 from oasis.score import arrays, measures
-from oasis.score.calling import Metrics, choose_device, parse_metrics, undisturbed_torch
+from oasis.score.calling import Metrics, parse_metrics, undisturbed_torch
+from oasis.score.devices import choose_device
 from oasis.score.request import Mean, Plan, ScoreRequest
 from oasis.score.scoring import ScoredMethod, score_outputs
 

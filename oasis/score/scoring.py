@@ -5,7 +5,6 @@ what `oasis score` and `oasis.evaluate` need: default folders, protection of exi
 """
 
 import contextlib
-import itertools
 import sys
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
@@ -209,12 +208,11 @@ def _means(summary: bytes) -> set[tuple[bytes, ...]]:
 
 
 def _keep(folder: Path, contents: dict[Path, bytes]) -> None:
-    places = (folder / EARLIER / str(number) for number in itertools.count(1))
-    place = next(place for place in places if not place.exists())
-    with files.replacing_folder(place) as new:
+    backup = files.first_unused_path(folder / EARLIER, prefix="")
+    with files.replacing_folder(backup) as new:
         for path, content in contents.items():
             (new / (path.name if path.parent == folder else f"copy-{path.name}")).write_bytes(content)
-    _say(f"{folder}: the scores of a previous run were moved to {place}")
+    _say(f"{folder}: the scores of a previous run were moved to {backup}")
 
 
 def _say(line: str) -> None:

@@ -1,7 +1,6 @@
 """Result folders, which hold one run of one command; a new run moves the previous results aside."""
 
 import contextlib
-import itertools
 import json
 import warnings
 from collections.abc import Iterator
@@ -11,8 +10,6 @@ from typing import NamedTuple
 from oasis import files
 from oasis.errors import UserError
 
-REPLACED = "replaced-"
-"""Prefix of the subfolders that hold the results of previous runs."""
 _PAGE = ("index.html", "chapter.json")
 _DECIDED = ("routing.json", "dense_layers.json")
 """Files that `oasis route` writes next to heads.csv."""
@@ -80,24 +77,22 @@ def replacing_results(out: Path, command: str, *more_measured: str) -> Iterator[
         refuse_other_commands(out, command)  # another process may have written there in the meantime
         measured = (*_RESULTS[command].measured, *more_measured)
         if other := next((name for name in measured if _is_lost(out / name, folder / name)), None):
-            new = [entry.name for entry in folder.iterdir()]
-            kept = _set_aside(out, {*new, *_files_of_chapter(out), *_PAGE, *_DECIDED, *_top_names(measured)})
+            names = {*_files_of_chapter(out), *_PAGE, *_DECIDED}
+            names.update(entry.name for entry in folder.iterdir())
+            names.update(path.partition("/")[0] for path in measured)
+            backup = files.set_aside(out, [entry for entry in out.iterdir() if entry.name in names])
             warnings.warn(
-                f"{out} contained results of another run ({other} differs). They were moved to {kept}.", stacklevel=3
+                f"{out} contained results of another run ({other} differs). They were moved to {backup}.", stacklevel=3
             )
 
 
 def is_replaced(path: Path, out: Path) -> bool:
     """Return whether a path below `out` belongs to results that a later run has replaced."""
-    return any(part.startswith(REPLACED) for part in path.relative_to(out).parts)
+    return any(part.startswith(files.REPLACED) for part in path.relative_to(out).parts)
 
 
 def _is_lost(old: Path, new: Path) -> bool:
     return old.is_file() and not (new.is_file() and files.sha256(old) == files.sha256(new))
-
-
-def _top_names(paths: tuple[str, ...]) -> list[str]:
-    return [path.partition("/")[0] for path in paths]
 
 
 def _files_of_chapter(folder: Path) -> list[str]:
@@ -108,13 +103,3 @@ def _files_of_chapter(folder: Path) -> list[str]:
         return [*pictures, *(str(table["file"]) for table in chapter["tables"])]
     except (OSError, ValueError, KeyError, TypeError):
         return []
-
-
-def _set_aside(out: Path, names: set[str]) -> Path:
-    """Move the named entries into a new subfolder of `out`, and return the subfolder."""
-    kept = next(path for number in itertools.count(1) if not (path := out / f"{REPLACED}{number}").exists())
-    entries = [entry for entry in out.iterdir() if entry.name in names]
-    kept.mkdir()
-    for entry in entries:
-        entry.replace(kept / entry.name)
-    return kept

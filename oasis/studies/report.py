@@ -86,7 +86,7 @@ def write_study(report: Report) -> Path:
     path = report.out / "study.json"
     names = find_studies()
     if path.exists():
-        _refuse_other_study(path, settings)
+        runs.Store(report.out).check_settings(settings)  # compares with study.json
     else:
         _refuse_chapters_of_other_weights(report, names, settings["weights_sha256"])
     with runs.Store(report.work).opened(settings, __name__):
@@ -155,17 +155,6 @@ def _names_of_model(out: Path, records: Iterable[Mapping[str, Any]]) -> list[str
         about = json.loads((out / "study.json").read_text(encoding="utf-8"))
         return [about["name"], about["model"]]
     return [next((str(record["model"]) for record in records if "model" in record), "the model")]
-
-
-def _refuse_other_study(path: Path, settings: Mapping[str, Any]) -> None:
-    """Raise `UserError` if study.json has other settings; a different OASIS version is accepted."""
-    stored = json.loads(path.read_text(encoding="utf-8"))
-    for name in {**stored, **settings}:
-        if name != "oasis" and stored.get(name) != settings.get(name):
-            raise UserError(
-                f"{path}: {name} is {stored.get(name)!r} in the existing study, but {settings.get(name)!r} was "
-                "requested. Use the same settings, or pass another --out."
-            )
 
 
 def _refuse_chapters_of_other_weights(report: Report, names: Iterable[str], weights_sha256: str) -> None:

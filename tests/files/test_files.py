@@ -237,3 +237,13 @@ def test_a_disk_without_locks_is_written_with_a_warning(tmp_path, monkeypatch, c
     monkeypatch.setattr("fcntl.flock", lambda *_: (_ for _ in ()).throw(OSError(errno.EIO, "broken")))
     with pytest.raises(OSError, match="broken"), files.locked_folder(tmp_path):
         pass
+
+
+def test_results_are_set_aside_with_their_relative_paths(tmp_path) -> None:
+    table = tmp_path / "results" / "scores.csv"
+    table.parent.mkdir()
+    for number in (1, 2):
+        table.write_text(f"run {number}")
+        assert files.set_aside(tmp_path, [table, tmp_path / "missing"]) == tmp_path / f"replaced-{number}"
+    assert [path.read_text() for path in sorted(tmp_path.rglob("*.csv"))] == ["run 1", "run 2"]
+    assert (tmp_path / "replaced-1" / "results" / "scores.csv").is_file() and not table.exists()

@@ -130,11 +130,11 @@ def test_only_what_is_missing_is_made_again_and_another_study_is_refused(studied
     first, *others = studied.again()
     assert first.startswith("gallery: ") and (studied.report / "gallery" / CHAPTER_FILE).is_file()
     assert others == []
-    with raises_about("study.json seed 0 1"):
+    with raises_about(f"{studied.report} seed 0 1"):
         studied.again(seed=1)
     video.write_clip(tmp_path / "mine.mkv", moving(5, 24, 24), 25)
     for data in ("builtin-test", str(tmp_path / "mine.mkv")):
-        with raises_about("study.json data None"):
+        with raises_about(f"{studied.report} data None"):
             studied.again(data=data)
 
 

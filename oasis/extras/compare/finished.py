@@ -86,10 +86,11 @@ def _common_first_frame(film: Source, placed: Sequence[tuple[FinishedOutput, Pla
 def common_region(film: Source, placements: Sequence[Placement]) -> Region | None:
     """Return the region of the video that all outputs cover, or None if it is the whole frame."""
     whole = slice(0, film.height), slice(0, film.width)
-    rows, columns = (
-        slice(max(side.start for side in sides), min(side.stop for side in sides))
-        for sides in zip(whole, *(placement.covered(film) for placement in placements), strict=True)
-    )
+    rows, columns = whole
+    for placement in placements:
+        covered_rows, covered_columns = placement.covered(film)
+        rows = slice(max(rows.start, covered_rows.start), min(rows.stop, covered_rows.stop))
+        columns = slice(max(columns.start, covered_columns.start), min(columns.stop, covered_columns.stop))
     return None if (rows, columns) == whole else (rows, columns)
 
 

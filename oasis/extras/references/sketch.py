@@ -15,6 +15,7 @@ from jaxtyping import Float, Float32, Shaped
 from numpy import ndarray
 
 from oasis.errors import UserError
+from oasis.video.luma import BT601
 
 SCALES = 4
 """Sharpness is measured at full size, a half, a quarter and an eighth."""
@@ -24,7 +25,7 @@ PICTURES = 64
 """Maximum number of thumbnails per run."""
 FAINT = 0.1
 """Offset added before taking logarithms; smaller differences in grey levels are negligible."""
-_LUMA = np.array([0.299, 0.587, 0.114], np.float32)
+_LUMA = BT601.astype(np.float32)
 
 
 @dataclass(frozen=True, kw_only=True)

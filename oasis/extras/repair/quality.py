@@ -7,13 +7,13 @@ import numpy as np
 from jaxtyping import Float, Float32, UInt8
 from numpy import ndarray
 
-from oasis.video import pixels
+from oasis.video import luma, pixels
 
 MOST_COLUMNS = 640
 """Maximum width for measuring detail; wider frames are downscaled by an integer factor."""
 _THUMBNAIL_COLUMNS = 80  # columns of the small image
 _BLOCK = 16  # size of the blocks whose energies are compared within a frame
-LUMA_WEIGHTS = np.array([0.299, 0.587, 0.114], dtype=np.float32)
+LUMA_WEIGHTS = luma.BT601.astype(np.float32)
 _DIRECTIONS = ((0, 1), (1, 0), (1, 1), (1, -1))
 
 

@@ -6,6 +6,8 @@ import numpy as np
 from jaxtyping import Float
 from numpy import ndarray
 
+from oasis.video.luma import BT601, BT709
+
 SWAPPED = "red and blue swapped"
 _LEAST_CHANGE = 0.5  # mean squared change, in grey levels, below which a mistake cannot be detected
 _SHARE_OF_MISTAKE = (0.6, 1.4)  # regression coefficients that count as this mistake; 1 is an exact match
@@ -31,15 +33,16 @@ class ColourFit:
         return f"colours have gain {gains} and offset {offsets}{mistake}"
 
 
-def _rgb_to_ycbcr(red: float, blue: float) -> Float[ndarray, "3 3"]:
+def _rgb_to_ycbcr(weights: Float[ndarray, "3"]) -> Float[ndarray, "3 3"]:
     """Return the matrix from RGB to Y'CbCr for the luma weights of a standard (ITU-R BT.601-7, BT.709-6)."""
+    red, _, blue = weights
     luma = np.array([red, 1 - red - blue, blue])
     chroma_blue = (np.array([0, 0, 1]) - luma) / (2 * (1 - blue))
     chroma_red = (np.array([1, 0, 0]) - luma) / (2 * (1 - red))
     return np.stack([luma, chroma_blue, chroma_red])
 
 
-_BT601, _BT709 = _rgb_to_ycbcr(0.299, 0.114), _rgb_to_ycbcr(0.2126, 0.0722)
+_BT601, _BT709 = _rgb_to_ycbcr(BT601), _rgb_to_ycbcr(BT709)
 _CHANNEL_MISTAKES = {
     SWAPPED: np.eye(3)[::-1],
     "BT.601 decoded as BT.709": np.linalg.inv(_BT709) @ _BT601,

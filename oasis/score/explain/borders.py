@@ -10,6 +10,7 @@ import math
 import os
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field, replace
+from typing import Any
 
 import numpy as np
 from jaxtyping import Float32, Float64
@@ -24,6 +25,7 @@ from oasis.runs.user_code import describe_bug
 from oasis.score import clip
 from oasis.score.metrics import pixel
 from oasis.score.metrics.meter import Frame, Setting
+from oasis.score.metrics.psnr import psnr_from_mse
 from oasis.score.request import ClipJob, Plan
 from oasis.video import pixels
 
@@ -55,14 +57,15 @@ def try_clips(plan: Plan, workers: int, **changes: object) -> list[TriedClip]:
     os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")
     try:
         answers = dist.run_jobs(try_clip, jobs, workers=max(1, min(workers, len(jobs))))
-        tried = dict(tqdm(answers, desc="trying protocols", total=len(jobs), unit="clip", disable=None, leave=False))
+        progress = tqdm(answers, desc="trying protocols", total=len(jobs), unit="clip", disable=None, leave=False)
+        tried: dict[int, Any] = dict(progress)
     finally:
         if not stated:
             del os.environ["OPENBLAS_NUM_THREADS"]
-    return [
-        TriedClip(clip=job.clip, problem=str(answer)) if isinstance(answer, dist.LostJob) else answer
-        for job, answer in ((job, tried[number]) for number, job in enumerate(jobs))
-    ]
+    for index, answer in tried.items():
+        if isinstance(answer, dist.LostJob):
+            tried[index] = TriedClip(clip=jobs[index].clip, problem=str(answer))
+    return [tried[index] for index in range(len(jobs))]
 
 
 def try_clip(job: ClipJob) -> TriedClip:
@@ -114,8 +117,7 @@ def score_frame(output: Frame, reference: Frame) -> Scores:
         else:
             difference = np.subtract(view(output), view(reference), dtype=np.float32)
             squares = _means_inside(np.atleast_3d(difference * difference)).mean(axis=1)
-        with np.errstate(divide="ignore"):
-            found[name] = -10 * np.log10(squares / 255**2 + options.get("eps", 0))
+        found[name] = psnr_from_mse(squares / 255**2 + options.get("eps", 0), data_range=1)
     return found
 
 

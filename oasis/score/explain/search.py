@@ -18,6 +18,7 @@ from numpy import ndarray
 from oasis.score.explain.borders import BORDERS, TriedClip
 from oasis.score.explain.printed import Printed
 from oasis.score.measures import split_frames
+from oasis.score.metrics.psnr import pool_psnr
 
 PROTOCOLS = {
     "psnr": {
@@ -105,13 +106,14 @@ class Try:
     @property
     def measures(self) -> tuple[str, ...]:
         """Full names of the metrics, as `oasis score --metrics` takes them."""
+        return tuple(map(self._full_name, self.names))
+
+    def _full_name(self, name: str) -> str:
+        if name.endswith("@tecogan"):  # it fixes the border and the frames itself
+            return name
         crop = f"-crop{self.border}" if self.border else ""
-        return tuple(
-            name
-            if name.endswith("@tecogan")
-            else f"{name}{crop}{'-pooled' if self.mean == 'pooled' and name.startswith('psnr') else ''}{self.frames}"
-            for name in self.names
-        )
+        pooled = "-pooled" if self.mean == "pooled" and name.startswith("psnr") else ""
+        return f"{name}{crop}{pooled}{self.frames}"
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -266,9 +268,7 @@ def choose_frames(suffix: str, length: int) -> range | None:
 
 
 def _mean_of_frames(scores: Float64[ndarray, "frames borders"], pooled: bool) -> Float64[ndarray, "borders"]:
-    if not pooled:
-        return scores.mean(axis=0)
-    return -10 * np.log10((10 ** (-scores / 10)).mean(axis=0))
+    return pool_psnr(scores) if pooled else scores.mean(axis=0)
 
 
 def _cost_of_names(names: tuple[str, ...]) -> int:

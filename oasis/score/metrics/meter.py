@@ -24,11 +24,8 @@ from oasis.errors import UserError
 from oasis.files.tables import Status
 from oasis.runs.precision import disable_tf32, exact_float32
 from oasis.score.measures import split_name
-from oasis.video import pixels
+from oasis.video import luma, pixels
 
-FULL_RANGE_LUMA = np.array([0.299, 0.587, 0.114])
-LIMITED_RANGE_LUMA = np.array([65.481, 128.553, 24.966]) / 255
-"""BT.601's weights of R, G and B for luma of full and of limited range; the latter has an offset of 16."""
 TrueFlow = Callable[[int], tuple[NDArray[np.float32], NDArray[np.bool_]]]
 
 
@@ -52,12 +49,12 @@ class Frame:
     @cached_property
     def y(self) -> Float32[ndarray, "h w"]:
         """Luma of BT.601 in limited range, 16..235, not rounded, as MATLAB's rgb2ycbcr and BasicSR compute it."""
-        return self.rgb.astype(np.float32) @ LIMITED_RANGE_LUMA.astype(np.float32) + 16
+        return self.rgb.astype(np.float32) @ luma.BT601_LIMITED.astype(np.float32) + 16
 
     @cached_property
     def y_full(self) -> Float32[ndarray, "h w"]:
         """Luma of BT.601 in full range, 0..255, not rounded: what pyiqa calls Y."""
-        return self.rgb.astype(np.float32) @ FULL_RANGE_LUMA.astype(np.float32)
+        return self.rgb.astype(np.float32) @ luma.BT601.astype(np.float32)
 
     @cached_property
     def grey(self) -> UInt8[ndarray, "h w"]:

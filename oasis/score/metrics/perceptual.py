@@ -32,6 +32,7 @@ from oasis.score.metrics.loading import (
     without_trunk_downloads,
 )
 from oasis.score.metrics.meter import Frame, Framewise, Setting, known, measure_clip, scored_region
+from oasis.video.luma import BT601_LIMITED
 from oasis.video.source import frame_arrays
 
 COMPARED_FRAMES = 4
@@ -198,9 +199,8 @@ def _load_niqe_basicsr(path: Path) -> Score:
 
     def niqe(frame: Frame, _: Frame | None) -> float:
         # In BasicSR's precision, which decides how halves are rounded; a single pixel changes NIQE by 1e-4.
-        luma = ((frame.rgb.astype(np.float32) / 255) @ np.array([65.481, 128.553, 24.966]) + 16).astype(
-            np.float32
-        ) / 255
+        levels = (frame.rgb.astype(np.float32) / 255) @ (255 * BT601_LIMITED) + 16
+        luma = levels.astype(np.float32) / 255
         grey = rearrange(torch.from_numpy(luma), "h w -> 1 1 h w")
         return float(calculate_niqe(grey, mu_pris_param=mean, cov_pris_param=covariance))
 

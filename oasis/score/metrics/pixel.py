@@ -1,6 +1,5 @@
 """PSNR, SSIM and MS-SSIM of a clip under the protocols of `oasis.score.measures`: means over frames."""
 
-import math
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from operator import attrgetter
@@ -16,18 +15,10 @@ from torch import Tensor
 
 from oasis.errors import UserError
 from oasis.score.measures import split_name
-from oasis.score.metrics.meter import (
-    FULL_RANGE_LUMA,
-    LIMITED_RANGE_LUMA,
-    Frame,
-    Framewise,
-    NoScore,
-    Result,
-    Setting,
-    known,
-    scored_region,
-)
+from oasis.score.metrics.meter import Frame, Framewise, NoScore, Result, Setting, known, scored_region
+from oasis.score.metrics.psnr import pool_psnr, psnr_from_mse
 from oasis.video import pixels
+from oasis.video.luma import BT601, BT601_LIMITED
 
 DOVE_LUMA = np.array([0.257, 0.504, 0.098])
 """Weights of R, G and B in DOVE's rgb_to_y (zhengchen1999/DOVE@ad649cc)."""
@@ -35,9 +26,8 @@ GAUSSIAN_WINDOW = pixels.gaussian_weights(1.5, reach=5)
 FLAT_WINDOW = np.full(7, 1 / 7)
 SCALE_WEIGHTS = (0.0448, 0.2856, 0.3001, 0.2363, 0.1333)
 """Weights of MS-SSIM's scales, finest first (Wang et al. 2003)."""
-_STRIPE_ROWS = (
-    64  # rows at a time: they fit into the cache, and the 10 rows that neighbouring stripes share matter little
-)
+_MAX_POOLED_PSNR = 60.0
+_STRIPE_ROWS = 64  # a stripe fits into the cache, and the 10 rows that neighbouring stripes share matter little
 
 
 class Pixels(Framewise):
@@ -48,15 +38,11 @@ class Pixels(Framewise):
 
     def result(self) -> dict[str, Result]:
         """Return the means; of metrics with `-pooled` the PSNR of the mean squared error."""
-        return {
-            name: replace(result, value=pooled_psnr(result.series)) if split_name(name).pooled else result
-            for name, result in super().result().items()
-        }
-
-
-def pooled_psnr(values: Sequence[float]) -> float:
-    """Return the PSNR of the mean squared error of frames, from the PSNR of each; at most 60 dB, for equal clips."""
-    return -10 * math.log10(max(float(np.mean(10 ** (-np.asarray(values) / 10))), 1e-6))
+        results = super().result()
+        for name, result in results.items():
+            if split_name(name).pooled:
+                results[name] = replace(result, value=pool_psnr(result.series, max_psnr=_MAX_POOLED_PSNR))
+        return results
 
 
 def make(names: Sequence[str], setting: Setting) -> Pixels:
@@ -90,8 +76,7 @@ def psnr(
     if weights is not None:
         difference = difference @ weights  # luma is linear; in float64, because differences in luma can be tiny
     squares = np.square(difference, out=difference)  # not np.vdot, whose sum depends on the number of BLAS threads
-    error = float(squares.sum()) / squares.size / 255**2 + eps
-    return -10 * math.log10(error) if error else math.inf
+    return psnr_from_mse(float(squares.sum()) / squares.size / 255**2 + eps, data_range=1)
 
 
 def ssim(output: Shaped[ndarray, "h w *c"], reference: Shaped[ndarray, "h w *c"], **options: Any) -> float:
@@ -193,15 +178,13 @@ def _y_rounded(frame: Frame) -> UInt8[ndarray, "h w"]:
 
     In integers, because it is a multiple of 1/255000 and often ends in .5.
     """
-    parts = frame.rgb @ np.array([65481, 128553, 24966], dtype=np.int32)
+    parts = frame.rgb @ np.rint(255000 * BT601_LIMITED).astype(np.int32)
     return ((parts + (16 * 255000 + 127500)) // 255000).astype(np.uint8)
 
 
 def _y_pyiqa(frame: Frame) -> UInt8[ndarray, "h w"]:
     """Return full-range luma, rounded, with the float32 operations of pyiqa, which decide how halves are rounded."""
-    r, g, b = (
-        frame.rgb[..., channel].astype(np.float32) / 255 * np.float32(FULL_RANGE_LUMA[channel]) for channel in range(3)
-    )
+    r, g, b = (frame.rgb[..., channel].astype(np.float32) / 255 * np.float32(BT601[channel]) for channel in range(3))
     return np.rint((r + g + b) * 255).astype(np.uint8)
 
 
@@ -231,16 +214,16 @@ class Protocol(NamedTuple):
 _rgb, _y, _grey = attrgetter("rgb"), attrgetter("y"), attrgetter("grey")
 PROTOCOLS = {
     "psnr@rgb": Protocol(_rgb, psnr),
-    "psnr@y": Protocol(_rgb, psnr, {"weights": LIMITED_RANGE_LUMA}),
+    "psnr@y": Protocol(_rgb, psnr, {"weights": BT601_LIMITED}),
     "psnr@y-rounded": Protocol(_y_rounded, psnr),
-    "psnr@y-full": Protocol(_rgb, psnr, {"weights": FULL_RANGE_LUMA}),
-    "psnr@y-bgr": Protocol(_rgb, psnr, {"weights": LIMITED_RANGE_LUMA[::-1]}),
+    "psnr@y-full": Protocol(_rgb, psnr, {"weights": BT601}),
+    "psnr@y-bgr": Protocol(_rgb, psnr, {"weights": BT601_LIMITED[::-1]}),
     "psnr@grey": Protocol(_grey, psnr),
     "psnr@pyiqa": Protocol(_rgb, psnr, {"eps": 1e-8}),
-    "psnr@pyiqa-y": Protocol(_rgb, psnr, {"weights": FULL_RANGE_LUMA, "eps": 1e-8}),
+    "psnr@pyiqa-y": Protocol(_rgb, psnr, {"weights": BT601, "eps": 1e-8}),
     "psnr@dove-y": Protocol(_rgb, psnr, {"weights": DOVE_LUMA, "eps": 1e-8}),
     "psnr@vsreval": Protocol(attrgetter("stored.rgb"), psnr, {"eps": 1e-8}),
-    "psnr@tecogan": Protocol(_rgb, psnr, {"weights": LIMITED_RANGE_LUMA}),
+    "psnr@tecogan": Protocol(_rgb, psnr, {"weights": BT601_LIMITED}),
     "ssim@rgb": Protocol(_rgb, ssim),
     "ssim@y": Protocol(_y, ssim),
     "ssim@y-bgr": Protocol(lambda frame: Frame(frame.rgb[..., ::-1]).y, ssim),
@@ -259,7 +242,7 @@ PROTOCOLS = {
 
 def luma(frames: UInt8[Tensor, "t 3 h w"]) -> Float[Tensor, "t h w"]:
     """Return Y of BT.601 in limited range, 16..235, as MATLAB's rgb2ycbcr and BasicSR compute it."""
-    weights = torch.tensor([65.481, 128.553, 24.966], dtype=torch.float64, device=frames.device)
+    weights = torch.tensor(255 * BT601_LIMITED, dtype=torch.float64, device=frames.device)
     return 16 + torch.einsum("tchw,c->thw", frames.double() / 255, weights)
 
 
@@ -267,5 +250,5 @@ def psnr_y(frames: UInt8[Tensor, "t 3 h w"], reference: UInt8[Tensor, "t 3 h w"]
     """Return the mean over frames of the PSNR of limited-range luma in dB, against a peak of 255."""
     if frames.shape != reference.shape:
         raise UserError(f"clips of shapes {tuple(frames.shape)} and {tuple(reference.shape)} cannot be compared")
-    error = (luma(frames) - luma(reference)).square().mean(dim=(1, 2))
-    return float((10 * torch.log10(255**2 / error)).mean())
+    mse = (luma(frames) - luma(reference)).square().mean(dim=(1, 2))
+    return float(psnr_from_mse(mse.numpy(force=True), data_range=255).mean())

@@ -13,7 +13,7 @@ from numpy import ndarray
 
 from oasis.errors import UserError
 from oasis.score.metrics.meter import Frame, Result, Setting, known
-from oasis.video import ffmpeg
+from oasis.video import ffmpeg, luma
 
 MODEL = "vmaf_v0.6.1"
 NAME = "vmaf@v0.6.1"
@@ -21,7 +21,7 @@ NAME = "vmaf@v0.6.1"
 
 def luma_bt709(frame: Frame) -> UInt8[ndarray, "h w"]:
     """Return luma of BT.709 in limited range, 16..235, rounded: the plane that VMAF's model was trained on."""
-    return (16.5 + frame.rgb @ (np.array([0.2126, 0.7152, 0.0722]) * 219 / 255)).astype(np.uint8)
+    return (16.5 + frame.rgb @ (luma.BT709 * 219 / 255)).astype(np.uint8)
 
 
 class Vmaf:
