@@ -56,6 +56,10 @@ MODULES = {
     "peers.dove": "upscale.dove",
     "pixels": "video.pixels",
     "records": "files.records",
+    "redundancy.int8": "networks.reduced.dynamic_int8",
+    "redundancy.layers": "networks.reduced.layers",
+    "redundancy.recipe": "networks.reduced.recipe",
+    "redundancy.wrappers": "networks.reduced.wrappers",
     "references": "extras.references",
     "repair": "extras.repair",
     "runs.earlier": "compat",
@@ -103,6 +107,7 @@ NAMES = {
     "heads": _SUBJECTS,
     "heads.adapters": _SUBJECTS,
     "model.sequence_parallel": {"spread": "share_tokens_over_processes"},
+    "redundancy.axes.blocks": {"Skip": "networks.reduced.stand_ins:Skip"},  # pickled models name it
     "report.chapters": {"tell": "write_chapter"},
     "upscale": {"starts": "tile_starts"},
     "video": {

@@ -18,10 +18,12 @@ from scipy.stats import spearmanr
 from oasis import files
 from oasis.model.oasis import Oasis
 from oasis.networks import loader
+from oasis.networks.inference import run
+from oasis.networks.reduced.steps import Step
 from oasis.redundancy.axes.heads import Heads
-from oasis.redundancy.axis import Cut, Step, merge_cuts
+from oasis.redundancy.axis import Cut, merge_cuts
 from oasis.redundancy.execution import Judge, build
-from oasis.redundancy.network import Network, run
+from oasis.redundancy.network import Network
 from oasis.redundancy.options import Options
 from oasis.redundancy.planning import ablate, plan_axes, rank_by_gradients
 from oasis.redundancy.samples import Cropping, Sample, load_samples

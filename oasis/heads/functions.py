@@ -6,7 +6,7 @@ intercepts both.
 
 import functools
 import sys
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from types import FunctionType
 from typing import Any, NamedTuple, Protocol
 
@@ -18,6 +18,7 @@ from oasis.errors import UserError
 from oasis.heads.axes import Axes, ByTensor, Step
 from oasis.heads.parts import Axis
 from oasis.heads.sequences import is_other_input
+from oasis.networks.inference import tensors_in
 
 OTHER_KERNELS = (
     "flash_attn.flash_attn_interface",
@@ -99,9 +100,9 @@ class Mode(TorchFunctionMode):
         output = function(*args, **named) if handler is None else handler(self, function, *args, **named)
         if handler is Mode.project_and_attend:
             return output  # its inner calls were already tracked
-        given = list(tensors_in([*args, *(value for name, value in named.items() if name != "out")]))
+        given = tensors_in([*args, *(value for name, value in named.items() if name != "out")])
         changed = [args[0] if output is None and args else output]  # an assignment returns nothing
-        made = list(tensors_in(changed))
+        made = tensors_in(changed)
         for known, attended in ((self.watcher.from_clip, False), (self.watcher.from_layer, self.attended)):
             descends = attended or any(tensor in known for tensor in given)
             for tensor in made:
@@ -152,7 +153,7 @@ class Mode(TorchFunctionMode):
     def multiply(self, function: Callable[..., Tensor], *args: Any, **named: Any) -> Tensor:
         """Report the attention that a matrix product completes, or else remember the product's factors."""
         call = functools.partial(function, *args, **named)
-        factors = list(tensors_in([*args, *(value for name, value in named.items() if name in OPERANDS)]))[-2:]
+        factors = tensors_in([*args, *(value for name, value in named.items() if name in OPERANDS)])[-2:]
         products = _products_of_einsum(*args) if function.__name__ == "einsum" else _products(*factors)
         if self.softmax is not None:
             query, key, origin, scores = self.softmax
@@ -208,15 +209,6 @@ HANDLERS: Mapping[str, Callable[..., Any]] = {
 def _in_signature_order(named: Mapping[str, Any]) -> Mapping[str, Any]:
     """Return keyword arguments with the operands first, in the order in which they would be passed by position."""
     return {**{name: named[name] for name in OPERANDS if name in named}, **named} if len(named) > 1 else named
-
-
-def tensors_in(values: Iterable[Any]) -> Iterator[Tensor]:
-    """Yield tensors, and those in lists and tuples."""
-    for value in values:
-        if isinstance(value, Tensor):
-            yield value
-        elif isinstance(value, list | tuple):
-            yield from (each for each in value if isinstance(each, Tensor))
 
 
 class Product(NamedTuple):

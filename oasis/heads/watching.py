@@ -22,11 +22,12 @@ from oasis.errors import UserError
 from oasis.heads.axes import Axes, ByTensor
 from oasis.heads.calls import AttentionCall, Contents, Observer, Together, Tokens
 from oasis.heads.counting import Clock, LayerNumbers
-from oasis.heads.functions import Mode, Origin, tensors_in
+from oasis.heads.functions import Mode, Origin
 from oasis.heads.grids import GridFinder
 from oasis.heads.hooks import HOOK_LIMITS, PROCESSORS, Entrances, owner_of
 from oasis.heads.hooks import unwrap as unwrap
 from oasis.heads.layouts import SLICES, Facts, by_head, heads_of, join_parts
+from oasis.networks.inference import tensors_in
 
 NUMBERED_BY_NAME = ("WanTransformer3DModel", "WanVACETransformer3DModel", "CogVideoXTransformer3DModel")
 """Classes of diffusers whose layers have the order of their names, as in stored tables; VACE runs them in another."""
@@ -215,7 +216,7 @@ class Watcher:
         if not unseen:
             return
         with torch._C.DisableTorchFunction():
-            inputs = list(tensors_in(arguments))
+            inputs = tensors_in(arguments)
             for tensor in unseen:
                 same_shape = (each for each in inputs if each.shape == tensor.shape)
                 source = next(same_shape, inputs[0] if inputs else None)
@@ -429,6 +430,6 @@ def _lines_of_code() -> tuple[tuple[types.CodeType, int], ...]:
 def _first_tensors(arguments: Mapping[str, Any]) -> list[Tensor]:
     """Return the tensors of the first argument that has any: the clip, or a list of clips."""
     for argument in arguments.values():
-        if tensors := list(tensors_in([argument])):
+        if tensors := tensors_in([argument]):
             return tensors
     return []

@@ -27,7 +27,8 @@ class PublishedNetwork(nn.Module):
         self.name = name
         self.scale = scale
         self.network = network
-        self.register_buffer("place", torch.zeros(()), persistent=False)  # bicubic has no weights that are somewhere
+        # Tracks the device and dtype, also of networks without parameters. Pickled models have it under this name.
+        self.register_buffer("place", torch.zeros(()), persistent=False)
 
     @property
     def device(self) -> torch.device:

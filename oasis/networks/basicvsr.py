@@ -14,7 +14,7 @@ from jaxtyping import Float
 from torch import Tensor, nn
 
 from oasis.networks.base import SCALE, Recurrent, conv3x3
-from oasis.score.metrics.warping import sample_along_flow
+from oasis.video.warp import sample_along_flow
 
 WIDTH = 64
 BLOCKS = 30

@@ -18,6 +18,7 @@ from oasis.networks.custom import CustomNetwork, FunctionModule
 from oasis.networks.spec import LAYOUTS, RANGES, Convention, format_layout
 from oasis.networks.state import seeded
 from oasis.runs.user_code import describe_error
+from oasis.score.metrics.psnr import psnr_from_mse
 
 _LAYOUTS = ("tchw", "btchw", "bcthw", "bchw")
 _LENGTHS = (2, 5, 7, 3, 4, 1, 6, 8, 9, 16, 17, 25, 33)  # 3 can be mistaken for the channels, and 1 for a window
@@ -48,7 +49,7 @@ class Fit:
         output = output.flip(1) if convention.channels == "bgr" else output
         difference = F.avg_pool2d(output, convention.scale or 1) - inputs
         error = float((difference - centred * difference.mean(dim=(2, 3), keepdim=True)).square().mean())
-        return -10 * math.log10(max(error, 1e-10)) if math.isfinite(error) else -math.inf
+        return psnr_from_mse(error, data_range=1, max_psnr=100.0) if math.isfinite(error) else -math.inf
 
     def best_fidelity(self) -> float:
         """Return the `fidelity` in the output range that suits best."""

@@ -20,6 +20,7 @@ from torch.nn.modules import module as module_hooks
 from torch.utils._python_dispatch import TorchDispatchMode
 from torch.utils.flop_counter import conv_flop_count, flop_registry
 
+from oasis.networks.inference import tensors_in
 from oasis.profiling.parameters import ParameterUse
 
 _DATA_MOVEMENT = frozenset(
@@ -190,17 +191,6 @@ class FlopCounter(TorchDispatchMode):
 def is_external(module: nn.Module) -> bool:
     """Return whether a module computes outside PyTorch, and declares its cost."""
     return hasattr(type(module), "external_cost")
-
-
-def tensors_in(values: Sequence[Any]) -> list[Tensor]:
-    """Return the tensors among the arguments or results of an operator, including those in lists."""
-    found: list[Tensor] = []
-    for value in values:
-        if isinstance(value, Tensor):
-            found.append(value)
-        elif isinstance(value, list | tuple):
-            found += [each for each in value if isinstance(each, Tensor)]
-    return found
 
 
 @functools.cache

@@ -10,10 +10,10 @@ from collections.abc import Sequence
 import torch
 from torch import Tensor, nn
 
+from oasis.networks.reduced.wrappers import CAST_FROM
+
 Sources = frozenset[int]
 """The `id` of every parameter from which a tensor was computed."""
-CAST_FROM = "cast_from"
-"""The attribute by which a cached copy of a parameter, in another dtype, refers to that parameter."""
 
 
 class ParameterUse:

@@ -19,7 +19,8 @@ from torch.overrides import TorchFunctionMode
 from torch.utils._pytree import tree_map_only
 
 from oasis.networks.custom import FunctionModule
-from oasis.profiling.flops import FlopCount, FlopCounter, tensors_in
+from oasis.networks.inference import tensors_in
+from oasis.profiling.flops import FlopCount, FlopCounter
 
 Answers: TypeAlias = dict[tuple[str, int], bool | float | None]
 """The scalar that each line of code read from a tensor in a trial; None where one value cannot stand for all."""

@@ -16,14 +16,15 @@ from oasis import runs
 from oasis.deploy.dispatch import remove_graphs
 from oasis.errors import UserError
 from oasis.model.oasis import Oasis
+from oasis.networks.inference import is_frame_wise
 from oasis.networks.loader import LoadedModel
+from oasis.networks.reduced.folding import find_folds
 from oasis.redundancy import quality, temporal
 from oasis.redundancy.axis import Plan, Variant
 from oasis.redundancy.breakdown import cost_by_part
 from oasis.redundancy.execution import Job, Judge, Result, run_job
-from oasis.redundancy.folding import find_folds
 from oasis.redundancy.gradients import OUT_OF_MEMORY
-from oasis.redundancy.network import Network, is_frame_wise
+from oasis.redundancy.network import Network
 from oasis.redundancy.options import MIN_SIDE, Options, Workload
 from oasis.redundancy.planning import plan_axes
 from oasis.redundancy.preparation import prepare, use_default_dtype

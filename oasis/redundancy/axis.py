@@ -11,6 +11,7 @@ from typing import Any, ClassVar, Literal
 import numpy as np
 from torch import nn
 
+from oasis.networks.reduced.steps import Step
 from oasis.redundancy.gradients import Effects
 from oasis.redundancy.network import Network
 
@@ -28,15 +29,6 @@ IMPORTANCE, RANDOM = "importance", "random"
 
 class NotApplicable(Exception):
     """An axis cannot be analysed for this model; the message says why."""
-
-
-@dataclass(frozen=True)
-class Step:
-    """One change to a model, as plain data: `units` maps module names to indices, and `settings` holds the rest."""
-
-    axis: str
-    units: Mapping[str, Sequence[int]] = field(default_factory=dict)
-    settings: Mapping[str, Any] = field(default_factory=dict)
 
 
 @dataclass(frozen=True)
@@ -137,8 +129,8 @@ class Axis(ABC):
 
     @staticmethod
     @abstractmethod
-    def build(model: nn.Module, step: Step, calibrated: Network | None) -> nn.Module:
-        """Apply a step to a copy of the model, and return the result. Weights are refitted if `calibrated` is given."""
+    def build(model: nn.Module, step: Step, network: Network) -> nn.Module:
+        """Apply a step to a copy of the model, and return the result. `network` is the original, for refitting."""
 
     def unit(self, module: str, unit: int, importance: float, flops: float) -> dict[str, Any]:
         """Return a row of importance.csv."""

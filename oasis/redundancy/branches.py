@@ -16,19 +16,20 @@ import torch
 from torch import Tensor, nn
 
 from oasis.errors import UserError
-from oasis.redundancy import layers
-from oasis.redundancy.dataflow import ADDED, CONCATENATED, Call, Path, Usage, returned_values, trace_usage
-from oasis.redundancy.network import Network, root_of, run
-from oasis.redundancy.refit import InputStatistics
-from oasis.redundancy.stand_ins import (
+from oasis.networks.inference import root_of, run
+from oasis.networks.reduced import layers
+from oasis.networks.reduced.stand_ins import (
     Description,
     Output,
     StandIn,
     is_inside,
-    make_stand_in,
+    make_stand_ins,
     outermost,
     replace_modules,
 )
+from oasis.redundancy.dataflow import ADDED, CONCATENATED, Call, Path, Usage, returned_values, trace_usage
+from oasis.redundancy.network import Network
+from oasis.redundancy.refit import InputStatistics
 from oasis.runs.precision import exact_float32
 
 _WHOLE_BLOCK = 0.95
@@ -219,8 +220,8 @@ def _verified(network: Network, removable: Mapping[str, Removable]) -> dict[str,
 
     def runs_without(names: Sequence[str]) -> bool:
         model = network.copy()
-        modules = {name: root_of(model).get_submodule(name) for name in names}
-        replace_modules(root_of(model), {n: make_stand_in(removable[n].description, modules[n]) for n in names})
+        descriptions = {name: removable[name].description for name in names}
+        replace_modules(root_of(model), make_stand_ins(root_of(model), descriptions))
         try:
             run(model, network.probes[-1])
         except (AttributeError, TypeError, RuntimeError, LookupError, ValueError, AssertionError, UserError):

@@ -10,12 +10,14 @@ from typing import Any
 import pandas as pd
 import torch
 
-from oasis.redundancy import layers
+from oasis.networks.inference import run
+from oasis.networks.reduced import layers
+from oasis.networks.reduced.stand_ins import is_inside, outermost
+from oasis.networks.reduced.steps import Step
 from oasis.redundancy.axes.blocks import BRANCH
-from oasis.redundancy.axis import Step, Variant
+from oasis.redundancy.axis import Variant
 from oasis.redundancy.findings import strongest_within_tolerance
-from oasis.redundancy.network import Network, run
-from oasis.redundancy.stand_ins import is_inside, outermost
+from oasis.redundancy.network import Network
 
 MAX_PARTS = 10
 MAX_SHARE = 0.3

@@ -21,8 +21,8 @@ from torch import Tensor, nn
 from torch.overrides import TorchFunctionMode
 from torch.utils.weak import WeakIdKeyDictionary
 
-from oasis.profiling.flops import tensors_in
-from oasis.redundancy.layers import channel_dim, is_dense, is_group_norm, is_per_channel, widths
+from oasis.networks.inference import tensors_in
+from oasis.networks.reduced.layers import channel_dim, is_dense, is_group_norm, is_per_channel, widths
 
 Side = Literal["in", "out"]
 _PINNED = 0

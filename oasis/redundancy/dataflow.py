@@ -16,8 +16,8 @@ from torch import Tensor, nn
 from torch.overrides import TorchFunctionMode
 from torch.utils.weak import WeakIdKeyDictionary
 
-from oasis.profiling.flops import tensors_in
-from oasis.redundancy import layers
+from oasis.networks.inference import tensors_in
+from oasis.networks.reduced import layers
 
 Path = tuple[int | str, ...]
 """The position or keyword of an argument, followed by indices if it is a list."""

@@ -6,9 +6,10 @@ import torch
 from torch import Tensor, nn
 from tqdm import tqdm
 
+from oasis.networks.inference import run
 from oasis.networks.state import seeded
 from oasis.redundancy.gradients import NoGradient
-from oasis.redundancy.network import Network, run
+from oasis.redundancy.network import Network
 
 LEARNING_RATE = 2e-3
 """As a share of each tensor's root mean square, because published networks scale their layers very differently."""

@@ -1,6 +1,5 @@
 """Measure how much restricting heads, or another change to a model, changes its output on one clip."""
 
-import math
 from typing import Any
 
 from jaxtyping import Float, UInt8
@@ -9,6 +8,7 @@ from torch import Tensor
 from oasis.heads import Dense
 from oasis.heads.description import Changes
 from oasis.redundancy.quality import lpips, psnr_y
+from oasis.score.metrics.psnr import psnr_from_mse
 
 
 class EffectMeter:
@@ -40,7 +40,7 @@ class EffectMeter:
             "latent_mse": latent_mse,
             "latent_mse_rel": latent_mse / self.variance,
             "pixel_mse": pixel_mse,
-            "psnr_to_dense": -10 * math.log10(pixel_mse) if pixel_mse else math.inf,
+            "psnr_to_dense": psnr_from_mse(pixel_mse, data_range=1),
             "psnr_y": self._psnr_y(clip),
         }
 

@@ -12,15 +12,16 @@ from torch import Tensor, nn
 from oasis.deploy.deployment import Deployment
 from oasis.deploy.quantization import Int8Parameters
 from oasis.networks import loader
+from oasis.networks.inference import run
+from oasis.networks.reduced.steps import is_static_int8
 from oasis.networks.state import seeded
 from oasis.profiling.flops import count_flops
 from oasis.redundancy import quality, static_int8
 from oasis.redundancy.axes import apply_steps
-from oasis.redundancy.axes.precision import is_static_int8
 from oasis.redundancy.axes.regions import Composite
 from oasis.redundancy.axis import Variant
 from oasis.redundancy.gradients import OUT_OF_MEMORY
-from oasis.redundancy.network import Network, run
+from oasis.redundancy.network import Network
 from oasis.redundancy.options import Options
 from oasis.redundancy.preparation import prepare, use_default_dtype
 from oasis.redundancy.samples import Sample

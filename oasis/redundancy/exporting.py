@@ -13,19 +13,19 @@ import torch.nn.functional as F
 from jaxtyping import Float
 from torch import Tensor, nn
 
-from oasis.deploy.deployment import OPENVINO, Deployment, Graph
+from oasis.deploy.deployment import OPENVINO, Deployment
 from oasis.deploy.export import ExportError, agrees, check_graph, export_graph
 from oasis.deploy.parts import Part, export_parts, find_parts
-from oasis.deploy.runtime import Session
 from oasis.errors import UserError
 from oasis.model.spandrel import SpandrelNetwork
 from oasis.networks.base import SingleImage
 from oasis.networks.custom import CustomNetwork
+from oasis.networks.inference import root_of, run
+from oasis.networks.reduced.graphs import frame_graph, part_graph
 from oasis.networks.state import seeded
 from oasis.profiling.flops import is_external
-from oasis.redundancy.network import Network, root_of, run
+from oasis.redundancy.network import Network
 
-MODEL_FILE, FLOAT_FILE, PARTS_FOLDER = "model.onnx", "model-float.onnx", "parts"
 PROBES = ((3, 37, 45), (2, 70, 35), (2, 32, 96))
 """Frames, height and width. The first is traced, and is odd so that a model's own padding becomes part of the graph.
 
@@ -136,27 +136,6 @@ def check_destination(path: Path) -> None:
         raise UserError(f"cannot export to {path}; name a file that ends in .onnx")
     if path.exists() and _PROPERTY.encode() not in path.read_bytes()[-4096:]:  # properties end the file
         raise UserError(f"{path} exists and was not exported by OASIS; name another file")
-
-
-def frame_graph(model: nn.Module, content: bytes) -> Graph:
-    """Return `export_frame`'s file as what stands in for the model's computation of a frame."""
-    if isinstance(model, SingleImage):
-        return Graph(MODEL_FILE, content, "network", "forward", functools.partial(_run_on_image, model.white))
-    return Graph(MODEL_FILE, content, "", "_restore", _run_on_window)
-
-
-def part_graph(model: nn.Module, part: Part, content: bytes) -> Graph:
-    """Return the file of a part as what stands in for its method."""
-    prefix = next(name for name, module in model.named_modules() if module is root_of(model))
-    return Graph(f"{PARTS_FOLDER}/{part.name}.onnx", content, f"{prefix}.{part.module}".strip("."), part.method, part)
-
-
-def _run_on_image(white: float, session: Session, args: Sequence[Any], _: Any) -> Tensor | None:
-    return session(args[0] / white)[0].mul_(white) if len(args) == 1 and len(args[0]) == 1 else None
-
-
-def _run_on_window(session: Session, args: Sequence[Any], _: Any) -> Tensor:
-    return session(args[0].flatten(0, 1)[None])[0]
 
 
 def _frame_call(network: Network, model: nn.Module, size: tuple[int, int, int]) -> tuple[list[Tensor], list[Tensor]]:

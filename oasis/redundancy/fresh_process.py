@@ -13,7 +13,7 @@ from torch import nn
 
 import oasis
 from oasis import video
-from oasis.redundancy.network import run
+from oasis.networks.inference import run
 from oasis.redundancy.samples import Frames, Sample
 from oasis.runs.precision import exact_float32
 from oasis.runs.user_code import describe_error

@@ -4,7 +4,6 @@ import fnmatch
 import functools
 from collections.abc import Sequence
 
-import torch
 import torch.nn.functional as F
 from jaxtyping import Float
 from torch import Tensor, nn
@@ -13,10 +12,8 @@ from oasis.data.clips import hash_pixels
 from oasis.deploy.deployment import CHANNELS_LAST, EAGER, Deployment
 from oasis.deploy.export import agrees
 from oasis.errors import UserError
-from oasis.model.spandrel import SpandrelNetwork
-from oasis.networks.base import PublishedNetwork, SingleImage
-from oasis.networks.custom import CustomNetwork
-from oasis.networks.state import copy_module, seeded
+from oasis.networks.inference import is_frame_wise, root_of, run
+from oasis.networks.state import copy_module
 from oasis.profiling.flops import FlopCount, count_flops
 from oasis.redundancy.gradients import OUT_OF_MEMORY
 from oasis.redundancy.options import Options
@@ -26,27 +23,6 @@ from oasis.redundancy.samples import Sample
 _TRACE_SIDE = 32
 _LARGE_PROBE = (67, 99)
 """Height and width of the second input for tracing. Odd sides show how a model rounds when it downsamples."""
-
-
-def root_of(model: nn.Module) -> nn.Module:
-    """Return the user's module inside the loader's wrappers; unit names are relative to it."""
-    while isinstance(model, PublishedNetwork | SpandrelNetwork):
-        model = model.network
-    return model
-
-
-def is_frame_wise(model: nn.Module) -> bool:
-    """Return whether a model is known to see one frame at a time."""
-    if isinstance(model, CustomNetwork):
-        convention = model.convention
-        return not (convention.takes_clips or convention.window or convention.stateful)
-    return isinstance(model, SingleImage)
-
-
-def run(model: nn.Module, lq: Float[Tensor, "1 3 t h w"]) -> Float[Tensor, "1 3 t y x"]:
-    """Run a model without gradients; one that draws noise gets the same noise every time."""
-    with torch.no_grad(), seeded():
-        return model(lq).float()
 
 
 def is_lossless(model: nn.Module, deployment: Deployment, lq: Float[Tensor, "1 3 t h w"]) -> bool:

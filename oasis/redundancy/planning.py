@@ -10,9 +10,11 @@ from jaxtyping import Float
 from torch import Tensor
 from tqdm import tqdm
 
+from oasis.networks.inference import run
+from oasis.networks.reduced.steps import Step
 from oasis.networks.state import seeded
 from oasis.redundancy.axes import AXES, apply_steps
-from oasis.redundancy.axis import Axis, NotApplicable, Plan, Step
+from oasis.redundancy.axis import Axis, NotApplicable, Plan
 from oasis.redundancy.gradients import (
     MAX_SAVED_BYTES,
     OUT_OF_MEMORY,
@@ -22,7 +24,7 @@ from oasis.redundancy.gradients import (
     memory_limit,
     on_largest_crop,
 )
-from oasis.redundancy.network import Network, run
+from oasis.redundancy.network import Network
 from oasis.redundancy.temporal import Profile
 
 ABLATED_CLIPS, MAX_ABLATED_UNITS = 2, 256

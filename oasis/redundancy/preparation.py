@@ -7,7 +7,7 @@ import torch
 from torch import Tensor, nn
 
 from oasis.deploy.dispatch import remove_graphs
-from oasis.redundancy.folding import apply_folds
+from oasis.networks.reduced.folding import apply_folds
 from oasis.upscale.network import default_dtype
 
 

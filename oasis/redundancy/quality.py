@@ -20,6 +20,7 @@ from oasis.redundancy.options import Tolerance
 from oasis.redundancy.samples import Sample
 from oasis.score.metrics import pixel
 from oasis.score.metrics.meter import measure_frames
+from oasis.score.metrics.psnr import pool_psnr, psnr_from_mse
 
 MAX_PSNR = 100.0
 """Reported for identical frames."""
@@ -42,7 +43,7 @@ def to_frames(output: Float[Tensor, "1 3 t y x"]) -> Float[Tensor, "t 3 y x"]:
 def psnr_between(frames: Float[Tensor, "t 3 y x"], other: Tensor) -> float:
     """Return the PSNR of BT.601 luma in dB between two outputs in 0..1, from the squared error of the whole clip."""
     error = float((pixel.luma(255 * frames) - pixel.luma(255 * other)).square().mean())
-    return min(MAX_PSNR, 10 * math.log10(255**2 / error)) if error else MAX_PSNR
+    return psnr_from_mse(error, data_range=255, max_psnr=MAX_PSNR)
 
 
 def psnr_y(clip: Float[Tensor, "t 3 y x"], truth: UInt8[Tensor, "t 3 y x"]) -> float:
@@ -123,7 +124,7 @@ def compare(
 
 def pooled_psnr(values: Sequence[float]) -> float:
     """Return the PSNR of the mean squared error. In a mean of decibels, one perfect value would hide poor ones."""
-    return min(MAX_PSNR, -10 * math.log10(float(np.mean(10 ** (-np.asarray(values) / 10)))))
+    return float(pool_psnr(np.asarray(values), max_psnr=MAX_PSNR))
 
 
 def flicker(frames: Float[Tensor, "t 3 y x"], sample: Sample) -> float:

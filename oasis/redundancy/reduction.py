@@ -22,11 +22,13 @@ from tqdm import tqdm
 from oasis import files, runs
 from oasis.deploy.deployment import EAGER
 from oasis.networks.loader import LoadedModel
+from oasis.networks.reduced import recipe
+from oasis.networks.reduced.architecture import copy_folder, save_architecture
+from oasis.networks.reduced.graphs import FLOAT_FILE, MODEL_FILE
+from oasis.networks.reduced.steps import is_static_int8
 from oasis.profiling.flops import count_flops
-from oasis.redundancy import exporting, fresh_process, recipe, static_int8, verification
-from oasis.redundancy.architecture import copy_folder, save_architecture
+from oasis.redundancy import exporting, fresh_process, static_int8, verification
 from oasis.redundancy.axes import apply_steps
-from oasis.redundancy.axes.precision import is_static_int8
 from oasis.redundancy.axis import IMPORTANCE, Plan, Variant
 from oasis.redundancy.distillation import distil
 from oasis.redundancy.execution import Judge, Result
@@ -333,8 +335,8 @@ class Reducer:
             exported = exporting.export_frame(self._runnable(variant, finetune).model)
         else:  # without autocast, on the CPU
             exported = exporting.export_frame(self.build(replace(variant, steps=steps), finetune).cpu().float())
-        (folder / exporting.FLOAT_FILE).write_bytes(exported)
-        (folder / exporting.MODEL_FILE).write_bytes(graphs[0].content if graphs else exported)
+        (folder / FLOAT_FILE).write_bytes(exported)
+        (folder / MODEL_FILE).write_bytes(graphs[0].content if graphs else exported)
 
 
 def _median(timing: Timing) -> float:

@@ -11,7 +11,7 @@ import torch.nn.functional as F
 from jaxtyping import Float
 from torch import Tensor, nn
 
-from oasis.redundancy.layers import TRANSPOSED, channel_dim, filters, remaining
+from oasis.networks.reduced.layers import TRANSPOSED, channel_dim, filters, remaining
 
 MAX_PATCH_FEATURES = 1200
 MAX_PATCH_ENTRIES = 64_000_000

@@ -1,7 +1,6 @@
 """The result of a redundancy analysis: tables, a figure, a page, and the reduced model."""
 
 import base64
-import itertools
 import json
 import math
 import warnings
@@ -20,10 +19,12 @@ from oasis.deploy.export import ExportError
 from oasis.errors import UserError
 from oasis.files.ownership import visible_names
 from oasis.networks.custom import CustomNetwork
-from oasis.redundancy import breakdown, exporting, findings, recipe, results, temporal
+from oasis.networks.reduced import recipe
+from oasis.networks.reduced.architecture import copy_folder
+from oasis.networks.reduced.graphs import FLOAT_FILE, MODEL_FILE
+from oasis.networks.reduced.steps import is_static_int8
+from oasis.redundancy import breakdown, exporting, findings, results, temporal
 from oasis.redundancy.analysis import Analysis
-from oasis.redundancy.architecture import copy_folder
-from oasis.redundancy.axes.precision import is_static_int8
 from oasis.redundancy.axis import Variant
 from oasis.redundancy.options import Tolerance
 from oasis.redundancy.reduction import Candidate
@@ -233,9 +234,7 @@ class RedundancyReport:
         if clip_size is not None:
             content = self._export_clip(best, clip_size, quantized=quantized)
         elif plan.whole and best is not None:
-            content = (
-                reducer.folder_of(best) / (exporting.MODEL_FILE if quantized else exporting.FLOAT_FILE)
-            ).read_bytes()
+            content = (reducer.folder_of(best) / (MODEL_FILE if quantized else FLOAT_FILE)).read_bytes()
         else:
             reason = plan.reason or "its graph failed verification"
             raise UserError(
@@ -300,9 +299,8 @@ class RedundancyReport:
         with files.replacing_folder(path) as folder:
             self.write(folder)
             if (path / REDUCED).exists() and not _same_files(path / REDUCED, folder / REDUCED):
-                kept = next(each for number in itertools.count(1) if not (each := path / f"replaced-{number}").exists())
-                (path / REDUCED).replace(kept)
-                warnings.warn(f"the reduced model of an earlier run is now in {kept}", stacklevel=2)
+                backup = (path / REDUCED).replace(files.first_unused_path(path))
+                warnings.warn(f"the reduced model of an earlier run is now in {backup}", stacklevel=2)
         return path / "index.html"
 
     def write(self, folder: Path, links: Mapping[str, str] | None = None) -> None:

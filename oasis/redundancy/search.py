@@ -18,9 +18,10 @@ from torch import nn
 
 from oasis import runs
 from oasis.deploy.quantization import always_gains
+from oasis.networks.reduced.steps import HALF_TYPES, Step
 from oasis.redundancy import content, quality, static_int8
-from oasis.redundancy.axes.precision import HALF_TYPES, STATIC_INT8
-from oasis.redundancy.axis import Cut, Plan, Step, Variant, merge_cuts
+from oasis.redundancy.axes.precision import STATIC_INT8
+from oasis.redundancy.axis import Cut, Plan, Variant, merge_cuts
 from oasis.redundancy.execution import Judge, Result
 from oasis.redundancy.network import Network
 from oasis.redundancy.options import Tolerance

@@ -11,8 +11,9 @@ from torch import Tensor, nn
 from oasis.deploy import quantization
 from oasis.deploy.calibration import Pass, collect_statistics
 from oasis.deploy.quantization import Int8Forward, Int8Parameters
+from oasis.networks.inference import root_of, run
 from oasis.redundancy import content
-from oasis.redundancy.network import Network, root_of, run
+from oasis.redundancy.network import Network
 from oasis.redundancy.samples import Cropping, Sample
 
 TYPICAL_ERROR, MIN_ERROR = 1e-3, 3e-5

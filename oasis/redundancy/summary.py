@@ -7,8 +7,9 @@ from typing import Any
 
 from oasis.deploy import runtime
 from oasis.deploy.deployment import EAGER, OPENVINO
+from oasis.networks.reduced.graphs import FLOAT_FILE, MODEL_FILE
+from oasis.networks.reduced.steps import is_static_int8
 from oasis.redundancy import exporting
-from oasis.redundancy.axes.precision import is_static_int8
 from oasis.redundancy.reduction import Candidate, Reducer, Reduction
 from oasis.redundancy.results import TIMES, mean_scores, median_with_interval
 from oasis.redundancy.timing import Timer
@@ -146,13 +147,13 @@ def _describe_export(timer: Timer, best: Candidate | None) -> str:
     plan = timer.export_plan
     if plan.whole and best is not None:
         if not any(map(is_static_int8, best.variant.steps)):
-            return f"{exporting.MODEL_FILE} and {exporting.FLOAT_FILE} are the same float32 graph, for any ONNX runtime"
-        return f"{exporting.MODEL_FILE} is for OpenVINO on a CPU; {exporting.FLOAT_FILE} has no int8, for GPU runtimes"
+            return f"{MODEL_FILE} and {FLOAT_FILE} are the same float32 graph, for any ONNX runtime"
+        return f"{MODEL_FILE} is for OpenVINO on a CPU; {FLOAT_FILE} has no int8, for GPU runtimes"
     if plan.reason == exporting.ALREADY_ONNX:
         return f"none, because {plan.reason}"
     if plan.whole:
         return "no file was written"
-    text = f"no {exporting.MODEL_FILE}, because the network does not export in one piece ({plan.reason})"
+    text = f"no {MODEL_FILE}, because the network does not export in one piece ({plan.reason})"
     if best is not None and best.mode == OPENVINO:
         parts = _some([part.name for part in plan.parts])
         return f"{text}; {100 * plan.share:.0f} % of its FLOPs run in OpenVINO ({parts}), and the rest in PyTorch"

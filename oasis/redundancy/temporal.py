@@ -19,6 +19,7 @@ from tqdm import tqdm
 from oasis.deploy.deployment import Deployment
 from oasis.errors import UserError
 from oasis.networks.custom import CustomNetwork
+from oasis.networks.inference import is_frame_wise, run
 from oasis.networks.state import seeded
 from oasis.redundancy import quality
 from oasis.redundancy.gradients import (
@@ -28,7 +29,7 @@ from oasis.redundancy.gradients import (
     memory_limit,
     on_largest_crop,
 )
-from oasis.redundancy.network import is_frame_wise, run, untimed_deployment
+from oasis.redundancy.network import untimed_deployment
 from oasis.redundancy.samples import Clips, Cropping, Sample, read_samples
 from oasis.runs.precision import exact_float32
 

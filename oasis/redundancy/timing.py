@@ -21,13 +21,14 @@ from oasis.deploy.export import ExportError
 from oasis.errors import UserError
 from oasis.networks.base import SingleImage
 from oasis.networks.custom import CustomNetwork
+from oasis.networks.inference import run
+from oasis.networks.reduced.steps import is_static_int8
 from oasis.networks.state import seeded
 from oasis.redundancy import execution, exporting
-from oasis.redundancy.axes.precision import is_static_int8
 from oasis.redundancy.axis import Variant
 from oasis.redundancy.exporting import ExportPlan
 from oasis.redundancy.gradients import OUT_OF_MEMORY
-from oasis.redundancy.network import Network, has_convolutions, is_lossless, run
+from oasis.redundancy.network import Network, has_convolutions, is_lossless
 from oasis.redundancy.options import MIN_SIDE, Workload
 from oasis.runs.timing.rounds import TOTAL, measure
 from oasis.runs.user_code import describe_error

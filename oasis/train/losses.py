@@ -12,11 +12,11 @@ from oasis.model.oasis import Oasis
 from oasis.model.unshuffle import unshuffle
 from oasis.model.vae import SmallVAE
 from oasis.model.wan_decoder import WanDecoder
-from oasis.score.metrics.warping import sample_along_flow
 from oasis.train.dataset import Batch, Motion
 from oasis.train.encoder import WanEncoder
 from oasis.train.perceptual import Features, perceptual_loss
 from oasis.train.stages import Stage
+from oasis.video.warp import sample_along_flow
 
 LATENT_NOISE = 0.02  # relative to the latents' std; the decoder must tolerate imperfect latents
 

@@ -11,8 +11,8 @@ import torch
 
 from oasis.errors import UserError
 from oasis.networks import loader
-from oasis.redundancy.network import run
-from oasis.redundancy.recipe import save_reduced
+from oasis.networks.inference import run
+from oasis.networks.reduced.recipe import save_reduced
 
 LQ = torch.rand(1, 3, 2, 16, 16, generator=torch.Generator().manual_seed(0)) * 2 - 1
 NETWORK = """

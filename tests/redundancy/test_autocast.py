@@ -11,10 +11,9 @@ from torch.utils._python_dispatch import TorchDispatchMode
 
 from oasis import networks
 from oasis.model.loading import load_model
+from oasis.networks.reduced.steps import Step, apply_stored_steps
+from oasis.networks.reduced.wrappers import Autocast, Wrapped
 from oasis.profiling.flops import count_flops
-from oasis.redundancy.axes import apply_steps
-from oasis.redundancy.axis import Step
-from oasis.redundancy.wrappers import Autocast, Wrapped
 from oasis.upscale.network import default_dtype
 
 IMAGE = torch.rand(1, 3, 6, 6, generator=torch.Generator().manual_seed(0))
@@ -95,7 +94,7 @@ def test_flops_and_parameters_are_those_of_float32() -> None:
 @pytest.mark.parametrize("dtype", ["bfloat16", "float16"])
 def test_basicvsr_runs_at_most_a_tenth_more_operators_in_16_bits(dtype: str) -> None:
     original = networks.build("basicvsr-reds4").eval().requires_grad_(False)
-    reduced = apply_steps(copy.deepcopy(original), [Step("precision", {}, {"dtype": dtype, "simulated": False})])
+    reduced = apply_stored_steps(copy.deepcopy(original), [Step("precision", {}, {"dtype": dtype, "simulated": False})])
     calls = []
     for model in (original, reduced):
         with torch.no_grad(), OperatorCount() as count:

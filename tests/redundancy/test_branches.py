@@ -8,12 +8,13 @@ import pytest
 import torch
 from torch import nn
 
+from oasis.networks.inference import root_of, run
+from oasis.networks.reduced.stand_ins import Skip, StandIn
+from oasis.networks.reduced.steps import Step, apply_stored_steps
 from oasis.profiling.flops import count_flops
 from oasis.redundancy.axes import apply_steps
-from oasis.redundancy.axis import Plan, Step, merge_cuts
-from oasis.redundancy.network import root_of, run
+from oasis.redundancy.axis import Plan, merge_cuts
 from oasis.redundancy.planning import plan_axes
-from oasis.redundancy.stand_ins import Skip, StandIn
 
 KINDS = {
     "flow.coarse": ["zeros"],
@@ -69,10 +70,9 @@ def test_an_added_branch_becomes_zeros_at_any_size(network, plans, name, size):
 
 def test_the_layer_behind_a_concatenation_takes_over(network, plans):
     lq = network.example.flip(3)
-    errors = [
-        (run(apply_steps(network.copy(), [removal(plans, "twin")], calibrated), lq) - run(network.model, lq)).std()
-        for calibrated in (network, None)
-    ]
+    steps = [removal(plans, "twin")]
+    refitted, plain = apply_steps(network.copy(), steps, network), apply_stored_steps(network.copy(), steps)
+    errors = [(run(model, lq) - run(network.model, lq)).std() for model in (refitted, plain)]
     assert errors[0] < 0.01 * errors[1]
 
 
@@ -91,7 +91,7 @@ def test_narrowed_and_nested_branches_are_rebuilt_from_json(network, plans):
     steps = [channels, removal(plans, "flow", "flow.fine", "twin", "gate", "block")]
     reduced = apply_steps(network.copy(), steps, network)
     assert len(root_of(reduced).twin.outputs[0].value) < planted.WIDTH
-    loaded = apply_steps(network.copy(), [Step(**json.loads(json.dumps(asdict(step)))) for step in steps])
+    loaded = apply_stored_steps(network.copy(), [Step(**json.loads(json.dumps(asdict(step)))) for step in steps])
     loaded.load_state_dict(reduced.state_dict())
     lq = clip(5, 23, 30)
     assert torch.equal(run(loaded, lq), run(reduced, lq))
@@ -107,7 +107,7 @@ def test_a_stand_in_is_exported_with_free_height_and_width(network, plans):
 def test_a_step_without_descriptions_skips_blocks():
     network = planted.network(planted.Net())
     assert plan_axes(network, ["blocks"])["blocks"].settings == {}
-    assert isinstance(root_of(apply_steps(network.copy(), [Step("blocks", {"body.1": []})])).body[1], Skip)
+    assert isinstance(root_of(apply_stored_steps(network.copy(), [Step("blocks", {"body.1": []})])).body[1], Skip)
 
 
 def test_a_branch_whose_attributes_are_read_is_left_alone():

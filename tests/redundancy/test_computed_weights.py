@@ -11,10 +11,10 @@ from torch import Tensor, nn
 from torch.nn.utils import parametrizations, prune
 
 from oasis.errors import UserError
+from oasis.networks.inference import root_of, run
 from oasis.networks.loader import load
+from oasis.networks.reduced.folding import apply_folds, find_folds
 from oasis.networks.state import copy_module, seeded
-from oasis.redundancy.folding import apply_folds, find_folds
-from oasis.redundancy.network import root_of, run
 
 EXAMPLE = torch.rand(1, 3, 1, 20, 20, generator=torch.Generator().manual_seed(0))
 OTHER = torch.rand(1, 3, 2, 9, 27, generator=torch.Generator().manual_seed(1))

@@ -5,7 +5,7 @@ import torch
 import torch.nn.functional as F
 from torch import nn
 
-from oasis.redundancy import layers
+from oasis.networks.reduced import layers
 from oasis.redundancy.coupling import find_groups
 from oasis.redundancy.elimination import elimination_order
 from oasis.redundancy.refit import InputStatistics

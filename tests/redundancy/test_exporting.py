@@ -7,8 +7,9 @@ import torch.nn.functional as F
 from torch import nn
 
 from oasis.networks import loader
+from oasis.networks.inference import run
 from oasis.redundancy import exporting
-from oasis.redundancy.network import Network, run
+from oasis.redundancy.network import Network
 from oasis.redundancy.options import Options
 from oasis.redundancy.samples import Sample
 

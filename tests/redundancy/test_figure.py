@@ -5,9 +5,10 @@ import planted
 import pytest
 
 import oasis
+from oasis.networks.reduced.steps import Step
 from oasis.redundancy import breakdown
 from oasis.redundancy.axes import apply_steps
-from oasis.redundancy.axis import Step, merge_cuts
+from oasis.redundancy.axis import merge_cuts
 from oasis.redundancy.network import Network
 from oasis.redundancy.planning import plan_axes
 

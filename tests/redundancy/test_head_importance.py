@@ -8,7 +8,7 @@ from scipy.stats import spearmanr
 import oasis
 from oasis import heads
 from oasis.networks import loader
-from oasis.redundancy.network import root_of
+from oasis.networks.inference import root_of
 from oasis.routing import parse_pattern
 
 PIXEL = "window-1x1"

@@ -6,8 +6,8 @@ import torch
 import torch.nn.functional as F
 from torch import nn
 
+from oasis.networks.inference import root_of, run
 from oasis.redundancy.axes import apply_steps
-from oasis.redundancy.network import root_of, run
 from oasis.redundancy.planning import plan_axes
 from oasis.redundancy.samples import Cropping, read_samples
 

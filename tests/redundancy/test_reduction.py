@@ -26,8 +26,8 @@ from oasis.deploy.dispatch import GraphCall
 from oasis.deploy.runtime import Session
 from oasis.errors import UserError
 from oasis.networks import loader
+from oasis.networks.inference import run
 from oasis.redundancy import execution, fresh_process
-from oasis.redundancy.network import run
 from oasis.redundancy.quality import psnr_between
 from oasis.redundancy.timing import Timer
 

@@ -16,12 +16,11 @@ from oasis import video
 from oasis.cli import main
 from oasis.errors import UserError
 from oasis.networks import loader
+from oasis.networks.inference import root_of, run
+from oasis.networks.reduced.recipe import save_reduced
+from oasis.networks.reduced.steps import Step, apply_stored_steps
 from oasis.profiling.flops import count_flops
 from oasis.redundancy import analysis
-from oasis.redundancy.axes import apply_steps
-from oasis.redundancy.axis import Step
-from oasis.redundancy.network import root_of, run
-from oasis.redundancy.recipe import save_reduced
 
 pytestmark = pytest.mark.usefixtures("counted_time")
 COMMAND = shlex.split(
@@ -136,7 +135,7 @@ def test_every_kind_of_reduced_model_survives_its_folder(name, published, tmp_pa
     if name != "tiny":
         monkeypatch.setenv("OASIS_WEIGHTS", str(published(name)))
     original, lq = loader.load(name), torch.rand(1, 3, 2, 16, 16) * 2 - 1
-    model = apply_steps(loader.load(name).model, REDUCTIONS[name])
+    model = apply_stored_steps(loader.load(name).model, REDUCTIONS[name])
     save_reduced(tmp_path / "fast", original, model, REDUCTIONS[name], {})
     monkeypatch.setenv("OASIS_WEIGHTS", str(tmp_path / "none"))
     loaded = loader.load(tmp_path / "fast").model
@@ -175,7 +174,7 @@ def test_a_stored_recurrent_model_in_dynamic_int8_upscales_a_file(name, publishe
     original = loader.load(name)
     layers = {key: [] for key, layer in root_of(original.model).named_modules() if type(layer) is torch.nn.Conv2d}
     steps = [Step("precision", layers, {"dtype": "int8", "simulated": False, "contiguous": False})]
-    save_reduced(Path("fast"), original, apply_steps(loader.load(name).model, steps), steps, {})
+    save_reduced(Path("fast"), original, apply_stored_steps(loader.load(name).model, steps), steps, {})
     video.write_clip(Path("in.mkv"), (255 * planted.clips(1, side=16)[0]).to(torch.uint8), 25)
     for model in ("fast", name):
         assert main(["upscale", "in.mkv", f"{model}-out/", "--model", model]) == 0

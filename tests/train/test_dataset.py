@@ -10,7 +10,6 @@ from PIL import Image
 from oasis import video
 from oasis.data import builtin
 from oasis.score.metrics import flow
-from oasis.score.metrics.warping import sample_along_flow
 from oasis.train import dataset as corpus_module
 from oasis.train import objects, shards
 from oasis.train.dataset import (
@@ -31,6 +30,7 @@ from oasis.train.dataset import (
     training_clips,
 )
 from oasis.train.losses import warped_difference_loss
+from oasis.video.warp import sample_along_flow
 
 SIZES = (CropSize(batch=2, frames=5, height=32, width=48), CropSize(batch=1, frames=9, height=32, width=32))
 

@@ -11,7 +11,7 @@ import oasis
 from oasis import video
 from oasis.cli import main
 from oasis.networks import loader
-from oasis.redundancy.recipe import save_reduced
+from oasis.networks.reduced.recipe import save_reduced
 from oasis.upscale import precision
 
 NET = """

@@ -1,16 +1,21 @@
-"""The six axes of redundancy; `oasis.redundancy.axis.Axis` is what they have in common."""
+"""The six axes of redundancy.
+
+A new axis is a subclass of `oasis.redundancy.axis.Axis` in a file here, with an entry below and in `options.AXES`. If
+reduced models may use it, `oasis.networks.reduced.steps` must be able to apply its steps.
+"""
 
 from collections.abc import Iterable
 
 from torch import nn
 
+from oasis.networks.reduced.steps import Step
 from oasis.redundancy.axes.blocks import Blocks
 from oasis.redundancy.axes.channels import Channels
 from oasis.redundancy.axes.frames import Frames
 from oasis.redundancy.axes.heads import Heads
 from oasis.redundancy.axes.precision import Precision
 from oasis.redundancy.axes.regions import Regions
-from oasis.redundancy.axis import Axis, Step
+from oasis.redundancy.axis import Axis
 from oasis.redundancy.network import Network
 
 _IN_BUILD_ORDER: tuple[type[Axis], ...] = (Channels, Blocks, Heads, Precision, Frames, Regions)
@@ -18,14 +23,14 @@ AXES = {axis.name: axis for axis in _IN_BUILD_ORDER}
 """Axes by name. Those that change layers come before those that wrap the model."""
 
 
-def apply_steps(model: nn.Module, steps: Iterable[Step], calibrated: Network | None = None) -> nn.Module:
+def apply_steps(model: nn.Module, steps: Iterable[Step], network: Network) -> nn.Module:
     """Apply steps to a copy of a model, which they change in place, and return the result.
 
     Args:
         model: The copy.
         steps: At most one step of each axis.
-        calibrated: The original with its calibration clips. Without it, shapes change but nothing is refitted.
+        network: The original, with the calibration clips on which weights are refitted.
     """
     for step in sorted(steps, key=lambda step: list(AXES).index(step.axis)):
-        model = AXES[step.axis].build(model, step, calibrated)
+        model = AXES[step.axis].build(model, step, network)
     return model

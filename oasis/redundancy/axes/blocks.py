@@ -7,13 +7,15 @@ from typing import Any
 
 from torch import Tensor, nn
 
+from oasis.networks.inference import root_of
+from oasis.networks.reduced.stand_ins import FIRST_INPUT, Description, make_stand_ins, outermost, replace_modules
+from oasis.networks.reduced.steps import Step, describe_stand_ins
 from oasis.redundancy.axis import (
     IMPORTANCE,
     Axis,
     Cut,
     NotApplicable,
     Plan,
-    Step,
     Variant,
     describe_unreached,
     ranked_batches,
@@ -21,10 +23,7 @@ from oasis.redundancy.axis import (
 from oasis.redundancy.branches import find_removable, fit_stand_ins, refit_readers
 from oasis.redundancy.dataflow import returned_values
 from oasis.redundancy.gradients import cell_sums, tap
-from oasis.redundancy.network import Network, root_of
-from oasis.redundancy.stand_ins import FIRST_INPUT, Description, Skip, make_stand_in, outermost, replace_modules
-
-__all__ = ["BRANCH", "Blocks", "Skip"]  # pickled models name `Skip` in this module
+from oasis.redundancy.network import Network
 
 LEVELS = {0.05: False, 0.1: True, 0.25: True, 0.5: True}
 BRANCH = "branch "
@@ -49,7 +48,7 @@ class Blocks(Axis):
         if not self.units:
             raise NotApplicable("no module adds its result to its input, or merges it with other features")
         self._descriptions = {name: unit.description for name, unit in self.units.items()}
-        self._stand_ins = _stand_ins(network.model, self._descriptions)
+        self._stand_ins = make_stand_ins(network.root, self._descriptions)
         if any(_needs_fitting(description) for description in self._descriptions.values()):
             fit_stand_ins(network.model, self._stand_ins, _fitting_inputs(network))
         self._substitutes: dict[str, list[Any]] = {}
@@ -159,13 +158,11 @@ class Blocks(Axis):
         return min(1.0, reached / total), describe_unreached(reasons, total)
 
     @staticmethod
-    def build(model: nn.Module, step: Step, calibrated: Network | None) -> nn.Module:
-        """Replace the modules. `step.settings["stand_ins"]` describes every stand-in that is not the identity."""
-        described = step.settings.get("stand_ins", {})
-        descriptions = {name: described.get(name, FIRST_INPUT) for name in outermost(step.units)}
-        stand_ins = _stand_ins(model, descriptions)
-        if calibrated is not None:
-            _calibrate(model, stand_ins, descriptions, calibrated)
+    def build(model: nn.Module, step: Step, network: Network) -> nn.Module:
+        """Replace the modules by fitted stand-ins."""
+        descriptions = describe_stand_ins(step)
+        stand_ins = make_stand_ins(root_of(model), descriptions)
+        _calibrate(model, stand_ins, descriptions, network)
         replace_modules(root_of(model), stand_ins)
         return model
 
@@ -188,11 +185,6 @@ def _is_narrowed(model: nn.Module, original: Network, name: str) -> bool:
         [weight.shape for weight in root.get_submodule(name).parameters()] for root in (root_of(model), original.root)
     ]
     return shapes[0] != shapes[1]
-
-
-def _stand_ins(model: nn.Module, descriptions: Mapping[str, Description]) -> dict[str, nn.Module]:
-    root = root_of(model)
-    return {name: make_stand_in(description, root.get_submodule(name)) for name, description in descriptions.items()}
 
 
 def _needs_fitting(description: Description) -> bool:

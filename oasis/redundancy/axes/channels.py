@@ -12,7 +12,9 @@ import numpy as np
 import torch
 from torch import Tensor, nn
 
-from oasis.redundancy import layers
+from oasis.networks.inference import root_of, run
+from oasis.networks.reduced import layers
+from oasis.networks.reduced.steps import Step, remove_channels
 from oasis.redundancy.axis import (
     IMPORTANCE,
     RANDOM,
@@ -20,7 +22,6 @@ from oasis.redundancy.axis import (
     Cut,
     NotApplicable,
     Plan,
-    Step,
     Variant,
     describe_unreached,
     merge_cuts,
@@ -30,7 +31,7 @@ from oasis.redundancy.branches import passing
 from oasis.redundancy.coupling import Group, Member, trace_coupling
 from oasis.redundancy.elimination import elimination_order
 from oasis.redundancy.gradients import cell_sums, tap
-from oasis.redundancy.network import Network, root_of, run
+from oasis.redundancy.network import Network
 from oasis.runs.precision import exact_float32
 
 LEVELS = {0.05: False, 0.1: True, 0.15: False, 0.25: True, 0.5: True}
@@ -97,7 +98,7 @@ class Channels(Axis):
             layers.filters(root_of(model).get_submodule(reader.module))[:, reader.indices[0]] = 0
         masked = [run(model, lq) for lq in probes]
         try:
-            model = self.build(model, Step(self.name, merge_cuts(self._cut(group, [0]) for group in groups)), None)
+            remove_channels(model, Step(self.name, merge_cuts(self._cut(group, [0]) for group in groups)))
             return all(_is_close(run(model, lq), expected) for lq, expected in zip(probes, masked, strict=True))
         except (RuntimeError, ValueError, AssertionError, IndexError):  # the model's own checks of its shapes
             return False
@@ -205,19 +206,14 @@ class Channels(Axis):
         return torch.stack(norms).sum(0).argsort().tolist() if norms else list(range(group.width))
 
     @staticmethod
-    def build(model: nn.Module, step: Step, calibrated: Network | None) -> nn.Module:
-        """Remove the channels. Keys of `step.units` are "module:in" and "module:out"."""
-        root = root_of(model)
+    def build(model: nn.Module, step: Step, network: Network) -> nn.Module:
+        """Refit the layers that read the channels, and then remove them."""
+        statistics = network.input_statistics(step.settings["readers"])
         for key, channels in step.units.items():
             name, _, side = key.rpartition(":")
-            layer = root.get_submodule(name)
-            if side == "out":
-                layers.remove_outputs(layer, channels)
-                continue
-            if calibrated is not None:
-                calibrated.input_statistics(step.settings["readers"]).refit(name, layer, channels)
-            layers.remove_inputs(layer, channels)
-        return model
+            if side == "in":
+                statistics.refit(name, root_of(model).get_submodule(name), channels)
+        return remove_channels(model, step)
 
 
 def _step_size(group: Group) -> int:

@@ -3,8 +3,10 @@
 import torch
 from torch import Tensor, nn
 
-from oasis.redundancy.axis import Axis, NotApplicable, Plan, Step, Variant
-from oasis.redundancy.network import Network, is_frame_wise
+from oasis.networks.inference import is_frame_wise
+from oasis.networks.reduced.steps import Step
+from oasis.redundancy.axis import Axis, NotApplicable, Plan, Variant
+from oasis.redundancy.network import Network
 
 
 class Chunked(nn.Module):
@@ -50,6 +52,6 @@ class Frames(Axis):
         return Plan(batches=[batch], reach=1.0)
 
     @staticmethod
-    def build(model: nn.Module, step: Step, calibrated: Network | None) -> nn.Module:
+    def build(model: nn.Module, step: Step, network: Network) -> nn.Module:
         """Wrap the model."""
         return Chunked(model, step.settings["frames"])

@@ -12,19 +12,20 @@ from oasis.errors import UserError
 from oasis.heads import AttentionCall, Observer, change, watch
 from oasis.heads.dit import as_probe
 from oasis.model.oasis import Oasis
+from oasis.networks.inference import root_of, run
+from oasis.networks.reduced.steps import Step, restrict_heads
 from oasis.redundancy.axis import (
     IMPORTANCE,
     Axis,
     Cut,
     NotApplicable,
     Plan,
-    Step,
     Variant,
     describe_unreached,
     ranked_batches,
 )
 from oasis.redundancy.head_importance import PASSES, HeadProbe, Site, flops_saved_per_head
-from oasis.redundancy.network import Network, root_of, run
+from oasis.redundancy.network import Network
 from oasis.routing import GLOBAL, Pattern, parse_pattern
 from oasis.routing.grid import Grid
 
@@ -160,19 +161,11 @@ class Heads(Axis):
         return sums
 
     @staticmethod
-    def build(model: nn.Module, step: Step, calibrated: Network | None) -> nn.Module:
+    def build(model: nn.Module, step: Step, network: Network) -> nn.Module:
         """Give the heads their pattern."""
-        pattern = parse_pattern(step.settings["pattern"])
-        if not isinstance(model, Oasis):
-            return RestrictedHeads(model, step.units, pattern)
-        model.dit.patterns = tuple(
-            tuple(
-                pattern if head in step.units.get(f"dit.blocks.{layer}.self_attention", ()) else own
-                for head, own in enumerate(heads)
-            )
-            for layer, heads in enumerate(model.dit.patterns)
-        )
-        return model
+        if isinstance(model, Oasis):
+            return restrict_heads(model, step)
+        return RestrictedHeads(model, step.units, parse_pattern(step.settings["pattern"]))
 
 
 def _default_pattern(model: nn.Module, grid: Grid) -> str:

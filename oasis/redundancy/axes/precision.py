@@ -10,15 +10,12 @@ import torch
 from torch import Tensor, nn
 
 from oasis.deploy import quantization
-from oasis.networks.base import PublishedNetwork, Recurrent
-from oasis.networks.custom import CustomNetwork
-from oasis.redundancy import int8, static_int8
-from oasis.redundancy.axis import IMPORTANCE, Axis, Cut, Plan, Step, Variant, ranked_batches
+from oasis.networks.reduced.steps import HALF_TYPES, Step, has_kernels, is_static_int8, set_precision
+from oasis.redundancy import static_int8
+from oasis.redundancy.axis import IMPORTANCE, Axis, Cut, Plan, Variant, ranked_batches
 from oasis.redundancy.gradients import cell_sums, tap
-from oasis.redundancy.network import Network, root_of
-from oasis.redundancy.wrappers import Autocast, Wrapped
+from oasis.redundancy.network import Network
 
-HALF_TYPES = ("bfloat16", "float16")
 INT8_LEVELS = {0.5: True, 0.75: False, 0.9: False, 1.0: False}
 STATIC_INT8 = {"dtype": "int8", "static": True}
 """The settings of a step that quantises layers."""
@@ -131,60 +128,8 @@ class Precision(Axis):
         )
 
     @staticmethod
-    def build(model: nn.Module, step: Step, calibrated: Network | None) -> nn.Module:
-        """Quantise layers, wrap the model in autocast, or make layers round their operands.
-
-        Without `calibrated`, static int8 changes nothing: a saved model has its int8 weights in its ONNX graphs.
-        """
-        dtype = step.settings["dtype"]
+    def build(model: nn.Module, step: Step, network: Network) -> nn.Module:
+        """Quantise layers, or change the type in which the model computes."""
         if is_static_int8(step):
-            if calibrated is not None:
-                static_int8.attach_int8(calibrated, model, step.units)
-        elif dtype == "int8":
-            int8.convert_layers(root_of(model), step.units, step.settings)
-        elif dtype not in HALF_TYPES:
-            raise KeyError(dtype)
-        elif step.settings["simulated"]:
-            for name in step.units:
-                _simulate(root_of(model).get_submodule(name), getattr(torch, dtype))
-        else:
-            return _with_autocast(model, getattr(torch, dtype))
-        return model
-
-
-def is_static_int8(step: Step) -> bool:
-    """Return whether a step quantises layers for an ONNX runtime."""
-    return step.axis == Precision.name and bool(step.settings.get("static"))
-
-
-def has_kernels(dtype: str, device: str) -> bool:
-    """Return whether a device has instructions for a 16-bit type."""
-    if device != "cpu":
-        return dtype == "float16" or torch.cuda.get_device_capability(device)[0] >= 8
-    if dtype == "float16":
-        return bool(torch.cpu._is_amx_fp16_supported())
-    return bool(torch.cpu._is_avx512_bf16_supported())
-
-
-def _with_autocast(model: Any, dtype: torch.dtype) -> nn.Module:
-    """Use autocast, not a cast of all weights: flow fields and sampling grids need float32."""
-    if isinstance(model, Recurrent):  # `oasis upscale` calls its parts, so that long videos fit into memory
-        for name, child in list(model.network.named_children()):
-            setattr(model.network, name, Autocast(child, dtype))
-    elif isinstance(model, CustomNetwork):
-        model.network, model.method = Autocast(model.network, dtype, model.method), ""
-    elif isinstance(model, PublishedNetwork):
-        model.network = Autocast(model.network, dtype)
-    else:
-        return Wrapped(model, Autocast(model, dtype))
-    return model
-
-
-@torch.no_grad()
-def _simulate(layer: Any, dtype: torch.dtype) -> None:
-    def rounded(values: Tensor) -> Tensor:
-        return values.to(dtype).to(values.dtype)
-
-    layer.weight.copy_(rounded(layer.weight))
-    layer.register_forward_pre_hook(lambda _, args: (rounded(args[0]), *args[1:]) if args else None)
-    layer.register_forward_hook(lambda _, __, output: rounded(output))
+            static_int8.attach_int8(network, model, step.units)
+        return set_precision(model, step)

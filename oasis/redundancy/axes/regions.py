@@ -5,7 +5,8 @@ import torch.nn.functional as F
 from jaxtyping import Bool, Float
 from torch import Tensor, nn
 
-from oasis.redundancy.axis import IMPORTANCE, RANDOM, Axis, Plan, Step, Variant
+from oasis.networks.reduced.steps import Step
+from oasis.redundancy.axis import IMPORTANCE, RANDOM, Axis, Plan, Variant
 from oasis.redundancy.network import Network
 
 TILE = 8
@@ -81,6 +82,6 @@ class Regions(Axis):
         return Plan(batches=batches, reach=1.0)
 
     @staticmethod
-    def build(model: nn.Module, step: Step, calibrated: Network | None) -> nn.Module:
+    def build(model: nn.Module, step: Step, network: Network) -> nn.Module:
         """Wrap the model."""
         return Composite(model, **step.settings)

@@ -15,6 +15,7 @@ from torch.nn import functional
 
 from oasis.score.metrics import flow
 from oasis.score.metrics.meter import Frame, PairScore, Pairwise, Setting, ShownFrames, Unavailable, known
+from oasis.video.warp import sample_along_flow
 
 
 class VisibleMotion(NamedTuple):
@@ -58,23 +59,6 @@ RANGE_DIVIDED_TWICE = (-1.0, 2 / 255 - 1)
 def warp(image: Float[Tensor, "1 c h w"], flow_map: Float[ndarray, "h w 2"]) -> Float[Tensor, "1 c h w"]:
     """Return `image` sampled along the flow `flow_map` (dx, dy in pixels), in float64."""
     return sample_along_flow(image.double(), torch.from_numpy(flow_map).double()[None])
-
-
-def sample_along_flow(
-    image: Float[Tensor, "n c h w"],
-    flow_maps: Float[Tensor, "n h w 2"],
-    mode: str = "bilinear",
-    outside: str = "border",
-) -> Float[Tensor, "n c h w"]:
-    """Return images sampled along their flows `flow_maps` (dx, dy in pixels, of the same type).
-
-    `mode` is "bilinear", or "bicubic", which keeps more detail. `outside` is the padding mode, "border" or "zeros".
-    """
-    height, width = flow_maps.shape[1:3]
-    rows, columns = (torch.arange(length, dtype=flow_maps.dtype, device=flow_maps.device) for length in (height, width))
-    points = flow_maps + torch.stack(torch.meshgrid(columns, rows, indexing="xy"), dim=-1)
-    grid = 2 * points / flow_maps.new_tensor([max(width - 1, 1), max(height - 1, 1)]) - 1
-    return functional.grid_sample(image, grid, mode=mode, padding_mode=outside, align_corners=True)
 
 
 def occlusion_mask(forward: Float[ndarray, "h w 2"], backward: Float[ndarray, "h w 2"]) -> Bool[ndarray, "h w"]:

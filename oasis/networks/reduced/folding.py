@@ -24,9 +24,9 @@ from torch.nn.utils.weight_norm import WeightNorm
 
 from oasis.errors import UserError
 from oasis.networks.custom import CustomNetwork
+from oasis.networks.inference import root_of, run
+from oasis.networks.reduced.plain_layers import as_plain_layer, has_computed_weights
 from oasis.networks.state import copy_module, seeded
-from oasis.redundancy.network import root_of, run
-from oasis.redundancy.plain_layers import as_plain_layer, has_computed_weights
 
 Folds = dict[str, dict[str, Any]]
 _PROBE_SIDE = 16

@@ -91,12 +91,15 @@ class StandIn(nn.Module):
         return _CONTAINERS[self.container](values) if self.container else values[0]
 
 
-def make_stand_in(description: Description, removed: nn.Module) -> nn.Module:
-    """Return the stand-in of a description on the device of the removed module. Its means and gains are not fitted."""
-    if description == FIRST_INPUT:
-        return Skip()
-    weight = next(removed.parameters(), torch.zeros(()))
-    return StandIn(description).to(weight.device, weight.dtype).train(removed.training)
+def make_stand_ins(root: nn.Module, descriptions: Mapping[str, Description]) -> dict[str, nn.Module]:
+    """Return a stand-in for some modules, by name and on their device. Means and gains are not fitted."""
+    stand_ins: dict[str, nn.Module] = {}
+    for name, description in descriptions.items():
+        removed = root.get_submodule(name)
+        weight = next(removed.parameters(), torch.zeros(()))
+        stand_in = Skip() if description == FIRST_INPUT else StandIn(description)
+        stand_ins[name] = stand_in.to(weight.device, weight.dtype).train(removed.training)
+    return stand_ins
 
 
 def replace_modules(root: nn.Module, stand_ins: Mapping[str, nn.Module]) -> None:

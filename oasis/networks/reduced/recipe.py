@@ -21,25 +21,23 @@ from oasis.deploy.deployment import EAGER, MODES, OPENVINO, Deployment, Graph
 from oasis.deploy.parts import Part
 from oasis.errors import UserError
 from oasis.model.oasis import Oasis
-from oasis.networks import loader
-from oasis.redundancy import exporting, int8
-from oasis.redundancy.architecture import load_architecture, save_architecture, save_weights
-from oasis.redundancy.axes import apply_steps
-from oasis.redundancy.axes.precision import HALF_TYPES, has_kernels
-from oasis.redundancy.axis import Step
-from oasis.redundancy.folding import apply_folds
-from oasis.redundancy.wrappers import Wrapped
+from oasis.networks.loaded import LoadedModel
+from oasis.networks.reduced import dynamic_int8
+from oasis.networks.reduced.architecture import Loader, load_architecture, save_architecture, save_weights
+from oasis.networks.reduced.folding import apply_folds
+from oasis.networks.reduced.graphs import frame_graph, part_graph
+from oasis.networks.reduced.steps import HALF_TYPES, STORED_AXES, Step, apply_stored_steps, has_kernels
+from oasis.networks.reduced.wrappers import Wrapped
 
 FORMAT = 2
 """Format 1 had no `folds` and no `runtime`, and its int8 was dynamic."""
 RECIPE, WEIGHTS_FILE = "reduced.json", "model.safetensors"
-STORED_AXES = ("channels", "blocks", "heads", "precision")
 _MISFITS = (AttributeError, IndexError, KeyError, TypeError, RuntimeError, SafetensorError)
 
 
 def save_reduced(
     folder: Path,
-    original: loader.LoadedModel,
+    original: LoadedModel,
     model: nn.Module,
     steps: Sequence[Step],
     measured: Mapping[str, Any],
@@ -87,10 +85,11 @@ def add_measurements(folder: Path, measured: Mapping[str, Any]) -> None:
     files.write_text(folder / RECIPE, json.dumps(recipe, allow_nan=False) + "\n")
 
 
-def load_reduced(folder: Path, device: str = "cpu") -> loader.LoadedModel:
+def load_reduced(folder: Path, device: str, load: Loader) -> LoadedModel:
     """Load a reduced model, with a warning if it is slower on this device than where it was made.
 
-    If its architecture is the user's code, the file is named before it is imported.
+    If its architecture is the user's code, the file is named before it is imported. `load` is the loader's own
+    function, because the original may be any kind of model.
 
     Raises:
         UserError: If a file is damaged, or if the recipe does not fit the architecture.
@@ -99,10 +98,10 @@ def load_reduced(folder: Path, device: str = "cpu") -> loader.LoadedModel:
     steps = [Step(**step) for step in recipe["steps"]]
     if not (folder / WEIGHTS_FILE).is_file():
         raise UserError(f"{folder / WEIGHTS_FILE} is missing; copy the whole folder, or run `oasis redundancy` again")
-    architecture = load_architecture(folder, recipe)
+    architecture = load_architecture(folder, recipe, load)
     try:
         apply_folds(architecture, recipe.get("folds", {}))
-        model: Any = apply_steps(architecture, steps)
+        model: Any = apply_stored_steps(architecture, steps)
         model.load_state_dict(load_file(folder / WEIGHTS_FILE))
         model = Wrapped(model, model) if isinstance(model, Oasis) else model
         model.name = str(recipe["name"])
@@ -118,7 +117,7 @@ def load_reduced(folder: Path, device: str = "cpu") -> loader.LoadedModel:
         warnings.warn(f"{folder} {problem}; run `oasis redundancy` on this device", stacklevel=2)
     graphs = "".join(graph["sha256"] for graph in recipe.get("runtime", {}).get("graphs", ()))
     digest = files.sha256_of_text(files.sha256(folder / WEIGHTS_FILE) + json.dumps(recipe["steps"]) + graphs)
-    return loader.LoadedModel(model, model.name, digest, bool(recipe["trained"]))
+    return LoadedModel(model, model.name, digest, bool(recipe["trained"]))
 
 
 def _read_recipe(folder: Path) -> dict[str, Any]:
@@ -159,11 +158,7 @@ def _deployment(folder: Path, recipe: Mapping[str, Any], model: nn.Module, devic
 
 
 def _load_graph(folder: Path, stored: Mapping[str, Any], model: nn.Module) -> Graph:
-    graph = (
-        exporting.part_graph(model, Part(**stored["part"]), b"")
-        if stored["part"]
-        else exporting.frame_graph(model, b"")
-    )
+    graph = part_graph(model, Part(**stored["part"]), b"") if stored["part"] else frame_graph(model, b"")
     getattr(type(model.get_submodule(graph.module)), graph.method)  # it must exist
     path = folder / graph.file
     if not path.is_file() or files.sha256(path) != stored["sha256"]:
@@ -177,7 +172,7 @@ def _slowdown(steps: Sequence[Step], device: str) -> str | None:
         dtype = settings["dtype"]
         if dtype in HALF_TYPES and not has_kernels(dtype, device):
             return f"computes in {dtype}, for which this {device.upper()} has no kernels, so it is probably slow"
-        if dtype == "int8" and not settings.get("static") and not (device == "cpu" and int8.has_kernel()):
+        if dtype == "int8" and not settings.get("static") and not (device == "cpu" and dynamic_int8.has_kernel()):
             return f"uses int8 convolutions, which are only simulated on {device} here and save no time"
     return None
 

@@ -22,17 +22,18 @@ from torch import nn
 
 from oasis import files
 from oasis.errors import UserError
-from oasis.networks import loader
 from oasis.networks.building import UserCode
+from oasis.networks.loaded import LoadedModel
 from oasis.networks.restrictions import NotAnArchitectureError
 from oasis.networks.spec import ModelSpec
+from oasis.networks.user_models import load_user_code
 from oasis.runs import user_code
 
 CODE, _ARGUMENTS, _BUILDER = "code", "_arguments", "_architecture"
 _REMEDY = "restore it, or run `oasis redundancy` again"
 
 
-def save_code(folder: Path, original: loader.LoadedModel, spec: ModelSpec) -> tuple[ModelSpec, dict[str, Any]]:
+def save_code(folder: Path, original: LoadedModel, spec: ModelSpec) -> tuple[ModelSpec, dict[str, Any]]:
     """Copy the code of a model into a reduced folder; return the spec and the ``code`` entry for its recipe."""
     place, expression = user_code.split_reference(spec.source) or ("", "")
     scope = original.scope if original.scope and original.scope.entry else user_code.import_source(place)[1]
@@ -78,7 +79,7 @@ def load_code(folder: Path, spec: ModelSpec, entry: Mapping[str, Any] | None) ->
     sys.stderr.write(f"{folder}: importing {place!r}{origin} for the architecture {expression!r}\n")
     source = UserCode(place, expression, root=root, deferred=(entry or {}).get("deferred", ()), is_restricted=True)
     try:
-        model = loader.load_user_code(replace(spec, source=f"{place}:{expression}"), source).model
+        model = load_user_code(replace(spec, source=f"{place}:{expression}"), source).model
     except UserError as error:
         raise UserError(f"{folder}: {error}") from error
     current = _layer_hashes(model)

@@ -3,7 +3,7 @@
 import contextlib
 import os
 import shutil
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -16,35 +16,39 @@ from oasis.data.weights import WEIGHTS
 from oasis.deploy.dispatch import remove_graphs
 from oasis.errors import UserError
 from oasis.model.configs import EARLIER, MODELS
-from oasis.networks import loader
+from oasis.networks.inference import root_of
+from oasis.networks.loaded import LoadedModel
+from oasis.networks.reduced.stored_code import load_code, save_code
+from oasis.networks.sources import DIFFUSERS_PREFIX, kind_of
 from oasis.networks.spec import ModelSpec
-from oasis.redundancy.network import root_of
-from oasis.redundancy.stored_code import load_code, save_code
 from oasis.runs.user_code import split_reference
 
+Loader = Callable[[ModelSpec], LoadedModel]
 ARCHITECTURE = "original.safetensors"
 _COPIES = {"oasis": "original", "reduced": "original", "diffusers": "original", "onnx": "original.onnx"}
 """Where a reduced folder keeps an original of each kind that is a folder or a file."""
 
 
-def save_architecture(folder: Path, original: loader.LoadedModel) -> dict[str, Any]:
+def save_architecture(folder: Path, original: LoadedModel) -> dict[str, Any]:
     """Write what is needed to build the original's architecture, and return the entries that the recipe gets."""
     assert original.spec is not None
     spec = replace(original.spec, weights=None, weights_key=None)
     if _is_built_by_spandrel(spec.source):  # spandrel reads the architecture off the tensors
-        save_weights(root_of(loader.load(original.spec).model), folder / ARCHITECTURE)  # as it was before folding
+        save_weights(
+            root_of(networks.load(original.spec.source).model), folder / ARCHITECTURE
+        )  # as it was before folding
         spec = ModelSpec(ARCHITECTURE)
-    elif (kind := loader.kind_of(spec.source)) == "code":
+    elif (kind := kind_of(spec.source)) == "code":
         spec, code = save_code(folder, original, spec)
         return {"original": spec.to_json(), "code": code}
     elif spec.source not in (*networks.NAMES, *MODELS, *EARLIER):
-        prefix = loader.DIFFUSERS_PREFIX if kind == "diffusers" else ""
+        prefix = DIFFUSERS_PREFIX if kind == "diffusers" else ""
         _copy_original(Path(spec.source.removeprefix(prefix)), folder / _COPIES[kind], with_folders=kind != "oasis")
         spec = replace(spec, source=prefix + _COPIES[kind])
     return {"original": spec.to_json()}
 
 
-def load_architecture(folder: Path, recipe: Mapping[str, Any]) -> nn.Module:
+def load_architecture(folder: Path, recipe: Mapping[str, Any], load: Loader) -> nn.Module:
     """Return the original model; its weights are about to be replaced, so they need not be installed.
 
     Raises:
@@ -53,7 +57,7 @@ def load_architecture(folder: Path, recipe: Mapping[str, Any]) -> nn.Module:
     spec = replace(ModelSpec.from_json(recipe["original"]), weights=None, weights_key=None)
     is_legacy = recipe["format"] == 1
     if spec.source == ARCHITECTURE:
-        return loader.load(folder / ARCHITECTURE).model
+        return load(ModelSpec(str(folder / ARCHITECTURE))).model
     if spec.source in networks.NAMES:
         return networks.build(spec.source).eval().requires_grad_(False)
     if split_reference(spec.source) and not (is_legacy and os.path.exists(spec.source)):
@@ -65,14 +69,14 @@ def load_architecture(folder: Path, recipe: Mapping[str, Any]) -> nn.Module:
             raise UserError(f"{folder} has no valid recipe ({error!r}); run `oasis redundancy` again") from error
     if spec.source not in (*MODELS, *EARLIER):
         spec = replace(spec, source=_locate(folder, spec.source, is_legacy=is_legacy))
-    model = loader.load(spec).model
+    model = load(spec).model
     remove_graphs(model)  # the original may be a reduced model itself
     return model
 
 
 def _locate(folder: Path, source: str, *, is_legacy: bool) -> str:
     """Return the source of an original that is a folder or a file. Format 1 refers to it by its absolute path."""
-    name = source.removeprefix(loader.DIFFUSERS_PREFIX)
+    name = source.removeprefix(DIFFUSERS_PREFIX)
     if not is_legacy and name not in _COPIES.values():
         raise UserError(f"the recipe in {folder} names {source!r}, which is not in it; run `oasis redundancy` again")
     path = (Path(name) if is_legacy else folder / name).resolve()
@@ -113,7 +117,7 @@ def _link_or_copy(source: str, target: str) -> None:
 
 
 def _is_built_by_spandrel(source: str) -> bool:
-    return loader.kind_of(source) == "spandrel" or (source in WEIGHTS and WEIGHTS[source].network == "spandrel")
+    return kind_of(source) == "spandrel" or (source in WEIGHTS and WEIGHTS[source].network == "spandrel")
 
 
 def save_weights(module: nn.Module, path: Path) -> None:

@@ -1,0 +1,40 @@
+"""Run a loaded model, and look inside the loader's wrappers."""
+
+from collections.abc import Iterable
+from typing import Any
+
+import torch
+from jaxtyping import Float
+from torch import Tensor, nn
+
+from oasis.model.spandrel import SpandrelNetwork
+from oasis.networks.base import PublishedNetwork, SingleImage
+from oasis.networks.custom import CustomNetwork
+from oasis.networks.state import seeded
+
+
+def root_of(model: nn.Module) -> nn.Module:
+    """Return the user's module inside the loader's wrappers; unit names are relative to it."""
+    while isinstance(model, PublishedNetwork | SpandrelNetwork):
+        model = model.network
+    return model
+
+
+def is_frame_wise(model: nn.Module) -> bool:
+    """Return whether a model is known to see one frame at a time."""
+    if isinstance(model, CustomNetwork):
+        convention = model.convention
+        return not (convention.takes_clips or convention.window or convention.stateful)
+    return isinstance(model, SingleImage)
+
+
+def run(model: nn.Module, lq: Float[Tensor, "1 3 t h w"]) -> Float[Tensor, "1 3 t y x"]:
+    """Run a model without gradients; one that draws noise gets the same noise every time."""
+    with torch.no_grad(), seeded():
+        return model(lq).float()
+
+
+def tensors_in(values: Iterable[Any]) -> list[Tensor]:
+    """Return the tensors among the arguments or results of an operator, including those in lists and tuples."""
+    items = (item for value in values for item in (value if isinstance(value, list | tuple) else [value]))
+    return [item for item in items if isinstance(item, Tensor)]

@@ -1,0 +1,41 @@
+"""The result of loading a model."""
+
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from typing import Any
+
+from oasis.model.oasis import Oasis
+from oasis.networks.base import PublishedNetwork
+from oasis.networks.spec import ModelSpec
+from oasis.runs import user_code
+
+
+@dataclass(frozen=True)
+class LoadedModel:
+    """A model that is ready for inference.
+
+    Attributes:
+        model: Maps ``(1, 3, t, h, w)`` RGB in [-1, 1] to the same at `model.scale` times the size. It is in eval mode
+            and its parameters need no gradients. A wrapped module is `model.network`.
+        name: The name for tables and folders.
+        weights_sha256: Identifies the weights; empty if there are none.
+        trained: False if the weights are random.
+        spec: Loads the same model again without a trial. None for objects in memory.
+        assumed: Lines for the user about what was detected or assumed, and about output that looks wrong.
+        code_sha256: Identifies user code with its arguments and calling convention; empty for built-in models. It
+            is random for objects in memory, which may have changed in any way.
+        scope: The imported files of code that was named by its path.
+    """
+
+    model: Oasis | PublishedNetwork
+    name: str
+    weights_sha256: str
+    trained: bool = True
+    spec: ModelSpec | None = None
+    assumed: tuple[str, ...] = ()
+    code_sha256: str = ""
+    scope: user_code.ImportScope | None = field(default=None, compare=False, repr=False)
+
+    def __iter__(self) -> Iterator[Any]:
+        """Unpack as ``model, weights_sha256, trained``, like the results of the loaders that came before."""
+        return iter((self.model, self.weights_sha256, self.trained))
