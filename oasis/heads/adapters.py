@@ -15,12 +15,13 @@ from torch import Tensor
 from oasis.errors import UserError
 from oasis.heads import pipelines, upscalers
 from oasis.heads.calls import Observer
-from oasis.heads.description import AttentionLayer, Changes, SubjectDescription, WatchedLayer
+from oasis.heads.description import AttentionLayer, Changes, SubjectDescription
 from oasis.heads.dit import OasisSubject
-from oasis.heads.pipelines import DiffusersOptions
 from oasis.model.checkpoint import Loaded
 from oasis.model.loading import find_config
 from oasis.networks import loader
+from oasis.networks.pipelines.layers import WatchedLayer
+from oasis.networks.pipelines.loading import DiffusersOptions
 from oasis.networks.spec import ModelSpec
 from oasis.routing import Pattern, RoutingTable, parse_pattern
 from oasis.routing.grid import Grid

@@ -5,7 +5,7 @@ from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
 from jaxtyping import Float, UInt8
-from torch import Tensor, nn
+from torch import Tensor
 
 from oasis.errors import UserError
 from oasis.model.attention.lse import pattern_lse
@@ -82,17 +82,6 @@ class AttentionLayer(NamedTuple):
         """Return the output of every head under a pattern."""
         output = pattern_lse(self.query, self.key, self.value, pattern, self.grid).out
         return output[..., : self.found.shape[-1]]
-
-
-class WatchedLayer(NamedTuple):
-    """A layer, and the modules in it whose outputs are added to the video's tokens.
-
-    `parts`: "self-attention" (its output projection, which reads the concatenated heads), "cross-attention" if there is
-    one, "mlp".
-    """
-
-    module: nn.Module
-    parts: Mapping[str, nn.Module]
 
 
 def narrowed_heads(table: RoutingTable) -> dict[tuple[int, int], Pattern]:

@@ -14,14 +14,7 @@ from torch import Tensor
 from oasis import video
 from oasis.errors import UserError
 from oasis.heads.calls import AttentionCall, Observer, Tokens
-from oasis.heads.description import (
-    AttentionLayer,
-    Changes,
-    SubjectDescription,
-    VideoSubject,
-    WatchedLayer,
-    patterns_by_layer,
-)
+from oasis.heads.description import AttentionLayer, Changes, SubjectDescription, VideoSubject, patterns_by_layer
 from oasis.model.attention import attend
 from oasis.model.checkpoint import Loaded
 from oasis.model.configs import TEMPORAL_STRIDE
@@ -30,6 +23,7 @@ from oasis.model.layers import rotary_table
 from oasis.model.loading import route
 from oasis.model.oasis import Oasis
 from oasis.model.unshuffle import crop_clip, pad_clip, unshuffle
+from oasis.networks.pipelines.layers import WatchedLayer
 from oasis.routing import GLOBAL, Pattern, RoutingTable
 from oasis.routing.grid import Grid
 

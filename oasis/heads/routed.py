@@ -3,7 +3,7 @@
 import importlib
 import logging
 import warnings
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import Literal, get_args
@@ -13,38 +13,20 @@ from torch import Tensor, nn
 from oasis.errors import UserError
 from oasis.heads import stored
 from oasis.heads.calls import AttentionCall, Contents, Observer, attend_by_head
-from oasis.heads.cogvideox import CogVideoX
 from oasis.heads.hooks import PROCESSORS
 from oasis.heads.identity import DERIVED as DERIVED
 from oasis.heads.identity import check_weights_match, is_transformers_model, weights_sha256
 from oasis.heads.identity import state_of as state_of
 from oasis.heads.stored import RoutingSettings
 from oasis.heads.tokens import check_text_tokens, profiled_grid, warn_if_far
-from oasis.heads.wan import Wan
 from oasis.heads.watching import Watcher, attention_modules, refuse_if_routed, unwrap, watcher_of
 from oasis.model.attention import BACKENDS
+from oasis.networks.pipelines.families import FAMILIES
 from oasis.routing import GLOBAL, RoutingTable
 
-Family = Wan | CogVideoX
-"""Adapter for a transformer: what its forward reads, and what its prediction means."""
-FAMILIES: Mapping[str, type[Family]] = {
-    "WanTransformer3DModel": Wan,
-    "WanVACETransformer3DModel": Wan,
-    "CogVideoXTransformer3DModel": CogVideoX,
-}
-"""Adapters by the class names of diffusers."""
 Method = Literal["auto", "processor", "hook"]
 logger = logging.getLogger("oasis")
-__all__ = ["FAMILIES", "Family", "attend_by", "attention_modules", "find_family", "route", "unroute", "weights_sha256"]
-
-
-def find_family(name: str, where: str) -> type[Family]:
-    """Return the adapter for a transformer's class; UserError lists the known classes."""
-    if name not in FAMILIES:
-        raise UserError(
-            f"{where}: the transformer class {name!r} is not supported; supported classes are {', '.join(FAMILIES)}"
-        )
-    return FAMILIES[name]
+__all__ = ["attend_by", "attention_modules", "route", "unroute", "weights_sha256"]
 
 
 def route(

@@ -21,12 +21,13 @@ from tqdm import tqdm
 
 from oasis.errors import UserError
 from oasis.heads.calls import AttentionCall, Observer, change
-from oasis.heads.description import AttentionLayer, Changes, SubjectDescription, VideoSubject, WatchedLayer
+from oasis.heads.description import AttentionLayer, Changes, SubjectDescription, VideoSubject
 from oasis.heads.routed import attend_by
 from oasis.heads.watching import watch
 from oasis.model.spandrel import SpandrelNetwork
 from oasis.networks import loader
 from oasis.networks.custom import CustomNetwork
+from oasis.networks.pipelines.layers import WatchedLayer
 from oasis.networks.spec import ModelSpec
 from oasis.routing import RoutingTable
 from oasis.routing.grid import Grid

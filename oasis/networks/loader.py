@@ -127,7 +127,7 @@ def _load_onnx(spec: ModelSpec, device: str | torch.device, dtype: str | None, n
 
 
 def _load_pipeline(folder: Path, dtype: str | None) -> LoadedModel:
-    from oasis.upscale import dove
+    from oasis.networks import dove
 
     model = dove.load(folder, dtype or "float32")
     return LoadedModel(model, model.name, model.weights_sha256)

@@ -18,9 +18,9 @@ from wan_golden import DIT_CASES, read
 from whole_matrices import check_statistics
 
 from oasis.heads import watch
-from oasis.heads.cogvideox import rotary_positions
 from oasis.heads.probe import HeadProbe, HeadTables
 from oasis.heads.routed import attention_modules
+from oasis.networks.pipelines.cogvideox import rotary_positions
 from oasis.routing import FRAME, parse_pattern, window
 from oasis.routing.grid import Grid
 

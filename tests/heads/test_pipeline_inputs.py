@@ -17,8 +17,8 @@ from transformers import PreTrainedTokenizerFast, T5Config, T5EncoderModel, UMT5
 from oasis import heads as subjects
 from oasis import video
 from oasis.heads import DiffusersOptions, pipelines
-from oasis.heads.cogvideox import rotary_positions
 from oasis.model import tensors
+from oasis.networks.pipelines.cogvideox import rotary_positions
 from oasis.routing.grid import Grid
 
 Folder = Callable[[str], Path]

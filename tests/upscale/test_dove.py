@@ -13,7 +13,7 @@ from diffusers.models.embeddings import get_3d_rotary_pos_embed
 from torch import Tensor
 
 from oasis import cli, video
-from oasis.upscale import dove
+from oasis.networks import dove
 from oasis.upscale.network import load_network
 
 # What inference_script.py (zhengchen1999/DOVE@ad649cc, --is_vae_st --dtype float32) makes of little_dove's folder and

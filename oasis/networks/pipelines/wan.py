@@ -8,7 +8,7 @@ from jaxtyping import Float
 from torch import Tensor, nn
 
 from oasis.errors import UserError
-from oasis.heads.description import WatchedLayer
+from oasis.networks.pipelines.layers import WatchedLayer
 from oasis.routing.grid import Grid
 
 TEXT_LEN = 512

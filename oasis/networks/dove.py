@@ -15,11 +15,10 @@ from torch import Tensor
 
 from oasis import files
 from oasis.errors import UserError
-from oasis.heads import pipelines
-from oasis.heads.cogvideox import CogVideoX
-from oasis.heads.pipelines import DTYPES, read_config
 from oasis.model.tiling import Tiling
 from oasis.networks.base import SCALE, PublishedNetwork
+from oasis.networks.pipelines.cogvideox import CogVideoX
+from oasis.networks.pipelines.loading import DTYPES, DiffusersOptions, load_pipeline, read_config
 from oasis.runs.sections import section
 
 LARGEST_TILE = (97, 192, 336)
@@ -106,10 +105,10 @@ def load(folder: Path, dtype: str = "bfloat16") -> Dove:
             f"{prompt_file}: no such file, and {folder} has no text_encoder/; DOVE needs one of them for its prompt "
             "embedding"
         )
-    options = pipelines.DiffusersOptions(
+    options = DiffusersOptions(
         timestep=TIMESTEP, dtype=dtype, prompt_embeds=prompt_file if prompt_file.is_file() else None
     )
-    parts = pipelines.load(folder, options)
+    parts = load_pipeline(folder, options)
     scheduler = CogVideoXDPMScheduler.from_config(dict(parts.family.scheduler))
     return Dove(
         parts.transformer, parts.family.vae.to(DTYPES[dtype]), scheduler, parts.prompt.embedding, parts.weights_sha256

@@ -9,7 +9,7 @@ from jaxtyping import Float
 from torch import Tensor
 
 from oasis.errors import UserError
-from oasis.heads.description import WatchedLayer
+from oasis.networks.pipelines.layers import WatchedLayer
 from oasis.routing.grid import Grid
 
 
