@@ -26,6 +26,7 @@ MODULES = {
     "attention": "model.attention",
     "benchmark.entrants": "benchmark.method_types",
     "benchmark.material": "benchmark.inputs",
+    "benchmark.timed": "benchmark.speeds",
     "cards": "data.cards",
     "compare": "extras.compare",
     "compare.film": "video.film",
@@ -111,6 +112,7 @@ NAMES = {
     "heads.adapters": _SUBJECTS,
     "heads.routed": {name: f"networks.pipelines.families:{name}" for name in ("Family", "find_family")},
     "model.sequence_parallel": {"spread": "share_tokens_over_processes"},
+    "networks": {"LoadedPublishedNetwork": "model.checkpoint:Loaded"},
     "redundancy.axes.blocks": {"Skip": "networks.reduced.stand_ins:Skip"},  # pickled models name it
     "report.chapters": {"tell": "write_chapter"},
     "upscale": {"starts": "tile_starts"},

@@ -18,7 +18,7 @@ from scipy.stats import spearmanr
 from oasis import files
 from oasis.model.oasis import Oasis
 from oasis.networks import loader
-from oasis.networks.inference import run
+from oasis.networks.inference import forward_clip
 from oasis.networks.reduced.steps import Step
 from oasis.redundancy.axes.heads import Heads
 from oasis.redundancy.axis import Cut, merge_cuts
@@ -78,7 +78,7 @@ def half_of_the_heads(model: Any, gt: Path, other_kl: Path | None) -> dict[str, 
         lowest = [plan.units[at] for at in order[: len(order) // 2]]
         step = Step("heads", merge_cuts(Cut({each["module"]: [each["unit"]]}, 1, 0) for each in lowest), plan.settings)
         half.append(replace(half[0], selection="kl_other_clips", steps=(step,)))
-    judge = Judge(held_out, [run(model, sample.input("cpu")) for sample in held_out], "cpu", with_lpips=False)
+    judge = Judge(held_out, [forward_clip(model, sample.input("cpu")) for sample in held_out], "cpu", with_lpips=False)
     results = [judge.score(network, variant, build(network, variant)) for variant in half]
     scores = pd.Series(
         [pd.DataFrame(result["clips"])["psnr_to_original"].mean() for result in results],

@@ -25,12 +25,12 @@ from oasis.model.oasis import Oasis
 from oasis.networks import detection, loader
 from oasis.networks.base import SCALE, PublishedNetwork, SingleImage
 from oasis.networks.custom import CustomNetwork, FunctionModule
+from oasis.networks.inference import forward_clip
 from oasis.networks.loader import LoadedModel, ModelSpec
 from oasis.networks.state import preserved_state, seeded
 from oasis.profiling.flops import is_external
 from oasis.runs import limits, user_code
 from oasis.runs.precision import exact_float32
-from oasis.upscale.network import forward_clip
 
 PLAUSIBLE_MEAN = (-0.25, 1.5)
 """Networks overshoot, but frames with a mean outside these bounds are not in 0..1."""

@@ -6,23 +6,15 @@ The networks in spandrel.yaml are built by the spandrel package.
 
 import importlib
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any
 
 from oasis import files
 from oasis.data import weights
 from oasis.files.pth import read_pth
 from oasis.model import spandrel
+from oasis.model.checkpoint import Loaded
 from oasis.networks import checkpoints, ncnn
 from oasis.networks.base import SCALE, Bicubic, PublishedNetwork, SingleImage
-
-
-class LoadedPublishedNetwork(NamedTuple):
-    """A published network and the SHA-256 of its weights ("" if it has none)."""
-
-    model: PublishedNetwork
-    weights_sha256: str
-    trained: bool = True
-
 
 BICUBIC = "bicubic"
 ONNX_SUFFIX = ".onnx"
@@ -47,7 +39,7 @@ def is_onnx(source: str | Path) -> bool:
     return Path(source).suffix.lower() == ONNX_SUFFIX
 
 
-def load(source: str) -> LoadedPublishedNetwork:
+def load(source: str) -> Loaded[PublishedNetwork]:
     """Load a network in `NAMES` with its published weights, or a weights file that spandrel supports.
 
     Raises:
@@ -55,7 +47,7 @@ def load(source: str) -> LoadedPublishedNetwork:
         UserError: If the file has the wrong hash or does not fit the network exactly.
     """
     if source == BICUBIC:
-        return LoadedPublishedNetwork(build(source), "")
+        return Loaded(build(source), "")
     named = source in NAMES
     path = weights.find_weights(source) if named else Path(source)
     module = weights.WEIGHTS[source].network if named else "spandrel"
@@ -73,4 +65,4 @@ def load(source: str) -> LoadedPublishedNetwork:
         else:
             state = read_pth(path)
         published.network.load_state_dict(state.get("params", state))  # BasicSR nests them under "params"
-    return LoadedPublishedNetwork(published.eval().requires_grad_(False), files.sha256(path))
+    return Loaded(published.eval().requires_grad_(False), files.sha256(path))

@@ -28,8 +28,11 @@ def is_frame_wise(model: nn.Module) -> bool:
     return isinstance(model, SingleImage)
 
 
-def run(model: nn.Module, lq: Float[Tensor, "1 3 t h w"]) -> Float[Tensor, "1 3 t y x"]:
-    """Run a model without gradients; one that draws noise gets the same noise every time."""
+def forward_clip(model: nn.Module, lq: Float[Tensor, "1 3 t h w"]) -> Float[Tensor, "1 3 t y x"]:
+    """Run a model on a whole clip in one call, without gradients, and with the same random seed every time.
+
+    Unlike `oasis.upscale.upscale`, it does not tile, check, clamp or round the output, which is in float32.
+    """
     with torch.no_grad(), seeded():
         return model(lq).float()
 

@@ -16,7 +16,7 @@ import torch
 from torch import Tensor, nn
 
 from oasis.errors import UserError
-from oasis.networks.inference import root_of, run
+from oasis.networks.inference import forward_clip, root_of
 from oasis.networks.reduced import layers
 from oasis.networks.reduced.stand_ins import (
     Description,
@@ -47,7 +47,7 @@ class Removable:
 
 def find_removable(network: Network) -> dict[str, Removable]:
     """Return the blocks and branches that run on the calibration clips, in execution order."""
-    traced = trace_usage(network.root, functools.partial(run, network.model), network.probes)
+    traced = trace_usage(network.root, functools.partial(forward_clip, network.model), network.probes)
     usage = {name: use for name, use in traced.items() if _has_one_signature(use)}
     gains = _gains_without_weights(network, [name for name, use in usage.items() if _keeps_shape(use)])
     blocks = _innermost([name for name, gain in gains.items() if gain == 1])
@@ -112,7 +112,7 @@ def _gains_without_weights(network: Network, names: Sequence[str]) -> dict[str, 
             hooks.enter_context(module.register_forward_pre_hook(functools.partial(record, name), with_kwargs=True))
         for lq in network.probes:
             if len(arguments) < len(modules):
-                run(model, lq)
+                forward_clip(model, lq)
     return {name: _gain(module, *arguments[name]) for name, module in modules.items() if name in arguments}
 
 
@@ -223,7 +223,7 @@ def _verified(network: Network, removable: Mapping[str, Removable]) -> dict[str,
         descriptions = {name: removable[name].description for name in names}
         replace_modules(root_of(model), make_stand_ins(root_of(model), descriptions))
         try:
-            run(model, network.probes[-1])
+            forward_clip(model, network.probes[-1])
         except (AttributeError, TypeError, RuntimeError, LookupError, ValueError, AssertionError, UserError):
             return False
         return True
@@ -253,7 +253,7 @@ def fit_stand_ins(model: nn.Module, stand_ins: Mapping[str, nn.Module], inputs: 
                 module, hook = root_of(model).get_submodule(name), functools.partial(_accumulate, sums, stand_in)
                 hooks.enter_context(module.register_forward_hook(hook, with_kwargs=True))
         for lq in inputs:
-            run(model, lq)
+            forward_clip(model, lq)
     for output, (products, squares) in sums.items():
         fitted = products / squares.clamp(min=1e-30)
         output.value = (torch.zeros_like(fitted) if output.kind == "zeros" else fitted).to(output.value)
@@ -272,14 +272,14 @@ def _accumulate(sums: dict[Output, Any], stand_in: StandIn, _: nn.Module, args: 
 def refit_readers(model: nn.Module, branches: Sequence[str], inputs: Sequence[Tensor], probe: Tensor) -> None:
     """Refit the layers that read the concatenated output of `branches` to predict it from their other inputs."""
     root, lost = root_of(model), dict[str, set[int]]()
-    usage = trace_usage(root, functools.partial(run, model), [probe])
+    usage = trace_usage(root, functools.partial(forward_clip, model), [probe])
     for use in (usage[name] for name in branches if name in usage and CONCATENATED in usage[name].merges):
         for reader, channels in use.readers.items():
             if not is_inside(reader, branches):
                 lost.setdefault(reader, set()).update(channels)
     if not lost:
         return
-    passes = [functools.partial(run, model, lq) for lq in inputs]
+    passes = [functools.partial(forward_clip, model, lq) for lq in inputs]
     statistics = InputStatistics(root, list(lost), passes, inputs[0].shape[2])
     for reader, indices in lost.items():
         layer: Any = root.get_submodule(reader)

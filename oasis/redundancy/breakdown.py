@@ -10,7 +10,7 @@ from typing import Any
 import pandas as pd
 import torch
 
-from oasis.networks.inference import run
+from oasis.networks.inference import forward_clip
 from oasis.networks.reduced import layers
 from oasis.networks.reduced.stand_ins import is_inside, outermost
 from oasis.networks.reduced.steps import Step
@@ -146,6 +146,6 @@ def _self_seconds(network: Network) -> tuple[dict[str, float], float]:
             hooks.enter_context(module.register_forward_pre_hook(functools.partial(switch, name)))
             hooks.enter_context(module.register_forward_hook(functools.partial(switch, None)))
         last = time.perf_counter()
-        run(network.model, network.example)
+        forward_clip(network.model, network.example)
         switch("")
     return dict(seconds), sum(seconds.values())

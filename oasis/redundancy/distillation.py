@@ -6,7 +6,7 @@ import torch
 from torch import Tensor, nn
 from tqdm import tqdm
 
-from oasis.networks.inference import run
+from oasis.networks.inference import forward_clip
 from oasis.networks.state import seeded
 from oasis.redundancy.gradients import NoGradient
 from oasis.redundancy.network import Network
@@ -23,11 +23,12 @@ def distil(network: Network, student: nn.Module, steps: int) -> None:
         NoGradient: If the student cannot be trained.
     """
     inputs = [sample.input(network.options.device) for sample in network.calibration]
-    targets = [run(network.model, lq) for lq in inputs]
+    targets = [forward_clip(network.model, lq) for lq in inputs]
 
     def error() -> float:
         return sum(
-            float((run(student, lq) - target).square().mean()) for lq, target in zip(inputs, targets, strict=True)
+            float((forward_clip(student, lq) - target).square().mean())
+            for lq, target in zip(inputs, targets, strict=True)
         )
 
     before, initial = error(), copy.deepcopy(student.state_dict())
@@ -40,7 +41,7 @@ def distil(network: Network, student: nn.Module, steps: int) -> None:
         for step in tqdm(range(steps), desc="distilling", unit="step", leave=False):
             lq = _augmented(inputs[step % len(inputs)])
             with seeded():
-                loss = (student(lq) - run(network.model, lq)).square().mean().add(1e-12).sqrt()
+                loss = (student(lq) - forward_clip(network.model, lq)).square().mean().add(1e-12).sqrt()
             if not loss.requires_grad:
                 raise NoGradient("--finetune needs gradients; remove torch.no_grad() from the model's forward")
             loss.backward()

@@ -12,7 +12,7 @@ from torch import Tensor, nn
 from oasis.deploy.deployment import Deployment
 from oasis.deploy.quantization import Int8Parameters
 from oasis.networks import loader
-from oasis.networks.inference import run
+from oasis.networks.inference import forward_clip
 from oasis.networks.reduced.steps import is_static_int8
 from oasis.networks.state import seeded
 from oasis.profiling.flops import count_flops
@@ -64,7 +64,7 @@ class Judge:
             elif flops_ratio is None:
                 output, flops_ratio = _run_and_count(network, model, sample.input(self.device))
             else:
-                output = run(model, sample.input(self.device))
+                output = forward_clip(model, sample.input(self.device))
             clips.append(self._score_clip(output, original, sample))
         return {"flops_ratio": flops_ratio, "clips": clips}
 
@@ -89,7 +89,7 @@ def _run_and_count(network: Network, model: nn.Module, lq: Tensor) -> tuple[Tens
     with model.register_forward_hook(lambda _, __, output: outputs.append(output.float())), seeded():
         flops = count_flops(model, lq if is_usual else network.example).total
     total = network.count.total
-    return outputs[-1] if is_usual else run(model, lq), flops / total if total else math.nan
+    return outputs[-1] if is_usual else forward_clip(model, lq), flops / total if total else math.nan
 
 
 def _failure(error: BaseException) -> Result:

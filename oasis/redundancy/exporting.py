@@ -20,7 +20,7 @@ from oasis.errors import UserError
 from oasis.model.spandrel import SpandrelNetwork
 from oasis.networks.base import SingleImage
 from oasis.networks.custom import CustomNetwork
-from oasis.networks.inference import root_of, run
+from oasis.networks.inference import forward_clip, root_of
 from oasis.networks.reduced.graphs import frame_graph, part_graph
 from oasis.networks.state import seeded
 from oasis.profiling.flops import is_external
@@ -143,7 +143,7 @@ def _frame_call(network: Network, model: nn.Module, size: tuple[int, int, int]) 
     window, _ = _frame_function(model)
     clip = _probe(network, (window, *size[1:]))
     target = model.convention.target_index if isinstance(model, CustomNetwork) else 0
-    return [(clip.transpose(1, 2).flatten(1, 2) + 1) / 2], [(run(model, clip)[:, :, target] + 1) / 2]
+    return [(clip.transpose(1, 2).flatten(1, 2) + 1) / 2], [(forward_clip(model, clip)[:, :, target] + 1) / 2]
 
 
 def _frame_function(model: Any) -> tuple[int, Callable[[Tensor], Tensor]]:
@@ -187,7 +187,7 @@ def _probe(network: Network, size: tuple[int, int, int]) -> Float[Tensor, "1 3 t
 
 
 def _probes(network: Network, model: nn.Module) -> list[Callable[[], Tensor]]:
-    return [functools.partial(run, model, _probe(network, size)) for size in PROBES]
+    return [functools.partial(forward_clip, model, _probe(network, size)) for size in PROBES]
 
 
 def _keeps_the_output(network: Network, model: nn.Module, plan: ExportPlan) -> bool:

@@ -13,7 +13,7 @@ from torch import nn
 
 import oasis
 from oasis import video
-from oasis.networks.inference import run
+from oasis.networks.inference import forward_clip
 from oasis.redundancy.samples import Frames, Sample
 from oasis.runs.precision import exact_float32
 from oasis.runs.user_code import describe_error
@@ -53,7 +53,7 @@ def upscale(model: nn.Module, lq: Frames, device: str) -> Frames:
     Raises:
         RuntimeError: If the output is not finite.
     """
-    output = run(model, Sample("", lq, None).input(device).to(getattr(model, "dtype", torch.float32)))
+    output = forward_clip(model, Sample("", lq, None).input(device).to(getattr(model, "dtype", torch.float32)))
     if not output.isfinite().all():
         raise RuntimeError("its output contains NaN or infinity")
     return torch.stack([video.from_network(frame).cpu() for frame in output[0].unbind(1)])

@@ -12,7 +12,7 @@ from oasis.data.clips import hash_pixels
 from oasis.deploy.deployment import CHANNELS_LAST, EAGER, Deployment
 from oasis.deploy.export import agrees
 from oasis.errors import UserError
-from oasis.networks.inference import is_frame_wise, root_of, run
+from oasis.networks.inference import forward_clip, is_frame_wise, root_of
 from oasis.networks.state import copy_module
 from oasis.profiling.flops import FlopCount, count_flops
 from oasis.redundancy.gradients import OUT_OF_MEMORY
@@ -27,10 +27,10 @@ _LARGE_PROBE = (67, 99)
 
 def is_lossless(model: nn.Module, deployment: Deployment, lq: Float[Tensor, "1 3 t h w"]) -> bool:
     """Return whether a model runs in a deployment, and gives the same output but for rounding."""
-    expected = run(model, lq)
+    expected = forward_clip(model, lq)
     try:
         with deployment.installed(model):
-            return agrees(run(model, lq), expected)
+            return agrees(forward_clip(model, lq), expected)
     except RuntimeError:  # a model that calls `view` may not take channels-last tensors
         return False
 
@@ -95,7 +95,7 @@ class Network:
         key = hash_pixels(sample.lq).sha256, self.model.dtype
         if key not in self._outputs:
             with self.untimed.installed(self.model):
-                self._outputs[key] = run(self.model, sample.input(self.options.device)).cpu()
+                self._outputs[key] = forward_clip(self.model, sample.input(self.options.device)).cpu()
         return self._outputs[key]
 
     @functools.cached_property
@@ -107,7 +107,7 @@ class Network:
         size = frames, max(height, self.example.shape[3]), max(width, self.example.shape[4])
         large = F.interpolate(self.example, size=size, mode="trilinear")
         try:
-            run(self.model, large)
+            forward_clip(self.model, large)
         except (RuntimeError, ValueError, AssertionError, UserError, *OUT_OF_MEMORY):  # the model takes only one size
             return [self.small_example]
         return [self.small_example, large]
@@ -128,6 +128,6 @@ class Network:
         key = tuple(layers)
         if key not in self._statistics:
             inputs = (sample.input(self.options.device) for sample in self.calibration)
-            passes = [functools.partial(run, self.model, lq) for lq in inputs]
+            passes = [functools.partial(forward_clip, self.model, lq) for lq in inputs]
             self._statistics[key] = InputStatistics(self.root, layers, passes, self.example.shape[2])
         return self._statistics[key]

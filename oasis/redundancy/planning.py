@@ -10,7 +10,7 @@ from jaxtyping import Float
 from torch import Tensor
 from tqdm import tqdm
 
-from oasis.networks.inference import run
+from oasis.networks.inference import forward_clip
 from oasis.networks.reduced.steps import Step
 from oasis.networks.state import seeded
 from oasis.redundancy.axes import AXES, apply_steps
@@ -69,12 +69,12 @@ def _plan(axis: Axis, failure: str | None) -> Plan:
 def ablate(network: Network, steps: Sequence[Step], clips: int) -> Float[Tensor, "steps"]:
     """Return the mean squared error of the output, in 0..1, that each step causes on the first calibration clips."""
     inputs = [sample.input(network.options.device) for sample in network.calibration[:clips]]
-    originals = [run(network.model, lq) for lq in inputs]
+    originals = [forward_clip(network.model, lq) for lq in inputs]
     errors = torch.zeros(len(steps))
     for at, step in enumerate(tqdm(steps, desc="ablating", unit="unit", leave=False)):
         model = apply_steps(network.copy(), [step], network)
         for lq, original in zip(inputs, originals, strict=True):
-            errors[at] += float(((run(model, lq) - original) / 2).square().mean()) / len(inputs)
+            errors[at] += float(((forward_clip(model, lq) - original) / 2).square().mean()) / len(inputs)
         del model  # before the next copy is made
     return errors
 

@@ -11,7 +11,7 @@ from torch import Tensor, nn
 from oasis.deploy import quantization
 from oasis.deploy.calibration import Pass, collect_statistics
 from oasis.deploy.quantization import Int8Forward, Int8Parameters
-from oasis.networks.inference import root_of, run
+from oasis.networks.inference import forward_clip, root_of
 from oasis.redundancy import content
 from oasis.redundancy.network import Network
 from oasis.redundancy.samples import Cropping, Sample
@@ -76,7 +76,7 @@ def _calibrate(network: Network, model: nn.Module, names: Sequence[str]) -> dict
     modules = dict(root_of(model).named_modules())  # some layers may have gone with a removed block
     layers = {name: modules[name] for name in names if name in modules and not quantization.exclusion(modules[name])}
     passes = [
-        Pass(functools.partial(run, model, sample.input(network.options.device)), len(sample.lq), weight)
+        Pass(functools.partial(forward_clip, model, sample.input(network.options.device)), len(sample.lq), weight)
         for sample, weight in (_weighted_clips(network) if layers else ())
     ]
     with network.untimed.installed(model):

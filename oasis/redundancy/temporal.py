@@ -19,7 +19,7 @@ from tqdm import tqdm
 from oasis.deploy.deployment import Deployment
 from oasis.errors import UserError
 from oasis.networks.custom import CustomNetwork
-from oasis.networks.inference import is_frame_wise, run
+from oasis.networks.inference import forward_clip, is_frame_wise
 from oasis.networks.state import seeded
 from oasis.redundancy import quality
 from oasis.redundancy.gradients import (
@@ -117,7 +117,7 @@ def _useful_length(model: nn.Module, frames: int) -> int:
 
 def _profile_clip(model: nn.Module, sample: Sample, device: str, method: str) -> tuple[str, list[dict[str, Any]]]:
     lq, middle = sample.input(device), len(sample.lq) // 2
-    original = run(model, lq)[:, :, middle]
+    original = forward_clip(model, lq)[:, :, middle]
     if not original.isfinite().all():
         return method, []
     sensitivity = _by_gradient(model, lq, original) if method == GRADIENT else None
@@ -130,7 +130,7 @@ def _profile_clip(model: nn.Module, sample: Sample, device: str, method: str) ->
     rows = [{"measurement": method, "offset": offset, "share": share} for offset, share in shares.items()]
     for (measurement, offset), frames in _variants(shares).items():
         with contextlib.suppress(*_FAILURES):  # a model may need a minimum number of frames
-            output = run(model, lq[:, :, [middle + frame for frame in frames]])[:, :, -frames[0]]
+            output = forward_clip(model, lq[:, :, [middle + frame for frame in frames]])[:, :, -frames[0]]
             if output.isfinite().all():
                 rows.append({"measurement": measurement, "offset": offset, **_scores(output, original, sample)})
     return method, rows
@@ -163,7 +163,7 @@ def _response(model: nn.Module, lq: Tensor, original: Tensor, frames: list[int])
     noise = _NOISE * torch.randn(lq[:, :, frames].shape, generator=torch.Generator().manual_seed(0))
     noisy = lq.clone()
     noisy[:, :, frames] = (noisy[:, :, frames] + noise.to(lq)).clamp(-1, 1)
-    change = float((run(model, noisy)[:, :, lq.shape[2] // 2] - original).square().mean())
+    change = float((forward_clip(model, noisy)[:, :, lq.shape[2] // 2] - original).square().mean())
     return change if change > _NO_CHANGE else 0.0
 
 

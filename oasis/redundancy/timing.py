@@ -21,7 +21,7 @@ from oasis.deploy.export import ExportError
 from oasis.errors import UserError
 from oasis.networks.base import SingleImage
 from oasis.networks.custom import CustomNetwork
-from oasis.networks.inference import run
+from oasis.networks.inference import forward_clip
 from oasis.networks.reduced.steps import is_static_int8
 from oasis.networks.state import seeded
 from oasis.redundancy import execution, exporting
@@ -178,7 +178,7 @@ class Timer:
     def _size(self) -> tuple[int, int, int]:
         """Return the clip to time. The clips' frames are cropped if a call would take a twentieth of the budget."""
         example, device = self.network.example, self.network.options.device
-        call = functools.partial(run, self.network.model, example)
+        call = functools.partial(forward_clip, self.network.model, example)
         per_pixel = min(execution.seconds_of(call, device) for _ in range(2)) / example[0, 0].numel()
         height, width = self.workload.size or self.frame_size
         if self.workload.size is None:

@@ -1,22 +1,19 @@
-"""Load the network for `oasis upscale`, and call it on a whole clip."""
+"""Load the network for `oasis upscale`."""
 
 from typing import TypeAlias
 
 import torch
-from jaxtyping import Float
-from torch import Tensor
 
 from oasis.model.checkpoint import Loaded
 from oasis.model.oasis import Oasis
-from oasis.networks import LoadedPublishedNetwork, loader
+from oasis.networks import loader
 from oasis.networks.base import PublishedNetwork
 from oasis.networks.loader import LoadedModel
-from oasis.networks.state import seeded
 from oasis.routing import RoutingTable
 
 Network: TypeAlias = Oasis | PublishedNetwork
 """Takes a clip of any length and size, RGB in [-1, 1], and returns it `scale` times as large."""
-LoadedNetwork: TypeAlias = LoadedModel | Loaded | LoadedPublishedNetwork
+LoadedNetwork: TypeAlias = LoadedModel | Loaded
 """The result of `oasis.load_model`, or the bare weights that it builds on."""
 
 
@@ -37,12 +34,3 @@ def default_dtype(model: torch.nn.Module, device: str) -> torch.dtype | None:
     if not any(isinstance(module, Oasis) for module in model.modules()):
         return None
     return torch.float32 if device == "cpu" else torch.bfloat16
-
-
-def forward_clip(model: torch.nn.Module, lq: Float[Tensor, "1 3 t h w"]) -> Float[Tensor, "1 3 t y x"]:
-    """Run a model on a whole clip in one call, without gradients, and with the same random seed every time.
-
-    Unlike `oasis.upscale.upscale`, it does not tile, check, clamp or round the output, which is in float32.
-    """
-    with torch.no_grad(), seeded():
-        return model(lq).float()

@@ -11,7 +11,7 @@ import torch
 
 from oasis.errors import UserError
 from oasis.networks import loader
-from oasis.networks.inference import run
+from oasis.networks.inference import forward_clip
 from oasis.networks.reduced.recipe import save_reduced
 
 LQ = torch.rand(1, 3, 2, 16, 16, generator=torch.Generator().manual_seed(0)) * 2 - 1
@@ -56,11 +56,11 @@ def write(sources: dict[str, str]) -> None:
 def save(source: str, name: str = "fast") -> tuple[Path, torch.Tensor]:
     original, folder = loader.load(source), Path.cwd().parent / name
     save_reduced(folder, original, original.model, [], {})
-    return folder, run(original.model, LQ)
+    return folder, forward_clip(original.model, LQ)
 
 
 def output(folder: Path) -> torch.Tensor:
-    return run(loader.load(folder).model, LQ)
+    return forward_clip(loader.load(folder).model, LQ)
 
 
 def edit_recipe(folder: Path, **changes: Any) -> None:
@@ -104,7 +104,7 @@ def test_the_copy_is_the_code_that_was_analysed() -> None:
     original = loader.load("net.py:Net")
     write({"net.py": PLAIN.replace("SLOPE = 1.0", "SLOPE = 0.5")})
     save_reduced(Path("fast"), original, original.model, [], {})
-    assert torch.equal(output(Path("fast")), run(original.model, LQ))
+    assert torch.equal(output(Path("fast")), forward_clip(original.model, LQ))
 
 
 @pytest.mark.parametrize(("name", "cause"), [("net.py", "has changed"), ("einops.py", "was added")])
@@ -150,7 +150,7 @@ def test_originals_that_are_folders_are_copied(tmp_path: Path) -> None:
     save_reduced(Path("checkpoint/out/reduced"), original, original.model, [], {})
     moved = Path("checkpoint/out/reduced").rename(tmp_path / "moved")
     shutil.rmtree("checkpoint")
-    torch.testing.assert_close(output(moved), run(original.model, LQ))
+    torch.testing.assert_close(output(moved), forward_clip(original.model, LQ))
 
 
 @pytest.mark.parametrize("version", [1, 2])

@@ -8,7 +8,7 @@ import pytest
 import torch
 from torch import nn
 
-from oasis.networks.inference import root_of, run
+from oasis.networks.inference import forward_clip, root_of
 from oasis.networks.reduced.stand_ins import Skip, StandIn
 from oasis.networks.reduced.steps import Step, apply_stored_steps
 from oasis.profiling.flops import count_flops
@@ -64,7 +64,7 @@ def test_every_kind_of_branch_is_found_and_the_main_path_is_not(network, plans):
 def test_an_added_branch_becomes_zeros_at_any_size(network, plans, name, size):
     reduced, lq = apply_steps(network.copy(), [removal(plans, name)], network), clip(*size)
     with network.root.get_submodule(name).register_forward_hook(lambda _, __, output: torch.zeros_like(output)):
-        torch.testing.assert_close(run(reduced, lq), run(network.model, lq))
+        torch.testing.assert_close(forward_clip(reduced, lq), forward_clip(network.model, lq))
     assert count_flops(reduced, network.example).total == network.count.total - network.flops[name]
 
 
@@ -72,7 +72,7 @@ def test_the_layer_behind_a_concatenation_takes_over(network, plans):
     lq = network.example.flip(3)
     steps = [removal(plans, "twin")]
     refitted, plain = apply_steps(network.copy(), steps, network), apply_stored_steps(network.copy(), steps)
-    errors = [(run(model, lq) - run(network.model, lq)).std() for model in (refitted, plain)]
+    errors = [(forward_clip(model, lq) - forward_clip(network.model, lq)).std() for model in (refitted, plain)]
     assert errors[0] < 0.01 * errors[1]
 
 
@@ -83,7 +83,7 @@ def test_a_constant_gate_is_replaced_exactly(plans):
     network, lq = planted.network(module), clip(2, 19, 24)
     for name in ("gate", "gate.attention"):
         reduced = apply_steps(network.copy(), [removal(plans, name)], network)
-        torch.testing.assert_close(run(reduced, lq), run(network.model, lq))
+        torch.testing.assert_close(forward_clip(reduced, lq), forward_clip(network.model, lq))
 
 
 def test_narrowed_and_nested_branches_are_rebuilt_from_json(network, plans):
@@ -94,7 +94,7 @@ def test_narrowed_and_nested_branches_are_rebuilt_from_json(network, plans):
     loaded = apply_stored_steps(network.copy(), [Step(**json.loads(json.dumps(asdict(step)))) for step in steps])
     loaded.load_state_dict(reduced.state_dict())
     lq = clip(5, 23, 30)
-    assert torch.equal(run(loaded, lq), run(reduced, lq))
+    assert torch.equal(forward_clip(loaded, lq), forward_clip(reduced, lq))
 
 
 def test_a_stand_in_is_exported_with_free_height_and_width(network, plans):

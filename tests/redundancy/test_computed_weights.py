@@ -11,7 +11,7 @@ from torch import Tensor, nn
 from torch.nn.utils import parametrizations, prune
 
 from oasis.errors import UserError
-from oasis.networks.inference import root_of, run
+from oasis.networks.inference import forward_clip, root_of
 from oasis.networks.loader import load
 from oasis.networks.reduced.folding import apply_folds, find_folds
 from oasis.networks.state import copy_module, seeded
@@ -131,25 +131,25 @@ FOLDABLE: dict[str, Callable[[], nn.Module]] = {
 @pytest.mark.parametrize("kind", FOLDABLE)
 def test_a_folded_model_gives_the_same_output_and_keeps_changes_to_its_weights(kind: str) -> None:
     model = model_with(FOLDABLE[kind])
-    expected = run(model, OTHER)
+    expected = forward_clip(model, OTHER)
     folds = json.loads(json.dumps(find_folds(model, EXAMPLE)))
     folded = copy_module(model)
     apply_folds(folded, folds)
-    torch.testing.assert_close(run(folded, OTHER), expected)
-    assert torch.equal(run(model, OTHER), expected)
+    torch.testing.assert_close(forward_clip(folded, OTHER), expected)
+    assert torch.equal(forward_clip(model, OTHER), expected)
     assert find_folds(folded, EXAMPLE) == {}
 
     rebuilt = model_with(FOLDABLE[kind], seed=1)  # as when a reduced model is loaded
     apply_folds(rebuilt, folds)
     rebuilt.load_state_dict(folded.state_dict())
-    torch.testing.assert_close(run(rebuilt.train().eval(), OTHER), expected)
+    torch.testing.assert_close(forward_clip(rebuilt.train().eval(), OTHER), expected)
 
     layers = [module for module in root_of(folded)[1].modules() if list(module.parameters(recurse=False))]
     assert {type(layer) for layer in layers} <= {nn.Conv2d, nn.ConvTranspose2d, nn.Linear, nn.PReLU}
     for layer in layers:  # each one is in use, and nothing restores it
-        before = run(folded, OTHER)
+        before = forward_clip(folded, OTHER)
         layer.weight.data.mul_(0.5)
-        assert not torch.equal(run(folded.train().eval(), OTHER), before)
+        assert not torch.equal(forward_clip(folded.train().eval(), OTHER), before)
 
 
 @pytest.mark.parametrize(

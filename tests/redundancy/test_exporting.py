@@ -7,7 +7,7 @@ import torch.nn.functional as F
 from torch import nn
 
 from oasis.networks import loader
-from oasis.networks.inference import run
+from oasis.networks.inference import forward_clip
 from oasis.redundancy import exporting
 from oasis.redundancy.network import Network
 from oasis.redundancy.options import Options
@@ -44,8 +44,8 @@ def test_the_convention_becomes_part_of_the_graph(module, convention):
     assert plan.whole, plan.reason
     lq = torch.rand(1, 3, 2, 19, 16) * 2 - 1
     with exporting.deploy(network, network.model, plan).installed(network.model):
-        output = run(network.model, lq)
-    torch.testing.assert_close(output, run(network.model, lq), atol=1e-4, rtol=0)
+        output = forward_clip(network.model, lq)
+    torch.testing.assert_close(output, forward_clip(network.model, lq), atol=1e-4, rtol=0)
 
 
 def test_a_failed_export_names_the_operator_and_prints_nothing(capfd):

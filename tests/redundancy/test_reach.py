@@ -6,7 +6,7 @@ import torch
 import torch.nn.functional as F
 from torch import nn
 
-from oasis.networks.inference import root_of, run
+from oasis.networks.inference import forward_clip, root_of
 from oasis.redundancy.axes import apply_steps
 from oasis.redundancy.planning import plan_axes
 from oasis.redundancy.samples import Cropping, read_samples
@@ -41,7 +41,7 @@ def test_group_norms_and_transposed_convolutions_are_within_reach(middle):
     assert (plan.reach, plan.unreached) == (1, "")
     reduced = apply_steps(network.copy(), plan.batches[-1][0].steps, network)
     assert root_of(reduced).body[2].weight.numel() < network.root.body[2].weight.numel()
-    assert run(reduced, torch.zeros(1, 3, 2, 19, 22)).shape == (1, 3, 2, 38, 44)
+    assert forward_clip(reduced, torch.zeros(1, 3, 2, 19, 22)).shape == (1, 3, 2, 38, 44)
 
 
 def test_what_is_out_of_reach_is_counted_with_its_cause():
@@ -80,7 +80,7 @@ def test_a_layer_that_runs_only_on_larger_frames_still_fits(min_width, side):
     network, plan = plan_channels(Pyramid(), side=side)
     assert ("second" in {unit["module"] for unit in plan.units}) == (side >= min_width)
     reduced = apply_steps(network.copy(), plan.batches[-1][0].steps, network)
-    assert run(reduced, torch.zeros(1, 3, 1, 64, 80)).shape == (1, 3, 1, 128, 160)
+    assert forward_clip(reduced, torch.zeros(1, 3, 1, 64, 80)).shape == (1, 3, 1, 128, 160)
 
 
 @pytest.mark.parametrize("degradation", ["bicubic", "standard"])

@@ -26,7 +26,7 @@ from oasis.deploy.dispatch import GraphCall
 from oasis.deploy.runtime import Session
 from oasis.errors import UserError
 from oasis.networks import loader
-from oasis.networks.inference import run
+from oasis.networks.inference import forward_clip
 from oasis.redundancy import execution, fresh_process
 from oasis.redundancy.quality import psnr_between
 from oasis.redundancy.timing import Timer
@@ -104,7 +104,7 @@ def test_a_window_network_becomes_one_int8_file_with_its_frames_as_channels(wind
     assert shape == [1, 9, "height", "width"] and 17 <= graph.opset_import[0].version <= 20
     for height, width in ((20, 26), (21, 17)):
         clip = planted.clips(1, seed=7)[0][..., :height, :width]
-        expected = (run(original, clip.transpose(0, 1)[None] * 2 - 1)[:, :, 1] + 1) / 2
+        expected = (forward_clip(original, clip.transpose(0, 1)[None] * 2 - 1)[:, :, 1] + 1) / 2
         stack = clip.flatten(0, 1)[None]
         torch.testing.assert_close(Session(plain)(stack)[0], expected, atol=1e-5, rtol=0)
         output = Session(path)(stack)[0]
@@ -117,9 +117,11 @@ def test_a_window_network_becomes_one_int8_file_with_its_frames_as_channels(wind
 def test_the_folder_and_its_file_give_the_same_output_and_one_figure_is_reported(windowed):
     report, original, out = windowed
     lq = planted.clips(1, frames=5, side=22, seed=8)[0].transpose(0, 1)[None] * 2 - 1
-    from_folder, from_file = (run(loader.load(out / name).model, lq) for name in ("reduced", "reduced/model.onnx"))
+    from_folder, from_file = (
+        forward_clip(loader.load(out / name).model, lq) for name in ("reduced", "reduced/model.onnx")
+    )
     torch.testing.assert_close(from_folder, from_file)
-    assert not torch.allclose(from_folder, run(original, lq), atol=1e-5)
+    assert not torch.allclose(from_folder, forward_clip(original, lq), atol=1e-5)
     rows = report.variants.query("description == '6 of 6 layers in int8'")
     assert list(rows["axis"]) == ["precision", "combined"]
     assert list(rows["time_ratio_lossless"]) == pytest.approx([0.9**6] * 2)
@@ -147,7 +149,7 @@ def test_a_folder_says_so_if_its_graph_is_damaged_or_cannot_run(windowed, tmp_pa
         loader.load(folder)
     monkeypatch.setattr(runtime, "unavailable_reason", lambda: "it is missing")
     with pytest.warns(UserWarning, match="PyTorch"):
-        torch.testing.assert_close(run(loader.load(folder).model, lq), run(original, lq))
+        torch.testing.assert_close(forward_clip(loader.load(folder).model, lq), forward_clip(original, lq))
 
 
 def test_a_clip_network_runs_in_parts_and_exports_at_one_size(int8_is_faster, tmp_path):
@@ -284,7 +286,9 @@ def test_a_published_network_runs_without_oasis_in_both_runtimes_and_on_avx2(
         builtin.render_clip("flower-turn", frames=1, height=44, width=60, degraded=False).hr
     )
     np.save("image.npy", (frames / 255).numpy())
-    exact = (run(loader.load("span-48").model, video.to_network(frames).transpose(0, 1)[None])[:, :, 0] + 1) / 2
+    exact = (
+        forward_clip(loader.load("span-48").model, video.to_network(frames).transpose(0, 1)[None])[:, :, 0] + 1
+    ) / 2
     ours = Session(path)(frames / 255)[0]
     assert psnr_between(ours, exact) > 44
     for limit in ({}, {"ONEDNN_MAX_CPU_ISA": "AVX2"}):

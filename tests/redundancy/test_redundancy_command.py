@@ -16,7 +16,7 @@ from oasis import video
 from oasis.cli import main
 from oasis.errors import UserError
 from oasis.networks import loader
-from oasis.networks.inference import root_of, run
+from oasis.networks.inference import forward_clip, root_of
 from oasis.networks.reduced.recipe import save_reduced
 from oasis.networks.reduced.steps import Step, apply_stored_steps
 from oasis.profiling.flops import count_flops
@@ -139,7 +139,7 @@ def test_every_kind_of_reduced_model_survives_its_folder(name, published, tmp_pa
     save_reduced(tmp_path / "fast", original, model, REDUCTIONS[name], {})
     monkeypatch.setenv("OASIS_WEIGHTS", str(tmp_path / "none"))
     loaded = loader.load(tmp_path / "fast").model
-    torch.testing.assert_close(run(loaded, lq), run(model, lq))
+    torch.testing.assert_close(forward_clip(loaded, lq), forward_clip(model, lq))
     assert count_flops(loaded, lq).total < count_flops(original.model, lq).total
 
 

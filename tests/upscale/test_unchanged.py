@@ -8,6 +8,7 @@ from little import moving
 from torch import nn
 
 from oasis import networks, video
+from oasis.model.checkpoint import Loaded
 from oasis.model.tiling import Tiling
 from oasis.networks.base import SingleImage
 from oasis.networks.view import FARTHEST, measure_view
@@ -103,7 +104,7 @@ def test_little_is_computed_where_little_changes() -> None:
 def test_a_stopped_run_goes_on_with_the_same_bytes(tmp_path: Path) -> None:
     clip = torch.cat([FILMS["a cursor"]] * 10)[:, :, :48, 40:88].contiguous()
     video.write_clip(tmp_path / "in.mkv", clip, 24)
-    source, loaded = describe_source(tmp_path / "in.mkv"), networks.LoadedPublishedNetwork(convolutions(3), "")
+    source, loaded = describe_source(tmp_path / "in.mkv"), Loaded(convolutions(3), "")
 
     def run(name: str, stop_after: int | None = None) -> dict:
         out, made = tmp_path / name, []

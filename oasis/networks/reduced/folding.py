@@ -24,7 +24,7 @@ from torch.nn.utils.weight_norm import WeightNorm
 
 from oasis.errors import UserError
 from oasis.networks.custom import CustomNetwork
-from oasis.networks.inference import root_of, run
+from oasis.networks.inference import forward_clip, root_of
 from oasis.networks.reduced.plain_layers import as_plain_layer, has_computed_weights
 from oasis.networks.state import copy_module, seeded
 
@@ -186,13 +186,13 @@ def _rewritten_parameters(trial: nn.Module, example: Tensor) -> list[str]:
     with _environment(trial), contextlib.suppress(NotImplementedError):  # exported modules have no modes
         root.train()
         root.eval()
-    run(trial, example)
+    forward_clip(trial, example)
     return [name for name, checksum in checksums().items() if checksum != before.get(name)]
 
 
 def _select(model: nn.Module, example: Tensor, candidates: Folds, rewritten: list[str]) -> tuple[Folds, list[str]]:
     """Return the folds that keep the output, and the parameters that are still rewritten after them."""
-    root, expected = root_of(model), run(model, example)
+    root, expected = root_of(model), forward_clip(model, example)
     modes: Folds = {name: {"kind": "mode"} for name, module in root.named_modules() if _overrides_mode(module)}
     by_class = defaultdict[type, Folds](dict)
     for name, fold in candidates.items():
@@ -226,7 +226,7 @@ def _verify(model: nn.Module, example: Tensor, expected: Tensor, folds: Folds) -
     trial = copy_module(model)
     try:
         apply_folds(trial, folds)
-        error = (run(trial, example) - expected).abs().max()
+        error = (forward_clip(trial, example) - expected).abs().max()
         is_exact = all(parameter.element_size() >= 4 for parameter in trial.parameters())
         tolerance = (1e-4 if is_exact else 2e-2) * expected.abs().max()
         return _rewritten_parameters(trial, example) if error <= tolerance else None

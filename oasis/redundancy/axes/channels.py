@@ -12,7 +12,7 @@ import numpy as np
 import torch
 from torch import Tensor, nn
 
-from oasis.networks.inference import root_of, run
+from oasis.networks.inference import forward_clip, root_of
 from oasis.networks.reduced import layers
 from oasis.networks.reduced.steps import Step, remove_channels
 from oasis.redundancy.axis import (
@@ -49,7 +49,9 @@ class Channels(Axis):
 
     def __init__(self, network: Network) -> None:
         super().__init__(network)
-        coupling = trace_coupling(network.root, [functools.partial(run, network.model, lq) for lq in network.probes])
+        coupling = trace_coupling(
+            network.root, [functools.partial(forward_clip, network.model, lq) for lq in network.probes]
+        )
         # Why each layer would be out of reach if it ended up in no group; every filter below overwrites the reason.
         self._reasons = {name: f"in layers whose channels {cause}" for name, cause in coupling.pinned_by.items()}
         self._note(coupling.groups, "excluded by --modules")
@@ -96,10 +98,12 @@ class Channels(Axis):
         model, probes = self.network.copy(), self.network.probes
         for reader in (member for group in groups for member in group.readers):
             layers.filters(root_of(model).get_submodule(reader.module))[:, reader.indices[0]] = 0
-        masked = [run(model, lq) for lq in probes]
+        masked = [forward_clip(model, lq) for lq in probes]
         try:
             remove_channels(model, Step(self.name, merge_cuts(self._cut(group, [0]) for group in groups)))
-            return all(_is_close(run(model, lq), expected) for lq, expected in zip(probes, masked, strict=True))
+            return all(
+                _is_close(forward_clip(model, lq), expected) for lq, expected in zip(probes, masked, strict=True)
+            )
         except (RuntimeError, ValueError, AssertionError, IndexError):  # the model's own checks of its shapes
             return False
 

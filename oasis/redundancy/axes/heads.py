@@ -12,7 +12,7 @@ from oasis.errors import UserError
 from oasis.heads import AttentionCall, Observer, change, watch
 from oasis.heads.dit import as_probe
 from oasis.model.oasis import Oasis
-from oasis.networks.inference import root_of, run
+from oasis.networks.inference import forward_clip, root_of
 from oasis.networks.reduced.steps import Step, restrict_heads
 from oasis.redundancy.axis import (
     IMPORTANCE,
@@ -70,7 +70,7 @@ class Heads(Axis):
             raise NotApplicable("the model is routed already; analyse the dense model")
         try:
             with _observing(model, calls.append):
-                run(model, network.example)
+                forward_clip(model, network.example)
         except UserError as error:
             raise NotApplicable(
                 str(error) if calls else "the model has no attention that torch can hook into"
