@@ -32,7 +32,7 @@ from oasis.routing import RoutingTable, decide
 from oasis.routing.decide import Rule
 from oasis.routing.heads import read_heads
 from oasis.routing.rules import Choices
-from oasis.upscale.choice import RECOMMENDED
+from oasis.upscale.defaults import RECOMMENDED
 
 SIZE = (17, 192, 320)
 RATIO = 0.5

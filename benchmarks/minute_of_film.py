@@ -24,10 +24,10 @@ from oasis import video
 from oasis.cli.options import choose_device
 from oasis.data import builtin
 from oasis.runs.timing import machine
-from oasis.upscale import choice
+from oasis.upscale import defaults
 from oasis.upscale.estimate import estimate
-from oasis.upscale.film import UpscaleOptions, plan_job
 from oasis.upscale.network import load_network
+from oasis.upscale.planning import UpscaleOptions, plan_job
 
 SIZES = ((360, 640), (1080, 1920))
 FRAMES = 60 * 25
@@ -64,7 +64,7 @@ def write_film(path: Path, height: int, width: int) -> None:
 def try_network(name: str, film: Path, device: str | None) -> dict[str, float]:
     """Return the seconds that a minute of film takes, and the memory."""
     model = load_network(name, choose_device(device)).model
-    options = UpscaleOptions(cheapest_tiles=name == choice.BUILT_IN)
+    options = UpscaleOptions(cheapest_tiles=name == defaults.BUILT_IN)
     job = plan_job(model, film, film.with_name("out.mp4"), options, print)
     found = estimate(model, job)
     seconds = (found.network_seconds + found.other_seconds) / found.frames * FRAMES

@@ -41,13 +41,13 @@ __all__ = [
 
 _MODULES_OF_FUNCTIONS = {
     "ModelSpec": "oasis.networks.spec",
-    "analyze": "oasis.redundancy.library",
-    "bench": "oasis.benchmark.library",
+    "analyze": "oasis.redundancy.api",
+    "bench": "oasis.benchmark.api",
     "evaluate": "oasis.score.evaluation",
     "head_importance": "oasis.redundancy.head_importance",
     "load_model": "oasis.networks.loader",
-    "profile_model": "oasis.profiling.library",
-    "upscale_video": "oasis.upscale.library",
+    "profile_model": "oasis.profiling.api",
+    "upscale_video": "oasis.upscale.api",
     "verify": "oasis.verification",
 }
 _OTHER_NAMES = {"load_model": "load"}

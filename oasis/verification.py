@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, overload
 
 from oasis import files
 from oasis.errors import UserError
-from oasis.runs.places import default_folder
+from oasis.runs.default_folders import default_folder
 from oasis.score import arrays, custom_metrics, measures
 from oasis.score.calling import Metrics, parse_metrics, undisturbed_torch
 from oasis.score.devices import choose_device

@@ -10,7 +10,7 @@ import torch
 from little import moving
 
 from oasis import networks, video
-from oasis.benchmark import speeds
+from oasis.benchmark import timing
 from oasis.cli import main
 from oasis.data import weights
 from oasis.routing import RoutingTable
@@ -51,8 +51,8 @@ def test_upscale_writes_what_the_network_computes(name: str) -> None:
 
 @pytest.mark.usefixtures("warm_processes")
 def test_bench_scores_all_of_them(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(speeds, "SIZE", (2, 32, 32))
-    monkeypatch.setattr(speeds, "TURNS", 1)
+    monkeypatch.setattr(timing, "SIZE", (2, 32, 32))
+    monkeypatch.setattr(timing, "TURNS", 1)
     write_clips("clips", 2, 64)
     assert oasis(f"bench --data clips --methods bicubic,{','.join(NETWORKS)} --metrics psnr_y --workers 1") == 0
     scores = pd.read_csv("runs/bench/table.csv").query("measure == 'psnr'").set_index("method")["value"]

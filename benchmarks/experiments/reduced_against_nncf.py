@@ -24,11 +24,11 @@ from torch import Tensor
 from oasis import files, runs
 from oasis.deploy.runtime import Session, import_openvino
 from oasis.networks import loader
-from oasis.redundancy import content, quality
+from oasis.redundancy import generated_clips, quality
+from oasis.redundancy.aggregation import mean_scores
 from oasis.redundancy.exporting import MODEL_FILE, export_frame
 from oasis.redundancy.options import MAX_SIDE, Tolerance
 from oasis.redundancy.reduction import TARGET
-from oasis.redundancy.results import mean_scores
 from oasis.redundancy.samples import Cropping, Sample, load_samples, read_samples
 from oasis.redundancy.verification import GENERATED_SIZE
 from oasis.runs.timing import measure
@@ -105,12 +105,15 @@ def compare(run: Path, gt: Path, work: Path) -> dict[str, Any]:
         frames=1, crop=tuple(options["crop"]), scale=model.scale, max_clips=6, degradation=options["degradation"]
     )
     whole = read_samples(None, gt, replace(crops, crop=(MAX_SIDE, MAX_SIDE)))
-    known = {"calibration": load_samples(None, gt, None, crops)[0], "smooth": content.smooth_samples("train", crops)}
-    unseen = {"held-out": whole, "smooth": content.smooth_samples("test", replace(crops, crop=GENERATED_SIZE))}
+    known = {
+        "calibration": load_samples(None, gt, None, crops)[0],
+        "smooth": generated_clips.smooth_samples("train", crops),
+    }
+    unseen = {"held-out": whole, "smooth": generated_clips.smooth_samples("test", replace(crops, crop=GENERATED_SIZE))}
     calibration, test = (cases_of(groups, upscaler(sessions["lossless"])) for groups in (known, unseen))
     path = work / f"{record['model']}.xml"
     if not path.exists():
-        quantize_with_nncf(graph, calibration, content.drawn_samples("train", crops), TARGET, path)
+        quantize_with_nncf(graph, calibration, generated_clips.drawn_samples("train", crops), TARGET, path)
     sessions["nncf"] = Session(path)
     image = whole[0].lq / 255
     calls: dict[str, Callable[[], object]] = {"eager": functools.partial(model, 2 * image[:, :, None] - 1)}

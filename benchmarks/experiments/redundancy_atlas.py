@@ -20,7 +20,7 @@ from matplotlib.figure import Figure
 
 import oasis
 from oasis import files
-from oasis.redundancy import figure, findings, panels, temporal
+from oasis.redundancy import axis_findings, figure, panels, temporal
 from oasis.redundancy.axes.blocks import BRANCH
 from oasis.redundancy.options import Tolerance
 from oasis.report import charts
@@ -128,7 +128,7 @@ def draw_video(stored: Path) -> Figure:
 
 def table_row(name: str, rows: pd.DataFrame, record: dict) -> dict:
     """Return what one network can lose along each curve; None where nothing can go, no key where it does not apply."""
-    best = {row["variant"]: row for row in findings.strongest_within_tolerance(rows).to_dict("records")}
+    best = {row["variant"]: row for row in axis_findings.strongest_within_tolerance(rows).to_dict("records")}
     curves = {curve: best.get(curve) for curve in rows["variant"]}
     return {"name": name, **NETWORKS[name]._asdict(), **record, "best": curves}
 

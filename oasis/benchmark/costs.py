@@ -13,20 +13,20 @@ import torch
 
 import oasis
 from oasis import runs
-from oasis.benchmark import isolation, speeds
+from oasis.benchmark import isolation, timing
 from oasis.benchmark.fvcore_count import count_with_fvcore
-from oasis.benchmark.load import machine_is_idle
 from oasis.benchmark.method_types import Entrant, NetworkEntrant
 from oasis.benchmark.request import BenchRequest
-from oasis.benchmark.results import ResultsFolder
+from oasis.benchmark.results_folder import ResultsFolder
+from oasis.benchmark.stopwatch import machine_is_idle
 from oasis.files import tables
 from oasis.model import cost
 from oasis.model.configs import WAN_1_3B
 from oasis.model.oasis import Oasis
 from oasis.networks import loader
 from oasis.networks.loader import LoadedModel, ModelSpec
+from oasis.profiling.api import profile_loaded
 from oasis.profiling.clips import Size, count_clip, works_frame_by_frame
-from oasis.profiling.library import profile_loaded
 from oasis.routing.shares import THIRDS, read_or_build_table
 from oasis.runs.timing.machine import processor_name
 from oasis.runs.user_code import describe_error, reporting_errors
@@ -46,7 +46,7 @@ class _Costs:
     parameters: int | None = None
     flops: int | None = None
     remark: str = ""
-    timings: list[speeds.TimedCall] = field(default_factory=list)
+    timings: list[timing.TimedCall] = field(default_factory=list)
     machine: dict[str, Any] = field(default_factory=dict)
     failures: list[str] = field(default_factory=list)
 
@@ -56,7 +56,7 @@ class _Costs:
         for fields in record.get("timings", ()):
             if "extra_info" in fields:  # a legacy record, in pytest-benchmark's format
                 fields = fields["extra_info"] | {"seconds": fields["stats"]["median"]}
-            timings.append(speeds.TimedCall(**fields))
+            timings.append(timing.TimedCall(**fields))
         return cls(**record | {"timings": timings})
 
 
@@ -87,7 +87,7 @@ def profile_methods(entrants: Sequence[Entrant], request: BenchRequest, results:
             continue
         costs = _cached_costs(entrant, request, results, work, timed=is_timed and entrant.name in custom_names)
         if costs.flops is not None:
-            counts.append(_total_row(entrant.name, speeds.SIZE, "executed", costs.flops, costs.parameters or 0))
+            counts.append(_total_row(entrant.name, timing.SIZE, "executed", costs.flops, costs.parameters or 0))
         _put_costs(entrant, costs, results, request.device)
     results.put_rows(counts, _about_counts(), tables.Cost, request.device, names)
 
@@ -100,14 +100,14 @@ def _put_costs(entrant: Entrant, costs: _Costs, results: ResultsFolder, device: 
     if costs.parameters is not None:
         results.put_card(replace(entrant.card(), parameters=costs.parameters))
     if costs.timings:
-        rows, busy = speeds.timing_rows(costs.timings, device)
+        rows, busy = timing.timing_rows(costs.timings, device)
         results.put_rows(rows, costs.machine | {"busy": busy}, tables.Timing, device, [entrant.name])
 
 
 def _cached_costs(
     entrant: Entrant, request: BenchRequest, results: ResultsFolder, work: Path, *, timed: bool
 ) -> _Costs:
-    turns = speeds.TURNS if timed else 0
+    turns = timing.TURNS if timed else 0
     machine = [processor_name(request.device), torch.get_num_threads(), torch.__version__] if timed else None
     model = entrant.profiled
     key = runs.hash_of_values(
@@ -119,16 +119,16 @@ def _cached_costs(
         was_busy = bool(costs.timings) and all(call.busy for call in costs.timings)
         if not (was_busy and machine_is_idle()):
             return costs
-    action, advice = ("counting and timing", speeds.HOW_TO_SKIP) if timed else ("counting", "")
-    results.say(f"{action} {entrant.title} for a clip of {speeds.describe_size()}{advice}")
-    arguments = (model, entrant.name, request.device, speeds.SIZE, turns)
+    action, advice = ("counting and timing", timing.HOW_TO_SKIP) if timed else ("counting", "")
+    results.say(f"{action} {entrant.title} for a clip of {timing.describe_size()}{advice}")
+    arguments = (model, entrant.name, request.device, timing.SIZE, turns)
     try:
         is_path = isinstance(model, ModelSpec)
         costs = isolation.call_isolated(entrant.title, _measure, *arguments) if is_path else _measure(*arguments)
     except ValueError as error:  # its process died
         return _Costs(failures=[f"could not be profiled: {error}"])
     if costs.timings:
-        costs.machine = speeds.describe_machine(request.device)
+        costs.machine = timing.describe_machine(request.device)
     if not costs.failures:
         store.put(key, asdict(costs))
     return costs
@@ -146,8 +146,8 @@ def _measure(model: ModelSpec | LoadedModel | None, name: str, device: str, size
         return costs
     try:
         with reporting_errors("could not be timed in memory"):
-            calls = speeds.model_calls(name, loaded.model, size, _timed_pieces(loaded.model, size, costs.flops))
-            costs.timings = speeds.time_calls(calls, turns, device)
+            calls = timing.model_calls(name, loaded.model, size, _timed_pieces(loaded.model, size, costs.flops))
+            costs.timings = timing.time_calls(calls, turns, device)
     except ValueError as error:
         costs.failures.append(str(error))
     return costs
@@ -168,7 +168,7 @@ def _count(loaded: LoadedModel, size: Size) -> _Costs:
 
 def _timed_pieces(model: Any, size: Size, flops: int | None) -> Mapping[Size, float]:
     """Return `speeds.pieces`, or the whole clip if the model's `flops` do not grow linearly with its length."""
-    pieces = speeds.pieces(model, size)
+    pieces = timing.pieces(model, size)
     if not flops or works_frame_by_frame(model) or isinstance(model, Oasis) or size in pieces:
         return pieces
     extrapolated_flops = sum(count_clip(model, piece).count.total * count for piece, count in pieces.items())
@@ -195,11 +195,11 @@ def count_networks(networks: Sequence[NetworkEntrant], work: Path, *, full_size:
 
 
 def _about_counts() -> dict[str, Any]:
-    return {"oasis": oasis.__version__, "backend": "folded", "kernel_tile": None, "size": _case(speeds.SIZE)}
+    return {"oasis": oasis.__version__, "backend": "folded", "kernel_tile": None, "size": _case(timing.SIZE)}
 
 
 def _rows_of_oasis(entrant: NetworkEntrant, *, with_fvcore: bool) -> Iterator[tables.Cost]:
-    network, size = entrant.loaded.model, speeds.SIZE
+    network, size = entrant.loaded.model, timing.SIZE
     assert isinstance(network, Oasis)
     tiled = cost.operations(network.config, size, entrant.method.table, tiling=network.tiling(*size[1:]))
     yield from cost.cost_rows(tiled, subject=entrant.name, case=_case(size), itemsize=4)

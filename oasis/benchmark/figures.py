@@ -11,7 +11,7 @@ import numpy as np
 from numpy.lib.stride_tricks import sliding_window_view
 
 from oasis import video
-from oasis.benchmark.sets import ClipSize
+from oasis.benchmark.datasets import ClipSize
 from oasis.errors import UserError
 from oasis.report.qualitative import Box, Panel, as_pdf, draw_comparison
 

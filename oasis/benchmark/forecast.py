@@ -7,7 +7,7 @@ from typing import NamedTuple
 from oasis.benchmark.inputs import Material
 from oasis.benchmark.method_types import Entrant, NetworkEntrant
 from oasis.report.board.columns import family
-from oasis.runs import limits, wording
+from oasis.runs import formatting, limits
 from oasis.score import measures
 from oasis.score.metrics import feature_cache
 
@@ -129,4 +129,4 @@ def _kept_bytes(steps: Sequence[Step]) -> float:
 
 def format_duration(seconds: float) -> str:
     """Format an estimated duration, such as "about 4 min"."""
-    return f"about {wording.format_duration(seconds)}"
+    return f"about {formatting.format_duration(seconds)}"

@@ -14,11 +14,11 @@ from jaxtyping import Float, UInt8
 from torch import Tensor
 
 from oasis import runs, upscale, video
-from oasis.benchmark import identity, isolation
+from oasis.benchmark import isolation, method_hashes
+from oasis.benchmark.datasets import BenchedSet
 from oasis.benchmark.inputs import Clip
-from oasis.benchmark.load import Lap, Stopwatch
 from oasis.benchmark.method_types import CalledEntrant
-from oasis.benchmark.sets import BenchedSet
+from oasis.benchmark.stopwatch import Lap, Stopwatch
 from oasis.data.cards.methods import MethodCard
 from oasis.errors import UserError
 from oasis.model.oasis import Oasis
@@ -149,11 +149,11 @@ def _summarize(loaded: LoadedModel, model_identity: str) -> _Summary:
 
 def _inspect(spec: ModelSpec, title: str, device: str) -> _Summary:
     """Load a model, and identify it by its code, its weights, the files that it reads, and its output."""
-    with identity.files_read() as read:
+    with method_hashes.files_read() as read:
         loaded = _load(spec, title, device, isolated=True)
         sample = _sample_output(loaded.model) if device == "cpu" else ""  # CUDA kernels are not deterministic
     sources = loaded.model.scope.source_files() if isinstance(loaded.model, CustomNetwork) else []
-    files = identity.hashes_of_files([*sources, *read]) + identity.hashes_of_named_files(map(str, sources))
+    files = method_hashes.hashes_of_files([*sources, *read]) + method_hashes.hashes_of_named_files(map(str, sources))
     return _summarize(
         loaded, runs.hash_of_values(code=loaded.code_sha256, weights=loaded.weights_sha256, files=files, sample=sample)
     )

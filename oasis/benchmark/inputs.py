@@ -8,7 +8,7 @@ from functools import cached_property
 from pathlib import Path
 
 from oasis import runs, video
-from oasis.benchmark.sets import BUILTIN, BenchedSet, ClipSize
+from oasis.benchmark.datasets import BUILTIN, BenchedSet, ClipSize
 from oasis.data import prepare
 from oasis.data.degrade import named
 from oasis.report.board.clips import PROVISIONAL

@@ -10,17 +10,17 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from oasis import files, runs, video
+from oasis.benchmark.builtin_methods import Method
+from oasis.benchmark.datasets import BenchedSet, is_lossy, plain_name
 from oasis.benchmark.inputs import Clip, first_frames, hash_if_there
-from oasis.benchmark.load import Lap, Stopwatch
-from oasis.benchmark.methods import Method
 from oasis.benchmark.request import Say
-from oasis.benchmark.sets import BenchedSet, is_lossy, plain_name
+from oasis.benchmark.stopwatch import Lap, Stopwatch
 from oasis.data import clips, layout
 from oasis.data.cards.methods import MethodCard
 from oasis.errors import UserError
 from oasis.networks.loader import LoadedModel, ModelSpec
-from oasis.upscale.film import UpscaleOptions, upscale_file
 from oasis.upscale.job import FinishedSegments
+from oasis.upscale.planning import UpscaleOptions, upscale_file
 from oasis.video import folders
 
 RAN_BY = "oasis bench"

@@ -4,10 +4,10 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any
 
+from oasis.benchmark.datasets import BUILTIN, BenchedSet
 from oasis.benchmark.inputs import Clip, Material
 from oasis.benchmark.method_types import Entrant, Output
 from oasis.benchmark.request import BenchRequest, Say
-from oasis.benchmark.sets import BUILTIN, BenchedSet
 from oasis.files import tables
 from oasis.report.board.columns import measures_of_set
 from oasis.score import measures

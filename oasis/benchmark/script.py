@@ -9,10 +9,10 @@ import warnings
 from pathlib import Path
 
 from oasis import runs, video
-from oasis.benchmark.identity import hashes_of_named_files
 from oasis.benchmark.inputs import Clip
-from oasis.benchmark.load import Lap, Stopwatch
+from oasis.benchmark.method_hashes import hashes_of_named_files
 from oasis.benchmark.method_types import CalledEntrant
+from oasis.benchmark.stopwatch import Lap, Stopwatch
 from oasis.data import clips
 from oasis.errors import UserError
 

@@ -69,8 +69,8 @@ def _bench(args: argparse.Namespace) -> int:
     """
     from tqdm import tqdm
 
-    from oasis.benchmark.measure import Bench
     from oasis.benchmark.request import BenchRequest
+    from oasis.benchmark.runner import Bench
     from oasis.networks.loader import kind_of
 
     is_oasis = kind_of(args.model) == "oasis"

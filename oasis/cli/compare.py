@@ -13,8 +13,8 @@ from oasis.cli.options import DEVICE_OPTION, PUBLISHED_NETWORKS, Commands, add_c
 from oasis.data import weights
 from oasis.errors import UserError
 from oasis.files import existing_path
-from oasis.runs.places import default_folder
-from oasis.runs.wording import format_duration
+from oasis.runs.default_folders import default_folder
+from oasis.runs.formatting import format_duration
 
 if TYPE_CHECKING:
     from oasis.extras.compare.excerpt import Excerpt
@@ -130,7 +130,7 @@ def _plan_times(loaded: "Mapping[str, LoadedNetwork]", clip: "Excerpt", *, may_l
 def _next_command(film: Path, ours: "Sequence[UpscaledExcerpt]") -> str:
     """Return the command that upscales the whole video with the best compared model, or the recommended one."""
     from oasis.extras.compare import page, upscalers
-    from oasis.upscale.choice import RECOMMENDED
+    from oasis.upscale.defaults import RECOMMENDED
 
     _, best = upscalers.recommend(ours)
     command = page.upscale_command(film, best or RECOMMENDED)
@@ -157,7 +157,7 @@ def _slowest_models(times: Mapping[str, float]) -> dict[str, float]:
 
     Bicubic is never skipped, nor is the recommended network (or, if that is not downloaded, the built-in one).
     """
-    from oasis.upscale.choice import BUILT_IN, RECOMMENDED
+    from oasis.upscale.defaults import BUILT_IN, RECOMMENDED
 
     staying = ("bicubic", RECOMMENDED if RECOMMENDED in times else BUILT_IN)
     optional = sorted((seconds, name) for name, seconds in times.items() if name not in staying)

@@ -92,7 +92,7 @@ def _oasis_config(source: str) -> OasisConfig | None:
 
 def _profile_any_model(args: argparse.Namespace, size: "Size") -> None:
     from oasis.networks import loader
-    from oasis.profiling.library import is_profile_file, profile_loaded
+    from oasis.profiling.api import is_profile_file, profile_loaded
 
     if option := next((name for name in _OASIS_OPTIONS if getattr(args, name)), None):
         raise UserError(f"--{option.replace('_', '-')} applies to OASIS models, not to {args.model}; leave it out")

@@ -33,8 +33,8 @@ from oasis.errors import UserError
 from oasis.files import records, tables
 from oasis.model.configs import BACKENDS, CELL_WINDOW, PRESETS, with_stored_window
 from oasis.routing import RoutingTable
+from oasis.runs.default_folders import default_folder
 from oasis.runs.limits import available_cpus
-from oasis.runs.places import default_folder
 from oasis.studies.folders import command_of, refuse_other_commands
 from oasis.studies.profile import startup
 

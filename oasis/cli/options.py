@@ -33,7 +33,7 @@ from oasis.errors import UserError
 from oasis.files import refuse_overwriting
 from oasis.files.ownership import holds_results
 from oasis.model.configs import BACKENDS
-from oasis.runs.places import default_folder
+from oasis.runs.default_folders import default_folder
 from oasis.runs.user_code import split_reference
 from oasis.score.devices import choose_device as choose_device
 

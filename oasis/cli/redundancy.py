@@ -20,8 +20,8 @@ from oasis.cli.options import (
 )
 from oasis.errors import UserError
 from oasis.files import locked_folder
+from oasis.runs.default_folders import default_folder
 from oasis.runs.limits import available_cpus
-from oasis.runs.places import default_folder
 from oasis.studies.folders import refuse_other_commands, replacing_results
 
 if TYPE_CHECKING:

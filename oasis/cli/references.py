@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 from oasis.cli.options import choose_device
 from oasis.errors import UserError
 from oasis.files.markdown import escape_with_backslashes, markdown_table
-from oasis.runs.places import default_folder
+from oasis.runs.default_folders import default_folder
 
 if TYPE_CHECKING:
     from oasis.extras.references.distances import Way

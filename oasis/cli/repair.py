@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 from oasis import files
 from oasis.cli.options import DEVICE_OPTION, ClipBatch, Commands, add_command, choose_device
 from oasis.errors import UserError
-from oasis.runs.wording import runs_of
+from oasis.runs.formatting import runs_of
 
 if TYPE_CHECKING:
     from oasis.extras.repair.run import RepairJob

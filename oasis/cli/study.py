@@ -28,8 +28,8 @@ from oasis.cli.options import (
 from oasis.data import weights
 from oasis.errors import UserError
 from oasis.files import existing_path, tables
+from oasis.runs.default_folders import default_folder
 from oasis.runs.limits import available_cpus
-from oasis.runs.places import default_folder
 from oasis.studies.folders import refuse_other_commands
 
 if TYPE_CHECKING:

@@ -137,7 +137,7 @@ def _upscale(args: argparse.Namespace) -> int:
 def _run_job(args: argparse.Namespace, loaded: "LoadedNetwork", job: "Job", process: "ProcessRank") -> None:
     """Upscale one clip, then print a summary and its degraded frames."""
     from oasis.extras.repair.find import Survey
-    from oasis.upscale.film import progress_bar
+    from oasis.upscale.planning import progress_bar
     from oasis.upscale.run import upscale_clip
 
     survey = Survey(broken=job.source.broken)
@@ -157,7 +157,7 @@ def _estimate(args: argparse.Namespace) -> int:
 
     It takes the same options, and times a few frames and tiles.
     """
-    from oasis.upscale.library import default_output
+    from oasis.upscale.api import default_output
 
     if args.output or os.access(args.input.absolute().parent, os.W_OK):
         return _print_estimates(args)
@@ -203,15 +203,15 @@ def _network_and_outputs(
     args: argparse.Namespace, process: "ProcessRank | None" = None
 ) -> "tuple[LoadedNetwork, dict[Path, Path]]":
     """Return the network and the output path of each clip. Without --model, existing outputs decide the network."""
-    from oasis.upscale import choice
+    from oasis.upscale import defaults
 
     if args.model is None and model_options(args):
         raise UserError("--weights and the calling convention need a model, as in --model net.py:Net")
     if args.model is not None or _given_oasis_options(args):
-        loaded = _load_network(args, args.model or choice.DENSE, process)
+        loaded = _load_network(args, args.model or defaults.DENSE, process)
         return loaded, _assign_outputs(args, loaded.model.scale, loaded.model.name)
-    pairs = _assign_outputs(args, choice.SCALE, choice.RECOMMENDED)
-    name, reason = choice.choose_network(pairs.values(), replace=args.overwrite)
+    pairs = _assign_outputs(args, defaults.SCALE, defaults.RECOMMENDED)
+    name, reason = defaults.choose_network(pairs.values(), replace=args.overwrite)
     if process is None or process.is_first:
         print(f"{name}: {reason}", file=sys.stderr)
     return _load_network(args, name, process), pairs
@@ -267,7 +267,7 @@ def _load_network(args: argparse.Namespace, name: str, process: "ProcessRank | N
 
 def _assign_outputs(args: argparse.Namespace, largest_scale: int, name: str) -> dict[Path, Path]:
     """Return the output path of each input clip, for a network with this name and scale."""
-    from oasis.upscale.library import assign_outputs
+    from oasis.upscale.api import assign_outputs
 
     paths = [args.input, *args.output]
     return assign_outputs(
@@ -278,7 +278,7 @@ def _assign_outputs(args: argparse.Namespace, largest_scale: int, name: str) -> 
 def _plan_jobs(args: argparse.Namespace, model: "Network", pairs: dict[Path, Path]) -> "tuple[list[Job], ClipBatch]":
     """Return a job for each clip that can be upscaled, and the batch that records the clips that cannot."""
     from oasis.model.tiling import Tiling
-    from oasis.upscale.film import UpscaleOptions, plan_job, sees_whole_clips
+    from oasis.upscale.planning import UpscaleOptions, plan_job, sees_whole_clips
 
     options = UpscaleOptions(
         frames=args.frames,

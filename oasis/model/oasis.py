@@ -15,7 +15,7 @@ from jaxtyping import Float
 from torch import Tensor
 from torch.overrides import TorchFunctionMode
 
-from oasis.model.colours import with_colours_of
+from oasis.model.colour_correction import with_colours_of
 from oasis.model.configs import OasisConfig
 from oasis.model.dit import Probe
 from oasis.model.network import Network, Tiles

@@ -16,7 +16,7 @@ from oasis.networks.reduced.stand_ins import is_inside, outermost
 from oasis.networks.reduced.steps import Step
 from oasis.redundancy.axes.blocks import BRANCH
 from oasis.redundancy.axis import Variant
-from oasis.redundancy.findings import strongest_within_tolerance
+from oasis.redundancy.axis_findings import strongest_within_tolerance
 from oasis.redundancy.network import Network
 
 MAX_PARTS = 10

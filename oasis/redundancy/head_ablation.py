@@ -21,8 +21,8 @@ from oasis.data import clips
 from oasis.heads import adapters
 from oasis.heads.description import Changes
 from oasis.heads.probe import measure_heads
-from oasis.redundancy.effect import EffectMeter
 from oasis.redundancy.gradients import OUT_OF_MEMORY, NoGradient
+from oasis.redundancy.head_effect import EffectMeter
 from oasis.redundancy.head_importance import with_importance
 from oasis.routing import Pattern
 from oasis.runs import dist

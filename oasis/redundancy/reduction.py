@@ -28,6 +28,7 @@ from oasis.networks.reduced.graphs import FLOAT_FILE, MODEL_FILE
 from oasis.networks.reduced.steps import is_static_int8
 from oasis.profiling.flops import count_flops
 from oasis.redundancy import exporting, fresh_process, static_int8, verification
+from oasis.redundancy.aggregation import mean_scores
 from oasis.redundancy.axes import apply_steps
 from oasis.redundancy.axis import IMPORTANCE, Plan, Variant
 from oasis.redundancy.distillation import distil
@@ -36,7 +37,6 @@ from oasis.redundancy.gradients import OUT_OF_MEMORY, NoGradient
 from oasis.redundancy.network import Network
 from oasis.redundancy.options import Tolerance
 from oasis.redundancy.quality import is_within
-from oasis.redundancy.results import mean_scores
 from oasis.redundancy.search import FLOAT32, Change, Proposal, Search, key_of
 from oasis.redundancy.timing import Runnable, Timer, Timing
 from oasis.redundancy.verification import HELD_OUT, Verification, Verifier

@@ -23,13 +23,13 @@ from oasis.networks.reduced import recipe
 from oasis.networks.reduced.architecture import copy_folder
 from oasis.networks.reduced.graphs import FLOAT_FILE, MODEL_FILE
 from oasis.networks.reduced.steps import is_static_int8
-from oasis.redundancy import breakdown, exporting, findings, results, temporal
+from oasis.redundancy import aggregation, axis_findings, breakdown, exporting, temporal
 from oasis.redundancy.analysis import Analysis
 from oasis.redundancy.axis import Variant
 from oasis.redundancy.options import Tolerance
 from oasis.redundancy.reduction import Candidate
+from oasis.redundancy.reduction_findings import describe_reduction, measurements
 from oasis.redundancy.search import key_of
-from oasis.redundancy.summary import describe_reduction, measurements
 from oasis.redundancy.verification import HELD_OUT
 from oasis.runs.precision import exact_float32
 
@@ -74,9 +74,11 @@ class RedundancyReport:
             for variant, result in analysis.executed
         ]
         self._executed += [(model.variant, model.result) for model in candidates if model.result["clips"]]
-        rows = [results.summary_row(variant, result, tolerance) for variant, result in self._executed]
+        rows = [aggregation.summary_row(variant, result, tolerance) for variant, result in self._executed]
         self._reduced_row = None if best is None else rows[-1]
-        self.variants = pd.DataFrame(rows, columns=results.COLUMNS).astype({"seed": "Int64", "within_tolerance": bool})
+        self.variants = pd.DataFrame(rows, columns=aggregation.COLUMNS).astype(
+            {"seed": "Int64", "within_tolerance": bool}
+        )
         units = [unit for plan in analysis.plans.values() for unit in plan.units]
         self.importance = pd.DataFrame(units, columns=["axis", "module", "unit", "importance", "flops"])
         removals = breakdown.tolerated_removals([variant for variant, _ in self._executed], self.variants)
@@ -97,11 +99,11 @@ class RedundancyReport:
         columns = ["psnr_to_original", "psnr_original", "psnr_change", "lpips_change"]
         times = self.variants["time_ratio"]
         rows = [
-            results.identity(variant) | row | {"time_ratio": time}
+            aggregation.identity(variant) | row | {"time_ratio": time}
             for (variant, result), time in zip(self._executed, times, strict=True)
             for row in result["clips"]
         ]
-        return pd.DataFrame(rows, columns=[*results.KEYS, "variant", "clip", *columns, "time_ratio"])
+        return pd.DataFrame(rows, columns=[*aggregation.KEYS, "variant", "clip", *columns, "time_ratio"])
 
     @cached_property
     def loss_by_frame(self) -> pd.DataFrame:
@@ -131,13 +133,13 @@ class RedundancyReport:
             notes = [plan.note, *(f"{what} failed: {why}" for what, why in list(failed.items())[:2])]
             if axis == "precision" and self._analysis.record["folded"]:
                 notes.append("weights that the model computes were folded into plain layers first")
-            lines |= findings.describe_plan(axis, plan, self.variants, self.clips, "; ".join(filter(None, notes)))
+            lines |= axis_findings.describe_plan(axis, plan, self.variants, self.clips, "; ".join(filter(None, notes)))
         return lines | describe_reduction(self._reduction, self._analysis.reducer)
 
     @property
     def _heading(self) -> str:
         record = self._analysis.record
-        criterion = findings.describe_tolerance(self.tolerance, record)
+        criterion = axis_findings.describe_tolerance(self.tolerance, record)
         weights = "" if record["trained"] else " (random weights)"
         clips = f"{len(record['held_out'])} held-out clip{'s' * (len(record['held_out']) > 1)}"
         return f"What {record['model']}{weights} can do without, for {criterion} on {clips}"

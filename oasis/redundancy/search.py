@@ -19,13 +19,13 @@ from torch import nn
 from oasis import runs
 from oasis.deploy.quantization import always_gains
 from oasis.networks.reduced.steps import HALF_TYPES, Step
-from oasis.redundancy import content, quality, static_int8
+from oasis.redundancy import generated_clips, quality, static_int8
+from oasis.redundancy.aggregation import mean_scores
 from oasis.redundancy.axes.precision import STATIC_INT8
 from oasis.redundancy.axis import Cut, Plan, Variant, merge_cuts
 from oasis.redundancy.execution import Judge, Result
 from oasis.redundancy.network import Network
 from oasis.redundancy.options import Tolerance
-from oasis.redundancy.results import mean_scores
 from oasis.redundancy.samples import Sample
 
 PRUNING_SHARES = (0.04, 0.06, 0.08, 0.1, 0.125, 0.15, 0.18, 0.22, 0.26, 0.3, 0.36, 0.43, 0.5, 0.6, 0.7)
@@ -196,7 +196,7 @@ class Search:
 
     @cached_property
     def _judges(self) -> dict[str, Judge]:
-        smooth = content.smooth_samples("train", static_int8.generated_cropping(self.network))
+        smooth = generated_clips.smooth_samples("train", static_int8.generated_cropping(self.network))
         judges = {"calibration": self._judge(self.network.calibration), "smooth": self._judge(smooth)}
         return {group: judge for group, judge in judges.items() if judge.samples}
 

@@ -12,7 +12,7 @@ from oasis.deploy import quantization
 from oasis.deploy.calibration import Pass, collect_statistics
 from oasis.deploy.quantization import Int8Forward, Int8Parameters
 from oasis.networks.inference import forward_clip, root_of
-from oasis.redundancy import content
+from oasis.redundancy import generated_clips
 from oasis.redundancy.network import Network
 from oasis.redundancy.samples import Cropping, Sample
 
@@ -91,9 +91,9 @@ def _weighted_clips(network: Network) -> list[tuple[Sample, float]]:
     """
     if network not in _clips:
         cropping = generated_cropping(network)
-        drawn = content.drawn_samples("train", replace(cropping, frames=min(cropping.frames, 2)))
+        drawn = generated_clips.drawn_samples("train", replace(cropping, frames=min(cropping.frames, 2)))
         _clips[network] = []
-        for sample in (*network.calibration, *content.smooth_samples("train", cropping), *drawn):
+        for sample in (*network.calibration, *generated_clips.smooth_samples("train", cropping), *drawn):
             output = network.output(sample)
             if output.isfinite().all():
                 _clips[network].append((sample, TYPICAL_ERROR / _squared_error(output, sample)))

@@ -13,11 +13,11 @@ from tqdm import tqdm
 
 from oasis import runs
 from oasis.errors import UserError
-from oasis.redundancy import content, fresh_process, quality, samples
+from oasis.redundancy import fresh_process, generated_clips, quality, samples
+from oasis.redundancy.aggregation import mean_scores
 from oasis.redundancy.gradients import OUT_OF_MEMORY
 from oasis.redundancy.network import Network
 from oasis.redundancy.options import MAX_SIDE, Tolerance
-from oasis.redundancy.results import mean_scores
 from oasis.redundancy.samples import Clips, Cropping, Frames, Sample
 from oasis.redundancy.timing import Timer, shrunk
 
@@ -75,13 +75,15 @@ class Verifier:
     def groups(self) -> dict[str, list[Sample]]:
         """The clips by group."""
         pixels = self.timer.workload.budget / self.timer.seconds_per_pixel
-        affordable = GENERATED_SHARE * pixels / math.prod(GENERATED_SIZE) / (len(content.SMOOTH_CLIPS["test"]) + 1)
+        affordable = (
+            GENERATED_SHARE * pixels / math.prod(GENERATED_SIZE) / (len(generated_clips.SMOOTH_CLIPS["test"]) + 1)
+        )
         frames = min(FRAMES, max(2, int(affordable)))
         generated = replace(self.held_out.cropping, frames=frames, crop=GENERATED_SIZE, max_clips=MIN_CLIPS)
         groups = {
             HELD_OUT: self._whole_clips((1 - GENERATED_SHARE) * pixels / FRAMES),
-            SMOOTH: content.smooth_samples("test", generated),
-            DRAWN: content.drawn_samples("test", replace(generated, frames=min(frames, DRAWN_FRAMES))),
+            SMOOTH: generated_clips.smooth_samples("test", generated),
+            DRAWN: generated_clips.drawn_samples("test", replace(generated, frames=min(frames, DRAWN_FRAMES))),
         }
         # Without the user's ground truth, the distance to the original is the criterion everywhere.
         return {

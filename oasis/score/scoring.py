@@ -18,7 +18,7 @@ from oasis.errors import UserError
 from oasis.files import tables
 from oasis.files.tables import Score
 from oasis.runs import dist
-from oasis.runs.places import default_folder
+from oasis.runs.default_folders import default_folder
 from oasis.score import fetch, run, sharing
 from oasis.score.request import Plan, ScoreRequest, plan_all_methods, side_by_side
 from oasis.score.request import plan as plan_one_method

@@ -21,7 +21,7 @@ from oasis.model.configs import MODELS, OasisConfig
 from oasis.model.loading import load_model
 from oasis.model.oasis import Oasis
 from oasis.routing import RoutingTable
-from oasis.train import memory_estimate, state, trial
+from oasis.train import memory_estimate, sanity_checks, state
 from oasis.train.dataset import BUILTIN_SHAPE, CropSource, hashes_of_videos, holds_crops, training_clips
 from oasis.train.encoder import WanEncoder, encoder_config, read_encoder
 from oasis.train.forecast import Forecast, product_speed, times_seen
@@ -191,7 +191,7 @@ def run_training(
         model.dit.checkpointing = preset.checkpointing
         pretrained = model.config.velocity and (settings.start or settings.backbone)
         if is_new and pretrained and preset.trial and settings.trial and group.world == 1:
-            trial.try_run(model, whole_run)
+            sanity_checks.try_run(model, whole_run)
         model = train(model, whole_run)
     if settings.parallel == "fsdp" and group.world > 1:
         # The parameters were sharded over processes that have ended, so reload them from the checkpoint.

@@ -168,7 +168,7 @@ class Preset:
     """`stages` train the dense network, `routed` then train it with a routing by `rule`, as in `oasis route`.
 
     `features`: the network of the perceptual loss. `crops`: how many of each size `oasis shards` cuts. `trial`: whether
-    a run from pretrained weights is tried before it begins (`oasis.train.trial`).
+    a run from pretrained weights is tried before it begins (`oasis.train.sanity_checks`).
     """
 
     config: Annotated[configs.OasisConfig, lambda field: CONFIGS[field.one_of(*CONFIGS)]]

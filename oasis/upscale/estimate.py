@@ -27,7 +27,7 @@ from oasis.upscale.processes import SINGLE_PROCESS
 from oasis.upscale.recurrent import kept_bytes
 from oasis.upscale.run import peak_memory_mib
 from oasis.upscale.unchanged import share_to_compute, view_for_parts
-from oasis.upscale.work import SegmentWorker, fastest_kernels
+from oasis.upscale.worker import SegmentWorker, fastest_kernels
 from oasis.video.film import read_frames
 
 SAMPLE = 96

@@ -20,7 +20,7 @@ from oasis.model.oasis import Oasis
 from oasis.upscale.job import CHUNKS_PER_SEGMENT, FinishedSegments, FrameObserver, Job, segments, settings_of_frames
 from oasis.upscale.network import LoadedNetwork
 from oasis.upscale.processes import SINGLE_PROCESS, ProcessRank
-from oasis.upscale.work import SegmentWorker, fastest_kernels
+from oasis.upscale.worker import SegmentWorker, fastest_kernels
 from oasis.video import folders
 from oasis.video.source import upright_frames
 from oasis.video.target import viewing_elements, write_segment

@@ -15,7 +15,7 @@ from torch import Tensor
 from oasis.model.feather import run_in_tiles
 from oasis.model.tiling import Tiling
 from oasis.networks.base import SingleImage
-from oasis.networks.view import measure_view
+from oasis.networks.receptive_field import measure_view
 from oasis.video.source import Pixels
 
 CELL = 8

@@ -14,7 +14,7 @@ from messages import assert_mentions, raises_about
 from PIL import Image
 
 from oasis import files
-from oasis.benchmark import fidelity, load, measure, speeds
+from oasis.benchmark import routing_fidelity, runner, stopwatch, timing
 from oasis.cli import main
 from oasis.data import builtin
 from oasis.data.cards import methods as cards
@@ -29,12 +29,12 @@ FRAMES = 5
 
 @dataclass(frozen=True)
 class Ran:
-    request: measure.BenchRequest
+    request: runner.BenchRequest
     out: Path
     said: list[str]
 
     def again(self) -> None:
-        measure.Bench(self.request, self.out, self.out / "work", 1, print).run()
+        runner.Bench(self.request, self.out, self.out / "work", 1, print).run()
 
     def rows(self, method: str, dataset: str) -> dict[str, tables.Score]:
         path = self.out / "results" / "measured" / f"{method}-{dataset}.csv"
@@ -57,23 +57,23 @@ def ran(warm_python: str, tmp_path_factory: pytest.TempPathFactory):  # type: ig
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(sys, "executable", warm_python)
         patch.setenv("OASIS_WEIGHTS", str(folder / "no-weights"))
-        patch.setattr(speeds, "SIZE", (2, 24, 32))
-        patch.setattr(speeds, "LENGTHS", (1, 2))
-        patch.setattr(speeds, "FRAME", (4, 6))
-        patch.setattr(fidelity, "RATIOS", (0.6,))
-        patch.setattr(fidelity, "SEEDS", 1)
-        patch.setattr(fidelity, "FRAMES", 5)
-        patch.setattr(fidelity, "CROP", (16, 24))
+        patch.setattr(timing, "SIZE", (2, 24, 32))
+        patch.setattr(timing, "LENGTHS", (1, 2))
+        patch.setattr(timing, "FRAME", (4, 6))
+        patch.setattr(routing_fidelity, "RATIOS", (0.6,))
+        patch.setattr(routing_fidelity, "SEEDS", 1)
+        patch.setattr(routing_fidelity, "FRAMES", 5)
+        patch.setattr(routing_fidelity, "CROP", (16, 24))
         small = functools.partial(builtin.render_clip, frames=5, height=64, width=96)
         patch.setattr(builtin, "render_clip", functools.cache(small))
-        patch.setattr(speeds, "_was_busy", lambda path: False)  # else it is timed again, and gives other bytes
+        patch.setattr(timing, "_was_busy", lambda path: False)  # else it is timed again, and gives other bytes
         draw = pictures.write_pictures  # seconds after every step; test_own_methods.py has those of a bench half done
         patch.setattr(pictures, "write_pictures", lambda rows, out: [] if rows.fidelity.empty else draw(rows, out))
         little.checkpoint(folder / "little")
         patch.chdir(folder)  # paths are relative, as people type them
-        request = measure.BenchRequest(data=Path("sets"), model="little", methods=("oasis", "bicubic", "imdn"))
+        request = runner.BenchRequest(data=Path("sets"), model="little", methods=("oasis", "bicubic", "imdn"))
         said: list[str] = []
-        assert measure.Bench(request, Path("out"), Path("out/work"), 1, said.append).run().complete
+        assert runner.Bench(request, Path("out"), Path("out/work"), 1, said.append).run().complete
         yield Ran(request, Path("out"), said)
 
 
@@ -110,7 +110,7 @@ def test_the_page_has_a_table_for_each_set_and_pictures(ran: Ran) -> None:
 
 def test_networks_and_attention_are_timed_against_a_baseline(ran: Ran) -> None:
     rows, about = tables.read_rows(ran.out / "results" / "timings" / "bench-cpu.csv", tables.Timing)
-    assert about["measured_with"] == "time.perf_counter" and max(row.rounds for row in rows) <= speeds.TURNS
+    assert about["measured_with"] == "time.perf_counter" and max(row.rounds for row in rows) <= timing.TURNS
     models = [row for row in rows if row.what == "model"]
     assert {row.subject for row in models} == {"little-dense", "little-routed", "bicubic"}
     assert next(row.ratio for row in models if row.subject == models[0].baseline) == 1
@@ -129,7 +129,7 @@ def test_a_stopped_bench_goes_on_to_the_same_bytes_and_makes_only_what_is_missin
         shutil.rmtree(ran.out / name)
     with pytest.MonkeyPatch.context() as patch:  # it takes another time, which its rows tell
         lap = Store(outputs / "little-dense" / "checked").get("city")["lap"]
-        patch.setattr(load.Stopwatch, "lap", lambda self: load.Lap(*lap))
+        patch.setattr(stopwatch.Stopwatch, "lap", lambda self: stopwatch.Lap(*lap))
         ran.again()
     assert (outputs / "little-dense" / "city.mkv").exists()
     assert everything() == before and (outputs / "bicubic" / "walk.mkv").stat().st_mtime_ns == kept
@@ -140,13 +140,13 @@ def test_routings_are_judged_again_where_their_rows_are_damaged_or_of_other_cost
 ) -> None:
     work = ran.out / "work"
     (heads_csv,) = work.glob("heads/*/heads.csv")
-    path = fidelity.measure_fidelity("little", "cpu", heads_csv, work)
+    path = routing_fidelity.measure_fidelity("little", "cpu", heads_csv, work)
     whole = path.read_text(encoding="utf-8")
     path.write_text("".join(whole.splitlines(keepends=True)[:-1]), encoding="utf-8")
-    assert fidelity.measure_fidelity("little", "cpu", heads_csv, work).read_text(encoding="utf-8") == whole
-    monkeypatch.setattr(fidelity, "RATIOS", (0.8,))
+    assert routing_fidelity.measure_fidelity("little", "cpu", heads_csv, work).read_text(encoding="utf-8") == whole
+    monkeypatch.setattr(routing_fidelity, "RATIOS", (0.8,))
     monkeypatch.setattr(builtin, "builtin_clip_names", lambda split: ["chelsea-zoom"])
-    rows, _ = tables.read_rows(fidelity.measure_fidelity("little", "cpu", heads_csv, work), tables.Fidelity)
+    rows, _ = tables.read_rows(routing_fidelity.measure_fidelity("little", "cpu", heads_csv, work), tables.Fidelity)
     assert min(row.attention_flops_ratio for row in rows) > 0.6
 
 

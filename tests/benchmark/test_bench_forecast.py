@@ -4,8 +4,8 @@ from types import SimpleNamespace
 
 import pytest
 
+from oasis.benchmark.datasets import ClipSize
 from oasis.benchmark.forecast import Step
-from oasis.benchmark.sets import ClipSize
 
 
 @pytest.mark.parametrize(

@@ -11,16 +11,16 @@ import torch.nn.functional as F
 from torch import Tensor
 
 from oasis import bench, video
-from oasis.benchmark import isolation, methods
-from oasis.benchmark.choice import choose_entrants
+from oasis.benchmark import builtin_methods, isolation
+from oasis.benchmark.datasets import ClipSize
 from oasis.benchmark.inputs import Clip
+from oasis.benchmark.method_selection import choose_entrants
 from oasis.benchmark.method_types import Entrant
 from oasis.benchmark.request import BenchRequest, What
-from oasis.benchmark.sets import ClipSize
 from oasis.cli import main
 from oasis.errors import UserError
 from oasis.networks.spec import ModelSpec
-from oasis.runs.wording import format_duration
+from oasis.runs.formatting import format_duration
 
 HEADER = "import os, sys, torch\nup = lambda x: torch.nn.functional.interpolate(x, scale_factor=4)\n"
 
@@ -28,7 +28,7 @@ HEADER = "import os, sys, torch\nup = lambda x: torch.nn.functional.interpolate(
 @pytest.fixture
 def clips(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> list[Clip]:
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr("oasis.benchmark.speeds.SIZE", (2, 24, 32))
+    monkeypatch.setattr("oasis.benchmark.timing.SIZE", (2, 24, 32))
     made = []
     for seed, name in enumerate("ab"):
         video.write_clip(lq := Path(f"{name}.mkv"), little.moving(3, 12, 16, seed=seed), 25)
@@ -145,7 +145,7 @@ def test_datasets_of_another_scale_are_skipped() -> None:
 def test_a_file_name_credits_no_paper(clips: list[Clip], name: str) -> None:
     Path("data").mkdir()
     Path(name).touch()
-    card = methods.choose_methods([name], "tiny", Path("heads"))[0].card(None)
+    card = builtin_methods.choose_methods([name], "tiny", Path("heads"))[0].card(None)
     assert (card.venue, card.link, card.kind) == ("", "", "own") and card.name != "rlfn"
 
 

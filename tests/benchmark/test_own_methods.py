@@ -19,7 +19,7 @@ from messages import assert_mentions, raises_about
 from PIL import Image
 
 from oasis import bench, video
-from oasis.benchmark import costs, inputs, load, speeds
+from oasis.benchmark import costs, inputs, stopwatch, timing
 from oasis.cli import main
 from oasis.data.degrade import named
 
@@ -90,7 +90,7 @@ def values(measure: str = "psnr", path: str = "runs/bench/table.csv") -> dict[st
 def empty_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("OASIS_WEIGHTS", "no-weights")
-    monkeypatch.setattr("oasis.benchmark.speeds.SIZE", (2, 24, 32))
+    monkeypatch.setattr("oasis.benchmark.timing.SIZE", (2, 24, 32))
     monkeypatch.setattr(sys, "path", [*sys.path])
     monkeypatch.setattr(
         "oasis.report.board.pictures.write_pictures", lambda *_: []
@@ -247,7 +247,7 @@ def test_bicubic_on_reds4_has_its_known_psnr(empty_folder: None, shared) -> None
 
 def test_no_timing_runs_models_on_the_dataset_only(empty_folder: None, monkeypatch: pytest.MonkeyPatch) -> None:
     save(Path("clips/a"), clip(3))
-    monkeypatch.setattr("oasis.benchmark.speeds.time_networks", lambda *_, **__: pytest.fail("it was timed"))
+    monkeypatch.setattr("oasis.benchmark.timing.time_networks", lambda *_, **__: pytest.fail("it was timed"))
     Path("my_vsr.py").write_text(MY_VSR.format(mode="nearest"))
     methods = ["--method", "bicubic", "--method", "mine=my_vsr.py:upscale"]
     assert main(["bench", "--data", "clips", *methods, "--metrics", "psnr", "--workers", "1", "--no-timing"]) == 0
@@ -311,13 +311,13 @@ def test_a_method_that_does_not_fit_is_refused_in_one_sentence(empty_folder: Non
     assert_mentions(error, said)
 
 
-CALL = speeds.TimedCall(subject="a", what="model", case=[32, 180, 320], dtype="float32")
+CALL = timing.TimedCall(subject="a", what="model", case=[32, 180, 320], dtype="float32")
 
 
 def test_calls_are_timed_in_interleaved_rounds_after_one_warm_up() -> None:
     order: list[str] = []
     calls = {lambda name=name: order.append(name): replace(CALL, subject=name) for name in "ab"}
-    timed_calls = speeds.time_calls(calls, 2, "cpu")
+    timed_calls = timing.time_calls(calls, 2, "cpu")
     assert "".join(order) == "ababab" and all(call.seconds > 0 for call in timed_calls)
     assert [(call.subject, call.turn) for call in timed_calls] == [("a", 0), ("b", 0), ("a", 1), ("b", 1)]
 
@@ -331,11 +331,11 @@ def test_timings_cached_in_the_format_of_pytest_benchmark_are_read() -> None:
 
 
 def test_times_of_a_busy_machine_count_only_where_there_are_no_others() -> None:
-    def timed(subject: str, turn: int, seconds: float, busy: bool, count: int = 16) -> speeds.TimedCall:
+    def timed(subject: str, turn: int, seconds: float, busy: bool, count: int = 16) -> timing.TimedCall:
         return replace(CALL, subject=subject, turn=turn, seconds=seconds, busy=busy, count=count)
 
     calls = [timed("a", 0, 9, True), timed("a", 1, 1, False), timed("a", 1, 2, False, 1), timed("a", 2, 9, True)]
-    rows, busy = speeds.timing_rows(calls + [timed("b", n, 2, True) for n in range(3)], "cpu")
+    rows, busy = timing.timing_rows(calls + [timed("b", n, 2, True) for n in range(3)], "cpu")
     assert [(row.baseline, row.ratio) for row in rows] == [("a", 1), ("a", 32 / 144)]
     assert [(row.subject, row.p50, row.rounds) for row in rows] == [("a", 18, 1), ("b", 32, 3)] and busy == ["b"]
-    assert load.Lap(10, 5 * os.cpu_count()).busy and not load.Lap(10, 0.1).busy
+    assert stopwatch.Lap(10, 5 * os.cpu_count()).busy and not stopwatch.Lap(10, 0.1).busy

@@ -13,9 +13,9 @@ from PIL import Image
 from torch import nn
 
 from oasis import bench
-from oasis.benchmark import speeds
+from oasis.benchmark import timing
+from oasis.benchmark.datasets import ClipSize
 from oasis.benchmark.figures import Comparison, Place, complete_place
-from oasis.benchmark.sets import ClipSize
 from oasis.errors import UserError
 from oasis.report import paper_table
 from oasis.report.board import pictures
@@ -67,8 +67,8 @@ def result(tmp_path_factory):
     )
     with pytest.MonkeyPatch.context() as patch:
         patch.chdir(folder)
-        patch.setattr(speeds, "SIZE", TIMED)
-        patch.setattr(speeds, "TURNS", 1)
+        patch.setattr(timing, "SIZE", TIMED)
+        patch.setattr(timing, "TURNS", 1)
         patch.setattr(pictures, "write_pictures", lambda *_: [])
         yield bench(
             {"plain": nearest, "net": Net()}, data="clips", metrics="psnr", reported="reported.csv", device="cpu"
@@ -85,7 +85,7 @@ def test_every_method_has_its_costs_in_the_order_that_was_given(result):
     assert [cells["A_B & C§"][key].text for key in ("psnr@y", "lpips", "parameters")] == ["99.10", ".250", "6.3"]
     assert (cells["net"]["parameters"].value, cells["net"]["flops"].value) == (84, 2 * 81 * 180 * 320)
     assert (cells["plain"]["parameters"].text, cells["plain"]["flops"].text) == ("0", "0")
-    assert WARM and 0 < cells["net"]["time"].value < 3 / speeds.CLIP_PIECE
+    assert WARM and 0 < cells["net"]["time"].value < 3 / timing.CLIP_PIECE
     plotted = pictures.quality_and_time(result.rows).set_index("method")["p50"].to_dict()
     assert plotted == {name: cells[name]["time"].value for name in ("plain", "net")}
     assert [path.name for path in result.figures] == ["qualitative-clips.pdf", "quality-time-clips.pdf"]

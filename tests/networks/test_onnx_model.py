@@ -215,7 +215,7 @@ def test_upscale_and_flops_take_a_file(tmp_path: Path, window_file: Path, capsys
 def test_bench_scores_counts_and_times_a_file(
     tmp_path: Path, window_file: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("oasis.benchmark.speeds.SIZE", (2, 24, 32))
+    monkeypatch.setattr("oasis.benchmark.timing.SIZE", (2, 24, 32))
     monkeypatch.setattr("oasis.report.board.pictures.write_pictures", lambda *_: [])
     truth = moving(6, 64, 96)
     for name in ("gt", "lq"):

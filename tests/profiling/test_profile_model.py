@@ -19,8 +19,8 @@ from oasis.model.configs import TINY
 from oasis.networks import loader
 from oasis.networks.base import SingleImage
 from oasis.profiling import clips
+from oasis.profiling.api import profile_model
 from oasis.profiling.flops import count_flops
-from oasis.profiling.library import profile_model
 
 HUGE = (40, 4320, 7680)
 """Its output alone would take 255 GB."""

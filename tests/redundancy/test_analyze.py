@@ -13,11 +13,11 @@ from torch import nn
 import oasis
 from oasis.errors import UserError
 from oasis.redundancy import planning
+from oasis.redundancy.aggregation import mean_scores
 from oasis.redundancy.axes import precision
-from oasis.redundancy.findings import strongest_within_tolerance
+from oasis.redundancy.axis_findings import strongest_within_tolerance
 from oasis.redundancy.options import Tolerance
 from oasis.redundancy.quality import compare, flicker, is_within, scores
-from oasis.redundancy.results import mean_scores
 from oasis.redundancy.samples import Cropping, Sample, load_samples
 
 pytestmark = pytest.mark.usefixtures("counted_time")

@@ -9,7 +9,7 @@ import torch.nn.functional as F
 from torch import nn
 
 from oasis.networks import loader
-from oasis.redundancy import findings, temporal
+from oasis.redundancy import axis_findings, temporal
 from oasis.redundancy.samples import Cropping
 
 CONVENTION = {"value_range": "0..1", "scale": 2, "size_multiple": 1, "min_size": 1, "stateful": False}
@@ -60,7 +60,7 @@ def test_a_network_that_reads_two_frames_shows_exactly_those(detached, method):
     assert is_exact(profile, temporal.CONTEXT) == {0: False, 1: False, 2: True, 4: True}
     assert is_exact(profile, temporal.WITHOUT) == {-2: False}
     assert temporal.clip_length(profile) == temporal.MIN_LENGTH
-    assert "(t-2)" in findings.describe_profile(profile)
+    assert "(t-2)" in axis_findings.describe_profile(profile)
 
 
 def test_a_causal_network_shows_no_future():

@@ -8,7 +8,7 @@ import pytest
 from PIL import Image
 
 from oasis.cli import main
-from oasis.runs.places import MADE_OF, default_folder
+from oasis.runs.default_folders import MADE_OF, default_folder
 from oasis.studies.profile import measure
 from oasis.studies.profile.measure import ProfileRequest
 

@@ -20,7 +20,7 @@ from oasis.model.configs import SMALL_WAN, WAN_SMALL
 from oasis.model.loading import load_model
 from oasis.model.oasis import Oasis
 from oasis.routing import RoutingTable
-from oasis.train import dataset, trial
+from oasis.train import dataset, sanity_checks
 from oasis.train.convert import ConversionRequest, convert
 from oasis.train.encoder import read_encoder
 from oasis.train.loop import TrainingRun
@@ -90,10 +90,10 @@ def run_of(place: Path, folder: Path, **changes: object) -> tuple[Oasis, Trainin
 
 
 def test_a_trial_leaves_the_weights_as_they_were(place: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(trial, "LEARNED", 1.0)
+    monkeypatch.setattr(sanity_checks, "LEARNED", 1.0)
     model, run = run_of(place, tmp_path)
-    found = trial.try_run(model, run)
-    assert found["last_loss"] <= trial.LEARNED and found["first_loss"] < 1.5
+    found = sanity_checks.try_run(model, run)
+    assert found["last_loss"] <= sanity_checks.LEARNED and found["first_loss"] < 1.5
     torch.testing.assert_close(model.state_dict(), load_model(place / "runs/wan").model.state_dict(), rtol=0, atol=0)
 
 
@@ -101,14 +101,14 @@ def test_a_trial_stops_what_would_waste_hours(place: Path, tmp_path: Path, monke
     model, run = run_of(place, tmp_path)
     monkeypatch.setattr(model, "add_skip", lambda folded, velocity: velocity)
     with pytest.raises(ValueError, match=r"initial loss .* --no-trial"):
-        trial.try_run(model, run)
+        sanity_checks.try_run(model, run)
     model, run = run_of(place, tmp_path)
     model.vae.post_quant_conv.weight.copy_(model.vae.post_quant_conv.weight.roll(1, dims=1))
     with pytest.raises(ValueError, match=r"do not decode.* --encoder"):
-        trial.try_run(model, run)
-    monkeypatch.setattr(trial, "STEPS", 4)
+        sanity_checks.try_run(model, run)
+    monkeypatch.setattr(sanity_checks, "STEPS", 4)
     with pytest.raises(ValueError, match="overfit 8 crops in 4 steps"):
-        trial.try_run(*run_of(place, tmp_path, learning_rate=1e-9))
+        sanity_checks.try_run(*run_of(place, tmp_path, learning_rate=1e-9))
 
     def run_out(*_: object) -> None:
         raise torch.OutOfMemoryError
@@ -116,7 +116,7 @@ def test_a_trial_stops_what_would_waste_hours(place: Path, tmp_path: Path, monke
     model, run = run_of(place, tmp_path)
     model.dit.register_forward_hook(run_out)
     with pytest.raises(ValueError, match=r"stage latent .* memory .*'accumulate'"):
-        trial.try_run(model, run)
+        sanity_checks.try_run(model, run)
     assert not list(tmp_path.iterdir())
 
 

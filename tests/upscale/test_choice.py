@@ -13,7 +13,7 @@ from oasis.cli import main
 from oasis.data import weights
 from oasis.model.loading import packaged_routing
 from oasis.model.tiling import Tiling
-from oasis.upscale import choice
+from oasis.upscale import defaults
 
 
 @pytest.fixture(autouse=True)
@@ -24,12 +24,12 @@ def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 
 def test_the_best_that_is_here_is_taken(monkeypatch: pytest.MonkeyPatch) -> None:
-    assert choice.choose_network([]) == (choice.BUILT_IN, choice.ADVICE)
+    assert defaults.choose_network([]) == (defaults.BUILT_IN, defaults.ADVICE)
     here = {"realesrgan-x4plus", "imdn"}
     monkeypatch.setattr(weights, "weights_state", lambda name: "here" if name in here else "missing")
-    assert choice.choose_network([])[0] == "realesrgan-x4plus"
+    assert defaults.choose_network([])[0] == "realesrgan-x4plus"
     here.add("realesr-general-x4v3")
-    assert choice.choose_network([])[0] == "realesr-general-x4v3"
+    assert defaults.choose_network([])[0] == "realesr-general-x4v3"
 
 
 @pytest.mark.parametrize(
@@ -51,34 +51,34 @@ def test_an_earlier_output_keeps_its_network(
     made = json.dumps({"model": model, "weights_sha256": sha256})
     (tmp_path / "done.mkv.json").write_text(made)
     outputs = [tmp_path / "new.mkv", tmp_path / "done.mkv"]
-    assert choice.choose_network(outputs)[0] == "realesr-general-x4v3"  # a record alone is no output
+    assert defaults.choose_network(outputs)[0] == "realesr-general-x4v3"  # a record alone is no output
     (tmp_path / "done.mkv").touch()
     if name is None:  # another network would replace what it made
         with pytest.raises(ValueError, match=rf"done\.mkv: .*{model}.*--model"):
-            choice.choose_network(outputs)
-        assert choice.choose_network(outputs, replace=True)[0] == "realesr-general-x4v3"
+            defaults.choose_network(outputs)
+        assert defaults.choose_network(outputs, replace=True)[0] == "realesr-general-x4v3"
     else:
-        assert choice.choose_network(outputs)[0] == name
+        assert defaults.choose_network(outputs)[0] == name
     (tmp_path / ".new.mkv.parts").mkdir()
     (tmp_path / ".new.mkv.parts" / "run.json").write_text(f'{{"settings": {made.replace(model, "rlfn")}}}')
-    assert choice.choose_network(outputs)[0] == "rlfn"
+    assert defaults.choose_network(outputs)[0] == "rlfn"
 
 
 @pytest.mark.parametrize(("height", "width"), [(360, 640), (128, 256), (1080, 1920), (48, 80), (9, 500)])
 def test_tiles_cover_the_frame_and_cost_less_than_the_usual_ones(height: int, width: int, tmp_path: Path) -> None:
     def cost(tiling: Tiling) -> float:
         calls = tiling.calls((1, height, width)).items()
-        return sum(count * h * w * (1 + h * w / choice.PIXELS_OF_ATTENTION) for (_, h, w), count in calls)
+        return sum(count * h * w * (1 + h * w / defaults.PIXELS_OF_ATTENTION) for (_, h, w), count in calls)
 
-    tiling = choice.choose_tiling(tmp_path / "new.mkv", height, width)
-    assert cost(tiling) <= cost(Tiling()) and min(tiling.height, tiling.width) >= min(choice.SMALLEST_TILE, height)
+    tiling = defaults.choose_tiling(tmp_path / "new.mkv", height, width)
+    assert cost(tiling) <= cost(Tiling()) and min(tiling.height, tiling.width) >= min(defaults.SMALLEST_TILE, height)
     assert tiling.frames * height * width <= 9 * 1920 * 1080  # which takes 8 GB
 
 
 def test_a_run_that_goes_on_keeps_its_tiles(tmp_path: Path) -> None:
     (tmp_path / ".out.mkv.parts").mkdir()
     (tmp_path / ".out.mkv.parts" / "run.json").write_text('{"settings": {"model": "oasis-tiny", "tile": "17x48x80"}}')
-    assert choice.choose_tiling(tmp_path / "out.mkv", 360, 640) == Tiling()
+    assert defaults.choose_tiling(tmp_path / "out.mkv", 360, 640) == Tiling()
 
 
 def test_the_command_says_which_it_takes(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
@@ -86,8 +86,8 @@ def test_the_command_says_which_it_takes(tmp_path: Path, capsys: pytest.CaptureF
     film, out = str(tmp_path / "film.mkv"), tmp_path / "film-x4.mp4"
     assert main(["upscale", film]) == 0
     said = capsys.readouterr()
-    assert said.err.splitlines()[0] == f"tiny-routed: {choice.ADVICE}"
-    assert "oasis fetch realesr-general-x4v3" in choice.ADVICE
+    assert said.err.splitlines()[0] == f"tiny-routed: {defaults.ADVICE}"
+    assert "oasis fetch realesr-general-x4v3" in defaults.ADVICE
     assert "built-in routing" in said.out
     assert main(["upscale", film, "--model", "bicubic"]) == 0
     made = out.read_bytes()
@@ -112,5 +112,5 @@ def test_the_reason_states_what_was_measured() -> None:
         found = [(row["method"], float(row["lpips@alex"])) for row in csv.DictReader(file)]
     means = {name: f"{fmean(value for method, value in found if method == name):.2f}" for name in dict(found)}
     best, bicubic, slow = (means[name] for name in ("realesr-general-x4v3", "bicubic", "realesrgan-x4plus"))
-    assert f"LPIPS {best}; bicubic {bicubic}; realesrgan-x4plus {slow}" in choice.REASON
-    assert f"LPIPS {best} on 21 real videos; bicubic {bicubic}" in choice.ADVICE
+    assert f"LPIPS {best}; bicubic {bicubic}; realesrgan-x4plus {slow}" in defaults.REASON
+    assert f"LPIPS {best} on 21 real videos; bicubic {bicubic}" in defaults.ADVICE

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from oasis import video
 from oasis.upscale.chunks import check_output
-from oasis.upscale.work import downscale
+from oasis.upscale.worker import downscale
 
 
 @pytest.mark.parametrize("kind", [np.uint8, np.uint16])

@@ -11,7 +11,7 @@ from oasis import networks, video
 from oasis.model.checkpoint import Loaded
 from oasis.model.tiling import Tiling
 from oasis.networks.base import SingleImage
-from oasis.networks.view import FARTHEST, measure_view
+from oasis.networks.receptive_field import FARTHEST, measure_view
 from oasis.upscale.chunks import upscale
 from oasis.upscale.job import Job
 from oasis.upscale.run import upscale_clip

@@ -35,10 +35,10 @@ from oasis.model.loading import load_model
 from oasis.model.tiling import Tiling
 from oasis.routing import FRAME, GLOBAL
 from oasis.routing.grid import Grid
-from oasis.upscale import processes, upscale, work
+from oasis.upscale import processes, upscale, worker
 from oasis.upscale.job import FinishedSegments, Job
 from oasis.upscale.run import UpscaledClip, upscale_clip
-from oasis.upscale.work import fastest_kernels
+from oasis.upscale.worker import fastest_kernels
 from oasis.video import cuts
 from oasis.video.source import describe_source
 from oasis.video.target import choose_target
@@ -285,12 +285,12 @@ def test_dense_backends_are_measured_on_the_tiles_that_fit(
             raise torch.OutOfMemoryError
         return {GLOBAL: "sdpa-math"}
 
-    monkeypatch.setattr(work, "fastest_backends", choose)
+    monkeypatch.setattr(worker, "fastest_backends", choose)
     asked = job(clip(tmp_path / "in.mkv", moving(3, 40, 20)), tmp_path / "out.mkv", tiling=Tiling.of(5, 32, 32))
     assert fastest_kernels(loaded.model, asked) == {GLOBAL: "sdpa-math"}
     assert grids == [Grid(2, 16, 10), Grid(2, 16, 8), Grid(2, 8, 8)]
     monkeypatch.setattr(loaded.model.dit, "backend", "varlen")
-    monkeypatch.setattr(work, "fastest_backends", folded.fastest_backends)
+    monkeypatch.setattr(worker, "fastest_backends", folded.fastest_backends)
     monkeypatch.setattr(loaded.model.dit, "patterns", ((GLOBAL, FRAME), (FRAME, FRAME)))
     assert fastest_kernels(loaded.model, asked) == {GLOBAL: "sdpa"}
     monkeypatch.setattr(loaded.model.dit, "backend", "masked")

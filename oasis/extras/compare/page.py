@@ -15,7 +15,7 @@ from oasis.extras.compare.upscalers import DRIFT, FLICKER, SHIFT, UpscaledExcerp
 from oasis.report.board import tables
 from oasis.report.board.tables import BoardTable, Cell, Column, Line
 from oasis.report.html import TEMPLATES, link_address, render_template
-from oasis.runs.wording import format_duration
+from oasis.runs.formatting import format_duration
 from oasis.score import measures
 from oasis.upscale.job import format_time
 from oasis.video.source import Pixels

@@ -17,9 +17,9 @@ from oasis.runs.timing import TOTAL, wall_clock
 from oasis.score import measures
 from oasis.score.request import ScoreRequest
 from oasis.score.scoring import score_method
-from oasis.upscale.choice import REASON, RECOMMENDED
-from oasis.upscale.film import UpscaleOptions, upscale_file
+from oasis.upscale.defaults import REASON, RECOMMENDED
 from oasis.upscale.network import LoadedNetwork, Network
+from oasis.upscale.planning import UpscaleOptions, upscale_file
 from oasis.upscale.unchanged import share_to_compute, view_for_parts
 from oasis.video.source import Pixels, Source, describe_source
 

@@ -14,7 +14,7 @@ from oasis import files
 from oasis.extras.recall import schedules
 from oasis.extras.recall.schedules import DENSE, SERVED, Needs
 from oasis.routing import densities
-from oasis.runs.wording import format_ranges
+from oasis.runs.formatting import format_ranges
 
 __all__ = ["DENSE", "ENGINES", "READERS", "SERVED", "STA_TILE", "format_ranges", "write_budgets"]
 

@@ -14,7 +14,7 @@ from jaxtyping import Bool, Float32
 from numpy import ndarray
 
 from oasis.extras.repair.quality import FrameQuality, measure_quality
-from oasis.runs.wording import runs_of as runs_of  # it was defined here
+from oasis.runs.formatting import runs_of as runs_of  # it was defined here
 from oasis.video import cuts, folders, pixels
 from oasis.video.source import Pixels, Source, describe_source, with_missing_pictures
 

@@ -20,7 +20,7 @@ from oasis.extras.repair.quality import LUMA_WEIGHTS
 from oasis.model.feather import run_in_tiles
 from oasis.model.oasis import Oasis
 from oasis.score.metrics.flow import OPENCV_SIDE, dis_flow
-from oasis.upscale.choice import cheapest_tiling
+from oasis.upscale.defaults import cheapest_tiling
 from oasis.video import pixels
 from oasis.video.source import Pixels
 from oasis.video.warp import sample_along_flow

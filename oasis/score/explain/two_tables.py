@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from oasis.errors import UserError
-from oasis.runs import wording
+from oasis.runs import formatting
 from oasis.score.comparability import shorten_list
 from oasis.score.explain.printed import MEANS, is_measure, parse_value, read_cells
 
@@ -290,4 +290,4 @@ def _means(clips: Clips) -> dict[str, Value]:
 
 
 def _ranges(numbers: Sequence[int]) -> str:
-    return wording.format_ranges(numbers, to=" to ", comma=", ")
+    return formatting.format_ranges(numbers, to=" to ", comma=", ")

@@ -18,7 +18,7 @@ from oasis import files, runs
 from oasis import heads as subjects
 from oasis.data import clips
 from oasis.model.oasis import Oasis
-from oasis.redundancy.effect import EffectMeter
+from oasis.redundancy.head_effect import EffectMeter
 from oasis.report import charts
 from oasis.report.chapters import read_chapter, write_report
 from oasis.routing import RoutingTable

@@ -15,20 +15,20 @@ from pathlib import Path
 from tqdm import tqdm
 
 from oasis import files, runs
-from oasis.benchmark import frames, missing, speeds
-from oasis.benchmark.choice import choose_entrants
+from oasis.benchmark import previews, required_weights, timing
+from oasis.benchmark.builtin_methods import RECOMMENDED
+from oasis.benchmark.datasets import find_sets, unused_folders
 from oasis.benchmark.forecast import Forecast, Step, format_duration
 from oasis.benchmark.inputs import Material
-from oasis.benchmark.load import Lap
+from oasis.benchmark.method_selection import choose_entrants
 from oasis.benchmark.method_types import Entrant, NetworkEntrant, Output
-from oasis.benchmark.methods import RECOMMENDED
 from oasis.benchmark.paper import Paper
 from oasis.benchmark.request import BenchRequest, Say
 from oasis.benchmark.result import BenchResult
-from oasis.benchmark.results import ResultsFolder
+from oasis.benchmark.results_folder import ResultsFolder
 from oasis.benchmark.scores import Scored, measures_for, plans_on_common_region, score_outputs, score_plan, with_reasons
-from oasis.benchmark.sets import find_sets, unused_folders
-from oasis.benchmark.work import check_folders, using_folders
+from oasis.benchmark.stopwatch import Lap
+from oasis.benchmark.work_folder import check_folders, using_folders
 from oasis.data.clips import summarise_names
 from oasis.errors import UserError
 from oasis.files import tables
@@ -118,25 +118,29 @@ class Bench:
     def _download_weights(self) -> None:
         is_default = self.request.methods is None and not self.request.named
         networks = RECOMMENDED if is_default else [each.method.model for each in self.networks]
-        self.unreachable = missing.download_weights([*itertools.chain(*self.measures.values()), *networks], self.say)
+        self.unreachable = required_weights.download_weights(
+            [*itertools.chain(*self.measures.values()), *networks], self.say
+        )
         if is_default:
             self.entrants = choose_entrants(self.request, self.heads)
             for name in self.unreachable.intersection(RECOMMENDED):
-                self.say(f"{name} is skipped: {missing.why_missing(name, was_tried=True)}")
+                self.say(f"{name} is skipped: {required_weights.why_missing(name, was_tried=True)}")
 
     @cached_property
     def without_weights(self) -> dict[str, str]:
         """For each metric that will be skipped, the reason."""
         names = dict.fromkeys(itertools.chain(*self.measures.values()))
         return {
-            name: missing.why_missing(name, name in self.unreachable) for name in names if missing.missing_weights(name)
+            name: required_weights.why_missing(name, name in self.unreachable)
+            for name in names
+            if required_weights.missing_weights(name)
         }
 
     def _announce(self) -> None:
         """Print the datasets, methods and estimated cost, and drop the networks whose weights are missing."""
         for entrant in self.networks:
-            if missing.missing_weights(model := entrant.method.model):
-                reason = missing.why_missing(model, model in self.unreachable)
+            if required_weights.missing_weights(model := entrant.method.model):
+                reason = required_weights.why_missing(model, model in self.unreachable)
                 if len(self.entrants) == 1:
                     raise UserError(f"{model} cannot run: {reason}")
                 self.say(f"{model} is skipped: {reason}")
@@ -144,7 +148,7 @@ class Bench:
         for material in self.materials:
             self.say(_describe(material))
         self.say(f"methods: {'; '.join(entrant.title for entrant in self.entrants)}")
-        for line in (*self.remarks, *missing.empty_columns(self.without_weights)):
+        for line in (*self.remarks, *required_weights.empty_columns(self.without_weights)):
             self.say(line)
         steps = [step for material in self._with_beginnings(self.materials) for step in self._steps_of(material)]
         free = limits.free_disk(self.work)
@@ -190,11 +194,11 @@ class Bench:
         if not self.request.timed:
             return
         names = ", ".join(each.name for each in self.networks)
-        self.say(f"timing {names} for a clip of {speeds.describe_size()}{speeds.HOW_TO_SKIP}")
-        path = speeds.time_networks(self.networks, self.request.device, self.work, attention=self.request.studies_heads)
+        self.say(f"timing {names} for a clip of {timing.describe_size()}{timing.HOW_TO_SKIP}")
+        path = timing.time_networks(self.networks, self.request.device, self.work, attention=self.request.studies_heads)
         rows, fingerprint = tables.read_rows(path, tables.Timing)
         self.results.put_rows(rows, fingerprint, tables.Timing, self.request.device, self.results.order)
-        self.forecast.measured |= speeds.seconds_per_frame(path)
+        self.forecast.measured |= timing.seconds_per_frame(path)
 
     def _fill_table(self, material: Material, steps: Sequence[Step], all_steps: list[Step]) -> None:
         """Run and score every method on a dataset, updating the tables after each."""
@@ -286,7 +290,7 @@ class Bench:
             folder = self.results.frames_folder(step.material.dataset) / clip.name
             for name, path in ((TRUTH, clip.truth), (step.entrant.name, output.path)):
                 if path is not None and clip.name in scored_clips:
-                    frames.write_pictures(path, folder, name, checked)
+                    previews.write_pictures(path, folder, name, checked)
 
     def _count_flops(self) -> None:
         from oasis.benchmark import costs
@@ -294,15 +298,17 @@ class Bench:
         costs.profile_methods(self.entrants, self.request, self.results, self.work)
 
     def _profile_heads(self) -> Path:
-        from oasis.benchmark import fidelity
+        from oasis.benchmark import routing_fidelity
 
-        return fidelity.profile_heads(self.request.model, self.request.device, self.heads)
+        return routing_fidelity.profile_heads(self.request.model, self.request.device, self.heads)
 
     def _study_heads(self) -> None:
-        from oasis.benchmark import fidelity
+        from oasis.benchmark import routing_fidelity
 
         self.say(f"The tables are in {self.out / 'leaderboard.md'}. Now comparing KL-based and random head routing.")
-        path = fidelity.measure_fidelity(self.request.model, self.request.device, self._profile_heads(), self.work)
+        path = routing_fidelity.measure_fidelity(
+            self.request.model, self.request.device, self._profile_heads(), self.work
+        )
         self.results.put_fidelity(path, self.request.device)
 
     def _publish(self) -> BenchResult:

@@ -16,7 +16,7 @@ from oasis.model.oasis import Oasis
 from oasis.model.tiling import Tiling
 from oasis.networks.base import Recurrent
 from oasis.runs.precision import exact_float32
-from oasis.upscale import choice
+from oasis.upscale import defaults
 from oasis.upscale.job import Job
 from oasis.upscale.network import LoadedNetwork, Network
 from oasis.upscale.run import UpscaledClip, upscale_clip
@@ -122,7 +122,7 @@ def _choose_tiling(model: Network, source: Source, out: Path, options: UpscaleOp
     if options.tiling is not None:
         return options.tiling
     if options.cheapest_tiles and isinstance(model, Oasis) and model.device.type == "cpu":
-        return choice.choose_tiling(out, source.height, source.width)
+        return defaults.choose_tiling(out, source.height, source.width)
     return model.tiling(source.height, source.width)
 
 

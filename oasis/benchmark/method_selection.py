@@ -8,7 +8,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from oasis import networks
-from oasis.benchmark import methods
+from oasis.benchmark import builtin_methods
 from oasis.benchmark.function import FunctionEntrant, IsolatedEntrant
 from oasis.benchmark.method_types import Entrant, NetworkEntrant, OutputsEntrant
 from oasis.benchmark.request import BenchRequest, What
@@ -32,7 +32,7 @@ def choose_entrants(request: BenchRequest, heads: Path) -> list[Entrant]:
     """
     names = request.methods if request.methods is not None or not request.named else ()
     code = [name for name in names or () if split_reference(name) or _is_reduced_user_code(name)]
-    known = methods.choose_methods(names and [name for name in names if name not in code], request.model, heads)
+    known = builtin_methods.choose_methods(names and [name for name in names if name not in code], request.model, heads)
     entrants: list[Entrant] = [NetworkEntrant(method, request.device) for method in known]
     for title, what in (*(("", name) for name in code), *request.named):
         entrants += _entrants(title, what, request, heads)
@@ -85,7 +85,7 @@ def _entrants_of_text(title: str, what: str | Path, request: BenchRequest, heads
         title = title or Path(text).resolve().name
         return [IsolatedEntrant(_name(title), title, ModelSpec(text), request.device)]
     if _is_network(what):
-        known = methods.choose_methods([text], request.model, heads)
+        known = builtin_methods.choose_methods([text], request.model, heads)
         return [NetworkEntrant(each, request.device) for each in _renamed(known, title)]
     if INPUT in text or OUTPUT in text:
         title = title or Path(text.split()[0]).stem
@@ -95,7 +95,7 @@ def _entrants_of_text(title: str, what: str | Path, request: BenchRequest, heads
         return [OutputsEntrant(_name(title), title, Path(text))]
     if split_reference(text):
         return _entrants_of_spec(title, ModelSpec(text), request, heads)
-    known_names = ", ".join(("oasis", *methods.OURS, *networks.NAMES))
+    known_names = ", ".join(("oasis", *builtin_methods.OURS, *networks.NAMES))
     raise UserError(
         f"the method {text!r} does not exist; pass file.py:Name, a folder of outputs, a command with {INPUT} {OUTPUT}, "
         f"the folder or file of a model, or one of {known_names}"
@@ -114,10 +114,10 @@ def _is_network(what: str | Path) -> bool:
     """Return whether `what` names a network. A `Path` to a folder that merely has a network's name does not."""
     text = os.path.expanduser(what)
     is_namesake = isinstance(what, Path) and text.isidentifier() and os.path.isdir(text)
-    return methods.is_known(text) and not is_namesake
+    return builtin_methods.is_known(text) and not is_namesake
 
 
-def _renamed(known: list[methods.Method], title: str) -> list[methods.Method]:
+def _renamed(known: list[builtin_methods.Method], title: str) -> list[builtin_methods.Method]:
     if not title:
         return known
     titles = [title] if len(known) == 1 else [f"{title}-dense", f"{title}-routed"]

@@ -7,9 +7,9 @@ from pathlib import Path
 
 from tqdm import tqdm
 
-from oasis.benchmark.measure import Bench
 from oasis.benchmark.request import BenchRequest, What
 from oasis.benchmark.result import BenchResult
+from oasis.benchmark.runner import Bench
 from oasis.score.calling import choose_device
 
 

@@ -10,8 +10,8 @@ from oasis.deploy.deployment import EAGER, OPENVINO
 from oasis.networks.reduced.graphs import FLOAT_FILE, MODEL_FILE
 from oasis.networks.reduced.steps import is_static_int8
 from oasis.redundancy import exporting
+from oasis.redundancy.aggregation import TIMES, mean_scores, median_with_interval
 from oasis.redundancy.reduction import Candidate, Reducer, Reduction
-from oasis.redundancy.results import TIMES, mean_scores, median_with_interval
 from oasis.redundancy.timing import Timer
 from oasis.redundancy.verification import DRAWN, HELD_OUT, SMOOTH, rows_of
 

@@ -18,9 +18,9 @@ import torch
 
 import oasis
 from oasis import runs, upscale
-from oasis.benchmark.load import Stopwatch, machine_is_idle
+from oasis.benchmark.builtin_methods import Method
 from oasis.benchmark.method_types import NetworkEntrant
-from oasis.benchmark.methods import Method
+from oasis.benchmark.stopwatch import Stopwatch, machine_is_idle
 from oasis.files import tables
 from oasis.model.attention import attend
 from oasis.networks.base import Recurrent

@@ -10,10 +10,10 @@ from oasis.data import outputs
 from oasis.errors import UserError
 from oasis.networks.loader import Model
 from oasis.score.calling import choose_device
-from oasis.upscale import choice
-from oasis.upscale.film import UpscaleOptions, upscale_file
+from oasis.upscale import defaults
 from oasis.upscale.job import RECORD
 from oasis.upscale.network import load_network
+from oasis.upscale.planning import UpscaleOptions, upscale_file
 from oasis.video import stills
 
 
@@ -35,7 +35,7 @@ def upscale_video(
     PosixPath('larger.mp4')
 
     An interrupted run resumes, and a finished output is not recomputed. For more options, use
-    `oasis.upscale.film.upscale_file`; for frames in memory, use `oasis.upscale.upscale`.
+    `oasis.upscale.planning.upscale_file`; for frames in memory, use `oasis.upscale.upscale`.
 
     Args:
         source: The input clip.
@@ -62,8 +62,8 @@ def upscale_video(
     log = functools.partial(print, file=sys.stderr)
     network = model
     if network is None:
-        planned = _one_output(paths, choice.SCALE, choice.RECOMMENDED, scale, overwrite)
-        network, reason = choice.choose_network([planned], replace=overwrite)
+        planned = _one_output(paths, defaults.SCALE, defaults.RECOMMENDED, scale, overwrite)
+        network, reason = defaults.choose_network([planned], replace=overwrite)
         log(f"{network}: {reason}")
     loaded = load_network(network, choose_device(device))
     for line in loaded.assumed:
