@@ -274,21 +274,6 @@ def testset_state(name: str) -> weights.State:
     return "here"
 
 
-def check_example(name: str, example: Example, downloads: Path) -> str:
-    """Check a metric on its known input, which is downloaded to `downloads`, and describe the result.
-
-    Raises:
-        UserError: If the official code gives another value.
-    """
-    from oasis.score.metrics import groups  # imports torch, which takes seconds
-
-    try:
-        path = _example_file(example, downloads)
-    except Unreachable as error:
-        return f"not checked: {error}"
-    return _describe_match(example, groups.check_example(name, example, path))
-
-
 def _describe_match(example: Example, value: float) -> str:
     return f"gives {value:.4f} on a known input; the official code gives {example.value:.4f}"
 
