@@ -90,10 +90,8 @@ def _redundancy(args: argparse.Namespace) -> None:
 
     if args.finetune < 0:
         raise UserError(f"--finetune is {args.finetune}; use an integer of at least 0")
-    kind, device = (
-        loader.kind_of(model_spec(args).source),
-        choose_device(args.device or ("cpu" if args.runtime == "openvino" else None)),
-    )
+    kind = loader.kind_of(model_spec(args).source)
+    device = choose_device(args.device or ("cpu" if args.runtime == "openvino" else None))
     if (kind != "diffusers" or args.axes) and diffusers_options(args) is not None:
         raise UserError(
             "--timestep, --clean, --prompt-embeds, --dtype and --variant apply only to --model diffusers:PATH "

@@ -1,5 +1,6 @@
-"""Deployment: static int8, export to ONNX, and inference in OpenVINO.
+"""Run a model outside eager PyTorch: static int8 (`calibration`, `quantization`), ONNX (`export`, `parts`), OpenVINO.
 
-`quantization` turns layers into int8 layers, `export` writes ONNX graphs, `runtime` runs them, and `compiled` puts them
-in the place of a model's modules. What to quantise is decided by `oasis.redundancy`.
+A `deployment` is one way to run a model; it lets `dispatch` send calls to a session of the `runtime`. A new runtime
+needs a session class in `runtime`, a mode in `deployment`, and an entry among the alternatives that
+`oasis.redundancy.timing` times and that `oasis.networks.reduced.recipe` loads.
 """

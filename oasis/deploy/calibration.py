@@ -82,13 +82,11 @@ def collect_statistics(layers: Mapping[str, nn.Module], passes: Sequence[Pass]) 
                 record = functools.partial(_record, statistics[name], clip.weight, total_frames, len(passes), generator)
                 hooks.enter_context(layer.register_forward_pre_hook(record, with_kwargs=True))
             clip.run()
-    return {
-        name: layer
-        for name, layer in statistics.items()
-        if layer.weight
-        and all(gram.isfinite().all() for gram in layer.grams)
-        and (layer.high - layer.low).isfinite().all()
-    }
+    return {name: layer for name, layer in statistics.items() if layer.weight and _is_finite(layer)}
+
+
+def _is_finite(statistics: LayerStatistics) -> bool:
+    return all(values.isfinite().all() for values in (*statistics.grams, statistics.high - statistics.low))
 
 
 def _record(
@@ -113,17 +111,15 @@ def _record(
     blocks, taps = channel_blocks(layer), taps_of(layer)
     rows = min(max(MIN_ROWS, ROWS_PER_FEATURE * taps * blocks[0].stop), MAX_ROWS)
     rows = -(-rows * len(inputs) // total_frames) if layer.weight.ndim == 4 else -(-rows // passes)
-    patches = _sample_patches(layer, inputs, rows, generator)
+    patches = sample_patches(layer, inputs, rows, generator)
     features = [patches[:, block].flatten(1) for block in blocks]
     grams = [weight * (block.T @ block) for block in features]
-    statistics.grams = (
-        [old + new for old, new in zip(statistics.grams, grams, strict=True)] if statistics.grams else grams
-    )
+    statistics.grams = list(map(torch.add, statistics.grams, grams)) if statistics.grams else grams
     statistics.sums = statistics.sums + weight * patches.sum(0)
     statistics.weight += weight * len(patches)
 
 
-def _sample_patches(layer: Any, inputs: Tensor, count: int, generator: torch.Generator) -> Float[Tensor, "n c taps"]:
+def sample_patches(layer: Any, inputs: Tensor, count: int, generator: torch.Generator) -> Float[Tensor, "n c taps"]:
     """Return the patches that the layer's filters see at some random positions."""
     spatial = inputs.ndim - 2
     if taps_of(layer) > 1:

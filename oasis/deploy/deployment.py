@@ -1,4 +1,4 @@
-"""How a model is run: in PyTorch, with channels-last weights, or with ONNX graphs in the place of its methods."""
+"""How a model is run: in PyTorch, with channels-last weights, or with ONNX graphs instead of its methods."""
 
 import contextlib
 from collections.abc import Iterator, Sequence
@@ -47,10 +47,8 @@ class Deployment:
         for weight in _convolution_weights(model) if self.mode == CHANNELS_LAST else ():
             weight.data = weight.data.contiguous(memory_format=torch.channels_last)
         for graph in self.graphs:
-            module, session = (
-                model.get_submodule(graph.module),
-                self._sessions.setdefault(graph.file, Session(graph.content)),
-            )
+            module = model.get_submodule(graph.module)
+            session = self._sessions.setdefault(graph.file, Session(graph.content))
             vars(module)[graph.method] = GraphCall(module, graph.method, session, graph.runner)
 
     @contextlib.contextmanager

@@ -50,7 +50,7 @@ class Part:
 
     def __call__(self, session: Session, args: Sequence[Any], kwargs: dict[str, Any]) -> Any:
         """Compute a call with the graph; None if it has another signature."""
-        arguments = _by_key(args, kwargs)
+        arguments = arguments_by_key(args, kwargs)
         if list(arguments) != [slot["key"] for slot in self.signature]:
             return None
         if not all(map(_fits, arguments.values(), self.signature)):
@@ -167,7 +167,7 @@ def _record_calls(root: nn.Module, keys: Sequence[_Key], probes: Sequence[Callab
     def recording(key: _Key, method: Callable[..., Any]) -> Callable[..., Any]:
         @functools.wraps(method)
         def call(*args: Any, **kwargs: Any) -> Any:
-            arguments = {name: _snapshot(value) for name, value in _by_key(args, kwargs).items()}
+            arguments = {name: _snapshot(value) for name, value in arguments_by_key(args, kwargs).items()}
             records[key].callers.add(tuple(stack))
             stack.append(key)
             try:
@@ -201,7 +201,8 @@ def _patched(module: nn.Module, name: str, value: object) -> Iterator[None]:
             vars(module)[name] = before
 
 
-def _by_key(args: Sequence[Any], kwargs: Mapping[str, Any]) -> dict[int | str, Any]:
+def arguments_by_key(args: Sequence[Any], kwargs: Mapping[str, Any]) -> dict[int | str, Any]:
+    """Return the arguments of a call by position or keyword."""
     return {**dict(enumerate(args)), **kwargs}  # type: ignore[dict-item]
 
 
@@ -253,12 +254,10 @@ def _common_form(forms: Sequence[dict[str, Any]]) -> dict[str, Any] | None:
     first = forms[0]
     if "value" in first:
         return first if all(form == first for form in forms) else None
-    if "shape" not in first or any(
-        len(form.get("shape", ())) != len(first["shape"]) or "shape" not in form for form in forms
-    ):
+    shapes = [form["shape"] for form in forms if "shape" in form]
+    if len(shapes) < len(forms) or len(set(map(len, shapes))) > 1:
         return None
-    sizes = zip(*(form["shape"] for form in forms), strict=True)
-    return first | {"shape": [seen[0] if len(set(seen)) == 1 else None for seen in sizes]}
+    return first | {"shape": [sizes[0] if len(set(sizes)) == 1 else None for sizes in zip(*shapes, strict=True)]}
 
 
 def _export(root: nn.Module, part: Part, record: _Record) -> bytes:
@@ -269,9 +268,8 @@ def _export(root: nn.Module, part: Part, record: _Record) -> bytes:
     def call(*tensors: Tensor) -> Any:
         given = arguments | {slot["key"]: tensor for slot, tensor in zip(slots, tensors, strict=True)}
         positional = [value for key, value in given.items() if isinstance(key, int)]
-        return getattr(module, part.method)(
-            *positional, **{key: value for key, value in given.items() if isinstance(key, str)}
-        )
+        keywords = {key: value for key, value in given.items() if isinstance(key, str)}
+        return getattr(module, part.method)(*positional, **keywords)
 
     inputs = {
         f"input{number}": {dim: f"input{number}_{dim}" for dim, size in enumerate(slot["shape"]) if size is None}

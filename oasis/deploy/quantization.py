@@ -128,9 +128,8 @@ def _input_steps(layer: Any, filters: Tensor, statistics: LayerStatistics) -> tu
         return (high / MAX_LEVEL).clamp(min=smallest), 0
     # OpenVINO has no fast kernel with a zero point for these layers.
     is_symmetric = isinstance(layer, (nn.Linear, *TRANSPOSED)) or layer.padding_mode == "circular"
-    zero_points = torch.tensor([SYMMETRIC] if is_symmetric else [z for z in range(1, MAX_LEVEL) if z != SYMMETRIC])[
-        :, None
-    ]
+    candidates = [SYMMETRIC] if is_symmetric else [level for level in range(1, MAX_LEVEL) if level != SYMMETRIC]
+    zero_points = torch.tensor(candidates)[:, None]
     steps = torch.maximum(high / (MAX_LEVEL - zero_points), -low / zero_points).clamp(min=smallest)
     best = int((steps.square() @ filters.square().sum((1, 3)).flatten()).argmin())
     return steps[best], int(zero_points[best])
@@ -180,12 +179,8 @@ class Int8Forward:
         weight = _Dequantize.apply(parameters.weight, parameters.scale, int(layer.transposed))
         if layer.transposed:
             geometry = (layer.stride, layer.padding, layer.kernel_size, dims, layer.dilation)
-            options: tuple[Any, ...] = (
-                layer.padding,
-                layer._output_padding(input, output_size, *geometry),
-                1,
-                layer.dilation,
-            )
+            output_padding = layer._output_padding(input, output_size, *geometry)
+            options: tuple[Any, ...] = (layer.padding, output_padding, 1, layer.dilation)
             convolve = getattr(F, f"conv_transpose{dims}d")
         else:
             input, padding = _padded(layer, input)

@@ -1,7 +1,14 @@
-"""Redundancy analysis of any super-resolution network.
+"""Redundancy analysis of any super-resolution network. `api.analyze` is the entry point.
 
-`analysis` runs the steps: `planning` ranks the units of every axis in `axes`, and `execution` scores
-variants on held-out clips. `reduction` takes combinations from `search`, has `timing` time them as `exporting` deploys
-them, `recipe` save one, and `verification` judge it. `report` holds the result.
-`head_importance` and `head_ablation` rank and ablate attention heads, also for `oasis profile`, `harm` and `frontier`.
+1. Inputs: `options` has the settings, `samples` and `generated_clips` the clips, and `network` the original model.
+2. `analysis` finds what can go. `planning` has every axis in `axes` rank its units by `gradients`, and `execution`
+   builds variants and scores their `quality` on crops. The axes use `coupling`, `elimination` and `refit` for channels,
+   `dataflow` and `branches` for blocks, `static_int8` for precision, and `head_importance` for heads. `temporal`
+   measures which frames matter, and `breakdown` where the cost lies.
+3. `reduction` makes the reduced model. `search` proposes combinations, `distillation` may train them, `exporting` turns
+   them into ONNX, `timing` times them, and `verification` tests the saved folder in a `fresh_process`.
+4. `report` is the result: rows from `aggregation`, sentences from the two `*_findings`, and the `figure`.
+
+`head_ablation` and `head_effect` serve `oasis harm` and `oasis frontier`. `axes` says how to add an axis, and
+`oasis.deploy` how to add a runtime. `oasis.networks.reduced` loads a saved model.
 """

@@ -63,5 +63,10 @@ def median_with_interval(values: Sequence[float]) -> tuple[float, float, float]:
     return median, *(median_bounds(values) if len(values) > 1 else (math.nan, math.nan))
 
 
+def quality_metric(table: pd.DataFrame) -> str:
+    """Return the column that measures quality: against the ground truth if there is one."""
+    return "psnr_change" if table["psnr_change"].notna().any() else "psnr_to_original"
+
+
 def _with_bounds(name: str, values: Sequence[float]) -> dict[str, float]:
     return dict(zip((name, f"{name}_low", f"{name}_high"), map(float, values), strict=True))

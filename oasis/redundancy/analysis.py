@@ -1,5 +1,6 @@
 """The steps of a redundancy analysis, each cached so that an interrupted run resumes."""
 
+import functools
 import json
 import sys
 import warnings
@@ -154,9 +155,8 @@ def _with_defaults(
     profile = _profile(loaded, data, cropping, options.device, work) if needs_profile else []
     frames = options.frames or (temporal.clip_length(profile) if profile else temporal.MIN_LENGTH)
     if options.crop is None and options.frames is None:  # longer clips get smaller crops, at about the same cost
-        height, width = (
-            max(MIN_SIDE, round(side * (temporal.MIN_LENGTH / frames) ** 0.5 / 8) * 8) for side in cropping.crop
-        )
+        factor = (temporal.MIN_LENGTH / frames) ** 0.5
+        height, width = (max(MIN_SIDE, round(side * factor / 8) * 8) for side in cropping.crop)
         cropping = replace(cropping, crop=(height, width))
     runtime = options.runtime or ("openvino" if options.device == "cpu" else "torch")
     options = replace(options, crop=cropping.crop, degradation=cropping.degradation, runtime=runtime)
@@ -167,9 +167,8 @@ def _profile(loaded: LoadedModel, data: Data, cropping: Cropping, device: str, w
     clips = [sample.digest for sample in read_samples(data.lq, data.gt, cropping)]
     identity = {"weights": loaded.weights_sha256, "code": loaded.code_sha256, "name": loaded.name, "device": device}
     name = f"profile-{runs.hash_of_values(method=METHOD, clips=clips, **identity)[:12]}"
-    return runs.Store(work).record(
-        name, lambda: {"rows": temporal.profile_model(loaded.model, data.lq, data.gt, cropping, device)}
-    )["rows"]
+    measure = functools.partial(temporal.profile_model, loaded.model, data.lq, data.gt, cropping, device)
+    return runs.Store(work).record(name, lambda: {"rows": measure()})["rows"]
 
 
 def _longest(samples: Sequence[Sample]) -> list[Sample]:
@@ -184,7 +183,7 @@ def _longest(samples: Sequence[Sample]) -> list[Sample]:
 
 def _plans_and_parts(network: Network, profile: temporal.Profile) -> dict[str, Any]:
     plans = plan_axes(network, network.options.axes, profile)
-    return {"plans": {name: plan.to_json() for name, plan in plans.items()}, "parts": cost_by_part(network)}
+    return {"plans": {name: asdict(plan) for name, plan in plans.items()}, "parts": cost_by_part(network)}
 
 
 def _judge(network: Network, samples: Sequence[Sample]) -> Judge:
@@ -208,6 +207,7 @@ def _judge(network: Network, samples: Sequence[Sample]) -> Judge:
 
 def _record(loaded: LoadedModel, network: Network, judge: Judge) -> dict[str, Any]:
     """Return everything that decides the results."""
+    black = torch.zeros(1, 3, 1, 1)
     record = {
         "method": METHOD,
         "model": loaded.name,
@@ -216,10 +216,7 @@ def _record(loaded: LoadedModel, network: Network, judge: Judge) -> dict[str, An
         "spec": loaded.spec and {**loaded.spec.to_json(), "source": None, "weights": None},
         "code_sha256": loaded.code_sha256 if loaded.spec else None,
         # The original's outputs stand for all other code and data that the model depends on.
-        "output_psnr": [
-            round(quality.psnr_between(quality.to_frames(each), each.new_zeros(1, 3, 1, 1)), 3)
-            for each in judge.outputs
-        ],
+        "output_psnr": [round(quality.psnr_between(quality.to_frames(output), black), 3) for output in judge.outputs],
         "options": asdict(network.options),
         "calibration": {sample.name: sample.digest for sample in network.calibration},
         "held_out": {sample.name: sample.digest for sample in judge.samples},

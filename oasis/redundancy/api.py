@@ -20,6 +20,7 @@ from oasis.redundancy.options import AXES, Options, Tolerance, Workload
 from oasis.redundancy.report import RedundancyReport, check_folder
 from oasis.redundancy.samples import Clips
 from oasis.runs.dist import Engine
+from oasis.score.devices import choose_device
 
 
 def analyze(
@@ -116,7 +117,7 @@ def analyze(
         degradation=degradation,
         seeds=seeds,
         seed=seed,
-        device=device or _default_device(runtime),
+        device=device or choose_device("cpu" if runtime == "openvino" else None),
         runtime=runtime,
     )
     folder = None if out is None else Path(out).expanduser()
@@ -137,7 +138,3 @@ def analyze(
     if folder is not None:
         report.save(folder)
     return report
-
-
-def _default_device(runtime: str | None) -> str:
-    return "cuda" if torch.cuda.is_available() and runtime != "openvino" else "cpu"

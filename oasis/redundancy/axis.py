@@ -5,7 +5,7 @@ import itertools
 from abc import ABC, abstractmethod
 from collections import defaultdict
 from collections.abc import Hashable, Iterable, Iterator, Mapping, Sequence
-from dataclasses import asdict, dataclass, field
+from dataclasses import dataclass, field
 from typing import Any, ClassVar, Literal
 
 import numpy as np
@@ -86,13 +86,9 @@ class Plan:
     unreached: str = ""
     profile: Sequence[Mapping[str, Any]] = ()
 
-    def to_json(self) -> dict[str, Any]:
-        """Return the plan as JSON values."""
-        return asdict(self)
-
     @classmethod
     def from_json(cls, stored: Mapping[str, Any]) -> "Plan":
-        """Rebuild a plan from `to_json`."""
+        """Rebuild a plan from `dataclasses.asdict`."""
         batches = [
             [Variant(**each | {"steps": tuple(Step(**step) for step in each["steps"])}) for each in batch]
             for batch in stored["batches"]

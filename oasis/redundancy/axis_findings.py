@@ -7,9 +7,12 @@ from typing import Any
 import pandas as pd
 
 from oasis.redundancy import temporal
+from oasis.redundancy.aggregation import quality_metric
 from oasis.redundancy.axes.blocks import BRANCH
 from oasis.redundancy.axis import IMPORTANCE, Plan
 from oasis.redundancy.options import Tolerance
+
+_FORMATS = {"psnr_change": ("+.2f", "dB"), "psnr_to_original": (".1f", "dB to the original")}
 
 
 def strongest_within_tolerance(rows: pd.DataFrame) -> pd.DataFrame:
@@ -109,8 +112,8 @@ def describe_reach(plan: Plan) -> str:
 
 def describe_branches(rows: pd.DataFrame, clips: pd.DataFrame) -> str:
     """Return what the removal of each executed branch costs, with the range over clips."""
-    metric, form = ("psnr_change", "+.2f") if rows["psnr_change"].notna().any() else ("psnr_to_original", ".1f")
-    unit = "dB" if metric == "psnr_change" else "dB to the original"
+    metric = quality_metric(rows)
+    form, unit = _FORMATS[metric]
     can_go, needed = [], []
     for row in rows.sort_values("psnr_to_original", ascending=False).to_dict("records"):
         scores = clips[clips["variant"] == row["variant"]].sort_values(metric).to_dict("records")
@@ -139,13 +142,13 @@ def describe_profile(profile: temporal.Profile) -> str:
         else f"not on {name} frames"
         for name, side in (("past", past), ("future", future))
     ]
-    metric = "psnr_change" if table["psnr_change"].notna().any() else "psnr_to_original"
+    metric = quality_metric(table)
+    form, unit = _FORMATS[metric]
     means = table[table["measurement"].isin((temporal.CONTEXT, temporal.PAST_ONLY))]
     results = []
     for (measurement, radius), score in means.groupby(["measurement", "offset"])[metric].mean().items():
         label = f"±{radius} frame{'s' * (radius > 1)}" if radius else "no other frame"
-        value = f"{score:+.2f} dB" if metric == "psnr_change" else f"{score:.1f} dB to the original"
-        results.append(f"{label if measurement == temporal.CONTEXT else 'past frames only'} {value}")
+        results.append(f"{label if measurement == temporal.CONTEXT else 'past frames only'} {score:{form}} {unit}")
     text = f"the output depends {100 * shares[0]:.0f} % on its own frame, {sides[0]}, and {sides[1]}"
     return f"{text}; with {', '.join(results)}" if results else text
 

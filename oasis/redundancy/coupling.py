@@ -100,11 +100,6 @@ def trace_coupling(root: nn.Module, passes: Iterable[Callable[[], Tensor]]) -> C
     return tracer.coupling()
 
 
-def find_groups(root: nn.Module, run: Callable[[], Tensor]) -> list[Group]:
-    """Return the groups of removable channels in `root`, in execution order; `run` makes one forward pass."""
-    return trace_coupling(root, [run]).groups
-
-
 class _Tracer(TorchFunctionMode):
     """Follows channel labels through torch functions; a union-find structure ties them."""
 

@@ -16,6 +16,7 @@ from torch import Tensor, nn
 from torch.overrides import TorchFunctionMode
 from torch.utils.weak import WeakIdKeyDictionary
 
+from oasis.deploy.parts import arguments_by_key
 from oasis.networks.inference import tensors_in
 from oasis.networks.reduced import layers
 
@@ -113,15 +114,11 @@ def trace_usage(root: nn.Module, run: Callable[[Tensor], Tensor], inputs: Sequen
 
 def tensor_arguments(args: Sequence[Any], kwargs: Mapping[str, Any]) -> Iterator[tuple[Path, Tensor]]:
     """Yield the tensors among the arguments of a call, including those in lists."""
-    for key, value in _by_key(args, kwargs):
+    for key, value in arguments_by_key(args, kwargs).items():
         if isinstance(value, Tensor):
             yield (key,), value
         elif isinstance(value, list | tuple):
             yield from (((key, index), item) for index, item in enumerate(value) if isinstance(item, Tensor))
-
-
-def _by_key(args: Sequence[Any], kwargs: Mapping[str, Any]) -> list[tuple[int | str, Any]]:
-    return [*enumerate(args), *kwargs.items()]
 
 
 def returned_values(output: Any) -> Sequence[Any]:
@@ -253,7 +250,7 @@ def _is_map(tensor: Tensor, features: torch.Size) -> bool:
 
 
 def _describe_call(args: Sequence[Any], kwargs: Mapping[str, Any], output: Any) -> Call | None:
-    arguments = _by_key(args, kwargs)
+    arguments = arguments_by_key(args, kwargs).items()
     outputs: list[torch.Size | Path | None] = []
     for value in returned_values(output):
         if value is None:

@@ -128,9 +128,8 @@ class Job:
         """Return the job without what cannot be sent to another process, and with the calibration that it needs."""
         assert self.network is not None
         needs_int8 = any(is_static_int8(step) for variant in self.variants for step in variant.steps)
-        return replace(
-            self, network=None, int8=static_int8.parameters_of_original(self.network) if needs_int8 else None
-        )
+        int8 = static_int8.parameters_of_original(self.network) if needs_int8 else None
+        return replace(self, network=None, int8=int8)
 
 
 _loaded: dict[str, Network] = {}

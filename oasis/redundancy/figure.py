@@ -14,6 +14,7 @@ from matplotlib.lines import Line2D
 from matplotlib.ticker import EngFormatter, MaxNLocator, PercentFormatter
 
 from oasis.redundancy import panels
+from oasis.redundancy.aggregation import quality_metric
 from oasis.redundancy.axes.blocks import BRANCH
 from oasis.redundancy.axis import IMPORTANCE
 from oasis.redundancy.network import Network
@@ -29,7 +30,6 @@ CONTROLS: dict[str, tuple[Any, str]] = {
 }
 _COST_LABELS = {
     "flops_ratio": "FLOPs of the whole model saved",
-    "time_ratio": "measured time saved",
     "time_ratio_lossless": "time saved against the fastest lossless run",
 }
 _CURVES_HEIGHT, _ROW_HEIGHT, _TITLE_HEIGHT = 3.5, 2.65, 0.5  # inches
@@ -50,9 +50,9 @@ def draw(
     title: str,
     reduced: Any,
     *,
-    clips: pd.DataFrame | None = None,
-    profile: Profile = (),
-    loss_by_frame: pd.DataFrame | None = None,
+    clips: pd.DataFrame,
+    profile: Profile,
+    loss_by_frame: pd.DataFrame,
 ) -> Figure:
     """Draw the figure. Panels without data are left out.
 
@@ -67,8 +67,6 @@ def draw(
         profile: The temporal profile.
         loss_by_frame: The reduced model's `psnr_change` and `psnr_to_original` by `clip` and `frame`.
     """
-    if clips is None or clips.empty:
-        clips = rows.assign(clip="mean")
     layout = [
         _frame_panels(clips, profile, loss_by_frame, tolerance),
         _structure_panels(rows, clips, parts, tolerance),
@@ -84,7 +82,7 @@ def draw(
     figure.suptitle(title)
     strips: Any = figure.subfigures(len(heights), squeeze=False, height_ratios=heights)
     if has_curves:
-        _draw_tradeoffs(strips[0, 0], curves, panels.time_column(rows), tolerance, reduced)
+        _draw_tradeoffs(strips[0, 0], curves, tolerance, reduced)
     letters = iter(string.ascii_lowercase[2 * has_curves :])
     for strip, row in zip(strips[int(has_curves) :, 0], layout, strict=True):
         subfigures = strip.subfigures(1, len(row), squeeze=False, width_ratios=[panel.width for panel in row])[0]
@@ -106,16 +104,14 @@ def describe_original(network: Network, rows: pd.DataFrame) -> str:
     return f"Original: {', '.join(facts)}" if facts else ""
 
 
-def _frame_panels(
-    clips: pd.DataFrame, profile: Profile, losses: pd.DataFrame | None, tolerance: Tolerance
-) -> list[_Panel]:
+def _frame_panels(clips: pd.DataFrame, profile: Profile, losses: pd.DataFrame, tolerance: Tolerance) -> list[_Panel]:
     row, chunks = [], clips[clips["axis"] == "frames"]
     if profile:
         row.append(_Panel("Dependence on each frame", 1, functools.partial(panels.draw_profile, profile=profile)))
     if len(chunks) or any(entry["psnr_to_original"] is not None for entry in profile):
         context = functools.partial(panels.draw_context, profile=profile, chunks=chunks, tolerance=tolerance)
         row.append(_Panel("With fewer frames", 1, context))
-    if losses is not None and len(losses):
+    if len(losses):
         by_frame = functools.partial(panels.draw_loss_by_frame, losses=losses, tolerance=tolerance)
         row.append(_Panel("Reduced model, by frame", 1, by_frame))
     return row
@@ -143,10 +139,10 @@ def _unit_panels(rows: pd.DataFrame, importance: pd.DataFrame, tolerance: Tolera
     return row
 
 
-def _draw_tradeoffs(strip: SubFigure, rows: pd.DataFrame, time: str, tolerance: Tolerance, reduced: Any) -> None:
+def _draw_tradeoffs(strip: SubFigure, rows: pd.DataFrame, tolerance: Tolerance, reduced: Any) -> None:
     left, right = strip.subplots(1, 2, sharey=True)
     draw_curves(left, rows, "flops_ratio", tolerance, reduced)
-    draw_curves(right, rows, time, tolerance, reduced)
+    draw_curves(right, rows, "time_ratio_lossless", tolerance, reduced)
     left.set_title("(a) Quality against FLOPs")
     right.set(title="(b) Quality against time", ylabel="")
     if handles := legend_handles(rows, has_reduced=reduced is not None):
@@ -166,7 +162,7 @@ def render(figure: Figure, kind: str) -> bytes:
 def draw_curves(axes: Axes, rows: pd.DataFrame, cost: str, tolerance: Tolerance, reduced: Any = None) -> None:
     """Draw quality against the saved share of `cost`, a column of ratios: one curve per axis, controls dashed."""
     star = None if reduced is None else pd.DataFrame([reduced])
-    metric = panels.quality_metric(rows if star is None else star)
+    metric = quality_metric(rows if star is None else star)
     shown = rows[rows[cost].notna() & (rows["axis"] != "combined")]
     for (name, selection), curve in shown.groupby([_curve_names(shown), "selection"], sort=False):
         colour = COLOURS.get(str(name), "0.3")

@@ -4,11 +4,10 @@
 Models are loaded through `oasis.heads.adapters`, so they may also be video generators, which are compared in latents.
 """
 
-import contextlib
 import functools
 import hashlib
 import warnings
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
@@ -26,6 +25,7 @@ from oasis.redundancy.head_effect import EffectMeter
 from oasis.redundancy.head_importance import with_importance
 from oasis.routing import Pattern
 from oasis.runs import dist
+from oasis.score.devices import torch_threads
 
 
 class HeadVariant(NamedTuple):
@@ -40,17 +40,6 @@ class Batch(NamedTuple):
 
     variants: Sequence[HeadVariant]
     inspect: Callable[[adapters.Dense, str], dict[str, Any]] | None = None
-
-
-@contextlib.contextmanager
-def one_thread() -> Iterator[None]:
-    """Use one thread in a block: more would add sums in another order, so results would depend on the workers."""
-    threads = torch.get_num_threads()
-    torch.set_num_threads(1)
-    try:
-        yield
-    finally:
-        torch.set_num_threads(threads)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -91,7 +80,7 @@ class HeadAblation:
             "torch": torch.__version__,
         }
 
-    @one_thread()
+    @torch_threads(1)
     def head_statistics(
         self, loaded_clips: Sequence[clips.LoadedClip], patterns: Sequence[Pattern], *, importance: bool = True
     ) -> pd.DataFrame:
@@ -126,7 +115,7 @@ class HeadAblation:
         finally:
             _dense_pass.cache_clear()
 
-    @one_thread()
+    @torch_threads(1)
     def lpips(self, variants: Sequence[HeadVariant], clip_count: int) -> list[dict[str, Any]]:
         """Return a row with the LPIPS of every variant on every clip; none without ground truth or LPIPS's weights."""
         rows = []
@@ -158,7 +147,7 @@ def _dense_pass(ablation: HeadAblation, number: int) -> tuple[str, EffectMeter]:
     return clip.name, EffectMeter(subject.dense(clip.lq), clip.hr)
 
 
-@one_thread()
+@torch_threads(1)
 def _run_batch(job: runs.ClipPart) -> dict[str, Any]:
     """Execute one batch on one clip; equal variants run once."""
     ablation, batch = job.request

@@ -67,14 +67,10 @@ class Options:
             )
         if self.crop is not None and min(self.crop) < MIN_SIDE:
             raise TooSmall(f"--crop is {self.crop[0]}x{self.crop[1]}; use at least {MIN_SIDE}x{MIN_SIDE}")
-        limits = {
-            "clips": (self.max_clips, 1),
-            "frames": (1 if self.frames is None else self.frames, 1),
-            "seeds": (self.seeds, 1),
-        }
-        for name, (value, least) in {**limits, "seed": (self.seed, 0)}.items():
-            if value < least:
-                raise UserError(f"--{name} is {value}; use an integer of at least {least}")
+        counts = {"clips": self.max_clips, "frames": self.frames, "seeds": self.seeds, "seed": self.seed}
+        for (name, value), minimum in zip(counts.items(), (1, 1, 1, 0), strict=True):
+            if value is not None and value < minimum:
+                raise UserError(f"--{name} is {value}; use an integer of at least {minimum}")
         if self.pattern is not None and parse_pattern(self.pattern).kind == "global":
             raise UserError("--pattern is global, which restricts nothing; use a local pattern such as window-4x4")
 

@@ -11,6 +11,7 @@ from matplotlib.figure import SubFigure
 from matplotlib.ticker import FuncFormatter, MaxNLocator, PercentFormatter, SymmetricalLogLocator
 
 from oasis.redundancy import temporal
+from oasis.redundancy.aggregation import quality_metric
 from oasis.redundancy.axes.blocks import BRANCH
 from oasis.redundancy.breakdown import REMOVABLE
 from oasis.redundancy.options import Tolerance
@@ -34,17 +35,6 @@ _MAX_ERROR = 0.01
 """The top of the colour scale. First-order estimates beyond 20 dB to the original mean nothing."""
 _SMALL = 7
 _LEGEND: dict[str, Any] = {"frameon": False, "fontsize": _SMALL, "handletextpad": 0.3, "columnspacing": 0.8}
-
-
-def quality_metric(table: pd.DataFrame) -> str:
-    """Return the column that measures quality: against the ground truth if there is one."""
-    return "psnr_change" if table["psnr_change"].notna().any() else "psnr_to_original"
-
-
-def time_column(rows: pd.DataFrame) -> str:
-    """Return the column of time ratios: to the fastest lossless way to run the original, if that was measured."""
-    has_lossless = "time_ratio_lossless" in rows and rows["time_ratio_lossless"].notna().any()
-    return "time_ratio_lossless" if has_lossless else "time_ratio"
 
 
 def style_quality_axis(axes: Axes, direction: str, metric: str, tolerance: Tolerance, *, is_wide: bool = True) -> None:
@@ -124,16 +114,14 @@ def draw_branches(panel: SubFigure, rows: pd.DataFrame, clips: pd.DataFrame, tol
 
 def draw_precision(panel: SubFigure, rows: pd.DataFrame, tolerance: Tolerance) -> None:
     """Draw the quality of each number format with its confidence interval, and name its measured speed."""
-    axes, metric, time = panel.subplots(), quality_metric(rows), time_column(rows)
-    labels = []
+    axes, metric, labels = panel.subplots(), quality_metric(rows), []
     for position, row in enumerate(rows.to_dict("records")):
-        colour, is_timed = COLOURS.get(row["variant"], "0.3"), not np.isnan(row[time])
+        colour, is_timed = COLOURS.get(row["variant"], "0.3"), not np.isnan(row["time_ratio_lossless"])
         axes.hlines(position, row[f"{metric}_low"], row[f"{metric}_high"], color=colour, linewidth=1)
         axes.plot(row[metric], position, "o", color=colour, markersize=5, markerfacecolor=colour if is_timed else "w")
-        name = row["variant"] + (
-            f", {100 * row['level']:.0f} %" if (rows["variant"] == row["variant"]).sum() > 1 else ""
-        )
-        labels.append(f"{name}\n{1 / row[time]:.2f}x as fast" if is_timed else f"{name}\nnot timed")
+        has_levels = (rows["variant"] == row["variant"]).sum() > 1
+        name = f"{row['variant']}, {100 * row['level']:.0f} %" if has_levels else row["variant"]
+        labels.append(f"{name}\n{1 / row['time_ratio_lossless']:.2f}x as fast" if is_timed else f"{name}\nnot timed")
     _label_rows(axes, labels)
     style_quality_axis(axes, "x", metric, tolerance, is_wide=_is_wide(rows[metric], tolerance))
 

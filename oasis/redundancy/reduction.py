@@ -37,7 +37,7 @@ from oasis.redundancy.gradients import OUT_OF_MEMORY, NoGradient
 from oasis.redundancy.network import Network
 from oasis.redundancy.options import Tolerance
 from oasis.redundancy.quality import is_within
-from oasis.redundancy.search import FLOAT32, Change, Proposal, Search, key_of
+from oasis.redundancy.search import FLOAT32, UNCHANGED, Change, Proposal, Search, key_of
 from oasis.redundancy.timing import Runnable, Timer, Timing
 from oasis.redundancy.verification import HELD_OUT, Verification, Verifier
 from oasis.runs.limits import release_memory
@@ -96,11 +96,11 @@ class Reducer:
         The strongest acceptable variant of each curve comes first, because the report names it. Controls are not timed.
         """
         timeable = [(variant, result) for variant, result in executed if self._is_timeable(variant)]
-        acceptable = [
-            (variant, result) for variant, result in timeable if is_within(mean_scores(result["clips"]), tolerance)
-        ]
-        strongest = {variant.name: (variant, result) for variant, result in acceptable}.values()
-        first = sorted(strongest, key=lambda pair: pair[1]["flops_ratio"] - (pair[0].axis == "precision"))
+        strongest = {}
+        for variant, result in timeable:
+            if is_within(mean_scores(result["clips"]), tolerance):
+                strongest[variant.name] = variant, result
+        first = sorted(strongest.values(), key=lambda pair: (pair[0].axis != "precision", pair[1]["flops_ratio"]))
         variants = {key_of(variant): variant for variant, _ in (*first, *timeable)}
 
         def time_within_budget() -> dict[str, Any]:
@@ -138,8 +138,9 @@ class Reducer:
             rejected.append((candidate, _reason(candidate, used)))
             if ACCEPTED < used < math.inf:
                 self._search.rejected_times[proposal.family] = proposal.expected_time
-                target = max(proposal.used * min(max(TARGET / used, 0.2), 0.75) / len(rejected), MIN_TARGET)
-            elif proposal.pruning.steps:
+                shrink = min(max(TARGET / used, 0.2), 0.75) / len(rejected)  # further after every rejection
+                target = max(proposal.used * shrink, MIN_TARGET)
+            elif proposal.pruning.steps:  # it did not run, or was no faster
                 axes = []
             else:
                 del families[proposal.family]
@@ -206,7 +207,7 @@ class Reducer:
         mode = self.timer.baseline["mode"]
         if mode == EAGER and not self.timer.export_plan.whole:
             return None
-        candidate = self._verified(Proposal(FLOAT32, Change(), Change(), 0.0))
+        candidate = self._verified(UNCHANGED)
         if (used := verification.tolerance_used(candidate.verification, _LOSSLESS)) > 1:
             rejected.append((candidate, _reason(candidate, used)))
             return None
@@ -266,11 +267,8 @@ class Reducer:
 
         record = self.store.record(f"verified-{self.verifier.key}-{self._folder(variant, finetune).name}", verify)
         clips = verification.rows_of(record, HELD_OUT)
-        result = {
-            "flops_ratio": record["flops_ratio"],
-            "clips": clips,
-            "timing": self._timing(variant, finetune) if variant.steps else {},
-        }
+        timing = self._timing(variant, finetune) if variant.steps else {}
+        result = {"flops_ratio": record["flops_ratio"], "clips": clips, "timing": timing}
         level = round(1 - record["flops_ratio"], 4)
         return Candidate(replace(variant, level=level), finetune, result, record, record["mode"])
 
@@ -283,9 +281,8 @@ class Reducer:
                 yield from (fresh_process.upscale(runnable.model, lq, device) for lq in clips)
         else:
             folder = self._saved(variant, finetune)
-            self._release(
-                keep_model=device == "cpu" and self.network.count.stored_parameters < exporting.MAX_PARAMETERS
-            )
+            is_small = self.network.count.stored_parameters < exporting.MAX_PARAMETERS
+            self._release(keep_model=device == "cpu" and is_small)
             yield from fresh_process.upscale_in_new_process(folder, clips, device)
 
     def _release(self, *, keep_model: bool = False) -> None:

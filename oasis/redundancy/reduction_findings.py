@@ -38,15 +38,11 @@ def describe_reduction(reduction: Reduction, reducer: Reducer) -> dict[str, str]
 
 def measurements(best: Candidate, timer: Timer) -> dict[str, Any]:
     """Return how a reduced model was timed, and its mean and worst scores on each group of clips, as JSON values."""
-    verified = {
-        group: mean_scores(rows)
-        | {
-            "worst_psnr_change": min(row["psnr_change"] for row in rows),
-            "clips": {row["clip"]: row["size"] for row in rows},
-        }
-        for group in (HELD_OUT, SMOOTH, DRAWN)
-        if (rows := rows_of(best.verification, group))
-    }
+    verified = {}
+    for group in (HELD_OUT, SMOOTH, DRAWN):
+        if rows := rows_of(best.verification, group):
+            worst, sizes = min(row["psnr_change"] for row in rows), {row["clip"]: row["size"] for row in rows}
+            verified[group] = mean_scores(rows) | {"worst_psnr_change": worst, "clips": sizes}
     versions = {"openvino": runtime.version()} if OPENVINO in (best.mode, timer.baseline["mode"]) else {}
     timed = {"size": best.result["timing"]["size"], "threads": timer.threads, "tf32": False, **versions}
     return {"runtime": best.mode, "lossless": timer.baseline["mode"], "timed": timed, "verified": verified}
@@ -56,22 +52,19 @@ def _describe_baseline(timer: Timer, best: Candidate | None) -> str:
     """Return the speed of the lossless baseline; from the reduced model's own rounds, so that the figures agree."""
     fastest, timing = timer.baseline["mode"], best.result["timing"] if best else {}
     others = [mode for mode in timer.baseline["seconds"] if mode not in (EAGER, fastest)]
+    slower = "".join(f"; {mode} does not beat that" for mode in others)
     if fastest == EAGER:
-        return "eager PyTorch is the fastest way to run the original" + "".join(
-            f"; {mode} is no faster" for mode in others
-        )
+        return f"eager PyTorch is the fastest way to run the original{slower}"
     ratios = [eager / lossless for eager, lossless in zip(*map(timing.get, TIMES), strict=True)] if timing else None
     speed = 1 / statistics.median(ratios or timer.baseline_ratios(fastest))
-    beside = "".join(f"; {mode} does not beat that" for mode in others)
-    return f"the unchanged network in {fastest} is {speed:.2f}x as fast as in eager PyTorch{beside}"
+    return f"the unchanged network in {fastest} is {speed:.2f}x as fast as in eager PyTorch{slower}"
 
 
 def _describe_model(best: Candidate, reducer: Reducer) -> str:
     timer, timing = reducer.timer, best.result["timing"]
     frames, height, width = timing["size"]
-    hardware = (
-        f"{timer.threads} thread{'s' * (timer.threads > 1)}" if reducer.network.options.device == "cpu" else "CUDA"
-    )
+    threads = f"{timer.threads} thread{'s' * (timer.threads > 1)}"
+    hardware = threads if reducer.network.options.device == "cpu" else "CUDA"
     workload = f"timed on {frames} frame{'s' * (frames > 1)} of {height}x{width} LQ pixels with {hardware}"
     if not best.variant.steps:
         return f"nothing within the tolerance is faster, so this is the unchanged network in {best.mode}; {workload}"
@@ -116,9 +109,8 @@ def _some(names: Sequence[str]) -> str:
 def _describe_scores(rows: Sequence[Mapping[str, Any]]) -> str:
     means = mean_scores(rows)
     has_gt = not math.isnan(means["psnr_change"])
-    name, form, unit = (
-        ("psnr_change", "+.2f", "dB PSNR-Y") if has_gt else ("psnr_to_original", ".1f", "dB to the original")
-    )
+    name = "psnr_change" if has_gt else "psnr_to_original"
+    form, unit = ("+.2f", "dB PSNR-Y") if has_gt else (".1f", "dB to the original")
     parts = [f"{means[name]:{form}} {unit}"]
     if len(rows) > 1:
         worst, low, high = min(rows, key=lambda row: row[name]), means[f"{name}_low"], means[f"{name}_high"]

@@ -11,6 +11,7 @@ import torch.nn.functional as F
 from jaxtyping import Float
 from torch import Tensor, nn
 
+from oasis.deploy.calibration import sample_patches
 from oasis.networks.reduced.layers import TRANSPOSED, channel_dim, filters, remaining
 
 MAX_PATCH_FEATURES = 1200
@@ -67,14 +68,8 @@ class InputStatistics:
         self._pixels[name].add(args[0].movedim(channel_dim(layer, args[0]), -1).flatten(0, -2))
         if name in self._patches:
             rows = ROWS_PER_FEATURE * layer.weight[0].numel() * args[0].shape[:-3].numel() // self._frames + 1
-            self._patches[name].add(self._sample_patches(layer, args[0], rows))
-
-    def _sample_patches(self, layer: nn.Conv2d, image: Tensor, count: int) -> Float[Tensor, "n d"]:
-        rows, columns = map(int, layer.padding)
-        padded = F.pad(image.reshape(-1, *image.shape[-3:]), (columns, columns, rows, rows))
-        patches = padded.unfold(2, layer.kernel_size[0], 1).unfold(3, layer.kernel_size[1], 1).movedim(1, 3)
-        places = torch.randperm(patches.shape[:3].numel(), generator=self._generator)[:count]
-        return patches[torch.unravel_index(places, patches.shape[:3])].flatten(1)
+            patches = sample_patches(layer, args[0].reshape(-1, *args[0].shape[-3:]), rows, self._generator)
+            self._patches[name].add(patches.flatten(1))
 
     def predictor(self, name: str) -> tuple[Float[Tensor, "c"], Float[Tensor, "c c"]]:
         """Return the means of a layer's input channels, and a matrix that maps centred inputs to their residuals.

@@ -29,7 +29,7 @@ from oasis.redundancy.axis import Variant
 from oasis.redundancy.options import Tolerance
 from oasis.redundancy.reduction import Candidate
 from oasis.redundancy.reduction_findings import describe_reduction, measurements
-from oasis.redundancy.search import key_of
+from oasis.redundancy.search import UNCHANGED, key_of
 from oasis.redundancy.verification import HELD_OUT
 from oasis.runs.precision import exact_float32
 
@@ -57,11 +57,8 @@ class RedundancyReport:
     ) -> None:
         """Time the variants and search for the reduced model. `reduce` returns it in the form of `module`."""
         self._analysis, self._finetune, self._unwrap = analysis, finetune, module is not None
-        self._frozen = (
-            {name for name, weight in module.named_parameters() if not weight.requires_grad}
-            if module is not None
-            else set()
-        )
+        weights = () if module is None else module.named_parameters()
+        self._frozen = {name for name, weight in weights if not weight.requires_grad}
         self.tolerance = tolerance
         with exact_float32():
             timings = analysis.reducer.time_variants(analysis.executed, tolerance)
@@ -108,20 +105,10 @@ class RedundancyReport:
     @cached_property
     def loss_by_frame(self) -> pd.DataFrame:
         """What the reduced model loses on each frame that verified it, as in verification.csv."""
-        best = self._reduction.best
-        rows = [
-            {
-                "group": row["group"],
-                "clip": row["clip"],
-                "frame": frame,
-                "psnr_change": change,
-                "psnr_to_original": psnr,
-            }
-            for row in (best.verification["clips"] if best else ())
-            for frame, (change, psnr) in enumerate(
-                zip(row["frames"]["psnr_change"], row["frames"]["psnr_to_original"], strict=True)
-            )
-        ]
+        best, rows = self._reduction.best, []
+        for clip in best.verification["clips"] if best else ():
+            losses = zip(clip["frames"]["psnr_change"], clip["frames"]["psnr_to_original"], strict=True)
+            rows += [(clip["group"], clip["clip"], frame, *loss) for frame, loss in enumerate(losses)]
         return pd.DataFrame(rows, columns=["group", "clip", "frame", "psnr_change", "psnr_to_original"])
 
     @cached_property
@@ -252,12 +239,9 @@ class RedundancyReport:
         reducer = self._analysis.reducer
         if len(size) != 3 or min(size) < 1:
             raise UserError(f"clip_size is {size}; pass three positive integers (frames, height, width)")
-        variant, finetune = (best.variant, best.finetune) if best else (None, 0)
-        if variant is None:
-            model = reducer.network.copy()
-        else:
-            steps = [step for step in variant.steps if step.axis != "precision" or (quantized and is_static_int8(step))]
-            model = reducer.build(replace(variant, steps=tuple(steps)), finetune)
+        variant, finetune = (best.variant, best.finetune) if best else (UNCHANGED.variant, 0)
+        steps = [step for step in variant.steps if step.axis != "precision" or (quantized and is_static_int8(step))]
+        model = reducer.build(replace(variant, steps=tuple(steps)), finetune)
         try:
             return exporting.export_clip(model.cpu().float(), torch.full((1, size[0], 3, *size[1:]), 0.5))
         except ExportError as error:
@@ -300,7 +284,7 @@ class RedundancyReport:
         check_folder(path)
         with files.replacing_folder(path) as folder:
             self.write(folder)
-            if (path / REDUCED).exists() and not _same_files(path / REDUCED, folder / REDUCED):
+            if (path / REDUCED).exists() and _file_hashes(path / REDUCED) != _file_hashes(folder / REDUCED):
                 backup = (path / REDUCED).replace(files.first_unused_path(path))
                 warnings.warn(f"the reduced model of an earlier run is now in {backup}", stacklevel=2)
         return path / "index.html"
@@ -326,18 +310,14 @@ class RedundancyReport:
                 recipe.add_measurements(folder / REDUCED, measured or {})
         with charts.errors_as_warnings("redundancy.png"):
             _write_figure(self.figure(), folder / "redundancy.png", folder / "redundancy.pdf")
+        graphs = [f"{REDUCED}/{path.name}" for path in sorted((folder / REDUCED).glob("*.onnx"))]
         page = render_template(
             "redundancy.html.j2",
             image="redundancy.png",
             record=record,
             rows=self.variants.astype(object).where(self.variants.notna(), None).to_dict("records"),
             has_reduced=(folder / REDUCED).exists(),
-            files=[
-                "redundancy.pdf",
-                *(f"{name}.csv" for name in tables),
-                RECORD,
-                *(f"{REDUCED}/{path.name}" for path in sorted((folder / REDUCED).glob("*.onnx"))),
-            ],
+            files=["redundancy.pdf", *(f"{name}.csv" for name in tables), RECORD, *graphs],
             links=links or {},
             **self._summary(),
         )
@@ -354,11 +334,8 @@ def check_folder(folder: Path) -> None:
         raise UserError(f"{folder} holds files that are not from a redundancy analysis; name a new or empty folder")
 
 
-def _same_files(one: Path, other: Path) -> bool:
-    first, second = (
-        {path.name: path.is_file() and files.sha256(path) for path in each.glob("*")} for each in (one, other)
-    )
-    return first == second
+def _file_hashes(folder: Path) -> dict[str, str]:
+    return {path.name: files.sha256(path) if path.is_file() else "" for path in folder.glob("*")}
 
 
 def _write_figure(figure: "Figure", *paths: Path) -> None:

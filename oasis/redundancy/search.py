@@ -72,6 +72,9 @@ class Proposal:
         return self.precision.time * self.pruning.time
 
 
+UNCHANGED = Proposal(FLOAT32, Change(), Change(), 0.0)
+
+
 @dataclass
 class Search:
     """Proposes combinations. Every evaluation is cached in `store`, so another tolerance reuses them.
@@ -161,15 +164,11 @@ class Search:
         saved, total = list(itertools.accumulate(cut.flops for _, cut in cuts)), max(self.network.count.total, 1)
         counts = {min(len(cuts), bisect.bisect_left(saved, share * total) + 1) for share in PRUNING_SHARES}
         # A cheap cut must not be hidden behind a large one that follows it.
-        counts |= {
-            count
-            for count in range(1, len(cuts))
-            if cuts[count][1].flops > PRUNING_SHARES[0] * total and saved[count - 1] > 0.02 * total
-        }
-        return [
-            _pruning(cuts[:count], self.plans, max(0.05, 1 - saved[count - 1] / total))
-            for count in sorted(counts - {0})
-        ]
+        for count in range(1, len(cuts)):
+            if cuts[count][1].flops > PRUNING_SHARES[0] * total and saved[count - 1] > 0.02 * total:
+                counts.add(count)
+        times = {count: max(0.05, 1 - saved[count - 1] / total) for count in sorted(counts - {0})}
+        return [_pruning(cuts[:count], self.plans, time) for count, time in times.items()]
 
     def _used(self, change: Change, tolerance: Tolerance, finetune: int) -> dict[tuple[str, str], float]:
         """Return the share of each limit that a change uses, by group of clips and limit."""
@@ -188,10 +187,8 @@ class Search:
         for group, result in self.store.record(f"search-{key_of(variant, finetune)}", evaluate).items():
             if "error" in result:
                 return {(group, "error"): math.inf}
-            used |= {
-                (group, name): share
-                for name, share in quality.tolerance_used(mean_scores(result["clips"]), tolerance).items()
-            }
+            shares = quality.tolerance_used(mean_scores(result["clips"]), tolerance)
+            used |= {(group, name): share for name, share in shares.items()}
         return used
 
     @cached_property
@@ -221,9 +218,8 @@ def _pruning(cuts: Sequence[tuple[str, Cut]], plans: Mapping[str, Plan], time: f
     cuts = [(axis, cut) for axis, cut in cuts if not all(key.startswith(blocks) for key in cut.units)]
     by_axis = {axis: own for axis in _WORDS if (own := [cut for name, cut in cuts if name == axis])}
     steps = tuple(Step(axis, merge_cuts(own), plans[axis].settings) for axis, own in by_axis.items())
-    return Change(
-        steps, ", ".join(_counted(sum(cut.count for cut in own), axis) for axis, own in by_axis.items()), time
-    )
+    counts = [_counted(sum(cut.count for cut in own), axis) for axis, own in by_axis.items()]
+    return Change(steps, ", ".join(counts), time)
 
 
 def _counted(count: int, axis: str) -> str:

@@ -52,9 +52,8 @@ def adopt_parameters(network: Network, parameters: Mapping[str, Int8Parameters])
 def attach_int8(network: Network, model: nn.Module, names: Iterable[str]) -> None:
     """Make layers of a variant compute in int8, in place. A pruned variant is calibrated again."""
     names = list(names)
-    parameters = (
-        parameters_of_original(network) if _is_copy(model, network.model) else _calibrate(network, model, names)
-    )
+    is_pruned = not _is_copy(model, network.model)
+    parameters = _calibrate(network, model, names) if is_pruned else parameters_of_original(network)
     for name in parameters.keys() & names:
         layer = root_of(model).get_submodule(name)
         vars(layer)["forward"] = Int8Forward(layer, parameters[name])

@@ -5,7 +5,7 @@ import functools
 import math
 import statistics
 import warnings
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from dataclasses import asdict, dataclass
 from functools import cached_property
 from typing import Any
@@ -30,7 +30,7 @@ from oasis.redundancy.exporting import ExportPlan
 from oasis.redundancy.gradients import OUT_OF_MEMORY
 from oasis.redundancy.network import Network, has_convolutions, is_lossless
 from oasis.redundancy.options import MIN_SIDE, Workload
-from oasis.runs.timing.rounds import TOTAL, measure
+from oasis.runs.timing.rounds import measure
 from oasis.runs.user_code import describe_error
 
 MIN_ROUNDS, MAX_ROUNDS, MAX_FINAL_ROUNDS = 3, 7, 15
@@ -158,15 +158,11 @@ class Timer:
 
     def _lossless_alternatives(self) -> list[Deployment]:
         """Return the other ways in which the original runs, and gives the same output."""
-        model, alternatives = self.network.model, []
-        if self.network.options.device == "cpu":
-            alternatives += [self.network.untimed] if self.network.untimed.mode == CHANNELS_LAST else []
-        elif has_convolutions(model) and is_lossless(model, Deployment(CHANNELS_LAST), self.network.small_example):
-            alternatives.append(Deployment(CHANNELS_LAST))
+        model, lq = self.network.model, self.network.small_example
+        alternatives = [Deployment(CHANNELS_LAST)] if has_convolutions(model) else []
         with contextlib.suppress(ExportError):
-            if self.has_openvino and is_lossless(model, self._openvino, self.network.small_example):
-                alternatives.append(self._openvino)
-        return alternatives
+            alternatives += [self._openvino] if self.has_openvino else []
+        return [deployment for deployment in alternatives if is_lossless(model, deployment, lq)]
 
     @cached_property
     def _openvino(self) -> Deployment:
@@ -188,9 +184,8 @@ class Timer:
     def _frames(self, affordable: float) -> int:
         """Return the length of a timed clip: one frame shows the cost of an image or sliding-window network."""
         model = self.network.model
-        if isinstance(model, SingleImage):
-            return 1
-        if isinstance(model, CustomNetwork) and not (model.convention.takes_clips or model.convention.stateful):
+        convention = model.convention if isinstance(model, CustomNetwork) else None
+        if isinstance(model, SingleImage) or (convention and not (convention.takes_clips or convention.stateful)):
             return 1
         return min(max(int(affordable), 2), self.network.example.shape[2])
 
@@ -201,22 +196,21 @@ class Timer:
         lq, device = _clip_of_size(self.network.example, size), self.network.options.device
         recorded: dict[str, list[float]] = {name: [] for name in runnables}
 
-        def clock(name: Callable[[], str]) -> dict[str, float]:
-            runnable = runnables[name()]
-            with runnable.deployment.installed(runnable.model), torch.no_grad(), seeded():
-                recorded[name()].append(execution.seconds_of(functools.partial(runnable.model, lq), device))
-            return {TOTAL: recorded[name()][-1]}
+        def time_call(name: str) -> None:
+            model, deployment = runnables[name].model, runnables[name].deployment
+            with deployment.installed(model), torch.no_grad(), seeded():
+                recorded[name].append(execution.seconds_of(functools.partial(model, lq), device))
 
-        names = {name: functools.partial(str, name) for name in runnables}
-        # On a CPU, only OpenVINO's first call differs enough from the others to need a round of its own.
-        cold = [name for name, item in runnables.items() if device != "cpu" or item.deployment.needs_warm_up(size)]
-        if cold:
-            measure({name: names[name] for name in cold}, 1, warm_up=0, clock=clock)
-        recorded = {name: [] for name in runnables}
-        measure(names, MIN_ROUNDS, warm_up=0, clock=clock)
+        calls = {name: functools.partial(time_call, name) for name in runnables}
+        # On a CPU, only OpenVINO's first call differs enough from the others to need a warm-up.
+        for name, runnable in runnables.items():
+            if device != "cpu" or runnable.deployment.needs_warm_up(size):
+                measure({name: calls[name]}, 1, warm_up=0)
+                recorded[name].clear()
+        measure(calls, MIN_ROUNDS, warm_up=0)
         per_round = sum(map(statistics.median, recorded.values()))
         if (more := min(max_rounds, int(seconds / per_round)) - MIN_ROUNDS) > 0:
-            measure(names, more, warm_up=0, clock=clock)
+            measure(calls, more, warm_up=0)
         return recorded
 
 

@@ -93,11 +93,7 @@ class Verifier:
     @cached_property
     def key(self) -> str:
         """Identifies the clips."""
-        return runs.hash_of_values(clips=[clip.digest for clip in self._clips])[:8]
-
-    @property
-    def _clips(self) -> list[Sample]:
-        return [clip for clips in self.groups.values() for clip in clips]
+        return runs.hash_of_values(clips=[clip.digest for clips in self.groups.values() for clip in clips])[:8]
 
     def _whole_clips(self, pixels: float) -> list[Sample]:
         """Return as many clips as possible with whole frames, whose areas together have at most so many pixels."""
@@ -112,18 +108,15 @@ class Verifier:
 
     def verify(self, upscale: Callable[[Sequence[Frames]], Iterable[Frames]]) -> Verification:
         """Score the outputs of a model; `upscale` yields one for each LQ clip."""
-        clips = [(group, clip) for group, members in self.groups.items() for clip in members]
-        clips = [
-            (group, clip) for group, clip in tqdm(clips, "original", unit="clip", leave=False) if self._original(clip)
-        ]
+        all_clips = [(group, clip) for group, members in self.groups.items() for clip in members]
+        progress = tqdm(all_clips, "original", unit="clip", leave=False)
+        clips = [(group, clip) for group, clip in progress if self._original(clip)]
         if not any(group == HELD_OUT for group, _ in clips):
             return {"error": "the original fails on whole clips, or does not fit into memory; lower --budget"}
         try:
-            with tqdm(desc="verifying", total=len(clips), unit="clip", leave=False) as bar:
-                rows = []
-                for (group, clip), output in zip(clips, upscale([clip.lq for _, clip in clips]), strict=True):
-                    rows.append({"group": group, **self._compare(clip, output)})
-                    bar.update()
+            outputs = tqdm(upscale([clip.lq for _, clip in clips]), "verifying", len(clips), unit="clip", leave=False)
+            pairs = zip(clips, outputs, strict=True)
+            rows = [{"group": group, **self._compare(clip, output)} for (group, clip), output in pairs]
         except (RuntimeError, UserError, *OUT_OF_MEMORY) as error:
             return {"error": " ".join(str(error).split())[:300] or type(error).__name__}
         return {"clips": rows}
@@ -167,7 +160,5 @@ def rows_of(verification: Verification, group: str) -> list[Mapping[str, Any]]:
 
 def tolerance_used(verification: Verification, tolerance: Tolerance) -> float:
     """Return the largest share of any limit that a model uses on a required group; infinite if it did not run."""
-    groups = [rows for group in REQUIRED if (rows := rows_of(verification, group))]
-    return max(
-        (max(quality.tolerance_used(mean_scores(rows), tolerance).values()) for rows in groups), default=math.inf
-    )
+    means = [mean_scores(rows) for group in REQUIRED if (rows := rows_of(verification, group))]
+    return max((max(quality.tolerance_used(scores, tolerance).values()) for scores in means), default=math.inf)

@@ -38,7 +38,7 @@ def network():
 @pytest.fixture(scope="module")
 def plans(network):
     plans = plan_axes(network, ["channels", "blocks"])
-    return {name: Plan.from_json(json.loads(json.dumps(plan.to_json()))) for name, plan in plans.items()}
+    return {name: Plan.from_json(json.loads(json.dumps(asdict(plan)))) for name, plan in plans.items()}
 
 
 def removal(plans, *names):

@@ -6,7 +6,7 @@ import torch.nn.functional as F
 from torch import nn
 
 from oasis.networks.reduced import layers
-from oasis.redundancy.coupling import find_groups
+from oasis.redundancy.coupling import trace_coupling
 from oasis.redundancy.elimination import elimination_order
 from oasis.redundancy.refit import InputStatistics
 
@@ -56,7 +56,7 @@ CASES = {
 def test_removal_equals_masking(case):
     wiring, shapes, expected = CASES[case]
     model, x = Wired(wiring, **shapes).eval(), torch.rand(1, 3, 8, 8)
-    groups = find_groups(model, lambda: model(x))
+    groups = trace_coupling(model, [lambda: model(x)]).groups
     assert {group.name: group.width for group in groups} == expected
     for group in groups:
         for reader in group.readers:

@@ -134,20 +134,9 @@ def _on_onednn(
     # The casts truncate, hence the half. Going through int16 is several times as fast as a direct cast.
     levels = torch.add(pixels.new_tensor(zero + 0.5), pixels, alpha=1 / step).to(torch.int16).to(torch.uint8)
     layout = (stride, padding, dilation, 1)
-    return torch.ops.onednn.qconv_pointwise(
-        levels.permute(0, 3, 1, 2),
-        step,
-        zero,
-        *_pack(weight, layout),
-        bias,
-        *layout,
-        1.0,
-        0,
-        torch.float32,
-        "none",
-        [],
-        "",
-    )
+    quantized_input = (levels.permute(0, 3, 1, 2), step, zero)
+    float_output = (1.0, 0, torch.float32, "none", [], "")  # scale, zero point, type, and no fused activation
+    return torch.ops.onednn.qconv_pointwise(*quantized_input, *_pack(weight, layout), bias, *layout, *float_output)
 
 
 def _pack(weight: Tensor, layout: tuple[Any, ...]) -> tuple[Tensor, Tensor, Tensor]:

@@ -17,7 +17,7 @@ from oasis.errors import UserError
 from oasis.files import tables
 from oasis.heads import DiffusersOptions, common_grid
 from oasis.heads.description import narrowed_heads
-from oasis.redundancy.head_ablation import Batch, HeadAblation, HeadVariant, one_thread
+from oasis.redundancy.head_ablation import Batch, HeadAblation, HeadVariant
 from oasis.report.chapters import Chapter
 from oasis.routing import RoutingTable, decide, rules
 from oasis.routing.decide import Rule
@@ -25,6 +25,7 @@ from oasis.routing.heads import IMPORTANCE, read_heads
 from oasis.runs import dist
 from oasis.runs.timing import Until
 from oasis.runs.timing.results import time_functions
+from oasis.score.devices import torch_threads
 from oasis.studies.folders import replacing_results
 from oasis.studies.frontier import page as frontier_page
 from oasis.studies.frontier.tables import BUDGETS, INVERSE, RANDOM, RANDOM_AT_COST, pareto_fronts
@@ -242,7 +243,7 @@ def write_lpips_table(request: FrontierRequest, path: Path) -> None:
         files.write_csv(path, pd.DataFrame(rows))
 
 
-@one_thread()
+@torch_threads(1)
 def time_some_routings(request: FrontierRequest, path: Path) -> None:
     """Time the network on the first clip (dense, under three KL budgets, and uniform) and write the rows."""
     ablation = request.ablation

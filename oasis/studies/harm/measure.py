@@ -25,13 +25,14 @@ from oasis.files import tables
 from oasis.heads import adapters
 from oasis.model.attention import attend
 from oasis.model.cost import attended_pairs
-from oasis.redundancy.head_ablation import Batch, HeadAblation, HeadVariant, one_thread
+from oasis.redundancy.head_ablation import Batch, HeadAblation, HeadVariant
 from oasis.report.chapters import Chapter
 from oasis.routing import GLOBAL, Pattern
 from oasis.routing.grid import Grid
 from oasis.runs import dist
 from oasis.runs.timing import Until
 from oasis.runs.timing.results import time_functions
+from oasis.score.devices import torch_threads
 from oasis.studies.folders import replacing_results
 from oasis.studies.harm import page as harm_page
 from oasis.studies.report import Report, StudyRequest
@@ -231,7 +232,7 @@ def _root_mean_square(vectors: Float[Tensor, "b n c"]) -> float:
     return float(vectors.double().square().sum(dim=-1).mean().sqrt())
 
 
-@one_thread()
+@torch_threads(1)
 def time_patterns(request: HarmRequest, grid: Grid, path: Path) -> None:
     """Time the attention of one layer under each pattern of a run, at a token grid, and write timing rows.
 
