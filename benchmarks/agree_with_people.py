@@ -7,7 +7,7 @@ Herb, Göring, Raake and Ramachandra Rao (QoMEX 2026, arXiv 2605.25940) had 28 p
 on 36 inputs from six sources, and published the ratings with the values of 60 metrics. A pair of videos from one input
 counts if the confidence intervals of their ratings do not overlap. Confidence intervals of the agreement are computed
 over sources, with the small-sample method of `oasis.score.intervals`. Most pairs include a poor upscaler (Lanczos,
-SCST), so pairs of two good ones are also reported separately. `--write` updates oasis/score/measures/people.yaml, which
+SCST), so pairs of two good ones are also reported separately. `--write` updates oasis/score/registry/people.yaml, which
 `oasis metrics`, `oasis score` and the leaderboard read.
 
 Arguments:

@@ -29,7 +29,7 @@ from oasis import files
 from oasis.data import weights
 from oasis.files import records
 from oasis.files.markdown import markdown_table
-from oasis.score import intervals, measures
+from oasis.score import intervals, registry
 
 RECIPES = {
     "standard": "Uniform degradation (blur, noise, JPEG)",
@@ -125,7 +125,7 @@ def page_lines(rows: pd.DataFrame) -> Iterator[str]:
 def _ranked_rows(table: pd.DataFrame) -> Iterator[list[str]]:
     """Yield one row per method, from a table with a row per clip and a column per (metric, method)."""
     first = next(iter(MEASURES))
-    for method in table[first].mean().sort_values(ascending=measures.find(first).better == "lower").index:
+    for method in table[first].mean().sort_values(ascending=registry.find(first).better == "lower").index:
         means = {name: intervals.mean_with_interval(table[name, method].dropna()) for name in MEASURES}
         cells = [format(mean, ".2f dB" if "psnr" in name else ".3f") for name, mean in means.items()]
         gain = ""

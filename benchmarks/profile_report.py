@@ -24,7 +24,7 @@ from oasis.files.tables import Score
 from oasis.report.board import rows
 from oasis.report.board.site import write_site
 from oasis.report.leaderboard import write_tables
-from oasis.score import measures
+from oasis.score import registry
 
 MEASURES = [
     "psnr@rgb",
@@ -72,7 +72,7 @@ def _score_rows(method: str, dataset: str, values: np.ndarray) -> list[Score]:
             dataset=dataset,
             clip=f"{clip:03d}",
             measure=measure,
-            version=measures.find(measure).version,
+            version=registry.find(measure).version,
             status="ok",
             value=float(values[clip, column]),
             frames=32,

@@ -24,7 +24,7 @@ from scripts import run_script
 from oasis import files
 from oasis.files import records
 from oasis.files.markdown import markdown_table
-from oasis.score.explain import printed, question, search
+from oasis.score.explain import question, reported, search
 from oasis.score.explain.search import Finding, Reading
 from oasis.score.request import Plan, ScoreRequest, plan
 
@@ -72,8 +72,8 @@ def _recover_row(row: Printed, clips: Plan, workers: int) -> Recovered:
     return Recovered(row, outcome.finding, sum(explained), len(explained))
 
 
-def _without_protocols(row: Printed) -> list[printed.Printed]:
-    return [printed.parse_value(name.partition("@")[0], text) for name, text in row.values.items()]
+def _without_protocols(row: Printed) -> list[reported.Printed]:
+    return [reported.parse_value(name.partition("@")[0], text) for name, text in row.values.items()]
 
 
 def _is_right(found: Recovered) -> bool:

@@ -20,7 +20,7 @@ from scripts import run_script
 from oasis import files
 from oasis.cli.options import check_result_file
 from oasis.files import cells, tables
-from oasis.score.measures import find
+from oasis.score.registry import find
 from oasis.score.request import ScoreRequest
 from oasis.score.scoring import score_method
 

@@ -26,7 +26,7 @@ from scripts import run_commands, run_script
 from oasis import __version__, files
 from oasis.cli.options import check_result_folder
 from oasis.files import tables
-from oasis.report.chapters import Finding, Verdict, write_chapter
+from oasis.report.sections import Finding, Verdict, write_chapter
 from oasis.score import verdict
 from oasis.score.verdict import Comparison
 

@@ -9,12 +9,12 @@ from typing import TYPE_CHECKING, Any, overload
 from oasis import files
 from oasis.errors import UserError
 from oasis.runs.default_folders import default_folder
-from oasis.score import arrays, custom_metrics, measures
-from oasis.score.calling import Metrics, parse_metrics, undisturbed_torch
+from oasis.score import arrays, custom_metrics, registry
+from oasis.score.api_arguments import Metrics, parse_metrics, undisturbed_torch
 from oasis.score.devices import choose_device
 
 if TYPE_CHECKING:
-    from oasis.extras.references.gate import Report
+    from oasis.extras.references.regression import Report
     from oasis.score.verdict import Against, Comparison
 
 
@@ -92,7 +92,7 @@ def _score_videos(request: VerifyRequest) -> "tuple[dict[str, Path], Against]":
     from oasis.score.variants import default_measures, score_variants
 
     has_truth = request.truth is not None
-    compared = measures.parse_names(custom_metrics.resolve(request.metrics or default_measures(truth=has_truth))[0])
+    compared = registry.parse_names(custom_metrics.resolve(request.metrics or default_measures(truth=has_truth))[0])
     for name in request.margins:
         if not any(name in (each, each.partition("@")[0]) for each in compared):
             raise UserError(
@@ -224,9 +224,9 @@ def verify(
 
 
 def _hold_against_references(new: Any, references: str | Path) -> "Report":
-    from oasis.extras.references import gate, runs
+    from oasis.extras.references import regression, runs
 
     if not isinstance(new, str | Path):
         raise UserError(f"the new videos are a {type(new).__name__}; with references, pass their path")
     prompts = runs.find_prompts(files.existing_path(references), files.existing_path(new))
-    return gate.judge([gate.read_prompt(prompt) for prompt in prompts])
+    return regression.judge([regression.read_prompt(prompt) for prompt in prompts])

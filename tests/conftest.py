@@ -220,7 +220,7 @@ def quick() -> Iterator[None]:
     from oasis.studies import resampling
     from oasis.studies.frontier import measure as frontier
     from oasis.studies.harm import measure as harm
-    from oasis.studies.redundancy import similarity as alike
+    from oasis.studies.similarity import statistics as alike
 
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(

@@ -23,7 +23,7 @@ from oasis.cli.score import DEFAULT_MARGINS
 from oasis.model.attention import BACKENDS
 from oasis.routing import FRAME, GLOBAL, RoutingTable, window
 from oasis.routing.heads import COLUMNS, read_heads
-from oasis.score import measures, verdict
+from oasis.score import registry, verdict
 from oasis.studies.profile import measure as profiling
 
 BARS = ("probing:", "upscaling:")
@@ -458,7 +458,7 @@ def test_lists_in_a_help_text_keep_their_lines():
 
 def test_margins_in_the_help_are_those_of_the_measures():
     for name, margin in verdict.parse_margins(DEFAULT_MARGINS).items():
-        assert measures.find(measures.parse_names(name)[0]).margin == margin
+        assert registry.find(registry.parse_names(name)[0]).margin == margin
 
 
 def test_metrics_explains_what_score_takes(capsys):

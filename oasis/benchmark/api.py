@@ -10,7 +10,7 @@ from tqdm import tqdm
 from oasis.benchmark.request import BenchRequest, What
 from oasis.benchmark.result import BenchResult
 from oasis.benchmark.runner import Bench
-from oasis.score.calling import choose_device
+from oasis.score.devices import choose_device
 
 
 def bench(

@@ -8,7 +8,7 @@ from oasis.benchmark.inputs import Material
 from oasis.benchmark.method_types import Entrant, NetworkEntrant
 from oasis.report.board.columns import family
 from oasis.runs import formatting, limits
-from oasis.score import measures
+from oasis.score import registry
 from oasis.score.metrics import feature_cache
 
 FRAME = 720 * 1280
@@ -58,7 +58,7 @@ class Step(NamedTuple):
 
     def measured_frames(self, measure: str) -> float:
         """Return how many of these frames a metric scores. An -everyN metric scores the first frame of every clip."""
-        taken = measures.split_frames(measure)[1]
+        taken = registry.split_frames(measure)[1]
         return self._count_frames(taken if isinstance(taken, slice) else slice(None))
 
     def _count_frames(self, taken: slice) -> float:

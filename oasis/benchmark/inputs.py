@@ -13,7 +13,7 @@ from oasis.data import prepare
 from oasis.data.degrade import named
 from oasis.report.board.clips import PROVISIONAL
 from oasis.report.html import file_names
-from oasis.score.align.gate import UNSTATED
+from oasis.score.align.check import UNSTATED
 from oasis.score.align.policy import MATRICES, Matrix
 from oasis.video import folders
 

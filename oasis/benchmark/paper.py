@@ -112,10 +112,10 @@ class Paper:
 
 def _write_plot(rows: Rows, dataset: str, path: Path) -> list[Path]:
     """Plot quality against runtime if at least two methods have both."""
-    from oasis.report.board import pictures  # seaborn is slow to import
+    from oasis.report.board import figures
 
-    points = pictures.quality_and_time(rows.of_files(set(rows.scores["file"][rows.scores["dataset"] == dataset])))
-    return [] if points.empty else [_write(path, qualitative.as_pdf(pictures.draw_quality(points, PLOT_SIZE)))]
+    points = figures.quality_and_time(rows.of_files(set(rows.scores["file"][rows.scores["dataset"] == dataset])))
+    return [] if points.empty else [_write(path, qualitative.as_pdf(figures.draw_quality(points, PLOT_SIZE)))]
 
 
 def _names(material: Material, clip: str) -> tuple[str, ...]:

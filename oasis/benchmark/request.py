@@ -7,7 +7,7 @@ from typing import Any, TypeAlias
 
 from oasis.errors import UserError
 from oasis.networks.loader import LoadedModel, ModelSpec
-from oasis.score import measures
+from oasis.score import registry
 from oasis.score.align import policy
 
 What: TypeAlias = str | Path | ModelSpec | LoadedModel | Callable[..., Any]
@@ -61,7 +61,7 @@ class BenchRequest:
         for option, value, least in (("--clips", self.clips, 1), ("--limit", self.frames, 2)):
             if value is not None and (not isinstance(value, int) or value < least):
                 raise UserError(f"{option} is {value!r}; it must be an integer of at least {least}")
-        measures.parse_names(self.metrics or "basic")
+        registry.parse_names(self.metrics or "basic")
         policy.parse_policy(self.align or "none")
 
     @property

@@ -7,7 +7,7 @@ from oasis.benchmark.request import Say
 from oasis.data import weights
 from oasis.errors import UserError
 from oasis.report.board.columns import BLIND_LABELS, family
-from oasis.score import failed_checks, fetch, measures
+from oasis.score import failed_checks, fetch, registry
 from oasis.score.fetch import sources
 
 
@@ -35,9 +35,9 @@ def download_weights(names: Iterable[str], say: Say) -> set[str]:
 def missing_weights(name: str) -> list[str]:
     """Return the weights of a metric or a network that are absent, have a wrong hash, or failed the self-check."""
     if _failed_check(name):
-        return list(measures.find(name).weights)
+        return list(registry.find(name).weights)
     of_network = [name] if name in weights.WEIGHTS else []
-    needed = measures.find(name).weights if _is_metric(name) else of_network
+    needed = registry.find(name).weights if _is_metric(name) else of_network
     return [each for each in needed if weights.weights_state(each) != "here"]
 
 
@@ -72,5 +72,5 @@ def _other_ways(weight: weights.Weight) -> Iterator[str]:
 def empty_columns(reasons: Mapping[str, str]) -> Iterator[str]:
     """Yield a sentence for each metric that is skipped."""
     for name, reason in reasons.items():
-        label = measures.find(name).label or BLIND_LABELS.get(family(name), name)
+        label = registry.find(name).label or BLIND_LABELS.get(family(name), name)
         yield f"{label} is skipped: {reason}"

@@ -10,8 +10,8 @@ from oasis.benchmark.method_types import Entrant, Output
 from oasis.benchmark.request import BenchRequest, Say
 from oasis.files import tables
 from oasis.report.board.columns import measures_of_set
-from oasis.score import measures
-from oasis.score.align.gate import Mismatch
+from oasis.score import registry
+from oasis.score.align.check import Mismatch
 from oasis.score.align.policy import Policy, parse_policy
 from oasis.score.clip import compared_frames, find_region
 from oasis.score.request import ClipJob, KnownClip, Plan, plan_known_clips
@@ -33,8 +33,8 @@ def measures_for(benched: BenchedSet, request: BenchRequest) -> tuple[str, ...]:
     """Return a dataset's standard metrics, or those of the requested metrics that apply to it (possibly none)."""
     if request.metrics is None:
         return measures_of_set(benched.card)
-    asked = measures.parse_names(request.metrics)
-    return tuple(name for name in asked if benched.card.has_gt or not measures.find(name).needs_truth)
+    asked = registry.parse_names(request.metrics)
+    return tuple(name for name in asked if benched.card.has_gt or not registry.find(name).needs_truth)
 
 
 def score_outputs(

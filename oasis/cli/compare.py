@@ -54,7 +54,7 @@ def _compare(args: argparse.Namespace) -> None:
 
     from oasis.extras.compare import excerpt, finished, page, upscalers
     from oasis.upscale.network import load_network
-    from oasis.video.film import describe_film, frame_at
+    from oasis.video.random_access import describe_film, frame_at
 
     _check_names(paths, took, taken=(*names, page.TRUTH))
     film = describe_film(args.film)
@@ -205,7 +205,7 @@ def _upscale_excerpts(
     from tqdm import tqdm
 
     from oasis.extras.compare import upscalers
-    from oasis.video.film import FRAMES
+    from oasis.video.random_access import FRAMES
 
     outputs = []
     bar_format = "{desc}{percentage:3.0f}%|{bar}| {elapsed}, {remaining} left"

@@ -145,7 +145,7 @@ def _run_profile(args: argparse.Namespace, rendered: startup.RenderedClips) -> t
 
 def _print_findings(out: Path) -> None:
     """Print the findings at the top of a run's page and where to open it; without a page, where the tables are."""
-    from oasis.report.chapters import CHAPTER_FILE, read_chapter
+    from oasis.report.sections import CHAPTER_FILE, read_chapter
 
     if not ((out / CHAPTER_FILE).exists() and (out / "index.html").exists()):
         print(f"\nResults: {out}")

@@ -104,7 +104,7 @@ def _redundancy(args: argparse.Namespace) -> None:
             if kind != "oasis" or args.axes:
                 raise
             warnings.warn(f"the six axes were skipped: {error}", stacklevel=1)
-    from oasis.studies.redundancy import measure as sections
+    from oasis.studies.similarity import measure as sections
 
     print(sections.run(_study_request(args, device), _result_folder(args)))
     return None
@@ -154,7 +154,7 @@ def _analyze(args: argparse.Namespace, device: str) -> None:
 
 def _sections(args: argparse.Namespace, device: str, folder: Path) -> dict[str, str]:
     """Write the further pages of an OASIS model; if they do not apply, the analysis is still reported."""
-    from oasis.studies.redundancy.measure import write_sections
+    from oasis.studies.similarity.measure import write_sections
 
     try:
         return write_sections(_study_request(args, device), folder)

@@ -17,7 +17,7 @@ from oasis.runs.default_folders import default_folder
 if TYPE_CHECKING:
     from oasis.extras.references.distances import Way
     from oasis.extras.references.faults import Trial
-    from oasis.extras.references.gate import Report, Sketched
+    from oasis.extras.references.regression import Report, Sketched
     from oasis.extras.references.runs import Prompt
     from oasis.extras.references.sketch import Sketch
 
@@ -37,12 +37,12 @@ def verify_references(args: argparse.Namespace) -> int:
             raise UserError(f"--references compares new videos only with known-good runs; leave out {option}")
     if args.faults:
         return _try_faults(args)
-    from oasis.extras.references import gate, runs
+    from oasis.extras.references import regression, runs
 
     prompts = runs.find_prompts(args.references, args.first)
     with ThreadPoolExecutor(args.workers) as pool:  # decoders and NumPy let threads run side by side
-        sketched = list(pool.map(gate.read_prompt, prompts))
-    report = gate.judge(sketched, _ways(args, prompts, sketched))
+        sketched = list(pool.map(regression.read_prompt, prompts))
+    report = regression.judge(sketched, _ways(args, prompts, sketched))
     _print_report(args, report, _write_picture(args, prompts, sketched, report))
     return report.status
 
@@ -71,13 +71,13 @@ def _print_report(args: argparse.Namespace, report: "Report", picture: Path | No
 
 def _try_faults(args: argparse.Namespace) -> int:
     """Print which injected faults are detected. Returns 2 if a video fails even without a fault."""
-    from oasis.extras.references import faults, gate, runs
+    from oasis.extras.references import faults, regression, runs
 
     if args.metrics:
         raise UserError("--faults uses the built-in distances of the regression test; leave out --metrics")
     prompts = runs.find_prompts(args.references, args.first) if args.first else runs.hold_out(args.references)
     with ThreadPoolExecutor(args.workers) as pool:
-        sketched = list(pool.map(gate.read_prompt, prompts))
+        sketched = list(pool.map(regression.read_prompt, prompts))
 
         def try_faults(prompt: "Prompt", own: "Sketched") -> "Trial":
             return faults.try_faults(own, prompt.new, str(prompt.new), [each for each in sketched if each is not own])
@@ -130,10 +130,10 @@ def _write_picture(
     args: argparse.Namespace, prompts: "Sequence[Prompt]", sketched: "Sequence[Sketched]", report: "Report"
 ) -> Path | None:
     """Write the image of what changed, and return its path; None if nothing did."""
-    from oasis.extras.references import picture
+    from oasis.extras.references import figure
 
     rows = [
-        picture.Row(finding.prompt, finding.place, (prompt.references[0], runs.references[0]), (prompt.new, runs.new))
+        figure.Row(finding.prompt, finding.place, (prompt.references[0], runs.references[0]), (prompt.new, runs.new))
         for prompt, runs, finding in zip(prompts, sketched, report.findings, strict=True)
         if finding.place
     ]
@@ -141,7 +141,7 @@ def _write_picture(
         return None
     folder = args.out or default_folder(f"verify-{args.first.resolve().stem}", [args.references, args.first])
     path = folder / PICTURE
-    picture.write_picture(path, rows)
+    figure.write_picture(path, rows)
     return path
 
 

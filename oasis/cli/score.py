@@ -85,10 +85,10 @@ def _score(args: argparse.Namespace) -> int:
     if args.printed:
         return _explain_printed(requests, args)
 
-    from oasis.score import rivals, scoring
+    from oasis.score import comparison_table, scoring
 
     if args.table:
-        rivals.check_table_path(args.table)
+        comparison_table.check_table_path(args.table)
     if args.dry_run:
         return _print_preview(requests, args.out)
     printer = _ScorePrinter(scoring.table_path(args.out))
@@ -103,9 +103,9 @@ def _score(args: argparse.Namespace) -> int:
         on_scored=printer.print_method,
     )
     if len(scored) > 1:
-        print("", *rivals.describe(scored), sep="\n")
+        print("", *comparison_table.describe(scored), sep="\n")
     if args.table:
-        rivals.write_table(scored, args.table)
+        comparison_table.write_table(scored, args.table)
         print(args.table)
     return 0 if all(each.outcome.complete for each in scored) else 1
 
@@ -121,13 +121,13 @@ def _print_preview(requests: "Sequence[ScoreRequest]", out: Path | None) -> int:
 
 def _score_requests(args: argparse.Namespace) -> "list[ScoreRequest]":
     """Return a request for each path of outputs; mistakes are found before anything slow is imported."""
-    from oasis.score import custom_metrics, measures
+    from oasis.score import custom_metrics, registry
 
     def names_a_measure(text: str) -> bool:  # `--metrics psnr ssim`: the parser takes ssim for a clip
         return (
             bool(args.metrics)
             and not Path(text).exists()
-            and (measures.is_measure(text) or custom_metrics.is_own(text))
+            and (registry.is_measure(text) or custom_metrics.is_own(text))
         )
 
     policy = ";".join([*args.align, *_policies_of_short_options(args)])
@@ -135,7 +135,7 @@ def _score_requests(args: argparse.Namespace) -> "list[ScoreRequest]":
     paths = [Path(text) for text in args.clips if not names_a_measure(text)]
     places, gt = _outputs_and_truth(paths, args.outputs, args.gt)
     if metrics:
-        measures.parse_names(custom_metrics.resolve(metrics)[0])
+        registry.parse_names(custom_metrics.resolve(metrics)[0])
     if args.dataset:
         cards.load(args.dataset)
 
@@ -180,7 +180,7 @@ def _explain_tables(mine: Path, theirs: Path) -> int:
 def _explain_printed(requests: "Sequence[ScoreRequest]", args: argparse.Namespace) -> int:
     """Print which protocol reproduces the reported values, and return 1 if none does."""
     from oasis.score.explain import answer, question
-    from oasis.score.explain.printed import read_printed
+    from oasis.score.explain.reported import read_printed
     from oasis.score.request import plan_all_methods
 
     method_plans = [plan for request in requests for plan in plan_all_methods(request)]
@@ -256,11 +256,11 @@ def _metrics(args: argparse.Namespace) -> None:
 
     The list shows all metrics and profiles (named groups of metrics), and whether their weights are downloaded.
     """
-    from oasis.score import custom_metrics, listing, measures
+    from oasis.score import custom_metrics, listing, registry
 
     names = [name for name in args.names if name != "list"]  # `oasis metrics list` works, too
     for name in names:
         word, _ = custom_metrics.resolve(name)
-        print(*listing.describe(word if word in measures.PROFILES else measures.parse_names(word)[0]), sep="\n")
+        print(*listing.describe(word if word in registry.PROFILES else registry.parse_names(word)[0]), sep="\n")
     if not names:
         print(*listing.list_measures(), sep="\n")

@@ -34,7 +34,7 @@ from oasis.studies.folders import refuse_other_commands
 
 if TYPE_CHECKING:
     from oasis.data.clips import ClipSelection
-    from oasis.report.chapters import Chapter
+    from oasis.report.sections import Chapter
 
 PUBLISHED_MODELS = "heads"
 """The argument of `oasis stability` that stands for the tables of published models."""
@@ -168,7 +168,7 @@ def _study(args: argparse.Namespace) -> None:
     The report uses the built-in clips. It covers attention maps, the stability of head statistics, head importance, the
     Pareto front of routings, the benefit of temporal attention, and other redundancy.
     """
-    from oasis.report.chapters import CHAPTER_FILE
+    from oasis.report.sections import CHAPTER_FILE
     from oasis.studies.report import Report, StudyRequest, rewrite_pages, write_study
 
     if args.pages:

@@ -169,7 +169,7 @@ def _estimate(args: argparse.Namespace) -> int:
 def _print_estimates(args: argparse.Namespace) -> int:
     from oasis.upscale import precision
     from oasis.upscale.estimate import SAMPLE, estimate
-    from oasis.video.film import describe_film
+    from oasis.video.random_access import describe_film
 
     loaded, pairs = _network_and_outputs(args)
     wanted = args.frames

@@ -25,7 +25,7 @@ COMPARABLE = {
 
 
 DEFAULT_MARGINS = "psnr=0.1,ssim=0.002,lpips=0.005,dists=0.005"
-"""Default margins for the help text, copied from `oasis.score.measures`. A test checks that they agree."""
+"""Default margins for the help text, copied from `oasis.score.registry`. A test checks that they agree."""
 
 
 def add(commands: Commands) -> None:

@@ -20,7 +20,7 @@ from oasis.report.escaping import escape_latex as escape_latex
 from oasis.report.escaping import escape_markdown as escape_markdown
 from oasis.report.html import render_template
 from oasis.report.table_formats import latex_cell, markdown_board
-from oasis.score import measures
+from oasis.score import registry
 
 COLUMNS_PER_PAGE = 7
 COLUMNS = [
@@ -61,9 +61,9 @@ def write_tables(rows: Rows, out: Path) -> list[Path]:
     out.mkdir(parents=True, exist_ok=True)
     for name, text in texts.items():
         files.write_text(out / name, text)
-    from oasis.report.board import pictures  # matplotlib and seaborn are slow to import
+    from oasis.report.board import figures
 
-    written = [*(out / name for name in texts), *pictures.write_pictures(rows, out)]
+    written = [*(out / name for name in texts), *figures.write_pictures(rows, out)]
     has_paper_scores = (rows.reported["protocol"] == "OASIS").any()
     has_paper_costs = (rows.efficiency["method"] == "OASIS").any()
     if has_paper_scores and has_paper_costs:
@@ -75,7 +75,7 @@ def write_tables(rows: Rows, out: Path) -> list[Path]:
 
 def markdown(rows: Rows, template: str = "leaderboard.md.j2") -> str:
     """Return the leaderboard as Markdown; the template printed.md.j2 gives the reported results instead."""
-    from oasis.report.board.pictures import find_pictures
+    from oasis.report.board.figures import find_pictures
 
     return render_template(
         template,
@@ -117,7 +117,7 @@ def _values_csv(rows: Rows) -> str:
     """
     lines: list[dict[str, Any]] = []
     for row in rows.summary.to_dict("records"):
-        measure = measures.find(row["measure"])
+        measure = registry.find(row["measure"])
         numbers = {name: rounded_text(row[name], measure.digits + 2) for name in ("mean", "low", "high")}
         ranks = {name: "" if pd.isna(row[name]) else row[name] for name in ("rank", "rank_low", "rank_high")}
         lines.append({**row, **numbers, **ranks, "unit": measure.unit, "better": measure.better, "source": row["file"]})
@@ -135,7 +135,7 @@ def _comparisons_csv(comparisons: pd.DataFrame) -> str:
         rows = (frame["measure"] == measure).to_numpy()
         for name in ("difference", "low", "high"):
             # + 0.0 turns -0 into 0
-            frame.loc[rows, name] = np.round(frame.loc[rows, name], measures.find(str(measure)).digits + 2) + 0.0
+            frame.loc[rows, name] = np.round(frame.loc[rows, name], registry.find(str(measure)).digits + 2) + 0.0
     return files.csv_of_dataframe(frame)
 
 

@@ -20,7 +20,7 @@ from oasis.report.escaping import escape_latex, escape_markdown
 from oasis.report.html import render_template
 from oasis.report.reported_rows import COST_COLUMNS, KIND, ReportedRow, with_reported
 from oasis.report.table_formats import latex_cell, markdown_board
-from oasis.score import measures
+from oasis.score import registry
 
 FIRST = ("psnr", "ssim", "lpips", "dists")
 """The metrics that papers list first."""
@@ -140,7 +140,7 @@ def _remarks(column: Column) -> Iterator[str]:
         yield "convolutions, matrix products and attention per 320x180 input frame, at 2 FLOPs per multiply-add"
     if column.measure is None:
         return
-    parts = measures.split_name(column.key)
+    parts = registry.split_name(column.key)
     if parts.crop:
         yield f"{parts.crop} border pixels cropped"
     if isinstance(parts.frames, slice) and parts.frames.step:

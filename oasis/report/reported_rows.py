@@ -10,7 +10,7 @@ from oasis.errors import UserError
 from oasis.report.board import clips
 from oasis.report.board.cells import BoardTable, Cell, Column, Line
 from oasis.report.board.columns import family
-from oasis.score import measures
+from oasis.score import registry
 
 KIND = "reported"
 MARK = "§"
@@ -76,7 +76,7 @@ def _check_column(path: Path, name: str) -> None:
 def _column_for(name: str) -> Column:
     if name in COST_COLUMNS:
         return COST_COLUMNS[name]
-    (measure,) = map(measures.find, measures.parse_names(name))
+    (measure,) = map(registry.find, registry.parse_names(name))
     return Column(name if "@" in name else measure.label, name, measure.better)
 
 

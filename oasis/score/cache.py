@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any
 
 from oasis import runs
-from oasis.score import measures, provenance
+from oasis.score import provenance, registry
 from oasis.score.request import ClipJob
 
 _LEGACY_CODE_HASHES = (
@@ -68,7 +68,7 @@ class ScoreCache:
         self._new_keys.clear()
 
     def _key_parts(self, job: ClipJob, metric: str, hashes: Mapping[str, str]) -> dict[str, Any]:
-        definition = measures.find(metric)
+        definition = registry.find(metric)
         return {
             "measure": metric,
             "version": definition.version,

@@ -22,18 +22,18 @@ from oasis.data import builtin, opencv, weights
 from oasis.data.clips import HashingFrames
 from oasis.errors import UserError
 from oasis.runs.user_code import describe_bug
-from oasis.score import custom_meter, measures, pairing
-from oasis.score.align import gate, policy
+from oasis.score import custom_meter, pairing, registry
+from oasis.score.align import check, policy
 from oasis.score.align.inspection import FrameReader, Inspection, measure_alignment
 from oasis.score.align.lag import SketchingFrames
 from oasis.score.align.policy import MATRICES, Matrix, Policy
 from oasis.score.decoded import CACHED_BYTES as CACHED_BYTES
 from oasis.score.decoded import DecodedClip, Rgb
 from oasis.score.devices import torch_threads
-from oasis.score.measures import Measure
 from oasis.score.metrics.groups import MeterGroup, make_meters
 from oasis.score.metrics.meter import Frame, NoScore, Result, Setting, Unavailable
 from oasis.score.pairing import PairedFrames
+from oasis.score.registry import Measure
 from oasis.score.request import ClipJob, Region
 from oasis.video import cuts, pixels
 
@@ -138,7 +138,7 @@ def _align_output(job: ClipJob, output: Path) -> "_AlignedClips":
     for kept in by_name or (None,):
         try:
             return _AlignedClips(job, output, allowed, kept)
-        except gate.Mismatch as error:
+        except check.Mismatch as error:
             refusal = refusal or error
     assert refusal
     raise refusal
@@ -240,7 +240,7 @@ class _AlignedClips:
             output=_assumed_matrix(clip.about, allowed.matrix.output),
             reference=_assumed_matrix(other_clip.about, allowed.matrix.reference),
         )
-        allowed = gate.check_gate(inspection, allowed, assumed)
+        allowed = check.check_gate(inspection, allowed, assumed)
         if allowed.resize and self.other == "lq" and not (allowed.crop or allowed.shift):
             # Without ground truth, the output keeps its size and the input is upscaled to match.
             allowed = replace(allowed, resize=None)
@@ -333,10 +333,10 @@ class _AlignedClips:
         own_groups = []
         for name in self.job.measures:
             with _errors_as_results([name], values):
-                self._check_needs(measures.find(name))
-                if measures.find_own(name):
+                self._check_needs(registry.find(name))
+                if registry.find_own(name):
                     own_groups.append(MeterGroup((name,), custom_meter.make_meter(name, self.job.own, setting)))
-        ours = [name for name in self.job.measures if name not in values and not measures.find_own(name)]
+        ours = [name for name in self.job.measures if name not in values and not registry.find_own(name)]
         groups, refused = make_meters(ours, setting)
         return groups + own_groups, values | {name: _result_of_error(error) for name, error in refused.items()}
 
@@ -369,7 +369,7 @@ class _AlignedClips:
         setting: Setting,
     ) -> None:
         """Pass every frame to all meters. A meter that raises an error is recorded in `failed` and gets no more."""
-        of_input = {names for names, _ in groups if measures.find(names[0]).needs == "input"}
+        of_input = {names for names, _ in groups if registry.find(names[0]).needs == "input"}
         with tqdm(
             total=setting.frames, desc=setting.clip, unit="frame", leave=False, delay=2, disable=None
         ) as progress:
@@ -422,7 +422,7 @@ def _refuse_other_frame_rates(clips: Sequence[video.Info | None], counts: Sequen
     times = rates[fast] / rates[slow]
     if times > 1 and times.denominator == 1 and 0 <= times * counts[slow] - counts[fast] < times:
         names = "output", "reference"
-        raise gate.Mismatch(
+        raise check.Mismatch(
             f"the {names[fast]} has {times} frames for each frame of the {names[slow]} ({float(rates[fast]):.6g} and "
             f"{float(rates[slow]):.6g} frames per second); keep one frame in {times}, for example with `ffmpeg -vf "
             f"framestep={times}`"
@@ -454,7 +454,7 @@ def _limit_frame_values(results: dict[str, Result]) -> dict[str, Result]:
     """Cap per-frame values at the metric's `most`, because the PSNR of an identical frame is infinite."""
     values = {}
     for name, result in results.items():
-        most = measures.find(name).most
+        most = registry.find(name).most
         if any(value > most for value in result.series):
             series = tuple(min(value, most) for value in result.series)
             result = replace(result, value=statistics.fmean(series), series=series)

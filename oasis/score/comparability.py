@@ -12,7 +12,7 @@ from oasis.data import weights
 from oasis.errors import UserError
 from oasis.files import records, tables
 from oasis.files.tables import Score
-from oasis.score import measures
+from oasis.score import registry
 
 Kind = Literal["different", "unknown", "caution"]
 
@@ -113,7 +113,7 @@ def losses_by_clip(one: ScoreTable, two: ScoreTable) -> dict[str, dict[str, floa
     for row in one.rows:
         other = others.get((row.measure, row.clip))
         if row.measure not in incomplete and other is not None:
-            measure = measures.find(row.measure)
+            measure = registry.find(row.measure)
             loss = 0.0 if row.value == other else measure.badness(other) - measure.badness(row.value)
             if math.isfinite(loss):
                 losses_by_measure.setdefault(row.measure, {})[row.clip] = loss
@@ -122,7 +122,7 @@ def losses_by_clip(one: ScoreTable, two: ScoreTable) -> dict[str, dict[str, floa
 
 def describe_difference(name: str, losses: Sequence[float], names: tuple[str, str]) -> str:
     """Describe which of two methods is better on one metric, given the second's per-clip losses."""
-    measure = measures.find(name)
+    measure = registry.find(name)
     mean = statistics.fmean(losses)
     if not mean:
         return f"{name}: equal on {len(losses)} clips"
@@ -233,7 +233,7 @@ def _difference_of_entry(name: str, left: Any, right: Any, compared: Collection[
     group, _, member = name.partition(".")
     if group == "weights":
         # Ignore the weights of metrics that are not compared; they cannot have changed a compared value.
-        used = any(member in measures.find(measure).weights for measure in compared)
+        used = any(member in registry.find(measure).weights for measure in compared)
         if used and not {left, right} <= weights.accepted_hashes(member):  # else the same tensors in another file
             return Reason(kind="different", text=f"{name}: {left} and {right}")
     if group == "own" and member in compared:

@@ -10,7 +10,7 @@ from jaxtyping import Float32
 from torch import Tensor
 
 from oasis.errors import UserError
-from oasis.score import measures
+from oasis.score import registry
 from oasis.score.custom_metrics import OwnMeasure
 from oasis.score.metric_conventions import RANGES, expected_range
 from oasis.score.metrics.meter import Frame, Framewise, Meter, Result, Setting, Unavailable, exact_inference, known
@@ -22,7 +22,7 @@ def make_meter(name: str, given: Sequence[OwnMeasure], setting: Setting) -> Mete
     if own is None:
         raise Unavailable("its function is not known; name it as FILE.py:FUNCTION")
     caller = _Caller(own, setting.device)
-    if measures.find(name).single_frames:
+    if registry.find(name).single_frames:
         return Framewise({name: lambda output, reference: caller([output], [reference])}, setting)
     return _WholeClip(name, caller)
 
@@ -43,7 +43,7 @@ class _Caller:
 
     def __call__(self, outputs: Sequence[Frame], references: Sequence[Frame | None]) -> float:
         arguments = [self._tensor(outputs)]
-        if measures.find(self.name).needs_truth:
+        if registry.find(self.name).needs_truth:
             arguments.append(self._tensor([known(frame) for frame in references]))
         with self.scope.entered():
             answer = self.function(*arguments)

@@ -17,7 +17,7 @@ from oasis import files
 from oasis.errors import UserError
 from oasis.runs import user_code
 from oasis.runs.user_code import ImportScope
-from oasis.score import measures
+from oasis.score import registry
 from oasis.score.metric_conventions import is_lpips
 
 ENTRY_POINTS = "oasis.measures"
@@ -110,7 +110,7 @@ def _split(text: str) -> list[str]:
 
 
 def _measure_of_word(word: str) -> OwnMeasure | None:
-    if measures.is_measure(word) or not is_own(word):
+    if registry.is_measure(word) or not is_own(word):
         return None
     place, _, attribute = entry_points().get(word.lower(), word).rpartition(":")
     if place.endswith(".py"):

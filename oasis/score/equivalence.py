@@ -10,7 +10,7 @@ from numpy.typing import NDArray
 from scipy import stats
 
 from oasis.errors import UserError
-from oasis.score import intervals, measures
+from oasis.score import intervals, registry
 
 Answer = Literal["same", "worse", "better", "cannot tell"]
 MOST_CLIPS = 10_000
@@ -77,7 +77,7 @@ class Verdict:
 
 def with_unit(measure: str, number: float) -> str:
     """Format a number with a metric's precision and unit, without trailing zeros."""
-    about = measures.find(measure)
+    about = registry.find(measure)
     return f"{number:.{about.digits}f}".rstrip("0").rstrip(".") + f" {about.unit}".rstrip()
 
 
@@ -86,10 +86,10 @@ def parse_margins(text: str, option: str = "--margin") -> dict[str, float]:
     margin_by_name = {}
     for part in text.replace(";", ",").split(",") if text else ():
         name, _, number = part.strip().lower().partition("=")
-        if not measures.is_measure(name) and not measures.measures_of_family(name):
+        if not registry.is_measure(name) and not registry.measures_of_family(name):
             raise UserError(f"{option} {text}: {name!r} is not a metric; expected margins such as psnr=0.1,lpips=0.005")
-        if "@" not in name and not measures.measures_of_family(name) and name not in measures.PROFILES:
-            (name,) = measures.parse_names(name)  # lpips-vgg
+        if "@" not in name and not registry.measures_of_family(name) and name not in registry.PROFILES:
+            (name,) = registry.parse_names(name)  # lpips-vgg
         try:
             margin_by_name[name] = float(number)
         except ValueError:
@@ -104,7 +104,7 @@ def parse_margins(text: str, option: str = "--margin") -> dict[str, float]:
 def margin_of(measure: str, stated: Mapping[str, float]) -> float | None:
     """Return the equivalence margin that was given for the metric or its family, or else the default."""
     family = measure.partition("@")[0]
-    return stated.get(measure, stated.get(family, measures.find(measure).margin))
+    return stated.get(measure, stated.get(family, registry.find(measure).margin))
 
 
 def judge_measure(

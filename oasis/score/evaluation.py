@@ -12,8 +12,8 @@ import pandas as pd
 
 from oasis import files
 from oasis.errors import UserError
-from oasis.score import arrays, measures
-from oasis.score.calling import Metrics, parse_metrics, undisturbed_torch
+from oasis.score import arrays, registry
+from oasis.score.api_arguments import Metrics, parse_metrics, undisturbed_torch
 from oasis.score.devices import choose_device
 from oasis.score.request import Mean, Plan, ScoreRequest
 from oasis.score.scoring import ScoredMethod, score_outputs
@@ -183,8 +183,8 @@ def _table(scored: ScoredMethod, per: Per) -> pd.DataFrame:
             "high": mean.high,
             "n_ok": mean.n_ok,
             "n_expected": mean.n_expected,
-            "unit": measures.find(mean.measure).unit,
-            "better": measures.find(mean.measure).better,
+            "unit": registry.find(mean.measure).unit,
+            "better": registry.find(mean.measure).better,
             "reason": mean.reason,
         }
         for mean in scored.outcome.means

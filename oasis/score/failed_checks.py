@@ -9,8 +9,8 @@ from pathlib import Path
 
 from oasis import files
 from oasis.data import weights
-from oasis.score import measures
-from oasis.score.measures import Measure
+from oasis.score import registry
+from oasis.score.registry import Measure
 
 
 class FailedCheck(weights.MissingWeights):
@@ -40,8 +40,8 @@ def reason(name: str) -> str | None:
     Args:
         name: The full name of a metric, such as "dists@pyiqa-every10".
     """
-    needed = set(measures.find(name).weights)
-    for checked in measures.MEASURES.values():
+    needed = set(registry.find(name).weights)
+    for checked in registry.MEASURES.values():
         if checked.example and needed.issuperset(checked.weights):
             try:
                 failure = json.loads(_record_path(checked).read_text(encoding="utf-8"))

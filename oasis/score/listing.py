@@ -4,8 +4,8 @@ import textwrap
 
 from oasis.data import weights
 from oasis.files import tables
-from oasis.score import custom_metrics, measures
-from oasis.score.measures import Measure
+from oasis.score import custom_metrics, registry
+from oasis.score.registry import Measure
 
 
 def list_measures() -> list[str]:
@@ -14,17 +14,17 @@ def list_measures() -> list[str]:
         ("metric", "unit", "better", "needs", "available", "people agree", "among good", "licence"),
         *(
             (m.name, m.unit or "-", m.better, m.needs, weights_state(m), *m.agreement_cells, m.licence.split(",")[0])
-            for m in measures.MEASURES.values()
+            for m in registry.MEASURES.values()
         ),
     ]
     text = [
         *tables.align_columns(rows),
         "",
         *_wrap(
-            f"people agree: how often a metric agrees with human preference, in {measures.PEOPLE['pairs']} pairs of "
-            f"upscaled videos from {measures.PEOPLE['sources']} sources, with its confidence interval; 50 % is the "
+            f"people agree: how often a metric agrees with human preference, in {registry.PEOPLE['pairs']} pairs of "
+            f"upscaled videos from {registry.PEOPLE['sources']} sources, with its confidence interval; 50 % is the "
             "random baseline, ? means unknown. Most pairs include a poor upscaler",
-            f"among good: the same for pairs of two good upscalers ({', '.join(measures.PEOPLE['good'])})",
+            f"among good: the same for pairs of two good upscalers ({', '.join(registry.PEOPLE['good'])})",
         ),
         "",
         f"weights are stored in {weights.weights_folder()} (OASIS_WEIGHTS); download them with `oasis fetch NAME`",
@@ -36,20 +36,20 @@ def list_measures() -> list[str]:
         "",
         "profiles:",
     ]
-    for profile in measures.PROFILES.values():
+    for profile in registry.PROFILES.values():
         text += _wrap(f"{profile.name}: {', '.join(profile.measures)}", f"  = {profile.reproduces}")
     text += ["", "your own: --metrics FILE.py:FUNCTION, a function of (output, ground truth)"]
     text += [f"{name}: {place}, from an installed package" for name, place in custom_metrics.entry_points().items()]
     text += ["", "published columns that cannot be reproduced and are never compared with ours:"]
-    for column in measures.IRREPRODUCIBLE:
+    for column in registry.IRREPRODUCIBLE:
         text += _wrap(f"{column['column']} of {', '.join(column['papers'])}", f"  {column['reason']}")
     return [*text, "", "`oasis metrics NAME` describes one metric or profile"]
 
 
 def describe(name: str) -> list[str]:
     """Return the description of one metric or profile."""
-    if name in measures.PROFILES:
-        profile = measures.PROFILES[name]
+    if name in registry.PROFILES:
+        profile = registry.PROFILES[name]
         return [
             f"{name}: {profile.reproduces}",
             "",
@@ -59,7 +59,7 @@ def describe(name: str) -> list[str]:
 
 
 def _describe_measure(name: str) -> list[str]:
-    m = measures.find(name)
+    m = registry.find(name)
     better = {"zero": "near 0", "one": "near 1"}.get(m.better, m.better)
     text = [
         *_wrap(name, f"  {m.what}"),

@@ -12,7 +12,7 @@ from typing import Any
 
 from oasis import runs
 from oasis.data import weights
-from oasis.score import clip, custom_meter, measures
+from oasis.score import clip, custom_meter, registry
 from oasis.score.metrics import groups
 
 PACKAGES = ("av", "lpips", "numpy", "opencv-python-headless", "pillow", "pyiqa", "scikit-image", "torch", "torchvision")
@@ -25,7 +25,7 @@ def hash_of_all_code() -> str:
 
 def hash_of_code(measure: str) -> str:
     """Hash the sources that scoring a clip with one metric runs, excluding the code of other metrics."""
-    of_measure = sources_of(custom_meter.__name__ if measures.find_own(measure) else groups.module_of(measure))
+    of_measure = sources_of(custom_meter.__name__ if registry.find_own(measure) else groups.module_of(measure))
     sources = {
         path: digest
         for path, digest in sources_of(clip.__name__).items()
@@ -65,7 +65,7 @@ def _installed_version(package: str) -> str | None:
 
 def versions_of_measures(names: Iterable[str]) -> dict[str, Any]:
     """Return versions of metrics and hashes of their weights, None for weights that are missing."""
-    measure_by_name = {name: measures.find(name) for name in names}
+    measure_by_name = {name: registry.find(name) for name in names}
     weight_names = sorted({weight for measure in measure_by_name.values() for weight in measure.weights})
     return {
         "measures": {name: measure.version for name, measure in measure_by_name.items()},

@@ -9,13 +9,13 @@ from typing import Literal, NamedTuple
 from oasis.data import clips
 from oasis.data.cards import DatasetCard
 from oasis.errors import UserError
-from oasis.score import custom_metrics, measures
+from oasis.score import custom_metrics, registry
 from oasis.score.align import policy
 from oasis.score.align.policy import Fit
 from oasis.score.custom_metrics import OwnMeasure
-from oasis.score.finding import BUILTIN as BUILTIN
-from oasis.score.finding import TRUTH_NAMES as TRUTH_NAMES
-from oasis.score.finding import FoundClips, find_clips_to_score
+from oasis.score.discovery import BUILTIN as BUILTIN
+from oasis.score.discovery import TRUTH_NAMES as TRUTH_NAMES
+from oasis.score.discovery import FoundClips, find_clips_to_score
 from oasis.score.pairing import PairedFrames
 from oasis.video import containers
 
@@ -126,7 +126,7 @@ class Plan:
     card: DatasetCard
     jobs: tuple[ClipJob, ...]
     measures: tuple[str, ...]
-    profile: measures.Profile | None
+    profile: registry.Profile | None
     clips: str
     notes: tuple[str, ...]
     left_out: tuple[str, ...] = ()
@@ -159,7 +159,7 @@ def plan_all_methods(request: ScoreRequest) -> tuple[Plan, ...]:
         request.lq,
         dataset=request.dataset,
         rules=request.names,
-        needs_truth=any(measures.find(name).needs_truth for name in measures.parse_names(metrics or "basic")),
+        needs_truth=any(registry.find(name).needs_truth for name in registry.parse_names(metrics or "basic")),
     )
     return side_by_side([_plan_of_method(request, found, method) for method in found.outputs])
 
@@ -171,7 +171,7 @@ def plan_known_clips(
 
     A single-frame clip gets only the per-frame metrics among `names`, if there are any.
     """
-    without_motion = tuple(name for name in names if measures.find(name).single_frames) or names
+    without_motion = tuple(name for name in names if registry.find(name).single_frames) or names
 
     def job_of(clip: KnownClip) -> ClipJob:
         return ClipJob(
@@ -221,7 +221,7 @@ def side_by_side(plans: Sequence[Plan]) -> tuple[Plan, ...]:
 
 def _plan_of_method(request: ScoreRequest, found: FoundClips, method: str) -> Plan:
     metrics = request.metrics or ("blind" if found.truth is None else "basic")
-    measure_names = measures.parse_names(metrics)
+    measure_names = registry.parse_names(metrics)
     names = found.names[: request.limit]
     left_out = tuple(_notes_on_clips(request, found, method))
     return Plan(
@@ -229,7 +229,7 @@ def _plan_of_method(request: ScoreRequest, found: FoundClips, method: str) -> Pl
         card=found.card,
         jobs=tuple(_job_of_clip(request, found, method, name, measure_names) for name in names),
         measures=measure_names,
-        profile=measures.PROFILES.get(" ".join(measures.split_words(metrics))),
+        profile=registry.PROFILES.get(" ".join(registry.split_words(metrics))),
         clips="all" if names == found.names else f"first {len(names)} of {len(found.names)}",
         notes=(*_notes_on_measures(request), *left_out),
         left_out=left_out,
@@ -285,12 +285,12 @@ def has_coarse_chroma(path: Path) -> bool:
 
 
 def _notes_on_measures(request: ScoreRequest) -> Iterator[str]:
-    for word in dict.fromkeys(measures.split_words(request.metrics or "")):
-        if "@" not in word and word not in measures.PROFILES:
-            (name,) = measures.parse_names(word)
-            yield f"{word} means {name}: {measures.find(name).what}"
+    for word in dict.fromkeys(registry.split_words(request.metrics or "")):
+        if "@" not in word and word not in registry.PROFILES:
+            (name,) = registry.parse_names(word)
+            yield f"{word} means {name}: {registry.find(name).what}"
     for each in request.functions:
-        yield f"{each.name} is {measures.find(each.name).what}"
+        yield f"{each.name} is {registry.find(each.name).what}"
 
 
 def _notes_on_clips(request: ScoreRequest, found: FoundClips, method: str) -> Iterator[str]:

@@ -13,7 +13,7 @@ from oasis import files, runs
 from oasis.files import cells, tables
 from oasis.files.tables import Score
 from oasis.runs import dist
-from oasis.score import clip, listing, measures, pairing, provenance, summary
+from oasis.score import clip, listing, pairing, provenance, registry, summary
 from oasis.score.cache import ScoreCache
 from oasis.score.clip import ClipFacts, ClipScores
 from oasis.score.comparability import shorten_list
@@ -163,7 +163,7 @@ def preview(plan: Plan, out: Path) -> list[str]:
         f"{missing_values} of {len(plan.jobs) * len(plan.measures)} values need to be computed; the others are cached "
         f"in {out}",
         *([f"no output for: {', '.join(without_output)}"] if without_output else []),
-        *(f"{name}: {listing.weights_state(measures.find(name))}" for name in plan.measures),
+        *(f"{name}: {listing.weights_state(registry.find(name))}" for name in plan.measures),
     ]
 
 
@@ -207,7 +207,7 @@ class _RunState:
         if job.clip not in self.hashes:
             return
         for name, result in answer.values.items():
-            lacks_weights = None in (self.protocol["weights"][weight] for weight in measures.find(name).weights)
+            lacks_weights = None in (self.protocol["weights"][weight] for weight in registry.find(name).weights)
             if result.status == "ok" or result.lasting or (answer.facts.frames and lacks_weights):
                 self.cache.put(job, name, self.hashes[job.clip], {"result": asdict(result), "facts": asdict(facts)})
 
@@ -216,7 +216,7 @@ class _RunState:
         self.out.mkdir(parents=True, exist_ok=True)
         scores = list(self.scores())
         tables.write_rows(self.out / "scores.csv", Score, scores, self.fingerprint())
-        means = [vars(measures.find(mean.measure)) | vars(mean) for mean in self._measure_means(scores)]
+        means = [vars(registry.find(mean.measure)) | vars(mean) for mean in self._measure_means(scores)]
         columns = ("measure", "mean", "n_ok", "n_expected", "unit", "better")
         files.write_text(
             self.out / "summary.csv", cells.csv_of_rows(columns, ([mean[name] for name in columns] for mean in means))
@@ -241,7 +241,7 @@ class _RunState:
                     dataset=self.plan.card.name,
                     clip=name,
                     measure=measure,
-                    version=measures.find(measure).version,
+                    version=registry.find(measure).version,
                     status=result.status,
                     value=result.value if result.status == "ok" else None,
                     frames=len(result.series),

@@ -19,7 +19,7 @@ from oasis.files import tables
 from oasis.files.tables import Score
 from oasis.runs import dist
 from oasis.runs.default_folders import default_folder
-from oasis.score import fetch, run, sharing
+from oasis.score import fetch, hub_export, run
 from oasis.score.request import Plan, ScoreRequest, plan_all_methods, side_by_side
 from oasis.score.request import plan as plan_one_method
 
@@ -96,12 +96,12 @@ def score_outputs(
     results = []
     for plan, folder in planned:
         with keeping_other_runs(folder, table, per_frame=per_frame):
-            sharing.remove_results(folder)
+            hub_export.remove_results(folder)
             outcome = score_method(plan, folder, workers=workers, engine=engine, per_frame=per_frame)
             if table:
                 table.parent.mkdir(parents=True, exist_ok=True)
                 files.write_text(table, outcome.paths[0].read_text(encoding="utf-8"))
-        shared = sharing.write_results(plan, outcome, folder)
+        shared = hub_export.write_results(plan, outcome, folder)
         results.append(ScoredMethod(plan=plan, folder=folder, outcome=outcome, shared=shared))
         on_scored(results[-1])
     return results

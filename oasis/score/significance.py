@@ -16,7 +16,7 @@ from scipy import stats
 
 from oasis.errors import UserError
 from oasis.files import records
-from oasis.score import comparability, measures
+from oasis.score import comparability, registry
 from oasis.score.equivalence import ALPHA, MOST_CLIPS, POWER, with_unit
 from oasis.score.intervals import LEAST_CLIPS
 from oasis.score.verdict import Comparison
@@ -94,7 +94,7 @@ class Lead:
         if self.lead <= 0:
             return f"{self.measure}: {self.first} and {self.second} have the same mean"
         form = f".{max(2 - math.floor(math.log10(self.lead)), 0)}f"  # three significant digits
-        size = f"{self.lead:{form}} {measures.find(self.measure).unit}".rstrip()
+        size = f"{self.lead:{form}} {registry.find(self.measure).unit}".rstrip()
         leads = f"{self.measure}: {self.first} leads {self.second} by {size}"
         if self.clips < LEAST_CLIPS:
             return f"{leads}; a significance test needs at least {LEAST_CLIPS} clips"
@@ -125,7 +125,7 @@ def judge_lead(measure: str, values: ValuesByMethod) -> Lead:
         raise UserError(
             f"{measure} of {', '.join(values)}: a significance test needs two or more methods with the same clips"
         )
-    badness = measures.find(measure).badness(np.array(list(values.values()), dtype=np.float64))
+    badness = registry.find(measure).badness(np.array(list(values.values()), dtype=np.float64))
     order = np.argsort(badness.mean(axis=1), kind="stable")
     first, *others = np.array(list(values))[order].tolist()
     best, rest = badness[order[0]], badness[order[1:]]
@@ -224,7 +224,7 @@ def plan_leads(claimed: Mapping[str, float], pilots: Sequence[Comparison] = ()) 
         if pilots:
             plans += [plan for pilot in pilots for plan in _plans_of_pilot(name, lead, pilot)]
         else:
-            plans += [_plan_of_good_upscalers(measure, lead) for measure in measures.parse_names(name)]
+            plans += [_plan_of_good_upscalers(measure, lead) for measure in registry.parse_names(name)]
     return plans
 
 

@@ -7,7 +7,7 @@ from dataclasses import dataclass, replace
 
 from oasis.files import tables
 from oasis.files.tables import Score
-from oasis.score import measures
+from oasis.score import registry
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -27,7 +27,7 @@ class MeasureMean:
 
     def format(self) -> str:
         """Return the mean with the digits of its metric, "-" if there is none."""
-        return "-" if self.mean is None else f"{self.mean:.{measures.find(self.measure).digits}f}"
+        return "-" if self.mean is None else f"{self.mean:.{registry.find(self.measure).digits}f}"
 
 
 def mean_of_measures(
@@ -54,7 +54,7 @@ def with_intervals(means: Iterable[MeasureMean], scores: Sequence[Score]) -> lis
         by_clip = {row.clip: row.value for row in scores if row.measure == mean.measure and row.value is not None}
         if len(by_clip) >= intervals.LEAST_CLIPS:
             _, low, high = intervals.mean_with_interval(pd.Series(by_clip))
-            least, most = measures.find(mean.measure).bounds
+            least, most = registry.find(mean.measure).bounds
             mean = replace(mean, low=max(low, least), high=min(high, most))
         found.append(mean)
     return found
@@ -64,7 +64,7 @@ def format_means(measure_means: Sequence[MeasureMean]) -> list[str]:
     """Format the means as an aligned table."""
     rows = [("metric", "mean", "95 % CI", "clips", "unit", "better", "people agree", "among good methods")]
     for m in measure_means:
-        measure = measures.find(m.measure)
+        measure = registry.find(m.measure)
         interval = "-" if math.isnan(m.low) else f"{m.low:.{measure.digits}f} to {m.high:.{measure.digits}f}"
         clips = f"{m.n_ok}/{m.n_expected}"
         unit = measure.unit or "-"

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from oasis.data import clips
 from oasis.errors import UserError
-from oasis.score import listing, measures, pairing, run
+from oasis.score import listing, pairing, registry, run
 from oasis.score.custom_metrics import OwnMeasure
 from oasis.score.request import Plan, ScoreRequest, plan, side_by_side
 from oasis.score.scoring import keeping_other_runs, score_method
@@ -15,8 +15,8 @@ from oasis.score.scoring import keeping_other_runs, score_method
 
 def default_measures(*, truth: bool) -> str:
     """Return the default metrics, with or without ground truth, limited to those whose weights are available."""
-    profile = measures.PROFILES["verify" if truth else "generated"]
-    return ",".join(name for name in profile.measures if listing.weights_state(measures.find(name)) == "yes")
+    profile = registry.PROFILES["verify" if truth else "generated"]
+    return ",".join(name for name in profile.measures if listing.weights_state(registry.find(name)) == "yes")
 
 
 def score_variants(

@@ -9,7 +9,7 @@ from typing import Any, Literal
 import numpy as np
 
 from oasis.errors import UserError
-from oasis.score import comparability, intervals, measures, prompts
+from oasis.score import comparability, intervals, prompts, registry
 from oasis.score.comparability import Reason, ScoreTable
 from oasis.score.equivalence import ALPHA as ALPHA
 from oasis.score.equivalence import LEAST_FOR_SAME as LEAST_FOR_SAME
@@ -77,8 +77,8 @@ def plan_clips(margins: Mapping[str, float], pilots: Sequence["Comparison"] = ()
 
 
 def _plan_by_published_spreads(margins: Mapping[str, float]) -> list[ClipPlan]:
-    names = [measures.parse_names(name)[0] for name in margins or ("psnr", "ssim", "lpips")]
-    known = {name: spread for name in names if (spread := measures.find(name).spread)}
+    names = [registry.parse_names(name)[0] for name in margins or ("psnr", "ssim", "lpips")]
+    known = {name: spread for name in names if (spread := registry.find(name).spread)}
     if missing := set(names) - known.keys():
         raise UserError(
             f"--plan: no published variance is known for {', '.join(missing)}; pass BASE and FAST with a few clips"
@@ -312,7 +312,7 @@ def _losses_to_judge(tables: TwoTables, against: Against) -> Losses:
     if against != "base":
         return losses
     # The baseline's PSNR against itself is infinite, so a loss in dB would be meaningless.
-    return {name: each for name, each in losses.items() if measures.find(name).most == math.inf} or losses
+    return {name: each for name, each in losses.items() if registry.find(name).most == math.inf} or losses
 
 
 def _stand_ins(losses: Losses, margins: Mapping[str, float], against: Against) -> set[str]:

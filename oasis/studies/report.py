@@ -18,7 +18,7 @@ from oasis import files, heads, runs, studies
 from oasis.data.clips import BUILTIN, ClipSelection, find_clips
 from oasis.errors import UserError
 from oasis.heads.dit import require_dense
-from oasis.report.chapters import CHAPTER_FILE, read_chapter, write_report
+from oasis.report.sections import CHAPTER_FILE, read_chapter, write_report
 from oasis.studies import folders
 from oasis.video.folders import hash_clip_files
 

@@ -9,7 +9,7 @@ from oasis import files
 from oasis.data import outputs
 from oasis.errors import UserError
 from oasis.networks.loader import Model
-from oasis.score.calling import choose_device
+from oasis.score.devices import choose_device
 from oasis.upscale import defaults
 from oasis.upscale.job import RECORD
 from oasis.upscale.network import load_network

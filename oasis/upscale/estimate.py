@@ -28,7 +28,7 @@ from oasis.upscale.recurrent import kept_bytes
 from oasis.upscale.run import peak_memory_mib
 from oasis.upscale.unchanged import share_to_compute, view_for_parts
 from oasis.upscale.worker import SegmentWorker, fastest_kernels
-from oasis.video.film import read_frames
+from oasis.video.random_access import read_frames
 
 SAMPLE = 96
 """Number of initial frames used to estimate the decoding cost and the frequency of scene cuts."""

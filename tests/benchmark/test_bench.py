@@ -19,7 +19,7 @@ from oasis.cli import main
 from oasis.data import builtin
 from oasis.data.cards import methods as cards
 from oasis.files import tables
-from oasis.report.board import columns, pictures
+from oasis.report.board import columns, figures
 from oasis.runs import Store
 
 pytestmark = pytest.mark.slow
@@ -67,8 +67,8 @@ def ran(warm_python: str, tmp_path_factory: pytest.TempPathFactory):  # type: ig
         small = functools.partial(builtin.render_clip, frames=5, height=64, width=96)
         patch.setattr(builtin, "render_clip", functools.cache(small))
         patch.setattr(timing, "_was_busy", lambda path: False)  # else it is timed again, and gives other bytes
-        draw = pictures.write_pictures  # seconds after every step; test_own_methods.py has those of a bench half done
-        patch.setattr(pictures, "write_pictures", lambda rows, out: [] if rows.fidelity.empty else draw(rows, out))
+        draw = figures.write_pictures  # seconds after every step; test_own_methods.py has those of a bench half done
+        patch.setattr(figures, "write_pictures", lambda rows, out: [] if rows.fidelity.empty else draw(rows, out))
         little.checkpoint(folder / "little")
         patch.chdir(folder)  # paths are relative, as people type them
         request = runner.BenchRequest(data=Path("sets"), model="little", methods=("oasis", "bicubic", "imdn"))

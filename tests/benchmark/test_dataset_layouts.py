@@ -63,7 +63,7 @@ def cards_are_read_once() -> Iterator[None]:
 def empty_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("OASIS_WEIGHTS", "no-weights")
-    monkeypatch.setattr("oasis.report.board.pictures.write_pictures", lambda *_: [])
+    monkeypatch.setattr("oasis.report.board.figures.write_pictures", lambda *_: [])
     monkeypatch.setattr("oasis.benchmark.runner.Bench._count_flops", lambda self: None)  # seconds each, like figures
     monkeypatch.setattr("oasis.benchmark.paper.Paper.with_figures", lambda self, result, work: result)
 

@@ -92,9 +92,7 @@ def empty_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("OASIS_WEIGHTS", "no-weights")
     monkeypatch.setattr("oasis.benchmark.timing.SIZE", (2, 24, 32))
     monkeypatch.setattr(sys, "path", [*sys.path])
-    monkeypatch.setattr(
-        "oasis.report.board.pictures.write_pictures", lambda *_: []
-    )  # seconds each; test_bench has them
+    monkeypatch.setattr("oasis.report.board.figures.write_pictures", lambda *_: [])  # seconds each; test_bench has them
 
 
 @pytest.fixture(scope="module")

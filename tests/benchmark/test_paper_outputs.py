@@ -18,7 +18,7 @@ from oasis.benchmark.datasets import ClipSize
 from oasis.benchmark.figures import Comparison, Place, complete_place
 from oasis.errors import UserError
 from oasis.report import paper_table
-from oasis.report.board import pictures
+from oasis.report.board import figures
 from oasis.report.qualitative import Box
 from oasis.report.reported_rows import read_reported
 
@@ -69,7 +69,7 @@ def result(tmp_path_factory):
         patch.chdir(folder)
         patch.setattr(timing, "SIZE", TIMED)
         patch.setattr(timing, "TURNS", 1)
-        patch.setattr(pictures, "write_pictures", lambda *_: [])
+        patch.setattr(figures, "write_pictures", lambda *_: [])
         yield bench(
             {"plain": nearest, "net": Net()}, data="clips", metrics="psnr", reported="reported.csv", device="cpu"
         )
@@ -86,7 +86,7 @@ def test_every_method_has_its_costs_in_the_order_that_was_given(result):
     assert (cells["net"]["parameters"].value, cells["net"]["flops"].value) == (84, 2 * 81 * 180 * 320)
     assert (cells["plain"]["parameters"].text, cells["plain"]["flops"].text) == ("0", "0")
     assert WARM and 0 < cells["net"]["time"].value < 3 / timing.CLIP_PIECE
-    plotted = pictures.quality_and_time(result.rows).set_index("method")["p50"].to_dict()
+    plotted = figures.quality_and_time(result.rows).set_index("method")["p50"].to_dict()
     assert plotted == {name: cells[name]["time"].value for name in ("plain", "net")}
     assert [path.name for path in result.figures] == ["qualitative-clips.pdf", "quality-time-clips.pdf"]
 

@@ -6,7 +6,7 @@ import pytest
 from oasis.data import cards
 from oasis.data.cards import reported
 from oasis.files import tables
-from oasis.score import measures
+from oasis.score import registry
 
 ROWS = Path(__file__).parents[2] / "reports" / "results" / "reported"
 HEADER = "method,venue,dataset,metric,value,higher_is_better,protocol,source\n"
@@ -23,7 +23,7 @@ def test_every_named_measure_and_card_exists_and_directions_agree() -> None:
     rows = tables.read_rows(ROWS / "published.csv", reported.Reported)[0]
     found = [reported.measure_of_reported_column(row.metric, row.protocol) for row in rows]
     for row, one in zip(rows, found, strict=True):
-        assert not one.measure or (measures.find(one.measure).better == "higher") == row.higher_is_better, row
+        assert not one.measure or (registry.find(one.measure).better == "higher") == row.higher_is_better, row
     assert {one.status for one in found} == {"same", "inferred", "unknown", "irreproducible"}
     names = {reported.card_of_reported_dataset(row.dataset)[0] for row in rows} - {None}
     assert names <= {*cards.card_names(), *cards.cards_of_lq_inputs()}

@@ -7,7 +7,7 @@ from messages import raises_about
 
 from oasis import compat, files
 from oasis.data import weights
-from oasis.score.measures import MEASURES
+from oasis.score.registry import MEASURES
 
 
 @pytest.fixture

@@ -11,7 +11,7 @@ from oasis import video
 from oasis.cli import main
 from oasis.files import tables
 from oasis.heads.routed import attention_modules
-from oasis.report.chapters import read_chapter
+from oasis.report.sections import read_chapter
 from oasis.routing.heads import read_heads
 
 pytestmark = pytest.mark.slow

@@ -10,8 +10,8 @@ import yaml
 from matplotlib.figure import Figure
 from messages import raises_about
 
-from oasis.report import chapters
-from oasis.report.chapters import Chapter, Finding
+from oasis.report import sections
+from oasis.report.sections import Chapter, Finding
 
 TEXTS = {
     "question": "Whether & why.",
@@ -30,7 +30,7 @@ def texts(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         (tmp_path / "texts" / f"{name}.yaml").write_text(
             yaml.safe_dump({"title": title, **TEXTS}, sort_keys=False), encoding="utf-8"
         )
-    monkeypatch.setattr(chapters, "TEXTS_FOLDER", tmp_path)
+    monkeypatch.setattr(sections, "TEXTS_FOLDER", tmp_path)
 
 
 def _write(folder: Path, name: str = "first", about: str = "tiny", **given: Any) -> Chapter:
@@ -41,12 +41,12 @@ def _write(folder: Path, name: str = "first", about: str = "tiny", **given: Any)
     figure.subplots().plot([0, 1])
     links = {"../other/index.html": "the heads"}
     record = {**RECORD, "model": about}
-    return chapters.write_chapter(folder, name, findings, {"map": figure}, record, links=links, what="heads", **given)
+    return sections.write_chapter(folder, name, findings, {"map": figure}, record, links=links, what="heads", **given)
 
 
 def test_a_chapter_comes_back_as_it_was_written(tmp_path: Path) -> None:
     chapter = _write(tmp_path / "one", answer=["It does."])
-    assert chapters.read_chapter(tmp_path / "one") == chapter and chapter.trained
+    assert sections.read_chapter(tmp_path / "one") == chapter and chapter.trained
     assert chapter.pictures == [{"name": "map", "alt": "a map", "caption": "a caption of heads"}]
     assert chapter.tables == [{"file": "rows 1.csv", "caption": "all rows"}]
     assert {path.name for path in (tmp_path / "one").iterdir()} == {
@@ -61,12 +61,12 @@ def test_what_cannot_be_drawn_or_said_costs_only_itself(tmp_path: Path) -> None:
 
     (tmp_path / "rows 1.csv").write_text("clip,value\na,1\n", encoding="utf-8")
     figures = {"map": lambda: Figure().no_such_method(), "other": partial(Figure, figsize=(2, 1))}
-    texts = chapters.TEXTS_FOLDER / "texts" / "first.yaml"
+    texts = sections.TEXTS_FOLDER / "texts" / "first.yaml"
     texts.write_text(
         texts.read_text(encoding="utf-8").replace("  map:", "  other: {alt: '', caption: ''}\n  map:"), encoding="utf-8"
     )
     with pytest.warns(UserWarning) as warned:
-        chapter = chapters.write_chapter(tmp_path, "first", said(), figures, RECORD, what="heads")
+        chapter = sections.write_chapter(tmp_path, "first", said(), figures, RECORD, what="heads")
     assert [str(each.message).partition(" could")[0] for each in warned] == ["first: some sentences", "map.png"]
     assert [picture["name"] for picture in chapter.pictures] == ["other"] and (tmp_path / "other.svg").is_file()
     assert [finding.text for finding in chapter.findings] == ["first"] and not (tmp_path / "map.png").exists()
@@ -85,7 +85,7 @@ def test_a_book_links_into_the_folders_of_its_chapters(tmp_path: Path) -> None:
     first, second = tmp_path / "a #1", tmp_path / "two"
     _write(first)
     _write(second, "second", trained=False)
-    page = chapters.write_report(tmp_path, "All", [first, second]).read_text(encoding="utf-8")
+    page = sections.write_report(tmp_path, "All", [first, second]).read_text(encoding="utf-8")
     assert page.index("Is &lt;it&gt; so?") < page.index("Second")
     assert 'src="a%20%231/map.png"' in page and 'href="other/index.html"' in page
     assert '<a href="#two">' in page and '<section id="two">' in page
@@ -100,7 +100,7 @@ def test_a_page_opens_with_the_answer_and_the_first_picture(tmp_path: Path) -> N
     texts = ("It costs 1 dB.", 'src="map.png"', "Others cost more.", "Whether &amp; why.")
     places = [page.index(text) for text in texts]
     assert places == sorted(places) and page.count('src="map.png"') == 1
-    book = chapters.write_report(tmp_path, "All", [first, second], [second, first]).read_text(encoding="utf-8")
+    book = sections.write_report(tmp_path, "All", [first, second], [second, first]).read_text(encoding="utf-8")
     places = [book.index(text) for text in ("Any may be narrowed.", 'src="one/map.png"', "It costs 1 dB.", "<nav")]
     assert places == sorted(places) and book.count('src="one/map.png"') == 1
 
@@ -109,7 +109,7 @@ def test_answers_about_several_models_name_theirs_and_the_picture_is_of_the_firs
     folders = [tmp_path / name for name in ("a", "b")]
     for folder in folders:
         _write(folder, answer=["It costs 1 dB.", "Others cost more."], about=folder.name)
-    page = chapters.write_report(tmp_path, "All", folders, folders).read_text(encoding="utf-8")
+    page = sections.write_report(tmp_path, "All", folders, folders).read_text(encoding="utf-8")
     texts = ("a: It costs", 'src="a/map.png"', "a: Others", "b: It costs", "b: Others", "<nav")
     places = [page.index(text) for text in texts]
     assert places == sorted(places)
@@ -125,4 +125,4 @@ def test_equal_chapters_give_equal_bytes(tmp_path: Path) -> None:
 def test_a_file_that_is_no_chapter_is_named(tmp_path: Path) -> None:
     (tmp_path / "chapter.json").write_text('{"format": 1, "findings": [], "titel": "x"}', encoding="utf-8")
     with raises_about("chapter.json 'titel' title"):
-        chapters.read_chapter(tmp_path)
+        sections.read_chapter(tmp_path)

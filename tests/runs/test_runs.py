@@ -168,7 +168,7 @@ def test_the_studies_hash_all_that_decides_their_numbers() -> None:
             for parent in Path(name).relative_to("oasis").parents
         }
         assert needed <= found and not {"cli", "train"} & found
-    assert {"oasis/score/metrics/vmaf.py", "oasis/score/measures/measures.yaml"} <= set(
+    assert {"oasis/score/metrics/vmaf.py", "oasis/score/registry/measures.yaml"} <= set(
         runs.hash_sources("oasis.score.clip")
     )
 

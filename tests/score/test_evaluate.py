@@ -17,7 +17,7 @@ from PIL import Image
 import oasis
 from oasis import files, verification, video
 from oasis.cli import main
-from oasis.score import evaluation, intervals, measures
+from oasis.score import evaluation, intervals, registry
 
 METRICS = ["psnr@rgb", "ssim@y"]
 OWN = """
@@ -68,7 +68,7 @@ def test_files_and_arrays_give_the_digits_of_the_command(
     assert list(by_clip["value"]) == list(read("out/scores.csv")["value"])
     _, low, high = intervals.mean_with_interval(by_clip[by_clip["measure"] == "psnr@rgb"].set_index("clip")["value"])
     assert (of_files["low"][0], of_files["high"][0]) == (low, high)
-    digits = measures.find("psnr@rgb").digits
+    digits = registry.find("psnr@rgb").digits
     assert f"{low:.{digits}f} to {high:.{digits}f}" in capsys.readouterr().out
 
 

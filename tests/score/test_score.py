@@ -18,7 +18,7 @@ from oasis.data import builtin, cards
 from oasis.data.degrade.named import FIXED
 from oasis.files import tables
 from oasis.files.tables import Score
-from oasis.score import measures, provenance
+from oasis.score import provenance, registry
 from oasis.score.clip import ClipScores
 from oasis.score.request import ScoreRequest, plan
 from oasis.score.run import ScoreOutcome, preview, run
@@ -337,15 +337,15 @@ def test_dry_run_writes_nothing(pairs: Path, tmp_path: Path, capsys: pytest.Capt
 def test_metrics_list_shows_every_measure_profile_and_irreproducible_column(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["metrics", "list"]) == 0
     out = capsys.readouterr().out
-    assert [name for name in (*measures.MEASURES, *measures.PROFILES) if name not in out] == []
+    assert [name for name in (*registry.MEASURES, *registry.PROFILES) if name not in out] == []
     assert "DOVER of DOVE, OASIS" in out
     assert main(["metrics", "list", "dove"]) == 0
     assert "DISTS" in capsys.readouterr().out
 
 
 def test_every_profile_names_measures_that_exist() -> None:
-    for profile in measures.PROFILES.values():
-        assert [measures.find(name).name for name in profile.measures] == list(profile.measures)
+    for profile in registry.PROFILES.values():
+        assert [registry.find(name).name for name in profile.measures] == list(profile.measures)
 
 
 def test_datasets_are_listed_shown_and_checked(pairs: Path, capsys: pytest.CaptureFixture[str]) -> None:

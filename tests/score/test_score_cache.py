@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from oasis import runs
-from oasis.score import measures, provenance
+from oasis.score import provenance, registry
 from oasis.score.cache import ScoreCache
 from oasis.score.request import ClipJob
 
@@ -41,6 +41,6 @@ def test_a_legacy_record_is_not_used_for_anything_else(cache: ScoreCache, monkey
     assert cache.get(JOB, "ssim@y", HASHES) is None
     assert cache.get(JOB, "psnr@y", HASHES | {"output": "cc"}) is None
     assert cache.get(replace(JOB, policy="shift"), "psnr@y", HASHES) is None
-    corrected = replace(measures.find("psnr@y"), version=2)
-    monkeypatch.setattr(measures, "find", lambda name: corrected)
+    corrected = replace(registry.find("psnr@y"), version=2)
+    monkeypatch.setattr(registry, "find", lambda name: corrected)
     assert cache.get(JOB, "psnr@y", HASHES) is None

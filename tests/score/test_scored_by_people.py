@@ -9,7 +9,7 @@ from pathlib import Path
 import agree_with_people
 import pytest
 
-from oasis.score import listing, measures, summary
+from oasis.score import listing, registry, summary
 
 
 def rated(method: str, mos: float, lpips: float) -> dict[str, object]:
@@ -39,24 +39,24 @@ def test_committed_numbers_are_those_of_the_published_file(shared: Callable[[str
         if one["source_encoding"] == two["source_encoding"]
         and abs(one["mos"] - two["mos"]) > math.hypot(one["ci"], two["ci"])
     ]
-    assert len(apart) == measures.PEOPLE["pairs"] == 204
+    assert len(apart) == registry.PEOPLE["pairs"] == 204
     for name, column, sign in (("dists@pyiqa", "dists", -1), ("lpips@alex", "lpips-alex", -1), ("psnr@y", "psnr-y", 1)):
         share = sum(sign * (one[column] - two[column]) * (one["mos"] - two["mos"]) > 0 for one, two in apart) / len(
             apart
         )
-        assert measures.find(name).people.share == pytest.approx(share, abs=5e-4)  # type: ignore[union-attr]
+        assert registry.find(name).people.share == pytest.approx(share, abs=5e-4)  # type: ignore[union-attr]
         good = [(one, two) for one, two in apart if not {one["method"], two["method"]} & {"lanczos", "scst"}]
         right = sum(sign * (one[column] - two[column]) * (one["mos"] - two["mos"]) > 0 for one, two in good)
-        assert measures.find(name).agreement_cells[1] == f"{right} of {len(good)}"
+        assert registry.find(name).agreement_cells[1] == f"{right} of {len(good)}"
 
 
 def test_the_share_never_stands_without_the_count_among_good_upscalers() -> None:
     mean = summary.MeasureMean(measure="lpips@alex", mean=0.2, n_ok=1, n_expected=1, reason="")
     texts = [
-        measures.agreement_sentence({"LPIPS": measures.find("lpips@alex"), "PSNR": measures.find("psnr@rgb")}),
+        registry.agreement_sentence({"LPIPS": registry.find("lpips@alex"), "PSNR": registry.find("psnr@rgb")}),
         " ".join(" ".join(listing.describe("lpips@alex")).split()),
         next(line for line in listing.list_measures() if line.startswith("lpips@alex")),
         summary.format_means([mean])[1],
     ]
     assert [text for text in texts if "81 %" not in text or "24 of 46" not in text] == []
-    assert measures.agreement_sentence({"PSNR": measures.find("psnr@rgb")}) == ""
+    assert registry.agreement_sentence({"PSNR": registry.find("psnr@rgb")}) == ""

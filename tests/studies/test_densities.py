@@ -12,7 +12,7 @@ from head_tables import write as write_heads
 from messages import assert_mentions, raises_about
 
 from oasis.cli import main
-from oasis.report.chapters import read_chapter
+from oasis.report.sections import read_chapter
 from oasis.routing import FRAME, GLOBAL, decide, densities
 from oasis.routing.heads import DENSITY
 from oasis.routing.rules import Choices

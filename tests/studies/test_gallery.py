@@ -8,7 +8,7 @@ from little import checkpoint, moving
 from oasis import video
 from oasis.heads.dit import OasisSubject
 from oasis.model.loading import load_model
-from oasis.report.chapters import read_chapter
+from oasis.report.sections import read_chapter
 from oasis.routing import FRAME, GLOBAL, RoutingTable
 from oasis.studies.gallery import measure as gallery
 from oasis.studies.profile import measure as profiling

@@ -15,9 +15,9 @@ from oasis import video
 from oasis.data.clips import ClipSelection
 from oasis.model.checkpoint import Loaded
 from oasis.routing import FRAME, GLOBAL, RoutingTable, window
-from oasis.studies.redundancy import measure as redundancy
-from oasis.studies.redundancy import similarity as alike
 from oasis.studies.report import StudyRequest
+from oasis.studies.similarity import measure as redundancy
+from oasis.studies.similarity import statistics as alike
 
 pytestmark = pytest.mark.usefixtures("quick")
 

@@ -17,7 +17,7 @@ from scipy import stats
 
 from oasis.cli import main
 from oasis.model.cost import uniform_kl
-from oasis.report.chapters import read_chapter
+from oasis.report.sections import read_chapter
 from oasis.routing import GLOBAL, decide, parse_pattern
 from oasis.routing.grid import Grid
 from oasis.routing.heads import read_heads

@@ -29,14 +29,14 @@ from oasis.data.clips import ClipSelection, load_selected_clips
 from oasis.files import tables
 from oasis.model.loading import load_model
 from oasis.redundancy.quality import psnr_y
-from oasis.report.chapters import CHAPTER_FILE, read_chapter
+from oasis.report.sections import CHAPTER_FILE, read_chapter
 from oasis.routing import FRAME, GLOBAL, RoutingTable, window
 from oasis.studies import report as run
 from oasis.studies.frontier import measure as frontier
 from oasis.studies.frontier.tables import ARM_PAIRS, BUDGETS, RANDOM
 from oasis.studies.harm import measure as harm
 from oasis.studies.harm import tables as harm_tables
-from oasis.studies.redundancy import measure as redundancy
+from oasis.studies.similarity import measure as redundancy
 from oasis.studies.stability import conditions
 
 CUT = ClipSelection(frames=5, crop=(24, 24), clips=3)

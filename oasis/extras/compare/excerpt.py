@@ -17,7 +17,7 @@ from numpy import ndarray
 from oasis import files, video
 from oasis.errors import UserError
 from oasis.video import cuts, pixels
-from oasis.video.film import FRAMES, describe_film, read_frames
+from oasis.video.random_access import FRAMES, describe_film, read_frames
 from oasis.video.source import Pixels, Source
 
 SIDES = (128, 224)

@@ -10,9 +10,9 @@ from pathlib import Path
 from oasis import video
 from oasis.errors import UserError
 from oasis.extras.compare.excerpt import SCALE, Excerpt, Region, holds_pictures, liveliest, write_pictures
-from oasis.extras.compare.placing import LARGEST_LAG, Placement, find_placement
+from oasis.extras.compare.registration import LARGEST_LAG, Placement, find_placement
 from oasis.extras.compare.upscalers import UpscaledExcerpt, output_path
-from oasis.video.film import FRAMES, describe_film, read_frames
+from oasis.video.random_access import FRAMES, describe_film, read_frames
 from oasis.video.source import Pixels, Source
 
 

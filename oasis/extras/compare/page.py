@@ -16,7 +16,7 @@ from oasis.report.board import tables
 from oasis.report.board.tables import BoardTable, Cell, Column, Line
 from oasis.report.html import TEMPLATES, link_address, render_template
 from oasis.runs.formatting import format_duration
-from oasis.score import measures
+from oasis.score import registry
 from oasis.upscale.job import format_time
 from oasis.video.source import Pixels
 
@@ -113,7 +113,7 @@ def _write_picture(path: Path, picture: Pixels) -> None:
 
 
 def _score_table(outputs: Sequence[UpscaledExcerpt], frames: int) -> BoardTable:
-    shown_measures = [measures.find(name) for name in dict.fromkeys(name for each in outputs for name in each.values)]
+    shown_measures = [registry.find(name) for name in dict.fromkeys(name for each in outputs for name in each.values)]
     columns = [
         Column("Seconds per frame", "", "lower", "for whole frames, on this machine under its current load"),
         Column("Whole video", "", "lower", f"{frames} frames at that speed"),

@@ -14,7 +14,7 @@ from oasis.networks.base import SingleImage
 from oasis.report.board import tables
 from oasis.report.html import file_names
 from oasis.runs.timing import TOTAL, wall_clock
-from oasis.score import measures
+from oasis.score import registry
 from oasis.score.request import ScoreRequest
 from oasis.score.scoring import score_method
 from oasis.upscale.defaults import REASON, RECOMMENDED
@@ -106,11 +106,11 @@ def upscale_excerpt(
 
 def with_scores(upscaled: UpscaledExcerpt, excerpt: Excerpt) -> UpscaledExcerpt:
     """Add flicker and colour metrics to an output, and full-reference metrics if there is a ground truth."""
-    truth_measures = measures.PROFILES["verify"].measures if excerpt.truth else ()
+    truth_measures = registry.PROFILES["verify"].measures if excerpt.truth else ()
     available = [
         name
         for name in truth_measures
-        if all(weights.weights_state(weight) == "here" for weight in measures.find(name).weights)
+        if all(weights.weights_state(weight) == "here" for weight in registry.find(name).weights)
     ]
     method = upscaled.clip.parent
     request = ScoreRequest(
@@ -132,7 +132,7 @@ def recommend(outputs: Sequence[UpscaledExcerpt]) -> tuple[str, str]:
 
     With a ground truth this is the model closest to it; otherwise it is `RECOMMENDED`.
     """
-    for measure in map(measures.find, TRUTH_MEASURES):
+    for measure in map(registry.find, TRUTH_MEASURES):
         values = {each.name: each.values[measure.name] for each in outputs if measure.name in each.values}
         if len(values) == len(outputs) > 1:
             best, second, *_ = sorted(values, key=values.__getitem__, reverse=measure.better == "higher")

@@ -12,7 +12,7 @@ from matplotlib.figure import Figure
 from oasis.extras.recall import budgets
 from oasis.extras.recall.summary import Summary, describe_kernel, summarize
 from oasis.report import charts
-from oasis.report.chapters import write_chapter
+from oasis.report.sections import write_chapter
 from oasis.score.intervals import Mean, mean_with_interval
 
 COMPARED = {

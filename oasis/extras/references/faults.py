@@ -8,7 +8,7 @@ import numpy as np
 from jaxtyping import Float32, Shaped
 from numpy import ndarray
 
-from oasis.extras.references import gate, runs
+from oasis.extras.references import regression, runs
 from oasis.extras.references.noise import Answer
 from oasis.extras.references.sketch import Sketch, sketch_frames
 
@@ -126,7 +126,7 @@ class Trial:
     """
 
     name: str
-    good: gate.Finding
+    good: regression.Finding
     answers: Mapping[str, Mapping[float, Answer]]
 
     def __str__(self) -> str:
@@ -167,9 +167,9 @@ class Trial:
         return {"video": self.name, **self.good.record(), "text": str(self), "faults": faults}
 
 
-def try_faults(prompt: gate.Sketched, video: Any, name: str, others: Sequence[gate.Sketched] = ()) -> Trial:
+def try_faults(prompt: regression.Sketched, video: Any, name: str, others: Sequence[regression.Sketched] = ()) -> Trial:
     """Inject every fault into `video`, the prompt's new run, and judge it. `others` are the other prompts."""
-    judge = gate.judge_of_prompt(replace(prompt, traces=()), others)
+    judge = regression.judge_of_prompt(replace(prompt, traces=()), others)
     good = judge(prompt.new)
     answers: dict[str, dict[float, Answer]] = {}
     if good.answer == "noise":

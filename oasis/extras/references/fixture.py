@@ -16,8 +16,8 @@ from pytest_oasis import pytest_addoption as pytest_addoption
 from pytest_oasis import pytest_terminal_summary as pytest_terminal_summary
 
 if TYPE_CHECKING:
-    from oasis.extras.references.gate import Sketched
-    from oasis.extras.references.places import Place
+    from oasis.extras.references.localisation import Place
+    from oasis.extras.references.regression import Sketched
     from oasis.extras.references.sketch import Sketch
 
 
@@ -40,19 +40,19 @@ class References:
         "wan-t2v/hiker". The check also fails if there are too few references to decide, unless the video is identical
         to one of them.
         """
-        from oasis.extras.references import faults, gate, runs
+        from oasis.extras.references import faults, regression, runs
 
         parts = PurePosixPath(prompt).parts
         if not parts or ".." in parts or prompt.startswith("/"):
             raise UserError(f"invalid prompt name {prompt!r}; use a name, or a relative path of names separated by '/'")
         paths = runs.runs_in(self.folder / prompt)
         references, new = runs.sketch_together(paths, video)
-        checked = gate.Sketched(name=prompt, references=references, names=[path.name for path in paths], new=new)
+        checked = regression.Sketched(name=prompt, references=references, names=[path.name for path in paths], new=new)
         if self.recorded is not None:
             self.recorded.append(self._record(checked))
             return
         others = self._others(prompt)
-        finding = gate.judge([checked, *others]).findings[0]
+        finding = regression.judge([checked, *others]).findings[0]
         if finding.answer == "noise":
             if self.tried is not None:
                 self.tried += faults.try_faults(checked, video, "the new video", others).lines()
@@ -68,7 +68,7 @@ class References:
 
     def _record(self, checked: "Sketched") -> str:
         """Add a run to the references, and return a line that says so."""
-        from oasis.extras.references import gate, runs
+        from oasis.extras.references import regression, runs
 
         new = checked.new
         place = self.folder / checked.name
@@ -79,7 +79,7 @@ class References:
             raise UserError(
                 f"{place}: its references differ from the new run in size or length; remove them before you record"
             )
-        finding = gate.judge([checked]).findings[0]
+        finding = regression.judge([checked]).findings[0]
         path = place / f"{time.strftime('%Y-%m-%d', time.gmtime())}_{new.fingerprint[:8]}{runs.SKETCH}"
         place.mkdir(parents=True, exist_ok=True)
         runs.write_sketch(path, new)
@@ -90,25 +90,25 @@ class References:
 
     def _others(self, prompt: str) -> "list[Sketched]":
         """Load the other prompts' sketches to estimate variation across prompts; videos are too slow to read."""
-        from oasis.extras.references import gate, runs
+        from oasis.extras.references import regression, runs
 
         groups: dict[Path, list[Sketch]] = {}
         for path in sorted(self.folder.rglob(f"*{runs.SKETCH}")):
             if path.parent != self.folder / prompt:
                 groups.setdefault(path.parent, []).append(runs.read_sketch(path))
         return [
-            gate.Sketched(name=str(folder), references=group, names=[str(folder)] * len(group), new=group[0])
+            regression.Sketched(name=str(folder), references=group, names=[str(folder)] * len(group), new=group[0])
             for folder, group in groups.items()
             if len({each.shape for each in group}) == 1
         ]
 
     def _draw(self, video: Any, checked: "Sketched", reference: Path, place: "Place") -> Path:
         """Draw where a change begins, and return the path of the image."""
-        from oasis.extras.references import picture
+        from oasis.extras.references import figure
 
         path = self.pictures / "changed.png"
         shown = Path(video) if isinstance(video, str | Path) else None
-        picture.write_picture(
-            path, [picture.Row(checked.name, place, (reference, checked.references[0]), (shown, checked.new))]
+        figure.write_picture(
+            path, [figure.Row(checked.name, place, (reference, checked.references[0]), (shown, checked.new))]
         )
         return path

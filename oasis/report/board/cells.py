@@ -4,7 +4,7 @@ import math
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from oasis.score.measures import Measure
+from oasis.score.registry import Measure
 
 ARROWS = {"higher": "↑", "lower": "↓", "zero": "→\N{NO-BREAK SPACE}0", "one": "→\N{NO-BREAK SPACE}1"}
 UNSURE, BUSY = "†", "‡"

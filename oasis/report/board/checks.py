@@ -10,7 +10,7 @@ from numpy.typing import NDArray
 from oasis.data.cards.methods import MethodCard
 from oasis.errors import UserError
 from oasis.report.board import clips
-from oasis.score import measures
+from oasis.score import registry
 
 _SENTENCES = {
     "other version": "{rows} from a different version of the metric",
@@ -48,7 +48,7 @@ def check_rows(frame: pd.DataFrame) -> None:
     for name in frame["measure"].cat.categories:
         rows = frame["measure"] == name
         try:
-            low, high = measures.find(name).bounds
+            low, high = registry.find(name).bounds
         except ValueError as error:
             raise UserError(f"{file_and_line(frame[rows].iloc[0])}: {error}") from error
         # A value out of range is probably in another unit, such as per cent.
@@ -90,8 +90,8 @@ def mark_incomparable_rows(scores: pd.DataFrame) -> pd.DataFrame:
     take precedence, and ties go to the first value in sorted order.
     """
     ok = (scores["status"] == "ok").to_numpy()
-    current = scores["measure"].map(lambda name: measures.find(name).version).to_numpy(np.int64)
-    compared = scores["measure"].map(lambda name: measures.find(name).needs_truth).to_numpy(np.bool_)
+    current = scores["measure"].map(lambda name: registry.find(name).version).to_numpy(np.int64)
+    compared = scores["measure"].map(lambda name: registry.find(name).needs_truth).to_numpy(np.bool_)
     tests = {
         "other version": scores["version"].to_numpy() != current,
         "other reference": _differs_from_majority(scores, ok & compared, ["dataset", "clip"], "reference_sha256"),

@@ -4,8 +4,8 @@ from collections.abc import Collection, Sequence
 
 from oasis.data.cards import DatasetCard
 from oasis.report.board.cells import Column
-from oasis.score import measures
-from oasis.score.measures import Measure
+from oasis.score import registry
+from oasis.score.registry import Measure
 
 WITH_TRUTH = (
     "psnr@y",
@@ -89,11 +89,11 @@ def printed_decimals(measure: Measure) -> int:
 
 def measure_columns(names: Collection[str], card: DatasetCard | None) -> list[Column]:
     """Return a column per metric, main ones first; the main variant of a family is that of the dataset's protocol."""
-    preferred = [*(measures_of_set(card) if card else ()), *measures.PROFILES["leaderboard"].measures]
+    preferred = [*(measures_of_set(card) if card else ()), *registry.PROFILES["leaderboard"].measures]
     by_use = sorted(names, key=lambda name: (preferred.index(name) if name in preferred else len(preferred), name))
-    present = [measures.find(name) for name in by_use]
+    present = [registry.find(name) for name in by_use]
     main = _with_truth(present) if any(measure.needs_truth for measure in present) else _without_truth(present)
-    others = [measures.find(name) for name in sorted(names) if name not in {column.key for column in main}]
+    others = [registry.find(name) for name in sorted(names) if name not in {column.key for column in main}]
     return [*main, *(Column(one.name, one.name, one.better, main=not main, measure=one) for one in others)]
 
 
@@ -113,7 +113,7 @@ def _without_truth(present: Sequence[Measure]) -> list[Column]:
 def _label(measure: Measure, label: str = "") -> str:
     """Return the label of a metric, with its colour space where protocols differ in it."""
     label = label or measure.label or BLIND_LABELS[family(measure.name)]
-    variant = _VARIANTS.get(measures.split_name(measure.name).base)
+    variant = _VARIANTS.get(registry.split_name(measure.name).base)
     return f"{label} ({variant})" if variant else label
 
 

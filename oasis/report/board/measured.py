@@ -23,8 +23,8 @@ from oasis.report.board.cells import (
 )
 from oasis.report.board.conditions import Conditions
 from oasis.report.board.rows import KINDS, Rows, cached_on_rows
-from oasis.score import measures, significance
-from oasis.score.measures import Measure
+from oasis.score import registry, significance
+from oasis.score.registry import Measure
 
 Entry: TypeAlias = tuple[str, str]
 """A method and the origin of its values (see `KINDS`)."""
@@ -67,7 +67,7 @@ def leading_measure(rows: Rows, dataset: str) -> Column | None:
 
 def badness(value: float, measure: str) -> float:
     """Return `Measure.badness`, infinite for no value."""
-    return math.inf if math.isnan(value) else float(measures.find(measure).badness(value))
+    return math.inf if math.isnan(value) else float(registry.find(measure).badness(value))
 
 
 @dataclass
@@ -159,7 +159,7 @@ class _ScoredSet:
         return [some, *stated]
 
     def _cells_of_measure(self, name: str) -> dict[Entry, Cell]:
-        measure = measures.find(name)
+        measure = registry.find(name)
         records = [row for row in self._records if row["measure"] == name]
         cells = {}
         for row in records:

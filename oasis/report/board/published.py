@@ -7,7 +7,7 @@ import pandas as pd
 from oasis.report.board import clips
 from oasis.report.board.cells import BoardTable, Cell, Column, Line, fixed_decimals
 from oasis.report.board.rows import Rows
-from oasis.score import measures
+from oasis.score import registry
 
 
 def published_tables(rows: Rows) -> dict[str, list[BoardTable]]:
@@ -21,11 +21,11 @@ def published_tables(rows: Rows) -> dict[str, list[BoardTable]]:
 def tables_by_source(rows: Rows) -> dict[str, list[BoardTable]]:
     """Return the reported tables, preceded by the mean opinion scores of a subjective study."""
     published = published_tables(rows)
-    return {str(measures.PEOPLE["source"]): [_opinion_table()], **published} if published else {}
+    return {str(registry.PEOPLE["source"]): [_opinion_table()], **published} if published else {}
 
 
 def _opinion_table() -> BoardTable:
-    people = measures.PEOPLE
+    people = registry.PEOPLE
     lines = tuple(
         Line("", method, "", "reported", (Cell(f"{score:.2f} ({low:.2f} to {high:.2f})", "", score),))
         for method, (score, low, high) in people["methods"].items()
@@ -101,7 +101,7 @@ def published_beside_ours(rows: Rows) -> BoardTable | None:
                 Cell(row["dataset"]),
                 Cell(row["metric"]),
                 Cell(f"{row['value']:g}", "", row["value"]),
-                Cell(fixed_decimals(value, measures.find(row["measure"]).digits), our_row["kind"], value),
+                Cell(fixed_decimals(value, registry.find(row["measure"]).digits), our_row["kind"], value),
                 Cell(f"{same}; input: {row['card_note']}"),
             )
             lines.append(Line(card.name, card.title, card.venue, our_row["kind"], cells))

@@ -15,7 +15,7 @@ from oasis.report.board.measured import datasets_in_order
 from oasis.report.board.rows import Rows
 from oasis.report.board.tables import Cell
 from oasis.report.html import TEMPLATES, file_names, link_address, render_template
-from oasis.score import measures
+from oasis.score import registry
 
 ASSETS = ("board.js", "plots.js", "viewer.js")
 SLICE = "-xt"
@@ -37,7 +37,7 @@ def write_site(rows: Rows, out: Path, frames: Path, home: Path) -> list[Path]:
     Returns:
         The paths of all files written.
     """
-    from oasis.report.board.pictures import FOLDER, find_pictures  # matplotlib and seaborn are slow to import
+    from oasis.report.board.figures import FOLDER, find_pictures  # matplotlib and seaborn are slow to import
 
     inside_report = (home.resolve().parent / "site" / "style.css").is_file()
     methods, datasets = (file_names(rows.scores[name].cat.categories) for name in ("method", "dataset"))
@@ -60,7 +60,7 @@ def write_site(rows: Rows, out: Path, frames: Path, home: Path) -> list[Path]:
             clips=clips,
             best=_best_pictured_method(contents["measured"], clips),
             arrows=tables.ARROWS,
-            protocols=[measures.find(name) for name in sorted(rows.summary["measure"].unique())],
+            protocols=[registry.find(name) for name in sorted(rows.summary["measure"].unique())],
             cards=[rows.cards[name] for name in methods],
             sources=_source_hashes(rows, frames.parent),
         )
@@ -78,7 +78,7 @@ def _row_pages(rows: Rows, methods: dict[str, str], datasets: dict[str, str], pa
     for (method, dataset), part in rows.scores.groupby(["method", "dataset"], observed=True, sort=True):
         sheets = []
         for (kind, file), sheet in part.groupby(["kind", "file"], observed=True, sort=True):
-            sheet_measures = [measures.find(str(name)) for name in sheet["measure"].unique()]
+            sheet_measures = [registry.find(str(name)) for name in sheet["measure"].unique()]
             sheets.append({"kind": kind, "file": file, "measures": sheet_measures, "clips": _cells_by_clip(sheet)})
         text = render_template(
             "rows.html.j2",
@@ -96,7 +96,7 @@ def _cells_by_clip(scores: pd.DataFrame) -> dict[str, dict[str, Cell]]:
     columns = (scores[name].tolist() for name in ("clip", "measure", "status", "value", "reason"))
     for clip, measure, status, value, reason in zip(*columns, strict=True):
         if status == "ok":
-            cell = Cell(tables.fixed_decimals(value, measures.find(measure).digits), "", value)
+            cell = Cell(tables.fixed_decimals(value, registry.find(measure).digits), "", value)
         else:
             cell = Cell(f"{status}: {reason}")
         cells.setdefault(clip, {})[measure] = cell
@@ -117,7 +117,7 @@ def _data_scripts(rows: Rows) -> Iterator[tuple[str, str]]:
         by_measure = {}
         for measure, part in scores.groupby("measure", observed=True, sort=True):
             by_measure[str(measure)] = {
-                "digits": measures.find(str(measure)).digits,
+                "digits": registry.find(str(measure)).digits,
                 "values": _values_by_entry(part, place),
                 "pairs": _numbers_by_pair(pairs.get((dataset, measure), rows.comparisons[:0]), place),
             }

@@ -15,8 +15,8 @@ from numpy.typing import NDArray
 
 from oasis.report.board import clips
 from oasis.runs import limits
-from oasis.score import intervals, measures
-from oasis.score.measures import Measure
+from oasis.score import intervals, registry
+from oasis.score.registry import Measure
 
 KEY = ["dataset", "measure", "method", "kind"]
 MEANS = ["mean", "low", "high", "n_ok", "n_expected", "complete"]
@@ -74,7 +74,7 @@ def group_by_measure(scores: pd.DataFrame) -> Iterator[ComparedValues]:
             complete = ~np.isnan(table[:, :-1]).any(axis=1)
             yield ComparedValues(
                 dataset=dataset,
-                measure=measures.find(measure),
+                measure=registry.find(measure),
                 clips=clip_order,
                 entries=pd.DataFrame(entries),
                 values=table[:, :-1].copy(),

@@ -21,7 +21,7 @@ from oasis.report.board.measured import badness, measured_tables
 from oasis.report.board.published import published_beside_ours, published_tables, tables_by_source
 from oasis.report.board.rows import Rows
 from oasis.report.board.statistics import ALPHA
-from oasis.score import intervals, measures
+from oasis.score import intervals, registry
 
 __all__ = [
     "ARROWS",
@@ -65,7 +65,7 @@ def contents(rows: Rows) -> dict[str, Any]:
         "routings": list(routing_tables(rows)),
         "beside": published_beside_ours(rows),
         "papers": tables_by_source(rows),
-        "irreproducible": measures.IRREPRODUCIBLE,
+        "irreproducible": registry.IRREPRODUCIBLE,
         "problems": rows.problems,
     }
 
@@ -77,7 +77,7 @@ def shared_notes(measured: Sequence[BoardTable]) -> Iterator[str]:
     metrics = {column.name: column.measure for column in columns if column.main and column.measure}
     if any(measure.name.startswith("clipiqa@pyiqa") for measure in metrics.values()):
         yield "CLIP-IQA (RGB) lacks the yuv444p round trip of DOVE and VSREval, so it is not comparable with CLIP-IQA"
-    yield from filter(None, [measures.agreement_sentence(metrics)])
+    yield from filter(None, [registry.agreement_sentence(metrics)])
 
 
 def unmeasured_sets(rows: Rows) -> list[str]:

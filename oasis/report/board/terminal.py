@@ -14,7 +14,7 @@ from oasis.report.board.rows import Rows
 from oasis.report.board.tables import fixed_decimals
 from oasis.report.html import render_template
 from oasis.report.leaderboard import escape_markdown
-from oasis.score import measures
+from oasis.score import registry
 from oasis.score.verdict import Comparison, with_unit
 
 
@@ -95,7 +95,7 @@ def compare_methods(rows: Rows, one: str, two: str) -> Iterator[str]:
 
 
 def _comparison_row(row: dict[str, Any]) -> tuple[str, ...]:
-    digits = measures.find(row["measure"]).digits
+    digits = registry.find(row["measure"]).digits
     if pd.isna(row["p"]):
         return (
             row["dataset"],
@@ -128,6 +128,6 @@ def verdict_table(comparisons: Sequence[Comparison]) -> str:
         margins={verdict.measure: verdict.margin for verdict in verdicts},
         noise={verdict.measure: verdict.noise for verdict in verdicts if verdict.noise},
         reasons=dict.fromkeys(reason.text for comparison in comparisons for reason in comparison.reasons),
-        number=lambda name, value: fixed_decimals(value, measures.find(name).digits),
+        number=lambda name, value: fixed_decimals(value, registry.find(name).digits),
         with_unit=with_unit,
     )

@@ -7,10 +7,10 @@ from collections.abc import Iterator, Sequence
 
 import oasis
 from oasis.files import tables
-from oasis.score import measures
+from oasis.score import registry
 from oasis.score.explain import by_ffmpeg, search
-from oasis.score.explain.printed import Printed
 from oasis.score.explain.question import OtherMeasure, Outcome
+from oasis.score.explain.reported import Printed
 from oasis.score.explain.search import Finding, Try
 from oasis.score.request import Plan
 
@@ -112,7 +112,7 @@ def _describe(found: Try) -> str:
     if found.border:
         parts.append(f"{found.border} pixels cropped from each border")
     if found.frames:
-        parts.append(measures.find(f"psnr@y{found.frames}").what.rpartition("; ")[2])
+        parts.append(registry.find(f"psnr@y{found.frames}").what.rpartition("; ")[2])
     if found.mean == "pooled":
         parts.append("PSNR of the mean squared error of each clip")
     if found.mean == "frames":
@@ -126,7 +126,7 @@ def _left(finding: Finding, chosen: Try) -> str:
     parts = []
     for each, value in zip(finding.printed[:4], chosen.values, strict=False):
         digits = max(_digits(each.unit), 2)
-        unit = measures.measures_of_family(each.family)[0].unit
+        unit = registry.measures_of_family(each.family)[0].unit
         size = f"{abs(each.value - value):.{digits}f}{f' {unit}' if unit else ''}"
         parts.append(
             f"{each.family}{f' of {each.clip}' if each.clip else ''} {size} "

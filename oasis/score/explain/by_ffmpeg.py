@@ -10,7 +10,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
-from oasis.score.explain.printed import Printed
+from oasis.score.explain.reported import Printed
 from oasis.score.request import Plan
 from oasis.video import ffmpeg
 

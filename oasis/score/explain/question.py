@@ -11,10 +11,10 @@ from oasis import video
 from oasis.data.degrade import named
 from oasis.errors import UserError
 from oasis.runs import dist
-from oasis.score import clip, measures
+from oasis.score import clip, registry
 from oasis.score.explain import borders, by_ffmpeg, search
 from oasis.score.explain.by_ffmpeg import FilterValue
-from oasis.score.explain.printed import Printed
+from oasis.score.explain.reported import Printed
 from oasis.score.explain.search import Finding, Reading, Try
 from oasis.score.metrics.meter import Result
 from oasis.score.request import ClipJob, Plan, has_coarse_chroma
@@ -179,7 +179,7 @@ def _try_family(
 def _protocols_to_try(printed: Sequence[Printed]) -> list[str]:
     """Return the candidate protocols of one family, the standard one first, because others may be much slower."""
     stated = {each.protocol for each in printed}
-    possible = [each for each in measures.measures_of_family(printed[0].family) if stated <= {"", each.name}]
+    possible = [each for each in registry.measures_of_family(printed[0].family) if stated <= {"", each.name}]
     return [each.name for each in sorted(possible, key=lambda each: not each.usual)]
 
 

@@ -16,9 +16,9 @@ from jaxtyping import Float64, Int64
 from numpy import ndarray
 
 from oasis.score.explain.borders import BORDERS, TriedClip
-from oasis.score.explain.printed import Printed
-from oasis.score.measures import split_frames
+from oasis.score.explain.reported import Printed
 from oasis.score.metrics.psnr import pool_psnr
+from oasis.score.registry import split_frames
 
 PROTOCOLS = {
     "psnr": {

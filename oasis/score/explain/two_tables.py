@@ -11,7 +11,7 @@ from typing import NamedTuple
 from oasis.errors import UserError
 from oasis.runs import formatting
 from oasis.score.comparability import shorten_list
-from oasis.score.explain.printed import MEANS, is_measure, parse_value, read_cells
+from oasis.score.explain.reported import MEANS, is_measure, parse_value, read_cells
 
 LIMITED_TO_FULL = 20 * math.log10(255 / 219)
 """PSNR gain in dB of limited-range luma over full-range luma."""

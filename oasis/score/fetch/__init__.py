@@ -17,11 +17,11 @@ from oasis.data import cards, layout, weights
 from oasis.data.check import check_dataset_copy
 from oasis.data.weights import WEIGHTS, Weight
 from oasis.errors import UserError
-from oasis.score import failed_checks, measures
+from oasis.score import failed_checks, registry
 from oasis.score.fetch import sources
 from oasis.score.fetch.packages import unpack
 from oasis.score.fetch.transfer import Unreachable
-from oasis.score.measures import Example, Measure
+from oasis.score.registry import Example, Measure
 
 
 def resolve_names(names: Iterable[str]) -> tuple[list[str], list[str]]:
@@ -53,10 +53,10 @@ def _weights_of_name(name: str) -> list[str] | None:
     return [weight for weight in WEIGHTS if weight.startswith(f"{name}/")] or None
 
 
-def _measures_of_name(name: str) -> list[measures.Measure]:
-    if name in measures.PROFILES or "@" in name:
-        return [measures.find(each) for each in measures.parse_names(name)]
-    return list(measures.measures_of_family(name))
+def _measures_of_name(name: str) -> list[registry.Measure]:
+    if name in registry.PROFILES or "@" in name:
+        return [registry.find(each) for each in registry.parse_names(name)]
+    return list(registry.measures_of_family(name))
 
 
 def download(names: Iterable[str], *, copies: bool = False) -> Iterator[str]:
@@ -104,7 +104,7 @@ def download(names: Iterable[str], *, copies: bool = False) -> Iterator[str]:
 
 def _with_failed_check(wanted: Iterable[str]) -> set[str]:
     """Return the weights in `wanted` that belong to a metric whose last self-check failed."""
-    failed = [each for each in measures.MEASURES.values() if each.example and failed_checks.reason(each.name)]
+    failed = [each for each in registry.MEASURES.values() if each.example and failed_checks.reason(each.name)]
     return {weight for measure in failed for weight in measure.weights}.intersection(wanted)
 
 
@@ -114,7 +114,7 @@ def _check_new_measures(downloaded: set[str], downloads: Path) -> Iterator[str]:
     Raises `UserError` after all of them if a value is wrong.
     """
     families: dict[tuple[str, ...], list[Measure]] = {}  # DOVER's three values come from one run
-    for measure in measures.MEASURES.values():
+    for measure in registry.MEASURES.values():
         if measure.example and downloaded.intersection(measure.weights) and all(map(_is_here, measure.weights)):
             key = (measure.name.partition("@")[0], measure.example.address, *measure.weights)
             families.setdefault(key, []).append(measure)

@@ -1,1 +1,1 @@
-"""Implementations of the metrics that `oasis.score.measures` defines, one module per family."""
+"""Implementations of the metrics that `oasis.score.registry` defines, one module per family."""

@@ -9,8 +9,8 @@ import numpy as np
 from jaxtyping import Bool, Float, Int16
 from numpy import ndarray
 
-from oasis.score.measures import boundary_sizes
 from oasis.score.metrics.meter import Frame, Result, Setting, Unavailable, known
+from oasis.score.registry import boundary_sizes
 
 
 class BoundaryMasks(NamedTuple):

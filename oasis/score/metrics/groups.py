@@ -1,4 +1,4 @@
-"""Create the meters for metrics given by their protocol names (`oasis.score.measures`)."""
+"""Create the meters for metrics given by their protocol names (`oasis.score.registry`)."""
 
 import importlib
 from collections.abc import Iterable, Sequence
@@ -14,9 +14,9 @@ from PIL import Image
 from oasis import video
 from oasis.data import weights
 from oasis.errors import UserError
-from oasis.score import failed_checks, measures
-from oasis.score.measures import Example
+from oasis.score import failed_checks, registry
 from oasis.score.metrics.meter import Meter, NoScore, Setting, Unavailable, measure_clip
+from oasis.score.registry import Example
 
 
 class MeterGroup(NamedTuple):
@@ -35,7 +35,7 @@ def make_meters(names: Sequence[str], setting: Setting) -> tuple[list[MeterGroup
     groups: dict[str, list[str]] = {}
     refused: dict[str, Exception] = {}
     for name in names:
-        if min(setting.height, setting.width) < (least := measures.find(name).smallest):
+        if min(setting.height, setting.width) < (least := registry.find(name).smallest):
             refused[name] = NoScore(
                 f"{setting.clip}: frames of {setting.width}x{setting.height} pixels are too small for {name}, "
                 f"which needs {least} on each side"
@@ -62,7 +62,7 @@ def _make_together(names: list[str], setting: Setting, refused: dict[str, Except
 
 def module_of(name: str) -> str:
     """Return the name of the module that computes a metric."""
-    return f"oasis.score.metrics.{measures.find(name).module or name.partition('@')[0]}"
+    return f"oasis.score.metrics.{registry.find(name).module or name.partition('@')[0]}"
 
 
 def _group_key(name: str) -> str:

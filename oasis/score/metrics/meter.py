@@ -23,7 +23,7 @@ from torch import Tensor
 from oasis.errors import UserError
 from oasis.files.tables import Status
 from oasis.runs.precision import disable_tf32, exact_float32
-from oasis.score.measures import split_name
+from oasis.score.registry import split_name
 from oasis.video import luma, pixels
 
 TrueFlow = Callable[[int], tuple[NDArray[np.float32], NDArray[np.bool_]]]

@@ -21,7 +21,7 @@ from torch import Tensor, nn
 
 from oasis.data import weights
 from oasis.errors import UserError
-from oasis.score import measures
+from oasis.score import registry
 from oasis.score.metrics.feature_cache import with_kept_truth
 from oasis.score.metrics.loading import (
     clip_importable,
@@ -46,7 +46,7 @@ def make(names: Sequence[str], setting: Setting) -> Framewise:
 
     Raises `weights.MissingWeights` without weights, ValueError for a clip that is too short.
     """
-    return Framewise({name: _make_score(measures.split_frames(name)[0], setting) for name in names}, setting)
+    return Framewise({name: _make_score(registry.split_frames(name)[0], setting) for name in names}, setting)
 
 
 def lpips_network(net: Literal["alex", "vgg"], device: str = "cpu") -> Distance:
@@ -65,9 +65,9 @@ def distances_between_files(
 
     Raises UserError for a metric that is not a distance between frames.
     """
-    compared = measures.parse_names(names)
+    compared = registry.parse_names(names)
     for name in compared:
-        measure = measures.find(name)
+        measure = registry.find(name)
         if measure.better != "lower" or measure.needs != "reference" or measure.module != "perceptual":
             raise UserError(
                 f"--metrics is {name}, but --references needs a distance between frames: lpips, dists or gmsd"
@@ -88,7 +88,7 @@ def _make_score(name: str, setting: Setting) -> Score:
     if name == "clipiqa@dove":
         of_rgb = _make_score("clipiqa@pyiqa", setting)
         return lambda output, _: of_rgb(output.stored, None)
-    measure, device = measures.find(name), setting.device
+    measure, device = registry.find(name), setting.device
     paths = [weights.find_weights(each) for each in measure.weights]
     if name in _STATISTICS:
         return _STATISTICS[name](*paths)

@@ -1,4 +1,4 @@
-"""PSNR, SSIM and MS-SSIM of a clip under the protocols of `oasis.score.measures`: means over frames."""
+"""PSNR, SSIM and MS-SSIM of a clip under the protocols of `oasis.score.registry`: means over frames."""
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
@@ -14,9 +14,9 @@ from numpy.typing import NDArray
 from torch import Tensor
 
 from oasis.errors import UserError
-from oasis.score.measures import split_name
 from oasis.score.metrics.meter import Frame, Framewise, NoScore, Result, Setting, known, scored_region
 from oasis.score.metrics.psnr import pool_psnr, psnr_from_mse
+from oasis.score.registry import split_name
 from oasis.video import pixels
 from oasis.video.luma import BT601, BT601_LIMITED
 

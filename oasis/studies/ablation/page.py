@@ -10,7 +10,7 @@ from matplotlib.figure import Figure
 from oasis import files
 from oasis.files import tables
 from oasis.report import charts
-from oasis.score import intervals, measures
+from oasis.score import intervals, registry
 from oasis.score.verdict import judge_measure, margin_of
 
 SHOWN_MEASURES = ("psnr@y", "ssim@y", "ms_ssim@pyiqa", "gmsd@pyiqa", "ewarp_excess@dis-full-occ-x1000")
@@ -47,7 +47,7 @@ def differences_to_reference(rows: pd.DataFrame) -> pd.DataFrame:
     reference = rows.loc[rows["trained"] == 1, "arm"].iloc[0]
     variants = rows["arm"].nunique() - 1
     for (study, lq, measure), part in rows.groupby(["study", "lq", "measure"], sort=False):
-        badness = part.assign(badness=measures.find(str(measure)).badness(part["value"]))
+        badness = part.assign(badness=registry.find(str(measure)).badness(part["value"]))
         by_clip = badness.pivot_table(index="clip", columns=["trained", "arm"], values="badness")
         margin = margin_of(str(measure), {})
         for (trained, arm), arm_rows in part.groupby(["trained", "arm"], sort=False):

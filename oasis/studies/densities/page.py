@@ -12,7 +12,7 @@ from matplotlib.colors import Normalize
 from oasis import __version__, files
 from oasis.errors import UserError
 from oasis.report import charts
-from oasis.report.chapters import write_chapter
+from oasis.report.sections import write_chapter
 from oasis.routing.densities import Densities, read
 from oasis.score import intervals
 

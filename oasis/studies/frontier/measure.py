@@ -18,7 +18,7 @@ from oasis.files import tables
 from oasis.heads import DiffusersOptions, common_grid
 from oasis.heads.description import narrowed_heads
 from oasis.redundancy.head_ablation import Batch, HeadAblation, HeadVariant
-from oasis.report.chapters import Chapter
+from oasis.report.sections import Chapter
 from oasis.routing import RoutingTable, decide, rules
 from oasis.routing.decide import Rule
 from oasis.routing.heads import IMPORTANCE, read_heads

@@ -12,7 +12,7 @@ from matplotlib.figure import Figure
 from oasis import files
 from oasis.files import tables
 from oasis.report import charts
-from oasis.report.chapters import Chapter, write_chapter
+from oasis.report.sections import Chapter, write_chapter
 from oasis.score.intervals import Mean
 from oasis.studies.frontier.tables import BUDGETS, RANDOM, means_by_arm, paired_differences, prediction_quality
 from oasis.studies.harm.tables import MARGIN, describe_clips

@@ -16,8 +16,8 @@ from torch import Tensor
 from oasis import heads
 from oasis.data import clips
 from oasis.heads import Subject, probe
-from oasis.report.chapters import Chapter, write_chapter
 from oasis.report.charts import palette
+from oasis.report.sections import Chapter, write_chapter
 from oasis.routing import RoutingTable
 from oasis.studies.profile.attention_maps import Picture, brightness, draw_mosaic, overlay
 from oasis.studies.profile.results import ProfiledRun, read_run

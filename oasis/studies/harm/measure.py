@@ -26,7 +26,7 @@ from oasis.heads import adapters
 from oasis.model.attention import attend
 from oasis.model.cost import attended_pairs
 from oasis.redundancy.head_ablation import Batch, HeadAblation, HeadVariant
-from oasis.report.chapters import Chapter
+from oasis.report.sections import Chapter
 from oasis.routing import GLOBAL, Pattern
 from oasis.routing.grid import Grid
 from oasis.runs import dist

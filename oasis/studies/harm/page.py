@@ -12,7 +12,7 @@ from matplotlib.figure import Figure
 from scipy.stats import rankdata
 
 from oasis.report import charts
-from oasis.report.chapters import Chapter, write_chapter
+from oasis.report.sections import Chapter, write_chapter
 from oasis.score.intervals import Mean
 from oasis.studies.harm import tables
 from oasis.studies.resampling import mean_from_row

@@ -17,7 +17,7 @@ from oasis.files import tables
 from oasis.routing import parse_pattern
 from oasis.routing.decide import loss_array
 from oasis.routing.heads import IMPORTANCE, KEY_COLUMNS, read_heads
-from oasis.score import intervals, measures, verdict
+from oasis.score import intervals, registry, verdict
 from oasis.studies import resampling
 
 ClipHeadArray = Float[np.ndarray, "clips layers heads patterns"]
@@ -108,7 +108,7 @@ def harm_of_worst_head(measured: HarmArrays) -> intervals.Mean:
     )
 
 
-MARGIN = measures.find("psnr@y").margin or 0.0
+MARGIN = registry.find("psnr@y").margin or 0.0
 
 
 def verdicts_against_dense(losses: Float[np.ndarray, "changes clips"]) -> NDArray[np.str_]:

@@ -10,7 +10,7 @@ from matplotlib.figure import Figure
 
 from oasis import files
 from oasis.report import charts
-from oasis.report.chapters import Chapter, write_chapter
+from oasis.report.sections import Chapter, write_chapter
 from oasis.routing import RoutingTable, parse_pattern
 from oasis.routing.heads import SPECIALISED_KL_REL, count_heads_mostly_inside, share_of_specialised_heads
 from oasis.routing.needs import TAU, Needs

@@ -16,7 +16,7 @@ from oasis.data import builtin, clips
 from oasis.errors import UserError
 from oasis.files import records
 from oasis.redundancy.quality import psnr_y
-from oasis.report.chapters import Chapter
+from oasis.report.sections import Chapter
 from oasis.routing import FRAME
 from oasis.studies.degraded import degrade
 from oasis.studies.reach import page

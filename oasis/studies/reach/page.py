@@ -11,7 +11,7 @@ from matplotlib.figure import Figure
 
 from oasis import files
 from oasis.report import charts
-from oasis.report.chapters import Chapter, write_chapter
+from oasis.report.sections import Chapter, write_chapter
 from oasis.score.intervals import Mean, mean_with_interval
 
 

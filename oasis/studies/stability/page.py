@@ -14,7 +14,7 @@ from matplotlib.figure import Figure
 import oasis
 from oasis.errors import UserError
 from oasis.report import charts
-from oasis.report.chapters import write_chapter
+from oasis.report.sections import write_chapter
 from oasis.routing import decide
 from oasis.studies.folders import replacing_results
 from oasis.studies.resampling import mean_from_row

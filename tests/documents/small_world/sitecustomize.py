@@ -137,7 +137,7 @@ def sources_parsed_once(sources: Any) -> None:
     change(sources, _parse=parse_or_load)
 
 
-@shrinks("oasis.studies.redundancy.similarity")
+@shrinks("oasis.studies.similarity.statistics")
 def few_permutations(similarity: Any) -> None:
     change(similarity, RESAMPLES=5, PERMUTATIONS=20)
 

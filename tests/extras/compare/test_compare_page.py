@@ -13,7 +13,7 @@ from oasis import cli, video
 from oasis.cli import compare, options
 from oasis.extras.compare import excerpt
 from oasis.video import ffmpeg
-from oasis.video.film import FRAMES, describe_film, frame_at, read_frames
+from oasis.video.random_access import FRAMES, describe_film, frame_at, read_frames
 
 
 @pytest.fixture(scope="module")

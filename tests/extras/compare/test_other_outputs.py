@@ -11,7 +11,7 @@ from PIL import Image
 from oasis import cli, video
 from oasis.data import builtin
 from oasis.extras.compare import excerpt, finished
-from oasis.video.film import describe_film
+from oasis.video.random_access import describe_film
 
 
 def write(path: Path, frames: np.ndarray) -> Path:

@@ -13,16 +13,16 @@ from numpy import ndarray
 from PIL import Image
 
 from oasis import cli
-from oasis.extras.references import gate, runs
+from oasis.extras.references import regression, runs
 from oasis.extras.references.fixture import References
 from oasis.extras.references.sketch import sketch_frames
 from oasis.video.source import frame_arrays
 
 
-def finding_of(references: Sequence[Any], new: Any) -> gate.Finding:
+def finding_of(references: Sequence[Any], new: Any) -> regression.Finding:
     sketches, sketch = runs.sketch_together(references, new)
-    prompt = gate.Sketched(name="boat", references=sketches, names=["a"] * len(sketches), new=sketch)
-    return gate.judge([prompt]).findings[0]
+    prompt = regression.Sketched(name="boat", references=sketches, names=["a"] * len(sketches), new=sketch)
+    return regression.judge([prompt]).findings[0]
 
 
 def cut_out(seed: int, radius: float = 15, colours: int | None = None) -> ndarray:

@@ -8,7 +8,7 @@ import pytest
 from drifting import draw_run
 from numpy import ndarray
 
-from oasis.extras.references.gate import Finding, Report, Sketched, judge
+from oasis.extras.references.regression import Finding, Report, Sketched, judge
 from oasis.extras.references.sketch import Sketch, sketch_frames
 
 

@@ -12,7 +12,7 @@ from oasis.files import tables
 from oasis.files.tables import Routing, Score, Timing
 from oasis.report.board import clips as cards
 from oasis.report.board import rows as board
-from oasis.score import measures
+from oasis.score import registry
 
 ROOT = Path(__file__).parents[3]
 HOSTILE = '<img src=x onerror="window.hacked=1">'
@@ -76,7 +76,7 @@ def _scores(number: int, dataset: str) -> Iterator[Score]:
                 dataset=dataset,
                 clip=clip,
                 measure=measure,
-                version=measures.find(measure).version,
+                version=registry.find(measure).version,
                 status="failed" if failed else "ok",
                 value=0.5 + 25 * (step == 1.0) + step * (number + place % 4),
                 frames=8,

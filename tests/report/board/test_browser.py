@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from oasis.score import measures
+from oasis.score import registry
 
 TABLE = "section.dataset.open table"
 
@@ -89,7 +89,7 @@ def test_printed_tables_come_one_source_at_a_time(page) -> None:
 def test_a_protocol_is_read_by_pointer_and_by_keyboard(page) -> None:
     button = page.locator(f"{TABLE} th[data-measure='psnr@rgb'] button")
     button.focus()
-    assert measures.find("psnr@rgb").what in page.inner_text("#tip") and "Licence" in page.inner_text("#tip")
+    assert registry.find("psnr@rgb").what in page.inner_text("#tip") and "Licence" in page.inner_text("#tip")
     page.keyboard.press("Escape")
     assert page.locator("#tip").is_hidden()
     page.locator(f"{TABLE} th[data-measure='lpips@alex'] button").hover()

@@ -19,7 +19,7 @@ from oasis.files.tables import Timing, write_rows
 from oasis.report import leaderboard
 from oasis.report.board import rows, statistics, tables
 from oasis.report.leaderboard import rounded_text, write_tables
-from oasis.score import measures
+from oasis.score import registry
 
 NASTY = "<script>|x"
 
@@ -196,7 +196,7 @@ def balanced(text: str) -> bool:
 def test_the_latex_has_the_structure_that_compiles(board: Path, tmp_path: Path) -> None:
     board = Path(shutil.copytree(board, tmp_path / "wide"))
     board_rows.card(board, "wide", title="50 % {Wide} #1")
-    names = [name for name in measures.MEASURES if not measures.MEASURES[name].place][
+    names = [name for name in registry.MEASURES if not registry.MEASURES[name].place][
         : leaderboard.COLUMNS_PER_PAGE + 2
     ]
     wide = [row for name in names for row in board_rows.of_values("wide", [0.5] * 4, measure=name, dataset="wide-set")]

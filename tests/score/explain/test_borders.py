@@ -8,9 +8,9 @@ import pytest
 
 from oasis.data import opencv
 from oasis.score.explain import borders
-from oasis.score.measures import measures_of_family
 from oasis.score.metrics import pixel
 from oasis.score.metrics.meter import Frame, measure_frames
+from oasis.score.registry import measures_of_family
 
 
 def pair(noise: float, height: int = 90, width: int = 101) -> tuple[Frame, Frame]:

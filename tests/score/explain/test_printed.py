@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from oasis.score.explain.printed import read_printed
+from oasis.score.explain.reported import read_printed
 
 CLIPS = ["calendar", "city"]
 

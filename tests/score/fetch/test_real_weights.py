@@ -15,7 +15,7 @@ from oasis import video
 from oasis.cli import main
 from oasis.data import weights
 from oasis.errors import UserError
-from oasis.score import fetch, measures
+from oasis.score import fetch, registry
 from oasis.score.metrics import dover, groups, loading, perceptual
 from oasis.score.metrics.meter import Setting, measure_frames
 
@@ -29,7 +29,7 @@ def test_a_measure_gives_the_value_of_its_official_code(
     name: str, published: Published, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("OASIS_WEIGHTS", str(published("lpips", "dists")))
-    example = measures.find(name).example
+    example = registry.find(name).example
     assert example and groups.check_example(name, example) == pytest.approx(example.value, abs=1e-4)
 
 
@@ -94,7 +94,7 @@ def test_dovers_expected_values_follow_from_what_its_authors_published() -> None
     ]
     for branches in published:
         technical, aesthetic = (mean + z * deviation for z, mean, deviation in branches)
-        for measure in measures.measures_of_family("dover"):
+        for measure in registry.measures_of_family("dover"):
             value = dover.fuse_scores(measure.name, {"technical": technical, "aesthetic": aesthetic})
             assert measure.example and measure.example.value == pytest.approx(value, abs=2e-3)
 

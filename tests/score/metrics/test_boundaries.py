@@ -6,9 +6,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from messages import raises_about
 
-from oasis.score.measures import LISTED_BOUNDARIES, boundary_sizes, find_boundary, measures_of_family
 from oasis.score.metrics import boundary
 from oasis.score.metrics.meter import Unavailable, measure_clip
+from oasis.score.registry import LISTED_BOUNDARIES, boundary_sizes, find_boundary, measures_of_family
 
 
 def measured(names, outputs, references=None, cuts=()):

@@ -3,7 +3,7 @@
 import re
 from pathlib import Path
 
-from oasis.score.measures import MEASURES
+from oasis.score.registry import MEASURES
 
 PUBLISHED = "test_pixel.py::test_equals_what_the_published_tools_gave"
 VECTORS = "test_pixel.py::test_every_protocol_gives_its_value"

@@ -8,7 +8,7 @@ import pytest
 import torch
 
 from oasis.data import opencv, weights
-from oasis.score import measures
+from oasis.score import registry
 from oasis.score.metrics import perceptual
 from oasis.score.metrics.meter import measure_frames
 
@@ -33,5 +33,5 @@ def test_doves_clip_iqa_is_that_of_the_stored_video(tmp_path: Path, monkeypatch:
 
 
 def test_doves_profile_uses_the_round_trip_and_the_plain_name_does_not() -> None:
-    assert "clipiqa@dove" in measures.parse_names("dove")
-    assert measures.parse_names("clipiqa") == ("clipiqa@pyiqa",)
+    assert "clipiqa@dove" in registry.parse_names("dove")
+    assert registry.parse_names("clipiqa") == ("clipiqa@pyiqa",)

@@ -10,10 +10,10 @@ import torch
 from messages import assert_mentions, raises_about
 
 from oasis.data import weights
-from oasis.score import measures
-from oasis.score.measures import MEASURES
+from oasis.score import registry
 from oasis.score.metrics import flow, groups, perceptual
 from oasis.score.metrics.meter import Frame, Pairwise, Result, Setting, Unavailable, measure_clip
+from oasis.score.registry import MEASURES
 
 BLACK = np.zeros((99, 176, 176, 3), dtype=np.uint8)
 RAMP = np.tile(np.arange(192, dtype=np.uint8)[:, None], (176, 1, 3))
@@ -68,12 +68,12 @@ def test_three_frames_are_taken_of_measures_that_look_at_single_frames():
     for name in MEASURES:
         if name.startswith(IN_TIME) or name.endswith("@tecogan"):
             with pytest.raises(ValueError, match=r"consecutive frames|TecoGAN"):
-                measures.find(f"{name}-3f")
+                registry.find(f"{name}-3f")
         else:
-            assert measures.find(f"{name}-3f").what.endswith("; frames 0, 50, 99 only")
-            assert measures.find(f"{name}-every10").what.endswith("; one frame in 10 only")
+            assert registry.find(f"{name}-3f").what.endswith("; frames 0, 50, 99 only")
+            assert registry.find(f"{name}-every10").what.endswith("; one frame in 10 only")
     with raises_about("boundary@chunk-5-3f consecutive"):
-        measures.find("boundary@chunk-5-3f")
+        registry.find("boundary@chunk-5-3f")
 
 
 def test_three_frames_are_those_and_no_others():
@@ -102,7 +102,7 @@ def test_ends_are_left_out_and_squared_errors_pooled():
     for name, part in (("psnr@rgb-pooled", errors), ("psnr@rgb-crop4-pooled-skip1", errors[1:5])):
         assert results[name].value == pytest.approx(10 * math.log10(255**2 / np.mean(np.square(part))))
     with raises_about("-pooled PSNR"):
-        measures.find("ssim@y-pooled")
+        registry.find("ssim@y-pooled")
 
 
 def measured(name, clip, reference=None, **facts):
@@ -157,7 +157,7 @@ def test_other_files_are_refused_as_weights(weight, folder):
     other = io.BytesIO()
     torch.save({"weight": torch.zeros(1)}, other)
     for content in (b"Not Found", pickle.dumps(print, protocol=2), other.getvalue()):
-        for each in measures.find(WITH_WEIGHTS[weight]).weights:
+        for each in registry.find(WITH_WEIGHTS[weight]).weights:
             (folder / weights.WEIGHTS[each].file).write_bytes(content)
         with pytest.raises(ValueError, match=f"{folder}/.*contain.*weights") as caught:
             measured(WITH_WEIGHTS[weight], BLACK[:9])
@@ -166,7 +166,7 @@ def test_other_files_are_refused_as_weights(weight, folder):
 
 def test_a_near_name_is_offered():
     with pytest.raises(ValueError, match=r"'ewarp@true-flow'.*ewarp@true-flow-x1000\?"):
-        measures.find("ewarp@true-flow")
+        registry.find("ewarp@true-flow")
 
 
 @pytest.mark.parametrize(
@@ -182,25 +182,25 @@ def test_a_near_name_is_offered():
     ],
 )
 def test_names_of_pyiqa_and_other_spellings_mean_the_same_measure(typed, name):
-    assert " ".join(measures.parse_names(typed)) == name
+    assert " ".join(registry.parse_names(typed)) == name
 
 
 @pytest.mark.parametrize("typed", ["clipiqa+", "lpips+", "lpips-vgg+", "musiq-ava", "niqe_matlab", "ilniqe"])
 def test_another_measure_is_not_taken_for_a_misspelt_one(typed):
     with pytest.raises(ValueError, match=re.escape(typed)) as error:
-        measures.parse_names(typed)
+        registry.parse_names(typed)
     assert "did you mean" not in str(error.value)
 
 
 def test_frames_that_are_too_small_are_refused_at_the_door():
     """One pixel below the limit; that the limit itself is measured, the tests of the measures show."""
-    for measure in (*MEASURES.values(), measures.find("ssim@y-crop3")):
+    for measure in (*MEASURES.values(), registry.find("ssim@y-crop3")):
         if measure.smallest > 1:
             small = Setting(clip="clip", frames=101, height=measure.smallest - 1, width=400)
             made, refused = groups.make_meters([measure.name], small)
             assert not made
             assert_mentions(str(refused[measure.name]), f"{measure.name} {measure.smallest} small")
-    assert measures.find("ssim@y-crop3").smallest == 17
+    assert registry.find("ssim@y-crop3").smallest == 17
 
 
 def filled(scores, frames):

@@ -22,9 +22,9 @@ from torch import Tensor, nn
 
 from oasis import video
 from oasis.data import weights
-from oasis.score.measures import MEASURES
 from oasis.score.metrics import feature_cache, loading, perceptual
 from oasis.score.metrics.meter import Frame, Setting, measure_clip
+from oasis.score.registry import MEASURES
 
 cv2 = pytest.importorskip("cv2", exc_type=ImportError)
 

@@ -19,10 +19,10 @@ from scipy.ndimage import correlate1d
 from skimage.metrics import peak_signal_noise_ratio, structural_similarity
 from threadpoolctl import threadpool_limits
 
-from oasis.score.measures import WITH_CROP, measures_of_family, split_name
 from oasis.score.metrics import pixel
 from oasis.score.metrics.meter import Frame, Setting, measure_clip, measure_frames, scored_frames, scored_region
 from oasis.score.metrics.pixel import FLAT_WINDOW, GAUSSIAN_WINDOW, ssim
+from oasis.score.registry import WITH_CROP, measures_of_family, split_name
 
 NAMES = [measure.name for measure in (*measures_of_family("psnr"), *measures_of_family("ssim"))]
 FREE = list(WITH_CROP)

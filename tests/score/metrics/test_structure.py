@@ -7,9 +7,9 @@ import pytest
 from numpy.typing import NDArray
 from scipy import ndimage
 
-from oasis.score.measures import MEASURES
 from oasis.score.metrics import perceptual
 from oasis.score.metrics.meter import Frame, measure_clip, measure_frames
+from oasis.score.registry import MEASURES
 
 PERFECT = {"gmsd": 0, "fsim": 1, "vif": 1, "nlpd": 0}
 FAMILIES = tuple(PERFECT)

@@ -12,9 +12,9 @@ from raft_recipe import official_state
 from safetensors.numpy import load_file
 
 from oasis.data import builtin, weights
-from oasis.score.measures import measures_of_family
 from oasis.score.metrics import flow, warping
 from oasis.score.metrics.meter import Frame, measure_clip
+from oasis.score.registry import measures_of_family
 
 cv2 = pytest.importorskip("cv2", exc_type=ImportError)
 

@@ -20,14 +20,14 @@ from oasis.data import clips
 from oasis.model.oasis import Oasis
 from oasis.redundancy.head_effect import EffectMeter
 from oasis.report import charts
-from oasis.report.chapters import read_chapter, write_report
+from oasis.report.sections import read_chapter, write_report
 from oasis.routing import RoutingTable
 from oasis.routing.heads import read_heads
 from oasis.studies.folders import replacing_results
 from oasis.studies.profile import measure as profiling
-from oasis.studies.redundancy import page as redundancy_page
-from oasis.studies.redundancy import similarity as alike
 from oasis.studies.report import Report, StudyRequest
+from oasis.studies.similarity import page as redundancy_page
+from oasis.studies.similarity import statistics as alike
 
 TIMESTEPS = (0.0, 200.0, 600.0, 999.0)
 

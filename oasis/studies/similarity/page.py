@@ -12,11 +12,11 @@ from sklearn.decomposition import PCA
 
 from oasis import files
 from oasis.report import charts
-from oasis.report.chapters import read_chapter, write_chapter
+from oasis.report.sections import read_chapter, write_chapter
 from oasis.routing.heads import read_heads
 from oasis.score import intervals
-from oasis.studies.redundancy.similarity import head_features
 from oasis.studies.resampling import group_means, mean_over_clips
+from oasis.studies.similarity.statistics import head_features
 
 HIGH_CKA = 0.9
 """CKA above which two heads count as near-duplicates."""

@@ -12,7 +12,7 @@ from PIL import Image, ImageDraw, ImageFont
 from PIL.PngImagePlugin import PngInfo
 
 from oasis import files
-from oasis.extras.references.places import Place
+from oasis.extras.references.localisation import Place
 from oasis.extras.references.runs import SKETCH, read_content
 from oasis.extras.references.sketch import Sketch
 

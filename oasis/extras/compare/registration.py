@@ -13,7 +13,7 @@ from oasis.errors import UserError
 from oasis.extras.compare.excerpt import Region
 from oasis.score.align.registration import register
 from oasis.video import pixels
-from oasis.video.film import FRAMES, read_frames
+from oasis.video.random_access import FRAMES, read_frames
 from oasis.video.source import Source
 
 LARGEST_LAG = 8

@@ -11,7 +11,7 @@ from oasis import files
 from oasis.data import cards
 from oasis.files import tables
 from oasis.files.tables import Score
-from oasis.score import measures
+from oasis.score import registry
 from oasis.score.request import Plan
 from oasis.score.run import ScoreOutcome
 from oasis.score.summary import MeasureMean
@@ -33,7 +33,7 @@ def write_results(plan: Plan, outcome: ScoreOutcome, folder: Path) -> tuple[Path
         text = yaml.safe_dump({"model-index": [model_index(plan, means)]}, sort_keys=False, allow_unicode=True)
         files.write_text(folder / MODEL_INDEX, f"{_MADE_HERE}, for the metadata of a model's README.md.\n{text}")
         written.append(folder / MODEL_INDEX)
-    ranked = {mean.measure for mean in means if not measures.find_own(mean.measure)}
+    ranked = {mean.measure for mean in means if not registry.find_own(mean.measure)}
     if ranked and plan.clips == "all" and _is_known_set(plan.card):
         _write_contribution(plan, outcome.paths[0], ranked, folder)
         written.append(folder / LEADERBOARD)
@@ -74,7 +74,7 @@ def model_index(plan: Plan, means: list[MeasureMean]) -> dict[str, Any]:
 
 
 def _metric(mean: MeasureMean) -> dict[str, Any]:
-    measure = measures.find(mean.measure)
+    measure = registry.find(mean.measure)
     family, _, protocol = mean.measure.partition("@")
     return {
         "type": family,

@@ -9,7 +9,7 @@ from pathlib import Path
 
 from oasis.errors import UserError
 from oasis.files import records
-from oasis.score import measures
+from oasis.score import registry
 
 MEANS = re.compile(r"(average|avg\.?|mean|all|overall|total)( .*)?", re.IGNORECASE)
 """Matches the labels of a table's mean row."""
@@ -105,14 +105,14 @@ def parse_value(name: str, text: str, where: str = "--printed") -> Printed:
 def _family(name: str, where: str) -> tuple[str, str]:
     """Return the family of a metric as tables call it, and its full name if that is given."""
     if "@" in name:
-        full = measures.find(name.lower()).name
+        full = registry.find(name.lower()).name
         return full.partition("@")[0], full
     word = re.sub(r"[^a-z0-9]", "", name.casefold())
-    families = sorted({each.partition("@")[0] for each in measures.MEASURES}, key=len, reverse=True)
+    families = sorted({each.partition("@")[0] for each in registry.MEASURES}, key=len, reverse=True)
     for family in families:
         if re.match(rf"{family.replace('_', '')}(?![a-z]{{3}})", word):
             return family, ""
-    suggestion = measures.suggest(word, families) or f"; choose from {', '.join(sorted(families))}"
+    suggestion = registry.suggest(word, families) or f"; choose from {', '.join(sorted(families))}"
     raise UserError(f"{where}: {name!r} is not a metric{suggestion}")
 
 
@@ -137,7 +137,7 @@ def _put_right(printed: list[Printed]) -> tuple[list[Printed], list[str]]:
         printed = [replace(each, family=other.get(each.family, each.family), protocol="") for each in printed]
     result = []
     for each in printed:
-        most = max(measures.find(name.name).bounds[1] for name in measures.measures_of_family(each.family))
+        most = max(registry.find(name.name).bounds[1] for name in registry.measures_of_family(each.family))
         if each.value > most == 1:
             if each.value > 100:
                 raise UserError(

@@ -6,7 +6,6 @@ from typing import Any
 
 from oasis.errors import UserError
 from oasis.score import custom_metrics
-from oasis.score.devices import choose_device as choose_device
 
 Metric = str | Callable[..., Any]
 Metrics = Metric | Sequence[Metric] | Mapping[str, Callable[..., Any]]

@@ -10,11 +10,11 @@ import numpy as np
 from jaxtyping import Float
 
 from oasis.errors import UserError
-from oasis.extras.references import forms, noise, runs
+from oasis.extras.references import metadata, noise, runs
 from oasis.extras.references.attention import Trace, first_difference, read_trace
 from oasis.extras.references.distances import OPACITY_WAYS, WAYS, Way, log_distances, opacity_distances
+from oasis.extras.references.localisation import Place, describe_change, find_place
 from oasis.extras.references.noise import Answer
-from oasis.extras.references.places import Place, describe_change, find_place
 from oasis.extras.references.sketch import Sketch
 
 STATUSES: dict[Answer, int] = {"noise": 0, "changed": 1, "too few references": 2}
@@ -190,10 +190,10 @@ def _judge_prompt(
         begins = f"; it differs {place}" if place else ""
         why = f"it has {_describe_size(new)}, but the references have {_describe_size(first)}{begins}"
         return replace(changed, why=why, place=place)
-    if differences := forms.differences(prompt.references, new):
+    if differences := metadata.differences(prompt.references, new):
         return replace(changed, why="; ".join(differences))
     colours = _judge_distances(prompt, references, distances, usual, ways)
-    colours = replace(colours, notes=(*colours.notes, *forms.not_compared(prompt.references, new)))
+    colours = replace(colours, notes=(*colours.notes, *metadata.not_compared(prompt.references, new)))
     opacity = _judge_opacity(prompt)
     if opacity and _WORST_FIRST.index(opacity.answer) < _WORST_FIRST.index(colours.answer):
         return replace(

@@ -7,7 +7,7 @@ from oasis import files
 from oasis.errors import UserError
 from oasis.files import cells, tables
 from oasis.files.markdown import escape_with_backslashes, markdown_table
-from oasis.score import measures, significance
+from oasis.score import registry, significance
 from oasis.score.scoring import ScoredMethod
 from oasis.score.summary import MeasureMean
 
@@ -51,7 +51,7 @@ def write_table(scored: Sequence[ScoredMethod], path: Path) -> None:
 
 def _rows(scored: Sequence[ScoredMethod]) -> list[list[str]]:
     arrows = {"higher": " ↑", "lower": " ↓"}
-    columns = [name + arrows.get(measures.find(name).better, "") for name in scored[0].plan.measures]
+    columns = [name + arrows.get(registry.find(name).better, "") for name in scored[0].plan.measures]
     rows = [[each.plan.method, each.plan.card.name, *map(_cell, each.outcome.means)] for each in scored]
     return [["method", "dataset", *columns], *rows]
 
