@@ -4,9 +4,10 @@ Start with `watching` and `calls`. `adapters` loads the models that commands acc
 """
 
 from oasis.heads.adapters import PREFIX, Dense, Subject, common_grid, default_patterns, load, parse_local_patterns
-from oasis.heads.calls import AttentionCall, Observer, Tokens, change
+from oasis.heads.calls import AttentionCall, Observer, change
 from oasis.heads.dit import OasisSubject
 from oasis.heads.table import HeadTable
+from oasis.heads.tokens import Tokens
 from oasis.heads.trace import AttentionTrace
 from oasis.heads.watching import watch
 from oasis.networks.pipelines.loading import DiffusersOptions

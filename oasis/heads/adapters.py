@@ -148,11 +148,8 @@ def default_patterns(model: str | ModelSpec) -> tuple[str, ...]:
 def parse_local_patterns(names: Sequence[str], text: int = 0) -> tuple[Pattern, ...]:
     """Parse pattern names and add the model's text tokens; UserError unless all are local and distinct."""
     patterns = [parse_pattern(name) for name in names]
-    if (
-        not patterns
-        or len(set(patterns)) < len(patterns)
-        or any(pattern.kind == "global" or pattern.text for pattern in patterns)
-    ):
+    are_local = all(pattern.kind != "global" and not pattern.text for pattern in patterns)
+    if not patterns or not are_local or len(set(patterns)) < len(patterns):
         raise UserError(
             f"invalid patterns {', '.join(names)!r}; list at least one local pattern, each only once, without "
             "'global' (always the baseline) or a +text suffix (set by the model)"
@@ -161,7 +158,7 @@ def parse_local_patterns(names: Sequence[str], text: int = 0) -> tuple[Pattern, 
 
 
 def common_grid(subject: Subject, clips: Iterable[tuple[str, UInt8[Tensor, "t 3 h w"]]]) -> Grid:
-    """Return the token grid of all clips (name, frames); ValueError if they have several."""
+    """Return the token grid of all clips (name, frames); UserError if they have several."""
     (first, grid), *others = ((name, subject.grid(frames)) for name, frames in clips)
     for name, other in others:
         if other != grid:

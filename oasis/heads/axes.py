@@ -111,7 +111,7 @@ class Axes:
         return tensor in self._axes
 
     def _unknown(self) -> tuple[int, int]:
-        """Return a new place for an axis of which nothing is known."""
+        """Return a new key for an axis of unknown origin."""
         return -next(self._numbers), 0
 
     def _parts(self, axis: Axis, length: int) -> tuple[Part, ...]:
@@ -196,7 +196,7 @@ class Axes:
     def _joined(self, step: Step) -> list[Shape]:
         made = step.made[0]
         along = step.axis(1, made.ndim)
-        # torch still joins an empty tensor of one axis to any other: caches of keys begin with one
+        # torch concatenates an empty 1D tensor with any other, and KV caches start as one
         tensors = [tensor for tensor in step.given if tensor.ndim == made.ndim]
         pieces = [self._parts(self.of(tensor)[along], tensor.shape[along]) for tensor in tensors]
         axes = self._best_known(tensors, made.shape)
@@ -265,9 +265,8 @@ def _for_every_axis(index: Any, ndim: int) -> list[Any] | None:
     picks = all(isinstance(each, Tensor) and each.ndim == 1 and each.dtype == torch.long for each in lists)
     if len(lists) > 1 or not picks or any(isinstance(each, bool) for each in entries):
         return None
-    if any(
-        isinstance(each, slice) and isinstance(each.start, Tensor) | isinstance(each.stop, Tensor) for each in entries
-    ):
+    bounds = [bound for each in entries if isinstance(each, slice) for bound in (each.start, each.stop)]
+    if any(isinstance(bound, Tensor) for bound in bounds):
         return None  # reading the value would synchronise with the device
     missing = [slice(None)] * (ndim - sum(each is not None and each is not Ellipsis for each in entries))
     place = next((number for number, each in enumerate(entries) if each is Ellipsis), len(entries))
@@ -284,7 +283,7 @@ def _fitting(axes: Shape, tensor: Tensor) -> Shape | None:
 
 
 def _resized(axes: Shape, before: Sequence[int], after: Sequence[int]) -> Shape:
-    """Return the axes of a tensor of another shape that was made of this one, by their lengths."""
+    """Match the axes of a tensor to those of a result of another shape, by their lengths."""
     before, after = tuple(before), tuple(after)
     if len(after) == len(before):
         return tuple(_of_length(axis, length) for axis, length in zip(axes, after, strict=True))

@@ -11,10 +11,9 @@ from torch import Tensor, nn
 
 from oasis.errors import UserError
 from oasis.heads.tokens import Contents as Contents
-from oasis.heads.tokens import Tokens as Tokens
+from oasis.heads.tokens import Tokens
 from oasis.model import attention
-from oasis.model.attention.biased import MASKED as MASKED
-from oasis.model.attention.biased import Bias, attend_in_biased_cells
+from oasis.model.attention.biased import MASKED, Bias, attend_in_biased_cells
 from oasis.model.attention.folded import dense_attention
 from oasis.model.attention.masked import Heads, pattern_mask
 from oasis.routing import GLOBAL, Pattern
@@ -182,9 +181,8 @@ class AttentionCall:
             masked = self.mask.logical_not() * MASKED if self.mask.dtype == torch.bool else self.mask.clamp(min=MASKED)
             masked = masked.expand(*self.query.shape[:2], 1, -1)[:, heads].mT
             key = torch.cat([key.to(value), masked.to(value)], dim=-1)
-            query = torch.cat(
-                [query.to(value) * self.scale, torch.ones_like(query[..., :1], dtype=value.dtype)], dim=-1
-            )
+            ones = torch.ones_like(query[..., :1], dtype=value.dtype)
+            query = torch.cat([query.to(value) * self.scale, ones], dim=-1)
         else:  # arbitrary scores are the product of themselves and the identity
             query = self.scores(heads=heads).clamp(min=MASKED).to(value)
             key = torch.eye(query.shape[-1]).to(value).expand(*query.shape[:2], -1, -1)
@@ -217,7 +215,7 @@ class AttentionCall:
         return mask[tuple(slice(None) if mask.stride(axis) else slice(1) for axis in range(3))]
 
     def in_order(self, tensor: Float[Tensor, "b h n x"]) -> Float[Tensor, "b h n x"]:
-        """Return a tensor with the tokens of the grid last; ValueError if no grid is known."""
+        """Return a tensor with the tokens of the grid last; UserError if no grid is known."""
         order = self._video_last
         return tensor if order is None else tensor[:, :, order]
 
@@ -307,7 +305,7 @@ class Together:
         self.layers = max(getattr(observer, "layers", 0) for observer in observers)
 
     def begin_watch(self, model: nn.Module) -> None:
-        """Let every observer refuse the model."""
+        """Let every observer check the model."""
         for observer in self.observers:
             if (begin := getattr(observer, "begin_watch", None)) is not None:
                 begin(model)

@@ -32,7 +32,7 @@ class Clock:
         time = _plain_time(arguments)
         self.timestep = _largest(time)
         if time is None:
-            time = _embedded_time(arguments)
+            time = next((arguments[name] for name in EMBEDDED_TIMES if isinstance(arguments.get(name), Tensor)), None)
         if time is None or not _are_equal(time, self._time):
             self.step += 1
         self._time = time
@@ -46,10 +46,6 @@ def _plain_time(arguments: Mapping[str, Any]) -> Time:
         if isinstance(value, Tensor) or (isinstance(value, int | float) and name != "t"):
             return value
     return None
-
-
-def _embedded_time(arguments: Mapping[str, Any]) -> Time:
-    return next((arguments[name] for name in EMBEDDED_TIMES if isinstance(arguments.get(name), Tensor)), None)
 
 
 def _largest(time: Time) -> float | None:
@@ -140,6 +136,5 @@ class LayerNumbers:
         """How many layers there are: 0 until one has attended, then also those that are named and were skipped."""
         if not self.numbers:
             return 0
-        return len(self.numbers) + sum(
-            not self.ran[name] and (name, 0) not in self.numbers for name in self.names or ()
-        )
+        skipped = [name for name in self.names or () if not self.ran[name] and (name, 0) not in self.numbers]
+        return len(self.numbers) + len(skipped)

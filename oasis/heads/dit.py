@@ -13,8 +13,9 @@ from torch import Tensor
 
 from oasis import video
 from oasis.errors import UserError
-from oasis.heads.calls import AttentionCall, Observer, Tokens
+from oasis.heads.calls import AttentionCall, Observer
 from oasis.heads.description import AttentionLayer, Changes, SubjectDescription, VideoSubject, patterns_by_layer
+from oasis.heads.tokens import Tokens
 from oasis.model.attention import attend
 from oasis.model.checkpoint import Loaded
 from oasis.model.configs import TEMPORAL_STRIDE
@@ -55,17 +56,11 @@ class OasisSubject(VideoSubject):
     @property
     def blocks(self) -> list[WatchedLayer]:
         """The layers in their order."""
-        return [
-            WatchedLayer(
-                block,
-                {
-                    "self-attention": block.self_attention.output,
-                    "cross-attention": block.cross_attention.output,
-                    "mlp": block.mlp,
-                },
-            )
-            for block in self.loaded.model.dit.blocks
-        ]
+        layers = []
+        for block in self.loaded.model.dit.blocks:
+            attention = {"self-attention": block.self_attention.output, "cross-attention": block.cross_attention.output}
+            layers.append(WatchedLayer(block, {**attention, "mlp": block.mlp}))
+        return layers
 
     @contextlib.contextmanager
     def at_timestep(self, timestep: float) -> Iterator["OasisSubject"]:
@@ -141,10 +136,8 @@ class DenseOasis:
             projections = block.project_qkv(tokens, condition, rotation)
             columns = rearrange(block.self_attention.output.weight, "c (heads d) -> heads c d", heads=dit.config.heads)
             outputs = self._attend(projections, slice(None), GLOBAL)
-            self._layer = (
-                number,
-                AttentionLayer(*projections, outputs, tokens, columns, condition.modulation[2], self.grid),
-            )
+            gate = condition.modulation[2]
+            self._layer = number, AttentionLayer(*projections, outputs, tokens, columns, gate, self.grid)
         return self._layer[1]
 
     @torch.inference_mode()

@@ -82,13 +82,7 @@ class Mode(TorchFunctionMode):
         self.attended = False
         """Whether the function that runs is an attention."""
 
-    def __torch_function__(
-        self,
-        function: Callable,
-        types: Sequence[type],
-        args: Sequence[Any] = (),
-        named: Mapping[str, Any] | None = None,
-    ) -> Any:
+    def __torch_function__(self, function: Callable, types: Any, args: Sequence[Any] = (), named: Any = None) -> Any:
         """Call a function, by its own handler if it has one."""
         caller = sys._getframe(1).f_globals.get("__name__", "")
         if caller.startswith(OTHER_KERNELS):
@@ -177,7 +171,7 @@ class Mode(TorchFunctionMode):
         axes: Sequence[int] = (),
         **facts: Any,
     ) -> Tensor:
-        """Show an attention whose output has its axes in another order than "... n e", if `axes` says so."""
+        """Report an attention call to the watcher. `axes` permutes its output, if that is not laid out as "... n e"."""
         self.attended = True
         compute = functools.cache(call)
         moved = list(axes) != sorted(axes)
@@ -192,7 +186,7 @@ class Mode(TorchFunctionMode):
         return output.permute(*axes).contiguous() if moved else output
 
     def project_and_attend(self, function: Callable[..., Any], *args: Any, **named: Any) -> Any:
-        """Run the function behind `nn.MultiheadAttention` so that what it calls is seen."""
+        """Run the function behind `nn.MultiheadAttention` so that its inner calls are intercepted."""
         with self:
             return _without_override(function)(*args, **named)
 
@@ -247,7 +241,7 @@ def _products_of_einsum(equation: Any, *operands: Any) -> list[Product]:
 
 
 def _product_of_sides(first: tuple[str, Tensor], second: tuple[str, Tensor], output: str) -> Product | None:
-    """Return the matrix product of two operands, each with the letters of its axes; None if their sum is none."""
+    """Return the matrix product of two operands, each with the letters of its axes; None if it is not one."""
     (letters, left), (others, right) = first, second
     batch = "".join(letter for letter in output if letter in letters and letter in others)
     row = "".join(set(letters) - set(others))

@@ -3,10 +3,10 @@
 from collections.abc import Sequence
 
 from oasis.errors import UserError
-from oasis.heads.calls import Contents, Tokens
 from oasis.heads.functions import Origin
 from oasis.heads.parts import Axis, order_of
 from oasis.heads.sequences import Sequences, is_other_input
+from oasis.heads.tokens import Contents, Tokens
 from oasis.routing.grid import Grid
 
 
@@ -44,7 +44,7 @@ class GridFinder:
         return f"describe the sequence with tokens=, such as {example} ({counts}){order}"
 
     def is_prompt(self, origin: Origin, count: int, *, in_block: bool) -> bool:
-        """Return whether an attention is to or within another argument, though that may be as long as the video.
+        """Return whether an attention is to or within a prompt, which may have as many tokens as the video.
 
         `in_block`: whether a pipeline calls a block itself, whose arguments do not say which is the video.
         """
@@ -75,11 +75,11 @@ class GridFinder:
                 f"{path or self.model} reorders its {count} tokens before attention, for example into windows; pass "
                 "order=, such as (2, 8, 8) for windows of 2 frames, 8 rows and 8 columns"
             )
-        # A row, such as all frames at one place, may be as long as the tokens of a frame.
+        # A row, such as all frames at one position, may be as long as the tokens of a frame.
         return None if order == "row" else tokens
 
     def refuse_late_grids(self) -> None:
-        """Raise ValueError if the grid of a module became known in this forward only after it had attended."""
+        """Raise UserError if the grid of a module became known in this forward only after it had attended."""
         for module, (length, axis) in self.without_grid.items():
             if module in self.sorting:
                 continue

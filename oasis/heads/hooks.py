@@ -26,7 +26,7 @@ HOOK_LIMITS = (
     "be routed by attention processors instead"
 )
 Run = Callable[[str, nn.Module, Callable[..., Any], Sequence[Any], Mapping[str, Any]], Any]
-"""Calls a module; it gets the module's name, the module, its own call, and the arguments by place and by name."""
+"""Calls a module; it gets the module's name, the module, its own call, and the arguments by position and by name."""
 
 
 @dataclass(frozen=True, eq=False)

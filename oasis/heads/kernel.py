@@ -8,8 +8,9 @@ import torch.nn.functional as F
 from torch import Tensor
 
 from oasis.errors import UserError
-from oasis.heads.calls import MASKED, AttentionCall, attend_by_head
+from oasis.heads.calls import AttentionCall, attend_by_head
 from oasis.heads.tokens import Tokens, check_text_tokens, warn_if_far
+from oasis.model.attention.biased import MASKED
 from oasis.routing import Pattern, parse_pattern
 from oasis.routing.grid import Grid
 from oasis.routing.pairs import pattern_axes

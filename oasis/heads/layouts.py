@@ -20,7 +20,7 @@ Facts = Mapping[str, Any]
 
 
 def heads_of(module: nn.Module) -> int:
-    """Return how many heads a module says that it has, 1 if it does not say."""
+    """Return the number of heads that a module's attributes declare, or 1."""
     numbers = (getattr(module, name, None) for name in ("num_heads", "heads", "n_heads"))
     return next((number for number in numbers if isinstance(number, int)), 1)
 
@@ -42,7 +42,7 @@ def by_head(facts: Facts, heads: int) -> dict[str, Any]:
 
 
 def _with_axis_of_heads(tensor: Tensor, heads: int) -> Float[Tensor, "b heads n d"]:
-    """Return a tensor with one batch axis; where the heads are in it, too, the module has said how many there are."""
+    """Return a tensor with one batch axis and one head axis; `heads` splits a batch axis that includes the heads."""
     if tensor.ndim > 3:
         return tensor.reshape(-1, *tensor.shape[-3:])
     return tensor.reshape(-1, heads if tensor.ndim == 3 and len(tensor) % heads == 0 else 1, *tensor.shape[-2:])
@@ -81,7 +81,7 @@ def _has_whole_heads(query: Tensor, heads: int) -> bool:
 
 
 def _axis_of_parts(queries: Sequence[Tensor], heads: int, name: str) -> int:
-    """Return the axis along which parts lie, that of the batch or of the heads; ValueError if it cannot be told."""
+    """Return the axis along which parts lie, that of the batch or of the heads; UserError if it cannot be told."""
     if queries[0].ndim <= 3:
         return 0
     count = queries[0].shape[-3]
@@ -93,7 +93,7 @@ def _axis_of_parts(queries: Sequence[Tensor], heads: int, name: str) -> int:
 
 
 def _order_of_rows(queries: Sequence[Tensor], heads: int, name: str) -> Int[Tensor, "rows"] | None:
-    """Return the order of rows that are heads of several items, by where they lie in memory; None for other rows."""
+    """If rows are sliced heads of several batch items, return their order by memory address; otherwise None."""
     if queries[0].ndim != 3 or (heads > 1 and len(queries[0]) % heads == 0):
         return None
     starts = [x.data_ptr() + row * x.stride(0) * x.element_size() for x in queries for row in range(len(x))]

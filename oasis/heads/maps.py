@@ -10,9 +10,7 @@ from torch import Tensor
 
 from oasis.heads.adapters import Subject
 from oasis.heads.calls import AttentionCall
-from oasis.model.attention.lse import (
-    attention_of_query,
-)
+from oasis.model.attention.lse import attention_of_query
 from oasis.routing.grid import Grid
 
 

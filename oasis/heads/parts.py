@@ -10,17 +10,17 @@ Order: TypeAlias = Literal["row", "raster", "sorted"]
 example into windows (`sorted`).
 """
 Role: TypeAlias = Literal["", "t", "h", "w", "channels", "other input"]
-"""What an axis counts, as far as a convolution, a linear layer or the arguments of a forward say it."""
+"""The meaning of an axis, as inferred from a convolution, a linear layer or the arguments of a forward pass."""
 SIDES = ("t", "h", "w")
 PICKED = (0, 0)
 """The `place` of tokens that were gathered by index."""
 
 
 class Part(NamedTuple):
-    """An axis of a clip, or a part of one. `place`: the clip, the axis, and the number of each cut; parts sort by it.
+    """An axis of a clip, or a part of one.
 
-    Below 0 are tensors of which nothing is known but the order of their tokens. `pieces`: the sequences that were
-    joined to make it.
+    `place` is its sort key: the index of the clip, of the axis, and of the half in each split. A negative clip index
+    marks a tensor of which only the token order is known. `pieces` are the sequences that were concatenated into it.
     """
 
     place: tuple[int, ...]
@@ -49,7 +49,7 @@ def pieces_of(parts: tuple[Part, ...]) -> tuple[tuple[Part, ...], ...]:
 
 
 def certainty(axis: Axis) -> int:
-    """Return how much is known of an axis: of two that a function lays side by side, the better known one counts."""
+    """Rank how much is known about an axis. When two axes are broadcast together, the higher rank wins."""
     if axis is None:
         return 0
     pieces = pieces_of(axis)
@@ -87,18 +87,18 @@ def _is_sorted(parts: Sequence[Part]) -> bool:
 
 
 def _are_any_sorted(pieces: Sequence[tuple[Part, ...]]) -> bool:
-    """Return whether joined sequences were sorted; words that are picked beside a whole grid, as by a mask, are not."""
+    """Return whether concatenated sequences were reordered; text tokens gathered next to a whole grid are ignored."""
     with_sides = [piece for piece in pieces if len(piece) > 1]
     return any(order_of(piece) == "sorted" for piece in with_sides or pieces)
 
 
 def runs_of(parts: Sequence[Part]) -> Iterator[list[Part]]:
-    """Yield neighbours that were cut from one axis."""
+    """Yield runs of adjacent parts that were split from one axis."""
     return ([*run] for _, run in itertools.groupby(parts, key=lambda part: part.place[:2]))
 
 
 def regroup(axes: Sequence[tuple[Part, ...]], after: Sequence[int]) -> tuple[Axis, ...]:
-    """Return the axes after a change of shape, which merges neighbours and cuts others; None from where it is odd."""
+    """Return the axes after a reshape, which merges and splits parts; None from the first length that does not fit."""
     left = [part for axis in axes for part in axis if part.length > 1]
     found: list[Axis] = []
     for length in after:
@@ -117,9 +117,9 @@ def regroup(axes: Sequence[tuple[Part, ...]], after: Sequence[int]) -> tuple[Axi
 
 
 def _mended(parts: Sequence[Part]) -> tuple[Part, ...]:
-    """Return parts in which the two of a cut are one again, and rows or columns that channels enlarge are one, too.
+    """Merge the two halves of a split again, and merge channels into the rows or columns that they upsample.
 
-    Cuts of unknown axes stay: a model that gets flat tokens shows their grid by them.
+    Splits of unknown axes stay, because they reveal the grid of a model that receives flat tokens.
     """
     if len(parts) == 2 and parts[0].role in ("h", "w") and parts[1].role == "channels":
         return (parts[0]._replace(length=length_of(parts)),)
@@ -137,7 +137,7 @@ def _are_halves(first: Part, second: Part) -> bool:
 
 
 def join(axes: Sequence[tuple[Part, ...]], place: tuple[int, ...]) -> tuple[Part, ...]:
-    """Return the axis that a concatenation makes of some; frames behind frames are frames."""
+    """Return the concatenation of some axes; concatenated frames remain frames."""
     pieces = tuple(piece for axis in axes for piece in pieces_of(axis) if length_of(piece))
     if len(pieces) < 2:
         return pieces[0] if pieces else ()
@@ -150,7 +150,7 @@ def join(axes: Sequence[tuple[Part, ...]], place: tuple[int, ...]) -> tuple[Part
 
 
 def cut(parts: tuple[Part, ...], start: int, stop: int, place: tuple[int, ...]) -> tuple[Part, ...]:
-    """Return the range of an axis; `place` is for what is neither whole sequences nor whole frames."""
+    """Return a slice of an axis; `place` is the key of a slice that is neither whole sequences nor whole frames."""
     if stop - start == length_of(parts):
         return parts
     if len(pieces := pieces_of(parts)) > 1:

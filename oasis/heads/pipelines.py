@@ -16,8 +16,8 @@ from torch import Tensor
 from oasis import video
 from oasis.heads.calls import AttentionCall, Observer, change
 from oasis.heads.description import AttentionLayer, Changes, SubjectDescription, VideoSubject
-from oasis.heads.routed import attend_by, attention_modules
-from oasis.heads.watching import watch
+from oasis.heads.routed import attend_by
+from oasis.heads.watching import attention_modules, watch
 from oasis.networks.pipelines.layers import WatchedLayer
 from oasis.networks.pipelines.loading import DiffusersOptions, Pipeline, find_transformer_folder, load_pipeline
 from oasis.routing import RoutingTable
@@ -67,16 +67,15 @@ class DiffusersSubject(Pipeline, VideoSubject):
 
     @contextlib.contextmanager
     def at_timestep(self, timestep: float) -> Iterator["DiffusersSubject"]:
-        """Use another timestep within the `with` block; ValueError if the schedule lacks it.
+        """Use another timestep within the `with` block; UserError if the schedule lacks it.
 
         If the pipeline runs its other transformer at that timestep, that one is loaded.
         """
         self.family.check_timestep(timestep)
         folder, options = self.part.parent, replace(self.options, timestep=timestep)
         part = find_transformer_folder(folder, timestep)
-        yield (
-            replace(self, options=options) if part == self.part else load(folder, options, str(self.transformer.device))
-        )
+        device = str(self.transformer.device)
+        yield replace(self, options=options) if part == self.part else load(folder, options, device)
 
     def run_timesteps(self, count: int) -> list[float]:
         """Return the timesteps at which the pipeline's scheduler runs the transformer in so many steps."""
@@ -88,14 +87,11 @@ class DiffusersSubject(Pipeline, VideoSubject):
         return scheduler.timesteps.tolist()
 
     def grid(self, frames: UInt8[Tensor, "t 3 h w"]) -> Grid:
-        """Return the token grid of a clip; an incomplete patch of latent frames is filled up."""
+        """Return the token grid of a clip; an incomplete patch of latent frames is padded."""
         (temporal, spatial), patch = self.family.strides, self.family.patch
         t, _, h, w = frames.shape
-        return Grid(
-            -(-count_latent_frames(t, temporal) // patch[0]),
-            -(-h // (spatial * patch[1])),
-            -(-w // (spatial * patch[2])),
-        )
+        latent_frames = count_latent_frames(t, temporal)
+        return Grid(-(-latent_frames // patch[0]), -(-h // (spatial * patch[1])), -(-w // (spatial * patch[2])))
 
     def first_frame_of_token(self, t: int, length: int) -> int:
         """Return the number of the first clip frame in a token frame; latent frames may have been repeated in front."""
@@ -105,7 +101,7 @@ class DiffusersSubject(Pipeline, VideoSubject):
     def run(self, frames: UInt8[Tensor, "t 3 h w"], observe: Observer | None = None) -> Float[Tensor, "1 a b h w"]:
         """Encode a clip, noise it, run the transformer once and return its prediction; `observe` sees every layer.
 
-        ValueError unless every layer ran once.
+        UserError unless every layer ran once.
         """
         return self.forward(self.arguments(frames), observe)
 
@@ -184,10 +180,8 @@ class DensePipeline:
         model, (t, h, w) = self.model, self.size
         states = self.given["hidden_states"].float()
         clean = model.family.predict_clean_latents(states, latents.float(), model.options.timestep)
-        clean = clean[
-            :, :, -count_latent_frames(t, model.family.strides[0]) :
-        ]  # without the frames that filled the first patch
-        clip = model.family.decode(clean)[0].transpose(0, 1)
+        length = count_latent_frames(t, model.family.strides[0])  # without the frames that padded the first patch
+        clip = model.family.decode(clean[:, :, -length:])[0].transpose(0, 1)
         return (clip[:t, :, :h, :w].clamp(-1, 1) + 1) / 2
 
 

@@ -11,23 +11,12 @@ from torch import Tensor
 from oasis.heads.adapters import Subject
 from oasis.heads.calls import Observer
 from oasis.heads.maps import QueryAttention, attention_maps
-from oasis.heads.recorder import BUG_KL, LARGE_FRAME, QUERIES, HeadProbe, grid_columns
-from oasis.heads.table import PICTURES, HeadTable
+from oasis.heads.recorder import QUERIES, HeadProbe, grid_columns
+from oasis.heads.table import HeadTable
 from oasis.routing import Pattern
 from oasis.routing.heads import COLUMNS, DENSITY
 
-__all__ = [
-    "BUG_KL",
-    "LARGE_FRAME",
-    "PICTURES",
-    "QUERIES",
-    "HeadProbe",
-    "HeadTable",
-    "HeadTables",
-    "QueryAttention",
-    "attention_maps",
-    "measure_heads",
-]
+__all__ = ["QUERIES", "HeadProbe", "HeadTable", "HeadTables", "QueryAttention", "attention_maps", "measure_heads"]
 
 
 class HeadTables(NamedTuple):

@@ -10,9 +10,9 @@ from jaxtyping import Float
 from torch import Tensor
 
 from oasis.errors import UserError
-from oasis.heads.calls import MASKED, AttentionCall, Observer
+from oasis.heads.calls import AttentionCall, Observer
 from oasis.model.attention import narrow
-from oasis.model.attention.biased import Bias
+from oasis.model.attention.biased import MASKED, Bias
 from oasis.model.attention.lse import (
     AttentionWithLse,
     attention_lse,
@@ -126,24 +126,16 @@ class HeadProbe:
             values = kl[:, index].flatten()
             middle, high = np.quantile(values.numpy(force=True), [0.5, 0.95])
             mean = values.mean().item()
-            self.head_rows.append(
-                {
-                    **about,
-                    "head": head,
-                    "kl_mean": mean,
-                    "kl_p50": middle,
-                    "kl_p95": high,
-                    "kl_rel": mean / uniform if uniform else 0.0,
-                    "mass_mean": (-values).exp().mean().item(),
-                    "out_err": error[index].item(),
-                    "entropy_mean": moments.entropy[:, index].double().mean().item(),
-                    "dist_t": moments.dist_t[:, index].double().mean().item(),
-                    "dist_xy": moments.dist_xy[:, index].double().mean().item(),
-                    "self_mass": moments.self_mass[:, index].double().mean().item(),
-                    "queries": moments.entropy[:, index].numel(),
-                    DENSITY: moments.density[:, index].double().mean().item(),
-                }
-            )
+            row = {**about, "head": head, "kl_mean": mean, "kl_p50": middle, "kl_p95": high}
+            row["kl_rel"] = mean / uniform if uniform else 0.0
+            row["mass_mean"] = (-values).exp().mean().item()
+            row["out_err"] = error[index].item()
+            row["entropy_mean"] = moments.entropy[:, index].double().mean().item()
+            for name in ("dist_t", "dist_xy", "self_mass"):
+                row[name] = getattr(moments, name)[:, index].double().mean().item()
+            row["queries"] = moments.entropy[:, index].numel()
+            row[DENSITY] = moments.density[:, index].double().mean().item()
+            self.head_rows.append(row)
 
 
 def _may_stand_in(call: AttentionCall, query: Tensor, value: Tensor) -> bool:

@@ -12,14 +12,12 @@ from torch import Tensor, nn
 
 from oasis.errors import UserError
 from oasis.heads import stored
-from oasis.heads.calls import AttentionCall, Contents, Observer, attend_by_head
-from oasis.heads.hooks import PROCESSORS
-from oasis.heads.identity import DERIVED as DERIVED
+from oasis.heads.calls import AttentionCall, Observer, attend_by_head
+from oasis.heads.hooks import PROCESSORS, unwrap
 from oasis.heads.identity import check_weights_match, is_transformers_model, weights_sha256
-from oasis.heads.identity import state_of as state_of
 from oasis.heads.stored import RoutingSettings
-from oasis.heads.tokens import check_text_tokens, profiled_grid, warn_if_far
-from oasis.heads.watching import Watcher, attention_modules, refuse_if_routed, unwrap, watcher_of
+from oasis.heads.tokens import Contents, check_text_tokens, profiled_grid, warn_if_far
+from oasis.heads.watching import Watcher, attention_modules, refuse_if_routed, watcher_of
 from oasis.model.attention import BACKENDS
 from oasis.networks.pipelines.families import FAMILIES
 from oasis.routing import GLOBAL, RoutingTable

@@ -3,8 +3,8 @@
 from collections.abc import Sequence
 
 from oasis.errors import UserError
-from oasis.heads.calls import Tokens
 from oasis.heads.parts import SIDES, Axis, Part, length_of, order_of, pieces_of, runs_of
+from oasis.heads.tokens import Tokens
 from oasis.routing.grid import Grid
 
 Parts = tuple[Part, ...]
@@ -37,9 +37,9 @@ class Sequences:
                 found[:] = _distinct([*found, parts])
 
     def tokens_of(self, axis: Axis, count: int, *, rows: bool = False) -> Tokens | None:
-        """Return what lies in a sequence of `count` tokens; None if nothing in it has a grid.
+        """Return the layout of a sequence of `count` tokens; None if it contains no grid.
 
-        `rows`: frames at one place count as a grid, too. ValueError if only the length is known, and fits several.
+        `rows`: frames at one position also count as a grid. UserError if only the length is known, and fits several.
         """
         parts = self._recovered(axis or (Part((-1, 0), count),))
         pieces = [self._recovered(piece) for piece in pieces_of(parts)]
@@ -52,7 +52,7 @@ class Sequences:
         return Tokens(sizes, "video", grids[video])
 
     def _recovered(self, parts: Parts) -> Parts:
-        """Return an axis with what was merged to the length of its last part, if nothing else is known of that."""
+        """If the last part of an axis is unknown, replace it by the recorded grid of the same length."""
         if not parts or not _is_lost(parts[-1]) or len(parts) > 2 or (len(parts) == 2 and not parts[0].is_of_clip):
             return parts
         length = parts[-1].length
@@ -83,9 +83,8 @@ def _may_be_tokens(parts: Parts, *, is_last: bool) -> bool:
         return not is_last
     if len(parts) == 1:
         return parts[0].role == "t"
-    are_pairs = (
-        is_last and len(parts) == 2 and parts[1].length == 2 and not _is_of_clip(parts)
-    )  # which a rotation turns
+    # Rotary embeddings reshape channels into pairs.
+    are_pairs = is_last and len(parts) == 2 and parts[1].length == 2 and not _is_of_clip(parts)
     return not are_pairs and _grid_of(parts, rows=False) is not None
 
 
@@ -108,6 +107,6 @@ def _grid_of(parts: Parts, rows: bool) -> Grid | None:
     if roles == [role for role in SIDES if role in roles] and len(sides) > (0 if rows else 1):
         lengths: dict[str, int] = {side.role: side.length for side in sides}
         return Grid(*(lengths.get(role, 1) for role in SIDES))
-    if len(sides) == 2 and roles[0] == "t":  # frames, and tokens of which it is not known how they lie
+    if len(sides) == 2 and roles[0] == "t":  # frames, and tokens of an unknown layout
         return None
     return Grid(*(1,) * (3 - len(sides)), *(side.length for side in sides)) if len(sides) in (2, 3) else None

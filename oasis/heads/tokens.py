@@ -36,7 +36,7 @@ class Tokens:
 
     @classmethod
     def of(cls, sizes: Mapping[str, int | Sequence[int]]) -> "Tokens":
-        """Return the tokens of {"text": 256, "video": (13, 30, 45)}; ValueError unless one kind has a grid."""
+        """Return the tokens of {"text": 256, "video": (13, 30, 45)}; UserError unless one kind has a grid."""
         grids = {kind: Grid(*size) for kind, size in sizes.items() if not isinstance(size, int) and len(size) == 3}
         numbers = {kind: size for kind, size in sizes.items() if isinstance(size, int) and size >= 0}
         if len(grids) != 1 or len(numbers) + 1 < len(sizes):
@@ -48,7 +48,7 @@ class Tokens:
         return cls({name: numbers.get(name, grid.tokens) for name in sizes}, kind, grid)
 
     def sorted_as(self, order: Sequence[int]) -> "Tokens":
-        """Return the same tokens in another order; `order`: see `watch`; ValueError unless it has every token once."""
+        """Return the same tokens in another order; `order`: see `watch`; UserError unless it has every token once."""
         numbers = torch.arange(self.grid.tokens)
         sides = (self.grid.t, self.grid.h, self.grid.w)
         found = torch.as_tensor(order)
@@ -75,13 +75,13 @@ class Tokens:
 
     @property
     def slices(self) -> dict[str, slice]:
-        """Where each kind lies."""
+        """The slice of the sequence that each kind of token occupies."""
         ends = itertools.accumulate(self.parts.values())
         return {kind: slice(end - self.parts[kind], end) for kind, end in zip(self.parts, ends, strict=True)}
 
     @property
     def video(self) -> slice:
-        """Where the tokens of the grid lie."""
+        """The slice of the sequence that the grid's tokens occupy."""
         return self.slices[self.on_grid]
 
 

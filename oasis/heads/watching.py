@@ -11,7 +11,6 @@ import sys
 import types
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
@@ -20,14 +19,15 @@ from torch import Tensor, nn
 
 from oasis.errors import UserError
 from oasis.heads.axes import Axes, ByTensor
-from oasis.heads.calls import AttentionCall, Contents, Observer, Together, Tokens
+from oasis.heads.calls import AttentionCall, Observer, Together
 from oasis.heads.counting import Clock, LayerNumbers
 from oasis.heads.functions import Mode, Origin
 from oasis.heads.grids import GridFinder
-from oasis.heads.hooks import HOOK_LIMITS, PROCESSORS, Entrances, owner_of
-from oasis.heads.hooks import unwrap as unwrap
+from oasis.heads.hooks import HOOK_LIMITS, PROCESSORS, Entrances, owner_of, unwrap
 from oasis.heads.layouts import SLICES, Facts, by_head, heads_of, join_parts
+from oasis.heads.tokens import Contents, Tokens
 from oasis.networks.inference import tensors_in
+from oasis.networks.state import eager_mode
 
 NUMBERED_BY_NAME = ("WanTransformer3DModel", "WanVACETransformer3DModel", "CogVideoXTransformer3DModel")
 """Classes of diffusers whose layers have the order of their names, as in stored tables; VACE runs them in another."""
@@ -122,7 +122,7 @@ class Watcher:
         self.from_layer = ByTensor[bool]()
         self.calls = 0
         self.sizes: Counter[str] = Counter()
-        """Heads and grids of all layers so far, in words."""
+        """The number of heads and the grid of every layer so far, as text."""
         self.before_changes: set[str] = set()
         """Modules called by a module whose attention output the observer then replaced."""
         self.running: list[Running] = []
@@ -136,7 +136,7 @@ class Watcher:
 
     @property
     def numbers(self) -> Mapping[tuple[str, int], int]:
-        """The layers that were seen, by their module and how many it had before in the same forward."""
+        """Layer numbers, keyed by module and by the index of the call within a forward pass."""
         return self.numbering.numbers
 
     @property
@@ -195,12 +195,8 @@ class Watcher:
             self._adopt_cached(output, [*args, *named.values()])
             return output
         self._begin(path, module, args, named)
-        # A submodule may be compiled, too.
-        eager: AbstractContextManager[Any] = contextlib.nullcontext()
-        if "torch._dynamo" in sys.modules:
-            eager = torch.compiler.set_stance("force_eager")
         try:
-            with eager, Mode(self):
+            with eager_mode(), Mode(self):  # a submodule may be compiled, too
                 output = call(*args, **named)
             self._finish_layer()
             if not computes_gradients():
@@ -272,7 +268,9 @@ class Watcher:
         self._check_number()
 
     def _check_part(self, path: str) -> None:
-        """Raise ValueError if layers are needed, and a part that a pipeline calls has shown the grid of none."""
+        """Raise UserError if a pipeline calls a submodule directly, and the token grid of its attention layers cannot
+        be inferred.
+        """  # noqa: D205
         if self.needed and self.grids.named is None and self.grids.without_grid and not self.numbering.seen:
             (module, (length, _)), *_ = self.grids.without_grid.items()
             raise UserError(
@@ -281,7 +279,7 @@ class Watcher:
             )
 
     def _check_named_layers(self) -> None:
-        """Raise ValueError unless every module that was named as a layer attended once, or was skipped."""
+        """Raise UserError unless every module that was named as a layer attended once, or was skipped."""
         wrong = self.numbering.miscounted()
         if not wrong:
             return
@@ -296,7 +294,7 @@ class Watcher:
         )
 
     def _check_number(self) -> None:
-        """Raise ValueError if there are fewer layers than the observer has to see."""
+        """Raise UserError if there are fewer layers than the observer has to see."""
         if self.numbering.count >= self.needed:
             return
         if not self.grids.lengths:
@@ -316,8 +314,8 @@ class Watcher:
         """Pass a call to the observer, and return its replacement output, if any."""
         self.calls += 1
         again = computes_gradients()  # gradient checkpointing is recomputing this layer
-        if self.running[0].path and not again:
-            self._go_on()
+        if self.running[0].path and not again and self.arguments is not None:
+            self._enter_block(self.arguments)
         running = self.running[-1]
         layer, goes_on = self._layer_of(query, key, origin, again)
         facts |= {"query": query, "key": key, "value": value, "compute": compute}
@@ -335,7 +333,7 @@ class Watcher:
         return output
 
     def _layer_of(self, query: Tensor, key: Tensor, origin: Origin, again: bool) -> tuple[Layer, bool]:
-        """Return the layer of a call, and whether it has attended before, as to another window."""
+        """Return the layer of a call, and whether the call continues that layer, for example with another window."""
         running, last = self.running[-1], self.last
         site = _lines_of_code()
         if last is not None and running is last.running and site == last.site and not origin.follows:
@@ -347,15 +345,13 @@ class Watcher:
         self.last = Layer(running, site, number, tokens)
         return self.last, False
 
-    def _go_on(self) -> None:
+    def _enter_block(self, arguments: Mapping[str, Any]) -> None:
         """Begin a new forward pass if the block that attends has already attended in this one."""
-        if self.arguments is None:
-            return
         path = self.running[0].path
         if self.blocks is None or path in self.blocks:
             if self.blocks is not None:
                 self._check_number()
-            self._begin_forward(self.arguments)
+            self._begin_forward(arguments)
             self.blocks = set()
         self.blocks.add(path)
         self.arguments = None
@@ -394,7 +390,7 @@ class Watcher:
 
 
 def watcher_of(model: nn.Module) -> Watcher | None:
-    """Return what watches or routes a model."""
+    """Return the active watcher of a model that is watched, or routed through the hook."""
     owner = owner_of(model)
     return owner if isinstance(owner, Watcher) and owner.active else None
 
@@ -419,7 +415,7 @@ def computes_gradients() -> bool:
 
 
 def _lines_of_code() -> tuple[tuple[types.CodeType, int], ...]:
-    """Return where the module that runs calls its attention: the same lines for all turns of a loop."""
+    """Return the call stack from the running module to its attention; it is equal for all iterations of a loop."""
     lines, frame = [], sys._getframe(2)
     while frame is not None and frame.f_code is not Watcher._run.__code__:
         lines.append((frame.f_code, frame.f_lasti))

@@ -98,7 +98,7 @@ def load(folder: Path, *, dtype: torch.dtype = torch.float32) -> Loaded[Oasis]:
 def read_published(path: Path, names: Foreign | None, use: Callable[[dict[str, Tensor], Foreign], Any]) -> Any:
     """Return what `use` makes of a published file's tensors and of their naming, which is detected by default.
 
-    ValueError names the file where the tensors do not fit.
+    UserError names the file where the tensors do not fit.
     """
     state = tensors.read(path)
     try:
@@ -108,7 +108,7 @@ def read_published(path: Path, names: Foreign | None, use: Callable[[dict[str, T
 
 
 def convert_dit_state(dit: DiT, state: Mapping[str, Tensor], names: Foreign) -> dict[str, Tensor]:
-    """Return a transformer's tensors under our names; ValueError unless they fit the shapes of `dit` exactly."""
+    """Return a transformer's tensors under our names; UserError unless they fit the shapes of `dit` exactly."""
     return _convert_state(dit, lambda name: translate_dit_name(name, names), state, f"transformer with {names} names")
 
 
@@ -122,7 +122,7 @@ def load_vae_half(
 ) -> None:
     """Fill the encoder or the decoder of Wan2.1's VAE; tensors of the other half are ignored, unexpected ones refused.
 
-    `blocks`: residual blocks of a level, which the names in a decoder depend on. ValueError says what does not fit.
+    `blocks`: residual blocks of a level, which the names in a decoder depend on. UserError says what does not fit.
     """
     other_half = VAE_HALVES["decoder" if half == "encoder" else "encoder"]
     state = {name: tensor for name, tensor in state.items() if not name.startswith(other_half[names])}
@@ -133,7 +133,7 @@ def load_vae_half(
 def read_config(path: Path) -> tuple[StoredConfig, OasisConfig]:
     """Read config.json, and return the network's part of it, too.
 
-    ValueError names the file and the field that is unknown, missing or of another type.
+    UserError names the file and the field that is unknown, missing or of another type.
     """
     if not path.is_file():
         raise FileNotFoundError(
@@ -159,7 +159,7 @@ def _state_in_checkpoint_order(model: Oasis) -> dict[str, Tensor]:
 def _convert_state(
     module: nn.Module, translate: Callable[[str], str], state: Mapping[str, Tensor], where: str
 ) -> dict[str, Tensor]:
-    """Return `state` under our names; ValueError, with the names of `state`, unless it fits the module exactly."""
+    """Return `state` under our names; UserError, with the names of `state`, unless it fits the module exactly."""
     expected = module.state_dict()
     _refuse_misfits({translate(name): tensor for name, tensor in expected.items()}, state, where)
     tensors.refuse_not_finite(state, where)
@@ -215,7 +215,7 @@ _UNIQUE_TENSORS = {
 
 
 def detect_naming(keys: Iterable[str]) -> Foreign:
-    """Return whose names a transformer's or a VAE's tensors have; ValueError if the naming is unknown."""
+    """Return whose names a transformer's or a VAE's tensors have; UserError if the naming is unknown."""
     keys = set(keys)
     for naming in get_args(Foreign):
         if not keys.isdisjoint(_UNIQUE_TENSORS[naming]):

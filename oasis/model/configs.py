@@ -108,7 +108,9 @@ class OasisConfig:
 
     @property
     def clean_share(self) -> float:
-        """The share of clean latents in those that its step starts from."""
+        """The weight of the clean latents in the transformer's noisy starting point `z`: 1 - sigma for velocity
+        prediction, otherwise 1.
+        """  # noqa: D205
         return 1 - self.sigma if self.velocity and self.skip else 1.0
 
     def __post_init__(self) -> None:

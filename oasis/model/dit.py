@@ -148,16 +148,8 @@ class DiT(nn.Module):
         tokens = self.make_tokens(grid, x.device)
         rotation = rotary_table(grid, self.config.head_dim, like=x)[:, tokens.own]
         for layer in layers:
-            block = self.blocks[layer]
-            arguments = (
-                self.condition_of_layer(condition, layer),
-                rotation,
-                tokens,
-                patterns[layer],
-                self.backend,
-                layer,
-                probe,
-            )
+            block, layer_condition = self.blocks[layer], self.condition_of_layer(condition, layer)
+            arguments = (layer_condition, rotation, tokens, patterns[layer], self.backend, layer, probe)
             x = checkpoint(block, x, *arguments, use_reentrant=False) if self.checkpointing else block(x, *arguments)
         return x
 
@@ -182,11 +174,10 @@ class DiT(nn.Module):
         Reordering leaves the network's function as it is; `head_order` remembers where each head came from.
         """
         table.check("the model", self.config.layers, self.config.heads)
-        letters = sorted(table.patterns)
         patterns, head_order = [], []
         for layer, block in enumerate(self.blocks):
             letters_of_heads = [table.layers[layer][head] for head in self.head_order[layer]]
-            order = tuple(sorted(range(self.config.heads), key=lambda head: letters.index(letters_of_heads[head])))
+            order = tuple(sorted(range(self.config.heads), key=lambda head: letters_of_heads[head]))
             block.self_attention.permute_heads(order)
             head_order.append(tuple(self.head_order[layer][head] for head in order))
             patterns.append(tuple(table.patterns[letters_of_heads[head]] for head in order))

@@ -1,5 +1,6 @@
 """Split frames into overlapping tiles, and blend the results linearly."""
 
+import itertools
 from collections.abc import Callable, Iterable
 
 import torch
@@ -21,9 +22,9 @@ def tile_spans(length: int, size: int, overlap: int) -> list[slice]:
 
 
 def blending_weights(span: slice, length: int, overlap: int, factor: int) -> Float[Tensor, "s"]:
-    """Return a tile's weights along an axis of `length`, with `factor` pixels for each place.
+    """Return a tile's weights along an axis of `length`, with `factor` pixels for each position.
 
-    They rise and fall linearly over `overlap` places, except at the ends of the axis, and are never zero.
+    They rise and fall linearly over `overlap` positions, except at the ends of the axis, and are never zero.
     """
     weights = torch.ones((span.stop - span.start) * factor)
     overlapping = overlap * factor
@@ -59,17 +60,15 @@ def run_in_tiles(
         return _join_parts(run(x), frames).to(dtype)
     total = x.new_zeros(b, 3, frames, h * scale, w * scale, dtype=dtype)
     weight = x.new_zeros(h * scale, w * scale, dtype=dtype)
-    for rows in all_rows:
-        for columns in all_columns:
-            mask = (
-                blending_weights(rows, h, overlap, scale)[:, None] * blending_weights(columns, w, overlap, scale)
-            ).to(total)
-            pixel_rows, pixel_columns = (slice(side.start * scale, side.stop * scale) for side in (rows, columns))
-            start = 0
-            for frames_of_tile in run(x[..., rows, columns]):
-                total[:, :, start : start + frames_of_tile.shape[2], pixel_rows, pixel_columns] += frames_of_tile * mask
-                start += frames_of_tile.shape[2]
-            weight[pixel_rows, pixel_columns] += mask
+    for rows, columns in itertools.product(all_rows, all_columns):
+        row_weights = blending_weights(rows, h, overlap, scale)[:, None]
+        mask = (row_weights * blending_weights(columns, w, overlap, scale)).to(total)
+        pixel_rows, pixel_columns = (slice(side.start * scale, side.stop * scale) for side in (rows, columns))
+        start = 0
+        for frames_of_tile in run(x[..., rows, columns]):
+            total[:, :, start : start + frames_of_tile.shape[2], pixel_rows, pixel_columns] += frames_of_tile * mask
+            start += frames_of_tile.shape[2]
+        weight[pixel_rows, pixel_columns] += mask
     return total.div_(weight)  # in place: a chunk of a large clip is a large part of all memory
 
 

@@ -96,7 +96,7 @@ def _compiled_quantise_rows() -> Callable[[Tensor], Quantised]:
 def use_fp8(model: Oasis) -> Oasis:
     """Put the linear layers of every block into fp8, and return `model`, which must then stay where it is.
 
-    ValueError without fp8 hardware, in other dtypes than bfloat16, and for sides that are no multiples of 16.
+    UserError without fp8 hardware, in other dtypes than bfloat16, and for sides that are no multiples of 16.
     """
     device, dtype = model.prompt.device, model.prompt.dtype
     if device.type != "cuda" or torch.cuda.get_device_capability(device) < CAPABILITY:

@@ -28,7 +28,7 @@ def capture_graphs(model: Oasis) -> Oasis:
     """Let `model` replay the step from LQ clip to latents, and the Wan decoder's steps, and return it.
 
     Afterwards it stays on its device, in its dtype, with its routing; `release_graphs` frees the memory. For inference.
-    ValueError on other devices than CUDA.
+    UserError on other devices than CUDA.
     """
     _refuse_without_cuda(model.prompt)
     model.graphed = Graphs(model.latents)
@@ -40,7 +40,7 @@ def capture_graphs(model: Oasis) -> Oasis:
 def capture_decoder_steps(decoder: WanDecoder) -> None:
     """Let a decoder replay its steps; it then decodes one clip at a time, because the state is that of the graph.
 
-    ValueError on other devices than CUDA.
+    UserError on other devices than CUDA.
     """
     _refuse_without_cuda(decoder.post_quant_conv.weight)
     setattr(decoder, "step", Graphs(update_state_in_place(decoder.step)))  # noqa: B010 (a method, to mypy)
@@ -90,10 +90,9 @@ class Graph:
     def __init__(self, function: Callable[..., Any], inputs: tuple[Any, ...], pool: Any) -> None:
         self.inputs = tree_map(torch.clone, inputs)
         self.changed_inputs = {id(leaf) for leaf in tree_leaves(self.inputs)}
+        device = tree_leaves(inputs)[0].device
         with hold_cached_results() as self.held_results:
-            self.replay, self.output, self.pool = record_graph(
-                lambda: function(*self.inputs), tree_leaves(inputs)[0].device, pool
-            )
+            self.replay, self.output, self.pool = record_graph(lambda: function(*self.inputs), device, pool)
 
     def __call__(self, *inputs: Any) -> Any:
         """Replay. Inputs that the function changes in place are returned themselves, other outputs as copies."""
@@ -107,7 +106,7 @@ class Graph:
 def record_graph(function: Callable[[], Any], device: torch.device, pool: Any) -> tuple[Callable[[], None], Any, Any]:
     """Capture a call on CUDA; return a function that repeats it, its output, and the memory pool that holds it.
 
-    ValueError if something in it cannot be captured; running out of memory raises torch's own error.
+    UserError if something in it cannot be captured; running out of memory raises torch's own error.
     """
     with torch.cuda.device(device), report_sections_to(None):
         current, side_stream = torch.cuda.current_stream(), torch.cuda.Stream()

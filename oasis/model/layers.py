@@ -90,12 +90,9 @@ class Projections(nn.Module):
 
         Rows of query, key and value and of both norms, columns of the output; the output's bias belongs to no head.
         """
-        for rows in (
-            *(linear.weight for linear in (self.query, self.key, self.value)),
-            *(linear.bias for linear in (self.query, self.key, self.value)),
-            self.query_norm.weight,
-            self.key_norm.weight,
-        ):
+        linears = (self.query, self.key, self.value)
+        weights = [layer.weight for layer in (*linears, self.query_norm, self.key_norm)]
+        for rows in (*weights, *(linear.bias for linear in linears)):
             split = rearrange(rows, "(heads d) ... -> heads d ...", heads=self.heads)[list(order)]
             rows.copy_(rearrange(split, "heads d ... -> (heads d) ..."))
         columns = rearrange(self.output.weight, "o (heads d) -> o heads d", heads=self.heads)[:, list(order)]
@@ -125,20 +122,17 @@ _cached_rotary_table._dynamo_marked_constant = True  # type: ignore[attr-defined
 
 
 @cached(4)
-@torch.inference_mode(mode=False)  # a table that was first asked for in inference serves training, too
+@torch.inference_mode(mode=False)  # a table that was first computed in inference is valid in training, too
 @torch.no_grad()
 def _compute_rotary_table(
     grid: Grid, head_dim: int, device: torch.device, dtype: torch.dtype
 ) -> Float[Tensor, "2 n d"]:
     share = 2 * (head_dim // 6)
     angles = []
-    for axis, (length, width) in enumerate(
-        zip((grid.t, grid.h, grid.w), (head_dim - 2 * share, share, share), strict=True)
-    ):
+    for axis, length, width in (("t", grid.t, head_dim - 2 * share), ("h", grid.h, share), ("w", grid.w, share)):
         frequency = ROPE_BASE ** -(torch.arange(0, width, 2, dtype=torch.float64) / width)
         angle = torch.arange(length, dtype=torch.float64)[:, None] * frequency
-        shape = ["t", "h", "w"]
-        angles.append(repeat(angle, f"{shape[axis]} f -> (t h w) (f pair)", pair=2, t=grid.t, h=grid.h, w=grid.w))
+        angles.append(repeat(angle, f"{axis} f -> (t h w) (f pair)", pair=2, t=grid.t, h=grid.h, w=grid.w))
     table = torch.cat(angles, dim=-1)
     return torch.stack([table.cos(), table.sin()]).to(device, dtype)
 

@@ -2,7 +2,7 @@
 
 import copy
 import weakref
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from typing import Any
 
 import torch
@@ -33,9 +33,7 @@ class _TensorMemory(TorchDispatchMode):
         self.now = self.peak = 0
         self._storages: dict[int, weakref.ref[torch.UntypedStorage]] = {}
 
-    def __torch_dispatch__(
-        self, function: Any, types: Sequence[type], args: Sequence[Any] = (), kwargs: Mapping[str, Any] | None = None
-    ) -> Any:
+    def __torch_dispatch__(self, function: Any, types: Any, args: Sequence[Any] = (), kwargs: Any = None) -> Any:
         result = function(*args, **(kwargs or {}))
         tree_map_only(Tensor, self._add, result)
         if function is torch.ops.aten.convolution.default and not args[1].is_contiguous(memory_format=_FOR_PROCESSORS):

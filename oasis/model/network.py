@@ -90,7 +90,7 @@ class Network(nn.Module):
     def set_decoder_tiles(self, size: tuple[int, int], overlap: int) -> None:
         """Let the Wan decoder work in tiles of `size` (rows, columns of latents) that share `overlap`.
 
-        ValueError for other decoders, and for tiles that share half of their size or more.
+        UserError for other decoders, and for tiles that share half of their size or more.
         """
         if not isinstance(self.vae, WanDecoder):
             raise UserError(
@@ -119,7 +119,7 @@ class Network(nn.Module):
         self._folded = None
 
     def _apply(self, fn: Callable[[Tensor], Tensor], recurse: bool = True) -> Self:
-        """Move or convert the folded constants together with the weights; ValueError once graphs hold their places."""
+        """Move or convert the folded constants together with the weights; UserError after CUDA graph capture."""
         if self.graphed is not None:
             raise UserError(
                 "a network cannot be moved or converted after its CUDA graphs were captured; call .to() first"

@@ -30,7 +30,7 @@ ORDERED = "ordered"
 def set_attention_backend(model: Oasis, backend: str) -> Oasis:
     """Let a routed model use an attention backend: one of `oasis.model.attention`, or `ordered`; return the model.
 
-    ValueError unless `ordered` finds exactly one window to order tokens by.
+    UserError unless `ordered` finds exactly one window to order tokens by.
     """
     if backend == ORDERED:
         window = single_window(pattern for patterns in model.dit.patterns for pattern in patterns)
@@ -68,7 +68,7 @@ def share_tokens_over_processes(model: Oasis, group: dist.ProcessGroup) -> Oasis
     All processes must hold the same weights and routing and give the same clips; all get the same latents, equal to
     those of one process up to rounding. If one of them fails, the others wait until the group's timeout. Only the
     transformer is shared: `Oasis.forward` decodes the whole clip on every process, `Oasis.latents` on none. For
-    inference; ValueError if gradients or a probe are wanted, if there are more processes than heads, or if tokens are
+    inference; UserError if gradients or a probe are wanted, if there are more processes than heads, or if tokens are
     in another order already.
     """
     if model.dit.make_tokens is not Tokens:
@@ -147,10 +147,8 @@ class SharedTokens(Tokens):
         for values, heads in zip(received, assignment, strict=True):
             columns = rearrange(values, "(own b heads d) -> heads own b d", b=b, heads=len(heads), d=d)
             output_of_head |= zip(heads, columns, strict=True)
-        return rearrange(
-            torch.stack([output_of_head[head] for head in sorted(output_of_head)], dim=2),
-            "own b heads d -> b heads own d",
-        )
+        outputs = [output_of_head[head] for head in sorted(output_of_head)]
+        return rearrange(torch.stack(outputs, dim=2), "own b heads d -> b heads own d")
 
     def _exchange(self, values: Float[Tensor, "_"], sizes: list[int], expected: list[int]) -> tuple[Tensor, ...]:
         """Send every process its number of values in `sizes`, and return the values from every process."""

@@ -26,9 +26,8 @@ class LinearSkip(nn.Module):
 
     def forward(self, folded: Float[Tensor, "b i t h w"]) -> Float[Tensor, "b c t h w"]:
         """Filter every latent frame; borders are repeated."""
-        return torch.stack(
-            [self.filter(F.pad(frame, (1, 1, 1, 1), mode="replicate")) for frame in folded.unbind(2)], dim=2
-        )
+        frames = [self.filter(F.pad(frame, (1, 1, 1, 1), mode="replicate")) for frame in folded.unbind(2)]
+        return torch.stack(frames, dim=2)
 
     def estimate(self, folded: Float[Tensor, "b i t h w"]) -> Float[Tensor, "b c t h w"]:
         """Return the linear estimate of the clean latents, which a trained network has to beat."""

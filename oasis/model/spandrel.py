@@ -52,10 +52,8 @@ class SpandrelNetwork(nn.Module):
             raise UserError(
                 f"{path}: cannot be loaded as the weights of an upscaler ({reason}); check that the file is complete"
             ) from error
-        if not isinstance(descriptor, ImageModelDescriptor) or (
-            descriptor.input_channels,
-            descriptor.output_channels,
-        ) != (3, 3):
+        channels = (descriptor.input_channels, descriptor.output_channels)
+        if not isinstance(descriptor, ImageModelDescriptor) or channels != (3, 3):
             raise UserError(
                 f"{path}: this {descriptor.architecture.name} network does not map RGB images to RGB images; use a "
                 "model with 3 input and 3 output channels"

@@ -30,7 +30,7 @@ _READABLE = ".safetensors, .safetensors.index.json or .pth"
 
 
 def weight_files(path: Path) -> list[Path]:
-    """Return the files that `read` reads, an index first; ValueError if a folder has several candidates."""
+    """Return the files that `read` reads, an index first; UserError if a folder has several candidates."""
     path = Path(path)
     if path.is_dir():
         path = _single_weights_file(path)
@@ -47,7 +47,7 @@ def read(path: Path) -> dict[str, Tensor]:
     """Read the tensors of a file, of the shards behind an index, or of a folder that holds one of these, by name.
 
     Tensors are mapped, so a file enters memory as far as it is used. A shard must hold exactly what its index says, and
-    where the index names a SHA-256 (those that `write` makes), have it. FileNotFoundError and ValueError name the file.
+    where the index names a SHA-256 (those that `write` makes), have it. FileNotFoundError and UserError name the file.
     """
     first, *shards = weight_files(path)
     if not shards:
@@ -85,11 +85,8 @@ def _read_shard(shard: Path, index: str, expected: set[str], named_sha256: str |
 def sha256(path: Path) -> str:
     """Return one SHA-256 for all that `read` reads: that of the file, or of the list of files with theirs."""
     digests = [(files.sha256(file), file.name) for file in weight_files(path)]
-    return (
-        digests[0][0]
-        if len(digests) == 1
-        else files.sha256_of_text("".join(f"{digest}  {name}\n" for digest, name in digests))
-    )
+    listing = "".join(f"{digest}  {name}\n" for digest, name in digests)
+    return digests[0][0] if len(digests) == 1 else files.sha256_of_text(listing)
 
 
 def sha256_of_state(state: Mapping[str, Tensor]) -> str:
@@ -105,7 +102,7 @@ def write(folder: Path, state: Mapping[str, Tensor], dtype: torch.dtype, *, shar
     """Write tensors as `dtype` into a folder, above `shard_bytes` as shards; return the file to read.
 
     That is model.safetensors or the index, which holds the SHA-256 of every shard, so that its own hash vouches for
-    all. One shard at a time is converted. ValueError names a tensor that is not finite as `dtype`.
+    all. One shard at a time is converted. UserError names a tensor that is not finite as `dtype`.
     """
     from huggingface_hub import split_state_dict_into_shards_factory  # takes time, and only writing needs it
 
@@ -137,7 +134,7 @@ def remove_stale_files(folder: Path, main: Path) -> None:
 
 
 def refuse_not_finite(state: Mapping[str, Tensor], where: str) -> None:
-    """Raise ValueError naming a tensor with NaN or infinity."""
+    """Raise UserError naming a tensor with NaN or infinity."""
     for name, tensor in state.items():
         if not bool(torch.isfinite(tensor).all()):
             raise UserError(
@@ -165,9 +162,8 @@ def _parse_index(file: Field) -> tuple[dict[str, str], dict[str, str]]:
     names = fields.get("weight_map", Field("weight_map", None))
     if not names.mapping():
         names.refuse("a file for every tensor")
-    hashes = (
-        fields.get("metadata", Field("metadata", {})).mapping().get("sha256", Field("metadata.sha256", {})).mapping()
-    )
+    metadata = fields.get("metadata", Field("metadata", {})).mapping()
+    hashes = metadata.get("sha256", Field("metadata.sha256", {})).mapping()
     file_of_tensor = {
         name: file.text(r"[^/\\]+\.safetensors", "the name of a .safetensors file in the same folder")
         for name, file in names.mapping().items()
@@ -203,7 +199,7 @@ def _read_pth(path: Path) -> dict[str, Tensor]:
 
 
 def write_file(path: Path, state: Mapping[str, Tensor], dtype: torch.dtype) -> None:
-    """Write tensors as `dtype` into one .safetensors file; ValueError names a tensor that is not finite as `dtype`."""
+    """Write tensors as `dtype` into one .safetensors file; UserError names a tensor that is not finite as `dtype`."""
     converted = {name: tensor.to("cpu", dtype).contiguous() for name, tensor in state.items()}
     refuse_not_finite(converted, path.name)
     with files.replacing_file(path) as temporary, _raise_system_errors(path):

@@ -16,7 +16,7 @@ from oasis.errors import UserError
 
 @dataclass(frozen=True)
 class TextEncoder:
-    """A tokenizer and its network. `unexpected`: names of tensors in the files that the network has no place for."""
+    """A tokenizer and its network. `unexpected`: names of tensors in the files that the network does not use."""
 
     tokenizer: Any
     network: Any
@@ -44,23 +44,17 @@ def load_text_encoder(
 ) -> TextEncoder:
     """Load an encoder of a class of transformers in the dtype of its files; errors call it `title`.
 
-    ImportError without transformers. ValueError if a file or a tensor is missing, for which transformers would take
+    ImportError without transformers. UserError if a file or a tensor is missing, for which transformers would take
     random values.
     """
     import transformers
 
     network_folder, tokenizer_folder = folders_of_text_encoder(folder)
+    options = {"local_files_only": True, "use_safetensors": True, "output_loading_info": True, "variant": variant}
     try:
         tokenizer = transformers.AutoTokenizer.from_pretrained(tokenizer_folder, local_files_only=True)
-        with _errors_only(transformers.logging):
-            network, found = getattr(transformers, class_name).from_pretrained(
-                network_folder,
-                local_files_only=True,
-                use_safetensors=True,
-                dtype="auto",
-                variant=variant,
-                output_loading_info=True,
-            )
+        with errors_only(transformers.logging):
+            network, found = getattr(transformers, class_name).from_pretrained(network_folder, dtype="auto", **options)
     except (OSError, ValueError, RuntimeError, KeyError, SafetensorError) as error:
         raise UserError(
             f"{folder}: cannot load the {title} and its tokenizer ({str(error).splitlines()[0]}); check that the "
@@ -75,8 +69,8 @@ def load_text_encoder(
 
 
 @contextlib.contextmanager
-def _errors_only(logging: Any) -> Iterator[None]:
-    """Keep transformers from printing a table of the tensors that do not fit."""
+def errors_only(logging: Any) -> Iterator[None]:
+    """Silence the warnings of a Hugging Face library, such as its table of mismatched tensors, for a block."""
     verbosity = logging.get_verbosity()
     logging.set_verbosity_error()
     try:

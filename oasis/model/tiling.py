@@ -1,7 +1,8 @@
 """Size arithmetic without torch: padding for the network, and temporal chunks and spatial tiles for inference."""
 
 from collections import Counter
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from itertools import product
 
 from oasis.errors import UserError
 from oasis.model.configs import SPATIAL_STRIDE, TEMPORAL_STRIDE
@@ -39,16 +40,14 @@ class Tiling:
         return cls(frames=frames, height=height, width=width, **shared)
 
     def halved(self) -> "Tiling | None":
-        """Return tiles with the longer side halved; None if both sides have the least length, 16 pixels."""
+        """Return tiles with the longer side halved; None if both sides have the minimum length, 16 pixels."""
         height, width = self.height, self.width
         if max(height, width) <= _SMALLEST_SIDE:
             return None
         half = max(_SMALLEST_SIDE, max(height, width) // 2)
         height, width = (half, width) if height > width else (height, half)
         overlap = min(self.overlap, height // 4, width // 4)
-        return Tiling(
-            frames=self.frames, height=height, width=width, overlap_frames=self.overlap_frames, overlap=overlap
-        )
+        return replace(self, height=height, width=width, overlap=overlap)
 
     def __str__(self) -> str:
         """The size of a tile as `--tile` takes it."""
@@ -57,18 +56,11 @@ class Tiling:
     def calls(self, size: tuple[int, int, int]) -> Counter[tuple[int, int, int]]:
         """Return the sizes (t, h, w) of all calls of the network for a clip of this size, and how many of each."""
         t, h, w = size
-        sides = ((h, self.height), (w, self.width))
-        rows, columns = (
-            [min(limit, length)] * len(tile_starts(length, limit, self.overlap)) for length, limit in sides
-        )
-        return Counter(
-            (frames, height, width) for frames in self._chunk_lengths(t) for height in rows for width in columns
-        )
-
-    def _chunk_lengths(self, length: int) -> list[int]:
-        step = self.frames - self.overlap_frames
-        begins = range(0, max(length - self.overlap_frames, 1), step)
-        return [min(self.frames, length - begin) for begin in begins]
+        starts = range(0, max(t - self.overlap_frames, 1), self.frames - self.overlap_frames)
+        lengths = [min(self.frames, t - start) for start in starts]
+        rows = [min(self.height, h)] * len(tile_starts(h, self.height, self.overlap))
+        columns = [min(self.width, w)] * len(tile_starts(w, self.width, self.overlap))
+        return Counter(product(lengths, rows, columns))
 
 
 def tile_starts(length: int, size: int, overlap: int) -> list[int]:

@@ -30,13 +30,8 @@ def unshuffle(clip: Float[Tensor, "b 3 t h w"], scale: int) -> Float[Tensor, "b 
             f"sides that are multiples of {fold}; pad it first"
         )
     first = clip[:, :, :1].expand(-1, -1, TEMPORAL_STRIDE - 1, -1, -1)
-    return rearrange(
-        torch.cat([first, clip], dim=2),
-        "b c (t ft) (h fh) (w fw) -> b (c ft fh fw) t h w",
-        ft=TEMPORAL_STRIDE,
-        fh=fold,
-        fw=fold,
-    )
+    clip = torch.cat([first, clip], dim=2)
+    return rearrange(clip, "b c (t ft) (h fh) (w fw) -> b (c ft fh fw) t h w", ft=TEMPORAL_STRIDE, fh=fold, fw=fold)
 
 
 def shuffle(folded: Float[Tensor, "b c t4 h8 w8"], scale: int) -> Float[Tensor, "b k t h w"]:
@@ -49,10 +44,8 @@ def shuffle(folded: Float[Tensor, "b c t4 h8 w8"], scale: int) -> Float[Tensor, 
 def pad_clip(clip: Float[Tensor, "b 3 t h w"], scale: int, patch: tuple[int, int, int]) -> Float[Tensor, "b 3 f y x"]:
     """Repeat the last frame, row and column until the clip folds onto a latent grid that `patch` divides."""
     t, h, w = clip.shape[2:]
-    more_t, more_h, more_w = (
-        new - old for new, old in zip(padded_size((t, h, w), scale, patch), (t, h, w), strict=True)
-    )
-    return F.pad(clip, (0, more_w, 0, more_h, 0, more_t), mode="replicate")
+    frames, height, width = padded_size((t, h, w), scale, patch)
+    return F.pad(clip, (0, width - w, 0, height - h, 0, frames - t), mode="replicate")
 
 
 def crop_clip(clip: Float[Tensor, "b 3 t h w"], size: Sequence[int], scale: int) -> Float[Tensor, "b 3 f y x"]:

@@ -147,9 +147,8 @@ class Level(nn.Module):
         super().__init__()
         residuals = [Residual(outputs if block else inputs, outputs) for block in range(blocks + 1)]
         self.resnets = cast("Sequence[Residual]", nn.ModuleList(residuals))
-        self.upsamplers = cast(
-            "Sequence[Upsampler]", nn.ModuleList([] if last else [Upsampler(outputs, doubles=doubles)])
-        )
+        upsamplers = [] if last else [Upsampler(outputs, doubles=doubles)]
+        self.upsamplers = cast("Sequence[Upsampler]", nn.ModuleList(upsamplers))
 
     def forward(self, x: Float[Tensor, "b t h w c"], memory: Memory) -> Float[Tensor, "b f y x d"]:
         """Apply the level to the next frames."""
@@ -188,7 +187,7 @@ class WanDecoder(nn.Module):
 
         With `tile` (rows, columns of latents), tiles that share at least `overlap` are decoded after each other over
         the whole clip and blended, so that memory beyond the clip itself is that of a tile. Tiles are not exact: the
-        attention in the middle sees a whole frame. ValueError if tiles share half of their size or more.
+        attention in the middle sees a whole frame. UserError if tiles share half of their size or more.
         """
         if tile is None:
             return torch.cat(list(self.decode_stream(latents.unbind(2))), dim=2)

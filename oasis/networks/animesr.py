@@ -52,12 +52,10 @@ class AnimeSR(nn.Module):
             if features is None:
                 features = neighbours.new_zeros(len(neighbours), FOLDED_CHANNELS + WIDTH, *neighbours.shape[2:])
             features_out = self.recurrent_cell(torch.cat([neighbours, features], dim=1))
-            enlarged = F.pixel_shuffle(features_out[:, :FOLDED_CHANNELS], SCALE) + F.interpolate(
-                neighbours[:, 3:6], scale_factor=SCALE, mode="bilinear"
-            )
-            features = torch.cat(
-                [F.pixel_unshuffle(enlarged, SCALE), F.leaky_relu(features_out[:, FOLDED_CHANNELS:], SLOPE)], dim=1
-            )
+            detail = F.pixel_shuffle(features_out[:, :FOLDED_CHANNELS], SCALE)
+            enlarged = detail + _upsample(neighbours[:, 3:6], SCALE)
+            folded = F.pixel_unshuffle(enlarged, SCALE)
+            features = torch.cat([folded, F.leaky_relu(features_out[:, FOLDED_CHANNELS:], SLOPE)], dim=1)
             yield enlarged[..., : SCALE * height, : SCALE * width] * 2 - 1, features
             past = frame, features
 

@@ -80,9 +80,8 @@ class Recurrent(PublishedNetwork):
     def forward(self, lq: Float[Tensor, "1 3 t h w"]) -> Float[Tensor, "1 3 t y x"]:
         """Upscale a whole clip."""
         frames = lq.unbind(2)
-        return torch.stack(
-            [output for output, _ in self.network.upscale_forward(frames, self.network.features_ahead(frames))], dim=2
-        )
+        steps = self.network.upscale_forward(frames, self.network.features_ahead(frames))
+        return torch.stack([output for output, _ in steps], dim=2)
 
 
 class Bicubic(nn.Module):

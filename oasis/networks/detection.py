@@ -5,13 +5,10 @@ scaled back down, resembles its input. Channel order cannot be established, so R
 """
 
 import bisect
-import contextlib
 import math
-import sys
 import warnings
 from collections.abc import Iterator
 from dataclasses import replace
-from typing import Any
 
 import torch
 from torch import Tensor
@@ -20,6 +17,7 @@ from oasis.errors import UserError
 from oasis.networks import sampling
 from oasis.networks.custom import CustomNetwork
 from oasis.networks.spec import RANGES, Convention
+from oasis.networks.state import eager_mode
 from oasis.networks.trial import BROKEN_DB, Fit, Trial
 from oasis.networks.trial import NoConventionError as NoConventionError
 from oasis.networks.trial import trial_clip as trial_clip
@@ -52,7 +50,7 @@ def detect(model: CustomNetwork, *, trained: bool = True) -> list[str]:
         UserError: If no convention works, or if the result is ambiguous.
     """
     trial = _Detection(model)
-    with warnings.catch_warnings(record=True) as caught, torch.no_grad(), exact_float32(), _without_compilation():
+    with warnings.catch_warnings(record=True) as caught, torch.no_grad(), exact_float32(), eager_mode():
         warnings.simplefilter("ignore")  # the model sees many inputs that it was not made for
         warnings.filterwarnings("always", sampling.DEFAULT_WARNING)
         fit = trial.with_state(trial.first_fit())
@@ -69,12 +67,6 @@ def detect(model: CustomNetwork, *, trained: bool = True) -> list[str]:
             "--align-corners"
         )
     return doubts
-
-
-def _without_compilation() -> contextlib.AbstractContextManager[Any]:
-    """Keep `torch.compile` from compiling for every trial size."""
-    is_in_use = "torch._dynamo" in sys.modules and hasattr(torch.compiler, "set_stance")
-    return torch.compiler.set_stance("force_eager") if is_in_use else contextlib.nullcontext()
 
 
 class _Detection(Trial):
@@ -152,13 +144,10 @@ class _Detection(Trial):
         if fit.convention.cell or not fit.convention.takes_clips or fit.convention.frame_multiple:
             return fit
         singles = [self.again(fit, frame[None]) for frame in fit.inputs]
-        if not all(
-            single and _same(single.output[0], frame, strictness=10)
-            for single, frame in zip(singles, fit.output, strict=True)
-        ):
+        pairs = zip(singles, fit.output, strict=True)
+        if not all(single and _same(single.output[0], frame, strictness=10) for single, frame in pairs):
             return fit
-        convention = replace(fit.convention, layout="bchw", output_layout=fit.convention.output_layout)
-        return Fit(convention, fit.inputs[:1], fit.output[:1])
+        return Fit(replace(fit.convention, layout="bchw"), fit.inputs[:1], fit.output[:1])
 
     def with_sizes(self, fit: Fit) -> Fit:
         """Find the multiple and the minimum of height and width."""
@@ -186,16 +175,14 @@ class _Detection(Trial):
         name, score = self.model.name, fit.fidelity()
         if score >= _EXACT_DB:
             return fit, []
-        if fit.output.shape[1] == 3 and replace(fit, output=fit.output.flip(1)).fidelity() > max(
-            score + 5, _FAITHFUL_DB
-        ):
+        swapped = replace(fit, output=fit.output.flip(1))
+        if fit.output.shape[1] == 3 and swapped.fidelity() > max(score + 5, _FAITHFUL_DB):
             raise UserError(f"{name} swaps red and blue; it must return the channel order (RGB or BGR) that it gets")
         best = max(self._readings(fit), key=lambda each: min(each.fidelity(), _EXACT_DB))  # the first that is good
         gain = best.fidelity() - score if best.fidelity() >= _FAITHFUL_DB else 0.0
         # A moderate constant offset also shrinks in a wider range, so it is no evidence of one.
-        is_offset = (
-            score > _OFFSET_DB and fit.fidelity(centred=True) >= _FAITHFUL_DB and not best.convention.output_range
-        )
+        has_offset = score > _OFFSET_DB and fit.fidelity(centred=True) >= _FAITHFUL_DB
+        is_offset = has_offset and not best.convention.output_range
         is_broken = score < BROKEN_DB and not is_offset
         is_learned = sum(each.numel() for each in self.model.parameters()) > _LEARNED_PARAMETERS
         if (is_broken and gain) or (is_learned and gain > 10 and score < _FAITHFUL_DB + 2):

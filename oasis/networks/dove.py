@@ -89,7 +89,7 @@ def load(folder: Path, dtype: str = "bfloat16") -> Dove:
     """Read the published folder, with transformer/, vae/ and scheduler/ as diffusers writes them.
 
     The empty prompt is read from `PROMPT` beside the folder, else text_encoder/ and tokenizer/ embed it, which takes 19
-    GB of memory. ValueError and FileNotFoundError name the file that is missing or does not fit.
+    GB of memory. UserError and FileNotFoundError name the file that is missing or does not fit.
     """
     from diffusers import CogVideoXDPMScheduler
 
@@ -105,11 +105,8 @@ def load(folder: Path, dtype: str = "bfloat16") -> Dove:
             f"{prompt_file}: no such file, and {folder} has no text_encoder/; DOVE needs one of them for its prompt "
             "embedding"
         )
-    options = DiffusersOptions(
-        timestep=TIMESTEP, dtype=dtype, prompt_embeds=prompt_file if prompt_file.is_file() else None
-    )
-    parts = load_pipeline(folder, options)
+    prompt = prompt_file if prompt_file.is_file() else None
+    parts = load_pipeline(folder, DiffusersOptions(timestep=TIMESTEP, dtype=dtype, prompt_embeds=prompt))
     scheduler = CogVideoXDPMScheduler.from_config(dict(parts.family.scheduler))
-    return Dove(
-        parts.transformer, parts.family.vae.to(DTYPES[dtype]), scheduler, parts.prompt.embedding, parts.weights_sha256
-    )
+    vae = parts.family.vae.to(DTYPES[dtype])
+    return Dove(parts.transformer, vae, scheduler, parts.prompt.embedding, parts.weights_sha256)

@@ -107,7 +107,10 @@ def _load_spec(
 
         loaded = load_reduced(Path(spec.source), str(device), load)
     elif kind == "diffusers":
-        loaded = _load_pipeline(Path(spec.source.removeprefix(DIFFUSERS_PREFIX)), dtype)
+        from oasis.networks import dove
+
+        pipeline = dove.load(Path(spec.source.removeprefix(DIFFUSERS_PREFIX)), dtype or "float32")
+        loaded = LoadedModel(pipeline, pipeline.name, pipeline.weights_sha256)
     elif spec.weights is not None:
         loaded = _load_architecture(spec, Path(spec.weights))
     else:
@@ -124,13 +127,6 @@ def _load_onnx(spec: ModelSpec, device: str | torch.device, dtype: str | None, n
     convention = model.convention.declared()
     spec, code = with_absolute_paths(replace(spec, **convention)), runs.hash_of_values(convention=convention)
     return LoadedModel(model, model.name, model.weights_sha256, spec=spec, assumed=model.assumed, code_sha256=code)
-
-
-def _load_pipeline(folder: Path, dtype: str | None) -> LoadedModel:
-    from oasis.networks import dove
-
-    model = dove.load(folder, dtype or "float32")
-    return LoadedModel(model, model.name, model.weights_sha256)
 
 
 def _load_architecture(spec: ModelSpec, path: Path) -> LoadedModel:

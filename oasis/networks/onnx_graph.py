@@ -169,12 +169,8 @@ class _Tracer:
             arrays = {name: numpy_helper.to_array(self.values[name]) for name in inputs}
         else:
             return
-        graph = helper.make_graph(
-            [node],
-            "node",
-            [helper.make_empty_tensor_value_info(name) for name in arrays],
-            [helper.make_empty_tensor_value_info(name) for name in node.output],
-        )
+        untyped = helper.make_empty_tensor_value_info
+        graph = helper.make_graph([node], "node", list(map(untyped, arrays)), list(map(untyped, node.output)))
         results = ReferenceEvaluator(graph, opsets=self.opsets).run(None, arrays)
         for name, result in zip(node.output, results, strict=True):
             self._add_constant(name, numpy_helper.from_array(np.asarray(result), name))

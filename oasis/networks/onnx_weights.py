@@ -5,6 +5,7 @@ recognised by the name of the node that reads them. Branches that run only in tr
 """
 
 from collections.abc import Iterator
+from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
@@ -45,14 +46,12 @@ def load_onnx_weights(module: nn.Module, path: Path) -> str:
     missing = [name for name, _ in module.named_parameters() if name not in state]
     merged = {name: _merged_layer(module, name, state) for name in missing}
     problems = [
-        *(
-            f"{name} is {tuple(value.shape)} in the file but {tuple(expected[name].shape)} in the model"
-            for name, value in state.items()
-            if value.shape != expected[name].shape
-        ),
-        *(f"the file lacks {name}" for name in missing if merged[name] is None),
-        *(f"the model lacks {name}" for name in named if name not in expected),
+        f"{name} is {tuple(value.shape)} in the file but {tuple(expected[name].shape)} in the model"
+        for name, value in state.items()
+        if value.shape != expected[name].shape
     ]
+    problems += [f"the file lacks {name}" for name in missing if merged[name] is None]
+    problems += [f"the model lacks {name}" for name in named if name not in expected]
     if problems or not state:
         raise UserError(
             f"{path} does not fit {type(module).__name__}: {'; '.join(problems[:3]) or 'it has no weights'}. If the "
@@ -130,9 +129,7 @@ def _is_parameter_name(name: str) -> bool:
 def _recover(nodes: Any, anonymous: dict[str, Tensor]) -> Iterator[tuple[str, Tensor]]:
     for node in nodes:
         scopes = node.name.split("/")[1:-1]  # as in /body/body.0/norm/Mul
-        path = [
-            scope for scope, inner in zip(scopes, [*scopes[1:], ""], strict=False) if not inner.startswith(f"{scope}.")
-        ]
+        path = [scope for scope, inner in pairwise([*scopes, ""]) if not inner.startswith(f"{scope}.")]
         for name in node.input:
             if name in anonymous and node.op_type in _ANONYMOUS:
                 value = anonymous[name]

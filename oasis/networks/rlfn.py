@@ -28,7 +28,7 @@ class RLFN(nn.Module):
         self.upsampler = nn.Sequential(conv3x3(width, 3 * SCALE**2))
 
     def forward(self, image: Float[Tensor, "b 3 h w"]) -> Float[Tensor, "b 3 y x"]:
-        """Return images, 4 times as large. Raises ValueError if one is too small for the attention's pooling."""
+        """Return images, 4 times as large. Raises UserError if one is too small for the attention's pooling."""
         if min(image.shape[-2:]) < 15:
             raise UserError(f"RLFN needs images of at least 15x15 pixels, got {image.shape[-1]}x{image.shape[-2]}")
         shallow = self.fea_conv(image)

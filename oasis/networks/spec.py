@@ -192,32 +192,31 @@ def format_layout(layout: str) -> str:
 
 
 def describe(convention: Convention, declared: Convention) -> str:
-    """Return a convention in words, marking what was neither declared nor established."""
-    found = convention
-    channels, values = (found.channels or "rgb").upper(), f"values in {found.value_range}"
+    """Describe a convention as text, marking what was neither declared nor detected."""
+    channels, values = (convention.channels or "rgb").upper(), f"values in {convention.value_range}"
     if channels == "RGB" and not declared.channels:
         channels += " (assumed; see --channels)"
-    if found.value_range == "0..1" and not declared.value_range:
+    if convention.value_range == "0..1" and not declared.value_range:
         values += " (assumed; see --value-range)"
-    window = f"index {found.target_index}, {found.window_padding or 'replicate'} padding"
-    rule = str(found.frame_multiple)
-    cell = f"a recurrent cell with the arguments {found.cell}" + ("" if declared.cell else " (assumed; see --cell)")
+    window = f"index {convention.target_index}, {convention.window_padding or 'replicate'} padding"
+    rule = str(convention.frame_multiple)
+    cell_note = "" if declared.cell else " (assumed; see --cell)"
+    cell = f"a recurrent cell with the arguments {convention.cell}{cell_note}"
     optional = {
-        cell: found.cell,
-        f"one frame from a window of {found.window} ({window})": found.window,
-        "on bicubically upsampled input": found.pre_upsample,
-        f"output in {found.output_range}": found.output_range,
-        f"output as {format_layout(str(found.output_layout))}": found.output_layout,
-        f"frames at [{found.output_key}] of the result": found.output_key is not None,
-        f"sides padded to a multiple of {found.size_multiple}": (found.size_multiple or 1) > 1,
-        f"sides padded to at least {found.min_size}": (found.min_size or 1) > 1,
-        f"clip lengths padded to {rule + 'n' if rule.isdecimal() else rule}": found.frame_multiple,
-        f"clips padded to at least {found.min_frames} frames": found.min_frames,
-        f"chunks of at most {found.max_frames} frames": found.max_frames,
-        "state reset after every clip": found.stateful,
-        "its CUDA calls run on the chosen device": found.redirect_cuda,
-        "grid_sample aligns corners by default": found.align_corners,
+        cell: convention.cell,
+        f"one frame from a window of {convention.window} ({window})": convention.window,
+        "on bicubically upsampled input": convention.pre_upsample,
+        f"output in {convention.output_range}": convention.output_range,
+        f"output as {format_layout(str(convention.output_layout))}": convention.output_layout,
+        f"frames at [{convention.output_key}] of the result": convention.output_key is not None,
+        f"sides padded to a multiple of {convention.size_multiple}": (convention.size_multiple or 1) > 1,
+        f"sides padded to at least {convention.min_size}": (convention.min_size or 1) > 1,
+        f"clip lengths padded to {rule + 'n' if rule.isdecimal() else rule}": convention.frame_multiple,
+        f"clips padded to at least {convention.min_frames} frames": convention.min_frames,
+        f"chunks of at most {convention.max_frames} frames": convention.max_frames,
+        "state reset after every clip": convention.stateful,
+        "its CUDA calls run on the chosen device": convention.redirect_cuda,
+        "grid_sample aligns corners by default": convention.align_corners,
     }
-    return ", ".join(
-        [format_layout(str(found.layout)), f"x{found.scale}", channels, values, *filter(optional.get, optional)]
-    )
+    required = [format_layout(str(convention.layout)), f"x{convention.scale}", channels, values]
+    return ", ".join([*required, *filter(optional.get, optional)])

@@ -3,6 +3,7 @@
 import contextlib
 import copy
 import random
+import sys
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping
 from functools import partial
@@ -46,6 +47,12 @@ def patched(owner: object, replacements: Mapping[str, Any]) -> Iterator[None]:
     finally:
         for name, value in originals.items():
             setattr(owner, name, value)
+
+
+def eager_mode() -> contextlib.AbstractContextManager[Any]:
+    """Run compiled modules eagerly for a block. The compiler is slow to import, and is not imported for this."""
+    is_in_use = "torch._dynamo" in sys.modules and hasattr(torch.compiler, "set_stance")
+    return torch.compiler.set_stance("force_eager") if is_in_use else contextlib.nullcontext()
 
 
 def copy_module(module: _Module) -> _Module:

@@ -148,8 +148,7 @@ class Trial:
         network = self.model.network
         if isinstance(network, FunctionModule):
             return network.owner()
-        step: Callable[..., Any] = getattr(network, self.model.method or "forward")
-        return step
+        return getattr(network, self.model.method or "forward")
 
     def _plain_fit(self, convention: Convention) -> Fit | None:
         """Return a call with one argument. A clip of one frame comes last: it may only have skipped the alignment."""
@@ -275,10 +274,9 @@ def _tensors_in(
     yield key, custom.as_tensor(result)
     if dataclasses.is_dataclass(result) and not isinstance(result, Mapping):
         result = {field.name: getattr(result, field.name) for field in dataclasses.fields(result)}
-    items = (
-        result.items() if isinstance(result, Mapping) else enumerate(result) if isinstance(result, tuple | list) else ()
-    )
-    for name, value in items if depth else ():
+    if isinstance(result, tuple | list) and not isinstance(result, Mapping):
+        result = dict(enumerate(result))
+    for name, value in result.items() if depth and isinstance(result, Mapping) else ():
         yield from _tensors_in(value, str(name) if key is None else f"{key}.{name}", depth - 1)
 
 

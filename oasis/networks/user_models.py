@@ -51,9 +51,8 @@ def load_user_code(
     if isinstance(network, Oasis | PublishedNetwork) and not method:
         loaded = load_object(network, spec, device, name)
     else:
-        model = CustomNetwork(
-            name or expression.partition("(")[0], network, Convention(**spec.declared()), method, scope
-        )
+        name = name or expression.partition("(")[0]
+        model = CustomNetwork(name, network, Convention(**spec.declared()), method, scope)
         loaded = _prepare(model, spec, device, trained=trained)
         spec, scope = replace(spec, **model.convention.declared()), model.scope
     if source.pretends_cuda:
@@ -84,9 +83,8 @@ def load_object(target: object, spec: ModelSpec, device: str | torch.device, nam
         return _prepare(CustomNetwork(name, network, Convention(**spec.declared()), method), spec, device, trained=True)
     check_no_options(spec, network.name, takes_weights=False)
     network.to(device).eval().requires_grad_(False)
-    return LoadedModel(
-        network, network.name, tensors.sha256_of_state(network.state_dict()), code_sha256=secrets.token_hex(32)
-    )
+    sha256 = tensors.sha256_of_state(network.state_dict())
+    return LoadedModel(network, network.name, sha256, code_sha256=secrets.token_hex(32))
 
 
 def _prepare(model: CustomNetwork, spec: ModelSpec, device: str | torch.device, *, trained: bool) -> LoadedModel:
@@ -108,7 +106,8 @@ def _prepare(model: CustomNetwork, spec: ModelSpec, device: str | torch.device, 
     lines.append(f"{model.name}: {describe(model.convention, declared)}")
     if not trained:
         doubts.append(f"{model.name} has random weights; pass a checkpoint with --weights")
-    state = {name: value for name, value in network.state_dict().items() if _is_dense(value)}
+    state = {name: value for name, value in network.state_dict().items() if isinstance(value, torch.Tensor)}
+    state = {name: x for name, x in state.items() if x.layout == torch.strided and not (x.is_quantized or x.is_meta)}
     sha256 = tensors.sha256_of_state(state) if state else ""
     lines += [f"warning: {each}" for each in doubts]
     return LoadedModel(model, model.name, sha256, trained, None, tuple(lines), secrets.token_hex(32))
@@ -121,12 +120,6 @@ def load_checkpoint(network: nn.Module, path: Path, key: str | None) -> str:
     if key is not None:
         raise UserError(f"--weights-key {key} does not apply to {path}, which has one set of weights; leave it out")
     return load_onnx_weights(network, path)
-
-
-def _is_dense(value: object) -> bool:
-    return (
-        isinstance(value, torch.Tensor) and value.layout == torch.strided and not (value.is_quantized or value.is_meta)
-    )
 
 
 def check_no_options(spec: ModelSpec, name: str, *, takes_weights: bool) -> None:

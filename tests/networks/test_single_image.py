@@ -91,7 +91,7 @@ def test_files_of_other_upscalers_run(tmp_path: Path, suffix: str) -> None:
 
         save_file(compact(), path)
     loaded = networks.load(str(path))
-    assert networks.is_published(str(path)) and loaded.model.name == "2x_Someone" and loaded.model.scale == 2
+    assert loaded.model.name == "2x_Someone" and loaded.model.scale == 2
     assert enlarged(loaded.model, torch.zeros((1, 3, 9, 7), dtype=torch.uint8)).shape == (1, 3, 18, 14)
 
 

@@ -17,9 +17,9 @@ MASKED = -1e4
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Bias:
-    """What a model adds to its scores, for tokens in the order in which patterns know them.
+    """A model's additive attention bias, for tokens in the order that patterns expect.
 
-    `mask`: "#b #heads #n n" as torch's kernel takes it, in the model's order. `order`: its number of each token.
+    `mask`: "#b #heads #n n" as torch's kernel takes it, in the model's order. `order`: each token's index there.
     """
 
     mask: Tensor | None
@@ -69,7 +69,7 @@ def _part_of_mask(mask: Tensor, items: Tensor, queries: Tensor, keys: Tensor) ->
 def attend_in_biased_cells(
     attention: CellAttention, q: Tensor, k: Tensor, v: Tensor, pattern: Pattern, grid: Grid, bias: Bias | None
 ) -> tuple[Tensor, ...]:
-    """Return what `attend_in_cells` does; with a bias, `attention` gets that of its cells in the place of a mask."""
+    """Return what `attend_in_cells` does; with a bias, `attention` gets its cells' slice instead of a mask."""
     if bias is None:
         return attend_in_cells(attention, q, k, v, pattern, grid)
     count = q.shape[2]

@@ -27,7 +27,7 @@ GRAPHS = 64
 def flex(q: Heads, k: Heads, v: Heads, patterns: Sequence[Pattern], grid: Grid) -> Heads:
     """Return routed attention, one pattern per head, from one compiled kernel.
 
-    The first call with a new shape compiles for up to a minute. ValueError where FlexAttention cannot run: gradients or
+    The first call with a new shape compiles for up to a minute. UserError where FlexAttention cannot run: gradients or
     float64 on the CPU, or no C++ compiler there; and for patterns with text tokens.
     """
     if any(pattern.text for pattern in patterns):
@@ -105,9 +105,8 @@ def _cells_and_reach(
     cells, reach = [], []
     for pattern in patterns:
         rules = pattern_axes(pattern, grid)
-        cells.append(
-            torch.stack([torch.tensor(axis.cells, device=device)[p] for axis, p in zip(rules, positions, strict=True)])
-        )
+        by_axis = [torch.tensor(axis.cells, device=device)[p] for axis, p in zip(rules, positions, strict=True)]
+        cells.append(torch.stack(by_axis))
         reach.append([axis.reach for axis in rules])
     return torch.stack(cells).int(), torch.tensor(reach, dtype=torch.int32, device=device)
 

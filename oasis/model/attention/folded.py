@@ -127,16 +127,16 @@ def fastest_backends(layers: Sequence[Sequence[Pattern]], grid: Grid, d: int, li
     `layers` holds a pattern per head; `like` has the device and dtype. On the CPU there is one backend and nothing is
     timed.
     """
-    backends = dict.fromkeys(usual_group_sizes(layers), sdpa.PLAIN)
+    group_sizes = usual_group_sizes(layers)
+    backends = dict.fromkeys(group_sizes, sdpa.PLAIN)
     if like.device.type != "cuda":
         return backends
     generator = torch.Generator(like.device).manual_seed(0)
-    for pattern, heads in usual_group_sizes(layers).items():
+    for pattern, heads in group_sizes.items():
         shape = (3, 1, grid.tokens, heads, d)  # as a projection leaves tokens
         q, k, v = torch.randn(shape, generator=generator, device=like.device, dtype=like.dtype).transpose(2, 3)
-        backends[pattern] = sdpa.fastest_backend(
-            partial(attend_in_cells, dense_attention, q, k, v, pattern, grid), like.device
-        )
+        call = partial(attend_in_cells, dense_attention, q, k, v, pattern, grid)
+        backends[pattern] = sdpa.fastest_backend(call, like.device)
     return backends
 
 

@@ -33,7 +33,7 @@ HALVINGS = 5
 
 
 class AttentionWithLse(NamedTuple):
-    """Attention's output and the natural logarithm of the sum of its exponentials, each query."""
+    """The output of attention, and the log-sum-exp of each query's scores."""
 
     out: Heads
     lse: Float[Tensor, "b heads n"]
@@ -74,7 +74,7 @@ def attention_lse(
     `mask`: "n m" or "#b #heads #n m", which keys are seen, or what is added to their scores. On the CPU (every dtype)
     the kernel is the one that `scaled_dot_product_attention` takes, so `out` is bit-identical. On CUDA, 16-bit heads
     up to 256 wide without a mask take the flash kernel and others the memory-efficient one; float64, which no fused
-    kernel takes there, is written out in query blocks. Other devices raise ValueError.
+    kernel takes there, is written out in query blocks. Other devices raise UserError.
     """
     bias = _additive(mask, q.dtype)
     if q.device.type == "cpu":
@@ -221,9 +221,8 @@ def attention_statistics(
     rows_at_once = max(16, block // (heads_at_once * tokens))
     statistics = q.new_empty(len(q), len(query_tokens), 5 + grid.t)
     for rows in (slice(start, start + rows_at_once) for start in range(0, len(query_tokens), rows_at_once)):
-        distances = torch.cdist(
-            positions[query_tokens[rows] % grid.frame], positions, compute_mode="donot_use_mm_for_euclid_dist"
-        )
+        query_positions = positions[query_tokens[rows] % grid.frame]
+        distances = torch.cdist(query_positions, positions, compute_mode="donot_use_mm_for_euclid_dist")
         subtracted = lse[:, rows]
         if bias is not None:
             added = bias.of_queries(text + query_tokens[rows], precision)
@@ -260,10 +259,8 @@ def _statistics_of_queries(
     dist_xy = video.sum(dim=-2).mul_(distances).sum(dim=-1) / video_mass
     self_mass = p[:, torch.arange(len(query_tokens), device=query_tokens.device), text + query_tokens] / video_mass
     text_mass = p[..., :text].sum(dim=-1)
-    return torch.cat(
-        [torch.stack([entropy, dist_xy, self_mass, text_mass, density], dim=-1), by_frame / video_mass[..., None]],
-        dim=-1,
-    )
+    scalars = torch.stack([entropy, dist_xy, self_mass, text_mass, density], dim=-1)
+    return torch.cat([scalars, by_frame / video_mass[..., None]], dim=-1)
 
 
 def _count_negligible(p: Float[Tensor, "z m n"]) -> Int[Tensor, "z m"]:

@@ -25,7 +25,7 @@ from oasis.routing.grid import Grid
 
 
 class Cells(NamedTuple):
-    """The number of the token at each place, cell by cell, and the cells in their order.
+    """The token indices in cell order, and the runs of equally sized cells.
 
     The largest cells come first, those of equal size as they lie on the grid, and so do the tokens of a cell.
     """
@@ -56,13 +56,13 @@ def cells_of_pattern(pattern: Pattern, grid: Grid) -> Cells:
 
 @cached(16)
 def token_order(window: Pattern, grid: Grid, device: torch.device) -> tuple[Int[Tensor, "n"], Int[Tensor, "n"]]:
-    """Return the number of the token at each place in the order of a window's cells, and the place of each token."""
+    """Return the permutation that sorts tokens into the cells of a window, and its inverse."""
     order = torch.from_numpy(cells_of_pattern(window, grid).order).to(device)
     return order, order.argsort()
 
 
 def single_window(patterns: Iterable[Pattern]) -> Pattern:
-    """Return the one window among patterns; ValueError where there is none to order tokens by, or several."""
+    """Return the one window among patterns; UserError where there is none to order tokens by, or several."""
     windows = {pattern for pattern in patterns if pattern.kind == "window"}
     if len(windows) != 1:
         names = ", ".join(sorted(window.name for window in windows)) or "none"

@@ -29,7 +29,7 @@ MULTIPLE = 8
 
 
 class Packing(NamedTuple):
-    """Which rows of "(b n heads)" are packed, where in them those of "(b n packed_heads)" lie, and their sequences."""
+    """The rows of "(b n heads)" to pack, the permutation back to "(b n packed_heads)", and the sequence bounds."""
 
     taken: Int[Tensor, "rows"]
     back: Int[Tensor, "rows"]
@@ -40,7 +40,7 @@ class Packing(NamedTuple):
 def varlen(q: Heads, k: Heads, v: Heads, patterns: Sequence[Pattern], grid: Grid) -> Heads:
     """Return routed attention, one pattern per head; all heads but global ones from one launch.
 
-    ValueError for patterns that slide or hold text tokens. Where a head is not global, also on other devices than CUDA,
+    UserError for patterns that slide or hold text tokens. Where a head is not global, also on other devices than CUDA,
     in other dtypes than bfloat16 and float16, and for heads whose width is no multiple of 8.
     """
     if any(pattern.text for pattern in patterns):

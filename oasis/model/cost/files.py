@@ -14,5 +14,5 @@ def write(path: Path, rows: Iterable[Cost], fingerprint: Mapping[str, Any]) -> N
 
 
 def read(path: Path) -> tuple[list[Cost], dict[str, Any]]:
-    """Return the rows and the fingerprint of a file; ValueError says what does not fit."""
+    """Return the rows and the fingerprint of a file; UserError says what does not fit."""
     return tables.read_rows(path, Cost)

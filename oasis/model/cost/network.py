@@ -8,7 +8,7 @@ import functools
 import math
 import re
 from collections import Counter
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from typing import Any, get_args
 
 import torch
@@ -102,7 +102,7 @@ _cached_network = functools.cache(network_without_values)
 
 
 class _Counter(TorchFunctionMode):
-    """Adds up the products that a network computes, at the places of the weights that they read."""
+    """Adds up the products that a network computes, under the level of the weights that they read."""
 
     def __init__(self, model: Oasis, tile: Tile) -> None:
         super().__init__()
@@ -135,13 +135,7 @@ class _Counter(TorchFunctionMode):
         yield
         self.phase = previous
 
-    def __torch_function__(
-        self,
-        func: Callable[..., Any],
-        types: Any,
-        args: Sequence[Any] = (),
-        kwargs: Mapping[str, Any] | None = None,
-    ) -> Any:
+    def __torch_function__(self, func: Any, types: Any, args: Sequence[Any] = (), kwargs: Any = None) -> Any:
         """Run a function, and count it if it is a product or the bicubic filter."""
         output = func(*args, **(kwargs or {}))
         if func in (F.linear, F.conv2d, F.conv3d):

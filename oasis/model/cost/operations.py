@@ -5,7 +5,7 @@ softmax, rotary embeddings, modulation, biases and interpolation are not counted
 """
 
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass, field, fields, replace
+from dataclasses import dataclass, field, replace
 from typing import Literal, NamedTuple, get_args
 
 from oasis.files.tables import Cost, CostKind, align_columns
@@ -31,13 +31,11 @@ class OperationCount:
     activations: int = 0
 
     def __add__(self, other: "OperationCount") -> "OperationCount":
-        return OperationCount(
-            **{each.name: getattr(self, each.name) + getattr(other, each.name) for each in fields(OperationCount)}
-        )
+        return OperationCount(**{name: value + getattr(other, name) for name, value in vars(self).items()})
 
     def repeated(self, times: int) -> "OperationCount":
         """Return the work of `times` repetitions."""
-        return OperationCount(**{each.name: getattr(self, each.name) * times for each in fields(OperationCount)})
+        return OperationCount(**{name: value * times for name, value in vars(self).items()})
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -47,7 +47,7 @@ class CogVideoX:
         return Grid(t // self.patch[0], h // self.patch[1], w // self.patch[2])
 
     def check_timestep(self, timestep: float) -> None:
-        """Raise ValueError if the schedule lacks this timestep."""
+        """Raise UserError if the schedule lacks this timestep."""
         steps = self.scheduler.get("num_train_timesteps", 1000)
         if timestep not in range(steps):
             raise UserError(f"--timestep is {timestep:g}; it must be an integer from 0 to {steps - 1}")
@@ -116,13 +116,9 @@ def rotary_positions(
     from diffusers.pipelines.cogvideo.pipeline_cogvideox import get_resize_crop_region_for_grid
 
     make_positions: Any = get_3d_rotary_pos_embed  # annotated for several forms
-    shared_options = {
-        "embed_dim": config.attention_head_dim,
-        "grid_size": (grid.h, grid.w),
-        "temporal_size": grid.t,
-        "device": device,
-    }
+    size = (grid.h, grid.w)
+    options = {"embed_dim": config.attention_head_dim, "grid_size": size, "temporal_size": grid.t, "device": device}
     if config.patch_size_t is not None:
-        return make_positions(crops_coords=None, grid_type="slice", max_size=(grid.h, grid.w), **shared_options)
+        return make_positions(crops_coords=None, grid_type="slice", max_size=size, **options)
     trained = (config.sample_width // config.patch_size, config.sample_height // config.patch_size)
-    return make_positions(crops_coords=get_resize_crop_region_for_grid((grid.h, grid.w), *trained), **shared_options)
+    return make_positions(crops_coords=get_resize_crop_region_for_grid(size, *trained), **options)

@@ -18,7 +18,7 @@ from oasis.errors import UserError
 from oasis.files import records
 from oasis.files.records import Field
 from oasis.model import tensors
-from oasis.model.text_encoder import load_text_encoder
+from oasis.model.text_encoder import errors_only, load_text_encoder
 from oasis.networks.pipelines.families import Family, find_family
 
 DTYPES = {"float32": torch.float32, "bfloat16": torch.bfloat16, "float16": torch.float16}
@@ -48,7 +48,7 @@ class DiffusersOptions:
 
 
 class PromptEmbedding(NamedTuple):
-    """A prompt's embedding, padded as the model reads it, and its source in words."""
+    """A prompt's embedding, padded as the model reads it, and a description of its source."""
 
     embedding: Float[Tensor, "1 l e"]
     source: str
@@ -72,7 +72,7 @@ def load_pipeline(folder: Path, options: DiffusersOptions, device: str = "cpu") 
 
     It may also be the pipeline's folder in the Hugging Face cache.
 
-    If there are two transformers, the one for the timestep is loaded. ValueError and FileNotFoundError name the file
+    If there are two transformers, the one for the timestep is loaded. UserError and FileNotFoundError name the file
     that is missing or does not fit; nothing is downloaded.
     """
     if options.dtype not in DTYPES:
@@ -163,15 +163,13 @@ def find_weights(folder: Path, variant: str | None) -> tuple[Path, str | None]:
     }
     if not weights_by_variant:
         return tensors.weight_files(folder)[0], None
-    chosen = next(
-        (name for name in (variant, None) if name in weights_by_variant),
-        min(filter(None, weights_by_variant), default=None),
-    )
+    first = min(filter(None, weights_by_variant), default=None)
+    chosen = next(name for name in (variant, None, first) if name in weights_by_variant)
     return weights_by_variant[chosen], chosen
 
 
 def read_config(path: Path) -> dict[str, Any]:
-    """Read the configuration of a part of a pipeline; ValueError and FileNotFoundError name the file."""
+    """Read the configuration of a part of a pipeline; UserError and FileNotFoundError name the file."""
     if not path.is_file():
         raise FileNotFoundError(
             f"{path} does not exist; a pipeline folder must contain transformer/, vae/ and scheduler/"
@@ -185,24 +183,20 @@ def read_config(path: Path) -> dict[str, Any]:
 
 
 def _load_model(name: str, folder: Path, dtype: torch.dtype, variant: str | None) -> Any:
-    """Load a model of diffusers; ValueError for missing or unexpected tensors, for which diffusers only warns."""
+    """Load a model of diffusers; UserError for missing or unexpected tensors, for which diffusers only warns."""
     import diffusers
 
     _, variant = find_weights(folder, variant)
-    options = {"local_files_only": True, "use_safetensors": True, "output_loading_info": True}
+    options = {"local_files_only": True, "use_safetensors": True, "output_loading_info": True, "variant": variant}
     try:
         with _silence_diffusers():
-            model, loading_info = getattr(diffusers, name).from_pretrained(
-                folder, torch_dtype=dtype, variant=variant, **options
-            )
+            model, loading_info = getattr(diffusers, name).from_pretrained(folder, torch_dtype=dtype, **options)
     except (OSError, ValueError, RuntimeError, TypeError, KeyError) as error:
         raise UserError(
             f"{folder} cannot be loaded as {name} ({str(error).strip().splitlines()[0]}); check that the download is "
             "complete"
         ) from error
-    computed = {
-        name for name, _ in model.named_buffers()
-    }  # the model computes these itself, whether or not a file holds them
+    computed = {name for name, _ in model.named_buffers()}  # the model computes these, whether or not a file has them
     for problem in ("missing", "unexpected", "mismatched"):
         if names := set(map(str, loading_info[f"{problem}_keys"])) - computed:
             raise UserError(
@@ -217,13 +211,12 @@ def _silence_diffusers() -> Iterator[None]:
     """Keep diffusers' warnings and progress bars off the screen."""
     from diffusers.utils import logging
 
-    verbosity, bars = logging.get_verbosity(), logging.is_progress_bar_enabled()
-    logging.set_verbosity_error()
+    bars = logging.is_progress_bar_enabled()
     logging.disable_progress_bar()
     try:
-        yield
+        with errors_only(logging):
+            yield
     finally:
-        logging.set_verbosity(verbosity)
         if bars:
             logging.enable_progress_bar()
 
@@ -231,7 +224,7 @@ def _silence_diffusers() -> Iterator[None]:
 def load_prompt(folder: Path, family: Family, file: Path | None, variant: str | None) -> PromptEmbedding:
     """Return the prompt in `file`, else the empty prompt as the folder's text encoder embeds it, else zeros.
 
-    `file`: a .safetensors with one tensor "l e" or "1 l e". ValueError names what does not fit.
+    `file`: a .safetensors with one tensor "l e" or "1 l e". UserError names what does not fit.
     """
     tokens, width = family.prompt
     if file is not None:
@@ -241,11 +234,8 @@ def load_prompt(folder: Path, family: Family, file: Path | None, variant: str | 
         source = "the empty prompt, by the folder's text encoder"
     else:
         return PromptEmbedding(torch.zeros(1, tokens, width), "no prompt: zeros")
-    if (
-        embedding.shape[2] != width
-        or embedding.shape[1] > tokens
-        or not (family.padding_is_zero or embedding.shape[1] == tokens)
-    ):
+    length_fits = embedding.shape[1] <= tokens if family.padding_is_zero else embedding.shape[1] == tokens
+    if embedding.shape[2] != width or not length_fits:
         least = "at most " if family.padding_is_zero else ""
         raise UserError(
             f"{file or folder}: the prompt embedding has shape {tuple(embedding.shape[1:])}, but this model needs "
@@ -258,11 +248,8 @@ def _read_embedding(file: Path) -> Float[Tensor, "1 l e"]:
     if file.suffix != ".safetensors":
         raise UserError(f"--prompt-embeds must be a .safetensors file with one tensor, got {file}")
     stored_tensors = list(tensors.read(file).values())
-    if (
-        len(stored_tensors) != 1
-        or stored_tensors[0].ndim not in (2, 3)
-        or (stored_tensors[0].ndim == 3 and len(stored_tensors[0]) != 1)
-    ):
+    shape = stored_tensors[0].shape if len(stored_tensors) == 1 else ()
+    if len(shape) < 2 or shape[:-2] not in ((), (1,)):
         shapes = ", ".join(str(tuple(tensor.shape)) for tensor in stored_tensors) or "nothing"
         raise UserError(
             f"{file} must contain exactly one tensor of shape (tokens, width) or (1, tokens, width), but contains "

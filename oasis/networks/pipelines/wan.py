@@ -20,7 +20,7 @@ class Wan:
 
     `patch`: frames, rows and columns of latents in a token. `strides`: frames and pixels in a latent. `text`: prompt
     tokens in the self-attention; Wan has cross-attention for them. `prompt`: tokens and width of a padded prompt.
-    ValueError if the transformer reads more than latents, a prompt and, for VACE, a control clip.
+    UserError if the transformer reads more than latents, a prompt and, for VACE, a control clip.
     """
 
     vae_class = "AutoencoderKLWan"
@@ -51,20 +51,18 @@ class Wan:
 
     def blocks(self) -> list[WatchedLayer]:
         """Return the layers that the video's tokens pass; VACE's control blocks have tokens of their own."""
-        return [
-            WatchedLayer(
-                block,
-                {"self-attention": block.attn1.to_out[0], "cross-attention": block.attn2.to_out[0], "mlp": block.ffn},
-            )
-            for block in self.transformer.blocks
-        ]
+        layers = []
+        for block in self.transformer.blocks:
+            attention = {"self-attention": block.attn1.to_out[0], "cross-attention": block.attn2.to_out[0]}
+            layers.append(WatchedLayer(block, {**attention, "mlp": block.ffn}))
+        return layers
 
     def grid(self, shape: Sequence[int]) -> Grid:
         """Return the token grid of hidden_states "b c t h w"."""
         return Grid(*(length // patch for length, patch in zip(shape[2:], self.patch, strict=True)))
 
     def check_timestep(self, timestep: float) -> None:
-        """Raise ValueError if the schedule lacks this timestep."""
+        """Raise UserError if the schedule lacks this timestep."""
         steps = self.scheduler.get("num_train_timesteps", 1000)
         if not 0 <= timestep <= steps:
             raise UserError(f"--timestep is {timestep:g}; it must be between 0 and {steps}")
@@ -80,11 +78,8 @@ class Wan:
         return self.vae.decode(latents * std + mean).sample
 
     def _latent_statistics(self, like: Tensor) -> tuple[Tensor, Tensor]:
-        config = self.vae.config
-        mean, std = (
-            torch.tensor(values).to(like)[:, None, None, None] for values in (config.latents_mean, config.latents_std)
-        )
-        return mean, std
+        mean, std = torch.tensor(self.vae.config.latents_mean), torch.tensor(self.vae.config.latents_std)
+        return mean.to(like)[:, None, None, None], std.to(like)[:, None, None, None]
 
     def add_noise(self, latents: Tensor, noise: Tensor, timestep: float) -> Tensor:
         """Return (1 - s) x + s noise, s = timestep / steps; a shift of the schedule only changes which s it visits."""

@@ -1,4 +1,4 @@
-"""What other counters get right and wrong; docs/flops-and-speed.md has the same numbers."""
+"""What other counters get right and wrong; reports/results/flop_counters.csv has the same numbers."""
 
 from dataclasses import replace
 
