@@ -144,7 +144,7 @@ def _round_with_feedback(weights: Float[Tensor, "filters d"], covariance: Float[
     order = variance.argsort(descending=True)
     noise = (variance / 12).clamp(max=1 / 12)[order] + 1e-4
     hessian = covariance[order][:, order] + (noise + DAMPING * (variance[order] + variance.mean() * 0.1)).diag()
-    inverse = torch.cholesky_inverse(torch.linalg.cholesky(hessian))
+    inverse = torch.cholesky_inverse(_damped_cholesky(hessian))
     weights = weights[:, order].double()
     weights = weights - (weights * noise) @ inverse  # average correlated inputs, whose noise is independent
     feedback = torch.linalg.cholesky(inverse, upper=True)
@@ -159,6 +159,15 @@ def _round_with_feedback(weights: Float[Tensor, "filters d"], covariance: Float[
             errors[index - start] = exact - columns[index]
         columns[stop:] -= feedback[start:stop, stop:].T @ errors
     return torch.from_numpy(columns).T[:, order.argsort()]
+
+
+def _damped_cholesky(matrix: Float[Tensor, "d d"]) -> Float[Tensor, "d d"]:
+    """Factorise with as much damping as it takes: rounding can leave nearly constant inputs a negative variance."""
+    damping = 1e-4
+    while (result := torch.linalg.cholesky_ex(matrix)).info:
+        damping *= 10
+        matrix = matrix + damping * torch.eye(len(matrix))
+    return result.L
 
 
 class Int8Forward:

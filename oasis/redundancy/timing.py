@@ -29,7 +29,7 @@ from oasis.redundancy.axis import Variant
 from oasis.redundancy.exporting import ExportPlan
 from oasis.redundancy.gradients import OUT_OF_MEMORY
 from oasis.redundancy.network import Network, has_convolutions, is_lossless
-from oasis.redundancy.options import MIN_SIDE, Workload
+from oasis.redundancy.options import Workload
 from oasis.runs.timing.rounds import measure
 from oasis.runs.user_code import describe_error
 
@@ -37,6 +37,8 @@ MIN_ROUNDS, MAX_ROUNDS, MAX_FINAL_ROUNDS = 3, 7, 15
 """Rounds are added while they take less than a hundredth of the budget, or a twentieth for the reduced model."""
 TIE = 1.03
 """OpenVINO is the lossless baseline unless it takes longer than PyTorch by more than this: it gives a portable file."""
+MIN_CROP = 36
+"""The smallest side to which a budget crops frames; some flow pyramids fail at 32 pixels."""
 Timing = dict[str, list[float]]
 """For each of `results.TIMES`, a ratio for every round."""
 
@@ -219,7 +221,7 @@ def shrunk(size: tuple[int, int], max_pixels: float) -> tuple[int, int]:
     factor = math.sqrt(max_pixels / (size[0] * size[1]))
     if factor >= 1:
         return size
-    height, width = (min(side, max(2 * MIN_SIDE, int(factor * side) // 4 * 4)) for side in size)
+    height, width = (min(side, max(MIN_CROP, int(factor * side) // 4 * 4)) for side in size)
     return height, width
 
 

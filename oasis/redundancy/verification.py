@@ -20,6 +20,7 @@ from oasis.redundancy.network import Network
 from oasis.redundancy.options import MAX_SIDE, Tolerance
 from oasis.redundancy.samples import Clips, Cropping, Frames, Sample
 from oasis.redundancy.timing import Timer, shrunk
+from oasis.runs.user_code import describe_error
 
 FRAMES = 20
 """Consecutive frames of each clip."""
@@ -110,9 +111,9 @@ class Verifier:
         """Score the outputs of a model; `upscale` yields one for each LQ clip."""
         all_clips = [(group, clip) for group, members in self.groups.items() for clip in members]
         progress = tqdm(all_clips, "original", unit="clip", leave=False)
-        clips = [(group, clip) for group, clip in progress if self._original(clip)]
+        clips = [(group, clip) for group, clip in progress if "error" not in self._original(clip)]
         if not any(group == HELD_OUT for group, _ in clips):
-            return {"error": "the original fails on whole clips, or does not fit into memory; lower --budget"}
+            return {"error": f"the original fails on whole clips ({self._original(self.groups[HELD_OUT][0])['error']})"}
         try:
             outputs = tqdm(upscale([clip.lq for _, clip in clips]), "verifying", len(clips), unit="clip", leave=False)
             pairs = zip(clips, outputs, strict=True)
@@ -122,13 +123,15 @@ class Verifier:
         return {"clips": rows}
 
     def _original(self, clip: Sample) -> dict[str, Any]:
-        """Return the original's scores for a clip; they are empty if it fails on it."""
+        """Return the original's scores for a clip, or its `error`."""
 
         def score() -> dict[str, Any]:
             try:
                 frames = self._original_frames(clip) / 255
-            except (RuntimeError, *OUT_OF_MEMORY):
-                return {}
+            except OUT_OF_MEMORY:
+                return {"error": "it does not fit into memory; lower --budget"}
+            except RuntimeError as error:
+                return {"error": describe_error(error)[:200]}
             return quality.scores(frames, clip.gt, self.lpips_device) | {"flicker": quality.flicker(frames, clip)}
 
         return self.store.record(f"original-{clip.digest}", score)

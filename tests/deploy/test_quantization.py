@@ -145,3 +145,12 @@ def test_layers_without_a_kernel_say_why():
     assert "channels" in quantization.exclusion(nn.Conv2d(3, 64, 3))
     assert "grouped" in quantization.exclusion(nn.ConvTranspose2d(16, 16, 2, groups=2))
     assert all(quantization.exclusion(make()) is None for make, _ in LAYERS.values())
+
+
+def test_nearly_constant_inputs_are_quantised():
+    torch.manual_seed(0)
+    layer = nn.Linear(256, 8).requires_grad_(False)
+    inputs = (1 + torch.rand(256)) * (1 + 1e-6 * torch.randn(1, 20_000, 256))
+    expected = layer(inputs)
+    parameters = quantization.quantize(layer, collect_statistics({"": layer}, [Pass(lambda: layer(inputs), 1)])[""])
+    assert relative_error(quantization.Int8Forward(layer, parameters)(inputs), expected) < 0.01
