@@ -39,6 +39,7 @@ TIE = 1.03
 """OpenVINO is the lossless baseline unless it takes longer than PyTorch by more than this: it gives a portable file."""
 MIN_CROP = 36
 """The smallest side to which a budget crops frames; some flow pyramids fail at 32 pixels."""
+_FAILURES = (RuntimeError, UserError, *OUT_OF_MEMORY)
 Timing = dict[str, list[float]]
 """For each of `results.TIMES`, a ratio for every round."""
 
@@ -147,7 +148,7 @@ class Timer:
         runnables = {deployment.mode: Runnable(model, deployment) for deployment in deployments}
         try:
             seconds = self._rounds(runnables, size, self.workload.budget / 30, MAX_FINAL_ROUNDS)
-        except (RuntimeError, UserError, *OUT_OF_MEMORY) as error:
+        except _FAILURES as error:
             problem = f"the model does not run on frames of {size[1]}x{size[2]} ({describe_error(error)[:120]})"
             if self.workload.size is not None:
                 raise UserError(f"{problem}; use a smaller --size") from error
@@ -175,13 +176,20 @@ class Timer:
 
     def _size(self) -> tuple[int, int, int]:
         """Return the clip to time. The clips' frames are cropped if a call would take a twentieth of the budget."""
-        example, device = self.network.example, self.network.options.device
-        call = functools.partial(forward_clip, self.network.model, example)
-        per_pixel = min(execution.seconds_of(call, device) for _ in range(2)) / example[0, 0].numel()
-        height, width = self.workload.size or self.frame_size
-        if self.workload.size is None:
-            height, width = shrunk((height, width), self.workload.budget / 20 / per_pixel / self._frames(0))
-        return self._frames(self.workload.budget / 100 / (per_pixel * height * width)), height, width
+        example, limit = self.network.example, self.workload.budget / 20
+        per_pixel = min(self._seconds(example) for _ in range(2)) / example[0, 0].numel()
+        size = self.workload.size or shrunk(self.frame_size, limit / per_pixel / self._frames(0))
+        frames = self._frames(self.workload.budget / 100 / (per_pixel * math.prod(size)))
+        has_attention = any("attention" in name or "bmm" in name for name in self.network.count.by_operator)
+        if has_attention and self.workload.size is None:  # its time may grow with the square of the area
+            with contextlib.suppress(*_FAILURES):  # the rounds report it
+                seconds = self._seconds(_clip_of_size(example, (frames, *size)))
+                size = shrunk(size, math.prod(size) * math.sqrt(limit / seconds))
+        return frames, *size
+
+    def _seconds(self, lq: Tensor) -> float:
+        call = functools.partial(forward_clip, self.network.model, lq)
+        return execution.seconds_of(call, self.network.options.device)
 
     def _frames(self, affordable: float) -> int:
         """Return the length of a timed clip: one frame shows the cost of an image or sliding-window network."""
