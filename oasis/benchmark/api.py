@@ -62,7 +62,7 @@ def bench(
         cache: If False, every method runs again.
         timing: If False, models are not timed on a 32x180x320 clip; the table shows their time on the dataset.
         reported: A CSV file of results from other papers, which are added to the table and marked.
-        figure: Places for the qualitative figure, as ``CLIP[:FRAME[:X,Y,WxH]]``.
+        figure: Regions for the qualitative figure, as ``CLIP[:FRAME[:X,Y,WxH]]``.
 
     Returns:
         The table, which can be printed and saved.

@@ -93,19 +93,15 @@ class Method:
     def _note(self, loaded: LoadedModel | None) -> str:
         if not self.is_path and (known := weights.WEIGHTS.get(self.model)):
             return known.what
-        return _describe_ours(loaded) if self.ours else ""
+        if self.ours and (loaded is None or not loaded.trained):
+            return "UNTRAINED WEIGHTS."
+        return "A demonstration model that does not compete with published methods." if self.ours else ""
 
 
 def count_parameters(network: Network) -> int:
     """Return the number of parameters, including the buffers of an OASIS model, which are fitted in closed form."""
     tensors = network.state_dict().values() if isinstance(network, Oasis) else network.parameters()
     return sum(tensor.numel() for tensor in tensors)
-
-
-def _describe_ours(loaded: LoadedModel | None) -> str:
-    if loaded is None or not loaded.trained:
-        return "UNTRAINED WEIGHTS."
-    return "A demonstration model that does not compete with published methods."
 
 
 def choose_methods(named: Sequence[str] | None, model: str, heads: Path) -> list[Method]:
@@ -124,11 +120,9 @@ def choose_methods(named: Sequence[str] | None, model: str, heads: Path) -> list
         here = [name for name in networks.NAMES[1:] if weights.weights_state(name) == "here"]
         film = [name for name in here if not any(word in weights.WEIGHTS[name].what for word in ("animated", "slow"))]
         return [_published(networks.BICUBIC), *_ours(model, heads), *map(_published, film)]
-    methods = [
-        method
-        for name in dict.fromkeys(named)
-        for method in (_ours(model, heads) if name == "oasis" else [_named(name)])
-    ]
+    methods: list[Method] = []
+    for name in dict.fromkeys(named):
+        methods += _ours(model, heads) if name == "oasis" else [_named(name)]
     names = file_names(method.name for method in methods)
     return [replace(each, name=names[each.name]) for each in methods]
 
@@ -138,15 +132,9 @@ def _ours(model: str, heads: Path) -> list[Method]:
     if model == "tiny":
         return [Method(name=name, title=title, model=source) for source, (name, title) in OURS.items()]
     name, own = Path(model).resolve().name, Path(model) / "routing.json"
-    return [
-        Method(name=f"{name}-dense", title=f"{name}, dense", model=model),
-        Method(
-            name=f"{name}-routed",
-            title=f"{name}, routed",
-            model=model,
-            routing=own if own.exists() else heads / "routing.json",
-        ),
-    ]
+    routing = own if own.exists() else heads / "routing.json"
+    dense = Method(name=f"{name}-dense", title=f"{name}, dense", model=model)
+    return [dense, Method(name=f"{name}-routed", title=f"{name}, routed", model=model, routing=routing)]
 
 
 def is_known(name: str) -> bool:

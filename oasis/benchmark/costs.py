@@ -1,6 +1,6 @@
 """Parameters and FLOPs of every method of a benchmark, and the runtime of the user's own models.
 
-All timing is done by `speeds`: for built-in networks before the run, and for the user's models afterwards, when they
+All timing is done by `timing`: for built-in networks before the run, and for the user's models afterwards, when they
 are known to work. Code named by path gets a process of its own.
 """
 
@@ -61,7 +61,7 @@ class _Costs:
 
 
 def profile_methods(entrants: Sequence[Entrant], request: BenchRequest, results: ResultsFolder, work: Path) -> None:
-    """Count all methods, time those that `speeds` has not, and add the rows to the results.
+    """Count all methods, time the user's own, and add the rows to the results.
 
     A method that cannot be counted or timed keeps empty cells, and the user is told why.
 
@@ -110,9 +110,8 @@ def _cached_costs(
     turns = timing.TURNS if timed else 0
     machine = [processor_name(request.device), torch.get_num_threads(), torch.__version__] if timed else None
     model = entrant.profiled
-    key = runs.hash_of_values(
-        name=entrant.name, method=getattr(entrant, "identity", ""), turns=turns, machine=machine, **_about_counts()
-    )[:16]
+    settings = _about_counts() | {"turns": turns, "machine": machine}
+    key = runs.hash_of_values(name=entrant.name, method=entrant.identity, **settings)[:16]
     store = runs.Store(work / "costs")
     if request.cache and (record := store.get(key)):
         costs = _Costs.from_record(record)
@@ -167,7 +166,7 @@ def _count(loaded: LoadedModel, size: Size) -> _Costs:
 
 
 def _timed_pieces(model: Any, size: Size, flops: int | None) -> Mapping[Size, float]:
-    """Return `speeds.pieces`, or the whole clip if the model's `flops` do not grow linearly with its length."""
+    """Return `timing.pieces`, or the whole clip if the model's `flops` do not grow linearly with its length."""
     pieces = timing.pieces(model, size)
     if not flops or works_frame_by_frame(model) or isinstance(model, Oasis) or size in pieces:
         return pieces

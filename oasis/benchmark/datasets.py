@@ -45,7 +45,7 @@ class BenchedSet:
         inputs: LQ files by clip; empty if `recipe` generates them.
         recipe: The degradation that generates missing inputs.
         folder: Where the dataset was found.
-        found: The same for the log, with how it will be used.
+        found: A phrase for the log: where the dataset is, and how it will be used.
         remark: A sentence for the caption of its table.
         different: Clips that do not match their fingerprint on the card.
     """
@@ -263,15 +263,13 @@ def _remark_on_input(card: cards.DatasetCard, name: str) -> str:
         return ""
     if name == "dove":
         return "The LQ input is assumed to be DOVE's because of its folder layout"
-    return (
-        ""
-        if name
-        else "The LQ input matches none of the standard degradations, so published results are not comparable"
-    )
+    if not name:
+        return "The LQ input matches none of the standard degradations, so published results are not comparable"
+    return ""
 
 
 def _renamed(benched: BenchedSet, name: str, reason: str) -> BenchedSet:
-    """Return a copy that is not the published task as a dataset of the user's own, which --sets still selects."""
+    """Turn an incomplete or different copy of a published dataset into a custom one, which --sets still selects."""
     card = layout.card_of_clip_names(name, benched.clips, has_gt=bool(benched.truths))
     card = replace(card, aliases=tuple(sorted(benched.spellings)), protocol_classic=benched.card.protocol_classic)
     return replace(benched, card=card, remark=reason, found=f"{benched.found}. {reason}", different=())

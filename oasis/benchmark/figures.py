@@ -79,7 +79,7 @@ class Comparison:
             yield value, Place(self.name, number, box)
 
     def as_pdf(self, place: Place) -> bytes:
-        """Return the figure of a place that has a frame and a box."""
+        """Return the figure of a region whose frame and box are set."""
         assert place.frame is not None and place.box is not None
         first = max(0, min(place.frame - SLICE_FRAMES // 2, self.size.frames - SLICE_FRAMES))
         span = range(first, min(first + SLICE_FRAMES, self.size.frames))
@@ -94,7 +94,7 @@ class Comparison:
 
 
 def complete_place(comparisons: Sequence[Comparison], place: Place | None) -> Place:
-    """Return `place` with a frame and a box; without one, the place in any clip where the methods differ most."""
+    """Return `place` with a frame and a box; without one, the region in any clip where the methods differ most."""
     if place and place.box:
         return place
     span = range(max(2, SEARCHED_FRAMES // len(comparisons)))

@@ -7,7 +7,8 @@ from typing import NamedTuple
 from oasis.benchmark.inputs import Material
 from oasis.benchmark.method_types import Entrant, NetworkEntrant
 from oasis.report.board.columns import family
-from oasis.runs import formatting, limits
+from oasis.runs import limits
+from oasis.runs.formatting import format_duration
 from oasis.score import registry
 from oasis.score.metrics import feature_cache
 
@@ -89,7 +90,8 @@ class Forecast:
         total = 0.0
         for step in steps:
             making = step.frames * ((self.seconds_for_frame(step.entrant) or 0.0) + FILE_SECONDS)
-            scoring = sum(_seconds_of_measure(step, name) for name in step.measures)
+            rates = {name: MEASURE_SECONDS.get(family(name), OTHER_MEASURE_SECONDS) for name in step.measures}
+            scoring = sum(rates[name] * step.measured_frames(name) for name in step.measures)
             total += making + scoring / min(self.workers, len(step.material.sizes))
         return total
 
@@ -97,11 +99,10 @@ class Forecast:
         """Yield sentences about the estimated time and disk space."""
         total = format_duration(self.seconds(steps) + (HEADS_SECONDS if studies_heads else 0))
         needed = STORED_BYTES * sum(step.frames for step in steps if step.entrant.gets_input)
-        yield (
-            f"estimated: {total} and {max(needed / 1e9, 0.1):.1f} GB of disk space ({free_bytes / 1e9:.0f} GB are free)"
-        )
+        space = f"{max(needed / 1e9, 0.1):.1f} GB of disk space ({free_bytes / 1e9:.0f} GB are free)"
+        yield f"estimated: about {total} and {space}"
         if first := [step for step in steps if step.material.provisional]:
-            yield f"a provisional table of all methods will be ready after {format_duration(self.seconds(first))}"
+            yield f"a provisional table of all methods will be ready after about {format_duration(self.seconds(first))}"
         untimed = dict.fromkeys(step.entrant.title for step in steps if self.seconds_for_frame(step.entrant) is None)
         if untimed:
             yield f"the estimate excludes the run time of these methods, which is not known yet: {', '.join(untimed)}"
@@ -115,18 +116,9 @@ class Forecast:
             )
 
 
-def _seconds_of_measure(step: Step, name: str) -> float:
-    return MEASURE_SECONDS.get(family(name), OTHER_MEASURE_SECONDS) * step.measured_frames(name)
-
-
 def _kept_bytes(steps: Sequence[Step]) -> float:
     """Return the peak size in bytes of the cached ground-truth features."""
     if len({step.entrant for step in steps}) < 2:
         return 0.0
     frames = (step.measured_frames(name) for step in steps for name in step.measures if family(name) == "dists")
     return max(frames, default=0.0) * FRAME * feature_cache.BYTES_PER_PIXEL
-
-
-def format_duration(seconds: float) -> str:
-    """Format an estimated duration, such as "about 4 min"."""
-    return f"about {formatting.format_duration(seconds)}"

@@ -34,13 +34,6 @@ from oasis.runs.precision import exact_float32
 
 PLAUSIBLE_MEAN = (-0.25, 1.5)
 """Networks overshoot, but frames with a mean outside these bounds are not in 0..1."""
-_DEFAULT: dict[str, Any] = {
-    "layout": "tchw",
-    "value_range": "0..1",
-    "size_multiple": 1,
-    "min_size": 1,
-    "stateful": False,
-}
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -59,7 +52,8 @@ class _ModelEntrant(CalledEntrant):
 
     summary: _Summary
 
-    def hash_method(self) -> str:
+    @functools.cached_property
+    def identity(self) -> str:
         return self.summary.identity
 
     def prepare(self, sets: Sequence[BenchedSet]) -> Iterator[str]:
@@ -80,15 +74,11 @@ class FunctionEntrant(_ModelEntrant):
     def __init__(self, name: str, title: str, function: Any, device: str, version: str | None = None) -> None:
         super().__init__(name, title)
         self.loaded = _load(function, title, device, isolated=False)
+        self.profiled = self.loaded
         key = secrets.token_hex(16) if version is None else version
         model, weights = self.loaded.model, self.loaded.weights_sha256
         convention = model.convention.declared() if isinstance(model, CustomNetwork) else None
         self.summary = _summarize(self.loaded, runs.hash_of_values(version=key, weights=weights, convention=convention))
-
-    @property
-    def profiled(self) -> LoadedModel:
-        """The model to count and time."""
-        return self.loaded
 
     def write_output(self, clip: Clip) -> tuple[Path, Lap]:
         """Upscale a clip in this process."""
@@ -102,11 +92,7 @@ class IsolatedEntrant(_ModelEntrant):
         super().__init__(name, title)
         self.device, self.stays_loaded = device, spec.stateful is False
         self.summary = isolation.call_isolated(f"{title} cannot be loaded", _inspect, spec, title, device)
-
-    @property
-    def profiled(self) -> ModelSpec | None:
-        """The model to count and time, with its calling convention."""
-        return self.summary.spec
+        self.profiled = self.summary.spec
 
     def write_output(self, clip: Clip) -> tuple[Path, Lap]:
         """Upscale a clip in another process; the time excludes loading."""
@@ -131,7 +117,8 @@ def _load(model: loader.Model, title: str, device: str, *, isolated: bool) -> Lo
     except detection.NoConventionError as error:
         if isinstance(model, ModelSpec) and model.declared():
             raise
-        loaded = loader.load(model, scale=SCALE, **_DEFAULT, **options)
+        options |= {"layout": "tchw", "value_range": "0..1", "size_multiple": 1, "min_size": 1, "stateful": False}
+        loaded = loader.load(model, scale=SCALE, **options)
         return replace(loaded, assumed=(f"{error}. Trying the real clips as (t, c, h, w) in 0..1",))
 
 
@@ -154,9 +141,8 @@ def _inspect(spec: ModelSpec, title: str, device: str) -> _Summary:
         sample = _sample_output(loaded.model) if device == "cpu" else ""  # CUDA kernels are not deterministic
     sources = loaded.model.scope.source_files() if isinstance(loaded.model, CustomNetwork) else []
     files = method_hashes.hashes_of_files([*sources, *read]) + method_hashes.hashes_of_named_files(map(str, sources))
-    return _summarize(
-        loaded, runs.hash_of_values(code=loaded.code_sha256, weights=loaded.weights_sha256, files=files, sample=sample)
-    )
+    identity = runs.hash_of_values(code=loaded.code_sha256, weights=loaded.weights_sha256, files=files, sample=sample)
+    return _summarize(loaded, identity)
 
 
 def _sample_output(model: Oasis | PublishedNetwork) -> str:

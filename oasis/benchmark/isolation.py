@@ -99,14 +99,14 @@ class _Client:
     def _start(self) -> None:
         self.connection, theirs = Pipe()
         self.child = None
+        environment = os.environ | {"PYTORCH_NVML_BASED_CUDA_CHECK": "1"}  # after the usual check, forks lose CUDA
         with theirs:
             self.server = subprocess.Popen(
                 [sys.executable, "-c", _BOOTSTRAP, str(theirs.fileno()), *filter(None, sys.path)],
                 stdin=subprocess.DEVNULL,
                 stdout=subprocess.DEVNULL,
                 pass_fds=[theirs.fileno()],
-                env=os.environ
-                | {"PYTORCH_NVML_BASED_CUDA_CHECK": "1"},  # the usual check makes forks unable to use CUDA
+                env=environment,
             )
 
 

@@ -25,7 +25,7 @@ def choose_entrants(request: BenchRequest, heads: Path) -> list[Entrant]:
 
     Args:
         request: The methods and their options.
-        heads: See `methods.choose_methods`.
+        heads: See `builtin_methods.choose_methods`.
 
     Raises:
         UserError: If something is not a method, or if two methods have the same name.
@@ -39,10 +39,8 @@ def choose_entrants(request: BenchRequest, heads: Path) -> list[Entrant]:
     for entrant in entrants:
         entrant.uses_cache = request.cache
     if unused := dict(request.versions).keys() - {"", *(each.title for each in entrants)}:
-        raise UserError(
-            f"version has the key {min(unused)!r}, which is not a method; use one of "
-            f"{', '.join(e.title for e in entrants)}"
-        )
+        titles = ", ".join(entrant.title for entrant in entrants)
+        raise UserError(f"version has the key {min(unused)!r}, which is not a method; use one of {titles}")
     counts = Counter([TRUTH, *(entrant.name.casefold() for entrant in entrants)])
     if twice := next((each for each in entrants if counts[each.name.casefold()] > 1), None):
         raise UserError(f"the name {twice.title!r} is already taken; give each method a unique name with NAME=WHAT")

@@ -1,4 +1,4 @@
-"""The interface of a benchmark method, and the two kinds that run no user code: networks and output folders."""
+"""The interface of a benchmark method, built-in networks, folders of outputs, and the base class for user code."""
 
 import contextlib
 import shutil
@@ -23,8 +23,6 @@ from oasis.upscale.job import FinishedSegments
 from oasis.upscale.planning import UpscaleOptions, upscale_file
 from oasis.video import folders
 
-RAN_BY = "oasis bench"
-
 
 class Output(NamedTuple):
     """A clip's output path (None if missing), its run time if known, and whether it came from the cache."""
@@ -41,14 +39,21 @@ class Entrant(ABC):
     """Whether the benchmark runs the method itself, and therefore knows its input."""
     uses_cache = True
     """Whether outputs of an earlier run may be reused."""
+    profiled: ModelSpec | LoadedModel | None = None
+    """The model to count and time, if there is one. A spec must be loaded in a process of its own."""
     skipped_sets: frozenset[str] = frozenset()
 
     def __init__(self, name: str, title: str) -> None:
         self.name, self.title = name, title
 
-    @abstractmethod
+    @cached_property
+    def identity(self) -> str:
+        """A hash that changes with the method. Subclasses override either this or `identity_on`."""
+        raise NotImplementedError
+
     def identity_on(self, benched: BenchedSet) -> str:
         """Return a hash that changes whenever the method's outputs for a dataset may change."""
+        return self.identity
 
     @abstractmethod
     def output(self, clip: Clip, say: Say) -> Output:
@@ -57,11 +62,6 @@ class Entrant(ABC):
     def prepare(self, sets: Sequence[BenchedSet]) -> Iterator[str]:
         """Yield notes for the user before the run. Raises UserError if the method suits none of the datasets."""
         return iter(())
-
-    @property
-    def profiled(self) -> ModelSpec | LoadedModel | None:
-        """The model to count and time. A spec must be loaded in a process of its own; None if there is no model."""
-        return None
 
     def release(self) -> None:  # noqa: B027
         """Free any resources held between clips."""
@@ -92,7 +92,7 @@ class Entrant(ABC):
 
     def card(self) -> MethodCard:
         """Return the method card."""
-        return MethodCard(name=self.name, title=self.title, parameters=None, kind="own", ran_by=RAN_BY, note="")
+        return MethodCard(name=self.name, title=self.title, parameters=None, kind="own", ran_by="oasis bench", note="")
 
 
 class NetworkEntrant(Entrant):
@@ -115,11 +115,7 @@ class NetworkEntrant(Entrant):
         routing = files.sha256(extra) if extra else ""
         return runs.hash_of_values(name=self.loaded.model.name, weights=self.loaded.weights_sha256, routing=routing)
 
-    def identity_on(self, benched: BenchedSet) -> str:
-        """Return `identity`."""
-        return self.identity
-
-    @property
+    @cached_property
     def profiled(self) -> LoadedModel:
         """The model to count and time."""
         return self.loaded
@@ -182,13 +178,9 @@ class OutputsEntrant(Entrant):
                 f"the clips, such as {self.folder / example}.mkv"
             )
         for benched in sets:
-            if lacking := self._lacking(benched):
+            if missing := [clip for clip in benched.clips if clip not in self.paths[benched.name]]:
+                lacking = ", ".join(missing) if self.takes_part(benched) else "all"
                 yield f"{self.title} has no output for {lacking} of {benched.card.title} in {self.folder}"
-
-    def _lacking(self, benched: BenchedSet) -> str:
-        """List the clips of a dataset that have no output, or return "" if there are none."""
-        missing = [clip for clip in benched.clips if clip not in self.paths[benched.name]]
-        return "all" if missing and not self.takes_part(benched) else ", ".join(missing)
 
     def _outputs_of_set(self, benched: BenchedSet, shared: set[str]) -> dict[str, Path]:
         inside = folders.visible_entries(self.folder) if self.folder.is_dir() else []
@@ -226,20 +218,7 @@ class OutputsEntrant(Entrant):
 
 
 class CalledEntrant(Entrant):
-    """User code, whose outputs are cached until the code or its input changes."""
-
-    @cached_property
-    def identity(self) -> str:
-        """`hash_method`, as it was before the first call."""
-        return self.hash_method()
-
-    def identity_on(self, benched: BenchedSet) -> str:
-        """Return `identity`."""
-        return self.identity
-
-    @abstractmethod
-    def hash_method(self) -> str:
-        """Return a hash that changes with the method."""
+    """User code, whose outputs are cached until its `identity` or its input changes."""
 
     @abstractmethod
     def write_output(self, clip: Clip) -> tuple[Path, Lap]:

@@ -103,9 +103,8 @@ class Paper:
             _write(path, comparisons[chosen.clip].as_pdf(chosen))
             return {"place": str(chosen)}
 
-        record = drawn.refresh(
-            path.name, draw, lambda _: {"of": key, "sha256": files.sha256(path)}, force=not path.exists()
-        )
+        is_missing = not path.exists()
+        record = drawn.refresh(path.name, draw, lambda _: {"of": key, "sha256": files.sha256(path)}, force=is_missing)
         self.say(f"{path.name} shows --figure {record['place']}")
         return [path]
 

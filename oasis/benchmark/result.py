@@ -77,9 +77,8 @@ class BenchResult:
                 f"{path}: a table cannot be saved as {suffix or 'a file without a suffix'}; use .tex, .md or .csv"
             )
         path.parent.mkdir(parents=True, exist_ok=True)
-        files.write_text(
-            path, paper_table.as_csv(self.rows) if suffix == ".csv" else paper_table.WRITERS[suffix](self.tables)
-        )
+        text = paper_table.as_csv(self.rows) if suffix == ".csv" else paper_table.WRITERS[suffix](self.tables)
+        files.write_text(path, text)
         return path
 
     def __repr__(self) -> str:

@@ -71,13 +71,11 @@ class ResultsFolder:
         path, stated = self.scores_path(method, dataset), self._conditions(dataset)
         other_clips = [each for each, said in stated.items() if said.material not in ("", conditions.material)]
         if other_clips:
-            self._set_aside(
-                [*other_clips, self.frames_folder(dataset)], f"scores of different clips or frames of {dataset}"
-            )
+            frames = self.frames_folder(dataset)
+            self._set_aside([*other_clips, frames], f"scores of different clips or frames of {dataset}")
         elif path in stated and stated[path].made_by != conditions.made_by:
-            self._set_aside(
-                [path], f"scores of {method} on {dataset} from a different version or with different metrics"
-            )
+            what = f"scores of {method} on {dataset} from a different version or with different metrics"
+            self._set_aside([path], what)
         before = path.read_bytes() if path.exists() else None
         path.parent.mkdir(parents=True, exist_ok=True)
         tables.write_rows(path, tables.Score, scored.rows, conditions.added_to(scored.fingerprint))

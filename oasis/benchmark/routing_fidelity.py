@@ -32,12 +32,10 @@ RECIPE = "uneven"
 
 def profile_heads(model: str, device: str, folder: Path) -> Path:
     """Profile the heads of a model on the training clips (cached), and return the path of heads.csv."""
-    return profiling.find_or_write_profile(
-        profiling.ProfileRequest(
-            model=model, data="builtin-train", frames=FRAMES, crop=CROP, device=device, command="oasis bench"
-        ),
-        folder,
+    request = profiling.ProfileRequest(
+        model=model, data="builtin-train", frames=FRAMES, crop=CROP, device=device, command="oasis bench"
     )
+    return profiling.find_or_write_profile(request, folder)
 
 
 def measure_fidelity(model: str, device: str, heads_csv: Path, work: Path) -> Path:

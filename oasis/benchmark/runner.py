@@ -18,7 +18,7 @@ from oasis import files, runs
 from oasis.benchmark import previews, required_weights, timing
 from oasis.benchmark.builtin_methods import RECOMMENDED
 from oasis.benchmark.datasets import find_sets, unused_folders
-from oasis.benchmark.forecast import Forecast, Step, format_duration
+from oasis.benchmark.forecast import Forecast, Step
 from oasis.benchmark.inputs import Material
 from oasis.benchmark.method_selection import choose_entrants
 from oasis.benchmark.method_types import Entrant, NetworkEntrant, Output
@@ -37,6 +37,7 @@ from oasis.report.board.columns import describe_protocol
 from oasis.report.board.conditions import Conditions
 from oasis.report.board.site import TRUTH
 from oasis.runs import limits
+from oasis.runs.formatting import format_duration
 from oasis.score.metrics.feature_cache import keeping_features
 
 Outputs = tuple[list[Output], dict[str, str]]
@@ -118,9 +119,8 @@ class Bench:
     def _download_weights(self) -> None:
         is_default = self.request.methods is None and not self.request.named
         networks = RECOMMENDED if is_default else [each.method.model for each in self.networks]
-        self.unreachable = required_weights.download_weights(
-            [*itertools.chain(*self.measures.values()), *networks], self.say
-        )
+        metrics = itertools.chain(*self.measures.values())
+        self.unreachable = required_weights.download_weights([*metrics, *networks], self.say)
         if is_default:
             self.entrants = choose_entrants(self.request, self.heads)
             for name in self.unreachable.intersection(RECOMMENDED):
@@ -129,12 +129,8 @@ class Bench:
     @cached_property
     def without_weights(self) -> dict[str, str]:
         """For each metric that will be skipped, the reason."""
-        names = dict.fromkeys(itertools.chain(*self.measures.values()))
-        return {
-            name: required_weights.why_missing(name, name in self.unreachable)
-            for name in names
-            if required_weights.missing_weights(name)
-        }
+        missing = filter(required_weights.missing_weights, dict.fromkeys(itertools.chain(*self.measures.values())))
+        return {name: required_weights.why_missing(name, name in self.unreachable) for name in missing}
 
     def _announce(self) -> None:
         """Print the datasets, methods and estimated cost, and drop the networks whose weights are missing."""
@@ -161,6 +157,7 @@ class Bench:
         return [Material(benched, self.request.frames, self.work, self.request.allowed.matrix) for benched in self.sets]
 
     def _with_beginnings(self, unfinished: Sequence[Material]) -> list[Material]:
+        """Return the first frames of the unfinished datasets, for provisional tables, and then all datasets."""
         return [*filter(None, (material.beginning() for material in unfinished)), *self.materials]
 
     def _steps_of(self, material: Material) -> list[Step]:
@@ -176,6 +173,7 @@ class Bench:
         return [step for material in self._with_beginnings(unfinished) for step in self._steps_of(material)]
 
     def _made_by(self, step: Step) -> str:
+        """Return a hash of the method, the metrics and the alignment policy behind a step's scores."""
         benched = step.material.benched
         method = step.entrant.identity_on(benched)
         if self.request.allowed.common:  # the scored region depends on the other methods
@@ -202,8 +200,7 @@ class Bench:
 
     def _fill_table(self, material: Material, steps: Sequence[Step], all_steps: list[Step]) -> None:
         """Run and score every method on a dataset, updating the tables after each."""
-        keeping = keeping_features(self.work) if len(steps) > 1 else contextlib.nullcontext()
-        with keeping:
+        with keeping_features(self.work) if len(steps) > 1 else contextlib.nullcontext():
             for step, outputs, scored in self._scored_steps(material, steps, all_steps):
                 is_news = self._record_step(step, outputs, scored)
                 if step is steps[-1] and not material.provisional:
@@ -232,7 +229,7 @@ class Bench:
         left = [each for each in all_steps[all_steps.index(step) :] if not self._is_published(each)]
         if step in left:
             what = ", ".join(filter(None, (title(step.material.dataset), step.material.part, step.entrant.title)))
-            self.say(f"{what}: {format_duration(self.forecast.seconds(left))} left in total")
+            self.say(f"{what}: about {format_duration(self.forecast.seconds(left))} left in total")
         return self._outputs(step.entrant, step.material)
 
     def _record_step(self, step: Step, made: Outputs, scored: Scored) -> bool:
@@ -306,9 +303,8 @@ class Bench:
         from oasis.benchmark import routing_fidelity
 
         self.say(f"The tables are in {self.out / 'leaderboard.md'}. Now comparing KL-based and random head routing.")
-        path = routing_fidelity.measure_fidelity(
-            self.request.model, self.request.device, self._profile_heads(), self.work
-        )
+        heads_csv = self._profile_heads()
+        path = routing_fidelity.measure_fidelity(self.request.model, self.request.device, heads_csv, self.work)
         self.results.put_fidelity(path, self.request.device)
 
     def _publish(self) -> BenchResult:

@@ -6,6 +6,7 @@ import shutil
 import subprocess
 import sys
 import warnings
+from functools import cached_property
 from pathlib import Path
 
 from oasis import runs, video
@@ -28,8 +29,9 @@ class ScriptEntrant(CalledEntrant):
         super().__init__(name, title)
         self.words = _words_of(command)
 
-    def hash_method(self) -> str:
-        """Return a hash of the command, and of the scripts, settings and weights that it names."""
+    @cached_property
+    def identity(self) -> str:
+        """A hash of the command, and of the scripts, settings and weights that it names."""
         return runs.hash_of_values(words=self.words, files=hashes_of_named_files(self.words))
 
     def write_output(self, clip: Clip) -> tuple[Path, Lap]:

@@ -111,9 +111,8 @@ def model_calls(name: str, network: Network, size: Size, piece_counts: Mapping[S
     for (length, height, width), count in piece_counts.items():
         generator = torch.Generator().manual_seed(0)
         frames = torch.randint(0, 256, (length, 3, height, width), dtype=torch.uint8, generator=generator)
-        calls[partial(upscale_piece, frames)] = TimedCall(
-            subject=name, what="model", case=size, dtype=dtype, count=count
-        )
+        call = partial(upscale_piece, frames)
+        calls[call] = TimedCall(subject=name, what="model", case=size, dtype=dtype, count=count)
     return calls
 
 
@@ -267,9 +266,8 @@ def _with_absolute_paths(method: Method) -> dict[str, str | None]:
 def seconds_per_frame(path: Path) -> dict[str, float]:
     """Return the medians in a file of `time_networks` by method, for a frame of 320x180."""
     pixels = 180 * 320 / (SIZE[1] * SIZE[2])
-    return {
-        row.subject: row.p50 / row.frames * pixels for row in tables.read_rows(path, tables.Timing)[0] if row.frames
-    }
+    rows, _ = tables.read_rows(path, tables.Timing)
+    return {row.subject: row.p50 / row.frames * pixels for row in rows if row.frames}
 
 
 def _was_busy(path: Path) -> bool:
