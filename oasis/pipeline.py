@@ -119,9 +119,8 @@ class OasisPipeline:
         tiling = tiling or self.model.tiling(*clip.shape[2:])
         frames = [frame.cpu() for frame in upscale(self.model, clip, tiling, find_cuts=True)]
         if output_type == "pil":
-            return OasisPipelineOutput(
-                [[Image.fromarray(rearrange(frame, "c y x -> y x c").numpy()) for frame in frames]]
-            )
+            images = [Image.fromarray(rearrange(frame, "c y x -> y x c").numpy()) for frame in frames]
+            return OasisPipelineOutput([images])
         clip = torch.stack(frames)[None].float() / 255
         return OasisPipelineOutput(clip if output_type == "pt" else rearrange(clip, "b t c y x -> b t y x c").numpy())
 

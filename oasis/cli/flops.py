@@ -149,25 +149,19 @@ def _time_oasis(args: argparse.Namespace, size: "Size", table: RoutingTable | No
     from oasis.profiling.latency import measure_latency
 
     device = choose_device(args.device)
-    model = load_model(
-        f"random-{args.model}" if args.model in PRESETS and args.model not in MODELS else args.model
-    ).model
+    has_no_weights = args.model in PRESETS and args.model not in MODELS
+    model = load_model(f"random-{args.model}" if has_no_weights else args.model).model
     if table is not None:
         model.dit.route(table)
     model.dit.backend = args.backend
     return measure_latency(model.to(device, getattr(torch, args.dtype or "float32")), size, rounds=args.rounds)
 
 
-def _own_routing(source: str) -> RoutingTable | None:
-    from oasis.model.loading import packaged_routing
-
-    return packaged_routing(source) if source == "tiny-routed" else None
-
-
 def _routing_of_arguments(args: argparse.Namespace, config: OasisConfig) -> RoutingTable | None:
     """Return the routing table of --routing or --rule; without them, that of the model, if it has one."""
     import numpy as np
 
+    from oasis.model.loading import packaged_routing
     from oasis.routing import decide
     from oasis.routing.rules import Choices
 
@@ -180,7 +174,7 @@ def _routing_of_arguments(args: argparse.Namespace, config: OasisConfig) -> Rout
             )
         return table
     if args.rule is None:
-        return _own_routing(args.model)
+        return packaged_routing(args.model) if args.model == "tiny-routed" else None
     rule = decide.parse_rule(args.rule)
     if rule.name not in UNMEASURED_RULES:
         allowed = f"{' or '.join(UNMEASURED_RULES)}, or pass --routing FILE"

@@ -167,13 +167,8 @@ def _train(args: argparse.Namespace) -> int | None:
     plan = named_folder(args) / "stages.json"  # a run writes its plan there, so the user's own must be that plan
     is_given = args.stages is not None and plan.resolve() == Path(args.stages).resolve()
     out = check_result_folder(named_folder(args), "run.json", *([plan.name] if is_given else []))
-    settings = dataclass_from_arguments(
-        TrainingSettings,
-        args,
-        bf16=multiplies_in_bfloat16(args),
-        encoder=vae,
-        trial=not args.no_trial,
-    )
+    bf16 = multiplies_in_bfloat16(args)
+    settings = dataclass_from_arguments(TrainingSettings, args, bf16=bf16, encoder=vae, trial=not args.no_trial)
     if args.dry_run:
         lines, lacking = forecast_run(settings, out)
         print(*lines, *(f"insufficient resources: {sentence}" for sentence in lacking), sep="\n")

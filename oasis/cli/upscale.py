@@ -18,6 +18,7 @@ from oasis.cli.options import (
     Commands,
     add_command,
     choose_device,
+    dataclass_from_arguments,
     parse_sizes,
 )
 from oasis.cli.repair import report_bad_frames
@@ -183,14 +184,10 @@ def _print_estimates(args: argparse.Namespace) -> int:
         counts = f"{prediction.scenes} scenes, {prediction.chunks} chunks, {prediction.tiles} tiles"
         print(f"{job.source.path}  {prediction.frames} frames, {'' if prediction.exact else 'about '}{counts}")
         if prediction.computed < 0.95:
-            print(
-                f"static  {1 - prediction.computed:.0%} of the pixels repeat the previous frame and are not recomputed"
-            )
-        parts = (
-            f"network {prediction.network_seconds:.1f} s; decoding, blending and encoding "
-            f"{prediction.other_seconds:.1f} s"
-        )
-        print(f"time    {minutes} min {seconds} s: {parts}")
+            static = 1 - prediction.computed
+            print(f"static  {static:.0%} of the pixels repeat the previous frame and are not recomputed")
+        other = f"decoding, blending and encoding {prediction.other_seconds:.1f} s"
+        print(f"time    {minutes} min {seconds} s: network {prediction.network_seconds:.1f} s; {other}")
         device_memory = "" if prediction.device_mib is None else f", {prediction.device_mib:.0f} MiB on the device"
         growth = "more for longer clips" if prediction.memory_grows else "independent of the clip length"
         print(f"memory  {prediction.host_mib:.0f} MiB{device_memory}, {growth}")
@@ -219,11 +216,8 @@ def _network_and_outputs(
 
 def _given_oasis_options(args: argparse.Namespace) -> list[str]:
     """Return the options that were given and only OASIS models accept."""
-    return [
-        f"--{name.replace('_', '-')}"
-        for name, default in OASIS_DEFAULTS.items()
-        if getattr(args, name, default) != default
-    ]
+    names = [name for name, default in OASIS_DEFAULTS.items() if getattr(args, name, default) != default]
+    return [f"--{name.replace('_', '-')}" for name in names]
 
 
 def _load_network(args: argparse.Namespace, name: str, process: "ProcessRank | None" = None) -> "LoadedNetwork":
@@ -269,10 +263,8 @@ def _assign_outputs(args: argparse.Namespace, largest_scale: int, name: str) -> 
     """Return the output path of each input clip, for a network with this name and scale."""
     from oasis.upscale.api import assign_outputs
 
-    paths = [args.input, *args.output]
-    return assign_outputs(
-        paths, largest_scale, name, scale=args.scale, photos=args.fps is None, overwrite=args.overwrite
-    )
+    paths, photos = [args.input, *args.output], args.fps is None
+    return assign_outputs(paths, largest_scale, name, scale=args.scale, photos=photos, overwrite=args.overwrite)
 
 
 def _plan_jobs(args: argparse.Namespace, model: "Network", pairs: dict[Path, Path]) -> "tuple[list[Job], ClipBatch]":
@@ -280,13 +272,9 @@ def _plan_jobs(args: argparse.Namespace, model: "Network", pairs: dict[Path, Pat
     from oasis.model.tiling import Tiling
     from oasis.upscale.planning import UpscaleOptions, plan_job, sees_whole_clips
 
-    options = UpscaleOptions(
-        frames=args.frames,
-        scale=args.scale,
-        fps=args.fps,
-        codec=args.codec,
-        crf=args.crf,
-        lossless=args.lossless,
+    options = dataclass_from_arguments(
+        UpscaleOptions,
+        args,
         streams="none" if args.no_streams else args.streams,
         tiling=Tiling.of(*parse_sizes("--tile", args.tile, 3)) if args.tile else None,
         cheapest_tiles=args.model is None,

@@ -156,17 +156,11 @@ def _at_most(size: Size, limit: Size) -> Size:
 def _weighted_sum(*terms: tuple[float, FlopCount]) -> FlopCount:
     """Return the weighted sum of FLOPs and calls, with the parameters of the last count."""
     last = terms[-1][1]
-    sums = {
+    sums: dict[str, Any] = {
         field: {
             name: max(0, round(sum(weight * getattr(count, field).get(name, 0) for weight, count in terms)))
             for name in getattr(last, field)
         }
         for field in ("by_module", "by_operator", "uncounted")
     }
-    return replace(
-        last,
-        total=sums["by_module"][""],
-        by_module=sums["by_module"],
-        by_operator=sums["by_operator"],
-        uncounted=sums["uncounted"],
-    )
+    return replace(last, total=sums["by_module"][""], **sums)

@@ -60,14 +60,12 @@ class Latency:
         if self.peak_bytes is not None:
             memory = f"{self.peak_bytes / 2**20:,.1f} MiB (weights, input and activations)"
         tf32 = "on" if self.tf32 else "off"
-        return "\n".join(
-            [
-                f"Measured on {self.hardware}, {self.dtype}, TF32 {tf32}; median of {self.rounds} calls after warm-up",
-                f"Latency              {1e3 * self.seconds:,.1f} ms per clip (20th to 80th percentile: {spread})",
-                f"Throughput           {self.frames_per_second:,.2f} frames/s",
-                f"Time to first frame  {1e3 * self.first_frame_seconds:,.1f} ms",
-                f"Peak memory          {memory}",
-            ]
+        return (
+            f"Measured on {self.hardware}, {self.dtype}, TF32 {tf32}; median of {self.rounds} calls after warm-up\n"
+            f"Latency              {1e3 * self.seconds:,.1f} ms per clip (20th to 80th percentile: {spread})\n"
+            f"Throughput           {self.frames_per_second:,.2f} frames/s\n"
+            f"Time to first frame  {1e3 * self.first_frame_seconds:,.1f} ms\n"
+            f"Peak memory          {memory}"
         )
 
 
@@ -158,7 +156,7 @@ def _peak_allocation(call: Callable[[], Any], device: torch.device) -> int:
 
 
 def _check_memory(model: Any, size: Size, largest_bytes: int) -> None:
-    """Refuse what cannot fit: on a CPU the system would kill the process instead of raising an error."""
+    """Raise UserError if the clip cannot fit, because on a CPU the system would kill the process instead."""
     output = 3 * size[0] * size[1] * size[2] * model.scale**2 * model.dtype.itemsize
     needed, free = 2 * max(output, largest_bytes), limits.available_memory()
     if model.device.type == "cpu" and needed > free:

@@ -20,10 +20,8 @@ def available_cpus() -> int:
     """Return the number of usable CPUs, given the process's affinity and its cgroup quota."""
     limits = [len(os.sched_getaffinity(0))]
     for group in _control_groups():
-        for quota, period in (
-            _read_two_numbers(group, "cpu.max"),
-            _read_two_numbers(group, "cpu.cfs_quota_us", "cpu.cfs_period_us"),
-        ):
+        for names in (["cpu.max"], ["cpu.cfs_quota_us", "cpu.cfs_period_us"]):  # cgroup v2 and v1
+            quota, period = _read_two_numbers(group, *names)
             if quota > 0:
                 limits.append(math.ceil(quota / period))
     return min(limits)
@@ -33,10 +31,8 @@ def available_memory() -> int:
     """Return how many bytes are free to this process, without swapping."""
     limits = [psutil.virtual_memory().available]
     for group in _control_groups():
-        for limit, used in (
-            _read_two_numbers(group, "memory.max", "memory.current"),
-            _read_two_numbers(group, "memory.limit_in_bytes", "memory.usage_in_bytes"),
-        ):
+        for names in (["memory.max", "memory.current"], ["memory.limit_in_bytes", "memory.usage_in_bytes"]):
+            limit, used = _read_two_numbers(group, *names)
             if limit > 0:  # the page cache counts as used but is reclaimable; some sandboxes omit it
                 stat = group / "memory.stat"
                 files = re.search(r"^inactive_file (\d+)", stat.read_text() if stat.exists() else "", re.MULTILINE)

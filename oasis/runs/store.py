@@ -1,7 +1,7 @@
 """Result cache of a resumable run: a folder of atomically written records that share the same settings.
 
-    with Store(work).opened({"model": model, "seed": 0}, __name__) as store:  # refuses others, and a second program
-        found = store.run_jobs(_measure, jobs, workers=workers)  # {job.name: what _measure returned}
+    with Store(work).opened({"model": model, "seed": 0}, __name__) as store:  # checks the settings, takes a lock
+        records = store.run_jobs(_measure, jobs, workers=workers)  # {job.name: what _measure returned}
         times = store.file("times.csv", _write_times)  # its path; `_write_times` gets the one to write
 
 `_measure` takes one job, a `ClipPart`, and returns a JSON-serialisable dictionary. Cached results are not recomputed.
@@ -79,9 +79,8 @@ class Store:
             UserError: If the folder holds a run with other settings.
         """
         path = self.folder / SETTINGS_FILE
-        current = json.loads(
-            json.dumps({"settings": settings, "sources": hash_sources(*modules), **notes}, allow_nan=False)
-        )
+        record = {"settings": settings, "sources": hash_sources(*modules), **notes}
+        current = json.loads(json.dumps(record, allow_nan=False))
         stored_path = compat.find_settings_file(path)
         if not stored_path.exists():
             self.folder.mkdir(parents=True, exist_ok=True)
@@ -100,10 +99,7 @@ class Store:
             ) from error
         changed = [name for name, _, _ in differences if name in VERSIONS] + changed
         if refused := [difference for difference in differences if difference[0] not in VERSIONS]:
-            what = "; ".join(
-                f"{name} {reprlib.repr(stored_value)}, not {reprlib.repr(current_value)}"
-                for name, stored_value, current_value in refused
-            )
+            what = "; ".join(f"{name} {reprlib.repr(old)}, not {reprlib.repr(new)}" for name, old, new in refused)
             raise UserError(
                 f"{self.folder} contains a run with different settings ({what}); remove the folder or use another one"
             )
@@ -221,12 +217,8 @@ def say_what_was_there(place: Path, kept: int, total: int) -> None:
 
 
 def _differing_settings(stored: Mapping[str, Any], current: Mapping[str, Any]) -> list[tuple[str, Any, Any]]:
-    names = {**current, **stored}
-    return [
-        (name, stored.get(name), current.get(name))
-        for name in names
-        if _without_none(stored.get(name)) != _without_none(current.get(name))
-    ]
+    pairs = [(name, stored.get(name), current.get(name)) for name in {**current, **stored}]
+    return [(name, old, new) for name, old, new in pairs if _without_none(old) != _without_none(new)]
 
 
 def _without_none(value: Any) -> Any:

@@ -29,10 +29,7 @@ _NEVER_SHADOWED = sys.stdlib_module_names | {"__main__", "oasis", "torch", "nump
 _REPOSITORY_MARKERS = (".git", "setup.py", "pyproject.toml", "requirements.txt")
 _BUGS = (ArithmeticError, AssertionError, AttributeError, LookupError, NameError, TypeError)
 _PACKAGE = str(Path(__file__).parents[1]) + os.sep
-_LIBRARIES = (
-    *(sysconfig.get_path(name) + os.sep for name in ("stdlib", "purelib", "platlib")),
-    _PACKAGE,
-)
+_LIBRARIES = (*(sysconfig.get_path(name) + os.sep for name in ("stdlib", "purelib", "platlib")), _PACKAGE)
 
 
 def split_reference(text: str) -> tuple[str, str] | None:
@@ -217,9 +214,7 @@ def _import_deferring(
 
 def _import_failure(error: Exception, causes: dict[str, str]) -> UserError:
     message = describe_error(error)
-    related = [
-        f"{package} could not be initialised: {cause}" for package, cause in causes.items() if package in message
-    ]
+    related = [f"{name} could not be initialised: {cause}" for name, cause in causes.items() if name in message]
     if isinstance(error, ModuleNotFoundError):
         return UserError(f"{message}; install the package that provides it, or add its folder to PYTHONPATH")
     return UserError("; ".join([message, *related[-1:]]))
@@ -319,7 +314,7 @@ def _with_options(value: Any) -> Any:
 
 
 def describe_error(error: BaseException) -> str:
-    """Return an exception as one line, with the last place in user code that it passed."""
+    """Return an exception as one line, with the last line of user code in its traceback."""
     places = [
         f" ({Path(frame.filename).name}, line {frame.lineno})"
         for frame in traceback.extract_tb(error.__traceback__)

@@ -235,7 +235,7 @@ def embed_prompt(folder: Path, text: str, config: DiTConfig, device: str = "cpu"
     and FileNotFoundError say what is missing or does not fit; nothing is downloaded.
     """
     encoder_folder, tokenizer_folder = folders_of_text_encoder(folder)
-    encoder = _load_umt5(folder)
+    encoder = _load_umt5(folder, encoder_folder)
     text = " ".join(text.split())
     ids: Tensor = encoder.tokenizer(text, return_tensors="pt").input_ids
     if ids.shape[1] > config.text_len:
@@ -254,14 +254,12 @@ def embed_prompt(folder: Path, text: str, config: DiTConfig, device: str = "cpu"
         raise UserError(
             f"{encoder_folder}: the prompt embedding contains NaN or infinity; check the weights of the text encoder"
         )
-    tokenizer_hashes = {
-        name: files.sha256(tokenizer_folder / name) for name in _TOKENIZER if (tokenizer_folder / name).is_file()
-    }
+    tokenizer_files = (tokenizer_folder / name for name in _TOKENIZER)
+    tokenizer_hashes = {path.name: files.sha256(path) for path in tokenizer_files if path.is_file()}
     return Prompt(text, embedding, _hashes_of_files(encoder_folder) | tokenizer_hashes)
 
 
-def _load_umt5(folder: Path) -> TextEncoder:
-    encoder_folder, _ = folders_of_text_encoder(folder)
+def _load_umt5(folder: Path, encoder_folder: Path) -> TextEncoder:
     path = encoder_folder / "config.json"
     if not path.is_file():
         raise FileNotFoundError(

@@ -415,9 +415,8 @@ def training_clips(
     frames = {name: clip.hr if isinstance(clip, BuiltinClip) else clip for name, clip in sources.items()}
     if not moving:
         return ClipCrops(frames, family)
-    motions = Motions(
-        {name: motion_of(clip, estimate) for name, clip in sources.items() if not isinstance(clip, LazyVideo)}
-    )
+    in_memory = {name: clip for name, clip in sources.items() if not isinstance(clip, LazyVideo)}
+    motions = Motions({name: motion_of(clip, estimate) for name, clip in in_memory.items()})
     if len(motions) < len(sources):
         motions.estimate = estimate
     return ClipCrops(frames, family, motions)

@@ -64,8 +64,7 @@ class Forecast:
         flops = kept = 0.0
         if stage.trains != "decoder":  # forward, and backward for inputs and for weights; checkpoints: forward again
             flops += dit.executed * (4 if self.preset.checkpointing else 3)
-            # Checkpointing stores one layer's activations, plus the inputs of all layers, which take about as much
-            # again.
+            # Checkpointing stores one layer's activations, and about as much again for the inputs of all layers.
             kept += dit.activations * (2 / max(2, config.dit.layers) if self.preset.checkpointing else 1)
         if stage.compares_pixels:
             flops += decoder.executed * (2 if stage.trains == "transformer" else 3)
@@ -74,9 +73,8 @@ class Forecast:
             flops += 3 * _VGG_FLOPS * size.pixels
         if "latent" in stage.losses and config.vae.kind != "small" and not self.stored_latents:
             flops += _ENCODER_FLOPS * (encoder_config(config).width / WAN_1_3B.vae.width) ** 2 * size.pixels
-        return StepCost(
-            size.batch * flops, size.batch / stage.accumulate * kept * _KEPT * (2 if self.preset.bf16 else 4)
-        )
+        itemsize = 2 if self.preset.bf16 else 4
+        return StepCost(size.batch * flops, size.batch / stage.accumulate * kept * _KEPT * itemsize)
 
     def shard_bytes(self) -> int:
         """Return the shards' size in bytes: two LQ versions of each crop, float16 latents, and HR pixels if used."""
@@ -96,14 +94,16 @@ class Forecast:
         yield f"{self.config.name}, {heads}, {'bfloat16' if self.preset.bf16 else 'float32'}, on {name}"
         yield f"{'stage':12}{'steps':>8}  {'crops':18}{'each seen':>10}{'TFLOP/step':>12}{'hours':>10}{'memory':>10}"
         hours = 0.0
+        repeats = times_seen(self.stages, self.crops or {})
         for stage in self.stages:
             step = self.step_cost(stage)
             stage_hours = stage.steps * step.flops / (UTILISATION * speed) / 3600
             hours += stage_hours
             memory = gigabytes(memory_estimate.weight_bytes(self.config, stage).device + step.activations)
             size = max(stage.sizes, key=lambda size: size.pixels)
+            times = f"{repeats[size.name]:.1f}x" if size.name in repeats else "once"
             yield (
-                f"{stage.name:12}{stage.steps:8,}  {f'{size.batch} of {size.name}':18}{self._times_seen(size):>10}"
+                f"{stage.name:12}{stage.steps:8,}  {f'{size.batch} of {size.name}':18}{times:>10}"
                 f"{step.flops / 1e12:12.3g}{_hours(stage_hours):>10}{memory:>10}"
             )
         yield f"{'all':12}{sum(stage.steps for stage in self.stages):8,}{_hours(hours):>52}"
@@ -112,11 +112,6 @@ class Forecast:
             f"Hours and memory are estimated from tensor shapes. Hours assume {UTILISATION:.0%} of the "
             f"{speed / 1e12:.3g} TFLOP/s that a matrix product reached on this device just now."
         )
-
-    def _times_seen(self, size: CropSize) -> str:
-        if self.crops is None or size.name not in self.crops:
-            return "once"
-        return f"{times_seen(self.stages, self.crops)[size.name]:.1f}x"
 
     def _lines_of_room(self, folder: Path, device: str) -> Iterator[str]:
         shards = "" if self.crops is None else f", and {gigabytes(self.shard_bytes())} of shards"
@@ -127,8 +122,7 @@ class Forecast:
             memory_estimate.batch_bytes(self.config, stage, stored_latents=self.stored_latents) for stage in self.stages
         )
         count = memory_estimate.loader_processes(batch, Processes(device=device))
-        place = memory_estimate.SHARED_MEMORY
-        yield f"{place}: batches of up to {gigabytes(batch)}; data loader workers: {count}"
+        yield f"{memory_estimate.SHARED_MEMORY}: batches of up to {gigabytes(batch)}; data loader workers: {count}"
 
 
 def times_seen(stages: Sequence[Stage], crops: Mapping[str, int]) -> dict[str, float]:

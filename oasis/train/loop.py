@@ -128,10 +128,8 @@ class Trainer:
 
     def run_stage(self) -> None:
         """Run all steps, then put the averaged weights into the model and save."""
-        earlier_steps = sum(stage.steps for stage in self.run.stages[: self.index])
-        log = None
-        if self.processes.is_first:
-            log = states.Log(self.run.folder, self.stage, self.first, base=earlier_steps)
+        base = sum(stage.steps for stage in self.run.stages[: self.index])
+        log = states.Log(self.run.folder, self.stage, self.first, base=base) if self.processes.is_first else None
         last_save, save_interval = time.monotonic(), SAVE_SECONDS
         corpus = make_corpus(self.run, self.index, self.first)
         workers = self._loader_processes(corpus)
@@ -163,9 +161,9 @@ class Trainer:
 
     def train_step(self, step: int, batch: Batch) -> dict[str, float]:
         """Run one optimiser step on a batch, and return the row for the log."""
-        factor = learning_rate_factor(step, self.stage)
+        learning_rate = self.stage.learning_rate * learning_rate_factor(step, self.stage)
         for group in self.optimiser.param_groups:
-            group["lr"] = self.stage.learning_rate * factor * group["pace"]
+            group["lr"] = learning_rate * group["pace"]
         self.optimiser.zero_grad(set_to_none=True)
         parts = split_batch(batch, self.stage.accumulate, self.processes.device)
         sums: dict[str, Tensor] = {}
@@ -181,20 +179,15 @@ class Trainer:
         self.optimiser.step()
         self._update_average(min(EMA_DECAY, (step + 1) / (step + 10)))
         means = self.processes.average_losses(sums)
-        schedule = {
-            "learning_rate": self.stage.learning_rate * factor,
-            "inconsistent": inconsistent_probability(self.run.schedule, self.run.stages, self.index, step),
-        }
-        return {**means, "norm": float(gather_tensors(norm)), **schedule}
+        share = inconsistent_probability(self.run.schedule, self.run.stages, self.index, step)
+        return means | {"norm": float(gather_tensors(norm)), "learning_rate": learning_rate, "inconsistent": share}
 
     def _noise_seeds(self, step: int, part: int, crops: int) -> list[int]:
         """Return a noise seed for each crop of a micro-batch, independent of the number of processes."""
         rank, world = self.processes.rank, self.processes.world
         numbers = (rank + (part * crops + index) * world for index in range(crops))
-        return [
-            int(np.random.SeedSequence((self.run.seed, self.index, step, number)).generate_state(1)[0])
-            for number in numbers
-        ]
+        sequences = (np.random.SeedSequence((self.run.seed, self.index, step, number)) for number in numbers)
+        return [int(sequence.generate_state(1)[0]) for sequence in sequences]
 
     @torch.no_grad()
     def _update_average(self, decay: float) -> None:

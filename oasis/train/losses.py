@@ -36,9 +36,8 @@ def charbonnier(predicted: Float[Tensor, "..."], target: Float[Tensor, "..."], e
 
 def gradient_loss(predicted: Float[Tensor, "b 3 t h w"], target: Float[Tensor, "b 3 t h w"]) -> Float[Tensor, ""]:
     """Charbonnier error of horizontal and vertical differences: edges count, brightness does not."""
-    return charbonnier(predicted.diff(dim=-1), target.diff(dim=-1)) + charbonnier(
-        predicted.diff(dim=-2), target.diff(dim=-2)
-    )
+    horizontal = charbonnier(predicted.diff(dim=-1), target.diff(dim=-1))
+    return horizontal + charbonnier(predicted.diff(dim=-2), target.diff(dim=-2))
 
 
 def frame_difference_loss(

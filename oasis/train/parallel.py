@@ -16,8 +16,7 @@ from torch.nn.parallel import DistributedDataParallel
 from torch.utils._pytree import tree_map_only
 
 from oasis.errors import UserError
-from oasis.runs.torchrun import process_count as process_count
-from oasis.runs.torchrun import process_group
+from oasis.runs.torchrun import process_count, process_group
 from oasis.train.losses import Objective
 from oasis.train.stages import Stage
 
@@ -52,9 +51,8 @@ class Processes:
         if self.world == 1:
             return objective
         if self.parallel == "ddp":
-            return DistributedDataParallel(
-                objective, device_ids=None if self.device == "cpu" else [torch.device(self.device)]
-            )
+            device_ids = None if self.device == "cpu" else [torch.device(self.device)]
+            return DistributedDataParallel(objective, device_ids=device_ids)
         self.check_stages([objective.stage])
         model = objective.model
         if not isinstance(model, FSDPModule):

@@ -62,8 +62,8 @@ def perceptual_loss(
 ) -> Float[Tensor, ""]:
     """Squared distance of the features of clips in [-1, 1], frame by frame; gradients reach `predicted` only.
 
-    Per layer, the vector of channels at each place is scaled to length 1, as in LPIPS (Zhang et al. 2018, arXiv
-    1801.03924) without its learned weights; squared distances are averaged over places and frames, then over layers.
+    Per layer, the vector of channels at each position is scaled to length 1, as in LPIPS (Zhang et al. 2018, arXiv
+    1801.03924) without its learned weights; squared distances are averaged over positions and frames, then over layers.
     Computed in the type of the network's weights (float32 unless it was converted), under autocast too.
     """
     with torch.autocast(predicted.device.type, enabled=False):
@@ -92,7 +92,7 @@ def random_features(seed: int = 0) -> Features:
 
     No file, no licence. Much of what a perceptual loss gives comes from the structure of its network: with random
     weights, super-resolution came out on par with trained ones (Liu et al. 2021, arXiv 2103.10571), and textures and
-    styles can be made (He et al. 2016, arXiv 1606.04801). As a measure of quality random features are well below
+    styles can be made (He et al. 2016, arXiv 1606.04801). As a quality metric, random features are well below
     trained ones (Zhang et al. 2018).
 
     Rows of a layer's weights, or its columns where there are more rows, are orthogonal with a gain of sqrt(2), which
@@ -112,11 +112,8 @@ def vgg_features() -> Features:
     """Return torchvision's VGG-16 without its classifier, the trunk of LPIPS, with the published weights `vgg16`."""
     from torchvision.models import vgg16
 
-    state = {
-        name: value
-        for name, value in load_tensors(weights.find_weights("vgg16")).items()
-        if name.startswith("features.")
-    }
+    tensors = load_tensors(weights.find_weights("vgg16"))
+    state = {name: tensor for name, tensor in tensors.items() if name.startswith("features.")}
     mean, std = (0.485, 0.456, 0.406), (0.229, 0.224, 0.225)  # of ImageNet, in [0, 1]
     return _features_of_trained_network(
         vgg16, state, VGG_AFTER, mean=[2 * value - 1 for value in mean], std=[2 * value for value in std], side=16

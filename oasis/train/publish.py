@@ -54,7 +54,7 @@ MEASURES = {
     "ms_ssim": partial(measure_frames, pixel.make, "ms_ssim@pyiqa"),
 }
 MS_SSIM_SIDE = 161
-"""Least side of frames whose fifth scale holds the window of MS-SSIM."""
+"""Minimum frame side at which the window of MS-SSIM fits into its fifth scale."""
 DIRECTION = {"psnr_y": 1, "gmsd": -1, "ms_ssim": 1}
 """1 where more is better, -1 where less is."""
 _CURVES = {
@@ -83,30 +83,26 @@ def publish(
     """
     crops = _crops_of_tile(model.config, shards)
     folder = run / "model"
+    heads_csv = folder / "heads.csv"
     weights_sha256 = save(model, folder, trained=True, dtype=torch.float16)
     table = decided_before(folder, weights_sha256) if routing is None else None
     if table is None:
         stored = [] if routing is None else [pattern.name for pattern in RoutingTable.load(routing).patterns.values()]
         _measure_heads(folder, with_stored_window(model.config.dit.local_patterns, stored), crops, device)
-        table = route_heads(
-            read_heads(folder / "heads.csv"), parse_rule(rule), heads_csv_sha256=files.sha256(folder / "heads.csv")
-        )
+        table = route_heads(read_heads(heads_csv), parse_rule(rule), heads_csv_sha256=files.sha256(heads_csv))
         if routing is not None:
             table = replace(RoutingTable.load(routing), weights_sha256=weights_sha256)
         table.save(folder / "routing.json")
-    statistics = read_heads(folder / "heads.csv")
+    statistics = read_heads(heads_csv)
     with plots.errors_as_warnings("loss.png"), files.replacing_file(folder / "loss.png") as temporary_file:
         plot_loss(run / "log.csv").savefig(temporary_file, dpi=120, metadata={"Software": None})
-    scored = score_methods(
-        {
-            "bicubic": upscale_bicubically,
-            "in-band": remove_in_band_errors,
-            "dense": upscaling_method(load_model(folder).model.to(device)),
-            "routed": upscaling_method(load_model(folder, table).model.to(device)),
-        },
-        list(held_out_pairs(check)),
-    )
-    files.write_csv(folder / "scores.csv", scored)
+    methods: dict[str, Callable[[HeldOutPair], Tensor]] = {
+        "bicubic": upscale_bicubically,
+        "in-band": remove_in_band_errors,
+        "dense": upscaling_method(load_model(folder).model.to(device)),
+        "routed": upscaling_method(load_model(folder, table).model.to(device)),
+    }
+    files.write_csv(folder / "scores.csv", score_methods(methods, list(held_out_pairs(check))))
     notes = run / "notes.md"
     settings = read_run_record(run)["settings"]
     crop_sizes = [CropSize(**size) for stage in settings["stages"] for size in stage["sizes"]]
@@ -204,9 +200,8 @@ def held_out_pairs(real: Path | None) -> Iterator[HeldOutPair]:
             hr = hr[:, : hr.shape[1] // 4 * 4, : hr.shape[2] // 4 * 4]
             recipe = named.draw_recipe("standard", np.random.default_rng((number, segment)), *hr.shape[:3])
             lq = np.stack(list(named.apply_recipe(recipe, hr, seed=1000 * number + segment)))
-            yield HeldOutPair(
-                group="real", name=f"{clip_name}-{start}", lq=frames_to_tensor(lq), hr=frames_to_tensor(hr)
-            )
+            name = f"{clip_name}-{start}"
+            yield HeldOutPair(group="real", name=name, lq=frames_to_tensor(lq), hr=frames_to_tensor(hr))
 
 
 def score_methods(methods: Mapping[str, Callable[[HeldOutPair], Tensor]], pairs: Sequence[HeldOutPair]) -> pd.DataFrame:
@@ -241,7 +236,7 @@ def upscaling_method(model: Oasis) -> Callable[[HeldOutPair], Tensor]:
 
 
 def gains(scores: pd.DataFrame, method: str, baseline: str = "bicubic") -> pd.DataFrame:
-    """Return the mean gain of `method` with a 95 % interval over clips, positive where `method` is better.
+    """Return the mean gain of `method` with a 95 % confidence interval over clips, positive where `method` is better.
 
     Rows (group, measure, baseline, method, gain, low, high, clips, won).
     """
@@ -250,19 +245,10 @@ def gains(scores: pd.DataFrame, method: str, baseline: str = "bicubic") -> pd.Da
     for (group, measure), values in table.groupby(level=["group", "measure"], sort=False):
         difference = ((values[method] - values[baseline]) * DIRECTION[str(measure)]).droplevel(["group", "measure"])
         gain = intervals.mean_with_interval(difference)
-        rows.append(
-            {
-                "group": group,
-                "measure": measure,
-                baseline: values[baseline].mean(),
-                method: values[method].mean(),
-                "gain": gain.value,
-                "low": gain.low,
-                "high": gain.high,
-                "clips": len(difference),
-                "won": int((difference > 0).sum()),
-            }
-        )
+        means = {baseline: values[baseline].mean(), method: values[method].mean()}
+        interval = {"gain": gain.value, "low": gain.low, "high": gain.high}
+        counts = {"clips": len(difference), "won": int((difference > 0).sum())}
+        rows.append({"group": group, "measure": measure, **means, **interval, **counts})
     return pd.DataFrame(rows)
 
 

@@ -21,12 +21,13 @@ from oasis.model.configs import MODELS, OasisConfig
 from oasis.model.loading import load_model
 from oasis.model.oasis import Oasis
 from oasis.routing import RoutingTable
+from oasis.runs.torchrun import process_count
 from oasis.train import memory_estimate, sanity_checks, state
 from oasis.train.dataset import BUILTIN_SHAPE, CropSource, hashes_of_videos, holds_crops, training_clips
 from oasis.train.encoder import WanEncoder, encoder_config, read_encoder
 from oasis.train.forecast import Forecast, product_speed, times_seen
 from oasis.train.loop import TrainingRun, train
-from oasis.train.parallel import Parallel, Processes, device_of_process, join_processes, process_count
+from oasis.train.parallel import Parallel, Processes, device_of_process, join_processes
 from oasis.train.perceptual import load_features
 from oasis.train.shards import Shards
 from oasis.train.stages import (
@@ -139,9 +140,8 @@ def forecast_run(settings: TrainingSettings, folder: Path) -> tuple[list[str], l
     if settings.shards is not None:
         crops = _checked_shards(settings, preset, plan).index["counts"]
     table = None if settings.routing is None else RoutingTable.load(settings.routing)
-    lines = Forecast(preset=preset, stages=plan, table=table, crops=crops).lines(
-        folder, settings.device, product_speed(preset.config, settings.device, preset.bf16)
-    )
+    speed = product_speed(preset.config, settings.device, preset.bf16)
+    lines = Forecast(preset=preset, stages=plan, table=table, crops=crops).lines(folder, settings.device, speed)
     return list(lines), memory_estimate.shortages(preset.config, plan, folder, Processes(device=settings.device))
 
 

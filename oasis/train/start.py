@@ -225,9 +225,8 @@ def fit_skip(
 
     The ridge is relative to the mean variance.
     """
-    fit = least_squares(
-        ((_neighbourhoods_3x3(x), _rows_of_positions(z)) for x, z in zip(folded, latents, strict=True)), ridge
-    )
+    samples = ((_neighbourhoods_3x3(x), _rows_of_positions(z)) for x, z in zip(folded, latents, strict=True))
+    fit = least_squares(samples, ridge)
     weight = rearrange(fit.weight, "(i kh kw) c -> c i kh kw", i=skip.filter.in_channels, kh=3, kw=3)
     skip.filter.load_state_dict({"weight": skip.share * weight, "bias": skip.share * fit.bias})
     residual = torch.cat([_rows_of_positions(z - skip.estimate(x)) for x, z in zip(folded, latents, strict=True)])
@@ -293,10 +292,8 @@ def least_squares(samples: Iterable[Sample], ridge: float) -> AffineFit:
 def compose_embedding(embedding: nn.Conv3d, pretrained: nn.Conv3d, fit: AffineFit) -> None:
     """Set `embedding` to the fitted affine map followed by the pretrained embedding, composed in float64."""
     weight, bias = (tensor.double().cpu() for tensor in pretrained.state_dict().values())
-    composed = weight.flatten(1) @ fit.weight.T
-    embedding.load_state_dict(
-        {"weight": composed.reshape_as(embedding.weight), "bias": bias + weight.flatten(1) @ fit.bias}
-    )
+    composed = (weight.flatten(1) @ fit.weight.T).reshape_as(embedding.weight)
+    embedding.load_state_dict({"weight": composed, "bias": bias + weight.flatten(1) @ fit.bias})
 
 
 def initialise_randomly(embedding: nn.Conv3d, seed: int) -> None:

@@ -126,10 +126,9 @@ class Log:
 
     def _write_row(self, number: int, row: Mapping[str, float]) -> None:
         values = {"stage": self.stage.name, "step": number, **row}
+        texts = {name: f"{value:.6g}" if isinstance(value, float) else value for name, value in values.items()}
         with open(self.path, "a", newline="", encoding="utf-8") as file:
-            csv.DictWriter(file, COLUMNS, lineterminator="\n").writerow(
-                {name: f"{value:.6g}" if isinstance(value, float) else value for name, value in values.items()}
-            )
+            csv.DictWriter(file, COLUMNS, lineterminator="\n").writerow(texts)
         for name, value in row.items():
             self.board.add_scalar(f"{self.stage.name}/{name}", value, self.base + number)
 

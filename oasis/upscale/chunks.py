@@ -1,6 +1,6 @@
 """The upscaling loop: frames are cut into chunks and chunks into tiles, whose overlaps are blended.
 
-`upscale` streams frames in memory, and `work.SegmentWorker` writes resumable segments of a file. Both compute their
+`upscale` streams frames in memory, and `worker.SegmentWorker` writes resumable segments of a file. Both compute their
 output with `run_chunk` and `run_frame`.
 """
 
@@ -95,11 +95,7 @@ def blend_chunk(
 
 
 def upscale(
-    model: Network,
-    frames: Iterable[UInt8[Tensor, "3 h w"]],
-    tiling: Tiling,
-    *,
-    find_cuts: bool = False,
+    model: Network, frames: Iterable[UInt8[Tensor, "3 h w"]], tiling: Tiling, *, find_cuts: bool = False
 ) -> Iterator[UInt8[Tensor, "3 y x"]]:
     """Upscale frames in memory, one chunk at a time (one frame at a time for single-image networks).
 
@@ -204,11 +200,9 @@ def check_output(output: Float[Tensor, "1 3 t y x"], lq: Float[Tensor, "1 3 t h 
     """Raise UserError if a frame has NaN or infinity, or is a single colour although its input is not."""
     if output.sum(dtype=torch.float32).isfinite() and _contrast(output[..., ::4, ::4]).min() >= _FLAT:
         return  # fast path: the full check takes as long as some networks
-    finite = output.isfinite().flatten(3).all(dim=3)[0].all(dim=0)
-    output_contrast, input_contrast = _contrast(output), _contrast(lq)
-    for number, is_finite, contrast, expected_contrast in zip(
-        span, finite.tolist(), output_contrast.tolist(), input_contrast.tolist(), strict=True
-    ):
+    finite = output.isfinite().flatten(3).all(dim=3)[0].all(dim=0).tolist()
+    contrasts, lq_contrasts = _contrast(output).tolist(), _contrast(lq).tolist()
+    for number, is_finite, contrast, expected_contrast in zip(span, finite, contrasts, lq_contrasts, strict=True):
         if not is_finite:
             raise UserError(
                 f"{name}: frame {number}: the network returned NaN or infinity; half precision may have overflowed, "

@@ -87,8 +87,7 @@ def estimate(
     longer = frames / len(job.times)  # extrapolation factor from the sample
     start = time.perf_counter()
     lengths = Counter[int]()
-    first = 0
-    scenes = 0
+    first = scenes = 0
     for segment in segments(job):
         first = first or segment[-1].span.stop
         lengths.update(len(chunk.frames) for chunk in segment)
@@ -186,9 +185,8 @@ def _write_frames(model: Network, job: Job, first: int, log: Callable[[str], Any
     """Upscale the first frames to a temporary output; return the seconds per frame, and the tiling."""
     with tempfile.TemporaryDirectory() as folder:
         first_job = replace(job, out=Path(folder, f"out{job.out.suffix}"), frames=first)
-        worker = SegmentWorker(
-            model, first_job, FinishedSegments(Path(folder)), SINGLE_PROCESS, progress=lambda count: None, log=log
-        )
+        parts = FinishedSegments(Path(folder))
+        worker = SegmentWorker(model, first_job, parts, SINGLE_PROCESS, progress=lambda count: None, log=log)
         seconds = wall_clock(model.device)(lambda: worker.run(segments(first_job)))[TOTAL]
         return seconds / first, worker.tiling
 

@@ -41,7 +41,7 @@ class FilmJob:
 
     @property
     def times(self) -> tuple[tuple[int, int], ...]:
-        """Return the times of the output's frames, as the source has them."""
+        """The source's timestamps of the frames that are written."""
         return self.source.times[: self.frames]
 
     @property
@@ -114,9 +114,8 @@ FrameObserver: TypeAlias = Callable[[Iterator[tuple[Pixels, bool]]], Iterator[tu
 def segments(job: Job, observe: FrameObserver = iter) -> Iterator[Segment]:
     """Read a clip once, and yield its segments in order; a clip is always cut the same way."""
     clip_frames = islice(upright_frames(job.source), len(job.times))  # it may have grown since it was described
-    clip_chunks = chunks(
-        observe(cuts.mark_scene_cuts(clip_frames, pixels.to_8_bits if job.find_cuts else None)), job.tiling
-    )
+    marked_frames = cuts.mark_scene_cuts(clip_frames, pixels.to_8_bits if job.find_cuts else None)
+    clip_chunks = chunks(observe(marked_frames), job.tiling)
     return iter(lambda: tuple(islice(clip_chunks, CHUNKS_PER_SEGMENT)), ())  # until there is none
 
 

@@ -34,7 +34,7 @@ def tiles_that_fit(model: SingleImage, name: object, size: tuple[int, int], tili
 
 
 def output_bytes(model: PublishedNetwork, size: tuple[int, int]) -> int:
-    """Return how much memory an enlarged frame takes, whatever the network."""
+    """Return the memory of an upscaled frame, which is the same for every network."""
     return _BYTES_OF_PIXEL * size[0] * size[1] * model.scale**2
 
 

@@ -43,22 +43,20 @@ class WholeClipUpscaler:
 
     @torch.no_grad()
     def upscale(self, span: range) -> Iterator[Float[Tensor, "1 3 y x"]]:
-        """Yield the frames with these numbers enlarged; spans must come in order, but finished ones may be skipped."""
+        """Yield the upscaled frames of a span; spans must come in order, but finished ones may be skipped."""
         if self.features_ahead is None:
             self.features_ahead = self._frames_with_features(span.start)
             self.next = span.start
-        frames, following = zip(
-            *islice(self.features_ahead, span.start - self.next, span.stop - self.next), strict=True
-        )
+        pairs = islice(self.features_ahead, span.start - self.next, span.stop - self.next)
+        frames, following = zip(*pairs, strict=True)
         self.next = span.stop
         past = None
         if span.start:  # restore the previous frame and the recurrent state
             state = load_file(self._state_path(span.start), device=str(self.model.device))
             past = state["frame"], state["features"]
         state = {}
-        for frame, (output, features) in zip(
-            frames, self.model.network.upscale_forward(frames, following, past), strict=True
-        ):
+        steps = self.model.network.upscale_forward(frames, following, past)
+        for frame, (output, features) in zip(frames, steps, strict=True):
             state = {"frame": frame, "features": features}
             yield output
         with files.replacing_file(self._state_path(span.stop)) as temporary:
@@ -83,11 +81,8 @@ class WholeClipUpscaler:
         device = self.model.device
         free = limits.available_memory()
         if device.type == "cuda":  # include memory that torch has reserved but not allocated
-            free = (
-                torch.cuda.mem_get_info(device)[0]
-                + torch.cuda.memory_reserved(device)
-                - torch.cuda.memory_allocated(device)
-            )
+            unused = torch.cuda.memory_reserved(device) - torch.cuda.memory_allocated(device)
+            free = torch.cuda.mem_get_info(device)[0] + unused
         needed = count * kept_bytes(self.model, self.clip)
         if needed > free:
             raise UserError(

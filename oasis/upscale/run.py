@@ -150,10 +150,8 @@ def _check_disk_space(job: Job, parts: FinishedSegments) -> None:
 def _settings(loaded: LoadedNetwork, job: Job) -> dict[str, Any]:
     """Return the JSON-serialisable settings that determine the output, including all job fields except paths."""
     model = loaded.model
-    settings: dict[str, Any] = {
-        "format": FORMAT,
-        "source_sha256": folders.hash_clip_files(job.source.path, job.source.size),
-    }
+    source_sha256 = folders.hash_clip_files(job.source.path, job.source.size)
+    settings: dict[str, Any] = {"format": FORMAT, "source_sha256": source_sha256}
     if not job.source.path.is_dir():  # the size of a folder says nothing
         settings["source_size"] = job.source.size
     settings |= {"model": model.name, "weights_sha256": loaded.weights_sha256}

@@ -34,12 +34,8 @@ class Box(NamedTuple):
 
     def grown(self, margin: int, height: int, width: int) -> "Box":
         """Return the box expanded by `margin`, clipped to the frame."""
-        return Box(
-            max(self.top - margin, 0),
-            min(self.bottom + margin, height),
-            max(self.left - margin, 0),
-            min(self.right + margin, width),
-        )
+        top, left = max(self.top - margin, 0), max(self.left - margin, 0)
+        return Box(top, min(self.bottom + margin, height), left, min(self.right + margin, width))
 
     @property
     def area(self) -> int:
@@ -115,9 +111,8 @@ class FrameUpscaler:
         renewed = changed.grown(self._view, height, width)
         seen = renewed.grown(self._view, height, width)
         part = self.model(lq[:, :, None, *seen.slices()])[:, :, 0]
-        inner = Box(
-            renewed.top - seen.top, renewed.bottom - seen.top, renewed.left - seen.left, renewed.right - seen.left
-        )
+        top, left = seen.top, seen.left
+        inner = Box(renewed.top - top, renewed.bottom - top, renewed.left - left, renewed.right - left)
         output[:, :, *renewed.slices(self.model.scale)] = part[:, :, *inner.slices(self.model.scale)]
         self._computed += seen.area
 
@@ -176,12 +171,8 @@ def _shrink_to_true(cells: Bool[ndarray, "rows columns"], within: Box) -> Box:
     """Return the smallest box around the true cells of a box, of which there must be one."""
     part = cells[within.slices()]
     rows, columns = (np.flatnonzero(part.any(axis=axis)) for axis in (1, 0))
-    return Box(
-        within.top + int(rows[0]),
-        within.top + int(rows[-1]) + 1,
-        within.left + int(columns[0]),
-        within.left + int(columns[-1]) + 1,
-    )
+    rows, columns = rows + within.top, columns + within.left
+    return Box(int(rows[0]), int(rows[-1]) + 1, int(columns[0]), int(columns[-1]) + 1)
 
 
 def _cost(boxes: list[Box], cells: Bool[ndarray, "rows columns"], margin: int) -> int:

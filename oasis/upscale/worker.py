@@ -154,7 +154,7 @@ class SegmentWorker:
                 yield run_frame(upscaler, video.frames_to_tensor(frame), self.job.source.path, number, self.tiling)
 
     def _in_whole_clip(self, upscaler: WholeClipUpscaler, segment: Segment) -> Iterator[Float[Tensor, "1 3 y x"]]:
-        """Yield enlarged frames of a network that passes features from frame to frame."""
+        """Yield the upscaled frames of a network that passes features from frame to frame."""
         for chunk in segment:
             for number, frame, output in zip(chunk.span, chunk.frames, upscaler.upscale(chunk.span), strict=True):
                 lq = video.to_network(video.frames_to_tensor(frame)[None])
@@ -162,7 +162,7 @@ class SegmentWorker:
                 yield output
 
     def _in_chunks(self, segment: Segment) -> Iterator[Float[Tensor, "1 3 y x"]]:
-        """Yield enlarged frames of chunks, whose shared frames are blended."""
+        """Yield the upscaled frames of chunks, whose shared frames are blended."""
         tail = self.tail
         if segment[0].overlap_before and tail is None:
             assert self.before is not None
@@ -214,9 +214,8 @@ def fastest_kernels(model: Network, job: Job) -> dict[Pattern, str]:
     def time_kernels(tiling: Tiling) -> dict[Pattern, str]:
         size = (frames, min(tiling.height, job.source.height), min(tiling.width, job.source.width))
         latents = latent_grid(size, model.config.scale, model.config.dit.patch)
-        return fastest_backends(
-            layers, model.dit.grid((latents.t, latents.h, latents.w)), model.config.dit.head_dim, model.prompt
-        )
+        grid = model.dit.grid((latents.t, latents.h, latents.w))
+        return fastest_backends(layers, grid, model.config.dit.head_dim, model.prompt)
 
     place = f"{job.source.path}: out of memory"
     # Do not log smaller tiles here: the run itself will report them.

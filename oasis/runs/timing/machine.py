@@ -40,12 +40,10 @@ def machine_state(device: torch.device | str, load: Callable[[], Any] | None = N
     """
     if torch.device(device).type != "cuda":
         clock = psutil.cpu_freq()
-        counts = [
-            int(path.read_text(encoding="ascii")) for path in _CPU.glob("cpu[0-9]*/thermal_throttle/*_throttle_count")
-        ]
-        return MachineState(
-            clocks_mhz=round(clock.current, 1) if clock else None, slowdowns=sum(counts) if counts else None
-        )
+        paths = _CPU.glob("cpu[0-9]*/thermal_throttle/*_throttle_count")
+        counts = [int(path.read_text(encoding="ascii")) for path in paths]
+        clocks_mhz = round(clock.current, 1) if clock else None
+        return MachineState(clocks_mhz=clocks_mhz, slowdowns=sum(counts) if counts else None)
     if load is None:
         matrix = torch.ones(2048, 2048, device=device)
         load = functools.partial(torch.mm, matrix, matrix)
@@ -130,12 +128,11 @@ def kernel_names(function: Callable[[], Any], device: torch.device | str = "cpu"
         function()
         if on_cuda:
             torch.cuda.synchronize(device)
-    seconds = {}
-    for event in profiler.key_averages():
-        if on_cuda and event.device_type.name == "CUDA":
-            seconds[event.key] = event.self_device_time_total
-        if not on_cuda:
-            seconds[event.key] = event.self_cpu_time_total
+    events = profiler.key_averages()
+    if on_cuda:
+        seconds = {event.key: event.self_device_time_total for event in events if event.device_type.name == "CUDA"}
+    else:
+        seconds = {event.key: event.self_cpu_time_total for event in events}
     total = sum(seconds.values())
     longest = sorted(seconds, key=lambda name: (-seconds[name], name))
     return [name for name in longest if seconds[name] >= 0.01 * total]

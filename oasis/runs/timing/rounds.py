@@ -144,7 +144,7 @@ def _time_round(
 def median_bounds(values: Sequence[float]) -> tuple[float, float]:
     """Return the median's 95 % confidence interval.
 
-    It lies between two order statistics (n -+ 1.96 sqrt(n)) / 2 places in, so that no distribution is assumed; for few
+    It lies between the order statistics of rank (n -+ 1.96 sqrt(n)) / 2, so that no distribution is assumed; for few
     values it is their whole range.
     """
     ordered, n = sorted(values), len(values)
@@ -174,17 +174,8 @@ def _summarise_phase(
 ) -> Measurement:
     own_seconds, first_seconds = ([call.get(phase, 0.0) for call in each] for each in (calls, first))
     p20, p50, p80 = np.quantile(own_seconds, (0.2, 0.5, 0.8)).tolist()
-    ratio = (
-        statistics.median(own / other for own, other in zip(own_seconds, first_seconds, strict=True))
-        if all(first_seconds)
-        else None
-    )
-    return Measurement(
-        p20=p20,
-        p50=p50,
-        p80=p80,
-        ratio=ratio,
-        spread=median_spread(own_seconds),
-        rounds=len(own_seconds),
-        stopped=stopped,
-    )
+    ratio = None
+    if all(first_seconds):
+        ratio = statistics.median(own / other for own, other in zip(own_seconds, first_seconds, strict=True))
+    spread = median_spread(own_seconds)
+    return Measurement(p20=p20, p50=p50, p80=p80, ratio=ratio, spread=spread, rounds=len(calls), stopped=stopped)

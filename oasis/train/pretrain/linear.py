@@ -52,7 +52,7 @@ def _double(x: Pictures, kernel: Kernel) -> Pictures:
 
 
 def _principal_kernels(pictures: Pictures, widths: Sequence[int]) -> tuple[list[Kernel], list[Pictures]]:
-    """Return kernels that keep the principal components of 2x2 places, and the images at all their sizes."""
+    """Return kernels that keep the principal components of 2x2 blocks, and the images at all their sizes."""
     kernels = []
     levels = [pictures]
     lengths = torch.ones(3)  # of each channel's unit in pixels, so that components are those of pixels
