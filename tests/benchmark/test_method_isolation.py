@@ -190,7 +190,7 @@ def test_conventions_and_checkpoints_give_the_psnr_of_plain_torch(clips: list[Cl
 
 
 def test_a_bug_of_oasis_in_a_child_process_is_not_a_user_error() -> None:
-    with pytest.raises(ValueError, match=r"TypeError.*wording\.py") as raised:
+    with pytest.raises(ValueError, match=r"TypeError.*formatting\.py") as raised:
         isolation.call_isolated("context", format_duration, "not a number")
     assert not isinstance(raised.value, UserError)
     assert "in format_duration" in raised.value.__notes__[0]
