@@ -21,8 +21,8 @@ from oasis.networks import loader
 from oasis.networks.inference import forward_clip
 from oasis.networks.reduced.steps import Step
 from oasis.redundancy.axes.heads import Heads
-from oasis.redundancy.axis import Cut, merge_cuts
-from oasis.redundancy.execution import Judge, build
+from oasis.redundancy.axis import Removal, merge_units
+from oasis.redundancy.execution import Evaluator, build
 from oasis.redundancy.network import Network
 from oasis.redundancy.options import Options
 from oasis.redundancy.planning import ablate, plan_axes, rank_by_gradients
@@ -76,10 +76,14 @@ def half_of_the_heads(model: Any, gt: Path, other_kl: Path | None) -> dict[str, 
     if other_kl is not None:  # layers and heads are in the order of the units
         order = pd.read_csv(other_kl).groupby(["layer", "head"])["kl_mean"].mean().to_numpy().argsort()
         lowest = [plan.units[at] for at in order[: len(order) // 2]]
-        step = Step("heads", merge_cuts(Cut({each["module"]: [each["unit"]]}, 1, 0) for each in lowest), plan.settings)
+        step = Step(
+            "heads", merge_units(Removal({each["module"]: [each["unit"]]}, 1, 0) for each in lowest), plan.settings
+        )
         half.append(replace(half[0], selection="kl_other_clips", steps=(step,)))
-    judge = Judge(held_out, [forward_clip(model, sample.input("cpu")) for sample in held_out], "cpu", with_lpips=False)
-    results = [judge.score(network, variant, build(network, variant)) for variant in half]
+    evaluator = Evaluator(
+        held_out, [forward_clip(model, sample.input("cpu")) for sample in held_out], "cpu", with_lpips=False
+    )
+    results = [evaluator.score(network, variant, build(network, variant)) for variant in half]
     scores = pd.Series(
         [pd.DataFrame(result["clips"])["psnr_to_original"].mean() for result in results],
         [variant.selection for variant in half],

@@ -164,7 +164,7 @@ def _sections(args: argparse.Namespace, device: str, folder: Path) -> dict[str, 
 
 
 def _result_folder(args: argparse.Namespace) -> Path:
-    made_of = [args.model, *(each for each in (args.data, args.gt) if each not in (None, "builtin-train"))]
+    made_of = [args.model, *(path for path in (args.data, args.gt) if path not in (None, "builtin-train"))]
     out = args.out or args.folder or default_folder(f"redundancy-{model_name(args.model)}", made_of)
     refuse_other_commands(out, "redundancy")
     if Path(args.model).resolve().is_relative_to(out.resolve() / "reduced"):
@@ -176,7 +176,9 @@ def _is_dense_oasis(loaded: "LoadedModel") -> bool:
     from oasis.model.oasis import Oasis
 
     model = loaded.model
-    return isinstance(model, Oasis) and all(each.kind == "global" for layer in model.dit.patterns for each in layer)
+    return isinstance(model, Oasis) and all(
+        pattern.kind == "global" for layer in model.dit.patterns for pattern in layer
+    )
 
 
 def _study_request(args: argparse.Namespace, device: str) -> "StudyRequest":

@@ -266,9 +266,9 @@ def _export(root: nn.Module, part: Part, record: _Record) -> bytes:
     slots = [slot for slot in part.signature if "shape" in slot]
 
     def call(*tensors: Tensor) -> Any:
-        given = arguments | {slot["key"]: tensor for slot, tensor in zip(slots, tensors, strict=True)}
-        positional = [value for key, value in given.items() if isinstance(key, int)]
-        keywords = {key: value for key, value in given.items() if isinstance(key, str)}
+        traced = arguments | {slot["key"]: tensor for slot, tensor in zip(slots, tensors, strict=True)}
+        positional = [value for key, value in traced.items() if isinstance(key, int)]
+        keywords = {key: value for key, value in traced.items() if isinstance(key, str)}
         return getattr(module, part.method)(*positional, **keywords)
 
     inputs = {

@@ -23,7 +23,7 @@ from oasis.networks.reduced.folding import find_folds
 from oasis.redundancy import quality, temporal
 from oasis.redundancy.axis import Plan, Variant
 from oasis.redundancy.breakdown import cost_by_part
-from oasis.redundancy.execution import Job, Judge, Result, run_job
+from oasis.redundancy.execution import Evaluator, Job, Result, run_job
 from oasis.redundancy.gradients import OUT_OF_MEMORY
 from oasis.redundancy.network import Network
 from oasis.redundancy.options import MIN_SIDE, Options, Workload
@@ -38,7 +38,7 @@ from oasis.runs.limits import release_memory
 from oasis.runs.precision import exact_float32
 from oasis.runs.timing.machine import processor_name
 
-METHOD = 3
+METHOD = 4
 """Part of the cache key; raise it when rankings or scores change."""
 IMAGE_CROP, VIDEO_CROP = (64, 64), (48, 48)
 """Default crops in LQ pixels. A single-image model runs on one frame of each clip, so it gets a larger one."""
@@ -104,18 +104,18 @@ def run_analysis(
     if not any(network.selects(name) for name, _ in network.root.named_modules()):
         names = ", ".join(name for name, _ in network.root.named_children())
         raise UserError(f"--modules {options.modules!r} matches no module; the top-level modules are {names}")
-    judge = _judge(network, held_out)
-    record = _record(loaded, network, judge)
+    evaluator = _evaluator(network, held_out)
+    record = _record(loaded, network, evaluator)
     key = runs.hash_of_values(**record)[:12]
     with runs.Store(work / key).opened(record, __name__) as store:
         stored = store.record("plans", lambda: _plans_and_parts(network, profile))
         plans = {name: Plan.from_json(plan) for name, plan in stored["plans"].items()}
         if use_default_dtype(model, options.device):  # units are ranked in float32, but variants compare in this type
-            judge = _judge(network, held_out)
+            evaluator = _evaluator(network, held_out)
         job = Job(
             key=key,
             variants=(),
-            judge=judge,
+            evaluator=evaluator,
             spec=loaded.spec,
             calibration=network.calibration,
             options=options,
@@ -124,9 +124,9 @@ def run_analysis(
             network=network,
         )
         results = _execute(plans, job, store, workers, engine)
-    sources = HeldOut(data.lq, data.gt, [sample.name for sample in judge.samples], cropping)
+    sources = HeldOut(data.lq, data.gt, [sample.name for sample in evaluator.samples], cropping)
     timer = Timer(network, store, workload or Workload(), sources.sizes[0])
-    verifier = Verifier(network, sources, timer, store, record["ground_truth"], judge.lpips_device)
+    verifier = Verifier(network, sources, timer, store, record["ground_truth"], evaluator.lpips_device)
     costs = {"flops": network.count.total, "parameters": network.count.parameters}
     return Analysis(
         loaded=loaded,
@@ -135,7 +135,7 @@ def run_analysis(
         executed=[(variant, result) for variant, result in results if "error" not in result],
         failures=[(variant, result["error"]) for variant, result in results if "error" in result],
         parts=stored["parts"],
-        reducer=Reducer(loaded, network, folds, plans, judge, timer, verifier, store),
+        reducer=Reducer(loaded, network, folds, plans, evaluator, timer, verifier, store),
     )
 
 
@@ -167,8 +167,8 @@ def _profile(loaded: LoadedModel, data: Data, cropping: Cropping, device: str, w
     clips = [sample.digest for sample in read_samples(data.lq, data.gt, cropping)]
     identity = {"weights": loaded.weights_sha256, "code": loaded.code_sha256, "name": loaded.name, "device": device}
     name = f"profile-{runs.hash_of_values(method=METHOD, clips=clips, **identity)[:12]}"
-    measure = functools.partial(temporal.profile_model, loaded.model, data.lq, data.gt, cropping, device)
-    return runs.Store(work).record(name, lambda: {"rows": measure()})["rows"]
+    compute = functools.partial(temporal.profile_model, loaded.model, data.lq, data.gt, cropping, device)
+    return runs.Store(work).record(name, lambda: {"rows": compute()})["rows"]
 
 
 def _longest(samples: Sequence[Sample]) -> list[Sample]:
@@ -186,7 +186,7 @@ def _plans_and_parts(network: Network, profile: temporal.Profile) -> dict[str, A
     return {"plans": {name: asdict(plan) for name, plan in plans.items()}, "parts": cost_by_part(network)}
 
 
-def _judge(network: Network, samples: Sequence[Sample]) -> Judge:
+def _evaluator(network: Network, samples: Sequence[Sample]) -> Evaluator:
     """Run the original on the held-out clips; those for which it returns NaN are left out."""
     device = network.options.device
     if "regions" not in network.options.axes:
@@ -195,17 +195,17 @@ def _judge(network: Network, samples: Sequence[Sample]) -> Judge:
         outputs = [network.output(sample) for sample in samples]
     except OUT_OF_MEMORY as error:
         raise UserError("the model does not fit into memory; use a smaller --crop or fewer --frames") from error
-    finite = [at for at, output in enumerate(outputs) if output.isfinite().all()]
+    finite = [index for index, output in enumerate(outputs) if output.isfinite().all()]
     if not finite:
         raise UserError("the model returns NaN or infinity for every clip; check --weights and --value-range")
     if len(finite) < len(samples):
-        names = ", ".join(sample.name for at, sample in enumerate(samples) if at not in finite)
+        names = ", ".join(sample.name for index, sample in enumerate(samples) if index not in finite)
         warnings.warn(f"the model returns NaN or infinity for {names}; these clips are left out", stacklevel=2)
     with_lpips = samples[0].gt is not None and quality.lpips_function(device) is not None
-    return Judge([samples[at] for at in finite], [outputs[at] for at in finite], device, with_lpips)
+    return Evaluator([samples[index] for index in finite], [outputs[index] for index in finite], device, with_lpips)
 
 
-def _record(loaded: LoadedModel, network: Network, judge: Judge) -> dict[str, Any]:
+def _record(loaded: LoadedModel, network: Network, evaluator: Evaluator) -> dict[str, Any]:
     """Return everything that decides the results."""
     black = torch.zeros(1, 3, 1, 1)
     record = {
@@ -216,13 +216,15 @@ def _record(loaded: LoadedModel, network: Network, judge: Judge) -> dict[str, An
         "spec": loaded.spec and {**loaded.spec.to_json(), "source": None, "weights": None},
         "code_sha256": loaded.code_sha256 if loaded.spec else None,
         # The original's outputs stand for all other code and data that the model depends on.
-        "output_psnr": [round(quality.psnr_between(quality.to_frames(output), black), 3) for output in judge.outputs],
+        "output_psnr": [
+            round(quality.psnr_between(quality.to_frames(output), black), 3) for output in evaluator.outputs
+        ],
         "options": asdict(network.options),
         "calibration": {sample.name: sample.digest for sample in network.calibration},
-        "held_out": {sample.name: sample.digest for sample in judge.samples},
-        "frames_scored": len(judge.samples[0].lq[network.frames]),
-        "ground_truth": judge.samples[0].gt is not None,
-        "lpips": judge.with_lpips,
+        "held_out": {sample.name: sample.digest for sample in evaluator.samples},
+        "frames_scored": len(evaluator.samples[0].lq[network.frames]),
+        "ground_truth": evaluator.samples[0].gt is not None,
+        "lpips": evaluator.with_lpips,
         "processor": processor_name(network.options.device),
         "oasis": oasis.__version__,
         "torch": torch.__version__,
@@ -234,7 +236,7 @@ def _execute(
     plans: Mapping[str, Plan], job: Job, store: runs.Store, workers: int, engine: dist.Engine
 ) -> list[tuple[Variant, Result]]:
     """Return the result of every variant; batches that the store lacks are executed now."""
-    batches = {f"{axis}-{at}": batch for axis, plan in plans.items() for at, batch in enumerate(plan.batches)}
+    batches = {f"{axis}-{index}": batch for axis, plan in plans.items() for index, batch in enumerate(plan.batches)}
     missing = [name for name in batches if store.get(name) is None]
     runs.say_what_was_there(store.folder, len(batches) - len(missing), len(batches))
     workers = max(1, min(workers, len(missing)))
@@ -244,13 +246,15 @@ def _execute(
     if (workers, engine) != (1, "local"):
         jobs = [job.for_worker() for job in jobs]
         release_memory()  # of the backward passes
-    with tqdm(total=sum(len(each.variants) for each in jobs), desc="executing", unit="variant", leave=False) as bar:
-        for at, record in dist.run_jobs(run_job, jobs, workers=workers, engine=engine, device=job.options.device):
+    with tqdm(total=sum(len(job.variants) for job in jobs), desc="executing", unit="variant", leave=False) as bar:
+        for index, record in dist.run_jobs(run_job, jobs, workers=workers, engine=engine, device=job.options.device):
             if isinstance(record, dist.LostJob):
-                bar.write(f"warning: {missing[at]}: {record}; use fewer --workers or a smaller --crop", file=sys.stderr)
+                bar.write(
+                    f"warning: {missing[index]}: {record}; use fewer --workers or a smaller --crop", file=sys.stderr
+                )
             else:
-                store.put(missing[at], record)
-            bar.update(len(jobs[at].variants))
+                store.put(missing[index], record)
+            bar.update(len(jobs[index].variants))
     lost = {"error": "its worker ran out of memory or was killed"}
     records = {name: store.get(name) or {"results": [lost] * len(batch)} for name, batch in batches.items()}
     return [pair for name, batch in batches.items() for pair in zip(batch, records[name]["results"], strict=True)]

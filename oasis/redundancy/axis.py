@@ -32,7 +32,7 @@ class NotApplicable(Exception):
 
 
 @dataclass(frozen=True)
-class Cut:
+class Removal:
     """The smallest removal that an axis makes: `count` units, their estimated output error, and their FLOPs."""
 
     units: Mapping[str, Sequence[int]]
@@ -70,7 +70,7 @@ class Plan:
     Attributes:
         units: Rows of importance.csv.
         batches: Variants from the mildest to the strongest; those of one batch are timed together.
-        cuts: Removals that a reduced model may combine, cheapest first, with the `settings` of their step.
+        removals: Removals that a reduced model may combine, cheapest first, with the `settings` of their step.
         note: A remark for the report, or why there are no variants.
         reach: The share of the model's FLOPs that the axis could analyse; None if that is unknown.
         unreached: Why it could not analyse the rest.
@@ -79,7 +79,7 @@ class Plan:
 
     units: Sequence[Mapping[str, Any]] = ()
     batches: Sequence[Sequence[Variant]] = ()
-    cuts: Sequence[Cut] = ()
+    removals: Sequence[Removal] = ()
     settings: Mapping[str, Any] = field(default_factory=dict)
     note: str = ""
     reach: float | None = None
@@ -90,10 +90,10 @@ class Plan:
     def from_json(cls, stored: Mapping[str, Any]) -> "Plan":
         """Rebuild a plan from `dataclasses.asdict`."""
         batches = [
-            [Variant(**each | {"steps": tuple(Step(**step) for step in each["steps"])}) for each in batch]
+            [Variant(**variant | {"steps": tuple(Step(**step) for step in variant["steps"])}) for variant in batch]
             for batch in stored["batches"]
         ]
-        return cls(**{**stored, "batches": batches, "cuts": [Cut(**each) for each in stored["cuts"]]})
+        return cls(**{**stored, "batches": batches, "removals": [Removal(**row) for row in stored["removals"]]})
 
 
 class Axis(ABC):
@@ -132,9 +132,12 @@ class Axis(ABC):
         """Return a row of importance.csv."""
         return {"axis": self.name, "module": module, "unit": unit, "importance": importance, "flops": round(flops)}
 
-    def random_orders(self, cuts: Sequence[Cut]) -> dict[tuple[str, int | None], list[Cut]]:
-        """Return the cuts shuffled once for each random control."""
-        return {(RANDOM, seed): [cuts[at] for at in each.permutation(len(cuts))] for seed, each in self.generators()}
+    def random_orders(self, removals: Sequence[Removal]) -> dict[tuple[str, int | None], list[Removal]]:
+        """Return the removals shuffled once for each random control."""
+        return {
+            (RANDOM, seed): [removals[index] for index in generator.permutation(len(removals))]
+            for seed, generator in self.generators()
+        }
 
     def generators(self) -> Iterator[tuple[int, np.random.Generator]]:
         """Yield the seed and the generator of each random control."""
@@ -148,61 +151,61 @@ def describe_unreached(flops_by_reason: Mapping[str, float], total: float) -> st
     return ", ".join(f"{100 * flops / total:.0f} % {reason}" for reason, flops in largest if flops > 0.005 * total)
 
 
-def merge_cuts(cuts: Iterable[Cut]) -> dict[str, list[int]]:
-    """Return the units of several cuts together."""
+def merge_units(removals: Iterable[Removal]) -> dict[str, list[int]]:
+    """Return the units of several removals together."""
     units = defaultdict[str, list[int]](list)
-    for cut in cuts:
-        for key, indices in cut.units.items():
+    for removal in removals:
+        for key, indices in removal.units.items():
             units[key] += indices
     return {key: sorted(indices) for key, indices in units.items()}
 
 
-def first_cuts(ranking: Sequence[Cut], count: float) -> Sequence[Cut]:
-    """Return the first cuts of a ranking that come nearest to `count` units; at least one."""
-    totals = np.array(list(itertools.accumulate(cut.count for cut in ranking)))
+def first_removals(ranking: Sequence[Removal], count: float) -> Sequence[Removal]:
+    """Return the first removals of a ranking that come nearest to `count` units; at least one."""
+    totals = np.array(list(itertools.accumulate(removal.count for removal in ranking)))
     return ranking[: int(np.abs(totals - count).argmin()) + 1]
 
 
 def ranked_batches(
     template: Variant,
-    rankings: Mapping[tuple[str, int | None], Sequence[Cut]],
+    rankings: Mapping[tuple[str, int | None], Sequence[Removal]],
     levels: Mapping[float, bool],
     *,
     total: int,
     total_flops: int = 0,
 ) -> list[list[Variant]]:
-    """Return a batch of variants for each level, which remove the first cuts of each ranking.
+    """Return a batch of variants for each level, which make the first removals of each ranking.
 
     Args:
         template: Gives all other fields. Its description is formatted with `count` and `total`.
-        rankings: Cuts in the order of removal, by selection and seed; the first ranking is not a control.
+        rankings: Removals in their order, by selection and seed; the first ranking is not a control.
         levels: Shares of the units to remove, and whether the controls run at each.
         total: The number of units.
         total_flops: The model's FLOPs, if those of the variants cannot be counted.
     """
     batches: dict[int, list[Variant]] = {}
     for level, with_controls in levels.items():
-        chosen = {key: first_cuts(ranking, level * total) for key, ranking in rankings.items()}
+        chosen = {key: first_removals(ranking, level * total) for key, ranking in rankings.items()}
         size = len(next(iter(chosen.values())))
         if with_controls or size not in batches:
             batches[size] = [
-                _variant(template, key, cuts, total, total_flops)
-                for key, cuts in itertools.islice(chosen.items(), None if with_controls else 1)
+                _variant(template, key, removals, total, total_flops)
+                for key, removals in itertools.islice(chosen.items(), None if with_controls else 1)
             ]
     return list(batches.values())
 
 
 def _variant(
-    template: Variant, key: tuple[str, int | None], cuts: Sequence[Cut], total: int, total_flops: int
+    template: Variant, key: tuple[str, int | None], removals: Sequence[Removal], total: int, total_flops: int
 ) -> Variant:
-    count = sum(cut.count for cut in cuts)
+    count = sum(removal.count for removal in removals)
     changes = {
         "level": round(count / total, 4),
         "description": template.description.format(count=count, total=total),
-        "steps": (Step(template.axis, merge_cuts(cuts), template.steps[0].settings if template.steps else {}),),
+        "steps": (Step(template.axis, merge_units(removals), template.steps[0].settings if template.steps else {}),),
         "selection": key[0],
         "seed": key[1],
     }
     if total_flops:
-        changes["flops_ratio"] = 1 - sum(cut.flops for cut in cuts) / total_flops
+        changes["flops_ratio"] = 1 - sum(removal.flops for removal in removals) / total_flops
     return Variant(**vars(template) | changes)

@@ -64,12 +64,12 @@ def describe_row(row: Mapping[Any, Any]) -> str:
 
 def describe_axis(axis: str, rows: pd.DataFrame, note: str) -> str:
     """Return one line on what can go along an axis, or on why it was not analysed."""
-    own = rows[(rows["axis"] == axis) & (rows["selection"] == IMPORTANCE)]
-    if own.empty:
+    axis_rows = rows[(rows["axis"] == axis) & (rows["selection"] == IMPORTANCE)]
+    if axis_rows.empty:
         return f"not analysed: {note}"
-    best = strongest_within_tolerance(own)
+    best = strongest_within_tolerance(axis_rows)
     if best.empty:
-        text = f"nothing can go; the mildest variant is {describe_row(own.iloc[0].to_dict())}"
+        text = f"nothing can go; the mildest variant is {describe_row(axis_rows.iloc[0].to_dict())}"
     else:
         is_simulated = best["execution"] == "simulated"
         parts = [describe_row(row) for row in best[~is_simulated].to_dict("records")]

@@ -40,7 +40,7 @@ def cost_by_part(network: Network) -> list[dict[str, Any]]:
         {
             "part": name,
             "flops_share": network.flops[name] / network.count.total,
-            "time_share": sum(each for inner, each in seconds.items() if f"{inner}.".startswith(f"{name}.")) / whole,
+            "time_share": sum(time for inner, time in seconds.items() if f"{inner}.".startswith(f"{name}.")) / whole,
         }
         for name in _parts(network)
     ]
@@ -121,9 +121,9 @@ def _parts(network: Network) -> list[str]:
     parts = children("")
     while True:
         large = [name for name in parts if flops[name] > MAX_SHARE * total]
-        name = next((each for each in large if 0 < len(children(each)) <= MAX_PARTS - len(parts) + 1), None)
+        name = next((part for part in large if 0 < len(children(part)) <= MAX_PARTS - len(parts) + 1), None)
         if name is None:
-            return [each for each in parts if each in sorted(parts, key=flops.__getitem__)[-MAX_PARTS:]]
+            return [part for part in parts if part in sorted(parts, key=flops.__getitem__)[-MAX_PARTS:]]
         parts[parts.index(name) : parts.index(name) + 1] = children(name)
 
 

@@ -134,7 +134,7 @@ class _Tracer(TorchFunctionMode):
         if self._depth or name in _METADATA or not (tensors_in([result]) or name in ("setitem", "set", "numpy")):
             return result
         operands = tensors_in((*args, *kwargs.values()))
-        self._used_directly.update(self.owners[id(each)] for each in operands if id(each) in self.owners)
+        self._used_directly.update(self.owners[id(operand)] for operand in operands if id(operand) in self.owners)
         if any(operand in self._labels for operand in operands):
             labels = self._follow(name, args, kwargs, result) if isinstance(result, Tensor) and args else None
             if labels is None:
@@ -164,19 +164,19 @@ class _Tracer(TorchFunctionMode):
         return None if dim is None or result.shape[dim] != len(labels.ids) else _Labels(dim, labels.ids)
 
     def _combined(self, operands: Sequence[Tensor], result: Tensor) -> _Labels | None:
-        labelled = [labels for each in operands if (labels := self._of(each))]
+        labelled = [labels for operand in operands if (labels := self._of(operand))]
         if not labelled:
             return None
         first = max(labelled, key=lambda labels: len(labels.ids))
-        for each in operands:
-            if each.ndim >= -first.dim and each.shape[first.dim] > 1:
-                self._tie(first.ids, self._ids(each, first.dim))
-            elif self._of(each) is not first:
-                self.pin([each])
+        for operand in operands:
+            if operand.ndim >= -first.dim and operand.shape[first.dim] > 1:
+                self._tie(first.ids, self._ids(operand, first.dim))
+            elif self._of(operand) is not first:
+                self.pin([operand])
         return first if result.shape[first.dim] == len(first.ids) else None
 
     def _joined(self, name: str, parts: list[Tensor], along: int, result: Tensor) -> _Labels | None:
-        first = next((labels for each in parts if (labels := self._of(each))), None)
+        first = next((labels for part in parts if (labels := self._of(part))), None)
         if first is None or not isinstance(along, int):
             return None
         along = along % result.ndim - result.ndim
@@ -191,15 +191,19 @@ class _Tracer(TorchFunctionMode):
         items = list(index) if isinstance(index, tuple) else [index]
         if not all(item is ... or isinstance(item, int | slice) for item in items):
             return None
-        at = items.index(...) if ... in items else len(items)
-        given = [item for item in items if item is not ...]
-        items = given[:at] + [slice(None)] * (source.ndim - len(given)) + given[at:]
-        cut = items[labels.dim]
-        if not isinstance(cut, slice) or cut.step not in (None, 1) or min(cut.start or 0, cut.stop or 0) < 0:
+        gap = items.index(...) if ... in items else len(items)
+        explicit = [item for item in items if item is not ...]
+        items = explicit[:gap] + [slice(None)] * (source.ndim - len(explicit)) + explicit[gap:]
+        channels = items[labels.dim]
+        if (
+            not isinstance(channels, slice)
+            or channels.step not in (None, 1)
+            or min(channels.start or 0, channels.stop or 0) < 0
+        ):
             return None
-        self._pin_ids(labels.ids[: cut.stop or cut.start or 0], "are sliced at fixed positions")
+        self._pin_ids(labels.ids[: channels.stop or channels.start or 0], "are sliced at fixed positions")
         dropped = sum(isinstance(item, int) for item in items[labels.dim :])
-        return _Labels(labels.dim + dropped, labels.ids[cut])
+        return _Labels(labels.dim + dropped, labels.ids[channels])
 
     def pin(self, tensors: Iterable[Tensor], cause: str = _FIXED_WIDTH) -> None:
         for labels in filter(None, map(self._of, tensors)):
@@ -225,17 +229,19 @@ class _Tracer(TorchFunctionMode):
 
     def _groups(self, pinned: Container[int]) -> list[Group]:
         """Collect the free channels that have the same members."""
-        places = defaultdict[int, list[tuple[str, Side, int]]](list)
+        positions = defaultdict[int, list[tuple[str, Side, int]]](list)
         for (name, side), ids in self._sides.items():
             for index, root in enumerate(map(self._find, ids)):
                 if root not in pinned:
-                    places[root].append((name, side, index))
+                    positions[root].append((name, side, index))
         alike = defaultdict[tuple[tuple[str, Side], ...], list[list[int]]](list)
-        for channel in places.values():
-            channel.sort(key=lambda place: place[1] == "in")
-            alike[tuple(place[:2] for place in channel)].append([place[2] for place in channel])
+        for channel in positions.values():
+            channel.sort(key=lambda position: position[1] == "in")
+            alike[tuple(position[:2] for position in channel)].append([position[2] for position in channel])
         return [
-            Group(tuple(Member(*side, each) for side, each in zip(sides, zip(*channels, strict=True), strict=True)))
+            Group(
+                tuple(Member(*side, indices) for side, indices in zip(sides, zip(*channels, strict=True), strict=True))
+            )
             for sides, channels in alike.items()
             if len(channels) > 1 and sides[0][1] == "out" and sides[-1][1] == "in"
         ]
@@ -284,11 +290,12 @@ def _moved_dim(name: str, dim: int, args: Sequence[Any], result: Tensor) -> int 
     if name in _RESHAPES:
         tail = (source.shape[dim], math.prod(source.shape[dim:]))
         return next(
-            (at for at in range(-result.ndim, 0) if (result.shape[at], result.shape[at:].numel()) == tail), None
+            (index for index in range(-result.ndim, 0) if (result.shape[index], result.shape[index:].numel()) == tail),
+            None,
         )
     order = list(range(source.ndim))
     if name == "permute" and rest:
-        order = [order[each] for each in (rest if isinstance(rest[0], int) else rest[0])]
+        order = [order[index] for index in (rest if isinstance(rest[0], int) else rest[0])]
     elif name == "transpose" and len(rest) == 2:
         order[rest[0]], order[rest[1]] = order[rest[1]], order[rest[0]]
     else:

@@ -32,8 +32,8 @@ def distil(network: Network, student: nn.Module, steps: int) -> None:
         )
 
     before, initial = error(), copy.deepcopy(student.state_dict())
-    weights = [each for each in student.parameters() if each.is_floating_point()]
-    groups = [{"params": [each], "lr": LEARNING_RATE * float(each.square().mean().sqrt())} for each in weights]
+    weights = [weight for weight in student.parameters() if weight.is_floating_point()]
+    groups = [{"params": [weight], "lr": LEARNING_RATE * float(weight.square().mean().sqrt())} for weight in weights]
     optimizer = torch.optim.Adam(groups)
     schedule = torch.optim.lr_scheduler.LambdaLR(optimizer, lambda step: min((step + 1) / 10, 1 - step / steps))
     with seeded(network.options.seed), torch.enable_grad():
@@ -55,8 +55,8 @@ def distil(network: Network, student: nn.Module, steps: int) -> None:
 
 def _augmented(lq: Tensor) -> Tensor:
     """Return a random crop, flipped at random in time and space, sometimes transposed."""
-    for dim, most in ((2, FRAMES), (3, SIDE), (4, SIDE)):
-        size = min(most, lq.shape[dim])
+    for dim, max_size in ((2, FRAMES), (3, SIDE), (4, SIDE)):
+        size = min(max_size, lq.shape[dim])
         lq = lq.narrow(dim, int(torch.randint(lq.shape[dim] - size + 1, ())), size)
         lq = lq.flip(dim) if torch.rand(()) < 0.5 else lq
     return (lq.mT if torch.rand(()) < 0.5 else lq).contiguous()

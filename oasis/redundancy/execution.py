@@ -34,7 +34,7 @@ _FAILURES = (RuntimeError, TypeError, *OUT_OF_MEMORY)  # such as an operator wit
 
 
 @dataclass(frozen=True)
-class Judge:
+class Evaluator:
     """Clips with the original model's outputs, against which variants are scored."""
 
     samples: Sequence[Sample]
@@ -115,7 +115,7 @@ class Job:
 
     key: str
     variants: Sequence[Variant]
-    judge: Judge
+    evaluator: Evaluator
     spec: loader.ModelSpec | None
     calibration: Sequence[Sample]
     options: Options
@@ -142,12 +142,12 @@ def run_job(job: Job) -> dict[str, Any]:
     network = job.network or _network_of_worker(job)
     if job.int8 is not None:
         static_int8.adopt_parameters(network, job.int8)
-    return {"results": [_execute(network, job.judge, variant) for variant in job.variants]}
+    return {"results": [_execute(network, job.evaluator, variant) for variant in job.variants]}
 
 
-def _execute(network: Network, judge: Judge, variant: Variant) -> Result:
+def _execute(network: Network, evaluator: Evaluator, variant: Variant) -> Result:
     try:
-        return judge.score(network, variant, build(network, variant))
+        return evaluator.score(network, variant, build(network, variant))
     except OUT_OF_MEMORY as error:
         return _failure(error)
 

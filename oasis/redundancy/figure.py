@@ -163,8 +163,8 @@ def draw_curves(axes: Axes, rows: pd.DataFrame, cost: str, tolerance: Tolerance,
     """Draw quality against the saved share of `cost`, a column of ratios: one curve per axis, controls dashed."""
     star = None if reduced is None else pd.DataFrame([reduced])
     metric = quality_metric(rows if star is None else star)
-    shown = rows[rows[cost].notna() & (rows["axis"] != "combined")]
-    for (name, selection), curve in shown.groupby([_curve_names(shown), "selection"], sort=False):
+    plotted = rows[rows[cost].notna() & (rows["axis"] != "combined")]
+    for (name, selection), curve in plotted.groupby([_curve_names(plotted), "selection"], sort=False):
         colour = COLOURS.get(str(name), "0.3")
         if selection == IMPORTANCE:
             marks: dict[str, Any] = {"marker": "D", "linestyle": ""} if name == "branches" else {"linewidth": 1.6}

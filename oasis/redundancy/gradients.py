@@ -62,12 +62,12 @@ def backpropagate_noise(output: Any, effects: Sequence["Effects"], seed: int, pa
         raise NoGradient("the output contains NaN or infinity; check the weights and the input range")
     generator = torch.Generator().manual_seed(seed)
     for remaining in reversed(range(passes)):
-        for each in effects:
-            each.begin_pass()
+        for accumulator in effects:
+            accumulator.begin_pass()
         noise = torch.randn(output.shape, generator=generator) / output.numel() ** 0.5
         output.backward(noise.to(output), retain_graph=remaining > 0)
-        for each in effects:
-            each.end_pass()
+        for accumulator in effects:
+            accumulator.end_pass()
 
 
 def memory_limit(max_bytes: float = math.inf) -> contextlib.AbstractContextManager[object]:
@@ -133,10 +133,10 @@ class Effects:
     def end_pass(self) -> None:
         """Square the effects of the finished pass; `NoGradient` if one is not finite."""
         squares = {key: cells.double().square().sum(1).cpu() for key, cells in self._cells.items()}
-        if not all(each.isfinite().all() for each in squares.values()):
+        if not all(values.isfinite().all() for values in squares.values()):
             raise NoGradient("the gradient contains NaN or infinity; look for sqrt, log or a division at zero")
-        for key, each in squares.items():
-            self._squares[key] = self._squares.get(key, 0) + each
+        for key, values in squares.items():
+            self._squares[key] = self._squares.get(key, 0) + values
         self.passes += 1
 
     def means(self) -> dict[Any, Float[Tensor, "units"]]:

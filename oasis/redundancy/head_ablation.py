@@ -64,13 +64,13 @@ class HeadAblation:
 
     def fingerprint(self, loaded_clips: Sequence[clips.LoadedClip]) -> dict[str, Any]:
         """Return everything that the measurements depend on."""
-        about = self.subject.about
+        description = self.subject.about
         return {
-            **about.record,
-            "model": about.name,
-            "trained": about.trained,
-            "weights_sha256": about.weights_sha256,
-            "dtype": about.dtype,
+            **description.record,
+            "model": description.name,
+            "trained": description.trained,
+            "weights_sha256": description.weights_sha256,
+            "dtype": description.dtype,
             "data": self.data,
             "clips": {clip.name: sha256_of_clip(clip) for clip in loaded_clips},
             "frames": self.cut.frames,
@@ -85,12 +85,12 @@ class HeadAblation:
         self, loaded_clips: Sequence[clips.LoadedClip], patterns: Sequence[Pattern], *, importance: bool = True
     ) -> pd.DataFrame:
         """Return the rows of heads.csv; with the column `importance` if the model allows a backward pass."""
-        named = [(clip.name, clip.lq) for clip in loaded_clips]
-        heads = measure_heads(self.subject, named, patterns).heads
+        named_clips = [(clip.name, clip.lq) for clip in loaded_clips]
+        heads = measure_heads(self.subject, named_clips, patterns).heads
         if not importance:
             return heads
         try:
-            return with_importance(heads, self.subject, named, patterns)
+            return with_importance(heads, self.subject, named_clips, patterns)
         except (NoGradient, RuntimeError, *OUT_OF_MEMORY) as error:  # such as an operator without a derivative
             reason = " ".join(str(error).split())[:200]
             warnings.warn(f"head importance from a backward pass was skipped: {reason}", stacklevel=2)
@@ -142,9 +142,9 @@ _load_cached = functools.lru_cache(maxsize=1)(adapters.load)
 
 @functools.lru_cache(maxsize=1)
 def _dense_pass(ablation: HeadAblation, number: int) -> tuple[str, EffectMeter]:
-    subject = ablation.subject
-    clip = clips.load_selected_clip(ablation.data, ablation.cut, number, clean=subject.about.clean)
-    return clip.name, EffectMeter(subject.dense(clip.lq), clip.hr)
+    adapter = ablation.subject
+    clip = clips.load_selected_clip(ablation.data, ablation.cut, number, clean=adapter.about.clean)
+    return clip.name, EffectMeter(adapter.dense(clip.lq), clip.hr)
 
 
 @torch_threads(1)

@@ -18,13 +18,13 @@ class EffectMeter:
     dB, None without one.
     """
 
-    def __init__(self, unchanged: Dense, truth: UInt8[Tensor, "t 3 y x"] | None) -> None:
+    def __init__(self, unchanged: Dense, gt: UInt8[Tensor, "t 3 y x"] | None) -> None:
         self.dense = unchanged
         self.latents = unchanged.latents.double()
         self.variance = float(self.latents.var(correction=0))
         self.clip = unchanged.pixels(unchanged.latents).double()
         # No ground truth if the model's scale differs from the clips'.
-        self.truth = truth if truth is not None and truth.shape == self.clip.shape else None
+        self.gt = gt if gt is not None and gt.shape == self.clip.shape else None
         self.psnr_y = self._psnr_y(self.clip)
 
     def effect_of(self, changes: Changes) -> dict[str, Any]:
@@ -45,10 +45,10 @@ class EffectMeter:
         }
 
     def _psnr_y(self, clip: Float[Tensor, "t 3 y x"]) -> float | None:
-        return None if self.truth is None else psnr_y(clip, self.truth)
+        return None if self.gt is None else psnr_y(clip, self.gt)
 
     def lpips_of(self, changes: Changes, device: str) -> float | None:
         """Return the mean LPIPS to the ground truth with some heads changed; None without it or without LPIPS."""
-        if self.truth is None:
+        if self.gt is None:
             return None
-        return lpips(self.dense.pixels(self.dense.changed(changes)).float(), self.truth, device)
+        return lpips(self.dense.pixels(self.dense.changed(changes)).float(), self.gt, device)

@@ -71,9 +71,11 @@ def flops_saved_per_head(call: AttentionCall, pattern: Pattern) -> int:
 def _kl_to_pattern(call: AttentionCall, pattern: Pattern) -> Tensor:
     """Return each head's mean of minus the log of the attention mass inside the pattern, over sampled queries."""
     tokens, device = call.query.shape[2], call.query.device
-    places = call.in_order(torch.arange(tokens, device=device).view(1, 1, -1, 1)).flatten().argsort()
+    grid_index = call.in_order(torch.arange(tokens, device=device).view(1, 1, -1, 1)).flatten().argsort()
     rows = torch.randperm(tokens, generator=torch.Generator().manual_seed(0))[:KL_QUERIES].to(device)
-    inside = pattern_mask(replace(pattern, text=tokens - call.grid.tokens), call.grid, device)[places[rows]][:, places]
+    inside = pattern_mask(replace(pattern, text=tokens - call.grid.tokens), call.grid, device)[grid_index[rows]][
+        :, grid_index
+    ]
     scores = call.scores(rows)
     return (scores.logsumexp(-1) - scores.masked_fill(~inside, -torch.inf).logsumexp(-1)).mean(dim=(0, 2)).cpu()
 
@@ -127,13 +129,13 @@ def head_importance(
 
 
 def with_importance(
-    heads: pd.DataFrame, subject: Subject, clips: Iterable[tuple[str, Tensor]], patterns: Sequence[Pattern]
+    heads: pd.DataFrame, adapter: Subject, clips: Iterable[tuple[str, Tensor]], patterns: Sequence[Pattern]
 ) -> pd.DataFrame:
     """Return the rows of heads.csv with the column `importance`, the estimated mean squared error of the latents."""
 
     def run(frames: Tensor, probe: HeadProbe) -> Tensor:
         with memory_limit():
-            return subject.run(frames, probe)
+            return adapter.run(frames, probe)
 
     tables = [
         _estimate(functools.partial(run, frames), patterns, seed, PASSES).assign(clip=name)

@@ -73,7 +73,7 @@ class Network:
     def selects(self, name: str) -> bool:
         """Return whether --modules allows changing a module."""
         patterns = self.options.modules.split(",")
-        return any(fnmatch.fnmatchcase(name, each) or fnmatch.fnmatchcase(name, f"{each}.*") for each in patterns)
+        return any(fnmatch.fnmatchcase(name, glob) or fnmatch.fnmatchcase(name, f"{glob}.*") for glob in patterns)
 
     @functools.cached_property
     def example(self) -> Float[Tensor, "1 3 t h w"]:

@@ -71,23 +71,23 @@ def ablate(network: Network, steps: Sequence[Step], clips: int) -> Float[Tensor,
     inputs = [sample.input(network.options.device) for sample in network.calibration[:clips]]
     originals = [forward_clip(network.model, lq) for lq in inputs]
     errors = torch.zeros(len(steps))
-    for at, step in enumerate(tqdm(steps, desc="ablating", unit="unit", leave=False)):
+    for index, step in enumerate(tqdm(steps, desc="ablating", unit="unit", leave=False)):
         model = apply_steps(network.copy(), [step], network)
         for lq, original in zip(inputs, originals, strict=True):
-            errors[at] += float(((forward_clip(model, lq) - original) / 2).square().mean()) / len(inputs)
+            errors[index] += float(((forward_clip(model, lq) - original) / 2).square().mean()) / len(inputs)
         del model  # before the next copy is made
     return errors
 
 
 def _effects_by_ablation(axis: Axis) -> Effects:
     effects, removals = Effects(), axis.single_removals()
-    steps = [step for each in removals.values() for step in each]
+    steps = [step for group in removals.values() for step in group]
     if 0 < len(steps) <= MAX_ABLATED_UNITS:
         errors = ablate(axis.network, steps, ABLATED_CLIPS)
         if errors.isfinite().any():  # a unit without which the output is NaN is the most important one
-            parts = errors.nan_to_num(1, 1).split([len(each) for each in removals.values()])
-            for key, own in zip(removals, parts, strict=True):
-                effects.add(key, own.sqrt()[:, None])
+            parts = errors.nan_to_num(1, 1).split([len(group) for group in removals.values()])
+            for key, unit_errors in zip(removals, parts, strict=True):
+                effects.add(key, unit_errors.sqrt()[:, None])
             effects.end_pass()
     return effects
 

@@ -46,11 +46,11 @@ def psnr_between(frames: Float[Tensor, "t 3 y x"], other: Tensor) -> float:
     return psnr_from_mse(error, data_range=255, max_psnr=MAX_PSNR)
 
 
-def psnr_y(clip: Float[Tensor, "t 3 y x"], truth: UInt8[Tensor, "t 3 y x"]) -> float:
+def psnr_y(clip: Float[Tensor, "t 3 y x"], gt: UInt8[Tensor, "t 3 y x"]) -> float:
     """Return the benchmark's psnr@y in dB of a clip in 0..1, rounded to 8 bits as it would be saved."""
     output, reference = (
         np.ascontiguousarray(rearrange(frames, "t c y x -> t y x c").numpy(force=True))
-        for frames in (video.from_network(2 * clip - 1), truth)
+        for frames in (video.from_network(2 * clip - 1), gt)
     )
     return measure_frames(pixel.make, "psnr@y", output, reference)
 
@@ -66,11 +66,11 @@ def lpips_function(device: str) -> Callable[[Tensor, Tensor], Tensor] | None:
 
 
 @torch.no_grad()
-def lpips(clip: Float[Tensor, "t 3 y x"], truth: UInt8[Tensor, "t 3 y x"], device: str) -> float | None:
+def lpips(clip: Float[Tensor, "t 3 y x"], gt: UInt8[Tensor, "t 3 y x"], device: str) -> float | None:
     """Return the mean LPIPS of frames in 0..1, or None if it is not installed."""
     if (distance := lpips_function(device)) is None:
         return None
-    return float(np.mean([float(distance(*pair)) for pair in zip(clip.split(1), (truth / 255).split(1), strict=True)]))
+    return float(np.mean([float(distance(*pair)) for pair in zip(clip.split(1), (gt / 255).split(1), strict=True)]))
 
 
 def is_textured(frames: UInt8[Tensor, "t 3 y x"]) -> Bool[Tensor, "t"]:
@@ -141,7 +141,7 @@ def flicker(frames: Float[Tensor, "t 3 y x"], sample: Sample) -> float:
         return pixel.luma(255 * frames[index][None] - reference)
 
     errors = map(error, _scored_frames(sample.lq))
-    changes = [float((later - earlier).abs().mean()) for earlier, later in itertools.pairwise(errors)]
+    changes = [float((current - previous).abs().mean()) for previous, current in itertools.pairwise(errors)]
     return float(np.mean(changes)) if changes else math.nan
 
 

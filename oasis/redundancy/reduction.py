@@ -32,7 +32,7 @@ from oasis.redundancy.aggregation import mean_scores
 from oasis.redundancy.axes import apply_steps
 from oasis.redundancy.axis import IMPORTANCE, Plan, Variant
 from oasis.redundancy.distillation import distil
-from oasis.redundancy.execution import Judge, Result
+from oasis.redundancy.execution import Evaluator, Result
 from oasis.redundancy.gradients import OUT_OF_MEMORY, NoGradient
 from oasis.redundancy.network import Network
 from oasis.redundancy.options import Tolerance
@@ -83,7 +83,7 @@ class Reducer:
     network: Network
     folds: Mapping[str, Any]
     plans: Mapping[str, Plan]
-    held_out: Judge
+    held_out: Evaluator
     timer: Timer
     verifier: Verifier
     store: runs.Store
@@ -232,19 +232,19 @@ class Reducer:
         return self._current[key]
 
     def _timing(self, variant: Variant, finetune: int) -> Timing:
-        def measure() -> Timing:
+        def compute() -> Timing:
             try:
                 return self.timer.compare(self._runnable(variant, finetune))
             except _FAILURES as error:
                 warnings.warn(f"{variant.description} is not timed: {describe_error(error)[:200]}", stacklevel=2)
                 return {}
 
-        return self.store.record(f"time-{self.timer.key}-{key_of(variant, finetune)}", measure)
+        return self.store.record(f"time-{self.timer.key}-{key_of(variant, finetune)}", compute)
 
     def _with_final_timing(self, candidate: Candidate) -> Candidate:
         """Time a candidate again, because the fastest of several noisy measurements is a lucky one."""
 
-        def measure() -> dict[str, Any]:
+        def compute() -> dict[str, Any]:
             try:
                 timing = self.timer.compare_with_both(self._runnable(candidate.variant, candidate.finetune))
             except _FAILURES as error:
@@ -252,7 +252,7 @@ class Reducer:
             return {**timing, "size": self.timer.final_size}
 
         name = f"final-time-{self.timer.key}-{key_of(candidate.variant, candidate.finetune)}"
-        return replace(candidate, result=candidate.result | {"timing": self.store.record(name, measure)})
+        return replace(candidate, result=candidate.result | {"timing": self.store.record(name, compute)})
 
     def _verified(self, proposal: Proposal) -> Candidate:
         variant, finetune = proposal.variant, proposal.finetune

@@ -117,13 +117,13 @@ def _regression(gram: Gram, lost: list[int], with_constant: bool) -> Float[Tenso
     moments = gram.moments
     means = moments[-1] if with_constant else torch.zeros_like(moments[-1])
     covariance = moments - torch.outer(means, means)
-    kept = remaining(len(moments) - 1, lost)
-    known = covariance[kept][:, kept]
+    others = remaining(len(moments) - 1, lost)
+    known = covariance[others][:, others]
     ridge = (
-        RIDGE * known.diagonal().clamp(min=float(known.diagonal().median())) + 1e-7 * moments.diagonal()[kept] + 1e-30
+        RIDGE * known.diagonal().clamp(min=float(known.diagonal().median())) + 1e-7 * moments.diagonal()[others] + 1e-30
     )
     coefficients = moments.new_zeros(len(lost), len(moments))
-    coefficients[:, kept] = torch.linalg.solve(known + ridge.diag(), covariance[kept][:, lost]).T
+    coefficients[:, others] = torch.linalg.solve(known + ridge.diag(), covariance[others][:, lost]).T
     coefficients[:, -1] = means[lost] - coefficients @ means
     return coefficients
 

@@ -252,8 +252,8 @@ class RedundancyReport:
     def _best(
         self, max_drop: float | None, min_psnr: float | None, finetune: int | None, *, as_module: bool = False
     ) -> Candidate | None:
-        given = {"max_drop": max_drop, "min_psnr": min_psnr}
-        tolerance = replace(self.tolerance, **{name: value for name, value in given.items() if value is not None})
+        overrides = {"max_drop": max_drop, "min_psnr": min_psnr}
+        tolerance = replace(self.tolerance, **{name: value for name, value in overrides.items() if value is not None})
         best, finetune = self._reduction.best, self._finetune if finetune is None else finetune
         has_int8 = best is not None and any(map(is_static_int8, best.variant.steps))
         if (tolerance, finetune) == (self.tolerance, self._finetune) and not (as_module and has_int8):

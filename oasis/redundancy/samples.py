@@ -1,4 +1,4 @@
-"""Crops of clips for an analysis: some to calibrate on, and others to judge on."""
+"""Crops of clips for an analysis: some to calibrate on, and others to evaluate on."""
 
 import functools
 import itertools
@@ -53,7 +53,7 @@ class Sample:
     @property
     def digest(self) -> str:
         """A hash of all pixels."""
-        return "".join(clips.hash_pixels(each).sha256[:16] for each in (self.lq, self.gt) if each is not None)
+        return "".join(clips.hash_pixels(frames).sha256[:16] for frames in (self.lq, self.gt) if frames is not None)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -82,24 +82,26 @@ def load_samples(
         cropping: The part of each clip.
 
     Raises:
-        UserError: If clips do not match their ground truth, or if no clip is left to judge on.
+        UserError: If clips do not match their ground truth, or if no clip is left to evaluate on.
     """
     readers = _readers(lq, gt, cropping)
     detailed = replace(cropping, is_calibration=True)
     if calibration is not None and not _is_builtin(calibration):
-        own = _readers(None, calibration, detailed)
+        calibration_readers = _readers(None, calibration, detailed)
     elif calibration is None and len(readers) >= MIN_CLIPS_TO_SPLIT:
-        own, readers = _readers(lq, gt, detailed)[::2], readers[1::2]
+        calibration_readers, readers = _readers(lq, gt, detailed)[::2], readers[1::2]
     else:
-        own = _builtin("train", detailed)
-    chosen, judged = ([read() for read in each[: cropping.max_clips]] for each in (own, readers))
-    seen = {sample.origin for sample in chosen}
-    held_out = [sample for sample in judged if sample.origin not in seen]
+        calibration_readers = _builtin("train", detailed)
+    calibration_samples, candidates = (
+        [read() for read in group[: cropping.max_clips]] for group in (calibration_readers, readers)
+    )
+    origins = {sample.origin for sample in calibration_samples}
+    held_out = [sample for sample in candidates if sample.origin not in origins]
     if not held_out:
         raise UserError("all test clips are also calibration clips; pass different clips with --calibration")
-    if len(held_out) < len(judged):
-        warnings.warn(f"{len(judged) - len(held_out)} test clips equal a calibration clip; skipped", stacklevel=2)
-    return chosen, held_out
+    if len(held_out) < len(candidates):
+        warnings.warn(f"{len(candidates) - len(held_out)} test clips equal a calibration clip; skipped", stacklevel=2)
+    return calibration_samples, held_out
 
 
 def read_samples(lq: Clips | None, gt: Clips | None, cropping: Cropping) -> list[Sample]:
@@ -128,15 +130,15 @@ def _readers(lq: Clips | None, gt: Clips | None, cropping: Cropping) -> list[Cal
         if gt is None:
             return _builtin("test", cropping)
         return [functools.partial(_downscaled, name, clip, cropping) for name, clip in _by_name(gt).items()]
-    inputs, truths = _by_name(lq), {} if gt is None else _by_name(gt)
-    if len(inputs) == len(truths) == 1:
-        truths = dict(zip(inputs, truths.values(), strict=True))
-    if gt is not None and (missing := [name for name in inputs if name not in truths]):
+    inputs, gts = _by_name(lq), {} if gt is None else _by_name(gt)
+    if len(inputs) == len(gts) == 1:
+        gts = dict(zip(inputs, gts.values(), strict=True))
+    if gt is not None and (missing := [name for name in inputs if name not in gts]):
         raise UserError(
-            f"the ground truth has no clip {missing[0]!r} (it has {', '.join(list(truths)[:6])}); "
+            f"the ground truth has no clip {missing[0]!r} (it has {', '.join(list(gts)[:6])}); "
             "give LQ and ground-truth clips the same names"
         )
-    return [functools.partial(_paired, name, clip, truths.get(name), cropping) for name, clip in inputs.items()]
+    return [functools.partial(_paired, name, clip, gts.get(name), cropping) for name, clip in inputs.items()]
 
 
 def _by_name(source: Clips) -> Mapping[str, Any]:
@@ -197,11 +199,11 @@ def _degraded(name: str, gt: Frames, scale: int) -> Frames:
     from oasis.data.degrade import named, strengths
 
     generator, seed = named.generator_and_noise_seed(name, 0)
-    drawn = strengths.draw_strengths(generator, len(gt), inconsistent=False)
+    recipe = strengths.draw_strengths(generator, len(gt), inconsistent=False)
     # The blur is drawn for x4, in pixels of the clean clip; it keeps its width in LQ pixels.
-    drawn |= {"scale": scale, "blur_sigma": [sigma * scale / named.SCALE for sigma in drawn["blur_sigma"]]}
+    recipe |= {"scale": scale, "blur_sigma": [sigma * scale / named.SCALE for sigma in recipe["blur_sigma"]]}
     frames = np.ascontiguousarray(gt.movedim(1, 3).numpy())
-    return video.frames_to_tensor(np.stack(list(strengths.degrade_frames(drawn, frames, seed))))
+    return video.frames_to_tensor(np.stack(list(strengths.degrade_frames(recipe, frames, seed))))
 
 
 def _builtin(split: builtin.Split, cropping: Cropping) -> list[Callable[[], Sample]]:
@@ -235,7 +237,7 @@ def _window(frames: Frames, crop: tuple[int, int], scale: int, cropping: Croppin
 
 
 def _cropped(frames: Frames, window: tuple[int, int, int, int], scale: int) -> Frames:
-    top, left, height, width = (scale * each for each in window)
+    top, left, height, width = (scale * value for value in window)
     return frames[:, :, top : top + height, left : left + width].contiguous().clone()
 
 

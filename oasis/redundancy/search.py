@@ -22,8 +22,8 @@ from oasis.networks.reduced.steps import HALF_TYPES, Step
 from oasis.redundancy import generated_clips, quality, static_int8
 from oasis.redundancy.aggregation import mean_scores
 from oasis.redundancy.axes.precision import STATIC_INT8
-from oasis.redundancy.axis import Cut, Plan, Variant, merge_cuts
-from oasis.redundancy.execution import Judge, Result
+from oasis.redundancy.axis import Plan, Removal, Variant, merge_units
+from oasis.redundancy.execution import Evaluator, Result
 from oasis.redundancy.network import Network
 from oasis.redundancy.options import Tolerance
 from oasis.redundancy.samples import Sample
@@ -37,7 +37,7 @@ TRADED_LEVELS = 3
 MIN_OPTIONAL_SHARE = 0.05
 """Linear, transposed and depthwise layers are tried in int8 if they have at least this share of the FLOPs."""
 FLOAT32, INT8, INT8_EVERYWHERE = "float32", "int8", "int8, also in linear, transposed and depthwise layers"
-_WORDS = {"channels": "removed", "blocks": "removed", "heads": "restricted"}
+_VERBS = {"channels": "removed", "blocks": "removed", "heads": "restricted"}
 
 
 @dataclass(frozen=True)
@@ -62,8 +62,8 @@ class Proposal:
     @property
     def variant(self) -> Variant:
         """The combination as a variant."""
-        words = [self.pruning.description, f"{self.finetune} steps of distillation" * bool(self.finetune)]
-        description = ", ".join(filter(None, [*words, self.precision.description])) or "unchanged"
+        phrases = [self.pruning.description, f"{self.finetune} steps of distillation" * bool(self.finetune)]
+        description = ", ".join(filter(None, [*phrases, self.precision.description])) or "unchanged"
         return _as_variant(self.pruning.steps + self.precision.steps, description)
 
     @property
@@ -87,7 +87,7 @@ class Search:
 
     network: Network
     plans: Mapping[str, Plan]
-    held_out: Judge
+    held_out: Evaluator
     store: runs.Store
     build: Callable[[Variant, int], nn.Module]
     rejected_times: dict[str, float] = field(default_factory=dict)
@@ -98,12 +98,12 @@ class Search:
         Only layers for whose name `in_graph` is true can run in int8.
         """
         plan = self.plans.get("precision", Plan())
-        cuts = [cut for cut in plan.cuts if in_graph(min(cut.units))]
-        core = [cut for cut in cuts if always_gains(self.network.root.get_submodule(min(cut.units)))]
-        families = {INT8: self._int8_levels(core, len(plan.cuts))}
-        optional = sum(cut.flops for cut in cuts) - sum(cut.flops for cut in core)
+        removals = [removal for removal in plan.removals if in_graph(min(removal.units))]
+        core = [removal for removal in removals if always_gains(self.network.root.get_submodule(min(removal.units)))]
+        families = {INT8: self._int8_levels(core, len(plan.removals))}
+        optional = sum(removal.flops for removal in removals) - sum(removal.flops for removal in core)
         if optional > MIN_OPTIONAL_SHARE * self.network.count.total:
-            families[INT8_EVERYWHERE] = self._int8_levels(cuts, len(plan.cuts))
+            families[INT8_EVERYWHERE] = self._int8_levels(removals, len(plan.removals))
         is_float32 = getattr(self.network.model, "dtype", None) == torch.float32
         for variant in itertools.chain(*plan.batches):
             if variant.name in HALF_TYPES and variant.execution == "real" and is_float32:
@@ -143,14 +143,14 @@ class Search:
         unpruned = [combine(levels[first], Change())] if levels[first].steps else []
         return unpruned + sorted(mixes, key=lambda mix: mix.expected_time)[:1]
 
-    def _int8_levels(self, cuts: Sequence[Cut], total_layers: int) -> list[Change]:
-        quantized = list(itertools.accumulate(cut.flops for cut in cuts))
-        counts = {bisect.bisect_right(quantized, share * quantized[-1]) for share in INT8_SHARES} if cuts else set()
+    def _int8_levels(self, removals: Sequence[Removal], total_layers: int) -> list[Change]:
+        quantized = list(itertools.accumulate(removal.flops for removal in removals))
+        counts = {bisect.bisect_right(quantized, share * quantized[-1]) for share in INT8_SHARES} if removals else set()
         has_vnni = torch.cpu._is_vnni_supported() or not torch.cpu._is_avx2_supported()
         saving = (0.75 if has_vnni else 0.5) / max(self.network.count.total, 1)
         return [
             Change(
-                (Step("precision", merge_cuts(cuts[:count]), STATIC_INT8),),
+                (Step("precision", merge_units(removals[:count]), STATIC_INT8),),
                 f"{count} of {total_layers} layers in int8",
                 1 - saving * quantized[count - 1],
             )
@@ -158,17 +158,20 @@ class Search:
         ]
 
     def _pruning_levels(self, axes: Sequence[str]) -> list[Change]:
-        """Return the cheapest cuts of some axes together, for each of `PRUNING_SHARES`."""
-        cuts = [(axis, cut) for axis in axes if axis in _WORDS for cut in self.plans[axis].cuts]
-        cuts.sort(key=lambda pair: pair[1].error_per_flop)
-        saved, total = list(itertools.accumulate(cut.flops for _, cut in cuts)), max(self.network.count.total, 1)
-        counts = {min(len(cuts), bisect.bisect_left(saved, share * total) + 1) for share in PRUNING_SHARES}
-        # A cheap cut must not be hidden behind a large one that follows it.
-        for count in range(1, len(cuts)):
-            if cuts[count][1].flops > PRUNING_SHARES[0] * total and saved[count - 1] > 0.02 * total:
+        """Return the cheapest removals of some axes together, for each of `PRUNING_SHARES`."""
+        removals = [(axis, removal) for axis in axes if axis in _VERBS for removal in self.plans[axis].removals]
+        removals.sort(key=lambda pair: pair[1].error_per_flop)
+        saved, total = (
+            list(itertools.accumulate(removal.flops for _, removal in removals)),
+            max(self.network.count.total, 1),
+        )
+        counts = {min(len(removals), bisect.bisect_left(saved, share * total) + 1) for share in PRUNING_SHARES}
+        # A cheap removal must not be hidden behind a large one that follows it.
+        for count in range(1, len(removals)):
+            if removals[count][1].flops > PRUNING_SHARES[0] * total and saved[count - 1] > 0.02 * total:
                 counts.add(count)
         times = {count: max(0.05, 1 - saved[count - 1] / total) for count in sorted(counts - {0})}
-        return [_pruning(cuts[:count], self.plans, time) for count, time in times.items()]
+        return [_pruning(removals[:count], self.plans, time) for count, time in times.items()]
 
     def _used(self, change: Change, tolerance: Tolerance, finetune: int) -> dict[tuple[str, str], float]:
         """Return the share of each limit that a change uses, by group of clips and limit."""
@@ -181,7 +184,9 @@ class Search:
                 model = self.build(variant, finetune)
             except (RuntimeError, MemoryError) as error:
                 return {"failed": {"error": str(error)}}
-            return {group: judge.score(self.network, variant, model) for group, judge in self._judges.items()}
+            return {
+                group: evaluator.score(self.network, variant, model) for group, evaluator in self._evaluators.items()
+            }
 
         used: dict[tuple[str, str], float] = {}
         for group, result in self.store.record(f"search-{key_of(variant, finetune)}", evaluate).items():
@@ -192,12 +197,12 @@ class Search:
         return used
 
     @cached_property
-    def _judges(self) -> dict[str, Judge]:
+    def _evaluators(self) -> dict[str, Evaluator]:
         smooth = generated_clips.smooth_samples("train", static_int8.generated_cropping(self.network))
-        judges = {"calibration": self._judge(self.network.calibration), "smooth": self._judge(smooth)}
-        return {group: judge for group, judge in judges.items() if judge.samples}
+        evaluators = {"calibration": self._evaluator(self.network.calibration), "smooth": self._evaluator(smooth)}
+        return {group: evaluator for group, evaluator in evaluators.items() if evaluator.samples}
 
-    def _judge(self, clips: Sequence[Sample]) -> Judge:
+    def _evaluator(self, clips: Sequence[Sample]) -> Evaluator:
         if self.held_out.samples[0].gt is None:  # these clips have ground truth, but the user's criterion counts
             clips = [replace(clip, gt=None) for clip in clips]
         outputs = [(clip, self.network.output(clip)) for clip in clips]
@@ -212,18 +217,22 @@ def _count_while(levels: Sequence[Change], passes: Callable[[Change], bool]) -> 
     return bisect.bisect_left(levels, True, 1, key=lambda level: not passes(level))
 
 
-def _pruning(cuts: Sequence[tuple[str, Cut]], plans: Mapping[str, Plan], time: float) -> Change:
-    blocks = tuple(f"{name}." for axis, cut in cuts if axis == "blocks" for name in cut.units)
+def _pruning(removals: Sequence[tuple[str, Removal]], plans: Mapping[str, Plan], time: float) -> Change:
+    blocks = tuple(f"{name}." for axis, removal in removals if axis == "blocks" for name in removal.units)
     # What lies inside a removed block goes with it.
-    cuts = [(axis, cut) for axis, cut in cuts if not all(key.startswith(blocks) for key in cut.units)]
-    by_axis = {axis: own for axis in _WORDS if (own := [cut for name, cut in cuts if name == axis])}
-    steps = tuple(Step(axis, merge_cuts(own), plans[axis].settings) for axis, own in by_axis.items())
-    counts = [_counted(sum(cut.count for cut in own), axis) for axis, own in by_axis.items()]
+    removals = [
+        (axis, removal) for axis, removal in removals if not all(key.startswith(blocks) for key in removal.units)
+    ]
+    by_axis = {
+        axis: selected for axis in _VERBS if (selected := [removal for name, removal in removals if name == axis])
+    }
+    steps = tuple(Step(axis, merge_units(selected), plans[axis].settings) for axis, selected in by_axis.items())
+    counts = [_counted(sum(removal.count for removal in selected), axis) for axis, selected in by_axis.items()]
     return Change(steps, ", ".join(counts), time)
 
 
 def _counted(count: int, axis: str) -> str:
-    return f"{count} {axis if count > 1 else axis.removesuffix('s')} {_WORDS[axis]}"
+    return f"{count} {axis if count > 1 else axis.removesuffix('s')} {_VERBS[axis]}"
 
 
 def _as_variant(steps: Sequence[Step], description: str) -> Variant:

@@ -234,7 +234,7 @@ def shrunk(size: tuple[int, int], max_pixels: float) -> tuple[int, int]:
 
 
 def _ratios(seconds: list[float], reference: list[float]) -> list[float]:
-    return [own / other for own, other in zip(seconds, reference, strict=True)]
+    return [time / other for time, other in zip(seconds, reference, strict=True)]
 
 
 def _clip_of_size(example: Tensor, size: tuple[int, int, int]) -> Float[Tensor, "1 3 t h w"]:

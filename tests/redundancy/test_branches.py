@@ -13,7 +13,7 @@ from oasis.networks.reduced.stand_ins import Skip, StandIn
 from oasis.networks.reduced.steps import Step, apply_stored_steps
 from oasis.profiling.flops import count_flops
 from oasis.redundancy.axes import apply_steps
-from oasis.redundancy.axis import Plan, merge_cuts
+from oasis.redundancy.axis import Plan, merge_units
 from oasis.redundancy.planning import plan_axes
 
 KINDS = {
@@ -52,8 +52,8 @@ def clip(frames, height, width):
 def test_every_kind_of_branch_is_found_and_the_main_path_is_not(network, plans):
     plan = plans["blocks"]
     assert {name: [out["kind"] for out in s["outputs"]] for name, s in plan.settings["stand_ins"].items()} == KINDS
-    assert {name for cut in plan.cuts for name in cut.units} == set(KINDS)
-    assert list(plan.cuts[0].units) == ["flow.fine"]
+    assert {name for removal in plan.removals for name in removal.units} == set(KINDS)
+    assert list(plan.removals[0].units) == ["flow.fine"]
     reached = sum(network.flops[name] for name in KINDS if "." not in name)
     assert plan.reach == pytest.approx(reached / network.count.total)
     assert "branch flow.fine" in [variant.name for batch in plan.batches for variant in batch]
@@ -87,7 +87,7 @@ def test_a_constant_gate_is_replaced_exactly(plans):
 
 
 def test_narrowed_and_nested_branches_are_rebuilt_from_json(network, plans):
-    channels = Step("channels", merge_cuts(plans["channels"].cuts), plans["channels"].settings)
+    channels = Step("channels", merge_units(plans["channels"].removals), plans["channels"].settings)
     steps = [channels, removal(plans, "flow", "flow.fine", "twin", "gate", "block")]
     reduced = apply_steps(network.copy(), steps, network)
     assert len(root_of(reduced).twin.outputs[0].value) < planted.WIDTH

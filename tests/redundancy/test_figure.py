@@ -8,7 +8,7 @@ import oasis
 from oasis.networks.reduced.steps import Step
 from oasis.redundancy import breakdown
 from oasis.redundancy.axes import apply_steps
-from oasis.redundancy.axis import merge_cuts
+from oasis.redundancy.axis import merge_units
 from oasis.redundancy.network import Network
 from oasis.redundancy.planning import plan_axes
 
@@ -17,7 +17,7 @@ def test_the_removed_share_of_each_part_equals_a_count_of_the_reduced_model():
     network = planted.network(planted.Branched())
     plans = plan_axes(network, ["channels", "blocks"])
     steps = [
-        Step("channels", merge_cuts(plans["channels"].cuts[::3]), plans["channels"].settings),
+        Step("channels", merge_units(plans["channels"].removals[::3]), plans["channels"].settings),
         Step("blocks", {"flow": [], "gate.attention": []}, plans["blocks"].settings),
     ]
     names = ["flow.fine", "trunk", "gate", "fusion", "tail"]

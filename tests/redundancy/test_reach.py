@@ -61,7 +61,7 @@ def test_modules_limits_the_reach():
 @pytest.mark.parametrize(("width", "expected"), [(64, [48, 32, 16]), (52, [48, 32, 16]), (40, [32, 24, 16, 8])])
 def test_wide_layers_shrink_to_multiples_of_16(width, expected):
     _, plan = plan_channels(Chain(conv(3, width), nn.ReLU(), nn.Conv2d(width, 12, 1)))
-    assert (width - torch.tensor([cut.count for cut in plan.cuts]).cumsum(0)).tolist() == expected
+    assert (width - torch.tensor([removal.count for removal in plan.removals]).cumsum(0)).tolist() == expected
 
 
 @pytest.mark.parametrize(("min_width", "side"), [(33, 48), (60, 16)])

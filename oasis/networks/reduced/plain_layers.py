@@ -124,8 +124,8 @@ def _training(module: nn.Module) -> Iterator[None]:
 def _with_padding(call: _Call, padding: dict[str, Any]) -> _Call | None:
     """Merge symmetric padding into the convolution that follows it."""
     before, after = tuple(padding["pad"][::2]), tuple(padding["pad"][1::2])
-    own_padding = call.arguments.get("padding", 0)
-    is_unpadded = not any(own_padding) if isinstance(own_padding, tuple | list) else own_padding in (0, "valid")
+    layer_padding = call.arguments.get("padding", 0)
+    is_unpadded = not any(layer_padding) if isinstance(layer_padding, tuple | list) else layer_padding in (0, "valid")
     if call.name != f"conv{len(before)}d" or before != after or min(before) < 0:
         return None
     if padding.get("value") or not is_unpadded:

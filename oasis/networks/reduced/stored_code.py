@@ -35,8 +35,8 @@ _REMEDY = "restore it, or run `oasis redundancy` again"
 
 def save_code(folder: Path, original: LoadedModel, spec: ModelSpec) -> tuple[ModelSpec, dict[str, Any]]:
     """Copy the code of a model into a reduced folder; return the spec and the ``code`` entry for its recipe."""
-    place, expression = user_code.split_reference(spec.source) or ("", "")
-    scope = original.scope if original.scope and original.scope.entry else user_code.import_source(place)[1]
+    module, expression = user_code.split_reference(spec.source) or ("", "")
+    scope = original.scope if original.scope and original.scope.entry else user_code.import_source(module)[1]
     root = folder / CODE
     entry: dict[str, Any] = {"deferred": sorted(scope.deferred.names)}
     entry["installed"] = {
@@ -49,7 +49,7 @@ def save_code(folder: Path, original: LoadedModel, spec: ModelSpec) -> tuple[Mod
     except (Exception, SystemExit) as error:
         shutil.rmtree(root, ignore_errors=True)
         warnings.warn(
-            f"the reduced model needs {place} where it is now, because a copy of the code does not work on its own "
+            f"the reduced model needs {module} where it is now, because a copy of the code does not work on its own "
             f"({user_code.describe_error(error)})",
             stacklevel=2,
         )
@@ -63,23 +63,23 @@ def save_code(folder: Path, original: LoadedModel, spec: ModelSpec) -> tuple[Mod
 
 def load_code(folder: Path, spec: ModelSpec, entry: Mapping[str, Any] | None) -> nn.Module:
     """Build the architecture that a recipe names; `entry` is None for format 1, which had no copy and no hashes."""
-    place, expression = user_code.split_reference(spec.source) or ("", "")
+    module, expression = user_code.split_reference(spec.source) or ("", "")
     root = None
     if entry is None:
-        place = _legacy_place(folder, place)
+        module = _legacy_file(folder, module)
     elif "external" in entry:
         _check_hashes(folder, {Path(path): digest for path, digest in entry["external"].items()})
-        if place.endswith(".py") and os.path.realpath(place) not in map(os.path.realpath, entry["external"]):
-            raise UserError(f"{folder} has no hash of {place}; run `oasis redundancy` again")
+        if module.endswith(".py") and os.path.realpath(module) not in map(os.path.realpath, entry["external"]):
+            raise UserError(f"{folder} has no hash of {module}; run `oasis redundancy` again")
     else:
         root = (folder / CODE).resolve()
-        _check_copy(folder, root, place, entry["files"])
+        _check_copy(folder, root, module, entry["files"])
         expression = _with_absolute_arguments(expression, root)
     origin = f" from {str(folder / CODE)!r}" if root and root.is_dir() else ""
-    sys.stderr.write(f"{folder}: importing {place!r}{origin} for the architecture {expression!r}\n")
-    source = UserCode(place, expression, root=root, deferred=(entry or {}).get("deferred", ()), is_restricted=True)
+    sys.stderr.write(f"{folder}: importing {module!r}{origin} for the architecture {expression!r}\n")
+    source = UserCode(module, expression, root=root, deferred=(entry or {}).get("deferred", ()), is_restricted=True)
     try:
-        model = load_user_code(replace(spec, source=f"{place}:{expression}"), source).model
+        model = load_user_code(replace(spec, source=f"{module}:{expression}"), source).model
     except UserError as error:
         raise UserError(f"{folder}: {error}") from error
     current = _layer_hashes(model)
@@ -174,9 +174,9 @@ def _layer_hashes(model: nn.Module) -> dict[str, str]:
     }
 
 
-def _check_copy(folder: Path, root: Path, place: str, hashes: Mapping[str, str]) -> None:
+def _check_copy(folder: Path, root: Path, module: str, hashes: Mapping[str, str]) -> None:
     expected = {(root / name).resolve(): digest for name, digest in hashes.items()}
-    if place.endswith(".py") or not all(path.is_relative_to(folder.resolve()) for path in expected):
+    if module.endswith(".py") or not all(path.is_relative_to(folder.resolve()) for path in expected):
         raise UserError(f"the recipe in {folder} names code outside that folder; run `oasis redundancy` again")
     if added := sorted(set(root.rglob("*.py")) - expected.keys()):
         raise UserError(f"{added[0]} was added after {folder} was made; remove it")
@@ -191,16 +191,16 @@ def _check_hashes(folder: Path, expected: Mapping[Path, str]) -> None:
             raise UserError(f"{path} has changed since {folder} was made; {_REMEDY}")
 
 
-def _legacy_place(folder: Path, place: str) -> str:
+def _legacy_file(folder: Path, module: str) -> str:
     """Return the file to import for format 1: the original, unless the folder has a copy that differs from it."""
-    if not place.endswith(".py"):
-        return place
-    original, copy = Path(place), folder / Path(place).name
+    if not module.endswith(".py"):
+        return module
+    original, copy = Path(module), folder / Path(module).name
     if not original.is_file() and not copy.is_file():
-        raise UserError(f"{folder} needs the source file {place}, which is missing; put a copy at {copy}")
+        raise UserError(f"{folder} needs the source file {module}, which is missing; put a copy at {copy}")
     if not original.is_file():
         return str(copy)
     if copy.is_file() and copy.read_bytes() != original.read_bytes():
-        warnings.warn(f"{place} differs from its copy in {folder}; the copy is used", stacklevel=2)
+        warnings.warn(f"{module} differs from its copy in {folder}; the copy is used", stacklevel=2)
         return str(copy)
-    return place
+    return module

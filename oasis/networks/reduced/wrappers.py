@@ -40,7 +40,9 @@ class Autocast(nn.Module):
             return function(first, *args, **kwargs)
         with torch.autocast(first.device.type, dtype=self.compute_dtype), self._using_cast_weights():
             result = function(first, *args, **kwargs)
-        return tree_map_only(Tensor, lambda each: each.float() if each.dtype == self.compute_dtype else each, result)
+        return tree_map_only(
+            Tensor, lambda value: value.float() if value.dtype == self.compute_dtype else value, result
+        )
 
     def train(self, mode: bool = True) -> Self:
         """Set the mode, and cast the weights again for inference."""

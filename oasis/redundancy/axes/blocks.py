@@ -13,9 +13,9 @@ from oasis.networks.reduced.steps import Step, describe_stand_ins
 from oasis.redundancy.axis import (
     IMPORTANCE,
     Axis,
-    Cut,
     NotApplicable,
     Plan,
+    Removal,
     Variant,
     describe_unreached,
     ranked_batches,
@@ -99,23 +99,23 @@ class Blocks(Axis):
         if not names:
             raise NotApplicable("no gradient reaches a block; remove torch.no_grad() from the forward")
         ranking = sorted(names, key=lambda name: importance[name] / flops[name])
-        cuts = {name: Cut({name: []}, 1, flops[name], importance[name] / flops[name]) for name in ranking}
-        blocks = {name: cut for name, cut in cuts.items() if self.units[name].is_block}
+        removals = {name: Removal({name: []}, 1, flops[name], importance[name] / flops[name]) for name in ranking}
+        blocks = {name: removal for name, removal in removals.items() if self.units[name].is_block}
         branches = [name for name in ranking if name not in blocks]
         reach, unreached = self._reach(names)
         return Plan(
             units=[self.unit(name, 0, importance[name], flops[name]) for name in names],
             batches=[*self._block_batches(blocks), *self._branch_batches(branches)],
-            cuts=list(cuts.values()),
+            removals=list(removals.values()),
             settings=self._settings(names),
             reach=reach,
             unreached=unreached,
         )
 
-    def _block_batches(self, blocks: Mapping[str, Cut]) -> list[list[Variant]]:
+    def _block_batches(self, blocks: Mapping[str, Removal]) -> list[list[Variant]]:
         if not blocks:
             return []
-        cuts = list(blocks.values())
+        removals = list(blocks.values())
         template = Variant(
             axis=self.name,
             name=self.name,
@@ -123,8 +123,8 @@ class Blocks(Axis):
             description="{count} of {total} blocks removed",
             steps=(Step(self.name, settings=self._settings(list(blocks))),),
         )
-        rankings = {(IMPORTANCE, None): cuts, **self.random_orders(cuts)}
-        return ranked_batches(template, rankings, LEVELS, total=len(cuts))
+        rankings = {(IMPORTANCE, None): removals, **self.random_orders(removals)}
+        return ranked_batches(template, rankings, LEVELS, total=len(removals))
 
     def _branch_batches(self, ranking: Sequence[str]) -> list[list[Variant]]:
         flops, total = self.network.flops, self.network.count.total

@@ -19,12 +19,12 @@ from oasis.redundancy.axis import (
     IMPORTANCE,
     RANDOM,
     Axis,
-    Cut,
     NotApplicable,
     Plan,
+    Removal,
     Variant,
     describe_unreached,
-    merge_cuts,
+    merge_units,
     ranked_batches,
 )
 from oasis.redundancy.branches import passing
@@ -100,7 +100,7 @@ class Channels(Axis):
             layers.filters(root_of(model).get_submodule(reader.module))[:, reader.indices[0]] = 0
         masked = [forward_clip(model, lq) for lq in probes]
         try:
-            remove_channels(model, Step(self.name, merge_cuts(self._cut(group, [0]) for group in groups)))
+            remove_channels(model, Step(self.name, merge_units(self._removal(group, [0]) for group in groups)))
             return all(
                 _is_close(forward_clip(model, lq), expected) for lq, expected in zip(probes, masked, strict=True)
             )
@@ -146,17 +146,17 @@ class Channels(Axis):
         groups = {number: group for number, group in enumerate(self.groups) if number in importance}
         if not groups:
             raise NotApplicable("no gradient reaches a removable channel; remove torch.no_grad() from the forward")
-        units, cuts = [], []
+        units, removals = [], []
         for number, group in groups.items():
             order, errors = elimination_order(importance[number], self._activations[number], self._gradients[number])
-            flops, indices = self._cut(group, [0]).flops, group.members[0].indices
+            flops, indices = self._removal(group, [0]).flops, group.members[0].indices
             units += [
-                self.unit(group.name, indices[at], error, flops)
-                for at, error in sorted(zip(order, errors, strict=True))
+                self.unit(group.name, indices[index], error, flops)
+                for index, error in sorted(zip(order, errors, strict=True))
             ]
-            cuts += self._cuts(group, order, errors)
-        cuts.sort(key=lambda cut: cut.error_per_flop)
-        rankings: dict[tuple[str, int | None], list[Cut]] = {(IMPORTANCE, None): cuts}
+            removals += self._removals(group, order, errors)
+        removals.sort(key=lambda removal: removal.error_per_flop)
+        rankings: dict[tuple[str, int | None], list[Removal]] = {(IMPORTANCE, None): removals}
         for seed, generator in self.generators():
             orders = [(group, generator.permutation(group.width).tolist()) for group in groups.values()]
             rankings[RANDOM, seed] = self._evenly(orders, generator)
@@ -172,33 +172,35 @@ class Channels(Axis):
         )
         batches = ranked_batches(template, rankings, LEVELS, total=len(units))
         reach, unreached = self._reach(groups.values())
-        return Plan(units=units, batches=batches, cuts=cuts, settings=settings, reach=reach, unreached=unreached)
+        return Plan(
+            units=units, batches=batches, removals=removals, settings=settings, reach=reach, unreached=unreached
+        )
 
-    def _cut(self, group: Group, channels: Sequence[int], error_per_flop: float = 0.0) -> Cut:
+    def _removal(self, group: Group, channels: Sequence[int], error_per_flop: float = 0.0) -> Removal:
         units, flops = defaultdict[str, list[int]](list), 0.0
         for member in group.members:
             units[f"{member.module}:{member.side}"] += [member.indices[channel] for channel in channels]
             width = layers.widths(self.network.root.get_submodule(member.module))[member.side == "out"]
             flops += self.network.flops[member.module] * len(channels) / width
-        return Cut(dict(units), len(channels), flops, error_per_flop)
+        return Removal(dict(units), len(channels), flops, error_per_flop)
 
-    def _cuts(self, group: Group, order: Sequence[int], errors: Sequence[float] | None = None) -> list[Cut]:
-        """Split an order of removal into cuts; the last step stays. Prices never fall, so sorting keeps the order."""
+    def _removals(self, group: Group, order: Sequence[int], errors: Sequence[float] | None = None) -> list[Removal]:
+        """Split ordered channels into removals, except the last. Prices never fall, so sorting keeps the order."""
         step = _step_size(group)
         bounds = [0, *range(group.width % step or step, group.width - step + 1, step)]
-        flops, price, cuts = max(self._cut(group, [0]).flops, 1.0), 0.0, []
+        flops, price, removals = max(self._removal(group, [0]).flops, 1.0), 0.0, []
         for start, stop in itertools.pairwise(bounds):
             price = max(price, float(np.mean(errors[start:stop])) / flops) if errors else 0.0
-            cuts.append(self._cut(group, order[start:stop], price))
-        return cuts
+            removals.append(self._removal(group, order[start:stop], price))
+        return removals
 
-    def _evenly(self, orders: Sequence[tuple[Group, list[int]]], generator: np.random.Generator) -> list[Cut]:
-        """Interleave the cuts of all groups so that each loses about the same share."""
+    def _evenly(self, orders: Sequence[tuple[Group, list[int]]], generator: np.random.Generator) -> list[Removal]:
+        """Interleave the removals of all groups so that each loses about the same share."""
         placed = []
         for group, order in orders:
-            cuts, jitter = self._cuts(group, order), generator.random()
-            placed += [((number + jitter) / (len(cuts) + 1), cut) for number, cut in enumerate(cuts)]
-        return [cut for _, cut in sorted(placed, key=lambda pair: pair[0])]
+            removals, jitter = self._removals(group, order), generator.random()
+            placed += [((number + jitter) / (len(removals) + 1), removal) for number, removal in enumerate(removals)]
+        return [removal for _, removal in sorted(placed, key=lambda pair: pair[0])]
 
     def _by_magnitude(self, group: Group) -> list[int]:
         writers = [(self.network.root.get_submodule(name), rows) for name, side, rows in group.members if side == "out"]

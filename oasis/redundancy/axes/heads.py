@@ -17,9 +17,9 @@ from oasis.networks.reduced.steps import Step, restrict_heads
 from oasis.redundancy.axis import (
     IMPORTANCE,
     Axis,
-    Cut,
     NotApplicable,
     Plan,
+    Removal,
     Variant,
     describe_unreached,
     ranked_batches,
@@ -118,14 +118,14 @@ class Heads(Axis):
         kl = self._by_head({site: torch.stack(calls).mean(0) for site, calls in self.probe.kl.items()})
         if not errors:
             raise NotApplicable("no gradient reaches the attention; remove torch.no_grad() from the forward")
-        cuts = {
-            (module, head): Cut({self._module(module): [head]}, 1, self.saved[module], error / self.saved[module])
+        removals = {
+            (module, head): Removal({self._module(module): [head]}, 1, self.saved[module], error / self.saved[module])
             for (module, head), error in errors.items()
         }
-        ranked = sorted(cuts.values(), key=lambda cut: cut.error_per_flop)
-        rankings = {(IMPORTANCE, None): ranked, **self.random_orders([*cuts.values()])}
+        ranked = sorted(removals.values(), key=lambda removal: removal.error_per_flop)
+        rankings = {(IMPORTANCE, None): ranked, **self.random_orders([*removals.values()])}
         if any(kl.values()):
-            rankings["kl", None] = [cuts[key] for key in sorted(cuts, key=kl.__getitem__)]
+            rankings["kl", None] = [removals[key] for key in sorted(removals, key=kl.__getitem__)]
         is_native, settings = isinstance(self.network.model, Oasis), {"pattern": self.pattern.name}
         template = Variant(
             axis=self.name,
@@ -145,8 +145,8 @@ class Heads(Axis):
             units=[
                 self.unit(self._module(name), head, error, self.saved[name]) for (name, head), error in errors.items()
             ],
-            batches=ranked_batches(template, rankings, LEVELS, total=len(cuts), total_flops=total_flops),
-            cuts=ranked if is_native else (),
+            batches=ranked_batches(template, rankings, LEVELS, total=len(removals), total_flops=total_flops),
+            removals=ranked if is_native else (),
             settings=settings,
             reach=min(1.0, reached / max(total, 1)),
             unreached=describe_unreached(reasons, total),

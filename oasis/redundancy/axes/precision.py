@@ -12,7 +12,7 @@ from torch import Tensor, nn
 from oasis.deploy import quantization
 from oasis.networks.reduced.steps import HALF_TYPES, Step, has_kernels, is_static_int8, set_precision
 from oasis.redundancy import static_int8
-from oasis.redundancy.axis import IMPORTANCE, Axis, Cut, Plan, Variant, ranked_batches
+from oasis.redundancy.axis import IMPORTANCE, Axis, Plan, Removal, Variant, ranked_batches
 from oasis.redundancy.gradients import cell_sums, tap
 from oasis.redundancy.network import Network
 
@@ -66,23 +66,23 @@ class Precision(Axis):
             if self.layers or dtype not in missing
         ]
         importance = {name: float(error) for name, error in self.effects.means().items() if name in self.layers}
-        cuts = [Cut({name: []}, 1, flops[name], error / flops[name]) for name, error in importance.items()]
-        cuts.sort(key=lambda cut: cut.error_per_flop)
+        removals = [Removal({name: []}, 1, flops[name], error / flops[name]) for name, error in importance.items()]
+        removals.sort(key=lambda removal: removal.error_per_flop)
         total = max(self.network.count.total, 1)
         notes = [f"this device has no kernels for {' or '.join(missing)}"] if missing else []
-        if cuts and self.network.options.runtime != "openvino":
+        if removals and self.network.options.runtime != "openvino":
             notes.append("int8 saves time only with --runtime openvino on a CPU")
         return Plan(
             units=[self.unit(name, 0, importance[name], flops[name]) for name in self.layers if name in importance],
-            batches=[*batches, *self._int8_batches(cuts)],
-            cuts=cuts,
+            batches=[*batches, *self._int8_batches(removals)],
+            removals=removals,
             settings=STATIC_INT8,
             note="; ".join(notes),
-            reach=sum(cut.flops for cut in cuts) / total,
+            reach=sum(removal.flops for removal in removals) / total,
             unreached=self._left_in_float(importance, total),
         )
 
-    def _int8_batches(self, cuts: list[Cut]) -> list[list[Variant]]:
+    def _int8_batches(self, removals: list[Removal]) -> list[list[Variant]]:
         """Quantise the least sensitive layers first. All variants form one batch, because they share a calibration."""
         options = self.network.options
         template = Variant(
@@ -94,8 +94,8 @@ class Precision(Axis):
             execution="real" if options.runtime == "openvino" else "simulated",
             flops_ratio=1.0,
         )
-        rankings = {(IMPORTANCE, None): cuts, **self.random_orders(cuts)}
-        batches = ranked_batches(template, rankings, INT8_LEVELS, total=len(cuts)) if cuts else []
+        rankings = {(IMPORTANCE, None): removals, **self.random_orders(removals)}
+        batches = ranked_batches(template, rankings, INT8_LEVELS, total=len(removals)) if removals else []
         return [[variant for batch in batches for variant in batch]] if batches else []
 
     def _left_in_float(self, ranked: Mapping[str, float], total: int) -> str:

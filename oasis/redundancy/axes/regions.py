@@ -67,7 +67,7 @@ class Regions(Axis):
                     axis=self.name,
                     name=kind,
                     level=share,
-                    description=f"{100 * share:.0f} % {words}",
+                    description=f"{100 * share:.0f} % {phrase}",
                     steps=(Step(self.name, settings={"kind": kind, "share": share, "seed": seed}),),
                     selection=IMPORTANCE if seed is None else RANDOM,
                     seed=seed,
@@ -77,7 +77,7 @@ class Regions(Axis):
                 for share in LEVELS
                 for seed in seeds
             ]
-            for kind, (words, eligible) in kinds.items()
+            for kind, (phrase, eligible) in kinds.items()
         ]
         return Plan(batches=batches, reach=1.0)
 
