@@ -176,9 +176,7 @@ def _is_dense_oasis(loaded: "LoadedModel") -> bool:
     from oasis.model.oasis import Oasis
 
     model = loaded.model
-    return isinstance(model, Oasis) and all(
-        pattern.kind == "global" for layer in model.dit.patterns for pattern in layer
-    )
+    return isinstance(model, Oasis) and {head.kind for layer in model.dit.patterns for head in layer} == {"global"}
 
 
 def _study_request(args: argparse.Namespace, device: str) -> "StudyRequest":

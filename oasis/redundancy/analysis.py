@@ -207,7 +207,7 @@ def _evaluator(network: Network, samples: Sequence[Sample]) -> Evaluator:
 
 def _record(loaded: LoadedModel, network: Network, evaluator: Evaluator) -> dict[str, Any]:
     """Return everything that decides the results."""
-    black = torch.zeros(1, 3, 1, 1)
+    outputs, black = map(quality.to_frames, evaluator.outputs), torch.zeros(1, 3, 1, 1)
     record = {
         "method": METHOD,
         "model": loaded.name,
@@ -216,9 +216,7 @@ def _record(loaded: LoadedModel, network: Network, evaluator: Evaluator) -> dict
         "spec": loaded.spec and {**loaded.spec.to_json(), "source": None, "weights": None},
         "code_sha256": loaded.code_sha256 if loaded.spec else None,
         # The original's outputs stand for all other code and data that the model depends on.
-        "output_psnr": [
-            round(quality.psnr_between(quality.to_frames(output), black), 3) for output in evaluator.outputs
-        ],
+        "output_psnr": [round(quality.psnr_between(clip, black), 3) for clip in outputs],
         "options": asdict(network.options),
         "calibration": {sample.name: sample.digest for sample in network.calibration},
         "held_out": {sample.name: sample.digest for sample in evaluator.samples},
@@ -248,12 +246,11 @@ def _execute(
         release_memory()  # of the backward passes
     with tqdm(total=sum(len(job.variants) for job in jobs), desc="executing", unit="variant", leave=False) as bar:
         for index, record in dist.run_jobs(run_job, jobs, workers=workers, engine=engine, device=job.options.device):
+            name = missing[index]
             if isinstance(record, dist.LostJob):
-                bar.write(
-                    f"warning: {missing[index]}: {record}; use fewer --workers or a smaller --crop", file=sys.stderr
-                )
+                bar.write(f"warning: {name}: {record}; use fewer --workers or a smaller --crop", file=sys.stderr)
             else:
-                store.put(missing[index], record)
+                store.put(name, record)
             bar.update(len(jobs[index].variants))
     lost = {"error": "its worker ran out of memory or was killed"}
     records = {name: store.get(name) or {"results": [lost] * len(batch)} for name, batch in batches.items()}

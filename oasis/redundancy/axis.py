@@ -134,10 +134,8 @@ class Axis(ABC):
 
     def random_orders(self, removals: Sequence[Removal]) -> dict[tuple[str, int | None], list[Removal]]:
         """Return the removals shuffled once for each random control."""
-        return {
-            (RANDOM, seed): [removals[index] for index in generator.permutation(len(removals))]
-            for seed, generator in self.generators()
-        }
+        orders = {seed: generator.permutation(len(removals)) for seed, generator in self.generators()}
+        return {(RANDOM, seed): [removals[index] for index in order] for seed, order in orders.items()}
 
     def generators(self) -> Iterator[tuple[int, np.random.Generator]]:
         """Yield the seed and the generator of each random control."""

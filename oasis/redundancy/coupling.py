@@ -194,16 +194,12 @@ class _Tracer(TorchFunctionMode):
         gap = items.index(...) if ... in items else len(items)
         explicit = [item for item in items if item is not ...]
         items = explicit[:gap] + [slice(None)] * (source.ndim - len(explicit)) + explicit[gap:]
-        channels = items[labels.dim]
-        if (
-            not isinstance(channels, slice)
-            or channels.step not in (None, 1)
-            or min(channels.start or 0, channels.stop or 0) < 0
-        ):
+        part = items[labels.dim]
+        if not isinstance(part, slice) or part.step not in (None, 1) or min(part.start or 0, part.stop or 0) < 0:
             return None
-        self._pin_ids(labels.ids[: channels.stop or channels.start or 0], "are sliced at fixed positions")
+        self._pin_ids(labels.ids[: part.stop or part.start or 0], "are sliced at fixed positions")
         dropped = sum(isinstance(item, int) for item in items[labels.dim :])
-        return _Labels(labels.dim + dropped, labels.ids[channels])
+        return _Labels(labels.dim + dropped, labels.ids[part])
 
     def pin(self, tensors: Iterable[Tensor], cause: str = _FIXED_WIDTH) -> None:
         for labels in filter(None, map(self._of, tensors)):
@@ -238,13 +234,12 @@ class _Tracer(TorchFunctionMode):
         for channel in positions.values():
             channel.sort(key=lambda position: position[1] == "in")
             alike[tuple(position[:2] for position in channel)].append([position[2] for position in channel])
-        return [
-            Group(
-                tuple(Member(*side, indices) for side, indices in zip(sides, zip(*channels, strict=True), strict=True))
-            )
-            for sides, channels in alike.items()
-            if len(channels) > 1 and sides[0][1] == "out" and sides[-1][1] == "in"
-        ]
+        groups = []
+        for sides, channels in alike.items():
+            if len(channels) > 1 and sides[0][1] == "out" and sides[-1][1] == "in":
+                by_side = zip(sides, zip(*channels, strict=True), strict=True)
+                groups.append(Group(tuple(Member(*side, indices) for side, indices in by_side)))
+        return groups
 
     def _of(self, tensor: Any) -> _Labels | None:
         return self._labels.get(tensor) if isinstance(tensor, Tensor) else None

@@ -73,9 +73,8 @@ def _kl_to_pattern(call: AttentionCall, pattern: Pattern) -> Tensor:
     tokens, device = call.query.shape[2], call.query.device
     grid_index = call.in_order(torch.arange(tokens, device=device).view(1, 1, -1, 1)).flatten().argsort()
     rows = torch.randperm(tokens, generator=torch.Generator().manual_seed(0))[:KL_QUERIES].to(device)
-    inside = pattern_mask(replace(pattern, text=tokens - call.grid.tokens), call.grid, device)[grid_index[rows]][
-        :, grid_index
-    ]
+    mask = pattern_mask(replace(pattern, text=tokens - call.grid.tokens), call.grid, device)
+    inside = mask[grid_index[rows]][:, grid_index]
     scores = call.scores(rows)
     return (scores.logsumexp(-1) - scores.masked_fill(~inside, -torch.inf).logsumexp(-1)).mean(dim=(0, 2)).cpu()
 

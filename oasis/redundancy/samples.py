@@ -92,9 +92,8 @@ def load_samples(
         calibration_readers, readers = _readers(lq, gt, detailed)[::2], readers[1::2]
     else:
         calibration_readers = _builtin("train", detailed)
-    calibration_samples, candidates = (
-        [read() for read in group[: cropping.max_clips]] for group in (calibration_readers, readers)
-    )
+    calibration_samples = [read() for read in calibration_readers[: cropping.max_clips]]
+    candidates = [read() for read in readers[: cropping.max_clips]]
     origins = {sample.origin for sample in calibration_samples}
     held_out = [sample for sample in candidates if sample.origin not in origins]
     if not held_out:

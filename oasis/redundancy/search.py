@@ -161,10 +161,8 @@ class Search:
         """Return the cheapest removals of some axes together, for each of `PRUNING_SHARES`."""
         removals = [(axis, removal) for axis in axes if axis in _VERBS for removal in self.plans[axis].removals]
         removals.sort(key=lambda pair: pair[1].error_per_flop)
-        saved, total = (
-            list(itertools.accumulate(removal.flops for _, removal in removals)),
-            max(self.network.count.total, 1),
-        )
+        saved = list(itertools.accumulate(removal.flops for _, removal in removals))
+        total = max(self.network.count.total, 1)
         counts = {min(len(removals), bisect.bisect_left(saved, share * total) + 1) for share in PRUNING_SHARES}
         # A cheap removal must not be hidden behind a large one that follows it.
         for count in range(1, len(removals)):
@@ -184,9 +182,8 @@ class Search:
                 model = self.build(variant, finetune)
             except (RuntimeError, MemoryError) as error:
                 return {"failed": {"error": str(error)}}
-            return {
-                group: evaluator.score(self.network, variant, model) for group, evaluator in self._evaluators.items()
-            }
+            evaluators = self._evaluators.items()
+            return {group: evaluator.score(self.network, variant, model) for group, evaluator in evaluators}
 
         used: dict[tuple[str, str], float] = {}
         for group, result in self.store.record(f"search-{key_of(variant, finetune)}", evaluate).items():
@@ -220,19 +217,14 @@ def _count_while(levels: Sequence[Change], passes: Callable[[Change], bool]) -> 
 def _pruning(removals: Sequence[tuple[str, Removal]], plans: Mapping[str, Plan], time: float) -> Change:
     blocks = tuple(f"{name}." for axis, removal in removals if axis == "blocks" for name in removal.units)
     # What lies inside a removed block goes with it.
-    removals = [
-        (axis, removal) for axis, removal in removals if not all(key.startswith(blocks) for key in removal.units)
-    ]
-    by_axis = {
-        axis: selected for axis in _VERBS if (selected := [removal for name, removal in removals if name == axis])
-    }
-    steps = tuple(Step(axis, merge_units(selected), plans[axis].settings) for axis, selected in by_axis.items())
-    counts = [_counted(sum(removal.count for removal in selected), axis) for axis, selected in by_axis.items()]
-    return Change(steps, ", ".join(counts), time)
-
-
-def _counted(count: int, axis: str) -> str:
-    return f"{count} {axis if count > 1 else axis.removesuffix('s')} {_VERBS[axis]}"
+    remaining = [pair for pair in removals if not all(key.startswith(blocks) for key in pair[1].units)]
+    steps, phrases = [], []
+    for axis, verb in _VERBS.items():
+        if selected := [removal for name, removal in remaining if name == axis]:
+            count = sum(removal.count for removal in selected)
+            steps.append(Step(axis, merge_units(selected), plans[axis].settings))
+            phrases.append(f"{count} {axis if count > 1 else axis.removesuffix('s')} {verb}")
+    return Change(tuple(steps), ", ".join(phrases), time)
 
 
 def _as_variant(steps: Sequence[Step], description: str) -> Variant:

@@ -40,9 +40,7 @@ class Autocast(nn.Module):
             return function(first, *args, **kwargs)
         with torch.autocast(first.device.type, dtype=self.compute_dtype), self._using_cast_weights():
             result = function(first, *args, **kwargs)
-        return tree_map_only(
-            Tensor, lambda value: value.float() if value.dtype == self.compute_dtype else value, result
-        )
+        return tree_map_only(Tensor, lambda x: x.float() if x.dtype == self.compute_dtype else x, result)
 
     def train(self, mode: bool = True) -> Self:
         """Set the mode, and cast the weights again for inference."""
