@@ -51,9 +51,8 @@ def _run(words: list[str]) -> int | None:
         parser.print_help()
         return 0
     if not words[0].startswith("-") and words[0] not in parser.commands:
-        raise UserError(
-            f"{words[0]!r} is not a command{suggest_word(words[0], parser.commands)}; `oasis --help` lists them"
-        )
+        suggestion = suggest_word(words[0], parser.commands)
+        raise UserError(f"{words[0]!r} is not a command{suggestion}; `oasis --help` lists them")
     args = parser.parse_args(words)
     args.command = shlex.join(["oasis", *words])
     return args.run(args)

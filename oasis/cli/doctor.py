@@ -78,9 +78,8 @@ def _try_backend(backend: str, device: str) -> str:
     grid = Grid(2, 8, 8)
     dtype = torch.bfloat16 if backend == "varlen" else torch.float32
     q, k, v = torch.randn(3, 1, 3, grid.tokens, 16, device=device, dtype=dtype)
-    output, expected = (
-        attend(q, k, v, (GLOBAL, FRAME, window(4, 4)), grid, backend=name) for name in (backend, "masked")
-    )
+    patterns = (GLOBAL, FRAME, window(4, 4))
+    output, expected = (attend(q, k, v, patterns, grid, backend=name) for name in (backend, "masked"))
     error = float((output - expected).abs().max())
     verdict = "works" if error <= TOLERANCES[dtype] else "FAILS: wrong result"
     return f"{verdict} (largest difference from masked attention {error:.1e})"

@@ -87,9 +87,8 @@ class ClipBatch:
         for clip, message in self.failed.items():
             _print_message("error", message if str(clip) in message else f"{clip}: {message}")
         if self.failed:
-            _print_message(
-                "error", f"{len(self.failed)} of {len(self.clips)} clips failed; run the same command to retry them"
-            )
+            count = f"{len(self.failed)} of {len(self.clips)}"
+            _print_message("error", f"{count} clips failed; run the same command to retry them")
         return 1 if self.failed else 0
 
 

@@ -1,4 +1,4 @@
-"""Options that several subcommands share. Also re-exports the parser, the value parsers and `exit_status`."""
+"""Options that several subcommands share. Also re-exports the parser, some value parsers and `exit_status`."""
 
 import argparse
 import contextlib
@@ -14,18 +14,7 @@ from oasis.cli.parser import Parser as Parser
 from oasis.cli.parser import add_command as add_command
 from oasis.cli.values import ARGUMENT_PARSERS as ARGUMENT_PARSERS
 from oasis.cli.values import DTYPES as DTYPES
-from oasis.cli.values import EARLIER_DTYPES as EARLIER_DTYPES
 from oasis.cli.values import PUBLISHED_NETWORKS as PUBLISHED_NETWORKS
-from oasis.cli.values import check_rule as check_rule
-from oasis.cli.values import parse_any_model as parse_any_model
-from oasis.cli.values import parse_clips as parse_clips
-from oasis.cli.values import parse_dtype as parse_dtype
-from oasis.cli.values import parse_frame_rate as parse_frame_rate
-from oasis.cli.values import parse_model as parse_model
-from oasis.cli.values import parse_network_names as parse_network_names
-from oasis.cli.values import parse_numbers as parse_numbers
-from oasis.cli.values import parse_output_path as parse_output_path
-from oasis.cli.values import parse_pattern_names as parse_pattern_names
 from oasis.cli.values import parse_sizes as parse_sizes
 from oasis.cli.values import parse_time as parse_time
 from oasis.cli.values import suggest_word as suggest_word

@@ -33,7 +33,7 @@ class _HelpFormatter(argparse.HelpFormatter):
         if not action.option_strings or action.option_strings[0] == "-h":
             return super()._format_action_invocation(action)
         shown = copy.copy(action)
-        shown.option_strings = action.option_strings[:1]  # the others are earlier spellings
+        shown.option_strings = action.option_strings[:1]  # the others are legacy spellings
         return super()._format_action_invocation(shown)
 
     def _split_lines(self, text: str, width: int) -> list[str]:
@@ -125,9 +125,8 @@ class Parser(argparse.ArgumentParser):
                 self._fill_positional(action, arguments, unknown)
         if unknown:
             options = [option for action in self._actions for option in action.option_strings]
-            self.error(
-                f"unrecognized arguments: {' '.join(unknown)}{suggest_word(unknown[0].partition('=')[0], options)}"
-            )
+            suggestion = suggest_word(unknown[0].partition("=")[0], options)
+            self.error(f"unrecognized arguments: {' '.join(unknown)}{suggestion}")
         return arguments, unknown
 
     def _fill_positional(self, action: argparse.Action, arguments: Any, unknown: list[str]) -> None:
@@ -153,9 +152,10 @@ def _argparse_options(words: Sequence[str], *, option: bool) -> dict[str, Any]:
     word, _, default = words[0].partition("=")
     kind, is_repeated = word.strip("[]").removesuffix("..."), "..." in word
     options: dict[str, Any] = {"default": default} if default else {}
-    options |= (
-        {"choices": kind.split("|")} if kind.islower() else {"metavar": kind, "type": ARGUMENT_PARSERS.get(kind, str)}
-    )
+    if kind.islower():
+        options["choices"] = kind.split("|")
+    else:
+        options |= {"metavar": kind, "type": ARGUMENT_PARSERS.get(kind, str)}
     if word.startswith("["):
         options |= {"nargs": "*", "default": None} if is_repeated else {"nargs": "?", "const": default or None}
     elif is_repeated:
@@ -167,8 +167,7 @@ def add_command(commands: Commands, run: Callable[[argparse.Namespace], int | No
     """Add a subcommand named after `run`. Its docstring is the help text, and the first line is the summary."""
     description = inspect.getdoc(run) or ""
     summary = description.partition("\n")[0].removesuffix(".")
-    parser = commands.add_parser(
-        run.__name__.strip("_"), help=summary[:1].lower() + summary[1:], description=description
-    )
+    name = run.__name__.strip("_")
+    parser = commands.add_parser(name, help=summary[:1].lower() + summary[1:], description=description)
     parser.set_defaults(run=run)
     return parser

@@ -124,11 +124,9 @@ def _score_requests(args: argparse.Namespace) -> "list[ScoreRequest]":
     from oasis.score import custom_metrics, registry
 
     def names_a_measure(text: str) -> bool:  # `--metrics psnr ssim`: the parser takes ssim for a clip
-        return (
-            bool(args.metrics)
-            and not Path(text).exists()
-            and (registry.is_measure(text) or custom_metrics.is_own(text))
-        )
+        if not args.metrics or Path(text).exists():
+            return False
+        return registry.is_measure(text) or custom_metrics.is_own(text)
 
     policy = ";".join([*args.align, *_policies_of_short_options(args)])
     metrics = ",".join([args.metrics, *filter(names_a_measure, args.clips)]) if args.metrics else None
@@ -199,11 +197,7 @@ def _explain_printed(requests: "Sequence[ScoreRequest]", args: argparse.Namespac
 
 def _scoring_command(args: argparse.Namespace) -> list[str]:
     """Return the command that scores the same clips, without metrics."""
-    words = [
-        "oasis",
-        "score",
-        *filter(None, (*args.clips, args.outputs and str(args.outputs), args.gt and str(args.gt))),
-    ]
+    words = ["oasis", "score", *map(str, filter(None, (*args.clips, args.outputs, args.gt)))]
     for name in ("dataset", "lq", "method", "limit", "shift", "frames"):
         if value := getattr(args, name):
             words += [f"--{name}", str(value)]

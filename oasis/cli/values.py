@@ -42,10 +42,8 @@ def parse_sizes(option: str, text: str, count: int) -> tuple[int, ...]:
     """Parse `count` positive integers separated by "x"."""
     parts = text.split("x")
     if len(parts) != count or not all(part.isdecimal() and int(part) > 0 for part in parts):
-        raise UserError(
-            f"{option} is {text!r}; expected {count} positive integers separated by 'x', such as "
-            f"{'x'.join(['16'] * count)}"
-        )
+        example = "x".join(["16"] * count)
+        raise UserError(f"{option} is {text!r}; expected {count} positive integers separated by 'x', such as {example}")
     return tuple(int(part) for part in parts)
 
 
@@ -117,9 +115,8 @@ def parse_dtype(text: str) -> str:
     """Return torch's name of a dtype, accepting legacy spellings."""
     name = EARLIER_DTYPES.get(text, text)
     if name not in DTYPES:
-        raise UserError(
-            f"{text!r} is not a supported dtype{suggest_word(text, DTYPES)}; choose one of {', '.join(DTYPES)}"
-        )
+        suggestion = suggest_word(text, DTYPES)
+        raise UserError(f"{text!r} is not a supported dtype{suggestion}; choose one of {', '.join(DTYPES)}")
     return name
 
 

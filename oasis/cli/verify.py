@@ -145,9 +145,7 @@ def _print_plans(margins: dict[str, float], pilots: "Sequence[Comparison]", args
     """Print the number of clips needed for the equivalence test or, with --lead, to detect that difference."""
     from oasis.score import significance, verdict
 
-    plans: Sequence[object] = (
-        significance.plan_leads(margins, pilots) if args.lead else verdict.plan_clips(margins, pilots)
-    )
+    plans = significance.plan_leads(margins, pilots) if args.lead else verdict.plan_clips(margins, pilots)
     print(json.dumps([vars(each) for each in plans], indent=1) if args.json else "\n".join(map(str, plans)))
     return 0
 

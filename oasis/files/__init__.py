@@ -140,9 +140,8 @@ def read_csv(path: Path, **options: Any) -> Any:
 
     with open(path, encoding="utf-8-sig") as file:
         fingerprint_first = file.read(1) == "#"  # a version that wrote the fingerprint above the header
-    dataframe = pd.read_csv(path, skiprows=int(fingerprint_first), **options).drop(
-        columns=cells.FINGERPRINT, errors="ignore"
-    )
+    dataframe = pd.read_csv(path, skiprows=int(fingerprint_first), **options)
+    dataframe = dataframe.drop(columns=cells.FINGERPRINT, errors="ignore")
     if fingerprint_first:  # that version did not escape cells
         return dataframe
     for name, column in dataframe.items():
@@ -183,10 +182,12 @@ def refuse_overwriting(
     Inputs are recognised through links. A folder with only hidden files counts as empty. An output must not be inside
     an input or contain one.
     """
-    protected = _Inputs(inputs)
+    present = [path for path in inputs if os.path.exists(path)]  # a link may lead to nothing
+    input_ids = set(map(_device_and_inode, present))
+    parent_ids = set(map(_device_and_inode, {folder for path in present for folder in path.resolve().parents}))
     seen = set[Path]()
     for path in outputs:
-        protected.refuse_as_output(path)
+        _check_apart_from_inputs(path, input_ids, parent_ids)
         if path in seen:
             raise UserError(f"{path} would be written twice; use a separate folder for each output")
         seen.add(path)
@@ -194,33 +195,21 @@ def refuse_overwriting(
             raise UserError(f"{path} already exists and was not made by this command from this input; {advice}")
 
 
-class _Inputs:
-    """Input files and folders, identified by device and inode so that links are recognised."""
-
-    def __init__(self, paths: Iterable[Path]) -> None:
-        present = [path for path in paths if os.path.exists(path)]  # a link may lead to nothing
-        above = {folder for path in present for folder in path.resolve().parents}
-        self.ids = set(map(_device_and_inode, present))
-        self.ids_above = set(map(_device_and_inode, above))
-
-    def refuse_as_output(self, path: Path) -> None:
-        """Raise UserError if `path` is an input, contains one, or is inside one."""
-        own_id = _device_and_inode(path) if os.path.exists(path) else None
-        if own_id in self.ids:
-            raise UserError(
-                f"{path} is both an input and the output, so the input would be lost; choose another output path"
-            )
-        if own_id in self.ids_above and path.is_dir():
-            raise UserError(f"{path} contains an input; choose another output folder")
-        if any(_device_and_inode(folder) in self.ids for folder in path.resolve().parents if os.path.exists(folder)):
-            raise UserError(f"{path} is inside an input; choose another output path")
+def _check_apart_from_inputs(path: Path, input_ids: set[tuple[int, int]], parent_ids: set[tuple[int, int]]) -> None:
+    """Raise UserError if `path` is an input, contains one, or is inside one."""
+    path_id = _device_and_inode(path) if os.path.exists(path) else None
+    advice = "choose another output path"
+    if path_id in input_ids:
+        raise UserError(f"{path} is both an input and the output, so the input would be lost; {advice}")
+    if path_id in parent_ids and path.is_dir():
+        raise UserError(f"{path} contains an input; choose another output folder")
+    if any(_device_and_inode(folder) in input_ids for folder in path.resolve().parents if os.path.exists(folder)):
+        raise UserError(f"{path} is inside an input; {advice}")
 
 
 def _holds_something(path: Path) -> bool:
     """Return whether there is a file, or a folder with more than hidden files."""
-    if not os.path.exists(path):
-        return False
-    return not path.is_dir() or any(path.glob("[!.]*"))
+    return os.path.exists(path) and (not path.is_dir() or any(path.glob("[!.]*")))
 
 
 def _device_and_inode(path: Path) -> tuple[int, int]:

@@ -120,13 +120,8 @@ class Field:
             return {key: item.as_type(inner[1]) for key, item in self.mapping().items()}
         if kind is tuple:
             return self._as_tuple(inner)
-        plain: dict[Any, Callable[[], Any]] = {
-            bool: self.boolean,
-            int: self.integer,
-            float: self.number,
-            str: self.text,
-        }
-        return plain[hint]()
+        parsers: dict[Any, Any] = {bool: self.boolean, int: self.integer, float: self.number, str: self.text}
+        return parsers[hint]()
 
     def _as_tuple(self, hints: tuple[Any, ...]) -> tuple[Any, ...]:
         if hints[-1] is Ellipsis:
@@ -209,8 +204,10 @@ def read_csv_texts(path: Path, columns: Mapping[str, object], optional: Collecti
     result = TextTable(known, [], [])
     for number, row in _rows_below_header(body, separator, len(header), top + 1, spaced=f"{separator} " in line):
         texts = [read_cell(row[position]) for position in positions.values()]
+        for index in decimal:
+            texts[index] = texts[index].replace(",", ".")
         result.lines.append(number)
-        result.rows.append(_with_decimal_points(texts, decimal))
+        result.rows.append(texts)
     if cells.FINGERPRINT not in positions:
         return result._replace(fingerprint=comment.removeprefix("# "))
     return _split_off_fingerprint(result)
@@ -235,12 +232,6 @@ def _rows_below_header(
             yield number, row
     except csv.Error as error:
         raise csv.Error(f"line {table.line_num + header_line}: {error}") from error
-
-
-def _with_decimal_points(texts: list[str], positions: Iterable[int]) -> list[str]:
-    for position in positions:
-        texts[position] = texts[position].replace(",", ".")
-    return texts
 
 
 def _cells_left_out(missing: int, row_before: list[str]) -> list[str]:
@@ -300,11 +291,10 @@ def parse_file(path: Path, parse: Callable[[Field], Record], version: int | None
     path = Path(path)
     syntax = "YAML" if path.suffix.lower() in (".yaml", ".yml") else "JSON"
     try:
-        data = (
-            yaml.load(_read_text(path), _StrictYamlLoader)
-            if syntax == "YAML"
-            else json.loads(_read_text(path), object_pairs_hook=_dict_of_unique_keys)
-        )
+        if syntax == "YAML":
+            data = yaml.load(_read_text(path), _StrictYamlLoader)
+        else:
+            data = json.loads(_read_text(path), object_pairs_hook=_dict_of_unique_keys)
     except (yaml.YAMLError, ValueError, RecursionError) as error:
         raise UserError(f"{path} is not a valid {syntax} file ({' '.join(str(error).split())})") from error
     try:
@@ -332,8 +322,7 @@ class _StrictYamlLoader(SafeLoader):
         seen = set()
         for key, _ in node.value:
             if isinstance(key, yaml.ScalarNode) and key.value in seen:
-                raise yaml.constructor.ConstructorError(
-                    None, None, f"the key {key.value!r} occurs twice", key.start_mark
-                )
+                problem = f"the key {key.value!r} occurs twice"
+                raise yaml.constructor.ConstructorError(None, None, problem, key.start_mark)
             seen.add(key.value if isinstance(key, yaml.ScalarNode) else id(key))
         return super().construct_mapping(node, deep)

@@ -40,9 +40,8 @@ def write_rows(path: Path, row_type: type[Row], rows: Iterable[Row], fingerprint
     columns = [field.name for field in fields(row_type)]  # type: ignore[arg-type]
     texts = ([getattr(row, name) for name in columns] for row in rows)
     kind = getattr(row_type, "KIND", None)
-    files.write_text(
-        path, cells.csv_of_rows(columns, texts, {"format": FORMAT, **({"kind": kind} if kind else {}), **fingerprint})
-    )
+    header = {"format": FORMAT, "kind": kind} if kind else {"format": FORMAT}
+    files.write_text(path, cells.csv_of_rows(columns, texts, {**header, **fingerprint}))
 
 
 def read_rows(path: Path, row_type: type[Row]) -> tuple[list[Row], dict[str, Any]]:
@@ -72,11 +71,10 @@ def align_columns(rows: Iterable[Sequence[str]], *, right: bool = False) -> list
     """Format rows as aligned columns. With `right`, all columns but the first are right-aligned."""
     table = list(rows)
     widths = [max(map(len, column)) for column in zip(*table, strict=True)]
+    justify = str.rjust if right else str.ljust
     lines = []
     for first, *others in table:
-        cells = (
-            cell.rjust(width) if right else cell.ljust(width) for cell, width in zip(others, widths[1:], strict=True)
-        )
+        cells = map(justify, others, widths[1:])
         lines.append("  ".join([first.ljust(widths[0]), *cells]).rstrip())
     return lines
 
@@ -222,10 +220,8 @@ class Timing:
 
     def __post_init__(self) -> None:
         if not 0 < self.p20 <= self.p50 <= self.p80 < float("inf"):
-            raise UserError(
-                f"p20, p50, p80 are {self.p20}, {self.p50}, {self.p80}; they must be positive, finite and in "
-                "ascending order"
-            )
+            allowed = "they must be positive, finite and in ascending order"
+            raise UserError(f"p20, p50, p80 are {self.p20}, {self.p50}, {self.p80}; {allowed}")
         _check_limits(self, rounds=(1, math.inf), frames=(0, math.inf), ratio=_POSITIVE)
 
 
@@ -342,9 +338,8 @@ class Ablation:
         if self.kl_total is not None:
             _check_limits(self, kl_total=(0, math.inf))
         if (self.seed is None) != (self.steps == 0):
-            raise UserError(
-                f"seed is {self.seed} after {self.steps} steps; a row must have a seed exactly if steps is not 0"
-            )
+            allowed = "a row must have a seed exactly if steps is not 0"
+            raise UserError(f"seed is {self.seed} after {self.steps} steps; {allowed}")
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -410,7 +405,7 @@ class ExecutedRouting:
 
     `arm`: how it was chosen. `control`: 1 if it only serves for comparison. `seed`: of a random one. `ratio`: the step
     of the ladder that it keeps to, None for a uniform pattern. `attention_flops_ratio`: its cost. `heads`: how many
-    have each pattern. `*_total`: sums over heads of statistics and single harms. The other columns are as in `Harm`;
+    have each pattern. `*_total`: sums of per-head statistics and importances. The other columns are as in `Harm`;
     `psnr_y` and `psnr_y_dense` in dB, None without a ground truth.
     """
 

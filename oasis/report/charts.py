@@ -204,16 +204,8 @@ def scatter_chart(
         if layers:
             norm = BoundaryNorm(np.arange(layers + 1) - 0.5, viridis.N)
             colors = {"c": part["layer"], "cmap": viridis, "norm": norm}
-        points = panels[panel].scatter(
-            part["x"],
-            part["value"],
-            s=18,
-            marker=style["marker"],
-            edgecolors="0.3",
-            linewidths=0.4,
-            label=style["label"],
-            **colors,
-        )
+        marker = {"s": 18, "marker": style["marker"], "edgecolors": "0.3", "linewidths": 0.4}
+        points = panels[panel].scatter(part["x"], part["value"], label=style["label"], **marker, **colors)
     for axes in panels.values():
         axes.set(**settings)
         axes.minorticks_off()
@@ -291,9 +283,8 @@ def pair_matrices(
 
 def _name_cells(axes: Axes, columns: Sequence[str], rows: Sequence[str]) -> None:
     """Label the columns and rows of a heat map; long column labels are rotated."""
-    turned: dict[str, Any] = (
-        {"rotation": 40, "ha": "right", "rotation_mode": "anchor"} if max(map(len, columns)) > 4 else {}
-    )
+    is_long = max(map(len, columns)) > 4
+    turned: dict[str, Any] = {"rotation": 40, "ha": "right", "rotation_mode": "anchor"} if is_long else {}
     every = -(-len(columns) // 24), -(-len(rows) // 20)
     axes.set_xticks(range(0, len(columns), every[0]), [shorten(name) for name in columns[:: every[0]]], **turned)
     axes.set_yticks(range(0, len(rows), every[1]), [shorten(name) for name in rows[:: every[1]]])
@@ -343,11 +334,8 @@ def _add_legend(figure: Figure) -> Figure:
         axes.spines[["top", "right"]].set_visible(False)
         handles |= {label: handle for handle, label in zip(*axes.get_legend_handles_labels(), strict=True) if label}
     if handles:
+        columns = min(4, len(handles))
         figure.legend(
-            handles=[*handles.values()],
-            labels=[*handles],
-            loc="outside lower center",
-            ncols=min(4, len(handles)),
-            frameon=False,
+            handles=[*handles.values()], labels=[*handles], loc="outside lower center", ncols=columns, frameon=False
         )
     return figure

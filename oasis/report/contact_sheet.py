@@ -18,9 +18,7 @@ _UNLABELLED = ("op", "width", "height", "mode", "parameters", "wrap", "swapped",
 
 @matplotlib.rc_context(STYLE)
 def contact_sheet(
-    title: str,
-    steps: Sequence[tuple[Mapping[str, Any], UInt8[ndarray, "_ _ 3"]]],
-    slice_xt: UInt8[ndarray, "t w 3"],
+    title: str, steps: Sequence[tuple[Mapping[str, Any], UInt8[ndarray, "_ _ 3"]]], slice_xt: UInt8[ndarray, "t w 3"]
 ) -> Figure:
     """Draw one panel per degradation step, labelled with its parameters, above the x-t slice."""
     rows = math.ceil(len(steps) / COLUMNS)
@@ -43,9 +41,8 @@ def contact_sheet(
 
 def step_label(stage: Mapping[str, Any], frame: UInt8[ndarray, "h w 3"]) -> str:
     """Return a step's name, its parameters for the first frame, and its output size."""
-    strengths = {name: value for name, value in stage.items() if name not in _UNLABELLED} | dict(
-        stage.get("parameters", {})
-    )
+    strengths = {name: value for name, value in stage.items() if name not in _UNLABELLED}
+    strengths.update(stage.get("parameters", {}))
     strengths = {name: value[0] if isinstance(value, list) else value for name, value in strengths.items()}
     strengths = {name: value for name, value in strengths.items() if value is not False}
     words = [

@@ -50,9 +50,7 @@ def file_names(names: Iterable[str]) -> dict[str, str]:
     unique_names = sorted(set(names))
     safe_names = {name: re.sub(r"[^A-Za-z0-9._@+-]+", "-", name).strip(".-")[:MAX_NAME_LENGTH] for name in unique_names}
     counts = Counter(slug.lower() for slug in safe_names.values())
-    return {
-        name: slug
-        if slug and slug == name and counts[slug.lower()] == 1
-        else f"{slug}-{files.sha256_of_text(name)[:8]}".lstrip("-")
-        for name, slug in safe_names.items()
-    }
+    for name, slug in safe_names.items():
+        if not slug or slug != name or counts[slug.lower()] > 1:
+            safe_names[name] = f"{slug}-{files.sha256_of_text(name)[:8]}".lstrip("-")
+    return safe_names

@@ -11,13 +11,12 @@ from markupsafe import Markup
 from oasis import files
 from oasis.files import cells
 from oasis.report.board import tables
-from oasis.report.board.cells import SIGNS
+from oasis.report.board.cells import SIGNS, BoardTable, with_unit_prefix
+from oasis.report.board.measured import measured_tables
+from oasis.report.board.published import published_tables
 from oasis.report.board.rows import KINDS, Rows
 from oasis.report.board.site import write_site
-from oasis.report.board.tables import BoardTable
-from oasis.report.escaping import LATEX_CHARACTERS as LATEX_CHARACTERS
-from oasis.report.escaping import escape_latex as escape_latex
-from oasis.report.escaping import escape_markdown as escape_markdown
+from oasis.report.escaping import escape_latex, escape_markdown
 from oasis.report.html import render_template
 from oasis.report.table_formats import latex_cell, markdown_board
 from oasis.score import registry
@@ -83,7 +82,7 @@ def markdown(rows: Rows, template: str = "leaderboard.md.j2") -> str:
         **tables.contents(rows),
         pictures=find_pictures(rows),
         efficiency=rows.efficiency.fillna("").to_dict("records"),
-        with_unit_prefix=tables.with_unit_prefix,
+        with_unit_prefix=with_unit_prefix,
         links={name: Markup(quote(card.link, safe=":/?&=#%~+,;@")) for name, card in rows.cards.items()},
         here=KINDS["measured"],
         board=markdown_board,
@@ -96,8 +95,8 @@ def latex(rows: Rows) -> str:
     return render_template(
         "leaderboard.tex.j2",
         escape_latex,
-        measured=tables.measured_tables(rows),
-        papers=tables.published_tables(rows),
+        measured=measured_tables(rows),
+        papers=published_tables(rows),
         wide=COLUMNS_PER_PAGE,
         signs=SIGNS,
         written=latex_cell,

@@ -35,10 +35,8 @@ def write_pictures(reported: pd.DataFrame, efficiency: pd.DataFrame, folder: Pat
         grounds = ("figure.facecolor", "axes.facecolor")
         style = STYLE | dict.fromkeys(inks, colors["ink"]) | dict.fromkeys(grounds, colors["page"])
         with matplotlib.rc_context(style):
-            for name, figure in {
-                "table": draw_table(printed, colors),
-                "teaser": draw_teaser(printed, runtimes, colors),
-            }.items():
+            figures = {"table": draw_table(printed, colors), "teaser": draw_teaser(printed, runtimes, colors)}
+            for name, figure in figures.items():
                 written.append(folder / f"{name}-{theme}.svg")
                 with files.replacing_file(written[-1]) as temporary:
                     temporary.write_bytes(render_figure(figure, "svg"))

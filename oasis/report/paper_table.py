@@ -52,9 +52,8 @@ def paper_tables(
     Returns:
         The tables; the `caveats` of each are the sentences of its caption.
     """
-    return [
-        with_reported(_for_paper(_in_order(table, order), every_measure), reported) for table in measured_tables(rows)
-    ]
+    ordered = (_in_order(table, order) for table in measured_tables(rows))
+    return [with_reported(_for_paper(table, every_measure), reported) for table in ordered]
 
 
 def _in_order(table: BoardTable, order: Sequence[str]) -> BoardTable:

@@ -14,10 +14,7 @@ from oasis.score import registry
 
 KIND = "reported"
 MARK = "§"
-COST_COLUMNS = {
-    "params_m": Column("Params (M)", "parameters"),
-    "flops_g": Column("FLOPs (G)", "flops"),
-}
+COST_COLUMNS = {"params_m": Column("Params (M)", "parameters"), "flops_g": Column("FLOPs (G)", "flops")}
 """The columns of a file that are not metrics. There is no runtime, which is not comparable between machines."""
 _TEXT_COLUMNS = ("method", "dataset", "source")
 _NO_VALUE = ("", "-", "--", "n/a")

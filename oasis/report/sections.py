@@ -230,13 +230,9 @@ def _write_page(folder: Path, title: str, chapters: Mapping[Path, Chapter], open
     first = [path for path in opening if _model(chapters[path]) == _model(chapters[opening[0]])]
     pictured = parts[first[-1]] if answers and chapters[first[-1]].pictures else None
     trained = all(chapter.trained for chapter in chapters.values())
+    summary = [(sentence, parts[path]) for path, sentence in answers]
     page = render_template(
-        "chapters.html.j2",
-        title=title,
-        parts=list(parts.values()),
-        trained=trained,
-        answers=[(sentence, parts[path]) for path, sentence in answers],
-        pictured=pictured,
+        "chapters.html.j2", title=title, parts=list(parts.values()), trained=trained, answers=summary, pictured=pictured
     )
     files.write_text(folder / "index.html", page)
     return folder / "index.html"
@@ -264,11 +260,8 @@ def _preview_table(path: Path) -> tuple[list[str], list[list[str]], int]:
         frame = files.read_csv(path, dtype=str, keep_default_na=False)
     except (ValueError, OSError) as error:
         raise UserError(f"{path} is not a valid CSV file: {error}") from error
-    return (
-        list(frame.columns),
-        [[_shorten_number(cell) for cell in row] for row in frame.head(PREVIEW_ROWS).to_numpy().tolist()],
-        len(frame),
-    )
+    rows = [[_shorten_number(cell) for cell in row] for row in frame.head(PREVIEW_ROWS).to_numpy().tolist()]
+    return list(frame.columns), rows, len(frame)
 
 
 def _shorten_number(cell: str) -> str:

@@ -93,9 +93,8 @@ def _write_clip(clip: Any, folder: Path, declared: ArrayFormat) -> None:
         sizes.add(f"{frame.shape[1]}x{frame.shape[0]}")
     if len(sizes) != 1:
         found = f"frames of {' and '.join(sorted(sizes))}" if sizes else "no frames"
-        raise UserError(
-            f"{folder.parent.name}: {folder.name} has {found}; a clip needs one or more frames of the same size"
-        )
+        rule = "a clip needs one or more frames of the same size"
+        raise UserError(f"{folder.parent.name}: {folder.name} has {found}; {rule}")
 
 
 def _frames(clip: Any, declared: ArrayFormat) -> Iterator[UInt8[ndarray, "h w 3"]]:

@@ -27,7 +27,6 @@ from oasis.score.align import check, policy
 from oasis.score.align.inspection import FrameReader, Inspection, measure_alignment
 from oasis.score.align.lag import SketchingFrames
 from oasis.score.align.policy import MATRICES, Matrix, Policy
-from oasis.score.decoded import CACHED_BYTES as CACHED_BYTES
 from oasis.score.decoded import DecodedClip, Rgb
 from oasis.score.devices import torch_threads
 from oasis.score.metrics.groups import MeterGroup, make_meters
@@ -129,11 +128,9 @@ def _align_output(job: ClipJob, output: Path) -> "_AlignedClips":
     """Align an output with its reference, using the first pairing of frames that passes the check."""
     allowed = policy.parse_policy(job.policy)
     compared = job.reference if job.has_reference else job.lq
-    by_name = (
-        []
-        if compared is None or allowed.frames or allowed.unregistered
-        else pairing.pair_frames_by_name(output, compared)
-    )
+    by_name = []
+    if compared is not None and not (allowed.frames or allowed.unregistered):
+        by_name = pairing.pair_frames_by_name(output, compared)
     refusal = None
     for kept in by_name or (None,):
         try:
@@ -147,7 +144,7 @@ def _align_output(job: ClipJob, output: Path) -> "_AlignedClips":
 class _AlignedClips:
     """An output and its reference, restricted to the `kept` frames (None for all).
 
-    Raises `gate.Mismatch` if the policy `stated` does not cover their differences. Clips that do not fit into memory
+    Raises `check.Mismatch` if the policy `stated` does not cover their differences. Clips that do not fit into memory
     are checked on their beginnings first, and are `settled` only after a full pass together with the metrics.
     """
 
@@ -210,10 +207,7 @@ class _AlignedClips:
         """Wrap the frames of the output and its reference so that iterating them builds their sketches."""
         job = self.job
         grid: dict[str, Any] = {} if self.other == "reference" else {"scale": job.scale, "native": job.native}
-        return {
-            self.other: SketchingFrames(frames[self.other], **grid),
-            "output": SketchingFrames(frames["output"]),
-        }
+        return {self.other: SketchingFrames(frames[self.other], **grid), "output": SketchingFrames(frames["output"])}
 
     def _settle(self, frames: Mapping[str, SketchingFrames], reference: FrameReader | None = None) -> None:
         """Decide which parts are compared. `reference` decodes the reference again; the default is its beginning."""
@@ -370,9 +364,8 @@ class _AlignedClips:
     ) -> None:
         """Pass every frame to all meters. A meter that raises an error is recorded in `failed` and gets no more."""
         of_input = {names for names, _ in groups if registry.find(names[0]).needs == "input"}
-        with tqdm(
-            total=setting.frames, desc=setting.clip, unit="frame", leave=False, delay=2, disable=None
-        ) as progress:
+        progress = tqdm(total=setting.frames, desc=setting.clip, unit="frame", leave=False, delay=2, disable=None)
+        with progress:
             for output, truth, lq in self._frames_to_measure(clips, with_input=bool(of_input)):
                 for names, meter in _still_measuring(groups, failed):
                     with _errors_as_results(names, failed):
@@ -432,11 +425,8 @@ def _refuse_other_frame_rates(clips: Sequence[video.Info | None], counts: Sequen
 def _check_length(job: ClipJob, which: str, frames: int, remedy: str = "") -> None:
     """Reject a clip whose length differs from the dataset card, even if output and reference agree."""
     if job.lengths and frames not in job.lengths:
-        allowed_lengths = " or ".join(map(str, job.lengths))
-        raise UserError(
-            f"{which} has {frames} frames, but the dataset specifies {allowed_lengths} (see `oasis datasets "
-            f"check`){remedy}"
-        )
+        expected = f"{' or '.join(map(str, job.lengths))} (see `oasis datasets check`)"
+        raise UserError(f"{which} has {frames} frames, but the dataset specifies {expected}{remedy}")
 
 
 @contextlib.contextmanager
@@ -469,11 +459,9 @@ def _result_of_error(error: Exception) -> Result:
     text = str(error) if is_explained and str(error) else f"{type(error).__name__}: {error}"
     if bug := describe_bug(error):
         text = f"unexpected {bug}; this may be a bug in OASIS"
-    is_unavailable = isinstance(
-        error, Unavailable | weights.MissingWeights | opencv.OpenCVMissing | ModuleNotFoundError
-    )
+    missing = (Unavailable, weights.MissingWeights, opencv.OpenCVMissing, ModuleNotFoundError)
     lasting = isinstance(error, Unavailable | NoScore)
-    return Result(status="unavailable" if is_unavailable else "failed", reason=text, lasting=lasting)
+    return Result(status="unavailable" if isinstance(error, missing) else "failed", reason=text, lasting=lasting)
 
 
 def _describe_frame_rate(about: video.Info) -> str:

@@ -67,9 +67,8 @@ def _read_table(path: Path) -> ScoreTable:
     rows = dict[tuple[str, str], Score]()
     for row in table.rows:
         if rows.setdefault((row.clip, row.measure), row) != row:
-            raise UserError(
-                f"{path}: clip {row.clip!r} has two values of {row.measure}; pass the scores of a single method"
-            )
+            advice = "pass the scores of a single method"
+            raise UserError(f"{path}: clip {row.clip!r} has two values of {row.measure}; {advice}")
     return table
 
 
@@ -180,9 +179,8 @@ def _missing_values(pairs: list[tuple[Score, Score]]) -> Iterator[Reason]:
 
 def _differences_of_regions(one: ScoreTable, two: ScoreTable) -> Iterator[Reason]:
     """Report clips that were scored on different pixels or frames. Legacy files record only the policy."""
-    parts: list[dict[str, Any]] = [
-        part for table in (one, two) if isinstance(part := table.fingerprint.get("compared"), dict)
-    ]
+    recorded = (table.fingerprint.get("compared") for table in (one, two))
+    parts: list[dict[str, Any]] = [part for part in recorded if isinstance(part, dict)]
     if len(parts) < 2:
         parts = [
             {row.clip: _MOVES_NOTHING.sub("", row.align).strip(";") or "whole" for row in table.rows}
@@ -213,10 +211,8 @@ def _differences_of_inputs(one: ScoreTable, two: ScoreTable) -> Iterator[Reason]
     which = "both results"
     if first or second:
         which = "the second result" if first else "the first result"
-    yield Reason(
-        kind="unknown",
-        text=f"{which} did not record the low-quality input, so it may differ (score with --lq to record it)",
-    )
+    text = f"{which} did not record the low-quality input, so it may differ (score with --lq to record it)"
+    yield Reason(kind="unknown", text=text)
 
 
 def _differences_of_fingerprints(one: ScoreTable, two: ScoreTable) -> Iterator[Reason]:
@@ -239,9 +235,8 @@ def _difference_of_entry(name: str, left: Any, right: Any, compared: Collection[
     if group == "own" and member in compared:
         return Reason(kind="caution", text=f"the custom metric {member} may have had different code in the two runs")
     if name == "read_by":
-        return Reason(
-            kind="different", text="only one result was decoded with OpenCV (--opencv), which gives different colours"
-        )
+        text = "only one result was decoded with OpenCV (--opencv), which gives different colours"
+        return Reason(kind="different", text=text)
     if name == "card_sha256":  # the rows already cover clips, lengths and ground truth
         return Reason(kind="caution", text="the dataset card differs, or was read by another version of OASIS")
     if group == "environment":

@@ -50,10 +50,8 @@ class _Caller:
         try:
             return float(answer.item() if hasattr(answer, "item") else answer)
         except (TypeError, ValueError, RuntimeError) as error:
-            what = (
-                f"a tensor of shape {tuple(answer.shape)}" if hasattr(answer, "shape") else f"a {type(answer).__name__}"
-            )
-            raise UserError(f"{self.name} returned {what}; it must return a single number") from error
+            what = f"tensor of shape {tuple(answer.shape)}" if hasattr(answer, "shape") else type(answer).__name__
+            raise UserError(f"{self.name} returned a {what}; it must return a single number") from error
 
     def _tensor(self, frames: Sequence[Frame]) -> Float32[Tensor, "t 3 h w"]:
         """Return the frames as a new tensor, because other metrics share them and the function may modify its input."""

@@ -1,7 +1,7 @@
 """Custom metrics: a function in a file, in a module, behind an entry point, or in memory.
 
 A metric's name in tables, such as `fidelity@own` or `noise@own-blind-lower`, encodes all that readers of the table need
-(`measures.find_own`), so reading a table never runs user code.
+(`registry.find_own`), so reading a table never runs user code.
 """
 
 import inspect
@@ -101,7 +101,7 @@ def of_function(function: Function, name: str | None = None) -> OwnMeasure:
 
 
 def _split(text: str) -> list[str]:
-    """Split a list as `measures.split_words` does, but keep capitals, and the spaces in the path of a file."""
+    """Split a list as `registry.split_words` does, but keep capitals, and the spaces in the path of a file."""
     pieces = [piece.strip() for piece in re.split("[,;]", text)]
     words: list[str] = []
     for piece in pieces:
@@ -157,11 +157,8 @@ def _table_name(name: str, function: Function) -> str:
         parts.append("blind")
     if getattr(function, "whole_clip", False):
         parts.append("clip")
-    if (
-        getattr(function, "lower_better", False)
-        or getattr(function, "higher_is_better", None) is False
-        or is_lpips(function)
-    ):
+    is_lower = getattr(function, "lower_better", False) or getattr(function, "higher_is_better", None) is False
+    if is_lower or is_lpips(function):
         parts.append("lower")
     return "-".join(parts)
 
@@ -171,9 +168,8 @@ def _takes_truth(name: str, function: Function) -> bool:
         return function.metric_mode == "FR"  # type: ignore[attr-defined]
     accumulates = hasattr(function, "update") and hasattr(function, "compute")  # torchmetrics: forward(*args)
     try:
-        parameters = inspect.signature(
-            getattr(function, "update" if accumulates else "forward", function)
-        ).parameters.values()
+        call = getattr(function, "update" if accumulates else "forward", function)
+        parameters = inspect.signature(call).parameters.values()
     except ValueError:  # written in C
         return True
     open_ended = (inspect.Parameter.VAR_POSITIONAL, inspect.Parameter.VAR_KEYWORD)

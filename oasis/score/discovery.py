@@ -60,17 +60,12 @@ def find_clips_to_score(
     of_one_clip = truth is not None and len(names) == 1 and len(present) > 1
     made = _without_given_clips(present, truth or {}, inputs, of_one_clip)
     by_method = _outputs_by_method(made, names, of_one_clip=of_one_clip, among_others=made != present)
-    return FoundClips(
-        card=card,
-        names=names,
-        outputs={
-            method: layout.find_dataset_clips(card, outputs, "outputs", clips_by_name=each)
-            for method, each in by_method.items()
-        },
-        truth=truth,
-        inputs=inputs,
-        no_outputs=[name for name in present if name not in made],
-    )
+    located = {
+        method: layout.find_dataset_clips(card, outputs, "outputs", clips_by_name=paths)
+        for method, paths in by_method.items()
+    }
+    no_outputs = [name for name in present if name not in made]
+    return FoundClips(card=card, names=names, outputs=located, truth=truth, inputs=inputs, no_outputs=no_outputs)
 
 
 def _are_single_pictures(outputs: Path, truth: Path | None) -> bool:

@@ -95,9 +95,8 @@ def parse_margins(text: str, option: str = "--margin") -> dict[str, float]:
         except ValueError:
             margin_by_name[name] = math.nan
         if not 0 <= margin_by_name[name] < math.inf:
-            raise UserError(
-                f"{option} {text}: {name} is {number!r}; it must be a non-negative number, such as psnr=0.1"
-            )
+            allowed = "it must be a non-negative number, such as psnr=0.1"
+            raise UserError(f"{option} {text}: {name} is {number!r}; {allowed}")
     return margin_by_name
 
 

@@ -96,9 +96,8 @@ def evaluate(
         FileNotFoundError: If a path does not exist.
     """
     truth, rivals = _either(gt=gt, truth=truth), _either(baselines=baselines, rivals=rivals)
-    as_path = partial(
-        arrays.as_path, declared=arrays.ArrayFormat(layout=layout, value_range=value_range, channels=channels)
-    )
+    declared = arrays.ArrayFormat(layout=layout, value_range=value_range, channels=channels)
+    as_path = partial(arrays.as_path, declared=declared)
     _check_choices(per=per, mean=mean, limit=limit, workers=workers)
     text, functions = parse_metrics(metrics, workers)
     with tempfile.TemporaryDirectory(prefix="oasis-") as name, undisturbed_torch():
@@ -173,20 +172,10 @@ def _table(scored: ScoredMethod, per: Per) -> pd.DataFrame:
         return files.read_csv(scored.folder / "frames.csv", converters=converters)
     if per == "clip":
         return pd.DataFrame(map(asdict, scored.outcome.scores)).astype({"value": float})
-    rows = [
-        {
-            "method": scored.plan.method,
-            "dataset": scored.plan.card.name,
-            "measure": mean.measure,
-            "mean": mean.mean,
-            "low": mean.low,
-            "high": mean.high,
-            "n_ok": mean.n_ok,
-            "n_expected": mean.n_expected,
-            "unit": registry.find(mean.measure).unit,
-            "better": registry.find(mean.measure).better,
-            "reason": mean.reason,
-        }
-        for mean in scored.outcome.means
-    ]
+    rows = []
+    for mean in scored.outcome.means:
+        metric = registry.find(mean.measure)
+        row = {"method": scored.plan.method, "dataset": scored.plan.card.name}
+        row |= {name: getattr(mean, name) for name in ("measure", "mean", "low", "high", "n_ok", "n_expected")}
+        rows.append(row | {"unit": metric.unit, "better": metric.better, "reason": mean.reason})
     return pd.DataFrame(rows).astype({"mean": float})

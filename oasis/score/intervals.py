@@ -108,9 +108,8 @@ def interval_of_resamples(
     value = float(resampled[0] if value is None else value)
     low, _, high = _quantiles(resampled).tolist()
     wider = stats.t.ppf(0.975, clips - 1) / stats.norm.ppf(0.975) * math.sqrt(clips / (clips - 1)) if clips > 1 else 1.0
-    return Mean(
-        value, max(float(value - wider * (value - low)), least), min(float(value + wider * (high - value)), most)
-    )
+    low, high = float(value - wider * (value - low)), float(value + wider * (high - value))
+    return Mean(value, max(low, least), min(high, most))
 
 
 @lru_cache
@@ -135,7 +134,7 @@ def resampled_means(
 
 def bounds_of_resamples(resampled: Float[np.ndarray, "... resamples"]) -> Interval:
     """Return the 95 % confidence interval of each row of SORTED_RESAMPLES numbers, as `resampled_means` gives them."""
-    ordered = np.sort(resampled, axis=-1)  # faster than np.partition with its two places
+    ordered = np.sort(resampled, axis=-1)  # faster than np.partition with two indices
     return Interval(ordered[..., SORTED_RESAMPLES // 40], ordered[..., -1 - SORTED_RESAMPLES // 40])
 
 
@@ -244,9 +243,8 @@ def signed_rank_test(differences: Float[np.ndarray, "pairs clips"]) -> tuple[Val
     p = np.ones(len(differences))
     if distinct.any():
         p[distinct] = stats.wilcoxon(differences[distinct], axis=1).pvalue
-    for row in np.flatnonzero(
-        ~distinct & (ordered[:, -1] > 0)
-    ):  # row by row: a tie in one row changes SciPy's method for all
+    # Row by row, because a tie in one row changes SciPy's method for all.
+    for row in np.flatnonzero(~distinct & (ordered[:, -1] > 0)):
         p[row] = _signed_rank_p_with_ties(differences[row][size[row] > 0])
     return p, np.sign((np.sign(differences) * (stats.rankdata(size, axis=1) - zeros)).sum(axis=1))
 

@@ -50,11 +50,10 @@ def describe(name: str) -> list[str]:
     """Return the description of one metric or profile."""
     if name in registry.PROFILES:
         profile = registry.PROFILES[name]
-        return [
-            f"{name}: {profile.reproduces}",
-            "",
-            *[line for part in profile.measures for line in [*_describe_measure(part), ""]],
-        ][:-1]
+        lines = [f"{name}: {profile.reproduces}"]
+        for part in profile.measures:
+            lines += ["", *_describe_measure(part)]
+        return lines
     return _describe_measure(name)
 
 
@@ -76,10 +75,8 @@ def _describe_measure(name: str) -> list[str]:
             f"    sha256 {weight.sha256 or 'not known'}",
         ]
     if m.weights:
-        example_text = (
-            f"{m.example.value} by {m.example.source}" if m.example else "no value of the official code is known"
-        )
-        text += _wrap(f"  check after `oasis fetch`: {example_text}")
+        check = f"{m.example.value} by {m.example.source}" if m.example else "no value of the official code is known"
+        text += _wrap(f"  check after `oasis fetch`: {check}")
     return text
 
 
@@ -92,10 +89,5 @@ def weights_state(measure: Measure) -> str:
 
 
 def _wrap(*paragraphs: str) -> list[str]:
-    return [
-        line
-        for paragraph in paragraphs
-        for line in textwrap.wrap(
-            paragraph, 128, subsequent_indent="    ", break_on_hyphens=False, break_long_words=False
-        )
-    ]
+    wrapper = textwrap.TextWrapper(128, subsequent_indent="    ", break_on_hyphens=False, break_long_words=False)
+    return [line for paragraph in paragraphs for line in wrapper.wrap(paragraph)]

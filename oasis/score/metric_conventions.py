@@ -43,10 +43,7 @@ def expected_range(metric: Callable[..., Any]) -> tuple[str, str]:
         width = _default_of(metric, "data_range")
     if width is None or callable(width):
         return "0..1", ""
-    if isinstance(width, tuple | list):
-        name: str | None = parse_range(width)
-    else:
-        name = _BY_DATA_RANGE.get(float(width))
+    name = parse_range(width) if isinstance(width, tuple | list) else _BY_DATA_RANGE.get(float(width))
     if name is None:
         raise UserError(f"the metric has data_range={width}, but frames are passed in 0..1; use data_range=1.0")
     return name, "" if name == "0..1" else f"its data_range is {width}"

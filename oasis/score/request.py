@@ -13,9 +13,7 @@ from oasis.score import custom_metrics, registry
 from oasis.score.align import policy
 from oasis.score.align.policy import Fit
 from oasis.score.custom_metrics import OwnMeasure
-from oasis.score.discovery import BUILTIN as BUILTIN
-from oasis.score.discovery import TRUTH_NAMES as TRUTH_NAMES
-from oasis.score.discovery import FoundClips, find_clips_to_score
+from oasis.score.discovery import BUILTIN, FoundClips, find_clips_to_score
 from oasis.score.pairing import PairedFrames
 from oasis.video import containers
 

@@ -55,9 +55,8 @@ def run(
     if engine == "ray":  # its workers have another working directory
         jobs = [_with_absolute_paths(job) for job in jobs]
     jobs = _with_regions(jobs, state.hashes, workers, engine)
-    results = dist.run_jobs(
-        clip.score_clip, jobs, workers=max(1, min(workers, len(jobs))), engine=engine, device=plan.device
-    )
+    workers = max(1, min(workers, len(jobs)))
+    results = dist.run_jobs(clip.score_clip, jobs, workers=workers, engine=engine, device=plan.device)
     try:
         _collect(results, jobs, state)
     finally:
@@ -75,12 +74,11 @@ def _collect(
     results: Iterable[tuple[int, ClipScores | dist.LostJob]], jobs: Sequence[ClipJob], state: "_RunState"
 ) -> None:
     """Store results as they arrive, show progress, and rewrite the tables periodically."""
-    total = sum(map(_progress_length, jobs))
+    lengths = [max(job.lengths, default=1) for job in jobs]
     unit = "frame" if all(job.lengths for job in jobs) else "clip"
     written = 0
-    with tqdm(
-        total=total, desc=f"scoring {state.plan.method}", unit=unit, disable=None, dynamic_ncols=True
-    ) as progress:
+    description = f"scoring {state.plan.method}"
+    with tqdm(total=sum(lengths), desc=description, unit=unit, disable=None, dynamic_ncols=True) as progress:
         for number, scores in results:
             job = jobs[number]
             if isinstance(scores, dist.LostJob):
@@ -89,7 +87,7 @@ def _collect(
             if len(state.found) >= 2 * written:  # rewrite at every doubling, to keep the cost linear
                 state.write()
                 written = len(state.found)
-            progress.update(_progress_length(job))
+            progress.update(lengths[number])
 
 
 _regions: dict[str, Region | None] = {}
@@ -114,12 +112,10 @@ def _jobs_of_others(job: ClipJob, hashes: Mapping[str, str] | None) -> list[tupl
     if hashes is None:
         return []
     same = repr(replace(job, output=None, others=(), measures=()))
+    shared = f"{hashes['reference']} {hashes['lq']}"
     return [
-        (
-            f"{same} {hashes[f'other {place}']} {hashes['reference']} {hashes['lq']}",
-            replace(job, output=path, others=()),
-        )
-        for place, path in enumerate(job.others)
+        (f"{same} {hashes[f'other {index}']} {shared}", replace(job, output=path, others=()))
+        for index, path in enumerate(job.others)
     ]
 
 
@@ -127,9 +123,8 @@ def _find_regions(jobs: Mapping[str, ClipJob], workers: int, engine: dist.Engine
     """Compute the region that each job's output covers, and store it in `_regions` under the job's key."""
     keys = list(jobs)
     found = dist.run_jobs(clip.find_region, [*jobs.values()], workers=max(1, min(workers, len(jobs))), engine=engine)
-    for number, region in tqdm(
-        found, desc="finding the common region", total=len(jobs), unit="clip", delay=1, disable=None
-    ):
+    progress = tqdm(found, desc="finding the common region", total=len(jobs), unit="clip", delay=1, disable=None)
+    for number, region in progress:
         _regions[keys[number]] = None if isinstance(region, dist.LostJob) else region
 
 
@@ -218,16 +213,14 @@ class _RunState:
         tables.write_rows(self.out / "scores.csv", Score, scores, self.fingerprint())
         means = [vars(registry.find(mean.measure)) | vars(mean) for mean in self._measure_means(scores)]
         columns = ("measure", "mean", "n_ok", "n_expected", "unit", "better")
-        files.write_text(
-            self.out / "summary.csv", cells.csv_of_rows(columns, ([mean[name] for name in columns] for mean in means))
-        )
+        self._write_csv("summary.csv", columns, ([mean[name] for name in columns] for mean in means))
         rows = ((name, *asdict(clip_scores.facts).values()) for name, clip_scores in self._scored_clips())
-        files.write_text(
-            self.out / "clips.csv", cells.csv_of_rows(("clip", *(each.name for each in fields(ClipFacts))), rows)
-        )
+        self._write_csv("clips.csv", ("clip", *(fact.name for fact in fields(ClipFacts))), rows)
         if self.per_frame:
-            frames = cells.csv_of_rows(("method", "dataset", "clip", "measure", "frame", "value"), self._frames())
-            files.write_text(self.out / "frames.csv", frames)
+            self._write_csv("frames.csv", ("method", "dataset", "clip", "measure", "frame", "value"), self._frames())
+
+    def _write_csv(self, name: str, columns: Sequence[str], rows: Iterable[Sequence[object]]) -> None:
+        files.write_text(self.out / name, cells.csv_of_rows(columns, rows))
 
     def scores(self) -> Iterator[Score]:
         """Yield the rows so far, in the order of the plan."""
@@ -252,28 +245,17 @@ class _RunState:
                 )
 
     def fingerprint(self) -> dict[str, Any]:
-        """Return what determines the values: data, code, packages, measures and weights."""
+        """Return what determines the values: data, code, packages, metrics and weights."""
+        facts = {name: clip_scores.facts for name, clip_scores in self._scored_clips()}
         return {
             "method": self.plan.method,
             "dataset": self.plan.card.name,
             "card_sha256": files.sha256_of_text(repr(self.plan.card)),
             "clips": self.plan.clips,
             **({"read_by": "opencv"} if self.plan.jobs and self.plan.jobs[0].opencv else {}),
-            "lq_sha256": {
-                name: clip_scores.facts.lq_sha256
-                for name, clip_scores in self._scored_clips()
-                if clip_scores.facts.lq_sha256
-            },
-            "compared": {
-                name: clip_scores.facts.compared
-                for name, clip_scores in self._scored_clips()
-                if clip_scores.facts.compared
-            },
-            "environment": {
-                "oasis": oasis.__version__,
-                "source_sha256": provenance.hash_of_all_code(),
-                **self.machine,
-            },
+            "lq_sha256": {name: fact.lq_sha256 for name, fact in facts.items() if fact.lq_sha256},
+            "compared": {name: fact.compared for name, fact in facts.items() if fact.compared},
+            "environment": {"oasis": oasis.__version__, "source_sha256": provenance.hash_of_all_code(), **self.machine},
             **self.protocol,
             **({"own": {each.name: each.sha256 for each in self.plan.own}} if self.plan.own else {}),
         }
@@ -321,10 +303,6 @@ def _say_copies_of_truth(scores: Sequence[Score]) -> Iterator[str]:
     copies = {row.clip for row in scores if row.output_sha256 and row.output_sha256 == row.reference_sha256}
     if copies:
         yield f"{shorten_list(copies)}: the output is a pixel-identical copy of its ground truth"
-
-
-def _progress_length(job: ClipJob) -> int:
-    return max(job.lengths, default=1)
 
 
 def _with_absolute_paths(job: ClipJob) -> ClipJob:

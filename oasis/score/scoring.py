@@ -6,7 +6,6 @@ what `oasis score` and `oasis.evaluate` need: default folders, protection of exi
 
 import contextlib
 import sys
-from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -29,7 +28,7 @@ EARLIER = "earlier"
 
 @dataclass(frozen=True, kw_only=True)
 class ScoredMethod:
-    """The result of scoring one method: its rows and means in `outcome`, and the files of `sharing` in `shared`."""
+    """The result of scoring one method: its rows and means in `outcome`, and the exported files in `shared`."""
 
     plan: Plan
     folder: Path
@@ -91,7 +90,7 @@ def score_outputs(
         run.refuse_overwriting(plan, folder, table)
     if fetch_weights:
         for line in fetch.download(planned[0][0].measures):
-            _say(line)
+            tqdm.write(line, file=sys.stderr)
     on_planned([plan for plan, _ in planned])
     results = []
     for plan, folder in planned:
@@ -158,12 +157,11 @@ def _distinct_names(planned: Sequence[tuple[Plan, ScoreRequest]]) -> list[str]:
     """Return unique method names; duplicates, as of a/out and b/out, are prefixed with their parent folders."""
     names = [plan.method for plan, _ in planned]
     above = [list(request.outputs.resolve().parent.parts[1:]) for _, request in planned]
-    while twice := [number for number, name in enumerate(names) if Counter(names)[name] > 1]:
+    while twice := [number for number, name in enumerate(names) if names.count(name) > 1]:
         for number in twice:
             if not above[number]:
-                raise UserError(
-                    f"{planned[number][1].outputs}: two methods would have the same name; pass each method only once"
-                )
+                outputs = planned[number][1].outputs
+                raise UserError(f"{outputs}: two methods would have the same name; pass each method only once")
             names[number] = f"{above[number].pop()}-{names[number]}"
     return names
 
@@ -212,8 +210,4 @@ def _keep(folder: Path, contents: dict[Path, bytes]) -> None:
     with files.replacing_folder(backup) as new:
         for path, content in contents.items():
             (new / (path.name if path.parent == folder else f"copy-{path.name}")).write_bytes(content)
-    _say(f"{folder}: the scores of a previous run were moved to {backup}")
-
-
-def _say(line: str) -> None:
-    tqdm.write(line, file=sys.stderr)
+    tqdm.write(f"{folder}: the scores of a previous run were moved to {backup}", file=sys.stderr)

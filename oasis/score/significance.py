@@ -99,12 +99,10 @@ class Lead:
         if self.clips < LEAST_CLIPS:
             return f"{leads}; a significance test needs at least {LEAST_CLIPS} clips"
         leads += f" ({self.low:{form}} to {self.high:{form}})"
+        test = f"significant over {self.clips} clips (paired t-test)"
         if self.carried:
-            return f"{leads}; significant over {self.clips} clips (paired t-test)"
-        return (
-            f"{leads}; not significant over {self.clips} clips (paired t-test); {_about(self.needed)} clips would be "
-            "needed"
-        )
+            return f"{leads}; {test}"
+        return f"{leads}; not {test}; {_about(self.needed)} clips would be needed"
 
 
 def _about(clips: int | None) -> str:

@@ -76,10 +76,8 @@ def _mean_of_measure(name: str, rows: list[Score], digits: int | None, by_frames
     values = [row.value if digits is None else round(row.value, digits) for row in rows if row.value is not None]
     weights = [max(row.frames, 1) for row in rows if row.value is not None] if by_frames else None
     reasons = sorted({f"{row.status}, {row.reason}" for row in rows if row.status != "ok"})
-    return MeasureMean(
-        measure=name,
-        mean=statistics.fmean(values, weights) if values else None,
-        n_ok=len(values),
-        n_expected=len(rows),
-        reason=reasons[0] + (f" (and {len(reasons) - 1} other reasons)" if len(reasons) > 1 else "") if reasons else "",
-    )
+    reason = reasons[0] if reasons else ""
+    if len(reasons) > 1:
+        reason += f" (and {len(reasons) - 1} other reasons)"
+    mean = statistics.fmean(values, weights) if values else None
+    return MeasureMean(measure=name, mean=mean, n_ok=len(values), n_expected=len(rows), reason=reason)

@@ -69,10 +69,8 @@ def _refuse_missing_clips(plans: Mapping[str, Plan], outputs: Mapping[str, Path]
     every = {job.clip for each in plans.values() for job in each.jobs}
     for name, each in plans.items():
         if missing := every - {job.clip for job in each.jobs}:
-            raise UserError(
-                f"{outputs[name]}: no video for {', '.join(sorted(missing))}; only clips that all folders have can be "
-                "compared"
-            )
+            rule = "only clips that all folders have can be compared"
+            raise UserError(f"{outputs[name]}: no video for {', '.join(sorted(missing))}; {rule}")
 
 
 def _guess_naming_rules(outputs: Path, truth: Path) -> tuple[str, ...]:
@@ -85,7 +83,7 @@ def _guess_naming_rules(outputs: Path, truth: Path) -> tuple[str, ...]:
         return (rule,)
     pairs = pairing.pair_clips_by_name(names, truth_clips)
     if pairs:
-        name, clip = next(iter(sorted(pairs.items())))
+        name, clip = min(pairs.items())
         warnings.warn(
             f"{outputs}: its videos were paired with those of {truth} by the common parts of their names, such as "
             f"{name} with {clip}",

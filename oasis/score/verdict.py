@@ -64,16 +64,11 @@ def plan_clips(margins: Mapping[str, float], pilots: Sequence["Comparison"] = ()
             f"--plan: estimating the variance needs at least {intervals.LEAST_CLIPS} comparable clips and a metric "
             "with a margin"
         )
-    return [
-        _plan(
-            name,
-            margins,
-            float(values.std(ddof=1)),
-            float(np.add(*reserves_for_unseen_clips(values[None])).max()),
-            len(pilots),
-        )
-        for name, values in losses
-    ]
+    plans = []
+    for name, values in losses:
+        reserve = float(np.add(*reserves_for_unseen_clips(values[None])).max())
+        plans.append(_plan(name, margins, float(values.std(ddof=1)), reserve, len(pilots)))
+    return plans
 
 
 def _plan_by_published_spreads(margins: Mapping[str, float]) -> list[ClipPlan]:
@@ -165,10 +160,8 @@ class Comparison:
             self.verdicts,
             key=lambda verdict: (verdict.answer == self.answer, verdict.clips < 2, verdict.more or MOST_CLIPS),
         )
-        return (
-            f"cannot tell whether {self.fast} is as good as {self.base} by {deciding}; that needs "
-            f"{hardest.clips_advice}"
-        )
+        question = f"whether {self.fast} is as good as {self.base} by {deciding}"
+        return f"cannot tell {question}; that needs {hardest.clips_advice}"
 
     def lines(self) -> Iterator[str]:
         """Yield a sentence on every metric, and the answer."""
@@ -237,13 +230,11 @@ def compare_score_files(
     reruns = comparability.match_clips(base, again) if again else None
     reasons = [*_differences_of_variant(tables, ours=ours), *_differences_of_reruns(reruns, names[0])]
     if _is_rerun_identical(tables[0], reruns, against):
-        text = (
-            f"the second run of {names[0]} is identical, bit for bit: it shows no run-to-run variation, so there is "
-            "no noise floor"
-        )
-        reasons.append(Reason(kind="caution", text=f"{text}; use another dense kernel or seed"))
+        text = f"the second run of {names[0]} is identical, bit for bit: it shows no run-to-run variation"
+        text += ", so there is no noise floor; use another dense kernel or seed"
+        reasons.append(Reason(kind="caution", text=text))
         against = "truth" if against == "truth" else "base"
-    prompt_by_clip = _prompts_of_clips(tables[0], against)
+    prompt_by_clip = {} if against == "truth" else prompts.find_prompts(row.clip for row in tables[0].rows)
     if prompt_by_clip:
         reasons.append(Reason(kind="caution", text=prompts.describe_prompts(prompt_by_clip)))
 
@@ -263,21 +254,18 @@ def compare_score_files(
             score = _score_of_rerun(tables[0], name, against)
             verdicts.append(judge_measure(name, observed, margin, noise=score, arms=arms))
     identical = comparability.is_identical(*tables, to_reference=against != "truth")
+    if identical:  # identical outputs need no further clips
+        verdicts = [replace(verdict, answer="same", more=None) for verdict in verdicts]
     return Comparison(
         base=names[0],
         fast=names[1],
         against=against,
         reasons=reasons,
-        verdicts=_called_same(verdicts) if identical else verdicts,
+        verdicts=verdicts,
         others=others,
         identical=identical,
         judged=judged,
     )
-
-
-def _called_same(verdicts: Iterable[Verdict]) -> list[Verdict]:
-    """Mark all verdicts as "same", because identical outputs need no further clips."""
-    return [replace(each, answer="same", more=None) for each in verdicts]
 
 
 def _differences_of_variant(tables: TwoTables, *, ours: bool) -> list[Reason]:
@@ -300,11 +288,6 @@ def _is_rerun_identical(base: ScoreTable, reruns: TwoTables | None, against: Aga
     if against == "repeat":  # it was scored against the first run
         return comparability.is_identical(*(reruns or (base, base)), to_reference=True)
     return reruns is not None and comparability.is_identical(*reruns)
-
-
-def _prompts_of_clips(base: ScoreTable, against: Against) -> dict[str, str]:
-    """Return each clip's prompt if the names reveal it; videos with a ground truth have no prompt."""
-    return {} if against == "truth" else prompts.find_prompts(row.clip for row in base.rows)
 
 
 def _losses_to_judge(tables: TwoTables, against: Against) -> Losses:

@@ -66,8 +66,7 @@ def check_rows(frame: pd.DataFrame) -> None:
         first, row = frame.iloc[second - 1], frame.iloc[second]
         raise UserError(
             f"{file_and_line(row)}: clip {row['clip']!r} has a second {row['measure']} of {row['method']!r} on "
-            f"{row['dataset']!r}"
-            f" (the first is in {file_and_line(first)}). Remove one of them."
+            f"{row['dataset']!r} (the first is in {file_and_line(first)}). Remove one of them."
         )
 
 
@@ -92,16 +91,14 @@ def mark_incomparable_rows(scores: pd.DataFrame) -> pd.DataFrame:
     ok = (scores["status"] == "ok").to_numpy()
     current = scores["measure"].map(lambda name: registry.find(name).version).to_numpy(np.int64)
     compared = scores["measure"].map(lambda name: registry.find(name).needs_truth).to_numpy(np.bool_)
+    has_input = (scores["lq_sha256"] != "").to_numpy()
+    has_region = ok & ~scores["region"].isin(("", "none")).to_numpy()
     tests = {
         "other version": scores["version"].to_numpy() != current,
         "other reference": _differs_from_majority(scores, ok & compared, ["dataset", "clip"], "reference_sha256"),
-        "other input": _differs_from_majority(
-            scores, (scores["lq_sha256"] != "").to_numpy(), ["dataset", "clip"], "lq_sha256"
-        ),
+        "other input": _differs_from_majority(scores, has_input, ["dataset", "clip"], "lq_sha256"),
         "other frames": _differs_from_majority(scores, ok, ["dataset", "measure", "clip"], "frames"),
-        "other region": _differs_from_majority(
-            scores, ok & ~scores["region"].isin(("", "none")).to_numpy(), ["dataset", "clip"], "region"
-        ),
+        "other region": _differs_from_majority(scores, has_region, ["dataset", "clip"], "region"),
     }
     codes = np.select(list(tests.values()), [REASONS.index(reason) for reason in tests])  # the first that is true
     return scores.assign(apart=pd.Categorical.from_codes(codes, categories=list(REASONS)))

@@ -17,9 +17,8 @@ def seconds_per_frame(rows: Rows) -> pd.DataFrame:
     They come from the timing run with the most scored methods, preferring runs on input of size `TIMED`.
     """
     timings = rows.timings
-    runs = timings[
-        (timings["phase"] == "total") & (timings["frames"] > 0) & timings["what"].isin(("model", "pipeline"))
-    ]
+    runs = timings[(timings["phase"] == "total") & (timings["frames"] > 0)]
+    runs = runs[runs["what"].isin(("model", "pipeline"))]
     runs = runs[runs["subject"].isin(rows.summary["method"])]
     runs = runs.drop_duplicates([*ONE_RUN, "subject"])
     runs = runs.assign(**{name: runs[name] / runs["frames"] for name in ("p20", "p50", "p80")})
@@ -32,9 +31,8 @@ def flops_per_frame(costs: pd.DataFrame) -> "pd.Series[float]":
     """Return FLOPs per `TIMED` frame by method: executed FLOPs where available, and otherwise fvcore's count."""
     totals = costs[(costs["phase"] == "total") & costs["case"].astype(str).str.endswith(f"x{TIMED}")]
     by_kind = {kind: part.drop_duplicates("subject").set_index("subject") for kind, part in totals.groupby("kind")}
-    counted = pd.concat(
-        [by_kind[kind] for kind in ("executed", "fvcore") if kind in by_kind] or [totals.set_index("subject")]
-    )
+    preferred = [by_kind[kind] for kind in ("executed", "fvcore") if kind in by_kind]
+    counted = pd.concat(preferred or [totals.set_index("subject")])
     counted = counted[~counted.index.duplicated()]
     return counted["flops"] / counted["case"].map(lambda case: int(case.partition("x")[0])).astype(float)
 

@@ -89,9 +89,8 @@ def find_pictures(rows: Rows) -> list[Picture]:
 
 def write_pictures(rows: Rows, out: Path) -> list[Path]:
     """Write pictures/NAME.png and .svg below `out`, and return their paths."""
-    return charts.write_figures(
-        out / FOLDER, {picture.name: partial(picture.draw, picture.rows) for picture in find_pictures(rows)}
-    )
+    figures = {picture.name: partial(picture.draw, picture.rows) for picture in find_pictures(rows)}
+    return charts.write_figures(out / FOLDER, figures)
 
 
 def quality_and_time(rows: Rows) -> pd.DataFrame:
@@ -181,7 +180,7 @@ def _label_log_axis(axes: Axes) -> None:
 
 
 def _part_labels(figure: Figure, places: Iterable[Axes]) -> None:
-    """Move each label to the nearest place where it covers no point and no other label, and lies inside its panel."""
+    """Move each label to the nearest position inside its panel where it covers no point and no other label."""
     figure.draw_without_rendering()
     figure.set_layout_engine("none")  # another layout would move the points away from under them
     for axes in places:
@@ -321,6 +320,5 @@ def _figure(height: float, title: str) -> Figure:
 
 
 def _finish(figure: Figure) -> Figure:
-    for axes in figure.axes:
-        sns.despine(ax=axes)
+    sns.despine(figure)
     return figure

@@ -128,7 +128,7 @@ class _ScoredSet:
             columns=tuple(column for column, _ in filled),
             lines=tuple(lines),
             notes=tuple(self._omitted_metrics(cells_by_key)),
-            caveats=(*self._caveats(), *self._demonstration_caveat(), *self._tuning_caveat()),
+            caveats=tuple(self._caveats()),
             sorted_by=lead,
             is_partial=bool(self.parts),
         )
@@ -173,9 +173,8 @@ class _ScoredSet:
     def _carries_lead(self, measure: str, ranked: list[Entry]) -> bool:
         part = self.scores[(self.scores["measure"] == measure) & (self.scores["kind"] == KINDS["measured"])]
         by_clip = part.pivot(index="clip", columns="method", values="value")
-        return significance.judge_lead(
-            measure, {method: by_clip[method].dropna().to_numpy() for method, _ in ranked}
-        ).carried
+        values = {method: by_clip[method].dropna().to_numpy() for method, _ in ranked}
+        return significance.judge_lead(measure, values).carried
 
     @cached_property
     def _reasons(self) -> dict[tuple[str, str, str], str]:
@@ -218,6 +217,9 @@ class _ScoredSet:
         apart = self.means[self.means["apart"] != ""].drop_duplicates(["method", "apart"])
         for row in apart.to_dict("records"):
             yield f"{self.rows.cards[row['method']].title} is not ranked ({row['apart']})"
+        yield from self._demonstration_caveat()
+        if any(self._was_tuned_here(method) for method, _ in self.conditions):
+            yield "Vid4 is not held out for OASIS tiny, whose crop sizes and training steps were tuned on crops of it"
 
     def _demonstration_caveat(self) -> Iterator[str]:
         """Yield what the tiny OASIS is, if it is worse than bicubic by a full-reference metric of single frames."""
@@ -237,10 +239,6 @@ class _ScoredSet:
     def _was_tuned_here(self, method: str) -> bool:
         return method.startswith(DEMONSTRATION) and clips.set_name(self.dataset) == TUNING_SET
 
-    def _tuning_caveat(self) -> Iterator[str]:
-        if any(self._was_tuned_here(method) for method, _ in self.conditions):
-            yield "Vid4 is not held out for OASIS tiny, whose crop sizes and training steps were tuned on crops of it"
-
     def _omitted_metrics(self, shown_keys: Collection[str]) -> Iterator[str]:
         """Yield why each metric that no method has a value for is missing."""
         for column in self.measure_columns:
@@ -254,7 +252,7 @@ def _is_ranked(mean: Mapping[Any, Any]) -> bool:
 
 
 def _marked(cells: Mapping[Entry, Cell], measure: Measure, is_carried: bool) -> dict[Entry, Cell]:
-    """Return cells with the best and the second marked; those that show the same digits share a place."""
+    """Return cells with the best and the second marked; those that show the same digits share a rank."""
     decimals = columns.printed_decimals(measure)
     shown = {entry: measure.badness(round(cell.value, decimals)) for entry, cell in cells.items()}
     best, *others = sorted(set(shown.values()))
@@ -271,8 +269,7 @@ def _value_cell(row: Mapping[Any, Any], measure: Measure, reason: str) -> Cell:
     if not row["n_ok"] and reason:
         return Cell("", reason)
     if not row["complete"]:
-        clips_of = f"{row['n_ok']} of {row['n_expected']} clips"
-        return Cell(clips_of, "no mean is given unless every clip has a score")
+        return Cell(f"{row['n_ok']} of {row['n_expected']} clips", "no mean is given unless every clip has a score")
     if math.isinf(row["mean"]):
         return Cell("∞", "scored before identical frames were capped at 60 dB; score it again")
     details = [fixed_decimals(row["mean"], measure.digits)]

@@ -30,15 +30,13 @@ def _opinion_table() -> BoardTable:
         Line("", method, "", "reported", (Cell(f"{score:.2f} ({low:.2f} to {high:.2f})", "", score),))
         for method, (score, low, high) in people["methods"].items()
     )
+    inputs = f"36 inputs (360p and 720p) from {people['sources']} source videos"
     return BoardTable(
         name="People",
         title="Subjective study: mean opinion scores (MOS), 1 to 5",
         columns=(Column("MOS", "", "higher", "mean and 95 % confidence interval over source videos"),),
         lines=lines,
-        notes=(
-            f"28 viewers rated each method's 4K outputs for 36 inputs (360p and 720p) from {people['sources']} source "
-            "videos.",
-        ),
+        notes=(f"28 viewers rated each method's 4K outputs for {inputs}.",),
     )
 
 
@@ -67,11 +65,8 @@ def _published_table(part: pd.DataFrame) -> BoardTable:
 
 
 def _describe_metric(row: "pd.Series[Any]") -> str:
-    words = {
-        "same": f"is {row['measure']}",
-        "inferred": f"probably {row['measure']}",
-        "irreproducible": "cannot be reproduced",
-    }
+    metric = row["measure"]
+    words = {"same": f"is {metric}", "inferred": f"probably {metric}", "irreproducible": "cannot be reproduced"}
     times_more = f" times {row['factor']:g}" if row["factor"] != 1 else ""
     scale = f", {row['scale']}" if row["scale"] else ""
     return f"{words.get(row['status'], 'definition unknown')}{times_more}{scale}: {row['note']}"

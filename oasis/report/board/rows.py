@@ -26,17 +26,7 @@ Result = TypeVar("Result")
 KINDS = {"measured": "measured here", "others": "measured by others"}
 """The folders of score files, and the origin (`kind`) of their values."""
 EFFICIENCY = Path("reported", "efficiency.csv")
-TEXT_COLUMNS = (
-    "method",
-    "dataset",
-    "clip",
-    "measure",
-    "status",
-    "align",
-    "output_sha256",
-    "reference_sha256",
-    "reason",
-)
+TEXT_COLUMNS = tuple(field.name for field in fields(Score) if field.name not in ("version", "value", "frames"))
 ADDED_COLUMNS = ("kind", "file", "lq_sha256", "region")
 
 
@@ -123,21 +113,18 @@ def load(results: Path, methods_folder: Path, card: MethodCard | None = None, ot
     """
     for folder in (results, methods_folder):
         if not folder.is_dir():
-            raise FileNotFoundError(
-                f"{folder}: there is no such folder. Pass a --folder that has results/ and methods/."
-            )
+            advice = "Pass a --folder that has results/ and methods/."
+            raise FileNotFoundError(f"{folder}: there is no such folder. {advice}")
     cards = methods.load_method_cards(methods_folder) | ({card.name: card} if card else {})
     kind_by_path = {path.resolve(): (path, KINDS["others"]) for path in others}
-    kind_by_path |= {
-        path.resolve(): (path, kind) for name, kind in KINDS.items() for path in _csv_files(results / name)
-    }
+    for name, kind in KINDS.items():
+        kind_by_path |= {path.resolve(): (path, kind) for path in _csv_files(results / name)}
+    efficiency_files = [results / EFFICIENCY] if (results / EFFICIENCY).exists() else []
     scores, conditions = _read_all_scores(results, kind_by_path.values(), cards)
     return Rows(
         scores=scores,
         reported=_read_published_values(results),
-        efficiency=_read_tables(
-            results, [results / EFFICIENCY] if (results / EFFICIENCY).exists() else [], reported.Efficiency
-        ),
+        efficiency=_read_tables(results, efficiency_files, reported.Efficiency),
         timings=_read_timings(results),
         costs=_read_tables(results, _csv_files(results / "costs"), tables.Cost),
         routings=_read_tables(results, _csv_files(results / "routings"), tables.Routing),

@@ -10,10 +10,10 @@ import pandas as pd
 
 from oasis import files
 from oasis.report.board import tables
+from oasis.report.board.cells import ARROWS, BoardTable, Cell, fixed_decimals
 from oasis.report.board.clips import title
 from oasis.report.board.measured import datasets_in_order
 from oasis.report.board.rows import Rows
-from oasis.report.board.tables import Cell
 from oasis.report.html import TEMPLATES, file_names, link_address, render_template
 from oasis.score import registry
 
@@ -47,9 +47,8 @@ def write_site(rows: Rows, out: Path, frames: Path, home: Path) -> list[Path]:
         texts |= {f"data/{datasets[name]}.js": text for name, text in _data_scripts(rows)}
         if not inside_report:
             texts |= {f"site/{name}": (TEMPLATES / name).read_text(encoding="utf-8") for name in ASSETS}
-            texts["site/style.css"] = "".join(
-                (TEMPLATES / f"{name}.css").read_text(encoding="utf-8") for name in ("style", "board")
-            )
+            styles = ((TEMPLATES / name).read_text(encoding="utf-8") for name in ("style.css", "board.css"))
+            texts["site/style.css"] = "".join(styles)
         texts["index.html"] = render_template(
             "board.html.j2",
             site="../site" if inside_report else "site",
@@ -59,7 +58,7 @@ def write_site(rows: Rows, out: Path, frames: Path, home: Path) -> list[Path]:
             datasets=datasets,
             clips=clips,
             best=_best_pictured_method(contents["measured"], clips),
-            arrows=tables.ARROWS,
+            arrows=ARROWS,
             protocols=[registry.find(name) for name in sorted(rows.summary["measure"].unique())],
             cards=[rows.cards[name] for name in methods],
             sources=_source_hashes(rows, frames.parent),
@@ -80,13 +79,8 @@ def _row_pages(rows: Rows, methods: dict[str, str], datasets: dict[str, str], pa
         for (kind, file), sheet in part.groupby(["kind", "file"], observed=True, sort=True):
             sheet_measures = [registry.find(str(name)) for name in sheet["measure"].unique()]
             sheets.append({"kind": kind, "file": file, "measures": sheet_measures, "clips": _cells_by_clip(sheet)})
-        text = render_template(
-            "rows.html.j2",
-            card=rows.cards[str(method)],
-            dataset=title(str(dataset)),
-            sheets=sheets,
-            site=f"../../{parent}site",
-        )
+        card, site = rows.cards[str(method)], f"../../{parent}site"
+        text = render_template("rows.html.j2", card=card, dataset=title(str(dataset)), sheets=sheets, site=site)
         yield f"rows/{methods[str(method)]}/{datasets[str(dataset)]}.html", text
 
 
@@ -96,7 +90,7 @@ def _cells_by_clip(scores: pd.DataFrame) -> dict[str, dict[str, Cell]]:
     columns = (scores[name].tolist() for name in ("clip", "measure", "status", "value", "reason"))
     for clip, measure, status, value, reason in zip(*columns, strict=True):
         if status == "ok":
-            cell = Cell(tables.fixed_decimals(value, registry.find(measure).digits), "", value)
+            cell = Cell(fixed_decimals(value, registry.find(measure).digits), "", value)
         else:
             cell = Cell(f"{status}: {reason}")
         cells.setdefault(clip, {})[measure] = cell
@@ -135,7 +129,7 @@ def _values_by_entry(scores: pd.DataFrame, place: Mapping[tuple[str, str], int])
 
 
 def _numbers_by_pair(compared: pd.DataFrame, place: Mapping[tuple[str, str], int]) -> dict[str, list[Any]]:
-    """Return the numbers of every comparison by "a,b", the places of its two entries."""
+    """Return the numbers of every comparison by "a,b", the indices of its two entries."""
     sides = (zip(compared[f"method_{side}"], compared[f"kind_{side}"], strict=True) for side in "ab")
     numbers = zip(*(compared[name].tolist() for name in (*PAIR, "better")), strict=True)
     return {f"{place[a]},{place[b]}": list(map(_json_value, row)) for a, b, row in zip(*sides, numbers, strict=True)}
@@ -169,7 +163,7 @@ def _clips_with_pictures(rows: Rows, frames: Path) -> list[dict[str, Any]]:
     ]
 
 
-def _best_pictured_method(board_tables: list[tables.BoardTable], clips: list[dict[str, Any]]) -> dict[str, str]:
+def _best_pictured_method(board_tables: list[BoardTable], clips: list[dict[str, Any]]) -> dict[str, str]:
     """Return, by dataset, the highest method in its table that has a frame."""
     framed = {clip["dataset"]: {name for name, _, shot in clip["shots"] if shot["frame"]} for clip in clips}
     return {

@@ -128,9 +128,8 @@ def summary(scores: pd.DataFrame) -> pd.DataFrame:
     frame = _map_groups(_summary_of_group, group_by_measure(scores), SUMMARY)
     for name in RANKS:
         frame[name] = frame[name].astype("Int64")
-    return frame.sort_values(["dataset", "measure", "kind", "rank", "method"], kind="stable", ignore_index=True)[
-        SUMMARY
-    ]
+    order = ["dataset", "measure", "kind", "rank", "method"]
+    return frame.sort_values(order, kind="stable", ignore_index=True)[SUMMARY]
 
 
 def _map_groups(
@@ -190,9 +189,8 @@ def comparisons(scores: pd.DataFrame) -> pd.DataFrame:
     if `p_holm` is below 0.05 and the mean and the rank sum agree in sign, and otherwise "neither". Pairs that are
     incomplete or differ in protocol have only `n`.
     """
-    return _map_groups(
-        _comparisons_of_group, (group for group in group_by_measure(scores) if len(group.entries) > 1), COMPARISONS
-    )
+    groups = (group for group in group_by_measure(scores) if len(group.entries) > 1)
+    return _map_groups(_comparisons_of_group, groups, COMPARISONS)
 
 
 def _comparisons_of_group(group: ComparedValues) -> pd.DataFrame:

@@ -5,45 +5,17 @@ from collections.abc import Iterator, Sequence
 from typing import Any
 
 from oasis.report.board import clips
-from oasis.report.board.cells import (
-    ARROWS,
-    SIGNS,
-    BoardTable,
-    Cell,
-    Column,
-    Line,
-    fixed_decimals,
-    three_digits,
-    with_unit_prefix,
-)
-from oasis.report.board.costs import flops_per_frame, seconds_per_frame
+from oasis.report.board.cells import SIGNS
+from oasis.report.board.cells import BoardTable as BoardTable
+from oasis.report.board.cells import Cell as Cell
+from oasis.report.board.cells import Column as Column
+from oasis.report.board.cells import Line as Line
+from oasis.report.board.cells import three_digits as three_digits
 from oasis.report.board.measured import badness, measured_tables
-from oasis.report.board.published import published_beside_ours, published_tables, tables_by_source
+from oasis.report.board.published import published_beside_ours, tables_by_source
 from oasis.report.board.rows import Rows
 from oasis.report.board.statistics import ALPHA
 from oasis.score import intervals, registry
-
-__all__ = [
-    "ARROWS",
-    "BoardTable",
-    "Cell",
-    "Column",
-    "Line",
-    "contents",
-    "fidelity_table",
-    "fixed_decimals",
-    "flops_per_frame",
-    "measured_tables",
-    "published_beside_ours",
-    "published_tables",
-    "routing_tables",
-    "seconds_per_frame",
-    "tables_by_source",
-    "three_digits",
-    "unmeasured_sets",
-    "warn_of_few_clips",
-    "with_unit_prefix",
-]
 
 COSTS = {
     "attention_flops_ratio": "Attention FLOPs, relative to dense",
@@ -111,10 +83,8 @@ def routing_tables(rows: Rows) -> Iterator[BoardTable]:
         measure_names = sorted(data["measure"].unique())
         lines = []
         for row in data.drop_duplicates("rule").to_dict("records"):
-            values = [
-                *(row[name] for name in COSTS),
-                *(losses.get((row["rule"], measure), math.nan) for measure in measure_names),
-            ]
+            values = [row[name] for name in COSTS]
+            values += [losses.get((row["rule"], measure), math.nan) for measure in measure_names]
             cells = tuple(Cell(three_digits(value), f"{value:.6g}", float(value)) for value in values)
             lines.append(Line("", row["rule"], "control" if row["control"] else "", "", cells))
         heads = (*COSTS.values(), *(f"{measure} lost" for measure in measure_names))

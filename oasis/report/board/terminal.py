@@ -10,10 +10,10 @@ from oasis.data.cards import methods
 from oasis.errors import UserError
 from oasis.files import tables
 from oasis.report.board import rows
+from oasis.report.board.cells import fixed_decimals
 from oasis.report.board.rows import Rows
-from oasis.report.board.tables import fixed_decimals
+from oasis.report.escaping import escape_markdown
 from oasis.report.html import render_template
-from oasis.report.leaderboard import escape_markdown
 from oasis.score import registry
 from oasis.score.verdict import Comparison, with_unit
 
@@ -56,10 +56,8 @@ def check_contribution(card: Path, scores: Sequence[Path], results: Path, cards:
 def _describe_scores(report_rows: Rows, summary: pd.DataFrame, names: set[str] | None = None) -> Iterator[str]:
     for (method, dataset, kind), part in summary.groupby(["method", "dataset", "kind"], sort=True):
         incomplete = part[~part["complete"]]
-        completeness = (
-            f"{len(part) - len(incomplete)} of {len(part)} metrics have all {part['n_expected'].iloc[0]} clips"
-        )
-        yield f"{method} on {dataset}, {kind}: {completeness}"
+        complete, count = len(part) - len(incomplete), part["n_expected"].iloc[0]
+        yield f"{method} on {dataset}, {kind}: {complete} of {len(part)} metrics have all {count} clips"
         for row in incomplete.to_dict("records"):
             yield f"note: {row['measure']} covers {row['n_ok']} of {row['n_expected']} clips, so it has no mean or rank"
     for problem in report_rows.problems:
@@ -76,9 +74,8 @@ def compare_methods(rows: Rows, one: str, two: str) -> Iterator[str]:
     method_names = list(rows.scores["method"].cat.categories)
     for name in (one, two):
         if name not in method_names:
-            raise UserError(
-                f"--compare: there are no scores for {name!r}. Methods with scores: {', '.join(method_names) or 'none'}"
-            )
+            scored = ", ".join(method_names) or "none"
+            raise UserError(f"--compare: there are no scores for {name!r}. Methods with scores: {scored}")
     if one == two:
         raise UserError(f"--compare needs two different methods, but both are {one!r}.")
     comparisons = rows.comparisons
@@ -86,30 +83,18 @@ def compare_methods(rows: Rows, one: str, two: str) -> Iterator[str]:
     comparisons = comparisons[(comparisons["method_a"] == first) & (comparisons["method_b"] == second)]
     if comparisons.empty:
         raise UserError(f"{one!r} and {two!r} share no metric on any dataset. Score both on the same dataset first.")
-    table = [
-        ("dataset", "metric", f"{first} - {second}", "95 % CI", "clips", "p (Holm)", "better"),
-        *map(_comparison_row, comparisons.to_dict("records")),
-    ]
-    yield from tables.align_columns(table)
+    header = ("dataset", "metric", f"{first} - {second}", "95 % CI", "clips", "p (Holm)", "better")
+    yield from tables.align_columns([header, *map(_comparison_row, comparisons.to_dict("records"))])
     yield "Mean difference over clips, bootstrap confidence interval (CI), Wilcoxon test with Holm's correction."
 
 
 def _comparison_row(row: dict[str, Any]) -> tuple[str, ...]:
     digits = registry.find(row["measure"]).digits
     if pd.isna(row["p"]):
-        return (
-            row["dataset"],
-            row["measure"],
-            "-",
-            "-",
-            str(row["n"]),
-            "-",
-            "not compared: incomplete, or another protocol",
-        )
+        reason = "not compared: incomplete, or another protocol"
+        return (row["dataset"], row["measure"], "-", "-", str(row["n"]), "-", reason)
     change = "-" if pd.isna(row["difference"]) else f"{row['difference'] + 0.0:+.{digits}f}"
-    bounds = (
-        "-" if pd.isna(row["low"]) else f"{fixed_decimals(row['low'], digits)} .. {fixed_decimals(row['high'], digits)}"
-    )
+    bounds = "-" if pd.isna(row["low"]) else " .. ".join(fixed_decimals(row[end], digits) for end in ("low", "high"))
     names = {
         side: row[f"method_{side}"] + ("" if row[f"kind_{side}"] == "measured here" else " (others)")
         for side in ("a", "b")

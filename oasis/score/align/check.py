@@ -11,7 +11,7 @@ web encodes, and 359 outputs of twelve published networks and bicubic on 35 real
     offset                   5.9                 9.0                    -                              10, 40
     error with / without     1.25 (GAN)          not judged             2.3 and more (on outputs that  1.5
       a matrix mix-up                                                   keep the colours)
-    lag, second best / best  2.6 (smallest)      1.1 (STAR: not told)   -                              1.2
+    lag, second best / best  2.6 (smallest)      1.1 (STAR: uncertain)  -                              1.2
 
 (*) or more if the regions disagree, as they do where a GAN has moved edges.
 """
@@ -69,11 +69,9 @@ def check_gate(inspection: Inspection, policy: Policy, assumed: Matrix = UNSTATE
     if problems := mismatches(inspection, exact):
         stated_policy = "" if policy == NONE else f" (not resolved by --align {shlex.quote(str(policy))})"
         suggestion = suggest_policy(inspection, assumed, policy.matrix)
-        remedy = (
-            f"--align {shlex.quote(str(suggestion))}"
-            if suggestion
-            else "no suitable alignment could be inferred from the frames"
-        )
+        remedy = "no suitable alignment could be inferred from the frames"
+        if suggestion:
+            remedy = f"--align {shlex.quote(str(suggestion))}"
         raise Mismatch(f"{'; '.join(problems)}{stated_policy}", remedy)
     return exact
 
@@ -188,17 +186,15 @@ def _is_misplaced(inspection: Inspection, policy: Policy) -> bool:
     limits = _limits(inspection)
     if place is None:
         return False
-    other_size = (inspection.output.height, inspection.output.width) != (
-        inspection.reference.height,
-        inspection.reference.width,
-    )
+    output, reference = inspection.output, inspection.reference
+    other_size = (output.height, output.width) != (reference.height, reference.width)
     if not inspection.registered or inspection.resized != (other_size and policy.resize is not None):
         return True
     crop, shift = policy.crop or Crop(), policy.shift or Shift()
     # Deviations within three standard errors do not count. The error of a slope is about twice as large, and that is
     # doubled because a network's distortions are correlated between regions.
     noise = 3 * place.scatter / math.sqrt(place.matched)
-    largest = limits.shift * max(1, LEAST_SIDE_FOR_DRIFT / min(inspection.output.height, inspection.output.width))
+    largest = limits.shift * max(1, LEAST_SIDE_FOR_DRIFT / min(output.height, output.width))
     distance = max(abs(place.x - crop.left - shift.x), abs(place.y - crop.top - shift.y))
     drift = max(abs(place.drift_x), abs(place.drift_y))
     return distance > max(largest, noise) or drift > max(limits.drift, 4 * noise)

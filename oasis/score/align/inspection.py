@@ -1,5 +1,6 @@
 """Measure the spatial, temporal and colour alignment of two clips."""
 
+import itertools
 import math
 from collections.abc import Callable, Container, Iterator
 from dataclasses import dataclass, replace
@@ -86,10 +87,8 @@ class Inspection:
         if self.move is None:
             return ""
         frame, x, y = self.move
-        return (
-            f"from about frame {frame} on, the output is shifted by {x:+z.2f}, {y:+z.2f} px relative to its earlier "
-            "frames"
-        )
+        shift = f"{x:+z.2f}, {y:+z.2f} px"
+        return f"from about frame {frame} on, the output is shifted by {shift} relative to its earlier frames"
 
     @property
     def where(self) -> str | None:
@@ -115,16 +114,11 @@ def measure_alignment(first: Sketch, second: Sketch, reference: FrameReader, *, 
     moments = sorted({each.lag for each in likely if each.error <= 4 * likely[0].error + 1})
     if any(moments) and unshifted.place:
         # A wrong temporal offset misregisters moving content, so try all likely offsets.
-        numbers = {
-            number + lag_tried
-            for lag_tried in moments
-            for number in _frames_to_register(first, range(second.size.frames), lag_tried)
-        }
+        frames = range(second.size.frames)
+        numbers = {number + offset for offset in moments for number in _frames_to_register(first, frames, offset)}
         later_reference = replace(second, kept=keep_frames(reference(), numbers, second.size))
-        shifted = min(
-            (_register_sketches(first, later_reference, lag_tried) for lag_tried in moments if lag_tried),
-            key=lambda each: each.cost,
-        )
+        candidates = (_register_sketches(first, later_reference, offset) for offset in moments if offset)
+        shifted = min(candidates, key=lambda candidate: candidate.cost)
         best = shifted if shifted.cost < _LAG_COST_RATIO * unshifted.cost else unshifted
     lags = best.lags([best.place] if best.place else best.usual)
     best, runs = _find_runs(best, degraded)
@@ -226,7 +220,7 @@ def _find_move(best: _Registration, degraded: bool) -> Move | None:
         best.place,
     )
     told = np.isfinite(shifts[:, 0])
-    shifts, numbers = shifts[told], [number for number, each in zip(numbers, told, strict=True) if each]
+    shifts, numbers = shifts[told], list(itertools.compress(numbers, told))
     if len(numbers) < 2:
         return None
     # Split at the frame that minimises the sum of squared deviations on both sides.

@@ -291,12 +291,9 @@ def resample_to_output(
 ) -> Float32[ndarray, "t y x *c"]:
     """Resample cells of the reference to the positions of the output's cells, linearly; NaN outside the reference."""
     (height, width), (rows, columns) = output.thumbnails.shape[1:], cells.shape[1:3]
-    across = _interpolation_weights(
-        columns, width, output.pitch[0], reference.pitch[0], output.size.width, place.x, place.drift_x
-    )
-    down = _interpolation_weights(
-        rows, height, output.pitch[1], reference.pitch[1], output.size.height, place.y, place.drift_y
-    )
+    size, (pitch_x, pitch_y) = output.size, output.pitch
+    across = _interpolation_weights(columns, width, pitch_x, reference.pitch[0], size.width, place.x, place.drift_x)
+    down = _interpolation_weights(rows, height, pitch_y, reference.pitch[1], size.height, place.y, place.drift_y)
     return np.einsum("yv,tvu...,xu->tyx...", down, cells, across, optimize=True)
 
 

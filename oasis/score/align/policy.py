@@ -99,24 +99,20 @@ class Fit:
 
     def __str__(self) -> str:
         """Say which part of the reference is compared, "none" if it is not used."""
+        if self.seen is None:
+            return "none"
         parts = zip(("rows", "columns", "frames"), self._seen(), strict=True)
-        return (
-            "none" if self.seen is None else ", ".join(f"{name} {start} to {stop - 1}" for name, (start, stop) in parts)
-        )
+        return ", ".join(f"{name} {start} to {stop - 1}" for name, (start, stop) in parts)
 
     def _seen(self) -> list[tuple[int, int]]:
         rows, columns = self.seen or (slice(0, 0), slice(0, 0))
-        return [
-            (rows.start, rows.stop),
-            (columns.start, columns.stop),
-            (self.reference_frames.start, self.reference_frames.stop),
-        ]
+        frames = self.reference_frames
+        return [(rows.start, rows.stop), (columns.start, columns.stop), (frames.start, frames.stop)]
 
     def within(self, other: "Fit") -> "Fit":
         """Return the intersection with another fit on the same reference. Raises UserError if it is empty."""
-        both = [
-            (max(one[0], two[0]), min(one[1], two[1])) for one, two in zip(self._seen(), other._seen(), strict=True)
-        ]
+        spans = zip(self._seen(), other._seen(), strict=True)
+        both = [(max(one[0], two[0]), min(one[1], two[1])) for one, two in spans]
         if any(start >= stop for start, stop in both):
             raise UserError(
                 f"the outputs share no region of the reference: this one covers {self}, another covers {other}"
@@ -156,7 +152,7 @@ class Fit:
 class Policy:
     """All allowed differences; none by default.
 
-    `gate.check_gate` replaces `common` by the crop, shift and frames that a pair of clips needs. `as_is` accepts any
+    `check.check_gate` replaces `common` by the crop, shift and frames that a pair of clips needs. `as_is` accepts any
     colour, shift, drift, scatter and temporal offset if sizes and frame counts match. `unregistered` allows only
     no-reference metrics. `str` gives the canonical text for `parse_policy`. Raises UserError for sides and counts below
     1, negative crop offsets, unknown matrices, and `unregistered` with any part but `matrix`.
@@ -174,9 +170,8 @@ class Policy:
     def __post_init__(self) -> None:
         for number in (self.matrix.output, self.matrix.reference):
             if number not in (None, *MATRICES):
-                raise UserError(
-                    f"--align {self}: the matrix is {number}; choose one of {', '.join(map(str, MATRICES))}"
-                )
+                choices = ", ".join(map(str, MATRICES))
+                raise UserError(f"--align {self}: the matrix is {number}; choose one of {choices}")
         parts = [part for name in _PARTS if name != "matrix" and (part := getattr(self, name))]
         if self.unregistered and (parts or self.as_is or self.common):
             raise UserError(f"--align {self}: unregistered uses no reference, so it can be combined only with matrix")
@@ -193,16 +188,12 @@ class Policy:
 
     def fit(self, output: ClipSize, reference: ClipSize) -> Fit:
         """Return the compared parts of clips of these sizes. Raises ValueError if the policy does not make them fit."""
-        resized = output
-        if self.resize:
-            resized = replace(
-                output, width=self.resize.width or reference.width, height=self.resize.height or reference.height
-            )
         if self.unregistered:
-            whole = slice(0, output.height), slice(0, output.width)
-            return Fit(
-                resize=None, shown=whole, seen=None, output_frames=range(output.frames), reference_frames=range(0)
-            )
+            whole, frames = (slice(0, output.height), slice(0, output.width)), range(output.frames)
+            return Fit(resize=None, shown=whole, seen=None, output_frames=frames, reference_frames=range(0))
+        resized = output
+        if size := self.resize:
+            resized = replace(output, width=size.width or reference.width, height=size.height or reference.height)
         crop, width, height = self._cropped(output, resized, reference)
         x, y = (self.shift.x, self.shift.y) if self.shift else (0, 0)
         rows = _overlap(resized.height, crop.top, height, y)

@@ -58,7 +58,7 @@ class Place:
 def register(outputs: Sequence[UInt8[ndarray, "h w"]], references: Sequence[UInt8[ndarray, "y x"]]) -> Place | None:
     """Return where the output lies in the reference, from lumas of simultaneous frames; None if they are too flat.
 
-    Normalised cross-correlation at low resolution (Lewis 1995) finds the place; least squares on gradients (Lucas and
+    Normalised cross-correlation at low resolution (Lewis 1995) finds the offset; least squares on gradients (Lucas and
     Kanade 1981) then measures the shift of a 3x3 grid of regions in every frame. A region's shift is its median over
     frames; shift and drift are a Theil-Sen fit through the regions.
     """
@@ -67,12 +67,8 @@ def register(outputs: Sequence[UInt8[ndarray, "h w"]], references: Sequence[UInt
         return None
     start = _coarse_shift(outputs, references)
     spans = list(itertools.product(_region_spans(height), _region_spans(width)))
-    measurements = np.stack(
-        [
-            _locate_regions(output, reference, spans, start)
-            for output, reference in zip(outputs, references, strict=True)
-        ]
-    )
+    pairs = zip(outputs, references, strict=True)
+    measurements = np.stack([_locate_regions(output, reference, spans, start) for output, reference in pairs])
     textured = measurements[:, 2 * np.isnan(measurements[..., 0]).sum(axis=0) <= len(measurements)]
     if not textured.size:
         return None
@@ -85,15 +81,8 @@ def register(outputs: Sequence[UInt8[ndarray, "h w"]], references: Sequence[UInt
     x, drift_x = _fit_line(centres[:, 0], shifts[:, 0], width >= LEAST_SIDE_FOR_DRIFT)
     y, drift_y = _fit_line(centres[:, 1], shifts[:, 1], height >= LEAST_SIDE_FOR_DRIFT)
     errors = textured[:, is_matched, 2:4] - ([x, y] + [drift_x, drift_y] * centres)
-    return Place(
-        x=x,
-        y=y,
-        drift_x=drift_x,
-        drift_y=drift_y,
-        scatter=float(1.4826 * np.nanmedian(np.abs(errors))),
-        regions=len(middle),
-        matched=len(centres),
-    )
+    scatter = float(1.4826 * np.nanmedian(np.abs(errors)))
+    return Place(x=x, y=y, drift_x=drift_x, drift_y=drift_y, scatter=scatter, regions=len(middle), matched=len(centres))
 
 
 def follow_place(
@@ -104,19 +93,10 @@ def follow_place(
     Much cheaper than `register`: it searches only for the centres of up to five regions, near their expected positions.
     """
     height, width = outputs[0].shape
-    spans = [
-        (rows, columns)
-        for (i, rows), (j, columns) in itertools.product(
-            enumerate(_region_spans(height, _FOLLOWED_REGION)), enumerate(_region_spans(width, _FOLLOWED_REGION))
-        )
-        if (i + j) % 2 == 0
-    ]
-    shifts = np.array(
-        [
-            [_deviation(output, reference, span, place) for span in spans]
-            for output, reference in zip(outputs, references, strict=True)
-        ]
-    )
+    down, across = _region_spans(height, _FOLLOWED_REGION), _region_spans(width, _FOLLOWED_REGION)
+    spans = [(rows, columns) for i, rows in enumerate(down) for j, columns in enumerate(across) if (i + j) % 2 == 0]
+    pairs = zip(outputs, references, strict=True)
+    shifts = np.array([[_deviation(output, reference, span, place) for span in spans] for output, reference in pairs])
     told = np.isfinite(shifts[..., 0]).any(axis=1)
     moved = np.full((len(outputs), 2), np.nan)
     moved[told] = np.nanmedian(shifts[told], axis=1)
@@ -131,9 +111,8 @@ def _deviation(
     if patch.flat:
         return np.nan, np.nan
     corners, expected = [], []
-    for region, side, at, drift in zip(
-        span, output.shape, (place.y, place.x), (place.drift_y, place.drift_x), strict=True
-    ):
+    offsets, drifts = (place.y, place.x), (place.drift_y, place.drift_x)
+    for region, side, at, drift in zip(span, output.shape, offsets, drifts, strict=True):
         start = region.start + at + drift * ((region.start + region.stop) / side - 1)
         corners.append(max(0, math.floor(start) - _FOLLOWED_REACH))
         expected.append(start - corners[-1])
@@ -189,9 +168,8 @@ def _shrink(luma: UInt8[ndarray, "h w"], factor: int) -> Float32[ndarray, "v u"]
 
 def _smooth(luma: UInt8[ndarray, "h w"], sigma: float) -> Float32[ndarray, "h w"]:
     reach = round(4 * sigma)
-    return pixels.filter_rows_and_columns(
-        np.pad(luma.astype(np.float32), reach, mode="reflect"), pixels.gaussian_weights(sigma, reach)
-    )
+    padded = np.pad(luma.astype(np.float32), reach, mode="reflect")
+    return pixels.filter_rows_and_columns(padded, pixels.gaussian_weights(sigma, reach))
 
 
 def _region_spans(side: int, largest: int = _LARGEST_REGION) -> list[slice]:
@@ -228,12 +206,8 @@ def _locate_regions(
         for patch, within in patches:
             likeness = patch.find(within, (columns.start, rows.start), shift)
         column, row = patch.centre
-        region[:] = (
-            (2 * (columns.start + column) + 1) / width - 1,
-            (2 * (rows.start + row) + 1) / height - 1,
-            *shift,
-            likeness,
-        )
+        u, v = (2 * (columns.start + column) + 1) / width - 1, (2 * (rows.start + row) + 1) / height - 1
+        region[:] = (u, v, *shift, likeness)
     return regions
 
 

@@ -128,10 +128,8 @@ def _left(finding: Finding, chosen: Try) -> str:
         digits = max(_digits(each.unit), 2)
         unit = registry.measures_of_family(each.family)[0].unit
         size = f"{abs(each.value - value):.{digits}f}{f' {unit}' if unit else ''}"
-        parts.append(
-            f"{each.family}{f' of {each.clip}' if each.clip else ''} {size} "
-            f"{'higher' if each.value > value else 'lower'}"
-        )
+        label = f"{each.family} of {each.clip}" if each.clip else each.family
+        parts.append(f"{label} {size} {'higher' if each.value > value else 'lower'}")
     return f"Compared with it, the reported values have {' and '.join(parts)}."
 
 
@@ -175,19 +173,13 @@ def _difference(finding: Finding, one: Try, two: Try) -> tuple[float, str, float
         for family in search.PROTOCOLS
         for clip in clips
     ]
-    known = {(each.family, each.clip) for each in finding.printed}
-    values = [search.value_of(each, asked) for each in (one, two)]
-    found = [
-        (abs(a - b) / each.unit, _ask(each, known), a, b)
-        for each, a, b in zip(asked, *values, strict=True)
-        if math.isfinite(a - b)
-    ]
-    return max(found, key=lambda each: each[0])
-
-
-def _ask(each: Printed, known: set[tuple[str, str]]) -> str:
-    of = f"The {each.family.upper()} of {each.clip}" if each.clip else f"The mean {each.family.upper()}"
-    return f"{of}, with more digits," if (each.family, each.clip) in known else of
+    values = [search.value_of(candidate, asked) for candidate in (one, two)]
+    rows = zip(asked, *values, strict=True)
+    differences = [(abs(a - b) / query.unit, query, a, b) for query, a, b in rows if math.isfinite(a - b)]
+    size, query, a, b = max(differences, key=lambda difference: difference[0])
+    label = f"The {query.family.upper()} of {query.clip}" if query.clip else f"The mean {query.family.upper()}"
+    is_known = any((value.family, value.clip) == (query.family, query.clip) for value in finding.printed)
+    return size, f"{label}, with more digits," if is_known else label, a, b
 
 
 def _list_values(printed: Sequence[Printed]) -> str:

@@ -126,9 +126,8 @@ def _read_clips(plan: Plan, workers: int) -> Iterator[Reading]:
     """Lazily yield the scores for each way in which the clips may have been decoded and aligned."""
     first = borders.try_clips(plan, workers)
     yield Reading(first)
-    opencv = not plan.jobs[0].opencv and any(
-        has_coarse_chroma(path) for job in plan.jobs for path in (job.output, job.reference) if path
-    )
+    paths = (path for job in plan.jobs for path in (job.output, job.reference) if path)
+    opencv = not plan.jobs[0].opencv and any(map(has_coarse_chroma, paths))
     refused = any(each.problem for each in first)
     if refused and plan.jobs[0].policy == "none":
         yield from _read_aligned_clips(plan, workers, opencv=opencv)
@@ -234,10 +233,8 @@ def describe_input(plan: Plan) -> str:
     name = min(off, key=off.__getitem__)
     others = ", ".join(each for each in off if each != name)
     if off[name] < 0.01:
-        return (
-            f"the input was generated with {name}; papers that use another degradation ({others}) report different "
-            "numbers"
-        )
+        caveat = f"papers that use another degradation ({others}) report different numbers"
+        return f"the input was generated with {name}; {caveat}"
     return (
         f"the input matches no noise-free recipe of `oasis degrade` (the closest is {name}, off by {off[name]:.2g} "
         "grey levels); a paper's numbers hold only for its own input"

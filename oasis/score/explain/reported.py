@@ -59,9 +59,8 @@ def read_printed(text: str, clips: Sequence[str], method: str, dataset: str = ""
             raise UserError(f"{where}: there is no clip {clip!r}; the clips are {', '.join(clips)}")
         printed.append(replace(parse_value(name, number, where), clip=known[clip.casefold()] if clip else ""))
     if not printed:
-        raise UserError(
-            f"{where}: no value was found; pass values such as psnr=27.24,ssim=0.8251, or a table with such columns"
-        )
+        advice = "pass values such as psnr=27.24,ssim=0.8251, or a table with such columns"
+        raise UserError(f"{where}: no value was found; {advice}")
     seen: dict[tuple[str, str, str], Printed] = {}
     for each in printed:
         if seen.setdefault((each.clip, each.family, each.protocol), each) != each:
@@ -137,12 +136,11 @@ def _put_right(printed: list[Printed]) -> tuple[list[Printed], list[str]]:
         printed = [replace(each, family=other.get(each.family, each.family), protocol="") for each in printed]
     result = []
     for each in printed:
-        most = max(registry.find(name.name).bounds[1] for name in registry.measures_of_family(each.family))
+        most = max(metric.bounds[1] for metric in registry.measures_of_family(each.family))
         if each.value > most == 1:
             if each.value > 100:
-                raise UserError(
-                    f"--printed: {each.family} is {each.text}; it must be at most 1, or at most 100 as a percentage"
-                )
+                allowed = "it must be at most 1, or at most 100 as a percentage"
+                raise UserError(f"--printed: {each.family} is {each.text}; {allowed}")
             notes.append(f"{each} is read as {each.value / 100:.6g}")
             each = replace(each, value=each.value / 100, unit=each.unit / 100)
         result.append(each)
@@ -196,10 +194,8 @@ def _part_of_test_set(path: Path, rows: list[list[str]], dataset: str, clips: Co
     if not places or not below:
         return rows
     if len({sets[at] for at in places}) > 1:
-        raise UserError(
-            f"{path}: the columns {' and '.join(sets[at] for at in places)} could each be {dataset}; keep only one of "
-            "them"
-        )
+        headings = " and ".join(sets[at] for at in places)
+        raise UserError(f"{path}: the columns {headings} could each be {dataset}; keep only one of them")
     start = places[0]
     stop = next((at for at in range(start, len(sets)) if sets[at] not in ("", sets[start])), None)
     part = [[row[0], *row[start:stop]] for row in below]
@@ -248,10 +244,8 @@ def _row_of_method(path: Path, body: list[list[str]], labels: list[str], method:
     letters = [re.sub(r"[^\w]|_", "", name.casefold()) for name in (method, *labels)]
     same = [row for row, label in zip(body, letters[1:], strict=True) if label == letters[0]]
     if len(same) != 1:
-        raise UserError(
-            f"{path}: expected one row named {method!r}, but found {len(same)}; select a row with --method: "
-            f"{', '.join(labels[:12])}"
-        )
+        advice = f"select a row with --method: {', '.join(labels[:12])}"
+        raise UserError(f"{path}: expected one row named {method!r}, but found {len(same)}; {advice}")
     return same[0]
 
 

@@ -246,7 +246,8 @@ def _means_by_clip(
         if scores is None:
             return None
         lengths.append(len(scores))
-        by_clip[clip.clip] = _mean_of_frames(scores, pooled=mean == "pooled" and name.startswith("psnr@"))
+        is_pooled = mean == "pooled" and name.startswith("psnr@")
+        by_clip[clip.clip] = pool_psnr(scores) if is_pooled else scores.mean(axis=0)
     every = np.stack(list(by_clip.values()))
     return by_clip | {"": np.average(every, axis=0, weights=lengths if mean == "frames" else None)}
 
@@ -265,10 +266,6 @@ def choose_frames(suffix: str, length: int) -> range | None:
     assert isinstance(frames, slice)
     chosen = range(length)[frames]
     return chosen if not suffix or 0 < len(chosen) < length else None
-
-
-def _mean_of_frames(scores: Float64[ndarray, "frames borders"], pooled: bool) -> Float64[ndarray, "borders"]:
-    return pool_psnr(scores) if pooled else scores.mean(axis=0)
 
 
 def _cost_of_names(names: tuple[str, ...]) -> int:
@@ -292,10 +289,9 @@ def _chance(
     reach = np.array([WRONG[each.family] for each in printed])
     usual = table.values[table.costs == table.costs.min()]
     size = np.exp(random.uniform(math.log(0.1), 0, (_DRAWS, 1)))
-    drawn = usual[random.integers(len(usual), size=_DRAWS)] + size * reach * (
-        random.uniform(-1, 1, (_DRAWS, 1)) + random.normal(scale=0.2, size=(_DRAWS, len(reach)))
-    )
-    drawn = np.round(drawn / units) * units
+    starts = usual[random.integers(len(usual), size=_DRAWS)]
+    offsets = random.uniform(-1, 1, (_DRAWS, 1)) + random.normal(scale=0.2, size=(_DRAWS, len(reach)))
+    drawn = np.round((starts + size * reach * offsets) / units) * units
     hit = np.zeros(len(drawn), bool)
     for points, within in ((cost, 0.5 * units + room), (cost - 1, 1.5 * units)):
         reached = np.unique(np.round(table.values[table.costs <= points] / units, 1), axis=0) * units

@@ -48,10 +48,8 @@ def compare_tables(mine: Path, theirs: Path) -> tuple[bool, list[str]]:
         called = name if name.casefold() == best.casefold() else f"{name} against our {best}"
         lines += [f"{called}: {text}" for text in found[best].texts]
     if not lines:
-        lists = ", ".join(ours) or "none", ", ".join(others) or "none"
-        raise UserError(
-            f"{mine} has the metrics {lists[0]}, but {theirs} has {lists[1]}; the tables need a metric in common"
-        )
+        listed = f"{', '.join(ours) or 'none'}, but {theirs} has {', '.join(others) or 'none'}"
+        raise UserError(f"{mine} has the metrics {listed}; the tables need a metric in common")
     return agree, lines
 
 
@@ -68,7 +66,7 @@ def read_values(path: Path) -> dict[str, Clips]:
     columns = _Columns(rows[0], path)
     table: dict[str, Clips] = {}
     for number, written in enumerate(rows[1:]):
-        row = columns.filled(written)
+        row = written + [""] * (len(rows[0]) - len(written))
         clip = columns.clip(row)
         if MEANS.fullmatch(clip):
             continue
@@ -100,10 +98,6 @@ class _Columns:
         self._frame = self._find("frame|frames?[ _]?(no|number|id)|n|index")
         if self._clip is None and self._frame is None and not is_measure(self._names[0]):
             self._clip = 0
-
-    def filled(self, row: list[str]) -> list[str]:
-        """Pad a row with empty cells to the length of the header."""
-        return row + [""] * (len(self._header) - len(row))
 
     def clip(self, row: Sequence[str]) -> str:
         """Return a row's clip, or "" if the table has no clip column."""
@@ -183,9 +177,10 @@ def _compare_series(ours: Clips, theirs: Clips, clips: Sequence[str], unpaired: 
     texts = list(unpaired)
     distances = []
     for clip in clips:
-        distance, text = _compare_frames(_count_from_0(ours[clip]), _count_from_0(theirs[clip]))
-        distances.append(distance)
-        if text:
+        one, two = _count_from_0(ours[clip]), _count_from_0(theirs[clip])
+        shared = sorted(one.keys() & two.keys())
+        distances.append(statistics.fmean(abs(two[n].number - one[n].number) for n in shared) if shared else math.inf)
+        if text := _difference_of_frames(one, two, shared, distances[-1]):
             texts.append(f"{clip}: {text}" if clip else text)
     return _Found(not texts, statistics.fmean(distances), texts or ["all frames agree"])
 
@@ -206,13 +201,6 @@ def _difference_of_clips(pairs: Mapping[str, tuple[Value, Value]]) -> str:
     return f"{len(off)} of {len(pairs)} clips differ (theirs minus ours): {shown}{more}{same}"
 
 
-def _compare_frames(ours: dict[int, Value], theirs: dict[int, Value]) -> tuple[float, str]:
-    """Return the mean absolute difference of two series, and a description of any shift, reordering or gap."""
-    shared = sorted(ours.keys() & theirs.keys())
-    distance = statistics.fmean(abs(theirs[n].number - ours[n].number) for n in shared) if shared else math.inf
-    return distance, _difference_of_frames(ours, theirs, shared, distance)
-
-
 def _difference_of_frames(
     ours: dict[int, Value], theirs: dict[int, Value], shared: Sequence[int], distance: float
 ) -> str:
@@ -220,7 +208,7 @@ def _difference_of_frames(
     straight = _matches(ours, theirs, 0)
     if straight == len(ours) == len(theirs):
         return ""
-    as_texts = dict(zip(range(len(ours)), (ours[n] for n in sorted(ours, key=str)), strict=True))
+    as_texts = dict(enumerate(ours[n] for n in sorted(ours, key=str)))
     if len(ours) == len(theirs) == _matches(as_texts, theirs, 0):
         return "their frames are sorted alphabetically (1, 10, 11, 2); the file names need leading zeros"
     offset = max(range(-MOST_OFFSET, MOST_OFFSET + 1), key=lambda by: (_matches(ours, theirs, by), -abs(by)))

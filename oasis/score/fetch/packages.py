@@ -60,9 +60,8 @@ def _download_package(source: Packaged, folder: Path) -> None:
 
     Raises `Unreachable` if the download fails or the archive has the wrong hash.
     """
-    tool, required, command = (
-        ("npm", "npm", _npm_command) if "@" in source.package else ("pip", "pip or uv", _pip_command)
-    )
+    is_npm = "@" in source.package
+    tool, required, command = ("npm", "npm", _npm_command) if is_npm else ("pip", "pip or uv", _pip_command)
     try:
         shown = 2 if sys.stderr.isatty() else subprocess.DEVNULL  # on a terminal pip shows its progress bar
         process = subprocess.run(command(source, folder), stdout=shown, stderr=subprocess.PIPE, text=True, check=False)
@@ -82,19 +81,11 @@ def _npm_command(source: Packaged, folder: Path) -> list[str]:
 
 
 def _pip_command(source: Packaged, folder: Path) -> list[str]:
-    """Return the command line.
-
-    Pip runs the setup script of source packages, so it must refuse archives of another hash.
-    """
+    """Return pip's command line. pip runs the setup script of source packages, so it must check the hash itself."""
     requirements = folder.with_suffix(".txt")
     requirements.write_text(f"{source.package} --hash=sha256:{source.sha256}\n", encoding="utf-8")
-    options = [
-        "--no-deps",
-        "--ignore-requires-python",
-        "--retries=2",
-        f"--dest={folder}",
-        f"--requirement={requirements}",
-    ]
+    options = ["--no-deps", "--ignore-requires-python", "--retries=2"]
+    options += [f"--dest={folder}", f"--requirement={requirements}"]
     if importlib.util.find_spec("pip"):
         return [sys.executable, "-m", "pip", "download", *options]
     if index := os.environ.get("UV_DEFAULT_INDEX", "").rpartition("=")[2]:  # URL or NAME=URL; pip does not know it

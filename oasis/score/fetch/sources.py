@@ -73,9 +73,8 @@ def download_checked(
         reasons.append(f"{source} returned a file with the wrong sha256 {digest}")
     if part.exists() and not part.stat().st_size:
         part.unlink()
-    raise Unreachable(
-        f"{path.name} could not be downloaded ({'; '.join(reasons) or 'no source provides this exact file'})"
-    )
+    reason = "; ".join(reasons) or "no source provides this exact file"
+    raise Unreachable(f"{path.name} could not be downloaded ({reason})")
 
 
 def _rename_other_file(path: Path, sha256: str) -> None:

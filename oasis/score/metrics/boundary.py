@@ -49,22 +49,18 @@ class BoundaryMeter:
 
     def result(self) -> dict[str, Result]:
         """Return the ratios; for tile seams, the mean over both directions."""
-        return {
-            name: Result(
-                value=statistics.fmean(boundary_ratio(self._errors[axis], masks) for axis, masks in places.items())
-            )
-            for name, places in self._places.items()
-        }
+        results = {}
+        for name, masks_by_axis in self._places.items():
+            ratios = (boundary_ratio(self._errors[axis], masks) for axis, masks in masks_by_axis.items())
+            results[name] = Result(value=statistics.fmean(ratios))
+        return results
 
 
 make = BoundaryMeter
 
 
 def boundary_ratio(errors: Float[ndarray, " n"], places: BoundaryMasks) -> float:
-    """Return the mean error at boundaries over the mean in the interior.
-
-    1 if both are 0, infinite if only the latter is.
-    """
+    """Return the ratio of mean errors at boundaries and in the interior: 1 for 0 / 0, and infinite for x / 0."""
     boundary, interior = float(errors[places.boundary].mean()), float(errors[places.interior].mean())
     if interior == 0:
         return 1.0 if boundary == 0 else math.inf
@@ -97,7 +93,6 @@ def _seam_places(name: str, setting: Setting) -> dict[int, BoundaryMasks]:
         if seams.any():
             masks_by_axis[axis] = BoundaryMasks(seams, ~seams)
     if not masks_by_axis:
-        raise Unavailable(
-            f"{setting.clip}: {name}: no seam lies within frames of {setting.height}x{setting.width} pixels"
-        )
+        sides = f"{setting.height}x{setting.width}"
+        raise Unavailable(f"{setting.clip}: {name}: no seam lies within frames of {sides} pixels")
     return masks_by_axis

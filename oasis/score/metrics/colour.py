@@ -49,9 +49,8 @@ class ColourMeter:
         results = {}
         if "colour@shift" in self._names:
             shifts = np.linalg.norm(differences, axis=-1).mean(axis=(1, 2))
-            results["colour@shift"] = Result(
-                value=float(shifts.mean()), series=tuple(shifts.tolist()), numbers=tuple(range(len(shifts)))
-            )
+            numbers = tuple(range(len(shifts)))
+            results["colour@shift"] = Result(value=float(shifts.mean()), series=tuple(shifts.tolist()), numbers=numbers)
         if "colour@drift" in self._names:
             starts = range(CHUNK_FRAMES, len(differences) - CHUNK_FRAMES + 1, CHUNK_FRAMES)
             chunks = [chunk.mean(axis=(0, 1, 2)) for chunk in np.split(differences, starts)]

@@ -74,9 +74,8 @@ def draw_seeds(clip: str) -> tuple[int, ...]:
 
 def fuse_scores(name: str, raw: Mapping[str, float]) -> float:
     """Fuse the raw scores of the branches into 0..1 (VQAssessment/DOVER@f1ddc96, evaluate_a_set_of_videos.py)."""
-    total = sum(
-        share * (raw[branch] - CENTRE[branch]) / SPREAD[branch] for branch, share in BRANCH_WEIGHTS[name].items()
-    )
+    shares = BRANCH_WEIGHTS[name]
+    total = sum(share * (raw[branch] - CENTRE[branch]) / SPREAD[branch] for branch, share in shares.items())
     return (1 + math.tanh(total / 2)) / 2  # the logistic function, without its overflow
 
 
@@ -115,9 +114,8 @@ class DoverMeter(ViewCollector):
 
     def __init__(self, names: Sequence[str], setting: Setting) -> None:
         self._names = names
-        self._draws = [
-            draw_views(setting.frames, setting.height, setting.width, seed) for seed in draw_seeds(setting.clip)
-        ]
+        seeds = draw_seeds(setting.clip)
+        self._draws = [draw_views(setting.frames, setting.height, setting.width, seed) for seed in seeds]
         self._network = dover_network.load_dover(weights.find_weights("dover")).to(setting.device)
         self._branches = {branch for name in names for branch in BRANCH_WEIGHTS[name]}
         super().__init__(setting, (view for view in itertools.chain(*self._draws) if view.branch in self._branches))
@@ -128,13 +126,10 @@ class DoverMeter(ViewCollector):
             view: self.mean_score(getattr(self._network, view.branch), f"DOVER's {view.branch} branch", view)
             for view in self._pictures
         }
-        raws = [
-            {
-                branch: statistics.fmean(raw_by_view[view] for view in views_of_draw if view.branch == branch)
-                for branch in self._branches
-            }
-            for views_of_draw in self._draws
-        ]
+        raws: list[dict[str, float]] = [{} for _ in self._draws]
+        for raw, views in zip(raws, self._draws, strict=True):
+            for branch in self._branches:
+                raw[branch] = statistics.fmean(raw_by_view[view] for view in views if view.branch == branch)
         return {name: Result(value=statistics.fmean(fuse_scores(name, raw) for raw in raws)) for name in self._names}
 
 
@@ -145,18 +140,14 @@ class FasterVqaMeter(ViewCollector):
         self._names = names
         self._network = dover_network.load_fastervqa(weights.find_weights("fastervqa")).to(setting.device)
         groups = np.reshape(middle_frames(setting.frames), (-1, TOGETHER)).tolist()
-        self._draws = [
-            tuple(fragment_views(groups, setting.height, setting.width, seed)) for seed in draw_seeds(setting.clip)
-        ]
+        seeds = draw_seeds(setting.clip)
+        self._draws = [tuple(fragment_views(groups, setting.height, setting.width, seed)) for seed in seeds]
         super().__init__(setting, itertools.chain(*self._draws))
 
     def result(self) -> dict[str, Result]:
         """Return the mean over the draws."""
-        raws = [self.mean_score(self._network, "FasterVQA", *views) for views in self._draws]
-        return {
-            name: Result(value=statistics.fmean(fuse_scores(name, {"fastervqa": raw}) for raw in raws))
-            for name in self._names
-        }
+        raws = [{"fastervqa": self.mean_score(self._network, "FasterVQA", *views)} for views in self._draws]
+        return {name: Result(value=statistics.fmean(fuse_scores(name, raw) for raw in raws)) for name in self._names}
 
 
 def make(names: Sequence[str], setting: Setting) -> ViewCollector:
@@ -181,7 +172,7 @@ def draw_views(frames: int, height: int, width: int, seed: int) -> tuple[View, .
 
 
 def fragment_views(groups: Sequence[Sequence[int]], height: int, width: int, seed: int) -> Iterator[View]:
-    """Yield a view of fragments for each group of frames, at the places that the official code draws from this seed."""
+    """Yield a view of fragments for each group of frames, at the corners that the official code draws from `seed`."""
     corners = fragment_corners(height, width, len(groups), torch.Generator().manual_seed(seed)).tolist()
     for frames, places in zip(groups, corners, strict=True):
         yield View(tuple(frames), tuple((y, x) for y, x in places))
@@ -203,7 +194,7 @@ def frame_numbers(
 
 
 def fragment_corners(height: int, width: int, groups: int, random: torch.Generator) -> Int[ndarray, "groups 49 2"]:
-    """Return for each group of frames the corner (y, x) of a fragment at a random place in each of 7x7 cells."""
+    """Return for each group of frames the corner (y, x) of a fragment at a random position in each of 7x7 cells."""
     axes = [rearrange(_random_offsets(side, groups, random), "i j g -> g (i j)") for side in (height, width)]
     cells = np.stack(np.meshgrid(_cell_starts(height), _cell_starts(width), indexing="ij"), axis=-1)
     return rearrange(cells, "i j yx -> (i j) yx") + np.stack(axes, axis=-1)

@@ -96,9 +96,8 @@ class FragmentAttention(ShiftedWindowAttention3d):
         """Attend within windows; tokens that the cyclic shift brought together do not see each other."""
         length, height, width, _ = x.shape
         a, b, c = window = [min(sides) for sides in zip(x.shape, self.window_size, strict=False)]
-        shift = [
-            step if side > inner else 0 for step, side, inner in zip(self.shift_size, x.shape, window, strict=False)
-        ]
+        axes = zip(self.shift_size, x.shape, window, strict=False)
+        shift = [step if side > inner else 0 for step, side, inner in axes]
         x = F.pad(x, (0, 0, 0, -width % c, 0, -height % b, 0, -length % a))
         t, h, w, _ = x.shape
 
@@ -118,9 +117,8 @@ class FragmentAttention(ShiftedWindowAttention3d):
         same = self.fragment_position_bias_table
         within = across if same is None else rearrange(same[index], "n m heads -> heads n m")
         out = []
-        for some_q, some_k, some_v, some in zip(
-            *(each.split(WINDOWS_AT_ONCE) for each in (q, k, v, place)), strict=True
-        ):
+        chunks = (tensor.split(WINDOWS_AT_ONCE) for tensor in (q, k, v, place))
+        for some_q, some_k, some_v, some in zip(*chunks, strict=True):
             # The distance may exceed 1 fragment, so that this extrapolates, as the authors' code does.
             bias = torch.lerp(within, across, torch.cdist(some[..., :2], some[..., :2], p=1)[:, None])
             bias = bias + MASKED * (some[:, :, None, 2] != some[:, None, :, 2])[:, None]
@@ -179,10 +177,7 @@ def quality_head(dim: int, hidden: int) -> nn.Sequential:
 
 
 class Dover(nn.Module):
-    """The technical branch looks at fragments, the aesthetic one at whole frames.
-
-    A score is the mean of a branch's map.
-    """
+    """The technical branch scores fragments, the aesthetic one whole frames. A score is the mean of a branch's map."""
 
     def __init__(self, technical: SwinTransformer3D, aesthetic: ConvNeXt3D, *, hidden: int) -> None:
         super().__init__()

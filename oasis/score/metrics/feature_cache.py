@@ -1,7 +1,7 @@
 """Disk cache of the DISTS features of ground-truth frames, used while several methods are scored against them.
 
 The network takes most of the scoring time, half of it for the ground truth. The features of a 1280x720 frame take
-450 MB, so they are cached only where `$OASIS_FEATURES` names a folder, and only while that disk has room.
+450 MB, so they are cached only where `$OASIS_FEATURES` names a folder, and only while that disk has space.
 """
 
 import contextlib

@@ -45,9 +45,8 @@ class Raft:
         with exact_inference():
             flow = self.network(*images, num_flow_updates=self.updates)[-1]
         top, left = (images[0].shape[-2] - height) // 2, (images[0].shape[-1] - width) // 2
-        return (
-            rearrange(flow[0, :, top : top + height, left : left + width], "c h w -> h w c").contiguous().cpu().numpy()
-        )
+        cropped = flow[0, :, top : top + height, left : left + width]
+        return rearrange(cropped, "c h w -> h w c").contiguous().cpu().numpy()
 
 
 def load_raft(name: str, device: str) -> nn.Module:

@@ -13,7 +13,6 @@ from PIL import Image
 
 from oasis import video
 from oasis.data import weights
-from oasis.errors import UserError
 from oasis.score import failed_checks, registry
 from oasis.score.metrics.meter import Meter, NoScore, Setting, Unavailable, measure_clip
 from oasis.score.registry import Example
@@ -106,15 +105,3 @@ def describe_mismatch(name: str, example: Example, measured: float) -> str | Non
         f"{name} gives {measured:.4f} on this machine (torch {torch.__version__}) where the official code gives "
         f"{example.value:.4f} ({example.source})"
     )
-
-
-def check_example(name: str, example: Example, path: Path | None = None) -> float:
-    """Return the value of a metric for its known input; see `measure_example`.
-
-    Raises:
-        UserError: If the official code gives another value.
-    """
-    measured = measure_example([name], path)[name]
-    if mismatch := describe_mismatch(name, example, measured):
-        raise UserError(mismatch)
-    return measured

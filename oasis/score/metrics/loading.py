@@ -29,9 +29,7 @@ def load_tensors(path: Path) -> Any:
 
 def fill_network(network: nn.Module, state: dict[str, Tensor]) -> nn.Module:
     """Load exactly the tensors of the network, and return it in float32 and eval mode."""
-    named_tensors = {
-        name.removeprefix("module."): value for name, value in state.items()
-    }  # some were saved from DataParallel
+    named_tensors = {name.removeprefix("module."): value for name, value in state.items()}  # DataParallel's prefix
     network.load_state_dict(named_tensors, strict=True, assign=True)
     return network.float().eval().requires_grad_(False)
 
@@ -47,9 +45,8 @@ def naming_wrong_file(path: Path, what: str) -> Iterator[None]:
     try:
         yield
     except Exception as error:
-        raise UserError(
-            f"{path} does not contain the weights of {what} ({textwrap.shorten(str(error), 300)})"
-        ) from error
+        reason = textwrap.shorten(str(error), 300)
+        raise UserError(f"{path} does not contain the weights of {what} ({reason})") from error
 
 
 @contextlib.contextmanager

@@ -198,11 +198,8 @@ class Pairwise(Framewise):
         self._before: ShownFrames | None = None
         for name, numbers in self._frames.items():
             if not numbers:
-                few = (
-                    f"{setting.frames}"
-                    if setting.frames < 2
-                    else f"{setting.frames} frames, of which only one is selected"
-                )
+                count = setting.frames
+                few = f"{count} frames, of which only one is selected" if count > 1 else str(count)
                 raise NoScore(f"{setting.clip}: {name} needs two consecutive frames, but the clip has {few}")
 
     def add(self, output: Frame, reference: Frame | None) -> None:
@@ -217,17 +214,13 @@ def scored_frames(name: str, setting: Setting) -> Sequence[int]:
     base, _, _, numbers = split_name(name)
     if isinstance(numbers, tuple):
         if setting.frames <= max(numbers):
-            raise NoScore(
-                f"the metric scores frames {', '.join(map(str, numbers))}, but the clip has only {setting.frames} "
-                "frames"
-            )
+            listed = ", ".join(map(str, numbers))
+            raise NoScore(f"the metric scores frames {listed}, but the clip has only {setting.frames} frames")
         return numbers
     if base.endswith("@tecogan"):
         if setting.frames < 5:
-            raise NoScore(
-                "TecoGAN's protocol skips the first and last 2 frames, so it needs at least 5, but the clip has "
-                f"{setting.frames}"
-            )
+            rule = "TecoGAN's protocol skips the first and last 2 frames, so it needs at least 5"
+            raise NoScore(f"{rule}, but the clip has {setting.frames}")
         numbers = slice(2, -2)
     kept = range(setting.frames)[numbers]
     if numbers.start and not kept:

@@ -69,9 +69,8 @@ def distances_between_files(
     for name in compared:
         measure = registry.find(name)
         if measure.better != "lower" or measure.needs != "reference" or measure.module != "perceptual":
-            raise UserError(
-                f"--metrics is {name}, but --references needs a distance between frames: lpips, dists or gmsd"
-            )
+            allowed = "a distance between frames: lpips, dists or gmsd"
+            raise UserError(f"--metrics is {name}, but --references needs {allowed}")
 
     @functools.cache
     def frames_of(path: Path) -> list[UInt8[ndarray, "h w 3"]]:
@@ -163,9 +162,8 @@ def _load_clipiqa(path: Path, device: str) -> nn.Module:
 
 @functools.cache
 def _load_koniq_network(name: str, path: Path, device: str, **options: float) -> nn.Module:
-    architecture = pyiqa_class(
-        name
-    )  # import first, or its module would keep the functions that `without_trunk_downloads` patches
+    # Import first, or its module would keep the functions that `without_trunk_downloads` patches.
+    architecture = pyiqa_class(name)
     with without_trunk_downloads():
         network = architecture(pretrained=False, **options)
     with naming_wrong_file(path, name):

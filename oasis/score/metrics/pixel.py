@@ -191,10 +191,8 @@ def _y_pyiqa(frame: Frame) -> UInt8[ndarray, "h w"]:
 def _ssim_tecogan(output: Float[ndarray, "h w"], reference: Float[ndarray, "h w"]) -> float:
     peak = float(output.max() - output.min())
     if not peak:
-        raise NoScore(
-            "ssim@tecogan is undefined for a frame with constant luma, because its constants scale with the output's "
-            "range"
-        )
+        reason = "its constants scale with the output's range"
+        raise NoScore(f"ssim@tecogan is undefined for a frame with constant luma, because {reason}")
     return ssim(output, reference, taps=FLAT_WINDOW, peak=peak, sample=True)
 
 

@@ -55,9 +55,8 @@ class SeamMeter:
         shown, lq = (frame.rgb.astype(np.int16) for frame in (output, known(reference)))
         now = shown - lq, lq
         if "seams@chunk" in self._names and self._before:
-            self._changes[0][:, self._seen - 1] = [
-                np.abs(one - other).mean() for one, other in zip(now, self._before, strict=True)
-            ]
+            pairs = zip(now, self._before, strict=True)
+            self._changes[0][:, self._seen - 1] = [np.abs(one - other).mean() for one, other in pairs]
         if "seams@tile" in self._names:
             for axis in (1, 2):
                 self._changes[axis] += [_steps(image, axis) for image in now]

@@ -36,9 +36,8 @@ class Vmaf:
         self._folder = tempfile.TemporaryDirectory(prefix="oasis-vmaf-")
         # The log's path is relative, because a full one may contain separators of filter options.
         self._log = Path(self._folder.name) / "vmaf.json"
-        self._ffmpeg = ffmpeg.ffmpeg_with_pipe(
-            Path(self._clip), _ffmpeg_arguments(setting, self._log.name), self._log.parent
-        )
+        arguments = _ffmpeg_arguments(setting, self._log.name)
+        self._ffmpeg = ffmpeg.ffmpeg_with_pipe(Path(self._clip), arguments, self._log.parent)
         self._pipe = self._ffmpeg.__enter__()
 
     def add(self, output: Frame, reference: Frame | None) -> None:
@@ -55,16 +54,13 @@ class Vmaf:
     def result(self) -> dict[str, Result]:
         """Wait for ffmpeg and return the arithmetic mean over frames."""
         self._ffmpeg.__exit__(None, None, None)
-        frames = sorted(
-            json.loads(self._log.read_text(encoding="utf-8"))["frames"], key=lambda frame: frame["frameNum"]
-        )
+        log = json.loads(self._log.read_text(encoding="utf-8"))
+        frames = sorted(log["frames"], key=lambda frame: frame["frameNum"])
         series = tuple(float(frame["metrics"]["vmaf"]) for frame in frames)
         self._folder.cleanup()
         if len(series) != self._frames or not all(map(math.isfinite, series)):
-            raise UserError(
-                f"{self._clip}: {NAME} returned a NaN or the wrong number of scores ({len(series)} for {self._frames} "
-                "frames)"
-            )
+            counts = f"{len(series)} for {self._frames} frames"
+            raise UserError(f"{self._clip}: {NAME} returned a NaN or the wrong number of scores ({counts})")
         return {NAME: Result(value=statistics.fmean(series), series=series, numbers=tuple(range(len(series))))}
 
 
@@ -77,14 +73,5 @@ def _ffmpeg_arguments(setting: Setting, log: str) -> list[str]:
         f"split[a][b];[a]crop={size}:0:0[output];[b]crop={size}:0:{setting.height}[reference];"
         f"[output][reference]libvmaf=model=version={MODEL}:log_fmt=json:log_path={log}"
     )
-    source = [
-        "-f",
-        "rawvideo",
-        "-pix_fmt",
-        "yuv444p",
-        "-video_size",
-        f"{setting.width}x{2 * setting.height}",
-        "-i",
-        "pipe:0",
-    ]
-    return [*source, "-lavfi", graph, "-f", "null", "-"]
+    source = ["-f", "rawvideo", "-pix_fmt", "yuv444p", "-video_size", f"{setting.width}x{2 * setting.height}"]
+    return [*source, "-i", "pipe:0", "-lavfi", graph, "-f", "null", "-"]

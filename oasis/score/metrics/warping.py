@@ -67,12 +67,10 @@ def occlusion_mask(forward: Float[ndarray, "h w 2"], backward: Float[ndarray, "h
     Lai et al. 2018 after Ruder et al. 2016; the thresholds of phoenix104104/fast_blind_video_consistency@bce0c7e.
     """
     forward = forward.astype(np.float64)
-    returned = rearrange(
-        warp(rearrange(torch.from_numpy(backward), "h w c -> 1 c h w"), forward), "1 c h w -> h w c"
-    ).numpy()
-    unmatched = (
-        _squared_length(forward + returned) > 0.01 * (_squared_length(returned) + _squared_length(forward)) + 0.5
-    )
+    warped = warp(rearrange(torch.from_numpy(backward), "h w c -> 1 c h w"), forward)
+    returned = rearrange(warped, "1 c h w -> h w c").numpy()
+    tolerance = 0.01 * (_squared_length(returned) + _squared_length(forward)) + 0.5
+    unmatched = _squared_length(forward + returned) > tolerance
     across = np.diff(forward, axis=1, append=forward[:, -1:])
     down = np.diff(forward, axis=0, append=forward[-1:])
     boundary = _squared_length(across) + _squared_length(down) > 0.01 * _squared_length(forward) + 0.002
@@ -111,9 +109,8 @@ def make(names: Sequence[str], setting: Setting) -> Pairwise:
 
 
 def _make_scores(protocol: Protocol, key: str, setting: Setting) -> dict[str, PairScore]:
-    follow = functools.lru_cache(maxsize=1)(
-        _exact_motion(setting) if protocol.by == "true" else _estimated_motion(protocol, setting)
-    )
+    find_motion = _exact_motion(setting) if protocol.by == "true" else _estimated_motion(protocol, setting)
+    follow = functools.lru_cache(maxsize=1)(find_motion)
 
     @functools.lru_cache(maxsize=1)
     def error(number: int, before: ShownFrames, now: ShownFrames) -> float | str:
@@ -127,9 +124,8 @@ def _make_scores(protocol: Protocol, key: str, setting: Setting) -> dict[str, Pa
         of_output = error(number, before, now)
         if isinstance(of_output, str):
             return of_output
-        return of_output - 1000 * protocol.error(
-            known(before.reference), known(now.reference), follow(number, before, now)
-        )
+        of_reference = protocol.error(known(before.reference), known(now.reference), follow(number, before, now))
+        return of_output - 1000 * of_reference
 
     return {f"ewarp@{key}": error, f"ewarp_excess@{key}": excess}
 
@@ -143,9 +139,8 @@ def _exact_motion(setting: Setting) -> Callable[[int, ShownFrames, ShownFrames],
 
 def _estimated_motion(protocol: Protocol, setting: Setting) -> Callable[[int, ShownFrames, ShownFrames], VisibleMotion]:
     if protocol.by != "dis":
-        weights, sees = (
-            (flow.THINGS, RANGE_DIVIDED_TWICE) if protocol.by == "raft-exact" else (flow.TORCHVISION, (-1.0, 1.0))
-        )
+        is_exact = protocol.by == "raft-exact"
+        weights, sees = (flow.THINGS, RANGE_DIVIDED_TWICE) if is_exact else (flow.TORCHVISION, (-1.0, 1.0))
         raft = flow.Raft(network=flow.load_raft(weights, setting.device), sees=sees, device=setting.device)
 
     def find(first: Frame, second: Frame) -> Float32[ndarray, "h w 2"]:

@@ -190,10 +190,7 @@ def find_boundary(name: str) -> Measure | None:
 
 
 def boundary_sizes(name: str) -> tuple[int, ...]:
-    """Return N of `boundary@chunk-N`, in frames, or H and W of `boundary@tile-HxW`, in pixels.
-
-    Nothing for other names.
-    """
+    """Return N of `boundary@chunk-N` in frames, or H and W of `boundary@tile-HxW` in pixels; () for other names."""
     size = r"([2-9]|[1-9]\d+)"
     match = re.fullmatch(rf"boundary@(?:chunk-|tile-{size}x){size}", name)
     return tuple(int(text) for text in match.groups() if text) if match else ()
@@ -367,9 +364,8 @@ OTHERS_OF_PYIQA = "ahiq|arniqa|cnniqa|cw_ssim|ilniqe|liqe|metaiqa|msswd|nima|piq
 
 
 def _usual_measure(word: str) -> str:
-    word, suffix = re.fullmatch(
-        r"(.*?)((?:-crop\d+)?(?:-pooled)?(?:-3f|-(?:every|first|skip)\d+)?)", word, re.DOTALL
-    ).groups()  # type: ignore[union-attr]
+    pattern = r"(.*?)((?:-crop\d+)?(?:-pooled)?(?:-3f|-(?:every|first|skip)\d+)?)"
+    word, suffix = re.fullmatch(pattern, word, re.DOTALL).groups()  # type: ignore[union-attr]
     name = _measure_by_other_name(word) or _measure_of_family(word)
     return find(name + suffix).name
 
@@ -398,8 +394,5 @@ def _measure_of_family(word: str) -> str:
     if members:
         names = ", ".join(measure.name for measure in members)
         raise UserError(f"{word!r} has several protocols and no default; choose one of {names}")
-    known = ", ".join(PROFILES)
-    raise UserError(
-        f"{word!r} is neither a profile ({known}) nor a metric from `oasis "
-        f"metrics`{suggest(word, {*PROFILES, *_FAMILIES})}"
-    )
+    known, suggestion = ", ".join(PROFILES), suggest(word, {*PROFILES, *_FAMILIES})
+    raise UserError(f"{word!r} is neither a profile ({known}) nor a metric from `oasis metrics`{suggestion}")

@@ -16,8 +16,10 @@ from hypothesis import strategies as st
 
 from oasis.data import cards
 from oasis.files.tables import Timing, write_rows
-from oasis.report import leaderboard
+from oasis.report import escaping, leaderboard
 from oasis.report.board import rows, statistics, tables
+from oasis.report.board.measured import measured_tables
+from oasis.report.board.published import published_beside_ours
 from oasis.report.leaderboard import rounded_text, write_tables
 from oasis.score import registry
 
@@ -75,7 +77,7 @@ def test_a_table_is_short_sorted_and_marks_the_best_and_the_second(texts: dict[s
 
 
 def test_all_details_of_a_number_are_kept_beside_it(board: Path) -> None:
-    (table,) = tables.measured_tables(rows.load(board / "results", board / "methods"))
+    (table,) = measured_tables(rows.load(board / "results", board / "methods"))
     cell = {line.method: line.cells[0] for line in table.lines}
     assert re.fullmatch(r"32\.6250 \[3\d\.\d{4}, 3\d\.\d{4}\], rank 1", cell["two"].exact)
     assert (cell["two"].value, cell["two"].best, cell["one"].best, cell["theirs"].best) == (32.625, True, False, False)
@@ -125,14 +127,14 @@ def test_a_table_is_sorted_by_a_filled_column_of_its_protocol_that_blur_does_not
             for name, value in zip(sharp, values, strict=True)
         ]
         board_rows.scores(tmp_path, f"{method}.csv", found)
-    (table,) = tables.measured_tables(rows.load(tmp_path / "results", tmp_path / "methods"))
+    (table,) = measured_tables(rows.load(tmp_path / "results", tmp_path / "methods"))
     assert [line.method for line in table.lines] == ["sharp", "blurred"]
     assert [each.name for each in table.columns if each.key == table.sorted_by] == [column]
 
 
 def test_an_infinite_mean_which_earlier_versions_stored_is_shown_last(tmp_path: Path) -> None:
     root = board_rows.board(tmp_path, {"old": [math.inf, 20.0, 21.0], "better": [30.0, 31.0, 32.0]})
-    (table,) = tables.measured_tables(rows.load(root / "results", root / "methods"))
+    (table,) = measured_tables(rows.load(root / "results", root / "methods"))
     assert [line.method for line in table.lines] == ["better", "old"]
 
 
@@ -168,19 +170,19 @@ def test_names_from_files_are_shown_as_they_are(tmp_path: Path) -> None:
 
 @given(st.text(st.characters(exclude_categories=("Cs",)), max_size=20))
 def test_escaped_markdown_has_no_live_character(text: str) -> None:
-    found = leaderboard.escape_markdown(text)
+    found = escaping.escape_markdown(text)
     assert "\n" not in found and "<" not in found and ">" not in found
     assert re.findall(r"(?<!\\)(?:\\\\)*[|`*_\[\]]", found) == []
 
 
 @given(st.text(max_size=20))
 def test_escaped_latex_has_no_live_character(text: str) -> None:
-    found = leaderboard.escape_latex(text)
-    for command in {*leaderboard.LATEX_CHARACTERS.values()}:
+    found = escaping.escape_latex(text)
+    for command in {*escaping.LATEX_CHARACTERS.values()}:
         found = found.replace(command, "")
     assert re.search(r"[\\$&#_%^~<>|\"`]", found) is None
     assert found.isprintable() or found == ""
-    assert balanced(leaderboard.escape_latex(text))
+    assert balanced(escaping.escape_latex(text))
 
 
 def balanced(text: str) -> bool:
@@ -245,7 +247,7 @@ def test_printed_numbers_stand_beside_ours_of_the_same_measure(tmp_path: Path) -
         "DOVE,x,SPMCS,PSNR,23,true,DOVE,paper",
         "Other,x,UDM10,PSNR,24,true,DOVE,paper",
     )
-    table = tables.published_beside_ours(rows.load(tmp_path / "results", tmp_path / "methods"))
+    table = published_beside_ours(rows.load(tmp_path / "results", tmp_path / "methods"))
     assert table is not None
     texts = {line.cells[1].text: [cell.text for cell in line.cells[2:]] for line in table.lines}
     assert {name: found[:2] for name, found in texts.items()} == {
@@ -306,7 +308,7 @@ def test_the_fullest_complete_table_comes_first_and_partial_datasets_stand_apart
         write_scores(tmp_path, method, "vid4-real", dict.fromkeys(vid4, 52 - psnr))
     write_scores(tmp_path, "bicubic", "vid4-bi", dict.fromkeys(vid4, 24.0))
     loaded = rows.load(tmp_path / "results", tmp_path / "methods")
-    found = list(tables.measured_tables(loaded))
+    found = list(measured_tables(loaded))
     assert [table.name for table in found] == ["vid4-real", "vid4-bi", "reds4-bi", "spmcs"]
     assert [table.is_partial for table in found] == [False, False, True, True]
     assert [table.name for table in found if "demonstration" in " ".join(table.caveats)] == ["reds4-bi"]
@@ -322,7 +324,7 @@ def test_a_method_scored_on_other_pixels_is_not_ranked(tmp_path: Path) -> None:
         board_rows.card(tmp_path, method)
         write_scores(tmp_path, method, "own-set", {"a": psnr}, compared={"a": f"rows {first_row} to 63"})
     loaded = rows.load(tmp_path / "results", tmp_path / "methods")
-    (table,) = tables.measured_tables(loaded)
+    (table,) = measured_tables(loaded)
     assert [line.method for line in table.lines if line.cells[0].best] == ["two"]
     assert len(loaded.problems) == 1 and "Inner" in table.caveats[0]
 
@@ -363,7 +365,7 @@ def test_a_column_without_any_value_is_left_out_with_its_reason(tmp_path: Path) 
     board_rows.card(tmp_path, "one")
     missing = board_rows.of_values("one", [None, None], measure="dover@fused", reason="no weights")
     board_rows.scores(tmp_path, "one.csv", [*board_rows.of_values("one", [30.0, 31.0]), *missing])
-    (table,) = tables.measured_tables(rows.load(tmp_path / "results", tmp_path / "methods"))
+    (table,) = measured_tables(rows.load(tmp_path / "results", tmp_path / "methods"))
     assert [column.key for column in table.columns] == ["psnr@y"]
     (line,) = (line for line in written(tmp_path)["leaderboard.md"].splitlines() if "DOVER" in line)
     assert "no weights" in line and not line.startswith("|")
@@ -374,6 +376,6 @@ def test_the_tiny_model_is_marked_on_the_dataset_it_was_tuned_on(tmp_path: Path,
     board_rows.card(tmp_path, "oasis-tiny-dense")
     clip = cards.load(dataset).clips.names[0]
     board_rows.scores(tmp_path, "tiny.csv", [board_rows.score(method="oasis-tiny-dense", dataset=dataset, clip=clip)])
-    (table,) = tables.measured_tables(rows.load(tmp_path / "results", tmp_path / "methods"))
+    (table,) = measured_tables(rows.load(tmp_path / "results", tmp_path / "methods"))
     assert ("tuned" in table.lines[0].venue) == is_tuned
     assert any("tuned" in caveat for caveat in table.caveats) == is_tuned

@@ -13,7 +13,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from oasis import files
-from oasis.report.board import tables
+from oasis.report.board.measured import measured_tables
+from oasis.report.board.published import published_tables
 from oasis.report.board.site import write_site
 from oasis.report.html import file_names
 
@@ -63,8 +64,8 @@ def test_every_number_of_the_rows_is_on_its_page(site: Path, rows) -> None:
 
 
 def test_printed_numbers_share_no_table_with_measured_ones_or_with_another_source(rows) -> None:
-    papers = tables.published_tables(rows)
-    assert {line.kind for table in tables.measured_tables(rows) for line in table.lines} == {
+    papers = published_tables(rows)
+    assert {line.kind for table in measured_tables(rows) for line in table.lines} == {
         "measured here",
         "measured by others",
     }

@@ -30,7 +30,10 @@ def test_a_measure_gives_the_value_of_its_official_code(
 ) -> None:
     monkeypatch.setenv("OASIS_WEIGHTS", str(published("lpips", "dists")))
     example = registry.find(name).example
-    assert example and groups.check_example(name, example) == pytest.approx(example.value, abs=1e-4)
+    assert example
+    value = groups.measure_example([name], None)[name]
+    assert groups.describe_mismatch(name, example, value) is None
+    assert value == pytest.approx(example.value, abs=1e-4)
 
 
 @pytest.mark.slow
