@@ -134,9 +134,8 @@ def _next_command(film: Path, ours: "Sequence[UpscaledExcerpt]") -> str:
 
     _, best = upscalers.recommend(ours)
     command = page.upscale_command(film, best or RECOMMENDED)
-    return (
-        command if best or weights.weights_state(RECOMMENDED) == "here" else f"oasis fetch {RECOMMENDED} && {command}"
-    )
+    is_available = best or weights.weights_state(RECOMMENDED) == "here"
+    return command if is_available else f"oasis fetch {RECOMMENDED} && {command}"
 
 
 def _default_folder(film: Path) -> Path:

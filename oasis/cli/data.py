@@ -98,9 +98,8 @@ def _check(args: argparse.Namespace) -> int:
     from oasis.data import layout
     from oasis.data.check import check_dataset_copy
 
-    findings = check_dataset_copy(
-        args.card, args.folder or layout.fetched_ground_truth_folder(args.card.name), args.role
-    )
+    folder = args.folder or layout.fetched_ground_truth_folder(args.card.name)
+    findings = check_dataset_copy(args.card, folder, args.role)
     for finding in findings:
         where = f" {finding.clip}" if finding.clip else ""
         print(f"{finding.role}{where}: {finding.kind}: {finding.message}")
@@ -124,11 +123,8 @@ def _prepare(args: argparse.Namespace) -> None:
         raise UserError(f"The input of {card.name} cannot be generated. `oasis datasets show {card.name}` links to it.")
     truth = {} if is_built_in else _find_ground_truth(card, args.gt)
     written = {args.out / part / name for part in ("lq", "gt") for name in truth or card.clips.names or ()}
-    files.refuse_overwriting(
-        sorted(written.difference(truth.values())),
-        list(truth.values()),
-        may_replace=lambda path: (args.out / RECORD_FILE).is_file(),
-    )
+    is_prepared, sources = (args.out / RECORD_FILE).is_file(), list(truth.values())
+    files.refuse_overwriting(sorted(written.difference(sources)), sources, may_replace=lambda path: is_prepared)
     truth_before = _hashes_of_prepared_truth(args.out / RECORD_FILE)
     if is_built_in:
         record = prepare_builtin_clips(args.out, dataset=card.name, names=card.clips.names)
@@ -140,8 +136,7 @@ def _prepare(args: argparse.Namespace) -> None:
         f"{args.out}: {len(record['clips'])} clips degraded with the recipe {record['recipe']}; their hashes are in "
         f"{args.out / RECORD_FILE}"
     )
-    replaced = [name for name, sha256 in truth_before.items() if record["clips"][name]["gt_sha256"] != sha256]
-    if replaced:
+    if replaced := [name for name, sha256 in truth_before.items() if record["clips"][name]["gt_sha256"] != sha256]:
         print(f"replaced because their ground truth changed: {', '.join(replaced)}")
 
 
@@ -231,8 +226,7 @@ def _describe_copy(path: Path) -> str:
 def _warn_of_mixed_copies(folder: Path, wanted: str) -> None:
     """Warn if a folder mixes recipes or seeds, because commands that read the folder use all of its clips."""
     copies = {path.name: _describe_copy(path) for path in sorted(folder.iterdir())}
-    others = [name for name, copy in copies.items() if copy not in ("", wanted)]
-    if others:
+    if others := [name for name, copy in copies.items() if copy not in ("", wanted)]:
         warnings.warn(
             f"{folder} also contains clips degraded with another recipe or seed ({len(others)} in total, such as "
             f"{others[0]} with {copies[others[0]]}); remove them or use another folder",

@@ -241,10 +241,8 @@ def _say_what_is_replaced(out: Path, table: RoutingTable) -> None:
         return
     is_drawn = out.name == "routing.json" and out.with_name("profiles.csv").exists()
     advice = f"; run `oasis plot {out.parent}` to update the HTML page" if is_drawn else ""
-    print(
-        f"{out}: replacing a different routing (model {before.model}, rule {before.rule.get('name')}){advice}",
-        file=sys.stderr,
-    )
+    origin = f"model {before.model}, rule {before.rule.get('name')}"
+    print(f"{out}: replacing a different routing ({origin}){advice}", file=sys.stderr)
 
 
 def _plot(args: argparse.Namespace) -> None:
@@ -287,7 +285,7 @@ def _plot_table(heads_csv: Path, out: Path) -> None:
 def _print_routing(table: RoutingTable) -> None:
     for letter, count in table.counts().items():
         print(f"{letter}  {table.patterns[letter].name:16s} {count:4d} heads")
-    print(f"attention FLOPs  {table.rule['attention_flops_ratio']:.4f} of dense (self-attention only)")
+    print(f"attention FLOPs  {table.ratio:.4f} of dense (self-attention only)")
 
 
 def _describe(args: argparse.Namespace) -> None:
@@ -299,6 +297,5 @@ def _describe(args: argparse.Namespace) -> None:
     phases = {level.phase: work.parameters for level, work in sums.items() if level == cost.SumLevel(level.phase)}
     phases["total"] = phases.pop("total")  # comes last
     print(f"{config.name}: parameters")
-    print(
-        *tables.align_columns([(name, f"{count:,}") for name, count in phases.items() if count], right=True), sep="\n"
-    )
+    rows = [(name, f"{count:,}") for name, count in phases.items() if count]
+    print(*tables.align_columns(rows, right=True), sep="\n")

@@ -214,13 +214,10 @@ def _default_output(film: Path) -> Path:
 
 def report_bad_frames(source: "Source", bad: Mapping[int, str], *, restored_by: str | None) -> list[str]:
     """Return lines that list a video's degraded frames and say whether they were restored."""
-    outcome = (
-        f"{restored_by} restored them from their neighbours"
-        if restored_by
-        else "this network upscaled them as they are"
-    )
-    advice = "" if restored_by else f"; run {shlex.join(['oasis', 'repair', str(source.path)])} first to restore them"
-    return [
-        f"{source.path}: {len(bad)} of {len(source.times)} frames are degraded; {outcome}{advice}",
-        *describe_bad_frames(source, bad),
-    ]
+    if restored_by:
+        outcome = f"{restored_by} restored them from their neighbours"
+    else:
+        command = shlex.join(["oasis", "repair", str(source.path)])
+        outcome = f"this network upscaled them as they are; run {command} first to restore them"
+    summary = f"{source.path}: {len(bad)} of {len(source.times)} frames are degraded; {outcome}"
+    return [summary, *describe_bad_frames(source, bad)]

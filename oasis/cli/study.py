@@ -57,10 +57,7 @@ SCORING_OPTIONS = f"""
 
 def add(commands: Commands) -> None:
     """Add the subcommands."""
-    from oasis.train.stages import (  # read from a file, which may be edited: here an error is one sentence
-        PRESETS,
-        SCHEDULES,
-    )
+    from oasis.train.stages import PRESETS, SCHEDULES  # from an editable file, whose errors are reported cleanly here
 
     add_command(commands, _study).add_usage(f"""
         --model MODEL=tiny  {DENSE_MODELS}
@@ -226,11 +223,8 @@ def _frontier(args: argparse.Namespace) -> None:
 
     It compares routings chosen by attention statistics, by measured head importance and at random, on held-out clips.
     """
-    harms = args.harms or (
-        args.folder / "harm"
-        if args.folder
-        else default_folder(f"harm-{model_name(args.model)}", [args.model], claim=False)
-    )
+    harms = args.harms or (args.folder and args.folder / "harm")
+    harms = harms or default_folder(f"harm-{model_name(args.model)}", [args.model], claim=False)
     _, harm_record = tables.read_rows(harms / "harms.csv", tables.Harm)
 
     from oasis.data.clips import ClipSelection
@@ -238,13 +232,9 @@ def _frontier(args: argparse.Namespace) -> None:
 
     crop = parse_sizes("--crop", args.crop, 2) if args.crop else tuple(harm_record["crop"])
     cut = ClipSelection(frames=harm_record["frames"], crop=crop, clips=args.clips, truth=args.gt)
+    ratios = args.ratios or frontier.LADDER
     study_request = dataclass_from_arguments(
-        frontier.FrontierRequest,
-        args,
-        model=model_text(args),
-        harms=harms,
-        cut=cut,
-        ratios=args.ratios or frontier.LADDER,
+        frontier.FrontierRequest, args, model=model_text(args), harms=harms, cut=cut, ratios=ratios
     )
     out, work = _folders(args, "frontier", "frontier.csv")
     _print_findings(frontier.run(study_request, work, out, workers=args.workers, engine=args.engine), out)
@@ -330,14 +320,9 @@ def _ablate(args: argparse.Namespace) -> None:
         args.out or work / f"{args.study}.csv", lambda path: tables.read_rows(path, tables.Ablation)
     )
     arms, recipes = (tuple(names.split(",")) if names else None for names in (args.arms, args.recipes))
-    ablation.run_ablation(
-        dataclass_from_arguments(
-            ablation.AblationRequest, args, bf16=multiplies_in_bfloat16(args), arms=arms, recipes=recipes
-        ),
-        work,
-        out,
-        workers=args.workers,
-    )
+    bf16 = multiplies_in_bfloat16(args)
+    request = dataclass_from_arguments(ablation.AblationRequest, args, bf16=bf16, arms=arms, recipes=recipes)
+    ablation.run_ablation(request, work, out, workers=args.workers)
     print(out)
     for path in ablation_figures.write_figures(out):
         print(path)

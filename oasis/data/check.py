@@ -60,8 +60,9 @@ def check_dataset_copy(card: DatasetCard, root: Path, role: Role | None = None) 
         if each == "gt" and not any(copy.layout and copy.layout.lq for copy in matches):
             break  # a copy of the ground truth alone
     reported = {(flaw.clip, flaw.kind) for flaw in flaws}
-    pairs = _flaws_of_pairs(card, copies["gt"], copies["lq"])
-    return [*flaws, *(flaw for flaw in pairs if (flaw.clip, flaw.kind) not in reported)]
+    for gt, lq in itertools.product(copies["gt"], copies["lq"]):
+        flaws += [flaw for flaw in _flaws_of_pair(card, gt, lq) if (flaw.clip, flaw.kind) not in reported]
+    return flaws
 
 
 class ClipFiles(NamedTuple):
@@ -119,28 +120,18 @@ def _flaws_of_clip(card: DatasetCard, role: Role, name: str, clip: ClipFiles) ->
     return flaws
 
 
-def _flaws_of_pairs(
-    card: DatasetCard, truths: list[dict[str, ClipFiles]], inputs: list[dict[str, ClipFiles]]
-) -> Iterator[Flaw]:
-    """Yield the mismatches between each LQ copy and each ground-truth copy."""
-    for gt, lq in itertools.product(truths, inputs):
-        for name, kind, message in _mismatched_pairs(card, gt, lq):
-            yield Flaw(role="lq", clip=name, kind=kind, message=message)
-
-
-def _mismatched_pairs(
-    card: DatasetCard, gt: dict[str, ClipFiles], lq: dict[str, ClipFiles]
-) -> Iterator[tuple[str, Kind, str]]:
+def _flaws_of_pair(card: DatasetCard, gt: dict[str, ClipFiles], lq: dict[str, ClipFiles]) -> Iterator[Flaw]:
+    """Yield the mismatches between an LQ copy and a ground-truth copy."""
     for name in (name for name in lq if name in gt):
-        clip, truth = lq[name], gt[name]
-        if clip.frames and truth.frames and clip.frames != truth.frames:
-            yield name, "frames", f"{clip.path}: {clip.frames} frames, but its ground truth has {truth.frames}"
-        if clip.sizes and truth.sizes and card.scale:
-            width, height = clip.sizes[0]
-            scale = card.scale
-            if truth.sizes[0] != (width * scale, height * scale):
-                sizes = f"frames of {clip.sizes[0]} at x{scale} do not match its ground truth of {truth.sizes[0]}"
-                yield name, "size", f"{clip.path}: {sizes}"
+        clip, gt_clip = lq[name], gt[name]
+        if clip.frames and gt_clip.frames and clip.frames != gt_clip.frames:
+            message = f"{clip.path}: {clip.frames} frames, but its ground truth has {gt_clip.frames}"
+            yield Flaw(role="lq", clip=name, kind="frames", message=message)
+        if clip.sizes and gt_clip.sizes and card.scale:
+            size, gt_size = clip.sizes[0], gt_clip.sizes[0]
+            if gt_size != (size.width * card.scale, size.height * card.scale):
+                message = f"{clip.path}: frames of {size} at x{card.scale} do not match its ground truth of {gt_size}"
+                yield Flaw(role="lq", clip=name, kind="size", message=message)
 
 
 def _card_says(card: DatasetCard, field: str, value: object) -> str:
@@ -177,17 +168,15 @@ def _inspect_frame_folder(path: Path) -> ClipFiles:
     numbers, frames = list(frame_files.frames), list(frame_files.frames.values())
     flaws: list[tuple[Kind, str]] = [("extra", f"{entry}: not a frame") for entry in sorted({*present} - {*frames})]
     if frame_files.missing:
-        flaws.append(
-            ("frames", f"{path}: frames {numbers[0]} to {numbers[-1]} are incomplete; missing: {frame_files.missing}")
-        )
+        message = f"{path}: frames {numbers[0]} to {numbers[-1]} are incomplete; missing: {frame_files.missing}"
+        flaws.append(("frames", message))
     sizes: dict[Path, FrameSize] = {}
     for file in frames:
         try:
             sizes[file] = _png_size(file)
         except _PNG_ERRORS as error:
-            flaws.append(
-                ("damaged", f"{file}: damaged, truncated or not an 8-bit PNG ({' '.join(str(error).split())})")
-            )
+            reason = " ".join(str(error).split())
+            flaws.append(("damaged", f"{file}: damaged, truncated or not an 8-bit PNG ({reason})"))
     common_sizes = tuple(size for size, _ in Counter(sizes.values()).most_common())
     flaws += [
         ("size", f"{file}: {size}, but most frames of the clip are {common_sizes[0]}")

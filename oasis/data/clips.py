@@ -5,7 +5,6 @@ This module also crops clips for analysis, and hashes their pixels independently
 
 import contextlib
 import dataclasses
-import functools
 import hashlib
 import itertools
 import os
@@ -89,9 +88,8 @@ def find_clips(
         clips_by_name = {clip_name(source): source}
     else:
         candidates = list(_clips_below(source, photos))
-        clips_by_name = _name_clips(
-            source, without_camera_previews([path for path in candidates if not is_own_output(path)] or candidates)
-        )
+        inputs = [path for path in candidates if not is_own_output(path)] or candidates
+        clips_by_name = _name_clips(source, without_camera_previews(inputs))
         if not clips_by_name:
             found = unusable.describe(source) or f"found {summarise_names(folders.visible_entries(source))}"
             raise UserError(f"{source}: no clips (videos or folders of images); {found}")
@@ -102,11 +100,8 @@ def find_clips(
             frames = folders.find_frame_sequence(path)
             if frames.missing:
                 warnings.warn(f"{path}: frames are missing: {frames.missing}", stacklevel=2)
-            _warn_left_out(
-                path,
-                "files that are not frames of the clip",
-                [*frames.others, *filter(Path.is_dir, folders.visible_entries(path))],
-            )
+            subfolders = filter(Path.is_dir, folders.visible_entries(path))
+            _warn_left_out(path, "files that are not frames of the clip", [*frames.others, *subfolders])
     return clips_by_name
 
 
@@ -125,15 +120,12 @@ def find_clips_at(folder: Path, place: str = "{clip}") -> dict[str, Path]:
 
 def without_camera_previews(paths: Collection[Path]) -> list[Path]:
     """Remove the preview and proxy files that cameras store next to videos, unless nothing else remains."""
-
-    def name_of_film(path: Path) -> str:
-        return functools.reduce(
-            lambda name, copy: re.sub(copy[0], copy[1], name), _PREVIEW_PATHS.items(), name_of[path]
-        )
-
     name_of = {path: str(path.absolute().with_suffix("")).lower() for path in paths}
     names = {*name_of.values()}
-    copies = {path for path, name in name_of.items() if name_of_film(path) != name and name_of_film(path) in names}
+    original_of = name_of
+    for pattern, replacement in _PREVIEW_PATHS.items():
+        original_of = {path: re.sub(pattern, replacement, name) for path, name in original_of.items()}
+    copies = {path for path, name in original_of.items() if name != name_of[path] and name in names}
     return [path for path in paths if path not in copies and path.suffix.lower() not in _PREVIEW_SUFFIXES] or [*paths]
 
 
@@ -219,8 +211,7 @@ def rename_clips(clips: dict[str, Path], rules: Iterable[str]) -> dict[str, Path
     for name, path in clips.items():
         for old, new in pairs:
             pattern = re.escape(old).replace(r"\{clip\}", "(?P<clip>.+)", 1).replace(r"\{clip\}", "(?P=clip)")
-            match = re.fullmatch(pattern, name)
-            if match:
+            if match := re.fullmatch(pattern, name):
                 name = (new or "{clip}").replace("{clip}", match.groupdict().get("clip", name))
                 break
         if name in names:
@@ -243,9 +234,8 @@ def read_clip(name: str, path: Path, frames: int | None = None) -> LoadedClip:
 
 def _load_builtin_clip(name: str) -> LoadedClip:
     clip = builtin.render_clip(name)
-    return LoadedClip(
-        name=name, lq=video.frames_to_tensor(clip.lq), hr=video.frames_to_tensor(clip.hr), fps=builtin.FPS
-    )
+    lq, hr = video.frames_to_tensor(clip.lq), video.frames_to_tensor(clip.hr)
+    return LoadedClip(name=name, lq=lq, hr=hr, fps=builtin.FPS)
 
 
 def _contains_clips(folder: Path) -> bool:
@@ -337,7 +327,7 @@ class ClipSelection:
 def load_selected_clips(
     data: str, selection: ClipSelection, *, clean: bool = False, numbers: slice | None = None
 ) -> list[LoadedClip]:
-    """Return the part `selection` of the clips that `load_clips` gives for `data`; errors as there.
+    """Load the clips of `data` as `load_clips` does, and crop them to `selection`.
 
     With `clean`, the ground truth replaces the LQ clip if there is one. `numbers` selects clips other than the first
     ones.
@@ -371,11 +361,11 @@ def crop_clip(clip: LoadedClip, selection: ClipSelection, clean: bool) -> Loaded
     """Return the part of a clip; `clean` as in `load_selected_clips`."""
     if clean and clip.hr is not None:
         clip = dataclasses.replace(clip, lq=clip.hr, hr=None)
-    hr = None if clip.hr is None else _crop_centre(clip.hr, selection, SCALE)
-    return dataclasses.replace(clip, lq=_crop_centre(clip.lq, selection, 1), hr=hr)
+    hr = None if clip.hr is None else crop_centre(clip.hr, selection, SCALE)
+    return dataclasses.replace(clip, lq=crop_centre(clip.lq, selection, 1), hr=hr)
 
 
-def _crop_centre(frames: Tensor, selection: ClipSelection, scale: int) -> Tensor:
+def crop_centre(frames: Tensor, selection: ClipSelection, scale: int) -> Tensor:
     """Crop the middle, aligned to LQ pixels, so that a clip and its ground truth show the same part."""
     available = [length // scale for length in frames.shape[-2:]]
     height, width = (min(length, most) for length, most in zip(available, selection.crop, strict=True))

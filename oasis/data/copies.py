@@ -144,14 +144,8 @@ class _Search:
 
     def _copy(self, truth: Mapping[str, Path], inputs: Mapping[str, Mapping[str, Path]], main: Version) -> DatasetCopy:
         same, different = self._compare_content(main.clips)
-        return DatasetCopy(
-            card=self.card,
-            folder=self.folder,
-            truth=truth,
-            inputs=inputs,
-            different=different,
-            is_look_alike=len(different) > len(same),
-        )
+        copy = DatasetCopy(card=self.card, folder=self.folder, truth=truth, inputs=inputs)
+        return replace(copy, different=different, is_look_alike=len(different) > len(same))
 
     def _listed_versions(self, versions: Sequence[Version]) -> Iterator[Version]:
         """Yield the versions at the paths of the card's layouts, ignoring letter case."""
@@ -254,7 +248,7 @@ def _names_dataset(folder: str, card: DatasetCard) -> bool:
 @functools.cache
 def _spellings(names: tuple[str, ...], places: tuple[str, ...]) -> tuple[re.Pattern[str], set[str]]:
     inner = {"".join(pairs.words_of(part)) for place in places for part in place.split("/")} - GENERIC
-    return re.compile("|".join(rf"{''.join(pairs.words_of(name))}" for name in names)), inner
+    return re.compile("|".join("".join(pairs.words_of(name)) for name in names)), inner
 
 
 def recipe_of_input(card: DatasetCard, truth: Mapping[str, Path], inputs: Mapping[str, Path]) -> str:

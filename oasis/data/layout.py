@@ -91,9 +91,7 @@ def _first_of_equal(matches: Iterable[DatasetClips]) -> list[DatasetClips]:
 
 def _describe_absence(card: DatasetCard, root: Path, role: Role, clips_by_name: dict[str, Path] | None) -> str:
     """Describe which clips were searched for in a folder, where, and what it contains instead."""
-    expected = ", ".join((card.clips.names or ())[:6])
-    if card.clips.count > 6:
-        expected += ", ..."
+    expected = ", ".join((card.clips.names or ())[:6]) + (", ..." if card.clips.count > 6 else "")
     where = ", ".join(dict.fromkeys(place for _, places in _places(card, role) for place in places))
     present = clips.summarise_names(clips_by_name.values() if clips_by_name else folders.visible_entries(root))
     found = unusable.describe(root) or f"the folder contains {present}"
@@ -136,7 +134,7 @@ def layouts_of_folder(
 
 
 def spelled_as_on_disk(root: Path, place: str) -> str:
-    """Return a place such as "GT/{clip}" in the letter case that the folders below `root` use."""
+    """Return a path pattern such as "GT/{clip}" in the letter case that the folders below `root` use."""
     parts, parents = [], [root]
     for part in place.removesuffix("{clip}").strip("/").split("/"):
         entries = [entry for parent in parents if part for entry in _entries_if_readable(parent)]
@@ -217,7 +215,5 @@ def _refuse_clips_of_one_name(clips_by_name: dict[str, Path], names: Sequence[st
             paths_by_name[path.stem].append(path)
     for name in names:
         if len(paths := paths_by_name[name]) > 1:
-            listed = " and ".join(path.name for path in paths)
-            raise UserError(
-                f"{paths[0].parent}: {listed} would both be the clip {name!r}; remove or rename one of them"
-            )
+            both = " and ".join(path.name for path in paths)
+            raise UserError(f"{paths[0].parent}: {both} would both be the clip {name!r}; remove or rename one of them")

@@ -11,7 +11,7 @@ from oasis.errors import UserError
 
 
 class OpenCVMissing(UserError):
-    """OpenCV cannot be loaded on this machine; the message says what helps."""
+    """OpenCV cannot be loaded on this machine; the message says how to fix it."""
 
 
 def load_opencv() -> ModuleType:

@@ -44,13 +44,11 @@ class OutputNaming:
             return False
         if "source_path" not in record and "clip" in record:  # a record of `oasis degrade` in 0.1.0
             return record["clip"] == clips.clip_name(source)
-        same_source = record.get("source_path") == relative_source_path(out, source) or self._has_hash(
-            source, record["source_sha256"]
-        )
+        has_same_path = record.get("source_path") == relative_source_path(out, source)
+        if not has_same_path and not self._has_hash(source, record["source_sha256"]):
+            return False
         # `oasis degrade` itself checks whether its output has changed.
-        return same_source and (
-            record[self.output] is None or "clip" in record or self._has_hash(out, record[self.output])
-        )
+        return record[self.output] is None or "clip" in record or self._has_hash(out, record[self.output])
 
     def _has_hash(self, path: Path, sha256: str) -> bool:
         try:
@@ -75,7 +73,7 @@ def assign_output_paths(
     """Return the clips at `paths`, each with its output path.
 
     The last path is the output OUT if it does not exist, is a folder that is not a clip, or is an earlier output; with
-    `overwrite`, it always is. OUT is the output of a single clip, or a folder for CLIP.mkv and PICTURE.png. An empty
+    `overwrite`, it always is. OUT is the output of a single clip, or a folder for CLIP.mkv and IMAGE.png. An empty
     folder receives the clip's frames, unless it was typed with a trailing "/". Earlier outputs are not inputs, unless
     there is nothing else.
 
@@ -130,8 +128,15 @@ def _group_by_place(
     """Group named clips by destination: `out` for all, or else a default path next to each input."""
     if out is not None:
         return [(out, _names_in_shared_folder(clips_by_input))]
-    defaults = _default_output_paths(list(clips_by_input), naming)
-    return [(place, list(clips_by_input[each].items())) for each, place in defaults]
+    assert naming.beside is not None
+    defaults = {source: naming.beside(source) for source in clips_by_input}
+    counts = Counter(defaults.values())
+    groups = []
+    for source, path in defaults.items():
+        if counts[path] > 1:  # the inputs differ only in their suffix, which the outputs then keep
+            path = path.with_name(path.name.replace(source.stem, source.name, 1))
+        groups.append((path, list(clips_by_input[source].items())))
+    return groups
 
 
 def _check_place_of_one_clip(place: Path) -> None:
@@ -174,12 +179,8 @@ def _split_inputs_and_output(
     if naming.beside is None or not last.exists() or any(each.exists() and each.samefile(last) for each in inputs):
         return inputs, last
     if last.is_dir():
-        last_is_input = (
-            all(map(Path.is_dir, inputs))
-            and clips.is_single_clip(last, photos=True)
-            and not overwrite
-            and not naming.read_record(last)
-        )
+        is_like_inputs = all(map(Path.is_dir, inputs)) and clips.is_single_clip(last, photos=True)
+        last_is_input = is_like_inputs and not overwrite and not naming.read_record(last)
     else:
         last_is_input = len(inputs) > 1 or (_has_file_suffix(last) and not overwrite and not naming.read_record(last))
     return (paths, None) if last_is_input else (inputs, last)
@@ -213,16 +214,6 @@ def _distinct_names(paths: Iterable[Path]) -> dict[Path, str]:
     return {path: next((name for name in names if counts[name] == 1), names[-1]) for path, names in candidates.items()}
 
 
-def _default_output_paths(inputs: Sequence[Path], naming: OutputNaming) -> list[tuple[Path, Path]]:
-    assert naming.beside is not None
-    places = [naming.beside(each) for each in inputs]
-    counts = Counter(places)
-    return [
-        (each, place if counts[place] == 1 else place.with_name(place.name.replace(each.stem, each.name, 1)))
-        for each, place in zip(inputs, places, strict=True)
-    ]
-
-
 def _is_folder_for_many_clips(place: Path, clip: Path, naming: OutputNaming, even_empty: bool) -> bool:
     """Return whether the clip goes into the folder `place` as a file, instead of `place` becoming the clip."""
     if stills.is_still_picture(clip):
@@ -242,19 +233,13 @@ def _check_output_paths(pairs: Mapping[Path, Path], naming: OutputNaming, overwr
     records = {record_path(to, naming.record): to for to in sources}
 
     def may_replace(path: Path) -> bool:
-        return overwrite or (
-            naming.read_record(records[path]) is not None
-            if path in records
-            else naming.is_unchanged_output(path, sources[path])
-        )
+        if path in records:
+            return overwrite or naming.read_record(records[path]) is not None
+        return overwrite or naming.is_unchanged_output(path, sources[path])
 
     # With several clips and no OUT, --overwrite would turn the last clip into OUT.
     advice = "choose another output path, or replace it with --overwrite" if advise else "choose another output path"
     # Paths with an unknown suffix are rejected later, when they are written.
     written = [to for to in pairs.values() if not to.suffix or to.is_dir() or _has_file_suffix(to)]
-    files.refuse_overwriting(
-        [*written, *(record for record, to in records.items() if to.suffix)],
-        list(pairs),
-        may_replace=may_replace,
-        advice=advice,
-    )
+    written += [record for record, to in records.items() if to.suffix]
+    files.refuse_overwriting(written, list(pairs), may_replace=may_replace, advice=advice)

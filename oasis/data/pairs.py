@@ -26,7 +26,7 @@ class Version:
 
     Attributes:
         place: Where the clips are, relative to the folder: "GT/{clip}", "{clip}/blur4", or "gt.mp4" for a single clip.
-        role: What the names say that it is, "" if they do not say.
+        role: The role that the folder names indicate, or "".
         clips: Videos or folders of frames, by clip name.
     """
 
@@ -36,7 +36,7 @@ class Version:
 
     @property
     def label(self) -> str:
-        """The place without the clip: "LR_bicubic/X4"."""
+        """The path pattern without the clip: "LR_bicubic/X4"."""
         return "/".join(part for part in self.place.split("/") if part != "{clip}")
 
 

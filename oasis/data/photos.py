@@ -66,9 +66,7 @@ def photo_planes(name: str, shrink: float = 1.0) -> NDArray[np.float64]:
     return np.ascontiguousarray(np.asarray(image, np.float64).transpose(2, 0, 1))
 
 
-def interpolate_bicubic(
-    image: NDArray[np.float64], x: NDArray[np.float64], y: NDArray[np.float64]
-) -> NDArray[np.float64]:
+def interpolate_bicubic(image: Array, x: Array, y: Array) -> Array:
     """Interpolate an image "3 h w" at real positions (x, y) as "3 ...": Catmull-Rom, borders replicated.
 
     Keys, "Cubic Convolution Interpolation for Digital Image Processing", 1981, with a = -0.5.
@@ -90,7 +88,7 @@ def interpolate_bicubic(
     return result.reshape(3, *x.shape)
 
 
-def _catmull_rom_weights(f: NDArray[np.float64]) -> tuple[NDArray[np.float64], ...]:
+def _catmull_rom_weights(f: Array) -> tuple[Array, ...]:
     return (
         f * (-0.5 + f * (1 - 0.5 * f)),
         1 + f * f * (1.5 * f - 2.5),

@@ -4,6 +4,7 @@
 """
 
 import json
+from collections import deque
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from importlib import metadata
@@ -73,9 +74,8 @@ def recipe_of_prepared_folder(out: Path) -> str | None:
 def prepare_builtin_clips(out: Path, *, dataset: str = "builtin", names: Sequence[str] | None = None) -> dict[str, Any]:
     """Write ground truth and LQ of built-in clips, by default of all; files and record as in `prepare_dataset`."""
     prepared = _PreparedFolder.open(out, dataset=dataset, recipe="builtin", seed=None)
-    for name in tqdm(
-        builtin.builtin_clip_names() if names is None else names, desc="preparing", unit="clip", disable=None
-    ):
+    names = builtin.builtin_clip_names() if names is None else names
+    for name in tqdm(names, desc="preparing", unit="clip", disable=None):
         clip = builtin.render_clip(name)
         if truth := prepared.clip_to_prepare(name, clip.hr):
             drawn = {"recipe": clip.recipe, "noise_seed": builtin.CLIPS[name].seed}
@@ -200,7 +200,7 @@ class _PreparedFolder:
         self._save()
 
     def _save(self) -> None:
-        clips = {name: self.record["clips"][name] for name in sorted(self.record["clips"])}
+        clips = dict(sorted(self.record["clips"].items()))
         files.write_text(self.out / RECORD_FILE, json.dumps(self.record | {"clips": clips}, indent=1) + "\n")
 
 
@@ -324,8 +324,8 @@ def _finished_record(out: Path, settings: Mapping[str, Any]) -> Mapping[str, Any
 
 def first_frame_after_each_stage(prepared: PreparedClip) -> list[tuple[Stage, UInt8[ndarray, "h w 3"]]]:
     """Degrade a clip again, and return each step with its first frame; the first entry is the clean frame."""
-    clean = _CleanClip.read(prepared.job.source, str(prepared.job.source))
-    firsts: list[tuple[Stage, UInt8[ndarray, "h w 3"]]] = [({"op": "clean"}, next(_cropped_frames(clean.source)))]
+    source, record = prepared.job.source, prepared.record
+    firsts: list[tuple[Stage, Pixels]] = [({"op": "clean"}, next(_cropped_frames(source)))]
 
     def keep_first_frame(stage: Stage, frames: Frames) -> Frames:
         for number, frame in enumerate(frames):
@@ -333,8 +333,5 @@ def first_frame_after_each_stage(prepared: PreparedClip) -> list[tuple[Stage, UI
                 firsts.append((stage, np.rint(np.clip(frame, 0, 255)).astype(np.uint8)))
             yield frame
 
-    for _ in named.apply_recipe(
-        prepared.record["recipe"], _cropped_frames(clean.source), prepared.record["noise_seed"], keep_first_frame
-    ):
-        pass
+    deque(named.apply_recipe(record["recipe"], _cropped_frames(source), record["noise_seed"], keep_first_frame), 0)
     return firsts

@@ -54,8 +54,7 @@ def describe(folder: Path) -> str:
         present = folders.visible_entries(folder)
     except OSError:
         return ""
-    databases = [path for path in (folder, *present) if (path / "data.mdb").is_file()]
-    if databases:
+    if databases := [path for path in (folder, *present) if (path / "data.mdb").is_file()]:
         return (
             f"{databases[0]} is an LMDB database, which is not supported; pass the folder of images that it was built "
             "from"

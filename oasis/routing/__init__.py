@@ -72,10 +72,8 @@ class Pattern:
         if self.shift and self.kind != "window":
             raise UserError(f"pattern kind {self.kind!r} does not take 'shift'; only 'window' does")
         if needed_field:
-            numbers = getattr(self, needed_field)
-            _check_integers(
-                needed_field, (numbers,) if needed_field == "frames" else numbers, *_NUMBERS_OF_KIND[self.kind][1:]
-            )
+            numbers = (self.frames,) if needed_field == "frames" else getattr(self, needed_field)
+            _check_integers(needed_field, numbers, *_NUMBERS_OF_KIND[self.kind][1:])
         _check_integers("text", (self.text,), (1,), least=0)
 
     @property
@@ -97,11 +95,8 @@ class Pattern:
 
     def to_json(self) -> dict[str, Any]:
         """Return the fields that are set, as in routing.json."""
-        values = {
-            field.name: getattr(self, field.name)
-            for field in fields(self)
-            if getattr(self, field.name) != field.default
-        }
+        defaults = {field.name: field.default for field in fields(self)}
+        values = {name: getattr(self, name) for name in defaults if getattr(self, name) != defaults[name]}
         return {name: list(value) if isinstance(value, tuple) else value for name, value in values.items()}
 
     @classmethod
@@ -165,8 +160,7 @@ class RoutingTable:
                     f"layer {number} has {len(letters)} heads, but layer 0 has {len(self.layers[0])}; all layers need "
                     "the same number of heads"
                 )
-            unknown = sorted(set(letters) - set(self.patterns))
-            if unknown:
+            if unknown := sorted(set(letters) - set(self.patterns)):
                 raise UserError(
                     f"layer {number} uses the undefined pattern {unknown[0]!r}; the table defines "
                     f"{', '.join(sorted(self.patterns))}"
@@ -261,7 +255,7 @@ class RoutingTable:
         Raises:
             UserError: If the file is invalid. The message names the field.
         """
-        return records.parse_file(path, lambda file: cls.from_json(file.value))
+        return records.parse_file(path, cls.read, FORMAT)
 
     @classmethod
     def from_json(cls, data: Any) -> "RoutingTable":
@@ -303,9 +297,7 @@ def parse_pattern(name: str) -> Pattern:
 _PATTERN_PARSERS: dict[str, Callable[[re.Match[str]], Pattern]] = {
     "global": lambda _: GLOBAL,
     "frame": lambda _: FRAME,
-    r"window-((?:\d+x){1,2}\d+)(-shift)?": lambda m: Pattern(
-        kind="window", size=_parse_sides(m[1]), shift=m[2] is not None
-    ),
+    r"window-((?:\d+x){1,2}\d+)(-shift)?": lambda m: Pattern(kind="window", size=_parse_sides(m[1]), shift=bool(m[2])),
     r"neighbour-(\d+)": lambda m: Pattern(kind="neighbour", frames=int(m[1])),
     r"sliding-r((?:\d+x){1,2}\d+)": lambda m: Pattern(kind="sliding", radius=_parse_sides(m[1])),
 }

@@ -28,9 +28,7 @@ class AxisCells(NamedTuple):
     @property
     def sizes(self) -> Tile:
         """Queries and keys of one cell."""
-        return Tile(
-            (self.queries.stop - self.queries.start) // self.cells, (self.keys.stop - self.keys.start) // self.cells
-        )
+        return Tile(*((span.stop - span.start) // self.cells for span in (self.queries, self.keys)))
 
 
 class Axis(NamedTuple):

@@ -152,23 +152,17 @@ def total_loss(choices: Choices, table: RoutingTable) -> float:
             f"the routing table has {len(table.layers)} layers of {table.heads} heads, but the head statistics have "
             f"{layers} layers of {heads} heads; use files from the same model"
         )
-    indices = [[choices.index(pattern.name) for pattern in table.layer_patterns(layer)] for layer in range(layers)]
-    return choices.total(np.array(indices))
+    return choices.total(choices.indices_of(table))
 
 
 def compare_rules(heads: pd.DataFrame, *, statistic: str = "kl_mean") -> pd.DataFrame:
     """Return one row for each of `rules_to_compare` (rule, heads, attention_flops_ratio, total)."""
     choices = Choices.of(heads, statistic)
-    chosen = {str(rule): rule.choose(choices) for rule in rules_to_compare(choices)}
-    rows = [
-        (
-            rule,
-            np.bincount(each.ravel(), minlength=len(choices.patterns)).tolist(),
-            choices.ratio(each),
-            choices.total(each),
-        )
-        for rule, each in chosen.items()
-    ]
+    rows = []
+    for rule in rules_to_compare(choices):
+        chosen = rule.choose(choices)
+        counts = np.bincount(chosen.ravel(), minlength=len(choices.patterns)).tolist()
+        rows.append((str(rule), counts, choices.ratio(chosen), choices.total(chosen)))
     return pd.DataFrame(rows, columns=["rule", "heads", "attention_flops_ratio", "total"])
 
 
@@ -205,12 +199,6 @@ def lowest_tau_within(choices: Choices, ratio: float) -> float:
 def _pattern_letters(patterns: Sequence[Pattern]) -> list[str]:
     """Return G, F, W, N, S for the first pattern of each kind, then X, Y, Z, A, B, ... for the others, however many."""
     letter_of_kind = {kind: kind[0].upper() for kind in get_args(Kind)}
-    other_letters = (
-        "XYZ"
-        + "".join(sorted(set(string.ascii_uppercase) - {*"XYZ", *letter_of_kind.values()}))
-        + string.ascii_lowercase
-    )
-    others = itertools.chain(other_letters, map(chr, itertools.count(ord("À"))))
-    return [
-        letter_of_kind.pop(pattern.kind) if pattern.kind in letter_of_kind else next(others) for pattern in patterns
-    ]
+    capitals = sorted(set(string.ascii_uppercase) - {*"XYZ", *letter_of_kind.values()})
+    others = itertools.chain("XYZ", capitals, string.ascii_lowercase, map(chr, itertools.count(ord("À"))))
+    return [letter_of_kind.pop(pattern.kind, None) or next(others) for pattern in patterns]

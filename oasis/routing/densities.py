@@ -47,9 +47,8 @@ def read(path: Path) -> Densities:
     heads = read_heads(path)
     if DENSITY not in heads:
         raise UserError(f"{path} has no column {DENSITY!r}; run `oasis profile` again to add it")
-    return _complete_array(
-        path, heads[heads["pattern"] == heads["pattern"].iloc[0]], ["clip", "layer", "head", DENSITY]
-    )
+    one_pattern = heads[heads["pattern"] == heads["pattern"].iloc[0]]
+    return _complete_array(path, one_pattern, ["clip", "layer", "head", DENSITY])
 
 
 def is_density_table(path: Path) -> bool:

@@ -50,9 +50,8 @@ def read_heads(path: Path) -> pd.DataFrame:
         ) from error
     try:
         texts = zip(sheet.header, zip(*sheet.rows, strict=True), strict=True) if sheet.rows else ()
-        heads = pd.DataFrame(
-            {name: _parse_column(name, column, sheet.lines) for name, column in texts}, columns=sheet.header
-        )
+        columns = {name: _parse_column(name, column, sheet.lines) for name, column in texts}
+        heads = pd.DataFrame(columns, columns=sheet.header)
         check_heads(heads)
     except ValueError as error:
         raise UserError(f"{path}: {error}") from error
@@ -79,9 +78,8 @@ def check_heads(heads: pd.DataFrame) -> None:
     missing = heads.isna()
     if missing.any(axis=None):
         name = missing.any().idxmax()
-        raise UserError(
-            f"column {name!r} has no value (NaN) for {_describe_head(heads.loc[missing[name], KEY_COLUMNS].iloc[0])}"
-        )
+        head = _describe_head(heads.loc[missing[name], KEY_COLUMNS].iloc[0])
+        raise UserError(f"column {name!r} has no value (NaN) for {head}")
     for name in CONSTANT_COLUMNS:
         values = heads[name].unique()
         if len(values) > 1:
@@ -107,11 +105,10 @@ def check_complete(rows: pd.DataFrame, shape: tuple[int, int], patterns: Sequenc
     """Raise ValueError unless there is one row for every layer, head, pattern and clip, and no other."""
     present = pd.MultiIndex.from_frame(rows[KEY_COLUMNS])
     expected = pd.MultiIndex.from_product([range(shape[0]), range(shape[1]), patterns, clips])
+    missing = expected.difference(present, sort=False)
     problems = {
         "appears twice; remove the duplicate row": present[present.duplicated()],
-        "is missing; the table needs a row for every combination of layer, head, pattern and clip": expected.difference(
-            present, sort=False
-        ),
+        "is missing; the table needs a row for every combination of layer, head, pattern and clip": missing,
         f"is outside the model's {shape[0]} layers of {shape[1]} heads": present.difference(expected, sort=False),
     }
     for problem, places in problems.items():

@@ -68,9 +68,7 @@ class Needs:
 
     def cost_of(self, table: RoutingTable) -> "RoutingCost":
         """Return the attention mass that a routing removes from these heads."""
-        layers = map(table.layer_patterns, range(len(table.layers)))
-        chosen = np.array([[self.choices.index(pattern.name) for pattern in patterns] for patterns in layers])
-        return RoutingCost(needs=self, chosen=chosen, letters=table.layers)
+        return RoutingCost(needs=self, chosen=self.choices.indices_of(table), letters=table.layers)
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)

@@ -7,15 +7,13 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from oasis.routing import Pattern, RoutingTable
-from oasis.routing.axes import Axis as Axis
-from oasis.routing.axes import AxisCells as AxisCells
 from oasis.routing.axes import Tile as Tile
 from oasis.routing.axes import pattern_axes as pattern_axes
 from oasis.routing.axes import sliding_tiles
 from oasis.routing.grid import Grid
 
 EXACT = Tile()
-"""Of kernels that do not pad."""
+"""The tile of kernels that do not pad."""
 
 
 def attended_pairs(pattern: Pattern, grid: Grid) -> int:

@@ -109,6 +109,10 @@ class Choices:
             raise UserError(f"pattern {name!r} {problem}; choose from {', '.join(p.name for p in self.patterns)}")
         return matches[0]
 
+    def indices_of(self, table: RoutingTable) -> PatternIndices:
+        """Return the index of every head's pattern in a routing table."""
+        return np.array([[self.index(table.patterns[letter].name) for letter in layer] for layer in table.layers])
+
     def ratio(self, chosen: PatternIndices) -> float:
         """Return the attention FLOPs of a choice as a share of dense attention, in (0, 1]."""
         return int(self.pairs[chosen].sum()) / (int(self.pairs[0]) * chosen.size)
@@ -241,9 +245,7 @@ def _undominated_states(choices: Choices, limit: int) -> Iterator[tuple[np.ndarr
         order = order[: np.searchsorted(cost[order], limit - number * choices.cost.min(), side="right")]
         best_before = np.minimum.accumulate(np.concatenate([[np.inf], value[order]]))[:-1]
         order = order[value[order] < best_before]
-        order = order[
-            np.diff(cost[order], append=limit + 1) > 0
-        ]  # among equal costs keep the last, which has the lowest loss
+        order = order[np.diff(cost[order], append=limit + 1) > 0]  # of equal costs, the last has the lowest loss
         costs, loss = cost[order], value[order]
         yield costs, loss, (order // (len(cost) // len(choices.patterns))).astype(np.uint8)
 
@@ -359,10 +361,8 @@ class Rule:
                 raise UserError(f"rule {self.name!r} needs the parameter {name!r}")
 
     def __str__(self) -> str:
-        texts = {
-            name: str(value).lower() if isinstance(value, bool) else value for name, value in self.parameters.items()
-        }
-        return f"{self.name}:" + ",".join(f"{name}={value}" for name, value in texts.items())
+        values = (str(value).lower() if isinstance(value, bool) else value for value in self.parameters.values())
+        return f"{self.name}:" + ",".join(map("{}={}".format, self.parameters, values))
 
     def choose(self, choices: Choices) -> PatternIndices:
         """Return the number of the pattern of every head."""

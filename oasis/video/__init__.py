@@ -1,7 +1,7 @@
 """Video and image I/O: codecs, containers, colour matrices, ranges and channel order.
 
 Reading starts in `source`. Videos are opened by `containers` and decoded by `decoding`; images are read by `stills`,
-and folders of them by `folders`. `film` gives random access to frames. Writing starts in `target`, which encodes with
+and folders of them by `folders`. `random_access` seeks to frames. Writing starts in `target`, which encodes with
 the ffmpeg binary; `remux` joins segments with the source's other `streams`, and `remux_check` verifies the result.
 `tensors` converts clips for networks. Names are imported lazily, so reading does not import torch, and profiling
 attention heads does not import PyAV.
@@ -15,15 +15,8 @@ if TYPE_CHECKING:
 
     from oasis.video.colour import Colour
     from oasis.video.source import FPS, Info, clip_info, count_frames, describe_source, frame_arrays
-    from oasis.video.tensors import (
-        Clip,
-        frame_tensors,
-        frames_to_tensor,
-        from_network,
-        read_clip,
-        to_network,
-        write_clip,
-    )
+    from oasis.video.target import write_clip
+    from oasis.video.tensors import Clip, frame_tensors, frames_to_tensor, from_network, read_clip, to_network
 
 __all__ = [
     "FPS",

@@ -74,12 +74,8 @@ def colour_of_frame(frame: VideoFrame) -> Colour:
         known = ", ".join(f"{code} ({space.name})" for code, space in MATRICES.items())
         raise UserError(f"the colour matrix {matrix} (H.273) is not supported; convert the video to one of {known}")
     untagged = Colorspace.ITU601 if frame.height < 720 else Colorspace.ITU709
-    return Colour(
-        pixels=pixels.name,
-        matrix=MATRICES.get(matrix, untagged),
-        full_range=full,
-        assumed=matrix in UNSPECIFIED_MATRICES,
-    )
+    assumed = matrix in UNSPECIFIED_MATRICES
+    return Colour(pixels=pixels.name, matrix=MATRICES.get(matrix, untagged), full_range=full, assumed=assumed)
 
 
 def frame_to_rgb(frame: VideoFrame, top: int = 255) -> UInt8[ndarray, "h w 3"] | UInt16[ndarray, "h w 3"]:

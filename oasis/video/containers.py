@@ -5,7 +5,7 @@ import io
 import re
 import tempfile
 import threading
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, TypeAlias
 
@@ -20,10 +20,9 @@ from av.video.stream import VideoStream
 
 from oasis.errors import UserError
 from oasis.video import ffmpeg
-from oasis.video.filters import apply_ffmpeg_filters as apply_ffmpeg_filters  # it was defined here
 
 Film: TypeAlias = tuple[InputContainer, VideoStream]
-"""An opened file, and its video."""
+"""An open container and its video stream."""
 UPRIGHT = (1, 0, 0, 1)
 CHROMA_PLACES = ("left", "center", "topleft", "top", "bottomleft", "bottom")
 """FFmpeg's names of the chroma sample locations."""
@@ -32,15 +31,9 @@ _SUFFIXES = {suffix for name in _USUAL.split() for suffix in ContainerFormat(nam
 _SUFFIXES -= {"avif", "heic", "heif", "isma", "m4a", "m4b", "mka", "mks", "ogg", "ra", "wma"}  # images, audio, text
 _PICTURES = {"image2", *(name for name in av.formats_available if name.endswith("_pipe"))}
 # Rejected formats: those that read text as ANSI art, and playlists, which refer to other files and URLs.
-_NO_VIDEOS = {"adf", "bin", "idf", "tty", "xbin"} | {
-    "concat",
-    "dash",
-    "hls",
-    "imf",
-    "sdp",
-    "vobsub",
-    "webm_dash_manifest",
-}
+_TEXT_ART = {"adf", "bin", "idf", "tty", "xbin"}
+_PLAYLIST_FORMATS = {"concat", "dash", "hls", "imf", "sdp", "vobsub", "webm_dash_manifest"}
+_NO_VIDEOS = _TEXT_ART | _PLAYLIST_FORMATS
 # Without pattern_type, FFmpeg takes a file name with % or * for a sequence of images.
 _OPTIONS = {"format_whitelist": ",".join(av.formats_available - _NO_VIDEOS), "pattern_type": "none"}
 # Magic bytes of non-TIFF camera raw formats: Canon, Fujifilm, Minolta, Olympus, Panasonic and Sigma.
@@ -108,10 +101,8 @@ def chroma_place(container: InputContainer, video: VideoStream) -> str:
 
     "left" is the default of BT.601 to BT.2100 and of zscale; swscale would assume the centre.
     """
-    stream = next(
-        (line for line in ffmpeg_description(container).splitlines() if line.startswith(f"  Stream #0:{video.index}")),
-        "",
-    )
+    lines = ffmpeg_description(container).splitlines()
+    stream = next((line for line in lines if line.startswith(f"  Stream #0:{video.index}")), "")
     found = re.search(rf"[(, ]({'|'.join(CHROMA_PLACES)})\)", stream)
     return found[1] if found else "left"
 
@@ -149,37 +140,30 @@ def _first_bytes_of_video(path: Path) -> bytes:
         raise UserError(f"{path}: neither a file nor a folder")
     begin = read_first_bytes(path)
     suffix = path.suffix.lower()
+    is_playlist = begin.startswith(_PLAYLISTS) or suffix == ".mpd"
+    is_archive = begin.startswith(_ARCHIVES) or suffix == ".tar"
+    is_yuv = suffix == ".yuv"
     reasons = {
         "not a video: the file is empty": not begin,
         f"this is a playlist, which only lists the parts of a video; join them first with ffmpeg -i {path.name} -c "
-        "copy OUT.mkv": begin.startswith(_PLAYLISTS) or suffix == ".mpd",
-        "this is an archive; unpack it, and pass the video or the folder of frames inside": begin.startswith(_ARCHIVES)
-        or suffix == ".tar",
-        "raw YUV samples do not record their frame size; add it with ffmpeg -s WIDTHxHEIGHT -i IN.yuv OUT.y4m": suffix
-        == ".yuv",
+        "copy OUT.mkv": is_playlist,
+        "this is an archive; unpack it, and pass the video or the folder of frames inside": is_archive,
+        "raw YUV samples do not record their frame size; add it with ffmpeg -s WIDTHxHEIGHT -i IN.yuv OUT.y4m": is_yuv,
         # FFmpeg would decode only the embedded JPEG preview of some.
         "camera raw images are not supported; save it as PNG or JPEG": begin.startswith(_RAW),
         # FFmpeg would read it as if it were complete.
         "the GIF is truncated": begin[:4] == b"GIF8" and not path.read_bytes().rstrip(b"\0").endswith(b";"),
     }
-    refuse_first(path, reasons)
-    return begin
-
-
-def refuse_first(path: Path, reasons: Mapping[str, bool]) -> None:
-    """Raise UserError with the first reason whose condition is true."""
     for reason, applies in reasons.items():
         if applies:
             raise UserError(f"{path}: {reason}")
+    return begin
 
 
 def _video_streams(container: InputContainer) -> list[VideoStream]:
-    unseen = stills_of_animation(container)
-    return [
-        video
-        for video in container.streams.video
-        if not video.disposition & Disposition.attached_pic and video.index not in unseen
-    ]
+    stills = stills_of_animation(container)
+    videos = (video for video in container.streams.video if not video.disposition & Disposition.attached_pic)
+    return [video for video in videos if video.index not in stills]
 
 
 def stills_of_animation(container: InputContainer) -> list[int]:
@@ -203,9 +187,8 @@ def _choose_video_stream(path: Path, container: InputContainer) -> VideoStream:
             "PNG"
         )
     # FFmpeg's decoders would return its colours as if they were YCbCr.
-    if vision := re.search(
-        r"DOVI configuration record: .*profile: (\d+).*compatibility id: 0\b", ffmpeg_description(container)
-    ):
+    description = ffmpeg_description(container)
+    if vision := re.search(r"DOVI configuration record: .*profile: (\d+).*compatibility id: 0\b", description):
         raise UserError(
             f"{path}: the colours of Dolby Vision profile {vision[1]} cannot be decoded; convert it to HDR10 first"
         )

@@ -144,20 +144,19 @@ def describe_first_wrong_checksum(path: Path, unread: deque[Checked], place: int
     Returns a description of the first mismatch and clears `unread`, or returns "" if all checksums match.
     """
     while unread and (place is None or unread[0].start <= place):
-        if wrong := describe_wrong_checksum(path, unread.popleft()):
+        element = unread.popleft()
+        if not _has_valid_checksum(path, element):
             unread.clear()
-            return wrong
+            return f"damaged between bytes {element.start} and {element.stop}: the checksum does not match"
     return ""
 
 
-def describe_wrong_checksum(path: Path, element: Checked) -> str:
-    """Describe an element's checksum mismatch (RFC 8794, section 11.3.1), or return "" if it matches."""
+def _has_valid_checksum(path: Path, element: Checked) -> bool:
+    """Verify the CRC-32 of an element (RFC 8794, section 11.3.1)."""
     with path.open("rb") as file:
         file.seek(element.content)
         checksum = file.read(_CRC_SIZE)
-        if zlib.crc32(file.read(element.stop - file.tell())) == int.from_bytes(checksum[2:], "little"):
-            return ""
-    return f"damaged between bytes {element.start} and {element.stop}: the checksum does not match"
+        return zlib.crc32(file.read(element.stop - file.tell())) == int.from_bytes(checksum[2:], "little")
 
 
 def read_matroska_element(file: BinaryIO) -> tuple[int, int | None]:

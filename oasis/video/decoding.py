@@ -54,9 +54,8 @@ def decode_frames(
         raise UserError(f"{path}: the video has no frames")
     announced = containers.announced_frame_count(container, video) - tally.hidden
     if tally.shown < announced:
-        _raise_or_report(
-            path, f"truncated: the header declares {announced} frames, but only {tally.shown} were found", say
-        )
+        message = f"truncated: the header declares {announced} frames, but only {tally.shown} were found"
+        _raise_or_report(path, message, say)
     elif not trail.was_damaged and (lack := damage.describe_missing_end(path, container, video, tally.last, tally.end)):
         _raise_or_report(path, f"truncated: {lack}", say)
 
@@ -82,9 +81,8 @@ def _prepare_decoder(
 def _crop_options(container: InputContainer, video: VideoStream) -> str:
     """Return the options of FFmpeg's filter `crop` for the borders that a container cuts away, "" if it does not."""
     stream = rf"\n  Stream #0:{video.index}\b(?:(?!\n  Stream #).)*"  # up to the next stream
-    match = re.search(
-        stream + r"\n +Frame Cropping: (\d+)/(\d+)/(\d+)/(\d+)", containers.ffmpeg_description(container), re.DOTALL
-    )
+    cropping = r"\n +Frame Cropping: (\d+)/(\d+)/(\d+)/(\d+)"
+    match = re.search(stream + cropping, containers.ffmpeg_description(container), re.DOTALL)
     return "iw-{0}-{1}:ih-{2}-{3}:{0}:{2}:exact=1".format(*match.groups()) if match else ""
 
 

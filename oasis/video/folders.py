@@ -1,7 +1,7 @@
 """Treat a folder of images as a clip: list its frames in order and detect gaps."""
 
 import re
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 from typing import Any
 
@@ -17,11 +17,14 @@ from oasis.video.numbering import FrameSequence, order_pictures
 _PICTURES = ContainerFormat("image2").extensions | {"heic", "heif", "hif", "jfif", "jpe", "webp"}
 
 
-def fill_gaps(frames: Mapping[int, Path], longest: int) -> tuple[list[Path], list[str], list[int]]:
-    """Fill gaps in a frame sequence; return the image paths, the frame names and the filled positions.
+def frames_without_gaps(folder: Path, longest: int) -> tuple[list[Path], list[str], list[int]]:
+    """Fill the gaps between a folder's frames; return the image paths, the frame names and the filled positions.
 
-    Gaps of at most `longest` frames are filled by repeating the previous image. Names have no suffix.
+    Gaps of at most `longest` frames are filled by repeating the previous image. Frames named by timestamps have no
+    gaps. Names have no suffix.
     """
+    frames, _, is_counted = find_frame_sequence(folder)
+    longest = longest if is_counted else 0
     pictures, names, missing = list[Path](), list[str](), list[int]()
     for number, path in frames.items():
         last = number - 1
@@ -36,12 +39,6 @@ def fill_gaps(frames: Mapping[int, Path], longest: int) -> tuple[list[Path], lis
         pictures.append(path)
         names.append(path.stem)
     return pictures, names, missing
-
-
-def frames_without_gaps(folder: Path, longest: int) -> tuple[list[Path], list[str], list[int]]:
-    """Apply `fill_gaps` to a folder's frames. Frames named by timestamps have no gaps."""
-    sequence = find_frame_sequence(folder)
-    return fill_gaps(sequence.frames, longest if sequence.is_counted else 0)
 
 
 def _name_between(before: str, after: str, number: int) -> str:
@@ -104,6 +101,5 @@ def hash_clip_files(path: Path, size: int | None = None) -> str:
     """Return the SHA-256 of a file, or of its first `size` bytes; for a folder that of its frames' names and hashes."""
     if not path.is_dir():
         return files.sha256(path, size)
-    return files.sha256_of_text(
-        "".join(f"{each.name} {files.sha256(each)}\n" for each in find_frame_sequence(path).frames.values())
-    )
+    frames = find_frame_sequence(path).frames.values()
+    return files.sha256_of_text("".join(f"{frame.name} {files.sha256(frame)}\n" for frame in frames))

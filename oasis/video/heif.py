@@ -17,7 +17,7 @@ from numpy import ndarray
 
 from oasis.errors import UserError
 from oasis.video import containers
-from oasis.video.colour import TRANSPARENCY_MESSAGE, UNSPECIFIED_MATRICES, frame_to_rgb
+from oasis.video.colour import TRANSPARENCY_MESSAGE, UNSPECIFIED_MATRICES, frame_to_rgb, rgb_frame
 from oasis.video.filters import apply_ffmpeg_filters
 
 # Brands of still images; those of image sequences are hevc, msf1 and avis.
@@ -62,9 +62,8 @@ class _Items:
     def alpha(self) -> int | None:
         """Return the image that holds the transparency of the main one, None if there is none."""
         beside = (items[0] for kind, items in self.references if kind == b"auxl" and self.main in items[1:])
-        return next(
-            (item for item in beside if dict(self.properties[item]).get(b"auxC", b"")[4:].startswith(_ALPHA)), None
-        )
+        alphas = (item for item in beside if dict(self.properties[item]).get(b"auxC", b"")[4:].startswith(_ALPHA))
+        return next(alphas, None)
 
     def colour(self, *kinds: bytes) -> bytes:
         """Return the colour of the main image or its tiles: codes of H.273 ("nclx") or a profile ("prof", "rICC")."""
@@ -137,7 +136,7 @@ def decode_heif(path: Path, content: bytes) -> VideoFrame:
             raise UserError(TRANSPARENCY_MESSAGE)
     except ValueError as error:
         raise UserError(f"{path}: {error}") from error
-    frame_of_picture = VideoFrame.from_ndarray(pixels, format="rgb24" if pixels.dtype == np.uint8 else "rgb48le")
+    frame_of_picture = rgb_frame(pixels)
     if items.colour(b"nclx"):
         frame_of_picture.color_primaries, frame_of_picture.color_trc = struct.unpack_from(">HH", items.colour(b"nclx"))
     return frame_of_picture

@@ -61,10 +61,8 @@ class Original:
             return {}
         with containers.open_file(film) as container:
             copies = read_contents(container, [place for place in places.values() if place < len(container.streams)])
-        lacks = {
-            number: describe_lacks(self.contents[number], copies.get(place, Contents()))
-            for number, place in places.items()
-        }
+        copy_of = {number: copies.get(index, Contents()) for number, index in places.items()}
+        lacks = {number: describe_lacks(self.contents[number], copy) for number, copy in copy_of.items()}
         return {number: words for number, words in lacks.items() if words}
 
     def better_ways(self, ways: Sequence[Way], suspects: Container[int], folder: Path) -> list[Way]:
@@ -91,12 +89,9 @@ class Original:
 
     def _ways_after(self, planned: Way) -> list[Way]:
         """Return a stream's original plan, followed by its fallbacks."""
-        layout = self.contents[planned.number].widest_layout
-        if layout:
-            return [
-                planned,
-                *(replace(planned, codec=name, layout=layout) for name in streams.ENCODERS[self.suffix]["audio"]),
-            ]
+        if layout := self.contents[planned.number].widest_layout:
+            encoders = streams.ENCODERS[self.suffix]["audio"]
+            return [planned, *(replace(planned, codec=name, layout=layout) for name in encoders)]
         if not self.contents[planned.number].lines:
             return [planned]
         converted = replace(planned, codec=streams.ENCODERS[self.suffix]["subtitle"][0])

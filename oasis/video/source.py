@@ -21,12 +21,9 @@ from numpy import ndarray
 
 from oasis.errors import UserError
 from oasis.video import clock, containers, decoding, folders, stills
-from oasis.video.clock import CLOCK_RESTARTED as CLOCK_RESTARTED  # names with "as" were defined here
 from oasis.video.clock import FPS as FPS
 from oasis.video.colour import UNSPECIFIED_MATRICES, Colour, colour_of_frame, rgb_frame
 from oasis.video.containers import Film
-from oasis.video.side_data import PROFILE as PROFILE
-from oasis.video.side_data import STEREO as STEREO
 from oasis.video.side_data import read_side_data
 from oasis.video.upright import Pixels as Pixels
 from oasis.video.upright import sample_bits, top_level, turn_upright, turned_alike
@@ -191,12 +188,8 @@ def describe_source(
     has_times = not pictures and typical.pts is not None and typical.time_base
     tick = Fraction(typical.time_base or 1) if has_times else 1 / info.fps
     durations = seen.durations()
-    info = replace(
-        info,
-        fps=info.fps if pictures else clock.frame_rate(info.fps, durations, tick),
-        frames=len(seen.starts),
-        constant_rate=clock.is_constant_rate(seen.starts),
-    )
+    fps = info.fps if pictures else clock.frame_rate(info.fps, durations, tick)
+    info = replace(info, fps=fps, frames=len(seen.starts), constant_rate=clock.is_constant_rate(seen.starts))
     matrix, range_ = (2, 0) if pictures else (typical.colorspace, typical.color_range)  # viewers show images as RGB
     return Source(
         **vars(info),
@@ -314,11 +307,9 @@ def _decode_clip(
     say: Callable[[str], Any] | None = None,
     broken: set[int] | None = None,
 ) -> Iterator[VideoFrame]:
-    return (
-        decoding.decode_frames(path, *film, say, broken)
-        if film
-        else folders.decode_pictures(pictures, say or (lambda text: None))
-    )
+    if film:
+        return decoding.decode_frames(path, *film, say, broken)
+    return folders.decode_pictures(pictures, say or (lambda text: None))
 
 
 def _info_from_first_frame(
@@ -336,13 +327,9 @@ def _info_from_first_frame(
     if film is None:
         info = replace(info, pixel_aspect=stills.read_pixel_aspect(pictures[0]))
     else:
-        video = film[1]
-        info = replace(
-            info,
-            fps=clock.stated_rate(film, fps),
-            pixel_aspect=Fraction(video.sample_aspect_ratio or 1),
-            interlaced=first.interlaced_frame or video.codec_context.field_order > 1,  # 0 unknown, 1 progressive
-        )
+        aspect = Fraction(film[1].sample_aspect_ratio or 1)
+        interlaced = first.interlaced_frame or film[1].codec_context.field_order > 1  # 0 unknown, 1 progressive
+        info = replace(info, fps=clock.stated_rate(film, fps), pixel_aspect=aspect, interlaced=interlaced)
     if containers.display_directions(first)[0]:
         return info
     return replace(info, height=info.width, width=info.height, pixel_aspect=1 / info.pixel_aspect)  # rotated

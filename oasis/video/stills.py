@@ -20,15 +20,9 @@ import numpy as np
 from av.video.codeccontext import VideoCodecContext
 from av.video.frame import VideoFrame
 from av.video.reformatter import Colorspace
-from PIL import ExifTags, Image
+from PIL import ExifTags, Image, TiffImagePlugin
 from PIL.PngImagePlugin import PngInfo
-from PIL.TiffImagePlugin import (
-    BITSPERSAMPLE,
-    PHOTOMETRIC_INTERPRETATION,
-    PLANAR_CONFIGURATION,
-    STRIPOFFSETS,
-    TiffImageFile,
-)
+from PIL.TiffImagePlugin import TiffImageFile
 
 from oasis.errors import UserError
 from oasis.video import containers, decoding, heif
@@ -39,25 +33,16 @@ _MODES = ("1", "L", "LA", "P", "PA", "RGB", "RGBA", "RGBX", "CMYK", "YCbCr")  # 
 _MARKER = re.compile(rb"\xff[^\x00\xff\xd0-\xd7]")  # segment markers, not those inside compressed data
 _XMP = "XML:com.adobe.xmp"
 # Raised by Pillow for non-images, damaged or oversized images and missing pages, and by `heif` for missing boxes.
-_NO_PICTURE = (
-    OSError,
-    SyntaxError,
-    TypeError,
-    ValueError,
-    EOFError,
-    LookupError,
-    struct.error,
-    Image.DecompressionBombError,
-)
+_PILLOW_ERRORS = (OSError, SyntaxError, TypeError, ValueError, EOFError, Image.DecompressionBombError)
+_NO_PICTURE = (*_PILLOW_ERRORS, LookupError, struct.error)
 
 
 def is_still_picture(path: Path) -> bool:
     """Return whether a file is a still image, judging by its content; non-video files may be false positives."""
-    return path.is_file() and (
-        (start := containers.read_first_bytes(path))[:4] in _TIFF
-        or heif.is_heif(start)
-        or not containers.is_video(path)
-    )
+    if not path.is_file():
+        return False
+    start = containers.read_first_bytes(path)
+    return start[:4] in _TIFF or heif.is_heif(start) or not containers.is_video(path)
 
 
 def picture_codec(picture: Path) -> str:
@@ -125,8 +110,8 @@ def _read_tiff(picture: Path, content: bytes, say: Callable[[str], Any]) -> Vide
             opened.seek(opened.tell() + 1)
         tags = opened.tag_v2
         pages = opened.n_frames - opened.tell()
-        deep = tags.get(BITSPERSAMPLE, (1,))[0] == 16
-        if deep and STRIPOFFSETS in tags and b"*" in content[:4] and not opened.tell():
+        deep = tags.get(TiffImagePlugin.BITSPERSAMPLE, (1,))[0] == 16
+        if deep and TiffImagePlugin.STRIPOFFSETS in tags and b"*" in content[:4] and not opened.tell():
             return None
         pixels = _tiff_pixels(opened, deep)
     if pixels is None:
@@ -145,8 +130,9 @@ def _tiff_pixels(page: TiffImageFile, deep: bool) -> np.ndarray | None:
     """Return grey of 16 bits, or RGB of 8 with its alpha; None for other kinds. `deep`: samples have 16 bits."""
     if page.mode.startswith("I;16"):
         grey = np.asarray(page).astype(np.uint16)
-        return grey if page.tag_v2.get(PHOTOMETRIC_INTERPRETATION) else 65535 - grey  # 0 means that 0 is white
-    has_deep_planes = deep and page.tag_v2.get(PLANAR_CONFIGURATION) == 2  # which Pillow mixes up
+        zero_is_black = page.tag_v2.get(TiffImagePlugin.PHOTOMETRIC_INTERPRETATION)
+        return grey if zero_is_black else 65535 - grey
+    has_deep_planes = deep and page.tag_v2.get(TiffImagePlugin.PLANAR_CONFIGURATION) == 2  # which Pillow mixes up
     if page.mode not in _MODES or has_deep_planes:
         return None
     return np.asarray(page.convert("RGBA" if page.mode[-1] == "A" else "RGB"))
@@ -162,9 +148,8 @@ def read_picture_tags(picture: Path) -> dict[str, Any]:
             if isinstance(opened, TiffImageFile):  # most of its tags are about the file
                 tags = opened.getexif()
                 exif = Image.Exif()
-                exif.update(
-                    {tag: tags.get_ifd(tag) for tag in (ExifTags.IFD.Exif, ExifTags.IFD.GPSInfo) if tag in tags}
-                )
+                directories = (ExifTags.IFD.Exif, ExifTags.IFD.GPSInfo)
+                exif.update({tag: tags.get_ifd(tag) for tag in directories if tag in tags})
                 exif.update({tag: text for tag, text in tags.items() if isinstance(text, str)})
                 info["exif"] = exif.tobytes() if len(exif) else b""
             return info
@@ -206,11 +191,7 @@ def _exif_of_upright_picture(exif: bytes, height: int, width: int) -> bytes:
     """
     content = bytearray(re.sub(b"^(Exif\0\0)+", b"", exif))
     order = "<" if content.startswith(b"II") else ">"
-    replacements = {
-        ExifTags.Base.Orientation: 1,
-        **dict.fromkeys((0x100, 0xA002), width),
-        **dict.fromkeys((0x101, 0xA003), height),
-    }
+    replacements = {ExifTags.Base.Orientation: 1, 0x100: width, 0xA002: width, 0x101: height, 0xA003: height}
     tags = set()
     with contextlib.suppress(struct.error):  # damaged Exif is patched as far as possible
         tables = list(struct.unpack_from(f"{order}I", content, 4))

@@ -32,12 +32,10 @@ def write_with_changed_frames(
         place = chroma_place_of_clip(clip)
         for number, (frame, pixels) in enumerate(frames):
             stored_frame = _in_stored_format(frame, place)
-            if pixels is not None:
-                stored_frame = (
-                    _ffv1_frame(pixels) if stored_frame is None else _with_pixels(stored_frame, pixels, place)
-                )
-            elif stored_frame is None:
-                stored_frame = _ffv1_frame(upright_pixels(clip, number, frame))
+            if stored_frame is None:
+                stored_frame = _ffv1_frame(upright_pixels(clip, number, frame) if pixels is None else pixels)
+            elif pixels is not None:
+                stored_frame = _with_pixels(stored_frame, pixels, place)
             if stream is None:
                 options = {"level": "3", "slicecrc": "1", "chroma_sample_location": place}
                 stream = container.add_stream("ffv1", rate=rate, options=options)

@@ -168,7 +168,7 @@ def _cover_name(stream: Stream) -> str:
 
 def cover_media_type(name: str) -> str:
     """Return the media type of a cover by its file name."""
-    return {suffix: kind for suffix, kind in _COVERS.values()}.get(Path(name).suffix[1:].lower(), "image/jpeg")
+    return dict(_COVERS.values()).get(Path(name).suffix[1:].lower(), "image/jpeg")
 
 
 def describe_stream(stream: Stream) -> str:
@@ -196,11 +196,8 @@ def container_timestamps(
     step = 1 / source.fps
     shown = [(pts * tick, duration * tick) for pts, duration in times]
     even = [(shown[0][0] + number * step, step) for number in range(len(shown))]
-    if (
-        source.constant_rate
-        and len(shown) > 1
-        and all(abs(a - b) < tick for (a, _), (b, _) in zip(shown, even, strict=True))
-    ):
+    deviations = (abs(a - b) for (a, _), (b, _) in zip(shown, even, strict=True))
+    if source.constant_rate and len(shown) > 1 and max(deviations) < tick:
         shown = even
     if suffix == ".mkv":
         unit = Fraction(1, 1000)
@@ -254,10 +251,8 @@ def _has_trimmed_sound(container: InputContainer) -> bool:
 
 
 def _lost_tags(source: Source, suffix: str) -> list[str]:
-    keys = [
-        key for key in source.metadata[0] if key not in _OF_CONTAINER and suffix != ".mkv"
-    ]  # Matroska holds all tags
-    if not keys:
+    keys = [key for key in source.metadata[0] if key not in _OF_CONTAINER]
+    if not keys or suffix == ".mkv":  # Matroska holds all tags
         return []
     with tempfile.TemporaryDirectory() as folder:
         out = Path(folder, "start")

@@ -94,7 +94,7 @@ def choose_target(
     tagged if its colours are not those of sRGB. `crf` is 0 to 51, lower is better. `streams` chooses other streams to
     keep, see `choose_other_streams`.
 
-    ValueError, in one sentence, if this cannot be written; `oasis.data.outputs` has checked the place.
+    ValueError, in one sentence, if this cannot be written; `oasis.data.outputs` has checked the path.
     """
     path = Path(path)
     suffix = _choose_container(path, source)
@@ -132,7 +132,9 @@ def choose_target(
         carried=carried,
         notes=(*notes, *_notes_on_lost_side_data(source, suffix)),
     )
-    _check_size(path, result, scale)
+    if suffix and not _encoder_accepts_size(path, result):  # PNG accepts any size
+        size, allowed = f"{width}x{height} pixels in {pixels}", _describe_alternatives(path, result, scale)
+        raise UserError(f"{path}: {encoder} cannot encode {size}; use one of: {allowed}")
     return result
 
 
@@ -229,12 +231,7 @@ def write_clip(
     write_segment(path, images, target, "mp4" if lossy else "matroska")
 
 
-def write_segment(
-    path: Path | str,
-    frames: Iterable[Pixels],
-    target: Target,
-    container: str = "matroska",
-) -> None:
+def write_segment(path: Path | str, frames: Iterable[Pixels], target: Target, container: str = "matroska") -> None:
     """Write frames, RGB 0..255 or 0..65535, as a segment of a target.
 
     A segment is independently decodable, and its bytes do not depend on the number of cores. The container defaults to
@@ -268,14 +265,6 @@ def remove_stale_frames(folder: Path, names: Sequence[str]) -> None:
 def encoder_frame_rate(target: Target) -> Fraction:
     """Return the frame rate as a fraction that encoders accept; at most 1000, since ticks are 1 ms."""
     return min(max(target.fps.limit_denominator(1001), Fraction(1, 1001)), Fraction(1000))
-
-
-def _check_size(path: Path, target: Target, scale: int) -> None:
-    """Raise UserError, suggesting alternatives, if the encoder rejects the target's size. PNG accepts any size."""
-    if target.suffix and not _encoder_accepts_size(path, target):
-        size = f"{target.width}x{target.height} pixels in {target.pixels}"
-        allowed = _describe_alternatives(path, target, scale)
-        raise UserError(f"{path}: {target.codec} cannot encode {size}; use one of: {allowed}")
 
 
 def _encoder_accepts_size(path: Path, target: Target) -> bool:
@@ -339,9 +328,8 @@ def _ffmpeg_encoder_options(target: Target) -> list[str]:
     matrix, primaries, transfer, range_ = target.tags
     filters = [f"format={target.pixels}"]
     if not target.lossless:  # zscale is within one level of the formulas of H.273, unlike swscale
-        filters.insert(
-            0, f"zscale=matrix={matrix}:range={'full' if range_ == 2 else 'limited'}:filter=bicubic:chromal=left"
-        )
+        levels = "full" if range_ == 2 else "limited"
+        filters.insert(0, f"zscale=matrix={matrix}:range={levels}:filter=bicubic:chromal=left")
     # Not all containers store the chroma location; unspecified means left.
     tags = f"colorspace={matrix}:color_primaries={primaries}:color_trc={transfer}:range={range_}"
     filters += [
@@ -363,18 +351,8 @@ def _ffmpeg_encoder_options(target: Target) -> list[str]:
     source = ["-f", "rawvideo", "-pixel_format", "gbrp" if bits == 8 else f"gbrp{bits}le", *size, "-i", "pipe:0"]
     # Without bitexact the muxers write random identifiers.
     exact = ["-fflags", "+bitexact", "-flags:v", "+bitexact", "-threads", "4", "-fps_mode", "passthrough"]
-    return [
-        *ffmpeg_hdr_options(target),
-        *source,
-        "-vf",
-        ",".join(filters),
-        "-c:v",
-        target.codec,
-        *options[target.codec],
-        "-bf",
-        "0",
-        *exact,
-    ]
+    encoder = ["-c:v", target.codec, *options[target.codec], "-bf", "0"]
+    return [*ffmpeg_hdr_options(target), *source, "-vf", ",".join(filters), *encoder, *exact]
 
 
 def _check_frames(path: Path, frames: Iterable[ndarray], target: Target) -> Iterator[ndarray]:

@@ -24,11 +24,10 @@ def upright_pixels(path: Path, number: int, frame: VideoFrame, top: int | None =
     """
     right, down_right, right_down, down = placement = containers.display_directions(frame)
     if sorted(map(abs, placement)) != [0, 0, 1, 1] or right * down == down_right * right_down:
-        reason = (
-            "its display matrix is skewed, or rotates by an angle that is not a multiple of 90 degrees; re-encode "
-            "the video upright"
+        raise UserError(
+            f"{path}: frame {number}: its display matrix is skewed, or rotates by an angle that is not a multiple of "
+            "90 degrees; re-encode the video upright"
         )
-        raise UserError(f"{path}: frame {number}: {reason}")
     try:
         pixels = frame_to_rgb(frame, top or top_level(sample_bits(frame)))
     except ValueError as error:

@@ -5,24 +5,13 @@ from dataclasses import fields, is_dataclass, replace
 from pathlib import Path
 from typing import Any, Literal
 
-from oasis.data.cards.dataset import Anchor, Clips, DatasetCard, FrameSize, Layout, read_card
+from oasis.data.cards.dataset import Anchor as Anchor
+from oasis.data.cards.dataset import Clips as Clips
+from oasis.data.cards.dataset import DatasetCard as DatasetCard
+from oasis.data.cards.dataset import FrameSize as FrameSize
+from oasis.data.cards.dataset import Layout as Layout
+from oasis.data.cards.dataset import read_card
 from oasis.errors import UserError
-
-__all__ = [
-    "Anchor",
-    "Clips",
-    "DatasetCard",
-    "FrameSize",
-    "Layout",
-    "card_names",
-    "cards_of_lq_inputs",
-    "describe_card",
-    "ground_truth_name",
-    "input_names",
-    "load",
-    "summary_rows",
-    "with_input",
-]
 
 PROTOCOLS_OF_INPUTS = {
     "dove": {"profile": "dove", "psnr": "RGB", "ssim": "full-range Y", "crop_border": "0", "frames": "all"}
@@ -118,13 +107,12 @@ def _summary_row(card: DatasetCard) -> dict[str, str]:
 
 def describe_card(card: DatasetCard) -> str:
     """Return a card as plain text of at most 110 columns; uncertain fields are marked "(unconfirmed)"."""
+    wrapper = textwrap.TextWrapper(110, subsequent_indent="      ", break_on_hyphens=False, break_long_words=False)
     lines = [f"{card.title} ({card.name})"]
     for field in fields(card):
         if field.name not in ("name", "title", "uncertain"):
             for paragraph in _paragraphs_of_field(card, field.name):
-                lines += textwrap.wrap(
-                    paragraph, 110, subsequent_indent="      ", break_on_hyphens=False, break_long_words=False
-                )
+                lines += wrapper.wrap(paragraph)
     return "\n".join(lines)
 
 
@@ -146,12 +134,6 @@ def _texts_of_value(value: Any) -> list[str]:
         return [f"{name}: {', '.join(_texts_of_value(part))}" for name, part in value.items()]
     if isinstance(value, tuple) and not isinstance(value, FrameSize):
         return ["; ".join(_texts_of_value(part)) for part in value]
-    return [_text_of_plain_value(value)]
-
-
-def _text_of_plain_value(value: Any) -> str:
-    if value is None:
-        return "not stated"
     if isinstance(value, bool):
-        return "yes" if value else "no"
-    return str(value)
+        return ["yes" if value else "no"]
+    return ["not stated" if value is None else str(value)]

@@ -76,12 +76,8 @@ def _parse_recipe_names(value: Field) -> dict[str, str]:
 
 
 Name = Annotated[str, lambda value: value.text(r"[a-z0-9][a-z0-9_-]*", "lower-case letters, digits, - and _")]
-FrameName = Annotated[
-    str,
-    lambda value: value.text(
-        r"[^{}/\\]*\{:0[1-9]d\}\.png", 'a frame name pattern such as "{:08d}.png", or null if unknown'
-    ),
-]
+_FRAME_NAME = r"[^{}/\\]*\{:0[1-9]d\}\.png", 'a frame name pattern such as "{:08d}.png", or null if unknown'
+FrameName = Annotated[str, lambda value: value.text(*_FRAME_NAME)]
 Hash = Annotated[str, lambda value: value.text("[0-9a-f]{64}", "64 hexadecimal digits in lower case")]
 Fingerprint = Annotated[
     str, lambda value: value.text(r"\d+x\d+ [0-9a-f]{64}", "a result of oasis.data.fingerprints.fingerprint")

@@ -15,16 +15,8 @@ import numpy as np
 from jaxtyping import UInt8
 from numpy import ndarray
 
-from oasis.data.degrade.stages import (
-    INTERPOLATIONS,
-    KERNELS,
-    SCALE,
-    Domain,
-    StageObserver,
-    apply_stages,
-    ignore_stages,
-    random_walk,
-)
+from oasis.data.degrade import stages
+from oasis.data.degrade.stages import INTERPOLATIONS, KERNELS, SCALE, Domain, StageObserver, ignore_stages, random_walk
 
 SIZES = (7, 9, 11, 13, 15, 17, 19, 21)
 FAMILIES = {
@@ -36,10 +28,7 @@ FAMILIES = {
     "plateau_aniso": 0.027,
     "sinc": 0.1,
 }
-CODECS = {
-    "libx264": 2 / 3,
-    "mpeg4": 1 / 3,
-}  # published: libx264, h264, mpeg4; the first two are the same in FFmpeg
+CODECS = {"libx264": 2 / 3, "mpeg4": 1 / 3}  # published: libx264, h264, mpeg4; the first two are the same in FFmpeg
 BITRATES = (10_000, 100_000)
 QUALITIES = (30, 95)
 GREY_NOISE_PROBABILITY = 0.4  # probability that noise is the same in all channels
@@ -178,7 +167,7 @@ def degrade_frames(
     observe: StageObserver = ignore_stages,
 ) -> Iterator[UInt8[ndarray, "h/4 w/4 3"]]:
     """Yield the degraded frames of the clip for which a recipe was drawn; `observe` sees them after every step."""
-    return apply_stages(clip, recipe["stages"], lambda number, t: np.random.default_rng((seed, number, t)), observe)
+    return stages.apply_stages(clip, recipe["stages"], lambda step, t: np.random.default_rng((seed, step, t)), observe)
 
 
 @dataclass(frozen=True)
@@ -193,14 +182,14 @@ class _StageDraws:
         size = int(self.generator.choice(SIZES))
         if family == "sinc":
             return self.draw_sinc_blur(size, lowest=math.pi / (3 if size < 13 else 5))
-        beta = (
-            ((1.0, 2.0), steps.plateau_beta) if family.startswith("plateau") else ((0.5, 4.0), steps.generalised_beta)
-        )
+        beta_limits, beta_step = (0.5, 4.0), steps.generalised_beta
+        if family.startswith("plateau"):
+            beta_limits, beta_step = (1.0, 2.0), steps.plateau_beta
         draws = {
             "sigma_x": lambda: self.draw_walk(sigma, steps.sigma),
             "sigma_y": lambda: self.draw_walk(sigma, steps.sigma),
             "angle": lambda: self.draw_walk((-math.pi, math.pi), steps.angle),
-            "beta": lambda: self.draw_beta(*beta),
+            "beta": lambda: self.draw_beta(beta_limits, beta_step),
         }
         parameters = {name: draws[name]() for name in KERNELS[family]}
         return {"op": "blur", "family": family, "size": size, "parameters": parameters}
@@ -241,14 +230,8 @@ class _StageDraws:
         """The size is recorded, because the bit rate does not depend on it."""
         codec = self.draw_choice(CODECS)
         bitrate = int(self.generator.integers(*BITRATES, endpoint=True))
-        return {
-            "op": "video",
-            "codec": codec,
-            "bitrate": bitrate,
-            "wrap": self.variant.wrap,
-            "height": size[0],
-            "width": size[1],
-        }
+        stage = {"op": "video", "codec": codec, "bitrate": bitrate, "wrap": self.variant.wrap}
+        return stage | {"height": size[0], "width": size[1]}
 
     def draw_choice(self, probabilities: Mapping[str, float]) -> str:
         return str(self.generator.choice(list(probabilities), p=list(probabilities.values())))

@@ -346,10 +346,7 @@ def _encode_mp4(
 
 
 def _convert_pixel_format(frame: VideoFrame, pixels: str) -> VideoFrame:
-    from oasis.video.colour import (  # imports torch, so only after validation
-        Colour,
-        convert_pixel_format,
-    )
+    from oasis.video.colour import Colour, convert_pixel_format  # a slow import, so only after validation
 
     return convert_pixel_format(frame, Colour(pixels="yuv420p", matrix=Colorspace.ITU601, full_range=False), pixels)
 

@@ -71,16 +71,8 @@ def draw_strengths(generator: np.random.Generator, frames: int, *, inconsistent:
         return strengths
     for name, limits in LIMITS.items():
         if strengths[name] is not None:
-            digits = DIGITS[name]
-            values = random_walk(
-                generator,
-                frames,
-                strengths[name][0],
-                limits,
-                MAX_STEPS[name],
-                jump=JUMP_PROBABILITY,
-                digits=digits,
-            )
+            first, step, digits = strengths[name][0], MAX_STEPS[name], DIGITS[name]
+            values = random_walk(generator, frames, first, limits, step, jump=JUMP_PROBABILITY, digits=digits)
             strengths[name] = values if digits else [int(value) for value in values]
     return strengths
 
@@ -111,12 +103,12 @@ def draw_damaged_strengths(generator: np.random.Generator, frames: int, height: 
     strengths = _repeat_strengths(draw_recipe(generator), frames)
     bad = _draw_damaged_frames(generator, frames)
     kind = generator.choice(list(DAMAGE_KINDS), p=list(DAMAGE_KINDS.values()))
-    if kind == "blended":
-        bad[-1] = False  # there is nothing after it
-    elif kind != "soft":
-        bad[0] = False  # there is nothing before it
     if kind == "soft":
         strengths |= _soften_bad_frames(generator, strengths, bad)
+    elif kind == "blended":
+        bad[-1] = False  # there is nothing after it
+    else:
+        bad[0] = False  # there is nothing before it
     blended = [round(generator.uniform(0.3, 0.7), 3) if is_bad and kind == "blended" else 0.0 for is_bad in bad]
     torn = [_draw_lost_rows(generator, height // SCALE) if is_bad and kind == "torn" else [0, 0] for is_bad in bad]
     return strengths | {

@@ -97,9 +97,7 @@ def describe_truth(film: Source, path: Path) -> Source:
     """Describe the ground truth of a video. Raises `UserError` unless it is 4x the size with the same frame rate."""
     truth = describe_film(path)
     if (truth.height, truth.width, truth.fps) != (SCALE * film.height, SCALE * film.width, film.fps):
-        descriptions = [
-            f"{each.width}x{each.height}, {float(each.fps):.6g} frames per second" for each in (truth, film)
-        ]
+        descriptions = [f"{c.width}x{c.height}, {float(c.fps):.6g} frames per second" for c in (truth, film)]
         raise UserError(
             f"{path}: the ground truth is {descriptions[0]}, but {film.path} is {descriptions[1]}; it must be {SCALE} "
             "times as large, with the same frame rate"
@@ -149,12 +147,8 @@ def _cut_clips(excerpt: Excerpt, truth: Source | None) -> dict[str, list[Pixels]
 
 
 def _describe_request(film: Source, truth: Source | None, first: int | None, within: Region | None) -> dict[str, Any]:
-    paths = [each.path for each in (film, truth) if each]
-    asked: dict[str, Any] = {
-        "format": _FORMAT,
-        "first": first,
-        "files": [[str(path.resolve()), path.stat().st_mtime_ns] for path in paths],
-    }
+    stamps = [[str(clip.path.resolve()), clip.path.stat().st_mtime_ns] for clip in (film, truth) if clip]
+    asked: dict[str, Any] = {"format": _FORMAT, "first": first, "files": stamps}
     if within is not None:
         asked["within"] = [[side.start, side.stop] for side in within]
     return asked

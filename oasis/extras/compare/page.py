@@ -18,7 +18,6 @@ from oasis.report.html import TEMPLATES, link_address, render_template
 from oasis.runs.formatting import format_duration
 from oasis.score import registry
 from oasis.upscale.job import format_time
-from oasis.video.source import Pixels
 
 DETAIL = (48, 64)
 """Height and width, in input pixels, of the detail crops that are shown side by side."""
@@ -48,9 +47,8 @@ def write_page(excerpt: Excerpt, outputs: Sequence[UpscaledExcerpt], answer: str
     moments = []
     for place, (number, time) in enumerate(zip(numbers, times, strict=True)):
         shots = [(name, name, {"frame": images[place], "slice": ""}) for name, images in images_by_name.items()]
-        moments.append(
-            {"dataset": film.path.name, "title": "", "name": f"frame {number + 1}, at {time}", "shots": shots}
-        )
+        label = f"frame {number + 1}, at {time}"
+        moments.append({"dataset": film.path.name, "title": "", "name": label, "shots": shots})
     height, width = pictures[0].shape[:2]
     page = render_template(
         "comparison.html.j2",
@@ -94,22 +92,19 @@ def _frame_images(folder: Path, clip: Path, scale: int, numbers: Sequence[int], 
     corners = [rows.start, rows.stop, columns.start, columns.stop]
     made_of = runs.hash_of_values(clip=files.sha256(clip), frames=list(numbers), detail=corners)
 
-    def record() -> dict[str, Any]:
-        return {"made_of": made_of, "sha256": {path.name: files.sha256(path) for path in paths if path.exists()}}
-
-    if store.get("pictures") != record():
+    def write_images() -> None:
         frames = [frame for number, frame in enumerate(video.frame_arrays(clip)) if number in numbers]
         middle = frames[len(frames) // 2]
-        for path, picture in zip(paths, [*frames, middle[rows, columns]], strict=True):
-            _write_picture(path, picture)
-        store.put("pictures", record())
+        store.folder.mkdir(parents=True, exist_ok=True)
+        for path, image in zip(paths, [*frames, middle[rows, columns]], strict=True):
+            with files.replacing_file(path) as temporary:
+                Image.fromarray(np.ascontiguousarray(image)).save(temporary)
+
+    def fingerprint(_: object) -> dict[str, Any]:
+        return {"made_of": made_of, "sha256": {path.name: files.sha256(path) for path in paths if path.exists()}}
+
+    store.refresh("pictures", write_images, fingerprint)
     return [link_address(*path.relative_to(folder).parts) for path in paths]
-
-
-def _write_picture(path: Path, picture: Pixels) -> None:
-    path.parent.mkdir(parents=True, exist_ok=True)
-    with files.replacing_file(path) as temporary:
-        Image.fromarray(np.ascontiguousarray(picture)).save(temporary)
 
 
 def _score_table(outputs: Sequence[UpscaledExcerpt], frames: int) -> BoardTable:

@@ -40,11 +40,10 @@ class Placement:
 
     def covered(self, film: Source) -> Region:
         """Return the region of the input video that the output covers."""
+        axes = zip(self.corner, self.size, self.scale, (film.width, film.height), strict=True)
         columns, rows = (
             slice(max(math.ceil(start), 0), min(math.floor(start + length / scale + 1e-6), side))
-            for start, length, scale, side in zip(
-                self.corner, self.size, self.scale, (film.width, film.height), strict=True
-            )
+            for start, length, scale, side in axes
         )
         return rows, columns
 
@@ -63,16 +62,14 @@ def find_placement(film: Source, output: Source, first: int) -> Placement:
     ours = _read_lumas(film, first)
     start = max(first - LARGEST_LAG, 0)
     theirs = _read_lumas(output, start) | _read_lumas(output, start + FRAMES)
-    best = None
-    least = math.inf
+    best, least = None, math.inf
     for geometry in _usual_geometries(film, output):
         region = geometry.covered(film)
         reduced = {number: geometry.cut(luma, region, 1) for number, luma in theirs.items()}
         for lag in sorted(range(-LARGEST_LAG, LARGEST_LAG + 1), key=abs):
             pairs = [(luma[region], reduced[number + lag]) for number, luma in ours.items() if number + lag in reduced]
             if 2 * len(pairs) >= len(ours) and (mismatch := _mismatch(pairs)) < _CLEARLY_BETTER * least:
-                best = replace(geometry, lag=lag)
-                least = mismatch
+                best, least = replace(geometry, lag=lag), mismatch
     if best is None or least > _LARGEST_MISMATCH:
         raise UserError(
             f"{output.path}: does not match {film.path} around frame {first}; use an output of that video, whole or "

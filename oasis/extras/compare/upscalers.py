@@ -96,22 +96,17 @@ def upscale_excerpt(
     out = output_path(name, excerpt)
     finished = upscale_file(loaded, excerpt.clip, out, UpscaleOptions(find_cuts=False), progress=progress, log=log)
     frames = len(source.times)
-    size_ratio = _processed_pixels(model, frames, film.height, film.width) / _processed_pixels(
-        model, frames, source.height, source.width
-    )
+    whole, cropped = (_processed_pixels(model, frames, clip.height, clip.width) for clip in (film, source))
     moving = share_of_film(model, film, previews) / finished.record.get("computed", 1.0)
-    seconds = finished.record["seconds"] / frames * size_ratio * moving
+    seconds = finished.record["seconds"] / frames * (whole / cropped) * moving
     return UpscaledExcerpt(name=name, clip=out, scale=model.scale, seconds=seconds)
 
 
 def with_scores(upscaled: UpscaledExcerpt, excerpt: Excerpt) -> UpscaledExcerpt:
     """Add flicker and colour metrics to an output, and full-reference metrics if there is a ground truth."""
     truth_measures = registry.PROFILES["verify"].measures if excerpt.truth else ()
-    available = [
-        name
-        for name in truth_measures
-        if all(weights.weights_state(weight) == "here" for weight in registry.find(name).weights)
-    ]
+    needed = {name: registry.find(name).weights for name in truth_measures}
+    available = [name for name in needed if all(weights.weights_state(weight) == "here" for weight in needed[name])]
     method = upscaled.clip.parent
     request = ScoreRequest(
         outputs=method,
@@ -136,9 +131,8 @@ def recommend(outputs: Sequence[UpscaledExcerpt]) -> tuple[str, str]:
         values = {each.name: each.values[measure.name] for each in outputs if measure.name in each.values}
         if len(values) == len(outputs) > 1:
             best, second, *_ = sorted(values, key=values.__getitem__, reverse=measure.better == "higher")
-            numbers = (
-                f"{measure.label} {tables.three_digits(values[best])}; {second} {tables.three_digits(values[second])}"
-            )
+            best_value, second_value = (tables.three_digits(values[name]) for name in (best, second))
+            numbers = f"{measure.label} {best_value}; {second} {second_value}"
             return f"On these frames {best} is closest to the ground truth ({numbers}).", best
     if any(each.name == RECOMMENDED for each in outputs):
         return f"Recommended: {RECOMMENDED}, {REASON}.", RECOMMENDED

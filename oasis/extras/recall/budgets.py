@@ -12,11 +12,9 @@ import pandas as pd
 
 from oasis import files
 from oasis.extras.recall import schedules
-from oasis.extras.recall.schedules import DENSE, SERVED, Needs
+from oasis.extras.recall.schedules import DENSE, Needs
 from oasis.routing import densities
 from oasis.runs.formatting import format_ranges
-
-__all__ = ["DENSE", "ENGINES", "READERS", "SERVED", "STA_TILE", "format_ranges", "write_budgets"]
 
 STA_TILE = (6, 8, 8)
 """Tile size (frames, height, width) of Sliding Tile Attention, in SGLang and formerly in FastVideo."""

@@ -46,7 +46,7 @@ def parse_choice(text: str) -> Choice:
         return _parse_estimate(text)
     if text.endswith(".json"):
         table = RoutingTable.load(Path(text))
-        return partial(_choose_by_patterns, lambda layer: table.layer_patterns(layer), len(table.layers))
+        return partial(_choose_by_patterns, table.layer_patterns, len(table.layers))
     if text.endswith(MASK_SUFFIXES):
         return partial(_choose_by_mask, _parse_mask(text), text)
     if parameter:
@@ -162,11 +162,9 @@ def _choose_by_patterns(
     queries: Sequence[int],
 ) -> Iterator[Tensor]:
     if call.tokens is None or call.layer is None or call.layer >= layers:
-        problem = (
-            ("its token grid is unknown; pass it with --tokens")
-            if call.tokens is None
-            else (f"it is layer {call.layer}, but the routing table has only {layers} layers")
-        )
+        problem = f"it is layer {call.layer}, but the routing table has only {layers} layers"
+        if call.tokens is None:
+            problem = "its token grid is unknown; pass it with --tokens"
         raise UserError(f"{call.module}: the patterns cannot be applied, because {problem}")
     patterns = patterns_of_layer(call.layer)
     if len(patterns) not in (1, call.query.shape[1]):

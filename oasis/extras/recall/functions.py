@@ -59,11 +59,8 @@ class UserFunction:
 def _describe(error: BaseException) -> str:
     """Format an exception as one line, with its location in the first user file of the traceback."""
     text = " ".join(f"{type(error).__name__}: {error}".split()).removesuffix(":")
-    frames = [
-        frame
-        for frame in traceback.extract_tb(error.__traceback__)
-        if frame.filename != __file__ and "importlib" not in frame.filename
-    ]
+    stack = traceback.extract_tb(error.__traceback__)
+    frames = [frame for frame in stack if frame.filename != __file__ and "importlib" not in frame.filename]
     if not frames:
         return text
     last = [frame for frame in frames if frame.filename == frames[0].filename][-1]

@@ -47,9 +47,7 @@ def _load(path: Path) -> Any:
     if path.suffix == ".safetensors":
         return tensors.read(path)
     try:
-        if path.suffix == ".npy":
-            return torch.from_numpy(np.load(path))
-        return read_pth(path)
+        return torch.from_numpy(np.load(path)) if path.suffix == ".npy" else read_pth(path)
     except pickle.UnpicklingError as error:
         raise UserError(
             f"{path}: is truncated or contains objects other than tensors (no code in it was run); for a BlockMask, "

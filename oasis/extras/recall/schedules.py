@@ -1,16 +1,16 @@
 """Sparsity schedules for engines that have one density and can leave some steps and layers dense."""
 
-import itertools
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
 import numpy as np
 import pandas as pd
-from jaxtyping import Bool, Float, Int
+from jaxtyping import Float, Int
 
 from oasis.errors import UserError
 from oasis.routing import densities
+from oasis.runs.formatting import runs_of
 
 SERVED = 0.9
 """Fraction of the heads in a layer or step whose need must be met; engines use one density for all."""
@@ -115,13 +115,7 @@ def _sparse_parts(
     """
     for dense in range(len(order)):
         sparse = order[dense:]
-        for steps in _runs(spare[:, sparse].sum(axis=1) >= 0):
+        for steps in runs_of(np.flatnonzero(spare[:, sparse].sum(axis=1) >= 0).tolist()):
             served = (spare[steps.start : steps.stop, sparse].sum(axis=0) >= 0).all()
             if served and (steps.stop == len(spare) or not to_the_end):
                 yield steps, sparse
-
-
-def _runs(marked: Bool[np.ndarray, "steps"]) -> list[range]:
-    """Return the ranges of consecutive marked steps."""
-    edges = np.flatnonzero(np.diff(marked, prepend=False, append=False)).tolist()
-    return list(itertools.starmap(range, zip(edges[::2], edges[1::2], strict=True)))

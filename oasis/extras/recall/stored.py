@@ -16,7 +16,7 @@ from oasis.model import tensors
 Layout: TypeAlias = Literal["hnd", "nhd"]
 SUFFIXES = (".safetensors", ".pt", ".pth")
 _NAME = re.compile(r"(?i)(.*?)(?:^|(?<=[^a-z]))(q|k|v|query|key|value)$")
-_NUMBERS = {"layer": re.compile(r"(?i)(?:layer|block)s?\D?(\d+)"), "step": re.compile(r"(?i)step\D?(\d+)")}
+_STEP, _LAYER = re.compile(r"(?i)step\D?(\d+)"), re.compile(r"(?i)(?:layer|block)s?\D?(\d+)")
 
 
 def read_calls(
@@ -41,9 +41,8 @@ def read_calls(
             where = f"{file}: {prefix}".rstrip(": .")
             step, layer = _numbers_in(f"{file.stem}.{prefix}")
             query, key, value = (_arrange(triples[prefix][name], layout, where).to(device) for name in "qkv")
-            yield _make_call(
-                query, key, value, where, max(step, 0), counts.get(step, 0) if layer < 0 else layer, tokens
-            )
+            layer = counts.get(step, 0) if layer < 0 else layer
+            yield _make_call(query, key, value, where, max(step, 0), layer, tokens)
             counts[step] = counts.get(step, 0) + 1
 
 
@@ -62,9 +61,8 @@ def _read_triples(file: Path) -> dict[str, dict[str, Tensor]]:
 
 def _numbers_in(name: str) -> tuple[int, int]:
     """Parse the step and layer numbers from a name; a missing number is -1."""
-    matches = [_NUMBERS[kind].search(name) for kind in ("step", "layer")]
-    step, layer = (int(match[1]) if match else -1 for match in matches)
-    return step, layer
+    step, layer = _STEP.search(name), _LAYER.search(name)
+    return int(step[1]) if step else -1, int(layer[1]) if layer else -1
 
 
 def _arrange(tensor: Tensor, layout: Layout, where: str) -> Tensor:

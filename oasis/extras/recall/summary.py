@@ -55,9 +55,8 @@ def describe_kernel(rows: pd.DataFrame, record: Mapping[str, Any]) -> list[str]:
     dense = record["choice"] == ALL
     explained = (ROUNDING * rows["rounding"]).clip(lower=LEAST_ROUNDING)
     if (rows["kernel_error" if dense else "kernel_mismatch"] <= explained).all():
-        return [
-            f"{error} It computes {'dense attention' if dense else 'attention to the chosen keys'}, up to rounding."
-        ]
+        computed = "dense attention" if dense else "attention to the chosen keys"
+        return [f"{error} It computes {computed}, up to rounding."]
     if dense:
         return [f"{error} In this precision {rounding}."]
     return [

@@ -59,9 +59,7 @@ def content_of_object(video: Any, like: Sketch | None = None) -> Content:
 def _to_numpy(video: Any) -> ndarray:
     if hasattr(video, "detach"):  # a PyTorch tensor, possibly on a GPU or in bfloat16, which NumPy lacks
         video = video.detach().cpu()
-        if video.is_floating_point():
-            video = video.float()
-        video = video.numpy()
+        video = (video.float() if video.is_floating_point() else video).numpy()
     array = np.asarray(video)
     if array.dtype == object:
         raise UserError(f"a {type(video).__name__} is not a video; pass a path, an array, a tensor or a list of images")

@@ -86,9 +86,7 @@ def in_cells(squares: Shaped[ndarray, "t h w c"]) -> Float[ndarray, "t rows colu
     for axis in (1, 2):
         edges = np.arange(0, squares.shape[axis], CELL)
         counts = np.diff([*edges, squares.shape[axis]])
-        shape = [1, 1, 1, 1]
-        shape[axis] = -1
-        squares = np.add.reduceat(squares, edges, axis=axis) / counts.reshape(shape)
+        squares = np.add.reduceat(squares, edges, axis=axis) / counts.reshape((-1, 1, 1) if axis == 1 else (-1, 1))
     return squares.mean(axis=3)
 
 

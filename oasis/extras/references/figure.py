@@ -67,9 +67,8 @@ def _draw_row(row: Row) -> Image.Image:
     strip = Image.new("RGB", (3 * size[0] + 2 * _GAP, size[1] + _LINE + _GAP), "white")
     draw = ImageDraw.Draw(strip)
     name = "".join(letter if letter.isprintable() else "?" for letter in row.prompt)[-60:]
-    for place, (frame, text) in enumerate(
-        zip(frames, (f"{name}, frame {number}: reference", "new", "difference beyond the noise"), strict=True)
-    ):
+    labels = f"{name}, frame {number}: reference", "new", "difference beyond the noise"
+    for place, (frame, text) in enumerate(zip(frames, labels, strict=True)):
         left = place * (size[0] + _GAP)
         strip.paste(frame.resize(size), (left, _LINE))
         while len(text) > 3 and draw.textlength(text, font=font) > size[0]:
@@ -80,11 +79,10 @@ def _draw_row(row: Row) -> Image.Image:
 
 def _read_frame(path: Path | None, sketch: Sketch, number: int) -> Image.Image:
     """Return a frame at display size, falling back to the sketch's thumbnail if the frame is unavailable."""
-    pixels = None
     number = min(number, sketch.shape[0] - 1)
     if path is not None and not sketch.latent and not path.name.endswith(SKETCH):
         pixels = next(itertools.islice(read_content(path, like=sketch).frames, number, None))
-    if pixels is None:
+    else:
         nearest = int(np.abs(np.array(sketch.numbers) - number).argmin())
         pixels = np.dstack([each.pictures[nearest] for each in (sketch, sketch.opacity) if each])
     _, height, width, _ = sketch.shape

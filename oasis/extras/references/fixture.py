@@ -83,10 +83,8 @@ class References:
         path = place / f"{time.strftime('%Y-%m-%d', time.gmtime())}_{new.fingerprint[:8]}{runs.SKETCH}"
         place.mkdir(parents=True, exist_ok=True)
         runs.write_sketch(path, new)
-        doubt = (
-            (f"; {finding.why}. Remove it unless you know that the run is good") if finding.answer == "changed" else ""
-        )
-        return f"{path}: recorded{doubt}"
+        doubt = f"; {finding.why}. Remove it unless you know that the run is good"
+        return f"{path}: recorded{doubt if finding.answer == 'changed' else ''}"
 
     def _others(self, prompt: str) -> "list[Sketched]":
         """Load the other prompts' sketches to estimate variation across prompts; videos are too slow to read."""
@@ -108,7 +106,6 @@ class References:
 
         path = self.pictures / "changed.png"
         shown = Path(video) if isinstance(video, str | Path) else None
-        figure.write_picture(
-            path, [figure.Row(checked.name, place, (reference, checked.references[0]), (shown, checked.new))]
-        )
+        row = figure.Row(checked.name, place, (reference, checked.references[0]), (shown, checked.new))
+        figure.write_picture(path, [row])
         return path

@@ -70,9 +70,8 @@ def find_place(references: Sequence[Sketch], new: Sketch) -> Place:
     differs = times >= min(1.0, times.max())
     first = int(differs.argmax())
     after = ~differs[first:]
-    last = first + int(after.argmax()) - 1 if after.any() else count - 1
-    if after.any() and differs[first:].mean() > 0.5:  # intermittent, since some frames are noisier
-        last = count - 1
+    lasts_to_end = differs[first:].mean() > 0.5 or not after.any()  # possibly with gaps, since some frames are noisier
+    last = count - 1 if lasts_to_end else first + int(after.argmax()) - 1
     chosen = [place for place, number in enumerate(numbers) if first <= number <= last][:NEXT]
     chosen = chosen or [int(np.abs(np.array(numbers) - first).argmin())]
     beyond = _beyond_in_cells([each[chosen] for each in pictures])

@@ -81,9 +81,8 @@ def score_video(distances: Distances, usual: Usual) -> Score:
     if count > 1:
         expected = weight * _mean_among(distances.among) + (1 - weight) * usual.mean
     beyond = distances.to.mean(axis=0) - expected
-    enough = (
-        number for number in range(count + 1, MOST) if (beyond > SURE * _weight_and_deviation(number, usual)[1]).any()
-    )
+    counts = range(count + 1, MOST)
+    enough = (number for number in counts if (beyond > SURE * _weight_and_deviation(number, usual)[1]).any())
     return Score(np.exp(beyond), beyond / deviation, next(enough, MOST) - count)
 
 
@@ -116,9 +115,8 @@ def learn_usual(prompts: Sequence[Float[ndarray, "n n ways"]], number: int, star
     means = np.array([_mean_among(among) for among in others]).reshape(-1, len(start.mean))
     mean = (start.mean + means.sum(axis=0)) / (1 + len(means))
     spread = np.sqrt((2 * start.spread**2 + np.square(means - mean).sum(axis=0)) / (2 + len(means)))
-    squares = [
-        float(np.square(score.deviations).mean()) for among in prompts for score in score_references(among, start)
-    ]
+    scores = (score for among in prompts for score in score_references(among, start))
+    squares = [float(np.square(score.deviations).mean()) for score in scores]
     return Usual(mean, spread, math.sqrt((PRIOR + sum(squares)) / (PRIOR + len(squares))))
 
 

@@ -48,11 +48,8 @@ class Finding:
 
     def record(self) -> dict[str, Any]:
         """Return the finding as a JSON-serializable dict."""
-        place = self.place and {
-            "first_frame": self.place.first,
-            "last_frame": self.place.last,
-            "region": self.place.region,
-        }
+        change = self.place
+        begins = change and {"first_frame": change.first, "last_frame": change.last, "region": change.region}
         return {
             "prompt": self.prompt,
             "answer": self.answer,
@@ -61,7 +58,7 @@ class Finding:
             "text": str(self),
             "times": {way: round(times, 3) for way, times in self.times.items()},
             "deviations": {way: round(deviation, 3) for way, deviation in self.deviations.items()},
-            "begins": place,
+            "begins": begins,
             "first_layer": self.layer,
             "notes": list(self.notes),
         }
@@ -141,7 +138,7 @@ def _judge_with(
     usual = noise.learn_usual(among, number, noise.nothing_known(ways))
 
     def judge_run(new: Sketch) -> Finding:
-        to = [log_distances(each, new, ways) for each in references if _size([each]) == _size([new])]
+        to = [log_distances(each, new, ways) for each in references if _size(each) == _size(new)]
         distances = noise.Distances(among[number], np.array(to).reshape(-1, len(ways)))
         return _judge_prompt(replace(prompt, new=new), references, distances, usual, ways)
 
@@ -151,7 +148,7 @@ def _judge_with(
 def _without_copies(prompt: Sketched) -> list[Sketch]:
     """Return the distinct references. Raises `UserError` if they differ in size."""
     for name, each in zip(prompt.names, prompt.references, strict=True):
-        if _size([each]) != _size(prompt.references):
+        if _size(each) != _size(prompt.references[0]):
             raise UserError(
                 f"{name} has {_describe_size(each)}, but {prompt.names[0]} has "
                 f"{_describe_size(prompt.references[0])}; all references of a prompt must have the same size and "
@@ -160,8 +157,8 @@ def _without_copies(prompt: Sketched) -> list[Sketch]:
     return list({each.sha256: each for each in prompt.references}.values())
 
 
-def _size(runs: Sequence[Sketch]) -> tuple[Any, ...]:
-    return (*runs[0].shape, runs[0].latent) if runs else ()
+def _size(run: Sketch) -> tuple[Any, ...]:
+    return *run.shape, run.latent
 
 
 def _describe_size(run: Sketch) -> str:
@@ -184,7 +181,7 @@ def _judge_prompt(
     if not references:
         return replace(changed, answer="too few references", why="it has no references", more=noise.LEAST)
     new, first = prompt.new, references[0]
-    if _size([new]) != _size(references):
+    if _size(new) != _size(first):
         same_frames = new.shape[1:] == first.shape[1:] and new.latent == first.latent
         place = find_place(references, new) if same_frames else None
         begins = f"; it differs {place}" if place else ""
@@ -196,13 +193,8 @@ def _judge_prompt(
     colours = replace(colours, notes=(*colours.notes, *metadata.not_compared(prompt.references, new)))
     opacity = _judge_opacity(prompt)
     if opacity and _WORST_FIRST.index(opacity.answer) < _WORST_FIRST.index(colours.answer):
-        return replace(
-            colours,
-            answer=opacity.answer,
-            why=f"its alpha channel: {opacity.why}",
-            more=opacity.more,
-            place=opacity.place,
-        )
+        why = f"its alpha channel: {opacity.why}"
+        return replace(colours, answer=opacity.answer, why=why, more=opacity.more, place=opacity.place)
     return colours
 
 
@@ -289,12 +281,11 @@ def _judge_together(findings: Sequence[Finding], ways: Mapping[str, Way]) -> tup
     if few := by_answer["too few references"]:
         more = max(each.more for each in findings)
         return "too few references", f"record {more} more reference(s) for {_names(few)}"
+    prompts, is_single = _prompts(len(findings)), len(findings) == 1
     if not any(each.deviations for each in findings):
-        return "noise", f"{_prompts(len(findings))} {'is' if len(findings) == 1 else 'are'} identical to a reference"
-    verb = "differs" if len(findings) == 1 else "differ"
-    return "noise", (
-        f"{_prompts(len(findings))} {verb} from the references no more than the references differ from each other"
-    )
+        return "noise", f"{prompts} {'is' if is_single else 'are'} identical to a reference"
+    verb = "differs" if is_single else "differ"
+    return "noise", f"{prompts} {verb} from the references no more than the references differ from each other"
 
 
 def _way_that_all_differ_in(findings: Sequence[Finding], ways: Mapping[str, Way]) -> Way | None:

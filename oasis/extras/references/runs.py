@@ -56,8 +56,7 @@ def find_prompts(references: Path, new: Path) -> list[Prompt]:
         found[name] = path
     if not found:
         raise UserError(f"{new}: contains no video; it needs one per prompt, such as PROMPT.mp4")
-    missing = list(_prompts_without(references, found))
-    if missing:
+    if missing := list(_prompts_without(references, found)):
         raise UserError(
             f"{new}: no video for {', '.join(missing)}; it needs one for each prompt in {references} (found: "
             f"{', '.join(found)})"
@@ -93,9 +92,7 @@ def hold_out(references: Path) -> list[Prompt]:
 
 def runs_in(folder: Path) -> list[Path]:
     """Return the runs in the folder of a prompt; none if there is no such folder."""
-    if not folder.is_dir():
-        return []
-    return [path for path in visible_entries(folder) if _is_run(path)]
+    return list(filter(_is_run, visible_entries(folder))) if folder.is_dir() else []
 
 
 def run_name(path: Path) -> str:
@@ -164,9 +161,7 @@ def _prompts_without(folder: Path, found: Collection[str], name: str = "") -> It
 
 def sketch_run(path: Path) -> Sketch:
     """Return the sketch of a run. Raises `UserError` if it cannot be read."""
-    if path.name.endswith(SKETCH):
-        return read_sketch(path)
-    return sketch_content(read_content(path))
+    return read_sketch(path) if path.name.endswith(SKETCH) else sketch_content(read_content(path))
 
 
 def sketch_video(video: Any) -> Sketch:

@@ -12,6 +12,7 @@ from oasis.extras.references.sketch import Content
 from oasis.video import containers, decoding, folders
 from oasis.video.colour import TRANSPARENCY_MESSAGE, colour_of_frame, convert_pixel_format, frame_to_rgb
 from oasis.video.source import clip_info
+from oasis.video.upright import sample_bits
 
 _HDR = {16: "PQ", 18: "HLG"}
 """HDR transfer functions by H.273 code. The others display alike and are not tagged consistently."""
@@ -26,7 +27,7 @@ def content_of_clip(path: Path) -> Content:
     info = clip_info(path)
     first = next(_decode(path))
     form = {
-        "bits of a sample": str(max(8, first.format.components[0].bits)),
+        "bits of a sample": str(sample_bits(first)),
         "dynamic range": _HDR.get(first.color_trc, "standard"),
     }
     if not folders.pictures_of_clip(path):

@@ -14,7 +14,6 @@ from jaxtyping import Bool, Float32
 from numpy import ndarray
 
 from oasis.extras.repair.quality import FrameQuality, measure_quality
-from oasis.runs.formatting import runs_of as runs_of  # it was defined here
 from oasis.video import cuts, folders, pixels
 from oasis.video.source import Pixels, Source, describe_source, with_missing_pictures
 
@@ -84,9 +83,8 @@ class Survey:
         for number, (frame, starts_scene) in enumerate(film):
             if starts_scene:
                 self.cuts.append(number)
-            window.append(
-                None if number in self.broken else _Seen(len(self.cuts), measure_quality(pixels.to_8_bits(frame)))
-            )
+            quality = None if number in self.broken else measure_quality(pixels.to_8_bits(frame))
+            window.append(None if quality is None else _Seen(len(self.cuts), quality))
             self._judge_frame(window, number - LONGEST_DEFECT)
             yield frame, starts_scene
         for last_number in range(number + 1 - LONGEST_DEFECT, number + 1):

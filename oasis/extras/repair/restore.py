@@ -33,7 +33,7 @@ _USUAL_RATIO = 2.0
 
 
 class Guess(NamedTuple):
-    """A prediction of a bad frame: the mean `picture` of two estimates from good frames.
+    """A prediction of a bad frame: the mean of two estimates from good frames.
 
     `doubt` is the local mean squared difference between the two estimates, and `error` is the expected local mean
     squared error of `picture`.
@@ -258,8 +258,7 @@ def _interpolate(clip: Sequence[Picture], first: int, last: int, place: int) -> 
 
     Flow is estimated in both directions; each pixel uses the direction for which the warped frames agree better.
     """
-    before = clip[first]
-    after = clip[last]
+    before, after = clip[first], clip[last]
     share = (place - first) / (last - first)
     there, back = _optical_flow(before, after), _optical_flow(after, before)
     one = _warp(before, -share * there), _warp(after, (1 - share) * there)
@@ -319,12 +318,8 @@ def _optical_flow(first: Picture, second: Picture) -> Float32[ndarray, "h w 2"]:
     height, width = first.shape[2:]
     if min(height, width) >= OPENCV_SIDE:
         try:
-            return dis_flow(
-                *(
-                    pixels.rgb_to_grey(rearrange(video.from_network(each), "1 c h w -> h w c").numpy())
-                    for each in (first, second)
-                )
-            )
+            images = (rearrange(video.from_network(frame), "1 c h w -> h w c").numpy() for frame in (first, second))
+            return dis_flow(*map(pixels.rgb_to_grey, images))
         except OpenCVMissing as error:
             warnings.warn(f"{error}; degraded frames are restored without motion compensation until then", stacklevel=1)
     return np.zeros((height, width, 2), np.float32)

@@ -97,9 +97,8 @@ def repair_film(
             made = [numbers[0], numbers[-1] + 1]
             if notes.get(number, {}).get("frames") != made:  # missing, or split differently by an older version
                 defects = {each - span.start: defect for each, defect in job.bad.items() if each in span}
-                new_frames = restore_frames(
-                    loaded.model, list(frames), defects, [each - span.start for each in numbers]
-                )
+                indices = [bad - span.start for bad in numbers]
+                new_frames = restore_frames(loaded.model, list(frames), defects, indices)
                 parts.add(number, new_frames, pictures, frames=range(*made), tile="")
             progress(len(numbers))
             return upright_frames(parts.path(number))

@@ -41,13 +41,12 @@ def read_clips(folder: Path, names: Sequence[str], frames: int) -> list[LoadedCl
     ]
 
 
-def write_upscaled_clips(upscalers: Mapping[str, Upscale], clips: Sequence[LoadedClip], out: Path) -> None:
-    """Write each OUT/ARM/CLIP.mkv (FFV1) atomically, skipping existing files."""
-    places = {(name, clip.name): out / name / f"{clip.name}.mkv" for name in upscalers for clip in clips}
-    missing = [(name, clip) for name in upscalers for clip in clips if not places[name, clip.name].exists()]
-    for name, clip in tqdm(missing, desc="upscaling", unit="clip", disable=None, dynamic_ncols=True):
-        places[name, clip.name].parent.mkdir(parents=True, exist_ok=True)
-        video.write_clip(places[name, clip.name], upscalers[name](clip.lq), clip.fps)
+def write_upscaled_clips(upscaler: Upscale, clips: Sequence[LoadedClip], out: Path) -> None:
+    """Write each OUT/CLIP.mkv (FFV1) atomically, skipping existing files."""
+    out.mkdir(parents=True, exist_ok=True)
+    missing = [clip for clip in clips if not (out / f"{clip.name}.mkv").exists()]
+    for clip in tqdm(missing, desc="upscaling", unit="clip", disable=None, dynamic_ncols=True):
+        video.write_clip(out / f"{clip.name}.mkv", upscaler(clip.lq), clip.fps)
 
 
 def score_arms(

@@ -30,7 +30,6 @@ from oasis.runs.timing import TOTAL, machine, measure
 from oasis.studies.ablation import heldout, quality
 from oasis.studies.ablation.arms import CONSTANT, SCHEDULE_ARMS, Arm, choose_arms, routing_arms, schedule_arms
 from oasis.studies.ablation.request import AblationRequest as AblationRequest
-from oasis.studies.ablation.request import repeat_in_parts as repeat_in_parts
 from oasis.studies.profile import measure as profiling
 from oasis.train import run as training
 from oasis.train import stages
@@ -122,8 +121,23 @@ def _ablation_rows(
         scores = _scores_on_videos(videos, all_arms, work, request.device)
     seconds = _relative_seconds(request, untrained, work) if request.study == "routing" else {}
     model = load_model(request.studied_model).model.config.name
+    all_steps = sum(stage.steps for stage in request.training_stages())
     for arm in all_arms:
-        yield from _rows_of_arm(request, arm, scores[arm.folder], work, model=model, seconds=seconds.get(arm.name))
+        row = functools.partial(
+            tables.Ablation,
+            study=request.study,
+            model=model,
+            arm=arm.name,
+            rule=arm.rule,
+            control=int(arm.control),
+            seed=arm.seed,
+            steps=0 if arm.seed is None else arm.steps or all_steps,
+            attention_flops_ratio=arm.flops_ratio,
+            kl_total=_kl_of_routing(request, arm, work),
+            seconds_ratio=seconds.get(arm.name),
+        )
+        for score in scores[arm.folder]:
+            yield row(lq=score.quality, clip=score.clip, measure=score.measure, value=score.value)
 
 
 def _arms_of_routings(request: AblationRequest, work: Path) -> tuple[list[Arm], list[Arm]]:
@@ -152,38 +166,6 @@ def _refuse_other_routings(arms: Sequence[Arm], work: Path) -> None:
                 f"{work} contains a run in which the arm {name} had another routing, probably from other profiled "
                 "clips. Delete the folder or pass another --work."
             )
-
-
-def _rows_of_arm(
-    request: AblationRequest,
-    arm: Arm,
-    scores: Sequence[quality.ClipScore],
-    work: Path,
-    *,
-    model: str,
-    seconds: float | None,
-) -> Iterator[tables.Ablation]:
-    """Yield a row for every score of an arm; `seconds`: its time relative to the first arm."""
-    all_steps = sum(stage.steps for stage in request.training_stages())
-    steps = 0 if arm.seed is None else arm.steps or all_steps
-    kl = _kl_of_routing(request, arm, work)
-    for score in scores:
-        yield tables.Ablation(
-            study=request.study,
-            model=model,
-            arm=arm.name,
-            rule=arm.rule,
-            control=int(arm.control),
-            seed=arm.seed,
-            steps=steps,
-            attention_flops_ratio=1.0 if arm.table is None else arm.table.ratio,
-            kl_total=kl,
-            seconds_ratio=seconds,
-            lq=score.quality,
-            clip=score.clip,
-            measure=score.measure,
-            value=score.value,
-        )
 
 
 def _degraded_videos(request: AblationRequest, videos: Path) -> list[quality.DegradedClip]:
@@ -279,7 +261,7 @@ def _score_arms(request: AblationRequest, arms: Sequence[Arm], lq: str, work: Pa
             prepare.degrade_clip(prepare.PrepareJob(source=source, out=folder / name, recipe=lq, seed=0))
     clips = heldout.read_clips(folder, names, request.frames)
     for arm in arms:
-        heldout.write_upscaled_clips({arm.folder: _lazy_upscaler(arm, request.device)}, clips, work / "outputs" / lq)
+        heldout.write_upscaled_clips(_lazy_upscaler(arm, request.device), clips, work / "outputs" / lq / arm.folder)
     # No colour correction: a short training can shift colours, and the score should reflect that.
     align = "as-is" if request.frames == heldout.FRAMES else f"frames:start=0,count={request.frames};as-is"
     places = work / "outputs" / lq, folder, work / "scores" / lq
@@ -309,17 +291,15 @@ def _relative_seconds(request: AblationRequest, arms: Sequence[Arm], work: Path)
 
 def _profile_heads(request: AblationRequest, work: Path, folder: Path, model: str | None = None) -> Path:
     """Profile a model's heads unless the result is cached, and return the path of heads.csv."""
-    return profiling.find_or_write_profile(
-        profiling.ProfileRequest(
-            model=model or request.studied_model,
-            data=request.profiled or str(work / "train" / "lq"),
-            patterns=request.patterns or PATTERNS,
-            frames=request.frames,
-            device=request.device,
-            command=COMMAND,
-        ),
-        folder,
+    profile_request = profiling.ProfileRequest(
+        model=model or request.studied_model,
+        data=request.profiled or str(work / "train" / "lq"),
+        patterns=request.patterns or PATTERNS,
+        frames=request.frames,
+        device=request.device,
+        command=COMMAND,
     )
+    return profiling.find_or_write_profile(profile_request, folder)
 
 
 def _kl_of_routing(request: AblationRequest, arm: Arm, work: Path) -> float | None:

@@ -83,10 +83,8 @@ def differences_to_reference(rows: pd.DataFrame) -> pd.DataFrame:
 def differences_by_steps(rows: pd.DataFrame) -> pd.DataFrame:
     """Return `differences_to_reference` of the trained arms for each number of training `steps`."""
     trained = rows[rows["steps"] > 0]
-    return pd.concat(
-        [differences_to_reference(part).assign(steps=steps) for steps, part in trained.groupby("steps")],
-        ignore_index=True,
-    )
+    parts = [differences_to_reference(part).assign(steps=steps) for steps, part in trained.groupby("steps")]
+    return pd.concat(parts, ignore_index=True)
 
 
 def verdict_lines(differences: pd.DataFrame) -> Iterator[str]:
@@ -114,21 +112,15 @@ def growth_figure(table: pd.DataFrame) -> Figure:
     rows = table[(table["measure"] == "psnr@y") & (table["arm"] != reference)]
     rows = rows.rename(columns={"difference": "value", "steps": "x", "arm": "series"})
     rows = rows.assign(panel=rows["lq"].map(_input_label))
-    return charts.line_chart(
-        rows,
-        title=f"Difference from {reference} after equal training",
-        beside=2,
-        xlabel="training steps",
-        ylabel="PSNR-Y difference (dB)",
-    )
+    title = f"Difference from {reference} after equal training"
+    return charts.line_chart(rows, title=title, beside=2, xlabel="training steps", ylabel="PSNR-Y difference (dB)")
 
 
 def kl_figure(table: pd.DataFrame) -> Figure:
     """Draw each routing's PSNR-Y difference against its total KL, before and after training."""
     rows = _rows_to_draw(table[(table["measure"] == "psnr@y") & (table["kl_total"] > 0)])
-    rows = rows.assign(
-        panel=rows["lq"].map(_input_label) + ", " + rows["series"], series=rows["row"], x=rows["kl_total"]
-    )
+    panel = rows["lq"].map(_input_label) + ", " + rows["series"]
+    rows = rows.assign(panel=panel, series=rows["row"], x=rows["kl_total"])
     return charts.scatter_chart(
         rows, beside=2, xlabel="KL of the routing, summed over heads (nats)", ylabel="PSNR-Y difference from dense (dB)"
     )

@@ -57,14 +57,13 @@ def write_page(
     """
     densities = {name: read(path) for name, path in paths.items()}
     summary = pd.DataFrame(_summary_row(name, steps) for name, steps in densities.items())
+    window_shares = [_window_shares(path, densities[name]) for name, path in (windows or {}).items()]
     tables = {
         "tables": summary,
         "needs": pd.concat([_densities_of_heads(name, steps) for name, steps in densities.items()]),
         "steps": pd.concat([_densities_of_steps(name, steps) for name, steps in densities.items()]),
         "pairs": pd.DataFrame(_rank_correlations(densities), columns=["a", "b", "pattern", "measure", "value"]),
-        "windows": pd.concat(
-            [pd.DataFrame(), *(_window_shares(path, densities[name]) for name, path in (windows or {}).items())]
-        ),
+        "windows": pd.concat([pd.DataFrame(), *window_shares]),
     }
     drawings = {
         "needs": lambda: charts.heat_maps(

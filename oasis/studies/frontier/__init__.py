@@ -1,1 +1,1 @@
-"""What does quality cost, by the way in which heads are chosen?"""
+"""The Pareto front of attention cost against output error, for different ways of choosing heads."""

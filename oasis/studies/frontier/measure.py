@@ -188,31 +188,25 @@ def routings_by_step(request: FrontierRequest) -> dict[float | None, list[Candid
 
 def _routings_of_step(by_statistic: Mapping[str, rules.Choices], ratio: float, seeds: int) -> Iterator[Candidate]:
     """Yield the routings of one budget. Those with as many heads per pattern as the KL routing cost the same."""
-    budget_parameters = {"ratio": ratio}
+    candidate = functools.partial(_candidate_routing, by_statistic, ratio=ratio)
+    budget = Rule(name="budget", parameters={"ratio": ratio})
     for name, statistic in BUDGETS.items():
         if statistic in by_statistic:
-            rule = Rule(name="budget", parameters=budget_parameters)
-            yield _candidate_routing(by_statistic, by_statistic[statistic], rule, name, ratio=ratio)
+            yield candidate(by_statistic[statistic], budget, name)
     choices = by_statistic[KL]
-    counts = decide.route(choices, Rule(name="budget", parameters=budget_parameters)).counts()
+    counts = decide.route(choices, budget).counts()
     shares = {pattern.name: count for pattern, count in zip(choices.patterns, counts.values(), strict=True)}
     tau = {"tau": decide.lowest_tau_within(choices, ratio)}
-    for name, parameters in (("greedy", budget_parameters), ("threshold", tau), ("quota", shares)):
-        yield _candidate_routing(
-            by_statistic, choices, Rule(name=name, parameters=parameters), f"{name} KL", ratio=ratio
-        )
+    for name, parameters in (("greedy", budget.parameters), ("threshold", tau), ("quota", shares)):
+        yield candidate(choices, Rule(name=name, parameters=parameters), f"{name} KL")
     for seed in range(seeds):
-        for name, rule_name, rule_parameters in (
-            (RANDOM, "random", shares),
-            (RANDOM_AT_COST, "random-within", budget_parameters),
-        ):
-            rule = Rule(name=rule_name, parameters={"seed": seed, **rule_parameters})
-            yield _candidate_routing(by_statistic, choices, rule, name, ratio=ratio, seed=seed, control=1)
+        same_counts = Rule(name="random", parameters={"seed": seed, **shares})
+        same_cost = Rule(name="random-within", parameters={"seed": seed, "ratio": ratio})
+        yield candidate(choices, same_counts, RANDOM, seed=seed, control=1)
+        yield candidate(choices, same_cost, RANDOM_AT_COST, seed=seed, control=1)
     for name, statistic in INVERSE.items():  # cheap patterns go to the heads that lose most
         inverse = replace(by_statistic[statistic], loss=-by_statistic[statistic].loss)
-        yield _candidate_routing(
-            by_statistic, inverse, Rule(name="quota", parameters=shares), name, ratio=ratio, control=1
-        )
+        yield candidate(inverse, Rule(name="quota", parameters=shares), name, control=1)
 
 
 def _candidate_routing(
@@ -220,8 +214,7 @@ def _candidate_routing(
 ) -> Candidate:
     table = decide.route(choices, rule)
     row: dict[str, Any] = {"arm": name, "control": 0, "seed": None, "ratio": None, "attention_flops_ratio": table.ratio}
-    row |= columns
-    row |= {"heads": table.spread, "layers": "/".join(table.layers)}
+    row |= columns | {"heads": table.spread, "layers": "/".join(table.layers)}
     for statistic in tables.TOTALS:
         row[f"{statistic}_total"] = decide.total_loss(by_statistic[statistic], table)
     return table, row

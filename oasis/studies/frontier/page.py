@@ -138,12 +138,10 @@ def draw_predictions(rows: pd.DataFrame) -> Figure:
     """Draw the executed latent MSE of every routing against the summed losses of its heads."""
     logarithm = np.log10(rows["latent_mse"].clip(lower=1e-15))
     columns = [f"{name}_total" for name in SUMMED_STATISTICS]
-    means = (
-        rows.assign(value=logarithm).groupby(["arm", "layers", "control"], as_index=False)[["value", *columns]].mean()
-    )
-    means = means.assign(
-        value=10 ** means["value"], series=np.where(means["control"], "control", "chosen by a statistic")
-    )
+    groups = rows.assign(value=logarithm).groupby(["arm", "layers", "control"], as_index=False)
+    means = groups[["value", *columns]].mean()
+    series = np.where(means["control"], "control", "chosen by a statistic")
+    means = means.assign(value=10 ** means["value"], series=series)
     parts = [
         means.assign(x=means[column], panel=f"against summed {words}")
         for column, words in zip(columns, SUMMED_STATISTICS.values(), strict=True)

@@ -43,7 +43,7 @@ ARM_PAIRS = tuple(
 """The selections that are compared. A difference is the first minus the second, so positive favours the first."""
 
 
-def means_by_arm(rows: pd.DataFrame, seed: int = 0) -> pd.DataFrame:
+def means_by_arm(rows: pd.DataFrame) -> pd.DataFrame:
     """Return one row per arm and step: means over clips and draws with 95 % bootstrap intervals over both.
 
     `harm`: geometric mean of latent_mse_rel, as clips differ by orders of magnitude. `psnr_to_dense` in dB.
@@ -61,25 +61,18 @@ def means_by_arm(rows: pd.DataFrame, seed: int = 0) -> pd.DataFrame:
     mean_rows = []
     for (arm, ratio), part in rows.groupby(["arm", "ratio"], sort=False, dropna=False):
         draws = {name: _array_of_draws(part, values[part.index]) for name, values in measured.items()}
+        resampled = {name: _bootstrap_means(values)[:, 0] for name, values in draws.items()}
         losses = -measured["gain"][part.index].groupby(part["clip"]).mean()
-        mean_rows.append(
-            {
-                "arm": arm,
-                "control": part["control"].iloc[0],
-                "ratio": ratio,
-                "attention_flops_ratio": part["attention_flops_ratio"].mean(),
-                **interval_columns(
-                    {name: _bootstrap_means(values, seed)[:, 0] for name, values in draws.items()},
-                    part["clip"].nunique(),
-                ),
-                "verdict": None if losses.isna().any() else verdicts_against_dense(losses.to_numpy()[None])[0],
-            }
-        )
+        row: dict[str, object] = {"arm": arm, "control": part["control"].iloc[0], "ratio": ratio}
+        row["attention_flops_ratio"] = part["attention_flops_ratio"].mean()
+        row |= interval_columns(resampled, part["clip"].nunique())
+        row["verdict"] = None if losses.isna().any() else verdicts_against_dense(losses.to_numpy()[None])[0]
+        mean_rows.append(row)
     means = pd.DataFrame(mean_rows)
     return means.assign(**{f"harm{end}": 10 ** means[f"harm{end}"] for end in ENDS})
 
 
-def paired_differences(rows: pd.DataFrame, seed: int = 0) -> pd.DataFrame:
+def paired_differences(rows: pd.DataFrame) -> pd.DataFrame:
     """Return the paired differences of ARM_PAIRS at every step, and their mean over steps (ratio None), with intervals.
 
     Pairs are of one clip and step; 95 % bootstrap over clips and, independently, over the draws of a random arm.
@@ -93,13 +86,11 @@ def paired_differences(rows: pd.DataFrame, seed: int = 0) -> pd.DataFrame:
             arm: _array_of_draws(part, part[measure].clip(upper=MAX_PSNR)) for arm, part in stepped.groupby("arm")
         }
         for first, second in (pair for pair in ARM_PAIRS if set(pair) <= set(values)):
-            first_psnr, second_psnr = values[first], values[second]
-            draws = _bootstrap_means(first_psnr - second_psnr, seed)
+            draws = _bootstrap_means(values[first] - values[second])
             steps = sorted(stepped["ratio"].unique())
             for ratio, column in [*zip(steps, draws.T, strict=True), (None, draws.mean(axis=1))]:
-                difference_rows.append(
-                    (measure, first, second, ratio, *interval_of_resamples(column, first_psnr.shape[2]))
-                )
+                difference = interval_of_resamples(column, values[first].shape[2])
+                difference_rows.append((measure, first, second, ratio, *difference))
     return pd.DataFrame(difference_rows, columns=["measure", "first", "second", "ratio", "difference", "low", "high"])
 
 
@@ -146,8 +137,8 @@ def _array_of_draws(part: pd.DataFrame, values: pd.Series) -> Float[np.ndarray, 
     return array
 
 
-def _bootstrap_means(values: Float[np.ndarray, "seeds steps clips"], seed: int) -> Float[np.ndarray, "draws steps"]:
+def _bootstrap_means(values: Float[np.ndarray, "seeds steps clips"]) -> Float[np.ndarray, "draws steps"]:
     """Return means over drawn clips and draws of random arms, the plain mean first."""
-    generator = np.random.default_rng(seed)
+    generator = np.random.default_rng(0)
     clips, seeds = (bootstrap_weights(bootstrap_indices(generator, values.shape[axis])) for axis in (2, 0))
     return np.einsum("rs,stc,rc->rt", seeds, values, clips, optimize=True)

@@ -80,12 +80,10 @@ def draw_gallery(
 ) -> Figure:
     """Draw a panel per head, with layers as rows and heads as columns."""
     colors = dict(zip(table.patterns, palette(len(table.patterns)), strict=True))
-    small = frame[:: max(1, len(frame[0]) // PANEL_WIDTH), :: max(1, len(frame[0]) // PANEL_WIDTH)]
+    step = max(1, len(frame[0]) // PANEL_WIDTH)
+    draw = partial(draw_panel, frame[::step, ::step])
     panels = [
-        [
-            draw_panel(small, attention[layer * table.heads + head], query, colors[letter])
-            for head, letter in enumerate(letters)
-        ]
+        [draw(attention[layer * table.heads + head], query, colors[letter]) for head, letter in enumerate(letters)]
         for layer, letters in enumerate(table.layers)
     ]
     figure = draw_mosaic(panels, list(map(str, range(len(panels)))), list(map(str, range(table.heads))))

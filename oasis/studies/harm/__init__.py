@@ -1,1 +1,1 @@
-"""What does the output lose when a head sees less?"""
+"""Head importance by ablation: the output error from restricting heads to local patterns."""

@@ -113,13 +113,10 @@ def write_harm_tables(
     store.check_settings(settings, __name__)
     clip_count, layers = len(loaded_clips), subject.about.shape[0]
     planned = plan_head_changes(subject.about.shape, patterns, pairs=request.pairs, seed=request.seed)
-    batches = [
-        Batch(
-            [each.variant for each in planned if each.first_layer == layer],
-            functools.partial(_output_changes, number=layer, patterns=patterns),
-        )
-        for layer in range(layers)
-    ]
+    batches = []
+    for layer in range(layers):
+        variants = [change.variant for change in planned if change.first_layer == layer]
+        batches.append(Batch(variants, functools.partial(_output_changes, number=layer, patterns=patterns)))
     results = ablation.execute(batches, clip_count, store, workers=workers, engine=engine)
     settings |= {"grid": [grid.t, grid.h, grid.w]}
     # A run that an earlier version began keeps its columns, because `oasis frontier` checks the file's hash.
@@ -189,11 +186,10 @@ def plan_head_changes(
         for layer, pattern in itertools.product(layers, patterns)
     ]
     couples = list(itertools.combinations(all_heads, 2))
-    couples_by_layer = [
-        [couple for couple in couples if (couple[0][0] == couple[1][0]) == same] for same in (True, False)
-    ]
+    within = [(one, other) for one, other in couples if one[0] == other[0]]
+    across = [(one, other) for one, other in couples if one[0] != other[0]]
     generator = np.random.default_rng(seed)
-    for couples_here, count in zip(couples_by_layer, (pairs - pairs // 2, pairs // 2), strict=True):
+    for couples_here, count in ((within, pairs - pairs // 2), (across, pairs // 2)):
         options = len(couples_here) * len(patterns) ** 2
         for number in sorted(generator.choice(options, size=min(count, options), replace=False)) if options else ():
             couple, which = divmod(int(number), len(patterns) ** 2)

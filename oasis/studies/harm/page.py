@@ -96,16 +96,10 @@ def draw_harm_scatters(measured: tables.HarmArrays, overall: dict[str, Mean]) ->
     harm = measured.harms["latent_mse"].mean(axis=0)
     layer, _, pattern = (indices.ravel() for indices in np.indices(harm.shape))
     common = {"value": rankdata(harm), "layer": layer, "series": np.array(measured.patterns)[pattern]}
-    rows = [
-        pd.DataFrame(
-            {
-                **common,
-                "x": rankdata(values.mean(axis=0)),
-                "panel": f"{tables.STATISTICS[name]}: {overall[name].value:.2f}",
-            }
-        )
-        for name, values in measured.statistics.items()
-    ]
+    rows = []
+    for name, values in measured.statistics.items():
+        panel = f"{tables.STATISTICS[name]}: {overall[name].value:.2f}"
+        rows.append(pd.DataFrame({**common, "x": rankdata(values.mean(axis=0)), "panel": panel}))
     title = "Rank of each head by ablation error against its rank by each statistic, with Spearman's correlation"
     return charts.scatter_chart(pd.concat(rows), title=title)
 

@@ -103,9 +103,8 @@ def harm_of_worst_head(measured: HarmArrays) -> intervals.Mean:
     else:
         harm = 10 * np.log10(np.maximum(measured.harms["pixel_mse"], 1e-15))
     by_case = harm.reshape(len(harm), -1)
-    return intervals.mean_with_interval(
-        pd.Series(by_case[:, by_case.mean(axis=0).argmax()], index=list(measured.clips))
-    )
+    worst = by_case[:, by_case.mean(axis=0).argmax()]
+    return intervals.mean_with_interval(pd.Series(worst, index=list(measured.clips)))
 
 
 MARGIN = registry.find("psnr@y").margin or 0.0
@@ -209,15 +208,8 @@ def joint_and_summed_harm(rows: Sequence[tables.Harm], statistic: str) -> pd.Dat
         if row.heads == tables.ALL_HEADS:
             parts = zip(layers * len(heads), map(str, heads), patterns * len(heads), strict=True)
         group = GROUPS[2] if row.kind == "layer" else GROUPS[len(set(layers)) - 1]
-        sum_rows.append(
-            {
-                "group": group,
-                "what": f"{row.layers}:{row.heads}:{row.patterns}",
-                "clip": row.clip,
-                "together": getattr(row, statistic),
-                "apart": sum(single[row.clip, *part] for part in parts),
-            }
-        )
+        what, apart = f"{row.layers}:{row.heads}:{row.patterns}", sum(single[row.clip, *part] for part in parts)
+        sum_rows.append((group, what, row.clip, getattr(row, statistic), apart))
     return pd.DataFrame(sum_rows, columns=["group", "what", "clip", "together", "apart"])
 
 

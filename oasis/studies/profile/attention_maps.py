@@ -36,11 +36,8 @@ def draw_attention_maps(maps: AttentionMaps) -> Figure:
         f"{label}\nlayer {layer}, head {head}\n{mass[query[0]].sum():.0%} on the query's frame"
         for label, (layer, head), mass in zip(maps["labels"], maps["heads"], maps["attention"], strict=True)
     ]
-    return draw_mosaic(
-        panels,
-        ["clip", *rows],
-        [f"frame {frame} (query)" if frame == query[0] else f"frame {frame}" for frame in columns],
-    )
+    labels = [f"frame {frame} (query)" if frame == query[0] else f"frame {frame}" for frame in columns]
+    return draw_mosaic(panels, ["clip", *rows], labels)
 
 
 def shown_frames(total: int, query: int) -> range:
@@ -50,14 +47,9 @@ def shown_frames(total: int, query: int) -> range:
     return range(start, start + count)
 
 
-def peak_attention(attention: Float[np.ndarray, "..."]) -> float:
-    """Return the value that is drawn brightest: the maximum, or 1 if there is no attention."""
-    return float(attention.max()) or 1.0
-
-
 def brightness(attention: Float[np.ndarray, "..."]) -> Float[np.ndarray, "..."]:
     """Map attention to 0..1 without saturating. The square root keeps a broad pattern visible beside one peak."""
-    return np.sqrt(attention / peak_attention(attention))
+    return np.sqrt(attention / (float(attention.max()) or 1.0))
 
 
 def overlay(frame: UInt8[np.ndarray, "y x 3"], heat: Float[np.ndarray, "h w"], query: Sequence[int] | None) -> Picture:

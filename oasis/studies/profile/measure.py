@@ -7,7 +7,7 @@ import time
 import warnings
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, replace
 from functools import partial
 from importlib import metadata
 from pathlib import Path
@@ -43,8 +43,6 @@ from oasis.studies.report import Report, StudyRequest
 SMALL = 512
 """Maximum model width for profiling clips in parallel, one per thread; torch's own threads would mostly idle."""
 _RECORDED = ("torch", "numpy", "pandas", "diffusers", "av", "scikit-image", "scikit-learn")
-_KEPT = "kept"
-"""Key of the cache record with which `find_or_write_profile` recognises an up-to-date profile."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -151,10 +149,16 @@ def find_or_write_profile(request: ProfileRequest, folder: Path) -> Path:
 
     It is up to date if the weights, pixels and settings are unchanged, and neither it nor routing.json was edited.
     """
-    plan, store = _plan(request, None), runs.Store(folder)
-    if store.get(_KEPT) != _kept_record(plan, folder):
+    plan, paths = _plan(request, None), (folder / "heads.csv", folder / "routing.json")
+
+    def write() -> None:
         _write_profile(plan, folder, None)
-        store.put(_KEPT, _kept_record(plan, folder))
+
+    def fingerprint(_: object) -> dict[str, str | None]:
+        hashes = {path.name: files.sha256(path) if path.is_file() else None for path in paths}
+        return {"settings": plan.settings_sha256, **hashes}
+
+    runs.Store(folder).refresh("kept", write, fingerprint)
     return folder / "heads.csv"
 
 
@@ -238,22 +242,15 @@ def _load_clips(
     return clips.load_clips(request.data, frames=request.frames, each=each)
 
 
-def _kept_record(plan: _Plan, folder: Path) -> dict[str, str]:
-    """Return the hashes of a profile's settings and of its existing tables."""
-    paths = (folder / "heads.csv", folder / "routing.json")
-    return {"settings": plan.settings_sha256} | {path.name: files.sha256(path) for path in paths if path.is_file()}
-
-
 def _write_profile(plan: _Plan, out: Path, pool: ThreadPoolExecutor | None) -> RoutingTable:
     subject, grid = plan.subject, plan.grid
     # The attention maps use the most detailed token in the middle frame of one clip as their query.
     clip, frames = plan.clips[len(plan.clips) // 2]
     shown_frames = subject.pictures(frames)
-    shown_attention = probe.QueryAttention(
-        subject, grid, (grid.t // 2, *_most_detailed_token(shown_frames[grid.t // 2], grid))
-    )
+    query = (grid.t // 2, *_most_detailed_token(shown_frames[grid.t // 2], grid))
+    shown_attention = probe.QueryAttention(subject, grid, query)
     with replacing_results(out, "profile") as folder:
-        head_tables = _measure_clips(plan.request, subject, plan.clips, plan.patterns, pool, {clip: shown_attention})
+        head_tables = _measure_clips(plan, pool, {clip: shown_attention})
         if plan.request.needs_importance:
             from oasis.redundancy.head_importance import with_importance
 
@@ -298,7 +295,7 @@ def _densities_of_run(
     measured = []
     for timestep in steps:
         with plan.subject.at_timestep(timestep) as subject:
-            heads = _measure_clips(plan.request, subject, plan.clips, plan.patterns[:1], pool).heads
+            heads = _measure_clips(replace(plan, subject=subject, patterns=plan.patterns[:1]), pool).heads
         measured.append(densities.max_density(heads))
     return densities.for_run(np.stack(measured), steps, plan.run_timesteps)
 
@@ -314,30 +311,21 @@ def _check_rule_is_feasible(
 
 
 def _measure_clips(
-    request: ProfileRequest,
-    subject: Subject,
-    cut_clips: Sequence[tuple[str, Tensor]],
-    patterns: Sequence[Pattern],
-    pool: ThreadPoolExecutor | None,
-    other_probes: Mapping[str, Observer] | None = None,
+    plan: _Plan, pool: ThreadPoolExecutor | None, other_probes: Mapping[str, Observer] | None = None
 ) -> probe.HeadTables:
-    layers = len(subject.about.head_order)
-    small = (
-        isinstance(subject, subjects.OasisSubject)
-        and request.device == "cpu"
-        and subject.loaded.model.dit.config.dim <= SMALL
-    )
-    shared_pool = pool if small else None
-    with tqdm(total=len(cut_clips) * layers, desc="probing heads", unit="layer", delay=0.5, dynamic_ncols=True) as bar:
+    subject, layers = plan.subject, len(plan.subject.about.head_order)
+    is_small = isinstance(subject, subjects.OasisSubject) and subject.loaded.model.dit.config.dim <= SMALL
+    shared_pool = pool if is_small and plan.request.device == "cpu" else None
+    with tqdm(total=len(plan.clips) * layers, desc="probing heads", unit="layer", delay=0.5, dynamic_ncols=True) as bar:
 
         def measure_clip(clip: tuple[str, Tensor]) -> probe.HeadTables:
             if shared_pool:
                 torch.set_num_threads(1)  # affects only this thread
             return probe.measure_heads(
-                subject, [clip], patterns, tick=bar.update, queries=request.queries, beside=other_probes
+                subject, [clip], plan.patterns, tick=bar.update, queries=plan.request.queries, beside=other_probes
             )
 
-        tables_by_clip = list(shared_pool.map(measure_clip, cut_clips) if shared_pool else map(measure_clip, cut_clips))
+        tables_by_clip = list((shared_pool.map if shared_pool else map)(measure_clip, plan.clips))
     return probe.HeadTables(*(pd.concat(tables, ignore_index=True) for tables in zip(*tables_by_clip, strict=True)))
 
 

@@ -25,7 +25,8 @@ def write_page(folder: Path, record: Mapping[str, Any]) -> Chapter:
         """Return the PSNR-Y loss in dB of the "bad" or "good" frames under an attention variant."""
         return mean_with_interval(losses[kind, attention].dropna())
 
-    by_head = losses["bad"].drop(columns=["dense", "own frame", "none"]).mean()
+    single_heads = losses["bad"].drop(columns=["dense", "own frame", "none"])
+    by_head = single_heads.mean()
     return write_chapter(
         folder,
         "reach",
@@ -38,7 +39,7 @@ def write_page(folder: Path, record: Mapping[str, Any]) -> Chapter:
         order=by_head.sort_values(ascending=False).index.tolist(),
         shares=(by_head.clip(lower=0).sort_values(ascending=False) / by_head.clip(lower=0).sum()).cumsum(),
         clips=int(losses["bad", "own frame"].count()),
-        clips_by_head=losses["bad"].drop(columns=["dense", "own frame", "none"]).count().min(),
+        clips_by_head=single_heads.count().min(),
     )
 
 

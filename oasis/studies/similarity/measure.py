@@ -88,10 +88,7 @@ def _record(subject: subjects.Subject, request: StudyRequest, heads_csv_sha256: 
         **subject.about.record,
         "device": runs.device_name(request.device),
         "heads_csv_sha256": heads_csv_sha256,
-        "versions": {
-            "oasis": oasis.__version__,
-            **{name: version(name) for name in ("torch", "scikit-learn", "numpy")},
-        },
+        "versions": {"oasis": oasis.__version__} | {name: version(name) for name in ("torch", "scikit-learn", "numpy")},
     }
     return json.loads(json.dumps(record))
 
@@ -123,12 +120,8 @@ def _measure_clip(
         with changed:
             effect = judge.effect_of_latents(subject.run(clip.lq))
         quality = None if judge.psnr_y is None else effect["psnr_y"] - judge.psnr_y
-        row = {
-            "clip": clip.name,
-            **description,
-            "latent_rel": effect["latent_mse_rel"],
-            "psnr_to_whole": effect["psnr_to_dense"],
-        }
+        row: dict[str, Any] = {"clip": clip.name, **description}
+        row |= {"latent_rel": effect["latent_mse_rel"], "psnr_to_whole": effect["psnr_to_dense"]}
         if description.get("part") == "layer":
             before, after = forward.stream[description["layer"] :][:2]
             row["update_rel"] = float((after - before).norm() / before.norm())
@@ -136,10 +129,8 @@ def _measure_clip(
     clean = clip.lq if clip.hr is None else clip.hr
     frames = torch.stack(subject.pictures(clean))
     rows, columns = (side * clean.shape[-1] // clip.lq.shape[-1] for side in subject.about.token)
-    yield (
-        "tokens",
-        alike.token_similarity_rows(clip.name, forward, alike.token_motion(frames, (rows, columns)), seed=seed),
-    )
+    motion = alike.token_motion(frames, (rows, columns))
+    yield "tokens", alike.token_similarity_rows(clip.name, forward, motion, seed=seed)
 
 
 def model_changes(
@@ -152,13 +143,9 @@ def model_changes(
     were not trained for.
     """
     for layer, block in enumerate(subject.blocks):
-        yield (
-            "skips",
-            {"layer": layer, "part": "layer"},
-            replacing_outputs(torch.zeros_like, list(block.parts.values())),
-        )
-        for part, module in block.parts.items():
-            yield "skips", {"layer": layer, "part": part}, replacing_outputs(torch.zeros_like, [module])
+        parts = {"layer": list(block.parts.values())} | {part: [module] for part, module in block.parts.items()}
+        for part, modules in parts.items():
+            yield "skips", {"layer": layer, "part": part}, replacing_outputs(torch.zeros_like, modules)
     constants: dict[str, contextlib.AbstractContextManager[Any]] = {}
     prompted = [block.parts["cross-attention"] for block in subject.blocks if "cross-attention" in block.parts]
     if prompted:

@@ -116,14 +116,12 @@ def draw_similarity(similar: pd.DataFrame, kinds: Mapping[str, str]) -> Figure:
     pairs = {}
     for kind, title in kinds.items():
         rows = similar[similar["of"] == kind]
-        names = [rows[column].astype(int).astype(str) for column in ("layer", "other_layer")]
+        a, b = (rows[column].astype(int).astype(str) for column in ("layer", "other_layer"))
         if kind == "head":
-            names = [
-                name + "." + rows[column].astype(int).astype(str)
-                for name, column in zip(names, ("head", "other_head"), strict=True)
-            ]
-        pairs[title] = rows.assign(a=names[0], b=names[1]).groupby(["a", "b"], as_index=False)["cka"].mean()
-        pairs[title] = pairs[title].rename(columns={"cka": "value"})
+            a = a + "." + rows["head"].astype(int).astype(str)
+            b = b + "." + rows["other_head"].astype(int).astype(str)
+        means = rows.assign(a=a, b=b).groupby(["a", "b"], as_index=False)["cka"].mean()
+        pairs[title] = means.rename(columns={"cka": "value"})
     every = sorted({*pairs[title]["a"], *pairs[title]["b"]}, key=lambda name: [*map(int, name.split("."))])
     return charts.pair_matrices(pairs, every, label="linear CKA, mean over clips")
 

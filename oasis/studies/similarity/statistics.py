@@ -92,18 +92,12 @@ def similarity_rows(clip: str, seen: RecordedForward, *, seed: int) -> Iterator[
         tensors = [x.to(torch.promote_types(x.dtype, torch.float32)) for x in features]
         similarities = _cka_of_all(tensors, slice(None))
         null = _cka_of_all(tensors, shuffled)
-        names = _layers_and_heads(tensors, has_heads=of == "head")
+        # The (layer, head) of every feature set, in the order of `_cka_of_all`.
+        names = [(layer, h if of == "head" else None) for layer, x in enumerate(tensors) for h in range(x.shape[1])]
         for i, (layer, head) in enumerate(names):
             for j, (other_layer, other_head) in enumerate(names[:i]):
                 place = {"layer": layer, "head": head, "other_layer": other_layer, "other_head": other_head}
                 yield {"clip": clip, "of": of, **place, "cka": similarities[i][j], "null": null[i][j]}
-
-
-def _layers_and_heads(layers: Sequence[Tensor], *, has_heads: bool) -> list[tuple[int, int | None]]:
-    """Return the (layer, head) of every feature set, in the order of `_cka_of_all`."""
-    if not has_heads:
-        return [(layer, None) for layer in range(len(layers))]
-    return [(layer, head) for layer, features in enumerate(layers) for head in range(features.shape[1])]
 
 
 def _cka_of_all(layers: Sequence[Float[Tensor, "n _ d"]], order: slice | Int[Tensor, "n"]) -> list[list[float]]:
@@ -170,18 +164,15 @@ def compare_tokens(
     last_position = torch.tensor([width - 1, height - 1]).to(motion)
     inside = ((positions >= 0) & (positions <= last_position)).all(-1)
     order = torch.from_numpy(np.random.default_rng(seed).permutation(height * width)).to(now.device)
+    grid = 2 * positions / last_position.clamp_min(1) - 1
     predictors = {
         "same": before,
-        "moved": F.grid_sample(
-            before[None], (2 * positions / last_position.clamp_min(1) - 1)[None], align_corners=True
-        )[0],
+        "moved": F.grid_sample(before[None], grid[None], align_corners=True)[0],
         # The last column has no neighbour to its right; it takes the one to its left.
         "beside": torch.cat([now[..., 1:], now[..., -2:-1] if width > 1 else now], dim=-1),
         "elsewhere": before.flatten(1)[:, order].view_as(before),
     }
-    return {
-        place: _cosine_and_explained(now[:, inside], predictor[:, inside]) for place, predictor in predictors.items()
-    }
+    return {name: _cosine_and_explained(now[:, inside], tokens[:, inside]) for name, tokens in predictors.items()}
 
 
 def _cosine_and_explained(tokens_now: Float[Tensor, "c k"], predictor: Float[Tensor, "c k"]) -> tuple[float, float]:
@@ -274,16 +265,13 @@ def head_features(heads: pd.DataFrame, clips: Sequence[str]) -> Float[np.ndarray
 
     The statistics are averaged over `clips`, which may contain repeats.
     """
-    index = ["layer", "head"]
     weights = pd.Series(clips).value_counts()
     rows = heads[heads["clip"].isin(weights.index)]
     share = rows["clip"].map(weights) / len(clips)
     patterns = rows["pattern"].nunique()
     relative = (rows["kl_rel"] * share).groupby([rows["layer"], rows["head"], rows["pattern"]]).sum().unstack()
-    always = (
-        rows[list(PATTERN_FREE_STATISTICS)].mul(share / patterns, axis=0).groupby([rows[name] for name in index]).sum()
-    )
-    return StandardScaler().fit_transform(np.hstack([relative.to_numpy(), always.to_numpy()]))
+    always = rows[list(PATTERN_FREE_STATISTICS)].mul(share / patterns, axis=0).groupby([rows["layer"], rows["head"]])
+    return StandardScaler().fit_transform(np.hstack([relative.to_numpy(), always.sum().to_numpy()]))
 
 
 def _cluster_heads(points: Float[np.ndarray, "n features"], k: int, seed: int) -> Int[np.ndarray, "n"]:

@@ -44,13 +44,10 @@ def patterns_of_heads(tables: Sequence[HeadStatistics], reference: HeadStatistic
     parts = []
     for table in tables:
         chosen, resampled = table.routing.chosen, table.resampled_patterns
-        parts.append(
-            table.head_rows().assign(
-                pattern=[table.choices.patterns[number].name for number in chosen],
-                same=(chosen == reference.routing.chosen).astype(int),
-                kept=(resampled == chosen).mean(axis=0) if len(table.clips) >= intervals.LEAST_CLIPS else math.nan,
-            )
-        )
+        names = [table.choices.patterns[number].name for number in chosen]
+        same = (chosen == reference.routing.chosen).astype(int)
+        share = (resampled == chosen).mean(axis=0) if len(table.clips) >= intervals.LEAST_CLIPS else math.nan
+        parts.append(table.head_rows().assign(pattern=names, same=same, kept=share))
     return pd.concat(parts, ignore_index=True)
 
 
@@ -223,10 +220,7 @@ def transfer_to_grids(tables: Sequence[HeadStatistics], reference: HeadStatistic
     transfer unchanged; noise in `a` lowers it) or `error` (the relative mean absolute difference). The `pattern` "all"
     pools all patterns. Patterns that cover a table's whole token grid are excluded.
     """
-    rows: list[tuple[object, ...]] = []
-    for table in tables:
-        if table.grid != reference.grid:
-            rows += _transfer_rows(reference, table)
+    rows = [row for table in tables if table.grid != reference.grid for row in _transfer_rows(reference, table)]
     columns = ["a", "b", "pattern", "statistic", "measure", "value", "low", "high", "clips_a", "clips_b"]
     return pd.DataFrame(rows, columns=columns)
 

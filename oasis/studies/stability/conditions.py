@@ -16,7 +16,7 @@ import oasis
 from oasis import compat, files, runs
 from oasis import heads as subjects
 from oasis.data import builtin
-from oasis.data.clips import SCALE
+from oasis.data.clips import SCALE, ClipSelection, crop_centre
 from oasis.errors import UserError
 from oasis.heads import DiffusersOptions, OasisSubject, Subject, probe
 from oasis.heads.adapters import PATTERNS
@@ -95,11 +95,8 @@ def conditions_for_model(model: str) -> tuple[Condition, ...]:
     A diffusers model reads clean clips, so the degradation and seed conditions are omitted for it.
     """
     if model.startswith(subjects.PREFIX):
-        return tuple(
-            condition
-            for condition in CONDITIONS
-            if condition.axis not in ("degradation", "seed") and condition.timestep != 1000
-        )
+        on_clean_clips = (condition for condition in CONDITIONS if condition.axis not in ("degradation", "seed"))
+        return tuple(condition for condition in on_clean_clips if condition.timestep != 1000)
     return (*CONDITIONS, *TRAINING.get(model, ()))
 
 
@@ -127,11 +124,11 @@ def probe_conditions(
         "patterns": patterns,
         "device": device,
         "asked": str(options),
+        "weights_sha256": subject.about.weights_sha256,
+        "oasis": oasis.__version__,
     }
     store = runs.Store(folder)
-    store.check_settings(
-        {**settings, "weights_sha256": subject.about.weights_sha256, "oasis": oasis.__version__}, __name__
-    )
+    store.check_settings(settings, __name__)
     compat.remove_unsure_tables(folder)
     clean = cache(lambda name: builtin.render_clip(name, degraded=False).hr)
     tables = dict[str, Path]()
@@ -154,9 +151,8 @@ def _load_dense(model: str, device: str, options: DiffusersOptions | None) -> Su
     """Load a model with global attention in every head, ignoring its routing."""
     subject = subjects.load(model, options=options, device=device)
     if isinstance(subject, OasisSubject):
-        subject.loaded.model.dit.route(
-            routings.read_or_build_table(GLOBAL.name, subject.about.name, *subject.about.shape)
-        )
+        table = routings.read_or_build_table(GLOBAL.name, subject.about.name, *subject.about.shape)
+        subject.loaded.model.dit.route(table)
     return subject
 
 
@@ -166,10 +162,8 @@ def _probe_condition(
     clean: Callable[[str], UInt8[np.ndarray, "t h w 3"]],
     patterns: Sequence[str],
 ) -> pd.DataFrame:
-    cut_clips = (
-        (name, _cut_clip(name, clean(name), condition, subject))
-        for name in condition.clips or builtin.builtin_clip_names("train")
-    )
+    names = condition.clips or builtin.builtin_clip_names("train")
+    cut_clips = ((name, _cut_clip(name, clean(name), condition, subject)) for name in names)
     local_patterns = [replace(parse_pattern(pattern), text=subject.about.text) for pattern in patterns]
     with nullcontext(subject) if condition.timestep is None else subject.at_timestep(condition.timestep) as changed:
         return probe.measure_heads(changed, cut_clips, local_patterns).heads
@@ -179,10 +173,10 @@ def _cut_clip(
     name: str, hr: UInt8[np.ndarray, "t h w 3"], condition: Condition, subject: Subject
 ) -> UInt8[Tensor, "t 3 y x"]:
     """Degrade a clip, unless the model reads clean clips, and crop it as the condition specifies."""
-    scale = SCALE if subject.about.clean else 1
-    frames = (
-        frames_to_tensor(hr) if subject.about.clean else degrade(hr, condition.degradation, name, condition.seed)[0]
-    )
+    if subject.about.clean:
+        frames, scale = frames_to_tensor(hr), SCALE
+    else:
+        frames, scale = degrade(hr, condition.degradation, name, condition.seed)[0], 1
     size = (condition.frames, *condition.crop)
     clip_size = (len(frames), *(side // scale for side in frames.shape[2:]))
     if any(not 1 <= size <= most for size, most in zip(size, clip_size, strict=True)):
@@ -190,6 +184,4 @@ def _cut_clip(
             f"condition {condition.table!r} takes {'x'.join(map(str, size))} (frames, height, width) from LQ clips "
             f"of {'x'.join(map(str, clip_size))}; each size must be between 1 and that of the clips"
         )
-    height, width = (scale * side for side in condition.crop)
-    top, left = (scale * ((most - size) // 2) for most, size in zip(clip_size[1:], condition.crop, strict=True))
-    return frames[: condition.frames, :, top : top + height, left : left + width]
+    return crop_centre(frames, ClipSelection(frames=condition.frames, crop=condition.crop), scale)

@@ -96,9 +96,8 @@ def write_page(
         "transfer": ("transfer", lambda: _draw_transfer(base, others)),
     }
     half = unseen[unseen["clips"] == unseen["clips"].max()]
-    transfer = rows["transfer"][
-        (rows["transfer"]["pattern"] == comparisons.ALL) & (rows["transfer"]["measure"] == "error")
-    ]
+    transfer = rows["transfer"]
+    transfer = transfer[(transfer["pattern"] == comparisons.ALL) & (transfer["measure"] == "error")]
     with replacing_results(folder, "stability") as temporary:
         write_chapter(
             temporary,

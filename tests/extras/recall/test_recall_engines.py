@@ -11,6 +11,7 @@ import pytest
 import torch
 
 from oasis.extras.recall import budgets, masks, schedules
+from oasis.runs.formatting import format_ranges
 
 
 def needs(steps: int = 20) -> pd.DataFrame:
@@ -27,7 +28,7 @@ def settings(folder: Path, rows: pd.DataFrame, *blocks: int) -> dict[str, Any]:
 
 
 def test_settings_name_what_stays_dense(tmp_path: Path) -> None:
-    assert budgets.format_ranges([0, 1, 47, 48, 49, 60]) == "0-1,47-49,60"
+    assert format_ranges([0, 1, 47, 48, 49, 60]) == "0-1,47-49,60"
     found = settings(tmp_path, needs(), 64)
     sparse = found["vllm-omni"]["per_role"]["self"]["block_sparse"]
     assert sparse == {"sparsity": 0.77, "start_step": 4, "end_step": 2, "skip_layers": [0, 4]}
