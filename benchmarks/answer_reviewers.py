@@ -25,7 +25,7 @@ from scripts import refuse_foreign_report, run_script
 from oasis import files, video
 from oasis.data import clips
 from oasis.heads import adapters
-from oasis.heads.description import narrowed_heads
+from oasis.heads.description import local_head_patterns
 from oasis.heads.probe import measure_heads
 from oasis.redundancy.head_effect import EffectMeter
 from oasis.report import charts
@@ -72,11 +72,11 @@ def answer_questions(model: str, clean: Path, training: Path) -> Iterator[dict[s
             ("clip", OWN, None, route(own, ("frame", PAPER), "budget")),
             *(("clip", RANDOM, seed, table) for seed, table in enumerate(by_chance)),
         ]
-        motion = round(motion_of(clip.truth), 3)
+        motion = round(motion_of(clip.gt), 3)
         with torch.inference_mode():
-            meter = EffectMeter(subject.dense(clip.lq), video.frames_to_tensor(clip.truth))
+            meter = EffectMeter(subject.dense(clip.lq), video.frames_to_tensor(clip.gt))
             for question, arm, seed, table in arms:
-                effect = meter.effect_of(narrowed_heads(table))
+                effect = meter.effect_of(local_head_patterns(table))
                 about = {"question": question, "arm": arm, "seed": seed, "clip": clip.name, "motion": motion}
                 yield about | {"ratio": table.ratio, "heads": table.spread, "psnr_to_dense": effect["psnr_to_dense"]}
 

@@ -31,7 +31,7 @@ from torch import Tensor, nn
 
 from oasis import files, runs
 from oasis.heads import adapters
-from oasis.heads.dit import OasisSubject
+from oasis.heads.dit import OasisAdapter
 from oasis.heads.probe import measure_heads
 from oasis.model import tensors
 from oasis.model.configs import CELL_WINDOW, SMALL_WAN
@@ -77,7 +77,7 @@ def held_out_crops(clean: Path) -> Iterator[HeldOut]:
         yield HeldOut(Path(path).stem, batch.lq, encoder.encode(batch.clean))
 
 
-def choices_by_loss(subject: OasisSubject, shards: Shards) -> tuple[Choices, Choices]:
+def choices_by_loss(subject: OasisAdapter, shards: Shards) -> tuple[Choices, Choices]:
     """Return two losses per head and pattern on training crops: KL, and the latent error from restricting the head."""
     patterns = adapters.parse_local_patterns(("frame", CELL_WINDOW))
     crops = shards.lq_crops(STAGE.sizes[0])
@@ -151,12 +151,16 @@ def measure(clean: Path, model: Path, shards: Shards, seeds: int, work: Path) ->
     loaded = load_model(model)
     if loaded.model.config.name != PRESET.config.name or loaded.model.skip is None:
         raise ValueError(f"--model {model} is {loaded.model.config.name}; allowed: {PRESET.config.name}")
-    settings = {"model": loaded.weights_sha256, "crops": shards.index, "videos": hashes_of_videos(clean, judged=True)}
+    settings = {
+        "model": loaded.weights_sha256,
+        "crops": shards.index,
+        "videos": hashes_of_videos(clean, with_test_clips=True),
+    }
     with runs.Store(work).opened(settings) as store:
         held_out = list(held_out_crops(clean))
         estimate = loaded.model.skip.estimate
         linear = {crops.name: _error(estimate(unshuffle(crops.lq, loaded.model.scale)), crops) for crops in held_out}
-        choices = choices_by_loss(OasisSubject(loaded), shards)
+        choices = choices_by_loss(OasisAdapter(loaded), shards)
         for seed in range(seeds):
             tables = routing_tables(*choices, seed)
             for variant in (DENSE, *ROUTINGS, RAW, RANDOM):

@@ -20,7 +20,7 @@ from scripts import run_script
 
 from oasis.cli.options import check_result_folder
 from oasis.data.clips import ClipSelection
-from oasis.heads import OasisSubject
+from oasis.heads import OasisAdapter
 from oasis.model.loading import load_model
 from oasis.studies.reach import measure
 
@@ -31,7 +31,7 @@ FRAMES, CROP = 17, (40, 64)
 def measure_reach(lq: Path, gt: Path, model: str, out: Path) -> None:
     check_result_folder(out, "reach.csv")
     cut = ClipSelection(frames=FRAMES, crop=CROP, truth=str(gt))
-    chapter = measure.run(OasisSubject(load_model(model)), measure.read_degraded_clips(lq, cut), out)
+    chapter = measure.run(OasisAdapter(load_model(model)), measure.read_degraded_clips(lq, cut), out)
     print("\n".join([*(finding.text for finding in chapter.findings), str(out / "index.html")]))
 
 

@@ -30,7 +30,7 @@ from scripts import refuse_foreign_report, run_script
 
 from oasis import files
 from oasis.extras.references import noise
-from oasis.extras.references.distances import WAYS, log_distances
+from oasis.extras.references.distances import DISTANCE_KINDS, log_distances
 from oasis.extras.references.sketch import Sketch, sketch_frames
 from oasis.files.markdown import markdown_table
 from oasis.report import charts
@@ -158,7 +158,7 @@ def compare_runs(case: str, generated: Path, workers: int) -> pd.DataFrame:
     for one, other in itertools.permutations(runs, 2):
         for fault, sketch in runs[one].faulty.items():
             rows.append([case, one, other, fault, np.nan, *_distances(sketch, runs[other].sketch)])
-    return pd.DataFrame(rows, columns=[*KEYS, "psnr", *WAYS])
+    return pd.DataFrame(rows, columns=[*KEYS, "psnr", *DISTANCE_KINDS])
 
 
 def _distances(one: Sketch, other: Sketch) -> list[float]:
@@ -173,7 +173,7 @@ class Prompt:
         rows = rows[rows["case"] == case]
         self.distances: dict[tuple[str, str, str], ndarray] = {}
         self.psnr: dict[tuple[str, str], float] = {}
-        for one, other, fault, psnr, *distances in rows[["one", "other", "fault", "psnr", *WAYS]].itertuples(
+        for one, other, fault, psnr, *distances in rows[["one", "other", "fault", "psnr", *DISTANCE_KINDS]].itertuples(
             index=False
         ):
             self.distances[one, other, fault] = np.array(distances)
@@ -187,16 +187,20 @@ class Prompt:
     @functools.cache  # noqa: B019, there are few prompts
     def answer(self, references: tuple[str, ...], new: str, fault: str = "") -> str:
         """Return the verdict of `oasis verify` on a run, optionally with an injected fault."""
-        among = np.full((len(references), len(references), len(WAYS)), np.nan)
+        among = np.full((len(references), len(references), len(DISTANCE_KINDS)), np.nan)
         for one, other in itertools.permutations(range(len(references)), 2):
             among[one, other] = self.distances[references[one], references[other], ""]
         to = np.array([self.distances[new, each, fault] for each in references])
-        start = noise.nothing_known()
-        usual = noise.learn_usual([among], 0, start)
+        start = noise.default_prior()
+        usual = noise.estimate_prior([among], 0, start)
         deviations = noise.score_video(noise.Distances(among, to), usual).deviations.max()
         if deviations > noise.SURE:
             return "changed"
-        return "noise" if len(references) >= noise.LEAST and deviations <= noise.DOUBTFUL else "too few references"
+        return (
+            "noise"
+            if len(references) >= noise.MIN_REFERENCES and deviations <= noise.DOUBTFUL
+            else "too few references"
+        )
 
     def shares(self, references: str, new: str, count: int, fault: str = "", only: str = "") -> dict[str, int] | None:
         """Count the verdicts over random draws of references from one pipeline and a new run from another."""

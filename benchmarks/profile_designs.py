@@ -88,7 +88,7 @@ DESIGNS = {
 
 def profile_designs(timings: Profile, steps: int, runs: Path, figure: Path | None) -> list[str]:
     if figure:
-        files.refuse_overwriting([figure], may_replace=charts.is_oasis_picture)
+        files.check_overwrite([figure], may_replace=charts.is_oasis_figure)
     models = {name: build().to(timings.setting.device) for name, build in DESIGNS.items()}
     if steps:
         train_designs(models, steps, runs, timings.setting.device)

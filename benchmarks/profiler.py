@@ -17,7 +17,7 @@ from scripts import run_script
 
 from oasis.cli.options import DEVICE_OPTION, DTYPES, choose_device
 from oasis.files.tables import Timing
-from oasis.runs.timing import TOTAL, Clock, Until, device_clock, machine, measure
+from oasis.runs.timing import TOTAL, Clock, StoppingRule, device_clock, machine, measure
 from oasis.runs.timing.results import Timings, TimingSetting
 from oasis.runs.timing.rounds import Stopped
 
@@ -59,7 +59,7 @@ def run_profiler(about: str, run: Callable[..., Sequence[str] | None], **words: 
         if threads is not None:
             torch.set_num_threads(threads)
         place = choose_device(device)
-        until = rounds or Until(spread=spread, seconds=seconds)
+        until = rounds or StoppingRule(spread=spread, seconds=seconds)
         number_type = dtype or ("bfloat16" if place == "cuda" else "float32")
         setting = TimingSetting(device=place, dtype=number_type, cold=cold, rounds=until)
         timings = Profile(setting=setting, memory=not no_memory)

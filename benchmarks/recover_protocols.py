@@ -44,7 +44,7 @@ class Recovered(NamedTuple):
 
 def recover(gt: Path | None, work: Path, out: Path, workers: int) -> int:
     """Write the table; return 1 if a protocol was not found, or none of the outputs is there."""
-    files.refuse_overwriting([out], may_replace=lambda path: records.read_text(path).startswith(_FIRST_LINES))
+    files.check_overwrite([out], may_replace=lambda path: records.read_text(path).startswith(_FIRST_LINES))
     recovered = [_recover_row(row, clips, workers) for row in PRINTED if (clips := _find_outputs(row, work, gt))]
     if not recovered:
         raise ValueError(f"{work} contains no outputs of a method with reported values. Run `reproduce.py` first.")
@@ -72,7 +72,7 @@ def _recover_row(row: Printed, clips: Plan, workers: int) -> Recovered:
     return Recovered(row, outcome.finding, sum(explained), len(explained))
 
 
-def _without_protocols(row: Printed) -> list[reported.Printed]:
+def _without_protocols(row: Printed) -> list[reported.ReportedValue]:
     return [reported.parse_value(name.partition("@")[0], text) for name, text in row.values.items()]
 
 
@@ -107,7 +107,7 @@ def _table_rows(recovered: list[Recovered]) -> Iterator[list[str]]:
             " / ".join(row.values.values()),
             names if finding.explained else f"none; nearest is {names}",
             " / ".join(f"{value:.4f}" for value in chosen.values),
-            f"{100 * finding.luck:.1f} %" if finding.explained else "-",
+            f"{100 * finding.false_match_rate:.1f} %" if finding.explained else "-",
             str(len(finding.fitting) - 1 if finding.explained else 0),
             f"{each.wrong} of {each.tried}",
         ]

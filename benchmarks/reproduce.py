@@ -107,7 +107,7 @@ def reproduce(
         pairs = [(method, dataset)]
     if not pairs:
         raise ValueError(f"No reported score is known for {method!r}. Pass a test set, such as vid4-bi, after it.")
-    files.refuse_overwriting(
+    files.check_overwrite(
         [out / "reproduced.md"], may_replace=lambda path: records.read_text(path).startswith(_FIRST_LINES)
     )
     failed = []
@@ -195,7 +195,7 @@ def _table_rows(folder: Path) -> Iterator[list[str]]:
             for path in folder.glob(f"*/{row.method}-{row.dataset}.csv")
             for score in tables.read_rows(path, tables.Score)[0]
         ]
-        means = {mean.measure: mean.mean for mean in summary.mean_of_measures(scores)}
+        means = {mean.measure: mean.mean for mean in summary.metric_means(scores)}
         for name, printed in row.values.items():
             mean = means.get(name)
             comparison = "not run" if mean is None else compare_with_printed(printed, mean, row.note)

@@ -44,7 +44,7 @@ def refuse_foreign_report(rows: Path, columns: Collection[str], *derived: Path) 
         derived: Pages and plots, which are the script's own only if the table exists.
     """
     check_result_file(rows, lambda path: files.read_csv(path, usecols=columns))
-    files.refuse_overwriting(derived, may_replace=lambda path: rows.exists())
+    files.check_overwrite(derived, may_replace=lambda path: rows.exists())
 
 
 def run_commands(steps: Iterable[Sequence[object]]) -> None:

@@ -26,7 +26,7 @@ from scripts import run_commands, run_script
 from oasis import __version__, files
 from oasis.cli.options import check_result_folder
 from oasis.files import tables
-from oasis.report.sections import Finding, Verdict, write_chapter
+from oasis.report.sections import Finding, Verdict, write_section
 from oasis.score import verdict
 from oasis.score.verdict import Comparison
 
@@ -100,7 +100,7 @@ def verify_variants(lq: Path, gt: Path, frames: int, tile: str, metrics: str, wo
     files.write_csv(out / "verdicts.csv", pd.DataFrame(verdict_rows(comparisons)))
     findings = [finding_of(comparison) for comparison in comparisons]
     record = {"oasis": __version__, "frames": frames, "tile": tile, "clips": clips}
-    write_chapter(out, "variants", findings, {}, record, trained=True)
+    write_section(out, "variants", findings, {}, record, trained=True)
     print("\n".join(["", *map(str, comparisons), str(out / "index.html")]))
 
 

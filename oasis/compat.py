@@ -144,7 +144,7 @@ MODULES = {
     "weights": "data.weights",
 }
 """Current module by legacy module. An entry for a package also covers its submodules."""
-_SUBJECTS = {"Asked": "DiffusersOptions", "Own": "OasisSubject", "local_patterns": "parse_local_patterns"}
+_SUBJECTS = {"Asked": "DiffusersOptions", "Own": "OasisAdapter", "local_patterns": "parse_local_patterns"}
 NAMES = {
     "data.cards": {
         "describe": "describe_card",
@@ -160,7 +160,7 @@ NAMES = {
     "model.sequence_parallel": {"spread": "share_tokens_over_processes"},
     "networks": {"LoadedPublishedNetwork": "model.checkpoint:Loaded"},
     "redundancy.axes.blocks": {"Skip": "networks.reduced.stand_ins:Skip"},  # pickled models name it
-    "report.sections": {"tell": "write_chapter"},
+    "report.sections": {"tell": "write_section"},
     "report.paper_table": {"markdown_cell": "report.table_formats:markdown_cell"},
     "studies.folders": {"REPLACED": "files:REPLACED"},
     "upscale": {"starts": "tile_starts"},

@@ -10,7 +10,7 @@ from oasis import files
 from oasis.errors import UserError
 from oasis.runs.default_folders import default_folder
 from oasis.score import arrays, custom_metrics, registry
-from oasis.score.api_arguments import Metrics, parse_metrics, undisturbed_torch
+from oasis.score.api_arguments import Metrics, parse_metrics, preserve_rng_state
 from oasis.score.devices import choose_device
 
 if TYPE_CHECKING:
@@ -38,7 +38,7 @@ class VerifyRequest:
     margins: Mapping[str, float] = field(default_factory=dict)
     margin_option: str = "--margin"
     metrics: str | None = None
-    functions: tuple[custom_metrics.OwnMeasure, ...] = ()
+    functions: tuple[custom_metrics.CustomMetric, ...] = ()
     align: str = ""
     names: tuple[str, ...] = ()
     out: Path | None = None
@@ -89,19 +89,19 @@ def compare_variants(request: VerifyRequest) -> "list[Comparison]":
 def _score_videos(request: VerifyRequest) -> "tuple[dict[str, Path], Against]":
     """Score the videos. Return the score file of each input by name, and what they were compared with."""
     from oasis.data import clips
-    from oasis.score.variants import default_measures, score_variants
+    from oasis.score.variants import default_metrics, score_variants
 
-    has_truth = request.truth is not None
-    compared = registry.parse_names(custom_metrics.resolve(request.metrics or default_measures(truth=has_truth))[0])
+    has_gt = request.truth is not None
+    compared = registry.parse_names(custom_metrics.resolve(request.metrics or default_metrics(has_gt=has_gt))[0])
     for name in request.margins:
-        if not any(name in (each, each.partition("@")[0]) for each in compared):
+        if not any(name in (metric, metric.partition("@")[0]) for metric in compared):
             raise UserError(
                 f"{request.margin_option} {name}: this metric is not being compared (only {', '.join(compared)}); add "
                 "it to --metrics, or fetch its weights first"
             )
     inputs = request.inputs
-    against: Against = "truth" if has_truth else "base"
-    if request.again and not has_truth:  # the second run is scored against the first, as the variants are
+    against: Against = "truth" if has_gt else "base"
+    if request.again and not has_gt:  # the second run is scored against the first, as the variants are
         against = "repeat"
         inputs["base"] = inputs.pop("again")
     variants = list(request.variants.values())
@@ -109,7 +109,7 @@ def _score_videos(request: VerifyRequest) -> "tuple[dict[str, Path], Against]":
     score_files = score_variants(
         inputs,
         request.truth or request.base,
-        truth=has_truth,
+        has_gt=has_gt,
         metrics=request.metrics,
         functions=request.functions,
         align=request.align,
@@ -192,19 +192,19 @@ def verify(
         raise UserError("gt and truth are two names for the ground truth; pass only gt")
     truth = truth if gt is None else gt
     if references is not None:
-        if any(each is not None for each in (fast, truth, again, metrics, out)) or margin or align:
+        if any(value is not None for value in (fast, truth, again, metrics, out)) or margin or align:
             raise UserError("references cannot be combined with other arguments; call verify(NEW, references=FOLDER)")
-        return _hold_against_references(base, references)
+        return _verify_references(base, references)
     if fast is None:
         raise UserError("there is nothing to compare; call verify(BASE, FAST) or verify(NEW, references=FOLDER)")
     from oasis.score.equivalence import parse_margins
 
     text, functions = parse_metrics(metrics, workers)
     stated = margin if isinstance(margin, str) else ",".join(f"{name}={size}" for name, size in margin.items())
-    given = {"base": base, "fast": fast, "truth": truth, "again": again}
-    with tempfile.TemporaryDirectory(prefix="oasis-") as name, undisturbed_torch():
+    inputs = {"base": base, "fast": fast, "truth": truth, "again": again}
+    with tempfile.TemporaryDirectory(prefix="oasis-") as name, preserve_rng_state():
         scratch = Path(name)
-        paths = {role: arrays.as_path(clips, scratch / role) for role, clips in given.items() if clips is not None}
+        paths = {role: arrays.as_path(clips, scratch / role) for role, clips in inputs.items() if clips is not None}
         request = VerifyRequest(
             base=paths["base"],
             variants={"fast": paths["fast"]},
@@ -223,10 +223,10 @@ def verify(
         return compare_variants(request)[0]
 
 
-def _hold_against_references(new: Any, references: str | Path) -> "Report":
+def _verify_references(new: Any, references: str | Path) -> "Report":
     from oasis.extras.references import regression, runs
 
     if not isinstance(new, str | Path):
         raise UserError(f"the new videos are a {type(new).__name__}; with references, pass their path")
     prompts = runs.find_prompts(files.existing_path(references), files.existing_path(new))
-    return regression.judge([regression.read_prompt(prompt) for prompt in prompts])
+    return regression.evaluate_prompts([regression.read_prompt(prompt) for prompt in prompts])

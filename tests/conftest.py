@@ -216,7 +216,7 @@ def undrawn() -> Iterator[None]:
 def quick() -> Iterator[None]:
     """Let studies render small clips, once each, draw few resamples and time two rounds."""
     from oasis.data import builtin
-    from oasis.runs.timing import Until
+    from oasis.runs.timing import StoppingRule
     from oasis.studies import resampling
     from oasis.studies.frontier import measure as frontier
     from oasis.studies.harm import measure as harm
@@ -229,7 +229,7 @@ def quick() -> Iterator[None]:
             functools.cache(functools.partial(builtin.render_clip, frames=9, height=96, width=144)),
         )
         for module in (harm, frontier):
-            patch.setattr(module, "UNTIL", Until(spread=10.0, seconds=0.01, least=2))
+            patch.setattr(module, "UNTIL", StoppingRule(spread=10.0, seconds=0.01, min_rounds=2))
         patch.setattr(resampling, "RESAMPLES", 100)
         patch.setattr(alike, "RESAMPLES", 5)
         patch.setattr(alike, "PERMUTATIONS", 20)

@@ -17,11 +17,11 @@ from messages import raises_about
 from oasis import files
 from oasis.data import builtin
 from oasis.heads import probe
-from oasis.heads.dit import OasisSubject, network_input, token_grid
+from oasis.heads.dit import OasisAdapter, network_input, token_grid
 from oasis.model import loading
 from oasis.model.attention.masked import pattern_mask
 from oasis.model.checkpoint import Loaded, save
-from oasis.model.configs import EARLIER, TINY, TRAINED
+from oasis.model.configs import LEGACY_MODELS, TINY, TRAINED
 from oasis.model.loading import load_model
 from oasis.model.oasis import Oasis
 from oasis.routing import FRAME, RoutingTable, decide, window
@@ -52,7 +52,7 @@ def test_assets_are_small() -> None:
 
 
 def test_a_table_of_an_earlier_version_brings_its_weights_along(tiny: Loaded) -> None:
-    for name in EARLIER:
+    for name in LEGACY_MODELS:
         digits = load_model(name).weights_sha256
         assert digits.startswith(name.partition("@")[2]) and digits != tiny.weights_sha256
         table = loading.packaged_routing("tiny-routed@c6a45b96")
@@ -63,7 +63,7 @@ def test_a_table_of_an_earlier_version_brings_its_weights_along(tiny: Loaded) ->
 def test_earlier_weights_are_found_where_the_package_came_from_or_where_the_user_put_them(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    name, checkout = EARLIER[0], Path(__file__).parents[1]
+    name, checkout = LEGACY_MODELS[0], Path(__file__).parents[1]
     note = SimpleNamespace(read_text=lambda file: json.dumps({"url": checkout.as_uri(), "dir_info": {}}))
     monkeypatch.setattr(loading, "_ASSETS", tmp_path / "site-packages" / "oasis" / "assets")
     monkeypatch.setenv("OASIS_WEIGHTS", str(tmp_path))
@@ -142,7 +142,7 @@ def test_float32_statistics_of_trained_layers_equal_float64_matrices(tiny: Loade
     """The probe's float32 path on real activations, against explicit matrices of the same queries in float64."""
     frames = frames_to_tensor(builtin.render_clip("chelsea-zoom", frames=9).lq)[:, :, :24, :40]
     patterns = (FRAME, window(8, 8))
-    rows = probe.measure_heads(OasisSubject(tiny), [("clip", frames)], patterns, queries=None).heads.set_index(
+    rows = probe.measure_heads(OasisAdapter(tiny), [("clip", frames)], patterns, queries=None).heads.set_index(
         ["layer", "head", "pattern"]
     )
     layers: dict[int, tuple[torch.Tensor, ...]] = {}

@@ -56,7 +56,7 @@ def test_flops_times_a_model(dtype: str) -> None:
 
 def test_bench_gives_the_scores_of_the_cpu(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("oasis.benchmark.timing.SIZE", (2, 24, 32))
-    monkeypatch.setattr("oasis.report.board.figures.write_pictures", lambda *_: [])
+    monkeypatch.setattr("oasis.report.board.figures.write_plots", lambda *_: [])
     if "standin_gpu" in sys.modules:  # built-in networks are timed in a process of their own, which needs it too
         Path("site").mkdir()
         Path("site/sitecustomize.py").write_text("import standin\n")

@@ -143,7 +143,7 @@ def place(undrawn: None, quick: None, tmp_path_factory: pytest.TempPathFactory) 
         patch.setattr(publish, "publish", lambda model, out, *_, **options: save(model, out / "model", trained=True))
         one = replace(conditions.REFERENCE, frames=5, crop=(16, 16), clips=("china-pan", "coffee-turn"))
         patch.setattr(conditions, "conditions_for_model", lambda model: [one])
-        patch.setattr(find, "survey_film", lambda pictures, broken=(): find.Survey())  # takes a while, too
+        patch.setattr(find, "survey_frames", lambda pictures, broken=(): find.Survey())  # takes a while, too
         yield folder
 
 

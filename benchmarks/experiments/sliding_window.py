@@ -23,7 +23,7 @@ from oasis import files, heads
 from oasis.cli.options import check_result_file, exit_status
 from oasis.data import clips
 from oasis.errors import UserError
-from oasis.heads.description import narrowed_heads
+from oasis.heads.description import local_head_patterns
 from oasis.heads.probe import measure_heads
 from oasis.model.attention import attend
 from oasis.model.configs import CELL_WINDOW, PAPER_WINDOW, SMALL_WAN
@@ -87,7 +87,7 @@ def compare_heads(name: str, videos: Path) -> Iterator[dict[str, Any]]:
     for rule in RULES:
         tables = {window: route(measured[is_chosen_on], window, rule) for window in WINDOWS.values()}
         for window, table in tables.items():
-            changes = narrowed_heads(table)
+            changes = local_head_patterns(table)
             errors = [float((each.changed(changes) - each.latents).norm() / each.latents.norm()) for each in held_out]
             yield {
                 **{"model": name, "rule": rule, "window": window, "heads": table.spread, "ratio": table.ratio},

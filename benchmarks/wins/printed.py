@@ -10,7 +10,7 @@ from wins.spreads import SOURCES
 
 from oasis.data import cards
 from oasis.data.cards.reported import card_of_reported_dataset
-from oasis.score.significance import least_lead
+from oasis.score.significance import min_significant_lead
 from oasis.score.verdict import ALPHA
 
 PAPERS = ("DOVE", "FLASHVSR", "OASIS", "SEEDVR", "SEEDVR2", "STAR")
@@ -70,7 +70,7 @@ def least_printed_lead(
 
     Student's t has the degrees of freedom of the spread, which are not those of the clips.
     """
-    return np.asarray(least_lead(spread, sources, alpha) * np.sqrt(np.divide(sources, clips)))
+    return np.asarray(min_significant_lead(spread, sources, alpha) * np.sqrt(np.divide(sources, clips)))
 
 
 def judge(

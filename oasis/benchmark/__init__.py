@@ -11,6 +11,6 @@ Start at `runner`, which takes a `request` (from `api` or the command line) thro
    `fvcore_count`), and `routing_fidelity` compares head routings of an OASIS model.
 5. Output. `results_folder` writes rows and tables, `previews` the report's images, `paper` and `figures` the PDFs.
 
-A new kind of method subclasses `method_types.CalledEntrant`, as `script` does, and gets a branch in `method_selection`.
+A new kind of method subclasses `method_types.UserCodeMethod`, as `script` does, and gets a branch in `method_selection`.
 A new network or runtime belongs in `oasis.networks`, whose loader the benchmark uses.
 """

@@ -7,14 +7,14 @@ from pathlib import Path
 
 from tqdm import tqdm
 
-from oasis.benchmark.request import BenchRequest, What
+from oasis.benchmark.request import BenchRequest, MethodSource
 from oasis.benchmark.result import BenchResult
 from oasis.benchmark.runner import Bench
 from oasis.score.devices import choose_device
 
 
 def bench(
-    methods: Mapping[str, What] | Sequence[What] | What | None = None,
+    methods: Mapping[str, MethodSource] | Sequence[MethodSource] | MethodSource | None = None,
     *,
     data: Path | str | None = None,
     sets: Sequence[str] | str | None = None,
@@ -93,7 +93,9 @@ def bench(
     return Bench(request, folder, folder / "work", workers, partial(tqdm.write, file=sys.stderr)).run()
 
 
-def _with_names(methods: Mapping[str, What] | Sequence[What] | What | None) -> tuple[tuple[str, What], ...]:
+def _with_names(
+    methods: Mapping[str, MethodSource] | Sequence[MethodSource] | MethodSource | None,
+) -> tuple[tuple[str, MethodSource], ...]:
     if methods is None:
         return ()
     if isinstance(methods, Mapping):

@@ -20,7 +20,10 @@ from oasis.report.html import file_names
 from oasis.routing import RoutingTable
 from oasis.upscale.network import Network
 
-OURS = {"tiny": ("oasis-tiny-dense", "OASIS tiny"), "tiny-routed": ("oasis-tiny-trained-routed", "OASIS tiny, routed")}
+OASIS_MODELS = {
+    "tiny": ("oasis-tiny-dense", "OASIS tiny"),
+    "tiny-routed": ("oasis-tiny-trained-routed", "OASIS tiny, routed"),
+}
 """Row name and title of each built-in OASIS model."""
 RECOMMENDED = ("realesr-general-x4v3",)
 """Small networks that the benchmark downloads with --fetch."""
@@ -37,7 +40,7 @@ PUBLICATIONS = {
 
 
 @dataclass(frozen=True, kw_only=True)
-class Method:
+class BuiltinMethod:
     """A built-in method: its row name, its title, and its `--model` and `--routing` for `oasis upscale`."""
 
     name: str
@@ -69,7 +72,9 @@ class Method:
     def card(self, loaded: LoadedModel | None) -> MethodCard:
         """Return its card, without the number of parameters if it could not be loaded."""
         published = "" if self.is_path else self.model  # a file's name says nothing about its origin
-        venue, link = next((about for start, about in PUBLICATIONS.items() if published.startswith(start)), ("", ""))
+        venue, link = next(
+            (publication for start, publication in PUBLICATIONS.items() if published.startswith(start)), ("", "")
+        )
         classic = self.model == networks.BICUBIC
         parameters = count_parameters(loaded.model) if loaded else None
         return MethodCard(
@@ -104,11 +109,11 @@ def count_parameters(network: Network) -> int:
     return sum(tensor.numel() for tensor in tensors)
 
 
-def choose_methods(named: Sequence[str] | None, model: str, heads: Path) -> list[Method]:
+def choose_builtin_methods(requested: Sequence[str] | None, model: str, heads: Path) -> list[BuiltinMethod]:
     """Resolve names of built-in methods.
 
     Args:
-        named: The names. None selects bicubic, `model` (dense and routed), and the downloaded networks that are fast
+        requested: The names. None selects bicubic, `model` (dense and routed), and the downloaded networks that are fast
             enough and suit real-world video.
         model: The model that "oasis" stands for.
         heads: The folder of its head profile, whose routing is used if the model has none of its own.
@@ -116,54 +121,62 @@ def choose_methods(named: Sequence[str] | None, model: str, heads: Path) -> list
     Raises:
         UserError: If a name is unknown.
     """
-    if named is None:
+    if requested is None:
         here = [name for name in networks.NAMES[1:] if weights.weights_state(name) == "here"]
-        film = [name for name in here if not any(word in weights.WEIGHTS[name].what for word in ("animated", "slow"))]
-        return [_published(networks.BICUBIC), *_ours(model, heads), *map(_published, film)]
-    methods: list[Method] = []
-    for name in dict.fromkeys(named):
-        methods += _ours(model, heads) if name == "oasis" else [_named(name)]
+        real_world = [
+            name for name in here if not any(word in weights.WEIGHTS[name].what for word in ("animated", "slow"))
+        ]
+        return [_published(networks.BICUBIC), *_oasis_methods(model, heads), *map(_published, real_world)]
+    methods: list[BuiltinMethod] = []
+    for name in dict.fromkeys(requested):
+        methods += _oasis_methods(model, heads) if name == "oasis" else [_method_by_name(name)]
     names = file_names(method.name for method in methods)
-    return [replace(each, name=names[each.name]) for each in methods]
+    return [replace(method, name=names[method.name]) for method in methods]
 
 
-def _ours(model: str, heads: Path) -> list[Method]:
+def _oasis_methods(model: str, heads: Path) -> list[BuiltinMethod]:
     """Return the dense and routed variants of an OASIS model. The routing is its own, or else the profiled one."""
     if model == "tiny":
-        return [Method(name=name, title=title, model=source) for source, (name, title) in OURS.items()]
-    name, own = Path(model).resolve().name, Path(model) / "routing.json"
-    routing = own if own.exists() else heads / "routing.json"
-    dense = Method(name=f"{name}-dense", title=f"{name}, dense", model=model)
-    return [dense, Method(name=f"{name}-routed", title=f"{name}, routed", model=model, routing=routing)]
+        return [BuiltinMethod(name=name, title=title, model=source) for source, (name, title) in OASIS_MODELS.items()]
+    name, stored = Path(model).resolve().name, Path(model) / "routing.json"
+    routing = stored if stored.exists() else heads / "routing.json"
+    dense = BuiltinMethod(name=f"{name}-dense", title=f"{name}, dense", model=model)
+    return [dense, BuiltinMethod(name=f"{name}-routed", title=f"{name}, routed", model=model, routing=routing)]
 
 
 def is_known(name: str) -> bool:
-    """Return whether `choose_methods` accepts a name: a known network, or the folder or file of a model."""
+    """Return whether `choose_builtin_methods` accepts a name: a known network, or the folder or file of a model."""
     path = Path(name)
-    if name == "oasis" or name in OURS or name in networks.NAMES or name in MODELS or name.startswith(DIFFUSERS_PREFIX):
+    if (
+        name == "oasis"
+        or name in OASIS_MODELS
+        or name in networks.NAMES
+        or name in MODELS
+        or name.startswith(DIFFUSERS_PREFIX)
+    ):
         return True
     if os.path.isfile(path):
         return path.suffix in spandrel.SUFFIXES or networks.is_onnx(path)
-    return any(os.path.exists(path / each) for each in ("model.safetensors", "transformer", "reduced.json"))
+    return any(os.path.exists(path / entry) for entry in ("model.safetensors", "transformer", "reduced.json"))
 
 
-def _named(name: str) -> Method:
-    if name in OURS:
-        return Method(name=OURS[name][0], title=OURS[name][1], model=name)
+def _method_by_name(name: str) -> BuiltinMethod:
+    if name in OASIS_MODELS:
+        return BuiltinMethod(name=OASIS_MODELS[name][0], title=OASIS_MODELS[name][1], model=name)
     if name in networks.NAMES:
         return _published(name)
     if is_known(name) or Path(name).is_dir():
         path = Path(name.removeprefix(DIFFUSERS_PREFIX))
-        builtin_rows = [*networks.NAMES, *(row for row, _ in OURS.values())]
+        builtin_rows = [*networks.NAMES, *(row for row, _ in OASIS_MODELS.values())]
         is_namesake = name not in MODELS and path.stem.casefold() in builtin_rows
         title = f"{path.stem}-custom" if is_namesake else path.stem  # never the row of a published network
-        return Method(name=title, title=title, model=str(path) if path.is_dir() and name not in MODELS else name)
-    allowed = ", ".join(("oasis (dense and routed)", *OURS, *networks.NAMES))
+        return BuiltinMethod(name=title, title=title, model=str(path) if path.is_dir() and name not in MODELS else name)
+    allowed = ", ".join(("oasis (dense and routed)", *OASIS_MODELS, *networks.NAMES))
     raise UserError(
         f"--methods includes the unknown method {name!r}; choose from {allowed}, or pass the folder or file of a model"
     )
 
 
-def _published(name: str) -> Method:
+def _published(name: str) -> BuiltinMethod:
     title = "Bicubic (a = -0.5)" if name == networks.BICUBIC else weights.WEIGHTS[name].what.partition(":")[0]
-    return Method(name=name, title=title, model=name)
+    return BuiltinMethod(name=name, title=title, model=name)

@@ -15,7 +15,7 @@ import oasis
 from oasis import runs
 from oasis.benchmark import isolation, timing
 from oasis.benchmark.fvcore_count import count_with_fvcore
-from oasis.benchmark.method_types import Entrant, NetworkEntrant
+from oasis.benchmark.method_types import Method, NetworkMethod
 from oasis.benchmark.request import BenchRequest
 from oasis.benchmark.results_folder import ResultsFolder
 from oasis.benchmark.stopwatch import machine_is_idle
@@ -60,58 +60,56 @@ class _Costs:
         return cls(**record | {"timings": timings})
 
 
-def profile_methods(entrants: Sequence[Entrant], request: BenchRequest, results: ResultsFolder, work: Path) -> None:
+def profile_methods(methods: Sequence[Method], request: BenchRequest, results: ResultsFolder, work: Path) -> None:
     """Count all methods, time the user's own, and add the rows to the results.
 
     A method that cannot be counted or timed keeps empty cells, and the user is told why.
 
     Args:
-        entrants: All methods of the run.
+        methods: All methods of the run.
         request: The settings of the run.
         results: The output folder.
         work: The work folder, in which the numbers are cached.
     """
     # A command can only be timed from file to file, and then the table shows that time for every method.
-    has_command = any(entrant.gets_input and entrant.profiled is None for entrant in entrants)
+    has_command = any(method.gets_input and method.profiled is None for method in methods)
     is_timed = request.timed and not has_command
-    ours = [entrant for entrant in entrants if isinstance(entrant, NetworkEntrant) and entrant.method.ours]
+    ours = [method for method in methods if isinstance(method, NetworkMethod) and method.builtin.ours]
     counts: list[tables.Cost] = []
     if ours:
         counts, _ = tables.read_rows(count_networks(ours, work, full_size=request.studies_heads), tables.Cost)
-    names = [entrant.name for entrant in entrants]
-    custom_names = [entrant.name for entrant in entrants if not isinstance(entrant, NetworkEntrant)]
+    names = [method.name for method in methods]
+    custom_names = [method.name for method in methods if not isinstance(method, NetworkMethod)]
     outdated = custom_names if request.timed else names  # the method behind a name may have changed
     results.put_rows([], {}, tables.Timing, request.device, outdated)
-    for entrant in entrants:
-        if entrant in ours or entrant.profiled is None:
+    for method in methods:
+        if method in ours or method.profiled is None:
             continue
-        costs = _cached_costs(entrant, request, results, work, timed=is_timed and entrant.name in custom_names)
+        costs = _cached_costs(method, request, results, work, timed=is_timed and method.name in custom_names)
         if costs.flops is not None:
-            counts.append(_total_row(entrant.name, timing.SIZE, "executed", costs.flops, costs.parameters or 0))
-        _put_costs(entrant, costs, results, request.device)
-    results.put_rows(counts, _about_counts(), tables.Cost, request.device, names)
+            counts.append(_total_row(method.name, timing.SIZE, "executed", costs.flops, costs.parameters or 0))
+        _put_costs(method, costs, results, request.device)
+    results.put_rows(counts, _count_settings(), tables.Cost, request.device, names)
 
 
-def _put_costs(entrant: Entrant, costs: _Costs, results: ResultsFolder, device: str) -> None:
+def _put_costs(method: Method, costs: _Costs, results: ResultsFolder, device: str) -> None:
     for failure in costs.failures:
-        results.say(f"{entrant.title} {failure}")
+        results.log(f"{method.title} {failure}")
     if costs.remark:
-        results.remarks += (f"The FLOPs of {entrant.title} {costs.remark}",)
+        results.remarks += (f"The FLOPs of {method.title} {costs.remark}",)
     if costs.parameters is not None:
-        results.put_card(replace(entrant.card(), parameters=costs.parameters))
+        results.put_card(replace(method.card(), parameters=costs.parameters))
     if costs.timings:
         rows, busy = timing.timing_rows(costs.timings, device)
-        results.put_rows(rows, costs.machine | {"busy": busy}, tables.Timing, device, [entrant.name])
+        results.put_rows(rows, costs.machine | {"busy": busy}, tables.Timing, device, [method.name])
 
 
-def _cached_costs(
-    entrant: Entrant, request: BenchRequest, results: ResultsFolder, work: Path, *, timed: bool
-) -> _Costs:
+def _cached_costs(method: Method, request: BenchRequest, results: ResultsFolder, work: Path, *, timed: bool) -> _Costs:
     turns = timing.TURNS if timed else 0
     machine = [processor_name(request.device), torch.get_num_threads(), torch.__version__] if timed else None
-    model = entrant.profiled
-    settings = _about_counts() | {"turns": turns, "machine": machine}
-    key = runs.hash_of_values(name=entrant.name, method=entrant.identity, **settings)[:16]
+    model = method.profiled
+    settings = _count_settings() | {"turns": turns, "machine": machine}
+    key = runs.hash_of_values(name=method.name, method=method.identity, **settings)[:16]
     store = runs.Store(work / "costs")
     if request.cache and (record := store.get(key)):
         costs = _Costs.from_record(record)
@@ -119,11 +117,11 @@ def _cached_costs(
         if not (was_busy and machine_is_idle()):
             return costs
     action, advice = ("counting and timing", timing.HOW_TO_SKIP) if timed else ("counting", "")
-    results.say(f"{action} {entrant.title} for a clip of {timing.describe_size()}{advice}")
-    arguments = (model, entrant.name, request.device, timing.SIZE, turns)
+    results.log(f"{action} {method.title} for a clip of {timing.describe_size()}{advice}")
+    arguments = (model, method.name, request.device, timing.SIZE, turns)
     try:
         is_path = isinstance(model, ModelSpec)
-        costs = isolation.call_isolated(entrant.title, _measure, *arguments) if is_path else _measure(*arguments)
+        costs = isolation.call_isolated(method.title, _measure, *arguments) if is_path else _measure(*arguments)
     except ValueError as error:  # its process died
         return _Costs(failures=[f"could not be profiled: {error}"])
     if costs.timings:
@@ -174,43 +172,43 @@ def _timed_pieces(model: Any, size: Size, flops: int | None) -> Mapping[Size, fl
     return pieces if abs(extrapolated_flops / flops - 1) < _TOLERANCE else {size: 1}
 
 
-def count_networks(networks: Sequence[NetworkEntrant], work: Path, *, full_size: bool) -> Path:
+def count_networks(networks: Sequence[NetworkMethod], work: Path, *, full_size: bool) -> Path:
     """Count OASIS models by component on the timed clip, with overlapping tiles, and return the cached file of rows.
 
     `full_size` adds the full-size OASIS, and fvcore's count of each model as a cross-check.
     """
-    about = _about_counts()
+    settings = _count_settings()
 
     def write(path: Path) -> None:
-        rows = [row for each in networks for row in _rows_of_oasis(each, with_fvcore=full_size)]
+        rows = [row for network in networks for row in _rows_of_oasis(network, with_fvcore=full_size)]
         rows += _rows_of_full_size() if full_size else ()
         # Single layers, and convolutions within a part of the decoder, are left out.
         summary = (row for row in rows if row.layer < 0 and (row.phase in ("dit", "total") or ": " not in row.part))
-        tables.write_rows(path, tables.Cost, summary, about)
+        tables.write_rows(path, tables.Cost, summary, settings)
 
-    counted = {each.name: each.identity for each in networks}
-    key = runs.hash_of_values(networks=counted, full_size=full_size, **about)
+    counted = {network.name: network.identity for network in networks}
+    key = runs.hash_of_values(networks=counted, full_size=full_size, **settings)
     return runs.Store(work / "costs").file(f"{key[:16]}.csv", write)
 
 
-def _about_counts() -> dict[str, Any]:
+def _count_settings() -> dict[str, Any]:
     return {"oasis": oasis.__version__, "backend": "folded", "kernel_tile": None, "size": _case(timing.SIZE)}
 
 
-def _rows_of_oasis(entrant: NetworkEntrant, *, with_fvcore: bool) -> Iterator[tables.Cost]:
-    network, size = entrant.loaded.model, timing.SIZE
+def _rows_of_oasis(method: NetworkMethod, *, with_fvcore: bool) -> Iterator[tables.Cost]:
+    network, size = method.loaded.model, timing.SIZE
     assert isinstance(network, Oasis)
-    tiled = cost.operations(network.config, size, entrant.method.table, tiling=network.tiling(*size[1:]))
-    yield from cost.cost_rows(tiled, subject=entrant.name, case=_case(size), itemsize=4)
+    tiled = cost.operations(network.config, size, method.builtin.table, tiling=network.tiling(*size[1:]))
+    yield from cost.cost_rows(tiled, subject=method.name, case=_case(size), itemsize=4)
     if not with_fvcore:
         return
-    whole = cost.operations(network.config, SMALL, entrant.method.table)
-    yield from cost.cost_rows(whole, subject=entrant.name, case=_case(SMALL), itemsize=4)
+    whole = cost.operations(network.config, SMALL, method.builtin.table)
+    yield from cost.cost_rows(whole, subject=method.name, case=_case(SMALL), itemsize=4)
     try:
         flops = count_with_fvcore(network, SMALL)
     except (RuntimeError, TypeError, ValueError):  # it cannot trace every attention backend
         return
-    yield _total_row(entrant.name, SMALL, "fvcore", flops, cost.total(whole).parameters)
+    yield _total_row(method.name, SMALL, "fvcore", flops, cost.total(whole).parameters)
 
 
 def _rows_of_full_size() -> Iterator[tables.Cost]:

@@ -18,7 +18,7 @@ from oasis.report.html import file_names
 from oasis.video import folders
 
 BUILTIN = "builtin-test"
-OWN_RECIPE = "bi"
+DEFAULT_RECIPE = "bi"
 """The recipe for the LQ input of plain clips: MATLAB's bicubic, as in REDS."""
 OFF_CENTRE = ("bd-pfnl",)
 """Recipes whose input is shifted against the ground truth; only networks trained on them give aligned outputs."""
@@ -35,28 +35,28 @@ class ClipSize(NamedTuple):
 
 
 @dataclass(frozen=True, kw_only=True)
-class BenchedSet:
+class Dataset:
     """A dataset with one low-quality (LQ) input.
 
     Attributes:
         card: The card of the dataset with this input, such as vid4-bi.
         clips: The names of the clips to benchmark.
-        truths: Ground-truth files by clip. The built-in clips have no files.
+        gt_paths: Ground-truth files by clip. The built-in clips have no files.
         inputs: LQ files by clip; empty if `recipe` generates them.
         recipe: The degradation that generates missing inputs.
         folder: Where the dataset was found.
-        found: A phrase for the log: where the dataset is, and how it will be used.
+        description: A phrase for the log: where the dataset is, and how it will be used.
         remark: A sentence for the caption of its table.
         different: Clips that do not match their fingerprint on the card.
     """
 
     card: cards.DatasetCard
     clips: tuple[str, ...]
-    truths: Mapping[str, Path]
+    gt_paths: Mapping[str, Path]
     inputs: Mapping[str, Path]
     recipe: str = ""
     folder: Path | None = None
-    found: str = ""
+    description: str = ""
     remark: str = ""
     different: tuple[str, ...] = ()
 
@@ -74,7 +74,7 @@ class BenchedSet:
 
     @cached_property
     def _infos(self) -> dict[Path, video.Info]:
-        return {path: video.clip_info(path) for path in (*self.truths.values(), *self.inputs.values())}
+        return {path: video.clip_info(path) for path in (*self.gt_paths.values(), *self.inputs.values())}
 
     @cached_property
     def sizes(self) -> dict[str, ClipSize]:
@@ -87,31 +87,31 @@ class BenchedSet:
             assert sides is not None
             return ClipSize(self.card.clips.lengths(clip)[0], sides.height, sides.width)
         if not self.inputs:
-            truth = self._infos[self.truths[clip]]
-            return ClipSize(truth.frames, truth.height // SCALE, truth.width // SCALE)
+            gt = self._infos[self.gt_paths[clip]]
+            return ClipSize(gt.frames, gt.height // SCALE, gt.width // SCALE)
         lq = self._infos[self.inputs[clip]]
-        scale = max(1, round(self._infos[self.truths[clip]].width / lq.width)) if self.truths else SCALE
+        scale = max(1, round(self._infos[self.gt_paths[clip]].width / lq.width)) if self.gt_paths else SCALE
         return ClipSize(lq.frames, lq.height, lq.width, scale)
 
     @cached_property
     def hashes(self) -> dict[Path, str]:
         """The SHA-256 of each file. Hashing is faster than decoding."""
-        return {path: folders.hash_clip_files(path) for path in (*self.truths.values(), *self.inputs.values())}
+        return {path: folders.hash_clip_files(path) for path in (*self.gt_paths.values(), *self.inputs.values())}
 
     @property
     def content(self) -> str:
         """A hash of everything that determines the clips."""
-        by_role = [{clip: self.hashes[path] for clip, path in each.items()} for each in (self.truths, self.inputs)]
+        by_role = [{clip: self.hashes[path] for clip, path in paths.items()} for paths in (self.gt_paths, self.inputs)]
         return runs.hash_of_values(clips=self.clips, files=by_role, recipe=self.recipe)
 
     def lossy_clips(self) -> list[str]:
         """Return the clips whose ground truth, or without one whose input, is compressed lossily."""
-        paths = (self.truths or self.inputs).items()
+        paths = (self.gt_paths or self.inputs).items()
         return [clip for clip, path in paths if is_lossy(self._infos[path].decoder) and not _is_lossless_x264(path)]
 
     def altered_clips(self) -> list[str]:
         """Return the clips whose content or frame size is known to differ from the published dataset."""
-        paths = (self.truths or self.inputs).items()
+        paths = (self.gt_paths or self.inputs).items()
         sizes = {clip: f"{self._infos[path].width}x{self._infos[path].height}" for clip, path in paths}
         return [clip for clip in sizes if clip in self.different or self._published_size(clip) not in ("", sizes[clip])]
 
@@ -138,14 +138,14 @@ def plain_name(name: str) -> str:
     return re.sub(r"[\W_]", "", name.lower())
 
 
-def find_sets(
+def find_datasets(
     data: Path | None,
     *,
     names: Sequence[str] | None = None,
     inputs: str | None = None,
     count: int | None = None,
     ignored: Collection[Path] = (),
-) -> list[BenchedSet]:
+) -> list[Dataset]:
     """Find the datasets to benchmark.
 
     Args:
@@ -162,53 +162,55 @@ def find_sets(
         FileNotFoundError: If `data` does not exist.
         UserError: If it holds no clips, or not the requested dataset or input.
     """
-    found = [_builtin_set()] if data is None else _sets_in(data, inputs, names or (), list(ignored))
-    _refuse_absent_sets(names or (), found, data)
-    wanted = set(map(plain_name, names or ()))
-    return [_first_clips(each, count) for each in found if not wanted or wanted & each.spellings]
+    datasets = [_builtin_set()] if data is None else _sets_in(data, inputs, names or (), list(ignored))
+    _check_requested_sets(names or (), datasets, data)
+    selected = set(map(plain_name, names or ()))
+    return [_first_clips(dataset, count) for dataset in datasets if not selected or selected & dataset.spellings]
 
 
-def unused_folders(data: Path, sets: Sequence[BenchedSet], ignored: Collection[Path]) -> list[Path]:
+def unused_folders(data: Path, sets: Sequence[Dataset], ignored: Collection[Path]) -> list[Path]:
     """Return the folders directly in `data` that belong to none of these datasets and are not `ignored`."""
-    if not data.is_dir() or any(each.folder == data and each.card.task == "own" for each in sets):
+    if not data.is_dir() or any(dataset.folder == data and dataset.card.task == "own" for dataset in sets):
         return []
-    used = [*ignored, *(path for each in sets for path in (*each.truths.values(), *each.inputs.values()))]
+    used = [*ignored, *(path for item in sets for path in (*item.gt_paths.values(), *item.inputs.values()))]
     taken = {parent for path in used for parent in (path.absolute(), *path.absolute().parents)}
     others = (entry for entry in folders.visible_entries(data) if entry.is_dir() and entry.absolute() not in taken)
     return [entry for entry in others if not pairs.role_of_name(entry.name)]
 
 
-def _refuse_absent_sets(names: Sequence[str], found: Sequence[BenchedSet], data: Path | None) -> None:
+def _check_requested_sets(names: Sequence[str], datasets: Sequence[Dataset], data: Path | None) -> None:
     for name in names:
-        if not any(plain_name(name) in each.spellings for each in found):
-            there = ", ".join(each.name for each in found)
-            place = f"in {data}" if data else "without --data"
-            raise UserError(f"--sets names {name!r}, which was not found. Available {place}: {there}")
+        if not any(plain_name(name) in dataset.spellings for dataset in datasets):
+            available = ", ".join(dataset.name for dataset in datasets)
+            where = f"in {data}" if data else "without --data"
+            raise UserError(f"--sets names {name!r}, which was not found. Available {where}: {available}")
 
 
-def _builtin_set() -> BenchedSet:
-    return BenchedSet(card=cards.load(BUILTIN), clips=tuple(builtin.builtin_clip_names("test")), truths={}, inputs={})
+def _builtin_set() -> Dataset:
+    return Dataset(card=cards.load(BUILTIN), clips=tuple(builtin.builtin_clip_names("test")), gt_paths={}, inputs={})
 
 
-def _first_clips(benched: BenchedSet, count: int | None) -> BenchedSet:
-    kept = benched.clips[:count]
-    truths, inputs = ({clip: each[clip] for clip in kept if clip in each} for each in (benched.truths, benched.inputs))
-    return replace(benched, clips=kept, truths=truths, inputs=inputs)
+def _first_clips(dataset: Dataset, count: int | None) -> Dataset:
+    names = dataset.clips[:count]
+    gt_paths, inputs = (
+        {clip: paths[clip] for clip in names if clip in paths} for paths in (dataset.gt_paths, dataset.inputs)
+    )
+    return replace(dataset, clips=names, gt_paths=gt_paths, inputs=inputs)
 
 
-def _sets_in(data: Path, inputs: str | None, names: Sequence[str], ignored: Sequence[Path]) -> list[BenchedSet]:
+def _sets_in(data: Path, inputs: str | None, names: Sequence[str], ignored: Sequence[Path]) -> list[Dataset]:
     try:
-        found = copies.find_copies(data, ignored)
+        published = copies.find_copies(data, ignored)
     except FileNotFoundError:
-        own = list(_own_sets(data, inputs, ignored))
-        if any(each.inputs or each.folder == data for each in own):
-            return own
-        return [_own_set(data, data, _clips_in(data, ignored), {})]
-    candidates = [_published_set(copy, name) for copy in found for name in _wanted_inputs(copy, inputs, names)]
-    by_name: dict[str, BenchedSet] = {}
-    for each in candidates:  # a downloaded input takes precedence over one that would be made
-        if each.name not in by_name or (each.inputs and not by_name[each.name].inputs):
-            by_name[each.name] = each
+        custom = list(_custom_sets(data, inputs, ignored))
+        if any(dataset.inputs or dataset.folder == data for dataset in custom):
+            return custom
+        return [_custom_set(data, data, _clips_in(data, ignored), {})]
+    candidates = [_published_set(copy, name) for copy in published for name in _selected_inputs(copy, inputs, names)]
+    by_name: dict[str, Dataset] = {}
+    for dataset in candidates:  # a downloaded input takes precedence over one that would be made
+        if dataset.name not in by_name or (dataset.inputs and not by_name[dataset.name].inputs):
+            by_name[dataset.name] = dataset
     if not by_name:
         raise UserError(
             f"--inputs is {inputs!r}, but no dataset in {data} has such an input. `oasis datasets show NAME` lists the "
@@ -217,12 +219,12 @@ def _sets_in(data: Path, inputs: str | None, names: Sequence[str], ignored: Sequ
     return list(by_name.values())
 
 
-def _wanted_inputs(copy: DatasetCopy, inputs: str | None, names: Sequence[str]) -> list[str]:
+def _selected_inputs(copy: DatasetCopy, inputs: str | None, names: Sequence[str]) -> list[str]:
     """Return the names of the inputs to use; "" is an input that the card does not name, or a missing one."""
-    recipes = copy.card.recipes if copy.truth else {}
+    recipes = copy.card.recipes if copy.gt else {}
     possible = list(dict.fromkeys([*recipes, *copy.inputs])) or [""]
-    if named := [name for name in possible if f"{copy.card.name}-{name}" in map(str.lower, names)]:
-        return named
+    if requested := [name for name in possible if f"{copy.card.name}-{name}" in map(str.lower, names)]:
+        return requested
     if inputs == "all" or not recipes:
         return possible
     if inputs is not None:
@@ -231,31 +233,31 @@ def _wanted_inputs(copy: DatasetCopy, inputs: str | None, names: Sequence[str]) 
     return [name for name in centred if name in copy.inputs][:1] or centred[:1]
 
 
-def _published_set(copy: DatasetCopy, name: str) -> BenchedSet:
+def _published_set(copy: DatasetCopy, name: str) -> Dataset:
     card = cards.with_input(copy.card, name) if name else copy.card
     lq = copy.inputs.get(name, {})
-    present = [clip for clip in copy.truth or lq if not lq or clip in lq]
-    found = f"in {copy.folder}, {'with its LQ input' if lq else 'LQ input will be generated'}"
-    if not lq and any(copy.card.recipes.get(each) in OFF_CENTRE for each in copy.inputs):
-        found += " (the archive's input is shifted by 1.5 pixels; pass --inputs pfnl to use it anyway)"
-    benched = BenchedSet(
+    present = [clip for clip in copy.gt or lq if not lq or clip in lq]
+    description = f"in {copy.folder}, {'with its LQ input' if lq else 'LQ input will be generated'}"
+    if not lq and any(copy.card.recipes.get(key) in OFF_CENTRE for key in copy.inputs):
+        description += " (the archive's input is shifted by 1.5 pixels; pass --inputs pfnl to use it anyway)"
+    dataset = Dataset(
         card=card,
         clips=tuple(present),
-        truths=copy.truth,
+        gt_paths=copy.gt,
         inputs=lq,
-        recipe="" if lq else card.recipes.get(name, OWN_RECIPE),
+        recipe="" if lq else card.recipes.get(name, DEFAULT_RECIPE),
         folder=copy.folder,
-        found=found,
+        description=description,
         different=copy.different,
     )
     if copy.is_look_alike:
         reason = f"These are not the videos of {card.title}: the content of {', '.join(copy.different)} differs"
-        return _renamed(benched, f"not-{card.name}", reason)
-    if card.has_gt and not copy.truth:
-        return _renamed(benched, f"{card.name}-lq-only", f"The ground truth of {card.title} was not found")
+        return _renamed(dataset, f"not-{card.name}", reason)
+    if card.has_gt and not copy.gt:
+        return _renamed(dataset, f"{card.name}-lq-only", f"The ground truth of {card.title} was not found")
     if not lq and not name:
-        return _renamed(benched, f"{card.name}-gt-only", f"The captured LQ input of {card.title} was not found")
-    return replace(benched, remark=_remark_on_input(card, name) if lq else "")
+        return _renamed(dataset, f"{card.name}-gt-only", f"The captured LQ input of {card.title} was not found")
+    return replace(dataset, remark=_remark_on_input(card, name) if lq else "")
 
 
 def _remark_on_input(card: cards.DatasetCard, name: str) -> str:
@@ -268,73 +270,79 @@ def _remark_on_input(card: cards.DatasetCard, name: str) -> str:
     return ""
 
 
-def _renamed(benched: BenchedSet, name: str, reason: str) -> BenchedSet:
+def _renamed(dataset: Dataset, name: str, reason: str) -> Dataset:
     """Turn an incomplete or different copy of a published dataset into a custom one, which --sets still selects."""
-    card = layout.card_of_clip_names(name, benched.clips, has_gt=bool(benched.truths))
-    card = replace(card, aliases=tuple(sorted(benched.spellings)), protocol_classic=benched.card.protocol_classic)
-    return replace(benched, card=card, remark=reason, found=f"{benched.found}. {reason}", different=())
+    card = layout.card_of_clip_names(name, dataset.clips, has_gt=bool(dataset.gt_paths))
+    card = replace(card, aliases=tuple(sorted(dataset.spellings)), protocol_classic=dataset.card.protocol_classic)
+    return replace(dataset, card=card, remark=reason, description=f"{dataset.description}. {reason}", different=())
 
 
-def _own_sets(data: Path, inputs: str | None, ignored: Sequence[Path]) -> Iterator[BenchedSet]:
+def _custom_sets(data: Path, inputs: str | None, ignored: Sequence[Path]) -> Iterator[Dataset]:
     """Yield a dataset for each folder that holds a GT/LQ pair, or nothing but a GT or LQ folder."""
     taken: list[Path] = []
     for folder, versions in copies.searched_folders(data, ignored) if data.is_dir() else ():
-        if not copies.lies_in(folder, taken) and (found := _roles_in(folder, versions, inputs, is_top=folder == data)):
+        if not copies.is_inside(folder, taken) and (
+            roles := _roles_in(folder, versions, inputs, is_top=folder == data)
+        ):
             taken.append(folder)
-            truths, lq = (_clips_of(folder, each) if each else {} for each in found)
-            if truths and lq and (unpaired := sorted(truths.keys() ^ lq.keys())):
-                labels = " and ".join(each.label for each in found if each)
+            gt_paths, lq = (_clips_of(folder, version) if version else {} for version in roles)
+            if gt_paths and lq and (unpaired := sorted(gt_paths.keys() ^ lq.keys())):
+                labels = " and ".join(version.label for version in roles if version)
                 raise UserError(f"{folder}: the clip {unpaired[0]} is in only one of {labels}. Add it to the other.")
-            benched = _own_set(data, folder, truths, lq)
-            used = (f"{role} in {each.label}" for role, each in zip(("GT", "LQ"), found, strict=True) if each)
-            yield replace(benched, found=f"{benched.found} ({', '.join(used)})")
+            dataset = _custom_set(data, folder, gt_paths, lq)
+            used = (f"{role} in {version.label}" for role, version in zip(("GT", "LQ"), roles, strict=True) if version)
+            yield replace(dataset, description=f"{dataset.description} ({', '.join(used)})")
 
 
 def _roles_in(
     folder: Path, versions: Sequence[Version], inputs: str | None, *, is_top: bool
 ) -> tuple[Version | None, Version | None] | None:
     """Return the ground truth and the LQ input in a folder; `inputs` may name the folder of the LQ input."""
-    considered = [each for each in versions if is_top or "{clip}" in each.place]
+    considered = [version for version in versions if is_top or "{clip}" in version.pattern]
     if pair := pairs.find_pair(folder, considered):
-        truth, candidates = pair
-        return truth, next((each for each in candidates if each.label.lower() == (inputs or "").lower()), candidates[0])
-    groups = [each for each in considered if each.place.endswith("/{clip}")]
-    is_alone = all(each.role for each in groups) and not pairs.clips_at(folder, "{clip}")
-    named = [each for each in groups if each.role and (is_alone or (is_top and each.label.lower() in ("gt", "lq")))]
-    if len({each.role for each in named}) == 1 and any(each.clips.keys() != named[0].clips.keys() for each in named):
+        gt, candidates = pair
+        return gt, next((lq for lq in candidates if lq.label.lower() == (inputs or "").lower()), candidates[0])
+    groups = [version for version in considered if version.pattern.endswith("/{clip}")]
+    is_alone = all(group.role for group in groups) and not pairs.clips_at(folder, "{clip}")
+    labelled = [
+        group for group in groups if group.role and (is_alone or (is_top and group.label.lower() in ("gt", "lq")))
+    ]
+    if len({group.role for group in labelled}) == 1 and any(
+        group.clips.keys() != labelled[0].clips.keys() for group in labelled
+    ):
         return None  # two collections of clips, not two versions of one
-    lone = min(named, key=lambda each: each.role, default=None)
+    lone = min(labelled, key=lambda group: group.role, default=None)
     if lone is None:
         return None
     return (lone, None) if lone.role == "gt" else (None, lone)
 
 
 def _clips_of(folder: Path, version: Version) -> dict[str, Path]:
-    return _clips_in(folder / version.label, ()) if version.place.endswith("/{clip}") else version.clips
+    return _clips_in(folder / version.label, ()) if version.pattern.endswith("/{clip}") else version.clips
 
 
-def _own_set(data: Path, folder: Path, truths: Mapping[str, Path], inputs: Mapping[str, Path]) -> BenchedSet:
-    words = "-".join(folder.relative_to(data).parts) or clips.clip_name(data)
-    name = file_names([words]).popitem()[1].replace("+", "-")
+def _custom_set(data: Path, folder: Path, gt_paths: Mapping[str, Path], inputs: Mapping[str, Path]) -> Dataset:
+    label = "-".join(folder.relative_to(data).parts) or clips.clip_name(data)
+    name = file_names([label]).popitem()[1].replace("+", "-")
     if card_of(canonical_name(name)):
         name = f"own-{name}"
-    names = tuple(truths or inputs)
+    names = tuple(gt_paths or inputs)
     how = "with their LQ input" if inputs else "used as ground truth; bicubic LQ input will be generated"
-    return BenchedSet(
-        card=layout.card_of_clip_names(name, names, has_gt=bool(truths)),
+    return Dataset(
+        card=layout.card_of_clip_names(name, names, has_gt=bool(gt_paths)),
         clips=names,
-        truths=truths,
+        gt_paths=gt_paths,
         inputs=inputs,
-        recipe="" if inputs else OWN_RECIPE,
+        recipe="" if inputs else DEFAULT_RECIPE,
         folder=folder,
-        found=f"in {folder}, {how}",
+        description=f"in {folder}, {how}",
     )
 
 
 def _clips_in(folder: Path, ignored: Sequence[Path]) -> dict[str, Path]:
     """Return the clips below a folder, under names that are valid file names."""
-    found = clips.find_clips(folder, is_own_output=lambda path: copies.lies_in(path, ignored))
-    flat = {name.replace("/", "-"): path for name, path in found.items()}
-    if len(flat) < len(found):
+    paths = clips.find_clips(folder, is_oasis_output=lambda path: copies.is_inside(path, ignored))
+    flat = {name.replace("/", "-"): path for name, path in paths.items()}
+    if len(flat) < len(paths):
         raise UserError(f"{folder}: the names of two clips differ only in '/' and '-'. Rename one of them.")
     return flat

@@ -22,7 +22,7 @@ SLICE_FRAMES = 32
 _STEP = 8  # pixels between the boxes that are tried
 
 
-class Place(NamedTuple):
+class Region(NamedTuple):
     """The region of a figure. A frame or box that is None is chosen where the methods differ most."""
 
     clip: str
@@ -57,7 +57,7 @@ class Comparison:
     name: str
     size: ClipSize
     lq: Path
-    truth: Path | None
+    gt: Path | None
     outputs: Mapping[str, Path]
 
     def frames(self, path: Path, span: range) -> Iterator[np.ndarray]:
@@ -67,41 +67,41 @@ class Comparison:
             part = (frame.repeat(scale, 0).repeat(scale, 1) if path == self.lq else frame)[:height, :width]
             yield np.pad(part, ((0, height - part.shape[0]), (0, width - part.shape[1]), (0, 0)), mode="edge")
 
-    def differences(self, span: range) -> Iterator[tuple[float, Place]]:
+    def differences(self, span: range) -> Iterator[tuple[float, Region]]:
         """Yield for each frame the largest variance among the methods in any box, and that box.
 
         A single method is compared with the ground truth or, without one, with the input.
         """
-        paths = [*self.outputs.values(), *([self.truth or self.lq] if len(self.outputs) < 2 else [])]
+        paths = [*self.outputs.values(), *([self.gt or self.lq] if len(self.outputs) < 2 else [])]
         for number, *frames in zip(span, *(self.frames(path, span) for path in paths), strict=False):
             variance = np.var(np.stack(frames), axis=0, dtype=np.float32).mean(axis=2)
             value, box = _largest_box(variance)
-            yield value, Place(self.name, number, box)
+            yield value, Region(self.name, number, box)
 
-    def as_pdf(self, place: Place) -> bytes:
+    def as_pdf(self, region: Region) -> bytes:
         """Return the figure of a region whose frame and box are set."""
-        assert place.frame is not None and place.box is not None
-        first = max(0, min(place.frame - SLICE_FRAMES // 2, self.size.frames - SLICE_FRAMES))
+        assert region.frame is not None and region.box is not None
+        first = max(0, min(region.frame - SLICE_FRAMES // 2, self.size.frames - SLICE_FRAMES))
         span = range(first, min(first + SLICE_FRAMES, self.size.frames))
-        x, y, width, height = place.box
+        x, y, width, height = region.box
         panels = {}
-        for title, path in (("LQ input", self.lq), *self.outputs.items(), ("Ground truth", self.truth)):
-            crops = [each[y : y + height, x : x + width].copy() for each in self.frames(path, span)] if path else []
-            if len(crops) > place.frame - first:
-                panels[title] = Panel(crops[place.frame - first], np.stack(crops)[:, height // 2])
-        frame = next(self.frames(self.truth or self.lq, range(place.frame, place.frame + 1)))
-        return as_pdf(draw_comparison(frame, place.box, panels, f"{self.name}, frame {place.frame}"))
+        for title, path in (("LQ input", self.lq), *self.outputs.items(), ("Ground truth", self.gt)):
+            crops = [frame[y : y + height, x : x + width].copy() for frame in self.frames(path, span)] if path else []
+            if len(crops) > region.frame - first:
+                panels[title] = Panel(crops[region.frame - first], np.stack(crops)[:, height // 2])
+        frame = next(self.frames(self.gt or self.lq, range(region.frame, region.frame + 1)))
+        return as_pdf(draw_comparison(frame, region.box, panels, f"{self.name}, frame {region.frame}"))
 
 
-def complete_place(comparisons: Sequence[Comparison], place: Place | None) -> Place:
-    """Return `place` with a frame and a box; without one, the region in any clip where the methods differ most."""
-    if place and place.box:
-        return place
+def complete_region(comparisons: Sequence[Comparison], region: Region | None) -> Region:
+    """Return `region` with a frame and a box; without one, the region in any clip where the methods differ most."""
+    if region and region.box:
+        return region
     span = range(max(2, SEARCHED_FRAMES // len(comparisons)))
-    if place and place.frame is not None:
-        span = range(place.frame, place.frame + 1)
-    found = (each for comparison in comparisons for each in comparison.differences(span))
-    return max(found, key=lambda each: each[0])[1]
+    if region and region.frame is not None:
+        span = range(region.frame, region.frame + 1)
+    candidates = (pair for comparison in comparisons for pair in comparison.differences(span))
+    return max(candidates, key=lambda pair: pair[0])[1]
 
 
 def _largest_box(values: np.ndarray) -> tuple[float, Box]:

@@ -4,8 +4,8 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from oasis.benchmark.inputs import Material
-from oasis.benchmark.method_types import Entrant, NetworkEntrant
+from oasis.benchmark.inputs import PreparedDataset
+from oasis.benchmark.method_types import Method, NetworkMethod
 from oasis.report.board.columns import family
 from oasis.runs import limits
 from oasis.runs.formatting import format_duration
@@ -28,7 +28,7 @@ NETWORK_SECONDS = {
     "span": 0.8,
 }
 """Seconds per frame on two cores, by prefix of the network's name. Used until the network has been timed."""
-MEASURE_SECONDS = {
+METRIC_SECONDS = {
     "psnr": 0.04,
     "ssim": 0.15,
     "lpips": 1.0,
@@ -38,7 +38,7 @@ MEASURE_SECONDS = {
     "sharpness": 0.02,
 }
 """Seconds per frame on one core, by metric family. For DISTS, a few methods share the ground-truth features."""
-OTHER_MEASURE_SECONDS = 0.5
+OTHER_METRIC_SECONDS = 0.5
 FILE_SECONDS = 0.1
 """Seconds to write a frame and read it back."""
 STORED_BYTES = 0.6 * FRAME
@@ -48,23 +48,23 @@ HEADS_SECONDS = 150.0
 class Step(NamedTuple):
     """One method on one dataset, with the metrics whose weights are available."""
 
-    entrant: Entrant
-    material: Material
-    measures: tuple[str, ...]
+    method: Method
+    prepared: PreparedDataset
+    metrics: tuple[str, ...]
 
     @property
     def frames(self) -> float:
         """The amount of output, in frames of `FRAME` pixels."""
         return self._count_frames(slice(None))
 
-    def measured_frames(self, measure: str) -> float:
+    def measured_frames(self, metric: str) -> float:
         """Return how many of these frames a metric scores. An -everyN metric scores the first frame of every clip."""
-        taken = registry.split_frames(measure)[1]
+        taken = registry.split_frames(metric)[1]
         return self._count_frames(taken if isinstance(taken, slice) else slice(None))
 
     def _count_frames(self, taken: slice) -> float:
-        sizes = self.material.sizes.values()
-        return sum(len(range(each.frames)[taken]) * each.height * each.width * each.scale**2 for each in sizes) / FRAME
+        sizes = self.prepared.sizes.values()
+        return sum(len(range(size.frames)[taken]) * size.height * size.width * size.scale**2 for size in sizes) / FRAME
 
 
 @dataclass
@@ -75,13 +75,13 @@ class Forecast:
     workers: int
     measured: dict[str, float] = field(default_factory=dict)
 
-    def seconds_for_frame(self, entrant: Entrant) -> float | None:
+    def seconds_for_frame(self, method: Method) -> float | None:
         """Return a method's seconds per frame, or None if unknown."""
-        if entrant.name in self.measured or not entrant.gets_input:
-            return self.measured.get(entrant.name, 0.0)
-        if not isinstance(entrant, NetworkEntrant) or self.device != "cpu":
+        if method.name in self.measured or not method.gets_input:
+            return self.measured.get(method.name, 0.0)
+        if not isinstance(method, NetworkMethod) or self.device != "cpu":
             return None
-        known = (seconds for start, seconds in NETWORK_SECONDS.items() if entrant.method.model.startswith(start))
+        known = (seconds for start, seconds in NETWORK_SECONDS.items() if method.builtin.model.startswith(start))
         on_two_cores = next(known, None)
         return on_two_cores and on_two_cores * (2 / limits.available_cpus()) ** 0.7  # sublinear speed-up
 
@@ -89,26 +89,26 @@ class Forecast:
         """Return the estimated seconds of these steps, excluding the run time of methods whose speed is unknown."""
         total = 0.0
         for step in steps:
-            making = step.frames * ((self.seconds_for_frame(step.entrant) or 0.0) + FILE_SECONDS)
-            rates = {name: MEASURE_SECONDS.get(family(name), OTHER_MEASURE_SECONDS) for name in step.measures}
-            scoring = sum(rates[name] * step.measured_frames(name) for name in step.measures)
-            total += making + scoring / min(self.workers, len(step.material.sizes))
+            making = step.frames * ((self.seconds_for_frame(step.method) or 0.0) + FILE_SECONDS)
+            rates = {name: METRIC_SECONDS.get(family(name), OTHER_METRIC_SECONDS) for name in step.metrics}
+            scoring = sum(rates[name] * step.measured_frames(name) for name in step.metrics)
+            total += making + scoring / min(self.workers, len(step.prepared.sizes))
         return total
 
     def describe(self, steps: Sequence[Step], *, studies_heads: bool, free_bytes: int) -> Iterator[str]:
         """Yield sentences about the estimated time and disk space."""
         total = format_duration(self.seconds(steps) + (HEADS_SECONDS if studies_heads else 0))
-        needed = STORED_BYTES * sum(step.frames for step in steps if step.entrant.gets_input)
+        needed = STORED_BYTES * sum(step.frames for step in steps if step.method.gets_input)
         space = f"{max(needed / 1e9, 0.1):.1f} GB of disk space ({free_bytes / 1e9:.0f} GB are free)"
         yield f"estimated: about {total} and {space}"
-        if first := [step for step in steps if step.material.provisional]:
+        if first := [step for step in steps if step.prepared.provisional]:
             yield f"a provisional table of all methods will be ready after about {format_duration(self.seconds(first))}"
-        untimed = dict.fromkeys(step.entrant.title for step in steps if self.seconds_for_frame(step.entrant) is None)
+        untimed = dict.fromkeys(step.method.title for step in steps if self.seconds_for_frame(step.method) is None)
         if untimed:
             yield f"the estimate excludes the run time of these methods, which is not known yet: {', '.join(untimed)}"
-        if (kept := _kept_bytes(steps)) > 1e9 and self.device == "cpu":
+        if (cached := _cached_bytes(steps)) > 1e9 and self.device == "cpu":
             spared = feature_cache.SPARED_BYTES / 1e9
-            yield f"DISTS temporarily caches up to {kept / 1e9:.0f} GB more, but leaves at least {spared:.0f} GB free"
+            yield f"DISTS temporarily caches up to {cached / 1e9:.0f} GB more, but leaves at least {spared:.0f} GB free"
         if needed > free_bytes:
             yield (
                 "the disk will fill up before the run ends; put --work on another disk, or use less data with "
@@ -116,9 +116,9 @@ class Forecast:
             )
 
 
-def _kept_bytes(steps: Sequence[Step]) -> float:
+def _cached_bytes(steps: Sequence[Step]) -> float:
     """Return the peak size in bytes of the cached ground-truth features."""
-    if len({step.entrant for step in steps}) < 2:
+    if len({step.method for step in steps}) < 2:
         return 0.0
-    frames = (step.measured_frames(name) for step in steps for name in step.measures if family(name) == "dists")
+    frames = (step.measured_frames(name) for step in steps for name in step.metrics if family(name) == "dists")
     return max(frames, default=0.0) * FRAME * feature_cache.BYTES_PER_PIXEL

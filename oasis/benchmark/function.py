@@ -15,10 +15,10 @@ from torch import Tensor
 
 from oasis import runs, upscale, video
 from oasis.benchmark import isolation, method_hashes
-from oasis.benchmark.datasets import BenchedSet
+from oasis.benchmark.datasets import Dataset
 from oasis.benchmark.inputs import Clip
-from oasis.benchmark.method_types import CalledEntrant
-from oasis.benchmark.stopwatch import Lap, Stopwatch
+from oasis.benchmark.method_types import UserCodeMethod
+from oasis.benchmark.stopwatch import Elapsed, Stopwatch
 from oasis.data.cards.methods import MethodCard
 from oasis.errors import UserError
 from oasis.model.oasis import Oasis
@@ -47,7 +47,7 @@ class _Summary:
     assumed: tuple[str, ...]
 
 
-class _ModelEntrant(CalledEntrant):
+class _ModelMethod(UserCodeMethod):
     """A model that gets each clip whole, in eval mode, without gradients, and with the same random seed."""
 
     summary: _Summary
@@ -56,11 +56,11 @@ class _ModelEntrant(CalledEntrant):
     def identity(self) -> str:
         return self.summary.identity
 
-    def prepare(self, sets: Sequence[BenchedSet]) -> Iterator[str]:
+    def prepare(self, sets: Sequence[Dataset]) -> Iterator[str]:
         yield from self.skip_other_scales(self.summary.scale, sets, may_downscale=False)
         yield from self.summary.assumed
 
-    def caveats(self, benched: BenchedSet) -> list[str]:
+    def caveats(self, dataset: Dataset) -> list[str]:
         doubts = [line.removeprefix("warning: ") for line in self.summary.assumed if line.startswith("warning: ")]
         return [doubt.partition("; ")[0] for doubt in doubts]
 
@@ -68,7 +68,7 @@ class _ModelEntrant(CalledEntrant):
         return replace(super().card(), parameters=self.summary.parameters)
 
 
-class FunctionEntrant(_ModelEntrant):
+class FunctionMethod(_ModelMethod):
     """A callable in memory. Nothing reliably shows that one has changed, so its outputs are cached by `version`."""
 
     def __init__(self, name: str, title: str, function: Any, device: str, version: str | None = None) -> None:
@@ -80,12 +80,12 @@ class FunctionEntrant(_ModelEntrant):
         convention = model.convention.declared() if isinstance(model, CustomNetwork) else None
         self.summary = _summarize(self.loaded, runs.hash_of_values(version=key, weights=weights, convention=convention))
 
-    def write_output(self, clip: Clip) -> tuple[Path, Lap]:
+    def write_output(self, clip: Clip) -> tuple[Path, Elapsed]:
         """Upscale a clip in this process."""
         return _write_output(self.loaded, clip, clip.output_path(self.name), self.title)
 
 
-class IsolatedEntrant(_ModelEntrant):
+class IsolatedMethod(_ModelMethod):
     """Code named by path. Every clip runs in a fresh process, unless the model was declared stateless."""
 
     def __init__(self, name: str, title: str, spec: ModelSpec, device: str) -> None:
@@ -94,7 +94,7 @@ class IsolatedEntrant(_ModelEntrant):
         self.summary = isolation.call_isolated(f"{title} cannot be loaded", _inspect, spec, title, device)
         self.profiled = self.summary.spec
 
-    def write_output(self, clip: Clip) -> tuple[Path, Lap]:
+    def write_output(self, clip: Clip) -> tuple[Path, Elapsed]:
         """Upscale a clip in another process; the time excludes loading."""
         arguments = (self.summary.spec, self.device, clip, clip.output_path(self.name), self.title)
         keep = (self.name, self.identity) if self.stays_loaded else None
@@ -129,7 +129,7 @@ def _summarize(loaded: LoadedModel, model_identity: str) -> _Summary:
         spec=loaded.spec,
         identity=model_identity,
         scale=loaded.model.scale,
-        parameters=sum(each.numel() for each in loaded.model.parameters()) if counts_parameters else None,
+        parameters=sum(weight.numel() for weight in loaded.model.parameters()) if counts_parameters else None,
         assumed=loaded.assumed,
     )
 
@@ -159,12 +159,12 @@ def _load_once(spec: ModelSpec, title: str, device: str) -> LoadedModel:
     return loader.load(spec, device=device, name=title)
 
 
-def _load_and_write(spec: ModelSpec, device: str, clip: Clip, out: Path, title: str) -> tuple[Path, Lap]:
+def _load_and_write(spec: ModelSpec, device: str, clip: Clip, out: Path, title: str) -> tuple[Path, Elapsed]:
     return _write_output(_load_once(spec, title, device), clip, out, title)
 
 
 @exact_float32()
-def _write_output(loaded: LoadedModel, clip: Clip, out: Path, title: str) -> tuple[Path, Lap]:
+def _write_output(loaded: LoadedModel, clip: Clip, out: Path, title: str) -> tuple[Path, Elapsed]:
     _check_memory(loaded.model, clip, title)
 
     def frames(lq: UInt8[Tensor, "t 3 h w"]) -> Iterator[UInt8[Tensor, "3 y x"]]:
@@ -177,7 +177,7 @@ def _write_output(loaded: LoadedModel, clip: Clip, out: Path, title: str) -> tup
         lq = video.read_clip(clip.lq)
         with contextlib.closing(frames(lq.frames)) as outputs:  # type: ignore[type-var]
             video.write_clip(out, outputs, lq.fps)
-        return out, stopwatch.lap()
+        return out, stopwatch.elapsed()
 
 
 def _unrounded_output(

@@ -27,10 +27,10 @@ def count_with_fvcore(network: nn.Module, size: tuple[int, int, int]) -> int:
 
     Attention, for which it has no rule, is counted as dense products.
     """
-    place = next(network.buffers(), torch.zeros(())).device
+    device = next(network.buffers(), torch.zeros(())).device
     with warnings.catch_warnings(), torch.no_grad():
         warnings.simplefilter("ignore")  # tracing warns of every Python number
-        analysis = flop_count_analysis(network, (torch.zeros(1, 3, *size, device=place),))
+        analysis = flop_count_analysis(network, (torch.zeros(1, 3, *size, device=device),))
         analysis.unsupported_ops_warnings(False).uncalled_modules_warnings(False)
         analysis.set_op_handle(_ATTENTION, _attention_multiply_adds)
         return round(2 * float(analysis.total()))
@@ -38,5 +38,5 @@ def count_with_fvcore(network: nn.Module, size: tuple[int, int, int]) -> int:
 
 def _attention_multiply_adds(inputs: list[Any], outputs: list[Any]) -> int:
     """Return the multiply-adds of q k^T and p v in one dense attention call."""
-    (*batch, n, d), (*_, m, _) = (each.type().sizes() for each in inputs[:2])
+    (*batch, n, d), (*_, m, _) = (value.type().sizes() for value in inputs[:2])
     return 2 * math.prod(batch) * n * m * d

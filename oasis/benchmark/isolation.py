@@ -51,7 +51,7 @@ class _Client:
         self.server: subprocess.Popen[bytes] | None = None
         self.resident: Hashable | None = None
         self.child: int | None = None
-        self.printed = ""
+        self.last_output = ""
 
     def call(self, request: _Call, keep: Hashable | None) -> Any:
         if keep is None or keep != self.resident:
@@ -134,10 +134,10 @@ def call_isolated(context: str, function: Callable[..., T], *arguments: Any, kee
         pickled = pickle.dumps((function, arguments))
         request = _Call(pickled, os.getcwd(), dict(os.environ), sys.path, torch.get_num_threads(), log.name)
         reply = _client.call(request, keep)
-        printed = Path(log.name).read_text(errors="replace")
-    if printed != _client.printed:  # every fresh process repeats the same warnings
-        sys.stderr.write(printed)
-    _client.printed = printed
+        output = Path(log.name).read_text(errors="replace")
+    if output != _client.last_output:  # every fresh process repeats the same warnings
+        sys.stderr.write(output)
+    _client.last_output = output
     if isinstance(reply, int):
         how = f"was killed by {signal.Signals(-reply).name}" if reply < 0 else f"exited with status {reply}"
         raise UserError(f"{context}: its process {how}" + ", probably for lack of memory" * (reply == -signal.SIGKILL))

@@ -14,37 +14,37 @@ from oasis.runs.user_code import is_library_file
 SCRIPTS = (".py", ".sh", ".yaml", ".yml", ".toml")
 """Suffixes of files that may refer to other files."""
 OTHER_FILES = (".pth", ".pt", ".ckpt", ".safetensors", ".bin", ".onnx", ".npz", ".npy", ".json", ".param", ".engine")
-MOST_HASHED = 200e6
+MAX_HASHED_BYTES = 200e6
 """Larger files are identified by their size and modification time."""
 _SYSTEM = ("/proc/", "/sys/", "/dev/", "/etc/")
 
 
-def hashes_of_named_files(words: Iterable[str]) -> list[str]:
-    """Hash the files that `words` refer to (relative to the working directory), following scripts."""
+def hashes_of_named_files(tokens: Iterable[str]) -> list[str]:
+    """Hash the files that `tokens` refer to (relative to the working directory), following scripts."""
     hashes: dict[str, str] = {}
-    todo = [(word.rpartition("=")[2], Path()) for word in words]
+    todo = [(word.rpartition("=")[2], Path()) for word in tokens]
     while todo:
         word, folder = todo.pop()
-        for path in _files_called(word, folder):
+        for path in _candidate_files(word, folder):
             if str(path) not in hashes:
                 hashes[str(path)] = _identity_of_file(path)
-                todo += [(each, path.parent) for each in _words_in_script(path)]
+                todo += [(token, path.parent) for token in _tokens_in_script(path)]
     return sorted(hashes.values())
 
 
 def _identity_of_file(path: Path) -> str:
     status = path.stat()
-    return files.sha256(path) if status.st_size < MOST_HASHED else f"{status.st_size} {status.st_mtime_ns}"
+    return files.sha256(path) if status.st_size < MAX_HASHED_BYTES else f"{status.st_size} {status.st_mtime_ns}"
 
 
-def _words_in_script(path: Path) -> set[str]:
+def _tokens_in_script(path: Path) -> set[str]:
     """Return every token of a script that may be a path or module name, or nothing for other files."""
     if path.suffix not in SCRIPTS:
         return set()
     return set(re.findall(r"[\w./~-]+", path.read_text(errors="replace")))
 
 
-def _files_called(word: str, beside: Path) -> Iterator[Path]:
+def _candidate_files(word: str, beside: Path) -> Iterator[Path]:
     """Yield the files that a word may stand for, as a path or as the name of a module."""
     if not re.fullmatch(r"[^\0\n]{1,250}", word):
         return

@@ -1,4 +1,4 @@
-"""Resolve the methods that the user specified into `Entrant` objects."""
+"""Resolve the methods that the user specified into `Method` objects."""
 
 import contextlib
 import json
@@ -9,64 +9,66 @@ from pathlib import Path
 
 from oasis import networks
 from oasis.benchmark import builtin_methods
-from oasis.benchmark.function import FunctionEntrant, IsolatedEntrant
-from oasis.benchmark.method_types import Entrant, NetworkEntrant, OutputsEntrant
-from oasis.benchmark.request import BenchRequest, What
-from oasis.benchmark.script import INPUT, OUTPUT, ScriptEntrant
+from oasis.benchmark.function import FunctionMethod, IsolatedMethod
+from oasis.benchmark.method_types import Method, NetworkMethod, OutputsMethod
+from oasis.benchmark.request import BenchRequest, MethodSource
+from oasis.benchmark.script import INPUT, OUTPUT, ScriptMethod
 from oasis.errors import UserError
 from oasis.networks.loader import LoadedModel, ModelSpec
-from oasis.report.board.site import TRUTH
+from oasis.report.board.site import GT_NAME
 from oasis.report.html import file_names
 from oasis.runs.user_code import split_reference
 
 
-def choose_entrants(request: BenchRequest, heads: Path) -> list[Entrant]:
+def choose_methods(request: BenchRequest, heads: Path) -> list[Method]:
     """Return all methods of a request, in the user's order. User code is loaded and tried; networks are not yet.
 
     Args:
         request: The methods and their options.
-        heads: See `builtin_methods.choose_methods`.
+        heads: See `builtin_methods.choose_builtin_methods`.
 
     Raises:
         UserError: If something is not a method, or if two methods have the same name.
     """
     names = request.methods if request.methods is not None or not request.named else ()
     code = [name for name in names or () if split_reference(name) or _is_reduced_user_code(name)]
-    known = builtin_methods.choose_methods(names and [name for name in names if name not in code], request.model, heads)
-    entrants: list[Entrant] = [NetworkEntrant(method, request.device) for method in known]
+    known = builtin_methods.choose_builtin_methods(
+        names and [name for name in names if name not in code], request.model, heads
+    )
+    methods: list[Method] = [NetworkMethod(method, request.device) for method in known]
     for title, what in (*(("", name) for name in code), *request.named):
-        entrants += _entrants(title, what, request, heads)
-    for entrant in entrants:
-        entrant.uses_cache = request.cache
-    if unused := dict(request.versions).keys() - {"", *(each.title for each in entrants)}:
-        titles = ", ".join(entrant.title for entrant in entrants)
+        methods += _resolve(title, what, request, heads)
+    for method in methods:
+        method.uses_cache = request.cache
+    if unused := dict(request.versions).keys() - {"", *(method.title for method in methods)}:
+        titles = ", ".join(method.title for method in methods)
         raise UserError(f"version has the key {min(unused)!r}, which is not a method; use one of {titles}")
-    counts = Counter([TRUTH, *(entrant.name.casefold() for entrant in entrants)])
-    if twice := next((each for each in entrants if counts[each.name.casefold()] > 1), None):
+    counts = Counter([GT_NAME, *(method.name.casefold() for method in methods)])
+    if twice := next((method for method in methods if counts[method.name.casefold()] > 1), None):
         raise UserError(f"the name {twice.title!r} is already taken; give each method a unique name with NAME=WHAT")
-    if not entrants:
+    if not methods:
         raise UserError("no method was given; name at least one")
-    return entrants
+    return methods
 
 
-def _entrants(title: str, what: What, request: BenchRequest, heads: Path) -> list[Entrant]:
+def _resolve(title: str, what: MethodSource, request: BenchRequest, heads: Path) -> list[Method]:
     if isinstance(what, ModelSpec):
-        return _entrants_of_spec(title, what, request, heads)
+        return _resolve_spec(title, what, request, heads)
     if isinstance(what, str | Path):
-        return _entrants_of_text(title, what, request, heads)
+        return _resolve_text(title, what, request, heads)
     if not callable(what) and not isinstance(what, LoadedModel):
         raise UserError(
             f"the method {title!r} is a {type(what).__name__}; pass a callable, a ModelSpec, text or a path"
         )
     title = title or (what.name if isinstance(what, LoadedModel) else getattr(what, "__name__", type(what).__name__))
     versions = dict(request.versions)
-    return [FunctionEntrant(_name(title), title, what, request.device, versions.get(title, versions.get("")))]
+    return [FunctionMethod(_name(title), title, what, request.device, versions.get(title, versions.get("")))]
 
 
-def _entrants_of_spec(title: str, spec: ModelSpec, request: BenchRequest, heads: Path) -> list[Entrant]:
+def _resolve_spec(title: str, spec: ModelSpec, request: BenchRequest, heads: Path) -> list[Method]:
     code = None if INPUT in spec.source else split_reference(spec.source)
     if code is None and spec == ModelSpec(spec.source):
-        return _entrants_of_text(title, spec.source, request, heads)
+        return _resolve_text(title, spec.source, request, heads)
     takes_options = networks.is_onnx(spec.source) or (spec.source in networks.NAMES and not spec.declared())
     if code is None and not takes_options:
         raise UserError(
@@ -74,26 +76,26 @@ def _entrants_of_spec(title: str, spec: ModelSpec, request: BenchRequest, heads:
             "--method that names your code (file.py:Name) or an ONNX file"
         )
     title = title or (code[1].partition("(")[0] if code else Path(spec.weights or spec.source).stem)
-    return [IsolatedEntrant(_name(title), title, spec, request.device)]
+    return [IsolatedMethod(_name(title), title, spec, request.device)]
 
 
-def _entrants_of_text(title: str, what: str | Path, request: BenchRequest, heads: Path) -> list[Entrant]:
+def _resolve_text(title: str, what: str | Path, request: BenchRequest, heads: Path) -> list[Method]:
     text = os.path.expanduser(what)
     if _is_reduced_user_code(text):
         title = title or Path(text).resolve().name
-        return [IsolatedEntrant(_name(title), title, ModelSpec(text), request.device)]
+        return [IsolatedMethod(_name(title), title, ModelSpec(text), request.device)]
     if _is_network(what):
-        known = builtin_methods.choose_methods([text], request.model, heads)
-        return [NetworkEntrant(each, request.device) for each in _renamed(known, title)]
+        known = builtin_methods.choose_builtin_methods([text], request.model, heads)
+        return [NetworkMethod(builtin, request.device) for builtin in _renamed(known, title)]
     if INPUT in text or OUTPUT in text:
         title = title or Path(text.split()[0]).stem
-        return [ScriptEntrant(_name(title), title, text)]
+        return [ScriptMethod(_name(title), title, text)]
     if os.path.exists(text) and not text.endswith((".py", ".sh")):
         title = title or Path(text).resolve().stem
-        return [OutputsEntrant(_name(title), title, Path(text))]
+        return [OutputsMethod(_name(title), title, Path(text))]
     if split_reference(text):
-        return _entrants_of_spec(title, ModelSpec(text), request, heads)
-    known_names = ", ".join(("oasis", *builtin_methods.OURS, *networks.NAMES))
+        return _resolve_spec(title, ModelSpec(text), request, heads)
+    known_names = ", ".join(("oasis", *builtin_methods.OASIS_MODELS, *networks.NAMES))
     raise UserError(
         f"the method {text!r} does not exist; pass file.py:Name, a folder of outputs, a command with {INPUT} {OUTPUT}, "
         f"the folder or file of a model, or one of {known_names}"
@@ -115,11 +117,11 @@ def _is_network(what: str | Path) -> bool:
     return builtin_methods.is_known(text) and not is_namesake
 
 
-def _renamed(known: list[builtin_methods.Method], title: str) -> list[builtin_methods.Method]:
+def _renamed(known: list[builtin_methods.BuiltinMethod], title: str) -> list[builtin_methods.BuiltinMethod]:
     if not title:
         return known
     titles = [title] if len(known) == 1 else [f"{title}-dense", f"{title}-routed"]
-    return [replace(method, name=_name(each), title=each) for method, each in zip(known, titles, strict=True)]
+    return [replace(method, name=_name(label), title=label) for method, label in zip(known, titles, strict=True)]
 
 
 def _name(title: str) -> str:

@@ -10,11 +10,11 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from oasis import files, runs, video
-from oasis.benchmark.builtin_methods import Method
-from oasis.benchmark.datasets import BenchedSet, is_lossy, plain_name
-from oasis.benchmark.inputs import Clip, first_frames, hash_if_there
-from oasis.benchmark.request import Say
-from oasis.benchmark.stopwatch import Lap, Stopwatch
+from oasis.benchmark.builtin_methods import BuiltinMethod
+from oasis.benchmark.datasets import Dataset, is_lossy, plain_name
+from oasis.benchmark.inputs import Clip, first_frames, hash_if_readable
+from oasis.benchmark.request import Log
+from oasis.benchmark.stopwatch import Elapsed, Stopwatch
 from oasis.data import clips, layout
 from oasis.data.cards.methods import MethodCard
 from oasis.errors import UserError
@@ -28,11 +28,11 @@ class Output(NamedTuple):
     """A clip's output path (None if missing), its run time if known, and whether it came from the cache."""
 
     path: Path | None
-    lap: Lap | None = None
-    kept: bool = False
+    elapsed: Elapsed | None = None
+    cached: bool = False
 
 
-class Entrant(ABC):
+class Method(ABC):
     """A benchmark method. `name` is used in score files and file names, `title` in tables."""
 
     gets_input = True
@@ -51,33 +51,37 @@ class Entrant(ABC):
         """A hash that changes with the method. Subclasses override either this or `identity_on`."""
         raise NotImplementedError
 
-    def identity_on(self, benched: BenchedSet) -> str:
+    def identity_on(self, dataset: Dataset) -> str:
         """Return a hash that changes whenever the method's outputs for a dataset may change."""
         return self.identity
 
     @abstractmethod
-    def output(self, clip: Clip, say: Say) -> Output:
+    def output(self, clip: Clip, log: Log) -> Output:
         """Return the output for a clip, computing it unless it is cached. Raises UserError if the method fails."""
 
-    def prepare(self, sets: Sequence[BenchedSet]) -> Iterator[str]:
+    def prepare(self, sets: Sequence[Dataset]) -> Iterator[str]:
         """Yield notes for the user before the run. Raises UserError if the method suits none of the datasets."""
         return iter(())
 
     def release(self) -> None:  # noqa: B027
         """Free any resources held between clips."""
 
-    def takes_part(self, benched: BenchedSet) -> bool:
+    def applies_to(self, dataset: Dataset) -> bool:
         """Return whether the method gets a row in the dataset's table."""
-        return benched.name not in self.skipped_sets
+        return dataset.name not in self.skipped_sets
 
-    def skip_other_scales(self, scale: int, sets: Sequence[BenchedSet], *, may_downscale: bool) -> Iterator[str]:
+    def skip_other_scales(self, scale: int, sets: Sequence[Dataset], *, may_downscale: bool) -> Iterator[str]:
         """Leave out the datasets whose scale is not the model's (or a divisor of it, with `may_downscale`).
 
         Yields a message for each, and raises UserError if no dataset is left.
         """
-        scales = [(each, size.scale) for each in sets for size in each.sizes.values()]
-        others = [(each, needed) for each, needed in scales if (scale % needed if may_downscale else scale != needed)]
-        reasons = {each.name: f"{self.title} upscales x{scale}, but {each.card.title} is x{n}" for each, n in others}
+        scales = [(dataset, size.scale) for dataset in sets for size in dataset.sizes.values()]
+        others = [
+            (dataset, needed) for dataset, needed in scales if (scale % needed if may_downscale else scale != needed)
+        ]
+        reasons = {
+            dataset.name: f"{self.title} upscales x{scale}, but {dataset.card.title} is x{n}" for dataset, n in others
+        }
         if reasons and len(reasons) == len(sets):
             remedy = "pass --data with pairs of that scale in gt/ and lq/"
             if scale == 1:
@@ -86,7 +90,7 @@ class Entrant(ABC):
         self.skipped_sets = frozenset(reasons)
         yield from (f"{reason}; it is skipped on that dataset" for reason in reasons.values())
 
-    def caveats(self, benched: BenchedSet) -> list[str]:
+    def caveats(self, dataset: Dataset) -> list[str]:
         """Return caveats for the caption of the dataset's table."""
         return []
 
@@ -95,23 +99,23 @@ class Entrant(ABC):
         return MethodCard(name=self.name, title=self.title, parameters=None, kind="own", ran_by="oasis bench", note="")
 
 
-class NetworkEntrant(Entrant):
+class NetworkMethod(Method):
     """A network that `oasis upscale` runs."""
 
-    def __init__(self, method: Method, device: str) -> None:
-        super().__init__(method.name, method.title)
-        self.method, self.device = method, device
+    def __init__(self, builtin: BuiltinMethod, device: str) -> None:
+        super().__init__(builtin.name, builtin.title)
+        self.builtin, self.device = builtin, device
 
     @cached_property
     def loaded(self) -> LoadedModel:
         """The network, loaded once."""
-        return self.method.load(self.device)
+        return self.builtin.load(self.device)
 
     @cached_property
     def identity(self) -> str:
         """A hash of its weights and its routing."""
-        recipe = Path(self.method.model, "reduced.json")
-        extra = self.method.routing or (recipe if self.method.is_path and recipe.is_file() else None)
+        recipe = Path(self.builtin.model, "reduced.json")
+        extra = self.builtin.routing or (recipe if self.builtin.is_path and recipe.is_file() else None)
         routing = files.sha256(extra) if extra else ""
         return runs.hash_of_values(name=self.loaded.model.name, weights=self.loaded.weights_sha256, routing=routing)
 
@@ -120,17 +124,17 @@ class NetworkEntrant(Entrant):
         """The model to count and time."""
         return self.loaded
 
-    def prepare(self, sets: Sequence[BenchedSet]) -> Iterator[str]:
+    def prepare(self, sets: Sequence[Dataset]) -> Iterator[str]:
         """Load a file or folder now, so that one that does not fit is rejected before any work."""
-        if self.method.is_path and self.method.routing is None:
+        if self.builtin.is_path and self.builtin.routing is None:
             yield from self.skip_other_scales(self.loaded.model.scale, sets, may_downscale=True)
             yield from self.loaded.assumed
 
     def card(self) -> MethodCard:
         """Return the method card."""
-        return self.method.card(self.loaded)
+        return self.builtin.card(self.loaded)
 
-    def output(self, clip: Clip, say: Say) -> Output:
+    def output(self, clip: Clip, log: Log) -> Output:
         """Upscale a clip losslessly. A clip that is resumed from an earlier run has no run time."""
         out, network = clip.output_path(self.name), self.loaded
         if not self.uses_cache:
@@ -139,15 +143,15 @@ class NetworkEntrant(Entrant):
         was_begun = FinishedSegments.beside(out).folder.exists()
         options = UpscaleOptions(scale=min(clip.size.scale, network.model.scale), streams="none")
         stopwatch = Stopwatch()
-        made = upscale_file(network, clip.lq, out, options, log=say)
+        result = upscale_file(network, clip.lq, out, options, log=log)
         times = runs.Store(out.parent / "checked")
-        if made.new:
-            times.put(clip.stem, {"lap": None if was_begun else stopwatch.lap()})
-        lap = (times.get(clip.stem) or {}).get("lap")
-        return Output(out, Lap(*lap) if lap else None, kept=not made.new)
+        if result.new:
+            times.put(clip.stem, {"lap": None if was_begun else stopwatch.elapsed()})
+        elapsed = (times.get(clip.stem) or {}).get("lap")
+        return Output(out, Elapsed(*elapsed) if elapsed else None, cached=not result.new)
 
 
-class OutputsEntrant(Entrant):
+class OutputsMethod(Method):
     """A folder of existing outputs, laid out as SET/CLIP, or as CLIP if the dataset is unambiguous."""
 
     gets_input = False
@@ -158,18 +162,18 @@ class OutputsEntrant(Entrant):
         self.paths: dict[str, dict[str, Path]] = {}
         self._hashes: dict[str, str] = {}
 
-    def identity_on(self, benched: BenchedSet) -> str:
+    def identity_on(self, dataset: Dataset) -> str:
         """Return a hash of its outputs of a dataset."""
-        if benched.name not in self._hashes:
-            by_clip = {clip: hash_if_there(path) for clip, path in self.paths[benched.name].items()}
-            self._hashes[benched.name] = runs.hash_of_values(outputs=by_clip)
-        return self._hashes[benched.name]
+        if dataset.name not in self._hashes:
+            by_clip = {clip: hash_if_readable(path) for clip, path in self.paths[dataset.name].items()}
+            self._hashes[dataset.name] = runs.hash_of_values(outputs=by_clip)
+        return self._hashes[dataset.name]
 
-    def prepare(self, sets: Sequence[BenchedSet]) -> Iterator[str]:
+    def prepare(self, sets: Sequence[Dataset]) -> Iterator[str]:
         """Find the outputs of all clips, and say which are missing."""
-        counts = Counter(clip for benched in sets for clip in benched.clips)
+        counts = Counter(clip for dataset in sets for clip in dataset.clips)
         shared = {clip for clip, count in counts.items() if count > 1}
-        self.paths = {benched.name: self._outputs_of_set(benched, shared) for benched in sets}
+        self.paths = {dataset.name: self._outputs_of_set(dataset, shared) for dataset in sets}
         if not any(self.paths.values()):
             first = sets[0]
             example = f"{first.name}/{first.clips[0]}" if len(sets) > 1 else first.clips[0]
@@ -177,38 +181,42 @@ class OutputsEntrant(Entrant):
                 f"{self.folder} contains no output for any benchmark clip; name the videos or folders of frames after "
                 f"the clips, such as {self.folder / example}.mkv"
             )
-        for benched in sets:
-            if missing := [clip for clip in benched.clips if clip not in self.paths[benched.name]]:
-                lacking = ", ".join(missing) if self.takes_part(benched) else "all"
-                yield f"{self.title} has no output for {lacking} of {benched.card.title} in {self.folder}"
+        for dataset in sets:
+            if missing := [clip for clip in dataset.clips if clip not in self.paths[dataset.name]]:
+                lacking = ", ".join(missing) if self.applies_to(dataset) else "all"
+                yield f"{self.title} has no output for {lacking} of {dataset.card.title} in {self.folder}"
 
-    def _outputs_of_set(self, benched: BenchedSet, shared: set[str]) -> dict[str, Path]:
+    def _outputs_of_set(self, dataset: Dataset, shared: set[str]) -> dict[str, Path]:
         inside = folders.visible_entries(self.folder) if self.folder.is_dir() else []
-        named = [each for each in inside if each.is_dir() and plain_name(each.name) in benched.spellings]
-        named.sort(key=lambda each: each.name != benched.name)  # vid4-bd before Vid4
+        set_folders = [entry for entry in inside if entry.is_dir() and plain_name(entry.name) in dataset.spellings]
+        set_folders.sort(key=lambda entry: entry.name != dataset.name)  # vid4-bd before Vid4
         try:
-            found = clips.find_clips(named[0] if named else self.folder)
-            by_name = {name.replace("/", "-"): path for name, path in found.items()}
-            matched = layout.find_dataset_clips(benched.card, self.folder, "outputs", clips_by_name=by_name).clips
+            paths = clips.find_clips(set_folders[0] if set_folders else self.folder)
+            by_name = {name.replace("/", "-"): path for name, path in paths.items()}
+            matched = layout.find_dataset_clips(dataset.card, self.folder, "outputs", clips_by_name=by_name).clips
         except (FileNotFoundError, ValueError):  # no clips, or none of this set
             return {}
-        return {clip: path for clip, path in matched.items() if clip in benched.clips and (named or clip not in shared)}
+        return {
+            clip: path
+            for clip, path in matched.items()
+            if clip in dataset.clips and (set_folders or clip not in shared)
+        }
 
-    def takes_part(self, benched: BenchedSet) -> bool:
+    def applies_to(self, dataset: Dataset) -> bool:
         """Return whether it has any output of a dataset."""
-        return bool(self.paths[benched.name])
+        return bool(self.paths[dataset.name])
 
-    def caveats(self, benched: BenchedSet) -> list[str]:
+    def caveats(self, dataset: Dataset) -> list[str]:
         """Return a caveat if the outputs are lossily compressed, which affects the scores."""
         with contextlib.suppress(OSError, ValueError):  # unreadable clips are reported in their rows
-            if any(is_lossy(video.clip_info(path, frames=1).decoder) for path in self.paths[benched.name].values()):
+            if any(is_lossy(video.clip_info(path, frames=1).decoder) for path in self.paths[dataset.name].values()):
                 return [f"The outputs of {self.title} are lossily compressed"]
         return []
 
-    def output(self, clip: Clip, say: Say) -> Output:
+    def output(self, clip: Clip, log: Log) -> Output:
         """Return the output, cut to the length of the clip."""
         path = self.paths[clip.dataset].get(clip.name)
-        if path is not None and clip.is_cut:
+        if path is not None and clip.is_truncated:
             path = first_frames(path, clip.size.frames, clip.output_path(self.name, suffix=""), clip.matrix)
         return Output(path)
 
@@ -217,29 +225,29 @@ class OutputsEntrant(Entrant):
         return MethodCard(name=self.name, title=self.title, parameters=None, kind="own", ran_by="its user", note="")
 
 
-class CalledEntrant(Entrant):
+class UserCodeMethod(Method):
     """User code, whose outputs are cached until its `identity` or its input changes."""
 
     @abstractmethod
-    def write_output(self, clip: Clip) -> tuple[Path, Lap]:
+    def write_output(self, clip: Clip) -> tuple[Path, Elapsed]:
         """Produce the output for a clip; return its path and how long that took."""
 
-    def output(self, clip: Clip, say: Say) -> Output:
+    def output(self, clip: Clip, log: Log) -> Output:
         """Return the cached output, or compute a new one."""
         folder = clip.output_path(self.name).parent
-        input_hashes = [self.identity, hash_if_there(clip.lq)]
+        input_hashes = [self.identity, hash_if_readable(clip.lq)]
         is_cached = True
 
         def run() -> dict[str, Any]:
             nonlocal is_cached
             is_cached = False
             folder.mkdir(parents=True, exist_ok=True)
-            path, lap = self.write_output(clip)
-            return {"path": str(path.relative_to(folder)), "lap": lap}
+            path, elapsed = self.write_output(clip)
+            return {"path": str(path.relative_to(folder)), "lap": elapsed}
 
         def fingerprint(record: Mapping[str, Any]) -> dict[str, Any]:
             path = record.get("path")  # missing if a built-in network had this name before
-            return {"of": input_hashes, "made": path and hash_if_there(folder / path)}
+            return {"of": input_hashes, "made": path and hash_if_readable(folder / path)}
 
         record = runs.Store(folder / "checked").refresh(clip.stem, run, fingerprint, force=not self.uses_cache)
-        return Output(folder / record["path"], Lap(*record["lap"]), kept=is_cached)
+        return Output(folder / record["path"], Elapsed(*record["lap"]), cached=is_cached)

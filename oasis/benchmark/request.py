@@ -10,9 +10,9 @@ from oasis.networks.loader import LoadedModel, ModelSpec
 from oasis.score import registry
 from oasis.score.align import policy
 
-What: TypeAlias = str | Path | ModelSpec | LoadedModel | Callable[..., Any]
+MethodSource: TypeAlias = str | Path | ModelSpec | LoadedModel | Callable[..., Any]
 """A method: a name that OASIS knows, a model, a folder of outputs, FILE.py:NAME, a command, or a function."""
-Say: TypeAlias = Callable[[str], Any]
+Log: TypeAlias = Callable[[str], Any]
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -22,11 +22,11 @@ class BenchRequest:
     Attributes:
         data: A folder of test sets or plain clips, or None for the built-in clips.
         model: The model that "oasis" stands for.
-        methods: Names of built-in methods; see `choose_methods`. If this is None and `named` is empty, the default
+        methods: Names of built-in methods; see `choose_builtin_methods`. If this is None and `named` is empty, the default
             methods run.
         named: Pairs of a name and a method. An empty name is derived from the method.
-        sets: See `find_sets`.
-        inputs: See `find_sets`.
+        sets: See `find_datasets`.
+        inputs: See `find_datasets`.
         clips: The number of clips per dataset, or None for all.
         frames: The number of frames per clip, or None for all.
         metrics: Replaces the standard metrics of each dataset.
@@ -42,7 +42,7 @@ class BenchRequest:
     data: Path | None = None
     model: str = "tiny"
     methods: tuple[str, ...] | None = None
-    named: tuple[tuple[str, What], ...] = ()
+    named: tuple[tuple[str, MethodSource], ...] = ()
     sets: tuple[str, ...] | None = None
     inputs: str | None = None
     clips: int | None = None
@@ -58,9 +58,9 @@ class BenchRequest:
     figure: tuple[str, ...] = ()
 
     def __post_init__(self) -> None:
-        for option, value, least in (("--clips", self.clips, 1), ("--limit", self.frames, 2)):
-            if value is not None and (not isinstance(value, int) or value < least):
-                raise UserError(f"{option} is {value!r}; it must be an integer of at least {least}")
+        for option, value, minimum in (("--clips", self.clips, 1), ("--limit", self.frames, 2)):
+            if value is not None and (not isinstance(value, int) or value < minimum):
+                raise UserError(f"{option} is {value!r}; it must be an integer of at least {minimum}")
         registry.parse_names(self.metrics or "basic")
         policy.parse_policy(self.align or "none")
 

@@ -13,7 +13,7 @@ from oasis.report.board.cells import BoardTable
 from oasis.report.board.rows import Rows
 from oasis.report.reported_rows import ReportedRow
 
-SHOWN_PROBLEMS = 5
+MAX_PROBLEMS = 5
 
 
 @dataclass(frozen=True, repr=False)
@@ -49,7 +49,7 @@ class BenchResult:
     def tables(self) -> list[BoardTable]:
         """The tables, without empty columns."""
         tables = paper_table.paper_tables(
-            self.rows, every_measure=self.every_measure, order=self.order, reported=self.reported
+            self.rows, all_metrics=self.every_measure, order=self.order, reported=self.reported
         )
         return [replace(table, caveats=(*table.caveats, *self.remarks)) for table in tables]
 
@@ -82,9 +82,9 @@ class BenchResult:
         return path
 
     def __repr__(self) -> str:
-        lines = [paper_table.as_text(self.tables), *self.problems[:SHOWN_PROBLEMS]]
-        if len(self.problems) > SHOWN_PROBLEMS:
-            lines.append(f"and {len(self.problems) - SHOWN_PROBLEMS} more")
+        lines = [paper_table.as_text(self.tables), *self.problems[:MAX_PROBLEMS]]
+        if len(self.problems) > MAX_PROBLEMS:
+            lines.append(f"and {len(self.problems) - MAX_PROBLEMS} more")
         return "\n".join(lines)
 
     def _repr_markdown_(self) -> str:

@@ -15,7 +15,7 @@ from typing import Any
 import yaml
 
 from oasis import files
-from oasis.benchmark.request import Say
+from oasis.benchmark.request import Log
 from oasis.benchmark.result import BenchResult
 from oasis.benchmark.scores import Scored
 from oasis.data.cards.methods import MethodCard, load_method_cards
@@ -38,7 +38,7 @@ class ResultsFolder:
     """
 
     out: Path
-    say: Say
+    log: Log
     written: set[Path] = field(default_factory=set)
     order: tuple[str, ...] = ()
     reported: tuple[ReportedRow, ...] = ()
@@ -52,24 +52,24 @@ class ResultsFolder:
         """Return the folder of a dataset's preview images."""
         return self.out / "frames" / dataset
 
-    def has(self, method: str, dataset: str, material: str, made_by: str) -> bool:
+    def has(self, method: str, dataset: str, content: str, made_by: str) -> bool:
         """Return whether the folder has scores of this version of the method on exactly these clips."""
         stated = self._conditions(dataset).get(self.scores_path(method, dataset))
-        return stated is not None and (stated.material, stated.made_by) == (material, made_by)
+        return stated is not None and (stated.material, stated.made_by) == (content, made_by)
 
     def _conditions(self, dataset: str) -> dict[Path, Conditions]:
-        found = {}
+        conditions = {}
         for path in sorted((self.out / "results" / "measured").glob(f"*-{dataset}.csv")):
             fingerprint = tables.read_texts(path, tables.Score)[0]
             if fingerprint.get("dataset") == dataset:
-                found[path] = Conditions.of_fingerprint(fingerprint, path)
-        return found
+                conditions[path] = Conditions.of_fingerprint(fingerprint, path)
+        return conditions
 
     def put_scores(self, scored: Scored, conditions: Conditions) -> bool:
         """Write the scores of a method on a dataset, and return whether the file changed."""
         method, dataset = scored.fingerprint["method"], scored.fingerprint["dataset"]
         path, stated = self.scores_path(method, dataset), self._conditions(dataset)
-        other_clips = [each for each, said in stated.items() if said.material not in ("", conditions.material)]
+        other_clips = [file for file, stored in stated.items() if stored.material not in ("", conditions.material)]
         if other_clips:
             frames = self.frames_folder(dataset)
             self._set_aside([*other_clips, frames], f"scores of different clips or frames of {dataset}")
@@ -88,7 +88,7 @@ class ResultsFolder:
 
     def _set_aside(self, paths: Collection[Path], what: str) -> None:
         files.set_aside(self.out, paths, self._replaced)
-        self.say(f"{self.out} contained {what}; they were moved to {self._replaced}")
+        self.log(f"{self.out} contained {what}; they were moved to {self._replaced}")
 
     def drop_provisional(self, dataset: str) -> None:
         """Remove a dataset's provisional table. Its scores stay cached in the work folder."""
@@ -109,26 +109,26 @@ class ResultsFolder:
         files.write_text(path, yaml.safe_dump(asdict(card), sort_keys=False, allow_unicode=True, width=128))
 
     def put_rows(
-        self, new: Sequence[Any], about: dict[str, Any], row_type: type[Any], device: str, subjects: Collection[str]
+        self, new: Sequence[Any], metadata: dict[str, Any], row_type: type[Any], device: str, subjects: Collection[str]
     ) -> None:
         """Merge timings or FLOPs with those of earlier runs.
 
         Earlier rows are dropped if they belong to `subjects`, or were measured on another machine or clip.
         """
         path = self._path_of_kind(row_type, device)
-        earlier, before = tables.read_rows(path, row_type) if path.exists() else ([], {})
-        fingerprint = dict(about if new else before)
+        old_rows, before = tables.read_rows(path, row_type) if path.exists() else ([], {})
+        fingerprint = dict(metadata if new else before)
         measured = {*subjects, *(row.subject for row in new)}
         if any(before.get(name) != fingerprint.get(name) for name in ("processor", "threads", "size")):
-            measured |= {row.subject for row in earlier}
-        kept = [row for row in earlier if row.subject not in measured]
+            measured |= {row.subject for row in old_rows}
+        remaining = [row for row in old_rows if row.subject not in measured]
         if "busy" in fingerprint:
-            fingerprint["busy"] = sorted({*about.get("busy", ()), *set(before.get("busy", ())) - measured})
-        if kept and "measured_with" in fingerprint:
-            timers = (each.get("measured_with", "").split(", ") for each in (before, fingerprint))
+            fingerprint["busy"] = sorted({*metadata.get("busy", ()), *set(before.get("busy", ())) - measured})
+        if remaining and "measured_with" in fingerprint:
+            timers = (record.get("measured_with", "").split(", ") for record in (before, fingerprint))
             fingerprint["measured_with"] = ", ".join(sorted(set(itertools.chain(*timers)) - {""}))
-        if new or kept:
-            tables.write_rows(path, row_type, [*new, *kept], fingerprint)
+        if new or remaining:
+            tables.write_rows(path, row_type, [*new, *remaining], fingerprint)
         else:
             path.unlink(missing_ok=True)
 
@@ -144,15 +144,13 @@ class ResultsFolder:
         folder.mkdir(parents=True, exist_ok=True)
         return folder / f"bench-{'cpu' if device == 'cpu' else 'cuda'}.csv"
 
-    def publish(self, problems: Collection[str], *, every_measure: bool) -> BenchResult:
+    def publish(self, problems: Collection[str], *, all_metrics: bool) -> BenchResult:
         """Write the leaderboard of all rows and the tables of this run, and return the latter."""
         results = self.out / "results"
         every_row = rows.load(results, self.out / "methods")
         write_leaderboard(every_row, self.out, self.out / "frames")
-        own_rows = every_row.of_files([rows.path_in_report(path, results) for path in self.written])
-        result = BenchResult(
-            own_rows, self.out, tuple(problems), every_measure, self.order, self.reported, self.remarks
-        )
+        run_rows = every_row.of_files([rows.path_in_report(path, results) for path in self.written])
+        result = BenchResult(run_rows, self.out, tuple(problems), all_metrics, self.order, self.reported, self.remarks)
         for name in TABLES:
             result.save(self.out / name)
         return result

@@ -15,7 +15,7 @@ from oasis import files, runs, video
 from oasis.data import builtin
 from oasis.files import tables
 from oasis.heads import adapters
-from oasis.heads.description import narrowed_heads
+from oasis.heads.description import local_head_patterns
 from oasis.redundancy.head_effect import EffectMeter
 from oasis.routing import RoutingTable, decide
 from oasis.routing.rules import Choices, Rule
@@ -40,9 +40,9 @@ def profile_heads(model: str, device: str, folder: Path) -> Path:
 
 def measure_fidelity(model: str, device: str, heads_csv: Path, work: Path) -> Path:
     """Evaluate routings on the held-out built-in clips (cached), and return the path of the table."""
-    subject = adapters.load(model, device=device)
-    about = {
-        "weights_sha256": subject.about.weights_sha256,
+    adapter = adapters.load(model, device=device)
+    metadata = {
+        "weights_sha256": adapter.description.weights_sha256,
         "heads_csv_sha256": files.sha256(heads_csv),
         "degradation": RECIPE,
         "crop": list(CROP),
@@ -50,26 +50,26 @@ def measure_fidelity(model: str, device: str, heads_csv: Path, work: Path) -> Pa
         "oasis": oasis.__version__,
         "torch": torch.__version__,
     }
-    key = runs.hash_of_values(**about, device=runs.device_name(device), ratios=RATIOS, seeds=SEEDS)
+    key = runs.hash_of_values(**metadata, device=runs.device_name(device), ratios=RATIOS, seeds=SEEDS)
     store = runs.Store(work / "fidelity" / key[:16])
 
     def write(path: Path) -> None:
-        tables.write_rows(path, tables.Fidelity, list(_rows(subject, heads_csv, store)), about)
+        tables.write_rows(path, tables.Fidelity, list(_rows(adapter, heads_csv, store)), metadata)
 
     return store.file("fidelity.csv", write)
 
 
-def _rows(subject: adapters.Subject, heads_csv: Path, store: runs.Store) -> Iterator[tables.Fidelity]:
+def _rows(adapter: adapters.ModelAdapter, heads_csv: Path, store: runs.Store) -> Iterator[tables.Fidelity]:
     """Yield the rows of all clips, caching those of each clip in `store`."""
     routings = list(_routings(heads_csv))
 
-    def measure(name: str) -> dict[str, object]:
-        return {"rows": list(_effects(subject, name, routings))}
+    def evaluate(name: str) -> dict[str, object]:
+        return {"rows": list(_effects(adapter, name, routings))}
 
     names = builtin.builtin_clip_names("test")
     for name in tqdm(names, desc="routings", unit="clip", disable=None, dynamic_ncols=True):
-        for row in store.record(name, functools.partial(measure, name))["rows"]:
-            yield tables.Fidelity(model=subject.about.name, clip=name, **row)
+        for row in store.record(name, functools.partial(evaluate, name))["rows"]:
+            yield tables.Fidelity(model=adapter.description.name, clip=name, **row)
 
 
 def _routings(heads_csv: Path) -> Iterator[tuple[dict[str, object], RoutingTable]]:
@@ -85,18 +85,18 @@ def _routings(heads_csv: Path) -> Iterator[tuple[dict[str, object], RoutingTable
 
 
 def _effects(
-    subject: adapters.Subject, name: str, routings: list[tuple[dict[str, object], RoutingTable]]
+    adapter: adapters.ModelAdapter, name: str, routings: list[tuple[dict[str, object], RoutingTable]]
 ) -> Iterator[dict[str, object]]:
     """Yield the effect of each routing on a built-in clip with groups of heavily degraded frames."""
     clean = builtin.render_clip(name, degraded=False).hr
     height, width = (4 * side for side in CROP)
-    top, left = ((side - kept) // 2 for side, kept in zip(clean.shape[1:3], (height, width), strict=True))
-    truth = clean[:FRAMES, top : top + height, left : left + width].copy()
-    lq, _ = degrade(truth, RECIPE, f"{name}-clean", seed=0)
+    top, left = ((side - cropped) // 2 for side, cropped in zip(clean.shape[1:3], (height, width), strict=True))
+    gt = clean[:FRAMES, top : top + height, left : left + width].copy()
+    lq, _ = degrade(gt, RECIPE, f"{name}-clean", seed=0)
     with torch.inference_mode():
-        meter = EffectMeter(subject.dense(lq), video.frames_to_tensor(truth))
+        meter = EffectMeter(adapter.dense(lq), video.frames_to_tensor(gt))
         for columns, table in routings:
-            effect = meter.effect_of(narrowed_heads(table))
+            effect = meter.effect_of(local_head_patterns(table))
             yield {
                 **columns,
                 "attention_flops_ratio": table.ratio,

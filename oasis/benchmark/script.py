@@ -12,78 +12,82 @@ from pathlib import Path
 from oasis import runs, video
 from oasis.benchmark.inputs import Clip
 from oasis.benchmark.method_hashes import hashes_of_named_files
-from oasis.benchmark.method_types import CalledEntrant
-from oasis.benchmark.stopwatch import Lap, Stopwatch
+from oasis.benchmark.method_types import UserCodeMethod
+from oasis.benchmark.stopwatch import Elapsed, Stopwatch
 from oasis.data import clips
 from oasis.errors import UserError
 
 INPUT, OUTPUT = "{input}", "{output}"
-SHELL_WORDS = ("&&", "||", "|", ";", ">", ">>", "<", "2>&1")
+SHELL_OPERATORS = ("&&", "||", "|", ";", ">", ">>", "<", "2>&1")
 LAST_LINES = 3
 
 
-class ScriptEntrant(CalledEntrant):
+class ScriptMethod(UserCodeMethod):
     """A command that runs without a shell, in the folder where the benchmark was started."""
 
     def __init__(self, name: str, title: str, command: str) -> None:
         super().__init__(name, title)
-        self.words = _words_of(command)
+        self.arguments = _split_command(command)
 
     @cached_property
     def identity(self) -> str:
         """A hash of the command, and of the scripts, settings and weights that it names."""
-        return runs.hash_of_values(words=self.words, files=hashes_of_named_files(self.words))
+        return runs.hash_of_values(words=self.arguments, files=hashes_of_named_files(self.arguments))
 
-    def write_output(self, clip: Clip) -> tuple[Path, Lap]:
+    def write_output(self, clip: Clip) -> tuple[Path, Elapsed]:
         """Run the command on a copy of the input, and return the clip that it wrote (frames or a video)."""
         scratch = (clip.work / ".oasis-script").absolute()  # without the clip's name, which a shell might read
         shutil.rmtree(scratch, ignore_errors=True)
-        given, left = scratch / "input", scratch / "output"
-        left.mkdir(parents=True)
-        video.write_clip(given, video.frame_tensors(clip.lq), video.FPS)
+        input_folder, output_folder = scratch / "input", scratch / "output"
+        output_folder.mkdir(parents=True)
+        video.write_clip(input_folder, video.frame_tensors(clip.lq), video.FPS)
         log = clip.output_path(self.name, ".log")
-        words = [word.replace(INPUT, str(given)).replace(OUTPUT, str(left)) for word in self.words]
+        arguments = [
+            word.replace(INPUT, str(input_folder)).replace(OUTPUT, str(output_folder)) for word in self.arguments
+        ]
         stopwatch = Stopwatch()
-        with log.open("wb") as said:
-            status = subprocess.run(words, stdin=subprocess.DEVNULL, stdout=said, stderr=said, check=False).returncode
-        lap = stopwatch.lap()
+        with log.open("wb") as stream:
+            status = subprocess.run(
+                arguments, stdin=subprocess.DEVNULL, stdout=stream, stderr=stream, check=False
+            ).returncode
+        elapsed = stopwatch.elapsed()
         if status:
-            raise UserError(f"{self.title} exited with status {status} on {clip.name}: {_last_words(log)}")
-        found = _clips_in(left)
-        if len(found) != 1:
+            raise UserError(f"{self.title} exited with status {status} on {clip.name}: {_log_tail(log)}")
+        written = _clips_in(output_folder)
+        if len(written) != 1:
             raise UserError(
-                f"{self.title} wrote {len(found)} clips to {OUTPUT} for {clip.name}; it must write numbered frames or "
-                f"one video to that folder. It printed: {_last_words(log)}"
+                f"{self.title} wrote {len(written)} clips to {OUTPUT} for {clip.name}; it must write numbered frames or "
+                f"one video to that folder. It printed: {_log_tail(log)}"
             )
         out = clip.output_path(self.name, suffix="")
         shutil.rmtree(out, ignore_errors=True)
-        left.rename(out)
+        output_folder.rename(out)
         shutil.rmtree(scratch)
-        return out / found[0].relative_to(left), lap
+        return out / written[0].relative_to(output_folder), elapsed
 
 
-def _words_of(command: str) -> list[str]:
+def _split_command(command: str) -> list[str]:
     """Split a command into arguments. Raises UserError if it cannot be run."""
     try:
-        words = shlex.split(command)
+        arguments = shlex.split(command)
     except ValueError as error:
         raise UserError(f"the command {command!r} cannot be parsed ({error}); check its quotes") from error
     if INPUT not in command or OUTPUT not in command:
         raise UserError(f"the command {command!r} must contain both {INPUT} and {OUTPUT}")
-    if operator := next((word for word in words if word in SHELL_WORDS), None):
+    if operator := next((word for word in arguments if word in SHELL_OPERATORS), None):
         raise UserError(
             f"the command {command!r} contains {operator}, but it is not run by a shell; put it into a script"
         )
-    program = Path(words[0]).expanduser()
-    if shutil.which(os.path.expanduser(words[0])):
-        return [os.path.expanduser(words[0]), *words[1:]]
+    program = Path(arguments[0]).expanduser()
+    if shutil.which(os.path.expanduser(arguments[0])):
+        return [os.path.expanduser(arguments[0]), *arguments[1:]]
     interpreter = {".py": sys.executable, ".sh": "bash"}.get(program.suffix)
     if interpreter is None or not program.is_file():
         raise UserError(
-            f"the command {command!r} begins with {words[0]!r}, which is not an executable or an existing .py or .sh "
+            f"the command {command!r} begins with {arguments[0]!r}, which is not an executable or an existing .py or .sh "
             "file"
         )
-    return [interpreter, str(program), *words[1:]]
+    return [interpreter, str(program), *arguments[1:]]
 
 
 def _clips_in(folder: Path) -> list[Path]:
@@ -95,6 +99,6 @@ def _clips_in(folder: Path) -> list[Path]:
         return []
 
 
-def _last_words(log: Path) -> str:
+def _log_tail(log: Path) -> str:
     lines = [line.strip() for line in log.read_bytes()[-2000:].decode(errors="replace").splitlines() if line.strip()]
     return f"{' | '.join(lines[-LAST_LINES:])} (full log: {log})" if lines else "nothing"

@@ -11,16 +11,16 @@ _TICKS = 0.03
 """Tolerance in seconds for the system's CPU counters."""
 
 
-class Lap(NamedTuple):
+class Elapsed(NamedTuple):
     """Elapsed wall-clock seconds, and the CPU seconds that other processes used meanwhile."""
 
     seconds: float
-    of_others: float
+    other_cpu_seconds: float
 
     @property
     def busy(self) -> bool:
         """Whether other processes may have distorted the measurement."""
-        return self.of_others - _TICKS > BUSY_SHARE * self.seconds * (psutil.cpu_count() or 1)
+        return self.other_cpu_seconds - _TICKS > BUSY_SHARE * self.seconds * (psutil.cpu_count() or 1)
 
 
 class Stopwatch:
@@ -29,20 +29,24 @@ class Stopwatch:
     def __init__(self) -> None:
         self._start = _clocks()
 
-    def lap(self) -> Lap:
+    def elapsed(self) -> Elapsed:
         """Return the times since the start."""
         now = _clocks()
-        return Lap(now.seconds - self._start.seconds, max(0.0, now.of_others - self._start.of_others))
+        return Elapsed(
+            now.seconds - self._start.seconds, max(0.0, now.other_cpu_seconds - self._start.other_cpu_seconds)
+        )
 
 
 def machine_is_idle() -> bool:
     """Sample the CPU load briefly, and return whether a measurement would be undisturbed now."""
     stopwatch = Stopwatch()
     time.sleep(0.25)
-    return not stopwatch.lap().busy
+    return not stopwatch.elapsed().busy
 
 
-def _clocks() -> Lap:
-    machine, own = psutil.cpu_times(), psutil.Process().cpu_times()
+def _clocks() -> Elapsed:
+    machine, process = psutil.cpu_times(), psutil.Process().cpu_times()
     working = machine.user + machine.nice + machine.system + getattr(machine, "steal", 0.0)
-    return Lap(time.perf_counter(), working - (own.user + own.system + own.children_user + own.children_system))
+    return Elapsed(
+        time.perf_counter(), working - (process.user + process.system + process.children_user + process.children_system)
+    )

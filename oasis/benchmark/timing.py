@@ -18,8 +18,8 @@ import torch
 
 import oasis
 from oasis import runs, upscale
-from oasis.benchmark.builtin_methods import Method
-from oasis.benchmark.method_types import NetworkEntrant
+from oasis.benchmark.builtin_methods import BuiltinMethod
+from oasis.benchmark.method_types import NetworkMethod
 from oasis.benchmark.stopwatch import Stopwatch, machine_is_idle
 from oasis.files import tables
 from oasis.model.attention import attend
@@ -142,7 +142,9 @@ def time_calls(calls: Calls, turns: int, device: str) -> list[TimedCall]:
         stopwatch = Stopwatch()
         seconds = wall_clock(call)
         turn = len(timed_calls) // len(calls) - 1  # negative during the warm-up
-        timed_calls.append(replace(calls[call], turn=turn, seconds=seconds[timing.TOTAL], busy=stopwatch.lap().busy))
+        timed_calls.append(
+            replace(calls[call], turn=turn, seconds=seconds[timing.TOTAL], busy=stopwatch.elapsed().busy)
+        )
         return seconds
 
     timing.measure({str(index): call for index, call in enumerate(calls)}, turns, warm_up=1, clock=clock_with_load)
@@ -209,12 +211,12 @@ def describe_machine(device: str, before: MachineState | None = None) -> dict[st
     return record | {"measured_with": "time.perf_counter", "size": describe_size()}
 
 
-def time_networks(networks: Sequence[NetworkEntrant], device: str, work: Path, *, attention: bool) -> Path:
+def time_networks(networks: Sequence[NetworkMethod], device: str, work: Path, *, attention: bool) -> Path:
     """Time built-in networks against each other, or reuse cached timings, and return the file of rows.
 
     `attention` also times one attention layer by pattern and clip length. Raises UserError if a network fails.
     """
-    networks = sorted(networks, key=lambda network: not network.method.ours)  # the first is the baseline
+    networks = sorted(networks, key=lambda network: not network.builtin.ours)  # the first is the baseline
 
     def write_rows(path: Path) -> None:
         calls: Calls = {}
@@ -235,10 +237,10 @@ def time_networks(networks: Sequence[NetworkEntrant], device: str, work: Path, *
     return store.file(path.name, write_rows)
 
 
-def _cache_key(networks: Sequence[NetworkEntrant], device: str, *, attention: bool) -> str:
+def _cache_key(networks: Sequence[NetworkMethod], device: str, *, attention: bool) -> str:
     return runs.hash_of_values(
         weights=[network.identity for network in networks],
-        methods=[_with_absolute_paths(network.method) for network in networks],
+        methods=[_with_absolute_paths(network.builtin) for network in networks],
         pieces=[
             {"subject": network.name, "size": size, "count": count}
             for network in networks
@@ -258,7 +260,7 @@ def _cache_key(networks: Sequence[NetworkEntrant], device: str, *, attention: bo
     )
 
 
-def _with_absolute_paths(method: Method) -> dict[str, str | None]:
+def _with_absolute_paths(method: BuiltinMethod) -> dict[str, str | None]:
     model = str(Path(method.model).absolute()) if method.is_path else method.model
     return {**vars(method), "model": model, "routing": str(method.routing.absolute()) if method.routing else None}
 

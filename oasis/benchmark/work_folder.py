@@ -30,8 +30,8 @@ def check_folders(out: Path, work: Path) -> None:
     """
     for folder in (out, work):
         files.check_file_or_folder(folder, folder=True)
-    files.refuse_overwriting(_at_risk_in_output(out), advice="pass another folder as --out")
-    files.refuse_overwriting(_at_risk_in_work(work), advice="pass another folder as --work")
+    files.check_overwrite(_at_risk_in_output(out), advice="pass another folder as --out")
+    files.check_overwrite(_at_risk_in_work(work), advice="pass another folder as --work")
 
 
 @contextlib.contextmanager

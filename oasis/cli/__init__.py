@@ -40,21 +40,21 @@ def main(arguments: Sequence[str] | None = None) -> int:
     typed = list(sys.argv[1:] if arguments is None else arguments)
     # --debug is removed here, so that it works in any position and also covers errors while arguments are parsed.
     end = typed.index("--") if "--" in typed else len(typed)
-    words = [word for word in typed[:end] if word != "--debug"] + typed[end:]
-    with show_tracebacks() if words != typed else contextlib.nullcontext():
-        return exit_status(lambda: _run(words))
+    argv = [word for word in typed[:end] if word != "--debug"] + typed[end:]
+    with show_tracebacks() if argv != typed else contextlib.nullcontext():
+        return exit_status(lambda: _run(argv))
 
 
-def _run(words: list[str]) -> int | None:
+def _run(argv: list[str]) -> int | None:
     parser = _MainParser()
-    if not words:
+    if not argv:
         parser.print_help()
         return 0
-    if not words[0].startswith("-") and words[0] not in parser.commands:
-        suggestion = suggest_word(words[0], parser.commands)
-        raise UserError(f"{words[0]!r} is not a command{suggestion}; `oasis --help` lists them")
-    args = parser.parse_args(words)
-    args.command = shlex.join(["oasis", *words])
+    if not argv[0].startswith("-") and argv[0] not in parser.commands:
+        suggestion = suggest_word(argv[0], parser.commands)
+        raise UserError(f"{argv[0]!r} is not a command{suggestion}; `oasis --help` lists them")
+    args = parser.parse_args(argv)
+    args.command = shlex.join(["oasis", *argv])
     return args.run(args)
 
 
@@ -68,7 +68,7 @@ class _MainParser(Parser):
         for topic in (compare, upscale, score, repair, data, heads, flops, recall, redundancy, study, bench, train):
             topic.add(commands)
         add_command(commands, _doctor)
-        self.commands = {each.dest: each.help or "" for each in commands._choices_actions}
+        self.commands = {action.dest: action.help or "" for action in commands._choices_actions}
 
     def format_help(self) -> str:
         """Return the top-level help: the commands of `GROUPS` with their summaries, and the names of the others."""

@@ -10,7 +10,7 @@ from oasis.errors import UserError
 from oasis.runs.limits import available_cpus
 
 if TYPE_CHECKING:
-    from oasis.benchmark.request import What
+    from oasis.benchmark.request import MethodSource
 
 
 def add(commands: Commands) -> None:
@@ -110,7 +110,7 @@ def _names(text: str | None) -> tuple[str, ...] | None:
     return tuple(name.strip() for name in text.split(",")) if text else None
 
 
-def _named_methods(args: argparse.Namespace, texts: list[str]) -> "tuple[tuple[str, What], ...]":
+def _named_methods(args: argparse.Namespace, texts: list[str]) -> "tuple[tuple[str, MethodSource], ...]":
     """Return each --method with its name, as a `ModelSpec` if options follow it."""
     from oasis.networks.spec import ModelSpec
 

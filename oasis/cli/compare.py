@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 BUILT_IN_MODELS = ("bicubic", "tiny-routed")
 """Models that need no download."""
-MOST_SECONDS = 120.0
+MAX_SECONDS = 120.0
 """Time budget for the excerpt, in seconds. Unless --models is given, the slowest models are skipped to meet it."""
 
 
@@ -54,32 +54,32 @@ def _compare(args: argparse.Namespace) -> None:
 
     from oasis.extras.compare import excerpt, finished, page, upscalers
     from oasis.upscale.network import load_network
-    from oasis.video.random_access import describe_film, frame_at
+    from oasis.video.random_access import describe_video, frame_at
 
-    _check_names(paths, took, taken=(*names, page.TRUTH))
-    film = describe_film(args.film)
-    others = [finished.describe_output(name, path, film, took.get(name)) for name, path in paths.items()]
+    _check_names(paths, took, taken=(*names, page.GT_LABEL))
+    source = describe_video(args.film)
+    others = [finished.describe_output(name, path, source, took.get(name)) for name, path in paths.items()]
     out = args.out or _default_folder(args.film)
     inputs = [path for path in (args.film, args.gt, *paths.values()) if path]
-    files.refuse_overwriting([out], inputs, may_replace=excerpt.is_comparison_folder)
-    for note in film.notes:
+    files.check_overwrite([out], inputs, may_replace=excerpt.is_comparison_folder)
+    for note in source.notes:
         _print_note(f"{args.film}: {note}")
-    first_frame = None if args.at is None else frame_at(film, args.at)
-    truth = None if args.gt is None else excerpt.describe_truth(film, args.gt)
+    first_frame = None if args.at is None else frame_at(source, args.at)
+    gt = None if args.gt is None else excerpt.describe_ground_truth(source, args.gt)
     loaded = {name: load_network(name, choose_device(args.device)) for name in names}
-    previews = excerpt.read_previews(film)
-    first_frame, placed = finished.place_outputs(film, others, previews, first_frame)
-    within = finished.common_region(film, [placement for _, placement in placed])
+    previews = excerpt.read_previews(source)
+    first_frame, placed = finished.align_outputs(source, others, previews, first_frame)
+    within = finished.common_region(source, [placement for _, placement in placed])
     with files.locked_folder(out):
-        clip = excerpt.cut_excerpt(film, out, previews, first_frame, truth, _print_note, within)
-        theirs = [finished.cut_output(output, placement, clip) for output, placement in placed]
-        for each in theirs:
-            _print_note(f"{each.name}: {each.origin}")
+        clip = excerpt.write_excerpt(source, out, previews, first_frame, gt, _print_note, within)
+        theirs = [finished.crop_output(output, placement, clip) for output, placement in placed]
+        for output in theirs:
+            _print_note(f"{output.name}: {output.origin}")
         times = _plan_times(loaded, clip, may_leave_out=not args.models)
         ours = _upscale_excerpts({name: loaded[name] for name in times}, clip, times, previews)
-        outputs = [*ours, *(upscalers.with_scores(each, clip) for each in theirs)]
+        outputs = [*ours, *(upscalers.with_scores(output, clip) for output in theirs)]
         answer, best = upscalers.recommend(outputs)
-        answer += _bad_frames_note(film, previews)
+        answer += _bad_frames_note(source, previews)
         path = page.write_page(clip, outputs, answer, best)
     print(f"{path}  (open it in a browser) {answer}")
     print(_next_command(args.film, ours))
@@ -97,15 +97,15 @@ def _parse_pairs(option: str, texts: Sequence[str], parse: Callable[[str], T]) -
     return values
 
 
-def _check_names(brought: Collection[str], timed: Collection[str], taken: Collection[str]) -> None:
+def _check_names(external: Collection[str], timed: Collection[str], taken: Collection[str]) -> None:
     """Raise UserError if a name of --with is already on the page, or a name of --took belongs to no output."""
-    for name in brought:
+    for name in external:
         if name in taken:
             raise UserError(f"--with uses the name {name!r}, which is already on the page; choose another name")
     for name in timed:
-        if name not in brought:
+        if name not in external:
             raise UserError(
-                f"--took uses the name {name!r}; it must be a name given to --with ({', '.join(brought) or 'none'})"
+                f"--took uses the name {name!r}; it must be a name given to --with ({', '.join(external) or 'none'})"
             )
 
 
@@ -114,8 +114,8 @@ def _plan_times(loaded: "Mapping[str, LoadedNetwork]", clip: "Excerpt", *, may_l
     from oasis.extras.compare import upscalers
 
     times = {
-        name: 0.0 if upscalers.output_path(name, clip).exists() else upscalers.estimate_seconds(each.model, clip)
-        for name, each in loaded.items()
+        name: 0.0 if upscalers.output_path(name, clip).exists() else upscalers.estimate_seconds(network.model, clip)
+        for name, network in loaded.items()
     }
     if may_leave_out and (slow_models := _slowest_models(times)):
         listed = ", ".join(f"{name} ({format_duration(seconds)})" for name, seconds in slow_models.items())
@@ -127,32 +127,32 @@ def _plan_times(loaded: "Mapping[str, LoadedNetwork]", clip: "Excerpt", *, may_l
     return times
 
 
-def _next_command(film: Path, ours: "Sequence[UpscaledExcerpt]") -> str:
+def _next_command(path: Path, ours: "Sequence[UpscaledExcerpt]") -> str:
     """Return the command that upscales the whole video with the best compared model, or the recommended one."""
     from oasis.extras.compare import page, upscalers
     from oasis.upscale.defaults import RECOMMENDED
 
     _, best = upscalers.recommend(ours)
-    command = page.upscale_command(film, best or RECOMMENDED)
+    command = page.upscale_command(path, best or RECOMMENDED)
     is_available = best or weights.weights_state(RECOMMENDED) == "here"
     return command if is_available else f"oasis fetch {RECOMMENDED} && {command}"
 
 
-def _default_folder(film: Path) -> Path:
+def _default_folder(path: Path) -> Path:
     """Return runs/compare-VIDEO, numbered if that folder holds the comparison of another video."""
-    from oasis.extras.compare.excerpt import compared_film
+    from oasis.extras.compare.excerpt import compared_video
 
     if not os.access("runs" if Path("runs").is_dir() else ".", os.W_OK):
         raise UserError(f"{Path('runs').absolute()}: this folder is not writable; choose another with --out")
-    name = f"compare-{film.absolute().stem}"
-    holder = compared_film(default_folder(name, [film], claim=False))
-    if holder not in (None, film.resolve()):  # written via --out or by an older version, so it has no marker
+    name = f"compare-{path.absolute().stem}"
+    holder = compared_video(default_folder(name, [path], claim=False))
+    if holder not in (None, path.resolve()):  # written via --out or by an older version, so it has no marker
         default_folder(name, [str(holder)])
-    return default_folder(name, [film])
+    return default_folder(name, [path])
 
 
 def _slowest_models(times: Mapping[str, float]) -> dict[str, float]:
-    """Return the slowest models that must be skipped to stay within `MOST_SECONDS`, with their times.
+    """Return the slowest models that must be skipped to stay within `MAX_SECONDS`, with their times.
 
     Bicubic is never skipped, nor is the recommended network (or, if that is not downloaded, the built-in one).
     """
@@ -162,7 +162,7 @@ def _slowest_models(times: Mapping[str, float]) -> dict[str, float]:
     optional = sorted((seconds, name) for name, seconds in times.items() if name not in staying)
     slowest = {}
     total = sum(times.values())
-    while total > MOST_SECONDS and optional and optional[-1][0] > 0:  # cached outputs cost nothing
+    while total > MAX_SECONDS and optional and optional[-1][0] > 0:  # cached outputs cost nothing
         seconds, name = optional.pop()
         slowest[name] = seconds
         total -= seconds
@@ -180,16 +180,16 @@ def _available_models() -> tuple[str, ...]:
     return (*BUILT_IN_MODELS, *available)
 
 
-def _bad_frames_note(film: "Source", previews: "Mapping[int, list[Pixels]]") -> str:
+def _bad_frames_note(source: "Source", previews: "Mapping[int, list[Pixels]]") -> str:
     """Return a sentence about degraded frames in the sampled parts of a video, or "" if there are none."""
-    from oasis.extras.repair.find import survey_film
+    from oasis.extras.repair.find import survey_frames
     from oasis.upscale.job import format_time
 
-    for first, pictures in previews.items():
-        if bad := survey_film(pictures).bad:
+    for first, frames in previews.items():
+        if bad := survey_frames(frames).bad:
             number, defect = min(bad.items())
-            where = f"frame {first + number} at {format_time(float((first + number) / film.fps))} ({defect})"
-            command = shlex.join(["oasis", "repair", str(film.path)])
+            where = f"frame {first + number} at {format_time(float((first + number) / source.fps))} ({defect})"
+            command = shlex.join(["oasis", "repair", str(source.path)])
             return f" The video has degraded frames, such as {where}; run `{command}` first to restore them."
     return ""
 
@@ -209,16 +209,16 @@ def _upscale_excerpts(
     outputs = []
     bar_format = "{desc}{percentage:3.0f}%|{bar}| {elapsed}, {remaining} left"
     with tqdm(total=sum(times.values()), bar_format=bar_format, disable=None, dynamic_ncols=True) as progress:
-        for name, each in loaded.items():
+        for name, network in loaded.items():
             progress.set_description(name)
             expected_position = progress.n + times[name]
 
             def tick(frames: int, seconds: float = times[name] / FRAMES) -> None:
                 progress.update(frames * seconds)
 
-            outputs.append(upscalers.upscale_excerpt(each, name, excerpt, tick, _print_note, previews.values()))
+            outputs.append(upscalers.upscale_excerpt(network, name, excerpt, tick, _print_note, previews.values()))
             progress.update(expected_position - progress.n)
-    return [upscalers.with_scores(each, excerpt) for each in outputs]
+    return [upscalers.with_scores(output, excerpt) for output in outputs]
 
 
 def _print_note(text: str) -> None:

@@ -121,22 +121,22 @@ def _prepare(args: argparse.Namespace) -> None:
         )
     if card.name in cards.cards_of_lq_inputs() and not (card.recipes or args.recipe):
         raise UserError(f"The input of {card.name} cannot be generated. `oasis datasets show {card.name}` links to it.")
-    truth = {} if is_built_in else _find_ground_truth(card, args.gt)
-    written = {args.out / part / name for part in ("lq", "gt") for name in truth or card.clips.names or ()}
-    is_prepared, sources = (args.out / RECORD_FILE).is_file(), list(truth.values())
-    files.refuse_overwriting(sorted(written.difference(sources)), sources, may_replace=lambda path: is_prepared)
-    truth_before = _hashes_of_prepared_truth(args.out / RECORD_FILE)
+    gt = {} if is_built_in else _find_ground_truth(card, args.gt)
+    written = {args.out / part / name for part in ("lq", "gt") for name in gt or card.clips.names or ()}
+    is_prepared, sources = (args.out / RECORD_FILE).is_file(), list(gt.values())
+    files.check_overwrite(sorted(written.difference(sources)), sources, may_replace=lambda path: is_prepared)
+    hashes_before = _prepared_gt_hashes(args.out / RECORD_FILE)
     if is_built_in:
         record = prepare_builtin_clips(args.out, dataset=card.name, names=card.clips.names)
     else:
         recipe = args.recipe or recipe_of_prepared_folder(args.out) or next(iter(card.recipes.values()), "bi")
         dataset = cards.ground_truth_name(card.name)
-        record = prepare_dataset(truth, args.out, dataset=dataset, recipe=recipe, seed=args.seed)
+        record = prepare_dataset(gt, args.out, dataset=dataset, recipe=recipe, seed=args.seed)
     print(
         f"{args.out}: {len(record['clips'])} clips degraded with the recipe {record['recipe']}; their hashes are in "
         f"{args.out / RECORD_FILE}"
     )
-    if replaced := [name for name, sha256 in truth_before.items() if record["clips"][name]["gt_sha256"] != sha256]:
+    if replaced := [name for name, sha256 in hashes_before.items() if record["clips"][name]["gt_sha256"] != sha256]:
         print(f"replaced because their ground truth changed: {', '.join(replaced)}")
 
 
@@ -151,7 +151,7 @@ def _find_ground_truth(card: cards.DatasetCard, folder: Path | None) -> dict[str
     return dict(copy.clips)
 
 
-def _hashes_of_prepared_truth(record: Path) -> dict[str, str]:
+def _prepared_gt_hashes(record: Path) -> dict[str, str]:
     """Return the ground-truth hash of each clip in a prepared.json, or {} if it cannot be read."""
     try:
         clips = json.loads(record.read_text(encoding="utf-8"))["clips"]
@@ -174,7 +174,7 @@ def _degrade(args: argparse.Namespace) -> int:
 
     sources = [args.input]
     if clips.holds_unrelated_images(args.input):
-        sources = list(filter(folders.is_picture, folders.visible_entries(args.input)))
+        sources = list(filter(folders.is_image, folders.visible_entries(args.input)))
         print(f"{args.input}: the images are not the frames of one video, so each is degraded as a photograph")
     outputs_by_source = outputs.assign_output_paths([*sources, args.output], DEGRADED_OUTPUTS)
     jobs = [PrepareJob(source=path, out=out, recipe=recipe, seed=args.seed) for path, out in outputs_by_source.items()]
@@ -186,7 +186,7 @@ def _degrade(args: argparse.Namespace) -> int:
     if args.sheet:
         from oasis.report import charts as plots
 
-        files.refuse_overwriting([args.sheet], list(outputs_by_source), may_replace=plots.is_oasis_picture)
+        files.check_overwrite([args.sheet], list(outputs_by_source), may_replace=plots.is_oasis_figure)
     copies_before = [_describe_copy(job.out) for job in jobs]
     results = _degrade_clips(jobs, batch, min(args.workers, len(jobs)))
     for number in sorted(results):
@@ -223,10 +223,10 @@ def _describe_copy(path: Path) -> str:
     return ""
 
 
-def _warn_of_mixed_copies(folder: Path, wanted: str) -> None:
+def _warn_of_mixed_copies(folder: Path, expected: str) -> None:
     """Warn if a folder mixes recipes or seeds, because commands that read the folder use all of its clips."""
     copies = {path.name: _describe_copy(path) for path in sorted(folder.iterdir())}
-    if others := [name for name, copy in copies.items() if copy not in ("", wanted)]:
+    if others := [name for name, copy in copies.items() if copy not in ("", expected)]:
         warnings.warn(
             f"{folder} also contains clips degraded with another recipe or seed ({len(others)} in total, such as "
             f"{others[0]} with {copies[others[0]]}); remove them or use another folder",
@@ -261,15 +261,15 @@ def _summarise_clip(result: "PreparedClip", copy_before: str) -> str:
     recipe = result.record["recipe"]
     cropped = result.record["cropped_from"]
     size = f"{recipe['width'] // 4}x{recipe['height'] // 4}"
-    words = [f"{recipe['name']}, seed {result.record['seed']}", f"{recipe['frames']} frames of {size}"]
+    facts = [f"{recipe['name']}, seed {result.record['seed']}", f"{recipe['frames']} frames of {size}"]
     if cropped:
-        kept = f"{recipe['width']}x{recipe['height']}"
-        words.append(f"cropped from {cropped[1]}x{cropped[0]} to {kept} at the right and bottom")
+        cropped_size = f"{recipe['width']}x{recipe['height']}"
+        facts.append(f"cropped from {cropped[1]}x{cropped[0]} to {cropped_size} at the right and bottom")
     if not result.new:
-        words.append("already done")
+        facts.append("already done")
     elif copy_before:
-        words.append(f"replaces the output made with {copy_before}")
-    return f"{result.job.out}  {'; '.join(words)}; {result.job.record}"
+        facts.append(f"replaces the output made with {copy_before}")
+    return f"{result.job.out}  {'; '.join(facts)}; {result.job.record}"
 
 
 def _draw_contact_sheet(path: Path, result: "PreparedClip") -> None:

@@ -127,8 +127,8 @@ def _print_message(kind: str, message: str) -> None:
     print(f"{kind}:", " ".join(message.split()), file=sys.stderr)
 
 
-def _print_warning(printed: set[str], message: Warning | str, *_: Any, **__: Any) -> None:
+def _print_warning(emitted: set[str], message: Warning | str, *_: Any, **__: Any) -> None:
     """Print a warning once. Python forgets which it has shown whenever any library changes the filters."""
-    if str(message) not in printed:
-        printed.add(str(message))
+    if str(message) not in emitted:
+        emitted.add(str(message))
         _print_message("warning", str(message))

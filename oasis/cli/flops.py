@@ -97,7 +97,7 @@ def _profile_any_model(args: argparse.Namespace, size: "Size") -> None:
     if option := next((name for name in _OASIS_OPTIONS if getattr(args, name)), None):
         raise UserError(f"--{option.replace('_', '-')} applies to OASIS models, not to {args.model}; leave it out")
     if args.csv:
-        files.refuse_overwriting([args.csv], may_replace=is_profile_file)
+        files.check_overwrite([args.csv], may_replace=is_profile_file)
     loaded = loader.load(model_spec(args), device=choose_device(args.device), dtype=args.dtype)
     print_assumed(loaded.assumed)
     profile = profile_loaded(loaded, size, time=args.time, rounds=args.rounds)
@@ -187,9 +187,9 @@ def _routing_of_arguments(args: argparse.Namespace, config: OasisConfig) -> Rout
 
 def _heading(args: argparse.Namespace, config: OasisConfig, table: RoutingTable | None) -> str:
     routed = f"routed by {args.routing or args.rule or 'its own table'}" if table else "dense"
-    cut = f"in tiles of {args.tile}" if args.tile else "one call of the network"
+    tiles = f"in tiles of {args.tile}" if args.tile else "one call of the network"
     size = f"LQ {args.size} (frames x height x width)"
-    return f"{config.name}, {routed}; {size}, {cut}; attention {args.backend}; {args.dtype}\n"
+    return f"{config.name}, {routed}; {size}, {tiles}; attention {args.backend}; {args.dtype}\n"
 
 
 def _explain_counts(args: argparse.Namespace, config: OasisConfig) -> str:

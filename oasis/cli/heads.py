@@ -35,7 +35,7 @@ from oasis.model.configs import BACKENDS, CELL_WINDOW, PRESETS, with_stored_wind
 from oasis.routing import RoutingTable
 from oasis.runs.default_folders import default_folder
 from oasis.runs.limits import available_cpus
-from oasis.studies.folders import command_of, refuse_other_commands
+from oasis.studies.folders import check_folder_command, command_of
 from oasis.studies.profile import startup
 
 if TYPE_CHECKING:
@@ -135,7 +135,7 @@ def _run_profile(args: argparse.Namespace, rendered: startup.RenderedClips) -> t
     model = model_text(args).removeprefix(PREFIX)
     made_of = [model] if args.data == profiling.ProfileRequest.data else [model, args.data]
     out = args.out or default_folder(f"profile-{model_name(args.model.removeprefix(PREFIX))}", made_of)
-    refuse_other_commands(out, "profile")
+    check_folder_command(out, "profile")
     check_result_folder(out, "profiles.csv")
     several = args.workers > 1 and not Path(args.data).is_file()
     # Threads, because processes would take seconds to import torch.
@@ -145,14 +145,14 @@ def _run_profile(args: argparse.Namespace, rendered: startup.RenderedClips) -> t
 
 def _print_findings(out: Path) -> None:
     """Print the findings at the top of a run's page and where to open it; without a page, where the tables are."""
-    from oasis.report.sections import CHAPTER_FILE, read_chapter
+    from oasis.report.sections import SECTION_FILE, read_section
 
-    if not ((out / CHAPTER_FILE).exists() and (out / "index.html").exists()):
+    if not ((out / SECTION_FILE).exists() and (out / "index.html").exists()):
         print(f"\nResults: {out}")
         return
-    chapter = read_chapter(out)
-    untrained = [] if chapter.trained else ["UNTRAINED WEIGHTS: these numbers say nothing about a trained model."]
-    findings = [textwrap.fill(text, 100, break_on_hyphens=False) for text in (*untrained, *chapter.answer)]
+    section = read_section(out)
+    untrained = [] if section.trained else ["UNTRAINED WEIGHTS: these numbers say nothing about a trained model."]
+    findings = [textwrap.fill(text, 100, break_on_hyphens=False) for text in (*untrained, *section.answer)]
     print("", *findings, "", f"Open {out / 'index.html'} (heads.csv and routing.json are next to it)", sep="\n")
 
 
@@ -180,7 +180,7 @@ def _route(args: argparse.Namespace) -> None:
     choices = _choices_of_arguments(args, heads, statistic)
     table = decide.route(choices, rule or decide.default_rule(choices))
     dense = args.dense_layers and decide.most_sensitive_layers(choices, args.dense_layers)
-    _say_what_is_replaced(out, table)
+    _report_replaced_routing(out, table)
     table.save(out)
     _print_routing(table)
     if args.latency:
@@ -235,7 +235,7 @@ def _choices_of_arguments(args: argparse.Namespace, heads: "pd.DataFrame", stati
     return decide.with_seconds(choices, args.latency) if args.latency else choices
 
 
-def _say_what_is_replaced(out: Path, table: RoutingTable) -> None:
+def _report_replaced_routing(out: Path, table: RoutingTable) -> None:
     """Print a note if `out` holds a different routing, and how to update the HTML page that shows it."""
     if not out.exists() or (before := RoutingTable.load(out)).pattern_by_head == table.pattern_by_head:
         return
@@ -253,7 +253,7 @@ def _plot(args: argparse.Namespace) -> None:
     if args.out:
         raise UserError(f"--out applies only when plotting a table, such as {args.folder}/heads.csv")
     command = command_of(args.folder) or "profile"
-    refuse_other_commands(args.folder, command)
+    check_folder_command(args.folder, command)
     if command == "study":
         from oasis.studies.report import rewrite_pages
 
@@ -277,7 +277,7 @@ def _plot_table(heads_csv: Path, out: Path) -> None:
     from oasis.report import head_map
 
     files.check_file_or_folder(out, folder=False)
-    files.refuse_overwriting([out], [heads_csv], may_replace=head_map.is_head_map)
+    files.check_overwrite([out], [heads_csv], may_replace=head_map.is_head_map)
     head_map.save(needs, out)
     print(needs, out, sep="\n")
 

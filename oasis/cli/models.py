@@ -60,8 +60,8 @@ class _ModelOption(argparse.Action):
         methods = getattr(namespace, "method", None)
         number = max(len(methods) - 1, 0) if isinstance(methods, list) else 0
         name = self.option_strings[0].removeprefix("--").replace("-", "_")
-        given = _SWITCHES.get(name, {name: values})
-        namespace.model_options = namespace.model_options | {number: namespace.model_options.get(number, {}) | given}
+        options = _SWITCHES.get(name, {name: values})
+        namespace.model_options = namespace.model_options | {number: namespace.model_options.get(number, {}) | options}
 
 
 def add_model_options(parser: argparse.ArgumentParser, title: str = "your own model") -> None:

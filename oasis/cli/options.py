@@ -19,7 +19,7 @@ from oasis.cli.values import parse_sizes as parse_sizes
 from oasis.cli.values import parse_time as parse_time
 from oasis.cli.values import suggest_word as suggest_word
 from oasis.errors import UserError
-from oasis.files import refuse_overwriting
+from oasis.files import check_overwrite
 from oasis.files.ownership import holds_results
 from oasis.model.configs import BACKENDS
 from oasis.runs.default_folders import default_folder
@@ -90,7 +90,7 @@ def crop_size(args: argparse.Namespace, ours: str, theirs: str) -> tuple[int, in
 
 def check_result_folder(path: Path, *result_names: str) -> Path:
     """Return `path`, or raise UserError if it is a non-empty folder that contains none of `result_names`."""
-    refuse_overwriting([path], may_replace=lambda folder: holds_results(folder, result_names))
+    check_overwrite([path], may_replace=lambda folder: holds_results(folder, result_names))
     return path
 
 
@@ -128,5 +128,5 @@ def check_result_file(path: Path, read: Callable[[Path], object]) -> Path:
             return True
         return False
 
-    refuse_overwriting([path], may_replace=is_readable)
+    check_overwrite([path], may_replace=is_readable)
     return path

@@ -25,16 +25,16 @@ class _HelpFormatter(argparse.HelpFormatter):
     def _format_usage(
         self, usage: str | None, actions: Iterable[argparse.Action], groups: Iterable[Any], prefix: str | None
     ) -> str:
-        shown = [action for action in actions if action.required or not action.option_strings]
-        text = super()._format_usage(usage, shown, [], prefix)
+        visible = [action for action in actions if action.required or not action.option_strings]
+        text = super()._format_usage(usage, visible, [], prefix)
         return text if prefix == "" else f"{text.rstrip()} [options]\n\n"  # without a prefix it names a subcommand
 
     def _format_action_invocation(self, action: argparse.Action) -> str:
         if not action.option_strings or action.option_strings[0] == "-h":
             return super()._format_action_invocation(action)
-        shown = copy.copy(action)
-        shown.option_strings = action.option_strings[:1]  # the others are legacy spellings
-        return super()._format_action_invocation(shown)
+        visible = copy.copy(action)
+        visible.option_strings = action.option_strings[:1]  # the others are legacy spellings
+        return super()._format_action_invocation(visible)
 
     def _split_lines(self, text: str, width: int) -> list[str]:
         wrap = functools.partial(textwrap.wrap, width=width, break_on_hyphens=False)  # names and paths stay whole
@@ -90,11 +90,11 @@ class Parser(argparse.ArgumentParser):
                 heading = usage.strip("[]")
                 group = self.add_mutually_exclusive_group() if heading == "either" else self.add_argument_group(heading)
             else:
-                name, *words = usage.split()
+                name, *tokens = usage.split()
                 action = group.add_argument(
                     *name.split(","),
                     help=argparse.SUPPRESS if heading == "earlier" else " ".join(lines),
-                    **_argparse_options(words, option=name.startswith("-")),
+                    **_argparse_options(tokens, option=name.startswith("-")),
                 )
                 action.required |= heading == "required"
 
@@ -143,13 +143,13 @@ class Parser(argparse.ArgumentParser):
         raise UserError(f"{message}; see {self.prog} --help")
 
 
-def _argparse_options(words: Sequence[str], *, option: bool) -> dict[str, Any]:
+def _argparse_options(tokens: Sequence[str], *, option: bool) -> dict[str, Any]:
     """Translate the words after an argument's name in `Parser.add_usage` into keywords for `add_argument`."""
-    if not words:
+    if not tokens:
         return {"action": "store_true"}
-    if len(words) > 1:
-        return {"nargs": len(words), "metavar": tuple(words)}
-    word, _, default = words[0].partition("=")
+    if len(tokens) > 1:
+        return {"nargs": len(tokens), "metavar": tuple(tokens)}
+    word, _, default = tokens[0].partition("=")
     kind, is_repeated = word.strip("[]").removesuffix("..."), "..." in word
     options: dict[str, Any] = {"default": default} if default else {}
     if kind.islower():

@@ -82,17 +82,17 @@ def _recall(args: argparse.Namespace) -> int:
     from oasis.extras.recall import measure
     from oasis.extras.recall.stored import parse_tokens
 
-    cut = None
+    selection = None
     if not args.paths:
         from oasis.data.clips import ClipSelection  # here, because stored attentions need no PyAV
 
-        cut = ClipSelection(frames=args.frames, crop=crop_size(args, "32x48", "128x192"), clips=args.clips)
+        selection = ClipSelection(frames=args.frames, crop=crop_size(args, "32x48", "128x192"), clips=args.clips)
     request = dataclass_from_arguments(
         measure.RecallRequest,
         args,
         paths=tuple(args.paths or ()),
         tokens=parse_tokens(args.tokens) if args.tokens else None,
-        cut=cut,
+        cut=selection,
         blocks=sizes,
         share=share,
         diffusers=diffusers_options(args),

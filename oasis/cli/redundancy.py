@@ -22,7 +22,7 @@ from oasis.errors import UserError
 from oasis.files import locked_folder
 from oasis.runs.default_folders import default_folder
 from oasis.runs.limits import available_cpus
-from oasis.studies.folders import refuse_other_commands, replacing_results
+from oasis.studies.folders import check_folder_command, replacing_results
 
 if TYPE_CHECKING:
     from oasis.networks.loader import LoadedModel
@@ -166,7 +166,7 @@ def _sections(args: argparse.Namespace, device: str, folder: Path) -> dict[str, 
 def _result_folder(args: argparse.Namespace) -> Path:
     made_of = [args.model, *(path for path in (args.data, args.gt) if path not in (None, "builtin-train"))]
     out = args.out or args.folder or default_folder(f"redundancy-{model_name(args.model)}", made_of)
-    refuse_other_commands(out, "redundancy")
+    check_folder_command(out, "redundancy")
     if Path(args.model).resolve().is_relative_to(out.resolve() / "reduced"):
         raise UserError(f"--out {out} would replace the model {args.model}; name another folder")
     return check_result_folder(out, "redundancy.json", "similarity", "work")

@@ -15,13 +15,13 @@ from oasis.files.markdown import escape_with_backslashes, markdown_table
 from oasis.runs.default_folders import default_folder
 
 if TYPE_CHECKING:
-    from oasis.extras.references.distances import Way
+    from oasis.extras.references.distances import DistanceKind
     from oasis.extras.references.faults import Trial
-    from oasis.extras.references.regression import Report, Sketched
+    from oasis.extras.references.regression import Report, SketchedPrompt
     from oasis.extras.references.runs import Prompt
     from oasis.extras.references.sketch import Sketch
 
-PICTURE = "changed.png"
+FIGURE = "changed.png"
 """The file in the folder of results that shows where changes begin."""
 OTHERS = ("second", "gt", "again", "arm", "margin", "plan", "align", "names")
 """Arguments of `oasis verify` that cannot be combined with --references."""
@@ -42,12 +42,12 @@ def verify_references(args: argparse.Namespace) -> int:
     prompts = runs.find_prompts(args.references, args.first)
     with ThreadPoolExecutor(args.workers) as pool:  # decoders and NumPy let threads run side by side
         sketched = list(pool.map(regression.read_prompt, prompts))
-    report = regression.judge(sketched, _ways(args, prompts, sketched))
-    _print_report(args, report, _write_picture(args, prompts, sketched, report))
+    report = regression.evaluate_prompts(sketched, _distance_kinds(args, prompts, sketched))
+    _print_report(args, report, _write_figure(args, prompts, sketched, report))
     return report.status
 
 
-def _print_report(args: argparse.Namespace, report: "Report", picture: Path | None) -> None:
+def _print_report(args: argparse.Namespace, report: "Report", figure: Path | None) -> None:
     for finding in report.findings:
         for note in finding.notes:
             print(f"note: {finding.prompt}: {note}", file=sys.stderr)
@@ -56,7 +56,7 @@ def _print_report(args: argparse.Namespace, report: "Report", picture: Path | No
             "answer": report.answer,
             "status": report.status,
             "text": str(report),
-            "picture": picture and str(picture),
+            "picture": figure and str(figure),
             "prompts": [finding.record() for finding in report.findings],
         }
         print(json.dumps(record, indent=1))
@@ -64,8 +64,8 @@ def _print_report(args: argparse.Namespace, report: "Report", picture: Path | No
         print(_markdown(report))
     else:
         print("\n".join(map(str, report.findings)))
-        if picture:
-            print(picture)
+        if figure:
+            print(figure)
         print(report)
 
 
@@ -79,8 +79,10 @@ def _try_faults(args: argparse.Namespace) -> int:
     with ThreadPoolExecutor(args.workers) as pool:
         sketched = list(pool.map(regression.read_prompt, prompts))
 
-        def try_faults(prompt: "Prompt", own: "Sketched") -> "Trial":
-            return faults.try_faults(own, prompt.new, str(prompt.new), [each for each in sketched if each is not own])
+        def try_faults(prompt: "Prompt", checked: "SketchedPrompt") -> "Trial":
+            return faults.try_faults(
+                checked, prompt.new, str(prompt.new), [other for other in sketched if other is not checked]
+            )
 
         trials = list(pool.map(try_faults, prompts, sketched))
     status = 0 if all(trial.answers for trial in trials) else 2
@@ -99,12 +101,14 @@ def _markdown_of_faults(trials: "Sequence[Trial]") -> str:
     return "\n\n".join([table, *(escape_with_backslashes(str(trial)) for trial in trials)])
 
 
-def _ways(args: argparse.Namespace, prompts: "Sequence[Prompt]", sketched: "Sequence[Sketched]") -> "dict[str, Way]":
+def _distance_kinds(
+    args: argparse.Namespace, prompts: "Sequence[Prompt]", sketched: "Sequence[SketchedPrompt]"
+) -> "dict[str, DistanceKind]":
     """Return the distances used to compare videos: the built-in ones, plus those of --metrics."""
-    from oasis.extras.references.distances import WAYS, Way
+    from oasis.extras.references.distances import DISTANCE_KINDS, DistanceKind
 
     if not args.metrics:
-        return WAYS
+        return DISTANCE_KINDS
     from oasis.extras.references import arrays, runs
     from oasis.score.metrics.perceptual import distances_between_files
 
@@ -116,32 +120,32 @@ def _ways(args: argparse.Namespace, prompts: "Sequence[Prompt]", sketched: "Sequ
                 raise UserError(f"--metrics {args.metrics}: {path} is not a video; these metrics need videos or images")
             paths[run.sha256] = path
             lengths[path] = run.shape[0]
-    ways = dict(WAYS)
+    kinds = dict(DISTANCE_KINDS)
     for name, distance in distances_between_files(args.metrics, lengths, choose_device(args.device)).items():
 
         def between(one: "Sketch", other: "Sketch", distance: "Callable[[Path, Path], float]" = distance) -> float:
             return distance(paths[one.sha256], paths[other.sha256])
 
-        ways[name] = Way(name, 0.001, math.log(0.05), 1.5, between)
-    return ways
+        kinds[name] = DistanceKind(name, 0.001, math.log(0.05), 1.5, between)
+    return kinds
 
 
-def _write_picture(
-    args: argparse.Namespace, prompts: "Sequence[Prompt]", sketched: "Sequence[Sketched]", report: "Report"
+def _write_figure(
+    args: argparse.Namespace, prompts: "Sequence[Prompt]", sketched: "Sequence[SketchedPrompt]", report: "Report"
 ) -> Path | None:
     """Write the image of what changed, and return its path; None if nothing did."""
     from oasis.extras.references import figure
 
     rows = [
-        figure.Row(finding.prompt, finding.place, (prompt.references[0], runs.references[0]), (prompt.new, runs.new))
+        figure.Row(finding.prompt, finding.location, (prompt.references[0], runs.references[0]), (prompt.new, runs.new))
         for prompt, runs, finding in zip(prompts, sketched, report.findings, strict=True)
-        if finding.place
+        if finding.location
     ]
     if not rows:
         return None
     folder = args.out or default_folder(f"verify-{args.first.resolve().stem}", [args.references, args.first])
-    path = folder / PICTURE
-    figure.write_picture(path, rows)
+    path = folder / FIGURE
+    figure.write_figure(path, rows)
     return path
 
 

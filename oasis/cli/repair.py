@@ -22,16 +22,18 @@ if TYPE_CHECKING:
 
 
 @dataclass(frozen=True, kw_only=True)
-class Wishes:
+class FrameSelection:
     """The frames to repair (None: the detected ones), the frames to keep, and whether to always write the output."""
 
-    named: set[int] | None
-    kept: set[int]
+    requested: set[int] | None
+    excluded: set[int]
     always: bool
 
     def by_option(self) -> dict[str, set[int]]:
         """Return the frames that each option names, if it was given."""
-        return {option: frames for option, frames in (("--frames", self.named), ("--keep", self.kept)) if frames}
+        return {
+            option: frames for option, frames in (("--frames", self.requested), ("--keep", self.excluded)) if frames
+        }
 
 
 def add(commands: Commands) -> None:
@@ -60,9 +62,9 @@ def _repair(args: argparse.Namespace) -> int:
     The output is a lossless .mkv. A .mp4 or .mov output is smaller, but re-encodes every frame. If no frame is
     degraded, nothing is written unless --always is given.
     """
-    wishes = Wishes(
-        named=None if args.frames is None else parse_frame_ranges(args.frames),
-        kept=set() if args.keep is None else parse_frame_ranges(args.keep, "--keep"),
+    selection = FrameSelection(
+        requested=None if args.frames is None else parse_frame_ranges(args.frames),
+        excluded=set() if args.keep is None else parse_frame_ranges(args.keep, "--keep"),
         always=args.always,
     )
 
@@ -72,8 +74,8 @@ def _repair(args: argparse.Namespace) -> int:
 
     naming = outputs.OutputNaming(record=RECORD, output="repaired_sha256", beside=_default_output)
     pairs = outputs.assign_output_paths([args.input, *args.output], naming, overwrite=args.overwrite)
-    if wishes.by_option() and len(pairs) > 1:
-        option = next(iter(wishes.by_option()))
+    if selection.by_option() and len(pairs) > 1:
+        option = next(iter(selection.by_option()))
         raise UserError(
             f"{option} selects frames of a single video, but {len(pairs)} videos were given; pass one at a time"
         )
@@ -89,36 +91,38 @@ def _repair(args: argparse.Namespace) -> int:
         with batch.catch_failure(path):
             # Its page may replace that of an earlier output.
             may_replace = args.overwrite or naming.read_record(out) is not None
-            _repair_film(path, out, wishes, load, may_replace=may_replace)
+            _repair_video(path, out, selection, load, may_replace=may_replace)
     for folder in {out.parent for out in pairs.values()} if not args.output else ():
         if not any(folder.iterdir()):  # made for videos of which none had bad frames
             folder.rmdir()
     return batch.status()
 
 
-def _repair_film(path: Path, out: Path, wishes: Wishes, load: "Callable[[], Loaded]", *, may_replace: bool) -> None:
+def _repair_video(
+    path: Path, out: Path, selection: FrameSelection, load: "Callable[[], Loaded]", *, may_replace: bool
+) -> None:
     """Repair one video, and say what was found and done."""
     from oasis.extras.repair.find import LONGEST_DEFECT, survey_clip
     from oasis.extras.repair.run import RepairJob
     from oasis.video import stills
     from oasis.video.target import choose_target
 
-    if path.is_file() and stills.is_still_picture(path):
+    if path.is_file() and stills.is_still_image(path):
         raise UserError(f"{path} is a single image; pass a video or a folder of frames")
     source, survey, missing = survey_clip(path)
     target = choose_target(out, source, scale=1)
-    _check_numbers(source, wishes)
+    _check_numbers(source, selection)
     for note in source.notes:
         print(f"{path}: {note}", file=sys.stderr)
-    bad, left = _choose_frames(source, survey.bad, missing, wishes)
+    bad, left = _choose_frames(source, survey.bad, missing, selection)
     if left:
         advice = (
             f"runs of more than {LONGEST_DEFECT} degraded frames are left unchanged; select them with --frames to "
             "repair them"
         )
         print("\n".join(f"{path}: {line}" for line in [*describe_bad_frames(source, left), advice]))
-    if not bad and not wishes.always:
-        which = "other degraded frames" if left or wishes.kept else "degraded frames"
+    if not bad and not selection.always:
+        which = "other degraded frames" if left or selection.excluded else "degraded frames"
         print(
             f"{path}: no {which} were found, so nothing was written; use --frames to select frames, or --always to "
             "write the output anyway"
@@ -128,31 +132,31 @@ def _repair_film(path: Path, out: Path, wishes: Wishes, load: "Callable[[], Load
         print(line)
     cuts = survey.scenes_without(bad, len(source.times))
     job = RepairJob(source=source, target=target, out=out, bad=bad, cuts=cuts)
-    files.refuse_overwriting([job.page], may_replace=lambda page: may_replace)
+    files.check_overwrite([job.page], may_replace=lambda page: may_replace)
     _run_job(load(), job)
 
 
-def _check_numbers(source: "Source", wishes: Wishes) -> None:
+def _check_numbers(source: "Source", selection: FrameSelection) -> None:
     """Raise UserError if an option selects a frame beyond the end of the video."""
     last = len(source.times) - 1
     names = f" ({source.names[0]} to {source.names[-1]})" if source.names else ""
-    for option, frames in wishes.by_option().items():
+    for option, frames in selection.by_option().items():
         if max(frames) > last:
             raise UserError(f"{option} includes frame {max(frames)}, but {source.path} has frames 0 to {last}{names}")
 
 
 def _choose_frames(
-    source: "Source", found: Mapping[int, str], missing: Sequence[int], wishes: Wishes
+    source: "Source", detected: Mapping[int, str], missing: Sequence[int], selection: FrameSelection
 ) -> tuple[dict[int, str], dict[int, str]]:
     """Return the frames to restore, in order, and the damaged frames that are left as they are, with their defects."""
     from oasis.extras.repair.find import DAMAGED, LONGEST_DEFECT, MISSING
 
-    defects = dict(found) | dict.fromkeys(missing, MISSING) | dict.fromkeys(source.broken, DAMAGED)
+    defects = dict(detected) | dict.fromkeys(missing, MISSING) | dict.fromkeys(source.broken, DAMAGED)
     too_long = {number for run in runs_of(source.broken) if len(run) > LONGEST_DEFECT for number in run}
-    chosen = defects.keys() - too_long if wishes.named is None else wishes.named
-    chosen = (chosen - wishes.kept).union(missing)
+    chosen = defects.keys() - too_long if selection.requested is None else selection.requested
+    chosen = (chosen - selection.excluded).union(missing)
     bad = {number: defects.get(number, "named by --frames") for number in sorted(chosen)}
-    return bad, dict.fromkeys(too_long - chosen - wishes.kept, DAMAGED)
+    return bad, dict.fromkeys(too_long - chosen - selection.excluded, DAMAGED)
 
 
 def _run_job(loaded: "Loaded", job: "RepairJob") -> None:
@@ -160,22 +164,22 @@ def _run_job(loaded: "Loaded", job: "RepairJob") -> None:
     from tqdm import tqdm
 
     from oasis.extras.repair.page import RepairPage
-    from oasis.extras.repair.run import finished_repair, repair_film
+    from oasis.extras.repair.run import finished_repair, repair_video
 
     page = RepairPage(job)
     is_there = finished_repair(loaded, job) is not None
     if not is_there:
         with tqdm(desc=job.source.path.name, unit="frame", total=len(job.bad), disable=None, dynamic_ncols=True) as bar:
             log = functools.partial(bar.write, file=sys.stderr)
-            repair_film(loaded, job, progress=bar.update, log=log, show=page.add)
+            repair_video(loaded, job, progress=bar.update, log=log, show=page.add)
     if not is_there or not job.page.exists():
         page.write()
     others = "all others are unchanged"
     if not job.target.lossless:
         others = "all frames were re-encoded (a .mkv output would leave the others unchanged)"
     state = "; already done" if is_there else ""
-    shown = f"; see {job.page}" if job.bad else ""
-    print(f"{job.out}  {len(job.bad)} of {len(job.source.times)} frames restored, {others}{state}{shown}")
+    link = f"; see {job.page}" if job.bad else ""
+    print(f"{job.out}  {len(job.bad)} of {len(job.source.times)} frames restored, {others}{state}{link}")
 
 
 def parse_frame_ranges(text: str, option: str = "--frames") -> set[int]:
@@ -207,9 +211,9 @@ def describe_bad_frames(source: "Source", bad: Mapping[int, str]) -> list[str]:
     return lines
 
 
-def _default_output(film: Path) -> Path:
-    film = film.absolute()
-    return film.with_name(f"{film.name}-repaired") if film.is_dir() else film.with_name(f"{film.stem}-repaired.mkv")
+def _default_output(path: Path) -> Path:
+    path = path.absolute()
+    return path.with_name(f"{path.name}-repaired") if path.is_dir() else path.with_name(f"{path.stem}-repaired.mkv")
 
 
 def report_bad_frames(source: "Source", bad: Mapping[int, str], *, restored_by: str | None) -> list[str]:

@@ -42,20 +42,20 @@ def _report(args: argparse.Namespace) -> int:
     from oasis.report.leaderboard import write_leaderboard
 
     folder = args.folder or Path("reports")
-    places = (args.results or folder / "results", args.methods or folder / "methods")
+    folders = (args.results or folder / "results", args.methods or folder / "methods")
     out, frames = args.out or folder, args.frames or folder / "frames"
     if args.check is not None:
         card, *scores = args.check or [None]
-        report_lines = terminal.check_contribution(card, scores, *places) if card else terminal.check_folder(*places)
+        report_lines = terminal.check_contribution(card, scores, *folders) if card else terminal.check_folder(*folders)
         print("\n".join([*report_lines, "all checks passed"]))
         return 0
-    report_rows = rows.load(*places)
+    report_rows = rows.load(*folders)
     if args.compare:
         print("\n".join(terminal.compare_methods(report_rows, *args.compare)))
         return 0
     if args.stale:
         return _print_stale_files(report_rows, out, frames)
-    _refuse_overwriting(out, frames)
+    _check_overwrite(out, frames)
     for problem in report_rows.problems:
         print("note:", problem)
     written = write_leaderboard(report_rows, out, frames)
@@ -66,14 +66,14 @@ def _report(args: argparse.Namespace) -> int:
     return 0
 
 
-def _refuse_overwriting(out: Path, frames: Path) -> None:
+def _check_overwrite(out: Path, frames: Path) -> None:
     leaderboard = out / "leaderboard.csv"
     is_ours = leaderboard.is_file() and records.read_text(leaderboard).startswith("kind,dataset,measure,")
     names = ["leaderboard.md", "leaderboard.csv", "leaderboard.tex", "comparisons.csv", "printed.md", "index.html"]
     names += ["rows", "data", "site", "oasis-paper", "pictures"]
     if frames.resolve() != (out / "frames").resolve():
         names.append("frames")
-    files.refuse_overwriting([out / name for name in names], may_replace=lambda path: is_ours)
+    files.check_overwrite([out / name for name in names], may_replace=lambda path: is_ours)
 
 
 def _print_stale_files(report_rows: "Rows", out: Path, frames: Path) -> int:

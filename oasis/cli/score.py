@@ -83,7 +83,7 @@ def _score(args: argparse.Namespace) -> int:
         return _explain_tables(Path(args.explain[0]), Path(args.explain[1]))
     requests = _score_requests(args)
     if args.printed:
-        return _explain_printed(requests, args)
+        return _explain_reported(requests, args)
 
     from oasis.score import comparison_table, scoring
 
@@ -107,7 +107,7 @@ def _score(args: argparse.Namespace) -> int:
     if args.table:
         comparison_table.write_table(scored, args.table)
         print(args.table)
-    return 0 if all(each.outcome.complete for each in scored) else 1
+    return 0 if all(result.outcome.complete for result in scored) else 1
 
 
 def _print_preview(requests: "Sequence[ScoreRequest]", out: Path | None) -> int:
@@ -123,15 +123,15 @@ def _score_requests(args: argparse.Namespace) -> "list[ScoreRequest]":
     """Return a request for each path of outputs; mistakes are found before anything slow is imported."""
     from oasis.score import custom_metrics, registry
 
-    def names_a_measure(text: str) -> bool:  # `--metrics psnr ssim`: the parser takes ssim for a clip
+    def is_metric(text: str) -> bool:  # `--metrics psnr ssim`: the parser takes ssim for a clip
         if not args.metrics or Path(text).exists():
             return False
-        return registry.is_measure(text) or custom_metrics.is_own(text)
+        return registry.is_metric(text) or custom_metrics.is_custom(text)
 
     policy = ";".join([*args.align, *_policies_of_short_options(args)])
-    metrics = ",".join([args.metrics, *filter(names_a_measure, args.clips)]) if args.metrics else None
-    paths = [Path(text) for text in args.clips if not names_a_measure(text)]
-    places, gt = _outputs_and_truth(paths, args.outputs, args.gt)
+    metrics = ",".join([args.metrics, *filter(is_metric, args.clips)]) if args.metrics else None
+    paths = [Path(text) for text in args.clips if not is_metric(text)]
+    outputs, gt = _outputs_and_gt(paths, args.outputs, args.gt)
     if metrics:
         registry.parse_names(custom_metrics.resolve(metrics)[0])
     if args.dataset:
@@ -140,7 +140,7 @@ def _score_requests(args: argparse.Namespace) -> "list[ScoreRequest]":
     from oasis.score.request import ScoreRequest
 
     shared = {"gt": gt, "metrics": metrics, "align": policy, "names": tuple(args.names)}
-    requests = [dataclass_from_arguments(ScoreRequest, args, outputs=place, **shared) for place in places]
+    requests = [dataclass_from_arguments(ScoreRequest, args, outputs=path, **shared) for path in outputs]
     return requests[:1] + [replace(request, method=None) for request in requests[1:]]
 
 
@@ -175,10 +175,10 @@ def _explain_tables(mine: Path, theirs: Path) -> int:
     return 0 if agree else 1
 
 
-def _explain_printed(requests: "Sequence[ScoreRequest]", args: argparse.Namespace) -> int:
+def _explain_reported(requests: "Sequence[ScoreRequest]", args: argparse.Namespace) -> int:
     """Print which protocol reproduces the reported values, and return 1 if none does."""
     from oasis.score.explain import answer, question
-    from oasis.score.explain.reported import read_printed
+    from oasis.score.explain.reported import read_reported_values
     from oasis.score.request import plan_all_methods
 
     method_plans = [plan for request in requests for plan in plan_all_methods(request)]
@@ -186,44 +186,44 @@ def _explain_printed(requests: "Sequence[ScoreRequest]", args: argparse.Namespac
         names = ", ".join(plan.method for plan in method_plans)
         raise UserError(f"--printed takes one method; pass the output folder of one of {names}")
     (plan,) = method_plans
-    printed, notes = read_printed(args.printed, [job.clip for job in plan.jobs], plan.method, plan.card.name)
+    reported, notes = read_reported_values(args.printed, [job.clip for job in plan.jobs], plan.method, plan.card.name)
     for line in notes:
         print("note:", line, file=sys.stderr)
-    outcome = question.find_protocol(plan, printed, args.workers)
-    made = "" if outcome.explained else question.describe_input(plan)
-    print("\n".join(answer.answer(plan, outcome, _scoring_command(args), made)))
+    outcome = question.find_protocol(plan, reported, args.workers)
+    input_note = "" if outcome.explained else question.describe_input(plan)
+    print("\n".join(answer.answer(plan, outcome, _scoring_command(args), input_note)))
     return 0 if outcome.explained else 1
 
 
 def _scoring_command(args: argparse.Namespace) -> list[str]:
     """Return the command that scores the same clips, without metrics."""
-    words = ["oasis", "score", *map(str, filter(None, (*args.clips, args.outputs, args.gt)))]
+    argv = ["oasis", "score", *map(str, filter(None, (*args.clips, args.outputs, args.gt)))]
     for name in ("dataset", "lq", "method", "limit", "shift", "frames"):
         if value := getattr(args, name):
-            words += [f"--{name}", str(value)]
+            argv += [f"--{name}", str(value)]
     for name in ("align", "names"):
-        words += [word for value in getattr(args, name) for word in (f"--{name}", value)]
-    return [*words, *(["--opencv"] if args.opencv else [])]
+        argv += [word for value in getattr(args, name) for word in (f"--{name}", value)]
+    return [*argv, *(["--opencv"] if args.opencv else [])]
 
 
-def _outputs_and_truth(paths: list[Path], outputs: Path | None, gt: Path | None) -> tuple[list[Path], Path | None]:
+def _outputs_and_gt(paths: list[Path], outputs: Path | None, gt: Path | None) -> tuple[list[Path], Path | None]:
     """Return the outputs and the ground truth, given by option or by position.
 
     Raises ValueError for more than two paths, unless --gt says which is the ground truth.
     """
-    places = [outputs, *paths] if outputs else paths
-    if not places:
+    folders = [outputs, *paths] if outputs else paths
+    if not folders:
         raise UserError("the outputs to score are missing; run: oasis score OUTPUTS GT, or oasis score --outputs PATH")
-    if gt is None and len(places) > 2:
+    if gt is None and len(folders) > 2:
         raise UserError(
-            f"{', '.join(map(str, places))}: expected two paths (outputs and ground truth); to score several methods, "
+            f"{', '.join(map(str, folders))}: expected two paths (outputs and ground truth); to score several methods, "
             "name the ground truth with --gt"
         )
-    if gt is None and len(places) == 2:
-        gt = places.pop()
-    for path in filter(None, (*places, gt)):
+    if gt is None and len(folders) == 2:
+        gt = folders.pop()
+    for path in filter(None, (*folders, gt)):
         existing_path(path)
-    return places, gt
+    return folders, gt
 
 
 def _policies_of_short_options(args: argparse.Namespace) -> list[str]:
@@ -257,4 +257,4 @@ def _metrics(args: argparse.Namespace) -> None:
         word, _ = custom_metrics.resolve(name)
         print(*listing.describe(word if word in registry.PROFILES else registry.parse_names(word)[0]), sep="\n")
     if not names:
-        print(*listing.list_measures(), sep="\n")
+        print(*listing.list_metrics(), sep="\n")

@@ -30,18 +30,18 @@ from oasis.errors import UserError
 from oasis.files import existing_path, tables
 from oasis.runs.default_folders import default_folder
 from oasis.runs.limits import available_cpus
-from oasis.studies.folders import refuse_other_commands
+from oasis.studies.folders import check_folder_command
 
 if TYPE_CHECKING:
     from oasis.data.clips import ClipSelection
-    from oasis.report.sections import Chapter
+    from oasis.report.sections import Section
 
 PUBLISHED_MODELS = "heads"
 """The argument of `oasis stability` that stands for the tables of published models."""
 ENGINE = "--engine local|ray=local  run on this machine or on a Ray cluster"
 WORKERS = f"--workers N={available_cpus()}      number of worker processes"
 GT = "--gt CLIPS         ground truth at 4 times the resolution, with the same clip names; adds quality metrics"
-CUT = """
+CLIP_OPTIONS = """
     --frames N=9       use at most N frames of each clip
     --crop HxW         height and width of the centre crop given to the model (default: 32x48; 128x192 for diffusers)
 """
@@ -62,7 +62,7 @@ def add(commands: Commands) -> None:
     add_command(commands, _study).add_usage(f"""
         --model MODEL=tiny  {DENSE_MODELS}
         --clips N=6        use only the first N built-in clips
-        {CUT}
+        {CLIP_OPTIONS}
         --pages            rebuild the HTML pages from the report's tables, without measuring
         {RESULTS.format("study")}
         [for experts]
@@ -78,7 +78,7 @@ def add(commands: Commands) -> None:
         --model NETWORK=tiny  {DENSE_MODELS}; or an upscaler with window
                            attention: dat-light, a weights file, or file.py:Name
         --clips N=4        use only the first N clips
-        {CUT}
+        {CLIP_OPTIONS}
         --patterns PATTERNS  {PATTERNS_HELP}
         {RESULTS.format("harm")}
         [for experts]
@@ -165,14 +165,16 @@ def _study(args: argparse.Namespace) -> None:
     The report uses the built-in clips. It covers attention maps, the stability of head statistics, head importance, the
     Pareto front of routings, the benefit of temporal attention, and other redundancy.
     """
-    from oasis.report.sections import CHAPTER_FILE
+    from oasis.report.sections import SECTION_FILE
     from oasis.studies.report import Report, StudyRequest, rewrite_pages, write_study
 
     if args.pages:
         print(rewrite_pages(_folder_of_report(args)))
         return
-    out, work = _folders(args, "study", "study.json", f"*/{CHAPTER_FILE}")
-    study = dataclass_from_arguments(StudyRequest, args, cut=_cut_of_arguments(args), diffusers=diffusers_options(args))
+    out, work = _folders(args, "study", "study.json", f"*/{SECTION_FILE}")
+    study = dataclass_from_arguments(
+        StudyRequest, args, cut=_selection_of_arguments(args), diffusers=diffusers_options(args)
+    )
     print(write_study(Report(request=study, work=work, out=out, workers=args.workers, report_progress=print)))
 
 
@@ -183,14 +185,14 @@ def _folder_of_report(args: argparse.Namespace) -> Path:
         out = args.out or default_folder(f"study-{Path(args.model).name}", [args.model], claim=False)
     else:
         out = folder if (folder / "study.json").exists() else folder / "report"
-    refuse_other_commands(out, "study")
+    check_folder_command(out, "study")
     return out
 
 
 def _folders(args: argparse.Namespace, command: str, *result_names: str) -> tuple[Path, Path]:
     """Return the result folder and the work folder. Rejects a result folder of another command."""
     if args.out:
-        refuse_other_commands(args.out, command)
+        check_folder_command(args.out, command)
     return result_folders(args, "report" if command == "study" and args.folder else command, *result_names)
 
 
@@ -209,7 +211,7 @@ def _harm(args: argparse.Namespace) -> None:
         args,
         model=model_text(args),
         patterns=args.patterns or default_patterns(model_text(args)),
-        cut=_cut_of_arguments(args, truth=args.gt),
+        cut=_selection_of_arguments(args, gt=args.gt),
         diffusers=diffusers_options(args),
     )
     out, work = _folders(args, "harm", "changes.csv")
@@ -231,24 +233,24 @@ def _frontier(args: argparse.Namespace) -> None:
     from oasis.studies.frontier import measure as frontier
 
     crop = parse_sizes("--crop", args.crop, 2) if args.crop else tuple(harm_record["crop"])
-    cut = ClipSelection(frames=harm_record["frames"], crop=crop, clips=args.clips, truth=args.gt)
+    selection = ClipSelection(frames=harm_record["frames"], crop=crop, clips=args.clips, truth=args.gt)
     ratios = args.ratios or frontier.LADDER
     study_request = dataclass_from_arguments(
-        frontier.FrontierRequest, args, model=model_text(args), harms=harms, cut=cut, ratios=ratios
+        frontier.FrontierRequest, args, model=model_text(args), harms=harms, cut=selection, ratios=ratios
     )
     out, work = _folders(args, "frontier", "frontier.csv")
     _print_findings(frontier.run(study_request, work, out, workers=args.workers, engine=args.engine), out)
 
 
-def _cut_of_arguments(args: argparse.Namespace, truth: str | None = None) -> "ClipSelection":
+def _selection_of_arguments(args: argparse.Namespace, gt: str | None = None) -> "ClipSelection":
     from oasis.data.clips import ClipSelection
 
-    return ClipSelection(frames=args.frames, crop=crop_size(args, "32x48", "128x192"), clips=args.clips, truth=truth)
+    return ClipSelection(frames=args.frames, crop=crop_size(args, "32x48", "128x192"), clips=args.clips, truth=gt)
 
 
-def _print_findings(chapter: "Chapter", out: Path) -> None:
-    print(*chapter.answer, sep="\n")
-    for finding in chapter.findings:
+def _print_findings(section: "Section", out: Path) -> None:
+    print(*section.answer, sep="\n")
+    for finding in section.findings:
         print(f"{finding.verdict:10s} {finding.text}")
     print(out / "index.html")
 
@@ -259,7 +261,7 @@ def _stability(args: argparse.Namespace) -> None:
     With one table, it reports confidence intervals over clips and how many clips are enough. With several, it shows the
     effect of other clips, datasets, resolutions or weights.
     """
-    refuse_other_commands(args.out, "stability")
+    check_folder_command(args.out, "stability")
     check_result_folder(args.out, "chapter.json")
     paths, windows = _published_tables() if args.tables == [PUBLISHED_MODELS] else (_tables_by_name(args.tables), {})
 

@@ -142,7 +142,7 @@ def _run_job(args: argparse.Namespace, loaded: "LoadedNetwork", job: "Job", proc
     from oasis.upscale.run import upscale_clip
 
     survey = Survey(broken=job.source.broken)
-    with progress_bar(job, shown=process.is_first) as bar:
+    with progress_bar(job, visible=process.is_first) as bar:
         log = functools.partial(bar.write, file=sys.stderr)
         finished = upscale_clip(loaded, job, process=process, progress=bar.update, log=log, observe=survey.observe)
     if finished is None:
@@ -170,15 +170,15 @@ def _estimate(args: argparse.Namespace) -> int:
 def _print_estimates(args: argparse.Namespace) -> int:
     from oasis.upscale import precision
     from oasis.upscale.estimate import SAMPLE, estimate
-    from oasis.video.random_access import describe_film
+    from oasis.video.random_access import describe_video
 
     loaded, pairs = _network_and_outputs(args)
-    wanted = args.frames
+    max_frames = args.frames
     args.frames = min(args.frames or SAMPLE, SAMPLE)
     jobs, batch = _plan_jobs(args, loaded.model, pairs)
     for job in jobs:
-        frames = len(job.times) if len(job.source.times) <= SAMPLE else describe_film(job.source.path).frames
-        frames = min(frames, wanted or frames)
+        frames = len(job.times) if len(job.source.times) <= SAMPLE else describe_video(job.source.path).frames
+        frames = min(frames, max_frames or frames)
         prediction = estimate(loaded.model, job, frames=frames, log=lambda text: print(text, file=sys.stderr))
         minutes, seconds = divmod(round(prediction.network_seconds + prediction.other_seconds), 60)
         counts = f"{prediction.scenes} scenes, {prediction.chunks} chunks, {prediction.tiles} tiles"
@@ -297,16 +297,16 @@ def _summary_line(args: argparse.Namespace, job: "Job", finished: "UpscaledClip"
     record = finished.record
     what = f"{record['frames']} frames" if job.out.suffix != ".png" else "an image"
     size = f"{job.source.width * job.scale}x{job.source.height * job.scale}"
-    words = [f"{what} of {size}{' as one clip' if job.source.path.is_dir() else ''}", record["model"]]
+    parts = [f"{what} of {size}{' as one clip' if job.source.path.is_dir() else ''}", record["model"]]
     if "heads" in record:
-        words[-1] += f", {_describe_routing(args.routing, record['heads'])}, attention {record['backend']}"
+        parts[-1] += f", {_describe_routing(args.routing, record['heads'])}, attention {record['backend']}"
     if record.get("computed", 1) < 0.95:
-        words.append(f"{record['computed']:.0%} of the pixels were computed, the rest were static")
+        parts.append(f"{record['computed']:.0%} of the pixels were computed, the rest were static")
     if len(record["tiles"]) > 1:
-        words.append(f"ran out of memory, so the tile size was reduced: {', then '.join(record['tiles'])}")
+        parts.append(f"ran out of memory, so the tile size was reduced: {', then '.join(record['tiles'])}")
     if not finished.new:
-        words.append("already done")
-    return f"{job.out}  {'; '.join(words)}; {job.record}"
+        parts.append("already done")
+    return f"{job.out}  {'; '.join(parts)}; {job.record}"
 
 
 def _describe_routing(table: Path | None, layers: list[str]) -> str:

@@ -22,15 +22,15 @@ from oasis.routing import parse_pattern
 from oasis.runs.user_code import split_reference
 
 DTYPES = ("float32", "bfloat16", "float16")
-EARLIER_DTYPES = {"fp32": "float32", "bf16": "bfloat16", "fp16": "float16"}
+LEGACY_DTYPES = {"fp32": "float32", "bf16": "bfloat16", "fp16": "float16"}
 """Legacy spellings of the dtypes."""
 PUBLISHED_NETWORKS = ("bicubic", *(name for name, weight in WEIGHTS.items() if weight.network))
 """Names of published networks that `oasis upscale --model` takes."""
 
 
-def suggest_word(word: str, words: Iterable[str]) -> str:
+def suggest_word(word: str, choices: Iterable[str]) -> str:
     """Return " (did you mean ...?)" with the closest known word, or "" if none is close."""
-    matches = difflib.get_close_matches(word, words, n=1)
+    matches = difflib.get_close_matches(word, choices, n=1)
     return f" (did you mean {matches[0]}?)" if matches else ""
 
 
@@ -113,7 +113,7 @@ def parse_time(text: str) -> float:
 
 def parse_dtype(text: str) -> str:
     """Return torch's name of a dtype, accepting legacy spellings."""
-    name = EARLIER_DTYPES.get(text, text)
+    name = LEGACY_DTYPES.get(text, text)
     if name not in DTYPES:
         suggestion = suggest_word(text, DTYPES)
         raise UserError(f"{text!r} is not a supported dtype{suggestion}; choose one of {', '.join(DTYPES)}")
@@ -128,13 +128,13 @@ def parse_frame_rate(text: str) -> Fraction:
     raise UserError(f"{text!r} is not a valid frame rate; pass a positive number, such as 25 or 30000/1001")
 
 
-def parse_numbers(text: str, most: float) -> tuple[float, ...]:
-    """Parse comma-separated numbers from 0 to `most`."""
+def parse_numbers(text: str, maximum: float) -> tuple[float, ...]:
+    """Parse comma-separated numbers from 0 to `maximum`."""
     with contextlib.suppress(ValueError):
         numbers = tuple(map(float, text.split(",")))
-        if all(0 <= number <= most for number in numbers):
+        if all(0 <= number <= maximum for number in numbers):
             return numbers
-    raise UserError(f"{text!r} is invalid; expected comma-separated numbers from 0 to {most:g}")
+    raise UserError(f"{text!r} is invalid; expected comma-separated numbers from 0 to {maximum:g}")
 
 
 ARGUMENT_PARSERS: dict[str, Callable[[str], Any]] = {
@@ -147,8 +147,8 @@ ARGUMENT_PARSERS: dict[str, Callable[[str], Any]] = {
     "DTYPE": parse_dtype,
     "FPS": parse_frame_rate,
     "TIME": parse_time,
-    "TIMESTEPS": functools.partial(parse_numbers, most=1000),
-    "RATIOS": functools.partial(parse_numbers, most=1),
+    "TIMESTEPS": functools.partial(parse_numbers, maximum=1000),
+    "RATIOS": functools.partial(parse_numbers, maximum=1),
     "CARD": cards.load,
     "CLIPS": parse_clips,
     "MODEL": functools.partial(parse_model, others=("dat-light",)),  # the published network whose heads are studied

@@ -71,7 +71,7 @@ def _verify(args: argparse.Namespace) -> int:
     Exit status: 0 same or better, 1 worse, 2 cannot tell, 3 not comparable. For two score files without --margin or
     --again: 0 comparable, 3 not comparable. With --references: 0 noise, 1 changed, 2 too few references.
     """
-    _refuse_mixed_questions(args)
+    _check_exclusive_options(args)
     if args.references:
         return references.verify_references(args)
     from oasis import verification
@@ -110,7 +110,7 @@ def _verify(args: argparse.Namespace) -> int:
     return status
 
 
-def _refuse_mixed_questions(args: argparse.Namespace) -> None:
+def _check_exclusive_options(args: argparse.Namespace) -> None:
     if args.references and args.lead:
         raise UserError("--references compares new videos only with known-good runs; leave out --lead")
     if args.faults and not args.references:
@@ -146,7 +146,7 @@ def _print_plans(margins: dict[str, float], pilots: "Sequence[Comparison]", args
     from oasis.score import significance, verdict
 
     plans = significance.plan_leads(margins, pilots) if args.lead else verdict.plan_clips(margins, pilots)
-    print(json.dumps([vars(each) for each in plans], indent=1) if args.json else "\n".join(map(str, plans)))
+    print(json.dumps([vars(plan) for plan in plans], indent=1) if args.json else "\n".join(map(str, plans)))
     return 0
 
 

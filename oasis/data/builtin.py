@@ -16,10 +16,10 @@ Motion = Literal["pan", "zoom", "turn", "parallax", "over", "cut"]
 Split = Literal["train", "test"]
 Array = NDArray[np.float64]
 # Objects that are cut out of photographs and moved over others.
-SUBJECTS = {
-    "astronaut": camera.PhotoSubject(224.0, 128.0, 96.0, 118.0),
-    "chelsea": camera.PhotoSubject(226.0, 142.0, 118.0, 118.0),
-    "page": camera.PhotoSubject(191.5, 95.0, 188.0, 92.0, power=12),
+OBJECTS = {
+    "astronaut": camera.PhotoObject(224.0, 128.0, 96.0, 118.0),
+    "chelsea": camera.PhotoObject(226.0, 142.0, 118.0, 118.0),
+    "page": camera.PhotoObject(191.5, 95.0, 188.0, 92.0, power=12),
 }
 VIEWPOINT_SWAY = 0.4  # viewpoint amplitude, as a fraction of the stereo baseline
 
@@ -93,10 +93,10 @@ def render_clip(
     seed = spec.seed if seed is None else seed
     motion, strengths = (np.random.default_rng([seed, stream]) for stream in range(2))
     recipe = named.draw_recipe("standard", strengths, frames, height, width)
-    cut = [frames // 2] if spec.motion == "cut" and frames > 1 else []
-    hr, flow, occluded = _render_scene(spec, motion, Shape(frames, height, width), cut)
+    cuts = [frames // 2] if spec.motion == "cut" and frames > 1 else []
+    hr, flow, occluded = _render_scene(spec, motion, Shape(frames, height, width), cuts)
     lq = np.stack(list(named.apply_recipe(recipe, hr, seed))) if degraded else hr[:0, ::4, ::4]
-    return BuiltinClip(name, hr, lq, flow, occluded, cut, recipe)
+    return BuiltinClip(name, hr, lq, flow, occluded, cuts, recipe)
 
 
 class Shape(NamedTuple):
@@ -126,29 +126,29 @@ View = tuple[Array, Array, Array, NDArray[np.bool_] | np.bool_]
 
 
 def _render_scene(
-    spec: ClipSpec, generator: np.random.Generator, shape: Shape, cut: list[int]
+    spec: ClipSpec, generator: np.random.Generator, shape: Shape, cuts: list[int]
 ) -> tuple[NDArray[np.uint8], NDArray[np.float32], NDArray[np.bool_]]:
     """Return `hr`, `flow` and `occluded` of a clip."""
     steps = (shape.frames - 1, shape.height, shape.width)
     hr = np.empty((*shape, 3), np.uint8)
     flow = np.zeros((*steps, 2), np.float32)
     occluded = np.ones(steps, np.bool_)  # at a cut nothing moves, and all is hidden
-    for t, (picture, px, py, hidden) in enumerate(_render_frames(spec, generator, shape, cut)):
-        hr[t] = np.rint(np.clip(picture, 0, 255)).astype(np.uint8).transpose(1, 2, 0)
-        if t + 1 not in (*cut, shape.frames):
+    for t, (frame, px, py, hidden) in enumerate(_render_frames(spec, generator, shape, cuts)):
+        hr[t] = np.rint(np.clip(frame, 0, 255)).astype(np.uint8).transpose(1, 2, 0)
+        if t + 1 not in (*cuts, shape.frames):
             flow[t] = np.stack([px, py], axis=-1) - np.stack(shape.offsets_from_centre, axis=-1)
             occluded[t] = hidden | ~shape.contains(px, py)
     return hr, flow, occluded
 
 
-def _render_frames(spec: ClipSpec, generator: np.random.Generator, shape: Shape, cut: list[int]) -> Iterator[View]:
+def _render_frames(spec: ClipSpec, generator: np.random.Generator, shape: Shape, cuts: list[int]) -> Iterator[View]:
     if spec.motion == "parallax":
         yield from _render_stereo_photo(generator, shape)
     elif spec.motion == "over":
         yield from _render_object_over_background(generator, spec.photos[0], spec.photos[1], shape)
     else:
         # A single-frame clip shows only the first photograph.
-        for photo, start, stop in zip(spec.photos, [0, *cut], [*cut, shape.frames], strict=False):
+        for photo, start, stop in zip(spec.photos, [0, *cuts], [*cuts, shape.frames], strict=False):
             motion = ("pan", "zoom", "turn")[generator.integers(3)] if spec.motion == "cut" else spec.motion
             yield from _render_camera_move(generator, photo, motion, shape._replace(frames=stop - start))
 
@@ -157,8 +157,8 @@ def _render_camera_move(generator: np.random.Generator, photo: str, motion: str,
     """Move the camera over one photograph; `motion` as in `camera.draw_camera_path`."""
     path = camera.draw_camera_path(generator, motion, photos.photo_size(photo), shape[1:], shape.frames)
     for t in range(shape.frames):
-        picture = _render_view(photo, path, t, *shape.offsets_from_centre)
-        yield picture, *_positions_in_next_frame(path, t, shape), np.False_
+        frame = _render_view(photo, path, t, *shape.offsets_from_centre)
+        yield frame, *_positions_in_next_frame(path, t, shape), np.False_
 
 
 def _render_object_over_background(
@@ -166,15 +166,15 @@ def _render_object_over_background(
 ) -> Iterator[View]:
     motion = ("pan", "zoom")[generator.integers(2)]
     background_path = camera.draw_camera_path(generator, motion, photos.photo_size(background), shape[1:], shape.frames)
-    object_path = camera.draw_object_path(generator, SUBJECTS[photo], shape[1:], shape.frames)
+    object_path = camera.draw_object_path(generator, OBJECTS[photo], shape[1:], shape.frames)
     for t in range(shape.frames):
-        cover = _object_opacity(SUBJECTS[photo], object_path, t, *shape.offsets_from_centre)
+        cover = _object_opacity(OBJECTS[photo], object_path, t, *shape.offsets_from_centre)
         front = _render_view(photo, object_path, t, *shape.offsets_from_centre)
         back = _render_view(background, background_path, t, *shape.offsets_from_centre)
         moved, left_behind = (_positions_in_next_frame(path, t, shape) for path in (object_path, background_path))
         is_front = cover >= 0.5  # a pixel of the soft edge belongs to the layer with the larger share
         px, py = (np.where(is_front, *pair) for pair in zip(moved, left_behind, strict=True))
-        covered = _object_opacity(SUBJECTS[photo], object_path, shape.next_frame(t), px, py) >= 0.5
+        covered = _object_opacity(OBJECTS[photo], object_path, shape.next_frame(t), px, py) >= 0.5
         yield back + cover * (front - back), px, py, ~is_front & covered
 
 
@@ -199,9 +199,9 @@ def _render_stereo_photo(generator: np.random.Generator, shape: Shape) -> Iterat
         rows = photos.interpolate_rows(field, y[:, 0])
         u = photos.find_visible_position(rows, viewpoint[t], x)
         next_u = u - viewpoint[following] * photos.interpolate_within_rows(rows, u)
-        seen = photos.find_visible_position(rows, viewpoint[following], next_u)
-        picture = photos.interpolate_bicubic(image, u, y)
-        yield picture, next_u - middle_x[following], y - middle_y[following], np.abs(seen - u) > 0.5
+        visible = photos.find_visible_position(rows, viewpoint[following], next_u)
+        frame = photos.interpolate_bicubic(image, u, y)
+        yield frame, next_u - middle_x[following], y - middle_y[following], np.abs(visible - u) > 0.5
 
 
 def _render_view(photo: str, path: camera.CameraPath, t: int, px: Array, py: Array) -> Array:
@@ -218,10 +218,10 @@ def _positions_in_next_frame(path: camera.CameraPath, t: int, shape: Shape) -> t
     return path.to_frame(shape.next_frame(t), *path.to_photo(t, *shape.offsets_from_centre))
 
 
-def _object_opacity(subject: camera.PhotoSubject, path: camera.CameraPath, t: int, px: Array, py: Array) -> Array:
+def _object_opacity(outline: camera.PhotoObject, path: camera.CameraPath, t: int, px: Array, py: Array) -> Array:
     # The edge is up to 2 pixels soft.
     x, y = path.to_photo(t, px, py)
-    across, down = np.abs(x - subject.x) / subject.radius_x, np.abs(y - subject.y) / subject.radius_y
-    far = (across**subject.power + down**subject.power) ** (1 / subject.power)
-    pixels = (1 - far) * min(subject.radius_x, subject.radius_y) / path.scale[t]
+    across, down = np.abs(x - outline.x) / outline.radius_x, np.abs(y - outline.y) / outline.radius_y
+    far = (across**outline.power + down**outline.power) ** (1 / outline.power)
+    pixels = (1 - far) * min(outline.radius_x, outline.radius_y) / path.scale[t]
     return np.clip(0.5 + pixels / 2, 0, 1)

@@ -37,7 +37,7 @@ class CameraPath(NamedTuple):
         return scale * math.cos(self.angle[t]), scale * math.sin(self.angle[t])
 
 
-class PhotoSubject(NamedTuple):
+class PhotoObject(NamedTuple):
     """An object in a photograph: middle, radii, and the power of its outline (2: ellipse, large: rounded rectangle)."""
 
     x: float
@@ -72,31 +72,34 @@ def draw_camera_path(
     half_h, half_w = (frame[0] - 1) / 2, (frame[1] - 1) / 2
     cos, sin = np.cos(angle), np.abs(np.sin(angle))
     half_x, half_y = half_w * cos + half_h * sin, half_h * cos + half_w * sin
-    room_x, room_y = (photo[1] - 1) / 2 - BORDER, (photo[0] - 1) / 2 - BORDER
-    scale = share * min(room_x / half_x.max(), room_y / half_y.max())
+    extent_x, extent_y = (photo[1] - 1) / 2 - BORDER, (photo[0] - 1) / 2 - BORDER
+    scale = share * min(extent_x / half_x.max(), extent_y / half_y.max())
 
     heading = generator.uniform(-0.6, 0.6)
     tremble = generator.uniform(0.2, 0.5)
     middle = []
-    for room, half, rate in ((room_x, half_x, speed * math.cos(heading)), (room_y, half_y, speed * math.sin(heading))):
-        free = room - scale * (half + tremble)
-        way = draw_slow_sine(generator, t, 0.9, rate * scale.mean() / free.mean())
-        middle.append(room + BORDER + free * way + scale * _draw_camera_shake(generator, t, tremble))
+    for extent, half, rate in (
+        (extent_x, half_x, speed * math.cos(heading)),
+        (extent_y, half_y, speed * math.sin(heading)),
+    ):
+        free = extent - scale * (half + tremble)
+        sway = draw_slow_sine(generator, t, 0.9, rate * scale.mean() / free.mean())
+        middle.append(extent + BORDER + free * sway + scale * _draw_camera_shake(generator, t, tremble))
     return CameraPath(middle[0], middle[1], scale, angle)
 
 
 def draw_object_path(
-    generator: np.random.Generator, subject: PhotoSubject, frame: tuple[int, int], frames: int
+    generator: np.random.Generator, outline: PhotoObject, frame: tuple[int, int], frames: int
 ) -> CameraPath:
     """Draw the path of an object that crosses a frame of (rows, columns) by 1.5 to 4 pixels per frame."""
     t = centred_frame_numbers(frames)
     share = generator.uniform(0.55, 0.75)
-    scale = np.full(frames, 2 * max(subject.radius_y / frame[0], subject.radius_x / frame[1]) / share)
+    scale = np.full(frames, 2 * max(outline.radius_y / frame[0], outline.radius_x / frame[1]) / share)
     angle = draw_slow_sine(generator, t, 0.15, generator.uniform(0.002, 0.01))
     right = draw_slow_sine(generator, t, 0.3 * frame[1], generator.uniform(1.5, 4.0))
     down = draw_slow_sine(generator, t, 0.12 * frame[0], generator.uniform(0.1, 0.8))
     cos, sin = scale * np.cos(angle), scale * np.sin(angle)
-    return CameraPath(subject.x - cos * right + sin * down, subject.y - sin * right - cos * down, scale, angle)
+    return CameraPath(outline.x - cos * right + sin * down, outline.y - sin * right - cos * down, scale, angle)
 
 
 def draw_slow_sine(generator: np.random.Generator, t: Array, amplitude: float, rate: float) -> Array:

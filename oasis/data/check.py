@@ -47,17 +47,17 @@ def check_dataset_copy(card: DatasetCard, root: Path, role: Role | None = None) 
     flaws: list[Flaw] = []
     copies: dict[Role, list[dict[str, ClipFiles]]] = {"gt": [], "lq": [], "outputs": []}
     roles_of_card: tuple[Role, ...] = ("gt", "lq") if card.has_gt else ("lq",)
-    for each in (role,) if role else roles_of_card:
+    for part in (role,) if role else roles_of_card:
         try:
-            matches = layout.find_in_every_layout(card, root, each)
+            matches = layout.find_in_every_layout(card, root, part)
         except FileNotFoundError as error:
-            flaws.append(Flaw(role=each, clip="", kind="missing", message=str(error)))
+            flaws.append(Flaw(role=part, clip="", kind="missing", message=str(error)))
             continue
         for copy in matches:
             clips = {name: inspect_clip(path) for name, path in copy.clips.items()}
-            flaws += _flaws_of_copy(card, root, each, copy, clips)
-            copies[each].append(clips)
-        if each == "gt" and not any(copy.layout and copy.layout.lq for copy in matches):
+            flaws += _flaws_of_copy(card, root, part, copy, clips)
+            copies[part].append(clips)
+        if part == "gt" and not any(copy.layout and copy.layout.lq for copy in matches):
             break  # a copy of the ground truth alone
     reported = {(flaw.clip, flaw.kind) for flaw in flaws}
     for gt, lq in itertools.product(copies["gt"], copies["lq"]):
@@ -84,17 +84,19 @@ def _flaws_of_copy(
 ) -> list[Flaw]:
     flaws: list[tuple[str, Kind, str]] = []
     for name in copy.missing:
-        place = root / copy.place.format(clip=name)
-        reason = "the folder contains no PNG files" if place.is_dir() else "no such folder, and no video of that name"
-        flaws.append((name, "missing", f"{place}: {reason}"))
+        path = root / copy.pattern.format(clip=name)
+        reason = "the folder contains no PNG files" if path.is_dir() else "no such folder, and no video of that name"
+        flaws.append((name, "missing", f"{path}: {reason}"))
     flaws += [(name, "extra", f"{path}: {card.name} has no such clip") for name, path in copy.extra.items()]
     if card.clips.names is None and len(clips) != card.clips.count:
-        message = f"{root}: {len(clips)} clips at {copy.place}, but {_card_says(card, 'clips', card.clips.count)}"
+        message = (
+            f"{root}: {len(clips)} clips at {copy.pattern}, but {_describe_expected(card, 'clips', card.clips.count)}"
+        )
         flaws.append(("", "missing" if len(clips) < card.clips.count else "extra", message))
     flaws += [(name, *flaw) for name, clip in clips.items() for flaw in _flaws_of_clip(card, role, name, clip)]
     total = sum(clip.frames for clip in clips.values())
     if card.clips.total_frames not in (None, total) and all(kind == "size" for _, kind, _ in flaws):
-        message = f"{root}: {total} frames at {copy.place}, but {_card_says(card, 'clips', card.clips.total_frames)}"
+        message = f"{root}: {total} frames at {copy.pattern}, but {_describe_expected(card, 'clips', card.clips.total_frames)}"
         flaws.append(("", "frames", message))
     return [Flaw(role=role, clip=name, kind=kind, message=message) for name, kind, message in flaws]
 
@@ -103,19 +105,19 @@ def _flaws_of_clip(card: DatasetCard, role: Role, name: str, clip: ClipFiles) ->
     flaws = list(clip.flaws)
     lengths = card.clips.lengths(name)
     if clip.frames and lengths and clip.frames + clip.gaps not in lengths:
-        expected = _card_says(card, "clips", " or ".join(map(str, lengths)))
+        expected = _describe_expected(card, "clips", " or ".join(map(str, lengths)))
         flaws.append(("frames", f"{clip.path}: {clip.frames} frames, but {expected}"))
     field: Literal["hr_size", "lr_size"] = "lr_size" if role == "lq" else "hr_size"
     size = card.size(field, name)
     if size and clip.sizes and clip.sizes[0] != size:
-        flaws.append(("size", f"{clip.path}: frames of {clip.sizes[0]}, but {_card_says(card, field, size)}"))
+        flaws.append(("size", f"{clip.path}: frames of {clip.sizes[0]}, but {_describe_expected(card, field, size)}"))
     if role == "gt" and name in card.sha256 and not flaws:
         try:
             sha256 = hash_pixels(video.frame_tensors(clip.path)).sha256
         except ValueError as error:
             return [("damaged", str(error))]
         if sha256 != card.sha256[name]:
-            hashes = f"their sha256 is {sha256}, but {_card_says(card, 'sha256', card.sha256[name])}"
+            hashes = f"their sha256 is {sha256}, but {_describe_expected(card, 'sha256', card.sha256[name])}"
             flaws.append(("pixels", f"{clip.path}: the pixels differ from the original's ({hashes})"))
     return flaws
 
@@ -134,7 +136,7 @@ def _flaws_of_pair(card: DatasetCard, gt: dict[str, ClipFiles], lq: dict[str, Cl
                 yield Flaw(role="lq", clip=name, kind="size", message=message)
 
 
-def _card_says(card: DatasetCard, field: str, value: object) -> str:
+def _describe_expected(card: DatasetCard, field: str, value: object) -> str:
     doubt = " (unconfirmed)" if field in card.uncertain else ""
     return f"the card says {value}{doubt}"
 

@@ -53,12 +53,12 @@ def load_clips(
     *,
     frames: int | None = None,
     numbers: slice = slice(None),
-    each: Callable[..., Iterator[LoadedClip]] = map,
+    mapper: Callable[..., Iterator[LoadedClip]] = map,
 ) -> Iterator[LoadedClip]:
     """Yield the clips of `source`: a name in `BUILTIN`, or a path for `find_clips`.
 
     `frames` limits the frames read per clip, and `numbers` selects the clips. Errors of `find_clips` are raised
-    immediately, not on the first iteration; reading a clip raises the errors of `video.read_clip`. `each` is the `map`
+    immediately, not on the first iteration; reading a clip raises the errors of `video.read_clip`. `mapper` is the `map`
     function that renders the built-in clips, such as that of a pool.
     """
     if source in BUILTIN:
@@ -66,18 +66,18 @@ def load_clips(
             warnings.warn(
                 f"{source}: using the built-in clips; to use the local path of that name, pass ./{source}", stacklevel=2
             )
-        return each(_load_builtin_clip, builtin.builtin_clip_names(BUILTIN[str(source)])[numbers])
+        return mapper(_load_builtin_clip, builtin.builtin_clip_names(BUILTIN[str(source)])[numbers])
     return (read_clip(name, path, frames) for name, path in list(find_clips(Path(source)).items())[numbers])
 
 
 def find_clips(
-    source: Path, *, photos: bool = False, is_own_output: Callable[[Path], bool] = lambda path: False
+    source: Path, *, photos: bool = False, is_oasis_output: Callable[[Path], bool] = lambda path: False
 ) -> dict[str, Path]:
     """Return the clips at a path by name, sorted: the file or folder of frames itself, or all that lie in a folder.
 
     Names are relative paths without the components that all share. Skipped files and missing frames cause warnings.
     With `photos`, images that are not the frames of one clip (see `photographs_in_folder`), and camera photos next to
-    videos, count as separate clips. Earlier outputs, for which `is_own_output` is true, are skipped unless there is
+    videos, count as separate clips. Earlier outputs, for which `is_oasis_output` is true, are skipped unless there is
     nothing else.
 
     Raises FileNotFoundError if there is nothing at the path, ValueError if there is no clip.
@@ -88,13 +88,13 @@ def find_clips(
         clips_by_name = {clip_name(source): source}
     else:
         candidates = list(_clips_below(source, photos))
-        inputs = [path for path in candidates if not is_own_output(path)] or candidates
+        inputs = [path for path in candidates if not is_oasis_output(path)] or candidates
         clips_by_name = _name_clips(source, without_camera_previews(inputs))
         if not clips_by_name:
-            found = unusable.describe(source) or f"found {summarise_names(folders.visible_entries(source))}"
-            raise UserError(f"{source}: no clips (videos or folders of images); {found}")
-        _warn_of_left_out_files(source, candidates, {*clips_by_name.values()}, is_own_output)
-    unusable.refuse_unusable(clips_by_name.values())
+            detail = unusable.describe(source) or f"found {summarise_names(folders.visible_entries(source))}"
+            raise UserError(f"{source}: no clips (videos or folders of images); {detail}")
+        _warn_of_left_out_files(source, candidates, {*clips_by_name.values()}, is_oasis_output)
+    unusable.check_usable(clips_by_name.values())
     for path in filter(Path.is_dir, clips_by_name.values()):
         with contextlib.suppress(ValueError, OSError):  # reported when the clip is read
             frames = folders.find_frame_sequence(path)
@@ -105,16 +105,16 @@ def find_clips(
     return clips_by_name
 
 
-def find_clips_at(folder: Path, place: str = "{clip}") -> dict[str, Path]:
+def find_clips_at(folder: Path, pattern: str = "{clip}") -> dict[str, Path]:
     """Return the clips in a folder that match a path pattern such as "GT/{clip}/original", sorted by name.
 
     A name is that of the folder of frames or of the file, which keeps its suffix only if another clip has the same
     name.
     """
-    above, _, below = (part.strip("/") for part in place.partition("{clip}"))
+    above, _, below = (part.strip("/") for part in pattern.partition("{clip}"))
     entries = folders.visible_entries(folder / above) if (folder / above).is_dir() else []
     paths = without_camera_previews([entry for entry in entries if is_clip(entry / below)])
-    unusable.refuse_unusable(path / below for path in paths)
+    unusable.check_usable(path / below for path in paths)
     return {name: path / below for name, path in _name_clips(folder / above, paths).items()}
 
 
@@ -135,17 +135,17 @@ def photographs_in_folder(folder: Path) -> list[Path]:
     Images count as frames if there are several, none has camera metadata, their names differ in one number, and 90 %
     have the same size. At most 1000 evenly spaced images are opened.
     """
-    pictures: list[Path] = []
+    images: list[Path] = []
     try:
-        pictures += filter(folders.is_picture, folders.visible_entries(folder))
+        images += filter(folders.is_image, folders.visible_entries(folder))
         frames = list(folders.find_frame_sequence(folder).frames.values())
     except (ValueError, OSError):
-        return pictures
+        return images
     step = -(-len(frames) // 1000)
     sizes, camera_made = zip(*map(_size_and_is_photograph, frames[::step]), strict=True)
     numbered = len(frames) > 1 and all(re.search(r"\d", path.stem) for path in frames)
     (_, of_common_size), *_ = Counter(sizes).most_common(1)
-    return [] if numbered and 10 * step * of_common_size >= 9 * len(pictures) and not any(camera_made) else pictures
+    return [] if numbered and 10 * step * of_common_size >= 9 * len(images) and not any(camera_made) else images
 
 
 def holds_unrelated_images(folder: Path) -> bool:
@@ -159,11 +159,11 @@ def holds_unrelated_images(folder: Path) -> bool:
     return len({_size_and_is_photograph(frame)[0] for frame in frames} - {None}) > 1
 
 
-def _size_and_is_photograph(picture: Path) -> tuple[tuple[int, int] | None, bool]:
+def _size_and_is_photograph(path: Path) -> tuple[tuple[int, int] | None, bool]:
     """Return an image's size, None if Pillow cannot read it, and whether it has a camera's metadata or a record."""
     size = None
-    is_photograph = picture.suffix.lower() in (".heic", ".heif") or Path(f"{picture}.json").exists()
-    with contextlib.suppress(OSError, ValueError, SyntaxError), Image.open(picture) as image:
+    is_photograph = path.suffix.lower() in (".heic", ".heif") or Path(f"{path}.json").exists()
+    with contextlib.suppress(OSError, ValueError, SyntaxError), Image.open(path) as image:
         is_photograph = is_photograph or ("exif" in image.info and ExifTags.Base.Model in image.getexif())
         size = image.size
     return size, is_photograph
@@ -181,15 +181,15 @@ def is_clip(path: Path) -> bool:
     A broken symlink counts as a clip, so that it is reported instead of being skipped.
     """
     if not path.is_dir():
-        return not folders.is_picture(path) and (containers.is_video(path) or (path.is_symlink() and not path.exists()))
+        return not folders.is_image(path) and (containers.is_video(path) or (path.is_symlink() and not path.exists()))
     try:
         present = folders.visible_entries(path)
-        pictures = set(filter(folders.is_picture, present))
-        others = [entry for entry in present if entry not in pictures] if pictures else []
+        images = set(filter(folders.is_image, present))
+        others = [entry for entry in present if entry not in images] if images else []
         inner = [entry for entry in others if entry.is_dir() and _contains_clips(entry)]
     except PermissionError:
         return True  # so that reading it reports the error, instead of it being skipped
-    return len(pictures) > len(inner) and not any(map(containers.is_video, others))
+    return len(images) > len(inner) and not any(map(containers.is_video, others))
 
 
 def is_single_clip(path: Path, photos: bool) -> bool:
@@ -239,8 +239,8 @@ def _load_builtin_clip(name: str) -> LoadedClip:
 
 
 def _contains_clips(folder: Path) -> bool:
-    paths = (Path(place, name) for place, _, names in os.walk(folder) for name in names)
-    return any(folders.is_picture(path) or is_clip(path) for path in paths)
+    paths = (Path(root, name) for root, _, names in os.walk(folder) for name in names)
+    return any(folders.is_image(path) or is_clip(path) for path in paths)
 
 
 def _clips_below(folder: Path, photos: bool, folders_above: tuple[Path, ...] = ()) -> Iterator[Path]:
@@ -248,7 +248,7 @@ def _clips_below(folder: Path, photos: bool, folders_above: tuple[Path, ...] = (
     folders_above = (*folders_above, folder.resolve())
     album = photos and is_clip(folder)
     for path in folders.visible_entries(folder):
-        if folders.is_picture(path) and not path.is_dir():
+        if folders.is_image(path) and not path.is_dir():
             if album or (photos and _size_and_is_photograph(path)[1]):
                 yield path
         elif is_single_clip(path, photos):
@@ -268,9 +268,9 @@ def _name_clips(folder: Path, paths: Collection[Path]) -> dict[str, Path]:
         namesakes[path if path.is_dir() else path.with_suffix("")].append(path)
     names: dict[tuple[str, ...], Path] = {}
     for short, group in namesakes.items():
-        films = [path for path in group if not folders.is_picture(path)]
+        videos = [path for path in group if not folders.is_image(path)]
         for path in group:
-            name = short if [path] in (group, films) else path
+            name = short if [path] in (group, videos) else path
             names[name.relative_to(folder).parts] = path
     return dict(sorted(zip(map("/".join, _without_shared_ends(list(names))), names.values(), strict=True)))
 
@@ -284,25 +284,25 @@ def _without_shared_ends(names: list[tuple[str, ...]]) -> list[tuple[str, ...]]:
 
 
 def _warn_of_left_out_files(
-    folder: Path, candidates: Collection[Path], chosen: set[Path], is_own_output: Callable[[Path], bool]
+    folder: Path, candidates: Collection[Path], chosen: set[Path], is_oasis_output: Callable[[Path], bool]
 ) -> None:
-    above = {each for path in candidates for each in path.parents}.difference(candidates)
-    places = {each: folders.visible_entries(each) for each in sorted(above) if each.is_relative_to(folder)}
-    present = set(itertools.chain(*places.values()))
-    own_outputs = set(filter(is_own_output, present)) - chosen
-    known = chosen | above | own_outputs
+    above = {parent for path in candidates for parent in path.parents}.difference(candidates)
+    listings = {parent: folders.visible_entries(parent) for parent in sorted(above) if parent.is_relative_to(folder)}
+    present = set(itertools.chain(*listings.values()))
+    oasis_outputs = set(filter(is_oasis_output, present)) - chosen
+    known = chosen | above | oasis_outputs
     others = {path for path in present if known.isdisjoint((path, path.with_suffix("")))}
     copies = others.difference(without_camera_previews([*chosen, *others]))
-    pictures = set(filter(folders.is_picture, others - copies))
+    images = set(filter(folders.is_image, others - copies))
     reasons = {
-        "outputs of an earlier run": own_outputs,
+        "outputs of an earlier run": oasis_outputs,
         "camera preview or proxy files": copies,
-        "images next to clips": pictures,
-        "files that are neither videos nor folders of frames": others - copies - pictures,
+        "images next to clips": images,
+        "files that are neither videos nor folders of frames": others - copies - images,
     }
-    for place, entries in places.items():
+    for parent, entries in listings.items():
         for reason, left_out in reasons.items():
-            _warn_left_out(place, reason, left_out.intersection(entries))
+            _warn_left_out(parent, reason, left_out.intersection(entries))
 
 
 def _warn_left_out(folder: Path, reason: str, left_out: Collection[Path]) -> None:
@@ -344,14 +344,14 @@ def load_selected_clip(data: str, selection: ClipSelection, number: int, *, clea
 def _add_ground_truth(clip: LoadedClip, selection: ClipSelection) -> LoadedClip:
     if selection.truth is None or clip.hr is not None:
         return clip
-    truth_clips = find_clips(Path(selection.truth))
-    if clip.name not in truth_clips:
-        raise UserError(f"{selection.truth} has no clip {clip.name!r}; its clips are {', '.join(truth_clips)}")
-    hr = read_clip(clip.name, truth_clips[clip.name], len(clip.lq)).lq
+    gt_clips = find_clips(Path(selection.truth))
+    if clip.name not in gt_clips:
+        raise UserError(f"{selection.truth} has no clip {clip.name!r}; its clips are {', '.join(gt_clips)}")
+    hr = read_clip(clip.name, gt_clips[clip.name], len(clip.lq)).lq
     frames, _, height, width = clip.lq.shape
     if hr.shape != (frames, 3, SCALE * height, SCALE * width):
         raise UserError(
-            f"{truth_clips[clip.name]} has {len(hr)} frames of {hr.shape[3]}x{hr.shape[2]}; expected {frames} frames "
+            f"{gt_clips[clip.name]} has {len(hr)} frames of {hr.shape[3]}x{hr.shape[2]}; expected {frames} frames "
             f"of {SCALE * width}x{SCALE * height} ({SCALE} times the size of the low-quality clip)"
         )
     return dataclasses.replace(clip, hr=hr)
@@ -368,7 +368,7 @@ def crop_clip(clip: LoadedClip, selection: ClipSelection, clean: bool) -> Loaded
 def crop_centre(frames: Tensor, selection: ClipSelection, scale: int) -> Tensor:
     """Crop the middle, aligned to LQ pixels, so that a clip and its ground truth show the same part."""
     available = [length // scale for length in frames.shape[-2:]]
-    height, width = (min(length, most) for length, most in zip(available, selection.crop, strict=True))
+    height, width = (min(length, limit) for length, limit in zip(available, selection.crop, strict=True))
     top, left = (scale * ((length - size) // 2) for length, size in zip(available, (height, width), strict=True))
     return frames[: selection.frames, :, top : top + scale * height, left : left + scale * width]
 

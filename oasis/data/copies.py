@@ -23,7 +23,7 @@ from oasis.data.pairs import Version
 from oasis.data.prepare import recipe_of_prepared_folder
 from oasis.errors import UserError
 
-MOST_FOLDERS = 5000
+MAX_FOLDERS = 5000
 """The search stops after this many folders, which suggests that a whole disk was named."""
 GENERIC = {"gt", "lq", "lr", "truth", "x4", "bix4", "bdx4", "blur4", "input4", "gtvideo", "lqvideo", "clip", "test"}
 """Folder names in layouts that do not identify a dataset, in lower case and without punctuation."""
@@ -38,7 +38,7 @@ class DatasetCopy:
     Attributes:
         card: The dataset's card.
         folder: The folder in which its layout starts.
-        truth: The ground-truth clips by name; empty if the copy has none.
+        gt: The ground-truth clips by name; empty if the copy has none.
         inputs: LQ clips by the name of the input on the card ("bi", "dove"), or "" for any other input.
         different: Clips that do not match their fingerprint on the card.
         is_look_alike: Whether most fingerprints differ, so that the copy must not be reported under the card's name.
@@ -46,7 +46,7 @@ class DatasetCopy:
 
     card: DatasetCard
     folder: Path
-    truth: Mapping[str, Path]
+    gt: Mapping[str, Path]
     inputs: Mapping[str, Mapping[str, Path]]
     different: tuple[str, ...] = ()
     is_look_alike: bool = False
@@ -65,38 +65,41 @@ def find_copies(folder: Path, ignored: Sequence[Path] = ()) -> list[DatasetCopy]
 
     Raises:
         FileNotFoundError: If there is no such folder, or no dataset in it.
-        UserError: If the folder holds more than `MOST_FOLDERS` folders.
+        UserError: If the folder holds more than `MAX_FOLDERS` folders.
     """
     if not folder.is_dir():
         raise FileNotFoundError(f"{folder}: no such folder")
     known = [card for card in map(cards.load, cards.card_names()) if card.task != "built-in"]
-    found: dict[str, list[DatasetCopy]] = {card.name: [] for card in known}
-    for place, versions in searched_folders(folder, ignored):
-        path = (*_names_of_top(folder), *place.relative_to(folder).parts)
-        versions = [*versions, Version("{clip}", pairs.role_of_name(path[-1]), pairs.clips_at(place, "{clip}"))]
+    by_card: dict[str, list[DatasetCopy]] = {card.name: [] for card in known}
+    for root, versions in searched_folders(folder, ignored):
+        path = (*_names_of_top(folder), *root.relative_to(folder).parts)
+        versions = [*versions, Version("{clip}", pairs.role_of_name(path[-1]), pairs.clips_at(root, "{clip}"))]
         for card in known:
-            if copy := _Search(card, known, place, path).copy_among(versions):
-                found[card.name].append(copy)
-    if not any(found.values()):
+            if copy := _Search(card, known, root, path).copy_among(versions):
+                by_card[card.name].append(copy)
+    if not any(by_card.values()):
         names = ", ".join(card.title for card in known)
         raise FileNotFoundError(
             f"{folder}: no known dataset is in this folder or up to {layout.DEPTH} levels below it; looked for "
             f"{names}. `oasis datasets show NAME` lists the layouts of a dataset."
         )
-    return [copy for copies in found.values() for copy in _without_duplicates(copies)]
+    return [copy for copies in by_card.values() for copy in _without_duplicates(copies)]
 
 
 def searched_folders(top: Path, ignored: Sequence[Path] = ()) -> Iterator[tuple[Path, list[Version]]]:
     """Yield the folders that may hold datasets, nearest first, each with the versions of clips in it."""
-    for number, place in enumerate(layout.folders_that_may_hold_sets(top)):
-        if number == MOST_FOLDERS:
-            raise UserError(f"{top} holds more than {MOST_FOLDERS} folders. Pass a folder closer to the datasets.")
-        if place == top or not lies_in(place, ignored):
-            found = pairs.versions_in(place)
-            yield place, [each for each in found if not lies_in(next(iter(each.clips.values())), ignored)]
+    for number, folder in enumerate(layout.folders_that_may_hold_sets(top)):
+        if number == MAX_FOLDERS:
+            raise UserError(f"{top} holds more than {MAX_FOLDERS} folders. Pass a folder closer to the datasets.")
+        if folder == top or not is_inside(folder, ignored):
+            versions = pairs.versions_in(folder)
+            yield (
+                folder,
+                [version for version in versions if not is_inside(next(iter(version.clips.values())), ignored)],
+            )
 
 
-def lies_in(path: Path, folders: Sequence[Path]) -> bool:
+def is_inside(path: Path, folders: Sequence[Path]) -> bool:
     """Return whether a path is one of the folders or inside one."""
     return any(path.resolve().is_relative_to(folder.resolve()) for folder in folders)
 
@@ -112,12 +115,12 @@ def _names_of_top(top: Path) -> tuple[str, ...]:
 
 def _without_duplicates(copies: list[DatasetCopy]) -> list[DatasetCopy]:
     """Keep the best copy of a dataset, and the other genuine ones that add an input."""
-    kept: list[DatasetCopy] = []
-    for copy in sorted(copies, key=lambda copy: (not copy.truth, copy.is_look_alike)):
-        new = set(copy.inputs).difference(*(each.inputs for each in kept))
-        if not kept or (new and copy.truth and not copy.is_look_alike):
-            kept.append(copy)
-    return kept
+    distinct: list[DatasetCopy] = []
+    for copy in sorted(copies, key=lambda copy: (not copy.gt, copy.is_look_alike)):
+        new = set(copy.inputs).difference(*(other.inputs for other in distinct))
+        if not distinct or (new and copy.gt and not copy.is_look_alike):
+            distinct.append(copy)
+    return distinct
 
 
 @dataclass(frozen=True)
@@ -131,43 +134,47 @@ class _Search:
 
     def copy_among(self, versions: Sequence[Version]) -> DatasetCopy | None:
         listed = list(self._listed_versions(versions))
-        listed_paths = [version.place for version in listed]
-        versions = listed + [version for version in versions if version.place not in listed_paths]
-        truth = self._best(versions, "gt") if self.card.has_gt else None
-        if truth is None:
+        listed_paths = [version.pattern for version in listed]
+        versions = listed + [version for version in versions if version.pattern not in listed_paths]
+        gt = self._best(versions, "gt") if self.card.has_gt else None
+        if gt is None:
             lq = self._best(versions, "lq")
             return self._copy({}, {"": lq.clips}, lq) if lq else None
-        own = [each for each in versions if self._naming(each) in ("this", "none", self._naming(truth))]
-        inputs = pairs.inputs_of(truth, own, self.card.scale or named.SCALE)
-        by_name = {self._name_of_input(truth, each): each.clips for each in reversed(inputs)}  # the first one wins
-        return self._copy(truth.clips, by_name, truth)
+        related = [other for other in versions if self._naming(other) in ("this", "none", self._naming(gt))]
+        inputs = pairs.inputs_of(gt, related, self.card.scale or named.SCALE)
+        by_name = {self._name_of_input(gt, lq): lq.clips for lq in reversed(inputs)}  # the first one wins
+        return self._copy(gt.clips, by_name, gt)
 
-    def _copy(self, truth: Mapping[str, Path], inputs: Mapping[str, Mapping[str, Path]], main: Version) -> DatasetCopy:
+    def _copy(self, gt: Mapping[str, Path], inputs: Mapping[str, Mapping[str, Path]], main: Version) -> DatasetCopy:
         same, different = self._compare_content(main.clips)
-        copy = DatasetCopy(card=self.card, folder=self.folder, truth=truth, inputs=inputs)
+        copy = DatasetCopy(card=self.card, folder=self.folder, gt=gt, inputs=inputs)
         return replace(copy, different=different, is_look_alike=len(different) > len(same))
 
     def _listed_versions(self, versions: Sequence[Version]) -> Iterator[Version]:
         """Yield the versions at the paths of the card's layouts, ignoring letter case."""
-        seen = {each.place: each.clips for each in versions}
-        roles: dict[str, pairs.Role] = {place: "gt" for each in self.card.layouts for place in each.gt}
-        roles |= {place: "lq" for each in self.card.layouts for place in each.lq}
+        by_pattern = {version.pattern: version.clips for version in versions}
+        roles: dict[str, pairs.Role] = {pattern: "gt" for option in self.card.layouts for pattern in option.gt}
+        roles |= {pattern: "lq" for option in self.card.layouts for pattern in option.lq}
         for listed, role in roles.items():
-            place = layout.spelled_as_on_disk(self.folder, listed)
-            if found := seen.get(place) or pairs.clips_at(self.folder, place):
-                yield Version(place, role, found)
+            pattern = layout.spelled_as_on_disk(self.folder, listed)
+            if clips := by_pattern.get(pattern) or pairs.clips_at(self.folder, pattern):
+                yield Version(pattern, role, clips)
 
     def _layouts_of(self, version: Version) -> list[Layout]:
-        return [each for each in self.card.layouts if version.place.lower() in map(str.lower, (*each.gt, *each.lq))]
+        return [
+            option
+            for option in self.card.layouts
+            if version.pattern.lower() in map(str.lower, (*option.gt, *option.lq))
+        ]
 
     def _best(self, versions: Sequence[Version], role: pairs.Role) -> Version | None:
         """Return the version in this role that has most of the card's clips, without the clips of other datasets."""
-        matches = (self._match(each) for each in versions if each.role or each.place == "{clip}")
-        fitting = [each for each in matches if each and self._role_of(each) == role]
-        return max(fitting, key=lambda each: (bool(each.role), len(each.clips)), default=None)
+        matches = (self._match(version) for version in versions if version.role or version.pattern == "{clip}")
+        fitting = [match for match in matches if match and self._role_of(match) == role]
+        return max(fitting, key=lambda match: (bool(match.role), len(match.clips)), default=None)
 
     def _role_of(self, version: Version) -> pairs.Role:
-        if version.role and (self.card.has_gt or version.place != "{clip}"):
+        if version.role and (self.card.has_gt or version.pattern != "{clip}"):
             return version.role
         name, clip = next(iter(version.clips.items()))
         is_small = self.card.scale != 1 and pairs.frame_size(clip) == (self.card.size("lr_size", name) or ())
@@ -180,17 +187,19 @@ class _Search:
             is_flat = not any("/" in name for name in version.clips)
             fits = naming == "this" and is_flat and 0 < len(version.clips) <= self.card.clips.count
             return version if fits else None
-        lists = (self.card.clips.names, *(each.names for each in self.card.layouts))
-        names = max(lists, key=lambda each: len(version.clips.keys() & set(each)))
-        found = {name: version.clips[name] for name in names if name in version.clips}
-        if not found:
+        lists = (self.card.clips.names, *(option.names for option in self.card.layouts))
+        names = max(lists, key=lambda option: len(version.clips.keys() & set(option)))
+        matched = {name: version.clips[name] for name in names if name in version.clips}
+        if not matched:
             return None
-        has_room = any(each.with_others for each in self._layouts_of(version)) or len(version.clips) <= 2 * len(found)
-        if has_room and (naming == "this" or (naming == "none" and self._are_telling(names, len(found)))):
-            return replace(version, clips=found)
-        may_hold_others = has_room or self._is_named_in_short()
-        same, different = self._compare_content(found) if may_hold_others and naming != "other" else ((), ())
-        return replace(version, clips=found) if same and not different else None
+        may_match = any(option.with_others for option in self._layouts_of(version)) or len(version.clips) <= 2 * len(
+            matched
+        )
+        if may_match and (naming == "this" or (naming == "none" and self._are_telling(names, len(matched)))):
+            return replace(version, clips=matched)
+        may_hold_others = may_match or self._is_named_in_short()
+        same, different = self._compare_content(matched) if may_hold_others and naming != "other" else ((), ())
+        return replace(version, clips=matched) if same and not different else None
 
     def _are_telling(self, names: Sequence[str], present: int) -> bool:
         """Return whether finding `present` of these clip names identifies the dataset without a folder name."""
@@ -218,16 +227,18 @@ class _Search:
 
     def _compare_content(self, clips: Mapping[str, Path]) -> tuple[tuple[str, ...], tuple[str, ...]]:
         """Return the clips that match their fingerprints, and those that do not."""
-        verdicts = {name: _verdict(clips[name], each) for name, each in self.card.fingerprints.items() if name in clips}
+        verdicts = {
+            name: _verdict(clips[name], expected) for name, expected in self.card.fingerprints.items() if name in clips
+        }
         same = tuple(name for name, verdict in verdicts.items() if verdict == "same")
         return same, tuple(name for name, verdict in verdicts.items() if verdict == "different")
 
-    def _name_of_input(self, truth: Version, lq: Version) -> str:
-        if name := recipe_of_input(self.card, truth.clips, lq.clips):
+    def _name_of_input(self, gt: Version, lq: Version) -> str:
+        if name := recipe_of_input(self.card, gt.clips, lq.clips):
             return name
-        if recipe := recipe_of_prepared_folder(self.folder) if lq.place == "lq/{clip}" else None:
-            return next((name for name, each in self.card.recipes.items() if each == recipe), "")
-        return next((each.input for each in self._layouts_of(lq) if each.input), "")
+        if recipe := recipe_of_prepared_folder(self.folder) if lq.pattern == "lq/{clip}" else None:
+            return next((name for name, listed in self.card.recipes.items() if listed == recipe), "")
+        return next((option.input for option in self._layouts_of(lq) if option.input), "")
 
 
 def _verdict(clip: Path, expected: str) -> fingerprints.Verdict:
@@ -239,25 +250,25 @@ def _verdict(clip: Path, expected: str) -> fingerprints.Verdict:
 
 def _names_dataset(folder: str, card: DatasetCard) -> bool:
     """Return whether a folder is named after a dataset, or after a folder that only its layouts have."""
-    places = tuple(place for each in card.layouts for place in (*each.gt, *each.lq))
-    pattern, inner = _spellings((card.name, *card.aliases), places)
+    patterns = tuple(pattern for option in card.layouts for pattern in (*option.gt, *option.lq))
+    pattern, inner = _spellings((card.name, *card.aliases), patterns)
     words = pairs.words_of(folder)
     return "".join(words) in inner or any(pattern.match("".join(words[start:])) for start in range(len(words)))
 
 
 @functools.cache
-def _spellings(names: tuple[str, ...], places: tuple[str, ...]) -> tuple[re.Pattern[str], set[str]]:
-    inner = {"".join(pairs.words_of(part)) for place in places for part in place.split("/")} - GENERIC
+def _spellings(names: tuple[str, ...], patterns: tuple[str, ...]) -> tuple[re.Pattern[str], set[str]]:
+    inner = {"".join(pairs.words_of(part)) for pattern in patterns for part in pattern.split("/")} - GENERIC
     return re.compile("|".join("".join(pairs.words_of(name)) for name in names)), inner
 
 
-def recipe_of_input(card: DatasetCard, truth: Mapping[str, Path], inputs: Mapping[str, Path]) -> str:
+def recipe_of_input(card: DatasetCard, gt: Mapping[str, Path], inputs: Mapping[str, Path]) -> str:
     """Return the name of the card's recipe that reproduces the first frame of an input, or "" if none does."""
-    clip = next(name for name in inputs if name in truth)
-    clean, given = (next(video.frame_arrays(clips[clip])) for clips in (truth, inputs))
+    clip = next(name for name in inputs if name in gt)
+    clean, lq = (next(video.frame_arrays(clips[clip])) for clips in (gt, inputs))
     height, width = (side - side % named.SCALE for side in clean.shape[:2])
     for name, recipe in card.recipes.items():
-        made = named.FIXED[recipe](np.ascontiguousarray(clean[:height, :width])) if recipe in named.FIXED else None
-        if made is not None and made.shape == given.shape and np.abs(made.astype(float) - given).mean() < SAME:
+        degraded = named.FIXED[recipe](np.ascontiguousarray(clean[:height, :width])) if recipe in named.FIXED else None
+        if degraded is not None and degraded.shape == lq.shape and np.abs(degraded.astype(float) - lq).mean() < SAME:
             return name
     return ""

@@ -22,14 +22,14 @@ DEPTH = 3
 class DatasetClips:
     """Clips in a folder, by name: videos or folders of frames.
 
-    `place`: the pattern of their paths. `layout`: the card's layout that fits, None for the plain one. `missing`: names
+    `pattern`: the pattern of their paths. `layout`: the card's layout that fits, None for the plain one. `missing`: names
     on the card without a clip. `extra`: clips that are not on the card.
     """
 
     clips: dict[str, Path]
     missing: tuple[str, ...]
     extra: dict[str, Path]
-    place: str
+    pattern: str
     layout: Layout | None
 
 
@@ -45,8 +45,8 @@ def find_dataset_clips(
     """
     matches = find_in_every_layout(card, root, role, names, clips_by_name)
     if len(matches) > 1:
-        places = " and at ".join(match.place for match in matches)
-        raise UserError(f"{root}: clips of {card.name} were found at {places}; pass the folder that you mean")
+        patterns = " and at ".join(match.pattern for match in matches)
+        raise UserError(f"{root}: clips of {card.name} were found at {patterns}; pass the folder that you mean")
     return matches[0]
 
 
@@ -77,7 +77,7 @@ def _layouts_below(
     """Yield the layouts rooted at `folder`, with paths relative to `root`; the plain layout only for `root`."""
     for match in layouts_of_folder(card, folder, role, clips_by_name):
         if match.layout or folder == root:
-            yield replace(match, place=(folder.relative_to(root) / match.place).as_posix())
+            yield replace(match, pattern=(folder.relative_to(root) / match.pattern).as_posix())
 
 
 def _first_of_equal(matches: Iterable[DatasetClips]) -> list[DatasetClips]:
@@ -92,26 +92,26 @@ def _first_of_equal(matches: Iterable[DatasetClips]) -> list[DatasetClips]:
 def _describe_absence(card: DatasetCard, root: Path, role: Role, clips_by_name: dict[str, Path] | None) -> str:
     """Describe which clips were searched for in a folder, where, and what it contains instead."""
     expected = ", ".join((card.clips.names or ())[:6]) + (", ..." if card.clips.count > 6 else "")
-    where = ", ".join(dict.fromkeys(place for _, places in _places(card, role) for place in places))
+    where = ", ".join(dict.fromkeys(pattern for _, patterns in _layout_patterns(card, role) for pattern in patterns))
     present = clips.summarise_names(clips_by_name.values() if clips_by_name else folders.visible_entries(root))
-    found = unusable.describe(root) or f"the folder contains {present}"
+    detail = unusable.describe(root) or f"the folder contains {present}"
     advice = " (if they have other names, rename them or map them with --names)" if clips_by_name else ""
     return (
         f"{root}: none of the {card.clips.count} clips of {card.name} ({expected}) was found; looked for folders of "
-        f"frames and videos at {where}; {found}{advice}"
+        f"frames and videos at {where}; {detail}{advice}"
     )
 
 
 def folders_that_may_hold_sets(top: Path) -> Iterator[Path]:
     """Yield a folder and those up to `DEPTH` below it that are not clips, the nearest first."""
-    found = [top]
-    for folder in found:  # breadth-first: the list grows in the loop
+    queue = [top]
+    for folder in queue:  # breadth-first: the list grows in the loop
         yield folder
         if len(folder.parts) < len(top.parts) + DEPTH:
-            found += [each for each in folders.visible_entries(folder) if each.is_dir() and not clips.is_clip(each)]
+            queue += [entry for entry in folders.visible_entries(folder) if entry.is_dir() and not clips.is_clip(entry)]
 
 
-def _places(card: DatasetCard, role: Role) -> list[tuple[Layout | None, tuple[str, ...]]]:
+def _layout_patterns(card: DatasetCard, role: Role) -> list[tuple[Layout | None, tuple[str, ...]]]:
     """Return the possible layouts with their path patterns; the plain layout, None, comes last."""
     layouts = () if role == "outputs" else card.layouts
     return [*((layout, layout.gt if role == "gt" else layout.lq) for layout in layouts), (None, ("{clip}",))]
@@ -122,28 +122,28 @@ def layouts_of_folder(
 ) -> list[DatasetClips]:
     """Return the clips in every layout that begins with this folder. Raises ValueError if a clip is there twice."""
     fitting: list[DatasetClips] = []
-    for layout, places in _places(card, role):
-        for wanted in _candidate_clip_names(card, layout):
+    for layout, patterns in _layout_patterns(card, role):
+        for names in _candidate_clip_names(card, layout):
             matches = (
-                _match_names(place, clips_by_name or clips.find_clips_at(root, place), wanted, layout)
-                for place in (spelled_as_on_disk(root, each) for each in places)
+                _match_names(pattern, clips_by_name or clips.find_clips_at(root, pattern), names, layout)
+                for pattern in (spelled_as_on_disk(root, listed) for listed in patterns)
             )
             if match := next(filter(None, matches), None):
                 fitting.append(match)
     return _first_of_equal(fitting)
 
 
-def spelled_as_on_disk(root: Path, place: str) -> str:
+def spelled_as_on_disk(root: Path, pattern: str) -> str:
     """Return a path pattern such as "GT/{clip}" in the letter case that the folders below `root` use."""
     parts, parents = [], [root]
-    for part in place.removesuffix("{clip}").strip("/").split("/"):
+    for part in pattern.removesuffix("{clip}").strip("/").split("/"):
         entries = [entry for parent in parents if part for entry in _entries_if_readable(parent)]
         if part != "{clip}":
             spellings = [entry.name for entry in entries if entry.name.lower() == part.lower()]
             part = part if part in spellings else next(iter(spellings), part)
         parents = [entry for entry in entries if part in ("{clip}", entry.name)]
         parts.append(part)
-    return "/".join(filter(None, (*parts, "{clip}" if place.endswith("{clip}") else "")))
+    return "/".join(filter(None, (*parts, "{clip}" if pattern.endswith("{clip}") else "")))
 
 
 def _entries_if_readable(folder: Path) -> list[Path]:
@@ -179,23 +179,23 @@ def _candidate_clip_names(card: DatasetCard, layout: Layout | None) -> list[tupl
     """Return the lists of names to try: that of the layout, else of the card; without a layout those of all."""
     if layout is not None:
         return [layout.names or card.clips.names]
-    return [card.clips.names, *(each.names for each in card.layouts if each.names)]
+    return [card.clips.names, *(layout.names for layout in card.layouts if layout.names)]
 
 
 def _match_names(
-    place: str, clips_by_name: dict[str, Path], names: tuple[str, ...] | None, layout: Layout | None
+    pattern: str, clips_by_name: dict[str, Path], names: tuple[str, ...] | None, layout: Layout | None
 ) -> DatasetClips | None:
     """Split clips into found, missing and extra by `names`; None if none is found. Without names, all match."""
     names = names or ()
-    found = _named_as_on_card(clips_by_name, names)
-    _refuse_clips_of_one_name(found, names)
-    clips_of_card = {name: found[name] for name in names or found if name in found}
+    clips_found = _named_as_on_card(clips_by_name, names)
+    _check_unique_names(clips_found, names)
+    clips_of_card = {name: clips_found[name] for name in names or clips_found if name in clips_found}
     if not clips_of_card:
         return None
-    missing = tuple(name for name in names if name not in found)
-    others = {name: path for name, path in found.items() if name not in clips_of_card}
+    missing = tuple(name for name in names if name not in clips_found)
+    others = {name: path for name, path in clips_found.items() if name not in clips_of_card}
     extra = {} if layout and layout.with_others else others
-    return DatasetClips(clips=clips_of_card, missing=missing, extra=extra, place=place, layout=layout)
+    return DatasetClips(clips=clips_of_card, missing=missing, extra=extra, pattern=pattern, layout=layout)
 
 
 def _named_as_on_card(clips_by_name: dict[str, Path], names: Sequence[str]) -> dict[str, Path]:
@@ -207,7 +207,7 @@ def _named_as_on_card(clips_by_name: dict[str, Path], names: Sequence[str]) -> d
     return spelled
 
 
-def _refuse_clips_of_one_name(clips_by_name: dict[str, Path], names: Sequence[str]) -> None:
+def _check_unique_names(clips_by_name: dict[str, Path], names: Sequence[str]) -> None:
     paths_by_name = defaultdict(list)
     for key, path in clips_by_name.items():
         paths_by_name[key].append(path)

@@ -34,20 +34,20 @@ def read_frames(path: Path) -> Iterator[UInt8[np.ndarray, "h w 3"]]:
     from oasis.video import folders  # imported lazily, so that argument checks stay fast
 
     cv2 = load_opencv()
-    if pictures := folders.pictures_of_clip(path):
-        for picture in pictures:
-            frame = cv2.imread(str(picture), cv2.IMREAD_COLOR)
+    if images := folders.images_of_clip(path):
+        for file in images:
+            frame = cv2.imread(str(file), cv2.IMREAD_COLOR)
             if frame is None:
-                raise UserError(f"{picture}: OpenCV cannot read this image")
+                raise UserError(f"{file}: OpenCV cannot read this image")
             yield np.ascontiguousarray(frame[..., ::-1])
         return
-    film = cv2.VideoCapture(str(path))
+    capture = cv2.VideoCapture(str(path))
     try:
-        found, frame = film.read()
-        if not found:
+        has_frame, frame = capture.read()
+        if not has_frame:
             raise UserError(f"{path}: OpenCV cannot read this video")
-        while found:
+        while has_frame:
             yield np.ascontiguousarray(frame[..., ::-1])
-            found, frame = film.read()
+            has_frame, frame = capture.read()
     finally:
-        film.release()
+        capture.release()

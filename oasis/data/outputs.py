@@ -82,20 +82,20 @@ def assign_output_paths(
     """
     listed = _without_records([Path(path) for path in paths], naming)
     inputs, out = _split_inputs_and_output(listed, naming, overwrite)
-    clips_by_input = _find_inputs(inputs, naming, into_film=out is not None and _has_file_suffix(out))
-    groups = _group_by_place(clips_by_input, out, naming)
-    sources = {path.resolve() for _, named in groups for _, path in named}
+    clips_by_input = _find_inputs(inputs, naming, into_video=out is not None and _has_file_suffix(out))
+    groups = _group_by_output(clips_by_input, out, naming)
+    sources = {path.resolve() for _, group in groups for _, path in group}
     into_folder = str(paths[-1]).endswith("/")
     pairs: dict[Path, Path] = {}
-    for place, named in groups:
-        first = named[0][1]
-        is_one_typed_clip = len(named) == 1 and first in clips_by_input
-        if is_one_typed_clip and not _is_folder_for_many_clips(place, first, naming, into_folder):
-            _check_place_of_one_clip(place)
-            pairs[first] = place
+    for target, group in groups:
+        first = group[0][1]
+        is_one_typed_clip = len(group) == 1 and first in clips_by_input
+        if is_one_typed_clip and not _is_folder_for_many_clips(target, first, naming, into_folder):
+            _check_output_of_one_clip(target)
+            pairs[first] = target
         else:
-            _check_folder_for_clips(place, len(named), list(clips_by_input))
-            pairs |= {path: _path_in_folder(place, name, path, naming, sources) for name, path in named}
+            _check_folder_for_clips(target, len(group), list(clips_by_input))
+            pairs |= {path: _path_in_folder(target, name, path, naming, sources) for name, path in group}
     may_advise = naming.beside is not None and (out is not None or len(listed) == 1)
     _check_output_paths(pairs, naming, overwrite, advise=may_advise)
     _make_folders({to.parent for to in pairs.values()})
@@ -107,22 +107,24 @@ def _without_records(paths: list[Path], naming: OutputNaming) -> list[Path]:
     return [path for path in paths if path.suffix != ".json" or not naming.read_record(path.with_suffix(""))] or paths
 
 
-def _find_inputs(inputs: Sequence[Path], naming: OutputNaming, *, into_film: bool) -> dict[Path, dict[str, Path]]:
+def _find_inputs(inputs: Sequence[Path], naming: OutputNaming, *, into_video: bool) -> dict[Path, dict[str, Path]]:
     """Return the clips at each path that is an input, by name."""
     for path in inputs:
         files.existing_path(path)
-    if into_film and len(inputs) > 1:
+    if into_video and len(inputs) > 1:
         folder = inputs[0].parent
-        if {*inputs} == {*filter(folders.is_picture, folders.visible_entries(folder))}:
+        if {*inputs} == {*filter(folders.is_image, folders.visible_entries(folder))}:
             inputs = [folder]  # the shell expanded frame_*.png to all its frames
-    photos = naming.photos and not into_film
+    photos = naming.photos and not into_video
     return {
-        each: clips.find_clips(each, photos=photos, is_own_output=lambda path: naming.read_record(path) is not None)
-        for each in clips.without_camera_previews(_without_earlier_outputs(inputs, naming))
+        source: clips.find_clips(
+            source, photos=photos, is_oasis_output=lambda path: naming.read_record(path) is not None
+        )
+        for source in clips.without_camera_previews(_without_earlier_outputs(inputs, naming))
     }
 
 
-def _group_by_place(
+def _group_by_output(
     clips_by_input: Mapping[Path, Mapping[str, Path]], out: Path | None, naming: OutputNaming
 ) -> list[tuple[Path, list[tuple[str, Path]]]]:
     """Group named clips by destination: `out` for all, or else a default path next to each input."""
@@ -139,29 +141,29 @@ def _group_by_place(
     return groups
 
 
-def _check_place_of_one_clip(place: Path) -> None:
-    files.check_file_or_folder(place, folder=not place.suffix)
-    if not place.parent.is_dir():
-        raise FileNotFoundError(f"{place} cannot be written because the folder {place.parent} does not exist")
+def _check_output_of_one_clip(target: Path) -> None:
+    files.check_file_or_folder(target, folder=not target.suffix)
+    if not target.parent.is_dir():
+        raise FileNotFoundError(f"{target} cannot be written because the folder {target.parent} does not exist")
 
 
-def _check_folder_for_clips(place: Path, count: int, inputs: Sequence[Path]) -> None:
-    if _has_file_suffix(place):
-        advice = "; to pass the frames of one clip, pass their folder" if all(map(folders.is_picture, inputs)) else ""
-        raise UserError(f"{place} must be a folder (a name without a suffix), because there are {count} clips{advice}")
-    files.check_file_or_folder(place, folder=True)
+def _check_folder_for_clips(target: Path, count: int, inputs: Sequence[Path]) -> None:
+    if _has_file_suffix(target):
+        advice = "; to pass the frames of one clip, pass their folder" if all(map(folders.is_image, inputs)) else ""
+        raise UserError(f"{target} must be a folder (a name without a suffix), because there are {count} clips{advice}")
+    files.check_file_or_folder(target, folder=True)
 
 
 def _path_in_folder(folder: Path, name: str, source: Path, naming: OutputNaming, sources: set[Path]) -> Path:
     """Return a clip's output path in a shared folder, using its default name if it would overwrite a source."""
-    path = folder / f"{name}{'.png' if stills.is_still_picture(source) else '.mkv'}"
+    path = folder / f"{name}{'.png' if stills.is_still_image(source) else '.mkv'}"
     if naming.beside and path.resolve() in sources:
         return path.with_stem(naming.beside(source).stem)
     return path
 
 
-def _make_folders(wanted: set[Path]) -> None:
-    for folder in wanted:
+def _make_folders(targets: set[Path]) -> None:
+    for folder in targets:
         folder.mkdir(parents=True, exist_ok=True)
         if not os.access(folder, os.W_OK):
             raise UserError(f"{folder} is not writable; choose another output path")
@@ -176,7 +178,11 @@ def _split_inputs_and_output(
         *inputs, last = _without_earlier_outputs(paths, naming)
     if not inputs:
         return [last], None
-    if naming.beside is None or not last.exists() or any(each.exists() and each.samefile(last) for each in inputs):
+    if (
+        naming.beside is None
+        or not last.exists()
+        or any(source.exists() and source.samefile(last) for source in inputs)
+    ):
         return inputs, last
     if last.is_dir():
         is_like_inputs = all(map(Path.is_dir, inputs)) and clips.is_single_clip(last, photos=True)
@@ -188,8 +194,8 @@ def _split_inputs_and_output(
 
 def _without_earlier_outputs(paths: Sequence[Path], naming: OutputNaming) -> Sequence[Path]:
     # Earlier outputs are recognised by their records or their names.
-    default_outputs = {naming.beside(each) for each in paths} if naming.beside else set()
-    return [each for each in paths if not naming.read_record(each) and each.absolute() not in default_outputs] or paths
+    default_outputs = {naming.beside(path) for path in paths} if naming.beside else set()
+    return [path for path in paths if not naming.read_record(path) and path.absolute() not in default_outputs] or paths
 
 
 def _names_in_shared_folder(clips_by_input: Mapping[Path, Mapping[str, Path]]) -> list[tuple[str, Path]]:
@@ -198,8 +204,8 @@ def _names_in_shared_folder(clips_by_input: Mapping[Path, Mapping[str, Path]]) -
         return [pair for clips_of_input in clips_by_input.values() for pair in clips_of_input.items()]
     names = _distinct_names(clips_by_input)
     return [
-        (names[each] if path == each else f"{names[each]}/{name}", path)
-        for each, clips_of_input in clips_by_input.items()
+        (names[source] if path == source else f"{names[source]}/{name}", path)
+        for source, clips_of_input in clips_by_input.items()
         for name, path in clips_of_input.items()
     ]
 
@@ -214,18 +220,18 @@ def _distinct_names(paths: Iterable[Path]) -> dict[Path, str]:
     return {path: next((name for name in names if counts[name] == 1), names[-1]) for path, names in candidates.items()}
 
 
-def _is_folder_for_many_clips(place: Path, clip: Path, naming: OutputNaming, even_empty: bool) -> bool:
-    """Return whether the clip goes into the folder `place` as a file, instead of `place` becoming the clip."""
-    if stills.is_still_picture(clip):
-        return not _has_file_suffix(place)
+def _is_folder_for_many_clips(target: Path, clip: Path, naming: OutputNaming, even_empty: bool) -> bool:
+    """Return whether the clip goes into the folder `target` as a file, instead of `target` becoming the clip."""
+    if stills.is_still_image(clip):
+        return not _has_file_suffix(target)
     # A clip's own folder has no suffix, and one that is named like a video was meant to be one.
-    has_dotted_name = place.suffix != "" and not containers.is_video(place)
-    used = place.is_dir() and (even_empty or has_dotted_name or any(folders.visible_entries(place)))
-    return used and not clips.is_single_clip(place, photos=True) and not naming.read_record(place)
+    has_dotted_name = target.suffix != "" and not containers.is_video(target)
+    used = target.is_dir() and (even_empty or has_dotted_name or any(folders.visible_entries(target)))
+    return used and not clips.is_single_clip(target, photos=True) and not naming.read_record(target)
 
 
 def _has_file_suffix(path: Path) -> bool:
-    return not path.is_dir() and (folders.is_picture(path) or containers.is_video(path))
+    return not path.is_dir() and (folders.is_image(path) or containers.is_video(path))
 
 
 def _check_output_paths(pairs: Mapping[Path, Path], naming: OutputNaming, overwrite: bool, *, advise: bool) -> None:
@@ -242,4 +248,4 @@ def _check_output_paths(pairs: Mapping[Path, Path], naming: OutputNaming, overwr
     # Paths with an unknown suffix are rejected later, when they are written.
     written = [to for to in pairs.values() if not to.suffix or to.is_dir() or _has_file_suffix(to)]
     written += [record for record, to in records.items() if to.suffix]
-    files.refuse_overwriting(written, list(pairs), may_replace=may_replace, advice=advice)
+    files.check_overwrite(written, list(pairs), may_replace=may_replace, advice=advice)

@@ -25,19 +25,19 @@ class Version:
     """One version of the clips in a folder, such as the ground truth or an LQ input.
 
     Attributes:
-        place: Where the clips are, relative to the folder: "GT/{clip}", "{clip}/blur4", or "gt.mp4" for a single clip.
+        pattern: Where the clips are, relative to the folder: "GT/{clip}", "{clip}/blur4", or "gt.mp4" for a single clip.
         role: The role that the folder names indicate, or "".
         clips: Videos or folders of frames, by clip name.
     """
 
-    place: str
+    pattern: str
     role: Role
     clips: dict[str, Path]
 
     @property
     def label(self) -> str:
         """The path pattern without the clip: "LR_bicubic/X4"."""
-        return "/".join(part for part in self.place.split("/") if part != "{clip}")
+        return "/".join(part for part in self.pattern.split("/") if part != "{clip}")
 
 
 def words_of(name: str) -> list[str]:
@@ -55,10 +55,10 @@ def role_of_name(name: str) -> Role:
     return "lq" if _SCALE_FOLDER.fullmatch(name) else ""
 
 
-def clips_at(folder: Path, place: str) -> dict[str, Path]:
+def clips_at(folder: Path, pattern: str) -> dict[str, Path]:
     """Return `clips.find_clips_at`, or nothing if the files there are unusable."""
     try:
-        return clips.find_clips_at(folder, place)
+        return clips.find_clips_at(folder, pattern)
     except (ValueError, OSError):
         return {}
 
@@ -68,18 +68,18 @@ def versions_in(folder: Path) -> list[Version]:
     entries = folders.visible_entries(folder)
     single = [entry for entry in entries if clips.is_clip(entry)]
     groups = [entry for entry in entries if entry.is_dir() and entry not in single]
-    found = [version for group in groups for version in _versions_of_group(group)]
+    versions = [version for group in groups for version in _versions_of_group(group)]
     inner = {entry.name for group in groups for entry in folders.visible_entries(group) if role_of_name(entry.name)}
-    places = {f"{{clip}}/{name}": role_of_name(name) for name in sorted(inner)}
-    found += [Version(place, role, clips_at(folder, place)) for place, role in places.items()]
-    named = {entry: role for entry in single if (role := role_of_name(entry.name))}
-    found += [Version(entry.name, role, {clips.clip_name(folder): entry}) for entry, role in named.items()]
-    return [version for version in found if version.clips]
+    roles = {f"{{clip}}/{name}": role_of_name(name) for name in sorted(inner)}
+    versions += [Version(pattern, role, clips_at(folder, pattern)) for pattern, role in roles.items()]
+    single_roles = {entry: role for entry in single if (role := role_of_name(entry.name))}
+    versions += [Version(entry.name, role, {clips.clip_name(folder): entry}) for entry, role in single_roles.items()]
+    return [version for version in versions if version.clips]
 
 
 def _versions_of_group(group: Path) -> Iterator[Version]:
     role = role_of_name(group.name)
-    scales = [each for each in folders.visible_entries(group) if role == "lq" and _SCALE_FOLDER.fullmatch(each.name)]
+    scales = [entry for entry in folders.visible_entries(group) if role == "lq" and _SCALE_FOLDER.fullmatch(entry.name)]
     for scale in scales:
         yield Version(f"{group.name}/{scale.name}/{{clip}}", role, clips_at(scale, "{clip}"))
     if not scales:
@@ -91,11 +91,11 @@ def _nested(group: Path) -> dict[str, Path]:
     with warnings.catch_warnings():
         warnings.simplefilter("ignore")  # the caller warns about the clips that it uses
         try:
-            found = clips.find_clips(group)
+            nested = clips.find_clips(group)
         except (ValueError, OSError):
             return {}
-    between = {part for path in found.values() for part in path.relative_to(group).parts}
-    return {} if any(map(role_of_name, between)) else found
+    between = {part for path in nested.values() for part in path.relative_to(group).parts}
+    return {} if any(map(role_of_name, between)) else nested
 
 
 def frame_size(clip: Path) -> FrameSize | None:
@@ -107,31 +107,31 @@ def frame_size(clip: Path) -> FrameSize | None:
     return FrameSize(info.width, info.height)
 
 
-def scale_between(truth: Version, lq: Version) -> int:
+def scale_between(gt: Version, lq: Version) -> int:
     """Return the ratio of GT size to LQ size on the first shared clip, or 0 if they are not a pair.
 
     A single clip, or a folder whose name does not say that it is LQ, must match the ratio exactly.
     """
-    name = next((name for name in lq.clips if name in truth.clips), None)
-    if name is None or truth.clips[name] == lq.clips[name] or (not lq.role and lq.clips.keys() - truth.clips.keys()):
+    name = next((name for name in lq.clips if name in gt.clips), None)
+    if name is None or gt.clips[name] == lq.clips[name] or (not lq.role and lq.clips.keys() - gt.clips.keys()):
         return 0
-    large, small = frame_size(truth.clips[name]), frame_size(lq.clips[name])
+    large, small = frame_size(gt.clips[name]), frame_size(lq.clips[name])
     if large is None or small is None:
         return clips.SCALE if lq.role else 0  # reading the clip reports the damage
     scale = round(large.width / small.width)
-    if not lq.role or "{clip}" not in lq.place:
+    if not lq.role or "{clip}" not in lq.pattern:
         return scale if scale > 1 and (large.width // scale, large.height // scale) == small else 0
     if large.width < small.width or (scale == 1 and _NOT_INPUT_AT_FULL_SIZE.intersection(words_of(lq.label))):
         return 0
     return scale
 
 
-def inputs_of(truth: Version, versions: Sequence[Version], scale: int = clips.SCALE) -> list[Version]:
+def inputs_of(gt: Version, versions: Sequence[Version], scale: int = clips.SCALE) -> list[Version]:
     """Return the LQ versions of a ground truth at `scale` or, if there are none, at the largest scale present."""
-    scales = [(each, scale_between(truth, each)) for each in versions if each.role != "gt"]
-    present = {found for _, found in scales if found}
+    scales = [(version, scale_between(gt, version)) for version in versions if version.role != "gt"]
+    present = {ratio for _, ratio in scales if ratio}
     best = scale if scale in present else max(present, default=None)
-    return sorted((each for each, found in scales if found == best), key=lambda each: not each.role)
+    return sorted((version for version, ratio in scales if ratio == best), key=lambda version: not version.role)
 
 
 def find_pair(folder: Path, versions: Sequence[Version]) -> tuple[Version, list[Version]] | None:
@@ -147,27 +147,29 @@ def find_pair(folder: Path, versions: Sequence[Version]) -> tuple[Version, list[
     Raises:
         UserError: If folders are named GT and LQ but do not match, or if several folders could be the ground truth.
     """
-    named = [each for each in versions if each.role == "gt"]
-    candidates = named or [each for each in versions if not each.role]
-    found = [(truth, inputs) for truth in candidates if (inputs := inputs_of(truth, versions))]
-    smaller = [each for _, inputs in found for each in inputs]
-    found = [pair for pair in found if pair[0] not in smaller]
-    if len(found) > 1 and not named:
-        labels = " and ".join(truth.label for truth, _ in found)
+    labelled = [version for version in versions if version.role == "gt"]
+    candidates = labelled or [version for version in versions if not version.role]
+    matches = [(gt, inputs) for gt in candidates if (inputs := inputs_of(gt, versions))]
+    smaller = [version for _, inputs in matches for version in inputs]
+    matches = [pair for pair in matches if pair[0] not in smaller]
+    if len(matches) > 1 and not labelled:
+        labels = " and ".join(gt.label for gt, _ in matches)
         raise UserError(f"{folder}: {labels} could each be the ground truth. Rename the right folder to GT.")
-    if not found:
+    if not matches:
         _reject_mismatched_folders(folder, versions)
         return None
-    truth, inputs = found[0]
-    return replace(truth, role="gt"), inputs
+    gt, inputs = matches[0]
+    return replace(gt, role="gt"), inputs
 
 
 def _reject_mismatched_folders(folder: Path, versions: Sequence[Version]) -> None:
-    groups = [each for each in versions if each.place.endswith("/{clip}")]
-    truth = next((each for each in groups if each.role == "gt"), None)
-    inputs = (each for each in groups if each.role == "lq" and each.label.lower() not in _NOT_INPUT_AT_FULL_SIZE)
-    if truth and (lq := next(inputs, None)):
+    groups = [version for version in versions if version.pattern.endswith("/{clip}")]
+    gt = next((version for version in groups if version.role == "gt"), None)
+    inputs = (
+        version for version in groups if version.role == "lq" and version.label.lower() not in _NOT_INPUT_AT_FULL_SIZE
+    )
+    if gt and (lq := next(inputs, None)):
         raise UserError(
-            f"{folder}: {truth.label} and {lq.label} are not a pair. They need the same clip names, and the frames in "
-            f"{lq.label} must not be larger than those in {truth.label}."
+            f"{folder}: {gt.label} and {lq.label} are not a pair. They need the same clip names, and the frames in "
+            f"{lq.label} must not be larger than those in {gt.label}."
         )

@@ -74,8 +74,8 @@ def interpolate_bicubic(image: Array, x: Array, y: Array) -> Array:
     _, height, width = image.shape
     flat = image.reshape(3, -1)
     result = np.zeros((3, x.size))
-    for places in (slice(start, start + POSITIONS_AT_A_TIME) for start in range(0, x.size, POSITIONS_AT_A_TIME)):
-        to_x, to_y = x.ravel()[places], y.ravel()[places]
+    for part in (slice(start, start + POSITIONS_AT_A_TIME) for start in range(0, x.size, POSITIONS_AT_A_TIME)):
+        to_x, to_y = x.ravel()[part], y.ravel()[part]
         left, top = np.floor(to_x), np.floor(to_y)
         columns = [np.clip(left.astype(np.int64) + step, 0, width - 1) for step in (-1, 0, 1, 2)]
         rows = [np.clip(top.astype(np.int64) + step, 0, height - 1) * width for step in (-1, 0, 1, 2)]
@@ -84,7 +84,7 @@ def interpolate_bicubic(image: Array, x: Array, y: Array) -> Array:
             line = np.zeros((3, to_x.size))
             for column, share in zip(columns, across, strict=True):
                 line += share * flat.take(row + column, axis=1)
-            result[:, places] += weight * line
+            result[:, part] += weight * line
     return result.reshape(3, *x.shape)
 
 
@@ -108,8 +108,10 @@ def motorcycle_disparity(shrink: float, shape: tuple[int, int]) -> Array:
 
     with np.load(_path_in_package(*DISPARITY)) as arrays:
         raw = arrays["arr_0"]  # infinite where it was not measured
-    seen = pd.DataFrame(np.where(np.isfinite(raw), raw, np.nan))
-    filled = np.fmin(seen.ffill(axis=1), seen.bfill(axis=1)).fillna(np.nanmedian(seen)).to_numpy(np.float32)
+    disparity = pd.DataFrame(np.where(np.isfinite(raw), raw, np.nan))
+    filled = (
+        np.fmin(disparity.ffill(axis=1), disparity.bfill(axis=1)).fillna(np.nanmedian(disparity)).to_numpy(np.float32)
+    )
     smooth = blur_gaussian(filled[:, :, None], 1.5 * shrink)[:, :, 0]
     rows = (np.arange(shape[0]) + 0.5) * raw.shape[0] / shape[0] - 0.5
     columns = (np.arange(shape[1]) + 0.5) * raw.shape[1] / shape[1] - 0.5

@@ -53,15 +53,15 @@ def prepare_dataset(clips: Mapping[str, Source], out: Path, *, dataset: str, rec
     if recipe not in named.NAMES:
         raise UserError(f"there is no recipe {recipe!r}; choose one of {', '.join(named.NAMES)}")
     prepared = _PreparedFolder.open(out, dataset=dataset, recipe=recipe, seed=seed)
-    kept = 0
+    cached = 0
     for name, source in tqdm(clips.items(), desc="preparing", unit="clip", disable=None):
-        if truth := prepared.clip_to_prepare(name, source):
-            drawn, noise_seed, lq = truth.degrade(recipe, dataset, name, seed)
-            noted = None if recipe in named.FIXED else {"recipe": drawn, "noise_seed": noise_seed}
-            prepared.add(name, truth, lq, noted)
+        if clean := prepared.clip_to_prepare(name, source):
+            sampled, noise_seed, lq = clean.degrade(recipe, dataset, name, seed)
+            noted = None if recipe in named.FIXED else {"recipe": sampled, "noise_seed": noise_seed}
+            prepared.add(name, clean, lq, noted)
         else:
-            kept += 1
-    runs.say_what_was_there(out, kept, len(clips))
+            cached += 1
+    runs.log_cached(out, cached, len(clips))
     return prepared.record
 
 
@@ -77,9 +77,9 @@ def prepare_builtin_clips(out: Path, *, dataset: str = "builtin", names: Sequenc
     names = builtin.builtin_clip_names() if names is None else names
     for name in tqdm(names, desc="preparing", unit="clip", disable=None):
         clip = builtin.render_clip(name)
-        if truth := prepared.clip_to_prepare(name, clip.hr):
-            drawn = {"recipe": clip.recipe, "noise_seed": builtin.CLIPS[name].seed}
-            prepared.add(name, truth, clip.lq, drawn)
+        if clean := prepared.clip_to_prepare(name, clip.hr):
+            sampled = {"recipe": clip.recipe, "noise_seed": builtin.CLIPS[name].seed}
+            prepared.add(name, clean, clip.lq, sampled)
     return prepared.record
 
 
@@ -144,36 +144,36 @@ class _PreparedFolder:
                 f"{path} is not the record of a prepared dataset ({error!r}); remove it or use another folder"
             ) from error
         if stored != settings:
-            held, wanted = _describe_record(stored), _describe_record(settings)
-            raise UserError(f"{path}: the folder already contains {held}; write {wanted} to another folder")
+            held, requested = _describe_record(stored), _describe_record(settings)
+            raise UserError(f"{path}: the folder already contains {held}; write {requested} to another folder")
         return cls(out, settings | {"clips": clips})
 
     def clip_to_prepare(self, name: str, source: Source) -> _CleanClip | None:
         """Return the clean clip if any of its files is missing or stale, and otherwise None."""
         if not name or name.startswith(".") or Path(name).name != name or Path(name).suffix:
             raise UserError(f"the clip name {name!r} is invalid; it must be a plain folder name without '/' or '.'")
-        truth = _CleanClip.read(source, f"clip {name!r}")
+        clean = _CleanClip.read(source, f"clip {name!r}")
         listed = self.record["clips"].get(name, {})
         hashes = {"lq": listed.get("lq_sha256")}
-        if truth.is_new:
-            hashes["gt"] = truth.content.sha256
-        is_same = listed.get("gt_sha256") == truth.content.sha256 and self._has_recipe(name, listed)
+        if clean.is_new:
+            hashes["gt"] = clean.content.sha256
+        is_same = listed.get("gt_sha256") == clean.content.sha256 and self._has_recipe(name, listed)
         if is_same and all(_has_pixels(self.out / part / name, sha256) for part, sha256 in hashes.items()):
             return None
-        return truth
+        return clean
 
     def _has_recipe(self, name: str, listed: Mapping[str, Any]) -> bool:
         sha256 = listed.get("recipe_sha256")  # absent for fixed recipes and in earlier versions
         path = self.out / "recipes" / f"{name}.json"
         return sha256 is None or (path.is_file() and files.sha256(path) == sha256)
 
-    def add(self, name: str, truth: _CleanClip, lq: Iterable[Pixels], drawn: Mapping[str, Any] | None) -> None:
-        parts = {"gt": _cropped_frames(truth.source)} if truth.is_new else {}
+    def add(self, name: str, clean: _CleanClip, lq: Iterable[Pixels], sampled: Mapping[str, Any] | None) -> None:
+        parts = {"gt": _cropped_frames(clean.source)} if clean.is_new else {}
         parts["lq"] = iter(lq)
         for part in parts:
-            place = (self.out / part / name).resolve()
-            if isinstance(truth.source, Path) and truth.source.resolve().is_relative_to(place):
-                raise UserError(f"{truth.source}: this ground truth would be overwritten; write to another folder")
+            target = (self.out / part / name).resolve()
+            if isinstance(clean.source, Path) and clean.source.resolve().is_relative_to(target):
+                raise UserError(f"{clean.source}: this ground truth would be overwritten; write to another folder")
         self.out.mkdir(parents=True, exist_ok=True)
         self.record["clips"].pop(name, None)  # an earlier version, which is now replaced
         self._save()  # before the first clip too, so that an interrupted run recognises its folder
@@ -181,18 +181,18 @@ class _PreparedFolder:
             with files.replacing_folder(self.out / part) as temporary:
                 video.write_clip(temporary / name, map(video.frames_to_tensor, frames), video.FPS)
         recipe = {}
-        if drawn is not None:
+        if sampled is not None:
             (self.out / "recipes").mkdir(exist_ok=True)
-            text = json.dumps(drawn, indent=1) + "\n"
+            text = json.dumps(sampled, indent=1) + "\n"
             files.write_text(self.out / "recipes" / f"{name}.json", text)
             recipe = {"recipe_sha256": files.sha256_of_text(text)}
-        about = truth.content
+        content = clean.content
         self.record["clips"][name] = {
-            "frames": about.frames,
-            "height": about.height,
-            "width": about.width,
-            "cropped_from": truth.cropped_from,
-            "gt_sha256": about.sha256,
+            "frames": content.frames,
+            "height": content.height,
+            "width": content.width,
+            "cropped_from": clean.cropped_from,
+            "gt_sha256": content.sha256,
             "lq_sha256": hash_pixels(video.frame_tensors(self.out / "lq" / name)).sha256,
             **recipe,
             "versions": library_versions(),
@@ -294,8 +294,8 @@ def degrade_clip(job: PrepareJob) -> PreparedClip:
     is_image = job.out.suffix == ".png" and clean.content.frames == 1
     if job.out.suffix and not is_image:  # images have none
         record["fps"] = str(fps)
-    if earlier := _finished_record(job.out, record):
-        return PreparedClip(job=job, record=dict(earlier), new=False)
+    if finished := _finished_record(job.out, record):
+        return PreparedClip(job=job, record=dict(finished), new=False)
     record |= {
         "lq_sha256": None,
         "versions": library_versions(),

@@ -23,17 +23,17 @@ def is_pointer(path: Path) -> bool:
         return False  # reported when the file is read
 
 
-def refuse_unusable(clips: Iterable[Path]) -> None:
+def check_usable(clips: Iterable[Path]) -> None:
     r"""Raise ValueError if a video or an image of these clips is a pointer of Git LFS, or is called FOLDER\NAME."""
     for clip in clips:
         try:
-            files = [path for path in folders.visible_entries(clip) if folders.is_picture(path)]
+            files = [path for path in folders.visible_entries(clip) if folders.is_image(path)]
         except NotADirectoryError:
             files = [clip]
         except OSError:  # reported when the clip is read
             continue
-        if files != [clip] and (said := _describe_backslashes(files)):  # a single video may be called anything
-            raise UserError(f"{clip}: {said}")
+        if files != [clip] and (problem := _describe_backslashes(files)):  # a single video may be called anything
+            raise UserError(f"{clip}: {problem}")
         if pointer := next(filter(is_pointer, files), None):
             raise UserError(
                 f"{pointer} is a Git LFS pointer, not the file itself; run `git lfs pull` in its repository"
@@ -59,7 +59,7 @@ def describe(folder: Path) -> str:
             f"{databases[0]} is an LMDB database, which is not supported; pass the folder of images that it was built "
             "from"
         )
-    if said := _describe_backslashes(present):
-        return said
+    if problem := _describe_backslashes(present):
+        return problem
     archives = [path for path in present if path.suffix.lower() in _ARCHIVES]
     return f"{archives[0]} is an archive; unpack it first" if archives else ""

@@ -83,14 +83,14 @@ def _read_weight_lists() -> Iterator[Weight]:
     here = Path(__file__).parent
     for path in (here / "weights.yaml", *sorted((here.parent / "networks").glob("*.yaml"))):
         network = path.stem if path.parent != here else ""
-        for name, about in records.parse_file(path, lambda file: file.value).items():
-            instead = about.pop("instead", None)
-            weight = Weight(name=name, network=network, **_parse_sources(about))
+        for name, entry in records.parse_file(path, lambda file: file.value).items():
+            instead = entry.pop("instead", None)
+            weight = Weight(name=name, network=network, **_parse_sources(entry))
             yield replace(weight, instead=replace(weight, **_parse_sources(instead))) if instead else weight
 
 
-def _parse_sources(about: dict[str, Any]) -> dict[str, Any]:
-    return about | {"sources": tuple(map(_parse_source, about["sources"]))}
+def _parse_sources(entry: dict[str, Any]) -> dict[str, Any]:
+    return entry | {"sources": tuple(map(_parse_source, entry["sources"]))}
 
 
 def _parse_source(source: str | dict[str, Any]) -> Source:
@@ -138,14 +138,14 @@ def accepted_hashes(name: str) -> set[str]:
 def _accepted_files(name: str) -> list[tuple[Path, str | None]]:
     """Return the possible paths of these weights with their SHA-256, the current one first."""
     weight = WEIGHTS[name]
-    files = [(each.file, each.sha256) for each in (weight, weight.instead) if each]
+    files = [(option.file, option.sha256) for option in (weight, weight.instead) if option]
     return [(weights_folder() / file, sha256) for file, sha256 in (*files, *compat.WEIGHTS.get(name, ()))]
 
 
 def _find_weight_file(name: str) -> tuple[Path, str | None]:
     """Return the path of weights, possibly under an earlier name, and the expected sha256."""
     accepted = _accepted_files(name)
-    return next((each for each in accepted if each[0].is_file()), accepted[0])
+    return next((option for option in accepted if option[0].is_file()), accepted[0])
 
 
 def weights_state(name: str) -> State:

@@ -170,7 +170,7 @@ def check_file_or_folder(out: Path, *, folder: bool) -> None:
         raise UserError(f"{out} is an existing {present}, but the output is a {needed}; choose another path")
 
 
-def refuse_overwriting(
+def check_overwrite(
     outputs: Iterable[Path],
     inputs: Collection[Path] = (),
     *,
@@ -185,12 +185,12 @@ def refuse_overwriting(
     present = [path for path in inputs if os.path.exists(path)]  # a link may lead to nothing
     input_ids = set(map(_device_and_inode, present))
     parent_ids = set(map(_device_and_inode, {folder for path in present for folder in path.resolve().parents}))
-    seen = set[Path]()
+    written = set[Path]()
     for path in outputs:
         _check_apart_from_inputs(path, input_ids, parent_ids)
-        if path in seen:
+        if path in written:
             raise UserError(f"{path} would be written twice; use a separate folder for each output")
-        seen.add(path)
+        written.add(path)
         if _holds_something(path) and not may_replace(path):
             raise UserError(f"{path} already exists and was not made by this command from this input; {advice}")
 
@@ -260,8 +260,8 @@ os.register_at_fork(after_in_child=lambda: [file.close() for file in _lock_files
 
 def weights_folder() -> Path:
     """Return the folder of weights: `$OASIS_WEIGHTS`, or `~/.cache/oasis-vsr`."""
-    if named := os.environ.get("OASIS_WEIGHTS"):
-        return Path(named).expanduser()  # no shell may have expanded the "~"
+    if folder := os.environ.get("OASIS_WEIGHTS"):
+        return Path(folder).expanduser()  # no shell may have expanded the "~"
     try:
         home = Path.home()
     except RuntimeError:  # the user has no entry in the system, as in containers

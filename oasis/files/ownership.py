@@ -19,8 +19,8 @@ def holds_results(folder: Path, markers: Collection[str]) -> bool:
         markers: Glob patterns of files or folders that only this command writes. `WORK` stands for a run that was
             stopped before it had results, so it does not vouch for other files beside it.
     """
-    found = (path for pattern in markers for path in folder.glob(pattern))
-    return folder.is_dir() and any(map(_is_marker, found))
+    matches = (path for pattern in markers for path in folder.glob(pattern))
+    return folder.is_dir() and any(map(_is_marker, matches))
 
 
 def _is_marker(path: Path) -> bool:

@@ -60,16 +60,18 @@ class Field:
         if type(self.value) is not type(expected) or self.value != expected:
             self.refuse(repr(expected))
 
-    def integer(self, least: int = 1, most: int = 10**12) -> int:
+    def integer(self, minimum: int = 1, maximum: int = 10**12) -> int:
         """Return an integer."""
-        if type(self.value) is not int or not least <= self.value <= most:
-            self.refuse(f"an integer of at least {least}" if most == 10**12 else f"an integer from {least} to {most}")
+        if type(self.value) is not int or not minimum <= self.value <= maximum:
+            self.refuse(
+                f"an integer of at least {minimum}" if maximum == 10**12 else f"an integer from {minimum} to {maximum}"
+            )
         return self.value
 
-    def number(self, least: float = -1e9, most: float = 1e9) -> float:
+    def number(self, minimum: float = -1e9, maximum: float = 1e9) -> float:
         """Return a finite number."""
-        if type(self.value) not in (int, float) or not least <= self.value <= most:
-            self.refuse("a number" if most == 1e9 else f"a number from {least:.6g} to {most:.6g}")
+        if type(self.value) not in (int, float) or not minimum <= self.value <= maximum:
+            self.refuse("a number" if maximum == 1e9 else f"a number from {minimum:.6g} to {maximum:.6g}")
         return float(self.value)
 
     def items(self, count: int | None = None) -> list["Field"]:
@@ -141,7 +143,7 @@ def flatten_record(record: Mapping[str, Any], separator: str = ".") -> dict[str,
     return values
 
 
-MOST_BYTES = 400_000_000
+MAX_BYTES = 400_000_000
 """Maximum size of a text file: enough for a million scores, or for 40 layers of 40 heads on 200 clips."""
 
 
@@ -149,7 +151,7 @@ def read_text(path: Path) -> str:
     """Read a text file in UTF-8, or in UTF-16 if it has a byte order mark.
 
     Raises:
-        UserError: For other encodings, and for files larger than `MOST_BYTES`.
+        UserError: For other encodings, and for files larger than `MAX_BYTES`.
     """
     try:
         return _read_text(path)
@@ -158,9 +160,9 @@ def read_text(path: Path) -> str:
 
 
 def _read_text(path: Path) -> str:
-    if (size := path.stat().st_size) > MOST_BYTES:
-        most = f"{MOST_BYTES // 10**6} MB, because text files are read into memory at once"
-        raise UserError(f"the file has {size // 10**6} MB; the limit is {most}")
+    if (size := path.stat().st_size) > MAX_BYTES:
+        limit = f"{MAX_BYTES // 10**6} MB, because text files are read into memory at once"
+        raise UserError(f"the file has {size // 10**6} MB; the limit is {limit}")
     with open(path, "rb") as file:
         wide = file.read(2) in (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)
     try:
@@ -200,7 +202,7 @@ def read_csv_texts(path: Path, columns: Mapping[str, object], optional: Collecti
     # Earlier versions wrote the fingerprint as a comment above the header, and did not escape cells.
     comment = _find_comment(above, separator)
     read_cell: Callable[[str], str] = str if comment.startswith("# {") else cells.unescape_cell
-    decimal = [at for at, name in enumerate(known) if columns[name] and separator != ","]
+    decimal = [index for index, name in enumerate(known) if columns[name] and separator != ","]
     result = TextTable(known, [], [])
     for number, row in _rows_below_header(body, separator, len(header), top + 1, spaced=f"{separator} " in line):
         texts = [read_cell(row[position]) for position in positions.values()]
@@ -250,9 +252,9 @@ def _find_comment(lines: list[str], separator: str) -> str:
 def _split_off_fingerprint(table: TextTable) -> TextTable:
     """Remove the last column, and join its cells into the table's fingerprint."""
     fingerprint = "".join(row.pop() for row in table.rows)
-    filled = [at for at, row in enumerate(table.rows) if any(row)]  # other rows hold only part of the fingerprint
-    rows = [table.rows[at] for at in filled]
-    return table._replace(rows=rows, lines=[table.lines[at] for at in filled], fingerprint=fingerprint)
+    filled = [index for index, row in enumerate(table.rows) if any(row)]  # other rows hold only part of the fingerprint
+    rows = [table.rows[index] for index in filled]
+    return table._replace(rows=rows, lines=[table.lines[index] for index in filled], fingerprint=fingerprint)
 
 
 def parse_integer(text: str) -> int:
@@ -273,7 +275,7 @@ def _find_header(lines: list[str], columns: Iterable[str]) -> tuple[int, str, li
         for line_number, line in enumerate(lines)
         for separator in ",;\t"
     ]
-    return max(candidates, key=lambda each: len(expected.intersection(map(str.casefold, each[2]))))
+    return max(candidates, key=lambda candidate: len(expected.intersection(map(str.casefold, candidate[2]))))
 
 
 def parse_file(path: Path, parse: Callable[[Field], Record], version: int | None = None) -> Record:
@@ -319,10 +321,10 @@ class _StrictYamlLoader(SafeLoader):
     """A safe YAML loader that rejects duplicate keys."""
 
     def construct_mapping(self, node: yaml.MappingNode, deep: bool = False) -> dict[Hashable, Any]:
-        seen = set()
+        keys = set()
         for key, _ in node.value:
-            if isinstance(key, yaml.ScalarNode) and key.value in seen:
+            if isinstance(key, yaml.ScalarNode) and key.value in keys:
                 problem = f"the key {key.value!r} occurs twice"
                 raise yaml.constructor.ConstructorError(None, None, problem, key.start_mark)
-            seen.add(key.value if isinstance(key, yaml.ScalarNode) else id(key))
+            keys.add(key.value if isinstance(key, yaml.ScalarNode) else id(key))
         return super().construct_mapping(node, deep)

@@ -92,8 +92,8 @@ def read_texts(path: Path, row_type: type) -> tuple[dict[str, Any], TextTable]:
     if not hasattr(row_type, "KIND"):
         return {}, table
     if not table.fingerprint:
-        place = f"the column {cells.FINGERPRINT!r} is missing or empty"
-        raise UserError(f"{path}: {place}; OASIS tables record their provenance there, so use the original file")
+        problem = f"the column {cells.FINGERPRINT!r} is missing or empty"
+        raise UserError(f"{path}: {problem}; OASIS tables record their provenance there, so use the original file")
     try:
         fingerprint = dict(json.JSONDecoder().raw_decode(table.fingerprint)[0])
     except (ValueError, TypeError) as error:
@@ -150,9 +150,9 @@ _PARSERS: dict[type, tuple[Callable[..., Any], str]] = {
 
 
 def _check_limits(row: Any, **limits: tuple[float, float]) -> None:
-    for name, (least, most) in limits.items():
-        if not least <= (value := getattr(row, name)) <= most:
-            raise UserError(f"{name} is {value}; allowed: {least:g} to {most:g}")
+    for name, (low, high) in limits.items():
+        if not low <= (value := getattr(row, name)) <= high:
+            raise UserError(f"{name} is {value}; allowed: {low:g} to {high:g}")
 
 
 @dataclass(frozen=True, kw_only=True)

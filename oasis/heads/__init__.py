@@ -3,9 +3,17 @@
 Start with `watching` and `calls`. `adapters` loads the models that commands accept by name.
 """
 
-from oasis.heads.adapters import PREFIX, Dense, Subject, common_grid, default_patterns, load, parse_local_patterns
+from oasis.heads.adapters import (
+    PREFIX,
+    DenseForward,
+    ModelAdapter,
+    common_grid,
+    default_patterns,
+    load,
+    parse_local_patterns,
+)
 from oasis.heads.calls import AttentionCall, Observer, change
-from oasis.heads.dit import OasisSubject
+from oasis.heads.dit import OasisAdapter
 from oasis.heads.table import HeadTable
 from oasis.heads.tokens import Tokens
 from oasis.heads.trace import AttentionTrace
@@ -16,12 +24,12 @@ __all__ = [
     "PREFIX",
     "AttentionCall",
     "AttentionTrace",
-    "Dense",
+    "DenseForward",
     "DiffusersOptions",
     "HeadTable",
-    "OasisSubject",
+    "ModelAdapter",
+    "OasisAdapter",
     "Observer",
-    "Subject",
     "Tokens",
     "change",
     "common_grid",

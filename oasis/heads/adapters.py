@@ -1,6 +1,6 @@
 """Model adapters for attention analysis: OASIS, diffusers pipelines, and super-resolution transformers.
 
-`Subject` and `Dense` define the interface that studies use. `dit` is the simplest of the three implementations.
+`ModelAdapter` and `DenseForward` define the interface that studies use. `dit` is the simplest of the three implementations.
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -15,8 +15,8 @@ from torch import Tensor
 from oasis.errors import UserError
 from oasis.heads import pipelines, upscalers
 from oasis.heads.calls import Observer
-from oasis.heads.description import AttentionLayer, Changes, SubjectDescription
-from oasis.heads.dit import OasisSubject
+from oasis.heads.description import AdapterDescription, AttentionLayer, Changes
+from oasis.heads.dit import OasisAdapter
 from oasis.model.checkpoint import Loaded
 from oasis.model.loading import find_config
 from oasis.networks import loader
@@ -33,15 +33,15 @@ PREFIX = "diffusers:"
 
 
 @runtime_checkable
-class Subject(Protocol):
+class ModelAdapter(Protocol):
     """Model adapter: a dense model whose heads can be observed and restricted.
 
-    `frames` are RGB in 0..255; `about.clean` says whether they are GT or LQ. Operations that do not apply to a model,
+    `frames` are RGB in 0..255; `description.clean` says whether they are GT or LQ. Operations that do not apply to a model,
     such as timesteps for an image upscaler, raise UserError.
     """
 
     @property
-    def about(self) -> SubjectDescription:
+    def description(self) -> AdapterDescription:
         """Its name, weights and sizes, for tables and run.json."""
 
     @property
@@ -51,7 +51,7 @@ class Subject(Protocol):
     def grid(self, frames: UInt8[Tensor, "t 3 h w"]) -> Grid:
         """Return the grid of the tokens that attend to each other, without running the model."""
 
-    def pictures(self, frames: UInt8[Tensor, "t 3 h w"]) -> list[UInt8[Tensor, "3 h w"]]:
+    def background_images(self, frames: UInt8[Tensor, "t 3 h w"]) -> list[UInt8[Tensor, "3 h w"]]:
         """Return one background image per frame of the token grid, for attention maps."""
 
     def run(self, frames: UInt8[Tensor, "t 3 h w"], observe: Observer | None = None) -> Tensor:
@@ -60,13 +60,13 @@ class Subject(Protocol):
         `observe` is called once per layer; a tensor that it returns replaces that layer's attention output.
         """
 
-    def dense(self, frames: UInt8[Tensor, "t 3 h w"]) -> "Dense":
+    def dense(self, frames: UInt8[Tensor, "t 3 h w"]) -> "DenseForward":
         """Return the dense forward of a clip, from which heads can be changed."""
 
     def routed(self, frames: UInt8[Tensor, "t 3 h w"], table: RoutingTable | None) -> Callable[[], Tensor]:
         """Return a function that runs one forward, routed by a table or dense, to be timed."""
 
-    def at_timestep(self, timestep: float) -> AbstractContextManager["Subject"]:
+    def at_timestep(self, timestep: float) -> AbstractContextManager["ModelAdapter"]:
         """Return the adapter at another timestep, for a `with` block."""
 
     def run_timesteps(self, count: int) -> list[float]:
@@ -74,7 +74,7 @@ class Subject(Protocol):
 
 
 @runtime_checkable
-class Dense(Protocol):
+class DenseForward(Protocol):
     """The dense forward of one clip, from which heads can be changed."""
 
     @property
@@ -97,7 +97,7 @@ class Dense(Protocol):
 
 def load(
     model: str | ModelSpec, *, options: DiffusersOptions | None = None, backend: str = "folded", device: str = "cpu"
-) -> Subject:
+) -> ModelAdapter:
     """Load a model whose attention heads are to be analysed.
 
     Args:
@@ -132,7 +132,7 @@ def load(
         return upscalers.load(spec, device)
     network, weights_sha256, trained = loader.load(spec, device=device)
     network.dit.backend = backend
-    return OasisSubject(Loaded(network, weights_sha256, trained))
+    return OasisAdapter(Loaded(network, weights_sha256, trained))
 
 
 def default_patterns(model: str | ModelSpec) -> tuple[str, ...]:
@@ -157,9 +157,9 @@ def parse_local_patterns(names: Sequence[str], text: int = 0) -> tuple[Pattern, 
     return tuple(replace(pattern, text=text) for pattern in patterns)
 
 
-def common_grid(subject: Subject, clips: Iterable[tuple[str, UInt8[Tensor, "t 3 h w"]]]) -> Grid:
+def common_grid(adapter: ModelAdapter, clips: Iterable[tuple[str, UInt8[Tensor, "t 3 h w"]]]) -> Grid:
     """Return the token grid of all clips (name, frames); UserError if they have several."""
-    (first, grid), *others = ((name, subject.grid(frames)) for name, frames in clips)
+    (first, grid), *others = ((name, adapter.grid(frames)) for name, frames in clips)
     for name, other in others:
         if other != grid:
             raise UserError(

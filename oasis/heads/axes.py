@@ -42,18 +42,18 @@ class ByTensor(Generic[Value]):
         self._values.clear()
 
 
-class Step(NamedTuple):
-    """A call of a torch function, with its input tensors (`given`) and output tensors (`made`)."""
+class TorchCall(NamedTuple):
+    """A call of a torch function, with its input and output tensors."""
 
     function: Callable[..., Any]
     args: Sequence[Any]
-    named: Mapping[str, Any]
-    given: Sequence[Tensor]
-    made: Sequence[Tensor]
+    kwargs: Mapping[str, Any]
+    inputs: Sequence[Tensor]
+    outputs: Sequence[Tensor]
 
     def axis(self, position: int, ndim: int, default: int = 0) -> int:
         """Return the axis that the argument at this position names, counted from the first."""
-        axis = self.args[position] if len(self.args) > position else self.named.get("dim", self.named.get("axis"))
+        axis = self.args[position] if len(self.args) > position else self.kwargs.get("dim", self.kwargs.get("axis"))
         return (axis if isinstance(axis, int) else default) % max(ndim, 1)
 
 
@@ -76,8 +76,8 @@ class Axes:
                 continue
             is_clip = tensor.ndim == 5
             clip = next(self._numbers) if is_clip else -next(self._numbers)
-            own: Role = "" if is_clip else role
-            self._axes.put(tensor, tuple((Part((clip, axis), n, own),) for axis, n in enumerate(tensor.shape)))
+            axis_role: Role = "" if is_clip else role
+            self._axes.put(tensor, tuple((Part((clip, axis), n, axis_role),) for axis, n in enumerate(tensor.shape)))
 
     def clear(self) -> None:
         """Forget all tensors."""
@@ -88,14 +88,14 @@ class Axes:
         axes = self._axes.get(tensor)
         return axes if axes is not None and len(axes) == tensor.ndim else (None,) * tensor.ndim
 
-    def follow(self, step: Step) -> None:
+    def follow(self, step: TorchCall) -> None:
         """Propagate axes from the inputs of a function to its outputs."""
-        if not step.given or not step.made or step.given[0].is_nested:
+        if not step.inputs or not step.outputs or step.inputs[0].is_nested:
             return
         name = getattr(step.function, "__name__", "").strip("_")
         if step.function == torch.Tensor.mT.__get__:  # type: ignore[attr-defined]
             name = "mT"
-        for tensor, axes in zip(step.made, _RULES.get(name, Axes._by_lengths)(self, step), strict=False):
+        for tensor, axes in zip(step.outputs, _RULES.get(name, Axes._by_lengths)(self, step), strict=False):
             self._axes.put(tensor, _fitting(axes, tensor))
 
     def inherit(self, tensor: Tensor, source: Tensor) -> None:
@@ -117,19 +117,19 @@ class Axes:
     def _parts(self, axis: Axis, length: int) -> tuple[Part, ...]:
         return (Part(self._unknown(), length),) if axis is None else axis
 
-    def _by_lengths(self, step: Step) -> list[Shape]:
+    def _by_lengths(self, step: TorchCall) -> list[Shape]:
         """Fallback rule: keep the axes of the largest input, wherever the lengths match."""
-        known = [tensor for tensor in step.given if tensor in self._axes]
+        known = [tensor for tensor in step.inputs if tensor in self._axes]
         if not known:
-            return [(None,) * tensor.ndim for tensor in step.made]
+            return [(None,) * tensor.ndim for tensor in step.outputs]
         source = max(known, key=torch.Tensor.numel)
-        return [_resized(self.of(source), source.shape, tensor.shape) for tensor in step.made]
+        return [_resized(self.of(source), source.shape, tensor.shape) for tensor in step.outputs]
 
-    def _like_first(self, step: Step) -> list[Shape]:
-        return [_resized(self.of(step.given[0]), step.given[0].shape, step.made[0].shape)]
+    def _like_first(self, step: TorchCall) -> list[Shape]:
+        return [_resized(self.of(step.inputs[0]), step.inputs[0].shape, step.outputs[0].shape)]
 
-    def _side_by_side(self, step: Step) -> list[Shape]:
-        return [self._best_known(step.given, step.made[0].shape)]
+    def _broadcast(self, step: TorchCall) -> list[Shape]:
+        return [self._best_known(step.inputs, step.outputs[0].shape)]
 
     def _best_known(self, tensors: Sequence[Tensor], shape: Sequence[int]) -> Shape:
         """Return the axes of tensors that are broadcast to a shape."""
@@ -141,119 +141,123 @@ class Axes:
                     best[axis] = axes[axis]
         return tuple(best)
 
-    def _reshaped(self, step: Step) -> list[Shape]:
-        source, made = step.given[0], step.made[0]
-        if source.numel() != made.numel() or not made.numel():  # read as another type, or empty
+    def _reshaped(self, step: TorchCall) -> list[Shape]:
+        source, output = step.inputs[0], step.outputs[0]
+        if source.numel() != output.numel() or not output.numel():  # read as another type, or empty
             return self._like_first(step)
-        axes = parts.regroup([*map(self._parts, self.of(source), source.shape)], made.shape)
+        axes = parts.regroup([*map(self._parts, self.of(source), source.shape)], output.shape)
         self._merged(axes)
         return [axes]
 
-    def _permuted(self, step: Step) -> list[Shape]:
-        axes = self.of(step.given[0])
+    def _permuted(self, step: TorchCall) -> list[Shape]:
+        axes = self.of(step.inputs[0])
         # Apply the function to a meta tensor with distinct lengths to see where each axis goes.
         lengths = torch.empty(tuple(range(2, len(axes) + 2)), device="meta")
-        named = {name: value for name, value in step.named.items() if not isinstance(value, Tensor)}
-        return [tuple(axes[length - 2] for length in step.function(lengths, *step.args[1:], **named).shape)]
+        kwargs = {name: value for name, value in step.kwargs.items() if not isinstance(value, Tensor)}
+        return [tuple(axes[length - 2] for length in step.function(lengths, *step.args[1:], **kwargs).shape)]
 
-    def _convolved(self, step: Step) -> list[Shape]:
+    def _convolved(self, step: TorchCall) -> list[Shape]:
         """Infer frames, rows and columns from a convolution, unless they are already known."""
-        made, clip = step.made[0], next(self._numbers)
-        roles: tuple[Role, ...] = ("", "channels", "t", "h", "w") if made.ndim == 5 else ("t", "channels", "h", "w")
-        if made.ndim != len(roles):
+        output, clip = step.outputs[0], next(self._numbers)
+        roles: tuple[Role, ...] = ("", "channels", "t", "h", "w") if output.ndim == 5 else ("t", "channels", "h", "w")
+        if output.ndim != len(roles):
             return self._like_first(step)
         axes = []
         for number, (axis, role) in enumerate(zip(self._like_first(step)[0], roles, strict=True)):
             is_known = role != "channels" and any(part.role in SIDES for part in axis or ())
-            axes.append(axis if is_known else (Part((clip, number), made.shape[number], role),))
+            axes.append(axis if is_known else (Part((clip, number), output.shape[number], role),))
         return [tuple(axes)]
 
-    def _projected(self, step: Step) -> list[Shape]:
-        channels = Part(self._unknown(), step.made[0].shape[-1] if step.made[0].ndim else 1, "channels")
-        return [(*self.of(step.given[0])[:-1], (channels,))]
+    def _projected(self, step: TorchCall) -> list[Shape]:
+        channels = Part(self._unknown(), step.outputs[0].shape[-1] if step.outputs[0].ndim else 1, "channels")
+        return [(*self.of(step.inputs[0])[:-1], (channels,))]
 
-    def _attended(self, step: Step) -> list[Shape]:
-        return [(*self.of(step.given[0])[:-1], self.of(step.given[2])[-1])]
+    def _attended(self, step: TorchCall) -> list[Shape]:
+        return [(*self.of(step.inputs[0])[:-1], self.of(step.inputs[2])[-1])]
 
-    def _multiplied(self, step: Step) -> list[Shape]:
+    def _multiplied(self, step: TorchCall) -> list[Shape]:
         """Rows of a matrix product are those of its left side, columns those of its right."""
-        left, right = step.given[-2:]
+        left, right = step.inputs[-2:]
         if min(left.ndim, right.ndim) < 2:
             return self._by_lengths(step)
-        batch = self._best_known([left, right], step.made[0].shape)[:-2]
+        batch = self._best_known([left, right], step.outputs[0].shape)[:-2]
         return [(*batch, self.of(left)[-2], self.of(right)[-1])]
 
-    def _summed_by_letters(self, step: Step) -> list[Shape]:
+    def _einsum(self, step: TorchCall) -> list[Shape]:
         equation = step.args[0]
         if not isinstance(equation, str) or "->" not in equation or "." in equation:
             return self._by_lengths(step)
         inputs, output = equation.replace(" ", "").split("->")
         known: list[tuple[str, Axis]] = []
-        for letters, tensor in zip(inputs.split(","), step.given, strict=True):
+        for letters, tensor in zip(inputs.split(","), step.inputs, strict=True):
             known += zip(letters, self.of(tensor), strict=True)
-        return [tuple(max((axis for own, axis in known if own == letter), key=certainty) for letter in output)]
+        return [tuple(max((axis for label, axis in known if label == letter), key=certainty) for letter in output)]
 
-    def _joined(self, step: Step) -> list[Shape]:
-        made = step.made[0]
-        along = step.axis(1, made.ndim)
+    def _joined(self, step: TorchCall) -> list[Shape]:
+        output = step.outputs[0]
+        along = step.axis(1, output.ndim)
         # torch concatenates an empty 1D tensor with any other, and KV caches start as one
-        tensors = [tensor for tensor in step.given if tensor.ndim == made.ndim]
+        tensors = [tensor for tensor in step.inputs if tensor.ndim == output.ndim]
         pieces = [self._parts(self.of(tensor)[along], tensor.shape[along]) for tensor in tensors]
-        axes = self._best_known(tensors, made.shape)
+        axes = self._best_known(tensors, output.shape)
         axes = (*axes[:along], parts.join(pieces, self._unknown()), *axes[along + 1 :])
         self._merged(axes)
         return [axes]
 
-    def _stacked(self, step: Step) -> list[Shape]:
-        along = step.axis(1, step.made[0].ndim)
-        axes = self._best_known(step.given, step.given[0].shape)
+    def _stacked(self, step: TorchCall) -> list[Shape]:
+        along = step.axis(1, step.outputs[0].ndim)
+        axes = self._best_known(step.inputs, step.inputs[0].shape)
         return [(*axes[:along], None, *axes[along:])]
 
-    def _split(self, step: Step) -> list[Shape]:
-        axes = self.of(step.given[0])
+    def _split(self, step: TorchCall) -> list[Shape]:
+        axes = self.of(step.inputs[0])
         along = step.axis(2, len(axes))
-        ends = [0, *itertools.accumulate(tensor.shape[along] for tensor in step.made)]
-        return [(*axes[:along], self._cut(axes[along], *pair), *axes[along + 1 :]) for pair in itertools.pairwise(ends)]
+        ends = [0, *itertools.accumulate(tensor.shape[along] for tensor in step.outputs)]
+        return [
+            (*axes[:along], self._slice(axes[along], *pair), *axes[along + 1 :]) for pair in itertools.pairwise(ends)
+        ]
 
-    def _narrowed(self, step: Step) -> list[Shape]:
-        axes = self.of(step.given[0])
+    def _narrowed(self, step: TorchCall) -> list[Shape]:
+        axes = self.of(step.inputs[0])
         along = step.axis(1, len(axes))
-        start = int(step.args[2] if len(step.args) > 2 else step.named["start"]) % max(step.given[0].shape[along], 1)
-        return [(*axes[:along], self._cut(axes[along], start, start + step.made[0].shape[along]), *axes[along + 1 :])]
+        start = int(step.args[2] if len(step.args) > 2 else step.kwargs["start"]) % max(step.inputs[0].shape[along], 1)
+        return [
+            (*axes[:along], self._slice(axes[along], start, start + step.outputs[0].shape[along]), *axes[along + 1 :])
+        ]
 
-    def _cut(self, axis: Axis, start: int, stop: int) -> Axis:
-        return None if axis is None or stop <= start else parts.cut(axis, start, stop, self._unknown())
+    def _slice(self, axis: Axis, start: int, stop: int) -> Axis:
+        return None if axis is None or stop <= start else parts.slice_axis(axis, start, stop, self._unknown())
 
-    def _without_axis(self, step: Step) -> list[Shape]:
-        axes = self.of(step.given[0])
-        gone = step.axis(1, len(axes))
-        return [axes[:gone] + axes[gone + 1 :]] * len(step.made)
+    def _without_axis(self, step: TorchCall) -> list[Shape]:
+        axes = self.of(step.inputs[0])
+        dim = step.axis(1, len(axes))
+        return [axes[:dim] + axes[dim + 1 :]] * len(step.outputs)
 
-    def _picked(self, step: Step) -> list[Shape]:
-        source, made = step.given[0], step.made[0]
+    def _picked(self, step: TorchCall) -> list[Shape]:
+        source, output = step.inputs[0], step.outputs[0]
         along = step.axis(2 if step.function.__name__ == "take_along_dim" else 1, source.ndim)
         axes = self._like_first(step)[0]
-        if made.ndim != source.ndim or not axes:
+        if output.ndim != source.ndim or not axes:
             return [axes]
-        return [(*axes[:along], (Part(PICKED, made.shape[along]),), *axes[along + 1 :])]
+        return [(*axes[:along], (Part(PICKED, output.shape[along]),), *axes[along + 1 :])]
 
-    def _indexed(self, step: Step) -> list[Shape]:
-        source = step.given[0]
+    def _indexed(self, step: TorchCall) -> list[Shape]:
+        source = step.inputs[0]
         if source not in self._axes:
-            return [(None,) * step.made[0].ndim]
+            return [(None,) * step.outputs[0].ndim]
         index = _for_every_axis(step.args[1], source.ndim)
         if index is None:
             return self._like_first(step)
         axes: list[Axis] = []
         before = iter(zip(self.of(source), source.shape, strict=True))
-        for each in index:
-            axis, length = ((), 1) if each is None else next(before)
-            if isinstance(each, slice):
-                start, stop, stride = each.indices(length)
-                axes.append(self._cut(axis, start, stop) if stride == 1 else None)
-            elif isinstance(each, Tensor):
-                axes.append((Part(PICKED, len(each)),))
-            elif each is None:
+        for entry in index:
+            axis, length = ((), 1) if entry is None else next(before)
+            if isinstance(entry, slice):
+                start, stop, stride = entry.indices(length)
+                axes.append(self._slice(axis, start, stop) if stride == 1 else None)
+            elif isinstance(entry, Tensor):
+                axes.append((Part(PICKED, len(entry)),))
+            elif entry is None:
                 axes.append(axis)
         return [tuple(axes)]
 
@@ -261,16 +265,16 @@ class Axes:
 def _for_every_axis(index: Any, ndim: int) -> list[Any] | None:
     """Return an index with an entry for each axis; None unless it has numbers, slices, and one list at most."""
     entries = list(index) if isinstance(index, tuple) else [index]
-    lists = [each for each in entries if each is not Ellipsis and not isinstance(each, int | slice | None)]
-    picks = all(isinstance(each, Tensor) and each.ndim == 1 and each.dtype == torch.long for each in lists)
-    if len(lists) > 1 or not picks or any(isinstance(each, bool) for each in entries):
+    lists = [entry for entry in entries if entry is not Ellipsis and not isinstance(entry, int | slice | None)]
+    picks = all(isinstance(entry, Tensor) and entry.ndim == 1 and entry.dtype == torch.long for entry in lists)
+    if len(lists) > 1 or not picks or any(isinstance(entry, bool) for entry in entries):
         return None
-    bounds = [bound for each in entries if isinstance(each, slice) for bound in (each.start, each.stop)]
+    bounds = [bound for entry in entries if isinstance(entry, slice) for bound in (entry.start, entry.stop)]
     if any(isinstance(bound, Tensor) for bound in bounds):
         return None  # reading the value would synchronise with the device
-    missing = [slice(None)] * (ndim - sum(each is not None and each is not Ellipsis for each in entries))
-    place = next((number for number, each in enumerate(entries) if each is Ellipsis), len(entries))
-    return entries[:place] + missing + entries[place + 1 :]
+    missing = [slice(None)] * (ndim - sum(entry is not None and entry is not Ellipsis for entry in entries))
+    position = next((number for number, entry in enumerate(entries) if entry is Ellipsis), len(entries))
+    return entries[:position] + missing + entries[position + 1 :]
 
 
 def _fitting(axes: Shape, tensor: Tensor) -> Shape | None:
@@ -290,10 +294,10 @@ def _resized(axes: Shape, before: Sequence[int], after: Sequence[int]) -> Shape:
     if len(after) > len(before):
         added = (None,) * (len(after) - len(before))
         return axes + added if after[: len(before)] == before else added + axes
-    ways = [axes[:gone] + axes[gone + 1 :] for gone in range(len(axes)) if before[:gone] + before[gone + 1 :] == after]
-    if not ways:
+    candidates = [axes[:dim] + axes[dim + 1 :] for dim in range(len(axes)) if before[:dim] + before[dim + 1 :] == after]
+    if not candidates:
         return (None,) * len(after)
-    return tuple(first if first == last else None for first, last in zip(ways[0], ways[-1], strict=True))
+    return tuple(first if first == last else None for first, last in zip(candidates[0], candidates[-1], strict=True))
 
 
 def _of_length(axis: Axis, length: int) -> Axis:
@@ -304,16 +308,16 @@ def _of_length(axis: Axis, length: int) -> Axis:
     return (axis[0]._replace(length=length),) if is_side else None
 
 
-_NAMES_BY_RULE: dict[Callable[[Axes, Step], list[Shape]], str] = {
+_NAMES_BY_RULE: dict[Callable[[Axes, TorchCall], list[Shape]], str] = {
     Axes._like_first: "to type_as expand_as setitem",
-    Axes._side_by_side: "add radd iadd sub rsub isub mul rmul imul div truediv addcmul lerp where complex polar copy",
+    Axes._broadcast: "add radd iadd sub rsub isub mul rmul imul div truediv addcmul lerp where complex polar copy",
     Axes._reshaped: "reshape view flatten unflatten squeeze unsqueeze view_as reshape_as",
     Axes._permuted: "permute transpose swapaxes swapdims movedim moveaxis mT",
     Axes._convolved: "conv2d conv3d conv_transpose2d conv_transpose3d",
     Axes._projected: "linear linear_dynamic",
     Axes._attended: "scaled_dot_product_attention",
     Axes._multiplied: "matmul linalg_matmul mm bmm addmm baddbmm",
-    Axes._summed_by_letters: "einsum",
+    Axes._einsum: "einsum",
     Axes._joined: "cat concat concatenate",
     Axes._stacked: "stack",
     Axes._split: "split split_with_sizes chunk tensor_split",

@@ -142,19 +142,21 @@ class AttentionCall:
             yield name, self
             return
         for item, keys in enumerate(visible):
-            places = keys.nonzero()[:, 0]
-            tokens = Tokens.of({self.known_tokens.on_grid: (1, 1, len(places))})
-            yield f"{name}, text {item}", self._picked(slice(item, item + 1), places, tokens)
+            indices = keys.nonzero()[:, 0]
+            tokens = Tokens.of({self.known_tokens.on_grid: (1, 1, len(indices))})
+            yield f"{name}, text {item}", self._picked(slice(item, item + 1), indices, tokens)
 
-    def _picked(self, items: slice, places: Int[Tensor, "n"], tokens: Tokens) -> "AttentionCall":
+    def _picked(self, items: slice, indices: Int[Tensor, "n"], tokens: Tokens) -> "AttentionCall":
         """Return the call for some batch items and some tokens, in the given order."""
-        tensors = {name: getattr(self, name)[items][:, :, places] for name in ("query", "key", "value")}
-        picked = replace(self, tokens=tokens, compute=lambda: self.output()[items][:, :, places], **tensors)
+        tensors = {name: getattr(self, name)[items][:, :, indices] for name in ("query", "key", "value")}
+        picked = replace(self, tokens=tokens, compute=lambda: self.output()[items][:, :, indices], **tensors)
         if self.logits is not None:
-            return replace(picked, logits=self.scores(places)[items][..., places])
+            return replace(picked, logits=self.scores(indices)[items][..., indices])
         if self.is_plain:
             return picked
-        mask = Bias(mask=self._mask_by_head, causal=self.causal, order=places).of_queries(slice(None), self.query.dtype)
+        mask = Bias(mask=self._mask_by_head, causal=self.causal, order=indices).of_queries(
+            slice(None), self.query.dtype
+        )
         mask = mask if len(mask) == 1 else mask[items]
         return replace(picked, mask=mask.masked_fill(mask <= MASKED, -torch.inf), causal=False)
 
@@ -162,9 +164,9 @@ class AttentionCall:
         """Return the same call with the grid's tokens in raster order."""
         if self.tokens is None or self.tokens.order is None:
             return self
-        places = torch.arange(self.query.shape[2], device=self.query.device)
-        places[self.tokens.video] = self.tokens.video.start + torch.tensor(self.tokens.order).argsort().to(places)
-        return self._picked(slice(None), places, replace(self.tokens, order=None))
+        indices = torch.arange(self.query.shape[2], device=self.query.device)
+        indices[self.tokens.video] = self.tokens.video.start + torch.tensor(self.tokens.order).argsort().to(indices)
+        return self._picked(slice(None), indices, replace(self.tokens, order=None))
 
     def products(self, heads: slice | list[int] = slice(None)) -> tuple[Heads, Heads, Heads]:
         """Return q, k and v such that softmax(q k^T / sqrt(d)) v equals this attention, including bias and masks.
@@ -261,20 +263,22 @@ class AttentionCall:
         """Apply a pattern as a mask, because a model with explicit attention has already computed all scores."""
         allowed = pattern_mask(pattern, self.grid, self.query.device)
         if (order := self._video_last) is not None:
-            place = order.argsort()
-            allowed = allowed[place][:, place]
+            inverse = order.argsort()
+            allowed = allowed[inverse][:, inverse]
         weights = self.scores(heads=heads).clamp(min=MASKED).masked_fill(~allowed, -torch.inf).softmax(-1)
         return (weights @ self.value[:, heads].to(weights)).to(self.value)
 
     @functools.cached_property
     def _video_last(self) -> Int[Tensor, "n"] | None:
         """The order in which the grid's tokens come last, row by row; None if they do."""
-        place = torch.arange(self.query.shape[2], device=self.query.device)
+        indices = torch.arange(self.query.shape[2], device=self.query.device)
         video, order = self.known_tokens.video, self.known_tokens.order
-        if video.stop == len(place) and order is None:
+        if video.stop == len(indices) and order is None:
             return None
-        own = place[video] if order is None else place[video][torch.tensor(order, device=place.device).argsort()]
-        return torch.cat([place[: video.start], place[video.stop :], own])
+        raster = (
+            indices[video] if order is None else indices[video][torch.tensor(order, device=indices.device).argsort()]
+        )
+        return torch.cat([indices[: video.start], indices[video.stop :], raster])
 
 
 Observer = Callable[[AttentionCall], Tensor | None]
@@ -289,7 +293,7 @@ It may have three attributes:
 """
 
 
-class Together:
+class CombinedObserver:
     """Combines observers. Each sees the model's own attention, and at most one may replace a call's output."""
 
     def __init__(self, observers: Sequence[Observer]) -> None:

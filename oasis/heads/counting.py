@@ -17,7 +17,7 @@ Time = Tensor | float | None
 """A timestep as a forward gets it, None without one."""
 
 
-class Clock:
+class StepCounter:
     """Counts forwards and steps; neighbouring forwards with an equal timestep, as under guidance, share a step."""
 
     def __init__(self) -> None:
@@ -71,7 +71,7 @@ class LayerNumbers:
         self.names = names
         self.numbers: dict[tuple[str, int], int] = {}
         """Layer numbers, keyed by module and by the index of the call within a forward pass."""
-        self.seen: list[int] = []
+        self.current_layers: list[int] = []
         """The layers of this forward, in order."""
         self.attended: Counter[str] = Counter()
         """How many layers each module has had in this forward."""
@@ -80,7 +80,7 @@ class LayerNumbers:
 
     def begin_forward(self, running: Iterable[str]) -> None:
         """Reset the per-forward state. `running` lists the modules that have already been entered."""
-        self.seen = []
+        self.current_layers = []
         self.attended = Counter()
         self.ran = Counter(running)
 
@@ -88,21 +88,21 @@ class LayerNumbers:
         """Return whether a module was named as a layer."""
         return self.names is not None and path in self.names
 
-    def number_of(self, path: str, *, forward: int, again: bool) -> int | None:
+    def number_of(self, path: str, *, forward: int, is_recomputed: bool) -> int | None:
         """Return the number of a layer; those of a module that attends several times follow each other.
 
-        `forward`: counted from 1. `again`: whether the module runs once more, for gradients.
+        `forward`: counted from 1. `is_recomputed`: whether the module runs once more, for gradients.
         """
         if self.names is not None and path not in self.names:
             return None
-        if again:
+        if is_recomputed:
             return self._only_number(path)
-        place = path, self.attended[path]
+        key = path, self.attended[path]
         self.attended[path] += 1
-        if place not in self.numbers:
-            self.numbers[place] = self._new_number(path, forward)
-        self.seen.append(self.numbers[place])
-        return self.numbers[place]
+        if key not in self.numbers:
+            self.numbers[key] = self._new_number(path, forward)
+        self.current_layers.append(self.numbers[key])
+        return self.numbers[key]
 
     def _only_number(self, path: str) -> int:
         if (path, 0) not in self.numbers or (path, 1) in self.numbers:
@@ -116,7 +116,7 @@ class LayerNumbers:
         if self.names is not None:
             return self.names.index(path)
         number = len(self.numbers)
-        if forward > 1 and max(self.seen, default=-1) < number - 1:
+        if forward > 1 and max(self.current_layers, default=-1) < number - 1:
             raise UserError(
                 f"{path or self.model} first ran in forward pass {forward}, between layers that are already numbered; "
                 "if guidance or a cache skips layers, run one complete forward pass first"
@@ -126,7 +126,7 @@ class LayerNumbers:
     def miscounted(self) -> list[tuple[str, int]]:
         """Return the named modules that were not skipped in this forward and did not attend once, with how often."""
         names = self.names or ()
-        counts = Counter(names[number] for number in self.seen if names)
+        counts = Counter(names[number] for number in self.current_layers if names)
         # Guidance may skip layers, and a cache may replace layers that ran earlier.
         skipped = {name for name in names if not counts[name] and (not self.ran[name] or (name, 0) in self.numbers)}
         return [(name, counts[name]) for name in names if counts[name] != 1 and name not in skipped]

@@ -16,10 +16,10 @@ Changes = Mapping[tuple[int, int], Pattern]
 """The pattern of every changed head, by (layer, head)."""
 
 
-class VideoSubject:
+class VideoAdapter:
     """Shared methods of the model adapters, whose tokens each cover a patch of one or more frames."""
 
-    def pictures(self: Any, frames: UInt8[Tensor, "t 3 h w"]) -> list[UInt8[Tensor, "3 h w"]]:
+    def background_images(self: Any, frames: UInt8[Tensor, "t 3 h w"]) -> list[UInt8[Tensor, "3 h w"]]:
         """Return the first frame of every token frame."""
         length, grid = len(frames), self.grid(frames)
         return [frames[min(self.first_frame_of_token(t, length), length - 1)] for t in range(grid.t)]
@@ -27,12 +27,12 @@ class VideoSubject:
     def run_timesteps(self: Any, count: int) -> list[float]:
         """Raise UserError; only adapters of diffusion pipelines have multi-step schedules."""
         raise UserError(
-            f"{self.about.name} is a one-step model and cannot run {count} sampling steps; use a diffusers pipeline"
+            f"{self.description.name} is a one-step model and cannot run {count} sampling steps; use a diffusers pipeline"
         )
 
 
 @dataclass(frozen=True, kw_only=True)
-class SubjectDescription:
+class AdapterDescription:
     """Description of a model adapter, for tables and run.json.
 
     `text`: number of prompt tokens before the video's in its self-attention. `head_order`: the checkpoint's number of
@@ -64,7 +64,7 @@ class SubjectDescription:
 class AttentionLayer(NamedTuple):
     """Self-attention of one layer in a dense forward.
 
-    `found`: output of every head. The layer multiplies it by the head's `columns` of the output projection and by
+    `output`: output of every head. The layer multiplies it by the head's `columns` of the output projection and by
     `gate`, and adds it to the video's `tokens`. Text tokens, if any, come first among the n tokens. Windows lie in the
     first axis.
     """
@@ -72,7 +72,7 @@ class AttentionLayer(NamedTuple):
     query: Float[Tensor, "1 heads n d"]
     key: Float[Tensor, "1 heads n d"]
     value: Float[Tensor, "1 heads n d"]
-    found: Float[Tensor, "1 heads n d"]
+    output: Float[Tensor, "1 heads n d"]
     tokens: Float[Tensor, "1 video c"]
     columns: Float[Tensor, "heads c d"]
     gate: Float[Tensor, "1 #video c"]
@@ -81,10 +81,10 @@ class AttentionLayer(NamedTuple):
     def output_under(self, pattern: Pattern) -> Float[Tensor, "1 heads n d"]:
         """Return the output of every head under a pattern."""
         output = pattern_lse(self.query, self.key, self.value, pattern, self.grid).out
-        return output[..., : self.found.shape[-1]]
+        return output[..., : self.output.shape[-1]]
 
 
-def narrowed_heads(table: RoutingTable) -> dict[tuple[int, int], Pattern]:
+def local_head_patterns(table: RoutingTable) -> dict[tuple[int, int], Pattern]:
     """Return the pattern of every head that a routing restricts to a local pattern."""
     return {head: pattern for head, pattern in table.pattern_by_head.items() if pattern.kind != GLOBAL.kind}
 

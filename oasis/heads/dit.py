@@ -14,7 +14,7 @@ from torch import Tensor
 from oasis import video
 from oasis.errors import UserError
 from oasis.heads.calls import AttentionCall, Observer
-from oasis.heads.description import AttentionLayer, Changes, SubjectDescription, VideoSubject, patterns_by_layer
+from oasis.heads.description import AdapterDescription, AttentionLayer, Changes, VideoAdapter, patterns_by_layer
 from oasis.heads.tokens import Tokens
 from oasis.model.attention import attend
 from oasis.model.checkpoint import Loaded
@@ -30,17 +30,17 @@ from oasis.routing.grid import Grid
 
 
 @dataclass(frozen=True)
-class OasisSubject(VideoSubject):
+class OasisAdapter(VideoAdapter):
     """Model adapter for OASIS. Running or changing a routed model raises UserError."""
 
     loaded: Loaded[Oasis]
 
     @property
-    def about(self) -> SubjectDescription:
+    def description(self) -> AdapterDescription:
         """The model's description, for tables and run.json."""
         model = self.loaded.model
         fold, (_, rows, columns) = 8 // model.config.scale, model.config.dit.patch
-        return SubjectDescription(
+        return AdapterDescription(
             name=model.config.name,
             weights_sha256=self.loaded.weights_sha256,
             trained=self.loaded.trained,
@@ -63,7 +63,7 @@ class OasisSubject(VideoSubject):
         return layers
 
     @contextlib.contextmanager
-    def at_timestep(self, timestep: float) -> Iterator["OasisSubject"]:
+    def at_timestep(self, timestep: float) -> Iterator["OasisAdapter"]:
         """Use another timestep, 0..1000, within the `with` block."""
         model, original_config = self.loaded.model, self.loaded.model.config
         model.config = dataclasses.replace(original_config, timestep=timestep)
@@ -151,7 +151,7 @@ class DenseOasis:
             return self.latents
         first = min(layer for layer, _ in changes)
         layer = self.layer(first)
-        outputs = layer.found.clone()
+        outputs = layer.output.clone()
         for (number, head), pattern in changes.items():
             if number == first:
                 outputs[:, head] = self._attend(layer[:3], slice(head, head + 1), pattern)[:, 0]

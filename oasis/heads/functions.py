@@ -15,7 +15,7 @@ from torch import Tensor
 from torch.overrides import TorchFunctionMode
 
 from oasis.errors import UserError
-from oasis.heads.axes import Axes, ByTensor, Step
+from oasis.heads.axes import Axes, ByTensor, TorchCall
 from oasis.heads.parts import Axis
 from oasis.heads.sequences import is_other_input
 from oasis.networks.inference import tensors_in
@@ -52,8 +52,8 @@ class Origin(NamedTuple):
     axis: Axis
 
 
-class Audience(Protocol):
-    """The interface of `Watcher` that `Mode` reports to."""
+class AttentionListener(Protocol):
+    """The interface of `Watcher` that `AttentionMode` reports to."""
 
     name: str
     """The name of the model's class."""
@@ -64,15 +64,15 @@ class Audience(Protocol):
     """The tensors that were computed from the last layer's output."""
 
     def show(
-        self, query: Tensor, key: Tensor, value: Tensor, compute: Callable[[], Tensor], origin: Origin, **facts: Any
+        self, query: Tensor, key: Tensor, value: Tensor, compute: Callable[[], Tensor], origin: Origin, **fields: Any
     ) -> Tensor | None:
         """Receive an attention call, and return a replacement for its output, if any."""
 
 
-class Mode(TorchFunctionMode):
+class AttentionMode(TorchFunctionMode):
     """Intercepts the torch functions of a forward pass to detect attention and to track tensor axes."""
 
-    def __init__(self, watcher: Audience) -> None:
+    def __init__(self, watcher: AttentionListener) -> None:
         super().__init__()
         self.watcher = watcher
         self.product: tuple[Tensor, Tensor, Origin] | None = None
@@ -82,7 +82,7 @@ class Mode(TorchFunctionMode):
         self.attended = False
         """Whether the function that runs is an attention."""
 
-    def __torch_function__(self, function: Callable, types: Any, args: Sequence[Any] = (), named: Any = None) -> Any:
+    def __torch_function__(self, function: Callable, types: Any, args: Sequence[Any] = (), kwargs: Any = None) -> Any:
         """Call a function, by its own handler if it has one."""
         caller = sys._getframe(1).f_globals.get("__name__", "")
         if caller.startswith(OTHER_KERNELS):
@@ -90,20 +90,20 @@ class Mode(TorchFunctionMode):
                 f"{self.watcher.name} computes attention with {caller}, whose queries and keys cannot be intercepted; "
                 "switch the model to torch's scaled_dot_product_attention"
             )
-        handler, named = HANDLERS.get(getattr(function, "__name__", "")), _in_signature_order(named or {})
-        output = function(*args, **named) if handler is None else handler(self, function, *args, **named)
-        if handler is Mode.project_and_attend:
+        handler, kwargs = HANDLERS.get(getattr(function, "__name__", "")), _in_signature_order(kwargs or {})
+        output = function(*args, **kwargs) if handler is None else handler(self, function, *args, **kwargs)
+        if handler is AttentionMode.project_and_attend:
             return output  # its inner calls were already tracked
-        given = tensors_in([*args, *(value for name, value in named.items() if name != "out")])
+        inputs = tensors_in([*args, *(value for name, value in kwargs.items() if name != "out")])
         changed = [args[0] if output is None and args else output]  # an assignment returns nothing
-        made = tensors_in(changed)
+        outputs = tensors_in(changed)
         for known, attended in ((self.watcher.from_clip, False), (self.watcher.from_layer, self.attended)):
-            descends = attended or any(tensor in known for tensor in given)
-            for tensor in made:
+            descends = attended or any(tensor in known for tensor in inputs)
+            for tensor in outputs:
                 known.put(tensor, True if descends else None)
         self.attended = False
         if output is not None:
-            self.watcher.axes.follow(Step(function, args, named, given, made))
+            self.watcher.axes.follow(TorchCall(function, args, kwargs, inputs, outputs))
         return output
 
     def _origin(self, query: Tensor, key: Tensor, query_axis: int, key_axis: int) -> Origin:
@@ -129,25 +129,25 @@ class Mode(TorchFunctionMode):
         call = functools.partial(
             function, query, key, value, attn_mask, dropout_p, is_causal, scale=scale, enable_gqa=enable_gqa
         )
-        facts: dict[str, Any] = {"mask": attn_mask, "causal": is_causal, "scale": scale or query.shape[-1] ** -0.5}
-        return self._show(query, key, value, call, self._origin(query, key, -2, -2), dropout=dropout_p, **facts)
+        fields: dict[str, Any] = {"mask": attn_mask, "causal": is_causal, "scale": scale or query.shape[-1] ** -0.5}
+        return self._show(query, key, value, call, self._origin(query, key, -2, -2), dropout=dropout_p, **fields)
 
-    def normalise(self, function: Callable[..., Tensor], *args: Any, **named: Any) -> Tensor:
+    def normalise(self, function: Callable[..., Tensor], *args: Any, **kwargs: Any) -> Tensor:
         """Keep the scores of a softmax over the last product."""
-        output = function(*args, **named)
+        output = function(*args, **kwargs)
         if self.product is not None:
             query, key, origin = self.product
-            scores = args[0] if args else next(iter(named.values()))
-            axis = args[1] if len(args) > 1 else named.get("dim", named.get("axis", 0))
+            scores = args[0] if args else next(iter(kwargs.values()))
+            axis = args[1] if len(args) > 1 else kwargs.get("dim", kwargs.get("axis", 0))
             if scores.shape[-2:] == (query.shape[-2], key.shape[-2]) and axis in (-1, scores.ndim - 1):
                 self.softmax = query, key, origin, scores
                 self.watcher.axes.set_rows(scores, origin.axis)
         return output
 
-    def multiply(self, function: Callable[..., Tensor], *args: Any, **named: Any) -> Tensor:
+    def multiply(self, function: Callable[..., Tensor], *args: Any, **kwargs: Any) -> Tensor:
         """Report the attention that a matrix product completes, or else remember the product's factors."""
-        call = functools.partial(function, *args, **named)
-        factors = tensors_in([*args, *(value for name, value in named.items() if name in OPERANDS)])[-2:]
+        call = functools.partial(function, *args, **kwargs)
+        factors = tensors_in([*args, *(value for name, value in kwargs.items() if name in OPERANDS)])[-2:]
         products = _products_of_einsum(*args) if function.__name__ == "einsum" else _products(*factors)
         if self.softmax is not None:
             query, key, origin, scores = self.softmax
@@ -155,7 +155,7 @@ class Mode(TorchFunctionMode):
                 if left.shape[-2:] == scores.shape[-2:] and left.numel() == scores.numel():
                     self.softmax = None
                     output = self._show(query, key, right, call, origin, axes, logits=scores, scale=1.0)
-                    return output if named.get("out") is None else named["out"].resize_as_(output).copy_(output)
+                    return output if kwargs.get("out") is None else kwargs["out"].resize_as_(output).copy_(output)
         for (left, right, axes, tokens), sides in zip(products, (factors, factors[::-1]), strict=False):
             if axes == sorted(axes):
                 self.product = left, right.mT, self._origin(sides[0], sides[1], *tokens)
@@ -169,7 +169,7 @@ class Mode(TorchFunctionMode):
         call: Callable[[], Tensor],
         origin: Origin,
         axes: Sequence[int] = (),
-        **facts: Any,
+        **fields: Any,
     ) -> Tensor:
         """Report an attention call to the watcher. `axes` permutes its output, if that is not laid out as "... n e"."""
         self.attended = True
@@ -179,30 +179,30 @@ class Mode(TorchFunctionMode):
         def compute_in_order() -> Tensor:
             return compute().permute([axes.index(axis) for axis in range(len(axes))]) if moved else compute()
 
-        output = self.watcher.show(query, key, value, compute_in_order, origin, **facts)
+        output = self.watcher.show(query, key, value, compute_in_order, origin, **fields)
         if output is None:
             return compute()
         output = output.reshape(*query.shape[:-1], value.shape[-1])
         return output.permute(*axes).contiguous() if moved else output
 
-    def project_and_attend(self, function: Callable[..., Any], *args: Any, **named: Any) -> Any:
+    def project_and_attend(self, function: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
         """Run the function behind `nn.MultiheadAttention` so that its inner calls are intercepted."""
         with self:
-            return _without_override(function)(*args, **named)
+            return _without_override(function)(*args, **kwargs)
 
 
 HANDLERS: Mapping[str, Callable[..., Any]] = {
-    "scaled_dot_product_attention": Mode.attend,
-    **dict.fromkeys(("softmax", "special_softmax"), Mode.normalise),
-    **dict.fromkeys(("matmul", "__matmul__", "linalg_matmul", "bmm", "baddbmm", "einsum"), Mode.multiply),
-    "multi_head_attention_forward": Mode.project_and_attend,
+    "scaled_dot_product_attention": AttentionMode.attend,
+    **dict.fromkeys(("softmax", "special_softmax"), AttentionMode.normalise),
+    **dict.fromkeys(("matmul", "__matmul__", "linalg_matmul", "bmm", "baddbmm", "einsum"), AttentionMode.multiply),
+    "multi_head_attention_forward": AttentionMode.project_and_attend,
 }
 """The handler of each intercepted torch function, by name."""
 
 
-def _in_signature_order(named: Mapping[str, Any]) -> Mapping[str, Any]:
+def _in_signature_order(kwargs: Mapping[str, Any]) -> Mapping[str, Any]:
     """Return keyword arguments with the operands first, in the order in which they would be passed by position."""
-    return {**{name: named[name] for name in OPERANDS if name in named}, **named} if len(named) > 1 else named
+    return {**{name: kwargs[name] for name in OPERANDS if name in kwargs}, **kwargs} if len(kwargs) > 1 else kwargs
 
 
 class Product(NamedTuple):

@@ -5,25 +5,25 @@ from collections.abc import Sequence
 from oasis.errors import UserError
 from oasis.heads.functions import Origin
 from oasis.heads.parts import Axis, order_of
-from oasis.heads.sequences import Sequences, is_other_input
+from oasis.heads.sequences import SequenceLayouts, is_other_input
 from oasis.heads.tokens import Contents, Tokens
 from oasis.routing.grid import Grid
 
 
 class GridFinder:
-    """Finds the token layout of a sequence: the one that the user `named`, or else the one that `sequences` infers.
+    """Finds the token layout of a sequence: the one that the user `declared`, or else the one that `sequences` infers.
 
     `model` is the model's name, for messages. `tokens` and `order` are as in `watch`.
     """
 
     def __init__(self, model: str, tokens: Contents | None, order: Sequence[int] | None) -> None:
         self.model = model
-        self.named: Tokens | str | None = tokens if tokens is None or isinstance(tokens, str) else Tokens.of(tokens)
+        self.declared: Tokens | str | None = tokens if tokens is None or isinstance(tokens, str) else Tokens.of(tokens)
         if order is not None:
-            if not isinstance(self.named, Tokens):
+            if not isinstance(self.declared, Tokens):
                 raise UserError("order= requires the token grid; also pass tokens=, such as {'video': (13, 30, 45)}")
-            self.named = self.named.sorted_as(order)
-        self.sequences = Sequences()
+            self.declared = self.declared.sorted_as(order)
+        self.sequences = SequenceLayouts()
         self.first_shape: Sequence[int] = ()
         """The shape of the first input tensor of the forward pass."""
         self.lengths: set[int] = set()
@@ -37,8 +37,8 @@ class GridFinder:
     def remedy(self) -> str:
         """The advice that error messages give when no grid is found."""
         counts = f"sequence lengths seen: {' and '.join(map(str, sorted(self.lengths)))}"
-        if isinstance(self.named, Tokens):
-            counts = f"tokens= describes {self.named.count} tokens; {counts}"
+        if isinstance(self.declared, Tokens):
+            counts = f"tokens= describes {self.declared.count} tokens; {counts}"
         example = '"text" or {"text": 256, "video": (13, 30, 45)}'
         order = ", and pass order= because the model reorders its tokens" if self.sorting else ""
         return f"describe the sequence with tokens=, such as {example} ({counts}){order}"
@@ -50,7 +50,7 @@ class GridFinder:
         """
         if origin.crosses:
             return True
-        if isinstance(self.named, str) or not is_other_input(origin.axis) or in_block:
+        if isinstance(self.declared, str) or not is_other_input(origin.axis) or in_block:
             return False
         return len(self.first_shape) > 3 or count in self.first_shape  # else the video may be that argument
 
@@ -70,7 +70,7 @@ class GridFinder:
             return None
         if _axes_of(tokens.grid) <= 1:
             return tokens
-        if order == "sorted" and isinstance(self.named, Tokens) and self.named.order is None:
+        if order == "sorted" and isinstance(self.declared, Tokens) and self.declared.order is None:
             raise UserError(
                 f"{path or self.model} reorders its {count} tokens before attention, for example into windows; pass "
                 "order=, such as (2, 8, 8) for windows of 2 frames, 8 rows and 8 columns"
@@ -78,7 +78,7 @@ class GridFinder:
         # A row, such as all frames at one position, may be as long as the tokens of a frame.
         return None if order == "row" else tokens
 
-    def refuse_late_grids(self) -> None:
+    def check_no_late_grids(self) -> None:
         """Raise UserError if the grid of a module became known in this forward only after it had attended."""
         for module, (length, axis) in self.without_grid.items():
             if module in self.sorting:
@@ -90,10 +90,10 @@ class GridFinder:
                 )
 
     def _tokens_of(self, path: str, axis: Axis, count: int, *, rows: bool) -> Tokens | None:
-        if isinstance(self.named, str):
-            return Tokens.of({self.named: (1, 1, count)})
-        if self.named is not None:
-            return self.named if self.named.count == count else None
+        if isinstance(self.declared, str):
+            return Tokens.of({self.declared: (1, 1, count)})
+        if self.declared is not None:
+            return self.declared if self.declared.count == count else None
         try:
             return self.sequences.tokens_of(axis, count, rows=rows)
         except ValueError as error:

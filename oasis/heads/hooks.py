@@ -30,7 +30,7 @@ Run = Callable[[str, nn.Module, Callable[..., Any], Sequence[Any], Mapping[str, 
 
 
 @dataclass(frozen=True, eq=False)
-class Entrances:
+class CallPatcher:
     """Redirects every module call of `model` to `run`. `owner_of` returns the `owner`."""
 
     model: nn.Module
@@ -41,28 +41,28 @@ class Entrances:
         """Patch all calls until `undo` is closed."""
         for path, module in self.model.named_modules():
             # Not `forward`: offloading replaces that before and after every prompt.
-            _replace(module, "_call_impl", Entrance(self, path, module, module._call_impl), undo)
+            _replace(module, "_call_impl", PatchedCall(self, path, module, module._call_impl), undo)
             if module._compiled_call_impl is not None:
                 _replace(module, "_compiled_call_impl", None, undo)
         # Some call `model.forward` itself.
-        _replace(self.model, "forward", Entrance(self, "", self.model, self.model.forward), undo)
+        _replace(self.model, "forward", PatchedCall(self, "", self.model, self.model.forward), undo)
 
 
-class Entrance:
+class PatchedCall:
     """Replaces the call of one module."""
 
-    def __init__(self, entrances: Entrances, path: str, module: nn.Module, call: Callable[..., Any]) -> None:
+    def __init__(self, entrances: CallPatcher, path: str, module: nn.Module, call: Callable[..., Any]) -> None:
         functools.update_wrapper(self, call)
-        self.entrances = entrances
+        self.patcher = entrances
         self.path = path
         self.module = module
         self.call = call
 
-    def __call__(self, *args: Any, **named: Any) -> Any:
+    def __call__(self, *args: Any, **kwargs: Any) -> Any:
         """Call the module."""
         if not torch.compiler.is_dynamo_compiling() and torch.compiler.is_exporting():
             raise UserError(HOOK_LIMITS)
-        return self.entrances.run(self.path, self.module, self.call, args, named)
+        return self.patcher.run(self.path, self.module, self.call, args, kwargs)
 
     @property
     def __code__(self) -> Any:
@@ -71,34 +71,34 @@ class Entrance:
 
     def __reduce__(self) -> Any:
         """Raise UserError, because a copy would run with the weights of the original."""
-        name = type(self.entrances.model).__name__
+        name = type(self.patcher.model).__name__
         raise UserError(
             f"this {name} cannot be copied or pickled while it is routed through the hook or watched; call "
             "oasis.adapters.unroute or leave the watch() block first"
         )
 
 
-def _replace(module: nn.Module, name: str, value: Entrance | None, undo: contextlib.ExitStack) -> None:
-    own = vars(module)  # compiled modules pass attributes on
-    before = {name: own[name]} if name in own else {}
+def _replace(module: nn.Module, name: str, value: PatchedCall | None, undo: contextlib.ExitStack) -> None:
+    attributes = vars(module)  # compiled modules pass attributes on
+    before = {name: attributes[name]} if name in attributes else {}
 
     def restore() -> None:
-        if name in own and own[name] is value:
-            del own[name]
-            own.update(before)
-        elif own.get("_old_forward") is value and value is not None:  # offloading keeps it there
-            own["_old_forward"] = value.call
+        if name in attributes and attributes[name] is value:
+            del attributes[name]
+            attributes.update(before)
+        elif attributes.get("_old_forward") is value and value is not None:  # offloading keeps it there
+            attributes["_old_forward"] = value.call
 
-    own[name] = value
+    attributes[name] = value
     undo.callback(restore)
 
 
 def owner_of(model: nn.Module) -> object | None:
     """Return the owner of a model's patched calls; None if it is unpatched, or patched only through a parent."""
-    entrance = vars(model).get("_call_impl")
-    if not isinstance(entrance, Entrance) or entrance.path:
+    patched = vars(model).get("_call_impl")
+    if not isinstance(patched, PatchedCall) or patched.path:
         return None
-    return entrance.entrances.owner
+    return patched.patcher.owner
 
 
 def unwrap(model: nn.Module) -> nn.Module:

@@ -33,9 +33,9 @@ def weights_sha256(model: nn.Module, weights: Path | str | None = None) -> str:
     model = unwrap(model)
     state = state_of(model)
     location = weights or _loaded_from(model)
-    places = _places_of_weights(Path(location)) if location else []
+    paths = _weight_paths(Path(location)) if location else []
     different = None
-    for path in places:
+    for path in paths:
         stored = tensors.read(path)
         different = _different_tensor(state, stored)
         if different and weights and is_transformers_model(model):
@@ -45,9 +45,9 @@ def weights_sha256(model: nn.Module, weights: Path | str | None = None) -> str:
     if not weights:
         return tensors.sha256_of_state(state)
     name = type(model).__name__
-    if places:
+    if paths:
         raise UserError(
-            f"{places[-1]} does not hold the weights of this {name} (tensor {different} differs); set weights= to the "
+            f"{paths[-1]} does not hold the weights of this {name} (tensor {different} differs); set weights= to the "
             "folder that the model was loaded from"
         )
     raise UserError(
@@ -57,15 +57,15 @@ def weights_sha256(model: nn.Module, weights: Path | str | None = None) -> str:
 
 def check_weights_match(model: nn.Module, expected: str, weights: Path | str | None) -> None:
     """Raise UserError unless `expected` is the hash of a model's files or of its tensors."""
-    found = weights_sha256(model, weights)
-    if expected == found or expected == tensors.sha256_of_state(state_of(model)):
+    actual = weights_sha256(model, weights)
+    if expected == actual or expected == tensors.sha256_of_state(state_of(model)):
         return
     if not weights and (location := _loaded_from(model)) and is_transformers_model(model):
         with contextlib.suppress(UserError):
             if expected == weights_sha256(model, location):
                 return
     raise UserError(
-        f"the routing table is for weights {expected}, but this model has {found}. Set weights= to the folder that "
+        f"the routing table is for weights {expected}, but this model has {actual}. Set weights= to the folder that "
         "the model was loaded from. To apply the routing to fine-tuned, merged or cast weights, pass "
         "check_weights=False"
     )
@@ -91,20 +91,20 @@ def _as_transformers_saves(
     with contextlib.suppress(ImportError):  # transformers 4 converts nothing
         state = import_module("transformers.core_model_loading").revert_weight_conversion(model, dict(state))
     prefix = f"{getattr(model, 'base_model_prefix', '')}."
-    own, theirs = ({name.removeprefix(prefix): tensor for name, tensor in each.items()} for each in (state, stored))
-    common = {name: tensor for name, tensor in theirs.items() if name in own}
+    loaded, saved = ({name.removeprefix(prefix): tensor for name, tensor in part.items()} for part in (state, stored))
+    common = {name: tensor for name, tensor in saved.items() if name in loaded}
     if not common:
-        return own, theirs
-    parts = {name.partition(".")[0] for name in theirs}
-    tied = {own[name].data_ptr() for name in common}
-    added = {name: x for name, x in own.items() if name.partition(".")[0] in parts and x.data_ptr() not in tied}
-    return added | {name: own[name] for name in common}, common
+        return loaded, saved
+    parts = {name.partition(".")[0] for name in saved}
+    tied = {loaded[name].data_ptr() for name in common}
+    added = {name: x for name, x in loaded.items() if name.partition(".")[0] in parts and x.data_ptr() not in tied}
+    return added | {name: loaded[name] for name in common}, common
 
 
-def _places_of_weights(location: Path) -> list[Path]:
+def _weight_paths(location: Path) -> list[Path]:
     """Return the candidate weight locations; for Wan2.2, diffusers records the parent of both transformers."""
-    places = [location, *sorted(location.glob("transformer*/"))]
-    return [path for path in places if path.is_file() or any(path.glob("*.safetensors"))]
+    paths = [location, *sorted(location.glob("transformer*/"))]
+    return [path for path in paths if path.is_file() or any(path.glob("*.safetensors"))]
 
 
 def state_of(model: nn.Module) -> dict[str, Tensor]:
@@ -112,23 +112,23 @@ def state_of(model: nn.Module) -> dict[str, Tensor]:
     state = dict(itertools.chain.from_iterable(itertools.starmap(_plain_tensors, model.state_dict().items())))
     for name, tensor in state.items():
         if tensor.is_meta:
-            path, _, own = name.rpartition(".")
+            path, _, attribute = name.rpartition(".")
             hook = getattr(model.get_submodule(path), "_hf_hook", None)
-            kept = [getattr(each, "weights_map", None) for each in getattr(hook, "hooks", [hook])]
-            if not any(kept):
+            weight_maps = [getattr(inner, "weights_map", None) for inner in getattr(hook, "hooks", [hook])]
+            if not any(weight_maps):
                 raise UserError(
                     f"{name} of this {type(model).__name__} is on the meta device, so the weights cannot be "
                     "identified; load the model fully, or offload it only after this call"
                 )
-            state[name] = next(filter(None, kept))[own]
+            state[name] = next(filter(None, weight_maps))[attribute]
     return {name.replace("_orig_mod.", ""): tensor for name, tensor in state.items()}  # of compiled blocks
 
 
 def _plain_tensors(name: str, entry: object) -> Iterator[tuple[str, Tensor]]:
     """Yield the tensors in an entry of a state: quantised layers keep tuples, types, and tensors of their own kinds."""
     if isinstance(entry, tuple | list):
-        for number, each in enumerate(entry):
-            yield from _plain_tensors(f"{name}.{number}", each)
+        for number, item in enumerate(entry):
+            yield from _plain_tensors(f"{name}.{number}", item)
     elif isinstance(entry, Tensor) and hasattr(entry, "__tensor_flatten__") and not entry.is_meta:  # as of torchao
         for inner in entry.__tensor_flatten__()[0]:
             yield from _plain_tensors(f"{name}.{inner}", getattr(entry, inner))
@@ -143,12 +143,12 @@ def _plain_tensors(name: str, entry: object) -> Iterator[tuple[str, Tensor]]:
 def _different_tensor(state: Mapping[str, Tensor], stored: Mapping[str, Tensor]) -> str | None:
     """Return the name of a tensor in which a model differs from stored weights, or None if there is none."""
     for name, tensor in stored.items():
-        own = state.get(name)
-        if own is None:
+        loaded = state.get(name)
+        if loaded is None:
             return name
         # Packed quantised weights cannot be compared, but the biases and norms next to them can.
-        packed = tensor.is_floating_point() and not own.is_floating_point()
-        if not packed and not torch.equal(own.cpu(), tensor.to(own.dtype)):
+        packed = tensor.is_floating_point() and not loaded.is_floating_point()
+        if not packed and not torch.equal(loaded.cpu(), tensor.to(loaded.dtype)):
             return name
     added = (name for name in state if name not in stored and not any(part in name for part in DERIVED))
     return next((name for name in added if name.rpartition(".")[0] not in stored), None)

@@ -15,7 +15,7 @@ SLICES = (
     "pipe.disable_attention_slicing()"
 )
 _TENSORS = ("query", "key", "value", "logits")
-Facts = Mapping[str, Any]
+CallFields = Mapping[str, Any]
 """What is known of one call of attention, by the names of the fields of `AttentionCall`."""
 
 
@@ -25,10 +25,10 @@ def heads_of(module: nn.Module) -> int:
     return next((number for number in numbers if isinstance(number, int)), 1)
 
 
-def by_head(facts: Facts, heads: int) -> dict[str, Any]:
+def by_head(fields: CallFields, heads: int) -> dict[str, Any]:
     """Return a call whose tensors have one axis for the batch and one for the heads; keys are repeated for groups."""
-    query, key, mask = facts["query"], facts["key"], facts.get("mask")
-    tensors = {name: facts[name] for name in _TENSORS if name in facts}
+    query, key, mask = fields["query"], fields["key"], fields.get("mask")
+    tensors = {name: fields[name] for name in _TENSORS if name in fields}
     if query.ndim > 4 and (math.prod(query.shape[-4:-2]) == heads or key.shape[-3] < query.shape[-3]):
         tensors = {name: x.flatten(-4, -3) for name, x in tensors.items()}  # grouped queries have two axes of heads
     if mask is not None and mask.ndim > 2 and query.ndim != 4:
@@ -38,7 +38,7 @@ def by_head(facts: Facts, heads: int) -> dict[str, Any]:
     if tensors["key"].shape[1] != count:
         for name in ("key", "value"):
             tensors[name] = tensors[name].repeat_interleave(count // tensors[name].shape[1], dim=1)
-    return {**facts, **tensors}
+    return {**fields, **tensors}
 
 
 def _with_axis_of_heads(tensor: Tensor, heads: int) -> Float[Tensor, "b heads n d"]:
@@ -48,7 +48,7 @@ def _with_axis_of_heads(tensor: Tensor, heads: int) -> Float[Tensor, "b heads n 
     return tensor.reshape(-1, heads if tensor.ndim == 3 and len(tensor) % heads == 0 else 1, *tensor.shape[-2:])
 
 
-def join_parts(parts: Sequence[Facts], heads: int, name: str) -> Facts:
+def join_parts(parts: Sequence[CallFields], heads: int, name: str) -> CallFields:
     """Return the calls of a layer that attends to windows or slices of its heads one after the other as one call."""
     first = parts[0]
     queries = [part["query"] for part in parts]

@@ -8,7 +8,7 @@ import torch
 from jaxtyping import Float, UInt8
 from torch import Tensor
 
-from oasis.heads.adapters import Subject
+from oasis.heads.adapters import ModelAdapter
 from oasis.heads.calls import AttentionCall
 from oasis.model.attention.lse import attention_of_query
 from oasis.routing.grid import Grid
@@ -21,7 +21,7 @@ class QueryAttention:
     For window attention, the map is the mean over all windows.
     """
 
-    subject: Subject
+    adapter: ModelAdapter
     grid: Grid
     query: tuple[int, int, int]
     rows: dict[int, Float[Tensor, "heads n"]] = field(default_factory=dict)
@@ -31,24 +31,27 @@ class QueryAttention:
         if call.layer is not None:
             t, y, x = self.query
             grid = call.grid
-            lies = (grid.h, grid.w) != (self.grid.h, self.grid.w)  # this layer's window is transposed
-            place = (t * grid.h + x) * grid.w + y if lies else (t * grid.h + y) * grid.w + x
-            query, key, _ = (tensor[:, :, self.subject.about.text :] for tensor in call.ordered())
-            rows = attention_of_query(query, key, place).mean(0).float().cpu()
-            self.rows[call.layer] = rows.view(-1, grid.t, grid.h, grid.w).mT.flatten(1) if lies else rows
+            is_transposed = (grid.h, grid.w) != (self.grid.h, self.grid.w)  # this layer's window is transposed
+            index = (t * grid.h + x) * grid.w + y if is_transposed else (t * grid.h + y) * grid.w + x
+            query, key, _ = (tensor[:, :, self.adapter.description.text :] for tensor in call.ordered())
+            rows = attention_of_query(query, key, index).mean(0).float().cpu()
+            self.rows[call.layer] = rows.view(-1, grid.t, grid.h, grid.w).mT.flatten(1) if is_transposed else rows
 
     def maps(self, heads: Sequence[tuple[int, int]]) -> Float[np.ndarray, "k t h w"]:
         """Return the maps of some heads (layer, head), each of which adds up to 1."""
-        order = self.subject.about.head_order
+        order = self.adapter.description.head_order
         rows = [self.rows[layer][order[layer].index(head)] for layer, head in heads]
         return torch.stack(rows).view(len(heads), self.grid.t, self.grid.h, self.grid.w).numpy()
 
 
 def attention_maps(
-    subject: Subject, frames: UInt8[Tensor, "t 3 h w"], heads: Sequence[tuple[int, int]], query: tuple[int, int, int]
+    adapter: ModelAdapter,
+    frames: UInt8[Tensor, "t 3 h w"],
+    heads: Sequence[tuple[int, int]],
+    query: tuple[int, int, int],
 ) -> Float[np.ndarray, "k t h w"]:
     """Return, for each (layer, head), the attention of the query token at (t, y, x) over the token grid."""
-    attention = QueryAttention(subject, subject.grid(frames), query)
+    attention = QueryAttention(adapter, adapter.grid(frames), query)
     with torch.inference_mode():
-        subject.run(frames, attention)
+        adapter.run(frames, attention)
     return attention.maps(heads)

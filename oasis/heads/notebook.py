@@ -13,12 +13,12 @@ def html_of_needs(needs: Needs) -> str:
     colors = [COLORS[0], *(COLORS[1 + number % (len(COLORS) - 1)] for number in range(len(needs.names) - 1))]
     styles = [f"background:{color};color:black;padding:2px 4px" for color in colors]
     needed = needs.needed
-    kept = needs.kept_by(needed)
+    mass = needs.kept_by(needed)
     rows = ["<th>layer \\ head</th>" + "".join(f"<th>{head}</th>" for head in range(needed.shape[1]))]
     for layer, patterns in enumerate(needed):
         cells = [
             f'<td style="{styles[pattern]}" title="{escape(needs.names[pattern])}">'
-            f"{round(100 * kept[layer, head]) if pattern else ''}</td>"
+            f"{round(100 * mass[layer, head]) if pattern else ''}</td>"
             for head, pattern in enumerate(patterns)
         ]
         rows.append(f"<th>{layer}</th>{''.join(cells)}")

@@ -13,17 +13,17 @@ Role: TypeAlias = Literal["", "t", "h", "w", "channels", "other input"]
 """The meaning of an axis, as inferred from a convolution, a linear layer or the arguments of a forward pass."""
 SIDES = ("t", "h", "w")
 PICKED = (0, 0)
-"""The `place` of tokens that were gathered by index."""
+"""The `key` of tokens that were gathered by index."""
 
 
 class Part(NamedTuple):
     """An axis of a clip, or a part of one.
 
-    `place` is its sort key: the index of the clip, of the axis, and of the half in each split. A negative clip index
+    `key` is what parts sort by: the index of the clip, of the axis, and of the half in each split. A negative clip index
     marks a tensor of which only the token order is known. `pieces` are the sequences that were concatenated into it.
     """
 
-    place: tuple[int, ...]
+    key: tuple[int, ...]
     length: int
     role: Role = ""
     pieces: tuple[tuple["Part", ...], ...] = ()
@@ -31,7 +31,7 @@ class Part(NamedTuple):
     @property
     def is_of_clip(self) -> bool:
         """Whether it is known to be frames, rows or columns, or another axis of a clip that a forward got."""
-        return self.place[0] >= 0 and self.role != "channels"
+        return self.key[0] >= 0 and self.role != "channels"
 
 
 Axis: TypeAlias = tuple[Part, ...] | None
@@ -66,20 +66,20 @@ def order_of(axis: Axis) -> Order | None:
         return None
     if len(pieces := pieces_of(axis)) > 1:
         return "sorted" if _are_any_sorted(pieces) else None
-    if len(axis) == 1 and axis[0].place[0] < 0:
+    if len(axis) == 1 and axis[0].key[0] < 0:
         return None
     if _is_sorted(axis):
         return "sorted"
-    if any(part.place[0] < 0 for part in axis):
+    if any(part.key[0] < 0 for part in axis):
         return None
     return "raster" if len(list(runs_of(axis))) > 1 else "row"
 
 
 def _is_sorted(parts: Sequence[Part]) -> bool:
     """Return whether the tokens of a sequence are out of raster order."""
-    runs = [[part.place for part in run] for run in runs_of(parts)]
+    runs = [[part.key for part in run] for run in runs_of(parts)]
     roles = [part.role for part in parts if part.role in SIDES]
-    picked = any(part.place[0] == PICKED[0] for part in parts)
+    picked = any(part.key[0] == PICKED[0] for part in parts)
     apart = len({run[0][:2] for run in runs}) < len(runs)  # other axes lie between the parts of one
     frames_inside = "t" in roles and roles[0] != "t"
     swapped = any(run != sorted(run) for run in runs)
@@ -94,29 +94,29 @@ def _are_any_sorted(pieces: Sequence[tuple[Part, ...]]) -> bool:
 
 def runs_of(parts: Sequence[Part]) -> Iterator[list[Part]]:
     """Yield runs of adjacent parts that were split from one axis."""
-    return ([*run] for _, run in itertools.groupby(parts, key=lambda part: part.place[:2]))
+    return ([*run] for _, run in itertools.groupby(parts, key=lambda part: part.key[:2]))
 
 
 def regroup(axes: Sequence[tuple[Part, ...]], after: Sequence[int]) -> tuple[Axis, ...]:
     """Return the axes after a reshape, which merges and splits parts; None from the first length that does not fit."""
     left = [part for axis in axes for part in axis if part.length > 1]
-    found: list[Axis] = []
+    result: list[Axis] = []
     for length in after:
         parts: list[Part] = []
         while length > 1 and left:
             part = left.pop(0)
             if length % part.length and part.length % length:
-                return *found, *((None,) * (len(after) - len(found)))
+                return *result, *((None,) * (len(after) - len(result)))
             if length % part.length:
-                left.insert(0, Part((*part.place, 1), part.length // length, part.role))
-                part = Part((*part.place, 0), length, part.role)
+                left.insert(0, Part((*part.key, 1), part.length // length, part.role))
+                part = Part((*part.key, 0), length, part.role)
             parts.append(part)
             length //= part.length
-        found.append(_mended(parts))
-    return tuple(found)
+        result.append(_merge_halves(parts))
+    return tuple(result)
 
 
-def _mended(parts: Sequence[Part]) -> tuple[Part, ...]:
+def _merge_halves(parts: Sequence[Part]) -> tuple[Part, ...]:
     """Merge the two halves of a split again, and merge channels into the rows or columns that they upsample.
 
     Splits of unknown axes stay, because they reveal the grid of a model that receives flat tokens.
@@ -126,17 +126,17 @@ def _mended(parts: Sequence[Part]) -> tuple[Part, ...]:
     mended: list[Part] = []
     for part in parts:
         while mended and _are_halves(mended[-1], part):
-            part = Part(part.place[:-1], mended.pop().length * part.length, part.role)
+            part = Part(part.key[:-1], mended.pop().length * part.length, part.role)
         mended.append(part)
     return tuple(mended)
 
 
 def _are_halves(first: Part, second: Part) -> bool:
-    whole = second.place[:-1]
-    return whole[0] > 0 and len(whole) > 1 and (first.place, second.place) == ((*whole, 0), (*whole, 1))
+    whole = second.key[:-1]
+    return whole[0] > 0 and len(whole) > 1 and (first.key, second.key) == ((*whole, 0), (*whole, 1))
 
 
-def join(axes: Sequence[tuple[Part, ...]], place: tuple[int, ...]) -> tuple[Part, ...]:
+def join(axes: Sequence[tuple[Part, ...]], key: tuple[int, ...]) -> tuple[Part, ...]:
     """Return the concatenation of some axes; concatenated frames remain frames."""
     pieces = tuple(piece for axis in axes for piece in pieces_of(axis) if length_of(piece))
     if len(pieces) < 2:
@@ -146,23 +146,23 @@ def join(axes: Sequence[tuple[Part, ...]], place: tuple[int, ...]) -> tuple[Part
         for part in itertools.chain(*pieces):
             if part.is_of_clip or part.role == "channels":
                 return (part._replace(length=length),)
-    return (Part(place, length, pieces=pieces),)
+    return (Part(key, length, pieces=pieces),)
 
 
-def cut(parts: tuple[Part, ...], start: int, stop: int, place: tuple[int, ...]) -> tuple[Part, ...]:
-    """Return a slice of an axis; `place` is the key of a slice that is neither whole sequences nor whole frames."""
+def slice_axis(parts: tuple[Part, ...], start: int, stop: int, key: tuple[int, ...]) -> tuple[Part, ...]:
+    """Return a slice of an axis; `key` is used for a slice that is neither whole sequences nor whole frames."""
     if stop - start == length_of(parts):
         return parts
     if len(pieces := pieces_of(parts)) > 1:
-        kept, offset = [], 0
+        slices, offset = [], 0
         for piece in pieces:
             first, last = max(start - offset, 0), min(stop - offset, length_of(piece))
             if first < last:
-                kept.append(cut(piece, first, last, place))
+                slices.append(slice_axis(piece, first, last, key))
             offset += length_of(piece)
-        return join(kept, place)
+        return join(slices, key)
     frame = length_of(parts[1:])
     if not parts or start % frame or stop % frame or parts[0].pieces:
-        return (Part(place, stop - start),)
+        return (Part(key, stop - start),)
     count = (stop - start) // frame
     return parts[1:] if count == 1 else (parts[0]._replace(length=count), *parts[1:])

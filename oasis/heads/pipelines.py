@@ -15,7 +15,7 @@ from torch import Tensor
 
 from oasis import video
 from oasis.heads.calls import AttentionCall, Observer, change
-from oasis.heads.description import AttentionLayer, Changes, SubjectDescription, VideoSubject
+from oasis.heads.description import AdapterDescription, AttentionLayer, Changes, VideoAdapter
 from oasis.heads.routed import attend_by
 from oasis.heads.watching import attention_modules, watch
 from oasis.networks.pipelines.layers import WatchedLayer
@@ -28,15 +28,15 @@ SEED = 0
 
 
 @dataclass(frozen=True, kw_only=True)
-class DiffusersSubject(Pipeline, VideoSubject):
+class DiffusersAdapter(Pipeline, VideoAdapter):
     """Model adapter for a pipeline's transformer and VAE."""
 
     @property
-    def about(self) -> SubjectDescription:
+    def description(self) -> AdapterDescription:
         """Its description for tables and run.json; weights from a file count as trained."""
         layers = [name.removesuffix(".attn1") for name in attention_modules(self.transformer)]
         heads = self.transformer.config.num_attention_heads
-        return SubjectDescription(
+        return AdapterDescription(
             name=self.name,
             weights_sha256=self.weights_sha256,
             trained=True,
@@ -66,7 +66,7 @@ class DiffusersSubject(Pipeline, VideoSubject):
         return self.family.blocks()
 
     @contextlib.contextmanager
-    def at_timestep(self, timestep: float) -> Iterator["DiffusersSubject"]:
+    def at_timestep(self, timestep: float) -> Iterator["DiffusersAdapter"]:
         """Use another timestep within the `with` block; UserError if the schedule lacks it.
 
         If the pipeline runs its other transformer at that timestep, that one is loaded.
@@ -118,7 +118,10 @@ class DiffusersSubject(Pipeline, VideoSubject):
     def forward(self, arguments: dict[str, Any], observe: Observer | None = None) -> Float[Tensor, "1 a b h w"]:
         """Run the transformer once with the arguments from `arguments`; `observe` sees every self-attention."""
         grid = self.family.grid(arguments["hidden_states"].shape)
-        tokens: dict[str, int | tuple[int, int, int]] = {"text": self.about.text, "video": (grid.t, grid.h, grid.w)}
+        tokens: dict[str, int | tuple[int, int, int]] = {
+            "text": self.description.text,
+            "video": (grid.t, grid.h, grid.w),
+        }
         layers = list(attention_modules(self.transformer))
         with watch(self.transformer, observe or change({}), tokens=tokens, layers=layers):
             return self.transformer(**arguments, return_dict=False)[0]
@@ -137,18 +140,18 @@ class DiffusersSubject(Pipeline, VideoSubject):
 class DensePipeline:
     """The dense forward of a clip; every change runs the transformer again. `latents`: its prediction."""
 
-    def __init__(self, model: DiffusersSubject, frames: UInt8[Tensor, "t 3 h w"]) -> None:
+    def __init__(self, model: DiffusersAdapter, frames: UInt8[Tensor, "t 3 h w"]) -> None:
         self.model = model
         self.size = (len(frames), *frames.shape[2:])
         self.grid = model.grid(frames)
         with torch.inference_mode():
-            self.given = model.arguments(frames)
+            self.inputs = model.arguments(frames)
         self.latents = self.changed({})
 
     @torch.inference_mode()
     def changed(self, changes: Changes) -> Float[Tensor, "1 a b h w"]:
         """Return the prediction with some heads' patterns changed."""
-        return self.model.forward(self.given, change(changes))
+        return self.model.forward(self.inputs, change(changes))
 
     @torch.inference_mode()
     def layer(self, number: int) -> AttentionLayer:
@@ -159,8 +162,8 @@ class DensePipeline:
         name, attention = list(attention_modules(model.transformer).items())[number]
         block = model.transformer.get_submodule(name.removesuffix(".attn1"))
 
-        def record_stream(_: Any, given: tuple[Any, ...], named: dict[str, Any]) -> None:
-            arguments = inspect.signature(block.forward).bind(*given, **named).arguments
+        def record_stream(_: Any, args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
+            arguments = inspect.signature(block.forward).bind(*args, **kwargs).arguments
             streams.append(model.family.residual_stream(block, arguments))
 
         def record_call(call: AttentionCall) -> None:
@@ -168,7 +171,7 @@ class DensePipeline:
                 calls.append(call)
 
         with block.register_forward_pre_hook(record_stream, with_kwargs=True):
-            model.forward(self.given, record_call)
+            model.forward(self.inputs, record_call)
         (call,), ((tokens, gate),) = calls, streams
         outputs = call.output()
         columns = rearrange(attention.to_out[0].weight, "c (heads d) -> heads c d", heads=outputs.shape[1])
@@ -178,16 +181,16 @@ class DensePipeline:
     def pixels(self, latents: Float[Tensor, "1 a b h w"]) -> Float[Tensor, "t 3 y x"]:
         """Return the clip in [0, 1] of the clean latents that a prediction implies."""
         model, (t, h, w) = self.model, self.size
-        states = self.given["hidden_states"].float()
+        states = self.inputs["hidden_states"].float()
         clean = model.family.predict_clean_latents(states, latents.float(), model.options.timestep)
         length = count_latent_frames(t, model.family.strides[0])  # without the frames that padded the first patch
         clip = model.family.decode(clean[:, :, -length:])[0].transpose(0, 1)
         return (clip[:t, :, :h, :w].clamp(-1, 1) + 1) / 2
 
 
-def load(folder: Path, options: DiffusersOptions, device: str = "cpu") -> DiffusersSubject:
+def load(folder: Path, options: DiffusersOptions, device: str = "cpu") -> DiffusersAdapter:
     """Load a pipeline's folder, as `load_pipeline` does, and return its adapter."""
-    return DiffusersSubject(**vars(load_pipeline(folder, options, device)))
+    return DiffusersAdapter(**vars(load_pipeline(folder, options, device)))
 
 
 def padded_network_input(

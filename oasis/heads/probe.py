@@ -8,7 +8,7 @@ import torch
 from jaxtyping import UInt8
 from torch import Tensor
 
-from oasis.heads.adapters import Subject
+from oasis.heads.adapters import ModelAdapter
 from oasis.heads.calls import Observer
 from oasis.heads.maps import QueryAttention, attention_maps
 from oasis.heads.recorder import QUERIES, HeadProbe, grid_columns
@@ -35,7 +35,7 @@ class HeadTables(NamedTuple):
 
 
 def measure_heads(
-    subject: Subject,
+    adapter: ModelAdapter,
     clips: Iterable[tuple[str, UInt8[Tensor, "t 3 h w"]]],
     patterns: Sequence[Pattern],
     *,
@@ -48,17 +48,17 @@ def measure_heads(
     `patterns` must include the model's text tokens, and all clips must have the same token grid. `tick` is called after
     every layer of every clip. `queries` is as in `HeadProbe`. `beside` maps clip names to additional observers.
     """
-    about = subject.about
-    dense = about.backend in ("folded", "sdpa")
+    info = adapter.description
+    dense = info.backend in ("folded", "sdpa")
     head_rows, profile_rows, text_rows = [], [], []
     for name, frames in clips:
         recorder = HeadProbe(
-            patterns, about.head_order, tick, dense, queries, (beside or {}).get(name), bit_identical=False
+            patterns, info.head_order, tick, dense, queries, (beside or {}).get(name), bit_identical=False
         )
         with torch.inference_mode():
-            subject.run(frames, recorder)
-        columns = {"timestep": about.timestep, "backend": about.backend, **grid_columns(subject.grid(frames))}
-        columns |= {"model": about.name, "weights_sha256": about.weights_sha256, "clip": name}
+            adapter.run(frames, recorder)
+        columns = {"timestep": info.timestep, "backend": info.backend, **grid_columns(adapter.grid(frames))}
+        columns |= {"model": info.name, "weights_sha256": info.weights_sha256, "clip": name}
         head_rows += [{**columns, **row} for row in recorder.sorted("head")]
         profile_rows += [{"clip": name, **row} for row in recorder.sorted("profile")]
         text_rows += [{"clip": name, **row} for row in recorder.sorted("text")]

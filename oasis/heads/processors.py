@@ -15,7 +15,7 @@ from oasis.heads.hooks import PROCESSORS
 from oasis.heads.kernel import Layout, routed_attention
 from oasis.heads.stored import RoutingSettings
 from oasis.heads.tokens import Tokens, profiled_grid
-from oasis.heads.watching import computes_gradients
+from oasis.heads.watching import is_backward_pass
 from oasis.routing import GLOBAL
 
 
@@ -143,7 +143,7 @@ class ProcessorRouting:
     def record_eager_call(self, layer: RoutedLayer, count: int) -> Layout | None:
         """Count a call, and return its layout: that of an earlier forward if gradient checkpointing repeats one."""
         self.has_run = True
-        if not computes_gradients():
+        if not is_backward_pass():
             self.forwards += layer.is_first
             if self._has_recomputed and layer.is_first:
                 self._awaiting_backward, self._has_recomputed = set(), False
@@ -169,13 +169,15 @@ class ProcessorRouting:
         )
 
 
-def named_layers(model: nn.Module, found: Mapping[str, nn.Module], names: Sequence[str] | None) -> dict[str, nn.Module]:
-    """Return the modules that `layers=` names, which must be among those `found`; all of these without names."""
-    if unknown := [name for name in names or () if name not in found]:
+def named_layers(
+    model: nn.Module, modules: Mapping[str, nn.Module], names: Sequence[str] | None
+) -> dict[str, nn.Module]:
+    """Return the modules that `layers=` names, which must be among those `modules`; all of these without names."""
+    if unknown := [name for name in names or () if name not in modules]:
         raise NoProcessorError(
             f"layers= names {unknown[0]!r}, which is not an attention module of {type(model).__name__}"
         )
-    return {name: found[name] for name in (found if names is None else names)}
+    return {name: modules[name] for name in (modules if names is None else names)}
 
 
 def _token_count(layout: Layout) -> int:

@@ -71,9 +71,9 @@ class HeadProbe:
             return None
         layer, grid = call.layer, call.grid
         query, key, value, bias = call.for_kernels()
-        stands_in = self.returns_output and bias is None and _may_stand_in(call, query, value)
+        reuses_output = self.returns_output and bias is None and _can_reuse_output(call, query, value)
         query, key, value = (x.contiguous() for x in (query, key, value))  # faster, with bit-identical results
-        _refuse_not_finite(layer, query=query, key=key, value=value)
+        _check_finite(layer, query=query, key=key, value=value)
         if self.beside is not None:
             self.beside(call)
         heads = range(query.shape[1]) if self.head_order is None else self.head_order[layer]
@@ -90,11 +90,11 @@ class HeadProbe:
             kl = (dense.lse - local.lse)[:, :, video].double()
             _check_divergence(kl, layer, pattern)
             error = _norm_per_head((dense.out - local.out)[:, :, video]) / size
-            about = {"layer": layer, "pattern": pattern.name, "dtype": str(call.query.dtype).removeprefix("torch.")}
-            self._add(about, heads, kl.clamp_min(0), _kl_of_uniform_head(call, pattern, bias), error, moments)
+            columns = {"layer": layer, "pattern": pattern.name, "dtype": str(call.query.dtype).removeprefix("torch.")}
+            self._add(columns, heads, kl.clamp_min(0), _kl_of_uniform_head(call, pattern, bias), error, moments)
         self._add_offsets(layer, heads, moments.frame_mass.double().mean(0))
         self.tick()
-        return dense.out if stands_in else None
+        return dense.out if reuses_output else None
 
     def _attend(
         self, query: Tensor, key: Tensor, value: Tensor, grid: Grid, bias: Bias | None
@@ -120,13 +120,13 @@ class HeadProbe:
                 self.profile_rows.append(row)
 
     def _add(
-        self, about: dict[str, Any], heads: Sequence[int], kl: Tensor, uniform: float, error: Tensor, moments: Any
+        self, columns: dict[str, Any], heads: Sequence[int], kl: Tensor, uniform: float, error: Tensor, moments: Any
     ) -> None:
         for index, head in enumerate(heads):
             values = kl[:, index].flatten()
             middle, high = np.quantile(values.numpy(force=True), [0.5, 0.95])
             mean = values.mean().item()
-            row = {**about, "head": head, "kl_mean": mean, "kl_p50": middle, "kl_p95": high}
+            row = {**columns, "head": head, "kl_mean": mean, "kl_p50": middle, "kl_p95": high}
             row["kl_rel"] = mean / uniform if uniform else 0.0
             row["mass_mean"] = (-values).exp().mean().item()
             row["out_err"] = error[index].item()
@@ -138,12 +138,12 @@ class HeadProbe:
             self.head_rows.append(row)
 
 
-def _may_stand_in(call: AttentionCall, query: Tensor, value: Tensor) -> bool:
+def _can_reuse_output(call: AttentionCall, query: Tensor, value: Tensor) -> bool:
     """Return whether the probe's output can replace the model's own, bit for bit."""
     # Neither scaled, widened nor reordered.
-    are_own = query.data_ptr() == call.query.data_ptr() and value.data_ptr() == call.value.data_ptr()
+    are_unchanged = query.data_ptr() == call.query.data_ptr() and value.data_ptr() == call.value.data_ptr()
     trains = any(x.requires_grad for x in (call.query, call.key, call.value))  # no gradient passes through the probe
-    return are_own and query.device.type == "cpu" and not trains
+    return are_unchanged and query.device.type == "cpu" and not trains
 
 
 def _check_divergence(kl: Tensor, layer: int, pattern: Pattern) -> None:
@@ -154,7 +154,7 @@ def _check_divergence(kl: Tensor, layer: int, pattern: Pattern) -> None:
         )
 
 
-def _refuse_not_finite(layer: int, **tensors: Tensor) -> None:
+def _check_finite(layer: int, **tensors: Tensor) -> None:
     for name, tensor in tensors.items():
         if not torch.isfinite(torch.stack(tensor.aminmax())).all():  # both are NaN if one value is
             raise UserError(

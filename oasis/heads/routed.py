@@ -17,7 +17,7 @@ from oasis.heads.hooks import PROCESSORS, unwrap
 from oasis.heads.identity import check_weights_match, is_transformers_model, weights_sha256
 from oasis.heads.stored import RoutingSettings
 from oasis.heads.tokens import Contents, check_text_tokens, profiled_grid, warn_if_far
-from oasis.heads.watching import Watcher, attention_modules, refuse_if_routed, watcher_of
+from oasis.heads.watching import Watcher, attention_modules, check_not_routed, watcher_of
 from oasis.model.attention import BACKENDS
 from oasis.networks.pipelines.families import FAMILIES
 from oasis.routing import GLOBAL, RoutingTable
@@ -68,7 +68,7 @@ def route(
     if method not in get_args(Method):
         raise UserError(f"unknown method {method!r}; choose from {', '.join(get_args(Method))}")
     model = unwrap(transformer)
-    refuse_if_routed(model)
+    check_not_routed(model)
     if table is None:
         settings = stored.read(model).overridden(backend, tokens, layers, order)
     else:
@@ -117,7 +117,7 @@ def attend_by(table: RoutingTable, backend: str = "folded") -> Observer:
             )
         check_text_tokens(table.text, call.query.shape[2] - call.grid.tokens)
         patterns = table.layer_patterns(call.layer)
-        return None if all(each.kind == GLOBAL.kind for each in patterns) else attend_by_head(call, patterns, backend)
+        return None if all(p.kind == GLOBAL.kind for p in patterns) else attend_by_head(call, patterns, backend)
 
     checked.layers = len(table.layers)  # type: ignore[attr-defined]
     return checked
@@ -132,7 +132,7 @@ class HookRouting:
         self._attend = attend_by(settings.table, settings.backend)
         self._last_forward: dict[str, int] = {}
         """The last forward in which each module was routed."""
-        self._said: set[object] = set()
+        self._warned: set[object] = set()
 
     def __call__(self, call: AttentionCall) -> Tensor | None:
         """Return the routed output of a layer, and None for any other attention."""
@@ -169,8 +169,8 @@ class HookRouting:
             )
 
     def _is_new(self, topic: object) -> bool:
-        is_new = topic not in self._said
-        self._said.add(topic)
+        is_new = topic not in self._warned
+        self._warned.add(topic)
         return is_new
 
 

@@ -10,7 +10,7 @@ from oasis.routing.grid import Grid
 Parts = tuple[Part, ...]
 
 
-class Sequences:
+class SequenceLayouts:
     """Infers the layout of a sequence from the parts of its axis, such as text followed by (frames, rows, columns).
 
     If the parts were lost (in a third-party kernel, or because the model receives flat tokens), the length decides,
@@ -24,8 +24,8 @@ class Sequences:
 
     def begin_forward(self) -> None:
         """Start a forward pass, whose grids take precedence over earlier ones."""
-        for length, found in self._now.items():
-            self._before[length] = _distinct([*self._before.get(length, ()), *found])
+        for length, grids in self._now.items():
+            self._before[length] = _distinct([*self._before.get(length, ()), *grids])
         self._now = {}
 
     def note(self, axes: Sequence[Axis]) -> None:
@@ -33,8 +33,8 @@ class Sequences:
         for number, parts in enumerate(axes):
             is_batch = number == 0 and len(axes) > 1
             if parts and not is_batch and _may_be_tokens(parts, is_last=number == len(axes) - 1):
-                found = self._now.setdefault(length_of(parts), [])
-                found[:] = _distinct([*found, parts])
+                grids = self._now.setdefault(length_of(parts), [])
+                grids[:] = _distinct([*grids, parts])
 
     def tokens_of(self, axis: Axis, count: int, *, rows: bool = False) -> Tokens | None:
         """Return the layout of a sequence of `count` tokens; None if it contains no grid.
@@ -43,12 +43,12 @@ class Sequences:
         """
         parts = self._recovered(axis or (Part((-1, 0), count),))
         pieces = [self._recovered(piece) for piece in pieces_of(parts)]
-        grids = {place: grid for place, piece in enumerate(pieces) if (grid := _grid_of(piece, rows)) is not None}
+        grids = {index: grid for index, piece in enumerate(pieces) if (grid := _grid_of(piece, rows)) is not None}
         if not grids:
             return None
-        video = max(grids, key=lambda place: (pieces[place][0].is_of_clip, grids[place].tokens))
+        video = max(grids, key=lambda index: (pieces[index][0].is_of_clip, grids[index].tokens))
         others = iter(["other", *(f"other {number}" for number in range(2, len(pieces)))])
-        sizes = {"video" if place == video else next(others): length_of(piece) for place, piece in enumerate(pieces)}
+        sizes = {"video" if index == video else next(others): length_of(piece) for index, piece in enumerate(pieces)}
         return Tokens(sizes, "video", grids[video])
 
     def _recovered(self, parts: Parts) -> Parts:
@@ -56,12 +56,12 @@ class Sequences:
         if not parts or not _is_lost(parts[-1]) or len(parts) > 2 or (len(parts) == 2 and not parts[0].is_of_clip):
             return parts
         length = parts[-1].length
-        found = self._now.get(length) or self._before.get(length, [])
-        found = [each for each in found if _is_of_clip(each)] or found
-        if len(found) > 1:
-            ways = " or ".join(map(_describe, found))
-            raise UserError(f"the grid of its {length} tokens is ambiguous ({ways})")
-        return (*parts[:-1], *found[0]) if found else parts
+        candidates = self._now.get(length) or self._before.get(length, [])
+        candidates = [candidate for candidate in candidates if _is_of_clip(candidate)] or candidates
+        if len(candidates) > 1:
+            options = " or ".join(map(_describe, candidates))
+            raise UserError(f"the grid of its {length} tokens is ambiguous ({options})")
+        return (*parts[:-1], *candidates[0]) if candidates else parts
 
 
 def is_other_input(axis: Axis) -> bool:
@@ -70,7 +70,7 @@ def is_other_input(axis: Axis) -> bool:
 
 
 def _is_lost(part: Part) -> bool:
-    return part.place[0] < 0 and not part.role and not part.pieces
+    return part.key[0] < 0 and not part.role and not part.pieces
 
 
 def _is_of_clip(parts: Parts) -> bool:

@@ -31,9 +31,9 @@ class RoutingSettings:
         self, backend: str, tokens: Contents | None, layers: Sequence[str] | None, order: Sequence[int] | None
     ) -> "RoutingSettings":
         """Return these settings with the arguments of `route` that differ from their defaults."""
-        given: dict[str, Any] = {"tokens": tokens, "layers": layers, "order": order}
-        given["backend"] = None if backend == RoutingSettings.backend else backend
-        return replace(self, **{name: value for name, value in given.items() if value is not None})
+        overrides: dict[str, Any] = {"tokens": tokens, "layers": layers, "order": order}
+        overrides["backend"] = None if backend == RoutingSettings.backend else backend
+        return replace(self, **{name: value for name, value in overrides.items() if value is not None})
 
     def to_json(self) -> Any:
         """Return the entry of config.json; `tokens` is a list, because configs are saved with sorted keys."""
@@ -82,7 +82,7 @@ def write(model: Any, settings: RoutingSettings) -> None:
 def erase(model: Any) -> None:
     """Remove the routing from a model's config."""
     if _is_diffusers_model(model):
-        model._internal_dict = type(model.config)({name: each for name, each in model.config.items() if name != KEY})
+        model._internal_dict = type(model.config)({name: value for name, value in model.config.items() if name != KEY})
     elif is_transformers_model(model):
         vars(model.config).pop(KEY, None)
 

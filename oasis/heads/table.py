@@ -25,7 +25,7 @@ from oasis.routing.needs import Needs
 if TYPE_CHECKING:
     from matplotlib.figure import Figure
 
-PICTURES = (".png", ".svg", ".pdf", ".jpg", ".jpeg")
+FIGURE_SUFFIXES = (".png", ".svg", ".pdf", ".jpg", ".jpeg")
 """File suffixes that request a figure. JPEG is listed so that it is rejected rather than written as CSV."""
 
 
@@ -61,7 +61,7 @@ class HeadTable:
         self.patterns, self.queries = parse_local_patterns(names), queries
         self.model, self.weights = unwrap(model), weights
         self.columns = {"model": type(self.model).__name__, "weights_sha256": weights_sha256(model, weights)}
-        self.changes, self.places = _changes_of(self.model), _places_of(self.model)
+        self.changes, self.parameter_ids = _parameter_versions(self.model), _parameter_ids(self.model)
         self.rows: list[dict[str, Any]] = []
         self.first: tuple[str, int, Grid] | None = None
         """Module name, number of heads and grid of the first layer."""
@@ -75,13 +75,13 @@ class HeadTable:
         """Raise UserError unless `watched` is the table's model, its parent or child, or has the same weights."""
         self.path = next((path for path, module in watched.named_modules() if module is self.model), "")
         if self.path or any(module is watched for module in self.model.modules()):
-            places = _places_of(self.model)  # replacing a tensor does not bump its version counter
-            self._check_weights(always=places != self.places)
-            self.places = places
-        elif (found := weights_sha256(watched)) != (own := self.columns["weights_sha256"]):
+            ids = _parameter_ids(self.model)  # replacing a tensor does not bump its version counter
+            self._check_weights(always=ids != self.parameter_ids)
+            self.parameter_ids = ids
+        elif (actual := weights_sha256(watched)) != (expected := self.columns["weights_sha256"]):
             raise UserError(
-                f"this HeadTable was created for a {self.columns['model']} with weights {own[:12]}, but the watched "
-                f"{type(watched).__name__} has weights {found[:12]}; create one HeadTable per model"
+                f"this HeadTable was created for a {self.columns['model']} with weights {expected[:12]}, but the watched "
+                f"{type(watched).__name__} has weights {actual[:12]}; create one HeadTable per model"
             )
 
     def __call__(self, call: AttentionCall) -> None:
@@ -123,7 +123,7 @@ class HeadTable:
                 )
 
     def _check_weights(self, always: bool = False) -> None:
-        if (changes := _changes_of(self.model)) != self.changes or always:
+        if (changes := _parameter_versions(self.model)) != self.changes or always:
             self.changes = changes
             if weights_sha256(self.model, self.weights) != self.columns["weights_sha256"]:
                 raise UserError(
@@ -164,7 +164,7 @@ class HeadTable:
                 of `draw`.
         """
         path, heads = Path(path), self.dataframe()
-        if path.suffix.lower() in PICTURES:
+        if path.suffix.lower() in FIGURE_SUFFIXES:
             _head_map().save(Needs.of(heads), path)
         else:
             path.parent.mkdir(parents=True, exist_ok=True)
@@ -196,11 +196,11 @@ def _head_map() -> ModuleType:
     return head_map
 
 
-def _changes_of(model: nn.Module) -> int:
+def _parameter_versions(model: nn.Module) -> int:
     """Return the sum of the version counters of a model's parameters, which count in-place updates."""
     return sum(0 if tensor.is_inference() else tensor._version for tensor in model.parameters())
 
 
-def _places_of(model: nn.Module) -> list[int]:
+def _parameter_ids(model: nn.Module) -> list[int]:
     """Return the identities of a model's parameters."""
     return [id(tensor) for tensor in model.parameters()]

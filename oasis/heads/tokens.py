@@ -51,17 +51,19 @@ class Tokens:
         """Return the same tokens in another order; `order`: see `watch`; UserError unless it has every token once."""
         numbers = torch.arange(self.grid.tokens)
         sides = (self.grid.t, self.grid.h, self.grid.w)
-        found = torch.as_tensor(order)
-        if len(found) == 3 != self.grid.tokens and bool((found > 0).all()):
-            cells = [place // size for place, size in zip(torch.unravel_index(numbers, sides), found, strict=True)]
-            counts = [-(-side // int(size)) for side, size in zip(sides, found, strict=True)]
-            found = ((cells[0] * counts[1] + cells[1]) * counts[2] + cells[2]).argsort(stable=True)
-        if not torch.equal(found.sort().values, numbers):
+        indices = torch.as_tensor(order)
+        if len(indices) == 3 != self.grid.tokens and bool((indices > 0).all()):
+            cells = [
+                position // size for position, size in zip(torch.unravel_index(numbers, sides), indices, strict=True)
+            ]
+            counts = [-(-side // int(size)) for side, size in zip(sides, indices, strict=True)]
+            indices = ((cells[0] * counts[1] + cells[1]) * counts[2] + cells[2]).argsort(stable=True)
+        if not torch.equal(indices.sort().values, numbers):
             raise UserError(
-                f"order= has {len(found)} entries; it must be a permutation of 0 to {self.grid.tokens - 1}, or the "
+                f"order= has {len(indices)} entries; it must be a permutation of 0 to {self.grid.tokens - 1}, or the "
                 "(frames, rows, columns) of a window"
             )
-        return replace(self, order=tuple(found.tolist()))
+        return replace(self, order=tuple(indices.tolist()))
 
     @property
     def contents(self) -> dict[str, int | tuple[int, int, int]]:
@@ -108,10 +110,10 @@ def warn_if_far(grid: Grid, profiled: Sequence[int]) -> None:
         )
 
 
-def check_text_tokens(expected: int, found: int) -> None:
+def check_text_tokens(expected: int, actual: int) -> None:
     """Raise UserError unless a call has as many tokens outside the grid as the routing table."""
-    if found != expected:
+    if actual != expected:
         raise UserError(
-            f"the routing table has {expected} text tokens, but this call has {found}; pad the prompt to the profiled "
+            f"the routing table has {expected} text tokens, but this call has {actual}; pad the prompt to the profiled "
             "length, or profile the heads again"
         )

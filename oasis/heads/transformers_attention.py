@@ -98,10 +98,10 @@ def install(model: nn.Module, settings: RoutingSettings) -> None:
     Raises:
         NoProcessorError: If its layers or its token grid cannot be told without running it. The model is unchanged.
     """
-    found = {name: module for name, module in model.named_modules() if _uses_interface(module)}
+    candidates = {name: module for name, module in model.named_modules() if _uses_interface(module)}
     if settings.layers is None:
-        found = {name: module for name, module in found.items() if not _CROSS_ATTENTION.search(name)}
-    modules: Mapping[str, Any] = named_layers(model, found, settings.layers)
+        candidates = {name: module for name, module in candidates.items() if not _CROSS_ATTENTION.search(name)}
+    modules: Mapping[str, Any] = named_layers(model, candidates, settings.layers)
     if not modules:
         raise NoProcessorError("none of its modules uses the attention interface of transformers")
     for name, module in modules.items():

@@ -21,7 +21,7 @@ from tqdm import tqdm
 
 from oasis.errors import UserError
 from oasis.heads.calls import AttentionCall, Observer, change
-from oasis.heads.description import AttentionLayer, Changes, SubjectDescription, VideoSubject
+from oasis.heads.description import AdapterDescription, AttentionLayer, Changes, VideoAdapter
 from oasis.heads.routed import attend_by
 from oasis.heads.watching import watch
 from oasis.model.spandrel import SpandrelNetwork
@@ -44,7 +44,7 @@ class HeadGroup(NamedTuple):
 
 
 @dataclass(frozen=True, kw_only=True)
-class UpscalerSubject(VideoSubject):
+class UpscalerAdapter(VideoAdapter):
     """Model adapter for an image upscaler, which takes a clip as a batch. `window` is its attention window."""
 
     name: str
@@ -57,10 +57,10 @@ class UpscalerSubject(VideoSubject):
     code_sha256: str = ""
 
     @property
-    def about(self) -> SubjectDescription:
+    def description(self) -> AdapterDescription:
         """The model's description, for tables and run.json."""
         heads = self.layers[0].heads
-        return SubjectDescription(
+        return AdapterDescription(
             name=self.name,
             weights_sha256=self.weights_sha256,
             trained=self.trained,
@@ -87,7 +87,7 @@ class UpscalerSubject(VideoSubject):
         )
 
     @contextlib.contextmanager
-    def at_timestep(self, timestep: float) -> Iterator["UpscalerSubject"]:
+    def at_timestep(self, timestep: float) -> Iterator["UpscalerAdapter"]:
         """Raise UserError, because these networks have no timesteps."""
         raise UserError(
             f"{self.name} is not a diffusion model and has no timesteps, so it cannot run at timestep {timestep:g}; "
@@ -99,7 +99,7 @@ class UpscalerSubject(VideoSubject):
         """Return the grid of a window, whatever the size of the clip."""
         return self.window
 
-    def pictures(self, frames: UInt8[Tensor, "t 3 h w"]) -> list[UInt8[Tensor, "3 h w"]]:
+    def background_images(self, frames: UInt8[Tensor, "t 3 h w"]) -> list[UInt8[Tensor, "3 h w"]]:
         """Return the mean of all windows of the first frame, as the background of attention maps."""
         windows = frames[0].unfold(1, self.window.h, self.window.h).unfold(2, self.window.w, self.window.w)
         return [windows.float().mean(dim=(1, 2)).to(torch.uint8)]
@@ -138,7 +138,7 @@ class DenseUpscaler:
     Block outputs are cached, so a change recomputes only the first affected block and those after it.
     """
 
-    def __init__(self, model: UpscalerSubject, frames: UInt8[Tensor, "t 3 h w"]) -> None:
+    def __init__(self, model: UpscalerAdapter, frames: UInt8[Tensor, "t 3 h w"]) -> None:
         self.model = model
         self.frames = frames
         self.grid = model.window
@@ -255,7 +255,7 @@ def _window_attention(network: SpandrelNetwork | _BatchOfFrames, frames: int, de
     return [call for call in calls if call.layer is not None]
 
 
-def load(model: str | ModelSpec, device: str = "cpu") -> UpscalerSubject:
+def load(model: str | ModelSpec, device: str = "cpu") -> UpscalerAdapter:
     """Load a super-resolution transformer by its name, its weights file or its code.
 
     Raises:
@@ -291,7 +291,7 @@ def load(model: str | ModelSpec, device: str = "cpu") -> UpscalerSubject:
         for call in windows
         for first in range(0, call.query.shape[1], size)
     ]
-    return UpscalerSubject(
+    return UpscalerAdapter(
         name=loaded.name,
         weights_sha256=loaded.weights_sha256,
         trained=loaded.trained,

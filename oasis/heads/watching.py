@@ -19,12 +19,12 @@ from torch import Tensor, nn
 
 from oasis.errors import UserError
 from oasis.heads.axes import Axes, ByTensor
-from oasis.heads.calls import AttentionCall, Observer, Together
-from oasis.heads.counting import Clock, LayerNumbers
-from oasis.heads.functions import Mode, Origin
+from oasis.heads.calls import AttentionCall, CombinedObserver, Observer
+from oasis.heads.counting import LayerNumbers, StepCounter
+from oasis.heads.functions import AttentionMode, Origin
 from oasis.heads.grids import GridFinder
-from oasis.heads.hooks import HOOK_LIMITS, PROCESSORS, Entrances, owner_of, unwrap
-from oasis.heads.layouts import SLICES, Facts, by_head, heads_of, join_parts
+from oasis.heads.hooks import HOOK_LIMITS, PROCESSORS, CallPatcher, owner_of, unwrap
+from oasis.heads.layouts import SLICES, CallFields, by_head, heads_of, join_parts
 from oasis.heads.tokens import Contents, Tokens
 from oasis.networks.inference import tensors_in
 from oasis.networks.state import eager_mode
@@ -65,16 +65,16 @@ def watch(
         UserError: If the model calls an attention kernel of another package, has no attention, or has fewer layers
             than the observer needs.
     """
-    watcher = Watcher(model, observe if callable(observe) else Together(observe), tokens, layers, order)
+    watcher = Watcher(model, observe if callable(observe) else CombinedObserver(observe), tokens, layers, order)
     watcher.start()
     try:
         yield watcher
-        watcher.check_seen()
+        watcher.check_recorded()
     finally:
         watcher.stop()
 
 
-class Running(NamedTuple):
+class RunningModule(NamedTuple):
     """A running module, with its name and the submodules that it has called. Calls are compared by identity."""
 
     path: str
@@ -86,7 +86,7 @@ class Running(NamedTuple):
 class Layer:
     """The last layer that attended. `site` is its call stack; `parts` are buffered for `whole_layers` observers."""
 
-    running: Running
+    running: RunningModule
     site: tuple[Any, ...]
     number: int | None
     tokens: Tokens | None
@@ -114,7 +114,7 @@ class Watcher:
             layers = list(attention_modules(self.model))
         self.observe = observe
         self.needed: int = getattr(observe, "layers", 0)
-        self.clock = Clock()
+        self.clock = StepCounter()
         self.numbering = LayerNumbers(self.name, layers)
         self.grids = GridFinder(self.name, tokens, order)
         self.axes = Axes(self.grids.sequences.note)
@@ -125,7 +125,7 @@ class Watcher:
         """The number of heads and the grid of every layer so far, as text."""
         self.before_changes: set[str] = set()
         """Modules called by a module whose attention output the observer then replaced."""
-        self.running: list[Running] = []
+        self.running: list[RunningModule] = []
         self.blocks: set[str] | None = None
         """The blocks that attended in this forward pass, if a pipeline calls them directly."""
         self.last: Layer | None = None
@@ -151,7 +151,7 @@ class Watcher:
 
     def start(self) -> None:
         """Patch the calls of all modules; UserError if the model is already routed or watched."""
-        refuse_if_routed(self.model)
+        check_not_routed(self.model)
         if any(isinstance(module, torch.jit.ScriptModule) for module in self.model.modules()):
             raise UserError(
                 f"this {self.name} is compiled with torch.jit, so its attention cannot be intercepted; load the model "
@@ -163,7 +163,7 @@ class Watcher:
         self._undo.callback(setattr, self, "active", False)
         # The compiler is slow to import, and a model that is compiled has done so.
         run = torch.compiler.disable(self._run, reason=HOOK_LIMITS) if "torch._dynamo" in sys.modules else self._run
-        Entrances(self.model, run, owner=self).install(self._undo)
+        CallPatcher(self.model, run, owner=self).install(self._undo)
 
     def stop(self) -> None:
         """Restore the model's own calls."""
@@ -173,33 +173,33 @@ class Watcher:
         layers = f"{len(self.numbers)} layers ({', '.join(self.sizes)})" if self.numbers else "no layer over a grid"
         return f"{self.name}: {layers}, {self.forwards} forward passes in {self.step + 1} steps"
 
-    def check_seen(self) -> None:
+    def check_recorded(self) -> None:
         """Log a summary; UserError if the model did not run or has too few layers."""
         if not self.forwards:
             raise UserError(f"nothing was recorded, because this {self.name} did not run inside the watch() block")
         self._check_number()
         logger.info("%s", self)
 
-    def _run(self, path: str, module: nn.Module, call: Callable[..., Any], args: Any, named: Any) -> Any:
+    def _run(self, path: str, module: nn.Module, call: Callable[..., Any], args: Any, kwargs: Any) -> Any:
         """Call a module of the model."""
         if not self.active:  # a copy of the call that offloading or a compiler has kept
-            return call(*args, **named)
+            return call(*args, **kwargs)
         if self.running:
             self.running[-1].called.append(path)
-            self.running.append(Running(path, module, []))
+            self.running.append(RunningModule(path, module, []))
             self.numbering.ran[path] += 1
             try:
-                output = call(*args, **named)
+                output = call(*args, **kwargs)
             finally:
                 self.running.pop()
-            self._adopt_cached(output, [*args, *named.values()])
+            self._adopt_cached(output, [*args, *kwargs.values()])
             return output
-        self._begin(path, module, args, named)
+        self._begin(path, module, args, kwargs)
         try:
-            with eager_mode(), Mode(self):  # a submodule may be compiled, too
-                output = call(*args, **named)
+            with eager_mode(), AttentionMode(self):  # a submodule may be compiled, too
+                output = call(*args, **kwargs)
             self._finish_layer()
-            if not computes_gradients():
+            if not is_backward_pass():
                 self._end(path)
             return output
         finally:
@@ -214,31 +214,31 @@ class Watcher:
         with torch._C.DisableTorchFunction():
             inputs = tensors_in(arguments)
             for tensor in unseen:
-                same_shape = (each for each in inputs if each.shape == tensor.shape)
+                same_shape = (x for x in inputs if x.shape == tensor.shape)
                 source = next(same_shape, inputs[0] if inputs else None)
                 if source is not None and source in self.from_clip and source.ndim == tensor.ndim:
                     self.axes.inherit(tensor, source)
                     self.from_clip.put(tensor, True)
 
-    def _begin(self, path: str, module: nn.Module, args: Sequence[Any], named: Mapping[str, Any]) -> None:
+    def _begin(self, path: str, module: nn.Module, args: Sequence[Any], kwargs: Mapping[str, Any]) -> None:
         """Begin a forward pass, or continue one whose blocks a pipeline calls directly."""
-        if computes_gradients() and path in self.before_changes:
+        if is_backward_pass() and path in self.before_changes:
             raise UserError(
                 f"gradient checkpointing recomputes a function of {self.name} that calls {path}, and the recomputed "
                 "attention would not be changed; pass the module itself to torch.utils.checkpoint, or disable "
                 "checkpointing"
             )
-        self.running = [Running(path, module, [])]
+        self.running = [RunningModule(path, module, [])]
         self.numbering.ran[path] += 1
         forward = inspect.signature(type(module).forward)
-        self.arguments = {**forward.bind_partial(module, *args, **named).arguments, **named}
+        self.arguments = {**forward.bind_partial(module, *args, **kwargs).arguments, **kwargs}
         self.from_clip.clear()
         self.from_layer.clear()
         first = _first_tensors(self.arguments)
         for tensor in first:
             self.from_clip.put(tensor, True)
             self.grids.first_shape = tensor.shape
-        if path == "" and not computes_gradients():
+        if path == "" and not is_backward_pass():
             self._begin_forward(self.arguments)
             self.blocks = None
             self.axes.clear()
@@ -262,7 +262,7 @@ class Watcher:
                 "matrix products are detected, not custom kernels"
             )
         if self.numbering.names is None:
-            self.grids.refuse_late_grids()
+            self.grids.check_no_late_grids()
         else:
             self._check_named_layers()
         self._check_number()
@@ -271,7 +271,12 @@ class Watcher:
         """Raise UserError if a pipeline calls a submodule directly, and the token grid of its attention layers cannot
         be inferred.
         """  # noqa: D205
-        if self.needed and self.grids.named is None and self.grids.without_grid and not self.numbering.seen:
+        if (
+            self.needed
+            and self.grids.declared is None
+            and self.grids.without_grid
+            and not self.numbering.current_layers
+        ):
             (module, (length, _)), *_ = self.grids.without_grid.items()
             raise UserError(
                 f"this pipeline calls {path} directly instead of the forward of {self.name}, so the grid of the "
@@ -309,39 +314,43 @@ class Watcher:
         )
 
     def show(
-        self, query: Tensor, key: Tensor, value: Tensor, compute: Callable[[], Tensor], origin: Origin, **facts: Any
+        self, query: Tensor, key: Tensor, value: Tensor, compute: Callable[[], Tensor], origin: Origin, **fields: Any
     ) -> Tensor | None:
         """Pass a call to the observer, and return its replacement output, if any."""
         self.calls += 1
-        again = computes_gradients()  # gradient checkpointing is recomputing this layer
-        if self.running[0].path and not again and self.arguments is not None:
+        is_recomputed = is_backward_pass()  # gradient checkpointing is recomputing this layer
+        if self.running[0].path and not is_recomputed and self.arguments is not None:
             self._enter_block(self.arguments)
         running = self.running[-1]
-        layer, goes_on = self._layer_of(query, key, origin, again)
-        facts |= {"query": query, "key": key, "value": value, "compute": compute}
+        layer, continues = self._layer_of(query, key, origin, is_recomputed)
+        fields |= {"query": query, "key": key, "value": value, "compute": compute}
         if layer.number is not None and getattr(self.observe, "whole_layers", False):
-            if not again:
-                layer.parts.append(facts)
+            if not is_recomputed:
+                layer.parts.append(fields)
             return None
         heads = heads_of(running.module)
-        is_slice = len(query) % heads > 0 if query.ndim == 3 else goes_on and query.shape[-3] < heads
+        is_slice = len(query) % heads > 0 if query.ndim == 3 else continues and query.shape[-3] < heads
         if layer.number is not None and is_slice:
             raise UserError(SLICES.format(running.path or self.name))
-        output = self.observe(self._make_call(layer, facts))
+        output = self.observe(self._make_call(layer, fields))
         if output is not None:
             self.before_changes.update(running.called)
         return output
 
-    def _layer_of(self, query: Tensor, key: Tensor, origin: Origin, again: bool) -> tuple[Layer, bool]:
+    def _layer_of(self, query: Tensor, key: Tensor, origin: Origin, is_recomputed: bool) -> tuple[Layer, bool]:
         """Return the layer of a call, and whether the call continues that layer, for example with another window."""
         running, last = self.running[-1], self.last
-        site = _lines_of_code()
+        site = _call_site()
         if last is not None and running is last.running and site == last.site and not origin.follows:
             return last, True
         self._finish_layer()
         self.from_layer.clear()
         tokens = self._tokens_for(running.path, query, key, origin)
-        number = None if tokens is None else self.numbering.number_of(running.path, forward=self.forwards, again=again)
+        number = (
+            None
+            if tokens is None
+            else self.numbering.number_of(running.path, forward=self.forwards, is_recomputed=is_recomputed)
+        )
         self.last = Layer(running, site, number, tokens)
         return self.last, False
 
@@ -370,14 +379,14 @@ class Watcher:
         """Pass the buffered parts of the last layer to a `whole_layers` observer as one call."""
         last, self.last = self.last, None
         if last is not None and last.parts:
-            facts = join_parts(last.parts, heads_of(last.running.module), last.running.path or "the model")
-            self.observe(self._make_call(last, facts).in_raster())
+            fields = join_parts(last.parts, heads_of(last.running.module), last.running.path or "the model")
+            self.observe(self._make_call(last, fields).in_raster())
 
-    def _make_call(self, layer: Layer, facts: Facts) -> AttentionCall:
+    def _make_call(self, layer: Layer, fields: CallFields) -> AttentionCall:
         """Build the `AttentionCall` that observers receive."""
-        facts = by_head(facts, heads_of(layer.running.module))
+        fields = by_head(fields, heads_of(layer.running.module))
         if layer.number is not None and layer.tokens is not None:
-            self.sizes[f"{facts['query'].shape[1]} heads over {layer.tokens.grid}"] += 1
+            self.sizes[f"{fields['query'].shape[1]} heads over {layer.tokens.grid}"] += 1
         return AttentionCall(
             module=layer.running.path,
             layer=layer.number,
@@ -385,7 +394,7 @@ class Watcher:
             forward=self.forwards - 1,
             step=self.step,
             timestep=self.clock.timestep,
-            **facts,
+            **fields,
         )
 
 
@@ -395,7 +404,7 @@ def watcher_of(model: nn.Module) -> Watcher | None:
     return owner if isinstance(owner, Watcher) and owner.active else None
 
 
-def refuse_if_routed(model: nn.Module) -> None:
+def check_not_routed(model: nn.Module) -> None:
     """Raise UserError if a model is routed or watched."""
     if watcher_of(model) is not None or any(PROCESSORS in vars(module) for module in model.modules()):
         raise UserError(
@@ -409,12 +418,12 @@ def attention_modules(transformer: nn.Module) -> dict[str, Any]:
     return {name: module for name, module in transformer.named_modules() if name.endswith(".attn1")}
 
 
-def computes_gradients() -> bool:
+def is_backward_pass() -> bool:
     """Return whether a backward pass runs, in which checkpoints call modules again."""
     return torch._C._current_graph_task_id() != -1
 
 
-def _lines_of_code() -> tuple[tuple[types.CodeType, int], ...]:
+def _call_site() -> tuple[tuple[types.CodeType, int], ...]:
     """Return the call stack from the running module to its attention; it is equal for all iterations of a loop."""
     lines, frame = [], sys._getframe(2)
     while frame is not None and frame.f_code is not Watcher._run.__code__:

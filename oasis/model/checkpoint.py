@@ -25,10 +25,10 @@ _Model = TypeVar("_Model", bound=nn.Module)
 FORMAT = 1
 CONFIG = "config.json"
 _DTYPES = (torch.float64, torch.float32, torch.bfloat16, torch.float16)
-_MOST_LISTED = 3
+_MAX_LISTED = 3
 _OPTIONAL = ("velocity", "colours", "tile")
 """Fields of config.json that legacy checkpoints lack; their defaults reproduce the legacy behaviour."""
-Foreign = Literal["official", "diffusers"]
+Naming = Literal["official", "diffusers"]
 """The naming scheme of the tensors in a published file."""
 VAE_HALVES = {
     "encoder": {"official": ("encoder.", "conv1."), "diffusers": ("encoder.", "quant_conv.")},
@@ -88,14 +88,14 @@ def load(folder: Path, *, dtype: torch.dtype = torch.float32) -> Loaded[Oasis]:
             "corrupt or belong to another checkpoint, so copy the folder again"
         )
     model = network_without_values(config)
-    _refuse_misfits(model.state_dict(), state, str(path))
+    _check_state_matches(model.state_dict(), state, str(path))
     state = {name: tensor.to(dtype) for name, tensor in state.items()}
-    tensors.refuse_not_finite(state, str(path))
+    tensors.check_finite(state, str(path))
     model.load_state_dict(state, assign=True)
     return Loaded(model, sha256, stored.trained)
 
 
-def read_published(path: Path, names: Foreign | None, use: Callable[[dict[str, Tensor], Foreign], Any]) -> Any:
+def read_published(path: Path, names: Naming | None, use: Callable[[dict[str, Tensor], Naming], Any]) -> Any:
     """Return what `use` makes of a published file's tensors and of their naming, which is detected by default.
 
     UserError names the file where the tensors do not fit.
@@ -107,18 +107,18 @@ def read_published(path: Path, names: Foreign | None, use: Callable[[dict[str, T
         raise UserError(f"{path}: {error}") from error
 
 
-def convert_dit_state(dit: DiT, state: Mapping[str, Tensor], names: Foreign) -> dict[str, Tensor]:
+def convert_dit_state(dit: DiT, state: Mapping[str, Tensor], names: Naming) -> dict[str, Tensor]:
     """Return a transformer's tensors under our names; UserError unless they fit the shapes of `dit` exactly."""
     return _convert_state(dit, lambda name: translate_dit_name(name, names), state, f"transformer with {names} names")
 
 
-def load_decoder(decoder: WanDecoder, state: Mapping[str, Tensor], names: Foreign) -> None:
+def load_decoder(decoder: WanDecoder, state: Mapping[str, Tensor], names: Naming) -> None:
     """Fill a Wan decoder from the tensors of a VAE's file, as `load_vae_half` does."""
     load_vae_half(decoder, "decoder", state, names, decoder.config.blocks)
 
 
 def load_vae_half(
-    module: nn.Module, half: Literal["encoder", "decoder"], state: Mapping[str, Tensor], names: Foreign, blocks: int = 0
+    module: nn.Module, half: Literal["encoder", "decoder"], state: Mapping[str, Tensor], names: Naming, blocks: int = 0
 ) -> None:
     """Fill the encoder or the decoder of Wan2.1's VAE; tensors of the other half are ignored, unexpected ones refused.
 
@@ -140,7 +140,7 @@ def read_config(path: Path) -> tuple[StoredConfig, OasisConfig]:
             f"{path}: no such file; an OASIS checkpoint is a folder with {CONFIG} and {tensors.WEIGHTS}"
         )
     stored = parse_file(path, lambda file: file.as_dataclass(StoredConfig, _OPTIONAL), FORMAT)
-    return stored, OasisConfig(**{each.name: getattr(stored, each.name) for each in dataclasses.fields(OasisConfig)})
+    return stored, OasisConfig(**{field.name: getattr(stored, field.name) for field in dataclasses.fields(OasisConfig)})
 
 
 @torch.no_grad()
@@ -161,12 +161,12 @@ def _convert_state(
 ) -> dict[str, Tensor]:
     """Return `state` under our names; UserError, with the names of `state`, unless it fits the module exactly."""
     expected = module.state_dict()
-    _refuse_misfits({translate(name): tensor for name, tensor in expected.items()}, state, where)
-    tensors.refuse_not_finite(state, where)
+    _check_state_matches({translate(name): tensor for name, tensor in expected.items()}, state, where)
+    tensors.check_finite(state, where)
     return {name: state[translate(name)] for name in expected}
 
 
-def _refuse_misfits(expected: Mapping[str, Tensor], state: Mapping[str, Tensor], where: str) -> None:
+def _check_state_matches(expected: Mapping[str, Tensor], state: Mapping[str, Tensor], where: str) -> None:
     common = [name for name in expected if name in state]
     problems = {
         "missing": [name for name in expected if name not in state],
@@ -179,7 +179,7 @@ def _refuse_misfits(expected: Mapping[str, Tensor], state: Mapping[str, Tensor],
         "not of a float type": [f"{name} {state[name].dtype}" for name in common if state[name].dtype not in _DTYPES],
     }
     descriptions = [
-        f"{len(names)} {problem} ({', '.join(names[:_MOST_LISTED])}{', ...' if len(names) > _MOST_LISTED else ''})"
+        f"{len(names)} {problem} ({', '.join(names[:_MAX_LISTED])}{', ...' if len(names) > _MAX_LISTED else ''})"
         for problem, names in problems.items()
         if names
     ]
@@ -214,10 +214,10 @@ _UNIQUE_TENSORS = {
 """A tensor of the transformer and one of the VAE that only this naming has."""
 
 
-def detect_naming(keys: Iterable[str]) -> Foreign:
+def detect_naming(keys: Iterable[str]) -> Naming:
     """Return whose names a transformer's or a VAE's tensors have; UserError if the naming is unknown."""
     keys = set(keys)
-    for naming in get_args(Foreign):
+    for naming in get_args(Naming):
         if not keys.isdisjoint(_UNIQUE_TENSORS[naming]):
             return naming
     expected = ", ".join(name for names in _UNIQUE_TENSORS.values() for name in names)
@@ -227,7 +227,7 @@ def detect_naming(keys: Iterable[str]) -> Foreign:
     )
 
 
-def translate_dit_name(name: str, names: Foreign) -> str:
+def translate_dit_name(name: str, names: Naming) -> str:
     """Translate our name of a transformer's tensor into that of `names`."""
     for ours, official, diffusers in _DIT:
         name = re.sub(ours, official if names == "official" else diffusers, name)

@@ -204,7 +204,7 @@ TRAINED = ("tiny", "tiny-routed")
 """The bundled checkpoints. The second is the first, fine-tuned with its routing."""
 SMALL_WAN = Path(__file__).parents[1] / "assets" / "wan-small"
 """The weights of `WAN_SMALL` in this package, as a folder of diffusers."""
-EARLIER = ("tiny@0a5279bf", "tiny-routed@c6a45b96")
+LEGACY_MODELS = ("tiny@0a5279bf", "tiny-routed@c6a45b96")
 """Legacy weights, identified by the first digits of their SHA-256. They are stored in `earlier/`."""
-MODELS = (*TRAINED, *(f"random-{preset}" for preset in PRESETS), *EARLIER)
+MODELS = (*TRAINED, *(f"random-{preset}" for preset in PRESETS), *LEGACY_MODELS)
 """The names that `oasis.model.load_model` knows."""

@@ -50,7 +50,7 @@ class Tokens:
     `sequence_parallel` has two other forms: tokens in another order, and tokens split over several processes.
     """
 
-    own: slice | Int[Tensor, "own"] = slice(None)
+    indices: slice | Int[Tensor, "own"] = slice(None)
     """Which tokens of the clip these are."""
 
     def __init__(self, grid: Grid, device: torch.device) -> None:
@@ -130,7 +130,7 @@ class DiT(nn.Module):
                 "and the 'ordered' backend"
             )
         grid = self.grid(x.shape)
-        x = self.embed_patches(x, self.make_tokens(grid, x.device).own)
+        x = self.embed_patches(x, self.make_tokens(grid, x.device).indices)
         x = self.run_layers(range(self.config.layers), x, condition, grid, self.patterns, probe=probe)
         return self.unpatchify(x, condition, grid)
 
@@ -146,7 +146,7 @@ class DiT(nn.Module):
     ) -> Float[Tensor, "b n c"]:
         """Run embedded tokens through some layers; `patterns`: one per head of every layer of the whole network."""
         tokens = self.make_tokens(grid, x.device)
-        rotation = rotary_table(grid, self.config.head_dim, like=x)[:, tokens.own]
+        rotation = rotary_table(grid, self.config.head_dim, like=x)[:, tokens.indices]
         for layer in layers:
             block, layer_condition = self.blocks[layer], self.condition_of_layer(condition, layer)
             arguments = (layer_condition, rotation, tokens, patterns[layer], self.backend, layer, probe)
@@ -161,12 +161,12 @@ class DiT(nn.Module):
         return rearrange(patches, "b (t h w) (pt ph pw o) -> b o (t pt) (h ph) (w pw)", **cells)
 
     def embed_patches(
-        self, x: Float[Tensor, "b i t h w"], own_tokens: slice | Int[Tensor, "own"] = slice(None)
+        self, x: Float[Tensor, "b i t h w"], indices: slice | Int[Tensor, "own"] = slice(None)
     ) -> Float[Tensor, "b own c"]:
-        """Embed the patches in `own_tokens`: a convolution whose stride is its kernel, done as a matrix product."""
+        """Embed the patches in `indices`: a convolution whose stride is its kernel, done as a matrix product."""
         pt, ph, pw = self.config.patch
         patches = rearrange(x, "b i (t pt) (h ph) (w pw) -> b (t h w) (i pt ph pw)", pt=pt, ph=ph, pw=pw)
-        return F.linear(patches[:, own_tokens], self.patch_embedding.weight.flatten(1), self.patch_embedding.bias)
+        return F.linear(patches[:, indices], self.patch_embedding.weight.flatten(1), self.patch_embedding.bias)
 
     def route(self, table: RoutingTable) -> None:
         """Give every head its pattern, and reorder the heads in the weights so that equal patterns are neighbours.

@@ -30,7 +30,7 @@ def capture_graphs(model: Oasis) -> Oasis:
     Afterwards it stays on its device, in its dtype, with its routing; `release_graphs` frees the memory. For inference.
     UserError on other devices than CUDA.
     """
-    _refuse_without_cuda(model.prompt)
+    _check_cuda(model.prompt)
     model.graphed = Graphs(model.latents)
     if isinstance(model.vae, WanDecoder):
         capture_decoder_steps(model.vae)
@@ -42,7 +42,7 @@ def capture_decoder_steps(decoder: WanDecoder) -> None:
 
     UserError on other devices than CUDA.
     """
-    _refuse_without_cuda(decoder.post_quant_conv.weight)
+    _check_cuda(decoder.post_quant_conv.weight)
     setattr(decoder, "step", Graphs(update_state_in_place(decoder.step)))  # noqa: B010 (a method, to mypy)
 
 
@@ -128,7 +128,7 @@ def record_graph(function: Callable[[], Any], device: torch.device, pool: Any) -
         return graph.replay, output, graph.pool()
 
 
-def _refuse_without_cuda(weight: Tensor) -> None:
+def _check_cuda(weight: Tensor) -> None:
     if not weight.is_cuda:
         raise UserError(
             f"CUDA graphs need a CUDA device, but this model is on {weight.device}; move it to a GPU, or run without "

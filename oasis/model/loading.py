@@ -13,11 +13,11 @@ from oasis.errors import UserError
 from oasis.files import weights_folder
 from oasis.model import tensors
 from oasis.model.checkpoint import CONFIG, Loaded, load, read_config
-from oasis.model.configs import EARLIER, MODELS, PRESETS, TRAINED, OasisConfig
+from oasis.model.configs import LEGACY_MODELS, MODELS, PRESETS, TRAINED, OasisConfig
 from oasis.model.oasis import Oasis
 from oasis.routing import RoutingTable
 
-_OWN_ROUTING = "tiny-routed"
+_ROUTED_MODEL = "tiny-routed"
 _SEED = 0
 _ASSETS = Path(__file__).parents[1] / "assets"
 
@@ -61,7 +61,7 @@ def load_model(source: str | Path, table: RoutingTable | None = None) -> Loaded[
     Args:
         source: "tiny" (the bundled model), "tiny-routed" (fine-tuned with a routing, which it uses by default),
             "random-tiny" or "random-wan-1.3b[-fast]" (seeded random weights), or the folder of a checkpoint.
-        table: A routing to apply. A table for a legacy "tiny" (see `EARLIER`) loads those legacy weights.
+        table: A routing to apply. A table for a legacy "tiny" (see `LEGACY_MODELS`) loads those legacy weights.
 
     Returns:
         The model, the hash of its weights, and whether they are trained.
@@ -69,10 +69,10 @@ def load_model(source: str | Path, table: RoutingTable | None = None) -> Loaded[
     Raises:
         UserError: If the source is unknown or invalid, or the table does not fit it.
     """
-    if table is not None and (earlier_name := f"{source}@{table.weights_sha256[:8]}") in EARLIER:
-        source = earlier_name
+    if table is not None and (legacy_name := f"{source}@{table.weights_sha256[:8]}") in LEGACY_MODELS:
+        source = legacy_name
     loaded = _load_unrouted(source)
-    if table is None and str(source).partition("@")[0] == _OWN_ROUTING:
+    if table is None and str(source).partition("@")[0] == _ROUTED_MODEL:
         table = packaged_routing(str(source))
     if table is not None:
         route(loaded.model, table, loaded.weights_sha256)
@@ -90,7 +90,7 @@ def find_config(source: str | Path) -> OasisConfig | None:
 
 
 def _load_unrouted(source: str | Path) -> Loaded[Oasis]:
-    if source in (*TRAINED, *EARLIER):
+    if source in (*TRAINED, *LEGACY_MODELS):
         folder = _packaged_folder(str(source))
         loaded = load(folder)
         if not loaded.weights_sha256.startswith(folder.name.partition("@")[2]):
@@ -129,13 +129,13 @@ def _packaged_folder(name: str) -> Path:
     """
     if name in TRAINED:
         return _ASSETS / name
-    places = [weights_folder(), _ASSETS.parents[1] / "earlier", _installed_from() / "earlier"]
-    for place in places:
-        if (place / name).is_dir():
-            return place / name
+    folders = [weights_folder(), _ASSETS.parents[1] / "earlier", _installed_from() / "earlier"]
+    for folder in folders:
+        if (folder / name).is_dir():
+            return folder / name
     raise FileNotFoundError(
         f"{name}: these legacy weights are not installed; copy the folder earlier/{name} from a checkout of OASIS to "
-        f"{places[0]}"
+        f"{folders[0]}"
     )
 
 

@@ -10,7 +10,7 @@ from torch import Tensor, nn
 from torch.utils._python_dispatch import TorchDispatchMode
 from torch.utils._pytree import tree_map_only
 
-_FOR_PROCESSORS = torch.channels_last
+_CPU_FORMAT = torch.channels_last
 
 
 def peak_bytes(network: nn.Module, *sizes: int) -> int:
@@ -19,9 +19,9 @@ def peak_bytes(network: nn.Module, *sizes: int) -> int:
     The call runs on torch's meta device, so nothing is computed.
     """
     weight = next(iter(network.parameters()), torch.empty(0))
-    without_content = copy.deepcopy(network).to("meta")
+    on_meta = copy.deepcopy(network).to("meta")
     with torch.no_grad(), _TensorMemory() as memory:
-        without_content(torch.empty(sizes, device="meta", dtype=weight.dtype))
+        on_meta(torch.empty(sizes, device="meta", dtype=weight.dtype))
     return memory.peak
 
 
@@ -36,7 +36,7 @@ class _TensorMemory(TorchDispatchMode):
     def __torch_dispatch__(self, function: Any, types: Any, args: Sequence[Any] = (), kwargs: Any = None) -> Any:
         result = function(*args, **(kwargs or {}))
         tree_map_only(Tensor, self._add, result)
-        if function is torch.ops.aten.convolution.default and not args[1].is_contiguous(memory_format=_FOR_PROCESSORS):
+        if function is torch.ops.aten.convolution.default and not args[1].is_contiguous(memory_format=_CPU_FORMAT):
             # CPUs convolve channels-last copies of the input and output.
             copies = sum(image.untyped_storage().nbytes() for image in (args[0], result))
             self.peak = max(self.peak, self.now + copies)

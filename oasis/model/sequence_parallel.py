@@ -45,7 +45,7 @@ class WindowOrderedTokens(Tokens):
     def __init__(self, grid: Grid, device: torch.device, window: Pattern) -> None:
         super().__init__(grid, device)
         self.window = window
-        self.own, self.back = token_order(window, grid, device)
+        self.indices, self.back = token_order(window, grid, device)
 
     def attend(self, q: Heads, k: Heads, v: Heads, patterns: Sequence[Pattern], backend: str) -> Heads:
         """Return self-attention in this order."""
@@ -98,18 +98,18 @@ class SharedTokens(Tokens):
         self.group = group
         self.lengths = tokens_per_process(grid.tokens, group.size())
         start = sum(self.lengths[: group.rank()])
-        self.own = slice(start, start + self.lengths[group.rank()])
+        self.indices = slice(start, start + self.lengths[group.rank()])
 
     def attend(self, q: Heads, k: Heads, v: Heads, patterns: Sequence[Pattern], backend: str) -> Heads:
         """Return self-attention of this process's tokens to the whole clip, between two exchanges."""
         assignment = assign_heads(tuple(patterns), self.grid, self.group.size(), backend)
-        own_patterns = [patterns[head] for head in assignment[self.group.rank()]]
+        local_patterns = [patterns[head] for head in assignment[self.group.rank()]]
         q, k, v = self._tokens_to_heads(q, k, v, assignment)
-        return self._heads_to_tokens(attend(q, k, v, own_patterns, self.grid, backend=backend), assignment)
+        return self._heads_to_tokens(attend(q, k, v, local_patterns, self.grid, backend=backend), assignment)
 
     def gather(self, x: Float[Tensor, "b own p"]) -> Float[Tensor, "b n p"]:
         """Return the tokens of the whole clip, on every process."""
-        _refuse_gradients(x)
+        _check_no_gradients(x)
         longest, missing = self.lengths[0], self.lengths[0] - x.shape[1]
         padded = F.pad(rearrange(x, "b own p -> own b p"), (0, 0, 0, 0, 0, missing)).contiguous()
         gathered = x.new_empty(self.group.size() * longest, *padded.shape[1:])
@@ -121,27 +121,27 @@ class SharedTokens(Tokens):
         self, q: Tensor, k: Tensor, v: Tensor, assignment: HeadAssignment
     ) -> Float[Tensor, "3 b mine n d"]:
         """Exchange all heads of this process's tokens for all tokens of its own heads."""
-        b, _, own_tokens, d = q.shape
-        own_tensors = 3 * len(assignment[self.group.rank()])
+        b, _, local_tokens, d = q.shape
+        local_count = 3 * len(assignment[self.group.rank()])
         tensors = torch.stack([x[:, head] for heads in assignment for head in heads for x in (q, k, v)])
         received = self._exchange(
             rearrange(tensors, "heads b own d -> (heads b own d)"),
-            [3 * len(heads) * b * own_tokens * d for heads in assignment],
-            [own_tensors * b * length * d for length in self.lengths],
+            [3 * len(heads) * b * local_tokens * d for heads in assignment],
+            [local_count * b * length * d for length in self.lengths],
         )
-        runs = [rearrange(values, "(heads b n d) -> heads b n d", heads=own_tensors, b=b, d=d) for values in received]
+        runs = [rearrange(values, "(heads b n d) -> heads b n d", heads=local_count, b=b, d=d) for values in received]
         return rearrange(torch.cat(runs, dim=2), "(heads qkv) b n d -> qkv b heads n d", qkv=3)
 
     def _heads_to_tokens(
         self, y: Float[Tensor, "b mine n d"], assignment: HeadAssignment
     ) -> Float[Tensor, "b heads own d"]:
         """Exchange the results of this process's heads for those of all heads on its own tokens."""
-        b, own_heads, _, d = y.shape
-        own_tokens = self.lengths[self.group.rank()]
+        b, local_heads, _, d = y.shape
+        local_tokens = self.lengths[self.group.rank()]
         received = self._exchange(
             rearrange(y, "b heads n d -> (n b heads d)"),
-            [length * b * own_heads * d for length in self.lengths],
-            [own_tokens * b * len(heads) * d for heads in assignment],
+            [length * b * local_heads * d for length in self.lengths],
+            [local_tokens * b * len(heads) * d for heads in assignment],
         )
         output_of_head: dict[int, Tensor] = {}
         for values, heads in zip(received, assignment, strict=True):
@@ -152,7 +152,7 @@ class SharedTokens(Tokens):
 
     def _exchange(self, values: Float[Tensor, "_"], sizes: list[int], expected: list[int]) -> tuple[Tensor, ...]:
         """Send every process its number of values in `sizes`, and return the values from every process."""
-        _refuse_gradients(values)
+        _check_no_gradients(values)
         received = values.new_empty(sum(expected))
         dist.all_to_all_single(received, values, output_split_sizes=expected, input_split_sizes=sizes, group=self.group)
         return received.split(expected)
@@ -179,6 +179,6 @@ def assign_heads(patterns: tuple[Pattern, ...], grid: Grid, processes: int, back
     return tuple(tuple(sorted(heads)) for heads in assignment)
 
 
-def _refuse_gradients(x: Tensor) -> None:
+def _check_no_gradients(x: Tensor) -> None:
     if x.requires_grad:
         raise UserError("sequence parallelism does not support gradients; run under torch.no_grad(), or in one process")

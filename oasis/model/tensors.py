@@ -133,7 +133,7 @@ def remove_stale_files(folder: Path, main: Path) -> None:
             path.unlink()
 
 
-def refuse_not_finite(state: Mapping[str, Tensor], where: str) -> None:
+def check_finite(state: Mapping[str, Tensor], where: str) -> None:
     """Raise UserError naming a tensor with NaN or infinity."""
     for name, tensor in state.items():
         if not bool(torch.isfinite(tensor).all()):
@@ -201,7 +201,7 @@ def _read_pth(path: Path) -> dict[str, Tensor]:
 def write_file(path: Path, state: Mapping[str, Tensor], dtype: torch.dtype) -> None:
     """Write tensors as `dtype` into one .safetensors file; UserError names a tensor that is not finite as `dtype`."""
     converted = {name: tensor.to("cpu", dtype).contiguous() for name, tensor in state.items()}
-    refuse_not_finite(converted, path.name)
+    check_finite(converted, path.name)
     with files.replacing_file(path) as temporary, _raise_system_errors(path):
         save_file(converted, temporary)
 

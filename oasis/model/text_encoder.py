@@ -54,18 +54,18 @@ def load_text_encoder(
     try:
         tokenizer = transformers.AutoTokenizer.from_pretrained(tokenizer_folder, local_files_only=True)
         with errors_only(transformers.logging):
-            network, found = getattr(transformers, class_name).from_pretrained(network_folder, dtype="auto", **options)
+            network, info = getattr(transformers, class_name).from_pretrained(network_folder, dtype="auto", **options)
     except (OSError, ValueError, RuntimeError, KeyError, SafetensorError) as error:
         raise UserError(
             f"{folder}: cannot load the {title} and its tokenizer ({str(error).splitlines()[0]}); check that the "
             "download is complete"
         ) from error
-    if found["missing_keys"]:
+    if info["missing_keys"]:
         raise UserError(
-            f"{network_folder}: the weights do not match the model: missing tensor {min(found['missing_keys'])!r}; "
+            f"{network_folder}: the weights do not match the model: missing tensor {min(info['missing_keys'])!r}; "
             "check that the download is complete"
         )
-    return TextEncoder(tokenizer, network.eval(), frozenset(found["unexpected_keys"]))
+    return TextEncoder(tokenizer, network.eval(), frozenset(info["unexpected_keys"]))
 
 
 @contextlib.contextmanager

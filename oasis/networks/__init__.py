@@ -43,9 +43,9 @@ def load(source: str) -> Loaded[PublishedNetwork]:
     """
     if source == BICUBIC:
         return Loaded(build(source), "")
-    named = source in NAMES
-    path = weights.find_weights(source) if named else Path(source)
-    module = weights.WEIGHTS[source].network if named else "spandrel"
+    is_published = source in NAMES
+    path = weights.find_weights(source) if is_published else Path(source)
+    module = weights.WEIGHTS[source].network if is_published else "spandrel"
     if module == "spandrel":
         chosen, line = checkpoints.find_network(path, spandrel.is_recognised) or (None, "")
         upscaler = spandrel.SpandrelNetwork(path, chosen)

@@ -123,10 +123,10 @@ class _SPyNet(nn.Module):
         size = [side + -side % 2 ** (LEVELS - 1) for side in (height, width)]
         pyramids = [self._pyramid(F.interpolate(image, size=size, mode="bilinear")) for image in (first, second)]
         flow = first.new_zeros(len(first), 2, *pyramids[0][0].shape[2:])
-        for level, (refine, here, there) in enumerate(zip(self.basic_module, *pyramids, strict=True)):
+        for level, (refine, source, target) in enumerate(zip(self.basic_module, *pyramids, strict=True)):
             if level:
                 flow = 2 * F.interpolate(flow, scale_factor=2, mode="bilinear", align_corners=True)
-            flow = flow + refine(torch.cat([here, warp(there, flow, "border"), flow], dim=1))
+            flow = flow + refine(torch.cat([source, warp(target, flow, "border"), flow], dim=1))
         scale = flow.new_tensor([width / size[1], height / size[0]])[:, None, None]
         return F.interpolate(flow, size=(height, width), mode="bilinear") * scale
 

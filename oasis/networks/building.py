@@ -18,7 +18,7 @@ from oasis.networks import cuda_calls, restrictions
 from oasis.networks.state import seeded
 from oasis.runs import user_code
 
-_LARGEST_REBUILT = 50_000_000
+_MAX_REBUILT_PARAMETERS = 50_000_000
 """Parameters up to which a model is built twice to see whether its weights are random."""
 
 
@@ -27,14 +27,14 @@ class UserCode:
     """A module of the user, and an expression that builds a model from it.
 
     Attributes:
-        root: The folder from which a dotted `place` is imported, instead of the working directory.
+        root: The folder from which a dotted `location` is imported, instead of the working directory.
         deferred: Packages whose ``__init__.py`` is known to fail.
-        is_restricted: `place` and `expression` come from a file, and may only name an architecture.
+        is_restricted: `location` and `expression` come from a file, and may only name an architecture.
         redirects_cuda: Importing or building uses CUDA, which this machine lacks.
         pretends_cuda: The constructor leaves out layers unless it is told that CUDA is available.
     """
 
-    place: str
+    location: str
     expression: str
     root: Path | None = None
     deferred: Collection[str] = ()
@@ -47,7 +47,7 @@ class UserCode:
     def load(self) -> Any:
         """Import the code afresh, and return what the expression names. Random weights are always the same."""
         if self.is_restricted:
-            restrictions.check_place(self.place)
+            restrictions.check_import(self.location)
         try:
             return self._load()
         except (AssertionError, RuntimeError, TypeError) as error:
@@ -59,7 +59,7 @@ class UserCode:
     def has_random_weights(self, target: object) -> bool:
         """Return whether building a module again with another seed gives other weights than those of `target`."""
         parameters = [parameter for parameter in _parameters(target) if not nn.parameter.is_lazy(parameter)]
-        if not 0 < sum(parameter.numel() for parameter in parameters) < _LARGEST_REBUILT:
+        if not 0 < sum(parameter.numel() for parameter in parameters) < _MAX_REBUILT_PARAMETERS:
             return False
         with seeded(1):
             return not all(map(torch.equal, parameters, _parameters(self._build()[0])))
@@ -67,10 +67,10 @@ class UserCode:
     def _load(self) -> Any:
         with seeded():
             with self._devices():
-                self.module, self.scope = user_code.import_source(self.place, self.root, self.deferred)
+                self.module, self.scope = user_code.import_source(self.location, self.root, self.deferred)
             with warnings.catch_warnings(record=True) as caught:
-                target, asked_for_cuda = self._build()
-        if asked_for_cuda and not self.pretends_cuda and (complete := self._build_as_with_cuda(target)) is not None:
+                target, queried_cuda = self._build()
+        if queried_cuda and not self.pretends_cuda and (complete := self._build_as_with_cuda(target)) is not None:
             del target
             gc.collect()
             return complete

@@ -130,8 +130,8 @@ def _next_states(initial: Sequence[Tensor | None], returned: list[Any]) -> list[
 
 def _missing_state(start: Tensor | None, returned: list[Any]) -> UserError:
     shapes = [str(tuple(value.shape)) if isinstance(value, Tensor) else type(value).__name__ for value in returned]
-    wanted = "one value for each state" if start is None else f"a state of shape {tuple(start.shape)}"
-    return UserError(f"the cell returned {', '.join(shapes) or 'nothing'} beside its frame, not {wanted}")
+    expected = "one value for each state" if start is None else f"a state of shape {tuple(start.shape)}"
+    return UserError(f"the cell returned {', '.join(shapes) or 'nothing'} beside its frame, not {expected}")
 
 
 def argument_names(step: Callable[..., Any]) -> tuple[list[str], int]:

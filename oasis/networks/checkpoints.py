@@ -65,7 +65,7 @@ def load_weights(module: nn.Module, path: Path, key: str | None = None) -> str:
             problem = f"no state dict called {key!r} fits the model"
         raise UserError(f"{path}: {problem}; choose with --weights-key from {', '.join(map(repr, fitting))}")
     state = fitting[chosen]
-    tensors.refuse_not_finite({name: state[name] for name in _normalized(dict(module.named_parameters()))}, str(path))
+    tensors.check_finite({name: state[name] for name in _normalized(dict(module.named_parameters()))}, str(path))
     module.load_state_dict({name: state.get(_plain_name(name), value) for name, value in own.items()})
     others = ", ".join(name or "the top level" for name in fitting if name != chosen)
     where = f" from {chosen!r}" if chosen else ""

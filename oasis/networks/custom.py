@@ -144,9 +144,9 @@ class CustomNetwork(PublishedNetwork):
             output = None if result is None else from_layout(result, layout)
         expected = (count, 1 if convention.channels == "y" else 3, *(self.scale * side for side in padded.shape[2:]))
         if output is None or output.shape != expected:
-            found = "no tensor" if result is None else f"shape {tuple(result.shape)}"
+            actual = "no tensor" if result is None else f"shape {tuple(result.shape)}"
             raise UserError(
-                f"{self.name} returned {found} for {len(padded)} frames of {padded.shape[3]}x{padded.shape[2]}, but "
+                f"{self.name} returned {actual} for {len(padded)} frames of {padded.shape[3]}x{padded.shape[2]}, but "
                 f"{count} frames of {expected[3]}x{expected[2]} were expected; declare its limits with "
                 "--size-multiple, --frame-multiple or --max-frames"
             )

@@ -55,18 +55,20 @@ def detect(model: CustomNetwork, *, trained: bool = True) -> list[str]:
         warnings.filterwarnings("always", sampling.DEFAULT_WARNING)
         fit = trial.with_state(trial.first_fit())
         fit = trial.with_lengths(fit)
-        fit, doubts = trial.with_ranges(fit) if trained else (fit, [])
+        fit, problems = trial.with_ranges(fit) if trained else (fit, [])
         fit = trial.with_sizes(trial.as_single_frames(fit))  # in a wrong range, other frames may seem to have no effect
-    found = replace(fit.convention, redirect_cuda=True) if trial.needs_cuda else fit.convention
-    model.convention = replace(found, value_range=found.value_range or "0..1", channels=found.channels or "rgb")
-    model.scale = found.scale or 1
+    detected = replace(fit.convention, redirect_cuda=True) if trial.needs_cuda else fit.convention
+    model.convention = replace(
+        detected, value_range=detected.value_range or "0..1", channels=detected.channels or "rgb"
+    )
+    model.scale = detected.scale or 1
     leaves_corners_open = any(str(warning.message).startswith(sampling.DEFAULT_WARNING) for warning in caught)
-    if trained and leaves_corners_open and found.align_corners is None:
-        doubts.append(
+    if trained and leaves_corners_open and detected.align_corners is None:
+        problems.append(
             f"{model.name} calls grid_sample without align_corners; if it was trained with PyTorch before 1.3, pass "
             "--align-corners"
         )
-    return doubts
+    return problems
 
 
 class _Detection(Trial):
@@ -117,8 +119,8 @@ class _Detection(Trial):
             rule = f"{step}n+{length % step}" if length % step else step
             convention = replace(convention, frame_multiple=rule if step > 1 else None)
         if convention.min_frames is None:
-            shorter = sorted({convention.padded_length(each) for each in range(1, length + 1)})
-            index = bisect.bisect_left(shorter[:-1], True, key=lambda each: self.works(fit, each, height, width))
+            shorter = sorted({convention.padded_length(count) for count in range(1, length + 1)})
+            index = bisect.bisect_left(shorter[:-1], True, key=lambda count: self.works(fit, count, height, width))
             convention = replace(convention, min_frames=shorter[index] if index else None)
         return replace(fit, convention=convention)
 
@@ -132,7 +134,7 @@ class _Detection(Trial):
             )
         if self.declared.window_target is not None:
             return fit
-        scores = [max(fit.fidelity(window_target=at, output_range=name) for name in RANGES) for at in range(length)]
+        scores = [max(fit.fidelity(window_target=i, output_range=name) for name in RANGES) for i in range(length)]
         is_clear = max(scores) > max(_FAITHFUL_DB, scores[length // 2] + 3)
         target = scores.index(max(scores)) if is_clear else None
         return replace(fit, convention=replace(fit.convention, window_target=target))
@@ -158,7 +160,7 @@ class _Detection(Trial):
         smaller = range(multiple * math.ceil(4 / multiple), side, multiple)
         minimum = fit.convention.min_size
         if minimum is None and smaller and not self.works(fit, length, smaller[0], smaller[0]):
-            index = bisect.bisect_left(smaller, True, 1, key=lambda each: self.works(fit, length, each, each))
+            index = bisect.bisect_left(smaller, True, 1, key=lambda size: self.works(fit, length, size, size))
             minimum = smaller[index] if index < len(smaller) else side
         return replace(fit, convention=replace(fit.convention, size_multiple=multiple, min_size=minimum or 1))
 
@@ -178,18 +180,20 @@ class _Detection(Trial):
         swapped = replace(fit, output=fit.output.flip(1))
         if fit.output.shape[1] == 3 and swapped.fidelity() > max(score + 5, _FAITHFUL_DB):
             raise UserError(f"{name} swaps red and blue; it must return the channel order (RGB or BGR) that it gets")
-        best = max(self._readings(fit), key=lambda each: min(each.fidelity(), _EXACT_DB))  # the first that is good
+        best = max(
+            self._readings(fit), key=lambda reading: min(reading.fidelity(), _EXACT_DB)
+        )  # the first that is good
         gain = best.fidelity() - score if best.fidelity() >= _FAITHFUL_DB else 0.0
         # A moderate constant offset also shrinks in a wider range, so it is no evidence of one.
         has_offset = score > _OFFSET_DB and fit.fidelity(centred=True) >= _FAITHFUL_DB
         is_offset = has_offset and not best.convention.output_range
         is_broken = score < BROKEN_DB and not is_offset
-        is_learned = sum(each.numel() for each in self.model.parameters()) > _LEARNED_PARAMETERS
+        is_learned = sum(parameter.numel() for parameter in self.model.parameters()) > _LEARNED_PARAMETERS
         if (is_broken and gain) or (is_learned and gain > 10 and score < _FAITHFUL_DB + 2):
             return best, []
         if gain > 8:
-            found = best.convention
-            advice = f"--value-range {found.value_range} --output-range {found.output_range or found.value_range}"
+            better = best.convention
+            advice = f"--value-range {better.value_range} --output-range {better.output_range or better.value_range}"
             return fit, [f"{name} reproduces its input to {score:.0f} dB, and {gain:.0f} dB better with {advice}"]
         if score < BROKEN_DB:
             return fit, [

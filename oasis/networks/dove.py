@@ -64,8 +64,8 @@ class Dove(PublishedNetwork):
         return clip[:, :, :t, : SCALE * h, : SCALE * w].float().clamp(-1, 1)
 
     def _encode(self, clip: Float[Tensor, "1 3 t y x"]) -> Float[Tensor, "1 c f i j"]:
-        drawing = torch.Generator(clip.device).manual_seed(SEED)
-        return self.vae.encode(clip).latent_dist.sample(drawing) * self.vae.config.scaling_factor
+        generator = torch.Generator(clip.device).manual_seed(SEED)
+        return self.vae.encode(clip).latent_dist.sample(generator) * self.vae.config.scaling_factor
 
     def _denoise(self, latents: Float[Tensor, "1 c f i j"]) -> Float[Tensor, "1 c f i j"]:
         inputs = CogVideoX(self.network, self.vae, {}).arguments(latents, latents, self.prompt, TIMESTEP)

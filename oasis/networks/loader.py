@@ -61,18 +61,18 @@ def load(
         UserError: If the model is unknown, the checkpoint does not fit, or no calling convention works.
         FileNotFoundError: If a file or published weights are missing.
     """
-    if unknown := convention.keys() - {each.name for each in fields(Convention)}:
+    if unknown := convention.keys() - {field.name for field in fields(Convention)}:
         raise UserError(f"unknown option {min(unknown)!r}; choose from {', '.join(f.name for f in fields(Convention))}")
     dtype = None if dtype is None else _dtype_name(dtype)
-    given = {"weights": weights, "weights_key": weights_key, **convention}
-    given = {key: value for key, value in given.items() if value is not None}
+    options = {"weights": weights, "weights_key": weights_key, **convention}
+    options = {key: value for key, value in options.items() if value is not None}
     if isinstance(model, str | Path | ModelSpec):
-        spec = replace(model if isinstance(model, ModelSpec) else ModelSpec.from_text(str(model)), **given)
+        spec = replace(model if isinstance(model, ModelSpec) else ModelSpec.from_text(str(model)), **options)
         loaded = _load_spec(spec, device, dtype, routing, name)
     elif routing is not None:
         raise UserError("routing needs an OASIS model given by name or path; route a module with oasis.adapters.route")
     else:
-        loaded = load_object(model, ModelSpec("", **given), device, name)
+        loaded = load_object(model, ModelSpec("", **options), device, name)
     if dtype is not None and not (loaded.spec and kind_of(loaded.spec.source) == "diffusers"):
         if dtype != "float32" and isinstance(getattr(loaded.model, "network", None), FunctionModule):
             raise UserError(f"--dtype {dtype} cannot convert the function {loaded.name}; name a torch module instead")
@@ -84,8 +84,8 @@ def load(
 
 def _dtype_name(dtype: str | torch.dtype) -> str:
     name = str(dtype).removeprefix("torch.")
-    found = getattr(torch, name, None)
-    if not (isinstance(found, torch.dtype) and found.is_floating_point):
+    resolved = getattr(torch, name, None)
+    if not (isinstance(resolved, torch.dtype) and resolved.is_floating_point):
         raise UserError(f"dtype is {dtype!r}; choose one of float32, bfloat16, float16")
     return name
 
@@ -97,8 +97,8 @@ def _load_spec(
     if routing is not None and kind != "oasis":
         raise UserError(f"--routing applies to OASIS models, and {spec.source} is not one")
     if kind == "code":
-        place, expression = user_code.split_reference(spec.source) or ("", "")
-        return load_user_code(spec, UserCode(place, expression), device, name)
+        location, expression = user_code.split_reference(spec.source) or ("", "")
+        return load_user_code(spec, UserCode(location, expression), device, name)
     if kind == "onnx":
         return _load_onnx(spec, device, dtype, name)
     check_no_options(spec, spec.source, takes_weights=kind == "published")

@@ -22,7 +22,7 @@ from oasis.networks.spec import Convention, ModelSpec, describe
 
 CONVENTION_KEY = "oasis.convention"
 """The metadata entry in which a file states fields of `Convention`, as JSON."""
-_OWN_FILES: dict[str, Any] = {"value_range": "0..1", "size_multiple": 1, "min_size": 1}
+_METADATA_DEFAULTS: dict[str, Any] = {"value_range": "0..1", "size_multiple": 1, "min_size": 1}
 """What holds for a file with that entry, unless the entry says otherwise."""
 _FLOAT_TYPES = (onnx.TensorProto.FLOAT, onnx.TensorProto.FLOAT16, onnx.TensorProto.DOUBLE)
 _TRIAL_SIDE, _MAX_SIDE = 32, 8192
@@ -75,7 +75,7 @@ class OnnxUpscaler(nn.Module):
         if frames.device.type not in ("cpu", "meta"):
             raise _cpu_only(self.path, frames.device)
         fixed = [None if axis - len(self.dims) in self.spatial_axes else size for axis, size in enumerate(self.dims)]
-        fits = all(size in (None, given) for size, given in zip(fixed, frames.shape, strict=False))
+        fits = all(size in (None, actual) for size, actual in zip(fixed, frames.shape, strict=False))
         if frames.ndim != len(self.dims) or not fits:
             raise UserError(f"{self.path} takes {_format_dims(self.dims)}, not {_format_dims(frames.shape)}")
         return self._run_tiled(frames.round() if self.input_type == onnx.TensorProto.UINT8 else frames)
@@ -145,14 +145,14 @@ def load_onnx(
     if model.convention.is_complete:
         side = model.convention.padded_side(_TRIAL_SIDE)
         model(torch.zeros(1, 3, 1, side, side))
-        doubts = []
+        problems = []
     else:
-        doubts = _detect(model, path)
+        problems = _detect(model, path)
     model.weights_sha256 = hashlib.sha256(content).hexdigest()
     tiles = [upscaler.dims[axis] for axis in upscaler.spatial_axes]
     how = f", in tiles of its fixed size {_format_dims(tiles)}" if any(tiles) else ""
     line = f"{model.name}: {describe(model.convention, declared)}; runs on the CPU in OpenVINO{how}"
-    model.assumed = (line, *(f"warning: {doubt}" for doubt in doubts))
+    model.assumed = (line, *(f"warning: {problem}" for problem in problems))
     return model
 
 
@@ -191,7 +191,7 @@ def _read(path: Path) -> tuple[bytes, Convention]:
         return content, Convention()
     try:
         stated = {key: value for key, value in json.loads(text).items() if value is not None}
-        convention = Convention(**(_OWN_FILES | stated))
+        convention = Convention(**(_METADATA_DEFAULTS | stated))
         if convention.padded_side(1) * (convention.pre_upsample or 1) > _MAX_SIDE:
             raise UserError(f"its smallest input would exceed {_MAX_SIDE} pixels")
     except (AttributeError, TypeError, ValueError) as error:
@@ -245,7 +245,7 @@ def _detect(model: OnnxNetwork, path: Path) -> list[str]:
         lengths = [size for size in upscaler.dims[1 : upscaler.spatial_axes[0]] if size and size > 3]
         model.convention = replace(declared, min_frames=max(lengths, default=None))
     try:
-        doubts = detection.detect(model)
+        problems = detection.detect(model)
     except detection.NoConventionError as error:
         raise UserError(
             f"{path} does not upscale a trial clip: {_describe_trial(upscaler, declared)}. It must return RGB or luma "
@@ -253,7 +253,7 @@ def _detect(model: OnnxNetwork, path: Path) -> list[str]:
         ) from error
     if model.convention.window:
         model.convention = replace(model.convention, min_frames=declared.min_frames)
-    return doubts
+    return problems
 
 
 def _describe_trial(upscaler: OnnxUpscaler, declared: Convention) -> str:

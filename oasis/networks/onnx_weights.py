@@ -32,14 +32,14 @@ def load_onnx_weights(module: nn.Module, path: Path) -> str:
     Raises:
         UserError: If the file cannot be read or does not fit the module.
     """
-    named, recovered = _read(path)
+    by_name, recovered = _read(path)
     expected = module.state_dict()
-    prefix = _prefix(named | recovered, expected)
-    named, recovered = (
+    prefix = _prefix(by_name | recovered, expected)
+    by_name, recovered = (
         {name.removeprefix(prefix): value for name, value in part.items() if name.startswith(prefix)}
-        for part in (named, recovered)
+        for part in (by_name, recovered)
     )
-    state = {name: value for name, value in named.items() if name in expected}
+    state = {name: value for name, value in by_name.items() if name in expected}
     for name in recovered.keys() & expected.keys() - state.keys():
         is_vector = expected[name].ndim == 1
         state[name] = recovered[name].flatten() if is_vector else recovered[name]
@@ -51,13 +51,13 @@ def load_onnx_weights(module: nn.Module, path: Path) -> str:
         if value.shape != expected[name].shape
     ]
     problems += [f"the file lacks {name}" for name in missing if merged[name] is None]
-    problems += [f"the model lacks {name}" for name in named if name not in expected]
+    problems += [f"the model lacks {name}" for name in by_name if name not in expected]
     if problems or not state:
         raise UserError(
             f"{path} does not fit {type(module).__name__}: {'; '.join(problems[:3]) or 'it has no weights'}. If the "
             "model needs constructor arguments, name it as 'file.py:Name(key=value)'"
         )
-    tensors.refuse_not_finite(state, str(path))
+    tensors.check_finite(state, str(path))
     module.load_state_dict(expected | state)
     for name in {name.rpartition(".")[0] for name in missing}:
         module.get_submodule(name).register_forward_pre_hook(_MissingWeights(name, path))
@@ -118,8 +118,8 @@ def _read(path: Path) -> tuple[dict[str, Tensor], dict[str, Tensor]]:
     for node in graph.node:
         if node.op_type == "Identity" and node.input[0] in values:  # equal tensors are stored once
             values[node.output[0]] = values[node.input[0]]
-    named = {name: value for name, value in values.items() if _is_parameter_name(name) and value.is_floating_point()}
-    return named, dict(_recover(graph.node, {name: value for name, value in values.items() if name not in named}))
+    by_name = {name: value for name, value in values.items() if _is_parameter_name(name) and value.is_floating_point()}
+    return by_name, dict(_recover(graph.node, {name: value for name, value in values.items() if name not in by_name}))
 
 
 def _is_parameter_name(name: str) -> bool:

@@ -21,14 +21,16 @@ class NotAnArchitectureError(UserError):
     """A recipe names something other than an architecture."""
 
 
-def check_place(place: str) -> None:
+def check_import(location: str) -> None:
     """Reject a file or module that a recipe must not import."""
-    if place.endswith(".py"):
-        is_rejected = is_library_file(os.path.realpath(place)) or os.path.basename(place) == "__main__.py"
+    if location.endswith(".py"):
+        is_rejected = is_library_file(os.path.realpath(location)) or os.path.basename(location) == "__main__.py"
     else:
-        is_rejected = place.partition(".")[0] in sys.stdlib_module_names or "__main__" in place.split(".")
+        is_rejected = location.partition(".")[0] in sys.stdlib_module_names or "__main__" in location.split(".")
     if is_rejected:
-        raise NotAnArchitectureError(f"a recipe can only name an architecture, and {place} is a library or a program")
+        raise NotAnArchitectureError(
+            f"a recipe can only name an architecture, and {location} is a library or a program"
+        )
 
 
 def check_call(target: Any) -> None:

@@ -103,7 +103,7 @@ class Convention:
 
     def declared(self) -> dict[str, Any]:
         """Return the fields of the calling convention that are set."""
-        return {each.name: value for each in fields(Convention) if (value := getattr(self, each.name)) is not None}
+        return {field.name: value for field in fields(Convention) if (value := getattr(self, field.name)) is not None}
 
     @property
     def is_complete(self) -> bool:

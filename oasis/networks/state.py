@@ -57,7 +57,9 @@ def eager_mode() -> contextlib.AbstractContextManager[Any]:
 
 def copy_module(module: _Module) -> _Module:
     """Deep-copy a module, including one that holds tensors with a gradient history (as `weight_norm` leaves them)."""
-    attributes = (value for each in module.modules() for value in (*vars(each).values(), *each.buffers(recurse=False)))
+    attributes = (
+        value for layer in module.modules() for value in (*vars(layer).values(), *layer.buffers(recurse=False))
+    )
     memo = {
         id(value): value.detach().clone() for value in attributes if isinstance(value, Tensor) and not value.is_leaf
     }
@@ -68,12 +70,12 @@ def copy_module(module: _Module) -> _Module:
 def preserved_state(root: object) -> Iterator[None]:
     """Undo what a block does to the attributes, containers and buffers that are reachable from `root`."""
     restore: list[Callable[[], object]] = []
-    seen: set[int] = set()
+    visited: set[int] = set()
     todo = [root]
     while todo:
         value = todo.pop()
-        if id(value) not in seen:
-            seen.add(id(value))
+        if id(value) not in visited:
+            visited.add(id(value))
             todo += _remember(value, restore)
     try:
         yield
@@ -101,7 +103,7 @@ def _remember(value: Any, restore: list[Callable[[], object]]) -> list[Any]:
     if not isinstance(content, dict):
         return []
     restore.append(partial(_refill, content, dict(content)))
-    return [each for name, each in content.items() if not (isinstance(value, nn.Module) and name in _TORCH_INTERNALS)]
+    return [item for name, item in content.items() if not (isinstance(value, nn.Module) and name in _TORCH_INTERNALS)]
 
 
 def _restore_tensor(tensor: Tensor, saved: Tensor) -> None:

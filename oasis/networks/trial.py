@@ -102,11 +102,11 @@ class Trial:
         tensors = {key: part.cpu() for key, part in parts if part is not None}
         fits = (_read(replace(convention, output_key=key), inputs, part) for key, part in tensors.items())
         shapes = ", ".join(str(tuple(part.shape)) for part in tensors.values()) or f"a {type(result).__name__}"
-        found = [fit for fit in fits if fit]
-        if not found:
+        valid = [fit for fit in fits if fit]
+        if not valid:
             size = f"{len(inputs)} frames of {inputs.shape[3]}x{inputs.shape[2]}"
             self.wrong_results.setdefault(str(convention.layout), f"returned {shapes} for {size}")
-        return found
+        return valid
 
     def _may_redirect(self, convention: Convention, error: BaseException) -> bool:
         is_undecided = convention.redirect_cuda is None and self.model.device.type != "cuda"
@@ -172,7 +172,7 @@ class Trial:
         yield from ((length, side) for side in sides[:2] for length in lengths[6:])
         yield from ((length, side) for side in sides[2:] for length in lengths[:6])
         messages = re.sub(r"\(\S+, line \d+\)", "", " ".join(self.failures.values()))
-        for number in sorted({int(each) for each in re.findall(r"\b[1-9]\d{1,2}\b", messages) if int(each) <= 256}):
+        for number in sorted({int(match) for match in re.findall(r"\b[1-9]\d{1,2}\b", messages) if int(match) <= 256}):
             yield lengths[0], declared.padded_side(number)
             if not declared.window and number <= 100:
                 yield declared.padded_length(number), sides[0]
@@ -292,8 +292,10 @@ def _read(convention: Convention, inputs: Tensor, result: Tensor) -> Fit | None:
             continue
         is_window = len(output) == 1 and (len(inputs) > 1 or convention.window is not None)
         output_layout = convention.output_layout if layout == convention.layout else layout
-        found = replace(convention, scale=scale, window=len(inputs) if is_window else None, output_layout=output_layout)
-        return Fit(found, inputs, output)
+        detected = replace(
+            convention, scale=scale, window=len(inputs) if is_window else None, output_layout=output_layout
+        )
+        return Fit(detected, inputs, output)
     return None
 
 

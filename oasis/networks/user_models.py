@@ -98,18 +98,18 @@ def _prepare(model: CustomNetwork, spec: ModelSpec, device: str | torch.device, 
     with model.scope.entered():
         network.eval()  # in a statement of its own: some modules override train() and return None
     model.training = False
-    first = next((each for each in network.parameters() if each.is_floating_point()), model.place)
+    first = next((p for p in network.parameters() if p.is_floating_point()), model.place)
     model.place = model.place.to(first.dtype)
     model.to(device)
-    doubts = [] if declared.is_complete else detection.detect(model, trained=trained)
+    problems = [] if declared.is_complete else detection.detect(model, trained=trained)
     model.requires_grad_(False)
     lines.append(f"{model.name}: {describe(model.convention, declared)}")
     if not trained:
-        doubts.append(f"{model.name} has random weights; pass a checkpoint with --weights")
+        problems.append(f"{model.name} has random weights; pass a checkpoint with --weights")
     state = {name: value for name, value in network.state_dict().items() if isinstance(value, torch.Tensor)}
     state = {name: x for name, x in state.items() if x.layout == torch.strided and not (x.is_quantized or x.is_meta)}
     sha256 = tensors.sha256_of_state(state) if state else ""
-    lines += [f"warning: {each}" for each in doubts]
+    lines += [f"warning: {warning}" for warning in problems]
     return LoadedModel(model, model.name, sha256, trained, None, tuple(lines), secrets.token_hex(32))
 
 

@@ -90,7 +90,7 @@ class ModelProfile:
         frames, height, width = self.size
         unit, prefix = (1e9, "G") if self.flops >= 1e9 else (1e6, "M")
         lines: list[tuple[str, ...]] = [("module", "type", "parameters", f"{prefix}FLOPs", f"{prefix}MACs", "share")]
-        for row in (*(each for each in self.modules if per_layer or "." not in each.module), self._total()):
+        for row in (*(cost for cost in self.modules if per_layer or "." not in cost.module), self._total()):
             counts = (f"{count / unit:,.3f}" for count in (row.flops, row.macs))
             lines.append((row.module, row.type, f"{row.parameters:,}", *counts, f"{row.flops / (self.flops or 1):.1%}"))
         per_frame = f"{self.flops / frames / unit:,.3f} {prefix}FLOPs = {self.macs / frames / unit:,.3f} {prefix}MACs"
@@ -119,13 +119,13 @@ class ModelProfile:
             UserError: If another kind of file is there.
         """
         path = Path(path).expanduser()
-        files.refuse_overwriting([path], may_replace=is_profile_file)
+        files.check_overwrite([path], may_replace=is_profile_file)
         measured = asdict(self.latency) if self.latency else {}
         rows = [(*self._total(), *measured.values()), *((*row, *[None] * len(measured)) for row in self.modules)]
-        about = {"oasis": oasis.__version__, "model": self.name, "size": self.size, "estimated": self.estimated}
-        about |= {"uncounted": self.uncounted, "notes": self.notes}
+        metadata = {"oasis": oasis.__version__, "model": self.name, "size": self.size, "estimated": self.estimated}
+        metadata |= {"uncounted": self.uncounted, "notes": self.notes}
         path.parent.mkdir(parents=True, exist_ok=True)
-        files.write_text(path, cells.csv_of_rows((*ModuleCost._fields, *measured), rows, about))
+        files.write_text(path, cells.csv_of_rows((*ModuleCost._fields, *measured), rows, metadata))
         return path
 
     def _total(self) -> ModuleCost:
@@ -209,7 +209,7 @@ def profile_loaded(
 
 def _with_folded_weights(count: FlopCount, model: Oasis) -> FlopCount:
     """Count all weights of an OASIS model: some are buffers, and some are applied once, when it is loaded."""
-    sizes = {name: sum(each.numel() for each in part.state_dict().values()) for name, part in model.named_modules()}
+    sizes = {name: sum(tensor.numel() for tensor in part.state_dict().values()) for name, part in model.named_modules()}
     return replace(count, parameters=sizes[""], stored_parameters=sizes[""], parameters_by_module=sizes)
 
 

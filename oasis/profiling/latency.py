@@ -17,10 +17,10 @@ from oasis.profiling.clips import Size, random_clip
 from oasis.profiling.flops import is_external
 from oasis.runs import limits
 from oasis.runs.precision import exact_float32, tf32_enabled
-from oasis.runs.timing import TOTAL, Until, measure, wall_clock
+from oasis.runs.timing import TOTAL, StoppingRule, measure, wall_clock
 from oasis.runs.timing.machine import processor_name
 
-ROUNDS = Until(spread=0.02, seconds=10.0, least=3)
+ROUNDS = StoppingRule(spread=0.02, seconds=10.0, min_rounds=3)
 """By default, repeat until the median is known to 2 % or 10 seconds have been measured."""
 
 
@@ -94,9 +94,9 @@ def measure_latency(model: Any, size: Size, *, rounds: int | None = None, larges
         raise UserError(f"{_too_large(size)}: the device ran out of memory. Use a smaller --size") from error
 
 
-def _measure(model: Any, clip: Tensor, rounds: int | Until) -> Latency:
+def _measure(model: Any, clip: Tensor, rounds: int | StoppingRule) -> Latency:
     calls = {"clip": lambda: model(clip)}
-    held = {each.data_ptr(): each.nbytes for each in (clip, *model.parameters(), *model.buffers())}
+    held = {tensor.data_ptr(): tensor.nbytes for tensor in (clip, *model.parameters(), *model.buffers())}
     peak = sum(held.values()) + _peak_allocation(calls["clip"], clip.device)
     if first_frame := _first_frame_call(model, clip):
         first_frame()

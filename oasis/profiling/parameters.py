@@ -47,11 +47,11 @@ class ParameterUse:
             for result in filter(_has_storage, results):
                 self._derived[result.untyped_storage()] = frozenset().union(*sources)
             return True
-        for operand, own in zip(operands, sources, strict=True):
-            if is_convolution and len(own) > 1 and 2 * operand.numel() <= self._size(own):
-                self._folded[own] = operand.numel()
+        for operand, origins in zip(operands, sources, strict=True):
+            if is_convolution and len(origins) > 1 and 2 * operand.numel() <= self._size(origins):
+                self._folded[origins] = operand.numel()
             else:
-                self._used |= own
+                self._used |= origins
         for result in filter(_has_storage, results):
             self._derived.pop(result.untyped_storage(), None)  # a weight's copy was overwritten in place
         return False
@@ -59,7 +59,7 @@ class ParameterUse:
     def used(self) -> list[tuple[Sources, int]]:
         """Return every used weight as its source parameters and its number of elements."""
         plain = [(frozenset([key]), self._parameters[key].numel()) for key in self._used]
-        return [*plain, *((own, size) for own, size in self._folded.items() if not own <= self._used)]
+        return [*plain, *((sources, size) for sources, size in self._folded.items() if not sources <= self._used)]
 
     @property
     def stored(self) -> int:

@@ -72,9 +72,9 @@ class TrialCounter(_StateRestoringCounter):
         result = func(*args, **kwargs)
         if func in _READS_A_VALUE:
             line = _calling_line()
-            earlier = self.answers.get(line, result)
+            previous = self.answers.get(line, result)
             # An integer may be a size, and a condition that varies chooses between different work.
-            is_reusable = isinstance(result, float) or (isinstance(result, bool) and earlier == result)
+            is_reusable = isinstance(result, float) or (isinstance(result, bool) and previous == result)
             self.answers[line] = result if is_reusable else None
         return result
 
@@ -171,8 +171,8 @@ def _call_on_meta(func: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> 
         is_mask = tensor.dtype == torch.bool and func is _INDEX  # its values decide the shape
         return tensor if tensor.is_meta or is_mask else _without_values(tensor)
 
-    args, named = tree_map_only(Tensor, convert, (tuple(args), dict(kwargs)))
-    return func(*args, **(named | {"device": torch.device("meta")} if "device" in named else named))
+    args, keywords = tree_map_only(Tensor, convert, (tuple(args), dict(kwargs)))
+    return func(*args, **(keywords | {"device": torch.device("meta")} if "device" in keywords else keywords))
 
 
 def _creates_large_tensor(args: Sequence[Any], kwargs: Mapping[str, Any]) -> bool:
@@ -191,8 +191,8 @@ def _signature(value: Any) -> Hashable:
 def _calling_line() -> tuple[str, int]:
     """Return the file and line of the model's code that is running."""
     frame = sys._getframe()
-    own = (__name__, FlopCounter.__module__)
-    while frame.f_back and ((name := frame.f_globals.get("__name__", "")) in own or name.startswith("torch.")):
+    internal = (__name__, FlopCounter.__module__)
+    while frame.f_back and ((name := frame.f_globals.get("__name__", "")) in internal or name.startswith("torch.")):
         frame = frame.f_back
     return frame.f_code.co_filename, frame.f_lineno
 

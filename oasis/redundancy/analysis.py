@@ -236,7 +236,7 @@ def _execute(
     """Return the result of every variant; batches that the store lacks are executed now."""
     batches = {f"{axis}-{index}": batch for axis, plan in plans.items() for index, batch in enumerate(plan.batches)}
     missing = [name for name in batches if store.get(name) is None]
-    runs.say_what_was_there(store.folder, len(batches) - len(missing), len(batches))
+    runs.log_cached(store.folder, len(batches) - len(missing), len(batches))
     workers = max(1, min(workers, len(missing)))
     if job.spec is None or not missing or (job.options.device != "cpu" and engine == "local"):
         workers, engine = 1, "local"  # each process would hold its own copies on the GPU

@@ -39,7 +39,7 @@ class Batch(NamedTuple):
     """Variants that are executed and cached together. `inspect` returns more to cache from a clip's dense pass."""
 
     variants: Sequence[HeadVariant]
-    inspect: Callable[[adapters.Dense, str], dict[str, Any]] | None = None
+    inspect: Callable[[adapters.DenseForward, str], dict[str, Any]] | None = None
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -54,17 +54,17 @@ class HeadAblation:
     diffusers: adapters.DiffusersOptions | None = None
 
     @property
-    def subject(self) -> adapters.Subject:
+    def subject(self) -> adapters.ModelAdapter:
         """The model on its device; the last one is cached."""
         return _load_cached(self.model, options=self.diffusers, backend=self.backend, device=self.device)
 
     def load_clips(self) -> Sequence[clips.LoadedClip]:
         """Return the clips as the model reads them."""
-        return clips.load_selected_clips(self.data, self.cut, clean=self.subject.about.clean)
+        return clips.load_selected_clips(self.data, self.cut, clean=self.subject.description.clean)
 
     def fingerprint(self, loaded_clips: Sequence[clips.LoadedClip]) -> dict[str, Any]:
         """Return everything that the measurements depend on."""
-        description = self.subject.about
+        description = self.subject.description
         return {
             **description.record,
             "model": description.name,
@@ -143,7 +143,7 @@ _load_cached = functools.lru_cache(maxsize=1)(adapters.load)
 @functools.lru_cache(maxsize=1)
 def _dense_pass(ablation: HeadAblation, number: int) -> tuple[str, EffectMeter]:
     adapter = ablation.subject
-    clip = clips.load_selected_clip(ablation.data, ablation.cut, number, clean=adapter.about.clean)
+    clip = clips.load_selected_clip(ablation.data, ablation.cut, number, clean=adapter.description.clean)
     return clip.name, EffectMeter(adapter.dense(clip.lq), clip.hr)
 
 

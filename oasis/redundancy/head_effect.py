@@ -5,7 +5,7 @@ from typing import Any
 from jaxtyping import Float, UInt8
 from torch import Tensor
 
-from oasis.heads import Dense
+from oasis.heads import DenseForward
 from oasis.heads.description import Changes
 from oasis.redundancy.quality import lpips, psnr_y
 from oasis.score.metrics.psnr import psnr_from_mse
@@ -18,7 +18,7 @@ class EffectMeter:
     dB, None without one.
     """
 
-    def __init__(self, unchanged: Dense, gt: UInt8[Tensor, "t 3 y x"] | None) -> None:
+    def __init__(self, unchanged: DenseForward, gt: UInt8[Tensor, "t 3 y x"] | None) -> None:
         self.dense = unchanged
         self.latents = unchanged.latents.double()
         self.variance = float(self.latents.var(correction=0))

@@ -11,7 +11,7 @@ import torch
 from torch import Tensor, nn
 
 from oasis.errors import UserError
-from oasis.heads import AttentionCall, Subject, parse_local_patterns, watch
+from oasis.heads import AttentionCall, ModelAdapter, parse_local_patterns, watch
 from oasis.heads.calls import Contents
 from oasis.model.attention.masked import pattern_mask
 from oasis.redundancy.gradients import Effects, NoGradient, backpropagate_noise, cell_sums, memory_limit, tap
@@ -128,7 +128,7 @@ def head_importance(
 
 
 def with_importance(
-    heads: pd.DataFrame, adapter: Subject, clips: Iterable[tuple[str, Tensor]], patterns: Sequence[Pattern]
+    heads: pd.DataFrame, adapter: ModelAdapter, clips: Iterable[tuple[str, Tensor]], patterns: Sequence[Pattern]
 ) -> pd.DataFrame:
     """Return the rows of heads.csv with the column `importance`, the estimated mean squared error of the latents."""
 

@@ -61,10 +61,10 @@ SOFTWARE = "OASIS"
 """The creator's name in the metadata of figures."""
 
 
-def is_oasis_picture(path: Path) -> bool:
+def is_oasis_figure(path: Path) -> bool:
     """Return whether OASIS wrote a PNG file, which may then be overwritten."""
-    with Image.open(path) as picture:
-        return picture.info.get("Software") == SOFTWARE
+    with Image.open(path) as image:
+        return image.info.get("Software") == SOFTWARE
 
 
 @matplotlib.rc_context(STYLE)
@@ -84,9 +84,9 @@ def write_figures(folder: Path, figures: Mapping[str, Drawing]) -> list[Path]:
     written: list[Path] = []
     for name, figure in figures.items():
         with errors_as_warnings(f"{name}.png"):
-            drawn = figure() if callable(figure) else figure
-            fix_layout(drawn)
-            contents = {folder / f"{name}.{kind}": render_figure(drawn, kind) for kind in ("png", "svg")}
+            plot = figure() if callable(figure) else figure
+            fix_layout(plot)
+            contents = {folder / f"{name}.{kind}": render_figure(plot, kind) for kind in ("png", "svg")}
             folder.mkdir(parents=True, exist_ok=True)
             for path, content in contents.items():
                 with files.replacing_file(path) as temporary:
@@ -132,9 +132,9 @@ def interval_dots(
     labels = list(dict.fromkeys(rows["row"]))
     figure, panels = _make_panels(_column(rows, "panel"), 0.25 * len(labels) + 0.4, title, sharey=True)
     for panel, part, style, offset in _series(rows, styles):
-        places = part["row"].map(labels.index) + 0.5 * offset
-        panels[panel].hlines(places, part["low"], part["high"], color=style["color"], linewidth=1.2)
-        panels[panel].plot(part["value"], places, **(style | {"linestyle": ""}))
+        y = part["row"].map(labels.index) + 0.5 * offset
+        panels[panel].hlines(y, part["low"], part["high"], color=style["color"], linewidth=1.2)
+        panels[panel].plot(part["value"], y, **(style | {"linestyle": ""}))
     for axes in panels.values():
         axes.set(**settings)
         if zero:
@@ -269,16 +269,16 @@ def pair_matrices(
     pairs: Mapping[str, pd.DataFrame],
     names: Sequence[Hashable],
     *,
-    least: float = 0.0,
+    vmin: float = 0.0,
     label: str = "",
     title: str = "",
 ) -> Figure:
-    """Draw the `value` of each pair (`a`, `b`) as a symmetric matrix on a scale from `least` to 1, per table."""
+    """Draw the `value` of each pair (`a`, `b`) as a symmetric matrix on a scale from `vmin` to 1, per table."""
     matrices = {}
     for panel, rows in pairs.items():
         both = pd.concat([rows, rows.rename(columns={"a": "b", "b": "a"})])
         matrices[panel] = both.pivot(index="a", columns="b", values="value").reindex(index=names, columns=names)
-    return heat_maps(matrices, title=title, label=label, norm=Normalize(least, 1), beside=2 if len(names) <= 8 else 1)
+    return heat_maps(matrices, title=title, label=label, norm=Normalize(vmin, 1), beside=2 if len(names) <= 8 else 1)
 
 
 def _name_cells(axes: Axes, columns: Sequence[str], rows: Sequence[str]) -> None:
@@ -305,12 +305,12 @@ def _make_panels(
     down = -(-len(names) // across)
     figure = Figure(figsize=(WIDTH, down * height + 0.9), layout="constrained")
     figure.suptitle(title)
-    places = figure.subplots(down, across, squeeze=False, **sharing).ravel()
-    for name, axes in zip(names, places, strict=False):
+    grid = figure.subplots(down, across, squeeze=False, **sharing).ravel()
+    for name, axes in zip(names, grid, strict=False):
         axes.set_title(str(name))
-    for axes in places[len(names) :]:
+    for axes in grid[len(names) :]:
         axes.remove()
-    return figure, dict(zip(names, places, strict=False))
+    return figure, dict(zip(names, grid, strict=False))
 
 
 def _series(

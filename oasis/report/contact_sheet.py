@@ -12,7 +12,7 @@ from numpy import ndarray
 from oasis.report.charts import STYLE, WIDTH
 
 COLUMNS = 5
-SHOWN_SHARE = 0.3  # side of the square crop, relative to the shorter side of the frame
+CROP_FRACTION = 0.3  # side of the square crop, relative to the shorter side of the frame
 _UNLABELLED = ("op", "width", "height", "mode", "parameters", "wrap", "swapped", "domain", "frozen")
 
 
@@ -45,10 +45,10 @@ def step_label(stage: Mapping[str, Any], frame: UInt8[ndarray, "h w 3"]) -> str:
     strengths.update(stage.get("parameters", {}))
     strengths = {name: value[0] if isinstance(value, list) else value for name, value in strengths.items()}
     strengths = {name: value for name, value in strengths.items() if value is not False}
-    words = [
+    labels = [
         name if value is True else f"{_short_text(name)} {_short_text(value)}" for name, value in strengths.items()
     ]
-    lines = [", ".join(words[start : start + 2]) for start in range(0, len(words), 2)]
+    lines = [", ".join(labels[start : start + 2]) for start in range(0, len(labels), 2)]
     return "\n".join([stage["op"].replace("_", " "), *lines, f"{frame.shape[1]}x{frame.shape[0]}"])
 
 
@@ -58,6 +58,6 @@ def _short_text(value: Any) -> str:
 
 def _crop_middle(frame: UInt8[ndarray, "h w 3"]) -> UInt8[ndarray, "_ _ 3"]:
     height, width, _ = frame.shape
-    side = max(1, round(SHOWN_SHARE * min(height, width)))
+    side = max(1, round(CROP_FRACTION * min(height, width)))
     top, left = (height - side) // 2, (width - side) // 2
     return frame[top : top + side, left : left + side]

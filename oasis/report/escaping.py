@@ -25,15 +25,15 @@ LATEX_CHARACTERS = {
 }
 
 
-def escape_markdown(words: object) -> str:
+def escape_markdown(text: object) -> str:
     """Escape a text for one line of Markdown, including cells of tables."""
-    line = " ".join(str(words).split())
+    line = " ".join(str(text).split())
     line = line.replace("&", "&amp;").replace("<", "&lt;").replace(">", "&gt;")
     return re.sub(r"([\\`*_\[\]|~#!$])", r"\\\1", line)
 
 
-def escape_latex(words: object) -> str:
+def escape_latex(text: object) -> str:
     """Escape a text for one line of LaTeX; characters that pdfLaTeX has no font for become their code points."""
-    line = " ".join(str(words).split())
+    line = " ".join(str(text).split())
     replacements = {one: one for one in line if " " <= one <= "~" or "À" <= one <= "ÿ"} | LATEX_CHARACTERS
     return "".join(replacements.get(one, f"{{[}}U+{ord(one):04X}{{]}}") for one in line)

@@ -21,7 +21,7 @@ METADATA: dict[str, dict[str, str | None]] = {
 }
 """Metadata for each supported file type. It has no date, so the output is deterministic."""
 GLOBAL_COLOR = (0.88, 0.88, 0.88)
-MOST_NUMBERS = (20, 16)
+MAX_ANNOTATED = (20, 16)
 """Maximum numbers of layers and heads for which cells are annotated with their values."""
 STYLE = charts.STYLE | {"font.size": 11.0, "axes.titlesize": 11.0, "axes.labelsize": 11.0, "figure.titlesize": 13.0}
 
@@ -56,13 +56,13 @@ def _draw_needed(axes: Axes, needs: Needs, colors: np.ndarray) -> None:
     layers, heads = needed.shape
     axes.hlines(np.arange(1, layers) - 0.5, -0.5, heads - 0.5, color="white", linewidth=0.6)
     axes.vlines(np.arange(1, heads) - 0.5, -0.5, layers - 0.5, color="white", linewidth=0.6)
-    has_numbers = layers <= MOST_NUMBERS[0] and heads <= MOST_NUMBERS[1] and needed.any()
+    has_numbers = layers <= MAX_ANNOTATED[0] and heads <= MAX_ANNOTATED[1] and needed.any()
     _name_axes(axes, f"cheapest pattern with KL below {TAU}" + ("; attention mass kept (%)" if has_numbers else ""))
     if has_numbers:
-        for (layer, head), kept in np.ndenumerate(needs.kept_by(needed)):
+        for (layer, head), mass in np.ndenumerate(needs.kept_by(needed)):
             if needed[layer, head]:
                 ink = charts.text_color(colors[needed[layer, head]])
-                axes.text(head, layer, f"{100 * kept:.0f}", ha="center", va="center", color=ink, fontsize=9)
+                axes.text(head, layer, f"{100 * mass:.0f}", ha="center", va="center", color=ink, fontsize=9)
 
 
 def _name_axes(axes: Axes, title: str) -> None:

@@ -62,25 +62,25 @@ def write_tables(rows: Rows, out: Path) -> list[Path]:
         files.write_text(out / name, text)
     from oasis.report.board import figures
 
-    written = [*(out / name for name in texts), *figures.write_pictures(rows, out)]
+    written = [*(out / name for name in texts), *figures.write_plots(rows, out)]
     has_paper_scores = (rows.reported["protocol"] == "OASIS").any()
     has_paper_costs = (rows.efficiency["method"] == "OASIS").any()
     if has_paper_scores and has_paper_costs:
         from oasis.report import paper  # matplotlib is slow to import
 
-        written += paper.write_pictures(rows.reported, rows.efficiency, out / "oasis-paper")
+        written += paper.write_figures(rows.reported, rows.efficiency, out / "oasis-paper")
     return written
 
 
 def markdown(rows: Rows, template: str = "leaderboard.md.j2") -> str:
     """Return the leaderboard as Markdown; the template printed.md.j2 gives the reported results instead."""
-    from oasis.report.board.figures import find_pictures
+    from oasis.report.board.figures import find_plots
 
     return render_template(
         template,
         escape_markdown,
         **tables.contents(rows),
-        pictures=find_pictures(rows),
+        pictures=find_plots(rows),
         efficiency=rows.efficiency.fillna("").to_dict("records"),
         with_unit_prefix=with_unit_prefix,
         links={name: Markup(quote(card.link, safe=":/?&=#%~+,;@")) for name, card in rows.cards.items()},
@@ -111,30 +111,30 @@ def _describe_columns(board_tables: list[BoardTable]) -> list[str]:
 def _values_csv(rows: Rows) -> str:
     """Return all values as CSV, measured ones first; means have two more decimals than a clip's value.
 
-    For reported rows, `measure` and `protocol` are as published and `source` names the publication; for measured ones,
+    For reported rows, `metric` and `protocol` are as published and `source` names the publication; for measured ones,
     `source` is the score file.
     """
     lines: list[dict[str, Any]] = []
     for row in rows.summary.to_dict("records"):
-        measure = registry.find(row["measure"])
-        numbers = {name: rounded_text(row[name], measure.digits + 2) for name in ("mean", "low", "high")}
+        metric = registry.find(row["measure"])
+        numbers = {name: rounded_text(row[name], metric.digits + 2) for name in ("mean", "low", "high")}
         ranks = {name: "" if pd.isna(row[name]) else row[name] for name in ("rank", "rank_low", "rank_high")}
-        lines.append({**row, **numbers, **ranks, "unit": measure.unit, "better": measure.better, "source": row["file"]})
+        lines.append({**row, **numbers, **ranks, "unit": metric.unit, "better": metric.better, "source": row["file"]})
     for row in rows.reported.to_dict("records"):
         better = "higher" if row["higher_is_better"] else "lower"
-        printed = {"measure": row["metric"], "mean": f"{row['value']:.10g}", "better": better, "kind": "reported"}
-        lines.append({name: row[name] for name in ("dataset", "protocol", "method", "source")} | printed)
+        values = {"measure": row["metric"], "mean": f"{row['value']:.10g}", "better": better, "kind": "reported"}
+        lines.append({name: row[name] for name in ("dataset", "protocol", "method", "source")} | values)
     return cells.csv_of_rows(COLUMNS, ([line.get(name, "") for name in COLUMNS] for line in lines))
 
 
 def _comparisons_csv(comparisons: pd.DataFrame) -> str:
     """Return all comparisons as CSV: six digits, differences with at most two more decimals than a clip's value."""
     frame = comparisons.copy()
-    for measure in frame["measure"].unique():
-        rows = (frame["measure"] == measure).to_numpy()
+    for metric in frame["measure"].unique():
+        rows = (frame["measure"] == metric).to_numpy()
         for name in ("difference", "low", "high"):
             # + 0.0 turns -0 into 0
-            frame.loc[rows, name] = np.round(frame.loc[rows, name], registry.find(str(measure)).digits + 2) + 0.0
+            frame.loc[rows, name] = np.round(frame.loc[rows, name], registry.find(str(metric)).digits + 2) + 0.0
     return files.csv_of_dataframe(frame)
 
 

@@ -24,9 +24,9 @@ THEMES = {
 """Colours of the background, the primary and secondary text, and the best and second-best values."""
 
 
-def write_pictures(reported: pd.DataFrame, efficiency: pd.DataFrame, folder: Path) -> list[Path]:
+def write_figures(reported: pd.DataFrame, efficiency: pd.DataFrame, folder: Path) -> list[Path]:
     """Write table and teaser as NAME-light.svg and NAME-dark.svg; return their paths."""
-    printed = reported[reported["protocol"] == PROTOCOL].sort_values("line")  # the order of the paper
+    scores = reported[reported["protocol"] == PROTOCOL].sort_values("line")  # the order of the paper
     runtimes = efficiency[efficiency["source"].str.startswith(TEASER)]
     folder.mkdir(parents=True, exist_ok=True)
     written = []
@@ -35,7 +35,7 @@ def write_pictures(reported: pd.DataFrame, efficiency: pd.DataFrame, folder: Pat
         grounds = ("figure.facecolor", "axes.facecolor")
         style = STYLE | dict.fromkeys(inks, colors["ink"]) | dict.fromkeys(grounds, colors["page"])
         with matplotlib.rc_context(style):
-            figures = {"table": draw_table(printed, colors), "teaser": draw_teaser(printed, runtimes, colors)}
+            figures = {"table": draw_table(scores, colors), "teaser": draw_teaser(scores, runtimes, colors)}
             for name, figure in figures.items():
                 written.append(folder / f"{name}-{theme}.svg")
                 with files.replacing_file(written[-1]) as temporary:
@@ -43,12 +43,12 @@ def write_pictures(reported: pd.DataFrame, efficiency: pd.DataFrame, folder: Pat
     return written
 
 
-def draw_table(printed: pd.DataFrame, colors: Mapping[str, str]) -> Figure:
+def draw_table(scores: pd.DataFrame, colors: Mapping[str, str]) -> Figure:
     """Draw the paper's table, with a row per dataset and metric, highlighting the two best values of each row."""
-    values = printed.pivot_table("value", ["dataset", "metric"], "method", sort=False)
-    higher = printed.groupby(["dataset", "metric"], sort=False)["higher_is_better"].first()
+    values = scores.pivot_table("value", ["dataset", "metric"], "method", sort=False)
+    higher = scores.groupby(["dataset", "metric"], sort=False)["higher_is_better"].first()
     ranks = values.where(~higher, -values).rank(axis=1, method="min")
-    digits = printed["value"].map(lambda value: len(str(value).partition(".")[2])).groupby(printed["metric"]).max()
+    digits = scores["value"].map(lambda value: len(str(value).partition(".")[2])).groupby(scores["metric"]).max()
     figure = Figure(figsize=(WIDTH, 0.2 * len(values) + 0.8), layout="constrained")
     axes = figure.subplots()
     for column, method in enumerate(values.columns):
@@ -78,9 +78,9 @@ def _mark_rank(cell: Text, rank: float, colors: Mapping[str, str]) -> None:
         cell.set_bbox({"facecolor": colors["second"], **box})
 
 
-def draw_teaser(printed: pd.DataFrame, runtimes: pd.DataFrame, colors: Mapping[str, str]) -> Figure:
+def draw_teaser(reported: pd.DataFrame, runtimes: pd.DataFrame, colors: Mapping[str, str]) -> Figure:
     """Return DOVER on MVSR4x against runtime, a point for each method whose runtime the authors' figure shows."""
-    scores = printed[(printed["dataset"] == DATASET) & (printed["metric"] == METRIC)]
+    scores = reported[(reported["dataset"] == DATASET) & (reported["metric"] == METRIC)]
     points = runtimes.merge(scores, on="method")
     fast = points.nsmallest(2, "runtime_s")[["method", "runtime_s"]]
     figure = Figure(figsize=(WIDTH, 4.2), layout="constrained")

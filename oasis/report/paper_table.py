@@ -39,13 +39,13 @@ _ColumnWithCells = tuple[Column, list[Cell]]
 
 
 def paper_tables(
-    rows: Rows, *, every_measure: bool = False, order: Sequence[str] = (), reported: Sequence[ReportedRow] = ()
+    rows: Rows, *, all_metrics: bool = False, order: Sequence[str] = (), reported: Sequence[ReportedRow] = ()
 ) -> list[BoardTable]:
     """Return one table per dataset, with only the columns that have values.
 
     Args:
         rows: The results.
-        every_measure: Also show the metrics that the leaderboard hides by default.
+        all_metrics: Also show the metrics that the leaderboard hides by default.
         order: Method names in the order of the rows. Other methods follow, the best first.
         reported: Results from other papers, which go on top.
 
@@ -53,27 +53,29 @@ def paper_tables(
         The tables; the `caveats` of each are the sentences of its caption.
     """
     ordered = (_in_order(table, order) for table in measured_tables(rows))
-    return [with_reported(_for_paper(table, every_measure), reported) for table in ordered]
+    return [with_reported(_for_paper(table, all_metrics), reported) for table in ordered]
 
 
 def _in_order(table: BoardTable, order: Sequence[str]) -> BoardTable:
-    places = {name: at for at, name in enumerate(order)}
-    return replace(table, lines=tuple(sorted(table.lines, key=lambda line: places.get(line.method, len(places)))))
+    ranks = {name: index for index, name in enumerate(order)}
+    return replace(table, lines=tuple(sorted(table.lines, key=lambda line: ranks.get(line.method, len(ranks)))))
 
 
-def _for_paper(table: BoardTable, every_measure: bool) -> BoardTable:
+def _for_paper(table: BoardTable, all_metrics: bool) -> BoardTable:
     by_key = {
         column.key: (column, [line.cells[index] for line in table.lines]) for index, column in enumerate(table.columns)
     }
     scores = [
         (column._replace(main=True), column_cells)
         for column, column_cells in by_key.values()
-        if column.measure and (column.main or every_measure)
+        if column.measure and (column.main or all_metrics)
     ]
-    scores.sort(key=lambda each: _place_in_papers(each[0]))
-    shown = [*scores, *_columns_of_costs(by_key), *_columns_of_extent(table)]
-    lines = [line._replace(cells=tuple(own[at] for _, own in shown)) for at, line in enumerate(table.lines)]
-    narrowed = replace(table, columns=tuple(column for column, _ in shown), lines=tuple(lines))
+    scores.sort(key=lambda item: _column_rank(item[0]))
+    visible = [*scores, *_columns_of_costs(by_key), *_columns_of_extent(table)]
+    lines = [
+        line._replace(cells=tuple(values[index] for _, values in visible)) for index, line in enumerate(table.lines)
+    ]
+    narrowed = replace(table, columns=tuple(column for column, _ in visible), lines=tuple(lines))
     return replace(narrowed, caveats=tuple(_caption(narrowed)))
 
 
@@ -81,8 +83,8 @@ def _columns_of_costs(by_key: Mapping[str, _ColumnWithCells]) -> Iterator[_Colum
     """Yield parameters, FLOPs and runtime, where any is known, in the units of papers."""
     for column, unit in _COSTS:
         if column.key in by_key:
-            measured, own = by_key[column.key]
-            yield column._replace(note=measured.note), [_in_unit(cell, unit) for cell in own]
+            measured, values = by_key[column.key]
+            yield column._replace(note=measured.note), [_in_unit(cell, unit) for cell in values]
 
 
 def _columns_of_extent(table: BoardTable) -> Iterator[_ColumnWithCells]:
@@ -96,7 +98,7 @@ def _has_one_extent(table: BoardTable) -> bool:
     return len({(line.clips, line.frames) for line in table.lines}) == 1
 
 
-def _place_in_papers(column: Column) -> int:
+def _column_rank(column: Column) -> int:
     name = family(column.key)
     return FIRST.index(name) if name in FIRST else len(FIRST)
 
@@ -150,10 +152,10 @@ def _remarks(column: Column) -> Iterator[str]:
         yield "output minus ground truth, times 1000"
 
 
-def as_text(printed: Sequence[BoardTable]) -> str:
+def as_text(boards: Sequence[BoardTable]) -> str:
     """Return tables for a terminal, where * marks the best."""
     parts = []
-    for table in printed:
+    for table in boards:
         head = ["Method", *(f"{column.head}  " for column in table.columns)]
         lines = tables.align_columns([head, *map(_plain_line, table.lines)], right=True)
         has_best = any(cell.best for line in table.lines for cell in line.cells)
@@ -168,22 +170,22 @@ def _plain_line(line: Line) -> list[str]:
     return [line.title, *(f"{cell.text or '-'}{mark:2}" for cell, mark in zip(line.cells, marks, strict=True))]
 
 
-def as_markdown(printed: Sequence[BoardTable]) -> str:
+def as_markdown(boards: Sequence[BoardTable]) -> str:
     """Return tables in Markdown."""
-    return render_template("table.md.j2", escape_markdown, tables=printed, board=markdown_board)
+    return render_template("table.md.j2", escape_markdown, tables=boards, board=markdown_board)
 
 
-def as_latex(printed: Sequence[BoardTable]) -> str:
+def as_latex(boards: Sequence[BoardTable]) -> str:
     r"""Return tables in LaTeX, in a file that compiles alone and that a paper can `\input`."""
     return render_template(
-        "table.tex.j2", escape_latex, tables=printed, shown=latex_cell, labels=_labels(printed), reported=KIND
+        "table.tex.j2", escape_latex, tables=boards, shown=latex_cell, labels=_labels(boards), reported=KIND
     )
 
 
-def _labels(printed: Sequence[BoardTable]) -> list[Markup]:
+def _labels(boards: Sequence[BoardTable]) -> list[Markup]:
     """Return a distinct LaTeX label for each table, such as tab:reds4-bi."""
     labels: list[Markup] = []
-    for number, table in enumerate(printed, start=1):
+    for number, table in enumerate(boards, start=1):
         label = f"tab:{re.sub('[^A-Za-z0-9]+', '-', table.name).strip('-') or number}"
         labels.append(Markup(f"{label}-{number}" if label in labels else label))
     return labels
@@ -204,8 +206,8 @@ def _value_row(scores: pd.DataFrame, expected: int) -> dict[str, Any]:
     first = scores.iloc[0]
     scored = scores[scores["status"] == "ok"]
     failed = scores[scores["status"] != "ok"]
-    card, name = clips.card_of(first["dataset"]), clips.set_name(first["dataset"])
-    measure, _, protocol = first["measure"].partition("@")
+    card, name = clips.card_of(first["dataset"]), clips.dataset_name(first["dataset"])
+    metric, _, protocol = first["measure"].partition("@")
     if len(scored) == expected:
         status = "provisional" if first["dataset"].endswith(clips.PROVISIONAL) else "ok"
     else:
@@ -214,7 +216,7 @@ def _value_row(scores: pd.DataFrame, expected: int) -> dict[str, Any]:
         "set": name,
         "input": card.name.removeprefix(name).lstrip("-") if card else "",
         "method": first["method"],
-        "measure": measure,
+        "measure": metric,
         "protocol": protocol,
         "value": float(scored["value"].mean()) if len(scored) == expected else None,
         "clips": len(scored),

@@ -14,7 +14,7 @@ from oasis.report import charts
 
 WIDTH = 6.9
 """Inches: both columns of a CVPR page, so that the labels keep their size."""
-MOST_COLUMNS = 5
+MAX_COLUMNS = 5
 _GAP, _LABEL = 0.04, 0.17  # inches
 _BOX_COLOR, _ROW_COLOR = "#e41a1c", "#ffd92f"
 
@@ -48,7 +48,7 @@ def draw_comparison(frame: np.ndarray, box: Box, panels: Mapping[str, Panel], ti
     Returns:
         The figure.
     """
-    rows = -(-len(panels) // MOST_COLUMNS)
+    rows = -(-len(panels) // MAX_COLUMNS)
     columns = -(-len(panels) // rows)
     has_slices = any(len(panel.xt_slice) > 1 for panel in panels.values())
     # Heights in units of a panel's width, which is chosen so that the frame is as high as the grid.
@@ -69,8 +69,8 @@ def draw_comparison(frame: np.ndarray, box: Box, panels: Mapping[str, Panel], ti
 
     def label(text: str, left: float, top: float, width: float) -> None:
         size = float(np.clip(115 * width / max(len(text), 1), 5, 8))
-        shown = charts.shorten(text, round(115 * width / 5))
-        figure.text((left + width / 2) / WIDTH, 1 - (top + 0.03) / height, shown, size=size, ha="center", va="top")
+        short = charts.shorten(text, round(115 * width / 5))
+        figure.text((left + width / 2) / WIDTH, 1 - (top + 0.03) / height, short, size=size, ha="center", va="top")
 
     frame_top = max(0.0, (height - _LABEL - frame_width / aspect) / 2)
     _mark(show(frame, 0, frame_top, frame_width, frame_width / aspect), box, has_slices)

@@ -32,7 +32,7 @@ class ReportedRow:
     def belongs_to(self, dataset: str) -> bool:
         """Return whether it is for a dataset of the benchmark, such as "reds4-bi"; no name matches all."""
         card = clips.card_of(dataset)
-        names = (dataset.removesuffix(clips.PROVISIONAL), clips.set_name(dataset), card.title if card else "")
+        names = (dataset.removesuffix(clips.PROVISIONAL), clips.dataset_name(dataset), card.title if card else "")
         return not self.dataset or clips.canonical_name(self.dataset).casefold() in map(str.casefold, names)
 
 
@@ -59,7 +59,7 @@ def read_reported(path: Path) -> list[ReportedRow]:
     for name in header:
         if name not in _TEXT_COLUMNS:
             _check_column(path, name)
-    return [_row(f"{path}, line {at}", header, line) for at, line in enumerate(lines[1:], start=2) if any(line)]
+    return [_row(f"{path}, line {number}", header, line) for number, line in enumerate(lines[1:], start=2) if any(line)]
 
 
 def _check_column(path: Path, name: str) -> None:
@@ -73,19 +73,19 @@ def _check_column(path: Path, name: str) -> None:
 def _column_for(name: str) -> Column:
     if name in COST_COLUMNS:
         return COST_COLUMNS[name]
-    (measure,) = map(registry.find, registry.parse_names(name))
-    return Column(name if "@" in name else measure.label, name, measure.better)
+    (metric,) = map(registry.find, registry.parse_names(name))
+    return Column(name if "@" in name else metric.label, name, metric.better)
 
 
-def _row(place: str, header: Sequence[str], line: Sequence[str]) -> ReportedRow:
+def _row(location: str, header: Sequence[str], line: Sequence[str]) -> ReportedRow:
     if len(line) != len(header) or not line[header.index("method")]:
-        raise UserError(f"{place}: expected a method name and {len(header)} cells in all, got {','.join(line)!r}")
+        raise UserError(f"{location}: expected a method name and {len(header)} cells in all, got {','.join(line)!r}")
     cells = dict(zip(header, line, strict=True))
     method, dataset, source = (cells.pop(name, "") for name in _TEXT_COLUMNS)
     values = {name: text for name, text in cells.items() if text.lower() not in _NO_VALUE}
     for name, text in values.items():
         if not re.fullmatch(r"-?(\d+\.?\d*|\.\d+)", text):
-            raise UserError(f"{place}: {name} is {text!r}; expected a number such as 31.42, or an empty cell")
+            raise UserError(f"{location}: {name} is {text!r}; expected a number such as 31.42, or an empty cell")
     return ReportedRow(method=method, dataset=dataset, source=source, values=values)
 
 
@@ -94,28 +94,30 @@ def with_reported(table: BoardTable, rows: Sequence[ReportedRow]) -> BoardTable:
 
     A value whose metric or protocol was not measured gets a column of its own.
     """
-    own = [row for row in rows if row.belongs_to(table.name)]
-    if not own:
+    matching = [row for row in rows if row.belongs_to(table.name)]
+    if not matching:
         return table
     columns = list(table.columns)
-    places = {name: _place(name, columns) for name in dict.fromkeys(name for row in own for name in row.values)}
+    indices = {
+        name: _column_index(name, columns) for name in dict.fromkeys(name for row in matching for name in row.values)
+    }
     lines = []
-    for row in own:
-        texts = {places[name]: text.replace("-", "\N{MINUS SIGN}") for name, text in row.values.items()}
-        cells = tuple(Cell(texts.get(at, "")) for at in range(len(columns)))
+    for row in matching:
+        texts = {indices[name]: text.replace("-", "\N{MINUS SIGN}") for name, text in row.values.items()}
+        cells = tuple(Cell(texts.get(index, "")) for index in range(len(columns)))
         lines.append(Line("", f"{row.method}{MARK}", "", KIND, cells))
     padding = (Cell(),) * (len(columns) - len(table.columns))
     lines += [line._replace(cells=line.cells + padding) for line in table.lines]
-    sources = "; ".join(dict.fromkeys(row.source for row in own if row.source))
+    sources = "; ".join(dict.fromkeys(row.source for row in matching if row.source))
     note = f"{MARK} Reported {f'in {sources}' if sources else 'by others'}, not measured here and not ranked"
     return replace(table, columns=tuple(columns), lines=tuple(lines), caveats=(*table.caveats, note))
 
 
-def _place(name: str, columns: list[Column]) -> int:
+def _column_index(name: str, columns: list[Column]) -> int:
     """Return the index of the column for a name of the file, which is appended if the table has none."""
-    wanted = _column_for(name)
-    for at, column in enumerate(columns):
-        if wanted.key in (column.key, family(column.key)):
-            return at
-    columns.append(wanted)
+    target = _column_for(name)
+    for index, column in enumerate(columns):
+        if target.key in (column.key, family(column.key)):
+            return index
+    columns.append(target)
     return len(columns) - 1

@@ -23,7 +23,7 @@ from oasis.report import charts
 from oasis.report.html import file_names, render_template
 
 FORMAT = 1
-CHAPTER_FILE = "chapter.json"
+SECTION_FILE = "chapter.json"
 TEXTS_FOLDER = Path(__file__).parents[1] / "studies"
 LINES = 3
 """Number of summary sentences below the first figure of a report."""
@@ -54,7 +54,7 @@ class Finding:
 
 
 @dataclass(frozen=True, kw_only=True)
-class Chapter:
+class Section:
     """A report section: one question, its answer, and the evidence.
 
     Attributes:
@@ -97,7 +97,7 @@ def fill_findings(template: str, values: Mapping[str, object]) -> list[Finding]:
     return [Finding(text, cast(Verdict, verdict)) for verdict, _, text in parts]
 
 
-def write_chapter(
+def write_section(
     folder: Path,
     name: str,
     findings: Iterable[Finding] = (),
@@ -110,7 +110,7 @@ def write_chapter(
     tables: Mapping[str, pd.DataFrame] | None = None,
     digits: int = 6,
     **values: object,
-) -> Chapter:
+) -> Section:
     """Write a report section (chapter.json, index.html, figures and tables) from the templates in NAME.yaml.
 
     The output is deterministic. A figure that fails to draw is skipped with a warning, and so are all sentences after
@@ -147,22 +147,22 @@ def write_chapter(
         answers.extend(answer)
         sentences += fill_findings(texts.get("findings", ""), values)
         sentences.extend(findings)
-    drawn = {path.stem for path in charts.write_figures(folder, figures or {})}
+    rendered = {path.stem for path in charts.write_figures(folder, figures or {})}
     record = record or {}
 
     def fill(template: str) -> str:
         return " ".join(fill_paragraphs(template, values))
 
-    chapter = Chapter(
+    section = Section(
         title=fill(texts["title"]),
         question=fill(texts["question"]),
         findings=sentences,
         answer=answers,
         terms=texts.get("terms", {}),
         pictures=[
-            {"name": picture, **{kind: fill(words) for kind, words in _picture_words(texts, picture).items()}}
-            for picture in figures or {}
-            if picture in drawn
+            {"name": stem, **{kind: fill(text) for kind, text in _figure_texts(texts, stem).items()}}
+            for stem in figures or {}
+            if stem in rendered
         ],
         tables=[
             {"file": file, "caption": caption} for file, caption in texts["tables"].items() if (folder / file).exists()
@@ -172,64 +172,64 @@ def write_chapter(
         trained=bool(record["trained"]) if trained is None else trained,
     )
     with charts.errors_as_warnings(f"{name}: index.html"):
-        content = json.dumps({"format": FORMAT, **asdict(chapter)}, indent=1, ensure_ascii=False, allow_nan=False)
-        files.write_text(folder / CHAPTER_FILE, content + "\n")
-        _write_page(folder, chapter.title, {folder: chapter}, [folder])
-    return chapter
+        content = json.dumps({"format": FORMAT, **asdict(section)}, indent=1, ensure_ascii=False, allow_nan=False)
+        files.write_text(folder / SECTION_FILE, content + "\n")
+        _write_page(folder, section.title, {folder: section}, [folder])
+    return section
 
 
-def _picture_words(texts: Mapping[str, Any], picture: str) -> Mapping[str, str]:
+def _figure_texts(texts: Mapping[str, Any], stem: str) -> Mapping[str, str]:
     """Return the alt text and caption of a figure, by longest prefix: "kl-frame" falls back to "kl"."""
-    return texts["pictures"][max((name for name in texts["pictures"] if picture.startswith(name)), key=len)]
+    return texts["pictures"][max((name for name in texts["pictures"] if stem.startswith(name)), key=len)]
 
 
-def read_chapter(folder: Path) -> Chapter:
-    """Read a chapter.json written by `write_chapter`; raise `UserError` if it is invalid."""
+def read_section(folder: Path) -> Section:
+    """Read a chapter.json written by `write_section`; raise `UserError` if it is invalid."""
 
-    def parse(file: Field) -> Chapter:
-        entries = file.record(("title", "question", "findings"), tuple(part.name for part in fields(Chapter)[3:]))
+    def parse(file: Field) -> Section:
+        entries = file.record(("title", "question", "findings"), tuple(part.name for part in fields(Section)[3:]))
         findings = [finding.as_dataclass(Finding) for finding in entries["findings"].items()]
-        return Chapter(**{name: entry.value for name, entry in entries.items()} | {"findings": findings})
+        return Section(**{name: entry.value for name, entry in entries.items()} | {"findings": findings})
 
-    return records.parse_file(folder / CHAPTER_FILE, parse, FORMAT)
+    return records.parse_file(folder / SECTION_FILE, parse, FORMAT)
 
 
-def write_report(folder: Path, title: str, chapters: Sequence[Path], opening: Sequence[Path] = ()) -> Path:
+def write_report(folder: Path, title: str, sections: Sequence[Path], opening: Sequence[Path] = ()) -> Path:
     """Write one page that combines several sections, and regenerate each section's own page.
 
     Args:
         folder: The folder for index.html.
         title: The title of the page.
-        chapters: The folders of the sections, in order.
+        sections: The folders of the sections, in order.
         opening: The sections whose answers form the summary: one sentence, a figure, and up to LINES more sentences.
             The figure is the first one of the last section that is about the same model as the first section.
 
     Returns:
         The path of the page.
     """
-    contents = {path: read_chapter(path) for path in chapters}
-    for path, chapter in contents.items():
-        _write_page(path, chapter.title, {path: chapter}, [path])
+    contents = {path: read_section(path) for path in sections}
+    for path, section in contents.items():
+        _write_page(path, section.title, {path: section}, [path])
     return _write_page(folder, title, contents, opening)
 
 
-def _write_page(folder: Path, title: str, chapters: Mapping[Path, Chapter], opening: Sequence[Path]) -> Path:
+def _write_page(folder: Path, title: str, sections: Mapping[Path, Section], opening: Sequence[Path]) -> Path:
     """Write index.html. Each section's anchor is the name of its folder, as in index.html#harm."""
-    anchors = file_names(path.name for path in chapters)
+    anchors = file_names(path.name for path in sections)
     parts = {
         path: {
-            "chapter": chapter,
+            "chapter": section,
             "anchor": anchors[path.name],
-            "tables": [(table, *_preview_table(path / table["file"])) for table in chapter.tables],
+            "tables": [(table, *_preview_table(path / table["file"])) for table in section.tables],
             "at": lambda name, path=path: quote(Path(os.path.relpath(path / name, folder)).as_posix()),
-            "record": records.flatten_record(chapter.record, " ").items(),
+            "record": records.flatten_record(section.record, " ").items(),
         }
-        for path, chapter in chapters.items()
+        for path, section in sections.items()
     }
-    answers = _choose_answers(chapters, opening)
-    first = [path for path in opening if _model(chapters[path]) == _model(chapters[opening[0]])]
-    pictured = parts[first[-1]] if answers and chapters[first[-1]].pictures else None
-    trained = all(chapter.trained for chapter in chapters.values())
+    answers = _choose_answers(sections, opening)
+    first = [path for path in opening if _model(sections[path]) == _model(sections[opening[0]])]
+    pictured = parts[first[-1]] if answers and sections[first[-1]].pictures else None
+    trained = all(section.trained for section in sections.values())
     summary = [(sentence, parts[path]) for path, sentence in answers]
     page = render_template(
         "chapters.html.j2", title=title, parts=list(parts.values()), trained=trained, answers=summary, pictured=pictured
@@ -238,20 +238,20 @@ def _write_page(folder: Path, title: str, chapters: Mapping[Path, Chapter], open
     return folder / "index.html"
 
 
-def _choose_answers(chapters: Mapping[Path, Chapter], opening: Sequence[Path]) -> list[tuple[Path, str]]:
+def _choose_answers(sections: Mapping[Path, Section], opening: Sequence[Path]) -> list[tuple[Path, str]]:
     """Select 1 + LINES summary sentences, preferring each section's first; name the model if there are several."""
-    several = len({_model(chapters[path]) for path in opening}) > 1
-    ranked = [(rank, path) for path in opening for rank in range(len(chapters[path].answer))]
+    several = len({_model(sections[path]) for path in opening}) > 1
+    ranked = [(rank, path) for path in opening for rank in range(len(sections[path].answer))]
     chosen = sorted(ranked, key=lambda item: item[0])[: 1 + LINES]
     return [
-        (path, (f"{_model(chapters[path])}: " if several else "") + chapters[path].answer[rank])
+        (path, (f"{_model(sections[path])}: " if several else "") + sections[path].answer[rank])
         for rank, path in ranked
         if (rank, path) in chosen
     ]
 
 
-def _model(chapter: Chapter) -> str:
-    return str(chapter.record.get("model", ""))
+def _model(section: Section) -> str:
+    return str(section.record.get("model", ""))
 
 
 def _preview_table(path: Path) -> tuple[list[str], list[list[str]], int]:

@@ -25,11 +25,11 @@ Sides = tuple[int, int] | tuple[int, int, int]
 """A size in tokens: (rows, columns), which spans all frames, or (frames, rows, columns)."""
 
 
-def _check_integers(name: str, values: Any, counts: tuple[int, ...], least: int) -> None:
+def _check_integers(name: str, values: Any, counts: tuple[int, ...], minimum: int) -> None:
     valid = isinstance(values, tuple) and len(values) in counts
-    if not valid or any(type(value) is not int or value < least for value in values):
+    if not valid or any(type(value) is not int or value < minimum for value in values):
         allowed = "an integer" if counts == (1,) else f"{' or '.join(map(str, counts))} integers"
-        raise UserError(f"pattern field {name!r} must be {allowed} of at least {least}, got {values!r}")
+        raise UserError(f"pattern field {name!r} must be {allowed} of at least {minimum}, got {values!r}")
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -74,7 +74,7 @@ class Pattern:
         if needed_field:
             numbers = (self.frames,) if needed_field == "frames" else getattr(self, needed_field)
             _check_integers(needed_field, numbers, *_NUMBERS_OF_KIND[self.kind][1:])
-        _check_integers("text", (self.text,), (1,), least=0)
+        _check_integers("text", (self.text,), (1,), minimum=0)
 
     @property
     def numbers(self) -> tuple[int, ...]:
@@ -189,8 +189,8 @@ class RoutingTable:
     @property
     def pattern_by_head(self) -> dict[tuple[int, int], Pattern]:
         """The pattern of every head, by (layer, head)."""
-        places = ((layer, head) for layer in range(len(self.layers)) for head in range(self.heads))
-        return {(layer, head): self.patterns[self.layers[layer][head]] for layer, head in places}
+        keys = ((layer, head) for layer in range(len(self.layers)) for head in range(self.heads))
+        return {(layer, head): self.patterns[self.layers[layer][head]] for layer, head in keys}
 
     def check(self, model: str, layers: int, heads: int) -> None:
         """Check that the table fits a model whose self-attention has no text tokens.
@@ -235,7 +235,9 @@ class RoutingTable:
         Args:
             path: The output file. Its folder is created if needed.
         """
-        patterns = [f"{json.dumps(letter)}: {json.dumps(each.to_json())}" for letter, each in self.patterns.items()]
+        patterns = [
+            f"{json.dumps(letter)}: {json.dumps(pattern.to_json())}" for letter, pattern in self.patterns.items()
+        ]
         plain = {"format": FORMAT, **vars(self), "patterns": None}
         texts = {name: json.dumps(value, ensure_ascii=False, allow_nan=False) for name, value in plain.items()}
         texts |= {"patterns": _by_line("{", patterns, "}"), "layers": _by_line("[", map(json.dumps, self.layers), "]")}

@@ -55,7 +55,7 @@ class Axis(NamedTuple):
         """The axis in parts whose cells have equal sizes: at most three, unless there is a reach."""
         if self.reach:
             keys = [slice(max(p - self.reach, 0), min(p + self.reach + 1, self.length)) for p in range(self.length)]
-            return [AxisCells(slice(p, p + 1), seen, 1) for p, seen in enumerate(keys)]
+            return [AxisCells(slice(p, p + 1), span, 1) for p, span in enumerate(keys)]
         spans, start = [], 0
         for size, cells in itertools.groupby(Counter(self.cells).values()):
             count = len(list(cells))
@@ -119,12 +119,12 @@ def sliding_tiles(rows: Axis, columns: Axis) -> tuple[AxisTiles, AxisTiles]:
         The tiles along rows and along columns. If the window slides along one axis only, tiles are longer there.
     """
     both_slide = all(axis.reach and axis.length > 1 for axis in (rows, columns))
-    least = TILE_SIDE if both_slide else TILE_SIDE**2
-    return _axis_tiles(rows, least), _axis_tiles(columns, least)
+    min_side = TILE_SIDE if both_slide else TILE_SIDE**2
+    return _axis_tiles(rows, min_side), _axis_tiles(columns, min_side)
 
 
-def _axis_tiles(axis: Axis, least: int) -> AxisTiles:
-    side = max(least, axis.reach) if axis.reach else 1
+def _axis_tiles(axis: Axis, min_side: int) -> AxisTiles:
+    side = max(min_side, axis.reach) if axis.reach else 1
     if side + 2 * axis.reach >= axis.length:
         return AxisTiles(axis.length, axis.reach, axis.length, axis.length)
     return AxisTiles(axis.length, axis.reach, side, side + 2 * axis.reach)

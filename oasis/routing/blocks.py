@@ -42,8 +42,10 @@ def needed_blocks(
 
 def visible_keys(pattern: Pattern, grid: Grid, queries: Int[np.ndarray, "r"]) -> Bool[np.ndarray, "r n"]:
     """Return which tokens of the grid each of some queries sees."""
-    places = np.unravel_index(queries, (grid.t, grid.h, grid.w))
-    t, h, w = (visible_positions(axis)[at] for axis, at in zip(pattern_axes(pattern, grid), places, strict=True))
+    positions = np.unravel_index(queries, (grid.t, grid.h, grid.w))
+    t, h, w = (
+        visible_positions(axis)[position] for axis, position in zip(pattern_axes(pattern, grid), positions, strict=True)
+    )
     return (t[:, :, None, None] & h[:, None, :, None] & w[:, None, None]).reshape(len(queries), -1)
 
 

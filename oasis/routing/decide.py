@@ -37,10 +37,10 @@ def with_measured_loss(choices: Choices, path: Path, statistic: str) -> Choices:
     row_type: type[Harm | OutputChange] = OutputChange if statistic == "write_change" else Harm
     rows, fingerprint = tables.read_rows(path, row_type)
     grid = choices.grid
-    for name, own in (("weights_sha256", choices.weights_sha256), ("grid", [grid.t, grid.h, grid.w])):
-        if fingerprint.get(name) != own:
+    for name, expected in (("weights_sha256", choices.weights_sha256), ("grid", [grid.t, grid.h, grid.w])):
+        if fingerprint.get(name) != expected:
             raise UserError(
-                f"{path} was measured with {name} {fingerprint.get(name)}, but the head statistics with {own}; "
+                f"{path} was measured with {name} {fingerprint.get(name)}, but the head statistics with {expected}; "
                 "measure both with the same weights and clip size"
             )
     clips = sorted({row.clip for row in rows})
@@ -75,7 +75,7 @@ def with_seconds(choices: Choices, path: Path) -> Choices:
             f"on that grid: {', '.join(names)}"
         )
     seconds = [timings[name].ratio * timings[timings[name].baseline].p50 for name in names]
-    nanoseconds = np.array([round(1e9 * each / heads) for each in seconds], np.int64)
+    nanoseconds = np.array([round(1e9 * duration / heads) for duration in seconds], np.int64)
     record = {**choices.record, "latency_csv_sha256": files.sha256(path)}
     return replace(choices, nanoseconds=nanoseconds, record=record)
 

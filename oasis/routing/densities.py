@@ -77,9 +77,9 @@ def for_run(
     `measured` and `run` are timesteps or step indices, both ascending or both descending.
     """
     sign = -1 if len(run) > 1 and run[0] > run[-1] else 1
-    places, wanted = sign * np.asarray(measured, float), sign * np.asarray(run, float)
-    before = np.clip(np.searchsorted(places, wanted, "right") - 1, 0, len(places) - 1)
-    after = np.clip(np.searchsorted(places, wanted, "left"), 0, len(places) - 1)
+    known, targets = sign * np.asarray(measured, float), sign * np.asarray(run, float)
+    before = np.clip(np.searchsorted(known, targets, "right") - 1, 0, len(known) - 1)
+    after = np.clip(np.searchsorted(known, targets, "left"), 0, len(known) - 1)
     return np.maximum(values[before], values[after])
 
 
@@ -91,7 +91,7 @@ def max_density(heads: pd.DataFrame) -> Float[np.ndarray, "layers heads"]:
 def _complete_array(path: Path, rows: pd.DataFrame, columns: list[str]) -> Densities:
     """Return the last of the columns as an array over the others; ValueError unless every combination is there once."""
     *axes, value = columns
-    sizes = [rows[place].nunique() for place in axes]
+    sizes = [rows[axis].nunique() for axis in axes]
     if rows.empty or len(rows) != np.prod(sizes) or rows.duplicated(axes).any():
         raise UserError(
             f"{path} has {len(rows)} rows, but needs exactly one for every {' x '.join(axes)} "

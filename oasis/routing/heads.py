@@ -111,9 +111,9 @@ def check_complete(rows: pd.DataFrame, shape: tuple[int, int], patterns: Sequenc
         "is missing; the table needs a row for every combination of layer, head, pattern and clip": missing,
         f"is outside the model's {shape[0]} layers of {shape[1]} heads": present.difference(expected, sort=False),
     }
-    for problem, places in problems.items():
-        if len(places):
-            raise UserError(f"{_describe_head(places[0])} {problem}")
+    for problem, keys in problems.items():
+        if len(keys):
+            raise UserError(f"{_describe_head(keys[0])} {problem}")
 
 
 def column_array(
@@ -147,8 +147,8 @@ def _check_columns(header: list[str]) -> None:
             )
 
 
-def _describe_head(place: Iterable[Any]) -> str:
-    return ", ".join(f"{name} {value}" for name, value in zip(KEY_COLUMNS, place, strict=True))
+def _describe_head(key: Iterable[Any]) -> str:
+    return ", ".join(f"{name} {value}" for name, value in zip(KEY_COLUMNS, key, strict=True))
 
 
 def _is_local_pattern(name: str) -> bool:

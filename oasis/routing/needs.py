@@ -30,8 +30,8 @@ class Needs:
         """Build from the rows of heads.csv, averaged over clips."""
         choices = Choices.of(heads)
         local = [pattern.name for pattern in choices.patterns[1:]]
-        kept = column_array(heads, "mass_mean", local, KEY_COLUMNS).mean(axis=-1).clip(0, 1)
-        return cls(choices=choices, kept=np.pad(kept, ((0, 0), (0, 0), (1, 0)), constant_values=1))
+        mass = column_array(heads, "mass_mean", local, KEY_COLUMNS).mean(axis=-1).clip(0, 1)
+        return cls(choices=choices, kept=np.pad(mass, ((0, 0), (0, 0), (1, 0)), constant_values=1))
 
     @property
     def names(self) -> list[str]:
@@ -103,20 +103,20 @@ class RoutingCost:
     def sentences(self) -> list[str]:
         """Return how much the restricted heads lose, and what the threshold rule would do if it differs."""
         narrowed, needed = self.chosen > 0, self.needs.needed
-        said = ["no head is restricted"]
+        lines = ["no head is restricted"]
         if narrowed.any():
             layer, head = np.unravel_index(self.lost.argmax(), narrowed.shape)
-            said = [
+            lines = [
                 f"{narrowed.sum()} of {narrowed.size} heads are restricted and lose {self.lost[narrowed].mean():.0%} "
                 f"of their attention mass on average (at most {self.lost.max():.0%}: layer {layer}, head {head})"
             ]
         if self.forced and needed.any():
-            said.append(
+            lines.append(
                 f"{self.forced} of them are not local (KL divergence of {TAU} or more); --rule {SAFE_RULE} would "
                 f"restrict only the {np.count_nonzero(needed)} local heads, at {self.needs.choices.ratio(needed):.4f} "
                 "of the dense attention FLOPs"
             )
-        return said
+        return lines
 
     @property
     def warning(self) -> str | None:

@@ -251,9 +251,9 @@ def _undominated_states(choices: Choices, limit: int) -> Iterator[tuple[np.ndarr
 
 
 def _unreachable_ratio_error(choices: Choices, ratio: float) -> ValueError:
-    least = math.ceil(1e4 * int(choices.cost.min()) / int(choices.cost[0])) / 1e4
+    min_ratio = math.ceil(1e4 * int(choices.cost.min()) / int(choices.cost[0])) / 1e4
     return UserError(
-        f"the budget ratio {ratio} cannot be reached with these patterns; use at least {least}, or profile cheaper "
+        f"the budget ratio {ratio} cannot be reached with these patterns; use at least {min_ratio}, or profile cheaper "
         "patterns"
     )
 
@@ -375,8 +375,8 @@ class Rule:
 
 def default_rule(choices: Choices) -> Rule:
     """Return the budget of half the dense cost, or of the least that the patterns allow."""
-    least = math.ceil(1e4 * int(choices.cost.min()) / int(choices.cost[0])) / 1e4
-    return Rule(name="budget", parameters={"ratio": max(0.5, least)})
+    min_ratio = math.ceil(1e4 * int(choices.cost.min()) / int(choices.cost[0])) / 1e4
+    return Rule(name="budget", parameters={"ratio": max(0.5, min_ratio)})
 
 
 def parse_rule(text: str) -> Rule:

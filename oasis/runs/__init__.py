@@ -6,17 +6,9 @@ from typing import Any
 
 from oasis import files
 from oasis.runs.sources import hash_sources
-from oasis.runs.store import SETTINGS_FILE, ClipPart, Store, say_what_was_there
+from oasis.runs.store import SETTINGS_FILE, ClipPart, Store, log_cached
 
-__all__ = [
-    "SETTINGS_FILE",
-    "ClipPart",
-    "Store",
-    "device_name",
-    "hash_of_values",
-    "hash_sources",
-    "say_what_was_there",
-]
+__all__ = ["SETTINGS_FILE", "ClipPart", "Store", "device_name", "hash_of_values", "hash_sources", "log_cached"]
 
 
 def device_name(device: str) -> str:

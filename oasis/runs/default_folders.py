@@ -19,7 +19,7 @@ def default_folder(name: str, made_of: Sequence[Path | str], *, claim: bool = Tr
     """
     for number in itertools.count(1):
         folder = Path("runs") / (name if number == 1 else f"{name}-{number}")
-        paths = [os.path.relpath(os.path.realpath(each), os.path.realpath(folder)) for each in made_of]
+        paths = [os.path.relpath(os.path.realpath(path), os.path.realpath(folder)) for path in made_of]
         note = folder / MADE_OF
         if claim and not (folder.exists() and not folder.is_dir()):
             folder.mkdir(parents=True, exist_ok=True)

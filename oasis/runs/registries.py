@@ -15,7 +15,7 @@ class RegistryConflicts:
 
     def __init__(self) -> None:
         self._tables: list[dict[Any, Any]] = []
-        self._seen: set[tuple[int, str]] = set()
+        self._removed: set[tuple[int, str]] = set()
 
     def resolve(self, error: BaseException) -> bool:
         """Return whether an error is a new conflict of names in a registry; if so, another attempt may succeed."""
@@ -23,17 +23,17 @@ class RegistryConflicts:
             return False
         *_, (frame, _) = traceback.walk_tb(error.__traceback__)
         attributes = getattr(frame.f_locals.get("self"), "__dict__", {}).values()
-        words = set(re.findall(r"\w+", str(error).splitlines()[0]))
-        seen_before = len(self._seen)
+        tokens = set(re.findall(r"\w+", str(error).splitlines()[0]))
+        seen_before = len(self._removed)
         for table in (value for value in attributes if isinstance(value, dict)):
-            for name in [name for name in words & table.keys() if callable(table[name])]:
+            for name in [name for name in tokens & table.keys() if callable(table[name])]:
                 del table[name]
                 self._tables.append(table)
-                self._seen.add((id(table), name))
+                self._removed.add((id(table), name))
         for table in self._tables:
             for name in [name for name, value in table.items() if _is_orphan(value)]:
                 del table[name]
-        return len(self._seen) > seen_before
+        return len(self._removed) > seen_before
 
 
 def _is_orphan(value: Any) -> bool:

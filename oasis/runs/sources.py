@@ -26,10 +26,10 @@ def hash_sources(*modules: str) -> dict[str, str]:
     root = Path(spec.origin).parents[1 if spec.submodule_search_locations else 0]
     hashes: dict[str, str] = {}
     todo = set(names)
-    seen = set[str]()
+    visited = set[str]()
     while todo:
         name = todo.pop()
-        seen.add(name)
+        visited.add(name)
         path = root.joinpath(*name.split("."))
         path = path / "__init__.py" if path.is_dir() else path.with_suffix(".py")
         # The package around a module, or the module that a function was imported from.
@@ -40,7 +40,7 @@ def hash_sources(*modules: str) -> dict[str, str]:
             within = path.parent.relative_to(root).as_posix().replace("/", ".")
             hashes[path.relative_to(root).as_posix()], names_in_file = _parse(path.read_bytes(), path.parent, within)
             imported |= names_in_file
-        todo |= {other for other in imported if other.partition(".")[0] == package} - seen
+        todo |= {other for other in imported if other.partition(".")[0] == package} - visited
     return dict(sorted(hashes.items()))
 
 
@@ -73,7 +73,7 @@ def _parse(source: bytes, folder: Path, package: str) -> tuple[str, set[str]]:
 def _fields(node: ast.AST) -> Iterator[tuple[str, object]]:
     """Yield the fields of a node without docstrings. Empty fields are skipped, since new Pythons add such fields."""
     for name, value in ast.iter_fields(node):
-        content = [each for each in value if not _is_docstring(each)] if isinstance(value, list) else value
+        content = [child for child in value if not _is_docstring(child)] if isinstance(value, list) else value
         if content not in (None, []):
             yield name, content
 

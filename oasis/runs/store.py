@@ -98,8 +98,8 @@ class Store:
                 f"{stored_path} is not a valid settings file ({error!r}); remove the folder or use another one"
             ) from error
         changed = [name for name, _, _ in differences if name in VERSIONS] + changed
-        if refused := [difference for difference in differences if difference[0] not in VERSIONS]:
-            what = "; ".join(f"{name} {reprlib.repr(old)}, not {reprlib.repr(new)}" for name, old, new in refused)
+        if conflicts := [difference for difference in differences if difference[0] not in VERSIONS]:
+            what = "; ".join(f"{name} {reprlib.repr(old)}, not {reprlib.repr(new)}" for name, old, new in conflicts)
             raise UserError(
                 f"{self.folder} contains a run with different settings ({what}); remove the folder or use another one"
             )
@@ -193,7 +193,7 @@ class Store:
     ) -> dict[str, dict[str, Any]]:
         """Return the records of all jobs by name, in order. Missing ones are computed and cached one by one."""
         missing = [job for job in jobs if self.get(job.name) is None]
-        say_what_was_there(self.folder, len(jobs) - len(missing), len(jobs))
+        log_cached(self.folder, len(jobs) - len(missing), len(jobs))
         workers = max(1, min(workers, len(missing)))
         with tqdm(
             total=len(jobs), initial=len(jobs) - len(missing), desc=self.folder.name, unit="chunk", disable=None
@@ -210,10 +210,10 @@ def _checksum(record: Mapping[str, Any]) -> str:
     return files.sha256_of_text(json.dumps(record, sort_keys=True))[:16]
 
 
-def say_what_was_there(place: Path, kept: int, total: int) -> None:
+def log_cached(folder: Path, cached: int, total: int) -> None:
     """Print how many results were found in the cache."""
-    if kept:
-        tqdm.write(f"{place}: {kept} of {total} results were already cached", file=sys.stderr)
+    if cached:
+        tqdm.write(f"{folder}: {cached} of {total} results were already cached", file=sys.stderr)
 
 
 def _differing_settings(stored: Mapping[str, Any], current: Mapping[str, Any]) -> list[tuple[str, Any, Any]]:

@@ -91,7 +91,9 @@ class ImportScope:
             with self.deferred.installed():
                 yield
         finally:
-            self.folders = list(dict.fromkeys(each for each in sys.path if each in self.folders or each not in path))
+            self.folders = list(
+                dict.fromkeys(entry for entry in sys.path if entry in self.folders or entry not in path)
+            )
             for name in filter(self._owns, sys.modules.keys() - known):
                 self._adopt(name)
             sys.path[:], sys.argv, sys.dont_write_bytecode, self._is_entered = path, argv, bytecode, False
@@ -127,16 +129,16 @@ class ImportScope:
         if name.partition(".")[0] in self.deferred.top_level_names:
             return True  # other code must not find an incomplete package
         attributes = getattr(sys.modules[name], "__dict__", {})
-        place = attributes.get("__file__")
-        if not place:
+        path = attributes.get("__file__")
+        if not path:
             with contextlib.suppress(KeyError, TypeError):
-                place = next(iter(attributes.get("__path__", ())), None)
-        return isinstance(place, str) and self._contains(place)
+                path = next(iter(attributes.get("__path__", ())), None)
+        return isinstance(path, str) and self._contains(path)
 
-    def _contains(self, place: str) -> bool:
-        if is_library_file(place):
+    def _contains(self, path: str) -> bool:
+        if is_library_file(path):
             return False
-        return os.path.abspath(place).startswith(tuple(os.path.join(os.path.abspath(f), "") for f in self.folders))
+        return os.path.abspath(path).startswith(tuple(os.path.join(os.path.abspath(f), "") for f in self.folders))
 
 
 @functools.cache
@@ -146,14 +148,14 @@ def _is_installed(name: str) -> bool:
 
 
 def import_source(
-    place: str, root: Path | None = None, deferred: Collection[str] = ()
+    source: str, root: Path | None = None, deferred: Collection[str] = ()
 ) -> tuple[ModuleType, ImportScope]:
     """Import a file or a module in a new scope.
 
     A file can import its neighbours, its package, and modules in its repository or in the working directory.
 
     Args:
-        place: The path of a ``.py`` file, or the dotted name of a module.
+        source: The path of a ``.py`` file, or the dotted name of a module.
         root: The folder in which a dotted name is looked up, instead of the working directory.
         deferred: Packages of a dotted name whose ``__init__.py`` is known to fail.
 
@@ -161,10 +163,10 @@ def import_source(
         The module, and the scope in which its code should be called.
     """
     importlib.invalidate_caches()
-    if not place.endswith(".py"):
-        run = functools.partial(importlib.import_module, place)
-        return _import_deferring([str(root or os.getcwd())], place, run, _parents(place), deferred)
-    path = Path(place).expanduser().resolve(strict=True)
+    if not source.endswith(".py"):
+        run = functools.partial(importlib.import_module, source)
+        return _import_deferring([str(root or os.getcwd())], source, run, _parents(source), deferred)
+    path = Path(source).expanduser().resolve(strict=True)
     packages = _packages_around(path)
     folders = _search_path(path, packages)
     if not packages:
@@ -234,7 +236,7 @@ def _packages_around(path: Path) -> list[Path]:
 
 
 def _search_path(path: Path, packages: Sequence[Path]) -> list[str]:
-    repositories = (each for each in path.parents[:4] if any((each / name).exists() for name in _REPOSITORY_MARKERS))
+    repositories = (path for path in path.parents[:4] if any((path / name).exists() for name in _REPOSITORY_MARKERS))
     roots = [packages[0].parent] if packages else []
     roots += [next(repositories, path.parent), Path.cwd()]
     hides_its_folder = packages and (path.parent / f"{packages[0].name}.py").exists()  # as in model/model.py
@@ -315,7 +317,7 @@ def _with_options(value: Any) -> Any:
 
 def describe_error(error: BaseException) -> str:
     """Return an exception as one line, with the last line of user code in its traceback."""
-    places = [
+    locations = [
         f" ({Path(frame.filename).name}, line {frame.lineno})"
         for frame in traceback.extract_tb(error.__traceback__)
         if not frame.filename.startswith("<") and not is_library_file(frame.filename)
@@ -323,7 +325,7 @@ def describe_error(error: BaseException) -> str:
     message = " ".join(str(error).split())
     if isinstance(error, UserError):
         return message
-    return f"{type(error).__name__}: {message[:300]}{places[-1] if places else ''}"
+    return f"{type(error).__name__}: {message[:300]}{locations[-1] if locations else ''}"
 
 
 def describe_bug(error: BaseException) -> str | None:
@@ -337,8 +339,8 @@ def describe_bug(error: BaseException) -> str | None:
         return None
     if not all(is_library_file(frame.filename) for frame in frames):
         return None
-    place = f"{Path(frames[-1].filename).name}:{frames[-1].lineno}"
-    return f"{describe_error(error)} (raised at {place})"
+    location = f"{Path(frames[-1].filename).name}:{frames[-1].lineno}"
+    return f"{describe_error(error)} (raised at {location})"
 
 
 @contextlib.contextmanager

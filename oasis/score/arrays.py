@@ -92,9 +92,9 @@ def _write_clip(clip: Any, folder: Path, declared: ArrayFormat) -> None:
         Image.fromarray(frame).save(folder / f"{number:08d}.png", compress_level=0)
         sizes.add(f"{frame.shape[1]}x{frame.shape[0]}")
     if len(sizes) != 1:
-        found = f"frames of {' and '.join(sorted(sizes))}" if sizes else "no frames"
+        problem = f"frames of {' and '.join(sorted(sizes))}" if sizes else "no frames"
         rule = "a clip needs one or more frames of the same size"
-        raise UserError(f"{folder.parent.name}: {folder.name} has {found}; {rule}")
+        raise UserError(f"{folder.parent.name}: {folder.name} has {problem}; {rule}")
 
 
 def _frames(clip: Any, declared: ArrayFormat) -> Iterator[UInt8[ndarray, "h w 3"]]:
@@ -155,7 +155,7 @@ def _channels_last(array: Shaped[ndarray, "..."], layout: str | None) -> Shaped[
         if pixels.shape[-1] not in _CHANNELS or not pixels.size:
             raise UserError(f"layout is {layout!r}, but a clip has the shape {array.shape}")
         return pixels
-    _question_ambiguous_axes(array)
+    _warn_of_ambiguous_axes(array)
     if array.ndim == 2:
         return array[None, :, :, None]
     pixels = array[None] if array.ndim == 3 else array
@@ -168,7 +168,7 @@ def _channels_last(array: Shaped[ndarray, "..."], layout: str | None) -> Shaped[
     )
 
 
-def _question_ambiguous_axes(array: Shaped[ndarray, "..."]) -> None:
+def _warn_of_ambiguous_axes(array: Shaped[ndarray, "..."]) -> None:
     if array.ndim == 4 and array.shape[:2] == (3, 3) and array.size:
         means = array.mean(axis=(2, 3), dtype=np.float64)  # they differ between colours, and hardly between frames
         if means.std(axis=0).mean() > 5 * means.std(axis=1).mean() > 0:

@@ -76,7 +76,7 @@ class ScoreCache:
             "job": _describe_settings(job),
             "hashes": hashes,
             "code": provenance.hash_of_code(metric),
-            "own": [each.sha256 for each in job.own if each.name == metric],
+            "own": [custom.sha256 for custom in job.own if custom.name == metric],
             "machine": self.machine,
         }
 
@@ -84,9 +84,9 @@ class ScoreCache:
 def _describe_settings(job: ClipJob) -> str:
     """Return a job's repr without its paths and metrics. A newer field appears only if it differs from its default."""
     job = replace(job, output=None, others=(), regions=None, reference=None, lq=None, measures=())
-    shown = (
+    settings = (
         f"{field.name}={getattr(job, field.name)!r}"
         for field in fields(job)
         if field.repr and (field.name in _LEGACY_JOB_FIELDS or getattr(job, field.name) != field.default)
     )
-    return f"ClipJob({', '.join(shown)})"
+    return f"ClipJob({', '.join(settings)})"

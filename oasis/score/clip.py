@@ -32,7 +32,7 @@ from oasis.score.devices import torch_threads
 from oasis.score.metrics.groups import MeterGroup, make_meters
 from oasis.score.metrics.meter import Frame, NoScore, Result, Setting, Unavailable
 from oasis.score.pairing import PairedFrames
-from oasis.score.registry import Measure
+from oasis.score.registry import Metric
 from oasis.score.request import ClipJob, Region
 from oasis.video import cuts, pixels
 
@@ -81,7 +81,7 @@ def compared_frames(job: ClipJob) -> Iterator[tuple[Setting, Iterator[tuple[Fram
     """
     with torch_threads(job.threads), _aligned_clips(job) as clips:
         clips.settle_by_all_frames()
-        if clips.fit.seen is None:
+        if clips.fit.reference_region is None:
             raise UserError("there is no ground truth for this clip")
         yield clips.setting(), clips.pairs()
 
@@ -111,17 +111,17 @@ def _find_region(job: ClipJob) -> Region | None:
         aligned.settle_by_all_frames()
     except Exception:  # reported when that output is scored
         return None
-    return Region(aligned.kept, aligned.fit)
+    return Region(aligned.paired, aligned.fit)
 
 
 @functools.lru_cache(maxsize=3)  # output, ground truth and input
-def _decoded_clip(path: Path, matrix: int | None, kept: tuple[bool, ...] | None, by_opencv: bool) -> DecodedClip:
-    """Open a clip restricted to the `kept` frames, or with all frames if that is None."""
+def _decoded_clip(path: Path, matrix: int | None, mask: tuple[bool, ...] | None, by_opencv: bool) -> DecodedClip:
+    """Open a clip restricted to the `mask` frames, or with all frames if that is None."""
     untagged = None if matrix is None else MATRICES[matrix]
     every = functools.partial(video.frame_arrays, path, untagged=untagged)
     if by_opencv:
         every = functools.partial(opencv.read_frames, path)
-    return DecodedClip(every if kept is None else lambda: itertools.compress(every(), kept), path)
+    return DecodedClip(every if mask is None else lambda: itertools.compress(every(), mask), path)
 
 
 def _align_output(job: ClipJob, output: Path) -> "_AlignedClips":
@@ -131,27 +131,27 @@ def _align_output(job: ClipJob, output: Path) -> "_AlignedClips":
     by_name = []
     if compared is not None and not (allowed.frames or allowed.unregistered):
         by_name = pairing.pair_frames_by_name(output, compared)
-    refusal = None
-    for kept in by_name or (None,):
+    mismatch = None
+    for paired in by_name or (None,):
         try:
-            return _AlignedClips(job, output, allowed, kept)
+            return _AlignedClips(job, output, allowed, paired)
         except check.Mismatch as error:
-            refusal = refusal or error
-    assert refusal
-    raise refusal
+            mismatch = mismatch or error
+    assert mismatch
+    raise mismatch
 
 
 class _AlignedClips:
-    """An output and its reference, restricted to the `kept` frames (None for all).
+    """An output and its reference, restricted to the `paired` frames (None for all).
 
     Raises `check.Mismatch` if the policy `stated` does not cover their differences. Clips that do not fit into memory
     are checked on their beginnings first, and are `settled` only after a full pass together with the metrics.
     """
 
-    def __init__(self, job: ClipJob, path: Path, stated: Policy, kept: PairedFrames | None) -> None:
+    def __init__(self, job: ClipJob, path: Path, stated: Policy, paired: PairedFrames | None) -> None:
         self.job = job
         self.stated = stated
-        self.kept = kept
+        self.paired = paired
         self.rendered = builtin.render_clip(job.clip, degraded=False) if job.rendered else None
         self.clips = self._open_clips(path)
         self.other = next(name for name in ("reference", "lq", "output") if name in self.clips)
@@ -166,7 +166,7 @@ class _AlignedClips:
     def _open_clips(self, output: Path) -> dict[str, DecodedClip]:
         """Open those of the clips "output", "reference" and "lq" that the job has."""
         job, matrices, rendered = self.job, self.stated.matrix, self.rendered
-        kept_of_output, kept_of_other = self.kept or (None, None)
+        kept_of_output, kept_of_other = self.paired or (None, None)
         clips = {"output": _decoded_clip(output, matrices.output, kept_of_output, job.opencv)}
         if rendered is not None:
             clips["reference"] = DecodedClip(lambda: iter(rendered.hr))
@@ -190,14 +190,14 @@ class _AlignedClips:
         """Return the results of all metrics."""
         values, hashed = self._measure_all()
         size = self.sizes[0]
-        about = self.clips["output"].about
-        assert about  # it is a file
+        info = self.clips["output"].info
+        assert info  # it is a file
         facts = ClipFacts(
             frames=size.frames,
             size=f"{size.width}x{size.height}",
-            decoder="OpenCV" if self.job.opencv else about.decoder,
-            rate=_describe_frame_rate(about),
-            alignment="; ".join(filter(None, (self.kept and str(self.kept), self.alignment))),
+            decoder="OpenCV" if self.job.opencv else info.decoder,
+            rate=_describe_frame_rate(info),
+            alignment="; ".join(filter(None, (self.paired and str(self.paired), self.alignment))),
             compared=str(self.fit),
             **{f"{name}_sha256": frames.content().sha256 for name, frames in hashed.items()},
         )
@@ -217,7 +217,7 @@ class _AlignedClips:
         if not self.settled:  # these are the beginnings
             sizes = replace(output.size, frames=clip.frames), replace(other.size, frames=other_clip.frames)
         allowed = Policy(unregistered=True) if self.other == "output" else self.stated
-        self._refuse_other_length(sizes[0].frames, sizes[1].frames)
+        self._check_frame_count(sizes[0].frames, sizes[1].frames)
         inspection = Inspection(output=sizes[0], reference=sizes[1])
         if self.job.generated:
             self.alignment = "not checked: generated videos drift apart"
@@ -229,38 +229,38 @@ class _AlignedClips:
             inspection = replace(inspection, output=sizes[0], reference=sizes[1])
             self.alignment = str(inspection)
             if not (allowed.as_is or allowed.unregistered):
-                _refuse_other_frame_rates((clip.about, other_clip.about), (sizes[0].frames, sizes[1].frames))
+                _check_frame_rates((clip.info, other_clip.info), (sizes[0].frames, sizes[1].frames))
         assumed = Matrix(
-            output=_assumed_matrix(clip.about, allowed.matrix.output),
-            reference=_assumed_matrix(other_clip.about, allowed.matrix.reference),
+            output=_assumed_matrix(clip.info, allowed.matrix.output),
+            reference=_assumed_matrix(other_clip.info, allowed.matrix.reference),
         )
-        allowed = check.check_gate(inspection, allowed, assumed)
+        allowed = check.check_alignment(inspection, allowed, assumed)
         if allowed.resize and self.other == "lq" and not (allowed.crop or allowed.shift):
             # Without ground truth, the output keeps its size and the input is upscaled to match.
             allowed = replace(allowed, resize=None)
             sizes = sizes[0], replace(sizes[0], frames=sizes[1].frames)
         self.allowed = allowed
         self.sizes = sizes
-        self.fit = self._shown_by_all(allowed.fit(*sizes))
+        self.fit = self._restrict_to_common(allowed.fit(*sizes))
 
-    def _refuse_other_length(self, output_frames: int, other_frames: int) -> None:
+    def _check_frame_count(self, output_frames: int, other_frames: int) -> None:
         """Reject a clip whose length differs from the dataset card, unless a part of it was requested."""
         if self.other == "output":
             _check_length(self.job, "the output", output_frames)
         elif not (self.stated.frames or self.stated.common):
-            length = len(self.kept.other) if self.kept else other_frames
+            length = len(self.paired.other) if self.paired else other_frames
             _check_length(self.job, "the reference", length, "; to compare the frames that exist, use --align common")
 
-    def _shown_by_all(self, fit: policy.Fit) -> policy.Fit:
+    def _restrict_to_common(self, fit: policy.Fit) -> policy.Fit:
         """Restrict a fit to the region that the outputs of the other methods also cover."""
         job = self.job
-        if not (job.others and fit.seen):
+        if not (job.others and fit.reference_region):
             return fit
         regions = job.regions or tuple(_find_region(replace(job, output=path)) for path in job.others)
         for path, region in zip(job.others, regions, strict=True):
             if region is None:
                 continue
-            if region.kept != self.kept:
+            if region.paired != self.paired:
                 raise UserError(
                     f"{path} lacks different frames than this output, so their common frames cannot be determined"
                 )
@@ -303,18 +303,18 @@ class _AlignedClips:
             device=self.job.device,
         )
 
-    def _check_needs(self, measure: Measure) -> None:
+    def _check_needs(self, metric: Metric) -> None:
         """Raise `Unavailable` if a metric's requirements are not met, or UserError if the input's length is wrong."""
-        if self.kept and not self.kept.consecutive and not measure.single_frames:
+        if self.paired and not self.paired.consecutive and not metric.single_frames:
             raise Unavailable("it needs consecutive frames, and some are missing")
-        if measure.needs_truth and "reference" not in self.clips:
+        if metric.needs_gt and "reference" not in self.clips:
             raise Unavailable("it needs a reference, and --gt was not given")
-        if measure.needs == "input" and "lq" not in self.clips:
+        if metric.needs == "input" and "lq" not in self.clips:
             raise Unavailable("it needs the low-quality input of this clip: pass it with --lq DIR")
-        if measure.needs != "nothing" and self.fit.seen is None:
-            what = "the input" if measure.needs == "input" else "a reference"
+        if metric.needs != "nothing" and self.fit.reference_region is None:
+            what = "the input" if metric.needs == "input" else "a reference"
             raise Unavailable(f"it needs {what}, which --align unregistered does not use")
-        if measure.needs == "input":
+        if metric.needs == "input":
             lq = self.clips["lq"]
             expected = self.sizes[1].frames
             frames = expected if lq.frames == expected else sum(1 for _ in lq())  # a file may state a wrong number
@@ -324,15 +324,15 @@ class _AlignedClips:
     def _make_meters(self, setting: Setting) -> tuple[list[MeterGroup], dict[str, Result]]:
         """Return the meters of the job's metrics, and error results for the metrics that cannot run."""
         values: dict[str, Result] = {}
-        own_groups = []
+        custom_groups = []
         for name in self.job.measures:
             with _errors_as_results([name], values):
                 self._check_needs(registry.find(name))
-                if registry.find_own(name):
-                    own_groups.append(MeterGroup((name,), custom_meter.make_meter(name, self.job.own, setting)))
-        ours = [name for name in self.job.measures if name not in values and not registry.find_own(name)]
-        groups, refused = make_meters(ours, setting)
-        return groups + own_groups, values | {name: _result_of_error(error) for name, error in refused.items()}
+                if registry.find_custom(name):
+                    custom_groups.append(MeterGroup((name,), custom_meter.make_meter(name, self.job.own, setting)))
+        ours = [name for name in self.job.measures if name not in values and not registry.find_custom(name)]
+        groups, errors = make_meters(ours, setting)
+        return groups + custom_groups, values | {name: _result_of_error(error) for name, error in errors.items()}
 
     def _measure_all(self) -> tuple[dict[str, Result], dict[str, HashingFrames]]:
         """Return the results by metric, and the fully hashed clips."""
@@ -341,10 +341,10 @@ class _AlignedClips:
         groups, values = self._make_meters(setting)
         frames: dict[str, Iterable[Rgb]] = {name: clip() for name, clip in self.clips.items()}
         sketching: dict[str, SketchingFrames] = {} if self.settled else self._sketching(frames)
-        hashed = {name: HashingFrames(each) for name, each in (frames | sketching).items()}
+        hashed = {name: HashingFrames(source) for name, source in (frames | sketching).items()}
         self._feed_meters(groups, hashed, values, setting)
-        for each in hashed.values():
-            collections.deque(each, maxlen=0)
+        for source in hashed.values():
+            collections.deque(source, maxlen=0)
         if not self.settled:
             self.settled = True
             self._settle(sketching, self.clips[self.other])
@@ -366,10 +366,10 @@ class _AlignedClips:
         of_input = {names for names, _ in groups if registry.find(names[0]).needs == "input"}
         progress = tqdm(total=setting.frames, desc=setting.clip, unit="frame", leave=False, delay=2, disable=None)
         with progress:
-            for output, truth, lq in self._frames_to_measure(clips, with_input=bool(of_input)):
+            for output, gt, lq in self._frames_to_measure(clips, with_input=bool(of_input)):
                 for names, meter in _still_measuring(groups, failed):
                     with _errors_as_results(names, failed):
-                        meter.add(output, lq if names in of_input else truth)
+                        meter.add(output, lq if names in of_input else gt)
                 progress.update()
 
     def _frames_to_measure(
@@ -377,15 +377,17 @@ class _AlignedClips:
     ) -> Iterator[tuple[Frame, Frame | None, Frame | None]]:
         """Return the compared parts of the output, the ground truth, and the input at the size of the output."""
         fit, grid = self.fit, self.sizes[1]
-        shown, seen = self._compared_parts(clips["output"], clips.get("reference", ()))
-        truths: Iterator[Frame | None] = seen if fit.seen and "reference" in clips else itertools.repeat(None)
+        outputs, references = self._compared_parts(clips["output"], clips.get("reference", ()))
+        gts: Iterator[Frame | None] = (
+            references if fit.reference_region and "reference" in clips else itertools.repeat(None)
+        )
         inputs: Iterator[Frame | None] = itertools.repeat(None)
-        if fit.seen and with_input:
+        if fit.reference_region and with_input:
             inputs = (
-                Frame(pixels.resize_like_opencv(frame, grid.height, grid.width)[fit.seen])
+                Frame(pixels.resize_like_opencv(frame, grid.height, grid.width)[fit.reference_region])
                 for frame in _part(clips["lq"], fit.reference_frames)
             )
-        return zip(shown, truths, inputs, strict=False)  # a header's frame count may be wrong; checked later
+        return zip(outputs, gts, inputs, strict=False)  # a header's frame count may be wrong; checked later
 
 
 def _still_measuring(groups: Sequence[MeterGroup], failed: Mapping[str, Result]) -> list[MeterGroup]:
@@ -396,19 +398,19 @@ def _part(frames: Iterable[Rgb], numbers: range) -> Iterator[Rgb]:
     return itertools.islice(frames, numbers.start, numbers.stop)
 
 
-def _assumed_matrix(about: video.Info | None, stated_matrix: int | None) -> int | None:
+def _assumed_matrix(info: video.Info | None, stated_matrix: int | None) -> int | None:
     """Return the colour matrix assumed for a clip without a tag, None for a clip that has one."""
-    if about is None or not about.colour.assumed:
+    if info is None or not info.colour.assumed:
         return None
-    return stated_matrix or (601 if about.colour.matrix == video.Colorspace.ITU601 else 709)
+    return stated_matrix or (601 if info.colour.matrix == video.Colorspace.ITU601 else 709)
 
 
-def _refuse_other_frame_rates(clips: Sequence[video.Info | None], counts: Sequence[int]) -> None:
+def _check_frame_rates(clips: Sequence[video.Info | None], counts: Sequence[int]) -> None:
     """Reject clips whose frame rates differ by an integer factor, so that equal indices show different moments.
 
     Registration can miss this: with little motion, the wrong frames may even score better.
     """
-    rates = [about.fps for about in clips if about]
+    rates = [info.fps for info in clips if info]
     if len(rates) < 2:
         return
     slow, fast = (0, 1) if rates[0] < rates[1] else (1, 0)
@@ -441,12 +443,12 @@ def _errors_as_results(names: Sequence[str], values: dict[str, Result]) -> Itera
 
 
 def _limit_frame_values(results: dict[str, Result]) -> dict[str, Result]:
-    """Cap per-frame values at the metric's `most`, because the PSNR of an identical frame is infinite."""
+    """Cap per-frame values at the metric's `cap`, because the PSNR of an identical frame is infinite."""
     values = {}
     for name, result in results.items():
-        most = registry.find(name).most
-        if any(value > most for value in result.series):
-            series = tuple(min(value, most) for value in result.series)
+        cap = registry.find(name).most
+        if any(value > cap for value in result.series):
+            series = tuple(min(value, cap) for value in result.series)
             result = replace(result, value=statistics.fmean(series), series=series)
         if not math.isfinite(result.value):
             raise NoScore(f"{name} is {result.value}, which cannot be averaged over clips")
@@ -464,6 +466,6 @@ def _result_of_error(error: Exception) -> Result:
     return Result(status="unavailable" if isinstance(error, missing) else "failed", reason=text, lasting=lasting)
 
 
-def _describe_frame_rate(about: video.Info) -> str:
-    notes = ["" if about.constant_rate else "the mean of a variable rate", "interlaced" if about.interlaced else ""]
-    return "; ".join(filter(None, [str(about.fps), *notes]))
+def _describe_frame_rate(info: video.Info) -> str:
+    notes = ["" if info.constant_rate else "the mean of a variable rate", "interlaced" if info.interlaced else ""]
+    return "; ".join(filter(None, [str(info.fps), *notes]))

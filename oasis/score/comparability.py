@@ -50,8 +50,8 @@ def match_clips(first: Path, second: Path) -> tuple[ScoreTable, ScoreTable]:
     names = {row.clip: clip_by_identity.get(_clip_identity(row), row.clip) for row in two.rows}
     if len(clip_by_identity) != len({row.clip for row in one.rows}) or len(set(names.values())) != len(names):
         return one, two
-    by_clip = {key: each for key in ("lq_sha256", "compared") if isinstance(each := two.fingerprint.get(key), dict)}
-    renamed = {key: {names.get(clip, clip): text for clip, text in each.items()} for key, each in by_clip.items()}
+    by_clip = {key: entry for key in ("lq_sha256", "compared") if isinstance(entry := two.fingerprint.get(key), dict)}
+    renamed = {key: {names.get(clip, clip): text for clip, text in entry.items()} for key, entry in by_clip.items()}
     rows = [replace(row, clip=names[row.clip]) for row in two.rows]
     return one, ScoreTable(rows, two.fingerprint | renamed)
 
@@ -108,25 +108,25 @@ def losses_by_clip(one: ScoreTable, two: ScoreTable) -> dict[str, dict[str, floa
     """
     incomplete = {row.measure for row in (*one.rows, *two.rows) if row.value is None}
     others = {(row.measure, row.clip): row.value for row in two.rows}
-    losses_by_measure: dict[str, dict[str, float]] = {}
+    losses_by_metric: dict[str, dict[str, float]] = {}
     for row in one.rows:
         other = others.get((row.measure, row.clip))
         if row.measure not in incomplete and other is not None:
-            measure = registry.find(row.measure)
-            loss = 0.0 if row.value == other else measure.badness(other) - measure.badness(row.value)
+            metric = registry.find(row.measure)
+            loss = 0.0 if row.value == other else metric.badness(other) - metric.badness(row.value)
             if math.isfinite(loss):
-                losses_by_measure.setdefault(row.measure, {})[row.clip] = loss
-    return losses_by_measure
+                losses_by_metric.setdefault(row.measure, {})[row.clip] = loss
+    return losses_by_metric
 
 
 def describe_difference(name: str, losses: Sequence[float], names: tuple[str, str]) -> str:
     """Describe which of two methods is better on one metric, given the second's per-clip losses."""
-    measure = registry.find(name)
+    metric = registry.find(name)
     mean = statistics.fmean(losses)
     if not mean:
         return f"{name}: equal on {len(losses)} clips"
     clips_won = sum(loss * mean > 0 for loss in losses)
-    size = f"{abs(mean):.{measure.digits}f}" + (f" {measure.unit}" if measure.unit else "")
+    size = f"{abs(mean):.{metric.digits}f}" + (f" {metric.unit}" if metric.unit else "")
     return f"{name}: {names[mean < 0]} is better by {size}, on {clips_won} of {len(losses)} clips"
 
 
@@ -219,7 +219,7 @@ def _differences_of_fingerprints(one: ScoreTable, two: ScoreTable) -> Iterator[R
     flat = [records.flatten_record(table.fingerprint) for table in (one, two)]
     scored = [{row.measure for row in table.rows if row.status == "ok"} for table in (one, two)]
     for name in sorted({*flat[0], *flat[1]}):
-        left, right = (about.get(name) for about in flat)
+        left, right = (entries.get(name) for entries in flat)
         if left != right and (reason := _difference_of_entry(name, left, right, scored[0] & scored[1])):
             yield reason
 
@@ -229,7 +229,7 @@ def _difference_of_entry(name: str, left: Any, right: Any, compared: Collection[
     group, _, member = name.partition(".")
     if group == "weights":
         # Ignore the weights of metrics that are not compared; they cannot have changed a compared value.
-        used = any(member in registry.find(measure).weights for measure in compared)
+        used = any(member in registry.find(metric).weights for metric in compared)
         if used and not {left, right} <= weights.accepted_hashes(member):  # else the same tensors in another file
             return Reason(kind="different", text=f"{name}: {left} and {right}")
     if group == "own" and member in compared:
@@ -244,7 +244,7 @@ def _difference_of_entry(name: str, left: Any, right: Any, compared: Collection[
     return None
 
 
-def shorten_list(words: Collection[str]) -> str:
+def shorten_list(items: Collection[str]) -> str:
     """Join up to eight sorted words, followed by the number of remaining ones."""
-    in_order = sorted(words)
+    in_order = sorted(items)
     return ", ".join(in_order[:8]) + (f" and {len(in_order) - 8} more" if len(in_order) > 8 else "") or "none"

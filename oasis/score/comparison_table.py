@@ -9,7 +9,7 @@ from oasis.files import cells, tables
 from oasis.files.markdown import escape_with_backslashes, markdown_table
 from oasis.score import registry, significance
 from oasis.score.scoring import ScoredMethod
-from oasis.score.summary import MeasureMean
+from oasis.score.summary import MetricMean
 
 _HEADERS = {".csv": "method,dataset,", ".md": "| method | dataset |"}
 """How the files that `write_table` writes begin, by suffix."""
@@ -19,7 +19,7 @@ def describe(scored: Sequence[ScoredMethod]) -> list[str]:
     """Return the table of several methods, and a significance test of the best method on each metric."""
     lines = tables.align_columns([[row[0], *row[2:]] for row in _rows(scored)], right=True)
     if scored[0].plan.mean == "clips":  # the significance test applies to means over clips
-        lines += significance.describe_leads({each.plan.method: each.outcome.paths[0] for each in scored})
+        lines += significance.describe_leads({result.plan.method: result.outcome.paths[0] for result in scored})
     return lines
 
 
@@ -34,7 +34,7 @@ def check_table_path(path: Path) -> None:
         first = path.read_text(encoding="utf-8", errors="replace").partition("\n")[0]
         return first.startswith(header) and "@" in first
 
-    files.refuse_overwriting([path], may_replace=is_such_a_table)
+    files.check_overwrite([path], may_replace=is_such_a_table)
 
 
 def write_table(scored: Sequence[ScoredMethod], path: Path) -> None:
@@ -45,22 +45,22 @@ def write_table(scored: Sequence[ScoredMethod], path: Path) -> None:
         escaped = [[escape_with_backslashes(cell) for cell in row] for row in rows]
         files.write_text(path, markdown_table(header, escaped, "llr", padded_rule=True) + "\n")
         return
-    values = [[each.plan.method, each.plan.card.name, *map(_whole_mean, each.outcome.means)] for each in scored]
+    values = [[result.plan.method, result.plan.card.name, *map(_whole_mean, result.outcome.means)] for result in scored]
     files.write_text(path, cells.csv_of_rows(["method", "dataset", *scored[0].plan.measures], values))
 
 
 def _rows(scored: Sequence[ScoredMethod]) -> list[list[str]]:
     arrows = {"higher": " ↑", "lower": " ↓"}
     columns = [name + arrows.get(registry.find(name).better, "") for name in scored[0].plan.measures]
-    rows = [[each.plan.method, each.plan.card.name, *map(_cell, each.outcome.means)] for each in scored]
+    rows = [[result.plan.method, result.plan.card.name, *map(_cell, result.outcome.means)] for result in scored]
     return [["method", "dataset", *columns], *rows]
 
 
-def _whole_mean(mean: MeasureMean) -> float | None:
+def _whole_mean(mean: MetricMean) -> float | None:
     return mean.mean if mean.n_ok == mean.n_expected else None
 
 
-def _cell(mean: MeasureMean) -> str:
+def _cell(mean: MetricMean) -> str:
     if mean.n_ok in (0, mean.n_expected):
         return mean.format()
     return f"{mean.format()} ({mean.n_ok} of {mean.n_expected} clips)"

@@ -11,17 +11,17 @@ from torch import Tensor
 
 from oasis.errors import UserError
 from oasis.score import registry
-from oasis.score.custom_metrics import OwnMeasure
+from oasis.score.custom_metrics import CustomMetric
 from oasis.score.metric_conventions import RANGES, expected_range
 from oasis.score.metrics.meter import Frame, Framewise, Meter, Result, Setting, Unavailable, exact_inference, known
 
 
-def make_meter(name: str, given: Sequence[OwnMeasure], setting: Setting) -> Meter:
-    """Return the meter of one of the `given` measures. Raises `Unavailable` if none has this name."""
-    own = next((each for each in given if each.name == name), None)
-    if own is None:
+def make_meter(name: str, metrics: Sequence[CustomMetric], setting: Setting) -> Meter:
+    """Return the meter of one of the `metrics` measures. Raises `Unavailable` if none has this name."""
+    custom = next((metric for metric in metrics if metric.name == name), None)
+    if custom is None:
         raise Unavailable("its function is not known; name it as FILE.py:FUNCTION")
-    caller = _Caller(own, setting.device)
+    caller = _Caller(custom, setting.device)
     if registry.find(name).single_frames:
         return Framewise({name: lambda output, reference: caller([output], [reference])}, setting)
     return _WholeClip(name, caller)
@@ -30,9 +30,9 @@ def make_meter(name: str, given: Sequence[OwnMeasure], setting: Setting) -> Mete
 class _Caller:
     """Calls a metric function on frames, and validates its result."""
 
-    def __init__(self, own: OwnMeasure, device: str) -> None:
-        self.name = own.name
-        self.function, self.scope, self.device = own.load(), own.scope(), device
+    def __init__(self, metric: CustomMetric, device: str) -> None:
+        self.name = metric.name
+        self.function, self.scope, self.device = metric.load(), metric.scope(), device
         self.value_range, evidence = expected_range(self.function)
         if evidence:
             warnings.warn(f"{self.name} gets frames in {self.value_range}, because {evidence}", stacklevel=1)
@@ -43,7 +43,7 @@ class _Caller:
 
     def __call__(self, outputs: Sequence[Frame], references: Sequence[Frame | None]) -> float:
         arguments = [self._tensor(outputs)]
-        if registry.find(self.name).needs_truth:
+        if registry.find(self.name).needs_gt:
             arguments.append(self._tensor([known(frame) for frame in references]))
         with self.scope.entered():
             answer = self.function(*arguments)

@@ -1,7 +1,7 @@
 """Custom metrics: a function in a file, in a module, behind an entry point, or in memory.
 
 A metric's name in tables, such as `fidelity@own` or `noise@own-blind-lower`, encodes all that readers of the table need
-(`registry.find_own`), so reading a table never runs user code.
+(`registry.find_custom`), so reading a table never runs user code.
 """
 
 import inspect
@@ -35,7 +35,7 @@ _LOADED: dict[str, _Loaded] = {}
 
 
 @dataclass(frozen=True, kw_only=True)
-class OwnMeasure:
+class CustomMetric:
     """A custom metric.
 
     Attributes:
@@ -59,69 +59,67 @@ class OwnMeasure:
 
 def entry_points() -> dict[str, str]:
     """Return the locations of the metrics that installed packages register, by name, without importing them."""
-    return {each.name.lower(): each.value.replace(" ", "") for each in metadata.entry_points(group=ENTRY_POINTS)}
+    return {entry.name.lower(): entry.value.replace(" ", "") for entry in metadata.entry_points(group=ENTRY_POINTS)}
 
 
-def resolve(text: str) -> tuple[str, tuple[OwnMeasure, ...]]:
+def resolve(text: str) -> tuple[str, tuple[CustomMetric, ...]]:
     """Load the custom metrics in a list of metrics. Return the list with their table names, and the metrics.
 
     A word is a custom metric if it has the form FILE.py:NAME or MODULE:NAME, or names an entry point but no built-in
     metric.
     """
-    words, found = [], []
+    names, metrics = [], []
     for word in _split(text):
-        measure = _measure_of_word(word)
-        words.append(measure.name if measure else word)
-        if measure:
-            found.append(measure)
-    return " ".join(words) if found else text, unique(found)
+        metric = _resolve_word(word)
+        names.append(metric.name if metric else word)
+        if metric:
+            metrics.append(metric)
+    return " ".join(names) if metrics else text, unique(metrics)
 
 
-def is_own(word: str) -> bool:
+def is_custom(word: str) -> bool:
     """Return whether a word refers to a custom metric."""
     return bool(re.fullmatch(r".+:[A-Za-z_][\w.]*", word)) or word.lower() in entry_points()
 
 
-def unique(found: Iterable[OwnMeasure]) -> tuple[OwnMeasure, ...]:
+def unique(metrics: Iterable[CustomMetric]) -> tuple[CustomMetric, ...]:
     """Remove duplicate metrics; raise UserError if two different ones have the same name."""
-    by_name: dict[str, OwnMeasure] = {}
-    for measure in found:
-        first = by_name.setdefault(measure.name, measure)
-        if first.source != measure.source:
-            raise UserError(
-                f"{first.source} and {measure.source} would both be named {measure.name}; rename one of them"
-            )
+    by_name: dict[str, CustomMetric] = {}
+    for metric in metrics:
+        first = by_name.setdefault(metric.name, metric)
+        if first.source != metric.source:
+            raise UserError(f"{first.source} and {metric.source} would both be named {metric.name}; rename one of them")
     return tuple(by_name.values())
 
 
-def of_function(function: Function, name: str | None = None) -> OwnMeasure:
+def of_function(function: Function, name: str | None = None) -> CustomMetric:
     """Wrap an in-memory function as a metric. Its values are never cached, because it may depend on anything."""
     name = name or str(getattr(function, "__name__", type(function).__name__))
-    return OwnMeasure(name=_table_name(name, function), source=function, sha256=secrets.token_hex(32))
+    return CustomMetric(name=_table_name(name, function), source=function, sha256=secrets.token_hex(32))
 
 
 def _split(text: str) -> list[str]:
     """Split a list as `registry.split_words` does, but keep capitals, and the spaces in the path of a file."""
     pieces = [piece.strip() for piece in re.split("[,;]", text)]
-    words: list[str] = []
+    names: list[str] = []
     for piece in pieces:
-        words += [piece] if ":" in piece and Path(piece.rpartition(":")[0]).is_file() else piece.split()
-    return words
+        names += [piece] if ":" in piece and Path(piece.rpartition(":")[0]).is_file() else piece.split()
+    return names
 
 
-def _measure_of_word(word: str) -> OwnMeasure | None:
-    if registry.is_measure(word) or not is_own(word):
+def _resolve_word(word: str) -> CustomMetric | None:
+    if registry.is_metric(word) or not is_custom(word):
         return None
-    place, _, attribute = entry_points().get(word.lower(), word).rpartition(":")
-    if place.endswith(".py"):
-        place = str(files.existing_path(Path(place).expanduser()).absolute())
-    source = f"{place}:{attribute}"
+    module, _, attribute = entry_points().get(word.lower(), word).rpartition(":")
+    if module.endswith(".py"):
+        module = str(files.existing_path(Path(module).expanduser()).absolute())
+    source = f"{module}:{attribute}"
     function, sha256, _ = _load(source)
-    return OwnMeasure(name=_table_name(attribute if ":" in word else word, function), source=source, sha256=sha256)
+    return CustomMetric(name=_table_name(attribute if ":" in word else word, function), source=source, sha256=sha256)
 
 
 def _load(source: str) -> tuple[Function, str, ImportScope]:
-    """Return the function at FILE:NAME or MODULE:NAME, the hash of `OwnMeasure`, and the function's imports."""
+    """Return the function at FILE:NAME or MODULE:NAME, the hash of `CustomMetric`, and the function's imports."""
     cached = _LOADED.get(source)  # a metric may load a network, and every clip asks for it
     if cached is None or cached.hashes != _hashes_of(cached.hashes):
         cached = _LOADED[source] = _import(source)
@@ -134,9 +132,9 @@ def _hashes_of(paths: Iterable[Path]) -> dict[Path, str]:
 
 
 def _import(source: str) -> _Loaded:
-    place, _, attribute = source.rpartition(":")
+    location, _, attribute = source.rpartition(":")
     try:
-        module, scope = user_code.import_source(place)
+        module, scope = user_code.import_source(location)
         with scope.entered():
             function = user_code.evaluate(module, attribute)
             function = function() if inspect.isclass(function) else function
@@ -146,14 +144,14 @@ def _import(source: str) -> _Loaded:
         raise UserError(
             f"{source} is of type {type(function).__name__}; a metric must be a function, a class or a torch module"
         )
-    own_file = filter(None, [getattr(module, "__file__", None)])
-    return _Loaded(function, scope, _hashes_of([*map(Path, own_file), *scope.source_files()]))
+    module_file = filter(None, [getattr(module, "__file__", None)])
+    return _Loaded(function, scope, _hashes_of([*map(Path, module_file), *scope.source_files()]))
 
 
 def _table_name(name: str, function: Function) -> str:
     """Derive the table name from the function's signature and from attributes of pyiqa and torchmetrics."""
     parts = [f"{re.sub('[^a-z0-9]+', '_', name.lower()).strip('_') or 'measure'}@own"]
-    if not _takes_truth(name, function):
+    if not _takes_gt(name, function):
         parts.append("blind")
     if getattr(function, "whole_clip", False):
         parts.append("clip")
@@ -163,7 +161,7 @@ def _table_name(name: str, function: Function) -> str:
     return "-".join(parts)
 
 
-def _takes_truth(name: str, function: Function) -> bool:
+def _takes_gt(name: str, function: Function) -> bool:
     if getattr(function, "metric_mode", None) in ("FR", "NR"):
         return function.metric_mode == "FR"  # type: ignore[attr-defined]
     accumulates = hasattr(function, "update") and hasattr(function, "compute")  # torchmetrics: forward(*args)
@@ -173,7 +171,7 @@ def _takes_truth(name: str, function: Function) -> bool:
     except ValueError:  # written in C
         return True
     open_ended = (inspect.Parameter.VAR_POSITIONAL, inspect.Parameter.VAR_KEYWORD)
-    needed = [each.name for each in parameters if each.default is each.empty and each.kind not in open_ended]
+    needed = [arg.name for arg in parameters if arg.default is arg.empty and arg.kind not in open_ended]
     if len(needed) > 2:
         raise UserError(f"the metric {name} takes ({', '.join(needed)}); it must take (output, gt) or (output)")
     return len(needed) != 1

@@ -43,11 +43,11 @@ class DecodedClip:
         return itertools.chain(self.beginning, rest) if rest else self._read()
 
     @functools.cached_property
-    def about(self) -> video.Info | None:
+    def info(self) -> video.Info | None:
         """The properties of the file; None for a clip that was made in memory."""
         return video.clip_info(self._path) if self._path else None
 
     @property
     def frames(self) -> int:
         """The number of frames, as the file states it if the clip is larger than `CACHED_BYTES`."""
-        return len(self.beginning) if self.whole or self.about is None else self.about.frames
+        return len(self.beginning) if self.whole or self.info is None else self.info.frames

@@ -13,14 +13,14 @@ from oasis.errors import UserError
 from oasis.video import folders
 
 BUILTIN = "built-in"
-TRUTH_NAMES = re.compile(
+GT_NAMES = re.compile(
     r"(.*[ _-])?(gt|hr|hq|(ground)?truth|original|target|sharp|clean|reference)(mod\d+)?", re.IGNORECASE
 )
 """Matches ground-truth names next to other versions of the same clips: GT, val_sharp, ground-truth."""
 
 
 @dataclass(frozen=True, kw_only=True)
-class FoundClips:
+class LocatedClips:
     """The clips found for a dataset, with `names` in the dataset's order.
 
     `outputs` is keyed by method, with the key "" if there is only one. `truth` is None without ground truth, and has
@@ -37,52 +37,52 @@ class FoundClips:
 
 
 def find_clips_to_score(
-    outputs: Path, gt: Path | None, lq: Path | None, *, dataset: str | None, rules: Sequence[str], needs_truth: bool
-) -> FoundClips:
+    outputs: Path, gt: Path | None, lq: Path | None, *, dataset: str | None, rules: Sequence[str], needs_gt: bool
+) -> LocatedClips:
     """Find the clips at the paths of a `ScoreRequest`; raise UserError or FileNotFoundError if there are none.
 
-    `rules` rename outputs and inputs. With `needs_truth` and no `gt`, the downloaded ground truth of `dataset` is used.
+    `rules` rename outputs and inputs. With `needs_gt` and no `gt`, the downloaded ground truth of `dataset` is used.
     """
-    own_truth = None if dataset else gt
-    pictures = _are_single_pictures(outputs, own_truth)
-    present = clips.rename_clips(clips.find_clips(outputs, photos=pictures), rules)
-    truth: Mapping[str, Path | None] | None = None
-    if own_truth:
-        beside = {} if own_truth.resolve() == outputs.resolve() else present
-        truth = _truth_among_versions(clips.find_clips(own_truth, photos=pictures), beside, outputs)
+    custom_gt = None if dataset else gt
+    stills = _are_single_images(outputs, custom_gt)
+    present = clips.rename_clips(clips.find_clips(outputs, photos=stills), rules)
+    gt_clips: Mapping[str, Path | None] | None = None
+    if custom_gt:
+        beside = {} if custom_gt.resolve() == outputs.resolve() else present
+        gt_clips = _gt_among_versions(clips.find_clips(custom_gt, photos=stills), beside, outputs)
     if dataset:
         card = cards.load(dataset)
-        truth = _truth_of_dataset(card, gt, present, outputs, needs_truth)
+        gt_clips = _dataset_gt(card, gt, present, outputs, needs_gt)
     else:
-        card = layout.card_of_clip_names(clips.clip_name(gt or outputs), truth or present, has_gt=gt is not None)
-    inputs = _find_inputs(card, lq, rules, pictures) if lq else {}
-    names = _in_order_of_card(card, (card.clips.names or present) if truth is None else truth)
-    of_one_clip = truth is not None and len(names) == 1 and len(present) > 1
-    made = _without_given_clips(present, truth or {}, inputs, of_one_clip)
-    by_method = _outputs_by_method(made, names, of_one_clip=of_one_clip, among_others=made != present)
+        card = layout.card_of_clip_names(clips.clip_name(gt or outputs), gt_clips or present, has_gt=gt is not None)
+    inputs = _find_inputs(card, lq, rules, stills) if lq else {}
+    names = _in_order_of_card(card, (card.clips.names or present) if gt_clips is None else gt_clips)
+    of_one_clip = gt_clips is not None and len(names) == 1 and len(present) > 1
+    generated = _without_gt_and_lq(present, gt_clips or {}, inputs, of_one_clip)
+    by_method = _outputs_by_method(generated, names, of_one_clip=of_one_clip, among_others=generated != present)
     located = {
         method: layout.find_dataset_clips(card, outputs, "outputs", clips_by_name=paths)
         for method, paths in by_method.items()
     }
-    no_outputs = [name for name in present if name not in made]
-    return FoundClips(card=card, names=names, outputs=located, truth=truth, inputs=inputs, no_outputs=no_outputs)
+    no_outputs = [name for name in present if name not in generated]
+    return LocatedClips(card=card, names=names, outputs=located, truth=gt_clips, inputs=inputs, no_outputs=no_outputs)
 
 
-def _are_single_pictures(outputs: Path, truth: Path | None) -> bool:
+def _are_single_images(outputs: Path, gt: Path | None) -> bool:
     """Return whether each image is a separate clip, as in Set5 or in several methods' versions of one image."""
-    if truth is not None and truth.is_file():
-        return folders.is_picture(truth) and outputs.is_dir() and len(clips.photographs_in_folder(outputs)) > 1
-    return _holds_pictures(outputs) and (truth is None or _holds_pictures(truth))
+    if gt is not None and gt.is_file():
+        return folders.is_image(gt) and outputs.is_dir() and len(clips.photographs_in_folder(outputs)) > 1
+    return _holds_images(outputs) and (gt is None or _holds_images(gt))
 
 
-def _holds_pictures(place: Path) -> bool:
+def _holds_images(path: Path) -> bool:
     """Return whether a folder, or the first one in it, holds single images, and not the frames of a clip."""
-    inner = [each for each in folders.visible_entries(place) if each.is_dir()] if place.is_dir() else []
-    return any(len(clips.photographs_in_folder(each)) > 1 for each in [place, *inner][:2] if each.is_dir())
+    inner = [entry for entry in folders.visible_entries(path) if entry.is_dir()] if path.is_dir() else []
+    return any(len(clips.photographs_in_folder(folder)) > 1 for folder in [path, *inner][:2] if folder.is_dir())
 
 
-def _find_inputs(card: DatasetCard, lq: Path, rules: Sequence[str], pictures: bool) -> Mapping[str, Path]:
-    photos = clips.rename_clips(clips.find_clips(lq, photos=True), rules) if pictures else None
+def _find_inputs(card: DatasetCard, lq: Path, rules: Sequence[str], stills: bool) -> Mapping[str, Path]:
+    photos = clips.rename_clips(clips.find_clips(lq, photos=True), rules) if stills else None
     return layout.find_dataset_clips(card, lq, "lq", rules, photos).clips
 
 
@@ -91,17 +91,17 @@ def _in_order_of_card(card: DatasetCard, names: Iterable[str]) -> list[str]:
     return sorted(names, key=lambda name: (order.get(name, len(order)), name))
 
 
-def _without_given_clips(
-    present: dict[str, Path], truth: Mapping[str, Path | None], inputs: Mapping[str, Path], of_one_clip: bool
+def _without_gt_and_lq(
+    present: dict[str, Path], gt: Mapping[str, Path | None], inputs: Mapping[str, Path], of_one_clip: bool
 ) -> dict[str, Path]:
     """Remove the clips that were given as ground truth or input, unless nothing else remains.
 
-    With `of_one_clip`, a clip with the same name as the ground truth counts as a copy if it matches `TRUTH_NAMES`.
+    With `of_one_clip`, a clip with the same name as the ground truth counts as a copy if it matches `GT_NAMES`.
     """
-    places = {path.resolve() for path in (*truth.values(), *inputs.values()) if path}
-    copies = set(filter(TRUTH_NAMES.fullmatch, truth)) if of_one_clip else set()
-    made = {name: path for name, path in present.items() if path.resolve() not in places and name not in copies}
-    return made or present
+    excluded = {path.resolve() for path in (*gt.values(), *inputs.values()) if path}
+    copies = set(filter(GT_NAMES.fullmatch, gt)) if of_one_clip else set()
+    generated = {name: path for name, path in present.items() if path.resolve() not in excluded and name not in copies}
+    return generated or present
 
 
 def _outputs_by_method(
@@ -114,8 +114,8 @@ def _outputs_by_method(
     """
     if not outputs.keys().isdisjoint(names):
         return {"": outputs}
-    for place in (0, -1):
-        by_method = _split_off_methods(outputs, set(names), place)
+    for index in (0, -1):
+        by_method = _split_off_methods(outputs, set(names), index)
         share_clips = any(one.keys() & two.keys() for one, two in itertools.combinations(by_method.values(), 2))
         if share_clips or (by_method and among_others):
             return by_method
@@ -124,62 +124,62 @@ def _outputs_by_method(
     return {"": outputs}
 
 
-def _split_off_methods(outputs: dict[str, Path], names: Collection[str], place: int) -> dict[str, dict[str, Path]]:
-    """Group outputs by the name component at index `place`, where the remaining components name a clip."""
+def _split_off_methods(outputs: dict[str, Path], names: Collection[str], index: int) -> dict[str, dict[str, Path]]:
+    """Group outputs by the name component at index `index`, where the remaining components name a clip."""
     by_method = defaultdict[str, dict[str, Path]](dict)
     for name, path in outputs.items():
         parts = name.split("/")
-        method = parts.pop(place)
+        method = parts.pop(index)
         if "/".join(parts) in names:
             by_method[method]["/".join(parts)] = path
     return by_method
 
 
-def _truth_among_versions(versions: dict[str, Path], outputs: Collection[str], folder: Path) -> dict[str, Path]:
-    """Return the ground truth by clip: those matching `TRUTH_NAMES` among other versions, or else all clips.
+def _gt_among_versions(versions: dict[str, Path], outputs: Collection[str], folder: Path) -> dict[str, Path]:
+    """Return the ground truth by clip: those matching `GT_NAMES` among other versions, or else all clips.
 
     Examples: CLIP/original next to CLIP/bicubic, or truth/CLIP next to blur4/CLIP. If the other versions have `outputs`
     too, all clips are ground truth. A clip with no name of its own is named after the outputs' `folder`.
     """
-    truths = _named_as_truth(versions, -1) or _named_as_truth(versions, 0)
-    if not truths or any(name in versions and name not in truths for name in outputs):
+    gt_names = _match_gt_names(versions, -1) or _match_gt_names(versions, 0)
+    if not gt_names or any(name in versions and name not in gt_names for name in outputs):
         return versions
-    if not truths.keys().isdisjoint(outputs):
-        return {name: versions[name] for name in truths}
-    return {clip or clips.clip_name(folder): versions[name] for name, clip in truths.items()}
+    if not gt_names.keys().isdisjoint(outputs):
+        return {name: versions[name] for name in gt_names}
+    return {clip or clips.clip_name(folder): versions[name] for name, clip in gt_names.items()}
 
 
-def _named_as_truth(names: Collection[str], place: int) -> dict[str, str]:
-    """Map each name whose component at index `place` matches `TRUTH_NAMES` to its remainder, the clip name.
+def _match_gt_names(names: Collection[str], index: int) -> dict[str, str]:
+    """Map each name whose component at index `index` matches `GT_NAMES` to its remainder, the clip name.
 
     The result is empty if all names match, or if a clip would have two ground truths.
     """
-    truths = {}
+    gt_names = {}
     for name in names:
         parts = name.split("/")
-        if TRUTH_NAMES.fullmatch(parts.pop(place)):
-            truths[name] = "/".join(parts)
-    if len(truths) == len(names) or len(set(truths.values())) < len(truths):
+        if GT_NAMES.fullmatch(parts.pop(index)):
+            gt_names[name] = "/".join(parts)
+    if len(gt_names) == len(names) or len(set(gt_names.values())) < len(gt_names):
         return {}
-    return truths
+    return gt_names
 
 
-def _truth_of_dataset(
-    card: DatasetCard, gt: Path | None, outputs: Collection[str], folder: Path, needs_truth: bool
+def _dataset_gt(
+    card: DatasetCard, gt: Path | None, outputs: Collection[str], folder: Path, needs_gt: bool
 ) -> Mapping[str, Path | None] | None:
     """Return the ground truth by clip, None for a missing one; None for a dataset without ground truth."""
     if card.task == BUILTIN:
         if gt:
             raise UserError("--gt does not apply to the dataset builtin, whose ground truth is built in; leave it out")
         return dict.fromkeys(card.clips.names or ())
-    if not gt and not (card.has_gt and needs_truth):
+    if not gt and not (card.has_gt and needs_gt):
         return None
     root = gt or layout.fetched_ground_truth_folder(card.name)
     try:
         located = layout.find_dataset_clips(card, root, "gt")
         return dict(located.clips) | dict.fromkeys(located.missing)
     except FileNotFoundError:
-        versions = _truth_among_versions(clips.find_clips(root), outputs, folder)
+        versions = _gt_among_versions(clips.find_clips(root), outputs, folder)
         if versions.keys().isdisjoint(card.clips.names or ()):
             raise
         return {name: versions.get(name) for name in card.clips.names or ()}

@@ -13,13 +13,13 @@ from oasis.errors import UserError
 from oasis.score import intervals, registry
 
 Answer = Literal["same", "worse", "better", "cannot tell"]
-MOST_CLIPS = 10_000
+MAX_CLIPS = 10_000
 """The largest number of clips that is ever suggested."""
-LEAST_FOR_SAME = 24
+MIN_CLIPS_FOR_SAME = 24
 """With fewer clips, losses that fall on one video in eight are missing in more than 5 % of samples."""
 RESERVED_CLIPS = 4
 """'Same' must survive this many further clips that lose as much as the worst one could."""
-LEAST_FOR_TAIL = 8
+MIN_CLIPS_FOR_TAIL = 8
 """Fewer clips cannot reveal a heavy tail, so 'worse' and 'better' then assume normally distributed losses."""
 RARE_CLIPS = 2
 """'Worse' and 'better' must hold even after this multiple of the reserve for rare, unseen clips."""
@@ -69,16 +69,16 @@ class Verdict:
     def clips_advice(self) -> str:
         """The number of further clips needed for a decision, in words."""
         if self.clips < 2:
-            return f"at least {LEAST_FOR_SAME - self.clips} more clips"
+            return f"at least {MIN_CLIPS_FOR_SAME - self.clips} more clips"
         if not self.more:
-            return f"more than {MOST_CLIPS:,} clips"
+            return f"more than {MAX_CLIPS:,} clips"
         return f"about {self.more} more {'clips' if self.more > 1 else 'clip'}"
 
 
-def with_unit(measure: str, number: float) -> str:
+def with_unit(name: str, number: float) -> str:
     """Format a number with a metric's precision and unit, without trailing zeros."""
-    about = registry.find(measure)
-    return f"{number:.{about.digits}f}".rstrip("0").rstrip(".") + f" {about.unit}".rstrip()
+    metric = registry.find(name)
+    return f"{number:.{metric.digits}f}".rstrip("0").rstrip(".") + f" {metric.unit}".rstrip()
 
 
 def parse_margins(text: str, option: str = "--margin") -> dict[str, float]:
@@ -86,9 +86,9 @@ def parse_margins(text: str, option: str = "--margin") -> dict[str, float]:
     margin_by_name = {}
     for part in text.replace(";", ",").split(",") if text else ():
         name, _, number = part.strip().lower().partition("=")
-        if not registry.is_measure(name) and not registry.measures_of_family(name):
+        if not registry.is_metric(name) and not registry.metrics_of_family(name):
             raise UserError(f"{option} {text}: {name!r} is not a metric; expected margins such as psnr=0.1,lpips=0.005")
-        if "@" not in name and not registry.measures_of_family(name) and name not in registry.PROFILES:
+        if "@" not in name and not registry.metrics_of_family(name) and name not in registry.PROFILES:
             (name,) = registry.parse_names(name)  # lpips-vgg
         try:
             margin_by_name[name] = float(number)
@@ -100,14 +100,14 @@ def parse_margins(text: str, option: str = "--margin") -> dict[str, float]:
     return margin_by_name
 
 
-def margin_of(measure: str, stated: Mapping[str, float]) -> float | None:
+def margin_of(metric: str, stated: Mapping[str, float]) -> float | None:
     """Return the equivalence margin that was given for the metric or its family, or else the default."""
-    family = measure.partition("@")[0]
-    return stated.get(measure, stated.get(family, registry.find(measure).margin))
+    family = metric.partition("@")[0]
+    return stated.get(metric, stated.get(family, registry.find(metric).margin))
 
 
-def judge_measure(
-    measure: str, losses: Mapping[str, float], margin: float, *, noise: float | None = None, arms: int = 1
+def equivalence_test(
+    metric: str, losses: Mapping[str, float], margin: float, *, noise: float | None = None, arms: int = 1
 ) -> Verdict:
     """Run the equivalence test on a variant's per-clip losses.
 
@@ -115,10 +115,10 @@ def judge_measure(
     """
     values = np.array(list(losses.values()))
     (low,), (high,), (answer,) = answers_from_losses(values[None], margin, arms)
-    if answer == "same" and len(values) < LEAST_FOR_SAME:
+    if answer == "same" and len(values) < MIN_CLIPS_FOR_SAME:
         answer = "cannot tell"
     return Verdict(
-        measure=measure,
+        measure=metric,
         answer=answer,
         losses=tuple(losses.values()),
         loss=float(values.mean()),
@@ -142,12 +142,12 @@ def answers_from_losses(
     """
     count = losses.shape[1]
     mean = losses.mean(axis=1)
-    enough = count >= intervals.LEAST_CLIPS
+    enough = count >= intervals.MIN_CLIPS
     reach = _quantile(count, arms) * stats.sem(losses, axis=1) if enough else np.full(len(losses), np.nan)
     low, high = mean - reach, mean + reach
-    alike, rare = (each / max(count - 1, 1) for each in reserves_for_unseen_clips(losses))
+    alike, rare = (reserve / max(count - 1, 1) for reserve in reserves_for_unseen_clips(losses))
     down, up = alike + rare
-    rarer_down, rarer_up = RARE_CLIPS * rare if count >= LEAST_FOR_TAIL else 0 * rare
+    rarer_down, rarer_up = RARE_CLIPS * rare if count >= MIN_CLIPS_FOR_TAIL else 0 * rare
     cases = [(low - down > -margin) & (high + up < margin), low - rarer_down >= margin, high + rarer_up <= -margin]
     return low, high, np.select(cases, ["same", "worse", "better"], "cannot tell")
 
@@ -180,19 +180,19 @@ def count_missing_clips(losses: NDArray[np.float64], margin: float, arms: int = 
         count = count_clips(losses.std(ddof=1), margin - abs(mean), float((alike + rare).max()), arms)
     else:
         reserve = RARE_CLIPS * float(rare[int(mean < 0), 0])
-        count = count_clips(losses.std(ddof=1), abs(mean) - margin, reserve, arms, least=intervals.LEAST_CLIPS)
+        count = count_clips(losses.std(ddof=1), abs(mean) - margin, reserve, arms, min_clips=intervals.MIN_CLIPS)
     return count and max(count - len(losses), 1)
 
 
 def count_clips(
-    spread: float, distance: float, reserve: float, arms: int = 1, *, least: int = LEAST_FOR_SAME
+    spread: float, distance: float, reserve: float, arms: int = 1, *, min_clips: int = MIN_CLIPS_FOR_SAME
 ) -> int | None:
     """Return the number of clips that separates a mean from the margin at `distance` with 80 % power.
 
     `spread` is the standard deviation of per-clip losses, and `reserve` is what unseen clips could add to their sum.
-    Returns None if more than `MOST_CLIPS` would be needed.
+    Returns None if more than `MAX_CLIPS` would be needed.
     """
-    counts = np.unique(np.geomspace(least, MOST_CLIPS, 500).astype(int))
+    counts = np.unique(np.geomspace(min_clips, MAX_CLIPS, 500).astype(int))
     reach = (_quantile(counts, arms) + stats.t.ppf((1 + POWER) / 2, counts - 1)) * spread / np.sqrt(counts)
     enough = counts[reach + reserve / (counts - 1) < distance]
     return int(enough[0]) if len(enough) else None

@@ -13,7 +13,7 @@ import pandas as pd
 from oasis import files
 from oasis.errors import UserError
 from oasis.score import arrays, registry
-from oasis.score.api_arguments import Metrics, parse_metrics, undisturbed_torch
+from oasis.score.api_arguments import Metrics, parse_metrics, preserve_rng_state
 from oasis.score.devices import choose_device
 from oasis.score.request import Mean, Plan, ScoreRequest
 from oasis.score.scoring import ScoredMethod, score_outputs
@@ -100,7 +100,7 @@ def evaluate(
     as_path = partial(arrays.as_path, declared=declared)
     _check_choices(per=per, mean=mean, limit=limit, workers=workers)
     text, functions = parse_metrics(metrics, workers)
-    with tempfile.TemporaryDirectory(prefix="oasis-") as name, undisturbed_torch():
+    with tempfile.TemporaryDirectory(prefix="oasis-") as name, preserve_rng_state():
         scratch = Path(name)
         request = ScoreRequest(
             outputs=as_path(outputs, scratch / "outputs"),
@@ -118,8 +118,8 @@ def evaluate(
             device=choose_device(device),
         )
         others = [
-            replace(request, method=rival, outputs=as_path(clips, scratch / f"rival {number}"))
-            for number, (rival, clips) in enumerate((rivals or {}).items())
+            replace(request, method=baseline, outputs=as_path(clips, scratch / f"rival {number}"))
+            for number, (baseline, clips) in enumerate((rivals or {}).items())
         ]
         scored = score_outputs(
             request,
@@ -131,14 +131,14 @@ def evaluate(
             on_planned=_warn_of_left_out_clips,
         )
         _report_missing_values(scored, strict)
-        return pd.concat([_table(each, per) for each in scored], ignore_index=True)
+        return pd.concat([_table(result, per) for result in scored], ignore_index=True)
 
 
 def _either(**aliases: Any) -> Any:
-    given = [value for value in aliases.values() if value is not None]
-    if len(given) > 1:
+    values = [value for value in aliases.values() if value is not None]
+    if len(values) > 1:
         raise UserError(f"{' and '.join(aliases)} are two names of one argument; pass only one")
-    return given[0] if given else None
+    return values[0] if values else None
 
 
 def _check_choices(*, per: str, mean: str, limit: int | None, workers: int) -> None:
@@ -157,13 +157,13 @@ def _warn_of_left_out_clips(plans: Sequence[Plan]) -> None:
 
 
 def _report_missing_values(scored: Sequence[ScoredMethod], strict: bool) -> None:
-    rows = [row for each in scored for row in each.outcome.scores if row.status != "ok"]
+    rows = [row for result in scored for row in result.outcome.scores if row.status != "ok"]
     failed = next((row for row in rows if row.status == "failed"), None)
     if strict and failed:
         reason = failed.reason.replace("--align ", "align=")
         raise UserError(f"{failed.method}, {failed.clip}: {reason} (strict=False returns what can be scored)")
-    for measure, row in {row.measure: row for row in reversed(rows)}.items():
-        warnings.warn(f"{measure} has no value for {row.method}, {row.clip}: {row.reason}", stacklevel=3)
+    for metric, row in {row.measure: row for row in reversed(rows)}.items():
+        warnings.warn(f"{metric} has no value for {row.method}, {row.clip}: {row.reason}", stacklevel=3)
 
 
 def _table(scored: ScoredMethod, per: Per) -> pd.DataFrame:

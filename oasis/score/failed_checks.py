@@ -10,21 +10,21 @@ from pathlib import Path
 from oasis import files
 from oasis.data import weights
 from oasis.score import registry
-from oasis.score.registry import Measure
+from oasis.score.registry import Metric
 
 
 class FailedCheck(weights.MissingWeights):
     """The weights of a metric are present, but the metric does not reproduce the value of its official code."""
 
 
-def _record_path(measure: Measure) -> Path:
-    key = files.sha256_of_text(f"{measure.version} {measure.example} {version('torch')}")[:12]
-    return weights.weights_folder() / ".failed-checks" / f"{measure.name}.{key}.json"
+def _record_path(metric: Metric) -> Path:
+    key = files.sha256_of_text(f"{metric.version} {metric.example} {version('torch')}")[:12]
+    return weights.weights_folder() / ".failed-checks" / f"{metric.name}.{key}.json"
 
 
-def record(measure: Measure, failure: str | None) -> None:
+def record(metric: Metric, failure: str | None) -> None:
     """Store the outcome of a self-check: why it failed, or None if it passed."""
-    path = _record_path(measure)
+    path = _record_path(metric)
     if failure is None:
         path.unlink(missing_ok=True)
     else:
@@ -41,7 +41,7 @@ def reason(name: str) -> str | None:
         name: The full name of a metric, such as "dists@pyiqa-every10".
     """
     needed = set(registry.find(name).weights)
-    for checked in registry.MEASURES.values():
+    for checked in registry.METRICS.values():
         if checked.example and needed.issuperset(checked.weights):
             try:
                 failure = json.loads(_record_path(checked).read_text(encoding="utf-8"))

@@ -14,12 +14,12 @@ from oasis.files.tables import Score
 from oasis.score import registry
 from oasis.score.request import Plan
 from oasis.score.run import ScoreOutcome
-from oasis.score.summary import MeasureMean
+from oasis.score.summary import MetricMean
 
 MODEL_INDEX = "model-index.yaml"
 LEADERBOARD = "leaderboard"
 """The folder whose content is copied into reports/ for a pull request."""
-_MADE_HERE = "# Written by `oasis score`"
+_HEADER = "# Written by `oasis score`"
 
 
 def write_results(plan: Plan, outcome: ScoreOutcome, folder: Path) -> tuple[Path, ...]:
@@ -31,10 +31,10 @@ def write_results(plan: Plan, outcome: ScoreOutcome, folder: Path) -> tuple[Path
     written = []
     if means and _may_write(folder / MODEL_INDEX):
         text = yaml.safe_dump({"model-index": [model_index(plan, means)]}, sort_keys=False, allow_unicode=True)
-        files.write_text(folder / MODEL_INDEX, f"{_MADE_HERE}, for the metadata of a model's README.md.\n{text}")
+        files.write_text(folder / MODEL_INDEX, f"{_HEADER}, for the metadata of a model's README.md.\n{text}")
         written.append(folder / MODEL_INDEX)
-    ranked = {mean.measure for mean in means if not registry.find_own(mean.measure)}
-    if ranked and plan.clips == "all" and _is_known_set(plan.card):
+    ranked = {mean.measure for mean in means if not registry.find_custom(mean.measure)}
+    if ranked and plan.clips == "all" and _is_known_dataset(plan.card):
         _write_contribution(plan, outcome.paths[0], ranked, folder)
         written.append(folder / LEADERBOARD)
     return tuple(written)
@@ -51,7 +51,7 @@ def remove_results(folder: Path) -> None:
     _contributed_scores(folder, str(fingerprint.get("method")), str(fingerprint.get("dataset"))).unlink(missing_ok=True)
 
 
-def model_index(plan: Plan, means: list[MeasureMean]) -> dict[str, Any]:
+def model_index(plan: Plan, means: list[MetricMean]) -> dict[str, Any]:
     """Return an entry of `model-index`, as huggingface/hub-docs specifies it in modelcard.md.
 
     Deviations from the standard protocol are added to the dataset's name, which the model page displays.
@@ -73,19 +73,19 @@ def model_index(plan: Plan, means: list[MeasureMean]) -> dict[str, Any]:
     return {"name": plan.method, "results": [result]}
 
 
-def _metric(mean: MeasureMean) -> dict[str, Any]:
-    measure = registry.find(mean.measure)
+def _metric(mean: MetricMean) -> dict[str, Any]:
+    metric = registry.find(mean.measure)
     family, _, protocol = mean.measure.partition("@")
     return {
         "type": family,
         "value": float(mean.format()),
-        "name": f"{measure.label or family} ({protocol})",
+        "name": f"{metric.label or family} ({protocol})",
         "config": protocol,
-        "args": {"clips": mean.n_ok, "version": measure.version, "oasis": oasis.__version__},
+        "args": {"clips": mean.n_ok, "version": metric.version, "oasis": oasis.__version__},
     }
 
 
-def _is_known_set(card: cards.DatasetCard) -> bool:
+def _is_known_dataset(card: cards.DatasetCard) -> bool:
     try:
         return card.task != "own" and cards.load(card.name) == card
     except (OSError, ValueError):  # a user's own dataset
@@ -113,7 +113,7 @@ def _method_card(method: str) -> str:
     """Return a method card template with only the name filled in."""
     names = yaml.safe_dump({"name": method, "title": method}, allow_unicode=True)
     return (
-        f"{_MADE_HERE}: fill in what you know.\n{names}"
+        f"{_HEADER}: fill in what you know.\n{names}"
         'venue: ""  # such as CVPR 2026\n'
         'link: ""  # https://...\n'
         "parameters: null  # their number\n"
@@ -125,7 +125,7 @@ def _method_card(method: str) -> str:
 
 def _may_write(path: Path) -> bool:
     """Return whether there is no such file, or one that `write_results` wrote."""
-    return not path.exists() or (path.is_file() and path.read_bytes().startswith(_MADE_HERE.encode()))
+    return not path.exists() or (path.is_file() and path.read_bytes().startswith(_HEADER.encode()))
 
 
 def _plain(name: str) -> str:

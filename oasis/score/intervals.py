@@ -19,7 +19,7 @@ from jaxtyping import Float
 from scipy import special, stats
 
 RESAMPLES = 2000
-LEAST_CLIPS = 3
+MIN_CLIPS = 3
 SORTED_RESAMPLES = 1001
 """With 1001 sorted values, the 2.5 % and 97.5 % quantiles need no interpolation."""
 PAIRS_AT_ONCE = 2_000_000
@@ -41,7 +41,7 @@ def clip_weights(clips: Sequence[str], resamples: int, seed: int) -> Float[np.nd
     Dirichlet(1 - 2/n), the Bayesian bootstrap (Rubin 1981) with another shape: the variance of a mean over n clips
     between resamples is then the unbiased s^2/n; drawing n clips with replacement gives (n - 1)/n of that.
     """
-    if len(clips) < LEAST_CLIPS:
+    if len(clips) < MIN_CLIPS:
         return np.full((resamples, len(clips)), 1 / len(clips))
     uniform = np.stack([_seeded_uniforms(clip, resamples, seed) for clip in clips], axis=1)
     gammas = special.gammaincinv(1 - 2 / len(clips), uniform)
@@ -95,8 +95,8 @@ def interval_of_resamples(
     clips: int,
     value: float | None = None,
     *,
-    least: float = -math.inf,
-    most: float = math.inf,
+    minimum: float = -math.inf,
+    maximum: float = math.inf,
 ) -> Mean:
     """Return a statistic with the percentile interval of resamples with replacement, widened for few clips.
 
@@ -109,7 +109,7 @@ def interval_of_resamples(
     low, _, high = _quantiles(resampled).tolist()
     wider = stats.t.ppf(0.975, clips - 1) / stats.norm.ppf(0.975) * math.sqrt(clips / (clips - 1)) if clips > 1 else 1.0
     low, high = float(value - wider * (value - low)), float(value + wider * (high - value))
-    return Mean(value, max(low, least), min(high, most))
+    return Mean(value, max(low, minimum), min(high, maximum))
 
 
 @lru_cache
@@ -167,7 +167,7 @@ def rank_methods(
 
 
 def basic_interval(
-    estimate: Values, resampled: Values, clips: int, *, least: float = -math.inf, most: float = math.inf
+    estimate: Values, resampled: Values, clips: int, *, minimum: float = -math.inf, maximum: float = math.inf
 ) -> Interval:
     """Return the basic (reversed) interval, widened for few clips, clipped to [least, most]; it contains the estimate.
 
@@ -179,17 +179,17 @@ def basic_interval(
     stretch = _few_clips_factor(clips)
     centre = 2 * estimate - middle
     bounds = centre - stretch * (high - middle), centre + stretch * (middle - low)
-    lower, upper = (np.clip(bound, least, most) for bound in bounds)
+    lower, upper = (np.clip(bound, minimum, maximum) for bound in bounds)
     return Interval(np.minimum(lower, estimate), np.maximum(upper, estimate))
 
 
-def distance_interval(estimate: Values, resampled: Values, clips: int, *, most: float = math.inf) -> Interval:
+def distance_interval(estimate: Values, resampled: Values, clips: int, *, maximum: float = math.inf) -> Interval:
     """Return the basic interval of a distance (0: equal), computed on its square.
 
     Noise adds its variance to the squared distance, which the basic interval then subtracts. Computed on the distance
     itself, too little would be subtracted, and the interval between equal tables would not reach 0.
     """
-    low, high = basic_interval(estimate**2, resampled**2, clips, least=0, most=most**2)
+    low, high = basic_interval(estimate**2, resampled**2, clips, minimum=0, maximum=maximum**2)
     return Interval(np.sqrt(low), np.sqrt(high))
 
 
@@ -281,7 +281,7 @@ def _quantiles(resampled: Values) -> Float[np.ndarray, "3 ..."]:
 
 
 def _few_clips_factor(clips: int) -> float:
-    return float(stats.t.ppf(0.975, clips - 1) / stats.norm.ppf(0.975)) if clips >= LEAST_CLIPS else math.nan
+    return float(stats.t.ppf(0.975, clips - 1) / stats.norm.ppf(0.975)) if clips >= MIN_CLIPS else math.nan
 
 
 def _seeded_uniforms(clip: str, count: int, seed: int) -> Float[np.ndarray, "count"]:

@@ -5,26 +5,26 @@ import textwrap
 from oasis.data import weights
 from oasis.files import tables
 from oasis.score import custom_metrics, registry
-from oasis.score.registry import Measure
+from oasis.score.registry import Metric
 
 
-def list_measures() -> list[str]:
+def list_metrics() -> list[str]:
     """Return a table of all metrics, the profiles, and the published columns that cannot be reproduced."""
     rows = [
         ("metric", "unit", "better", "needs", "available", "people agree", "among good", "licence"),
         *(
             (m.name, m.unit or "-", m.better, m.needs, weights_state(m), *m.agreement_cells, m.licence.split(",")[0])
-            for m in registry.MEASURES.values()
+            for m in registry.METRICS.values()
         ),
     ]
     text = [
         *tables.align_columns(rows),
         "",
         *_wrap(
-            f"people agree: how often a metric agrees with human preference, in {registry.PEOPLE['pairs']} pairs of "
-            f"upscaled videos from {registry.PEOPLE['sources']} sources, with its confidence interval; 50 % is the "
+            f"people agree: how often a metric agrees with human preference, in {registry.HUMAN_STUDY['pairs']} pairs of "
+            f"upscaled videos from {registry.HUMAN_STUDY['sources']} sources, with its confidence interval; 50 % is the "
             "random baseline, ? means unknown. Most pairs include a poor upscaler",
-            f"among good: the same for pairs of two good upscalers ({', '.join(registry.PEOPLE['good'])})",
+            f"among good: the same for pairs of two good upscalers ({', '.join(registry.HUMAN_STUDY['good'])})",
         ),
         "",
         f"weights are stored in {weights.weights_folder()} (OASIS_WEIGHTS); download them with `oasis fetch NAME`",
@@ -39,7 +39,9 @@ def list_measures() -> list[str]:
     for profile in registry.PROFILES.values():
         text += _wrap(f"{profile.name}: {', '.join(profile.measures)}", f"  = {profile.reproduces}")
     text += ["", "your own: --metrics FILE.py:FUNCTION, a function of (output, ground truth)"]
-    text += [f"{name}: {place}, from an installed package" for name, place in custom_metrics.entry_points().items()]
+    text += [
+        f"{name}: {location}, from an installed package" for name, location in custom_metrics.entry_points().items()
+    ]
     text += ["", "published columns that cannot be reproduced and are never compared with ours:"]
     for column in registry.IRREPRODUCIBLE:
         text += _wrap(f"{column['column']} of {', '.join(column['papers'])}", f"  {column['reason']}")
@@ -52,12 +54,12 @@ def describe(name: str) -> list[str]:
         profile = registry.PROFILES[name]
         lines = [f"{name}: {profile.reproduces}"]
         for part in profile.measures:
-            lines += ["", *_describe_measure(part)]
+            lines += ["", *_describe_metric(part)]
         return lines
-    return _describe_measure(name)
+    return _describe_metric(name)
 
 
-def _describe_measure(name: str) -> list[str]:
+def _describe_metric(name: str) -> list[str]:
     m = registry.find(name)
     better = {"zero": "near 0", "one": "near 1"}.get(m.better, m.better)
     text = [
@@ -68,9 +70,9 @@ def _describe_measure(name: str) -> list[str]:
         f"  source {m.source}",
     ]
     for weight in (weights.WEIGHTS[part] for part in m.weights):
-        place = weights.weights_folder() / weight.file
+        path = weights.weights_folder() / weight.file
         text += [
-            *_wrap(f"  weights {weight.name}: {weights.weights_state(weight.name)} ({place}), {weight.licence}"),
+            *_wrap(f"  weights {weight.name}: {weights.weights_state(weight.name)} ({path}), {weight.licence}"),
             f"    from {' or '.join(map(str, weight.sources)) or 'no direct download'}",
             f"    sha256 {weight.sha256 or 'not known'}",
         ]
@@ -80,9 +82,9 @@ def _describe_measure(name: str) -> list[str]:
     return text
 
 
-def weights_state(measure: Measure) -> str:
+def weights_state(metric: Metric) -> str:
     """Return "yes" if the weights of a metric are on this machine, else what is wrong."""
-    states = {weights.weights_state(name) for name in measure.weights}
+    states = {weights.weights_state(name) for name in metric.weights}
     if "wrong" in states:
         return "wrong weights"
     return "no weights" if "missing" in states else "yes"

@@ -21,7 +21,7 @@ class PairedFrames(NamedTuple):
     @property
     def consecutive(self) -> bool:
         """Whether the frames with a partner are consecutive."""
-        return len([kept for kept, _ in itertools.groupby(self.other) if kept]) == 1
+        return len([paired for paired, _ in itertools.groupby(self.other) if paired]) == 1
 
     def __str__(self) -> str:
         return f"{sum(self.other)} of {len(self.other)} frames, {BY_NAME}"
@@ -67,8 +67,8 @@ def _best_pairings(one: Sequence[int], two: Sequence[int]) -> list[PairedFrames]
     """Return the pairings of numbers, as they are or off by one, that pair the most."""
     shifts = (0,) if one[0] == two[0] == 0 else (0, 1, -1)
     pairings = [PairedFrames(tuple(n + by in two for n in one), tuple(n - by in one for n in two)) for by in shifts]
-    most = max(sum(kept.output) for kept in pairings)
-    return [kept for kept in pairings if most and sum(kept.output) == most]
+    max_pairs = max(sum(pairing.output) for pairing in pairings)
+    return [pairing for pairing in pairings if max_pairs and sum(pairing.output) == max_pairs]
 
 
 _MOMENT = re.compile(
@@ -86,10 +86,10 @@ def pair_clips_by_name(names: Collection[str], others: Collection[str]) -> dict[
     """
     in_both_runs = set(_words(" ".join(names))) & set(_words(" ".join(others)))
 
-    def words_in_both_runs(name: str) -> tuple[str, ...]:
+    def shared_words(name: str) -> tuple[str, ...]:
         return tuple(word for word in _words(name) if word in in_both_runs)
 
-    for read in (_without_time, _without_time_and_id, words_in_both_runs, _without_numbers):
+    for read in (_without_time, _without_time_and_id, shared_words, _without_numbers):
         if pairs := _pair_by_reading(names, others, read):
             return pairs
     return {}

@@ -23,13 +23,13 @@ def hash_of_all_code() -> str:
     return runs.hash_of_values(**sources_of(clip.__name__))
 
 
-def hash_of_code(measure: str) -> str:
+def hash_of_code(metric: str) -> str:
     """Hash the sources that scoring a clip with one metric runs, excluding the code of other metrics."""
-    of_measure = sources_of(custom_meter.__name__ if registry.find_own(measure) else groups.module_of(measure))
+    metric_sources = sources_of(custom_meter.__name__ if registry.find_custom(metric) else groups.module_of(metric))
     sources = {
         path: digest
         for path, digest in sources_of(clip.__name__).items()
-        if path in of_measure or not path.startswith("oasis/score/metrics/")
+        if path in metric_sources or not path.startswith("oasis/score/metrics/")
     }
     return runs.hash_of_values(**sources)
 
@@ -63,12 +63,12 @@ def _installed_version(package: str) -> str | None:
         return None
 
 
-def versions_of_measures(names: Iterable[str]) -> dict[str, Any]:
+def metric_versions(names: Iterable[str]) -> dict[str, Any]:
     """Return versions of metrics and hashes of their weights, None for weights that are missing."""
-    measure_by_name = {name: registry.find(name) for name in names}
-    weight_names = sorted({weight for measure in measure_by_name.values() for weight in measure.weights})
+    metric_by_name = {name: registry.find(name) for name in names}
+    weight_names = sorted({weight for metric in metric_by_name.values() for weight in metric.weights})
     return {
-        "measures": {name: measure.version for name, measure in measure_by_name.items()},
+        "measures": {name: metric.version for name, metric in metric_by_name.items()},
         "weights": {
             name: None if weights.weights_state(name) == "missing" else weights.hash_weights(name)
             for name in weight_names

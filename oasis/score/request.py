@@ -12,8 +12,8 @@ from oasis.errors import UserError
 from oasis.score import custom_metrics, registry
 from oasis.score.align import policy
 from oasis.score.align.policy import Fit
-from oasis.score.custom_metrics import OwnMeasure
-from oasis.score.discovery import BUILTIN, FoundClips, find_clips_to_score
+from oasis.score.custom_metrics import CustomMetric
+from oasis.score.discovery import BUILTIN, LocatedClips, find_clips_to_score
 from oasis.score.pairing import PairedFrames
 from oasis.video import containers
 
@@ -49,7 +49,7 @@ class ScoreRequest:
     mean: Mean = "clips"
     device: str = "cpu"
     threads: int = 1
-    functions: tuple[OwnMeasure, ...] = ()
+    functions: tuple[CustomMetric, ...] = ()
     scale: int | None = None
 
 
@@ -66,9 +66,9 @@ class KnownClip:
 
 
 class Region(NamedTuple):
-    """The part of its reference that an output covers. `kept` marks the paired frames, or is None for all."""
+    """The part of its reference that an output covers. `paired` marks the paired frames, or is None for all."""
 
-    kept: PairedFrames | None
+    paired: PairedFrames | None
     fit: Fit
 
 
@@ -104,7 +104,7 @@ class ClipJob:
     generated: bool
     opencv: bool = False
     regions: tuple[Region | None, ...] | None = None
-    own: tuple[OwnMeasure, ...] = field(default=(), repr=False)  # a job's repr is in every metric's cache key
+    own: tuple[CustomMetric, ...] = field(default=(), repr=False)  # a job's repr is in every metric's cache key
     device: str
     threads: int
 
@@ -129,7 +129,7 @@ class Plan:
     notes: tuple[str, ...]
     left_out: tuple[str, ...] = ()
     caveats: tuple[str, ...] = ()
-    own: tuple[OwnMeasure, ...] = ()
+    own: tuple[CustomMetric, ...] = ()
     mean: Mean = "clips"
     device: str
     threads: int
@@ -139,7 +139,7 @@ def plan(request: ScoreRequest) -> Plan:
     """Return the plan for one method. Raises the errors of `plan_all_methods`, and UserError for several methods."""
     method_plans = plan_all_methods(request)
     if len(method_plans) > 1:
-        method_folders = ", ".join(str(request.outputs / each.method) for each in method_plans)
+        method_folders = ", ".join(str(request.outputs / item.method) for item in method_plans)
         raise UserError(f"{request.outputs} contains several methods; pass one of them: {method_folders}")
     return method_plans[0]
 
@@ -149,17 +149,17 @@ def plan_all_methods(request: ScoreRequest) -> tuple[Plan, ...]:
 
     Raises ValueError or FileNotFoundError if no clip can be scored.
     """
-    metrics, own_measures = custom_metrics.resolve(request.metrics) if request.metrics else (None, ())
-    request = replace(request, metrics=metrics, functions=custom_metrics.unique([*request.functions, *own_measures]))
-    found = find_clips_to_score(
+    metrics, custom = custom_metrics.resolve(request.metrics) if request.metrics else (None, ())
+    request = replace(request, metrics=metrics, functions=custom_metrics.unique([*request.functions, *custom]))
+    located = find_clips_to_score(
         request.outputs,
         request.gt,
         request.lq,
         dataset=request.dataset,
         rules=request.names,
-        needs_truth=any(registry.find(name).needs_truth for name in registry.parse_names(metrics or "basic")),
+        needs_gt=any(registry.find(name).needs_gt for name in registry.parse_names(metrics or "basic")),
     )
-    return side_by_side([_plan_of_method(request, found, method) for method in found.outputs])
+    return side_by_side([_plan_of_method(request, located, method) for method in located.outputs])
 
 
 def plan_known_clips(
@@ -204,34 +204,34 @@ def plan_known_clips(
 
 def side_by_side(plans: Sequence[Plan]) -> tuple[Plan, ...]:
     """Link the plans of several methods: under `--align common`, each job gets the outputs of the other methods."""
-    outputs = [{job.clip: job.output for job in each.jobs} for each in plans]
+    outputs = [{job.clip: job.output for job in item.jobs} for item in plans]
 
     def with_others(job: ClipJob, number: int) -> ClipJob:
         if not policy.parse_policy(job.policy).common:
             return job
-        others = (each.get(job.clip) for place, each in enumerate(outputs) if place != number)
+        others = (by_clip.get(job.clip) for index, by_clip in enumerate(outputs) if index != number)
         return replace(job, others=tuple(filter(None, others)))
 
     return tuple(
-        replace(each, jobs=tuple(with_others(job, number) for job in each.jobs)) for number, each in enumerate(plans)
+        replace(item, jobs=tuple(with_others(job, number) for job in item.jobs)) for number, item in enumerate(plans)
     )
 
 
-def _plan_of_method(request: ScoreRequest, found: FoundClips, method: str) -> Plan:
-    metrics = request.metrics or ("blind" if found.truth is None else "basic")
-    measure_names = registry.parse_names(metrics)
-    names = found.names[: request.limit]
-    left_out = tuple(_notes_on_clips(request, found, method))
+def _plan_of_method(request: ScoreRequest, located: LocatedClips, method: str) -> Plan:
+    metrics = request.metrics or ("blind" if located.truth is None else "basic")
+    metric_names = registry.parse_names(metrics)
+    names = located.names[: request.limit]
+    left_out = tuple(_notes_on_clips(request, located, method))
     return Plan(
         method="-".join(filter(None, (request.method, method))) or clips.clip_name(request.outputs),
-        card=found.card,
-        jobs=tuple(_job_of_clip(request, found, method, name, measure_names) for name in names),
-        measures=measure_names,
+        card=located.card,
+        jobs=tuple(_job_of_clip(request, located, method, name, metric_names) for name in names),
+        measures=metric_names,
         profile=registry.PROFILES.get(" ".join(registry.split_words(metrics))),
-        clips="all" if names == found.names else f"first {len(names)} of {len(found.names)}",
-        notes=(*_notes_on_measures(request), *left_out),
+        clips="all" if names == located.names else f"first {len(names)} of {len(located.names)}",
+        notes=(*_notes_on_metrics(request), *left_out),
         left_out=left_out,
-        caveats=tuple(_caveats(request, found.outputs[method].clips)),
+        caveats=tuple(_caveats(request, located.outputs[method].clips)),
         own=request.functions,
         mean=request.mean,
         device=request.device,
@@ -240,20 +240,20 @@ def _plan_of_method(request: ScoreRequest, found: FoundClips, method: str) -> Pl
 
 
 def _job_of_clip(
-    request: ScoreRequest, found: FoundClips, method: str, name: str, measure_names: tuple[str, ...]
+    request: ScoreRequest, located: LocatedClips, method: str, name: str, metric_names: tuple[str, ...]
 ) -> ClipJob:
-    card = found.card
+    card = located.card
     return ClipJob(
         clip=name,
-        output=found.outputs[method].clips.get(name),
-        reference=None if found.truth is None else found.truth.get(name),
-        has_reference=found.truth is not None,
+        output=located.outputs[method].clips.get(name),
+        reference=None if located.truth is None else located.truth.get(name),
+        has_reference=located.truth is not None,
         rendered=card.task == BUILTIN,
-        lq=found.inputs.get(name),
+        lq=located.inputs.get(name),
         lengths=() if "clips" in card.uncertain else card.clips.lengths(name),
         native=card.size("hr_size", name),
         scale=request.scale or card.scale or 1,
-        measures=measure_names,
+        measures=metric_names,
         policy=str(policy.parse_policy(request.align or "none")),
         generated=request.generated,
         opencv=request.opencv,
@@ -282,23 +282,23 @@ def has_coarse_chroma(path: Path) -> bool:
     return False
 
 
-def _notes_on_measures(request: ScoreRequest) -> Iterator[str]:
+def _notes_on_metrics(request: ScoreRequest) -> Iterator[str]:
     for word in dict.fromkeys(registry.split_words(request.metrics or "")):
         if "@" not in word and word not in registry.PROFILES:
             (name,) = registry.parse_names(word)
             yield f"{word} means {name}: {registry.find(name).what}"
-    for each in request.functions:
-        yield f"{each.name} is {registry.find(each.name).what}"
+    for metric in request.functions:
+        yield f"{metric.name} is {registry.find(metric.name).what}"
 
 
-def _notes_on_clips(request: ScoreRequest, found: FoundClips, method: str) -> Iterator[str]:
-    outputs = found.outputs[method]
+def _notes_on_clips(request: ScoreRequest, located: LocatedClips, method: str) -> Iterator[str]:
+    outputs = located.outputs[method]
     differing = [
-        (request.outputs, "skipped because they are the ground truth or the input", found.no_outputs),
+        (request.outputs, "skipped because they are the ground truth or the input", located.no_outputs),
         (request.outputs, "skipped because they are not clips of the dataset", sorted(outputs.extra)),
-        (request.outputs, "no output for", [name for name in found.names if name not in outputs.clips]),
-        (request.lq, "no input for", [name for name in found.names if request.lq and name not in found.inputs]),
+        (request.outputs, "no output for", [name for name in located.names if name not in outputs.clips]),
+        (request.lq, "no input for", [name for name in located.names if request.lq and name not in located.inputs]),
     ]
-    for place, what, names in differing:
+    for path, what, names in differing:
         if names:
-            yield f"{place}: {what}: {', '.join(names)}"
+            yield f"{path}: {what}: {', '.join(names)}"

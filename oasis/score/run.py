@@ -34,7 +34,7 @@ class ScoreOutcome:
     paths: tuple[Path, ...]
     complete: bool
     scores: tuple[Score, ...] = ()
-    means: tuple[summary.MeasureMean, ...] = field(default=(), compare=False)  # NaN equals nothing
+    means: tuple[summary.MetricMean, ...] = field(default=(), compare=False)  # NaN equals nothing
     fingerprint: dict[str, Any] = field(default_factory=dict, compare=False)
 
 
@@ -50,7 +50,7 @@ def run(
     jobs = [job for job in map(state.missing_job, plan.jobs) if job is not None]
     state.cache.adopt_legacy_records()
     total = sum(len(job.measures) for job in plan.jobs)
-    runs.say_what_was_there(out, total - sum(len(job.measures) for job in jobs), total)
+    runs.log_cached(out, total - sum(len(job.measures) for job in jobs), total)
     _warn_of_several_videos(jobs)
     if engine == "ray":  # its workers have another working directory
         jobs = [_with_absolute_paths(job) for job in jobs]
@@ -84,9 +84,9 @@ def _collect(
             if isinstance(scores, dist.LostJob):
                 scores = ClipScores(values=dict.fromkeys(job.measures, Result(status="failed", reason=str(scores))))
             state.add(job, scores)
-            if len(state.found) >= 2 * written:  # rewrite at every doubling, to keep the cost linear
+            if len(state.results) >= 2 * written:  # rewrite at every doubling, to keep the cost linear
                 state.write()
-                written = len(state.found)
+                written = len(state.results)
             progress.update(lengths[number])
 
 
@@ -99,11 +99,11 @@ def _with_regions(
 ) -> list[ClipJob]:
     """Add to each job the regions that the other methods' outputs cover, computing each region only once."""
     others = [_jobs_of_others(job, hashes.get(job.clip)) if job.regions is None else [] for job in jobs]
-    missing = {key: other for each in others for key, other in each if key not in _regions}
+    missing = {key: other for pairs in others for key, other in pairs if key not in _regions}
     _find_regions(missing, workers, engine)
     return [
-        replace(job, regions=tuple(_regions[key] for key, _ in each)) if each else job
-        for job, each in zip(jobs, others, strict=True)
+        replace(job, regions=tuple(_regions[key] for key, _ in pairs)) if pairs else job
+        for job, pairs in zip(jobs, others, strict=True)
     ]
 
 
@@ -122,8 +122,8 @@ def _jobs_of_others(job: ClipJob, hashes: Mapping[str, str] | None) -> list[tupl
 def _find_regions(jobs: Mapping[str, ClipJob], workers: int, engine: dist.Engine) -> None:
     """Compute the region that each job's output covers, and store it in `_regions` under the job's key."""
     keys = list(jobs)
-    found = dist.run_jobs(clip.find_region, [*jobs.values()], workers=max(1, min(workers, len(jobs))), engine=engine)
-    progress = tqdm(found, desc="finding the common region", total=len(jobs), unit="clip", delay=1, disable=None)
+    results = dist.run_jobs(clip.find_region, [*jobs.values()], workers=max(1, min(workers, len(jobs))), engine=engine)
+    progress = tqdm(results, desc="finding the common region", total=len(jobs), unit="clip", delay=1, disable=None)
     for number, region in progress:
         _regions[keys[number]] = None if isinstance(region, dist.LostJob) else region
 
@@ -131,7 +131,7 @@ def _find_regions(jobs: Mapping[str, ClipJob], workers: int, engine: dist.Engine
 FILES = ("scores.csv", "summary.csv", "clips.csv", "frames.csv")
 
 
-def refuse_overwriting(plan: Plan, out: Path, table: Path | None = None, *, any_scores: bool = False) -> None:
+def check_overwrite(plan: Plan, out: Path, table: Path | None = None, *, any_scores: bool = False) -> None:
     """Raise ValueError if the run would replace a file that no earlier run of this method on this dataset wrote.
 
     With `any_scores`, the score files of other runs may be replaced too.
@@ -139,12 +139,12 @@ def refuse_overwriting(plan: Plan, out: Path, table: Path | None = None, *, any_
 
     def ours(path: Path) -> bool:
         try:
-            said = tables.read_texts(path if path == table else out / FILES[0], Score)[0]
+            fingerprint = tables.read_texts(path if path == table else out / FILES[0], Score)[0]
         except (OSError, ValueError):
             return False
-        return any_scores or (said.get("method"), said.get("dataset")) == (plan.method, plan.card.name)
+        return any_scores or (fingerprint.get("method"), fingerprint.get("dataset")) == (plan.method, plan.card.name)
 
-    files.refuse_overwriting([*(out / name for name in FILES), *([table] if table else [])], may_replace=ours)
+    files.check_overwrite([*(out / name for name in FILES), *([table] if table else [])], may_replace=ours)
 
 
 def preview(plan: Plan, out: Path) -> list[str]:
@@ -168,9 +168,9 @@ class _RunState:
         self.out = out
         self.per_frame = per_frame
         self.machine = provenance.environment(plan.device, plan.threads)
-        self.protocol = provenance.versions_of_measures(plan.measures)
+        self.protocol = provenance.metric_versions(plan.measures)
         self.cache = ScoreCache(out / "rows", self.machine, self.protocol["weights"])
-        self.found: dict[str, ClipScores] = {}
+        self.results: dict[str, ClipScores] = {}
         self.hashes: dict[str, dict[str, str]] = {}
 
     def missing_job(self, job: ClipJob) -> ClipJob | None:
@@ -186,7 +186,7 @@ class _RunState:
             record = self.cache.get(job, name, self.hashes[job.clip])
             if record is not None:
                 values[name] = Result(**record["result"])
-                self.found[job.clip] = ClipScores(facts=ClipFacts(**record["facts"]), values=values)
+                self.results[job.clip] = ClipScores(facts=ClipFacts(**record["facts"]), values=values)
         missing = tuple(name for name in job.measures if name not in values)
         return replace(job, measures=missing) if missing else None
 
@@ -196,9 +196,9 @@ class _RunState:
         A result without a value is cached only if a rerun would fail too: if the clip is the cause, or if weights are
         missing (their hash is part of the key).
         """
-        before = self.found.get(job.clip, ClipScores())
+        before = self.results.get(job.clip, ClipScores())
         facts = answer.facts if answer.facts.frames else before.facts  # a lost job has no facts
-        self.found[job.clip] = ClipScores(facts=facts, values=before.values | answer.values)
+        self.results[job.clip] = ClipScores(facts=facts, values=before.values | answer.values)
         if job.clip not in self.hashes:
             return
         for name, result in answer.values.items():
@@ -211,7 +211,7 @@ class _RunState:
         self.out.mkdir(parents=True, exist_ok=True)
         scores = list(self.scores())
         tables.write_rows(self.out / "scores.csv", Score, scores, self.fingerprint())
-        means = [vars(registry.find(mean.measure)) | vars(mean) for mean in self._measure_means(scores)]
+        means = [vars(registry.find(mean.measure)) | vars(mean) for mean in self._metric_means(scores)]
         columns = ("measure", "mean", "n_ok", "n_expected", "unit", "better")
         self._write_csv("summary.csv", columns, ([mean[name] for name in columns] for mean in means))
         rows = ((name, *asdict(clip_scores.facts).values()) for name, clip_scores in self._scored_clips())
@@ -225,16 +225,16 @@ class _RunState:
     def scores(self) -> Iterator[Score]:
         """Yield the rows so far, in the order of the plan."""
         for name, clip_scores in self._scored_clips():
-            for measure in self.plan.measures:
-                result = clip_scores.values.get(measure)
+            for metric in self.plan.measures:
+                result = clip_scores.values.get(metric)
                 if result is None:
                     continue
                 yield Score(
                     method=self.plan.method,
                     dataset=self.plan.card.name,
                     clip=name,
-                    measure=measure,
-                    version=registry.find(measure).version,
+                    measure=metric,
+                    version=registry.find(metric).version,
                     status=result.status,
                     value=result.value if result.status == "ok" else None,
                     frames=len(result.series),
@@ -257,14 +257,14 @@ class _RunState:
             "compared": {name: fact.compared for name, fact in facts.items() if fact.compared},
             "environment": {"oasis": oasis.__version__, "source_sha256": provenance.hash_of_all_code(), **self.machine},
             **self.protocol,
-            **({"own": {each.name: each.sha256 for each in self.plan.own}} if self.plan.own else {}),
+            **({"own": {metric.name: metric.sha256 for metric in self.plan.own}} if self.plan.own else {}),
         }
 
     def done(self) -> ScoreOutcome:
         """Return the outcome for the user."""
         scores = list(self.scores())
         parts = [(name, clip_scores.facts.alignment.partition("; ")[0]) for name, clip_scores in self._scored_clips()]
-        means = self._measure_means(scores)
+        means = self._metric_means(scores)
         if self.plan.mean == "clips":
             means = summary.with_intervals(means, scores)
         return ScoreOutcome(
@@ -275,31 +275,31 @@ class _RunState:
                 *summary.format_means(means),
                 *(f"{name}: {compared}" for name, compared in parts if compared.endswith(pairing.BY_NAME)),
                 *(f"{score.clip}: {score.reason}" for score in scores if score.status == "ok" and score.reason),
-                *_say_copies_of_truth(scores),
+                *_describe_gt_copies(scores),
                 *self.plan.caveats,
             ),
             paths=tuple(self.out / name for name in FILES if self.per_frame or name != "frames.csv"),
             complete=all(score.status == "ok" for score in scores),
         )
 
-    def _measure_means(self, scores: list[Score]) -> list[summary.MeasureMean]:
+    def _metric_means(self, scores: list[Score]) -> list[summary.MetricMean]:
         profile = self.plan.profile
         by_frames = self.plan.mean == "frames"
-        measure_means = summary.mean_of_measures(scores, profile.clip_digits if profile else None, by_frames=by_frames)
-        return [replace(mean, n_expected=len(self.plan.jobs)) for mean in measure_means]
+        means = summary.metric_means(scores, profile.clip_digits if profile else None, by_frames=by_frames)
+        return [replace(mean, n_expected=len(self.plan.jobs)) for mean in means]
 
     def _scored_clips(self) -> Iterator[tuple[str, ClipScores]]:
-        return ((job.clip, self.found[job.clip]) for job in self.plan.jobs if job.clip in self.found)
+        return ((job.clip, self.results[job.clip]) for job in self.plan.jobs if job.clip in self.results)
 
     def _frames(self) -> Iterator[tuple[object, ...]]:
         for name, clip_scores in self._scored_clips():
-            for measure in self.plan.measures:
-                result = clip_scores.values.get(measure, Result())
+            for metric in self.plan.measures:
+                result = clip_scores.values.get(metric, Result())
                 for frame, value in zip(result.numbers, result.series, strict=True):
-                    yield self.plan.method, self.plan.card.name, name, measure, frame, value
+                    yield self.plan.method, self.plan.card.name, name, metric, frame, value
 
 
-def _say_copies_of_truth(scores: Sequence[Score]) -> Iterator[str]:
+def _describe_gt_copies(scores: Sequence[Score]) -> Iterator[str]:
     copies = {row.clip for row in scores if row.output_sha256 and row.output_sha256 == row.reference_sha256}
     if copies:
         yield f"{shorten_list(copies)}: the output is a pixel-identical copy of its ground truth"

@@ -22,7 +22,7 @@ from oasis.score import fetch, hub_export, run
 from oasis.score.request import Plan, ScoreRequest, plan_all_methods, side_by_side
 from oasis.score.request import plan as plan_one_method
 
-EARLIER = "earlier"
+BACKUP_FOLDER = "earlier"
 """The subfolder to which the tables of previous runs are moved, numbered."""
 
 
@@ -37,7 +37,7 @@ class ScoredMethod:
 
 
 def score_method(
-    asked: ScoreRequest | Plan,
+    request: ScoreRequest | Plan,
     folder: Path,
     *,
     workers: int = 1,
@@ -49,7 +49,7 @@ def score_method(
     The folder's tables are replaced silently. Raises the errors of `score_outputs`, and UserError for the outputs of
     several methods.
     """
-    plan = asked if isinstance(asked, Plan) else plan_one_method(asked)
+    plan = request if isinstance(request, Plan) else plan_one_method(request)
     return run.run(plan, folder, workers=workers, engine=engine, per_frame=per_frame)
 
 
@@ -87,14 +87,14 @@ def score_outputs(
     table = table_path(out)
     for plan, folder in planned:
         files.check_file_or_folder(folder, folder=True)
-        run.refuse_overwriting(plan, folder, table)
+        run.check_overwrite(plan, folder, table)
     if fetch_weights:
         for line in fetch.download(planned[0][0].measures):
             tqdm.write(line, file=sys.stderr)
     on_planned([plan for plan, _ in planned])
     results = []
     for plan, folder in planned:
-        with keeping_other_runs(folder, table, per_frame=per_frame):
+        with backing_up_scores(folder, table, per_frame=per_frame):
             hub_export.remove_results(folder)
             outcome = score_method(plan, folder, workers=workers, engine=engine, per_frame=per_frame)
             if table:
@@ -132,14 +132,14 @@ def plan_with_folders(requests: Sequence[ScoreRequest], out: Path | None, *, cla
 def _plan_requests(requests: Sequence[ScoreRequest]) -> list[tuple[Plan, ScoreRequest]]:
     """Return the plan and request of every method, with unique names, skipping the ground truth itself."""
     planned = [(plan, request) for request in requests for plan in plan_all_methods(request)]
-    truths = [request.outputs for plan, request in planned if _is_the_truth(plan)]
-    planned = [(plan, request) for plan, request in planned if request.outputs not in truths]
+    gt_paths = [request.outputs for plan, request in planned if _is_gt(plan)]
+    planned = [(plan, request) for plan, request in planned if request.outputs not in gt_paths]
     if not planned:
         raise UserError(
-            f"{truths[0]}: the outputs are the ground truth itself; pass the outputs of a method first, then the "
+            f"{gt_paths[0]}: the outputs are the ground truth itself; pass the outputs of a method first, then the "
             "ground truth (which may be in the same folder)"
         )
-    notes = tuple(f"{path}: skipped because it is the ground truth" for path in truths)
+    notes = tuple(f"{path}: skipped because it is the ground truth" for path in gt_paths)
     names = _distinct_names(planned)
     return [
         (replace(plan, method=name, notes=plan.notes + notes, left_out=plan.left_out + notes), request)
@@ -147,10 +147,10 @@ def _plan_requests(requests: Sequence[ScoreRequest]) -> list[tuple[Plan, ScoreRe
     ]
 
 
-def _is_the_truth(plan: Plan) -> bool:
+def _is_gt(plan: Plan) -> bool:
     """Return whether every output of a method is the very file of its ground truth."""
     pairs = [(job.output, job.reference) for job in plan.jobs if job.output]
-    return bool(pairs) and all(truth and output.resolve() == truth.resolve() for output, truth in pairs)
+    return bool(pairs) and all(gt and output.resolve() == gt.resolve() for output, gt in pairs)
 
 
 def _distinct_names(planned: Sequence[tuple[Plan, ScoreRequest]]) -> list[str]:
@@ -167,8 +167,8 @@ def _distinct_names(planned: Sequence[tuple[Plan, ScoreRequest]]) -> list[str]:
 
 
 @contextlib.contextmanager
-def keeping_other_runs(folder: Path, table: Path | None = None, *, per_frame: bool = False) -> Iterator[None]:
-    """Back up a folder's tables to `EARLIER`, with a message, if the enclosed run replaces any of their values.
+def backing_up_scores(folder: Path, table: Path | None = None, *, per_frame: bool = False) -> Iterator[None]:
+    """Back up a folder's tables to `BACKUP_FOLDER`, with a message, if the enclosed run replaces any of their values.
 
     A run that only adds values needs no backup. `table` is a copy of scores.csv elsewhere. Without `per_frame`, an
     existing frames.csv is kept only if the scores are unchanged.
@@ -185,7 +185,7 @@ def keeping_other_runs(folder: Path, table: Path | None = None, *, per_frame: bo
         other_means = same_values and means in before and _means(before[means]) != _means(means.read_bytes())
         stale_frames = frames in before and not per_frame and not same_values
         if replaced or stale_frames or (other_means and values_before[scores]):
-            _keep(folder, before)
+            _back_up(folder, before)
         if stale_frames:
             frames.unlink()
 
@@ -205,8 +205,8 @@ def _means(summary: bytes) -> set[tuple[bytes, ...]]:
     return {start for start in starts if start[-1]}
 
 
-def _keep(folder: Path, contents: dict[Path, bytes]) -> None:
-    backup = files.first_unused_path(folder / EARLIER, prefix="")
+def _back_up(folder: Path, contents: dict[Path, bytes]) -> None:
+    backup = files.first_unused_path(folder / BACKUP_FOLDER, prefix="")
     with files.replacing_folder(backup) as new:
         for path, content in contents.items():
             (new / (path.name if path.parent == folder else f"copy-{path.name}")).write_bytes(content)

@@ -17,8 +17,8 @@ from scipy import stats
 from oasis.errors import UserError
 from oasis.files import records
 from oasis.score import comparability, registry
-from oasis.score.equivalence import ALPHA, MOST_CLIPS, POWER, with_unit
-from oasis.score.intervals import LEAST_CLIPS
+from oasis.score.equivalence import ALPHA, MAX_CLIPS, POWER, with_unit
+from oasis.score.intervals import MIN_CLIPS
 from oasis.score.verdict import Comparison
 
 ValuesByMethod = Mapping[str, Sequence[float] | NDArray[np.float64]]
@@ -26,7 +26,7 @@ SPREADS_FILE = Path(__file__).with_name("spreads.yaml")
 """Standard deviation of per-clip differences between good upscalers, with its confidence interval, by metric."""
 
 
-def least_lead(spread: ArrayLike, clips: ArrayLike, alpha: ArrayLike = ALPHA) -> NDArray[np.float64]:
+def min_significant_lead(spread: ArrayLike, clips: ArrayLike, alpha: ArrayLike = ALPHA) -> NDArray[np.float64]:
     """Return the smallest significant lead for this many clips. `spread` is the standard deviation of differences."""
     count = np.asarray(clips)
     return np.asarray(stats.t.isf(np.asarray(alpha) / 2, count - 1) * np.asarray(spread) / np.sqrt(count))
@@ -38,7 +38,7 @@ def p_values(differences: NDArray[np.float64]) -> NDArray[np.float64]:
     It is 1 if the test does not apply: for fewer than LEAST_CLIPS clips, or infinite or all-zero differences.
     """
     clips = differences.shape[-1]
-    if clips < LEAST_CLIPS:
+    if clips < MIN_CLIPS:
         return np.ones(differences.shape[:-1])
     with np.errstate(divide="ignore", invalid="ignore"):
         t = np.abs(differences.mean(axis=-1)) / differences.std(axis=-1, ddof=1) * math.sqrt(clips)
@@ -46,15 +46,15 @@ def p_values(differences: NDArray[np.float64]) -> NDArray[np.float64]:
 
 
 def clips_for_lead(lead: float, spread: float) -> int | None:
-    """Return the number of clips that detects a true lead with 80 % power, or None if it exceeds `MOST_CLIPS`."""
+    """Return the number of clips that detects a true lead with 80 % power, or None if it exceeds `MAX_CLIPS`."""
     if not 0 < lead < math.inf:
         return None
     if lead > 10 * spread:  # also for no spread at all
-        return LEAST_CLIPS
+        return MIN_CLIPS
     normal = ((stats.norm.isf(ALPHA / 2) + stats.norm.ppf(POWER)) * spread / lead) ** 2
-    if not normal < MOST_CLIPS:
+    if not normal < MAX_CLIPS:
         return None
-    counts = max(int(normal), LEAST_CLIPS) + np.arange(5)  # the t-test needs 2 or 3 more than the z-test
+    counts = max(int(normal), MIN_CLIPS) + np.arange(5)  # the t-test needs 2 or 3 more than the z-test
     power = stats.nct.sf(stats.t.isf(ALPHA / 2, counts - 1), counts - 1, lead / spread * np.sqrt(counts))
     return int(counts[power >= POWER][0])
 
@@ -95,25 +95,25 @@ class Lead:
             return f"{self.measure}: {self.first} and {self.second} have the same mean"
         form = f".{max(2 - math.floor(math.log10(self.lead)), 0)}f"  # three significant digits
         size = f"{self.lead:{form}} {registry.find(self.measure).unit}".rstrip()
-        leads = f"{self.measure}: {self.first} leads {self.second} by {size}"
-        if self.clips < LEAST_CLIPS:
-            return f"{leads}; a significance test needs at least {LEAST_CLIPS} clips"
-        leads += f" ({self.low:{form}} to {self.high:{form}})"
+        sentence = f"{self.measure}: {self.first} leads {self.second} by {size}"
+        if self.clips < MIN_CLIPS:
+            return f"{sentence}; a significance test needs at least {MIN_CLIPS} clips"
+        sentence += f" ({self.low:{form}} to {self.high:{form}})"
         test = f"significant over {self.clips} clips (paired t-test)"
         if self.carried:
-            return f"{leads}; {test}"
-        return f"{leads}; not {test}; {_about(self.needed)} clips would be needed"
+            return f"{sentence}; {test}"
+        return f"{sentence}; not {test}; {_format_count(self.needed)} clips would be needed"
 
 
-def _about(clips: int | None) -> str:
-    return f"about {clips:,}" if clips else f"more than {MOST_CLIPS:,}"
+def _format_count(clips: int | None) -> str:
+    return f"about {clips:,}" if clips else f"more than {MAX_CLIPS:,}"
 
 
-def judge_lead(measure: str, values: ValuesByMethod) -> Lead:
+def lead_significance(metric: str, values: ValuesByMethod) -> Lead:
     """Test whether the best of two or more methods is significantly better than the others.
 
     Args:
-        measure: The metric.
+        metric: The metric.
         values: The per-clip values of each method, in the same clip order. Ties go to the earlier method.
 
     Raises:
@@ -121,24 +121,24 @@ def judge_lead(measure: str, values: ValuesByMethod) -> Lead:
     """
     if len(values) < 2 or not _have_all_clips(values):
         raise UserError(
-            f"{measure} of {', '.join(values)}: a significance test needs two or more methods with the same clips"
+            f"{metric} of {', '.join(values)}: a significance test needs two or more methods with the same clips"
         )
-    badness = registry.find(measure).badness(np.array(list(values.values()), dtype=np.float64))
+    badness = registry.find(metric).badness(np.array(list(values.values()), dtype=np.float64))
     order = np.argsort(badness.mean(axis=1), kind="stable")
     first, *others = np.array(list(values))[order].tolist()
     best, rest = badness[order[0]], badness[order[1:]]
     with np.errstate(invalid="ignore"):  # of infinite values
         differences = np.where(rest == best, 0.0, rest - best)
-        untold = np.flatnonzero(p_values(differences) >= ALPHA)
-        place = untold[0] if len(untold) else 0
-        lead = float(differences[place].mean())
-        spread = float(differences[place].std(ddof=1)) if len(best) >= LEAST_CLIPS else math.nan
-    reach = float(least_lead(spread, len(best)))
+        not_significant = np.flatnonzero(p_values(differences) >= ALPHA)
+        index = not_significant[0] if len(not_significant) else 0
+        lead = float(differences[index].mean())
+        spread = float(differences[index].std(ddof=1)) if len(best) >= MIN_CLIPS else math.nan
+    reach = float(min_significant_lead(spread, len(best)))
     return Lead(
-        measure=measure,
+        measure=metric,
         first=first,
-        second=others[place],
-        rivals=tuple(others[index] for index in untold),
+        second=others[index],
+        rivals=tuple(others[index] for index in not_significant),
         lead=lead,
         low=lead - reach,
         high=lead + reach,
@@ -160,12 +160,14 @@ def describe_leads(score_files: Mapping[str, Path]) -> list[str]:
             if reason.kind == "different":
                 return [f"no significance test, because {base} and {method} are not comparable: {reason.text}"]
         table_by_method |= {base: tables[0], method: tables[1]}
-    values = _values_by_measure(table_by_method)
-    complete = {name: each for name, each in values.items() if len(each) == len(score_files) and _have_all_clips(each)}
-    return [str(judge_lead(name, each)) for name, each in complete.items()]
+    values = _values_by_metric(table_by_method)
+    complete = {
+        name: scores for name, scores in values.items() if len(scores) == len(score_files) and _have_all_clips(scores)
+    }
+    return [str(lead_significance(name, scores)) for name, scores in complete.items()]
 
 
-def _values_by_measure(tables: Mapping[str, comparability.ScoreTable]) -> dict[str, dict[str, list[float]]]:
+def _values_by_metric(tables: Mapping[str, comparability.ScoreTable]) -> dict[str, dict[str, list[float]]]:
     """Return values by metric and method, in the order of the clips' names; NaN where a row has none."""
     values: dict[str, dict[str, list[float]]] = {}
     for method, table in tables.items():
@@ -177,13 +179,13 @@ def _values_by_measure(tables: Mapping[str, comparability.ScoreTable]) -> dict[s
 
 def _have_all_clips(values: ValuesByMethod) -> bool:
     """Return whether there are clips, and all methods have a value for each."""
-    counts = {len(each) for each in values.values()}
-    return len(counts) == 1 and counts != {0} and not any(np.isnan(each).any() for each in values.values())
+    counts = {len(row) for row in values.values()}
+    return len(counts) == 1 and counts != {0} and not any(np.isnan(row).any() for row in values.values())
 
 
 @dataclass(frozen=True, kw_only=True)
 class LeadPlan:
-    """The number of clips that detects a true `lead` with 80 % power. Counts above `MOST_CLIPS` are None.
+    """The number of clips that detects a true `lead` with 80 % power. Counts above `MAX_CLIPS` are None.
 
     `spread` is the standard deviation of per-clip differences between the methods described by `among`. `fewest` and
     `most` are the clip counts at the bounds of the spread's 95 % confidence interval.
@@ -199,10 +201,10 @@ class LeadPlan:
 
     def __str__(self) -> str:
         lead, spread = (with_unit(self.measure, number) for number in (self.lead, self.spread))
-        fewest, most = (_about(count).removeprefix("about ") for count in (self.fewest, self.most))
+        fewest, most = (_format_count(count).removeprefix("about ") for count in (self.fewest, self.most))
         bounds = "" if fewest == most else f" ({fewest} to {most})"
         return (
-            f"{self.measure}: detecting a lead of {lead} needs {_about(self.clips)} clips{bounds}, because per-clip "
+            f"{self.measure}: detecting a lead of {lead} needs {_format_count(self.clips)} clips{bounds}, because per-clip "
             f"differences between {self.among} have a standard deviation of {spread}"
         )
 
@@ -222,44 +224,46 @@ def plan_leads(claimed: Mapping[str, float], pilots: Sequence[Comparison] = ()) 
         if pilots:
             plans += [plan for pilot in pilots for plan in _plans_of_pilot(name, lead, pilot)]
         else:
-            plans += [_plan_of_good_upscalers(measure, lead) for measure in registry.parse_names(name)]
+            plans += [_plan_of_good_upscalers(metric, lead) for metric in registry.parse_names(name)]
     return plans
 
 
-def _plan_of_good_upscalers(measure: str, lead: float) -> LeadPlan:
+def _plan_of_good_upscalers(metric: str, lead: float) -> LeadPlan:
     known = records.parse_file(SPREADS_FILE, lambda file: file.value)
-    name = next((name for name in sorted(known, key=len, reverse=True) if _is_called(measure, name)), None)
+    name = next((name for name in sorted(known, key=len, reverse=True) if _is_called(metric, name)), None)
     if name is None:
         raise UserError(
-            f"--lead: the variance of {measure} between clips is unknown; use one of {', '.join(known)}, or pass the "
+            f"--lead: the variance of {metric} between clips is unknown; use one of {', '.join(known)}, or pass the "
             "outputs or scores of two methods on a few clips"
         )
-    return _plan(measure, lead, known[name], "unrelated good upscalers")
+    return _plan(metric, lead, known[name], "unrelated good upscalers")
 
 
-def _is_called(measure: str, name: str) -> bool:
+def _is_called(metric: str, name: str) -> bool:
     """Return whether a name is that of a metric's family, or of the metric without its suffixes."""
-    return measure == name or measure.startswith((f"{name}@", f"{name}-"))
+    return metric == name or metric.startswith((f"{name}@", f"{name}-"))
 
 
 def _plans_of_pilot(name: str, lead: float, pilot: Comparison) -> list[LeadPlan]:
     if pilot.comparable == "different":
         raise UserError(f"--lead: {pilot.base} and {pilot.fast} are {pilot}")
-    verdicts = [each for each in pilot.verdicts if name in (each.measure, each.measure.partition("@")[0])]
-    if not verdicts or min(each.clips for each in verdicts) < LEAST_CLIPS:
+    verdicts = [verdict for verdict in pilot.verdicts if name in (verdict.measure, verdict.measure.partition("@")[0])]
+    if not verdicts or min(verdict.clips for verdict in verdicts) < MIN_CLIPS:
         raise UserError(
             f"--lead: estimating the variance needs {name} for {pilot.base} and {pilot.fast} on at least "
-            f"{LEAST_CLIPS} clips"
+            f"{MIN_CLIPS} clips"
         )
     plans = []
-    for each in verdicts:
-        spread = float(np.std(each.losses, ddof=1))
-        low, high = spread * np.sqrt((each.clips - 1) / stats.chi2.isf([ALPHA / 2, 1 - ALPHA / 2], each.clips - 1))
-        plans.append(_plan(each.measure, lead, (spread, low, high), f"{pilot.base} and {pilot.fast}"))
+    for verdict in verdicts:
+        spread = float(np.std(verdict.losses, ddof=1))
+        low, high = spread * np.sqrt(
+            (verdict.clips - 1) / stats.chi2.isf([ALPHA / 2, 1 - ALPHA / 2], verdict.clips - 1)
+        )
+        plans.append(_plan(verdict.measure, lead, (spread, low, high), f"{pilot.base} and {pilot.fast}"))
     return plans
 
 
-def _plan(measure: str, lead: float, spreads: Sequence[float], among: str) -> LeadPlan:
+def _plan(metric: str, lead: float, spreads: Sequence[float], among: str) -> LeadPlan:
     """Return a plan from a spread and the bounds of its interval."""
     clips, fewest, most = (clips_for_lead(lead, spread) for spread in spreads)
-    return LeadPlan(measure=measure, lead=lead, spread=spreads[0], among=among, clips=clips, fewest=fewest, most=most)
+    return LeadPlan(measure=metric, lead=lead, spread=spreads[0], among=among, clips=clips, fewest=fewest, most=most)

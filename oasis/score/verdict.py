@@ -12,15 +12,15 @@ from oasis.errors import UserError
 from oasis.score import comparability, intervals, prompts, registry
 from oasis.score.comparability import Reason, ScoreTable
 from oasis.score.equivalence import ALPHA as ALPHA
-from oasis.score.equivalence import LEAST_FOR_SAME as LEAST_FOR_SAME
-from oasis.score.equivalence import MOST_CLIPS as MOST_CLIPS
+from oasis.score.equivalence import MAX_CLIPS as MAX_CLIPS
+from oasis.score.equivalence import MIN_CLIPS_FOR_SAME as MIN_CLIPS_FOR_SAME
 from oasis.score.equivalence import POWER as POWER
 from oasis.score.equivalence import RESERVED_CLIPS, Answer, reserves_for_unseen_clips
 from oasis.score.equivalence import Verdict as Verdict
 from oasis.score.equivalence import answers_from_losses as answers_from_losses
 from oasis.score.equivalence import count_clips as count_clips
 from oasis.score.equivalence import count_missing_clips as count_missing_clips
-from oasis.score.equivalence import judge_measure as judge_measure
+from oasis.score.equivalence import equivalence_test as equivalence_test
 from oasis.score.equivalence import margin_of as margin_of
 from oasis.score.equivalence import parse_margins as parse_margins
 from oasis.score.equivalence import with_unit as with_unit
@@ -35,7 +35,7 @@ STATUSES = {"same": 0, "better": 0, "worse": 1, "cannot tell": 2, "not comparabl
 
 @dataclass(frozen=True, kw_only=True)
 class ClipPlan:
-    """The number of clips that shows equivalence with 80 % power, or None if it exceeds `MOST_CLIPS`.
+    """The number of clips that shows equivalence with 80 % power, or None if it exceeds `MAX_CLIPS`.
 
     `spread` is the standard deviation of per-clip losses.
     """
@@ -47,7 +47,7 @@ class ClipPlan:
 
     def __str__(self) -> str:
         margin, spread = (with_unit(self.measure, number) for number in (self.margin, self.spread))
-        clips = self.clips or f"more than {MOST_CLIPS:,}"
+        clips = self.clips or f"more than {MAX_CLIPS:,}"
         return (
             f"{self.measure}: {clips} clips for a margin of {margin}, if per-clip differences have a standard "
             f"deviation of {spread}"
@@ -58,10 +58,10 @@ def plan_clips(margins: Mapping[str, float], pilots: Sequence["Comparison"] = ()
     """Return how many clips a comparison takes, by the spread in pilots or, without them, in published comparisons."""
     if not pilots:
         return _plan_by_published_spreads(margins)
-    losses = [(each.measure, np.array(each.losses)) for pilot in pilots for each in pilot.verdicts]
-    if not losses or min(len(values) for _, values in losses) < intervals.LEAST_CLIPS:
+    losses = [(verdict.measure, np.array(verdict.losses)) for pilot in pilots for verdict in pilot.verdicts]
+    if not losses or min(len(values) for _, values in losses) < intervals.MIN_CLIPS:
         raise UserError(
-            f"--plan: estimating the variance needs at least {intervals.LEAST_CLIPS} comparable clips and a metric "
+            f"--plan: estimating the variance needs at least {intervals.MIN_CLIPS} comparable clips and a metric "
             "with a margin"
         )
     plans = []
@@ -82,9 +82,9 @@ def _plan_by_published_spreads(margins: Mapping[str, float]) -> list[ClipPlan]:
     return [_plan(name, margins, spread, 2.5 * RESERVED_CLIPS * spread, 1) for name, spread in known.items()]
 
 
-def _plan(measure: str, margins: Mapping[str, float], spread: float, reserve: float, arms: int) -> ClipPlan:
-    margin = margin_of(measure, margins) or 0.0
-    return ClipPlan(measure=measure, margin=margin, spread=spread, clips=count_clips(spread, margin, reserve, arms))
+def _plan(metric: str, margins: Mapping[str, float], spread: float, reserve: float, arms: int) -> ClipPlan:
+    margin = margin_of(metric, margins) or 0.0
+    return ClipPlan(measure=metric, margin=margin, spread=spread, clips=count_clips(spread, margin, reserve, arms))
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -158,7 +158,7 @@ class Comparison:
             return "cannot tell: none of the common metrics has a margin; set one, such as --margin psnr=0.1"
         hardest = max(
             self.verdicts,
-            key=lambda verdict: (verdict.answer == self.answer, verdict.clips < 2, verdict.more or MOST_CLIPS),
+            key=lambda verdict: (verdict.answer == self.answer, verdict.clips < 2, verdict.more or MAX_CLIPS),
         )
         question = f"whether {self.fast} is as good as {self.base} by {deciding}"
         return f"cannot tell {question}; that needs {hardest.clips_advice}"
@@ -205,7 +205,7 @@ class Comparison:
 
 def overall_status(comparisons: Iterable[Comparison]) -> int:
     """Return the exit status for several variants: worse, else not comparable, else cannot tell, else 0."""
-    return min((each.status for each in comparisons), key=(1, 3, 2, 0).index)
+    return min((comparison.status for comparison in comparisons), key=(1, 3, 2, 0).index)
 
 
 def compare_score_files(
@@ -224,7 +224,7 @@ def compare_score_files(
 
     If the scores are `against` the baseline itself, `base` is the file of the second run or, without one, of the
     baseline. `ours` marks files made for this comparison, whose unrecorded details are irrelevant. See `Comparison` for
-    `judged` and `judge_measure` for `arms`. Without ground truth, videos of one prompt count as one clip.
+    `judged` and `equivalence_test` for `arms`. Without ground truth, videos of one prompt count as one clip.
     """
     tables = comparability.match_clips(base, fast)
     reruns = comparability.match_clips(base, again) if again else None
@@ -238,8 +238,8 @@ def compare_score_files(
     if prompt_by_clip:
         reasons.append(Reason(kind="caution", text=prompts.describe_prompts(prompt_by_clip)))
 
-    losses = {} if comparability.summarize(reasons) == "different" else _losses_to_judge(tables, against)
-    chance = comparability.losses_by_clip(*reruns) if reruns else {}
+    losses = {} if comparability.summarize(reasons) == "different" else _losses_to_test(tables, against)
+    rerun_losses = comparability.losses_by_clip(*reruns) if reruns else {}
     stand_ins = _stand_ins(losses, margins, against)
     verdicts, others = [], []
     for name, by_clip in losses.items():
@@ -247,12 +247,12 @@ def compare_score_files(
         observed = prompts.mean_by_prompt(by_clip, prompt_by_clip)
         if margin is None or name in stand_ins:
             others.append(comparability.describe_difference(name, tuple(observed.values()), names))
-        elif name in chance:  # a significant difference between reruns widens the margin
-            noise = _sure_difference(prompts.mean_by_prompt(chance[name], prompt_by_clip))
-            verdicts.append(judge_measure(name, observed, max(margin, noise), noise=noise, arms=arms))
+        elif name in rerun_losses:  # a significant difference between reruns widens the margin
+            noise = _significant_difference(prompts.mean_by_prompt(rerun_losses[name], prompt_by_clip))
+            verdicts.append(equivalence_test(name, observed, max(margin, noise), noise=noise, arms=arms))
         else:
             score = _score_of_rerun(tables[0], name, against)
-            verdicts.append(judge_measure(name, observed, margin, noise=score, arms=arms))
+            verdicts.append(equivalence_test(name, observed, margin, noise=score, arms=arms))
     identical = comparability.is_identical(*tables, to_reference=against != "truth")
     if identical:  # identical outputs need no further clips
         verdicts = [replace(verdict, answer="same", more=None) for verdict in verdicts]
@@ -290,26 +290,26 @@ def _is_rerun_identical(base: ScoreTable, reruns: TwoTables | None, against: Aga
     return reruns is not None and comparability.is_identical(*reruns)
 
 
-def _losses_to_judge(tables: TwoTables, against: Against) -> Losses:
+def _losses_to_test(tables: TwoTables, against: Against) -> Losses:
     losses = comparability.losses_by_clip(*tables)
     if against != "base":
         return losses
     # The baseline's PSNR against itself is infinite, so a loss in dB would be meaningless.
-    return {name: each for name, each in losses.items() if registry.find(name).most == math.inf} or losses
+    return {name: by_clip for name, by_clip in losses.items() if registry.find(name).most == math.inf} or losses
 
 
 def _stand_ins(losses: Losses, margins: Mapping[str, float], against: Against) -> set[str]:
     """Return the metrics that are not tested if LPIPS is available: SSIM is uninformative on random detail."""
-    asked_for = {"ssim", "ssim@y"} & margins.keys()
-    return {"ssim@y"} if against != "truth" and "lpips@alex" in losses and not asked_for else set()
+    requested = {"ssim", "ssim@y"} & margins.keys()
+    return {"ssim@y"} if against != "truth" and "lpips@alex" in losses and not requested else set()
 
 
-def _sure_difference(losses: Mapping[str, float]) -> float:
+def _significant_difference(losses: Mapping[str, float]) -> float:
     """Return the distance from 0 to the confidence interval of the mean loss, or 0 if the interval contains 0."""
     (low,), (high,), _ = answers_from_losses(np.array([list(losses.values())]), 0.0)
     return float(np.nanmax([low, -high, 0.0]))
 
 
-def _score_of_rerun(base: ScoreTable, measure: str, against: Against) -> float | None:
+def _score_of_rerun(base: ScoreTable, metric: str, against: Against) -> float | None:
     """Return the mean score of a second baseline run against the first, or None if `against` is not "repeat"."""
-    return float(np.mean([row.value for row in base.rows if row.measure == measure])) if against == "repeat" else None
+    return float(np.mean([row.value for row in base.rows if row.measure == metric])) if against == "repeat" else None

@@ -26,8 +26,8 @@ def degrade(
     """
     generator, noise_seed = named.generator_and_noise_seed(name, seed)
     while True:
-        drawn = named.draw_recipe(recipe, generator, *clean.shape[:3])
-        bad = drawn["drawn"].get("bad", [])
+        sampled = named.draw_recipe(recipe, generator, *clean.shape[:3])
+        bad = sampled["drawn"].get("bad", [])
         if len({*bad[:mixed]}) != 1:
-            lq = np.stack(list(named.apply_recipe(drawn, clean, noise_seed)))
+            lq = np.stack(list(named.apply_recipe(sampled, clean, noise_seed)))
             return video.frames_to_tensor(lq), bad

@@ -45,7 +45,7 @@ def _commands_in(folder: Path) -> list[str]:
     return [name for name, results in _RESULTS.items() if any((folder / mark).exists() for mark in results.marks)]
 
 
-def refuse_other_commands(folder: Path, command: str) -> None:
+def check_folder_command(folder: Path, command: str) -> None:
     """Raise `UserError` if a folder contains the results of a command other than `command`."""
     for other in _commands_in(folder):
         if other != command:
@@ -71,13 +71,13 @@ def replacing_results(out: Path, command: str, *more_measured: str) -> Iterator[
     Raises:
         UserError: If `out` contains results of another command.
     """
-    refuse_other_commands(out, command)
+    check_folder_command(out, command)
     with files.replacing_folder(out) as folder:
         yield folder
-        refuse_other_commands(out, command)  # another process may have written there in the meantime
+        check_folder_command(out, command)  # another process may have written there in the meantime
         measured = (*_RESULTS[command].measured, *more_measured)
         if other := next((name for name in measured if _is_lost(out / name, folder / name)), None):
-            names = {*_files_of_chapter(out), *_PAGE, *_DECIDED}
+            names = {*_files_of_section(out), *_PAGE, *_DECIDED}
             names.update(entry.name for entry in folder.iterdir())
             names.update(path.partition("/")[0] for path in measured)
             backup = files.set_aside(out, [entry for entry in out.iterdir() if entry.name in names])
@@ -95,11 +95,11 @@ def _is_lost(old: Path, new: Path) -> bool:
     return old.is_file() and not (new.is_file() and files.sha256(old) == files.sha256(new))
 
 
-def _files_of_chapter(folder: Path) -> list[str]:
+def _files_of_section(folder: Path) -> list[str]:
     """Return the figure and table files listed in the folder's chapter.json, or none if it is unreadable."""
     try:
-        chapter = json.loads((folder / "chapter.json").read_text(encoding="utf-8"))
-        pictures = [f"{picture['name']}.{kind}" for picture in chapter["pictures"] for kind in ("png", "svg")]
-        return [*pictures, *(str(table["file"]) for table in chapter["tables"])]
+        section = json.loads((folder / "chapter.json").read_text(encoding="utf-8"))
+        figures = [f"{figure['name']}.{kind}" for figure in section["pictures"] for kind in ("png", "svg")]
+        return [*figures, *(str(table["file"]) for table in section["tables"])]
     except (OSError, ValueError, KeyError, TypeError):
         return []

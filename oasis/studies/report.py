@@ -18,11 +18,11 @@ from oasis import files, heads, runs, studies
 from oasis.data.clips import BUILTIN, ClipSelection, find_clips
 from oasis.errors import UserError
 from oasis.heads.dit import require_dense
-from oasis.report.sections import CHAPTER_FILE, read_chapter, write_report
+from oasis.report.sections import SECTION_FILE, read_section, write_report
 from oasis.studies import folders
 from oasis.video.folders import hash_clip_files
 
-CHAPTER_ORDER = ("profile", "gallery", "stability", "harm", "frontier", "reach", "redundancy", "published")
+SECTION_ORDER = ("profile", "gallery", "stability", "harm", "frontier", "reach", "redundancy", "published")
 """The order of the studies and their sections; unlisted ones come last."""
 OPENING = ("frontier", "reach", "harm")
 """Sections whose answers form the summary at the top of the page; the last one provides the figure."""
@@ -67,7 +67,7 @@ class Report:
 
     def has_chapter(self, name: str) -> bool:
         """Return whether a study's sections have been written."""
-        return next((self.out / name).rglob(CHAPTER_FILE), None) is not None
+        return next((self.out / name).rglob(SECTION_FILE), None) is not None
 
 
 def write_study(report: Report) -> Path:
@@ -88,11 +88,11 @@ def write_study(report: Report) -> Path:
     if path.exists():
         runs.Store(report.out).check_settings(settings)  # compares with study.json
     else:
-        _refuse_chapters_of_other_weights(report, names, settings["weights_sha256"])
+        _check_section_weights(report, names, settings["weights_sha256"])
     with runs.Store(report.work).opened(settings, __name__):
         report.out.mkdir(parents=True, exist_ok=True)
         files.write_text(path, json.dumps(settings, indent=1) + "\n")
-        runs.say_what_was_there(report.out, sum(map(report.has_chapter, names)), len(names))
+        runs.log_cached(report.out, sum(map(report.has_chapter, names)), len(names))
         for name in names:
             report.chapter(name)
         return _write_index(report.out)
@@ -117,7 +117,7 @@ def rewrite_pages(out: Path) -> Path:
     Raises:
         UserError: If the folder contains no sections.
     """
-    if not (out / "study.json").exists() and not any(out.glob(f"*/{CHAPTER_FILE}")):
+    if not (out / "study.json").exists() and not any(out.glob(f"*/{SECTION_FILE}")):
         raise UserError(f"{out} contains no study. Run `oasis study --out {out}` first.")
     for folder in sorted(path for path in out.iterdir() if path.is_dir()):
         name = folder.name.partition("-")[0]
@@ -131,36 +131,36 @@ def _write_index(out: Path) -> Path:
 
     Of several sections of one kind, the summary quotes the one with the most clips.
     """
-    records = _records_of_chapters(out)
-    own_names = _names_of_model(out, records.values())
-    own = {path: record.get("model") in (None, *own_names) for path, record in records.items()}
-    chapters = sorted(records, key=lambda path: (not own[path], *_position(path.relative_to(out).as_posix())))
+    records = _records_of_sections(out)
+    model_names = _names_of_model(out, records.values())
+    of_model = {path: record.get("model") in (None, *model_names) for path, record in records.items()}
+    sections = sorted(records, key=lambda path: (not of_model[path], *_position(path.relative_to(out).as_posix())))
     opening = []
-    for is_own, name in itertools.product((True, False), OPENING):
-        if alike := [path for path in chapters if own[path] == is_own and path.name.partition("-")[0] == name]:
+    for is_studied, name in itertools.product((True, False), OPENING):
+        if alike := [path for path in sections if of_model[path] == is_studied and path.name.partition("-")[0] == name]:
             opening.append(max(alike, key=lambda path: len(records[path].get("clips", ()))))
-    names = dict.fromkeys([own_names[0], *(str(records[path]["model"]) for path in opening if not own[path])])
-    return write_report(out, f"Attention head redundancy in {' and '.join(names)}", chapters, opening)
+    names = dict.fromkeys([model_names[0], *(str(records[path]["model"]) for path in opening if not of_model[path])])
+    return write_report(out, f"Attention head redundancy in {' and '.join(names)}", sections, opening)
 
 
-def _records_of_chapters(folder: Path) -> dict[Path, Mapping[str, Any]]:
+def _records_of_sections(folder: Path) -> dict[Path, Mapping[str, Any]]:
     """Return the provenance record of every section under a folder, except those of replaced runs."""
-    paths = [path.parent for path in sorted(folder.rglob(CHAPTER_FILE)) if not folders.is_replaced(path, folder)]
-    return {path: read_chapter(path).record for path in paths}
+    paths = [path.parent for path in sorted(folder.rglob(SECTION_FILE)) if not folders.is_replaced(path, folder)]
+    return {path: read_section(path).record for path in paths}
 
 
 def _names_of_model(out: Path, records: Iterable[Mapping[str, Any]]) -> list[str]:
     """Return the names of the studied model; without a study.json, the model of the first section."""
     if (out / "study.json").exists():
-        about = json.loads((out / "study.json").read_text(encoding="utf-8"))
-        return [about["name"], about["model"]]
+        settings = json.loads((out / "study.json").read_text(encoding="utf-8"))
+        return [settings["name"], settings["model"]]
     return [next((str(record["model"]) for record in records if "model" in record), "the model")]
 
 
-def _refuse_chapters_of_other_weights(report: Report, names: Iterable[str], weights_sha256: str) -> None:
+def _check_section_weights(report: Report, names: Iterable[str], weights_sha256: str) -> None:
     """Raise `UserError` if an existing section that the study would reuse was measured with other weights."""
     for name in names:
-        for path, record in _records_of_chapters(report.out / name).items():
+        for path, record in _records_of_sections(report.out / name).items():
             if (other := record.get("weights_sha256", weights_sha256)) != weights_sha256:
                 raise UserError(f"{path} was measured with weights {other}, not {weights_sha256}. Pass another --out.")
 
@@ -168,23 +168,23 @@ def _refuse_chapters_of_other_weights(report: Report, names: Iterable[str], weig
 def _position(path: str) -> tuple[int, str]:
     """Return the sort key of a study or section folder; "harm-mine" follows "harm"."""
     name = path.partition("/")[0].partition("-")[0]
-    return CHAPTER_ORDER.index(name) if name in CHAPTER_ORDER else len(CHAPTER_ORDER), path
+    return SECTION_ORDER.index(name) if name in SECTION_ORDER else len(SECTION_ORDER), path
 
 
 def _study_settings(request: StudyRequest) -> dict[str, Any]:
     """Return the settings of a study as JSON values; raise `UserError` unless the model is dense."""
-    subject = heads.load(request.model, options=request.diffusers, device=request.device)
-    if isinstance(subject, heads.OasisSubject):
-        require_dense(subject.loaded.model)
-    about = subject.about
+    adapter = heads.load(request.model, options=request.diffusers, device=request.device)
+    if isinstance(adapter, heads.OasisAdapter):
+        require_dense(adapter.loaded.model)
+    description = adapter.description
     settings = {
-        "name": about.name,
-        "weights_sha256": about.weights_sha256,
-        "trained": about.trained,
+        "name": description.name,
+        "weights_sha256": description.weights_sha256,
+        "trained": description.trained,
         "model": request.model,
         "cut": {"frames": request.cut.frames, "crop": request.cut.crop, "clips": request.cut.clips},
         "seed": request.seed,
-        **about.record,
+        **description.record,
         "device": runs.device_name(request.device),
         "oasis": oasis.__version__,
     }

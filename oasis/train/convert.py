@@ -13,7 +13,7 @@ from oasis import __version__, files
 from oasis.errors import UserError
 from oasis.files.records import Field, parse_file
 from oasis.model import tensors
-from oasis.model.checkpoint import Foreign, read_published, save
+from oasis.model.checkpoint import Naming, read_published, save
 from oasis.model.configs import DiTConfig, OasisConfig
 from oasis.model.loading import route
 from oasis.model.oasis import Oasis, network_without_values
@@ -46,7 +46,7 @@ class ConversionRequest:
 
     source: Path
     vae: Path | None = None
-    names: Foreign | None = None
+    names: Naming | None = None
     text_encoder: Path | None = None
     prompt: str | None = None
     embedding: Literal["least-squares", "random"] = "least-squares"
@@ -195,7 +195,7 @@ def _hashes_of_files(path: Path) -> dict[str, str]:
     return {file.name: files.sha256(file) for file in tensors.weight_files(path)}
 
 
-def _source_record(path: Path, names: Foreign | None) -> dict[str, Any]:
+def _source_record(path: Path, names: Naming | None) -> dict[str, Any]:
     """Return the naming scheme of a network's tensors (detected by default) and the SHA-256 of its files."""
     return read_published(path, names, lambda _, naming: {"names": naming, "files": _hashes_of_files(path)})
 

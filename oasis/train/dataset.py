@@ -47,11 +47,11 @@ _LARGE_SIDE = 1000  # pixels on the short side, above which a clip is reduced by
 class Motion(NamedTuple):
     """Forward optical flow between consecutive frames, and a mask of the points visible in the next frame.
 
-    `flow` is (dx, dy) in pixels. `seen` need not exclude points that leave the frame, which the flow determines.
+    `flow` is (dx, dy) in pixels. `visible` need not exclude points that leave the frame, which the flow determines.
     """
 
     flow: Float[Tensor, "*b pairs h w 2"]
-    seen: Bool[Tensor, "*b pairs h w"]
+    visible: Bool[Tensor, "*b pairs h w"]
 
 
 def motion_of(clip: BuiltinClip | UInt8[np.ndarray, "t h w 3"], estimate: Estimate | None = None) -> Motion:
@@ -68,7 +68,7 @@ def motion_of(clip: BuiltinClip | UInt8[np.ndarray, "t h w 3"], estimate: Estima
 
 def mirror_motion(motion: Motion) -> Motion:
     """Return the motion of the clip mirrored left to right."""
-    return Motion(motion.flow.flip(-2) * motion.flow.new_tensor([-1.0, 1.0]), motion.seen.flip(-1))
+    return Motion(motion.flow.flip(-2) * motion.flow.new_tensor([-1.0, 1.0]), motion.visible.flip(-1))
 
 
 def _estimate_motion(first: Tensor, second: Tensor, estimate: Estimate) -> tuple[Tensor, Tensor]:
@@ -89,7 +89,7 @@ class CropPair(NamedTuple):
 
 
 class Batch(NamedTuple):
-    """Crops in [-1, 1], and latents and motion (`flow`, `seen`) of `hr`, where they are known.
+    """Crops in [-1, 1], and latents and motion (`flow`, `visible`) of `hr`, where they are known.
 
     `hr` may be None if `latents` is given.
     """
@@ -98,7 +98,7 @@ class Batch(NamedTuple):
     hr: Float[Tensor, "b 3 t y x"] | None
     latents: Float[Tensor, "b c t4 h8 w8"] | None = None
     flow: Float[Tensor, "b pairs y x 2"] | None = None
-    seen: Bool[Tensor, "b pairs y x"] | None = None
+    visible: Bool[Tensor, "b pairs y x"] | None = None
 
     @property
     def clean(self) -> Float[Tensor, "b 3 t y x"]:
@@ -170,8 +170,10 @@ class Corpus(IterableDataset[Batch]):
         clean = [_to_network(pair.hr) for pair in pairs if needs_clean and pair.hr is not None]
         latents = [torch.from_numpy(pair.latents).float() for pair in pairs if pair.latents is not None]
         motions = [pair.motion for pair in pairs if pair.motion is not None]
-        flow, seen = map(torch.stack, zip(*motions, strict=True)) if motions else (None, None)
-        return Batch(lq, torch.stack(clean) if clean else None, torch.stack(latents) if latents else None, flow, seen)
+        flow, visible = map(torch.stack, zip(*motions, strict=True)) if motions else (None, None)
+        return Batch(
+            lq, torch.stack(clean) if clean else None, torch.stack(latents) if latents else None, flow, visible
+        )
 
     def loader(self, workers: int = 1) -> DataLoader[Batch]:
         """Return a loader that prepares batches in `workers` background processes, which do not change their order.
@@ -192,7 +194,7 @@ def batches_ahead(workers: int) -> int:
     return max(1, 4 // workers)
 
 
-class CropPlace(NamedTuple):
+class CropRegion(NamedTuple):
     """The slices of a clip that form a crop; with `factor` 2, the region is downscaled by 2."""
 
     where: tuple[slice, ...]
@@ -254,9 +256,9 @@ class ClipCrops:
 
     def _draw_plain_crop(self, size: CropSize, generator: np.random.Generator) -> tuple[Frames, Motion | None]:
         number = int(generator.integers(len(self.clips)))
-        place = draw_crop_place(self.clips[number].shape, size, generator)
-        hr = cut_crop(self.clips[number], place)
-        motion = None if self.motions is None else cut_motion(self.motions[self.names[number]], place)
+        region = draw_crop_region(self.clips[number].shape, size, generator)
+        hr = extract_crop(self.clips[number], region)
+        motion = None if self.motions is None else crop_motion(self.motions[self.names[number]], region)
         if generator.random() < 0.5:
             hr, motion = hr[:, :, ::-1], None if motion is None else mirror_motion(motion)
         if generator.random() < 0.5 and motion is None:
@@ -278,29 +280,29 @@ def degrade_randomly(family: str, hr: Frames, inconsistent: bool, generator: np.
     return np.stack(list(named.apply_recipe(recipe, hr, seed=int(generator.integers(2**31)))))
 
 
-def draw_crop_place(shape: Sequence[int], size: CropSize, generator: np.random.Generator) -> CropPlace:
-    """Draw the place of a crop; in large clips half of them are cut twice as large and reduced, for sharper detail."""
+def draw_crop_region(shape: Sequence[int], size: CropSize, generator: np.random.Generator) -> CropRegion:
+    """Draw the region of a crop; in large clips half of them are cut twice as large and reduced, for sharper detail."""
     factor = 2 if min(shape[1] // size.height, shape[2] // size.width) >= 2 and generator.random() < 0.5 else 1
     extent = (size.frames, size.height * factor, size.width * factor)
     starts = [int(generator.integers(length - needed + 1)) for length, needed in zip(shape, extent, strict=False)]
-    return CropPlace(tuple(slice(start, start + needed) for start, needed in zip(starts, extent, strict=True)), factor)
+    return CropRegion(tuple(slice(start, start + needed) for start, needed in zip(starts, extent, strict=True)), factor)
 
 
-def cut_crop(clip: Frames | LazyVideo, place: CropPlace) -> Frames:
+def extract_crop(clip: Frames | LazyVideo, region: CropRegion) -> Frames:
     """Cut a crop out of its clip."""
-    crop = clip[place.where]
-    return crop if place.factor == 1 else reduce_by_2(crop)
+    crop = clip[region.where]
+    return crop if region.factor == 1 else reduce_by_2(crop)
 
 
-def cut_motion(motion: Motion, place: CropPlace) -> Motion:
+def crop_motion(motion: Motion, region: CropRegion) -> Motion:
     """Crop a clip's motion. When downscaling, a point is visible only if all of its 2x2 source points are."""
-    frames, rows, columns = place.where
+    frames, rows, columns = region.where
     where = slice(frames.start, frames.stop - 1), rows, columns  # the last frame has no next one
-    motion_flow, seen = motion.flow[where], motion.seen[where]
-    if place.factor == 1:
-        return Motion(motion_flow, seen)
+    motion_flow, visible = motion.flow[where], motion.visible[where]
+    if region.factor == 1:
+        return Motion(motion_flow, visible)
     axes = "p (h fh) (w fw) ... -> p h w ..."
-    return Motion(reduce(motion_flow, axes, "mean", fh=2, fw=2) / 2, reduce(seen, axes, "all", fh=2, fw=2))
+    return Motion(reduce(motion_flow, axes, "mean", fh=2, fw=2) / 2, reduce(visible, axes, "all", fh=2, fw=2))
 
 
 def reduce_by_2(frames: Frames) -> Frames:
@@ -324,32 +326,32 @@ def builtin_training_clips() -> Iterator[tuple[str, BuiltinClip]]:
             yield f"{name}, path {path}", clip
 
 
-def hashes_of_videos(folder: Path, *, judged: bool = False) -> dict[str, str]:
-    """Return the SHA-256 of each training clip in `folder` by relative path; `judged` includes test clips too."""
-    found = clips.find_clips(folder).values() if judged else training_videos(folder)
-    return {str(path.relative_to(folder)): folders.hash_clip_files(path) for path in found}
+def hashes_of_videos(folder: Path, *, with_test_clips: bool = False) -> dict[str, str]:
+    """Return the SHA-256 of each training clip in `folder` by relative path; `with_test_clips` includes test clips too."""
+    paths = clips.find_clips(folder).values() if with_test_clips else training_videos(folder)
+    return {str(path.relative_to(folder)): folders.hash_clip_files(path) for path in paths}
 
 
 def training_videos(folder: Path) -> list[Path]:
     """Return the clips in `folder`, excluding (with a warning) those in a dataset's test split."""
-    found = list(clips.find_clips(folder).values())
-    held_out = _test_clips(found)
+    paths = list(clips.find_clips(folder).values())
+    held_out = _test_clips(paths)
     if held_out:
         warnings.warn(
             f"{folder}: these clips are excluded from training because they belong to their dataset's test set: "
             f"{clips.summarise_names([Path(path.parent.name, path.name) for path in held_out])}",
             stacklevel=3,
         )
-    kept = [path for path in found if path not in held_out]
-    if not kept:
+    remaining = [path for path in paths if path not in held_out]
+    if not remaining:
         raise UserError(f"{folder}: all of its clips belong to their dataset's test set; train on other clips")
-    return kept
+    return remaining
 
 
 def _test_clips(paths: Sequence[Path]) -> set[Path]:
     """Return the clips named by a nearby test list (Vimeo-90K's sep_testlist.txt) or a dataset card (REDS4)."""
-    named = [*_clips_in_test_lists(paths), *_clips_on_cards()]
-    ends = {Path(clip).with_suffix("").parts for clip in named if "/" in clip}
+    listed = [*_clips_in_test_lists(paths), *_clips_on_cards()]
+    ends = {Path(clip).with_suffix("").parts for clip in listed if "/" in clip}
     lengths = {len(end) for end in ends}
 
     def is_named(path: Path) -> bool:
@@ -373,7 +375,7 @@ def _clips_on_cards() -> Iterator[str]:
         for layout in card.layouts:
             if layout.with_others:
                 names = layout.names or card.clips.names or ()
-                yield from (place.format(clip=name) for place in layout.gt for name in names)
+                yield from (pattern.format(clip=name) for pattern in layout.gt for name in names)
 
 
 class Motions(dict[str, Motion]):

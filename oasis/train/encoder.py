@@ -12,7 +12,7 @@ from torch import Tensor, nn
 
 from oasis import video
 from oasis.errors import UserError
-from oasis.model.checkpoint import Foreign, load_vae_half, read_published
+from oasis.model.checkpoint import Naming, load_vae_half, read_published
 from oasis.model.configs import SPATIAL_STRIDE, TEMPORAL_STRIDE, WAN_1_3B, OasisConfig, VAEConfig
 from oasis.model.wan_decoder import WAN_MEAN, WAN_STD
 
@@ -70,7 +70,7 @@ def encoder_config(config: OasisConfig) -> VAEConfig:
     return config.vae if config.vae.kind == "wan" else WAN_1_3B.vae
 
 
-def read_encoder(path: Path, config: VAEConfig = WAN_1_3B.vae, names: Foreign | None = None) -> WanEncoder:
+def read_encoder(path: Path, config: VAEConfig = WAN_1_3B.vae, names: Naming | None = None) -> WanEncoder:
     """Return the encoder of a Wan VAE from its file; `names`: the tensors' naming, detected by default."""
     encoder = WanEncoder(config)
     read_published(path, names, partial(load_vae_half, encoder, "encoder"))

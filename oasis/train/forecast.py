@@ -12,7 +12,7 @@ from oasis.model import cost
 from oasis.model.configs import WAN_1_3B, OasisConfig
 from oasis.model.cost.operations import OperationCount
 from oasis.routing import RoutingTable
-from oasis.runs.timing import TOTAL, Until, measure
+from oasis.runs.timing import TOTAL, StoppingRule, measure
 from oasis.train import memory_estimate
 from oasis.train.encoder import encoder_config
 from oasis.train.memory_estimate import gigabytes
@@ -22,7 +22,7 @@ from oasis.train.stages import CropSize, Preset, Stage, sizes_of, sizes_without_
 UTILISATION = 0.4
 """Assumed share of a plain matrix product's speed that a whole step reaches."""
 _VGG_FLOPS, _ENCODER_FLOPS = 0.61e6, 5.1e6  # forward, per pixel: VGG-16 features, Wan2.1's encoder
-_KEPT = 2  # values saved for backward per matmul input or output value, for norms and activations
+_SAVED_VALUES = 2  # values saved for backward per matmul input or output value, for norms and activations
 
 
 class StepCost(NamedTuple):
@@ -54,27 +54,27 @@ class Forecast:
     def step_cost(self, stage: Stage) -> StepCost:
         """Return the mean FLOPs of a stage's steps, and the activations of its largest."""
         costs = [self._cost_of_size(stage, size) for size in stage.sizes]
-        return StepCost(sum(each.flops for each in costs) / len(costs), max(each.activations for each in costs))
+        return StepCost(sum(step.flops for step in costs) / len(costs), max(step.activations for step in costs))
 
     def _cost_of_size(self, stage: Stage, size: CropSize) -> StepCost:
         config = self.config
         lq = (size.frames, size.height // config.scale, size.width // config.scale)
         sums = cost.sums_by_level(cost.operations(config, lq, self.table))
         dit, decoder = (sums.get(cost.SumLevel(phase), OperationCount()) for phase in ("dit", "decoder"))
-        flops = kept = 0.0
+        flops = saved = 0.0
         if stage.trains != "decoder":  # forward, and backward for inputs and for weights; checkpoints: forward again
             flops += dit.executed * (4 if self.preset.checkpointing else 3)
             # Checkpointing stores one layer's activations, and about as much again for the inputs of all layers.
-            kept += dit.activations * (2 / max(2, config.dit.layers) if self.preset.checkpointing else 1)
+            saved += dit.activations * (2 / max(2, config.dit.layers) if self.preset.checkpointing else 1)
         if stage.compares_pixels:
             flops += decoder.executed * (2 if stage.trains == "transformer" else 3)
-            kept += decoder.activations
+            saved += decoder.activations
         if "perceptual" in stage.losses and self.preset.features == "vgg16":
             flops += 3 * _VGG_FLOPS * size.pixels
         if "latent" in stage.losses and config.vae.kind != "small" and not self.stored_latents:
             flops += _ENCODER_FLOPS * (encoder_config(config).width / WAN_1_3B.vae.width) ** 2 * size.pixels
         itemsize = 2 if self.preset.bf16 else 4
-        return StepCost(size.batch * flops, size.batch / stage.accumulate * kept * _KEPT * itemsize)
+        return StepCost(size.batch * flops, size.batch / stage.accumulate * saved * _SAVED_VALUES * itemsize)
 
     def shard_bytes(self) -> int:
         """Return the shards' size in bytes: two LQ versions of each crop, float16 latents, and HR pixels if used."""
@@ -88,13 +88,13 @@ class Forecast:
         return total
 
     def lines(self, folder: Path, device: str, speed: float) -> Iterator[str]:
-        """Yield a table of the stages, then required and available resources. See `product_speed` for `speed`."""
+        """Yield a table of the stages, then required and available resources. See `matmul_speed` for `speed`."""
         name = "cpu" if device == "cpu" else torch.cuda.get_device_name(device)
         heads = "dense" if self.table is None else "routed"
         yield f"{self.config.name}, {heads}, {'bfloat16' if self.preset.bf16 else 'float32'}, on {name}"
         yield f"{'stage':12}{'steps':>8}  {'crops':18}{'each seen':>10}{'TFLOP/step':>12}{'hours':>10}{'memory':>10}"
         hours = 0.0
-        repeats = times_seen(self.stages, self.crops or {})
+        repeats = repeats_per_crop(self.stages, self.crops or {})
         for stage in self.stages:
             step = self.step_cost(stage)
             stage_hours = stage.steps * step.flops / (UTILISATION * speed) / 3600
@@ -107,13 +107,13 @@ class Forecast:
                 f"{step.flops / 1e12:12.3g}{_hours(stage_hours):>10}{memory:>10}"
             )
         yield f"{'all':12}{sum(stage.steps for stage in self.stages):8,}{_hours(hours):>52}"
-        yield from self._lines_of_room(folder, device)
+        yield from self._resource_lines(folder, device)
         yield (
             f"Hours and memory are estimated from tensor shapes. Hours assume {UTILISATION:.0%} of the "
             f"{speed / 1e12:.3g} TFLOP/s that a matrix product reached on this device just now."
         )
 
-    def _lines_of_room(self, folder: Path, device: str) -> Iterator[str]:
+    def _resource_lines(self, folder: Path, device: str) -> Iterator[str]:
         shards = "" if self.crops is None else f", and {gigabytes(self.shard_bytes())} of shards"
         needed = gigabytes(memory_estimate.disk_bytes(self.config, self.stages))
         yield f"disk: {needed} for the run{shards}; {gigabytes(memory_estimate.free_disk(folder))} are free"
@@ -125,23 +125,25 @@ class Forecast:
         yield f"{memory_estimate.SHARED_MEMORY}: batches of up to {gigabytes(batch)}; data loader workers: {count}"
 
 
-def times_seen(stages: Sequence[Stage], crops: Mapping[str, int]) -> dict[str, float]:
+def repeats_per_crop(stages: Sequence[Stage], crops: Mapping[str, int]) -> dict[str, float]:
     """Return how often each stored crop is drawn on average, by size name."""
-    seen = dict.fromkeys(crops, 0.0)
+    repeats = dict.fromkeys(crops, 0.0)
     for stage in stages:
         for size in stage.sizes:
             if size.name in crops:
-                seen[size.name] += stage.steps / len(stage.sizes) * size.batch / crops[size.name]
-    return seen
+                repeats[size.name] += stage.steps / len(stage.sizes) * size.batch / crops[size.name]
+    return repeats
 
 
-def product_speed(config: OasisConfig, device: str, bf16: bool) -> float:
+def matmul_speed(config: OasisConfig, device: str, bf16: bool) -> float:
     """Measure the FLOP/s of the first matrix product of the network's MLP, from the faster of a few runs."""
     rows = 512 if device == "cpu" else 32768
     dtype = torch.bfloat16 if bf16 else torch.float32
     tokens = torch.randn(rows, config.dit.dim, device=device, dtype=dtype)
     weight = torch.randn(config.dit.ffn_dim, config.dit.dim, device=device, dtype=dtype)
-    times = measure({"product": lambda: F.linear(tokens, weight)}, Until(seconds=1.0, least=2), device=device)
+    times = measure(
+        {"product": lambda: F.linear(tokens, weight)}, StoppingRule(seconds=1.0, min_rounds=2), device=device
+    )
     return 2 * rows * weight.numel() / times["product"][TOTAL].p20
 
 

@@ -73,7 +73,7 @@ def train(model: Oasis, run: TrainingRun) -> Oasis:
     if state is not None:
         states.restore_weights(model, state.model)
         if run.processes.is_first:
-            runs.say_what_was_there(run.folder, state.stage, len(run.stages))
+            runs.log_cached(run.folder, state.stage, len(run.stages))
     for index, stage in enumerate(run.stages):  # validate all stages before hours of training
         Objective(model, stage, run.features, run.encoder)
         make_corpus(run, index)
@@ -116,13 +116,13 @@ class Trainer:
             _parameter_groups(self.trained), lr=stage.learning_rate, betas=(0.9, 0.98), weight_decay=0.01
         )
         self.average = {name: value.detach().clone() for name, value in self.trained.state_dict().items()}
-        self.watch, self.first = states.DivergenceWatch(), 0
+        self.watch, self.first = states.DivergenceMonitor(), 0
         self.started = time.monotonic()
         if state is not None:
             assert state.optimiser is not None
             states.restore_optimiser(self.optimiser, state.optimiser)
             self.average = {name: shard_like(state.average[name], value) for name, value in self.average.items()}
-            self.watch = states.DivergenceWatch(**state.watch)  # type: ignore[arg-type]
+            self.watch = states.DivergenceMonitor(**state.watch)  # type: ignore[arg-type]
             self.first = state.step
             self.started -= state.seconds  # continue the elapsed time
 

@@ -73,7 +73,7 @@ def warped_difference_loss(
     # Sampling is linear: the difference of the differences is the difference of the error.
     next_error = sample_along_flow(rearrange(error[:, :, 1:], "b c t h w -> (b t) c h w"), flow)
     change = rearrange(error[:, :, :-1], "b c t h w -> (b t) c h w") - next_error
-    valid = (rearrange(motion.seen, "b t h w -> (b t) h w") & _ends_inside_frame(flow))[:, None].expand_as(change)
+    valid = (rearrange(motion.visible, "b t h w -> (b t) h w") & _ends_inside_frame(flow))[:, None].expand_as(change)
     return ((change.square() + eps * eps).sqrt() * valid).sum() / valid.sum().clamp(min=1)
 
 
@@ -136,8 +136,8 @@ class Objective(nn.Module):
             decoded = decoded.float()
             values |= {name: loss(decoded, batch.clean) for name, loss in PIXEL_LOSSES.items() if name in losses}
             if "warped" in losses:
-                assert batch.flow is not None and batch.seen is not None  # run.py rejects crops without motion
-                values["warped"] = warped_difference_loss(decoded, batch.clean, Motion(batch.flow, batch.seen))
+                assert batch.flow is not None and batch.visible is not None  # run.py rejects crops without motion
+                values["warped"] = warped_difference_loss(decoded, batch.clean, Motion(batch.flow, batch.visible))
             if "perceptual" in losses:
                 assert self.features is not None
                 values["perceptual"] = perceptual_loss(self.features, decoded, batch.clean)

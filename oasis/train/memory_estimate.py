@@ -81,8 +81,8 @@ def shortages(config: OasisConfig, stages: Sequence[Stage], folder: Path, proces
     if processes.device != "cpu":
         needs.append(("the main memory", "the tensors of a checkpoint", weights.state, limits.available_memory()))
     return [
-        f"{place} has {gigabytes(free)} free, but {what} need {gigabytes(needed)}"
-        for place, what, needed, free in needs
+        f"{resource} has {gigabytes(free)} free, but {what} need {gigabytes(needed)}"
+        for resource, what, needed, free in needs
         if needed > free
     ]
 
@@ -92,11 +92,13 @@ def loader_processes(batch: int, processes: Processes) -> int:
 
     Training on the CPU needs all cores itself, and gets one.
     """
-    wanted = 1 if processes.device == "cpu" else max(1, limits.available_cpus() // processes.world)
+    max_workers = 1 if processes.device == "cpu" else max(1, limits.available_cpus() // processes.world)
     if not SHARED_MEMORY.is_dir():
-        return wanted
-    room = free_disk(SHARED_MEMORY) // 2
-    return next((count for count in range(wanted, 0, -1) if batch * (count * batches_ahead(count) + 1) <= room), 0)
+        return max_workers
+    budget = free_disk(SHARED_MEMORY) // 2
+    return next(
+        (count for count in range(max_workers, 0, -1) if batch * (count * batches_ahead(count) + 1) <= budget), 0
+    )
 
 
 def warn_of_shared_memory(stage: Stage, batch: int) -> None:

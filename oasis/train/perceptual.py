@@ -136,7 +136,7 @@ def squeezenet_features(path: Path) -> Features:
 
 
 def _features_of_trained_network(
-    build: Callable[..., nn.Module], state: Mapping[str, Tensor], after: tuple[int, ...], **seen: Any
+    build: Callable[..., nn.Module], state: Mapping[str, Tensor], after: tuple[int, ...], **options: Any
 ) -> Features:
     with torch.device("meta"):
         network: Any = build(weights=None)
@@ -145,7 +145,7 @@ def _features_of_trained_network(
     for module in network.modules():
         if isinstance(module, nn.ReLU):
             module.inplace = False  # would overwrite the collected features
-    return Features(network.features[: after[-1] + 1], after, **seen)
+    return Features(network.features[: after[-1] + 1], after, **options)
 
 
 def _frames_of_clip(clip: Float[Tensor, "b 3 t h w"], network: Features) -> Float[Tensor, "n 3 h w"]:

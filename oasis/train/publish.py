@@ -48,7 +48,7 @@ SEGMENT = 17
 PROFILED_CROP = 48, 80
 """Rows and columns of the clips on which the heads are measured."""
 SEGMENTS = 3
-MEASURES = {
+METRICS = {
     "psnr_y": partial(measure_frames, pixel.make, "psnr@y"),
     "gmsd": partial(measure_frames, perceptual.make, "gmsd@pyiqa"),
     "ms_ssim": partial(measure_frames, pixel.make, "ms_ssim@pyiqa"),
@@ -85,7 +85,7 @@ def publish(
     folder = run / "model"
     heads_csv = folder / "heads.csv"
     weights_sha256 = save(model, folder, trained=True, dtype=torch.float16)
-    table = decided_before(folder, weights_sha256) if routing is None else None
+    table = reusable_routing(folder, weights_sha256) if routing is None else None
     if table is None:
         stored = [] if routing is None else [pattern.name for pattern in RoutingTable.load(routing).patterns.values()]
         _measure_heads(folder, with_stored_window(model.config.dit.local_patterns, stored), crops, device)
@@ -124,7 +124,7 @@ def publish(
     return folder
 
 
-def decided_before(folder: Path, weights_sha256: str) -> RoutingTable | None:
+def reusable_routing(folder: Path, weights_sha256: str) -> RoutingTable | None:
     """Return the routing table from a previous call, if it matches these weights and the current heads.csv.
 
     A run that fine-tunes with a table can only resume with the identical file, and a regenerated table could record
@@ -149,10 +149,10 @@ def _crops_of_tile(config: OasisConfig, shards: Path | None) -> list[tuple[str, 
 
 def _measure_heads(folder: Path, patterns: Sequence[str], crops: Sequence[tuple[str, Tensor]], device: str) -> None:
     """Write heads.csv for a model folder, from named LQ crops or, if there are none, the built-in clips."""
-    subject = heads.load(str(folder), device=device)
-    cut = clips.ClipSelection(frames=SEGMENT, crop=PROFILED_CROP)
-    crops = crops or [(clip.name, clip.lq) for clip in clips.load_selected_clips("builtin", cut)]
-    statistics = measure_heads(subject, crops, heads.parse_local_patterns(patterns)).heads
+    adapter = heads.load(str(folder), device=device)
+    selection = clips.ClipSelection(frames=SEGMENT, crop=PROFILED_CROP)
+    crops = crops or [(clip.name, clip.lq) for clip in clips.load_selected_clips("builtin", selection)]
+    statistics = measure_heads(adapter, crops, heads.parse_local_patterns(patterns)).heads
     files.write_csv(folder / "heads.csv", statistics, 9)
 
 
@@ -211,11 +211,11 @@ def score_methods(methods: Mapping[str, Callable[[HeldOutPair], Tensor]], pairs:
     """
     rows = []
     for pair, (name, method) in itertools.product(pairs, methods.items()):
-        output, truth = (rearrange(frames, "t c h w -> t h w c").numpy() for frames in (method(pair), pair.hr))
-        about = {"group": pair.group, "clip": pair.name, "method": name}
-        for measure, compare in MEASURES.items():
-            if measure != "ms_ssim" or min(truth.shape[1:3]) >= MS_SSIM_SIDE:
-                rows.append(about | {"measure": measure, "value": compare(output, truth)})
+        output, gt = (rearrange(frames, "t c h w -> t h w c").numpy() for frames in (method(pair), pair.hr))
+        columns = {"group": pair.group, "clip": pair.name, "method": name}
+        for metric, compare in METRICS.items():
+            if metric != "ms_ssim" or min(gt.shape[1:3]) >= MS_SSIM_SIDE:
+                rows.append(columns | {"measure": metric, "value": compare(output, gt)})
     return pd.DataFrame(rows)
 
 
@@ -242,13 +242,13 @@ def gains(scores: pd.DataFrame, method: str, baseline: str = "bicubic") -> pd.Da
     """
     table = scores.pivot_table(index=["group", "measure", "clip"], columns="method", values="value")
     rows = []
-    for (group, measure), values in table.groupby(level=["group", "measure"], sort=False):
-        difference = ((values[method] - values[baseline]) * DIRECTION[str(measure)]).droplevel(["group", "measure"])
+    for (group, metric), values in table.groupby(level=["group", "measure"], sort=False):
+        difference = ((values[method] - values[baseline]) * DIRECTION[str(metric)]).droplevel(["group", "measure"])
         gain = intervals.mean_with_interval(difference)
         means = {baseline: values[baseline].mean(), method: values[method].mean()}
         interval = {"gain": gain.value, "low": gain.low, "high": gain.high}
         counts = {"clips": len(difference), "won": int((difference > 0).sum())}
-        rows.append({"group": group, "measure": measure, **means, **interval, **counts})
+        rows.append({"group": group, "measure": metric, **means, **interval, **counts})
     return pd.DataFrame(rows)
 
 
@@ -268,8 +268,8 @@ def correct_in_band_errors(
             f"that are multiples of {scale}"
         )
     frames = []
-    for output, truth in zip(upscaled, hr, strict=True):  # frame by frame, for memory
-        error = dctn(truth.double().numpy() - output.double().numpy(), axes=(-2, -1), norm="ortho")
+    for output, gt in zip(upscaled, hr, strict=True):  # frame by frame, for memory
+        error = dctn(gt.double().numpy() - output.double().numpy(), axes=(-2, -1), norm="ortho")
         error[:, y // scale :] = 0
         error[:, :, x // scale :] = 0
         frames.append(output + torch.from_numpy(idctn(error, axes=(-2, -1), norm="ortho")))
@@ -295,14 +295,18 @@ def hours_of_stages(log: Path) -> dict[str, float]:
     return {str(stage): seconds / 3600 for stage, seconds in pd.read_csv(log).groupby("stage")["seconds"].max().items()}
 
 
-def render_card(scores: pd.DataFrame, **about: Any) -> str:
-    """Return the model card as Markdown; `about`: the other variables of its template."""
+def render_card(scores: pd.DataFrame, **variables: Any) -> str:
+    """Return the model card as Markdown; `variables`: the other variables of its template."""
     segments = scores.loc[scores["group"] == "real", "clip"]  # named like their videos, with the number of a frame
     videos = sorted({str(name).rpartition("-")[0] for name in segments})
-    network = network_without_values(about["config"])
+    network = network_without_values(variables["config"])
     numbers = {
         "all": sum(tensor.numel() for tensor in network.state_dict().values()),
         "buffers": sum(buffer.numel() for buffer in network.buffers()),
     }
-    about = {"profiled_crops": 0, "patterns": about["config"].dit.local_patterns, "numbers": numbers} | about
-    return render_template("published.md.j2", str, scores=scores, gains=gains, videos=videos, **about)
+    variables = {
+        "profiled_crops": 0,
+        "patterns": variables["config"].dit.local_patterns,
+        "numbers": numbers,
+    } | variables
+    return render_template("published.md.j2", str, scores=scores, gains=gains, videos=videos, **variables)

@@ -25,13 +25,13 @@ from oasis.runs.torchrun import process_count
 from oasis.train import memory_estimate, sanity_checks, state
 from oasis.train.dataset import BUILTIN_SHAPE, CropSource, hashes_of_videos, holds_crops, training_clips
 from oasis.train.encoder import WanEncoder, encoder_config, read_encoder
-from oasis.train.forecast import Forecast, product_speed, times_seen
+from oasis.train.forecast import Forecast, matmul_speed, repeats_per_crop
 from oasis.train.loop import TrainingRun, train
 from oasis.train.parallel import Parallel, Processes, device_of_process, join_processes
 from oasis.train.perceptual import load_features
 from oasis.train.shards import Shards
 from oasis.train.stages import (
-    EARLIER_PRESETS,
+    LEGACY_PRESETS,
     PRESETS,
     SCHEDULES,
     Preset,
@@ -45,10 +45,10 @@ from oasis.train.stages import (
 from oasis.train.start import load_backbone, load_trained_model, load_vae, new_model, reopen_gates
 
 SEED = 2026
-MOST_TIMES_SEEN = 50
+MAX_REPEATS = 50
 """How often a pretrained transformer may see a crop without a warning."""
 _PLAN = 2
-"""Marks a run.json that uses the current form of its preset, rather than `EARLIER_PRESETS`."""
+"""Marks a run.json that uses the current form of its preset, rather than `LEGACY_PRESETS`."""
 _PACKAGES = ("torch", "numpy", "av", "diffusers", "opencv-python-headless")
 
 
@@ -112,7 +112,7 @@ class TrainingSettings:
 
     def chosen_preset(self, folder: Path) -> Preset:
         """Return the preset with these overrides, in its legacy form if an older version started the run."""
-        preset = EARLIER_PRESETS[self.preset] if self.begun_earlier(folder) else PRESETS[self.preset]
+        preset = LEGACY_PRESETS[self.preset] if self.uses_legacy_preset(folder) else PRESETS[self.preset]
         return replace(
             preset,
             schedule=SCHEDULES[self.schedule] if self.schedule else preset.schedule,
@@ -120,16 +120,16 @@ class TrainingSettings:
             features=self.features or preset.features,
         )
 
-    def begun_earlier(self, folder: Path) -> bool:
+    def uses_legacy_preset(self, folder: Path) -> bool:
         """Return whether the run in `folder`, or else the shards, were made with the legacy form of the preset."""
-        if self.preset not in EARLIER_PRESETS:
+        if self.preset not in LEGACY_PRESETS:
             return False
         if (folder / runs.SETTINGS_FILE).is_file():
             return read_run_record(folder).get("plan") != _PLAN
         if self.shards is None or self.stages is not None:
             return False
-        earlier_sizes = {size.name for size in sizes_of(EARLIER_PRESETS[self.preset].stages)}
-        return earlier_sizes == set(Shards(self.shards).index["counts"])
+        legacy_sizes = {size.name for size in sizes_of(LEGACY_PRESETS[self.preset].stages)}
+        return legacy_sizes == set(Shards(self.shards).index["counts"])
 
 
 def forecast_run(settings: TrainingSettings, folder: Path) -> tuple[list[str], list[str]]:
@@ -140,7 +140,7 @@ def forecast_run(settings: TrainingSettings, folder: Path) -> tuple[list[str], l
     if settings.shards is not None:
         crops = _checked_shards(settings, preset, plan).index["counts"]
     table = None if settings.routing is None else RoutingTable.load(settings.routing)
-    speed = product_speed(preset.config, settings.device, preset.bf16)
+    speed = matmul_speed(preset.config, settings.device, preset.bf16)
     lines = Forecast(preset=preset, stages=plan, table=table, crops=crops).lines(folder, settings.device, speed)
     return list(lines), memory_estimate.shortages(preset.config, plan, folder, Processes(device=settings.device))
 
@@ -171,7 +171,7 @@ def run_training(
             runs.Store(folder).check_settings(
                 _settings_record(settings, preset, plan, source),
                 made_on=_machine_record(settings.device, group.world),
-                plan=None if settings.begun_earlier(folder) else _PLAN,
+                plan=None if settings.uses_legacy_preset(folder) else _PLAN,
             )
             write_stages(folder / "stages.json", plan)
         encoder = _read_encoder(settings, preset, group.device)
@@ -191,7 +191,7 @@ def run_training(
         model.dit.checkpointing = preset.checkpointing
         pretrained = model.config.velocity and (settings.start or settings.backbone)
         if is_new and pretrained and preset.trial and settings.trial and group.world == 1:
-            sanity_checks.try_run(model, whole_run)
+            sanity_checks.run_sanity_checks(model, whole_run)
         model = train(model, whole_run)
     if settings.parallel == "fsdp" and group.world > 1:
         # The parameters were sharded over processes that have ended, so reload them from the checkpoint.
@@ -253,8 +253,8 @@ def _checked_shards(settings: TrainingSettings, preset: Preset, plan: Sequence[S
                 f"{settings.shards}: stage {stage.name} has a loss on pixels, but these shards contain only latents; "
                 "recreate them with `oasis shards --stages FILE` and the same stages"
             )
-    for name, times in times_seen(plan, shards.index["counts"]).items():
-        if preset.trial and times > MOST_TIMES_SEEN:
+    for name, times in repeats_per_crop(plan, shards.index["counts"]).items():
+        if preset.trial and times > MAX_REPEATS:
             warnings.warn(
                 f"{settings.shards}: each of the {shards.index['counts'][name]} crops of size {name} will be seen "
                 f"{times:.0f} times, so the model may overfit; create more with `oasis shards --crops`",
@@ -333,7 +333,9 @@ def warn_of_trained_videos(held_out: Path, settings: TrainingSettings) -> None:
         trained = Shards(settings.shards).index["videos"]
     else:
         trained = hashes_of_videos(settings.videos) if settings.videos else {}
-    both = [name for name, digest in hashes_of_videos(held_out, judged=True).items() if digest in trained.values()]
+    both = [
+        name for name, digest in hashes_of_videos(held_out, with_test_clips=True).items() if digest in trained.values()
+    ]
     if both:
         warnings.warn(
             f"{held_out}: the model is trained on {', '.join(both)}, so its scores on these clips are optimistic",

@@ -36,33 +36,35 @@ LEARNED = 0.8
 _ADVICE = "Nothing was trained; pass --no-trial to train anyway"
 
 
-def try_run(model: Oasis, run: TrainingRun) -> dict[str, Any]:
+def run_sanity_checks(model: Oasis, run: TrainingRun) -> dict[str, Any]:
     """Run the sanity checks in one process and write trial.json; raise UserError if a check fails."""
     weights = {name: tensor.clone() for name, tensor in gather_tensors(model.state_dict()).items()}
     model.to(run.processes.device).train()
-    found: dict[str, Any] = {}
+    record: dict[str, Any] = {}
     try:
         on_latents = [index for index, stage in enumerate(run.stages) if "latent" in stage.losses]
         if on_latents:
-            found |= _try_latents(model, run, on_latents[0])
-        found["seconds_of_step"] = {stage.name: _time_step(model, run, index) for index, stage in enumerate(run.stages)}
+            record |= _try_latents(model, run, on_latents[0])
+        record["seconds_of_step"] = {
+            stage.name: _time_step(model, run, index) for index, stage in enumerate(run.stages)
+        }
     finally:
         restore_weights(model, weights)
         model.zero_grad()
-    hours = sum(stage.steps * found["seconds_of_step"][stage.name] for stage in run.stages) / 3600
-    _say(f"every stage fits in memory; at the measured step times, the run will take {hours:.2g} hours")
-    files.write_text(run.folder / RECORD, json.dumps(found, indent=2) + "\n")
-    return found
+    hours = sum(stage.steps * record["seconds_of_step"][stage.name] for stage in run.stages) / 3600
+    _log(f"every stage fits in memory; at the measured step times, the run will take {hours:.2g} hours")
+    files.write_text(run.folder / RECORD, json.dumps(record, indent=2) + "\n")
+    return record
 
 
 def _try_latents(model: Oasis, run: TrainingRun, index: int) -> dict[str, float]:
     stage = run.stages[index]
     corpus = make_corpus(run, index)
     batches = [corpus.batch(number) for number in range(-(-CROPS // stage.sizes[0].batch))]
-    found = {"decoding_error": _check_decoding(model, run, batches[0])} if isinstance(model.vae, WanDecoder) else {}
+    record = {"decoding_error": _check_decoding(model, run, batches[0])} if isinstance(model.vae, WanDecoder) else {}
     short = replace(stage, steps=STEPS, warmup=min(stage.warmup, 10), losses={"latent": 1.0})
-    with _naming_lack_of_memory(stage):
-        return found | _learn_by_heart(Trainer(model, run, index, short, None), batches)
+    with _reporting_out_of_memory(stage):
+        return record | _overfit(Trainer(model, run, index, short, None), batches)
 
 
 @torch.no_grad()
@@ -82,11 +84,11 @@ def _check_decoding(model: Oasis, run: TrainingRun, batch: Batch) -> float:
             f"trial: the latents do not decode to their crops (the error is {error:.2g} times their variance, and the "
             f"limit is {DECODED}). Check that --encoder is the VAE of this model. {_ADVICE}"
         )
-    _say(f"the latents decode to their crops with an error of {error:.1%} of their variance")
+    _log(f"the latents decode to their crops with an error of {error:.1%} of their variance")
     return error
 
 
-def _learn_by_heart(trainer: Trainer, batches: Sequence[Batch]) -> dict[str, float]:
+def _overfit(trainer: Trainer, batches: Sequence[Batch]) -> dict[str, float]:
     """Check the first loss, then train on the same batches until the loss has fallen."""
     errors: list[float] = []  # relative to the linear estimate's error
     for step, batch in zip(range(STEPS), itertools.cycle(batches)):
@@ -97,7 +99,7 @@ def _learn_by_heart(trainer: Trainer, batches: Sequence[Batch]) -> dict[str, flo
         if len(errors) == len(batches):
             _check_start(first)
         if last <= LEARNED * min(first, 1):
-            _say(
+            _log(
                 f"the model can overfit {CROPS} crops: after {step + 1} steps, the loss is {last:.2f} times the error "
                 "of the linear estimate"
             )
@@ -115,7 +117,7 @@ def _check_start(first: float) -> None:
             f"{START:g}. Check that these are text-to-video Wan2.1 weights and that the routing is not too "
             f"aggressive. {_ADVICE}"
         )
-    _say(f"the initial loss is {first:.2f} times the error of the linear estimate")
+    _log(f"the initial loss is {first:.2f} times the error of the linear estimate")
 
 
 def _time_step(model: Oasis, run: TrainingRun, index: int) -> float:
@@ -123,7 +125,7 @@ def _time_step(model: Oasis, run: TrainingRun, index: int) -> float:
     stage = run.stages[index]
     corpus = make_corpus(run, index)
     batches = [corpus.batch(number) for number in range(len(stage.sizes))]
-    with _naming_lack_of_memory(stage):
+    with _reporting_out_of_memory(stage):
         trainer = Trainer(model, run, index, stage, None)
         trainer.train_step(0, batches[0])
         clock = wall_clock(run.processes.device)  # not `measure`, which turns off the TF32 that training uses
@@ -131,7 +133,7 @@ def _time_step(model: Oasis, run: TrainingRun, index: int) -> float:
 
 
 @contextlib.contextmanager
-def _naming_lack_of_memory(stage: Stage) -> Iterator[None]:
+def _reporting_out_of_memory(stage: Stage) -> Iterator[None]:
     try:
         yield
     except torch.OutOfMemoryError as error:
@@ -141,5 +143,5 @@ def _naming_lack_of_memory(stage: Stage) -> Iterator[None]:
         ) from error
 
 
-def _say(text: str) -> None:
+def _log(text: str) -> None:
     tqdm.write(f"trial: {text}", file=sys.stderr)

@@ -133,7 +133,7 @@ def _degrade_crop(job: tuple[str, Frames, Motion | None, int, int]) -> dict[str,
     generator = np.random.default_rng((seed, number, 1))
     consistent, inconsistent = (degrade_randomly(family, hr, kind, generator) for kind in (False, True))
     crop = {"hr": hr, "lq-consistent": consistent, "lq-inconsistent": inconsistent}
-    return crop if motion is None else crop | {"flow": motion.flow.numpy(), "seen": motion.seen.numpy()}
+    return crop if motion is None else crop | {"flow": motion.flow.numpy(), "seen": motion.visible.numpy()}
 
 
 class Shards:

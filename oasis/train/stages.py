@@ -190,7 +190,7 @@ SCHEDULES = {
     for name, points in _FILE.pop("schedules").mapping().items()
 }
 _OPTIONAL = ("rule", "features", "crops", "trial")
-EARLIER_PRESETS = {
+LEGACY_PRESETS = {
     name: preset.as_dataclass(Preset, optional=_OPTIONAL) for name, preset in _FILE.pop("earlier").mapping().items()
 }
 """Legacy forms of the presets, for runs and shards made by older versions."""

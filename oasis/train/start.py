@@ -16,7 +16,7 @@ from tqdm import tqdm
 
 from oasis.errors import UserError
 from oasis.model import tensors
-from oasis.model.checkpoint import Foreign, convert_dit_state, load_decoder, read_published
+from oasis.model.checkpoint import Naming, convert_dit_state, load_decoder, read_published
 from oasis.model.dit import DiT
 from oasis.model.loading import build, load_model
 from oasis.model.oasis import Oasis
@@ -99,7 +99,7 @@ def reopen_gates(model: Oasis, source: CropSource, size: CropSize, seed: int) ->
     skip.residual_std.copy_(residual_std)
 
 
-def load_vae(model: Oasis, path: Path, names: Foreign | None = None) -> None:
+def load_vae(model: Oasis, path: Path, names: Naming | None = None) -> None:
     """Fill a decoder from its file, the Wan decoder from a VAE's; `names`: the tensors' naming, by default detected."""
     if isinstance(model.vae, SmallVAE):
         raise UserError(
@@ -122,7 +122,7 @@ def load_backbone(
     seed: int,
     *,
     embedding: Literal["least-squares", "random"],
-    names: Foreign | None = None,
+    names: Naming | None = None,
     encoder: WanEncoder | None = None,
 ) -> Tensor | None:
     """Load Wan2.1's weights into the transformer, except the patch embedding, which takes pixels here.

@@ -142,7 +142,7 @@ class Log:
 
 
 @dataclass
-class DivergenceWatch:
+class DivergenceMonitor:
     """A running average of a stage's loss and its lowest value.
 
     A loss that is not finite, or an average `DIVERGED` times the lowest, ends the run; above `DOUBTFUL` times no state

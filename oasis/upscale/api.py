@@ -105,4 +105,4 @@ def default_output(source: Path, scale: int) -> Path:
     source = source.absolute()
     if source.is_dir():
         return source.with_name(f"{source.name.replace('.', '_')}-x{scale}")  # a dot would start a suffix, as of a file
-    return source.with_name(f"{source.stem}-x{scale}{'.png' if stills.is_still_picture(source) else '.mp4'}")
+    return source.with_name(f"{source.stem}-x{scale}{'.png' if stills.is_still_image(source) else '.mp4'}")

@@ -11,7 +11,7 @@ from oasis import networks, runs
 from oasis.data import weights
 from oasis.data.outputs import record_path
 from oasis.errors import UserError
-from oasis.model.configs import EARLIER, PRESETS, TRAINED
+from oasis.model.configs import LEGACY_MODELS, PRESETS, TRAINED
 from oasis.model.loading import packaged_routing
 from oasis.model.tiling import Tiling
 from oasis.upscale.job import RECORD, FinishedSegments
@@ -22,7 +22,7 @@ REASON = (
     "realesrgan-x4plus 0.26, but 16 times slower)"
 )
 """The recommended model for real-world video and the reason, based on reports/results/real_video.csv."""
-FILM_NETWORKS = (RECOMMENDED, "realesrgan-x4plus")
+VIDEO_NETWORKS = (RECOMMENDED, "realesrgan-x4plus")
 """Networks trained for real-world video, the recommended one first."""
 DENSE, BUILT_IN = "tiny", "tiny-routed"
 """The bundled network, and its routed fine-tune, which takes half the time."""
@@ -30,7 +30,7 @@ ADVICE = (
     f"the small bundled model; `oasis fetch {RECOMMENDED}` downloads a sharper one that takes half the time (LPIPS "
     "0.32 on 21 real videos; bicubic 0.55)"
 )
-"""The message for when none of `FILM_NETWORKS` is installed."""
+"""The message for when none of `VIDEO_NETWORKS` is installed."""
 SCALE = 4
 """The upscaling factor of all these networks."""
 PIXELS_OF_ATTENTION = 6800
@@ -59,7 +59,7 @@ def choose_network(outputs: Iterable[Path], *, replace: bool = False) -> tuple[s
                 f"{out}: was started with your own model {settings['model']!r}, which cannot be found by name; pass "
                 "its path as --model, or pass another --model to recompute the output"
             )
-    for name in FILM_NETWORKS:
+    for name in VIDEO_NETWORKS:
         if weights.weights_state(name) == "here":
             return name, "the best installed model for real-world video; pass --model to use another"
     return BUILT_IN, ADVICE
@@ -105,7 +105,7 @@ def _known_network(settings: Mapping[str, Any]) -> str | None:
         return str(settings["model"])
     # A user's model may share a name with a bundled one, so compare the weights.
     hashes = {name: packaged_routing(name).weights_sha256 for name in TRAINED}
-    hashes |= {name: name.partition("@")[2] for name in EARLIER}
+    hashes |= {name: name.partition("@")[2] for name in LEGACY_MODELS}
     return next((name for name, start in hashes.items() if settings.get("weights_sha256", "").startswith(start)), None)
 
 

@@ -24,9 +24,9 @@ from oasis.upscale.job import CHUNKS_PER_SEGMENT, FinishedSegments, Job, segment
 from oasis.upscale.memory import network_bytes, tiles_that_fit
 from oasis.upscale.network import Network
 from oasis.upscale.processes import SINGLE_PROCESS
-from oasis.upscale.recurrent import kept_bytes
+from oasis.upscale.recurrent import feature_bytes
 from oasis.upscale.run import peak_memory_mib
-from oasis.upscale.unchanged import share_to_compute, view_for_parts
+from oasis.upscale.unchanged import share_to_compute, usable_receptive_field
 from oasis.upscale.worker import SegmentWorker, fastest_kernels
 from oasis.video.random_access import read_frames
 
@@ -34,7 +34,7 @@ SAMPLE = 96
 """Number of initial frames used to estimate the decoding cost and the frequency of scene cuts."""
 CALLS = 3
 """Timed calls for each size of tile, if they are short."""
-FEW = 3
+RECURRENT_FRAMES = 3
 """Frames on which a recurrent network is timed."""
 _LONG_CALL = 2.0  # seconds; the first call is slower than the others, but not by that much
 _PIECE = 128  # side of the crop on which whole-frame networks are timed on a CPU
@@ -64,7 +64,7 @@ class Estimate:
     exact: bool = True
 
 
-class _Part(NamedTuple):
+class _Sample(NamedTuple):
     """Measurements on a sample. `network_seconds` is per frame in `_try_piece`, and a total in `_try_tiles`."""
 
     tiling: Tiling
@@ -99,14 +99,14 @@ def estimate(
     if isinstance(model, SingleImage) or (isinstance(model, Recurrent) and job.whole_clip):
         part = _try_piece(model, job, first, log)
         if isinstance(model, SingleImage):
-            computed = _share_of_film(model, job, frames)
+            computed = _computed_share(model, job, frames)
         network_seconds = part.network_seconds * computed * len(job.times)
     else:
         part = _try_tiles(model, job, first, lengths, log)
         network_seconds = part.network_seconds
     feature_mib = 0.0
     if job.whole_clip and isinstance(model, Recurrent):
-        feature_mib = frames * kept_bytes(model, job.source) / 2**20
+        feature_mib = frames * feature_bytes(model, job.source) / 2**20
     on_cpu = model.device.type == "cpu"
     return Estimate(
         frames=frames,
@@ -124,7 +124,7 @@ def estimate(
     )
 
 
-def _try_piece(model: PublishedNetwork, job: Job, first: int, log: Callable[[str], Any]) -> _Part:
+def _try_piece(model: PublishedNetwork, job: Job, first: int, log: Callable[[str], Any]) -> _Sample:
     """Time the network on a crop, and decoding and encoding on the first frames; return seconds per frame.
 
     The memory for whole frames is estimated without computing them.
@@ -137,7 +137,7 @@ def _try_piece(model: PublishedNetwork, job: Job, first: int, log: Callable[[str
     stand_in = SingleImage(model.name, model.scale, nn.Upsample(scale_factor=model.scale)).to(device, model.dtype)
     writing_seconds, _ = _write_frames(stand_in, replace(job, whole_clip=False), first, log)
     tiles = tiling.calls((1, *size))
-    frames = 1 if isinstance(model, SingleImage) else FEW
+    frames = 1 if isinstance(model, SingleImage) else RECURRENT_FRAMES
     _, height, width = max(tiles)
     sides = [min(side, _PIECE) if device.type == "cpu" else side for side in (height, width)]
     piece = (torch.rand(1, 3, frames, *sides) * 2 - 1).to(device, model.dtype)
@@ -146,7 +146,7 @@ def _try_piece(model: PublishedNetwork, job: Job, first: int, log: Callable[[str
     needed_mib = network_bytes(model, (height, width), frames) / 2**20
     peaks = peak_memory_mib(device)
     used_mib = psutil.Process().memory_info().rss / 2**20
-    return _Part(
+    return _Sample(
         tiling=tiling,
         network_seconds=seconds * pixels / (piece.numel() / 3),
         writing_seconds=writing_seconds,
@@ -155,7 +155,7 @@ def _try_piece(model: PublishedNetwork, job: Job, first: int, log: Callable[[str
     )
 
 
-def _try_tiles(model: Network, job: Job, first: int, lengths: Counter[int], log: Callable[[str], Any]) -> _Part:
+def _try_tiles(model: Network, job: Job, first: int, lengths: Counter[int], log: Callable[[str], Any]) -> _Sample:
     """Upscale the first frames, timing the network on each tile size; return the total seconds for `lengths`.
 
     Peak memory is extrapolated to the longest chunk of the run.
@@ -172,7 +172,7 @@ def _try_tiles(model: Network, job: Job, first: int, lengths: Counter[int], log:
             timed(torch.zeros(1, 3, *size).to(model.device, model.dtype))
     peaks = peak_memory_mib(model.device)
     longer = max(1.0, max(lengths) / first)  # ratio of the longest chunk to the sample
-    return _Part(
+    return _Sample(
         tiling=tiling,
         network_seconds=sum(count * timed.seconds[size] for size, count in calls.items()),
         writing_seconds=max(0.0, writing_seconds - timed.spent / first),
@@ -191,12 +191,12 @@ def _write_frames(model: Network, job: Job, first: int, log: Callable[[str], Any
         return seconds / first, worker.tiling
 
 
-def _share_of_film(model: SingleImage, job: Job, frames: int) -> float:
+def _computed_share(model: SingleImage, job: Job, frames: int) -> float:
     """Estimate the fraction of a video that must be computed, from a few sampled positions."""
-    view = view_for_parts(model)
-    film = replace(job.source, frames=frames)
+    view = usable_receptive_field(model)
+    source = replace(job.source, frames=frames)
     numbers = sorted({frames * (2 * moment + 1) // (2 * _MOMENTS) for moment in range(_MOMENTS)})
-    moments = [read_frames(film, number) for number in numbers]
+    moments = [read_frames(source, number) for number in numbers]
     shares = [share_to_compute(moment, view) for moment in moments if len(moment) > 1]
     whole = 1 / (CHUNKS_PER_SEGMENT * job.tiling.frames)  # the first frame of each segment
     return whole + (1 - whole) * fmean(shares or [1.0])

@@ -29,7 +29,7 @@ RECORD = "upscale.json"
 
 
 @dataclass(frozen=True, kw_only=True)
-class FilmJob:
+class VideoJob:
     """A video to be written to the file or folder `out` in the format `target`; `frames` limits its length."""
 
     source: Source
@@ -88,7 +88,7 @@ class FilmJob:
 
 
 @dataclass(frozen=True, kw_only=True)
-class Job(FilmJob):
+class Job(VideoJob):
     """A clip to upscale, and how.
 
     The network's output is reduced to `scale` times the source, if it is larger. `find_cuts`: no chunk crosses a scene
@@ -148,7 +148,7 @@ class FinishedSegments(runs.Store):
         return cls(out.with_name(f".{out.name}.parts"))
 
     @contextlib.contextmanager
-    def going_on(
+    def resuming(
         self,
         settings: Mapping[str, Any],
         source: Path,
@@ -194,7 +194,7 @@ class FinishedSegments(runs.Store):
     def add(
         self,
         number: int,
-        pictures: Iterable[Pixels],
+        images: Iterable[Pixels],
         target: Target,
         *,
         frames: range,
@@ -203,17 +203,17 @@ class FinishedSegments(runs.Store):
     ) -> None:
         """Encode a segment, then write the record that marks it as finished.
 
-        `computed_share` is called after `pictures` is exhausted, and returns the fraction that was computed.
+        `computed_share` is called after `images` is exhausted, and returns the fraction that was computed.
         """
         path = self.path(number)
-        write_segment(path, pictures, target)
+        write_segment(path, images, target)
         note = {"frames": [frames.start, frames.stop], "tile": tile, "sha256": folders.hash_clip_files(path)}
         self.put(path.name, note | {"computed": computed_share()})
 
     def notes(self) -> dict[int, dict[str, Any]]:
         """Return the records of finished segments, by segment number."""
-        found = {path.stem: self.get(path.stem) for path in sorted(self.folder.glob("segment-*.json"))}
-        return {int(name.removeprefix("segment-")): note for name, note in found.items() if note is not None}
+        records = {path.stem: self.get(path.stem) for path in sorted(self.folder.glob("segment-*.json"))}
+        return {int(name.removeprefix("segment-")): note for name, note in records.items() if note is not None}
 
     def computed_share(self) -> float:
         """Return the fraction of all pixels that was computed rather than reused from the previous frame."""

@@ -62,7 +62,7 @@ def upscale_file(
     """
     out.parent.mkdir(parents=True, exist_ok=True)
     job = plan_job(loaded.model, path, out, options or UpscaleOptions(), log)
-    with progress_bar(job, shown=progress is None, leave=False) as bar:
+    with progress_bar(job, visible=progress is None, leave=False) as bar:
         finished = upscale_clip(loaded, job, progress=progress or bar.update, log=log)
     assert finished is not None  # only ranks other than 0 get None
     return finished
@@ -105,7 +105,7 @@ def sees_whole_clips(model: Network, options: UpscaleOptions) -> bool:
     return isinstance(model, Recurrent) and options.tiling is None
 
 
-def progress_bar(job: Job, *, shown: bool = True, leave: bool = True) -> "tqdm[Any]":
+def progress_bar(job: Job, *, visible: bool = True, leave: bool = True) -> "tqdm[Any]":
     """Return a progress bar over a job's frames, shown on a terminal after a short delay."""
     return tqdm(
         desc=job.source.path.name,
@@ -113,7 +113,7 @@ def progress_bar(job: Job, *, shown: bool = True, leave: bool = True) -> "tqdm[A
         total=len(job.times),
         delay=0.5,
         dynamic_ncols=True,
-        disable=None if shown else True,
+        disable=None if visible else True,
         leave=leave,
     )
 

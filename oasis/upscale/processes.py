@@ -33,19 +33,19 @@ class ProcessRank:
 
         Processes that share every segment also wait for one another within the block, so there an error ends the run.
         """
-        own_error: Exception | None = None
+        local_error: Exception | None = None
         try:
             yield
         except Exception as error:
             if self.shares_segments or self.world == 1:
                 raise
-            own_error = error
+            local_error = error
         if self.world == 1:
             return
         errors: list[Exception | None] = [None] * self.world
-        torch.distributed.all_gather_object(errors, own_error and _for_other_processes(own_error, self.rank))
-        if own_error:
-            raise own_error
+        torch.distributed.all_gather_object(errors, local_error and _for_other_processes(local_error, self.rank))
+        if local_error:
+            raise local_error
         if other_error := next(filter(None, errors), None):
             raise other_error
 

@@ -19,7 +19,7 @@ from oasis.video import source
 from oasis.video.source import Source
 
 
-def kept_bytes(model: Recurrent, clip: Source) -> int:
+def feature_bytes(model: Recurrent, clip: Source) -> int:
     """Return the bytes of features that a recurrent network stores per frame until that frame is upscaled."""
     return int(model.network.kept) * clip.height * clip.width * model.dtype.itemsize
 
@@ -83,7 +83,7 @@ class WholeClipUpscaler:
         if device.type == "cuda":  # include memory that torch has reserved but not allocated
             unused = torch.cuda.memory_reserved(device) - torch.cuda.memory_allocated(device)
             free = torch.cuda.mem_get_info(device)[0] + unused
-        needed = count * kept_bytes(self.model, self.clip)
+        needed = count * feature_bytes(self.model, self.clip)
         if needed > free:
             raise UserError(
                 f"{self.clip.path}: {self.model.name} needs {needed / 2**30:.0f} GiB for the features of {count} "

@@ -60,15 +60,15 @@ def upscale_clip(
     if (record := job.finished(settings)) is not None:
         return UpscaledClip(record=record, new=False) if process.is_first else None
     if _has_its_frames(job, settings) and process.world == 1:
-        return _join_again(job, settings, log)
+        return _remux(job, settings, log)
     finished_segments = FinishedSegments.beside(job.out)
     with contextlib.ExitStack() as cleanup:
         with process.wait_for_all():
             if process.is_first:  # only one process may lock and remove the folder
-                going_on = finished_segments.going_on(
+                resuming = finished_segments.resuming(
                     settings, job.source.path, log, lambda: fastest_kernels(loaded.model, job)
                 )
-                if not cleanup.enter_context(going_on):
+                if not cleanup.enter_context(resuming):
                     _check_disk_space(job, finished_segments)
         start = time.monotonic()
         with process.wait_for_all():  # so that all find the same finished segments
@@ -85,7 +85,7 @@ def _has_its_frames(job: Job, settings: dict[str, Any]) -> bool:
     return bool(job.target.suffix) and job.finished(settings_of_frames(settings)) is not None
 
 
-def _join_again(job: Job, settings: dict[str, Any], log: Callable[[str], Any]) -> UpscaledClip:
+def _remux(job: Job, settings: dict[str, Any], log: Callable[[str], Any]) -> UpscaledClip:
     """Remux a finished output with the streams that the job requests."""
     before = json.loads(job.record.read_text(encoding="utf-8"))
     with tempfile.TemporaryDirectory(dir=job.out.parent, prefix=".joining-") as folder:

@@ -15,7 +15,7 @@ from torch import Tensor
 from oasis.model.feather import run_in_tiles
 from oasis.model.tiling import Tiling
 from oasis.networks.base import SingleImage
-from oasis.networks.receptive_field import measure_view
+from oasis.networks.receptive_field import measure_receptive_field
 from oasis.video.source import Pixels
 
 CELL = 8
@@ -62,12 +62,12 @@ class FrameUpscaler:
     def forget(self) -> None:
         """Reset the state, so that the next frame is computed in full."""
         self._before: tuple[Tensor, Tensor] | None = None  # the last frame and its output
-        self._computed = self._seen = 0  # pixels
+        self._computed = self._total = 0  # pixels
 
     @property
     def computed_share(self) -> float:
         """The fraction of all input pixels that went through the network."""
-        return self._computed / max(self._seen, 1)
+        return self._computed / max(self._total, 1)
 
     @torch.no_grad()
     def upscale(self, lq: Float[Tensor, "1 3 h w"], tiling: Tiling) -> Float[Tensor, "1 3 y x"] | None:
@@ -76,7 +76,7 @@ class FrameUpscaler:
         The next call may modify the returned tensor in place. Only the spatial sizes of `tiling` are used.
         """
         height, width = lq.shape[2:]
-        self._seen += height * width
+        self._total += height * width
         boxes = None
         if self._before is not None and self._before[0].shape == lq.shape:
             changed = (lq != self._before[0]).any(dim=1)[0]
@@ -103,23 +103,23 @@ class FrameUpscaler:
 
     @cached_property
     def _view(self) -> int | None:
-        return view_for_parts(self.model)
+        return usable_receptive_field(self.model)
 
     def _renew(self, output: Float[Tensor, "1 3 y x"], lq: Float[Tensor, "1 3 h w"], changed: Box) -> None:
         assert self._view is not None
         height, width = lq.shape[2:]
         renewed = changed.grown(self._view, height, width)
-        seen = renewed.grown(self._view, height, width)
-        part = self.model(lq[:, :, None, *seen.slices()])[:, :, 0]
-        top, left = seen.top, seen.left
+        context = renewed.grown(self._view, height, width)
+        part = self.model(lq[:, :, None, *context.slices()])[:, :, 0]
+        top, left = context.top, context.left
         inner = Box(renewed.top - top, renewed.bottom - top, renewed.left - left, renewed.right - left)
         output[:, :, *renewed.slices(self.model.scale)] = part[:, :, *inner.slices(self.model.scale)]
-        self._computed += seen.area
+        self._computed += context.area
 
 
-def view_for_parts(model: SingleImage) -> int | None:
+def usable_receptive_field(model: SingleImage) -> int | None:
     """Return the receptive field's radius, or None if it is unbounded or half precision would make crops differ."""
-    return measure_view(model) if model.dtype == torch.float32 else None
+    return measure_receptive_field(model) if model.dtype == torch.float32 else None
 
 
 def share_to_compute(frames: Sequence[Pixels], view: int | None) -> float:
@@ -156,11 +156,11 @@ def boxes_to_compute(changed: Bool[ndarray, "h w"], view: int) -> list[Box] | No
 def _cheapest_boxes(cells: Bool[ndarray, "rows columns"], within: Box, margin: int) -> list[Box]:
     """Cover the true cells of `within` with boxes, splitting recursively while that lowers the cost."""
     whole = _shrink_to_true(cells, within)
-    cuts = [
+    splits = [
         *((whole._replace(bottom=row), whole._replace(top=row)) for row in range(whole.top + 1, whole.bottom)),
         *((whole._replace(right=column), whole._replace(left=column)) for column in range(whole.left + 1, whole.right)),
     ]
-    divisions = ([_shrink_to_true(cells, part) for part in cut] for cut in cuts)
+    divisions = ([_shrink_to_true(cells, part) for part in split] for split in splits)
     best = min(divisions, key=lambda parts: _cost(parts, cells, margin), default=[whole])
     if _cost(best, cells, margin) >= _cost([whole], cells, margin):
         return [whole]

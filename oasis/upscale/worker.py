@@ -58,7 +58,7 @@ class SegmentWorker:
         self.progress = progress
         self.log = log
         self.tiling = job.tiling
-        self.made = 0  # frames finished in the current segment
+        self.finished_frames = 0  # frames finished in the current segment
         self.fits = False  # whether the tile size was checked against free memory
         self.notes = parts.intact_notes()  # read once: segments that others finish meanwhile must not change the plan
         self.before: Chunk[Pixels] | None = None
@@ -70,7 +70,7 @@ class SegmentWorker:
         number = -1
         for number, segment in enumerate(segments):
             if note := self._note_if_finished(number, segment):
-                self.tiling = _as_noted(self.job.tiling, note["tile"])
+                self.tiling = _recorded_tiling(self.job.tiling, note["tile"])
                 self.progress(sum(chunk.final_count for chunk in segment))
                 self.tail = None
             elif self.ranks.shares_segments or number % self.ranks.world == self.ranks.rank:
@@ -110,9 +110,9 @@ class SegmentWorker:
         )
 
     def _try_tiling(self, number: int, segment: Segment, tiling: Tiling) -> None:
-        self.progress(-self.made)  # take back the frames of a failed attempt
+        self.progress(-self.finished_frames)  # take back the frames of a failed attempt
         self.tiling = tiling
-        self.made = 0
+        self.finished_frames = 0
         if self.ranks.is_first or not self.ranks.shares_segments:
             upscaler = self.frame_upscaler
             self.parts.add(
@@ -125,7 +125,7 @@ class SegmentWorker:
             )
         else:
             deque(self._upscaled_frames(segment), maxlen=0)  # shares the work on frames; the first process writes them
-        self.made = 0
+        self.finished_frames = 0
 
     def _upscaled_frames(self, segment: Segment) -> Iterator[Pixels]:
         dtype = torch.uint8 if self.job.target.bits == 8 else torch.uint16
@@ -143,7 +143,7 @@ class SegmentWorker:
             assert pixels is not None  # the first frame of a segment is always computed
             del output  # it may hold a whole chunk, while the next one is made
             yield pixels
-            self.made += 1
+            self.finished_frames += 1
             self.progress(1)
 
     def _frame_by_frame(self, upscaler: FrameUpscaler, segment: Segment) -> Iterator[Float[Tensor, "1 3 y x"] | None]:
@@ -178,7 +178,7 @@ class SegmentWorker:
         return run_chunk(self.model, frames, self.job.source.path, chunk.span, self.tiling)
 
 
-def _as_noted(tiling: Tiling, tile: str) -> Tiling:
+def _recorded_tiling(tiling: Tiling, tile: str) -> Tiling:
     """Return `tiling` with a segment's recorded tile size, which is smaller if memory ran out."""
     if tile == str(tiling):
         return tiling
@@ -217,9 +217,9 @@ def fastest_kernels(model: Network, job: Job) -> dict[Pattern, str]:
         grid = model.dit.grid((latents.t, latents.h, latents.w))
         return fastest_backends(layers, grid, model.config.dit.head_dim, model.prompt)
 
-    place = f"{job.source.path}: out of memory"
+    failed_at = f"{job.source.path}: out of memory"
     # Do not log smaller tiles here: the run itself will report them.
-    kernels, _ = retry_in_smaller_tiles(time_kernels, job.tiling, model, place, lambda text: None)
+    kernels, _ = retry_in_smaller_tiles(time_kernels, job.tiling, model, failed_at, lambda text: None)
     if model.prompt.is_cuda:
         torch.cuda.empty_cache()
         torch.cuda.reset_peak_memory_stats(model.prompt.device)

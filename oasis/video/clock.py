@@ -23,16 +23,16 @@ _MAX_SILENT_PAUSE = 3600
 
 
 class Clock:
-    """Assigns timestamps to consecutive frames, and reports each repair to `say`.
+    """Assigns timestamps to consecutive frames, and reports each repair to `log`.
 
     Frames without timestamps, as in folders and raw streams, are numbered from 0. Discontinuities in a recording are
     closed, and non-increasing timestamps are moved after the previous frame. See `Source` for `origin`.
     """
 
-    def __init__(self, path: Path, origin: Fraction | None, say: Callable[[str], Any]) -> None:
+    def __init__(self, path: Path, origin: Fraction | None, log: Callable[[str], Any]) -> None:
         self.path = path
         self.origin = origin
-        self.say = say
+        self.log = log
         self._count = 0
         self._is_numbered = False
         # In ticks:
@@ -58,11 +58,11 @@ class Clock:
         start = expected if stored is None else stored + self._shift
         before, after = ((time - self._shift) * tick for time in (self._start, start))
         if self.origin is not None and _clock_restarts(self.path, before, after):
-            self.say(CLOCK_RESTARTED)
+            self.log(CLOCK_RESTARTED)
             self._shift += expected - start
             return expected
         if start <= self._start:
-            self.say("some timestamps do not increase; each such frame is shown just after the previous one")
+            self.log("some timestamps do not increase; each such frame is shown just after the previous one")
             return self._start + max(1, self._duration // 2)
         return start
 
@@ -74,28 +74,28 @@ def _clock_restarts(path: Path, before: Fraction, after: Fraction) -> bool:
     with containers.open_video(path) as (container, _):
         if not container.streams.audio:
             return after - before > _MAX_SILENT_PAUSE
-        sound = (packet for packet in container.demux() if packet.stream.type == "audio" and packet.pts is not None)
+        audio = (packet for packet in container.demux() if packet.stream.type == "audio" and packet.pts is not None)
         # Allow a margin, because audio is interleaved only approximately with the video.
-        return not any(before + 3 < (packet.pts or 0) * packet.time_base < after - 3 for packet in sound)
+        return not any(before + 3 < (packet.pts or 0) * packet.time_base < after - 3 for packet in audio)
 
 
-def start_of_clock(film: containers.Film | None) -> tuple[Fraction | None, Fraction]:
+def start_of_clock(opened: containers.OpenVideo | None) -> tuple[Fraction | None, Fraction]:
     """Return `origin` and `start` of a source.
 
     For MPEG recordings, ffmpeg removes discontinuities itself. Live streams in other containers keep counting, so a
     start time of 1 s or more is treated as an offset. So is a negative one, which outputs cannot represent.
     """
-    if film is None or film[0].start_time is None:
+    if opened is None or opened[0].start_time is None:
         return None, Fraction(0)
-    start = Fraction(film[0].start_time, av.time_base)
-    if film[0].format.name in ("mpeg", "mpegts"):
+    start = Fraction(opened[0].start_time, av.time_base)
+    if opened[0].format.name in ("mpeg", "mpegts"):
         return start, Fraction(0)
-    return None, start if start >= 1 or (film[1].start_time or 0) < 0 else Fraction(0)
+    return None, start if start >= 1 or (opened[1].start_time or 0) < 0 else Fraction(0)
 
 
-def stated_rate(film: containers.Film, fps: Fraction) -> Fraction:
+def stated_rate(opened: containers.OpenVideo, fps: Fraction) -> Fraction:
     """Return the frames per second that a video states; `fps` for a raw stream that does not."""
-    container, video = film
+    container, video = opened
     # For a raw stream, average_rate is always 25. An unknown rate is later derived from the timestamps.
     if container.format.flags & Flags.no_timestamps.value:  # type: ignore[operator]  # PyAV's stub has no numbers
         return Fraction(video.codec_context.framerate or fps)

@@ -21,15 +21,15 @@ from av.video.stream import VideoStream
 from oasis.errors import UserError
 from oasis.video import ffmpeg
 
-Film: TypeAlias = tuple[InputContainer, VideoStream]
+OpenVideo: TypeAlias = tuple[InputContainer, VideoStream]
 """An open container and its video stream."""
 UPRIGHT = (1, 0, 0, 1)
-CHROMA_PLACES = ("left", "center", "topleft", "top", "bottomleft", "bottom")
+CHROMA_LOCATIONS = ("left", "center", "topleft", "top", "bottomleft", "bottom")
 """FFmpeg's names of the chroma sample locations."""
 _USUAL = "asf avi dv flv h264 hevc ivf matroska mov mpeg mpegts mpegvideo mxf nut obu ogg rm yuv4mpegpipe"
 _SUFFIXES = {suffix for name in _USUAL.split() for suffix in ContainerFormat(name).extensions}
 _SUFFIXES -= {"avif", "heic", "heif", "isma", "m4a", "m4b", "mka", "mks", "ogg", "ra", "wma"}  # images, audio, text
-_PICTURES = {"image2", *(name for name in av.formats_available if name.endswith("_pipe"))}
+_IMAGE_FORMATS = {"image2", *(name for name in av.formats_available if name.endswith("_pipe"))}
 # Rejected formats: those that read text as ANSI art, and playlists, which refer to other files and URLs.
 _TEXT_ART = {"adf", "bin", "idf", "tty", "xbin"}
 _PLAYLIST_FORMATS = {"concat", "dash", "hls", "imf", "sdp", "vobsub", "webm_dash_manifest"}
@@ -96,15 +96,15 @@ def ffmpeg_description(container: Any) -> str:  # Any, because PyAV's stub lacks
             av.logging.set_skip_repeated(skips)
 
 
-def chroma_place(container: InputContainer, video: VideoStream) -> str:
+def chroma_location(container: InputContainer, video: VideoStream) -> str:
     """Return FFmpeg's name of the chroma sample location, or "left" if it is unspecified.
 
     "left" is the default of BT.601 to BT.2100 and of zscale; swscale would assume the centre.
     """
     lines = ffmpeg_description(container).splitlines()
     stream = next((line for line in lines if line.startswith(f"  Stream #0:{video.index}")), "")
-    found = re.search(rf"[(, ]({'|'.join(CHROMA_PLACES)})\)", stream)
-    return found[1] if found else "left"
+    match = re.search(rf"[(, ]({'|'.join(CHROMA_LOCATIONS)})\)", stream)
+    return match[1] if match else "left"
 
 
 def is_video(path: Path) -> bool:
@@ -112,7 +112,7 @@ def is_video(path: Path) -> bool:
     if path.suffix[1:].lower() in _SUFFIXES:
         return True
     with contextlib.suppress(ValueError, FileNotFoundError), open_video(path) as (container, video):
-        return container.format.name not in _PICTURES and (container.format.name != "gif" or video.frames > 1)
+        return container.format.name not in _IMAGE_FORMATS and (container.format.name != "gif" or video.frames > 1)
     return False
 
 
@@ -219,7 +219,7 @@ def _is_animated_webp(begin: bytes) -> bool:
     return begin[:4] == b"RIFF" and begin[8:16] == b"WEBPVP8X" and bool(begin[20] & 2)
 
 
-def is_animated_picture(path: Path) -> bool:
+def is_animated_image(path: Path) -> bool:
     """Return whether a file with a WebP, AVIF or HEIF suffix is an animation, judging by its header."""
     if path.suffix.lower() not in (".webp", ".avif", ".avifs", ".heic", ".heif", ".heics", ".heifs", ".hif"):
         return False

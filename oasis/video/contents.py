@@ -66,17 +66,19 @@ def read_contents(container: InputContainer, numbers: Collection[int], end: floa
 
     Streams that are neither audio nor subtitles, or that have no decoder, appear empty.
     """
-    found = {number: Contents() for number in numbers}
+    contents = {number: Contents() for number in numbers}
     for packet, second in _timed_packets(container, numbers):
         if second < end:
-            found[packet.stream.index].add(packet, end - second)
-    return found
+            contents[packet.stream.index].add(packet, end - second)
+    return contents
 
 
 def _timed_packets(container: InputContainer, numbers: Collection[int]) -> Iterator[tuple["av.Packet[Any]", float]]:
     """Yield the readable audio and subtitle packets with their time in seconds, with backward jumps removed."""
     streams = [container.streams[number] for number in numbers]
-    readable = [each for each in streams if each.type in ("audio", "subtitle") and each.codec_context is not None]
+    readable = [
+        stream for stream in streams if stream.type in ("audio", "subtitle") and stream.codec_context is not None
+    ]
     last = dict.fromkeys(numbers, -math.inf)
     shift = dict.fromkeys(numbers, 0.0)
     with contextlib.suppress(av.FFmpegError):  # the rest is damaged; decoding the video reported it
@@ -97,7 +99,7 @@ def late_streams(container: InputContainer) -> list[str]:
     return [f"stream {number}: {kind.lower()} {codec}" for number, kind, codec in listed if int(number) >= known]
 
 
-def describe_lacks(original: Contents, copy: Contents) -> list[str]:
+def describe_losses(original: Contents, copy: Contents) -> list[str]:
     """Describe what is missing from the copy of a stream; the list is empty if it is complete."""
     lacks = []
     if copy.seconds < original.seconds - min(SLACK, original.seconds / 2):
@@ -116,13 +118,13 @@ def describe_lacks(original: Contents, copy: Contents) -> list[str]:
 
 def _same_channels(one: str, other: str) -> bool:
     """Return whether two layouts have the same channels, or the same number if either has unnamed channels."""
-    places = [_places(name) for name in (one, other)]
-    if any("NONE" in each for each in places):
-        return len(places[0]) == len(places[1])
-    return places[0] == places[1]
+    channels = [_channel_names(name) for name in (one, other)]
+    if any("NONE" in names for names in channels):
+        return len(channels[0]) == len(channels[1])
+    return channels[0] == channels[1]
 
 
-def _places(layout: str) -> list[str]:
+def _channel_names(layout: str) -> list[str]:
     """Return a layout's sorted channel names; a single surround pair counts as "back" even if labelled "side"."""
     names = [channel.name for channel in AudioLayout(layout).channels]
     if "BL" not in names:

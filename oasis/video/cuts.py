@@ -22,7 +22,7 @@ _SAME = 0.5  # grey levels; frames with smaller changes show the same image, as 
 _BLACK = 16  # offset added to all levels, to stabilise the normalisation of dark frames
 
 _Item = TypeVar("_Item")
-Picture: TypeAlias = Float[ndarray, "h w"]
+Thumbnail: TypeAlias = Float[ndarray, "h w"]
 
 
 def find_scene_cuts(frames: Iterable[UInt8[ndarray, "h w 3"]]) -> tuple[int, ...]:
@@ -30,30 +30,30 @@ def find_scene_cuts(frames: Iterable[UInt8[ndarray, "h w 3"]]) -> tuple[int, ...
 
     Compares grey, slightly blurred thumbnails 32 pixels wide at equal brightness, so that quality hardly counts.
     """
-    return tuple(number for number, (_, cut) in enumerate(mark_scene_cuts(frames, lambda frame: frame)) if cut)
+    return tuple(number for number, (_, is_cut) in enumerate(mark_scene_cuts(frames, lambda frame: frame)) if is_cut)
 
 
 def mark_scene_cuts(
-    items: Iterable[_Item], picture: Callable[[_Item], UInt8[ndarray, "h w 3"]] | None
+    items: Iterable[_Item], get_image: Callable[[_Item], UInt8[ndarray, "h w 3"]] | None
 ) -> Iterator[tuple[_Item, bool]]:
     """Yield each item and whether it starts a new scene, buffering `LOOKAHEAD` items.
 
-    `picture` extracts an item's image. If it is None, no cuts are detected.
+    `get_image` extracts an item's image. If it is None, no cuts are detected.
     """
-    if picture is None:
+    if get_image is None:
         yield from ((item, False) for item in items)
         return
-    waiting: deque[tuple[_Item, Picture]] = deque()
-    scene: list[Picture] = []
+    waiting: deque[tuple[_Item, Thumbnail]] = deque()
+    scene: list[Thumbnail] = []
 
     def release_first() -> tuple[_Item, bool]:
-        cut = _is_scene_cut(scene, [small for _, small in waiting])
+        is_cut = _is_scene_cut(scene, [small for _, small in waiting])
         item, small = waiting.popleft()
-        scene[:] = [small] if cut else _without_repeated_pictures([*scene, small])[-_BEFORE:]
-        return item, cut
+        scene[:] = [small] if is_cut else _without_repeats([*scene, small])[-_BEFORE:]
+        return item, is_cut
 
     for item in items:
-        waiting.append((item, _thumbnail(picture(item))))
+        waiting.append((item, _thumbnail(get_image(item))))
         if len(waiting) == LOOKAHEAD:
             yield release_first()
     while waiting:
@@ -69,25 +69,23 @@ def _thumbnail(rgb: UInt8[ndarray, "h w 3"]) -> Float[ndarray, "y x"]:
     return small + _BLACK
 
 
-def _is_scene_cut(before: list[Picture], after: list[Picture]) -> bool:
-    if not before or _picture_difference(before[-1], after[0]) <= MIN_CHANGE:
+def _is_scene_cut(before: list[Thumbnail], after: list[Thumbnail]) -> bool:
+    if not before or _difference(before[-1], after[0]) <= MIN_CHANGE:
         return False
-    after = _without_repeated_pictures(after)
-    usual = max(
-        min((_picture_difference(*pair) for pair in combinations(side, 2)), default=0.0) for side in (before, after)
-    )
-    return min(_picture_difference(*pair) for pair in product(before, after)) > max(MIN_CHANGE, MIN_RATIO * usual)
+    after = _without_repeats(after)
+    usual = max(min((_difference(*pair) for pair in combinations(side, 2)), default=0.0) for side in (before, after))
+    return min(_difference(*pair) for pair in product(before, after)) > max(MIN_CHANGE, MIN_RATIO * usual)
 
 
-def _without_repeated_pictures(pictures: list[Picture]) -> list[Picture]:
-    distinct = pictures[:1]
-    for picture in pictures[1:]:
-        if _picture_difference(distinct[-1], picture) > _SAME:
-            distinct.append(picture)
+def _without_repeats(images: list[Thumbnail]) -> list[Thumbnail]:
+    distinct = images[:1]
+    for image in images[1:]:
+        if _difference(distinct[-1], image) > _SAME:
+            distinct.append(image)
     return distinct
 
 
-def _picture_difference(one: Picture, other: Picture) -> float:
+def _difference(one: Thumbnail, other: Thumbnail) -> float:
     # In grey levels, at the brightness of the brighter one.
     light, lights = one.mean(), other.mean()
     return float(np.abs(one / light - other / lights).mean() * max(light, lights))

@@ -98,7 +98,7 @@ def _ends_with_ogg_page(path: Path) -> bool:
 
 def _is_whole_hevc_frame(packet: bytes, parameters: bytes | None) -> bool:
     """Return whether an HEVC frame is complete; appending bytes changes the decoded image only if it is not."""
-    pictures = []
+    decoded = []
     for following in (b"", b"\xff" * 64):
         decoder = av.CodecContext.create("hevc", "r")
         decoder.extradata = parameters
@@ -107,8 +107,8 @@ def _is_whole_hevc_frame(packet: bytes, parameters: bytes | None) -> bool:
             frames = [*decoder.decode(av.Packet(packet + following)), *decoder.decode(None)]
         except av.FFmpegError:
             return False
-        pictures.append([frame.to_ndarray(format="gray").tobytes() for frame in frames])
-    return pictures[0] == pictures[1] != []
+        decoded.append([frame.to_ndarray(format="gray").tobytes() for frame in frames])
+    return decoded[0] == decoded[1] != []
 
 
 def matroska_elements(path: Path) -> tuple[str, list[Checked]]:
@@ -138,12 +138,12 @@ def matroska_elements(path: Path) -> tuple[str, list[Checked]]:
     return (f"truncated: the header declares {stop} bytes, but the file has {end}" if end < stop else ""), checked
 
 
-def describe_first_wrong_checksum(path: Path, unread: deque[Checked], place: int | None) -> str:
-    """Pop and verify the elements of `unread` that start at or before byte `place` (all if it is None).
+def describe_first_wrong_checksum(path: Path, unread: deque[Checked], offset: int | None) -> str:
+    """Pop and verify the elements of `unread` that start at or before byte `offset` (all if it is None).
 
     Returns a description of the first mismatch and clears `unread`, or returns "" if all checksums match.
     """
-    while unread and (place is None or unread[0].start <= place):
+    while unread and (offset is None or unread[0].start <= offset):
         element = unread.popleft()
         if not _has_valid_checksum(path, element):
             unread.clear()

@@ -30,21 +30,21 @@ def decode_frames(
     path: Path,
     container: InputContainer,
     video: VideoStream,
-    say: Callable[[str], Any] | None = None,
+    log: Callable[[str], Any] | None = None,
     broken: set[int] | None = None,
 ) -> Iterator[VideoFrame]:
     """Yield the frames of an open file in display order, cropped as the container specifies.
 
     By default, UserError is raised if the file is damaged or truncated, or changes its size or pixel format; a missing
-    end is reported after the last frame. With `say`, such files are decoded as ffmpeg does and `say` receives a
+    end is reported after the last frame. With `log`, such files are decoded as ffmpeg does and `log` receives a
     message: damaged frames are decoded as far as possible, and all frames get the size and format of the first.
     `broken` collects the numbers of damaged frames and of those after them up to the next key frame.
     """
-    shaper = _prepare_decoder(path, container, video, say)
-    _refuse_transparent_animation(path, container, video)
+    shaper = _prepare_decoder(path, container, video, log)
+    _check_opaque_animation(path, container, video)
     tally = FrameTally(is_avi=container.format.name == "avi")
     trail = DamageTrail()
-    for frame in _decode_packets(path, container, video, tally, trail, say):
+    for frame in _decode_packets(path, container, video, tally, trail, log):
         if trail.reaches(frame) and broken is not None:
             broken.add(tally.shown)
         shaped = shaper.shaped(frame, tally.shown)
@@ -55,27 +55,27 @@ def decode_frames(
     announced = containers.announced_frame_count(container, video) - tally.hidden
     if tally.shown < announced:
         message = f"truncated: the header declares {announced} frames, but only {tally.shown} were found"
-        _raise_or_report(path, message, say)
+        _raise_or_report(path, message, log)
     elif not trail.was_damaged and (lack := damage.describe_missing_end(path, container, video, tally.last, tally.end)):
-        _raise_or_report(path, f"truncated: {lack}", say)
+        _raise_or_report(path, f"truncated: {lack}", log)
 
 
 def _prepare_decoder(
-    path: Path, container: InputContainer, video: VideoStream, say: Callable[[str], Any] | None
+    path: Path, container: InputContainer, video: VideoStream, log: Callable[[str], Any] | None
 ) -> FrameShaper:
-    """Configure the decoder, strictly unless `say` is given, and return the post-processor for its frames."""
+    """Configure the decoder, strictly unless `log` is given, and return the post-processor for its frames."""
     decoder = video.codec_context
     # Frame threading is faster but loses errors: damaged frames near the end would be dropped silently. Slice threading
     # loses errors in H.264.
     video.thread_type = "SLICE"
     if decoder.name == "h264":
         decoder.thread_count = 1
-    place = containers.chroma_place(container, video)
-    checks = CHECKS[decoder.name] if say is None else {}
-    decoder.options = {"chroma_sample_location": place} | checks
+    chroma = containers.chroma_location(container, video)
+    checks = CHECKS[decoder.name] if log is None else {}
+    decoder.options = {"chroma_sample_location": chroma} | checks
     if decoder.name in _PNG_CODECS and decoder.extradata:
         decoder.extradata = hide_png_profile(decoder.extradata)
-    return FrameShaper(path, _crop_options(container, video), None if decoder.format is None else place, say)
+    return FrameShaper(path, _crop_options(container, video), None if decoder.format is None else chroma, log)
 
 
 def _crop_options(container: InputContainer, video: VideoStream) -> str:
@@ -92,15 +92,15 @@ def _decode_packets(
     video: VideoStream,
     tally: FrameTally,
     trail: DamageTrail,
-    say: Callable[[str], Any] | None,
+    log: Callable[[str], Any] | None,
 ) -> Iterator[VideoFrame]:
     """Decode all packets and yield the frames, counting packets in `tally` and recording damage in `trail`."""
     # Browsers flag every recording as transparent, so check the alpha plane that accompanies the frames.
     may_be_transparent = video.metadata.get("alpha_mode") == "1"
     opacity = av.CodecContext.create(video.codec_context.name, "r") if may_be_transparent else None
-    for packet in read_packets(path, container, video, say):
-        if say and tally.waits_for_start and packet.is_keyframe:
-            say("the video does not start with a keyframe; frames before the first keyframe are skipped")
+    for packet in read_packets(path, container, video, log):
+        if log and tally.waits_for_start and packet.is_keyframe:
+            log("the video does not start with a keyframe; frames before the first keyframe are skipped")
         if not tally.add_packet(packet):
             continue
         frames, reason = _decode_packet(packet, opacity, f"{path}: frame {tally.shown}")
@@ -108,7 +108,7 @@ def _decode_packets(
         is_damaged = reason or packet.is_corrupt or any(frame.is_corrupt for frame in frames)
         if is_damaged and not tally.waits_for_start:
             first_damage = f"damaged or truncated at frame {tally.shown}{reason}"
-            _raise_or_report(path, "later frames are damaged too" if trail.was_damaged else first_damage, say)
+            _raise_or_report(path, "later frames are damaged too" if trail.was_damaged else first_damage, log)
             trail.begin(packet, frames)
         yield from frames
 
@@ -136,9 +136,9 @@ def _is_partly_transparent(opacity: VideoFrame) -> bool:
     return bool(levels.min() < 255 - _CODEC_ERROR and levels.max() > _CODEC_ERROR)
 
 
-def _refuse_transparent_animation(path: Path, container: InputContainer, video: VideoStream) -> None:
+def _check_opaque_animation(path: Path, container: InputContainer, video: VideoStream) -> None:
     beside = [container.streams[number] for number in containers.stills_of_animation(container)]
-    numbers = [each.index for each in beside if each.duration is not None and each.index != video.index]
+    numbers = [stream.index for stream in beside if stream.duration is not None and stream.index != video.index]
     if numbers:
         with containers.open_file(path) as again:
             for number, opacity in enumerate(again.decode(again.streams[numbers[0]])):
@@ -147,34 +147,34 @@ def _refuse_transparent_animation(path: Path, container: InputContainer, video: 
 
 
 def read_packets(
-    path: Path, container: InputContainer, video: VideoStream, say: Callable[[str], Any] | None = None
+    path: Path, container: InputContainer, video: VideoStream, log: Callable[[str], Any] | None = None
 ) -> Iterator[av.Packet]:
     """Yield the packets of a video; ValueError if a checksum or the container says that one is damaged.
 
-    Matroska checksums are verified lazily, as packets are read. With `say`, damaged packets are marked as corrupt
-    instead, and damage in a Matroska file is reported to `say`.
+    Matroska checksums are verified lazily, as packets are read. With `log`, damaged packets are marked as corrupt
+    instead, and damage in a Matroska file is reported to `log`.
     """
-    cut_off, elements = damage.matroska_elements(path)
-    if cut_off:
-        _raise_or_report(path, cut_off, say)
+    truncation, elements = damage.matroska_elements(path)
+    if truncation:
+        _raise_or_report(path, truncation, log)
     unread = deque(elements)
     protected = set[bool | None]()  # FFV1 checksum results, which must be the same for all frames
-    for number, packet in enumerate(_packets_up_to_damage(path, container, video, say)):
+    for number, packet in enumerate(_packets_up_to_damage(path, container, video, log)):
         if packet.has_sidedata("encryption_info"):
             raise UserError(f"{path}: {containers.PROTECTED}")
         if wrong := damage.describe_first_wrong_checksum(path, unread, packet.pos):  # the flush packet has no pos
-            _raise_or_report(path, wrong, say)
+            _raise_or_report(path, wrong, log)
         if packet.size and video.codec_context.name == "ffv1":
             protected.add(damage.ffv1_checksums_match(bytes(packet)))
             packet.is_corrupt = packet.is_corrupt or False in protected or len(protected) > 1
-        if packet.is_corrupt and say is None:
+        if packet.is_corrupt and log is None:
             raise UserError(f"{path}: damaged or truncated: frame {number} has a wrong checksum or length")
         protected.discard(False)
         yield packet
 
 
 def _packets_up_to_damage(
-    path: Path, container: InputContainer, video: VideoStream, say: Callable[[str], Any] | None
+    path: Path, container: InputContainer, video: VideoStream, log: Callable[[str], Any] | None
 ) -> Iterator[av.Packet]:
     """Yield the readable packets, followed by an empty one that flushes the decoder."""
     count = 0
@@ -187,7 +187,7 @@ def _packets_up_to_damage(
             raise
         # Camera streams end with a multipart boundary that announces another image.
         if container.format.name != "mpjpeg" or not _ends_with_boundary(path):
-            _raise_or_report(path, f"damaged or truncated after frame {count - 1} ({error.strerror})", say)
+            _raise_or_report(path, f"damaged or truncated after frame {count - 1} ({error.strerror})", log)
         flush: av.Packet[Any] = av.Packet()
         flush.stream = video
         yield flush
@@ -199,10 +199,10 @@ def _ends_with_boundary(path: Path) -> bool:
     return bool(end) and text.strip().startswith(b"--") and text.isascii()
 
 
-def _raise_or_report(path: Path, text: str, say: Callable[[str], Any] | None) -> None:
-    if say is None:
+def _raise_or_report(path: Path, text: str, log: Callable[[str], Any] | None) -> None:
+    if log is None:
         raise UserError(f"{path}: {text}")
-    say(text)
+    log(text)
 
 
 def hide_png_profile(png: bytes) -> bytes:

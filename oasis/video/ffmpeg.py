@@ -38,19 +38,19 @@ def program() -> str:
 
 
 @functools.cache
-def _choose_program(named: str, packaged: Path) -> str:
-    if Path(named).parent == packaged:
-        return named
-    path = os.path.abspath(shutil.which(named) or named)  # it also runs in other folders
-    version = _answer(path, "-version")
-    own = min(packaged.glob("ffmpeg*"), default=None)
+def _choose_program(requested: str, packaged: Path) -> str:
+    if Path(requested).parent == packaged:
+        return requested
+    path = os.path.abspath(shutil.which(requested) or requested)  # it also runs in other folders
+    version = _stdout_of(path, "-version")
+    bundled = min(packaged.glob("ffmpeg*"), default=None)
     fault = _describe_age(version)
-    if own is None:
+    if bundled is None:
         if fault:
             raise UserError(f"{path}: {fault}; set IMAGEIO_FFMPEG_EXE to ffmpeg {OLDEST} or newer")
         return path
     missing = [name for name in _LIBRARIES if f"--enable-{name}" not in version]
-    if not fault and "-mastering_display" not in _answer(path, "-h", "long"):
+    if not fault and "-mastering_display" not in _stdout_of(path, "-h", "long"):
         missing.append("-mastering_display")
     if not fault and not missing:
         return path
@@ -58,10 +58,10 @@ def _choose_program(named: str, packaged: Path) -> str:
     warnings.warn(
         f"IMAGEIO_FFMPEG_EXE: {path} {fault}; using the ffmpeg bundled with imageio-ffmpeg instead", stacklevel=1
     )
-    return str(own)
+    return str(bundled)
 
 
-def _answer(path: str, *options: str) -> str:
+def _stdout_of(path: str, *options: str) -> str:
     """Return a program's standard output, or "" if it cannot be run."""
     try:
         return subprocess.run([path, *options], stdin=subprocess.DEVNULL, capture_output=True, text=True).stdout
@@ -72,10 +72,10 @@ def _answer(path: str, *options: str) -> str:
 def _describe_age(version: str) -> str:
     """Describe why an ffmpeg with this `-version` output is unusable, or return "" if it is new enough."""
     # Development builds have no release number, so compare the version of libavformat.
-    found = re.match(r"ffmpeg version (\S+).*^libavformat +(\d+)\. *(\d+)", version, re.DOTALL | re.MULTILINE)
-    if found is None:
+    match = re.match(r"ffmpeg version (\S+).*^libavformat +(\d+)\. *(\d+)", version, re.DOTALL | re.MULTILINE)
+    if match is None:
         return "is not a working ffmpeg"
-    return f"is ffmpeg {found[1]}, which is too old" if (int(found[2]), int(found[3])) < _OLDEST_LIBAVFORMAT else ""
+    return f"is ffmpeg {match[1]}, which is too old" if (int(match[2]), int(match[3])) < _OLDEST_LIBAVFORMAT else ""
 
 
 @contextlib.contextmanager

@@ -31,16 +31,16 @@ def _filter_graph(first: VideoFrame, **filters: str) -> Graph:
 
 @dataclass
 class FrameShaper:
-    """Converts frames to the size and format of the first one; without `say`, a change raises UserError.
+    """Converts frames to the size and format of the first one; without `log`, a change raises UserError.
 
-    `crop` holds the options of the crop filter, or "". `chroma_place` is set on every frame, because swscale reads it
+    `crop` holds the options of the crop filter, or "". `chroma_location` is set on every frame, because swscale reads it
     there and some decoders omit it; it is None if only the frames can provide it.
     """
 
     path: Path
     crop: str
-    chroma_place: str | None
-    say: Callable[[str], Any] | None
+    chroma_location: str | None
+    log: Callable[[str], Any] | None
     _first_shape: tuple[int, int, str] | None = None
     _marking: Graph | None = None
 
@@ -49,9 +49,9 @@ class FrameShaper:
         frame = self._like_first(frame, number)
         if self.crop:
             frame = apply_ffmpeg_filters([frame], crop=self.crop)
-        if self.chroma_place is None or frame.format.chroma_width(frame.width) == frame.width:
+        if self.chroma_location is None or frame.format.chroma_width(frame.width) == frame.width:
             return frame
-        self._marking = self._marking or _filter_graph(frame, setparams=f"chroma_location={self.chroma_place}")
+        self._marking = self._marking or _filter_graph(frame, setparams=f"chroma_location={self.chroma_location}")
         self._marking.vpush(frame)
         return self._marking.vpull()
 
@@ -60,11 +60,11 @@ class FrameShaper:
         self._first_shape = self._first_shape or shape
         if shape == self._first_shape:
             return frame
-        before, now = ("{}x{} {}".format(*each) for each in (self._first_shape, shape))
-        if self.say is None:
+        before, now = ("{}x{} {}".format(*size) for size in (self._first_shape, shape))
+        if self.log is None:
             raise UserError(
                 f"{self.path}: the format changes from {before} to {now} at frame {number}, so the file is damaged or "
                 "joins two clips; re-encode it with ffmpeg -i IN OUT.mkv"
             )
-        self.say(f"some frames are {now}; they are converted to the format of the first frame")
+        self.log(f"some frames are {now}; they are converted to the format of the first frame")
         return frame.reformat(*self._first_shape, interpolation=SCALER)

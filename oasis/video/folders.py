@@ -12,9 +12,9 @@ from oasis import files
 from oasis.errors import UserError
 from oasis.video import containers, stills
 from oasis.video.entries import visible_entries as visible_entries
-from oasis.video.numbering import FrameSequence, order_pictures
+from oasis.video.numbering import FrameSequence, order_images
 
-_PICTURES = ContainerFormat("image2").extensions | {"heic", "heif", "hif", "jfif", "jpe", "webp"}
+_IMAGE_SUFFIXES = ContainerFormat("image2").extensions | {"heic", "heif", "hif", "jfif", "jpe", "webp"}
 
 
 def frames_without_gaps(folder: Path, longest: int) -> tuple[list[Path], list[str], list[int]]:
@@ -25,73 +25,73 @@ def frames_without_gaps(folder: Path, longest: int) -> tuple[list[Path], list[st
     """
     frames, _, is_counted = find_frame_sequence(folder)
     longest = longest if is_counted else 0
-    pictures, names, missing = list[Path](), list[str](), list[int]()
+    images, names, missing = list[Path](), list[str](), list[int]()
     for number, path in frames.items():
         last = number - 1
-        while pictures and last not in frames and number - last <= longest + 1:
+        while images and last not in frames and number - last <= longest + 1:
             last -= 1
-        if pictures and last in frames:
+        if images and last in frames:
             before = frames[last]
             for skipped in range(last + 1, number):
-                missing.append(len(pictures))
-                pictures.append(before)
+                missing.append(len(images))
+                images.append(before)
                 names.append(_name_between(before.stem, path.stem, skipped))
-        pictures.append(path)
+        images.append(path)
         names.append(path.stem)
-    return pictures, names, missing
+    return images, names, missing
 
 
 def _name_between(before: str, after: str, number: int) -> str:
     """Return the name of the missing frame `number`, following the pattern of its neighbours' names."""
     if number < 0:  # then the previous name ends in a negative number too
-        return re.sub(r"\d+(?=\D*$)", lambda found: str(-number).zfill(len(found[0])), before)
+        return re.sub(r"\d+(?=\D*$)", lambda match: str(-number).zfill(len(match[0])), before)
     parts, others = re.split(r"(\d+)", before), re.split(r"(\d+)", after)
-    place = next(place for place, pair in enumerate(zip(parts, others, strict=True)) if pair[0] != pair[1])
-    return "".join([*parts[:place], str(number).zfill(len(parts[place])), *parts[place + 1 :]])
+    index = next(index for index, pair in enumerate(zip(parts, others, strict=True)) if pair[0] != pair[1])
+    return "".join([*parts[:index], str(number).zfill(len(parts[index])), *parts[index + 1 :]])
 
 
-def is_picture(path: Path) -> bool:
+def is_image(path: Path) -> bool:
     """Return whether a file is an image, judging by its suffix, because a folder may hold a million files.
 
     Only kinds that may be animations are opened: WebP, AVIF and HEIF.
     """
-    return path.suffix[1:].lower() in _PICTURES and not containers.is_animated_picture(path)
+    return path.suffix[1:].lower() in _IMAGE_SUFFIXES and not containers.is_animated_image(path)
 
 
 def find_frame_sequence(folder: Path) -> FrameSequence:
-    """Return the frames of a folder, see `order_pictures`.
+    """Return the frames of a folder, see `order_images`.
 
     ValueError if there are no images, no number orders them, or there are two such sequences.
     """
     try:
-        pictures = [path for path in visible_entries(folder) if is_picture(path)]
+        images = [path for path in visible_entries(folder) if is_image(path)]
     except OSError as error:
         raise UserError(f"{folder}: the folder cannot be read ({error.strerror})") from error
-    if not pictures:
+    if not images:
         raise UserError(f"{folder}: the folder contains no images")
-    return order_pictures(folder, pictures)
+    return order_images(folder, images)
 
 
-def pictures_of_clip(clip: Path) -> list[Path]:
+def images_of_clip(clip: Path) -> list[Path]:
     """Return the images that a clip consists of, in order, none for a video; errors as in `find_frame_sequence`."""
     if clip.is_dir():
         return list(find_frame_sequence(clip).frames.values())
-    return [clip] if stills.is_still_picture(clip) else []
+    return [clip] if stills.is_still_image(clip) else []
 
 
-def decode_pictures(pictures: Iterable[Path], say: Callable[[str], Any] = lambda text: None) -> Iterator[VideoFrame]:
+def decode_images(images: Iterable[Path], log: Callable[[str], Any] = lambda text: None) -> Iterator[VideoFrame]:
     """Yield the frame of every image; ValueError names one that is damaged, or of another size."""
     codecs: dict[bytes, str] = {}  # keyed by magic bytes, since suffixes can be wrong
     size = None
-    for picture in pictures:
-        start = containers.read_first_bytes(picture)[:4]
+    for image in images:
+        start = containers.read_first_bytes(image)[:4]
         if start not in codecs:
-            codecs[start] = stills.picture_codec(picture)
-        frame = stills.decode_picture(picture, codecs[start], say)
+            codecs[start] = stills.image_codec(image)
+        frame = stills.decode_image(image, codecs[start], log)
         size = size or (frame.width, frame.height)
         if (frame.width, frame.height) != size:
             raise UserError(
-                f"{picture}: has {frame.width}x{frame.height} pixels, but the earlier frames have "
+                f"{image}: has {frame.width}x{frame.height} pixels, but the earlier frames have "
                 f"{size[0]}x{size[1]}; all frames must have the same size"
             )
         yield frame

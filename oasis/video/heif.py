@@ -37,21 +37,24 @@ class _Items:
         meta = dict(_read_boxes(dict(_read_boxes(content))[b"meta"][4:]))
         self.main = int.from_bytes(meta[b"pitm"][4:])
         self.layered = self.main.to_bytes(2) + b"\0\0iovl" in meta[b"iinf"]
-        said = dict(_read_boxes(meta[b"iprp"]))
-        known = list(_read_boxes(said[b"ipco"]))
-        uses = io.BytesIO(said[b"ipma"])
+        boxes = dict(_read_boxes(meta[b"iprp"]))
+        known = list(_read_boxes(boxes[b"ipco"]))
+        uses = io.BytesIO(boxes[b"ipma"])
         wide = uses.read(1)[0]  # version: item IDs have 4 bytes if it is not 0
         long = uses.read(3)[2] & 1  # flag: property indices have 2 bytes
         self.properties = {}
         for _ in range(int.from_bytes(uses.read(4))):
             item = int.from_bytes(uses.read(4 if wide else 2))
             count = uses.read(1)[0]
-            places = [int.from_bytes(uses.read(1 + long)) & (0x7FFF if long else 0x7F) for _ in range(count)]
-            self.properties[item] = [known[place - 1] for place in places if place]
+            indices = [int.from_bytes(uses.read(1 + long)) & (0x7FFF if long else 0x7F) for _ in range(count)]
+            self.properties[item] = [known[index - 1] for index in indices if index]
         references = meta.get(b"iref", bytes(4))
         size = 4 if references[0] else 2
         self.references = [
-            (kind, [int.from_bytes(numbers[at : at + size]) for at in (0, *range(size + 2, len(numbers), size))])
+            (
+                kind,
+                [int.from_bytes(numbers[start : start + size]) for start in (0, *range(size + 2, len(numbers), size))],
+            )
             for kind, numbers in _read_boxes(references[4:])
         ]
 
@@ -76,7 +79,7 @@ def read_heif_metadata(content: bytes) -> dict[str, bytes]:
     meta = dict(_read_boxes(dict(_read_boxes(content))[b"meta"][4:]))
     kinds = _read_item_kinds(meta[b"iinf"])
     items = {}
-    for number, is_inside, parts in _read_item_places(meta[b"iloc"]):
+    for number, is_inside, parts in _read_item_locations(meta[b"iloc"]):
         stored = meta[b"idat"] if is_inside else content
         items[kinds.get(number, b"")] = b"".join(stored[part] for part in parts)
     return {
@@ -95,16 +98,16 @@ def _read_item_kinds(box: bytes) -> dict[int, bytes]:
     return kinds
 
 
-def _read_item_places(box: bytes) -> Iterator[tuple[int, bool, list[slice]]]:
+def _read_item_locations(box: bytes) -> Iterator[tuple[int, bool, list[slice]]]:
     """Yield each item's ID, whether it is stored in "idat", and its byte ranges, from an "iloc" box."""
-    places = io.BytesIO(box)
-    version, _, _, _, sizes, others = places.read(6)
+    reader = io.BytesIO(box)
+    version, _, _, _, sizes, others = reader.read(6)
     number_size = 4 if version == 2 else 2
-    place_size, length_size = divmod(sizes, 16)
+    offset_size, length_size = divmod(sizes, 16)
     start_size, index_size = divmod(others, 16)
 
     def read_number(size: int) -> int:
-        return int.from_bytes(places.read(size))
+        return int.from_bytes(reader.read(size))
 
     for _ in range(read_number(number_size)):
         number = read_number(number_size)
@@ -114,7 +117,7 @@ def _read_item_places(box: bytes) -> Iterator[tuple[int, bool, list[slice]]]:
         parts = []
         for _ in range(read_number(2)):
             read_number(index_size if version else 0)
-            first = start + read_number(place_size)
+            first = start + read_number(offset_size)
             parts.append(slice(first, first + read_number(length_size)))
         yield number, is_inside, parts
 
@@ -136,10 +139,10 @@ def decode_heif(path: Path, content: bytes) -> VideoFrame:
             raise UserError(TRANSPARENCY_MESSAGE)
     except ValueError as error:
         raise UserError(f"{path}: {error}") from error
-    frame_of_picture = rgb_frame(pixels)
+    image = rgb_frame(pixels)
     if items.colour(b"nclx"):
-        frame_of_picture.color_primaries, frame_of_picture.color_trc = struct.unpack_from(">HH", items.colour(b"nclx"))
-    return frame_of_picture
+        image.color_primaries, image.color_trc = struct.unpack_from(">HH", items.colour(b"nclx"))
+    return image
 
 
 def _item_pixels(

@@ -34,27 +34,27 @@ class FrameSequence(NamedTuple):
         return ", ".join(runs if len(runs) <= 20 else [*runs[:20], "..."])
 
 
-class _Named(NamedTuple):
+class _NumberedImage(NamedTuple):
     """An image, and the numbers in its name."""
 
     numbers: tuple[int, ...]
     path: Path
 
 
-_Words: TypeAlias = tuple[str, ...]
+_Texts: TypeAlias = tuple[str, ...]
 """The text around the numbers in a file name; the last element is the suffix."""
 
 
-def order_pictures(folder: Path, pictures: Sequence[Path]) -> FrameSequence:
+def order_images(folder: Path, images: Sequence[Path]) -> FrameSequence:
     """Return the largest group of images whose names differ only in numbers, in frame order.
 
     The order comes from one counter, several that increase together (possibly from below zero), or a date and time.
     Raises UserError if the order is ambiguous or there are two such groups.
     """
-    groups: dict[_Words, list[_Named]] = defaultdict(list)
-    for path in pictures:
+    groups: dict[_Texts, list[_NumberedImage]] = defaultdict(list)
+    for path in images:
         parts = re.split(r"(\d+)", path.stem)
-        groups[*parts[::2], path.suffix.lower()].append(_Named(tuple(map(int, parts[1::2])), path))
+        groups[*parts[::2], path.suffix.lower()].append(_NumberedImage(tuple(map(int, parts[1::2])), path))
     _join_negative_numbers(groups)
     _join_other_endings(groups)
     largest, *others = sorted(groups.values(), key=len, reverse=True)
@@ -64,44 +64,46 @@ def order_pictures(folder: Path, pictures: Sequence[Path]) -> FrameSequence:
             f"{folder}: {names} are not numbered as one sequence; keep only the frames of one clip in the folder"
         )
     frames, is_counted = _number_frames(folder, sorted(largest))
-    return FrameSequence(frames, [each.path for group in others for each in group], is_counted)
+    return FrameSequence(frames, [image.path for group in others for image in group], is_counted)
 
 
-def _join_negative_numbers(groups: dict[_Words, list[_Named]]) -> None:
+def _join_negative_numbers(groups: dict[_Texts, list[_NumberedImage]]) -> None:
     """Treat "-" before the last number as a minus sign if the same names also occur without it."""
-    for words in [words for words in groups if len(words) > 2 and words[-3].endswith("-")]:
-        unsigned = (*words[:-3], words[-3][:-1], *words[-2:])
+    for texts in [texts for texts in groups if len(texts) > 2 and texts[-3].endswith("-")]:
+        unsigned = (*texts[:-3], texts[-3][:-1], *texts[-2:])
         # A sequence that starts below zero must include 0.
-        if any(each.numbers[-1] == 0 for each in groups.get(unsigned, ())):
-            groups[unsigned] += [_Named((*numbers[:-1], -numbers[-1]), path) for numbers, path in groups.pop(words)]
+        if any(image.numbers[-1] == 0 for image in groups.get(unsigned, ())):
+            groups[unsigned] += [
+                _NumberedImage((*numbers[:-1], -numbers[-1]), path) for numbers, path in groups.pop(texts)
+            ]
 
 
-def _join_other_endings(groups: dict[_Words, list[_Named]]) -> None:
+def _join_other_endings(groups: dict[_Texts, list[_NumberedImage]]) -> None:
     """Merge into the largest group the images that differ only in suffix and have numbers that it lacks."""
-    words, largest = max(groups.items(), key=lambda item: len(item[1]))
-    lengths = {len(each.path.stem) for each in largest}
-    for other in [other for other in groups if other != words and other[:-1] == words[:-1]]:
-        is_new = {each.numbers for each in largest}.isdisjoint(each.numbers for each in groups[other])
-        if len(largest) > 1 and is_new and any(len(each.path.stem) in lengths for each in groups[other]):
+    texts, largest = max(groups.items(), key=lambda item: len(item[1]))
+    lengths = {len(image.path.stem) for image in largest}
+    for other in [other for other in groups if other != texts and other[:-1] == texts[:-1]]:
+        is_new = {image.numbers for image in largest}.isdisjoint(image.numbers for image in groups[other])
+        if len(largest) > 1 and is_new and any(len(image.path.stem) in lengths for image in groups[other]):
             largest += groups.pop(other)
 
 
-def _number_frames(folder: Path, named: Sequence[_Named]) -> tuple[dict[int, Path], bool]:
+def _number_frames(folder: Path, images: Sequence[_NumberedImage]) -> tuple[dict[int, Path], bool]:
     """Map frame numbers to the sorted images, and return whether the numbers are indices rather than timestamps."""
-    columns = list(zip(*(each.numbers for each in named), strict=True))
-    changing = [place for place, numbers in enumerate(columns) if len(set(numbers)) > 1]
-    if len(named) == 1:
-        return {columns[-1][0] if columns else 0: named[0].path}, True
-    if _are_named_by_a_clock(named):
-        moments = _join_digits([columns[place] for place in changing])
-        return {moment: each.path for moment, each in zip(moments, named, strict=True)}, False
-    for before, after in itertools.pairwise(named):
-        if not changing or any(before.numbers[place] >= after.numbers[place] for place in changing):
+    columns = list(zip(*(image.numbers for image in images), strict=True))
+    changing = [column for column, numbers in enumerate(columns) if len(set(numbers)) > 1]
+    if len(images) == 1:
+        return {columns[-1][0] if columns else 0: images[0].path}, True
+    if _are_timestamped(images):
+        moments = _join_digits([columns[column] for column in changing])
+        return {moment: image.path for moment, image in zip(moments, images, strict=True)}, False
+    for before, after in itertools.pairwise(images):
+        if not changing or any(before.numbers[column] >= after.numbers[column] for column in changing):
             raise UserError(
                 f"{folder}: the order of {before.path.name} and {after.path.name} is ambiguous; rename the frames "
                 "with a single increasing number"
             )
-    return {each.numbers[changing[0]]: each.path for each in named}, True
+    return {image.numbers[changing[0]]: image.path for image in images}, True
 
 
 def _join_digits(columns: Sequence[Sequence[int]]) -> list[int]:
@@ -113,10 +115,10 @@ def _join_digits(columns: Sequence[Sequence[int]]) -> list[int]:
     return joined
 
 
-def _are_named_by_a_clock(named: Sequence[_Named]) -> bool:
+def _are_timestamped(images: Sequence[_NumberedImage]) -> bool:
     """Return whether the sorted images are named by strictly increasing dates and times."""
-    moments = [found for each in named if (found := _MOMENT.search(each.path.stem))]
-    if len(moments) < len(named) or len({found[0] for found in moments}) == 1:  # e.g. a recording's start time
+    moments = [match for image in images if (match := _MOMENT.search(image.path.stem))]
+    if len(moments) < len(images) or len({match[0] for match in moments}) == 1:  # e.g. a recording's start time
         return False
-    clock = [tuple(map(int, re.findall(r"\d+", found.string[found.start() :]))) for found in moments]
+    clock = [tuple(map(int, re.findall(r"\d+", match.string[match.start() :]))) for match in moments]
     return all(before < after for before, after in itertools.pairwise(clock))

@@ -24,7 +24,7 @@ from oasis.errors import UserError
 from oasis.video import containers, decoding, ffmpeg, remux_check, spherical, stills, streams
 from oasis.video.clock import CLOCK_RESTARTED
 from oasis.video.source import Source
-from oasis.video.streams import Way
+from oasis.video.streams import StreamPlan
 from oasis.video.target import Target, encoder_frame_rate, ffmpeg_hdr_options, remove_stale_frames, viewing_elements
 
 # MP4 can be piped only in fragments; with one frame in each, they store all times exactly.
@@ -50,18 +50,18 @@ def join_segments(
     out = Path(out)
     paths = [Path(part) for part in parts]
     if not target.suffix:
-        _link_pictures(out, paths, len(times), target, source)
+        _link_images(out, paths, len(times), target, source)
         return list(target.notes)
     late = round(source.start / source.time_base)
     tick, ticks = streams.container_timestamps(out, target.suffix, source, [(pts - late, span) for pts, span in times])
-    is_cut = len(times) < len(source.times) or source.path.stat().st_size > source.size
-    original = remux_check.Original.read(source, target, sum(ticks[-1]) * tick if is_cut else None)
+    is_shortened = len(times) < len(source.times) or source.path.stat().st_size > source.size
+    original = remux_check.Original.read(source, target, sum(ticks[-1]) * tick if is_shortened else None)
     with files.replacing_file(out) as temporary:
-        return _Joining(out, temporary, paths, target, source, original, tick, ticks).write_checked()
+        return _Remuxer(out, temporary, paths, target, source, original, tick, ticks).write_checked()
 
 
 @dataclass(frozen=True)
-class _Joining:
+class _Remuxer:
     """Joins segments into `file`, the temporary name of `out`; `times` are (pts, duration) in units of `tick`."""
 
     out: Path
@@ -75,38 +75,38 @@ class _Joining:
 
     def write_checked(self) -> list[str]:
         """Write the file, retrying with fallbacks for incomplete streams, and return notes for the user."""
-        planned = [Way(number, codec) for number, codec in self.target.carried]
+        planned = [StreamPlan(number, codec) for number, codec in self.target.carried]
         attempt = self._attempt(planned)
         suspects = self.original.contents if attempt.failure else attempt.lacks
-        ways = self.original.better_ways(planned, suspects, self.file.parent)
-        if ways != planned:
-            attempt = self._attempt(ways)
+        plans = self.original.better_plans(planned, suspects, self.file.parent)
+        if plans != planned:
+            attempt = self._attempt(plans)
         if attempt.failure:
-            advice = "; select fewer audio, subtitle or data streams with `oasis upscale --streams`" if ways else ""
+            advice = "; select fewer audio, subtitle or data streams with `oasis upscale --streams`" if plans else ""
             raise UserError(f"{attempt.failure}{advice}")
-        return [*self.original.notes(self.target, ways, attempt.lacks), *attempt.notes_on_picture]
+        return [*self.original.notes(self.target, plans, attempt.lacks), *attempt.colour_notes]
 
-    def _attempt(self, ways: Sequence[Way]) -> "_Attempt":
+    def _attempt(self, plans: Sequence[StreamPlan]) -> "_Attempt":
         """Write the file and compare it with the source."""
         try:
-            self._write(ways)
+            self._write(plans)
         except ffmpeg.FfmpegFailed as error:
             return _Attempt(failure=str(error))
         if (count := remux_check.count_stored_frames(self.file)) != len(self.times):
             return _Attempt(failure=f"{self.out}: ffmpeg wrote only {count} of {len(self.times)} frames")
         return _Attempt(
-            lacks=self.original.lacks_of(self.file, ways),
-            notes_on_picture=remux_check.describe_changed_picture(self.file, self.source, self.target),
+            lacks=self.original.lacks_of(self.file, plans),
+            colour_notes=remux_check.describe_changed_colours(self.file, self.source, self.target),
         )
 
-    def _write(self, ways: Sequence[Way]) -> None:
+    def _write(self, plans: Sequence[StreamPlan]) -> None:
         kind, settings = self._pipe_format()
         with tempfile.TemporaryDirectory() as name:
             folder = Path(name)
             arguments = [
                 *streams.LENIENT,
-                *self._input_options(kind, ways, folder),
-                *self._stream_options(ways, folder),
+                *self._input_options(kind, plans, folder),
+                *self._stream_options(plans, folder),
                 *self._container_options(),
                 f"file:{self.file.absolute()}",
             ]
@@ -145,7 +145,7 @@ class _Joining:
             packet.duration = time[1]
             container.mux(packet)
 
-    def _input_options(self, kind: str, ways: Sequence[Way], folder: Path) -> list[str]:
+    def _input_options(self, kind: str, plans: Sequence[StreamPlan], folder: Path) -> list[str]:
         """Return ffmpeg's inputs: the video from a pipe, the source if it is a video, and its captions."""
         source = self.source
         # Keeps times as they are, except those of recordings, whose clocks ffmpeg joins and starts at 0.
@@ -155,30 +155,30 @@ class _Joining:
         # Otherwise ffmpeg treats 10 s without audio as a discontinuity and removes the gap.
         steady = [] if CLOCK_RESTARTED in source.notes else ["-dts_delta_threshold", "1e6"]
         options = ["-f", kind, *steady, *ffmpeg_hdr_options(self.target), *start, "-i", "pipe:0"]
-        if not source.path.is_file() or source.pictures:
+        if not source.path.is_file() or source.images:
             return options
         path = source.path.absolute()
-        options += [word for way in ways for word in way.input_options()]
+        options += [word for plan in plans for word in plan.input_options()]
         if self.original.delay:  # ffmpeg rebases a recording on the earliest stream that it maps
             options += ["-itsoffset", _microseconds(self.original.delay)]
         options += ["-i", f"file:{path}"]
-        if any(way.codec.startswith(streams.CAPTIONS) for way in ways):
+        if any(plan.codec.startswith(streams.CAPTIONS) for plan in plans):
             (folder / "video").symlink_to(path)  # a name that needs no escaping in a filter
             options += [*start, "-f", "lavfi", "-i", "movie=video[out0+subcc]"]
         return options + streams.ffmpeg_metadata_options(source)
 
-    def _stream_options(self, ways: Sequence[Way], folder: Path) -> list[str]:
+    def _stream_options(self, plans: Sequence[StreamPlan], folder: Path) -> list[str]:
         """Return ffmpeg's options for every stream of the output; covers are extracted into `folder`."""
         shape = self.target.pixel_aspect * self.target.width / self.target.height
         options = ["-map", "0:v", "-c:0", "copy", "-disposition:0", "default"]
         options += ["-aspect:0", f"{shape.numerator}:{shape.denominator}"]
-        for place, way in enumerate(ways, 1):
-            if way.codec.startswith(streams.ATTACHED):
-                options += _attach_cover(self.source.path, way, place, folder)
-            elif way.codec.startswith(streams.CAPTIONS):
-                options += ["-map", "2:s", f"-c:{place}", way.codec.removeprefix(streams.CAPTIONS)]
+        for index, plan in enumerate(plans, 1):
+            if plan.codec.startswith(streams.ATTACHED):
+                options += _attach_cover(self.source.path, plan, index, folder)
+            elif plan.codec.startswith(streams.CAPTIONS):
+                options += ["-map", "2:s", f"-c:{index}", plan.codec.removeprefix(streams.CAPTIONS)]
             else:
-                options += way.output_options(1, place)
+                options += plan.output_options(1, index)
         return options
 
     def _container_options(self) -> list[str]:
@@ -208,7 +208,7 @@ class _Attempt:
 
     failure: str = ""
     lacks: Mapping[int, Sequence[str]] = field(default_factory=dict)
-    notes_on_picture: Sequence[str] = ()
+    colour_notes: Sequence[str] = ()
 
 
 @dataclass
@@ -226,13 +226,13 @@ class _PatientPipe:
         return len(content)
 
 
-def _attach_cover(film: Path, way: Way, place: int, folder: Path) -> list[str]:
-    """Extract a video's cover into a folder; return the options of ffmpeg that attach it as stream number `place`."""
-    cover = folder / f"cover-{way.number}"
-    one_picture = ["-c", "copy", "-f", "image2", "-update", "1"]
-    ffmpeg.run_checked(film, "-i", f"file:{film}", "-map", f"0:{way.number}", *one_picture, str(cover))
-    name = way.codec.removeprefix(streams.ATTACHED)
-    tag = f"-metadata:s:{place}"
+def _attach_cover(source: Path, plan: StreamPlan, index: int, folder: Path) -> list[str]:
+    """Extract a video's cover into a folder; return the options of ffmpeg that attach it as stream number `index`."""
+    cover = folder / f"cover-{plan.number}"
+    one_image = ["-c", "copy", "-f", "image2", "-update", "1"]
+    ffmpeg.run_checked(source, "-i", f"file:{source}", "-map", f"0:{plan.number}", *one_image, str(cover))
+    name = plan.codec.removeprefix(streams.ATTACHED)
+    tag = f"-metadata:s:{index}"
     return ["-attach", str(cover), tag, f"mimetype={streams.cover_media_type(name)}", tag, f"filename={name}"]
 
 
@@ -252,26 +252,26 @@ def _segment_packets(parts: list[Path], video: VideoStream) -> Iterator[av.Packe
             yield from (packet for packet in decoding.read_packets(part, container, stream) if packet.size)
 
 
-def _link_pictures(out: Path, parts: list[Path], count: int, target: Target, source: Source) -> None:
+def _link_images(out: Path, parts: list[Path], count: int, target: Target, source: Source) -> None:
     frames = [frame for part in parts for frame in sorted(part.glob("*.png"))]
     if len(frames) != count:
         raise UserError(f"{out}: the segments do not contain the expected {count} frames; delete them and run again")
     profile = stills.encode_png_chunk(b"iCCP", b"ICC\0\0" + zlib.compress(source.profile)) if source.profile else b""
-    tags = (b"".join(stills.tags_as_png_chunks(each, target.height, target.width).values()) for each in source.pictures)
-    chunks_of_frames = (profile + each for each in itertools.chain(tags, itertools.repeat(b"")))
+    tags = (b"".join(stills.tags_as_png_chunks(image, target.height, target.width).values()) for image in source.images)
+    chunks_of_frames = (profile + chunks for chunks in itertools.chain(tags, itertools.repeat(b"")))
     if out.suffix:  # one image
-        with files.replacing_file(out) as picture:
-            _link_or_copy_picture(frames[0], picture, next(chunks_of_frames))
+        with files.replacing_file(out) as temporary:
+            _link_or_copy_image(frames[0], temporary, next(chunks_of_frames))
         return
     # Keep the source's names, because editing software finds frames by name.
     names = source.names[:count] if len(source.names) >= count else [f"{number:08d}" for number in range(count)]
     with files.replacing_folder(out) as folder:
         for name, frame, chunks in zip(names, frames, chunks_of_frames, strict=False):
-            _link_or_copy_picture(frame, folder / f"{name}.png", chunks)
+            _link_or_copy_image(frame, folder / f"{name}.png", chunks)
     remove_stale_frames(out, names)
 
 
-def _link_or_copy_picture(frame: Path, path: Path, chunks: bytes) -> None:
+def _link_or_copy_image(frame: Path, path: Path, chunks: bytes) -> None:
     if chunks:
         content = frame.read_bytes()
         path.write_bytes(content[:33] + chunks + content[33:])  # after the header

@@ -13,9 +13,9 @@ from av.stream import Stream
 
 from oasis.video import containers, ffmpeg, streams
 from oasis.video.colour import UNSPECIFIED_MATRICES
-from oasis.video.contents import SLACK, Contents, describe_lacks, late_streams, read_contents
+from oasis.video.contents import SLACK, Contents, describe_losses, late_streams, read_contents
 from oasis.video.source import Source, describe_source
-from oasis.video.streams import Way
+from oasis.video.streams import StreamPlan
 from oasis.video.target import Target
 
 _USUAL_CHARSET = "Windows-1252"  # of subtitles that are no UTF-8
@@ -46,48 +46,52 @@ class Original:
         end = math.inf if length is None else float(length + (source.origin or source.start))
         with containers.open_video(source.path) as (container, video):
             carried = [container.streams[number] for number, _ in target.carried]
-            names = {each.index: streams.describe_stream(each) for each in carried if each.type in streams.CONVERTIBLE}
-            delay = _delay_of_streams(source, [each for each in carried if each.index != video.index])
+            names = {
+                stream.index: streams.describe_stream(stream)
+                for stream in carried
+                if stream.type in streams.CONVERTIBLE
+            }
+            delay = _delay_of_streams(source, [stream for stream in carried if stream.index != video.index])
             contents = read_contents(container, names, end)
             late = late_streams(container)
         return cls(
             source=source, suffix=target.suffix, length=length, contents=contents, names=names, late=late, delay=delay
         )
 
-    def lacks_of(self, film: Path, ways: Sequence[Way], first: int = 1) -> dict[int, list[str]]:
-        """Describe what is missing from each copied stream in `film`, where the copies start at index `first`."""
-        places = {way.number: place for place, way in enumerate(ways, first) if way.number in self.contents}
-        if not places:
+    def lacks_of(self, path: Path, plans: Sequence[StreamPlan], first: int = 1) -> dict[int, list[str]]:
+        """Describe what is missing from each copied stream in `path`, where the copies start at index `first`."""
+        indices = {plan.number: index for index, plan in enumerate(plans, first) if plan.number in self.contents}
+        if not indices:
             return {}
-        with containers.open_file(film) as container:
-            copies = read_contents(container, [place for place in places.values() if place < len(container.streams)])
-        copy_of = {number: copies.get(index, Contents()) for number, index in places.items()}
-        lacks = {number: describe_lacks(self.contents[number], copy) for number, copy in copy_of.items()}
-        return {number: words for number, words in lacks.items() if words}
+        with containers.open_file(path) as container:
+            copies = read_contents(container, [index for index in indices.values() if index < len(container.streams)])
+        copy_of = {number: copies.get(index, Contents()) for number, index in indices.items()}
+        lacks = {number: describe_losses(self.contents[number], copy) for number, copy in copy_of.items()}
+        return {number: reasons for number, reasons in lacks.items() if reasons}
 
-    def better_ways(self, ways: Sequence[Way], suspects: Container[int], folder: Path) -> list[Way]:
+    def better_plans(self, plans: Sequence[StreamPlan], suspects: Container[int], folder: Path) -> list[StreamPlan]:
         """Replace the plan of each suspect stream by the best one that works, or drop the stream if none does.
 
         Each candidate is tested by writing the entire stream on its own into `folder`.
         """
         with tempfile.TemporaryDirectory(dir=folder, prefix=".streams-") as trials:
             trial = Path(trials, f"stream{self.suffix}")
-            best = (self._best_way(way, trial) if way.number in suspects else way for way in ways)
-            return [way for way in best if way is not None]
+            best = (self._best_plan(plan, trial) if plan.number in suspects else plan for plan in plans)
+            return [plan for plan in best if plan is not None]
 
-    def _best_way(self, planned: Way, trial: Path) -> Way | None:
+    def _best_plan(self, planned: StreamPlan, trial: Path) -> StreamPlan | None:
         """Return the first plan that copies a stream completely, else the most complete, or None if all fail."""
         tried = []
-        for way in self._ways_after(planned):
-            if (copy := self._write_alone(way, trial)) is None:
+        for plan in self._with_fallbacks(planned):
+            if (copy := self._write_alone(plan, trial)) is None:
                 continue
-            lacks = describe_lacks(self.contents[way.number], copy)
+            lacks = describe_losses(self.contents[plan.number], copy)
             if not lacks:
-                return way
-            tried.append(((round(copy.seconds), copy.lines, -len(lacks)), way))
+                return plan
+            tried.append(((round(copy.seconds), copy.lines, -len(lacks)), plan))
         return max(tried, key=lambda pair: pair[0])[1] if tried else None
 
-    def _ways_after(self, planned: Way) -> list[Way]:
+    def _with_fallbacks(self, planned: StreamPlan) -> list[StreamPlan]:
         """Return a stream's original plan, followed by its fallbacks."""
         if layout := self.contents[planned.number].widest_layout:
             encoders = streams.ENCODERS[self.suffix]["audio"]
@@ -97,9 +101,9 @@ class Original:
         converted = replace(planned, codec=streams.ENCODERS[self.suffix]["subtitle"][0])
         return list(dict.fromkeys([planned, converted, replace(converted, charset=_USUAL_CHARSET)]))
 
-    def _write_alone(self, way: Way, trial: Path) -> Contents | None:
+    def _write_alone(self, plan: StreamPlan, trial: Path) -> Contents | None:
         """Write one stream of the source to a file and summarise the result, or return None if ffmpeg fails."""
-        arguments = [*way.input_options(), "-i", f"file:{self.source.path}", *way.output_options(0, 0)]
+        arguments = [*plan.input_options(), "-i", f"file:{self.source.path}", *plan.output_options(0, 0)]
         if self.length is not None:
             arguments += ["-t", f"{float(self.length):.6f}"]
         try:
@@ -109,10 +113,10 @@ class Original:
         except (ffmpeg.FfmpegFailed, av.FFmpegError):
             return None
 
-    def notes(self, target: Target, ways: Sequence[Way], lacks: Mapping[int, Sequence[str]]) -> list[str]:
+    def notes(self, target: Target, plans: Sequence[StreamPlan], lacks: Mapping[int, Sequence[str]]) -> list[str]:
         """Return the target's notes, updated for the plans actually used and for what is still missing."""
-        taken = {way.number: way for way in ways}
-        changed = [number for number, codec in target.carried if taken.get(number) != Way(number, codec)]
+        taken = {plan.number: plan for plan in plans}
+        changed = [number for number, codec in target.carried if taken.get(number) != StreamPlan(number, codec)]
         outdated = tuple(f"stream {number}: " for number in changed)
         notes = [note for note in target.notes if not note.startswith(outdated)]
         for number, name in self.names.items():
@@ -126,35 +130,37 @@ class Original:
         )
         return notes + [f"{name}: lost, because it only starts midway through the file; {remedy}" for name in self.late]
 
-    def _describe_change(self, way: Way | None) -> str:
-        if way is None:
+    def _describe_change(self, plan: StreamPlan | None) -> str:
+        if plan is None:
             return f"lost, because ffmpeg can neither copy nor convert all of it to {self.suffix}"
-        if way.charset:
-            return f"converted to {way.codec}; its text is not UTF-8, and was read as {way.charset}"
-        layout = f", {way.layout}" if way.layout else ""
-        return f"converted to {way.codec}{layout}, because copying it was incomplete"
+        if plan.charset:
+            return f"converted to {plan.codec}; its text is not UTF-8, and was read as {plan.charset}"
+        layout = f", {plan.layout}" if plan.layout else ""
+        return f"converted to {plan.codec}{layout}, because copying it was incomplete"
 
 
 def _delay_of_streams(source: Source, carried: Sequence[Stream]) -> Fraction:
-    starts = [each.start_time * each.time_base for each in carried if each.start_time is not None and each.time_base]
+    starts = [
+        stream.start_time * stream.time_base for stream in carried if stream.start_time is not None and stream.time_base
+    ]
     return Fraction(0) if source.origin is None or not starts else max(min(starts) - source.origin, Fraction(0))
 
 
-def count_stored_frames(film: Path) -> int:
+def count_stored_frames(path: Path) -> int:
     """Return how many frames a joined video holds, without decoding them; 0 if it cannot be read."""
-    with contextlib.suppress(ValueError), containers.open_video(film) as (container, video):
+    with contextlib.suppress(ValueError), containers.open_video(path) as (container, video):
         return sum(1 for packet in container.demux(video) if packet.size)
     return 0
 
 
-def describe_changed_picture(film: Path, source: Source, target: Target) -> list[str]:
+def describe_changed_colours(path: Path, source: Source, target: Target) -> list[str]:
     """Describe how the bit depth and colour tags of a joined video unexpectedly differ from the source."""
-    found = describe_source(film, frames=0)
+    output = describe_source(path, frames=0)
     notes = []
-    if found.bits < min(source.bits, target.bits):
-        notes.append(f"{source.bits} bits per sample: the output has only {found.bits}")
+    if output.bits < min(source.bits, target.bits):
+        notes.append(f"{source.bits} bits per sample: the output has only {output.bits}")
     for name in ("primaries", "transfer"):
-        before, after = getattr(source.tags, name), getattr(found.tags, name)
+        before, after = getattr(source.tags, name), getattr(output.tags, name)
         if before not in UNSPECIFIED_MATRICES and after != before:
             notes.append(f"the colour tag {name} ({before} in H.273): lost, the output has {after}")
     return notes

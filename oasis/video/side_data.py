@@ -23,7 +23,7 @@ _LOST_SIDE_DATA = {
 
 def read_side_data(side_data: dict[str, bytes], file: Path) -> dict[str, Any]:
     """Return the fields of a `Source` that the side data of its frames give; `file` may hold a colour profile, too."""
-    profile = side_data.get("ICC_PROFILE") or stills.read_picture_tags(file).get("icc_profile") or b""
+    profile = side_data.get("ICC_PROFILE") or stills.read_image_tags(file).get("icc_profile") or b""
     written = {
         "ICC_PROFILE": profile if profile[16:20] == b"RGB " else b"",  # others do not apply to the RGB that is written
         "SPHERICAL": spherical.projection_for_matroska(side_data.get("SPHERICAL", b"")),

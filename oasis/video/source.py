@@ -23,13 +23,13 @@ from oasis.errors import UserError
 from oasis.video import clock, containers, decoding, folders, stills
 from oasis.video.clock import FPS as FPS
 from oasis.video.colour import UNSPECIFIED_MATRICES, Colour, colour_of_frame, rgb_frame
-from oasis.video.containers import Film
+from oasis.video.containers import OpenVideo
 from oasis.video.side_data import read_side_data
 from oasis.video.upright import Pixels as Pixels
 from oasis.video.upright import sample_bits, top_level, turn_upright, turned_alike
 from oasis.video.upright import upright_pixels as upright_pixels
 
-_MOST_REORDERED = 16  # maximum frame reordering depth of codecs
+_MAX_REORDERED = 16  # maximum frame reordering depth of codecs
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -73,7 +73,7 @@ class Source(Info):
     `stereo` describe 360-degree and 3D video; see `spherical`. `captions` is true if there are closed captions.
     `profile` is the ICC profile of RGB images. `metadata` holds the tags of the file and its video stream.
 
-    `pictures` lists the frame files (empty for a video), and `names` the stems of a folder's images. `is_mixed` means
+    `images` lists the frame files (empty for a video), and `names` the stems of a folder's images. `is_mixed` means
     that they use several pixel formats, of which the deepest is reported. `notes` describes any repairs, `broken` lists
     the frames that are damaged in the file, and `lost` names side data that no output can store. `size` is the file
     size in bytes when it was read, since a video may still be recording.
@@ -92,7 +92,7 @@ class Source(Info):
     stereo: bytes = b""
     captions: bool = False
     profile: bytes = b""
-    pictures: tuple[Path, ...] = ()
+    images: tuple[Path, ...] = ()
     is_mixed: bool = False
     names: tuple[str, ...] = ()
     metadata: tuple[dict[str, str], dict[str, str]] = ({}, {})
@@ -113,13 +113,13 @@ def clip_info(path: Path | str, *, fps: Fraction = FPS, frames: int | None = Non
     is decoded, so only some of the errors of `frame_arrays` are detected.
     """
     path = Path(path)
-    with _open_clip(path) as (pictures, film):
-        info_of_first = _info_from_first_frame(path, pictures, film, next(_decode_clip(path, pictures, film)), fps)
-    if film is None:
+    with _open_clip(path) as (images, opened):
+        info_of_first = _info_from_first_frame(path, images, opened, next(_decode_clip(path, images, opened)), fps)
+    if opened is None:
         return info_of_first
     with containers.open_video(path) as (container, video):
-        shown = (packet.pts for packet in container.demux(video) if packet.size and not packet.is_discard)
-        stored = list(itertools.islice(shown, None if frames is None else frames + _MOST_REORDERED))
+        timestamps = (packet.pts for packet in container.demux(video) if packet.size and not packet.is_discard)
+        stored = list(itertools.islice(timestamps, None if frames is None else frames + _MAX_REORDERED))
         times = sorted(pts for pts in stored if pts is not None)[:frames]
         tick = Fraction(video.time_base or 1)
     rate = clock.frame_rate(info_of_first.fps, [after - before for before, after in itertools.pairwise(times)], tick)
@@ -139,9 +139,9 @@ def frame_arrays(path: Path | str, *, untagged: int | None = None) -> Iterator[U
     undetectable: H.264 has no checksums, and a raw .264 file cut between two frames looks complete.
     """
     path = Path(path)
-    with _open_clip(path) as (pictures, film):
-        for number, frame in enumerate(turned_alike(path, _decode_clip(path, pictures, film))):
-            if pictures and containers.display_directions(frame) != containers.UPRIGHT:
+    with _open_clip(path) as (images, opened):
+        for number, frame in enumerate(turned_alike(path, _decode_clip(path, images, opened))):
+            if images and containers.display_directions(frame) != containers.UPRIGHT:
                 raise UserError(
                     f"{path}: the image has a rotation or mirroring flag; apply it and save the frames upright"
                 )
@@ -170,49 +170,49 @@ def describe_source(
     as they are decoded, and the numbers of those found to be damaged.
     """
     path = Path(path)
-    seen = _SeenFrames()
-    with _open_clip(path) as (pictures, film):
+    summary = _FrameSummary()
+    with _open_clip(path) as (images, opened):
         size = path.stat().st_size
-        metadata = (dict(film[0].metadata), dict(film[1].metadata)) if film else ({}, {})
-        origin, start = clock.start_of_clock(film)
-        times = clock.Clock(path, origin, seen.notes.append)
-        timed = map(times.time, _decode_clip(path, pictures, film, seen.notes.append, seen.broken))
-        decoded = itertools.starmap(seen.add, itertools.islice(timed, None if frames is None else frames + 1))
+        metadata = (dict(opened[0].metadata), dict(opened[1].metadata)) if opened else ({}, {})
+        origin, start = clock.start_of_clock(opened)
+        times = clock.Clock(path, origin, summary.notes.append)
+        timed = map(times.time, _decode_clip(path, images, opened, summary.notes.append, summary.broken))
+        decoded = itertools.starmap(summary.add, itertools.islice(timed, None if frames is None else frames + 1))
         if observe is not None:
-            observe(turn_upright(path, decoded), seen.broken)
+            observe(turn_upright(path, decoded), summary.broken)
         deque(decoded, maxlen=0)
-        typical = seen.typical
+        typical = summary.typical
         assert typical is not None  # decoding raises if there are no frames
-        info = _info_from_first_frame(path, pictures, film, typical, fps)
+        info = _info_from_first_frame(path, images, opened, typical, fps)
     upright_pixels(path, 0, typical)  # raises for unsupported colours
-    has_times = not pictures and typical.pts is not None and typical.time_base
+    has_times = not images and typical.pts is not None and typical.time_base
     tick = Fraction(typical.time_base or 1) if has_times else 1 / info.fps
-    durations = seen.durations()
-    fps = info.fps if pictures else clock.frame_rate(info.fps, durations, tick)
-    info = replace(info, fps=fps, frames=len(seen.starts), constant_rate=clock.is_constant_rate(seen.starts))
-    matrix, range_ = (2, 0) if pictures else (typical.colorspace, typical.color_range)  # viewers show images as RGB
+    durations = summary.durations()
+    fps = info.fps if images else clock.frame_rate(info.fps, durations, tick)
+    info = replace(info, fps=fps, frames=len(summary.starts), constant_rate=clock.is_constant_rate(summary.starts))
+    matrix, range_ = (2, 0) if images else (typical.colorspace, typical.color_range)  # viewers show images as RGB
     return Source(
         **vars(info),
-        **read_side_data(seen.side_data, pictures[seen.number_of_typical] if pictures else path),
+        **read_side_data(summary.side_data, images[summary.number_of_typical] if images else path),
         path=path,
         bits=sample_bits(typical),
         time_base=tick,
         tags=Tags(matrix, typical.color_primaries, typical.color_trc, range_),
-        times=tuple(zip(seen.starts, durations, strict=True)),
+        times=tuple(zip(summary.starts, durations, strict=True)),
         origin=origin,
         start=start,
         metadata=metadata,
-        pictures=tuple(pictures),
-        is_mixed=len(seen.formats) > 1,
-        names=() if path.is_file() or _only_count(pictures) else tuple(picture.stem for picture in pictures),
-        notes=tuple(dict.fromkeys(seen.notes)),
-        broken=tuple(sorted(seen.broken)),
+        images=tuple(images),
+        is_mixed=len(summary.formats) > 1,
+        names=() if path.is_file() or _only_count(images) else tuple(image.stem for image in images),
+        notes=tuple(dict.fromkeys(summary.notes)),
+        broken=tuple(sorted(summary.broken)),
         size=size,
     )
 
 
 @dataclass
-class _SeenFrames:
+class _FrameSummary:
     """Accumulated frame properties. `typical` is the first frame with the highest depth, preferring colour."""
 
     typical: VideoFrame | None = None
@@ -244,21 +244,21 @@ def _richness(frame: VideoFrame) -> tuple[int, bool]:
     return sample_bits(frame), len(frame.format.components) >= 3
 
 
-def _only_count(pictures: list[Path]) -> bool:
+def _only_count(images: list[Path]) -> bool:
     """Return whether the images are named 0, 1, 2 and so on; outputs then get 8-digit numbers."""
-    return all(picture.stem.isdecimal() and int(picture.stem) == number for number, picture in enumerate(pictures))
+    return all(image.stem.isdecimal() and int(image.stem) == number for number, image in enumerate(images))
 
 
-def with_missing_pictures(source: Source, longest: int) -> tuple[Source, list[int]]:
+def with_missing_images(source: Source, longest: int) -> tuple[Source, list[int]]:
     """Fill the gaps in a folder of frames, and return the new source and the filled frame numbers.
 
     Gaps of at most `longest` frames repeat the previous image. Other kinds of clips are returned unchanged.
     """
     if not source.path.is_dir():
         return source, []
-    pictures, names, missing = folders.frames_without_gaps(source.path, longest)
-    times = tuple((number, 1) for number in range(len(pictures)))
-    whole = replace(source, pictures=tuple(pictures), names=tuple(names), times=times, frames=len(times))
+    images, names, missing = folders.frames_without_gaps(source.path, longest)
+    times = tuple((number, 1) for number in range(len(images)))
+    whole = replace(source, images=tuple(images), names=tuple(names), times=times, frames=len(times))
     return whole, missing
 
 
@@ -278,7 +278,7 @@ def decoded_frames(path: Path | str | Source) -> Iterator[VideoFrame]:
     """
     if isinstance(path, Source) and path.path.is_dir():
         top = top_level(path.bits)
-        for number, frame in enumerate(folders.decode_pictures(path.pictures)):
+        for number, frame in enumerate(folders.decode_images(path.images)):
             yield rgb_frame(upright_pixels(path.path, number, frame, top)) if path.is_mixed else frame
         return
     path = path.path if isinstance(path, Source) else Path(path)
@@ -286,50 +286,50 @@ def decoded_frames(path: Path | str | Source) -> Iterator[VideoFrame]:
         yield from _decode_clip(path, *opened, lambda text: None)
 
 
-def chroma_place_of_clip(path: Path) -> str:
-    """Return the chroma sample location of a clip; see `containers.chroma_place`."""
-    with _open_clip(path) as (_, film):
-        return containers.chroma_place(*film) if film else "center"  # as in JPEG
+def chroma_location_of_clip(path: Path) -> str:
+    """Return the chroma sample location of a clip; see `containers.chroma_location`."""
+    with _open_clip(path) as (_, opened):
+        return containers.chroma_location(*opened) if opened else "center"  # as in JPEG
 
 
 @contextlib.contextmanager
-def _open_clip(path: Path) -> Iterator[tuple[list[Path], Film | None]]:
+def _open_clip(path: Path) -> Iterator[tuple[list[Path], OpenVideo | None]]:
     """Yield (image paths, None) for a folder or a single image, and ([], opened video) for a video."""
-    pictures = folders.pictures_of_clip(path)
-    with contextlib.nullcontext() if pictures else containers.open_video(path) as film:
-        yield pictures, film
+    images = folders.images_of_clip(path)
+    with contextlib.nullcontext() if images else containers.open_video(path) as opened:
+        yield images, opened
 
 
 def _decode_clip(
     path: Path,
-    pictures: list[Path],
-    film: Film | None,
-    say: Callable[[str], Any] | None = None,
+    images: list[Path],
+    opened: OpenVideo | None,
+    log: Callable[[str], Any] | None = None,
     broken: set[int] | None = None,
 ) -> Iterator[VideoFrame]:
-    if film:
-        return decoding.decode_frames(path, *film, say, broken)
-    return folders.decode_pictures(pictures, say or (lambda text: None))
+    if opened:
+        return decoding.decode_frames(path, *opened, log, broken)
+    return folders.decode_images(images, log or (lambda text: None))
 
 
 def _info_from_first_frame(
-    path: Path, pictures: list[Path], film: Film | None, first: VideoFrame, fps: Fraction
+    path: Path, images: list[Path], opened: OpenVideo | None, first: VideoFrame, fps: Fraction
 ) -> Info:
     """Return the properties of a clip from its first frame and the file's header."""
     try:
         colour = colour_of_frame(first)
     except ValueError as error:
         raise UserError(f"{path}: {error}") from error
-    codec = film[1].codec_context.name if film else stills.picture_codec(pictures[0])
+    codec = opened[1].codec_context.name if opened else stills.image_codec(images[0])
     version = ".".join(map(str, av.library_versions["libavcodec"]))
     decoder = f"{codec} (PyAV {av.__version__}, FFmpeg libavcodec {version})"
-    info = Info(fps=fps, height=first.height, width=first.width, colour=colour, frames=len(pictures), decoder=decoder)
-    if film is None:
-        info = replace(info, pixel_aspect=stills.read_pixel_aspect(pictures[0]))
+    info = Info(fps=fps, height=first.height, width=first.width, colour=colour, frames=len(images), decoder=decoder)
+    if opened is None:
+        info = replace(info, pixel_aspect=stills.read_pixel_aspect(images[0]))
     else:
-        aspect = Fraction(film[1].sample_aspect_ratio or 1)
-        interlaced = first.interlaced_frame or film[1].codec_context.field_order > 1  # 0 unknown, 1 progressive
-        info = replace(info, fps=clock.stated_rate(film, fps), pixel_aspect=aspect, interlaced=interlaced)
+        aspect = Fraction(opened[1].sample_aspect_ratio or 1)
+        interlaced = first.interlaced_frame or opened[1].codec_context.field_order > 1  # 0 unknown, 1 progressive
+        info = replace(info, fps=clock.stated_rate(opened, fps), pixel_aspect=aspect, interlaced=interlaced)
     if containers.display_directions(first)[0]:
         return info
     return replace(info, height=info.width, width=info.height, pixel_aspect=1 / info.pixel_aspect)  # rotated

@@ -34,10 +34,10 @@ _MARKER = re.compile(rb"\xff[^\x00\xff\xd0-\xd7]")  # segment markers, not those
 _XMP = "XML:com.adobe.xmp"
 # Raised by Pillow for non-images, damaged or oversized images and missing pages, and by `heif` for missing boxes.
 _PILLOW_ERRORS = (OSError, SyntaxError, TypeError, ValueError, EOFError, Image.DecompressionBombError)
-_NO_PICTURE = (*_PILLOW_ERRORS, LookupError, struct.error)
+_IMAGE_ERRORS = (*_PILLOW_ERRORS, LookupError, struct.error)
 
 
-def is_still_picture(path: Path) -> bool:
+def is_still_image(path: Path) -> bool:
     """Return whether a file is a still image, judging by its content; non-video files may be false positives."""
     if not path.is_file():
         return False
@@ -45,24 +45,24 @@ def is_still_picture(path: Path) -> bool:
     return start[:4] in _TIFF or heif.is_heif(start) or not containers.is_video(path)
 
 
-def picture_codec(picture: Path) -> str:
+def image_codec(path: Path) -> str:
     """Return FFmpeg's name of the codec of an image."""
-    if containers.read_first_bytes(picture)[:4] in _TIFF:
+    if containers.read_first_bytes(path)[:4] in _TIFF:
         return "tiff"
-    with containers.open_video(picture) as (_, video):
+    with containers.open_video(path) as (_, video):
         return video.codec_context.name
 
 
-def decode_picture(picture: Path, kind: str, say: Callable[[str], Any] = lambda text: None) -> VideoFrame:
+def decode_image(path: Path, kind: str, log: Callable[[str], Any] = lambda text: None) -> VideoFrame:
     """Decode an image; raise UserError if it is damaged or its codec is not `kind`.
 
-    `say` gets a message about content that is left out. If no colour matrix is named, it is BT.601, as in all viewers.
+    `log` gets a message about content that is left out. If no colour matrix is named, it is BT.601, as in all viewers.
     """
     try:
-        content = picture.read_bytes()
+        content = path.read_bytes()
         if heif.is_heif(content):
-            return heif.decode_heif(picture, content)
-        page = _read_tiff(picture, content, say) if content[:4] in _TIFF else None
+            return heif.decode_heif(path, content)
+        page = _read_tiff(path, content, log) if content[:4] in _TIFF else None
         if page is not None:
             return page
         decoder = av.CodecContext.create(kind, "r")
@@ -71,13 +71,13 @@ def decode_picture(picture: Path, kind: str, say: Callable[[str], Any] = lambda 
         decoder.options = decoding.CHECKS[kind]
         frames = decoder.decode(av.Packet(decoding.hide_png_profile(content)))
     except OSError as error:
-        raise UserError(f"{picture}: cannot be read ({error.strerror})") from error
+        raise UserError(f"{path}: cannot be read ({error.strerror})") from error
     except (KeyError, IndexError, struct.error) as error:  # from missing boxes
-        raise UserError(f"{picture}: not a valid HEIC or AVIF (damaged or truncated)") from error
+        raise UserError(f"{path}: not a valid HEIC or AVIF (damaged or truncated)") from error
     except av.FFmpegError as error:
-        raise UserError(f"{picture}: not a valid {kind.upper()} (damaged or truncated: {error.strerror})") from error
+        raise UserError(f"{path}: not a valid {kind.upper()} (damaged or truncated: {error.strerror})") from error
     if len(frames) != 1 or frames[0].is_corrupt or (kind == "mjpeg" and not _has_jpeg_end(content)):
-        raise UserError(f"{picture}: not a valid {kind.upper()} (damaged or truncated)")
+        raise UserError(f"{path}: not a valid {kind.upper()} (damaged or truncated)")
     if frames[0].colorspace in UNSPECIFIED_MATRICES:
         frames[0].colorspace = Colorspace.ITU601
     return frames[0]
@@ -94,13 +94,13 @@ def _has_jpeg_end(jpeg: bytes) -> bool:
     return marker is not None
 
 
-def _read_tiff(picture: Path, content: bytes, say: Callable[[str], Any]) -> VideoFrame | None:
+def _read_tiff(path: Path, content: bytes, log: Callable[[str], Any]) -> VideoFrame | None:
     """Return the first page of a TIFF, read by Pillow; None if FFmpeg reads it better: 16 bits in strips."""
     pixels = None
     pages = 1
     deep = False
     with (
-        contextlib.suppress(*_NO_PICTURE),
+        contextlib.suppress(*_IMAGE_ERRORS),
         warnings.catch_warnings(action="ignore"),
         Image.open(io.BytesIO(content)) as opened,
     ):
@@ -116,11 +116,11 @@ def _read_tiff(picture: Path, content: bytes, say: Callable[[str], Any]) -> Vide
         pixels = _tiff_pixels(opened, deep)
     if pixels is None:
         reasons = "not a valid TIFF (damaged, truncated, a camera raw image, or an unsupported variant)"
-        raise UserError(f"{picture}: {reasons}; save it as PNG")
+        raise UserError(f"{path}: {reasons}; save it as PNG")
     if pages > 1:
-        say(f"only the first of its {pages} pages is used")
+        log(f"only the first of its {pages} pages is used")
     if deep and pixels.ndim == 3:
-        say("this tiled 16-bit TIFF is read with 8 bits per sample; save it as PNG to keep all 16")
+        log("this tiled 16-bit TIFF is read with 8 bits per sample; save it as PNG to keep all 16")
     if pixels.ndim == 2:
         return VideoFrame.from_ndarray(pixels, format="gray16le")
     return VideoFrame.from_ndarray(pixels, format="rgb24" if pixels.shape[2] == 3 else "rgba")
@@ -138,9 +138,9 @@ def _tiff_pixels(page: TiffImageFile, deep: bool) -> np.ndarray | None:
     return np.asarray(page.convert("RGBA" if page.mode[-1] == "A" else "RGB"))
 
 
-def read_picture_tags(picture: Path) -> dict[str, Any]:
+def read_image_tags(path: Path) -> dict[str, Any]:
     """Return an image's metadata under Pillow's names, such as "icc_profile", "exif", "xmp" and "text"."""
-    with contextlib.suppress(*_NO_PICTURE), warnings.catch_warnings(action="ignore"), picture.open("rb") as file:
+    with contextlib.suppress(*_IMAGE_ERRORS), warnings.catch_warnings(action="ignore"), path.open("rb") as file:
         if heif.is_heif(start := file.read(12)):
             return heif.read_heif_metadata(start + file.read())
         with Image.open(file) as opened:
@@ -156,23 +156,23 @@ def read_picture_tags(picture: Path) -> dict[str, Any]:
     return {}
 
 
-def read_pixel_aspect(picture: Path) -> Fraction:
+def read_pixel_aspect(path: Path) -> Fraction:
     """Return the pixel aspect ratio as ffmpeg stores it in PNG and JPEG, or 1 if there is none."""
-    info = read_picture_tags(picture)
+    info = read_image_tags(path)
     width, height = info.get("aspect") or (info.get("jfif_unit") == 0 and info["jfif_density"]) or (1, 1)
     return Fraction(width, height) if width and height else Fraction(1)
 
 
-def tags_as_png_chunks(picture: Path, height: int = 0, width: int = 0) -> dict[str, bytes]:
+def tags_as_png_chunks(path: Path, height: int = 0, width: int = 0) -> dict[str, bytes]:
     """Return Exif, XMP and texts of an image by name, as chunks for a PNG of this size."""
-    info = read_picture_tags(picture)
+    info = read_image_tags(path)
     texts = PngInfo()
     if info.get("xmp"):
         texts.add_itxt(_XMP, re.sub(rb"""(tiff:Orientation(?:=["']|>))\d""", rb"\g<1>1", info["xmp"]))
     for key, text in info.get("text", {}).items():
         if key != _XMP:
             texts.add_text(key, text)
-    exif = _exif_of_upright_picture(info.get("exif", b""), height, width)
+    exif = _upright_exif(info.get("exif", b""), height, width)
     return ({"Exif": encode_png_chunk(b"eXIf", exif)} if exif else {}) | {
         str(content.partition(b"\0")[0], "latin-1"): encode_png_chunk(kind, content)
         for kind, content, _ in texts.chunks
@@ -184,7 +184,7 @@ def encode_png_chunk(kind: bytes, content: bytes) -> bytes:
     return len(content).to_bytes(4) + kind + content + zlib.crc32(kind + content).to_bytes(4)
 
 
-def _exif_of_upright_picture(exif: bytes, height: int, width: int) -> bytes:
+def _upright_exif(exif: bytes, height: int, width: int) -> bytes:
     """Update Exif data for an upright image of this size; return b"" if it has no other tags.
 
     Tags are patched in place, because maker notes contain absolute offsets.
@@ -197,11 +197,11 @@ def _exif_of_upright_picture(exif: bytes, height: int, width: int) -> bytes:
         tables = list(struct.unpack_from(f"{order}I", content, 4))
         for table in tables:
             for entry in range(struct.unpack_from(f"{order}H", content, table)[0]):
-                place = table + 2 + 12 * entry
-                tag, _, _, value = struct.unpack_from(f"{order}HHII", content, place)
+                offset = table + 2 + 12 * entry
+                tag, _, _, value = struct.unpack_from(f"{order}HHII", content, offset)
                 tags.add(tag)
                 if tag in replacements:
-                    struct.pack_into(f"{order}HHII", content, place, tag, 4, 1, replacements[tag])
+                    struct.pack_into(f"{order}HHII", content, offset, tag, 4, 1, replacements[tag])
                 elif tag == ExifTags.IFD.Exif and len(tables) == 1:
                     tables.append(value)
     return bytes(content) if tags - replacements.keys() else b""

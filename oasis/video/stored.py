@@ -13,7 +13,7 @@ from oasis import files
 from oasis.video import containers
 from oasis.video.colour import colour_of_frame, convert_pixel_format, rgb_frame
 from oasis.video.filters import apply_ffmpeg_filters
-from oasis.video.source import Pixels, chroma_place_of_clip, upright_pixels
+from oasis.video.source import Pixels, chroma_location_of_clip, upright_pixels
 
 
 def write_with_changed_frames(
@@ -29,15 +29,15 @@ def write_with_changed_frames(
         av.open(str(temporary.absolute()), "w", format="matroska") as container,
     ):
         stream = None
-        place = chroma_place_of_clip(clip)
+        chroma = chroma_location_of_clip(clip)
         for number, (frame, pixels) in enumerate(frames):
-            stored_frame = _in_stored_format(frame, place)
+            stored_frame = _in_stored_format(frame, chroma)
             if stored_frame is None:
                 stored_frame = _ffv1_frame(upright_pixels(clip, number, frame) if pixels is None else pixels)
             elif pixels is not None:
-                stored_frame = _with_pixels(stored_frame, pixels, place)
+                stored_frame = _with_pixels(stored_frame, pixels, chroma)
             if stream is None:
-                options = {"level": "3", "slicecrc": "1", "chroma_sample_location": place}
+                options = {"level": "3", "slicecrc": "1", "chroma_sample_location": chroma}
                 stream = container.add_stream("ffv1", rate=rate, options=options)
                 stream.width, stream.height = stored_frame.width, stored_frame.height
                 stream.pix_fmt = stored_frame.format.name
@@ -51,13 +51,13 @@ def write_with_changed_frames(
             container.mux(stream.encode(None))
 
 
-def _in_stored_format(frame: VideoFrame, place: str) -> VideoFrame | None:
+def _in_stored_format(frame: VideoFrame, chroma: str) -> VideoFrame | None:
     """Return the frame with unchanged samples, or None if it is rotated or FFV1 in Matroska cannot store it."""
     name = frame.format.name.replace("yuvj", "yuv")  # the old name of full range
     formats = {known.name for known in Codec("ffv1", "w").video_formats or ()}
     if containers.display_directions(frame) != containers.UPRIGHT or name not in formats:
         return None
-    if place.startswith("bottom") and not frame.format.is_rgb:  # Matroska lacks these chroma locations
+    if chroma.startswith("bottom") and not frame.format.is_rgb:  # Matroska lacks these chroma locations
         return None
     return frame if name == frame.format.name else convert_pixel_format(frame, colour_of_frame(frame), name)
 
@@ -67,10 +67,10 @@ def _ffv1_frame(pixels: Pixels) -> VideoFrame:
     return rgb_frame(pixels).reformat(format="gbrp16le" if pixels.dtype == np.uint16 else "bgr0")
 
 
-def _with_pixels(frame: VideoFrame, pixels: Pixels, place: str) -> VideoFrame:
+def _with_pixels(frame: VideoFrame, pixels: Pixels, chroma: str) -> VideoFrame:
     """Return a copy of `frame` with new pixels, keeping its colour tags, interlacing and chroma location."""
     fields = "tff" if frame.interlaced_frame else "prog"  # fields have separate chroma; their order is irrelevant
-    like_frame = apply_ffmpeg_filters([rgb_frame(pixels)], setparams=f"chroma_location={place}:field_mode={fields}")
+    like_frame = apply_ffmpeg_filters([rgb_frame(pixels)], setparams=f"chroma_location={chroma}:field_mode={fields}")
     new = convert_pixel_format(like_frame, colour_of_frame(frame), frame.format.name)
     copy = apply_ffmpeg_filters([frame], copy="")  # the decoder may still need the frame itself
     for to, plane in zip(copy.planes, new.planes, strict=True):

@@ -49,7 +49,7 @@ _OF_GENERATORS = {"prompt", "workflow", "parameters"}
 
 
 @dataclass(frozen=True)
-class Way:
+class StreamPlan:
     """The plan for copying or converting source stream `number`. See `choose_other_streams` for `codec`.
 
     `layout` forces one channel layout and fills gaps in the audio with silence. `charset` is the subtitle encoding.
@@ -64,11 +64,11 @@ class Way:
         """Return the ffmpeg options that precede the input."""
         return [f"-sub_charenc:{self.number}", self.charset] if self.charset else []
 
-    def output_options(self, source: int, place: int) -> list[str]:
-        """Return the ffmpeg options that map the stream from input `source` to output stream `place`."""
-        options = ["-map", f"{source}:{self.number}", f"-c:{place}", self.codec]
+    def output_options(self, source: int, index: int) -> list[str]:
+        """Return the ffmpeg options that map the stream from input `source` to output stream `index`."""
+        options = ["-map", f"{source}:{self.number}", f"-c:{index}", self.codec]
         if self.layout:
-            options += [f"-ch_layout:{place}", self.layout, f"-filter:{place}", "aresample=async=1:min_hard_comp=0.02"]
+            options += [f"-ch_layout:{index}", self.layout, f"-filter:{index}", "aresample=async=1:min_hard_comp=0.02"]
         return options
 
 
@@ -81,18 +81,18 @@ def choose_other_streams(
     it. `selection` is "all", "none", or numbers and kinds of streams, such as "1,subtitle". Raises UserError if the
     file has none of the selected streams.
     """
-    if source.path.is_dir() or source.pictures:
-        return (), _note_on_tags_of_pictures(source, suffix)
+    if source.path.is_dir() or source.images:
+        return (), _note_on_image_tags(source, suffix)
     with containers.open_video(source.path) as (container, video):
         others = _streams_beside(container, video)
         if not suffix:
             return (), () if selection == "none" else _note_on_what_png_loses(source, others)
         selected = _parse_selection(selection, source, others)
-        is_trimmed = suffix == ".mkv" and _has_trimmed_sound(container)
-        chosen = [each for each in others if selected & {"all", str(each.index), each.type}]
-        codecs = [_choose_codec(each, source, suffix, is_trimmed=is_trimmed) for each in chosen]
-        carried = [(each.index, codec) for each, codec in zip(chosen, codecs, strict=True) if codec]
-        notes = [_note_on_stream(each, codec, suffix) for each, codec in zip(chosen, codecs, strict=True)]
+        is_trimmed = suffix == ".mkv" and _has_trimmed_audio(container)
+        chosen = [stream for stream in others if selected & {"all", str(stream.index), stream.type}]
+        codecs = [_choose_codec(stream, source, suffix, is_trimmed=is_trimmed) for stream in chosen]
+        carried = [(stream.index, codec) for stream, codec in zip(chosen, codecs, strict=True) if codec]
+        notes = [_note_on_stream(stream, codec, suffix) for stream, codec in zip(chosen, codecs, strict=True)]
         if source.captions and selected & {"all", "subtitle"}:
             carried.append((video.index, CAPTIONS + ENCODERS[suffix]["subtitle"][0]))
             notes.append("closed captions: converted to subtitles")
@@ -106,13 +106,13 @@ def _streams_beside(container: InputContainer, video: Stream) -> list[Stream]:
     """Return all streams except the main video and those that ffmpeg regenerates."""
     left_out = {video.index, *containers.stills_of_animation(container)}
     left_out.update(map(int, _WRITTEN_ANEW.findall(containers.ffmpeg_description(container))))
-    return [each for each in container.streams if each.index not in left_out]
+    return [stream for stream in container.streams if stream.index not in left_out]
 
 
 def _parse_selection(selection: str, source: Source, others: Sequence[Stream]) -> set[str]:
     """Split a stream selection into its terms; raise UserError if one matches no stream."""
     selected = set(selection.split(","))
-    allowed = {"all", "none", *(str(each.index) for each in others), *(each.type for each in others)}
+    allowed = {"all", "none", *(str(stream.index) for stream in others), *(stream.type for stream in others)}
     if source.captions:
         allowed.add("subtitle")
     if unknown := selected - allowed:
@@ -129,7 +129,7 @@ def _choose_codec(stream: Stream, source: Source, suffix: str, *, is_trimmed: bo
     if is_trimmed and stream.type == "audio":
         return encoders[0]
     for codec in ("copy", *encoders):
-        if _can_write_streams(suffix, source, *Way(stream.index, codec).output_options(1, 1)):
+        if _can_write_streams(suffix, source, *StreamPlan(stream.index, codec).output_options(1, 1)):
             return codec
     return ""
 
@@ -149,9 +149,9 @@ def _note_on_stream(stream: Stream, codec: str, suffix: str) -> str:
     return ""
 
 
-def _note_on_tags_of_pictures(source: Source, suffix: str) -> tuple[str, ...]:
-    pictures = source.pictures[: source.frames] if suffix else ()
-    names = dict.fromkeys(name for picture in pictures for name in stills.tags_as_png_chunks(picture))
+def _note_on_image_tags(source: Source, suffix: str) -> tuple[str, ...]:
+    images = source.images[: source.frames] if suffix else ()
+    names = dict.fromkeys(name for image in images for name in stills.tags_as_png_chunks(image))
     return (f"{', '.join(names)} of its frames: lost, because {suffix} cannot store it",) if names else ()
 
 
@@ -194,21 +194,21 @@ def container_timestamps(
     """
     tick = source.time_base
     step = 1 / source.fps
-    shown = [(pts * tick, duration * tick) for pts, duration in times]
-    even = [(shown[0][0] + number * step, step) for number in range(len(shown))]
-    deviations = (abs(a - b) for (a, _), (b, _) in zip(shown, even, strict=True))
-    if source.constant_rate and len(shown) > 1 and max(deviations) < tick:
-        shown = even
+    seconds = [(pts * tick, duration * tick) for pts, duration in times]
+    even = [(seconds[0][0] + number * step, step) for number in range(len(seconds))]
+    deviations = (abs(a - b) for (a, _), (b, _) in zip(seconds, even, strict=True))
+    if source.constant_rate and len(seconds) > 1 and max(deviations) < tick:
+        seconds = even
     if suffix == ".mkv":
         unit = Fraction(1, 1000)
     else:
-        unit = Fraction(1, math.lcm(*{moment.denominator for time in shown for moment in time}))
+        unit = Fraction(1, math.lcm(*{moment.denominator for time in seconds for moment in time}))
         if unit.denominator >= 2**31:
             raise UserError(
                 f"{out}: MP4 and MOV cannot store a time base of 1/{unit.denominator} s; write .mkv, which rounds "
                 "timestamps to 1 ms"
             )
-    ticks = [(round(start / unit), round(duration / unit)) for start, duration in shown]
+    ticks = [(round(start / unit), round(duration / unit)) for start, duration in seconds]
     if ticks[-1][0] - ticks[0][0] < len(ticks) - 1:
         raise UserError(f"{out}: Matroska cannot store frames that are less than 1 ms apart; write .mp4 or .mov")
     starts = itertools.accumulate((start for start, _ in ticks), lambda before, start: max(start, before + 1))
@@ -223,8 +223,8 @@ def ffmpeg_metadata_options(source: Source) -> list[str]:
     tags |= dict.fromkeys(_OF_CONTAINER, "") | {key: of_video[key] for key in ("timecode",) if key in of_video}
     of_video = {key: of_video[key] for key in ("language", "title") if key in of_video}
     options = [("-metadata", item) for item in tags.items()] + [("-metadata:s:0", item) for item in of_video.items()]
-    words = [word for option, (key, value) in options for word in (option, f"{key}={value}")]
-    return ["-map_metadata", "1", "-map_chapters", "1", *words]
+    arguments = [word for option, (key, value) in options for word in (option, f"{key}={value}")]
+    return ["-map_metadata", "1", "-map_chapters", "1", *arguments]
 
 
 def muxer_options(source: Source, suffix: str) -> list[str]:
@@ -244,7 +244,7 @@ def _can_write_streams(suffix: str, source: Source, *options: str, out: Path | s
     return ffmpeg.run_ffmpeg(*LENIENT, *inputs, *options, "-fs", "1", *muxer_options(source, suffix), str(out))[0]
 
 
-def _has_trimmed_sound(container: InputContainer) -> bool:
+def _has_trimmed_audio(container: InputContainer) -> bool:
     # Whether an edit list trims more than the audio codec's delay. Matroska has no edit lists.
     first = next(container.demux(audio=0)) if container.streams.audio else None
     return first is not None and first.pts is not None and (first.pts + (first.duration or 0)) * first.time_base < -0.1

@@ -162,17 +162,17 @@ def _check_name_and_codec(path: Path, suffix: str, codec: str, lossless: bool) -
         raise UserError(f"{path}: {codec} cannot be lossless; write .mkv with ffv1, or a folder of PNG files")
 
 
-def _choose_crf(path: Path, codec: str, lossless: bool, asked: int | None) -> int | None:
+def _choose_crf(path: Path, codec: str, lossless: bool, crf: int | None) -> int | None:
     """Return the CRF, or None if the codec has none; raise UserError if the requested one is invalid."""
     has_factor = not lossless and codec != "prores"
-    if asked is None:
+    if crf is None:
         return _CRF if has_factor else None
     if not has_factor:
         encoding = f"lossless {codec}" if lossless else codec
-        raise UserError(f"{path}: crf {asked} does not apply to {encoding}; remove it")
-    if not 0 <= asked <= 51:
-        raise UserError(f"{path}: crf is {asked}; it must be between 0 and 51")
-    return asked
+        raise UserError(f"{path}: crf {crf} does not apply to {encoding}; remove it")
+    if not 0 <= crf <= 51:
+        raise UserError(f"{path}: crf is {crf}; it must be between 0 and 51")
+    return crf
 
 
 def _notes_on_lost_side_data(source: Source, suffix: str) -> list[str]:
@@ -257,7 +257,7 @@ def write_segment(path: Path | str, frames: Iterable[Pixels], target: Target, co
 def remove_stale_frames(folder: Path, names: Sequence[str]) -> None:
     """Remove PNG frames that are not in `names` and were left by a longer or differently numbered output."""
     like_these = re.compile("|".join({r"\d{8}", re.sub(r"\d+", r"\\d+", re.escape(names[0]))}))
-    for stale in {picture.stem for picture in folder.glob("*.png")}.difference(names):
+    for stale in {image.stem for image in folder.glob("*.png")}.difference(names):
         if like_these.fullmatch(stale):
             (folder / f"{stale}.png").unlink()
 

@@ -58,6 +58,6 @@ def from_network(
     """
     if not frames.sum(dtype=torch.float32).isfinite() and not frames.isfinite().all():  # a sum is quicker
         raise UserError("the frames contain NaN or infinity; if the network runs in half precision, try float32")
-    most = torch.iinfo(dtype).max
+    top = torch.iinfo(dtype).max
     levels = frames.to(torch.float32) + 1  # changed in place: a frame can be large
-    return levels.mul_(most / 2).clamp_(0, most).round_().to(dtype)
+    return levels.mul_(top / 2).clamp_(0, top).round_().to(dtype)

@@ -67,8 +67,8 @@ def ran(warm_python: str, tmp_path_factory: pytest.TempPathFactory):  # type: ig
         small = functools.partial(builtin.render_clip, frames=5, height=64, width=96)
         patch.setattr(builtin, "render_clip", functools.cache(small))
         patch.setattr(timing, "_was_busy", lambda path: False)  # else it is timed again, and gives other bytes
-        draw = figures.write_pictures  # seconds after every step; test_own_methods.py has those of a bench half done
-        patch.setattr(figures, "write_pictures", lambda rows, out: [] if rows.fidelity.empty else draw(rows, out))
+        draw = figures.write_plots  # seconds after every step; test_own_methods.py has those of a bench half done
+        patch.setattr(figures, "write_plots", lambda rows, out: [] if rows.fidelity.empty else draw(rows, out))
         little.checkpoint(folder / "little")
         patch.chdir(folder)  # paths are relative, as people type them
         request = runner.BenchRequest(data=Path("sets"), model="little", methods=("oasis", "bicubic", "imdn"))
@@ -88,7 +88,7 @@ def test_every_method_has_a_card_and_scores_on_every_set(ran: Ran) -> None:
     dense, routed = (ran.rows(f"little-{kind}", "vid4-bi") for kind in ("dense", "routed"))
     assert dense["psnr@y"].status == "ok" and dense["psnr@y"].value != routed["psnr@y"].value
     assert {"psnr@rgb", "ssim@rgb"} < set(ran.rows("bicubic", "reds4-bi"))
-    assert set(ran.rows("bicubic", "videolq")) == set(columns.WITHOUT_TRUTH)
+    assert set(ran.rows("bicubic", "videolq")) == set(columns.NO_REFERENCE)
 
 
 def test_an_empty_cell_says_why_and_which_command_fills_it(ran: Ran) -> None:
@@ -129,7 +129,7 @@ def test_a_stopped_bench_goes_on_to_the_same_bytes_and_makes_only_what_is_missin
         shutil.rmtree(ran.out / name)
     with pytest.MonkeyPatch.context() as patch:  # it takes another time, which its rows tell
         lap = Store(outputs / "little-dense" / "checked").get("city")["lap"]
-        patch.setattr(stopwatch.Stopwatch, "lap", lambda self: stopwatch.Lap(*lap))
+        patch.setattr(stopwatch.Stopwatch, "elapsed", lambda self: stopwatch.Elapsed(*lap))
         ran.again()
     assert (outputs / "little-dense" / "city.mkv").exists()
     assert everything() == before and (outputs / "bicubic" / "walk.mkv").stat().st_mtime_ns == kept

@@ -20,5 +20,5 @@ from oasis.benchmark.forecast import Step
 )
 def test_it_counts_the_frames_that_a_measure_looks_at(measure: str, frames: int, measured: int) -> None:
     material = SimpleNamespace(sizes={clip: ClipSize(frames, 180, 320) for clip in "abc"})
-    step = Step(entrant=None, material=material, measures=(measure,))
+    step = Step(method=None, prepared=material, metrics=(measure,))
     assert (step.frames, step.measured_frames(measure)) == (3 * frames, 3 * measured)

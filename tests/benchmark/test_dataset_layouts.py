@@ -13,7 +13,7 @@ from PIL import Image
 
 from oasis import bench, video
 from oasis.benchmark import datasets
-from oasis.benchmark.inputs import Material
+from oasis.benchmark.inputs import PreparedDataset
 from oasis.data import cards, fingerprints
 from oasis.data.cards import DatasetCard, Layout
 from oasis.data.degrade import named
@@ -63,7 +63,7 @@ def cards_are_read_once() -> Iterator[None]:
 def empty_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("OASIS_WEIGHTS", "no-weights")
-    monkeypatch.setattr("oasis.report.board.figures.write_pictures", lambda *_: [])
+    monkeypatch.setattr("oasis.report.board.figures.write_plots", lambda *_: [])
     monkeypatch.setattr("oasis.benchmark.runner.Bench._count_flops", lambda self: None)  # seconds each, like figures
     monkeypatch.setattr("oasis.benchmark.paper.Paper.with_figures", lambda self, result, work: result)
 
@@ -134,7 +134,7 @@ SIDE_BY_SIDE = [
 @pytest.mark.parametrize("downloads", [[each] for each in DOWNLOADS] + SIDE_BY_SIDE, ids=lambda each: str(each[-1]))
 def test_every_layout_is_found_with_the_right_files(downloads: list[Download]) -> None:
     written = {each.dataset: each.unpack(Path("data")) for each in downloads}
-    found = {each.name: {"gt": each.truths, "lq": each.inputs} for each in datasets.find_sets(Path("data"))}
+    found = {each.name: {"gt": each.gt_paths, "lq": each.inputs} for each in datasets.find_datasets(Path("data"))}
     assert found == written
 
 
@@ -200,16 +200,16 @@ def test_own_pairs_are_recognised_by_names_and_sizes(truth: str, lq: str, other:
     lay_out(Path("data"), "ab", truth, lq)
     for name in "ab" if other else "":
         save(Path("data", other.format(clip=name)), image(0, 24, 24))
-    (found,) = datasets.find_sets(Path("data"))
+    (found,) = datasets.find_datasets(Path("data"))
     assert found.card.task == "own"
-    assert found.truths == {name: Path("data", truth.format(clip=name)) for name in "ab"}
+    assert found.gt_paths == {name: Path("data", truth.format(clip=name)) for name in "ab"}
     assert found.inputs == {name: Path("data", lq.format(clip=name)) for name in "ab"}
 
 
 def test_clips_whose_names_only_resemble_roles_stay_ground_truth() -> None:
     lay_out(Path("data"), ["target", "motion_blur", "more/original/c"], "{clip}")
-    (found,) = datasets.find_sets(Path("data"))
-    assert (len(found.truths), found.inputs) == (3, {})
+    (found,) = datasets.find_datasets(Path("data"))
+    assert (len(found.gt_paths), found.inputs) == (3, {})
 
 
 def test_folders_that_are_not_a_pair_are_rejected() -> None:
@@ -218,7 +218,7 @@ def test_folders_that_are_not_a_pair_are_rejected() -> None:
     lay_out(Path("uneven"), "b", "HR/{clip}")
     for folder, words in (("swapped", "GT and LQ"), ("uneven", "clip b .* HR and LR")):
         with pytest.raises(UserError, match=words):
-            datasets.find_sets(Path(folder))
+            datasets.find_datasets(Path(folder))
 
 
 REDS4 = ("000", "011", "015", "020")
@@ -246,18 +246,18 @@ THIRTY = [f"{number:03d}" for number in range(30)]
 )
 def test_look_alikes_do_not_get_a_datasets_name(data: str, names, truth: str, lq: str, expected: str) -> None:
     lay_out(Path(data), names, truth, *filter(None, [lq]))
-    (found,) = datasets.find_sets(Path(data))
+    (found,) = datasets.find_datasets(Path(data))
     assert (found.name, len(found.clips)) == (expected, len(names))
-    assert (bool(found.truths), bool(found.inputs)) == (bool(truth), bool(lq))
+    assert (bool(found.gt_paths), bool(found.inputs)) == (bool(truth), bool(lq))
 
 
 def test_other_content_loses_the_name_and_another_size_is_stated() -> None:
     save(Path("full/REDS4/GT/011"), image(0, 1280, 720))
-    (found,) = datasets.find_sets(Path("full"), names=["reds4"])
+    (found,) = datasets.find_datasets(Path("full"), names=["reds4"])
     assert (found.name, found.card.task) == ("not-reds4-bi", "own") and "011" in found.remark
     save(Path("crop/REDS4/GT/011"), image())
-    (found,) = datasets.find_sets(Path("crop"))
-    assert found.altered_clips() == ["011"] and "not the published" in Material(found, None, Path("work")).part
+    (found,) = datasets.find_datasets(Path("crop"))
+    assert found.altered_clips() == ["011"] and "not the published" in PreparedDataset(found, None, Path("work")).part
 
 
 def test_real_clips_match_their_fingerprints_and_no_others(shared) -> None:
@@ -271,7 +271,7 @@ def test_real_clips_match_their_fingerprints_and_no_others(shared) -> None:
     assert fingerprints.fingerprint(paths["vid4", "foliage"]) == cards.load("vid4").fingerprints["foliage"]
     Path("unnamed").mkdir()
     Path("unnamed/011.mp4").symlink_to(paths["reds4", "011"])
-    assert [each.name for each in datasets.find_sets(Path("unnamed"))] == ["reds4-bi"]
+    assert [each.name for each in datasets.find_datasets(Path("unnamed"))] == ["reds4-bi"]
 
 
 def test_methods_under_align_common_are_scored_on_the_same_pixels() -> None:

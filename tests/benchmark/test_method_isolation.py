@@ -14,9 +14,9 @@ from oasis import bench, video
 from oasis.benchmark import builtin_methods, isolation
 from oasis.benchmark.datasets import ClipSize
 from oasis.benchmark.inputs import Clip
-from oasis.benchmark.method_selection import choose_entrants
-from oasis.benchmark.method_types import Entrant
-from oasis.benchmark.request import BenchRequest, What
+from oasis.benchmark.method_selection import choose_methods
+from oasis.benchmark.method_types import Method
+from oasis.benchmark.request import BenchRequest, MethodSource
 from oasis.cli import main
 from oasis.errors import UserError
 from oasis.networks.spec import ModelSpec
@@ -32,16 +32,16 @@ def clips(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> list[Clip]:
     made = []
     for seed, name in enumerate("ab"):
         video.write_clip(lq := Path(f"{name}.mkv"), little.moving(3, 12, 16, seed=seed), 25)
-        place = {"dataset": "own", "truth": None, "is_cut": False, "work": Path("work"), "matrix": None}
+        place = {"dataset": "own", "gt": None, "is_truncated": False, "work": Path("work"), "matrix": None}
         made.append(Clip(name=name, stem=name, lq=lq, size=ClipSize(3, 12, 16), **place))
     return made
 
 
-def entrant(what: What, name: str = "mine", **options: object) -> Entrant:
-    return choose_entrants(BenchRequest(named=((name, what),), **options), Path("heads"))[0]
+def entrant(what: MethodSource, name: str = "mine", **options: object) -> Method:
+    return choose_methods(BenchRequest(named=((name, what),), **options), Path("heads"))[0]
 
 
-def output(method: Entrant, clip: Clip) -> Tensor:
+def output(method: Method, clip: Clip) -> Tensor:
     return video.read_clip(method.output(clip, print).path).frames
 
 
@@ -106,7 +106,7 @@ def test_the_cache_follows_imports_files_and_the_environment(clips: list[Clip], 
     )
 
     def is_cached(**options: object) -> bool:
-        return entrant("net.py:net", **options).output(clips[0], print).kept
+        return entrant("net.py:net", **options).output(clips[0], print).cached
 
     assert [is_cached(), is_cached(), is_cached(cache=False)] == [False, True, False]
     for name in ("helper.py", "gain-1.txt"):
@@ -118,7 +118,7 @@ def test_the_cache_follows_imports_files_and_the_environment(clips: list[Clip], 
 
 def test_outputs_of_callables_in_memory_are_reused_only_under_a_version(clips: list[Clip]) -> None:
     def is_cached(version: str | None) -> bool:
-        return entrant(nearest, versions=(("mine", version),) if version else ()).output(clips[0], print).kept
+        return entrant(nearest, versions=(("mine", version),) if version else ()).output(clips[0], print).cached
 
     assert [is_cached(each) for each in (None, None, "1", "1", "2")] == [False, False, False, True, False]
     with pytest.raises(UserError, match="'other'"):
@@ -145,7 +145,7 @@ def test_datasets_of_another_scale_are_skipped() -> None:
 def test_a_file_name_credits_no_paper(clips: list[Clip], name: str) -> None:
     Path("data").mkdir()
     Path(name).touch()
-    card = builtin_methods.choose_methods([name], "tiny", Path("heads"))[0].card(None)
+    card = builtin_methods.choose_builtin_methods([name], "tiny", Path("heads"))[0].card(None)
     assert (card.venue, card.link, card.kind) == ("", "", "own") and card.name != "rlfn"
 
 

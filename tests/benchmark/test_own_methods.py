@@ -92,7 +92,7 @@ def empty_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("OASIS_WEIGHTS", "no-weights")
     monkeypatch.setattr("oasis.benchmark.timing.SIZE", (2, 24, 32))
     monkeypatch.setattr(sys, "path", [*sys.path])
-    monkeypatch.setattr("oasis.report.board.figures.write_pictures", lambda *_: [])  # seconds each; test_bench has them
+    monkeypatch.setattr("oasis.report.board.figures.write_plots", lambda *_: [])  # seconds each; test_bench has them
 
 
 @pytest.fixture(scope="module")
@@ -336,4 +336,4 @@ def test_times_of_a_busy_machine_count_only_where_there_are_no_others() -> None:
     rows, busy = timing.timing_rows(calls + [timed("b", n, 2, True) for n in range(3)], "cpu")
     assert [(row.baseline, row.ratio) for row in rows] == [("a", 1), ("a", 32 / 144)]
     assert [(row.subject, row.p50, row.rounds) for row in rows] == [("a", 18, 1), ("b", 32, 3)] and busy == ["b"]
-    assert stopwatch.Lap(10, 5 * os.cpu_count()).busy and not stopwatch.Lap(10, 0.1).busy
+    assert stopwatch.Elapsed(10, 5 * os.cpu_count()).busy and not stopwatch.Elapsed(10, 0.1).busy

@@ -15,7 +15,7 @@ from torch import nn
 from oasis import bench
 from oasis.benchmark import timing
 from oasis.benchmark.datasets import ClipSize
-from oasis.benchmark.figures import Comparison, Place, complete_place
+from oasis.benchmark.figures import Comparison, Region, complete_region
 from oasis.errors import UserError
 from oasis.report import paper_table
 from oasis.report.board import figures
@@ -69,7 +69,7 @@ def result(tmp_path_factory):
         patch.chdir(folder)
         patch.setattr(timing, "SIZE", TIMED)
         patch.setattr(timing, "TURNS", 1)
-        patch.setattr(figures, "write_pictures", lambda *_: [])
+        patch.setattr(figures, "write_plots", lambda *_: [])
         yield bench(
             {"plain": nearest, "net": Net()}, data="clips", metrics="psnr", reported="reported.csv", device="cpu"
         )
@@ -110,10 +110,10 @@ def test_the_figure_looks_where_the_methods_differ_and_holds_their_pixels(tmp_pa
     other[2, 40:72, 80:112] ^= 128
     outputs = {"same": save(tmp_path / "same", truth), "other": save(tmp_path / "other", other)}
     lq = save(tmp_path / "lq", truth[:, ::4, ::4])
-    comparison = Comparison(name="a", size=ClipSize(3, 24, 32), lq=lq, truth=outputs["same"], outputs=outputs)
-    place = complete_place([comparison], None)
-    assert place == Place("a", 2, Box(80, 40, 32, 32)) == Place.parse(str(place))
-    assert complete_place([comparison], Place.parse("a:1")).frame == 1
+    comparison = Comparison(name="a", size=ClipSize(3, 24, 32), lq=lq, gt=outputs["same"], outputs=outputs)
+    place = complete_region([comparison], None)
+    assert place == Region("a", 2, Box(80, 40, 32, 32)) == Region.parse(str(place))
+    assert complete_region([comparison], Region.parse("a:1")).frame == 1
     assert comparison.as_pdf(place) == comparison.as_pdf(place)
     panels = {}
     monkeypatch.setattr("oasis.benchmark.figures.draw_comparison", lambda *given: panels.update(given[2]))

@@ -44,7 +44,7 @@ def test_sets_are_found_as_their_makers_pack_them(
     (copy,) = copies.find_copies(tmp_path)
     assert (copy.card.name, list(copy.inputs)) == (card, [recipe])
     assert copy.inputs[recipe][clip] == tmp_path / inputs.format(clip)
-    assert truth is None or copy.truth[clip] == tmp_path / truth.format(clip)
+    assert truth is None or copy.gt[clip] == tmp_path / truth.format(clip)
 
 
 def test_numbers_alone_are_no_set(tmp_path: Path) -> None:

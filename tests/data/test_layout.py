@@ -124,7 +124,7 @@ def test_nothing_is_chosen_among_layouts(tmp_path: Path) -> None:
     assert layout.find_dataset_clips(card, tmp_path, "gt").clips == {"walk": tmp_path / "GT" / "walk"}
     with raises_about("vid4 BIx4/{clip} BDx4/{clip}"):
         layout.find_dataset_clips(card, tmp_path, "lq")
-    assert [found.place for found in layout.find_in_every_layout(card, tmp_path, "lq")] == [
+    assert [found.pattern for found in layout.find_in_every_layout(card, tmp_path, "lq")] == [
         "BIx4/{clip}",
         "BDx4/{clip}",
     ]
@@ -203,7 +203,7 @@ def test_a_set_is_found_below_the_folders_of_its_archive(above: str, tmp_path: P
     card = cards.load("reds4")
     truth = layout.find_dataset_clips(card, tmp_path, "gt")
     assert [path.parent for path in truth.clips.values()] == [tmp_path / above / "train_sharp"] * 4
-    assert truth.place == f"{above}/train_sharp/{{clip}}"
+    assert truth.pattern == f"{above}/train_sharp/{{clip}}"
     found = layout.find_dataset_clips(card, tmp_path, "lq")
     assert found.clips["015"] == tmp_path / above / "train_sharp_bicubic/X4/015"
     (tmp_path / "copy/train_sharp/000").mkdir(parents=True)

@@ -21,7 +21,7 @@ def test_the_committed_tables_are_read_whole() -> None:
 
 def test_every_named_measure_and_card_exists_and_directions_agree() -> None:
     rows = tables.read_rows(ROWS / "published.csv", reported.Reported)[0]
-    found = [reported.measure_of_reported_column(row.metric, row.protocol) for row in rows]
+    found = [reported.metric_of_reported_column(row.metric, row.protocol) for row in rows]
     for row, one in zip(rows, found, strict=True):
         assert not one.measure or (registry.find(one.measure).better == "higher") == row.higher_is_better, row
     assert {one.status for one in found} == {"same", "inferred", "unknown", "irreproducible"}
@@ -34,16 +34,16 @@ def test_every_printed_dover_says_its_scale_and_keeps_to_it() -> None:
         row for row in tables.read_rows(ROWS / "published.csv", reported.Reported)[0] if row.metric.startswith("DOVER")
     ]
     scales = {"0 to 1": 1, "0 to 100": 100}
-    assert {reported.measure_of_reported_column(row.metric, row.protocol).scale for row in rows} == set(scales)
+    assert {reported.metric_of_reported_column(row.metric, row.protocol).scale for row in rows} == set(scales)
     for row in rows:
-        assert 0 < row.value < scales[reported.measure_of_reported_column(row.metric, row.protocol).scale], row
+        assert 0 < row.value < scales[reported.metric_of_reported_column(row.metric, row.protocol).scale], row
 
 
 def test_the_column_that_nobody_can_reproduce_has_no_measure() -> None:
     for protocol in ("DOVE", "OASIS"):
-        found = reported.measure_of_reported_column("DOVER", protocol)
+        found = reported.metric_of_reported_column("DOVER", protocol)
         assert (found.measure, found.status) == (None, "irreproducible")
-    assert Counter(reported.measure_of_reported_column("PSNR", p).status for p in ("DOVE", "SEEDVR")) == {
+    assert Counter(reported.metric_of_reported_column("PSNR", p).status for p in ("DOVE", "SEEDVR")) == {
         "same": 1,
         "unknown": 1,
     }

@@ -7,7 +7,7 @@ from messages import raises_about
 
 from oasis import compat, files
 from oasis.data import weights
-from oasis.score.registry import MEASURES
+from oasis.score.registry import METRICS
 
 
 @pytest.fixture
@@ -107,7 +107,7 @@ def test_every_weight_of_a_measure_is_listed_with_its_licence() -> None:
 
 
 def test_measures_and_weights_need_each_other() -> None:
-    needed = {weight for measure in MEASURES.values() for weight in measure.weights}
+    needed = {weight for measure in METRICS.values() for weight in measure.weights}
     assert needed <= set(weights.WEIGHTS)
 
 

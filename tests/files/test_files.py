@@ -89,20 +89,20 @@ def test_no_file_of_a_user_is_replaced_and_no_input_lost(tmp_path):
         folder.mkdir()
     (full / "0.png").write_text("mine")
     (tmp_path / "link").symlink_to(clip)
-    files.refuse_overwriting([empty, tmp_path / "new.csv"], [clip])
-    files.refuse_overwriting([mine, full], [clip], may_replace=lambda path: True)
+    files.check_overwrite([empty, tmp_path / "new.csv"], [clip])
+    files.check_overwrite([mine, full], [clip], may_replace=lambda path: True)
     for output, said in (
         (mine, "already exists"),
         (full, "already exists"),
         (clip / "new.csv", "inside"),
     ):
         with pytest.raises(ValueError, match=said):
-            files.refuse_overwriting([output], [clip])
+            files.check_overwrite([output], [clip])
     for output, said in ((tmp_path / "link", "lost"), (tmp_path, "contains")):
         with pytest.raises(ValueError, match=said):
-            files.refuse_overwriting([output], [clip], may_replace=lambda path: True)
+            files.check_overwrite([output], [clip], may_replace=lambda path: True)
     with pytest.raises(ValueError, match="would be written twice"):
-        files.refuse_overwriting([empty / "a", empty / "a"])
+        files.check_overwrite([empty / "a", empty / "a"])
 
 
 def test_folder_appears_whole(tmp_path):

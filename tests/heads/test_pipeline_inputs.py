@@ -98,7 +98,7 @@ def test_the_grid_is_that_of_the_forward_whatever_the_clips_size(
     grid = model.grid(clip)
     latent = -(-(t - 1) // 4) + 1
     wanted = Grid(-(-latent // 2) if kind == "cogvideox-1.5" else latent, -(-h // 16), -(-w // 16))
-    assert grid == wanted and {shape[2] for shape in seen} == {model.about.text + grid.tokens}
+    assert grid == wanted and {shape[2] for shape in seen} == {model.description.text + grid.tokens}
 
 
 def test_padding_repeats_what_is_last() -> None:

@@ -37,7 +37,7 @@ def test_of_two_transformers_the_one_that_runs_at_the_timestep_is_measured(wan: 
     found = {timestep: load(wan, timestep=timestep).weights_sha256 for timestep in (874.0, 875.0)}
     assert found == {874.0: second, 875.0: first}
     model = load(wan)
-    assert model.about.record["of the transformers"] == "transformer_2"
+    assert model.description.record["of the transformers"] == "transformer_2"
     with model.at_timestep(200.0) as same, model.at_timestep(900.0) as other:
         assert same.transformer is model.transformer and other.weights_sha256 == first
 

@@ -11,7 +11,7 @@ from oasis import video
 from oasis.cli import main
 from oasis.files import tables
 from oasis.heads.routed import attention_modules
-from oasis.report.sections import read_chapter
+from oasis.report.sections import read_section
 from oasis.routing.heads import read_heads
 
 pytestmark = pytest.mark.slow
@@ -83,7 +83,7 @@ def test_exactly_the_planted_heads_are_harmless_and_foretold(planted: Path) -> N
         assert found == wanted, worst
         kl, importance = heads["kl_mean"][pattern], heads["importance"][pattern]
         assert set(kl[kl < 1e-3].index) == set(importance.nsmallest(len(wanted)).index) == wanted
-    assert not any("nan" in finding.text for finding in read_chapter(planted / "harm").findings)
+    assert not any("nan" in finding.text for finding in read_section(planted / "harm").findings)
 
 
 def test_routings_by_harm_change_the_planted_heads_first_and_lose_nothing(planted: Path) -> None:

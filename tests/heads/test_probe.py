@@ -8,7 +8,7 @@ import torch
 from whole_matrices import check_statistics
 
 from oasis.heads import probe, watch
-from oasis.heads.dit import OasisSubject, network_input
+from oasis.heads.dit import OasisAdapter, network_input
 from oasis.model.checkpoint import Loaded
 from oasis.model.configs import TINY
 from oasis.model.cost import uniform_kl
@@ -44,12 +44,12 @@ def projections(loaded: Loaded) -> dict[int, tuple[torch.Tensor, ...]]:
 
 
 def test_every_statistic_equals_the_explicit_matrix_in_float64(loaded: Loaded) -> None:
-    found = probe.measure_heads(OasisSubject(loaded), [("clip", clip())], PATTERNS)
+    found = probe.measure_heads(OasisAdapter(loaded), [("clip", clip())], PATTERNS)
     check_statistics(found, projections(loaded), Grid(3, 5, 7), PATTERNS)
 
 
 def test_rows_are_complete_and_relative_to_a_uniform_head(loaded: Loaded) -> None:
-    found = probe.measure_heads(OasisSubject(loaded), [("a", clip()), ("b", clip())], PATTERNS)
+    found = probe.measure_heads(OasisAdapter(loaded), [("a", clip()), ("b", clip())], PATTERNS)
     check_heads(found.heads)
     assert len(found.heads) == 2 * 2 * 4 * len(PATTERNS)
     grid = Grid(3, 5, 7)
@@ -65,14 +65,14 @@ def test_uniform_attention_scores_one_relative_to_itself(loaded: Loaded) -> None
     for block in loaded.model.dit.blocks:
         block.self_attention.query.weight.zero_()
         block.self_attention.query.bias.zero_()
-    rows = probe.measure_heads(OasisSubject(loaded), [("clip", clip())], PATTERNS).heads
+    rows = probe.measure_heads(OasisAdapter(loaded), [("clip", clip())], PATTERNS).heads
     np.testing.assert_allclose(rows["kl_rel"], 1, atol=1e-9)
     np.testing.assert_allclose(rows["entropy_mean"], np.log(3 * 5 * 7), atol=1e-9)
 
 
 @pytest.mark.parametrize("returns_output", [False, True])
 def test_the_probe_leaves_the_output_bit_identical(returns_output: bool) -> None:
-    subject = OasisSubject(load_model("random-tiny"))
+    subject = OasisAdapter(load_model("random-tiny"))
     recorder = probe.HeadProbe(PATTERNS, returns_output=returns_output)
     assert torch.equal(subject.run(clip(h=16, w=16)), subject.run(clip(h=16, w=16), recorder))
     assert {row["layer"] for row in recorder.head_rows} == set(range(8))
@@ -81,19 +81,19 @@ def test_the_probe_leaves_the_output_bit_identical(returns_output: bool) -> None
 def test_nan_is_refused_with_the_layer(loaded: Loaded) -> None:
     loaded.model.dit.blocks[1].self_attention.value.bias[3] = torch.nan
     with pytest.raises(ValueError, match="value of layer 1 contains NaN"):
-        probe.measure_heads(OasisSubject(loaded), [("clip", clip())], PATTERNS)
+        probe.measure_heads(OasisAdapter(loaded), [("clip", clip())], PATTERNS)
 
 
 def test_a_routed_model_is_refused(loaded: Loaded) -> None:
     table = RoutingTable(model="small", weights_sha256="0" * 64, patterns={"F": FRAME}, layers=("FFFF", "FFFF"))
     loaded.model.dit.route(table)
     with pytest.raises(ValueError, match=r"routed.* dense"):
-        probe.measure_heads(OasisSubject(loaded), [("clip", clip())], PATTERNS)
+        probe.measure_heads(OasisAdapter(loaded), [("clip", clip())], PATTERNS)
 
 
 def test_attention_rows_are_the_rows_of_the_matrix(loaded: Loaded) -> None:
     layers = projections(loaded)
-    rows = probe.attention_maps(OasisSubject(loaded), clip(), [(1, 2), (0, 3)], (1, 4, 6))
+    rows = probe.attention_maps(OasisAdapter(loaded), clip(), [(1, 2), (0, 3)], (1, 4, 6))
     for row, (layer, head) in zip(rows, [(1, 2), (0, 3)], strict=True):
         query, key, _ = layers[layer]
         whole = (query[0, head] @ key[0, head].T / 12**0.5).softmax(-1).view(3, 5, 7, 3, 5, 7)

@@ -38,7 +38,9 @@ def subject(tmp_path_factory: pytest.TempPathFactory) -> Any:
 
 
 def test_layers_are_windows_of_pixels(subject: Any) -> None:
-    assert subject.about.shape == (2, 3) and subject.grid(FRAMES) == Grid(1, 8, 8) and subject.about.scale == 4
+    assert (
+        subject.description.shape == (2, 3) and subject.grid(FRAMES) == Grid(1, 8, 8) and subject.description.scale == 4
+    )
     patterns = (window(4, 4), window(1, 1))
     table = measure_heads(subject, [("clip", FRAMES)], patterns, queries=None).heads
     assert len(table) == 2 * 3 * 2 and table["kl_mean"].gt(0).all()
@@ -69,7 +71,7 @@ def test_a_change_is_what_the_layer_says_that_it_writes(subject: Any) -> None:
 
 def test_uneven_layers_are_cut_into_equal_ones(tmp_path: Path) -> None:
     subject = heads.load(written(tmp_path, DRCT, gc=4))
-    assert subject.about.shape == (3 + 2 + 1 + 3 + 2, 1)  # heads of its five attentions
+    assert subject.description.shape == (3 + 2 + 1 + 3 + 2, 1)  # heads of its five attentions
     dense = subject.dense(FRAMES[:1])
     assert not torch.equal(dense.changed({(4, 0): window(1, 1)}), dense.latents)
 

@@ -33,7 +33,7 @@ def recorded(monkeypatch: pytest.MonkeyPatch) -> list[Any]:
         return called_again(function, device, pool)
 
     monkeypatch.setattr(graphed, "record_graph", record)
-    monkeypatch.setattr(graphed, "_refuse_without_cuda", lambda weight: None)
+    monkeypatch.setattr(graphed, "_check_cuda", lambda weight: None)
     return pools
 
 

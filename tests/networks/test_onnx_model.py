@@ -216,7 +216,7 @@ def test_bench_scores_counts_and_times_a_file(
     tmp_path: Path, window_file: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("oasis.benchmark.timing.SIZE", (2, 24, 32))
-    monkeypatch.setattr("oasis.report.board.figures.write_pictures", lambda *_: [])
+    monkeypatch.setattr("oasis.report.board.figures.write_plots", lambda *_: [])
     truth = moving(6, 64, 96)
     for name in ("gt", "lq"):
         (tmp_path / "data" / name).mkdir(parents=True)

@@ -24,7 +24,7 @@ def test_swinir_named_as_code_has_its_own_output_and_heads(tmp_path: Path) -> No
     calls = []
     with torch.no_grad():
         torch.testing.assert_close(subject.run(frames, calls.append), network(frames / 255))
-    assert subject.about.shape == (2, 2) and len(calls) == 2 and subject.grid(frames).tokens == 64
+    assert subject.description.shape == (2, 2) and len(calls) == 2 and subject.grid(frames).tokens == 64
 
 
 def test_other_models_are_rejected_with_a_remedy(tmp_path: Path) -> None:

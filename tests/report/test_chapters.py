@@ -11,7 +11,7 @@ from matplotlib.figure import Figure
 from messages import raises_about
 
 from oasis.report import sections
-from oasis.report.sections import Chapter, Finding
+from oasis.report.sections import Finding, Section
 
 TEXTS = {
     "question": "Whether & why.",
@@ -33,7 +33,7 @@ def texts(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sections, "TEXTS_FOLDER", tmp_path)
 
 
-def _write(folder: Path, name: str = "first", about: str = "tiny", **given: Any) -> Chapter:
+def _write(folder: Path, name: str = "first", about: str = "tiny", **given: Any) -> Section:
     folder.mkdir()
     (folder / "rows 1.csv").write_text("clip,value\n<i>,0.123456\nNA,3\n", encoding="utf-8")
     findings = [Finding("rho 0.5 (0.2 to 0.7) <b>", "shown"), Finding("none", "not shown")]
@@ -41,12 +41,12 @@ def _write(folder: Path, name: str = "first", about: str = "tiny", **given: Any)
     figure.subplots().plot([0, 1])
     links = {"../other/index.html": "the heads"}
     record = {**RECORD, "model": about}
-    return sections.write_chapter(folder, name, findings, {"map": figure}, record, links=links, what="heads", **given)
+    return sections.write_section(folder, name, findings, {"map": figure}, record, links=links, what="heads", **given)
 
 
 def test_a_chapter_comes_back_as_it_was_written(tmp_path: Path) -> None:
     chapter = _write(tmp_path / "one", answer=["It does."])
-    assert sections.read_chapter(tmp_path / "one") == chapter and chapter.trained
+    assert sections.read_section(tmp_path / "one") == chapter and chapter.trained
     assert chapter.pictures == [{"name": "map", "alt": "a map", "caption": "a caption of heads"}]
     assert chapter.tables == [{"file": "rows 1.csv", "caption": "all rows"}]
     assert {path.name for path in (tmp_path / "one").iterdir()} == {
@@ -66,7 +66,7 @@ def test_what_cannot_be_drawn_or_said_costs_only_itself(tmp_path: Path) -> None:
         texts.read_text(encoding="utf-8").replace("  map:", "  other: {alt: '', caption: ''}\n  map:"), encoding="utf-8"
     )
     with pytest.warns(UserWarning) as warned:
-        chapter = sections.write_chapter(tmp_path, "first", said(), figures, RECORD, what="heads")
+        chapter = sections.write_section(tmp_path, "first", said(), figures, RECORD, what="heads")
     assert [str(each.message).partition(" could")[0] for each in warned] == ["first: some sentences", "map.png"]
     assert [picture["name"] for picture in chapter.pictures] == ["other"] and (tmp_path / "other.svg").is_file()
     assert [finding.text for finding in chapter.findings] == ["first"] and not (tmp_path / "map.png").exists()
@@ -125,4 +125,4 @@ def test_equal_chapters_give_equal_bytes(tmp_path: Path) -> None:
 def test_a_file_that_is_no_chapter_is_named(tmp_path: Path) -> None:
     (tmp_path / "chapter.json").write_text('{"format": 1, "findings": [], "titel": "x"}', encoding="utf-8")
     with raises_about("chapter.json 'titel' title"):
-        sections.read_chapter(tmp_path)
+        sections.read_section(tmp_path)

@@ -173,5 +173,5 @@ def test_what_moves_no_pixel_makes_no_other_comparison(tmp_path: Path) -> None:
 def test_long_clips_count_more_where_frames_are_pooled() -> None:
     row = rows("ours")[0]
     clips = [replace(row, clip="short", value=20, frames=10), replace(row, clip="long", value=30, frames=40)]
-    assert summary.mean_of_measures(clips)[0].mean == 25
-    assert summary.mean_of_measures(clips, by_frames=True)[0].mean == pytest.approx(28)
+    assert summary.metric_means(clips)[0].mean == 25
+    assert summary.metric_means(clips, by_frames=True)[0].mean == pytest.approx(28)

@@ -86,7 +86,7 @@ def _shares_held(
 
 @pytest.mark.parametrize("truth", [1.0, 0.7])
 def test_basic_intervals_hold_rank_correlations_where_percentiles_do_not(truth: float) -> None:
-    methods = {"basic": partial(intervals.basic_interval, least=-1, most=1), "plain": _plain}
+    methods = {"basic": partial(intervals.basic_interval, minimum=-1, maximum=1), "plain": _plain}
     held = _shares_held(
         intervals.spearman, lambda one, more: truth * one + np.sqrt(1 - truth**2) * more, methods, int(10 * truth)
     )
@@ -96,7 +96,9 @@ def test_basic_intervals_hold_rank_correlations_where_percentiles_do_not(truth: 
 @pytest.mark.parametrize("apart", [0.0, 0.5])
 def test_widened_intervals_hold_shares_of_changed_heads(apart: float) -> None:
     def widened(estimate: np.ndarray, resampled: np.ndarray, clips: int) -> intervals.Interval:
-        return intervals.widen_to_resamples(intervals.distance_interval(estimate, resampled, clips, most=1), resampled)
+        return intervals.widen_to_resamples(
+            intervals.distance_interval(estimate, resampled, clips, maximum=1), resampled
+        )
 
     held = _shares_held(
         lambda one, other: changed_share(one > 0, other > 0),
@@ -137,7 +139,7 @@ def test_there_is_no_interval_of_two_clips(clips: int) -> None:
 
 def test_a_basic_interval_holds_its_estimate_and_stays_in_its_bounds() -> None:
     resampled = np.random.default_rng(0).uniform(0.7, 0.9, 1000)  # all below the estimate: noise pulls down
-    low, high = intervals.basic_interval(np.array(0.95), resampled, 8, least=-1, most=1)
+    low, high = intervals.basic_interval(np.array(0.95), resampled, 8, minimum=-1, maximum=1)
     assert low == 0.95 and high == 1
 
 
@@ -159,7 +161,7 @@ def test_replaced_clips_cover_the_mean_where_plain_percentiles_are_too_narrow(cl
 def test_of_one_clip_the_interval_is_that_of_what_else_was_drawn() -> None:
     draws = np.linspace(-1, 1, 1001)
     assert intervals.interval_of_resamples(draws, 1, 0.0) == pytest.approx((0, -0.95, 0.95))
-    assert intervals.interval_of_resamples(draws, 1, most=0.5) == pytest.approx((-1, -0.95, 0.5))
+    assert intervals.interval_of_resamples(draws, 1, maximum=0.5) == pytest.approx((-1, -0.95, 0.5))
 
 
 CLIPS = tuple(f"clip-{number}" for number in range(8))

@@ -337,7 +337,7 @@ def test_dry_run_writes_nothing(pairs: Path, tmp_path: Path, capsys: pytest.Capt
 def test_metrics_list_shows_every_measure_profile_and_irreproducible_column(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["metrics", "list"]) == 0
     out = capsys.readouterr().out
-    assert [name for name in (*registry.MEASURES, *registry.PROFILES) if name not in out] == []
+    assert [name for name in (*registry.METRICS, *registry.PROFILES) if name not in out] == []
     assert "DOVER of DOVE, OASIS" in out
     assert main(["metrics", "list", "dove"]) == 0
     assert "DISTS" in capsys.readouterr().out

@@ -39,7 +39,7 @@ def test_committed_numbers_are_those_of_the_published_file(shared: Callable[[str
         if one["source_encoding"] == two["source_encoding"]
         and abs(one["mos"] - two["mos"]) > math.hypot(one["ci"], two["ci"])
     ]
-    assert len(apart) == registry.PEOPLE["pairs"] == 204
+    assert len(apart) == registry.HUMAN_STUDY["pairs"] == 204
     for name, column, sign in (("dists@pyiqa", "dists", -1), ("lpips@alex", "lpips-alex", -1), ("psnr@y", "psnr-y", 1)):
         share = sum(sign * (one[column] - two[column]) * (one["mos"] - two["mos"]) > 0 for one, two in apart) / len(
             apart
@@ -51,11 +51,11 @@ def test_committed_numbers_are_those_of_the_published_file(shared: Callable[[str
 
 
 def test_the_share_never_stands_without_the_count_among_good_upscalers() -> None:
-    mean = summary.MeasureMean(measure="lpips@alex", mean=0.2, n_ok=1, n_expected=1, reason="")
+    mean = summary.MetricMean(measure="lpips@alex", mean=0.2, n_ok=1, n_expected=1, reason="")
     texts = [
         registry.agreement_sentence({"LPIPS": registry.find("lpips@alex"), "PSNR": registry.find("psnr@rgb")}),
         " ".join(" ".join(listing.describe("lpips@alex")).split()),
-        next(line for line in listing.list_measures() if line.startswith("lpips@alex")),
+        next(line for line in listing.list_metrics() if line.startswith("lpips@alex")),
         summary.format_means([mean])[1],
     ]
     assert [text for text in texts if "81 %" not in text or "24 of 46" not in text] == []

@@ -20,7 +20,7 @@ def test_two_methods_are_judged_as_by_scipy(clips, measure, sign):
     for shift in (0.1, 1.0, 4.0):
         one = random.normal(size=clips)
         two = one + random.normal(shift, size=clips)
-        lead = significance.judge_lead(measure, {"one": one, "two": two})
+        lead = significance.lead_significance(measure, {"one": one, "two": two})
         test = stats.ttest_rel(sign * two, sign * one)
         assert lead.first == ("two" if test.statistic > 0 else "one")
         assert lead.carried == (test.pvalue < 0.05)
@@ -30,11 +30,11 @@ def test_two_methods_are_judged_as_by_scipy(clips, measure, sign):
 
 def test_a_third_method_that_cannot_be_told_from_the_first_is_named():
     values = {"steady": [29.8, 29.79, 29.81, 29.8], "best": [30.0] * 4, "wild": [27.0, 32.0, 28.0, 31.0]}
-    lead = significance.judge_lead("psnr@y", values)
+    lead = significance.lead_significance("psnr@y", values)
     assert (lead.first, lead.second, lead.rivals, lead.carried) == ("best", "wild", ("wild",), False)
     assert all(part in str(lead) for part in ("0.500 dB (-3.288 to 4.288)", "not significant", "about 180"))
     del values["wild"]
-    assert "0.200 dB (0.187 to 0.213); significant" in str(significance.judge_lead("psnr@y", values))
+    assert "0.200 dB (0.187 to 0.213); significant" in str(significance.lead_significance("psnr@y", values))
 
 
 @pytest.mark.parametrize("methods", [2, 3, 8])
@@ -70,21 +70,21 @@ def test_so_many_clips_carry_a_true_lead_in_four_of_five_cases():
     ],
 )
 def test_edges_get_a_sentence(one, two, carried, words):
-    lead = significance.judge_lead("psnr@y", {"one": one, "two": two})
+    lead = significance.lead_significance("psnr@y", {"one": one, "two": two})
     assert lead.carried == carried
     assert words in str(lead)
 
 
 def test_where_zero_is_ideal_the_nearer_method_leads():
     values = {"far": [-3.0, 3.1, -3.2], "near": [0.1, -0.2, 0.1]}
-    lead = significance.judge_lead("ewarp_excess@dis-full-occ-x1000", values)
+    lead = significance.lead_significance("ewarp_excess@dis-full-occ-x1000", values)
     assert (lead.first, lead.carried) == ("near", True)
 
 
 @pytest.mark.parametrize("values", [{"a": [1.0]}, {"a": [1.0], "b": [1.0, 2.0]}, {"a": [1.0], "b": [math.nan]}])
 def test_methods_without_the_same_clips_are_refused(values):
     with raises_about("significance methods clips"):
-        significance.judge_lead("psnr@y", values)
+        significance.lead_significance("psnr@y", values)
 
 
 def test_score_files_get_a_sentence_for_each_measure():

@@ -45,11 +45,11 @@ def skewed_losses(clips: int) -> dict[str, np.ndarray]:
     }
 
 
-@pytest.mark.parametrize("clips", [8, verdict.LEAST_FOR_SAME, 50])
+@pytest.mark.parametrize("clips", [8, verdict.MIN_CLIPS_FOR_SAME, 50])
 def test_same_is_rarely_wrong_where_few_clips_lose_most(clips: int) -> None:
     """With a true difference of the margin."""
     for name, losses in skewed_losses(clips).items():
-        few = clips < verdict.LEAST_FOR_SAME  # then nothing but equal pixels is called the same
+        few = clips < verdict.MIN_CLIPS_FOR_SAME  # then nothing but equal pixels is called the same
         answers = [judge(row, 1.0).answer for row in losses[:5]] if few else verdict.answers_from_losses(losses, 1.0)[2]
         assert np.mean([answer == "same" for answer in answers]) <= 0.05, name
 
@@ -64,7 +64,7 @@ def test_worse_and_better_are_rarely_wrong_where_few_clips_differ_most(clips: in
 
 
 def judge(losses: np.ndarray, margin: float) -> verdict.Verdict:
-    return verdict.judge_measure(
+    return verdict.equivalence_test(
         "psnr@y", dict(zip(map(str, range(len(losses))), losses.tolist(), strict=True)), margin
     )
 
@@ -259,7 +259,7 @@ def test_a_video_that_only_one_folder_has_is_named_before_anything_is_scored(tmp
     (tmp_path / "fast" / "c_x4.mp4").touch()
     options = {"metrics": "psnr", "align": "", "out": tmp_path / "out", "workers": 1, "device": "cpu"}
     with pytest.raises(ValueError, match="dense: no video for c;"):
-        score_variants(outputs, tmp_path / "truth", truth=True, **options)
+        score_variants(outputs, tmp_path / "truth", has_gt=True, **options)
     assert not (tmp_path / "out").exists()
 
 

@@ -13,7 +13,7 @@ import oasis
 from oasis.data import builtin
 from oasis.data.degrade import named
 from oasis.heads import probe
-from oasis.heads.dit import OasisSubject
+from oasis.heads.dit import OasisAdapter
 from oasis.model import checkpoint
 from oasis.model.loading import load_model
 from oasis.routing import GLOBAL, parse_pattern
@@ -48,7 +48,7 @@ def test_a_condition_is_a_probe_of_the_clips_it_says(model: Path, tmp_path: Path
         recipe = named.draw_recipe("bi", generator, 9, 96, 144)
         lq = np.stack(list(named.apply_recipe(recipe, builtin.render_clip(name).hr, noise)))
         taken.append((name, frames_to_tensor(lq[:5, 4:20, 10:26])))
-    wanted = probe.measure_heads(OasisSubject(loaded), taken, [parse_pattern(name) for name in PATTERNS]).heads
+    wanted = probe.measure_heads(OasisAdapter(loaded), taken, [parse_pattern(name) for name in PATTERNS]).heads
     found = read_heads(path)
     assert found["timestep"].unique() == [200.0]
     pd.testing.assert_frame_equal(found, wanted, check_dtype=False, rtol=1e-5, atol=1e-6)

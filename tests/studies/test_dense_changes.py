@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from little import moving, network
 
 from oasis.heads.description import patterns_by_layer
-from oasis.heads.dit import DenseOasis, OasisSubject
+from oasis.heads.dit import DenseOasis, OasisAdapter
 from oasis.heads.probe import measure_heads
 from oasis.model.attention.masked import pattern_mask
 from oasis.model.checkpoint import Loaded
@@ -120,7 +120,7 @@ def test_what_changes_inside_a_layer_is_the_mass_outside_times_the_way_to_the_ou
 
 def test_out_change_and_the_probes_relative_error_say_the_same_of_one_head():
     loaded = Loaded(MODEL, "ab", trained=False)
-    heads = measure_heads(OasisSubject(loaded), [("clip", FRAMES)], [FRAME]).heads.set_index(["layer", "head"])
+    heads = measure_heads(OasisAdapter(loaded), [("clip", FRAMES)], [FRAME]).heads.set_index(["layer", "head"])
     for row in output_changes_of_layer(kept(), "clip", 2, [FRAME]):
-        full = kept().layer(2).found[:, row.head].double().square().sum(-1).mean().sqrt()
+        full = kept().layer(2).output[:, row.head].double().square().sum(-1).mean().sqrt()
         assert row.out_change / float(full) == pytest.approx(heads.loc[(2, row.head), "out_err"], rel=1e-5)

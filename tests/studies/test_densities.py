@@ -12,7 +12,7 @@ from head_tables import write as write_heads
 from messages import assert_mentions, raises_about
 
 from oasis.cli import main
-from oasis.report.sections import read_chapter
+from oasis.report.sections import read_section
 from oasis.routing import FRAME, GLOBAL, decide, densities
 from oasis.routing.heads import DENSITY
 from oasis.routing.rules import Choices
@@ -73,7 +73,7 @@ def test_tables_are_compared_beside_the_windows_of_one(tmp_path: Path, monkeypat
     places = {f"{step}_{n // 2}_{n % 2}": size for step, of in sizes.items() for n, size in enumerate(of)}
     (tmp_path / "hunyuan-13b-windows").write_text(json.dumps(places))
     assert main(["stability", "heads", "--out", str(tmp_path / "out")]) == 0
-    chapter = read_chapter(tmp_path / "out")
+    chapter = read_section(tmp_path / "out")
     assert [picture["name"] for picture in chapter.pictures] == ["needs", "steps", "matrix", "windows"]
     assert re.search(r"67 ?% [^%]*window[^%]* 20 ?%", chapter.findings[5].text)
     pairs = pd.read_csv(tmp_path / "out" / "pairs.csv")

@@ -6,9 +6,9 @@ import pytest
 from little import checkpoint, moving
 
 from oasis import video
-from oasis.heads.dit import OasisSubject
+from oasis.heads.dit import OasisAdapter
 from oasis.model.loading import load_model
-from oasis.report.sections import read_chapter
+from oasis.report.sections import read_section
 from oasis.routing import FRAME, GLOBAL, RoutingTable
 from oasis.studies.gallery import measure as gallery
 from oasis.studies.profile import measure as profiling
@@ -48,10 +48,10 @@ def test_the_chapter_shows_every_head_of_a_profiled_run(undrawn, tmp_path):
     profiling.profile(request(tmp_path), tmp_path / "profile")
     run = read_run(tmp_path / "profile")
     frames = video.read_clip(tmp_path / "a.mkv").frames
-    gallery.write_page(OasisSubject(load_model(tmp_path / "little")), run, frames, tmp_path / "gallery", {"seed": 0})
+    gallery.write_page(OasisAdapter(load_model(tmp_path / "little")), run, frames, tmp_path / "gallery", {"seed": 0})
     rows = pd.read_csv(tmp_path / "gallery" / "mass.csv")
     assert rows.groupby(["layer", "head"]).ngroups == 4 and rows["mass"].between(0, 1).all()
-    assert not read_chapter(tmp_path / "gallery").trained
+    assert not read_section(tmp_path / "gallery").trained
     assert (tmp_path / "gallery" / "gallery.png").exists()
 
 

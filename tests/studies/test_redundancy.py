@@ -22,11 +22,11 @@ from oasis.studies.similarity import statistics as alike
 pytestmark = pytest.mark.usefixtures("quick")
 
 
-def subject(**changes) -> subjects.OasisSubject:
-    return subjects.OasisSubject(Loaded(network(**changes), "0", False))
+def subject(**changes) -> subjects.OasisAdapter:
+    return subjects.OasisAdapter(Loaded(network(**changes), "0", False))
 
 
-def run_without(whole: subjects.OasisSubject, layer: int, *parts: str) -> torch.Tensor:
+def run_without(whole: subjects.OasisAdapter, layer: int, *parts: str) -> torch.Tensor:
     with redundancy.replacing_outputs(torch.zeros_like, [whole.blocks[layer].parts[part] for part in parts]):
         return whole.run(moving(5, 16, 16))
 
@@ -52,7 +52,7 @@ def test_a_layer_without_its_parts_is_a_shorter_network():
 @pytest.mark.parametrize("kind", ["own", "wan", "cogvideox-1.5"])
 def test_what_is_seen_is_what_heads_found_and_layers_made_of_it(kind, tmp_path):
     model = subject(heads=3) if kind == "own" else subjects.load(f"diffusers:{pipeline(tmp_path, kind)}")
-    frames, text = moving(9, 32, 48), model.about.text
+    frames, text = moving(9, 32, 48), model.description.text
     wanted = {}
 
     def probe(call):

@@ -17,7 +17,7 @@ from scipy import stats
 
 from oasis.cli import main
 from oasis.model.cost import uniform_kl
-from oasis.report.sections import read_chapter
+from oasis.report.sections import read_section
 from oasis.routing import GLOBAL, decide, parse_pattern
 from oasis.routing.grid import Grid
 from oasis.routing.heads import read_heads
@@ -297,7 +297,7 @@ def test_the_command_writes_a_chapter(tmp_path: Path, capsys: pytest.CaptureFixt
     options = ["--out", str(out), "--resamples", "40", "--reference", "small", "--statistic", "kl_rel"]
     assert main(["stability", *texts, *options]) == 0
     assert capsys.readouterr().out.strip() == str(out / "index.html")
-    chapter = read_chapter(out)
+    chapter = read_section(out)
     assert chapter.record["reference"] == "small" and chapter.record["statistic"] == "kl_rel"
     assert set(chapter.record["tables"]) == {"small", "other/<b>"}
     pairs = pd.read_csv(out / "pairs.csv")
@@ -313,17 +313,17 @@ def test_one_table_has_intervals_and_the_curve_and_the_run_beside_it_says_whethe
     path = write(tmp_path / "one" / "heads.csv", drawn(13, 4))
     assert main(["stability", str(path), "--out", str(tmp_path / "out"), "--resamples", "40"]) == 0
     assert {path.name for path in (tmp_path / "out").glob("*.csv")} == {"intervals.csv", "changed.csv", "enough.csv"}
-    assert read_chapter(tmp_path / "out").trained
+    assert read_section(tmp_path / "out").trained
     path.with_name("run.json").write_text('{"trained": false}', encoding="utf-8")
     stability_page.write_page({"one": path}, tmp_path / "out", resamples=40)
-    assert not read_chapter(tmp_path / "out").trained
+    assert not read_section(tmp_path / "out").trained
 
 
 def test_few_clips_have_no_intervals_and_say_so(tmp_path: Path) -> None:
     paths = {name: write(tmp_path / name, drawn(clips, clips)) for clips, name in enumerate(("a", "b"), start=1)}
     stability_page.write_page(paths, tmp_path / "out", resamples=40)
     assert pd.read_csv(tmp_path / "out" / "intervals.csv")[["low", "high"]].isna().all(axis=None)
-    chapter = read_chapter(tmp_path / "out")
+    chapter = read_section(tmp_path / "out")
     assert "a has 1 clip" in chapter.findings[0].text and chapter.findings[0].verdict == "limit"
     assert any("no interval" in finding.text for finding in chapter.findings)
 

@@ -29,7 +29,7 @@ from oasis.data.clips import ClipSelection, load_selected_clips
 from oasis.files import tables
 from oasis.model.loading import load_model
 from oasis.redundancy.quality import psnr_y
-from oasis.report.sections import CHAPTER_FILE, read_chapter
+from oasis.report.sections import SECTION_FILE, read_section
 from oasis.routing import FRAME, GLOBAL, RoutingTable, window
 from oasis.studies import report as run
 from oasis.studies.frontier import measure as frontier
@@ -85,8 +85,8 @@ def studied(quick: None, undrawn: None, tmp_path_factory: pytest.TempPathFactory
 def findings_of_report(report: Path, studies: set[str]) -> dict[str, str]:
     """Return what each chapter found, after a look at the page, the chapters of these studies, and their files."""
     page, findings = (report / "index.html").read_text(encoding="utf-8"), {}
-    for path in report.rglob(CHAPTER_FILE):
-        name, chapter = path.parent.relative_to(report).as_posix(), read_chapter(path.parent)
+    for path in report.rglob(SECTION_FILE):
+        name, chapter = path.parent.relative_to(report).as_posix(), read_section(path.parent)
         findings[name] = " ".join(finding.text for finding in chapter.findings)
         assert findings[name] and "nan" not in findings[name].split()
         assert chapter.title.replace("'", "&#39;") in page
@@ -100,7 +100,7 @@ def findings_of_report(report: Path, studies: set[str]) -> dict[str, str]:
 def test_every_chapter_is_there_and_on_the_page(studied: Studied) -> None:
     findings = findings_of_report(studied.report, set(run.find_studies()))
     assert "KL" in findings["harm"] and "KL" in findings["frontier"]
-    assert not any(read_chapter(studied.report / name).trained for name in findings)
+    assert not any(read_section(studied.report / name).trained for name in findings)
     assert "UNTRAINED WEIGHTS" in (studied.report / "index.html").read_text(encoding="utf-8")
     rows = pd.read_csv(studied.report / "frontier" / "differences.csv")
     assert len(rows[rows["ratio"].isna()]) == 2 * len(ARM_PAIRS)
@@ -117,7 +117,7 @@ def test_chapters_of_other_clips_join_the_page_and_the_most_clips_answer(studied
             path.write_text(re.sub(r'("+data"+: "+)builtin-\w+', r"\1mine", text), encoding="utf-8")
     assert main(["study", str(tmp_path), "--pages"]) == 0
     page = (report / "index.html").read_text(encoding="utf-8")
-    mine, built_in = (read_chapter(report / name).title for name in ("harm-mine", "harm"))
+    mine, built_in = (read_section(report / name).title for name in ("harm-mine", "harm"))
     assert mine in page and "3 videos" in mine and built_in in page and "3 built-in clips" in built_in
     opening = page[: page.index("<nav")]
     assert 'href="#harm"' in opening
@@ -126,9 +126,9 @@ def test_chapters_of_other_clips_join_the_page_and_the_most_clips_answer(studied
 
 
 def test_only_what_is_missing_is_made_again_and_another_study_is_refused(studied: Studied, tmp_path: Path) -> None:
-    (studied.report / "gallery" / CHAPTER_FILE).unlink()
+    (studied.report / "gallery" / SECTION_FILE).unlink()
     first, *others = studied.again()
-    assert first.startswith("gallery: ") and (studied.report / "gallery" / CHAPTER_FILE).is_file()
+    assert first.startswith("gallery: ") and (studied.report / "gallery" / SECTION_FILE).is_file()
     assert others == []
     with raises_about(f"{studied.report} seed 0 1"):
         studied.again(seed=1)

@@ -15,12 +15,12 @@ from oasis.model.configs import WAN_1_3B, WAN_SMALL
 from oasis.model.loading import build
 from oasis.train import memory_estimate, state
 from oasis.train.dataset import ClipCrops, Corpus
-from oasis.train.forecast import Forecast, times_seen
+from oasis.train.forecast import Forecast, repeats_per_crop
 from oasis.train.losses import Objective
 from oasis.train.parallel import Processes
 from oasis.train.run import TrainingSettings, run_training
 from oasis.train.shards import Shards, count_crops, write_shards
-from oasis.train.stages import EARLIER_PRESETS, PRESETS, CropSize, sizes_of, sizes_without_pixels, write_stages
+from oasis.train.stages import LEGACY_PRESETS, PRESETS, CropSize, sizes_of, sizes_without_pixels, write_stages
 
 FULL, SMALL = PRESETS["wan-1.3b"], PRESETS["wan-small"]
 LATENT = replace(SMALL.stages[0], steps=2, sizes=(CropSize(batch=2, frames=5, height=48, width=32),))
@@ -47,7 +47,7 @@ def settings(folder: Path, shards: Path, stages: tuple = STAGES) -> TrainingSett
 
 
 def test_the_full_size_sees_each_crop_a_few_times_at_sizes_that_windows_divide() -> None:
-    assert max(times_seen(FULL.stages, FULL.crops).values()) <= 8
+    assert max(repeats_per_crop(FULL.stages, FULL.crops).values()) <= 8
     for size in sizes_of(FULL.stages):
         assert (size.frames + 3) // 4 % 3 == size.height // 16 % 5 == size.width // 16 % 5 == 0
 
@@ -127,7 +127,7 @@ def test_a_disk_that_cannot_hold_two_states_is_refused_first(
 
 
 def test_what_an_earlier_version_began_goes_on_as_it_was(shards: Path, tmp_path: Path) -> None:
-    asked, earlier = TrainingSettings(preset="wan-1.3b"), EARLIER_PRESETS["wan-1.3b"]
+    asked, earlier = TrainingSettings(preset="wan-1.3b"), LEGACY_PRESETS["wan-1.3b"]
     assert asked.chosen_preset(tmp_path) == FULL and FULL.config == WAN_1_3B
     index = json.loads((shards / "shards.json").read_text()) | {"counts": {"17x512x512": 529, "9x256x256": 4000}}
     (tmp_path / "shards.json").write_text(json.dumps(index))

@@ -16,14 +16,14 @@ from oasis.train.dataset import (
     FAMILIES,
     ClipCrops,
     Corpus,
-    CropPlace,
+    CropRegion,
     CropSize,
     LazyVideo,
     Motion,
     builtin_training_clips,
-    cut_crop,
-    cut_motion,
-    draw_crop_place,
+    crop_motion,
+    draw_crop_region,
+    extract_crop,
     mirror_motion,
     motion_of,
     reduce_by_2,
@@ -116,7 +116,7 @@ def test_crops_are_degraded_inconsistently_as_often_as_asked(
 def test_crops_come_from_inside_the_clip() -> None:
     marked = np.broadcast_to(np.arange(12, dtype=np.uint8)[:, None, None, None], (12, 33, 33, 3))
     size = CropSize(batch=1, frames=5, height=32, width=32)
-    result = cut_crop(marked, draw_crop_place(marked.shape, size, np.random.default_rng(0)))
+    result = extract_crop(marked, draw_crop_region(marked.shape, size, np.random.default_rng(0)))
     assert result.shape == (5, 32, 32, 3)
     assert np.all(np.diff(result[:, 0, 0, 0].astype(int)) == 1)
 
@@ -143,12 +143,12 @@ def test_crops_carry_the_motion_of_their_own_pixels(clip: builtin.BuiltinClip) -
     for seed in range(12):
         generator = np.random.default_rng(seed)
         generator.integers(1)  # which clip
-        place = draw_crop_place(clip.hr.shape, size, generator)
+        place = draw_crop_region(clip.hr.shape, size, generator)
         hr, motion = source.draw_crop(size, np.random.default_rng(seed))
         assert motion is not None and motion.flow.shape == (4, 32, 48, 2)
         assert motion.flow.untyped_storage().nbytes() == motion.flow.nbytes  # no view of the whole clip
         frames = torch.from_numpy(hr.transpose(0, 3, 1, 2) / 255)
-        flow, counts = motion.flow.double(), motion.seen[:, None].expand(-1, 3, -1, -1)
+        flow, counts = motion.flow.double(), motion.visible[:, None].expand(-1, 3, -1, -1)
         inside = slice(8, -8)  # what leaves the crop is sampled at its border
         error, still, back = (
             ((sample_along_flow(frames[1:], factor * flow) - frames[:-1]).abs() * counts)[..., inside, inside].mean()
@@ -162,7 +162,7 @@ def test_crops_carry_the_motion_of_their_own_pixels(clip: builtin.BuiltinClip) -
 def test_batches_stack_the_motion_of_their_crops(clip: builtin.BuiltinClip) -> None:
     batch = Corpus(ClipCrops({"clip": clip.hr}, "moderate", {"clip": motion_of(clip)}), SIZES[:1], seed=0).batch(0)
     assert batch.flow is not None and batch.flow.shape == (2, 4, 32, 48, 2)
-    assert batch.seen is not None and batch.seen.shape == (2, 4, 32, 48) and batch.seen.dtype == torch.bool
+    assert batch.visible is not None and batch.visible.shape == (2, 4, 32, 48) and batch.visible.dtype == torch.bool
 
 
 def test_area_reduction_averages_and_rounds() -> None:
@@ -190,13 +190,13 @@ def difference(hr: torch.Tensor, motion: Motion) -> float:
 
 def test_a_built_in_clip_has_its_exact_motion(clip: builtin.BuiltinClip) -> None:
     result = motion_of(clip)
-    assert np.array_equal(result.flow, clip.flow) and np.array_equal(result.seen, ~clip.occluded)
+    assert np.array_equal(result.flow, clip.flow) and np.array_equal(result.visible, ~clip.occluded)
 
 
 def test_the_motion_of_another_clip_is_estimated(clip: builtin.BuiltinClip) -> None:
     result = motion_of(clip.hr, by_dis)
-    assert result.flow.shape == (6, 80, 120, 2) and result.seen.shape == (6, 80, 120)
-    both = result.seen & torch.from_numpy(~clip.occluded)
+    assert result.flow.shape == (6, 80, 120, 2) and result.visible.shape == (6, 80, 120)
+    both = result.visible & torch.from_numpy(~clip.occluded)
     assert both.double().mean() > 0.5
     assert (result.flow - torch.from_numpy(clip.flow))[both].norm(dim=-1).median() < 0.3
     assert motion_of(clip.hr[:1], by_dis).flow.shape == (0, 80, 120, 2)
@@ -222,13 +222,13 @@ def test_crops_take_their_motion_along() -> None:
     nothing = pytest.approx(1e-3, rel=1e-9)  # Charbonnier's error of 0
     assert difference(clip, whole) == nothing
     frames, rows, columns = np.s_[1:4, 4:20, 6:26]
-    part = cut_motion(whole, CropPlace((frames, rows, columns), factor=1))
+    part = crop_motion(whole, CropRegion((frames, rows, columns), factor=1))
     crop = clip[:, :, 1:4, 4:20, 6:26]
     assert difference(crop, part) == nothing
-    assert difference(crop, cut_motion(whole, CropPlace((frames, rows, np.s_[0:20]), factor=1))) > 2e-3
+    assert difference(crop, crop_motion(whole, CropRegion((frames, rows, np.s_[0:20]), factor=1))) > 2e-3
     assert difference(crop.flip(-1), mirror_motion(part)) == nothing
     assert difference(crop.flip(-1), part) > 2e-3
-    half = cut_motion(whole, CropPlace((frames, rows, columns), factor=2))
+    half = crop_motion(whole, CropRegion((frames, rows, columns), factor=2))
     reduced = torch.nn.functional.avg_pool3d(crop, (1, 2, 2))
     assert half.flow.shape == (2, 8, 10, 2)
     assert difference(reduced, half) == nothing
@@ -238,8 +238,8 @@ def test_crops_take_their_motion_along() -> None:
 def test_a_halved_point_is_seen_if_all_four_are() -> None:
     seen = torch.ones(1, 2, 4, dtype=torch.bool)
     seen[0, 1, 2] = False
-    half = cut_motion(Motion(torch.ones(1, 2, 4, 2), seen), CropPlace(np.s_[0:2, 0:2, 0:4], factor=2))
-    assert half.seen.tolist() == [[[True, False]]]
+    half = crop_motion(Motion(torch.ones(1, 2, 4, 2), seen), CropRegion(np.s_[0:2, 0:2, 0:4], factor=2))
+    assert half.visible.tolist() == [[[True, False]]]
     assert torch.equal(half.flow, torch.full((1, 1, 2, 2), 0.5))
 
 
@@ -281,7 +281,7 @@ def test_test_clips_of_known_data_sets_are_not_trained_on(tmp_path: Path) -> Non
         assert trained == ["001"] * (not folder) + ["0001", "0003"]
     with pytest.warns(UserWarning, match="test set"):
         assert [*corpus_module.hashes_of_videos(tmp_path / "REDS")] == ["train/train_sharp/001"]
-    assert len(corpus_module.hashes_of_videos(tmp_path / "REDS", judged=True)) == 3
+    assert len(corpus_module.hashes_of_videos(tmp_path / "REDS", with_test_clips=True)) == 3
     with pytest.warns(UserWarning), pytest.raises(ValueError, match=r"all of .* test set"):
         corpus_module.training_videos(tmp_path / "vimeo_septuplet/sequences/00001/0002")
 
@@ -330,7 +330,7 @@ def test_the_motion_of_videos_that_memory_does_not_hold_is_estimated_for_their_c
     assert held.motions is not None and len(held.motions) == 2 and few.motions is not None and not len(few.motions)
     for seed in range(4):
         one, other = (source.draw_crop(size, np.random.default_rng(seed))[1] for source in (held, few))
-        assert torch.equal(one.flow, other.flow) and torch.equal(one.seen, other.seen)
+        assert torch.equal(one.flow, other.flow) and torch.equal(one.visible, other.visible)
 
 
 def test_an_object_moves_with_its_texture_along_a_straight_line() -> None:

@@ -15,7 +15,7 @@ from oasis.train import loop, state
 from oasis.train.dataset import Batch, ClipCrops, Corpus, CropSize
 from oasis.train.losses import Objective
 from oasis.train.stages import SCHEDULES, Stage
-from oasis.train.state import DivergenceWatch
+from oasis.train.state import DivergenceMonitor
 
 CONFIG = dataclasses.replace(
     TINY,
@@ -198,11 +198,11 @@ def test_a_loss_that_is_not_finite_stops_the_run_at_its_last_good_state(
 
 def test_gradients_that_are_not_finite_stop_the_run() -> None:
     with pytest.raises(ValueError, match=r"here: .*gradient norm is nan"):
-        DivergenceWatch().check_step(1.0, math.nan, "here")
+        DivergenceMonitor().check_step(1.0, math.nan, "here")
 
 
 def test_a_diverging_loss_is_seen_and_no_doubtful_state_is_saved() -> None:
-    watch = DivergenceWatch()
+    watch = DivergenceMonitor()
     for _ in range(100):
         watch.check_step(1.0, 1.0, "here")
     assert watch.is_healthy
@@ -215,7 +215,7 @@ def test_a_diverging_loss_is_seen_and_no_doubtful_state_is_saved() -> None:
 
 
 def test_noise_of_single_steps_is_no_divergence() -> None:
-    watch, generator = DivergenceWatch(), np.random.default_rng(0)
+    watch, generator = DivergenceMonitor(), np.random.default_rng(0)
     for step in range(2000):
         watch.check_step(float(generator.lognormal(0, 0.5)) * 0.999**step, 1.0, "here")
     assert watch.is_healthy

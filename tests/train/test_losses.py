@@ -20,7 +20,7 @@ def plain_loss(predicted: Tensor, target: Tensor, motion: Motion, eps: float) ->
     """Written out, point by point."""
     height, width = predicted.shape[-2:]
     values = []
-    for b, t, y, x in motion.seen.nonzero().tolist():
+    for b, t, y, x in motion.visible.nonzero().tolist():
         dx, dy = motion.flow[b, t, y, x].tolist()
         if not (0 <= x + dx <= width - 1 and 0 <= y + dy <= height - 1):
             continue
@@ -53,7 +53,7 @@ def test_points_that_are_hidden_or_leave_the_frame_do_not_count() -> None:
     before = warped_difference_loss(predicted, target, motion)
     x = torch.arange(7) + motion.flow[..., 0]
     y = torch.arange(6)[:, None] + motion.flow[..., 1]
-    gone = ~motion.seen | (x < 0) | (x > 6) | (y < 0) | (y > 5)
+    gone = ~motion.visible | (x < 0) | (x > 6) | (y < 0) | (y > 5)
     assert 0.1 < gone.double().mean() < 0.9
     disturbed = predicted.clone()
     disturbed[:, :, 0] += 100 * gone[:, 0, None]
@@ -77,9 +77,9 @@ def test_a_built_in_clip_hardly_differs_along_its_own_motion() -> None:
 
 def test_one_frame_or_nothing_in_common_is_no_difference() -> None:
     predicted, target, motion = moving(frames=2)
-    unseen = motion._replace(seen=torch.zeros_like(motion.seen))
+    unseen = motion._replace(visible=torch.zeros_like(motion.visible))
     assert warped_difference_loss(predicted.requires_grad_(True), target, unseen) == 0
-    single = Motion(motion.flow[:, :0], motion.seen[:, :0])
+    single = Motion(motion.flow[:, :0], motion.visible[:, :0])
     assert warped_difference_loss(predicted[:, :, :1], target[:, :, :1], single) == 0
 
 

@@ -34,12 +34,12 @@ def scores() -> pd.DataFrame:
 def test_a_routing_that_a_run_may_have_begun_with_stays(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     table = RoutingTable(model="m", weights_sha256="f" * 64, patterns={"G": GLOBAL}, layers=("GG",))
     (tmp_path / "heads.csv").write_text("heads")
-    assert publish.decided_before(tmp_path, "f" * 64) is None
+    assert publish.reusable_routing(tmp_path, "f" * 64) is None
     for digest, kept in ((files.sha256(tmp_path / "heads.csv"), True), ("0" * 64, False)):
         decided = replace(table, probe={"heads_csv_sha256": digest}, made_with={"torch": "1.0"})
         decided.save(tmp_path / "routing.json")
-        assert publish.decided_before(tmp_path, "f" * 64) == (decided if kept else None)
-        assert publish.decided_before(tmp_path, "e" * 64) is None
+        assert publish.reusable_routing(tmp_path, "f" * 64) == (decided if kept else None)
+        assert publish.reusable_routing(tmp_path, "e" * 64) is None
 
 
 def test_long_films_are_read_a_segment_at_a_time(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

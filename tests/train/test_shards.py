@@ -104,7 +104,7 @@ def test_motion_is_kept_and_mirrored_with_its_crop(tmp_path: Path) -> None:
     stored = {kind: np.load(tmp_path / "made" / f"{kind}-5x32x48.npy") for kind in ("hr", "flow", "seen")}
     hr, motion = clips.draw_crop(SIZES[0], np.random.default_rng((3, 1, 0)))
     assert motion is not None
-    for kind, expected in {"hr": hr, "flow": motion.flow, "seen": motion.seen}.items():
+    for kind, expected in {"hr": hr, "flow": motion.flow, "seen": motion.visible}.items():
         assert np.array_equal(stored[kind][1], expected)
     mirrored = set()
     for seed in range(20):
@@ -114,7 +114,9 @@ def test_motion_is_kept_and_mirrored_with_its_crop(tmp_path: Path) -> None:
             kept = Motion(torch.from_numpy(stored["flow"][number]), torch.from_numpy(stored["seen"][number]))
             for step, motion in ((1, kept), (-1, mirror_motion(kept))):
                 if np.array_equal(pair.hr, stored["hr"][number][:, :, ::step]):
-                    assert torch.equal(pair.motion.flow, motion.flow) and torch.equal(pair.motion.seen, motion.seen)
+                    assert torch.equal(pair.motion.flow, motion.flow) and torch.equal(
+                        pair.motion.visible, motion.visible
+                    )
                     mirrored.add(step)
     assert mirrored == {-1, 1}
 

@@ -92,7 +92,7 @@ def run_of(place: Path, folder: Path, **changes: object) -> tuple[Oasis, Trainin
 def test_a_trial_leaves_the_weights_as_they_were(place: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sanity_checks, "LEARNED", 1.0)
     model, run = run_of(place, tmp_path)
-    found = sanity_checks.try_run(model, run)
+    found = sanity_checks.run_sanity_checks(model, run)
     assert found["last_loss"] <= sanity_checks.LEARNED and found["first_loss"] < 1.5
     torch.testing.assert_close(model.state_dict(), load_model(place / "runs/wan").model.state_dict(), rtol=0, atol=0)
 
@@ -101,14 +101,14 @@ def test_a_trial_stops_what_would_waste_hours(place: Path, tmp_path: Path, monke
     model, run = run_of(place, tmp_path)
     monkeypatch.setattr(model, "add_skip", lambda folded, velocity: velocity)
     with pytest.raises(ValueError, match=r"initial loss .* --no-trial"):
-        sanity_checks.try_run(model, run)
+        sanity_checks.run_sanity_checks(model, run)
     model, run = run_of(place, tmp_path)
     model.vae.post_quant_conv.weight.copy_(model.vae.post_quant_conv.weight.roll(1, dims=1))
     with pytest.raises(ValueError, match=r"do not decode.* --encoder"):
-        sanity_checks.try_run(model, run)
+        sanity_checks.run_sanity_checks(model, run)
     monkeypatch.setattr(sanity_checks, "STEPS", 4)
     with pytest.raises(ValueError, match="overfit 8 crops in 4 steps"):
-        sanity_checks.try_run(*run_of(place, tmp_path, learning_rate=1e-9))
+        sanity_checks.run_sanity_checks(*run_of(place, tmp_path, learning_rate=1e-9))
 
     def run_out(*_: object) -> None:
         raise torch.OutOfMemoryError
@@ -116,7 +116,7 @@ def test_a_trial_stops_what_would_waste_hours(place: Path, tmp_path: Path, monke
     model, run = run_of(place, tmp_path)
     model.dit.register_forward_hook(run_out)
     with pytest.raises(ValueError, match=r"stage latent .* memory .*'accumulate'"):
-        sanity_checks.try_run(model, run)
+        sanity_checks.run_sanity_checks(model, run)
     assert not list(tmp_path.iterdir())
 
 
@@ -161,7 +161,7 @@ def test_pretraining_that_is_stopped_goes_on_to_the_same_bytes(tmp_path: Path, m
     Path("videos").mkdir()
     video.write_clip(Path("videos/moving.mkv"), moving(17, 160, 160), 25)
     monkeypatch.setattr(descent, "SAVE_SECONDS", 0.0)
-    monkeypatch.setattr(autoencoder, "PICTURES", replace(autoencoder.PICTURES, batch=8))
+    monkeypatch.setattr(autoencoder, "IMAGES", replace(autoencoder.IMAGES, batch=8))
     command = "pretrain --videos videos --vae-steps 1 --steps 3 --pieces 1 --out"
     oasis(f"{command} whole")
     muon_step, steps = descent._muon_step, iter(range(3))

@@ -11,7 +11,7 @@ from oasis import networks, video
 from oasis.model.checkpoint import Loaded
 from oasis.model.tiling import Tiling
 from oasis.networks.base import SingleImage
-from oasis.networks.receptive_field import FARTHEST, measure_view
+from oasis.networks.receptive_field import MAX_RADIUS, measure_receptive_field
 from oasis.upscale.chunks import upscale
 from oasis.upscale.job import Job
 from oasis.upscale.run import upscale_clip
@@ -45,15 +45,15 @@ def convolutions(count: int) -> SingleImage:
     [
         (convolutions(0), 0),
         (convolutions(5), 5),
-        (convolutions(FARTHEST), FARTHEST),
-        (convolutions(FARTHEST + 1), None),
+        (convolutions(MAX_RADIUS), MAX_RADIUS),
+        (convolutions(MAX_RADIUS + 1), None),
         (networks.build("bicubic"), 2),
         (SingleImage("global", 4, Global()), None),
         (SingleImage("windows", 4, Windows()), None),
     ],
 )
 def test_how_far_a_network_sees_is_found(network: SingleImage, view: int | None) -> None:
-    assert measure_view(network) == view
+    assert measure_receptive_field(network) == view
 
 
 def still_with_changes(*places: tuple[int, int, int, int]) -> torch.Tensor:

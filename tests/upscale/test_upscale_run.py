@@ -392,7 +392,7 @@ def test_every_way_in_which_memory_runs_out_is_known(error: BaseException, memor
 
 def test_graphs_of_tiles_that_were_too_large_are_released(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(graphed, "record_graph", called_again)
-    monkeypatch.setattr(graphed, "_refuse_without_cuda", lambda weight: None)
+    monkeypatch.setattr(graphed, "_check_cuda", lambda weight: None)
     plain, wan = (load_model(str(checkpoint(tmp_path / name, vae=WAN, layers=1))) for name in ("plain", "wan"))
     source = clip(tmp_path / "in.mkv", moving(11, 20, 36))
     large, small = (Tiling(frames=5, height=16, width=width, overlap_frames=2, overlap=4) for width in (32, 16))

@@ -14,7 +14,7 @@ from oracle import RATE, Kind, Mark, Shown, kinds, show, write_film
 
 from oasis.cli import main
 from oasis.extras.repair.find import REPEATED
-from oasis.extras.repair.run import RepairJob, repair_film
+from oasis.extras.repair.run import RepairJob, repair_video
 from oasis.model.checkpoint import Loaded
 from oasis.model.loading import load_model
 from oasis.video.source import Source, describe_source, upright_frames
@@ -101,7 +101,7 @@ def disagreement(kind: Kind, film: Path, out: Path | str, loaded: Loaded) -> str
         return ""
     if out.stem == "repaired":
         target = choose_target(out, source, scale=1)
-        repair_film(loaded, RepairJob(source=source, target=target, out=out, bad={1: REPEATED}))
+        repair_video(loaded, RepairJob(source=source, target=target, out=out, bad={1: REPEATED}))
     elif main(["upscale", str(film), str(out), "--model", "bicubic", "--scale", "1"]) != 0:
         return "read, but not upscaled"
     return wrong_output(source, frames, truth, out)

@@ -50,7 +50,7 @@ def apart(found: np.ndarray, wanted: np.ndarray) -> float:
 def test_a_photograph_in_tiles_is_shown_whole(tmp_path: Path, name, size, more, turned) -> None:
     path = photograph(tmp_path / name, scene(*size), **more)
     about = video.describe_source(path)
-    assert (about.frames, about.bits, stills.is_still_picture(path)) == (1, 16 if "deep" in name else 8, True)
+    assert (about.frames, about.bits, stills.is_still_image(path)) == (1, 16 if "deep" in name else 8, True)
     assert apart(shown(path), turned(scene(*size))) < 2
 
 

@@ -57,7 +57,7 @@ def _parse_frame_sizes(value: Field) -> FrameSize | dict[str, FrameSize] | None:
     return FrameSize.read(value)
 
 
-def _parse_clip_place(value: Field) -> str:
+def _parse_clip_pattern(value: Field) -> str:
     allowed = (
         'a list of paths such as "GT/{clip}", relative to the dataset\'s folder, in which {clip} is an entire path '
         "component"
@@ -84,7 +84,7 @@ Fingerprint = Annotated[
 ]
 Link = Annotated[str, lambda value: value.text(r"https?://\S+", "a URL that starts with https://")]
 Sizes = Annotated[FrameSize | dict[str, FrameSize] | None, _parse_frame_sizes]
-Places = tuple[Annotated[str, _parse_clip_place], ...]
+PathPatterns = tuple[Annotated[str, _parse_clip_pattern], ...]
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -120,8 +120,8 @@ class Layout:
     """
 
     used_by: str
-    gt: Places
-    lq: Places
+    gt: PathPatterns
+    lq: PathPatterns
     names: Annotated[tuple[str, ...], _parse_clip_names] = ()
     with_others: bool = False
     input: Annotated[str, lambda value: value.text("[a-z0-9_]+", "lower-case letters, digits, _")] = ""
@@ -185,7 +185,7 @@ def read_card(path: Path) -> DatasetCard:
 def _parse_card(file: Field) -> DatasetCard:
     optional = ("recipes", "downloads", "fingerprints", "look_alikes")  # older cards lack them
     card, file_fields = file.as_dataclass(DatasetCard, optional), file.mapping()
-    card_fields = [each.name for each in fields(DatasetCard) if each.name not in ("name", "uncertain")]
+    card_fields = [item.name for item in fields(DatasetCard) if item.name not in ("name", "uncertain")]
     for item in file_fields["uncertain"].items():
         if item.value not in card_fields:
             item.refuse(f"one of {', '.join(card_fields)}")
@@ -202,8 +202,8 @@ def _check_clips(card: DatasetCard, file_fields: dict[str, Field]) -> None:
     clips, clip_fields = card.clips, file_fields["clips"].mapping()
     if clips.names is not None and clips.count != len(clips.names):
         clip_fields["count"].refuse(f"{len(clips.names)}, the number of names")
-    for each in (clip_fields["frames"], file_fields["hr_size"], file_fields["lr_size"]):
-        _check_mapping_by_clip(each, clips.names)
+    for value in (clip_fields["frames"], file_fields["hr_size"], file_fields["lr_size"]):
+        _check_mapping_by_clip(value, clips.names)
     if card.sha256:
         _check_mapping_by_clip(file_fields["sha256"], clips.names)
     if (total := _sum_of_frames(clips)) not in (None, clips.total_frames):

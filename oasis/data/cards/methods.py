@@ -23,7 +23,7 @@ class MethodCard:
     title: str
     venue: Text = ""
     link: Link = ""
-    parameters: Annotated[int | None, lambda field: None if field.value is None else field.integer(least=0)]
+    parameters: Annotated[int | None, lambda field: None if field.value is None else field.integer(minimum=0)]
     kind: Literal["ours", "classic", "published", "own"]
     ran_by: str
     note: Text
@@ -37,7 +37,7 @@ def load_method_card(path: Path) -> MethodCard:
 def load_method_cards(folder: Path) -> dict[str, MethodCard]:
     """Read every .yaml or .yml of a folder, by the method's name. Raises ValueError if two cards have one name."""
     cards: dict[str, tuple[Path, MethodCard]] = {}
-    for path in sorted(each for each in Path(folder).glob("*.*") if each.suffix.lower() in (".yaml", ".yml")):
+    for path in sorted(file for file in Path(folder).glob("*.*") if file.suffix.lower() in (".yaml", ".yml")):
         card = load_method_card(path)
         if card.name in cards:
             raise UserError(

@@ -68,7 +68,7 @@ def _check_reported_numbers(row: Reported | Efficiency, *numbers: float | None) 
         raise UserError("a reported number is NaN or infinite; it must be finite")
 
 
-def measure_of_reported_column(metric: str, protocol: str) -> Comparable:
+def metric_of_reported_column(metric: str, protocol: str) -> Comparable:
     """Return the metric that corresponds to a published column."""
     for column in _read_correspondences()["columns"]:
         if re.fullmatch(column["metric"], metric) and re.fullmatch(column["protocol"], protocol):
@@ -78,9 +78,9 @@ def measure_of_reported_column(metric: str, protocol: str) -> Comparable:
 
 def card_of_reported_dataset(dataset: str) -> tuple[str | None, str]:
     """Return the card of a reported dataset, None if there is none, and a note on its input."""
-    for each in _read_correspondences()["datasets"]:
-        if re.fullmatch(each["dataset"], dataset):
-            return each["card"], each["note"]
+    for entry in _read_correspondences()["datasets"]:
+        if re.fullmatch(entry["dataset"], dataset):
+            return entry["card"], entry["note"]
     return None, "no card of this project describes this set"
 
 

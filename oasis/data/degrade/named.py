@@ -54,7 +54,7 @@ NAMES = tuple(DRAWS)
 def draw_recipe(name: str, generator: np.random.Generator, frames: int, height: int, width: int) -> dict[str, Any]:
     """Draw the recipe of a clip of `frames` frames of `height` x `width` pixels; equal generators give equal recipes.
 
-    A recipe is plain data for JSON: `format`, `name`, the sizes, and `drawn`, what `DRAWS` gives. Raises ValueError for
+    A recipe is plain data for JSON: `format`, `name`, the sizes, and `sampled`, what `DRAWS` gives. Raises ValueError for
     an unknown name, or a side that is not a multiple of 4.
     """
     if name not in NAMES:
@@ -64,8 +64,8 @@ def draw_recipe(name: str, generator: np.random.Generator, frames: int, height: 
             f"a clip of {frames} frames of {width}x{height} pixels cannot be degraded: it needs at least one frame, "
             f"and a width and height that are multiples of {SCALE}; crop it at the right and bottom first"
         )
-    drawn = DRAWS[name](generator, frames, height, width)
-    return {"format": FORMAT, "name": name, "frames": frames, "height": height, "width": width, "drawn": drawn}
+    sampled = DRAWS[name](generator, frames, height, width)
+    return {"format": FORMAT, "name": name, "frames": frames, "height": height, "width": width, "drawn": sampled}
 
 
 def apply_recipe(
@@ -105,12 +105,12 @@ def _parse_recipe(file: Field) -> dict[str, Any]:
     fields["format"].require(FORMAT)
     kind = fields["name"].one_of(*NAMES)
     frames = fields["frames"].integer(1, 10**7)
-    drawn = fields["drawn"]
+    sampled = fields["drawn"]
     for side in (fields["height"], fields["width"]):
         if side.integer(SCALE, MAX_SIDE) % SCALE:
             side.refuse(f"a multiple of {SCALE}")
     if kind in VARIANTS:
-        _check_second_order_recipe(drawn, recipe.value)
+        _check_second_order_recipe(sampled, recipe.value)
         return dict(recipe.value)
     rows = _check_integers(2, 0, recipe.value["height"] // SCALE)
     checks: dict[str, Check] = {
@@ -121,18 +121,18 @@ def _parse_recipe(file: Field) -> dict[str, Any]:
         "jpeg_quality": lambda quality: quality.value is None or _check_integers(frames, 1, 95)(quality),
         "bad": lambda flags: [flag.boolean() for flag in flags.items(frames)],
         "light": _check_numbers(frames, 0, 100),
-        "shown": lambda numbers: [number.integer(0, at) for at, number in enumerate(numbers.items(frames))],
+        "shown": lambda numbers: [number.integer(0, t) for t, number in enumerate(numbers.items(frames))],
         "bits": lambda bits: bits.integer(0, 10**9),
         "blended": _check_numbers(frames, 0, 1),
         "torn": lambda lost: [rows(pair) for pair in lost.items(frames)],
     }
     names = DRAWS[kind](np.random.default_rng(0), 1, SCALE, SCALE)
-    for name, strength in drawn.record(tuple(names)).items():
+    for name, strength in sampled.record(tuple(names)).items():
         checks[name](strength)
     return dict(recipe.value)
 
 
-def _check_second_order_recipe(drawn: Field, recipe: Mapping[str, Any]) -> None:
+def _check_second_order_recipe(sampled: Field, recipe: Mapping[str, Any]) -> None:
     frames, height, width = recipe["frames"], recipe["height"], recipe["width"]
     target = height // SCALE, width // SCALE
     expected = {
@@ -140,7 +140,7 @@ def _check_second_order_recipe(drawn: Field, recipe: Mapping[str, Any]) -> None:
         "target_height": target[0],
         "target_width": target[1],
     }
-    fields = drawn.record((*expected, "variant", "stages"))
+    fields = sampled.record((*expected, "variant", "stages"))
     for name, value in expected.items():
         fields[name].require(value)
     variant = fields["variant"].as_dataclass(PipelineForm)
@@ -194,12 +194,12 @@ def _check_one_of(allowed: Iterable[str]) -> Check:
     return lambda field: field.one_of(*allowed)
 
 
-def _check_numbers(frames: int, least: float, most: float) -> Check:
-    return lambda field: [value.number(least, most) for value in field.items(frames)]
+def _check_numbers(frames: int, low: float, high: float) -> Check:
+    return lambda field: [value.number(low, high) for value in field.items(frames)]
 
 
-def _check_integers(frames: int, least: int, most: int) -> Check:
-    return lambda field: [value.integer(least, most) for value in field.items(frames)]
+def _check_integers(frames: int, low: int, high: int) -> Check:
+    return lambda field: [value.integer(low, high) for value in field.items(frames)]
 
 
 def _check_clip_size(recipe: Mapping[str, Any], frames: Iterable[Pixels]) -> Iterator[Pixels]:

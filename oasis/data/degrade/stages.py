@@ -91,8 +91,8 @@ def _apply_stage(frames: Frames, stage: Stage, noise: Callable[[int], np.random.
             yield from compress_as_video(frames, name, bitrate, wrap=stage.get("wrap", False))
         case {"op": "blend", "share": shares}:
             yield from _blend_with_next_frame(frames, shares)
-        case {"op": "drop", "shown": shown}:
-            yield from _repeat_rows(frames, [slice(0 if number == t else None) for t, number in enumerate(shown)])
+        case {"op": "drop", "shown": sources}:
+            yield from _repeat_rows(frames, [slice(0 if number == t else None) for t, number in enumerate(sources)])
         case {"op": "tear", "rows": rows}:
             yield from _repeat_rows(frames, [slice(top, top + count) for top, count in rows])
         case _:
@@ -239,11 +239,11 @@ def add_poisson_noise(
     MGLD-VSR, DOVE). Noise is therefore 16 times weaker in "byte": its standard deviation at v = 127 and scale 1 is 0.70
     against 11.3. `grey` noise is that of the frame's luma, the same in all channels.
     """
-    seen = frame
+    signal = frame
     if grey:
         cv2 = opencv.load_opencv()
-        seen = cv2.cvtColor(frame, cv2.COLOR_RGB2GRAY)[..., None]
-    levels = np.rint(np.clip(seen, 0, 255)).astype(np.uint8)
+        signal = cv2.cvtColor(frame, cv2.COLOR_RGB2GRAY)[..., None]
+    levels = np.rint(np.clip(signal, 0, 255)).astype(np.uint8)
     distinct = np.count_nonzero(np.bincount(levels.ravel(), minlength=256))
     photons = 2.0 ** np.ceil(np.log2(distinct)) / (255 if domain == "unit" else 1)
     counts = generator.poisson(levels * photons)
@@ -336,10 +336,10 @@ def _encode_mp4(
                 cv2 = opencv.load_opencv()
                 frame = cv2.resize(frame, (width, height), interpolation=cv2.INTER_CUBIC)
             even = np.pad(frame, ((0, height % 2), (0, width % 2), (0, 0)), mode="reflect")
-            picture = _convert_pixel_format(VideoFrame.from_ndarray(even, format="rgb24"), "yuv420p")
-            picture.pts = number
-            picture.time_base = Fraction(1)
-            container.mux(stream.encode(picture))
+            yuv = _convert_pixel_format(VideoFrame.from_ndarray(even, format="rgb24"), "yuv420p")
+            yuv.pts = number
+            yuv.time_base = Fraction(1)
+            container.mux(stream.encode(yuv))
             number += 1
         container.mux(stream.encode(None))
     return number, height, width

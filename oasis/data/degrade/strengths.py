@@ -184,9 +184,9 @@ def _soften_bad_frames(
     """Raise each strength of `DAMAGED` in the bad frames to at least one sampled value."""
     raised = {}
     for name, limits in DAMAGED.items():
-        least = round(generator.uniform(*limits), 3)
+        minimum = round(generator.uniform(*limits), 3)
         raised[name] = [
-            max(least, value) if is_bad else value for is_bad, value in zip(bad, strengths[name], strict=True)
+            max(minimum, value) if is_bad else value for is_bad, value in zip(bad, strengths[name], strict=True)
         ]
     return raised
 

@@ -17,7 +17,7 @@ from numpy import ndarray
 from oasis import files, video
 from oasis.errors import UserError
 from oasis.video import cuts, pixels
-from oasis.video.random_access import FRAMES, describe_film, read_frames
+from oasis.video.random_access import FRAMES, describe_video, read_frames
 from oasis.video.source import Pixels, Source
 
 SIDES = (128, 224)
@@ -26,8 +26,8 @@ SCALE = 4
 CLIP = "excerpt.mkv"
 """File name of the clip, the same in every folder because `oasis score` pairs clips by name."""
 RECORD = "excerpt.json"
-PICTURES = "frames"
-RESULTS = ("input", "truth", "outputs", "scores", PICTURES)
+FRAMES_FOLDER = "frames"
+RESULTS = ("input", "truth", "outputs", "scores", FRAMES_FOLDER)
 _FORMAT = 1
 POSITIONS = 12
 """Number of positions that `read_previews` samples."""
@@ -45,17 +45,17 @@ class Excerpt:
     `within` restricts the crop to a region; None allows the whole frame.
     """
 
-    film: Source
+    source: Source
     folder: Path
     first: int
     within: Region | None = None
 
-    def region(self, pictures: Sequence[Pixels] | None = None) -> Region:
-        """Return the crop region. `pictures` are the full frames, which are read if not given."""
-        film = self.film
-        rows, columns = self.within or (slice(0, film.height), slice(0, film.width))
-        allowed = [picture[rows, columns] for picture in pictures or read_frames(film, self.first)]
-        height, width = SIDES if film.height <= film.width else SIDES[::-1]
+    def region(self, frames: Sequence[Pixels] | None = None) -> Region:
+        """Return the crop region. `frames` are the full frames, which are read if not given."""
+        source = self.source
+        rows, columns = self.within or (slice(0, source.height), slice(0, source.width))
+        allowed = [frame[rows, columns] for frame in frames or read_frames(source, self.first)]
+        height, width = SIDES if source.height <= source.width else SIDES[::-1]
         down, across = busiest_region(allowed, height, width)
         return (
             slice(rows.start + down.start, rows.start + down.stop),
@@ -68,7 +68,7 @@ class Excerpt:
         return self.folder / "input" / CLIP
 
     @property
-    def truth(self) -> Path | None:
+    def gt(self) -> Path | None:
         """The path of the ground-truth clip, or None if there is none."""
         path = self.folder / "truth" / CLIP
         return path if path.exists() else None
@@ -85,7 +85,7 @@ def is_comparison_folder(folder: Path) -> bool:
     return (folder / RECORD).is_file()
 
 
-def compared_film(folder: Path) -> Path | None:
+def compared_video(folder: Path) -> Path | None:
     """Return the path of the video that was compared in a folder, or None."""
     try:
         return Path(json.loads((folder / RECORD).read_text(encoding="utf-8"))["asked"]["files"][0][0])
@@ -93,24 +93,24 @@ def compared_film(folder: Path) -> Path | None:
         return None
 
 
-def describe_truth(film: Source, path: Path) -> Source:
+def describe_ground_truth(source: Source, path: Path) -> Source:
     """Describe the ground truth of a video. Raises `UserError` unless it is 4x the size with the same frame rate."""
-    truth = describe_film(path)
-    if (truth.height, truth.width, truth.fps) != (SCALE * film.height, SCALE * film.width, film.fps):
-        descriptions = [f"{c.width}x{c.height}, {float(c.fps):.6g} frames per second" for c in (truth, film)]
+    gt = describe_video(path)
+    if (gt.height, gt.width, gt.fps) != (SCALE * source.height, SCALE * source.width, source.fps):
+        descriptions = [f"{c.width}x{c.height}, {float(c.fps):.6g} frames per second" for c in (gt, source)]
         raise UserError(
-            f"{path}: the ground truth is {descriptions[0]}, but {film.path} is {descriptions[1]}; it must be {SCALE} "
+            f"{path}: the ground truth is {descriptions[0]}, but {source.path} is {descriptions[1]}; it must be {SCALE} "
             "times as large, with the same frame rate"
         )
-    return truth
+    return gt
 
 
-def cut_excerpt(
-    film: Source,
+def write_excerpt(
+    source: Source,
     folder: Path,
     previews: Mapping[int, Sequence[Pixels]],
     first: int | None = None,
-    truth: Source | None = None,
+    gt: Source | None = None,
     log: Callable[[str], Any] = lambda text: None,
     within: Region | None = None,
 ) -> Excerpt:
@@ -119,42 +119,44 @@ def cut_excerpt(
     An identical existing excerpt is reused. Otherwise the results of the previous excerpt are deleted, with a message
     to `log`.
     """
-    excerpt = Excerpt(film=film, folder=folder, first=liveliest(previews) if first is None else first, within=within)
-    clips = _cut_clips(excerpt, truth)
-    asked = _describe_request(film, truth, first, within)
-    if _is_there(excerpt, asked, clips):
+    excerpt = Excerpt(
+        source=source, folder=folder, first=liveliest(previews) if first is None else first, within=within
+    )
+    clips = _crop_clips(excerpt, gt)
+    request = _describe_request(source, gt, first, within)
+    if _is_cached(excerpt, request, clips):
         return excerpt
-    if before := compared_film(folder):
+    if before := compared_video(folder):
         log(f"{folder}: replacing an earlier comparison of other frames from {before}; pass --out to keep both")
     files.write_text(folder / RECORD, "{}\n")  # claim the folder before writing anything else to it
     for name in RESULTS:
         shutil.rmtree(folder / name, ignore_errors=True)
-    for name, pictures in clips.items():
-        write_pictures(folder / name / CLIP, pictures, film)
-    record = {"asked": asked, "first": excerpt.first, "sha256": _hash_clips(folder)}
+    for name, frames in clips.items():
+        write_frames(folder / name / CLIP, frames, source)
+    record = {"asked": request, "first": excerpt.first, "sha256": _hash_clips(folder)}
     files.write_text(folder / RECORD, json.dumps(record, indent=1) + "\n")
     return excerpt
 
 
-def _cut_clips(excerpt: Excerpt, truth: Source | None) -> dict[str, list[Pixels]]:
+def _crop_clips(excerpt: Excerpt, gt: Source | None) -> dict[str, list[Pixels]]:
     """Return the cropped input frames and, if available, ground-truth frames, keyed by subfolder."""
-    pictures = read_frames(excerpt.film, excerpt.first)
-    region = excerpt.region(pictures)
-    clips = {"input": [picture[region] for picture in pictures]}
-    if truth is not None:
-        clips["truth"] = [picture[enlarged(region, SCALE)] for picture in read_frames(truth, excerpt.first)]
+    frames = read_frames(excerpt.source, excerpt.first)
+    region = excerpt.region(frames)
+    clips = {"input": [frame[region] for frame in frames]}
+    if gt is not None:
+        clips["truth"] = [frame[enlarged(region, SCALE)] for frame in read_frames(gt, excerpt.first)]
     return clips
 
 
-def _describe_request(film: Source, truth: Source | None, first: int | None, within: Region | None) -> dict[str, Any]:
-    stamps = [[str(clip.path.resolve()), clip.path.stat().st_mtime_ns] for clip in (film, truth) if clip]
-    asked: dict[str, Any] = {"format": _FORMAT, "first": first, "files": stamps}
+def _describe_request(source: Source, gt: Source | None, first: int | None, within: Region | None) -> dict[str, Any]:
+    stamps = [[str(clip.path.resolve()), clip.path.stat().st_mtime_ns] for clip in (source, gt) if clip]
+    request: dict[str, Any] = {"format": _FORMAT, "first": first, "files": stamps}
     if within is not None:
-        asked["within"] = [[side.start, side.stop] for side in within]
-    return asked
+        request["within"] = [[side.start, side.stop] for side in within]
+    return request
 
 
-def _is_there(excerpt: Excerpt, asked: Mapping[str, Any], clips: Mapping[str, Sequence[Pixels]]) -> bool:
+def _is_cached(excerpt: Excerpt, request: Mapping[str, Any], clips: Mapping[str, Sequence[Pixels]]) -> bool:
     """Return whether the excerpt's folder already holds these clips, cut for the same request.
 
     Pixels are compared too, because a folder's modification time does not change when an image in it is overwritten.
@@ -162,9 +164,9 @@ def _is_there(excerpt: Excerpt, asked: Mapping[str, Any], clips: Mapping[str, Se
     folder = excerpt.folder
     record = json.loads((folder / RECORD).read_text(encoding="utf-8")) if is_comparison_folder(folder) else {}
     return (
-        record.get("asked") == asked
+        record.get("asked") == request
         and record.get("sha256") in (None, _hash_clips(folder))
-        and all(holds_pictures(folder / name / CLIP, pictures) for name, pictures in clips.items())
+        and all(holds_frames(folder / name / CLIP, frames) for name, frames in clips.items())
     )
 
 
@@ -172,25 +174,25 @@ def _hash_clips(folder: Path) -> dict[str, str]:
     return {path.parent.name: files.sha256(path) for path in sorted(folder.glob(f"*/{CLIP}"))}
 
 
-def write_pictures(path: Path, pictures: Sequence[Pixels], film: Source) -> None:
-    """Write images as a clip at the frame rate of `film`, creating the parent folder."""
+def write_frames(path: Path, frames: Sequence[Pixels], source: Source) -> None:
+    """Write images as a clip at the frame rate of `source`, creating the parent folder."""
     path.parent.mkdir(parents=True, exist_ok=True)
-    video.write_clip(path, (video.frames_to_tensor(picture.copy()) for picture in pictures), film.fps)
+    video.write_clip(path, (video.frames_to_tensor(frame.copy()) for frame in frames), source.fps)
 
 
-def holds_pictures(path: Path, pictures: Sequence[Pixels]) -> bool:
+def holds_frames(path: Path, frames: Sequence[Pixels]) -> bool:
     """Return whether a clip exists and consists of exactly these images."""
     try:
-        return np.array_equal(list(video.frame_arrays(path)), pictures)
+        return np.array_equal(list(video.frame_arrays(path)), frames)
     except (OSError, ValueError):
         return False
 
 
-def read_previews(film: Source) -> dict[int, list[Pixels]]:
+def read_previews(source: Source) -> dict[int, list[Pixels]]:
     """Return downscaled frames from evenly spaced positions of a video, keyed by first frame number."""
-    last = max(film.frames - FRAMES, 0)
+    last = max(source.frames - FRAMES, 0)
     numbers = sorted({last * (2 * position + 1) // (2 * POSITIONS) for position in range(POSITIONS)})
-    return {number: read_frames(film, number, PREVIEW_COLUMNS) for number in numbers}
+    return {number: read_frames(source, number, PREVIEW_COLUMNS) for number in numbers}
 
 
 def liveliest(previews: Mapping[int, Sequence[Pixels]]) -> int:
@@ -198,25 +200,25 @@ def liveliest(previews: Mapping[int, Sequence[Pixels]]) -> int:
     return max(previews, key=lambda number: liveliness(previews[number]))
 
 
-def liveliness(pictures: Sequence[Pixels]) -> float:
+def liveliness(frames: Sequence[Pixels]) -> float:
     """Score frames by detail times motion; -1 if there is a cut between them."""
-    detail, motion = _detail_and_motion(pictures)
-    return -1.0 if cuts.find_scene_cuts(pictures) else float(detail.mean() * min(1 + motion.mean(), _ENOUGH_MOTION))
+    detail, motion = _detail_and_motion(frames)
+    return -1.0 if cuts.find_scene_cuts(frames) else float(detail.mean() * min(1 + motion.mean(), _ENOUGH_MOTION))
 
 
-def busiest_region(pictures: Sequence[Pixels], height: int, width: int) -> tuple[slice, slice]:
+def busiest_region(frames: Sequence[Pixels], height: int, width: int) -> tuple[slice, slice]:
     """Return the crop with the most motion-weighted detail; its size is limited to the frame size."""
-    detail, motion = _detail_and_motion(pictures)
+    detail, motion = _detail_and_motion(frames)
     height, width = min(height, detail.shape[0]), min(width, detail.shape[1])
     sums = np.pad(detail * (1 + motion), ((1, 0), (1, 0))).cumsum(axis=0).cumsum(axis=1)
     parts = sums[height:, width:] - sums[:-height, width:] - sums[height:, :-width] + sums[:-height, :-width]
-    top, left = (int(place) for place in np.unravel_index(parts.argmax(), parts.shape))
+    top, left = (int(index) for index in np.unravel_index(parts.argmax(), parts.shape))
     return slice(top, top + height), slice(left, left + width)
 
 
-def _detail_and_motion(pictures: Sequence[Pixels]) -> tuple[Float[ndarray, "h w"], Float[ndarray, "h w"]]:
+def _detail_and_motion(frames: Sequence[Pixels]) -> tuple[Float[ndarray, "h w"], Float[ndarray, "h w"]]:
     """Return the mean absolute horizontal and temporal differences of the luma, per pixel."""
-    grey = np.stack([pixels.rgb_to_grey(picture) for picture in pictures]).astype(np.float32)
+    grey = np.stack([pixels.rgb_to_grey(frame) for frame in frames]).astype(np.float32)
     detail = np.abs(np.diff(grey, axis=2, append=grey[:, :, -1:])).mean(axis=0, dtype=np.float64)
     motion = np.abs(np.diff(grey, axis=0)).mean(axis=0, dtype=np.float64) if len(grey) > 1 else np.zeros_like(detail)
     return detail, motion

@@ -9,10 +9,10 @@ from pathlib import Path
 
 from oasis import video
 from oasis.errors import UserError
-from oasis.extras.compare.excerpt import SCALE, Excerpt, Region, holds_pictures, liveliest, write_pictures
-from oasis.extras.compare.registration import LARGEST_LAG, Placement, find_placement
+from oasis.extras.compare.excerpt import SCALE, Excerpt, Region, holds_frames, liveliest, write_frames
+from oasis.extras.compare.registration import MAX_LAG, Placement, find_placement
 from oasis.extras.compare.upscalers import UpscaledExcerpt, output_path
-from oasis.video.random_access import FRAMES, describe_film, read_frames
+from oasis.video.random_access import FRAMES, describe_video, read_frames
 from oasis.video.source import Pixels, Source
 
 
@@ -25,15 +25,15 @@ class FinishedOutput:
     seconds: float | None
 
 
-def describe_output(name: str, path: Path, film: Source, seconds: float | None = None) -> FinishedOutput:
-    """Describe an upscaled version of `film`. `seconds` defaults to the value `oasis upscale` wrote to PATH.json.
+def describe_output(name: str, path: Path, source: Source, seconds: float | None = None) -> FinishedOutput:
+    """Describe an upscaled version of `source`. `seconds` defaults to the value `oasis upscale` wrote to PATH.json.
 
     Raises `UserError` if the file is not a video or has far more frames than the input.
     """
-    clip = describe_film(path)
-    if clip.frames > 1.25 * film.frames + LARGEST_LAG:
+    clip = describe_video(path)
+    if clip.frames > 1.25 * source.frames + MAX_LAG:
         raise UserError(
-            f"{path}: has {clip.frames} frames, but {film.path} has {film.frames}; use an output with one frame per "
+            f"{path}: has {clip.frames} frames, but {source.path} has {source.frames}; use an output with one frame per "
             "input frame, without frame interpolation"
         )
     return FinishedOutput(name=name, clip=clip, seconds=_recorded_seconds(path) if seconds is None else seconds)
@@ -46,8 +46,8 @@ def _recorded_seconds(path: Path) -> float | None:
     return None
 
 
-def place_outputs(
-    film: Source, outputs: Sequence[FinishedOutput], previews: Mapping[int, Sequence[Pixels]], first: int | None
+def align_outputs(
+    source: Source, outputs: Sequence[FinishedOutput], previews: Mapping[int, Sequence[Pixels]], first: int | None
 ) -> tuple[int | None, list[tuple[FinishedOutput, Placement]]]:
     """Return the first frame of an excerpt that all outputs contain, and the placement of each output.
 
@@ -63,65 +63,65 @@ def place_outputs(
             "--at"
         )
     held = {number: frames for number, frames in previews.items() if number + FRAMES <= shortest.frames}
-    wanted = liveliest(held or {0: previews[min(previews)]}) if first is None else first
-    placed = [(output, find_placement(film, output.clip, wanted)) for output in outputs]
-    common = _common_first_frame(film, placed, wanted)
+    preferred = liveliest(held or {0: previews[min(previews)]}) if first is None else first
+    placed = [(output, find_placement(source, output.clip, preferred)) for output in outputs]
+    common = _common_first_frame(source, placed, preferred)
     # Return None for the default choice, so that an existing excerpt and its results are reused.
     return None if first is None and common == liveliest(previews) else common, placed
 
 
-def _common_first_frame(film: Source, placed: Sequence[tuple[FinishedOutput, Placement]], first: int) -> int:
+def _common_first_frame(source: Source, placed: Sequence[tuple[FinishedOutput, Placement]], first: int) -> int:
     """Return the start frame closest to `first` that all outputs cover. Raises `UserError` if there is none."""
-    count = min(FRAMES, film.frames - first)
+    count = min(FRAMES, source.frames - first)
     earliest = max([0, *(-placement.lag for _, placement in placed)])
-    latest = min([film.frames, *(output.clip.frames - placement.lag for output, placement in placed)]) - count
+    latest = min([source.frames, *(output.clip.frames - placement.lag for output, placement in placed)]) - count
     if latest < earliest:
         names = ", ".join(str(output.clip.path) for output, _ in placed)
         raise UserError(
-            f"{names}: fewer than {count} frames overlap with {film.path}; compare fewer frames, or use longer outputs"
+            f"{names}: fewer than {count} frames overlap with {source.path}; compare fewer frames, or use longer outputs"
         )
     return min(max(first, earliest), latest)
 
 
-def common_region(film: Source, placements: Sequence[Placement]) -> Region | None:
+def common_region(source: Source, placements: Sequence[Placement]) -> Region | None:
     """Return the region of the video that all outputs cover, or None if it is the whole frame."""
-    whole = slice(0, film.height), slice(0, film.width)
+    whole = slice(0, source.height), slice(0, source.width)
     rows, columns = whole
     for placement in placements:
-        covered_rows, covered_columns = placement.covered(film)
+        covered_rows, covered_columns = placement.covered(source)
         rows = slice(max(rows.start, covered_rows.start), min(rows.stop, covered_rows.stop))
         columns = slice(max(columns.start, covered_columns.start), min(columns.stop, covered_columns.stop))
     return None if (rows, columns) == whole else (rows, columns)
 
 
-def cut_output(output: FinishedOutput, placement: Placement, excerpt: Excerpt) -> UpscaledExcerpt:
+def crop_output(output: FinishedOutput, placement: Placement, excerpt: Excerpt) -> UpscaledExcerpt:
     """Crop an output to the excerpt, resize it to 4x and write it, unless an identical clip exists."""
     count = video.count_frames(excerpt.clip)
     frames = read_frames(output.clip, excerpt.first + placement.lag)[:count]
     if len(frames) < count:
         raise UserError(f"{output.clip.path}: ends within the compared frames; choose an earlier time with --at")
     region = excerpt.region()
-    pictures = [placement.cut(frame, region, SCALE) for frame in frames]
+    cropped = [placement.cut(frame, region, SCALE) for frame in frames]
     path = output_path(f"with-{output.name}", excerpt)
-    if not holds_pictures(path, pictures):
-        write_pictures(path, pictures, excerpt.film)
+    if not holds_frames(path, cropped):
+        write_frames(path, cropped, excerpt.source)
     return UpscaledExcerpt(
         name=output.name,
         clip=path,
         scale=SCALE,
         seconds=None if output.seconds is None else output.seconds / output.clip.frames,
-        origin=f"{output.clip.path.name}, {describe_placement(placement, excerpt.film)}",
+        origin=f"{output.clip.path.name}, {describe_placement(placement, excerpt.source)}",
     )
 
 
-def describe_placement(placement: Placement, film: Source) -> str:
+def describe_placement(placement: Placement, source: Source) -> str:
     """Describe how an output differs from a plain 4x upscale in size, crop and frame offset."""
     facts = ["{}x{}".format(*placement.size)]
     if placement.scale != (SCALE, SCALE):
         factors = " by ".join(dict.fromkeys(f"{scale:.3g}x" for scale in placement.scale))
         facts.append(f"upscaled {factors}, resized to {SCALE}x (bicubic)")
-    rows, columns = placement.covered(film)
-    if (rows.stop - rows.start, columns.stop - columns.start) != (film.height, film.width):
+    rows, columns = placement.covered(source)
+    if (rows.stop - rows.start, columns.stop - columns.start) != (source.height, source.width):
         facts.append(
             f"cropped to columns {columns.start} to {columns.stop} and rows {rows.start} to {rows.stop} of the video"
         )

@@ -10,7 +10,7 @@ from PIL import Image
 
 from oasis import files, runs, video
 from oasis.data.weights import WEIGHTS
-from oasis.extras.compare.excerpt import PICTURES, SCALE, Excerpt, Region, busiest_region, enlarged
+from oasis.extras.compare.excerpt import FRAMES_FOLDER, SCALE, Excerpt, Region, busiest_region, enlarged
 from oasis.extras.compare.upscalers import DRIFT, FLICKER, SHIFT, UpscaledExcerpt
 from oasis.report.board import tables
 from oasis.report.board.tables import BoardTable, Cell, Column, Line
@@ -21,7 +21,7 @@ from oasis.upscale.job import format_time
 
 DETAIL = (48, 64)
 """Height and width, in input pixels, of the detail crops that are shown side by side."""
-TRUTH = "ground truth"
+GT_LABEL = "ground truth"
 NAMES = {FLICKER: "Flicker", SHIFT: "Colour shift", DRIFT: "Colour drift"}
 NOTE = (
     "Click a heading to sort. Flicker is unwanted change between frames; blur also lowers it. Colour differences "
@@ -35,44 +35,50 @@ NOTE_ON_OTHERS = (
 
 def write_page(excerpt: Excerpt, outputs: Sequence[UpscaledExcerpt], answer: str, best: str) -> Path:
     """Write index.html and its assets to the comparison folder. `best` is the model shown first."""
-    film, folder = excerpt.film, excerpt.folder
+    source, folder = excerpt.source, excerpt.folder
     _write_scripts_and_styles(folder / "site")
-    pictures = list(video.frame_arrays(excerpt.clip))
-    numbers = sorted({0, len(pictures) // 2, len(pictures) - 1})
-    detail = busiest_region(pictures, *DETAIL)
-    images_by_name = {each.name: _frame_images(folder, each.clip, each.scale, numbers, detail) for each in outputs}
-    if excerpt.truth:
-        images_by_name[TRUTH] = _frame_images(folder, excerpt.truth, SCALE, numbers, detail)
-    times = [format_time(float((excerpt.first + number) / film.fps)) for number in numbers]
+    frames = list(video.frame_arrays(excerpt.clip))
+    numbers = sorted({0, len(frames) // 2, len(frames) - 1})
+    detail = busiest_region(frames, *DETAIL)
+    images_by_name = {
+        output.name: _frame_images(folder, output.clip, output.scale, numbers, detail) for output in outputs
+    }
+    if excerpt.gt:
+        images_by_name[GT_LABEL] = _frame_images(folder, excerpt.gt, SCALE, numbers, detail)
+    times = [format_time(float((excerpt.first + number) / source.fps)) for number in numbers]
     moments = []
-    for place, (number, time) in enumerate(zip(numbers, times, strict=True)):
-        shots = [(name, name, {"frame": images[place], "slice": ""}) for name, images in images_by_name.items()]
+    for index, (number, time) in enumerate(zip(numbers, times, strict=True)):
+        shots = [(name, name, {"frame": images[index], "slice": ""}) for name, images in images_by_name.items()]
         label = f"frame {number + 1}, at {time}"
-        moments.append({"dataset": film.path.name, "title": "", "name": label, "shots": shots})
-    height, width = pictures[0].shape[:2]
+        moments.append({"dataset": source.path.name, "title": "", "name": label, "shots": shots})
+    height, width = frames[0].shape[:2]
     page = render_template(
         "comparison.html.j2",
-        film=film.path.name,
+        film=source.path.name,
         answer=answer,
-        shown=f"{len(pictures)} frames from {times[0]} on, cropped to the {width}x{height} pixels with the most detail "
+        shown=f"{len(frames)} frames from {times[0]} on, cropped to the {width}x{height} pixels with the most detail "
         "and motion.",
         clips=moments,
-        best={film.path.name: best},
+        best={source.path.name: best},
         details=[(name, images[-1]) for name, images in images_by_name.items()],
-        table=_score_table(outputs, film.frames),
+        table=_score_table(outputs, source.frames),
         commands=[
-            (each.name, WEIGHTS[each.name].what if each.name in WEIGHTS else "", upscale_command(film.path, each.name))
-            for each in outputs
-            if not each.origin
+            (
+                output.name,
+                WEIGHTS[output.name].what if output.name in WEIGHTS else "",
+                upscale_command(source.path, output.name),
+            )
+            for output in outputs
+            if not output.origin
         ],
     )
     files.write_text(folder / "index.html", page)
     return folder / "index.html"
 
 
-def upscale_command(film: Path, model: str) -> str:
+def upscale_command(path: Path, model: str) -> str:
     """Return the shell command that upscales the whole video."""
-    return shlex.join(["oasis", "upscale", str(film), "--model", model])
+    return shlex.join(["oasis", "upscale", str(path), "--model", model])
 
 
 def _write_scripts_and_styles(site: Path) -> None:
@@ -86,7 +92,7 @@ def _write_scripts_and_styles(site: Path) -> None:
 
 def _frame_images(folder: Path, clip: Path, scale: int, numbers: Sequence[int], detail: Region) -> list[str]:
     """Write frames of a clip and a detail crop of the middle one, unless up to date; return their URLs."""
-    store = runs.Store(folder / PICTURES / clip.parent.name)
+    store = runs.Store(folder / FRAMES_FOLDER / clip.parent.name)
     paths = [store.folder / f"{name}.png" for name in (*numbers, "detail")]
     rows, columns = enlarged(detail, scale)
     corners = [rows.start, rows.stop, columns.start, columns.stop]
@@ -108,22 +114,22 @@ def _frame_images(folder: Path, clip: Path, scale: int, numbers: Sequence[int], 
 
 
 def _score_table(outputs: Sequence[UpscaledExcerpt], frames: int) -> BoardTable:
-    shown_measures = [registry.find(name) for name in dict.fromkeys(name for each in outputs for name in each.values)]
+    metrics = [registry.find(name) for name in dict.fromkeys(name for output in outputs for name in output.values)]
     columns = [
         Column("Seconds per frame", "", "lower", "for whole frames, on this machine under its current load"),
         Column("Whole video", "", "lower", f"{frames} frames at that speed"),
     ]
-    for measure in shown_measures:
-        title = NAMES.get(measure.name) or measure.label
-        columns.append(Column(title, measure.name, measure.better, f"{measure.name}: {measure.what}"))
+    for metric in metrics:
+        title = NAMES.get(metric.name) or metric.label
+        columns.append(Column(title, metric.name, metric.better, f"{metric.name}: {metric.what}"))
     lines = []
-    for each in outputs:
-        cells = _cells_of_time(each, frames)
-        for measure in shown_measures:
-            value = each.values.get(measure.name)
+    for output in outputs:
+        cells = _cells_of_time(output, frames)
+        for metric in metrics:
+            value = output.values.get(metric.name)
             cells.append(Cell() if value is None else Cell(tables.three_digits(value), "", value))
-        lines.append(Line(each.name, each.name, "", "", tuple(cells)))
-    origins = [f"{each.name} is {each.origin}." for each in outputs if each.origin]
+        lines.append(Line(output.name, output.name, "", "", tuple(cells)))
+    origins = [f"{output.name} is {output.origin}." for output in outputs if output.origin]
     notes = (NOTE, *origins, NOTE_ON_OTHERS) if origins else (NOTE,)
     return BoardTable(name="", title="Upscalers", columns=tuple(columns), lines=tuple(lines), notes=notes)
 

@@ -16,11 +16,11 @@ from oasis.video import pixels
 from oasis.video.random_access import FRAMES, read_frames
 from oasis.video.source import Source
 
-LARGEST_LAG = 8
+MAX_LAG = 8
 """Maximum frame offset of an output, in either direction."""
 _CLEARLY_BETTER = 0.8  # a less common placement must reduce the mismatch to this fraction
-_LARGEST_MISMATCH = 0.4  # 1 - correlation; above this, the output is of a different video
-_LEAST_SHIFT = 0.4  # input pixels; degraded videos cannot be registered more precisely
+_MAX_MISMATCH = 0.4  # 1 - correlation; above this, the output is of a different video
+_MIN_SHIFT = 0.4  # input pixels; degraded videos cannot be registered more precisely
 
 Luma = UInt8[ndarray, "h w"]
 
@@ -38,9 +38,9 @@ class Placement:
     corner: tuple[float, float] = (0.0, 0.0)
     lag: int = 0
 
-    def covered(self, film: Source) -> Region:
+    def covered(self, source: Source) -> Region:
         """Return the region of the input video that the output covers."""
-        axes = zip(self.corner, self.size, self.scale, (film.width, film.height), strict=True)
+        axes = zip(self.corner, self.size, self.scale, (source.width, source.height), strict=True)
         columns, rows = (
             slice(max(math.ceil(start), 0), min(math.floor(start + length / scale + 1e-6), side))
             for start, length, scale, side in axes
@@ -57,25 +57,25 @@ class Placement:
         return np.asarray(Image.fromarray(frame).resize(size, Image.Resampling.BICUBIC, box))
 
 
-def find_placement(film: Source, output: Source, first: int) -> Placement:
+def find_placement(source: Source, output: Source, first: int) -> Placement:
     """Align an output with a video, using frames from `first` on. Raises `UserError` if they do not match."""
-    ours = _read_lumas(film, first)
-    start = max(first - LARGEST_LAG, 0)
+    ours = _read_lumas(source, first)
+    start = max(first - MAX_LAG, 0)
     theirs = _read_lumas(output, start) | _read_lumas(output, start + FRAMES)
-    best, least = None, math.inf
-    for geometry in _usual_geometries(film, output):
-        region = geometry.covered(film)
+    best, lowest = None, math.inf
+    for geometry in _usual_geometries(source, output):
+        region = geometry.covered(source)
         reduced = {number: geometry.cut(luma, region, 1) for number, luma in theirs.items()}
-        for lag in sorted(range(-LARGEST_LAG, LARGEST_LAG + 1), key=abs):
+        for lag in sorted(range(-MAX_LAG, MAX_LAG + 1), key=abs):
             pairs = [(luma[region], reduced[number + lag]) for number, luma in ours.items() if number + lag in reduced]
-            if 2 * len(pairs) >= len(ours) and (mismatch := _mismatch(pairs)) < _CLEARLY_BETTER * least:
-                best, least = replace(geometry, lag=lag), mismatch
-    if best is None or least > _LARGEST_MISMATCH:
+            if 2 * len(pairs) >= len(ours) and (mismatch := _mismatch(pairs)) < _CLEARLY_BETTER * lowest:
+                best, lowest = replace(geometry, lag=lag), mismatch
+    if best is None or lowest > _MAX_MISMATCH:
         raise UserError(
-            f"{output.path}: does not match {film.path} around frame {first}; use an output of that video, whole or "
-            f"cropped, that is at most {LARGEST_LAG} frames early or late"
+            f"{output.path}: does not match {source.path} around frame {first}; use an output of that video, whole or "
+            f"cropped, that is at most {MAX_LAG} frames early or late"
         )
-    return _with_measured_shift(best, film, ours, theirs)
+    return _with_measured_shift(best, source, ours, theirs)
 
 
 def _read_lumas(clip: Source, first: int) -> dict[int, Luma]:
@@ -83,15 +83,15 @@ def _read_lumas(clip: Source, first: int) -> dict[int, Luma]:
     return {number: pixels.rgb_to_grey(frame) for number, frame in enumerate(frames, first)}
 
 
-def _usual_geometries(film: Source, output: Source) -> Iterator[Placement]:
+def _usual_geometries(source: Source, output: Source) -> Iterator[Placement]:
     """Yield candidate placements: a plain resize, then uniform scales with a centred or top-left crop or padding."""
     size = output.width, output.height
-    ratios = output.width / film.width, output.height / film.height
+    ratios = output.width / source.width, output.height / source.height
     yield Placement(size=size, scale=ratios)
     scales = {math.ceil(max(ratios)), max(round(min(ratios)), 1), max(ratios)}
-    for scale in sorted(scales, key=lambda each: (each % 1 > 0, each)):
+    for scale in sorted(scales, key=lambda scale: (scale % 1 > 0, scale)):
         if (scale, scale) != ratios:
-            left, top = ((film.width * scale - size[0]) // 2 / scale, (film.height * scale - size[1]) // 2 / scale)
+            left, top = ((source.width * scale - size[0]) // 2 / scale, (source.height * scale - size[1]) // 2 / scale)
             yield Placement(size=size, scale=(scale, scale), corner=(left, top))
             yield Placement(size=size, scale=(scale, scale))
 
@@ -105,17 +105,17 @@ def _mismatch(pairs: Sequence[tuple[Luma, Luma]]) -> float:
 
 
 def _with_measured_shift(
-    placement: Placement, film: Source, ours: Mapping[int, Luma], theirs: Mapping[int, Luma]
+    placement: Placement, source: Source, ours: Mapping[int, Luma], theirs: Mapping[int, Luma]
 ) -> Placement:
     """Shift a placement by the measured offset, in whole output pixels, if the offset is reliable and large enough."""
-    region = placement.covered(film)
+    region = placement.covered(source)
     numbers = [number for number in ours if number + placement.lag in theirs][::4]
     reduced = [placement.cut(theirs[number + placement.lag], region, 1) for number in numbers]
-    place = register(reduced, [ours[number][region] for number in numbers])
-    if place is None or not place.registered:
+    offset = register(reduced, [ours[number][region] for number in numbers])
+    if offset is None or not offset.registered:
         return placement
     left, top = (
-        start + round(shift * scale) / scale if abs(shift) > _LEAST_SHIFT else start
-        for start, shift, scale in zip(placement.corner, (place.x, place.y), placement.scale, strict=True)
+        start + round(shift * scale) / scale if abs(shift) > _MIN_SHIFT else start
+        for start, shift, scale in zip(placement.corner, (offset.x, offset.y), placement.scale, strict=True)
     )
     return replace(placement, corner=(left, top))

@@ -20,12 +20,12 @@ from oasis.score.scoring import score_method
 from oasis.upscale.defaults import REASON, RECOMMENDED
 from oasis.upscale.network import LoadedNetwork, Network
 from oasis.upscale.planning import UpscaleOptions, upscale_file
-from oasis.upscale.unchanged import share_to_compute, view_for_parts
+from oasis.upscale.unchanged import share_to_compute, usable_receptive_field
 from oasis.video.source import Pixels, Source, describe_source
 
 FLICKER = "ewarp@dis-output-full-occ-x1000"
 SHIFT, DRIFT = "colour@shift", "colour@drift"
-TRUTH_MEASURES = ("lpips@alex", "psnr@y")
+GT_METRICS = ("lpips@alex", "psnr@y")
 """The first available metric decides which output is best; LPIPS agrees with viewers more often."""
 _TRIAL_SHAPE = (1, 3, 4, 48, 48)  # shape of the clip that is used to time networks
 
@@ -62,13 +62,13 @@ def _processed_pixels(model: Network, frames: int, height: int, width: int) -> i
     return sum(t * h * w * times for (t, h, w), times in calls.items())
 
 
-def share_of_film(model: Network, film: Source, previews: Iterable[Sequence[Pixels]]) -> float:
+def computed_share(model: Network, source: Source, previews: Iterable[Sequence[Pixels]]) -> float:
     """Estimate from preview frames the fraction of a video that a model must compute."""
     moments = [moment for moment in previews if len(moment) > 1]
     if not isinstance(model, SingleImage) or not moments:
         return 1.0
-    view = view_for_parts(model)
-    small_view = None if view is None else -(-view * moments[0][0].shape[1] // film.width)
+    view = usable_receptive_field(model)
+    small_view = None if view is None else -(-view * moments[0][0].shape[1] // source.width)
     return fmean(share_to_compute(moment, small_view) for moment in moments)
 
 
@@ -92,25 +92,25 @@ def upscale_excerpt(
     """
     model = loaded.model
     source = describe_source(excerpt.clip)
-    film = excerpt.film
+    original = excerpt.source
     out = output_path(name, excerpt)
     finished = upscale_file(loaded, excerpt.clip, out, UpscaleOptions(find_cuts=False), progress=progress, log=log)
     frames = len(source.times)
-    whole, cropped = (_processed_pixels(model, frames, clip.height, clip.width) for clip in (film, source))
-    moving = share_of_film(model, film, previews) / finished.record.get("computed", 1.0)
+    whole, cropped = (_processed_pixels(model, frames, clip.height, clip.width) for clip in (original, source))
+    moving = computed_share(model, original, previews) / finished.record.get("computed", 1.0)
     seconds = finished.record["seconds"] / frames * (whole / cropped) * moving
     return UpscaledExcerpt(name=name, clip=out, scale=model.scale, seconds=seconds)
 
 
 def with_scores(upscaled: UpscaledExcerpt, excerpt: Excerpt) -> UpscaledExcerpt:
     """Add flicker and colour metrics to an output, and full-reference metrics if there is a ground truth."""
-    truth_measures = registry.PROFILES["verify"].measures if excerpt.truth else ()
-    needed = {name: registry.find(name).weights for name in truth_measures}
+    gt_metrics = registry.PROFILES["verify"].measures if excerpt.gt else ()
+    needed = {name: registry.find(name).weights for name in gt_metrics}
     available = [name for name in needed if all(weights.weights_state(weight) == "here" for weight in needed[name])]
     method = upscaled.clip.parent
     request = ScoreRequest(
         outputs=method,
-        gt=excerpt.truth and excerpt.truth.parent,
+        gt=excerpt.gt and excerpt.gt.parent,
         lq=excerpt.clip.parent,
         scale=upscaled.scale,
         metrics=" ".join((*available, FLICKER, SHIFT, DRIFT)),
@@ -127,14 +127,14 @@ def recommend(outputs: Sequence[UpscaledExcerpt]) -> tuple[str, str]:
 
     With a ground truth this is the model closest to it; otherwise it is `RECOMMENDED`.
     """
-    for measure in map(registry.find, TRUTH_MEASURES):
-        values = {each.name: each.values[measure.name] for each in outputs if measure.name in each.values}
+    for metric in map(registry.find, GT_METRICS):
+        values = {output.name: output.values[metric.name] for output in outputs if metric.name in output.values}
         if len(values) == len(outputs) > 1:
-            best, second, *_ = sorted(values, key=values.__getitem__, reverse=measure.better == "higher")
+            best, second, *_ = sorted(values, key=values.__getitem__, reverse=metric.better == "higher")
             best_value, second_value = (tables.three_digits(values[name]) for name in (best, second))
-            numbers = f"{measure.label} {best_value}; {second} {second_value}"
+            numbers = f"{metric.label} {best_value}; {second} {second_value}"
             return f"On these frames {best} is closest to the ground truth ({numbers}).", best
-    if any(each.name == RECOMMENDED for each in outputs):
+    if any(output.name == RECOMMENDED for output in outputs):
         return f"Recommended: {RECOMMENDED}, {REASON}.", RECOMMENDED
     is_here = weights.weights_state(RECOMMENDED) == "here"
     remedy = f"add it with --models {RECOMMENDED}" if is_here else f"download it with `oasis fetch {RECOMMENDED}`"

@@ -49,17 +49,17 @@ class Blocks:
     def distances(self, block: int) -> Float[Tensor, "blocks"]:
         """Return the distance of every key block from a query block, in blocks."""
         numbers = torch.arange(self.count, device=self.of_token.device)
-        places = torch.stack(torch.unravel_index(numbers, self.shape), dim=-1).double()
-        centre = places[self.of_token[self.queries.tokens(block)]].mean(dim=0)
-        return (places - centre).norm(dim=-1)
+        positions = torch.stack(torch.unravel_index(numbers, self.shape), dim=-1).double()
+        centre = positions[self.of_token[self.queries.tokens(block)]].mean(dim=0)
+        return (positions - centre).norm(dim=-1)
 
     def split(self, parts: int) -> "Blocks":
         """Split each block into `parts` runs of consecutive tokens; some runs of small blocks may be empty."""
         order = self.of_token.argsort(stable=True)
         starts = self._sizes.cumsum(0) - self._sizes
-        place = torch.empty_like(order)
-        place[order] = torch.arange(len(order), device=order.device) - starts[self.of_token[order]]
-        of_token = self.of_token * parts + place * parts // self._sizes[self.of_token]
+        rank = torch.empty_like(order)
+        rank[order] = torch.arange(len(order), device=order.device) - starts[self.of_token[order]]
+        of_token = self.of_token * parts + rank * parts // self._sizes[self.of_token]
         return Blocks((self.count * parts,), of_token, self.other_queries and self.other_queries.split(parts))
 
     @property
@@ -67,14 +67,14 @@ class Blocks:
         return self.of_token.bincount(minlength=self.count)
 
 
-def cut_into_blocks(size: Sequence[int], count: int, grid: Grid | None, device: torch.device) -> Blocks:
+def partition_into_blocks(size: Sequence[int], count: int, grid: Grid | None, device: torch.device) -> Blocks:
     """Partition `count` tokens into runs (one size) or their grid into cubes (three sizes).
 
     Two sizes give the run lengths for queries and for keys. Blocks at the border may be smaller. Raises `UserError` for
     cubes without a grid.
     """
     if len(size) == 2:
-        queries, keys = (cut_into_blocks([length], count, grid, device) for length in size)
+        queries, keys = (partition_into_blocks([length], count, grid, device) for length in size)
         return replace(keys, other_queries=queries)
     if len(size) > 1 and grid is None:
         raise UserError(

@@ -150,8 +150,8 @@ def _choose_all(call: AttentionCall, blocks: Blocks, queries: Sequence[int]) -> 
 def _choose_by_estimate(
     estimate: Estimate, keep: Callable[[Tensor], Tensor], call: AttentionCall, blocks: Blocks, queries: Sequence[int]
 ) -> Iterator[Tensor]:
-    for kept in keep(unmasked_scores(estimate, call, blocks, queries)).unbind(dim=2):
-        yield kept[:, :, None, blocks.of_token]
+    for selected in keep(unmasked_scores(estimate, call, blocks, queries)).unbind(dim=2):
+        yield selected[:, :, None, blocks.of_token]
 
 
 def _choose_by_patterns(
@@ -186,20 +186,20 @@ def _choose_by_mask(
     tokens = len(blocks.of_token)
     heads = call.query.shape[1]
     layer = call.layer or 0
-    own = mask[0] if mask.ndim == 4 and len(mask) == 1 else mask  # kernels take masks with a batch axis of 1
-    own = own[layer] if own.ndim == 4 and layer < len(own) else own
-    if own.shape[-2:] not in (of_blocks, (tokens, tokens)) or own.shape[:-2] not in ((), (1,), (heads,)):
+    layer_mask = mask[0] if mask.ndim == 4 and len(mask) == 1 else mask  # kernels take masks with a batch axis of 1
+    layer_mask = layer_mask[layer] if layer_mask.ndim == 4 and layer < len(layer_mask) else layer_mask
+    if layer_mask.shape[-2:] not in (of_blocks, (tokens, tokens)) or layer_mask.shape[:-2] not in ((), (1,), (heads,)):
         raise UserError(
             f"choice {name!r}: its mask is {' x '.join(map(str, mask.shape))}, but {call.module} needs {of_blocks[0]} "
             f"x {of_blocks[1]} blocks or {tokens} x {tokens} tokens, optionally with a leading axis of {heads} heads"
         )
-    own = own.to(call.query.device)
+    layer_mask = layer_mask.to(call.query.device)
     for block in queries:
-        if own.shape[-2:] == of_blocks:
-            yield own[..., block, :][..., blocks.of_token].reshape(1, -1, 1, tokens)
+        if layer_mask.shape[-2:] == of_blocks:
+            yield layer_mask[..., block, :][..., blocks.of_token].reshape(1, -1, 1, tokens)
         else:
             rows = blocks.queries.tokens(block)
-            yield own[..., rows, :].reshape(1, -1, len(rows), tokens)
+            yield layer_mask[..., rows, :].reshape(1, -1, len(rows), tokens)
 
 
 def _choose_by_function(

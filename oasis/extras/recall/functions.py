@@ -29,16 +29,16 @@ class UserFunction:
         module, _, name = function.partition(":")
         sys.path.insert(0, "")  # the current folder, as for `python -m`
         try:
-            found = getattr(importlib.import_module(module.removesuffix(".py")), name)
+            loaded = getattr(importlib.import_module(module.removesuffix(".py")), name)
         except (Exception, SystemExit) as error:
             raise UserError(
                 f"{role} {function!r} cannot be loaded as a function ({_describe(error)}); use {allowed}"
             ) from error
         finally:
             sys.path.remove("")
-        if not callable(found):
+        if not callable(loaded):
             raise UserError(f"{role} {function!r} is not a function; use {allowed}")
-        return cls(role, function, found)
+        return cls(role, function, loaded)
 
     @property
     def title(self) -> str:

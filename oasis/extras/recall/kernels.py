@@ -29,9 +29,9 @@ def run(kernel: UserFunction, call: AttentionCall) -> Float[Tensor, "b heads n e
     output = result[0] if isinstance(result, tuple) and result else result  # kernels may also return the log-sum-exp
     expected = (*call.query.shape[:3], call.value.shape[-1])
     if not isinstance(output, Tensor) or output.shape != expected or not output.is_floating_point():
-        found = f"{output.dtype} {tuple(output.shape)}" if isinstance(output, Tensor) else f"a {type(output).__name__}"
+        actual = f"{output.dtype} {tuple(output.shape)}" if isinstance(output, Tensor) else f"a {type(output).__name__}"
         raise UserError(
-            f"{kernel.title} returned {found}; expected floats of shape {expected} (batch, heads, tokens, channels)"
+            f"{kernel.title} returned {actual}; expected floats of shape {expected} (batch, heads, tokens, channels)"
         )
     return output.to(call.query.device)
 

@@ -33,7 +33,7 @@ def read_mask(path: Path, *, ones_hide: bool = False) -> Bool[Tensor, "... q k"]
     parts = stored if isinstance(stored, list | tuple) else [stored]
     if not parts or not all(isinstance(part, Tensor) and part.shape == parts[0].shape for part in parts):
         raise UserError(f"{path}: contains no mask; save a tensor, or a list of equally sized tensors, one per layer")
-    masks = [_truth_values(part.to_dense(), ones_hide) for part in parts]
+    masks = [_to_boolean(part.to_dense(), ones_hide) for part in parts]
     layers = [mask for mask in masks if mask is not None and mask.ndim >= 2]
     if len(layers) < len(masks):
         raise UserError(f"{path}: the mask must have the shape queries x keys, and contain only 0 and 1, or 0 and -inf")
@@ -57,7 +57,7 @@ def _load(path: Path) -> Any:
         raise UserError(f"{path}: cannot be read as a mask ({' '.join(str(error).split())})") from error
 
 
-def _truth_values(mask: Tensor, ones_hide: bool = False) -> Tensor | None:
+def _to_boolean(mask: Tensor, ones_hide: bool = False) -> Tensor | None:
     """Convert an additive or 0/1 mask to a boolean mask of visible keys; return None for other values."""
     if mask.is_floating_point() and bool(((mask == 0) | (mask <= HIDING)).all()):  # all zeros: a dense layer
         return mask == 0
@@ -73,16 +73,16 @@ def mask_of_result(result: Any, title: str, blocks: Blocks) -> Bool[Tensor, "...
     """
     allowed = f"expected a mask, or for each query block the indices of its key blocks, 0 to {blocks.count - 1}"
     try:
-        kept = torch.as_tensor(result.to_dense() if hasattr(result, "to_dense") else result)
+        values = torch.as_tensor(result.to_dense() if hasattr(result, "to_dense") else result)
     except (TypeError, ValueError, RuntimeError) as error:
         raise UserError(f"{title} returned a {type(result).__name__}; {allowed}") from error
-    if kept.ndim < 2 or not kept.numel() or kept.is_complex():
-        raise UserError(f"{title} returned {kept.dtype} of shape {tuple(kept.shape)}; {allowed}")
-    mask = _truth_values(kept)
+    if values.ndim < 2 or not values.numel() or values.is_complex():
+        raise UserError(f"{title} returned {values.dtype} of shape {tuple(values.shape)}; {allowed}")
+    mask = _to_boolean(values)
     # Block indices can also consist of 0 and 1 only; the length of the last axis tells them from a mask.
-    if mask is not None and (kept.dtype == torch.bool or kept.shape[-1] in (blocks.count, len(blocks.of_token))):
+    if mask is not None and (values.dtype == torch.bool or values.shape[-1] in (blocks.count, len(blocks.of_token))):
         return mask
-    if kept.is_floating_point() or int(kept.min()) < -1 or int(kept.max()) >= blocks.count:
-        raise UserError(f"{title} returned {kept.dtype} values from {kept.min()} to {kept.max()}; {allowed}")
-    with_none = torch.zeros(*kept.shape[:-1], 1 + blocks.count, dtype=torch.bool)
-    return with_none.scatter_(-1, kept.long().cpu() + 1, True)[..., 1:]
+    if values.is_floating_point() or int(values.min()) < -1 or int(values.max()) >= blocks.count:
+        raise UserError(f"{title} returned {values.dtype} values from {values.min()} to {values.max()}; {allowed}")
+    with_none = torch.zeros(*values.shape[:-1], 1 + blocks.count, dtype=torch.bool)
+    return with_none.scatter_(-1, values.long().cpu() + 1, True)[..., 1:]

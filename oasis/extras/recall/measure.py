@@ -18,7 +18,7 @@ from torch import Tensor
 from oasis import files, heads
 from oasis.errors import UserError
 from oasis.extras.recall import budgets, kernels
-from oasis.extras.recall.blocks import Blocks, cut_into_blocks
+from oasis.extras.recall.blocks import Blocks, partition_into_blocks
 from oasis.extras.recall.choices import ESTIMATES, Choice, grid_tokens, parse_choice, unmasked_blocks, unmasked_scores
 from oasis.extras.recall.functions import UserFunction
 from oasis.extras.recall.stored import Layout, read_calls
@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 
 PAIRS = 2**26
 """Maximum number of query-key pairs measured per head; longer sequences use a sample of the queries."""
-LEAST_BLOCKS = 4
+MIN_BLOCKS = 4
 """Minimum number of query blocks to measure."""
 PAIRS_AT_ONCE = 2**23
 """Query-key pairs held in memory at once (a few copies of 32 MB); a single head may exceed this."""
@@ -139,13 +139,13 @@ def measure(request: RecallRequest, out: Path) -> Summary:
     if not request.paths:
         from oasis.data import clips  # imported lazily: saved attention inputs do not need PyAV
 
-        cut = request.cut or clips.ClipSelection()
-        subject = heads.load(request.model, options=request.diffusers, device=request.device)
-        table.record |= {"trained": subject.about.trained, "model": subject.about.name}
-        for clip in clips.load_selected_clips(request.data, cut, clean=subject.about.clean):
+        selection = request.cut or clips.ClipSelection()
+        adapter = heads.load(request.model, options=request.diffusers, device=request.device)
+        table.record |= {"trained": adapter.description.trained, "model": adapter.description.name}
+        for clip in clips.load_selected_clips(request.data, selection, clean=adapter.description.clean):
             table.clip = clip.name
             with torch.inference_mode():
-                subject.run(clip.lq, table)
+                adapter.run(clip.lq, table)
     return table.save(out)
 
 
@@ -175,7 +175,7 @@ def measure_call(
     where = grid_tokens(call)
     count = where.stop - where.start
     grid = None if call.tokens is None else call.tokens.grid
-    blocks = cut_into_blocks(size, count, grid, call.query.device)
+    blocks = partition_into_blocks(size, count, grid, call.query.device)
     output = None if kernel is None else kernels.run(kernel, call)
     chosen = _spread_blocks(blocks, call.key.shape[2], with_last=kernel is not None)
     means, measured = _mean_over_queries(call, choose, blocks, chosen, output)
@@ -192,16 +192,16 @@ def measure_call(
     for head in range(call.query.shape[1]):
         row = {name: float(values[head]) for name, values in means.items()}
         window = {} if windows is None else {"window": _smallest_window(windows[head], blocks.shape, share)}
-        place = {"step": call.step, "layer": call.layer, "head": head, "module": call.module}
-        yield {**place, "tokens": count, "queries": measured, **row, **window, "blocks": blocks.count}
+        key = {"step": call.step, "layer": call.layer, "head": head, "module": call.module}
+        yield {**key, "tokens": count, "queries": measured, **row, **window, "blocks": blocks.count}
 
 
 def _spread_blocks(blocks: Blocks, keys: int, with_last: bool) -> list[int]:
     """Return evenly spaced query blocks to measure. `with_last` includes the last, where kernels tend to fail."""
     count = blocks.queries.count
     size = int(blocks.queries.of_token.bincount().max())
-    number = min(count, max(LEAST_BLOCKS, PAIRS // (keys * size)))
-    chosen = [int((place + 0.5) * count / number) for place in range(number)]
+    number = min(count, max(MIN_BLOCKS, PAIRS // (keys * size)))
+    chosen = [int((index + 0.5) * count / number) for index in range(number)]
     return [*chosen[:-1], count - 1] if with_last else chosen
 
 
@@ -221,8 +221,8 @@ def _mean_over_queries(
     estimates = {name: unmasked_scores(ESTIMATES[name][0], call, blocks, chosen) for name in ENGINE_ESTIMATES}
     sums: dict[str, Any] = defaultdict(float)
     measured = 0
-    for place, (number, visible) in enumerate(zip(chosen, choose(call, blocks, chosen), strict=True)):
-        scores = {name: each[:, :, place] for name, each in estimates.items()}
+    for index, (number, visible) in enumerate(zip(chosen, choose(call, blocks, chosen), strict=True)):
+        scores = {name: scores[:, :, index] for name, scores in estimates.items()}
         block = _QueryBlock(number, blocks.queries.tokens(number), visible, scores)
         at_once = max(1, PAIRS_AT_ONCE // (len(call.key) * len(block.tokens) * call.key.shape[2]))
         parts = [
@@ -253,9 +253,9 @@ def _measure_block(
     weights = 1 / (len(block.tokens) * attention[..., where].sum(dim=-1, keepdim=True))
     of_blocks = blocks.sums((weights.mT @ attention[..., where])[:, :, 0])
     visible = block.visible if block.visible.shape[1] == 1 else block.visible[:, heads]
-    kept = attention.clone()
-    kept[..., where] *= visible
-    sparse = (kept @ value / kept.sum(dim=-1, keepdim=True)).nan_to_num(0)  # no keys, no output
+    masked = attention.clone()
+    masked[..., where] *= visible
+    sparse = (masked @ value / masked.sum(dim=-1, keepdim=True)).nan_to_num(0)  # no keys, no output
     unmasked = unmasked_blocks(call, blocks, block.number)
     executed = ((blocks.sums(visible.any(dim=2).float()) > 0) & unmasked).sum(-1).expand(of_blocks.shape[:2])
     best = of_blocks.sort(dim=-1, descending=True).values.cumsum(-1)
@@ -264,7 +264,7 @@ def _measure_block(
     # Index by fraction of unmasked blocks, so that query blocks with few and many visible keys can be averaged.
     last = -(-torch.arange(1, blocks.count + 1, device=best.device) * unmasked.sum() // blocks.count) - 1
     numbers |= {
-        "kept": (weights * kept[..., where].sum(dim=-1, keepdim=True)).sum(dim=(-2, -1)),
+        "kept": (weights * masked[..., where].sum(dim=-1, keepdim=True)).sum(dim=(-2, -1)),
         "best": _sum_of_first(best, executed),
         "nearest": _sum_of_first(nearest, executed),
         "density": executed / unmasked.sum(),
@@ -301,8 +301,8 @@ def _mass_in_windows(
 ) -> Float[Tensor, "b heads t h w"]:
     """Return the attention mass in windows of every size around a cube; windows shift inwards at borders."""
     inside = []
-    for count, at in zip(blocks.shape, torch.unravel_index(torch.tensor(block), blocks.shape), strict=True):
-        centres = [min(max(int(at), size // 2), max(count - 1 - size // 2, 0)) for size in window_sizes(count)]
+    for count, position in zip(blocks.shape, torch.unravel_index(torch.tensor(block), blocks.shape), strict=True):
+        centres = [min(max(int(position), size // 2), max(count - 1 - size // 2, 0)) for size in window_sizes(count)]
         distance = (torch.arange(count) - torch.tensor(centres)[:, None]).abs()
         inside.append((distance <= torch.tensor(window_sizes(count))[:, None] // 2).to(of_blocks))
     return torch.einsum("bhxyz,ix,jy,kz->bhijk", of_blocks.unflatten(-1, blocks.shape), *inside)

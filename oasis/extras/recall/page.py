@@ -12,7 +12,7 @@ from matplotlib.figure import Figure
 from oasis.extras.recall import budgets
 from oasis.extras.recall.summary import Summary, describe_kernel, summarize
 from oasis.report import charts
-from oasis.report.sections import write_chapter
+from oasis.report.sections import write_section
 from oasis.score.intervals import Mean, mean_with_interval
 
 COMPARED = {
@@ -33,7 +33,7 @@ def write_page(folder: Path, rows: pd.DataFrame, record: Mapping[str, Any], shar
     means = {name: mean_with_interval(by_clip[name]) for name in columns}
     heads = rows.groupby(["layer", "head"])[["kept", "best", "needed"]].mean()
     worst = list(heads.sort_values("kept", kind="stable").head(WORST).reset_index().itertuples())
-    chapter = write_chapter(
+    section = write_section(
         folder,
         "recall",
         figures={
@@ -55,7 +55,7 @@ def write_page(folder: Path, rows: pd.DataFrame, record: Mapping[str, Any], shar
         tokens=int(rows["tokens"].max()),
         queries=int(rows["queries"].min()),
     )
-    return summarize(rows, chapter.answer)
+    return summarize(rows, section.answer)
 
 
 def draw_choices(means: Mapping[str, Mean]) -> Figure:

@@ -57,8 +57,8 @@ class Needs:
         column = column if column in self.rows else "needed"  # older versions recorded only `needed`
         table = self.rows.pivot_table(column, "step", ["layer", "head"], "max")
         values = self.for_run(table.fillna(table.max()).to_numpy())
-        places = [(step, layer, head) for step in self.steps for layer, head in table.columns]
-        return pd.Series(values.ravel(), pd.MultiIndex.from_tuples(places, names=["step", "layer", "head"]))
+        keys = [(step, layer, head) for step in self.steps for layer, head in table.columns]
+        return pd.Series(values.ravel(), pd.MultiIndex.from_tuples(keys, names=["step", "layer", "head"]))
 
 
 class Schedule(NamedTuple):

@@ -8,7 +8,7 @@ import pandas as pd
 
 from oasis.extras.recall.choices import ALL
 
-ROUNDING, LEAST_ROUNDING = 3, 1e-4
+ROUNDING, MIN_ROUNDING = 3, 1e-4
 """Kernel tolerance: a multiple of dense attention's rounding error at the same precision, and a lower bound."""
 
 
@@ -48,12 +48,12 @@ def describe_kernel(rows: pd.DataFrame, record: Mapping[str, Any]) -> list[str]:
     name = record["kernel"]
     broken = rows[~(rows["kernel_error"] < math.inf)]
     if len(broken):
-        first = _place(broken.iloc[0])
+        first = _describe_head(broken.iloc[0])
         return [f"The kernel {name} returns NaN or infinity for {len(broken)} of {len(rows)} heads, first for {first}."]
-    error = f"The output of the kernel {name} differs from dense attention by {_how_much(rows, 'kernel_error')}."
+    error = f"The output of the kernel {name} differs from dense attention by {_describe_error(rows, 'kernel_error')}."
     rounding = f"rounding accounts for {rows['rounding'].mean():.2%}"
     dense = record["choice"] == ALL
-    explained = (ROUNDING * rows["rounding"]).clip(lower=LEAST_ROUNDING)
+    explained = (ROUNDING * rows["rounding"]).clip(lower=MIN_ROUNDING)
     if (rows["kernel_error" if dense else "kernel_mismatch"] <= explained).all():
         computed = "dense attention" if dense else "attention to the chosen keys"
         return [f"{error} It computes {computed}, up to rounding."]
@@ -61,14 +61,14 @@ def describe_kernel(rows: pd.DataFrame, record: Mapping[str, Any]) -> list[str]:
         return [f"{error} In this precision {rounding}."]
     return [
         f"{error} It does not match the choice: it differs from exact attention to the chosen keys by "
-        f"{_how_much(rows, 'kernel_mismatch')}, while {rounding}."
+        f"{_describe_error(rows, 'kernel_mismatch')}, while {rounding}."
     ]
 
 
-def _how_much(rows: pd.DataFrame, column: str) -> str:
+def _describe_error(rows: pd.DataFrame, column: str) -> str:
     worst = rows.iloc[int(rows[column].argmax())]
-    return f"{rows[column].mean():.2%} on average and {worst[column]:.2%} at most ({_place(worst)})"
+    return f"{rows[column].mean():.2%} on average and {worst[column]:.2%} at most ({_describe_head(worst)})"
 
 
-def _place(row: "pd.Series[Any]") -> str:
+def _describe_head(row: "pd.Series[Any]") -> str:
     return f"step {row['step']} layer {row['layer']} head {row['head']}"

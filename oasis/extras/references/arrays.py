@@ -48,11 +48,11 @@ def content_of_object(video: Any, like: Sketch | None = None) -> Content:
     if isinstance(video, list | tuple):
         if not video:
             raise UserError("the video has no frames")
-        pictures = [_to_numpy(each) for each in video]
-        if len({picture.shape for picture in pictures}) > 1:
-            shapes = " and ".join(sorted({str(picture.shape) for picture in pictures})[:2])
+        frames = [_to_numpy(frame) for frame in video]
+        if len({frame.shape for frame in frames}) > 1:
+            shapes = " and ".join(sorted({str(frame.shape) for frame in frames})[:2])
             raise UserError(f"the frames have different shapes, {shapes}; all must have the same")
-        return content_of_array(np.stack(pictures), like)
+        return content_of_array(np.stack(frames), like)
     return content_of_array(_to_numpy(video), like)
 
 
@@ -121,7 +121,9 @@ def _content_of_floats(frames: Shaped[ndarray, "t h w c"], like: Sketch | None) 
         return content
     # One pixel can flip the guess. If the range really changed, the guess matches the usual brightness and wins.
     usual = float(like.looks[:, : like.shape[3]].mean())
-    return min(content, _in_range(frames, other), key=lambda each: abs(float(np.asarray(each.frames).mean()) - usual))
+    return min(
+        content, _in_range(frames, other), key=lambda option: abs(float(np.asarray(option.frames).mean()) - usual)
+    )
 
 
 def _guess_range(frames: Shaped[ndarray, "t h w c"]) -> str:
@@ -154,8 +156,8 @@ def _read_safetensors(path: Path) -> dict[str, ndarray]:
 
     try:
         return {
-            name: _read_values(each["data"], each["dtype"]).reshape(each["shape"])
-            for name, each in deserialize(path.read_bytes())
+            name: _read_values(entry["data"], entry["dtype"]).reshape(entry["shape"])
+            for name, entry in deserialize(path.read_bytes())
         }
     except (SafetensorError, KeyError, ValueError) as error:
         raise UserError(f"not a valid safetensors file, or its dtype is not supported ({error})") from error
@@ -168,8 +170,8 @@ def _read_pt(path: Path) -> dict[str, ndarray]:
         saved = pickles.read_archive(path, pickles.AllowList(objects, description="tensors"), _read_values)
     except (zipfile.BadZipFile, pickle.UnpicklingError, AttributeError, KeyError, IndexError, TypeError) as error:
         raise UserError(f"not a tensor written by torch.save ({error}); save only the tensor, or use .npy") from error
-    found = saved if isinstance(saved, dict) else {"tensor": saved}
-    return {str(name): each for name, each in found.items() if isinstance(each, ndarray)}
+    entries = saved if isinstance(saved, dict) else {"tensor": saved}
+    return {str(name): value for name, value in entries.items() if isinstance(value, ndarray)}
 
 
 def _strided(storage: ndarray, offset: int, size: Sequence[int], stride: Sequence[int]) -> ndarray:

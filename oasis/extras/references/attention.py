@@ -41,16 +41,16 @@ def read_trace(path: Path) -> Trace:
 
 def first_difference(references: Sequence[Trace], new: Trace) -> str:
     """Return the name of the first call that differs beyond noise; "" if none does or references are too few."""
-    names = [name for name in new.names if all(name in each.names for each in references)]
-    if len(references) < noise.LEAST or not names:
+    names = [name for name in new.names if all(name in trace.names for trace in references)]
+    if len(references) < noise.MIN_REFERENCES or not names:
         return ""
-    values = [each.values[[each.names.index(name) for name in names]] for each in (*references, new)]
+    values = [trace.values[[trace.names.index(name) for name in names]] for trace in (*references, new)]
 
     def distance(one: ndarray, other: ndarray) -> ndarray:
         size = np.linalg.norm(one, axis=1) + np.linalg.norm(other, axis=1)
         return np.log(np.linalg.norm(one - other, axis=1) / np.maximum(size, 1e-30) + ROUNDING)
 
-    usual = noise.Usual(np.full(len(names), np.log(ROUNDING)), np.full(len(names), SPREAD), 1.0)
+    usual = noise.Prior(np.full(len(names), np.log(ROUNDING)), np.full(len(names), SPREAD), 1.0)
     distances = noise.measure_distances(values[:-1], values[-1], distance, len(names))
     beyond = noise.score_video(distances, usual).deviations > noise.SURE
     return names[int(beyond.argmax())] if beyond.any() else ""

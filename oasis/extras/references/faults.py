@@ -167,13 +167,15 @@ class Trial:
         return {"video": self.name, **self.good.record(), "text": str(self), "faults": faults}
 
 
-def try_faults(prompt: regression.Sketched, video: Any, name: str, others: Sequence[regression.Sketched] = ()) -> Trial:
+def try_faults(
+    prompt: regression.SketchedPrompt, video: Any, name: str, others: Sequence[regression.SketchedPrompt] = ()
+) -> Trial:
     """Inject every fault into `video`, the prompt's new run, and judge it. `others` are the other prompts."""
-    judge = regression.judge_of_prompt(replace(prompt, traces=()), others)
-    good = judge(prompt.new)
+    evaluate = regression.prompt_evaluator(replace(prompt, traces=()), others)
+    good = evaluate(prompt.new)
     answers: dict[str, dict[float, Answer]] = {}
     if good.answer == "noise":
         for fault, grade, frames in faulty_videos(video, prompt.new):
             sketch = sketch_frames(frames, prompt.new.latent)
-            answers.setdefault(fault, {})[grade] = judge(sketch).answer
+            answers.setdefault(fault, {})[grade] = evaluate(sketch).answer
     return Trial(name, good, answers)

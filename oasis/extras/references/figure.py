@@ -12,13 +12,13 @@ from PIL import Image, ImageDraw, ImageFont
 from PIL.PngImagePlugin import PngInfo
 
 from oasis import files
-from oasis.extras.references.localisation import Place
+from oasis.extras.references.localisation import ChangeLocation
 from oasis.extras.references.runs import SKETCH, read_content
 from oasis.extras.references.sketch import Sketch
 
 HEIGHT, WIDEST = 240, 640
 """Size of a frame in the image."""
-MOST = 12
+MAX_PROMPTS = 12
 """Maximum number of prompts in the image."""
 _SOFTWARE = "OASIS, oasis verify --references"
 """The PNG Software tag that identifies images written here."""
@@ -30,19 +30,19 @@ class Row(NamedTuple):
     """A changed prompt, with the path (None if in memory) and sketch of a reference and of the new video."""
 
     prompt: str
-    place: Place
+    location: ChangeLocation
     reference: tuple[Path | None, Sketch]
     new: tuple[Path | None, Sketch]
 
 
-def write_picture(path: Path, rows: Sequence[Row]) -> None:
-    """Write a PNG of up to `MOST` changed prompts. Raises `UserError` rather than overwrite an unrelated file."""
-    strips = [_draw_row(row) for row in rows[:MOST]]
+def write_figure(path: Path, rows: Sequence[Row]) -> None:
+    """Write a PNG of up to `MAX_PROMPTS` changed prompts. Raises `UserError` rather than overwrite an unrelated file."""
+    strips = [_draw_row(row) for row in rows[:MAX_PROMPTS]]
     width = max(strip.width for strip in strips)
     sheet = Image.new("RGB", (width, sum(strip.height for strip in strips)), "white")
-    for strip, top in zip(strips, itertools.accumulate((each.height for each in strips), initial=0), strict=False):
+    for strip, top in zip(strips, itertools.accumulate((strip.height for strip in strips), initial=0), strict=False):
         sheet.paste(strip, (0, top))
-    files.refuse_overwriting([path], may_replace=_is_ours)
+    files.check_overwrite([path], may_replace=_is_ours)
     path.parent.mkdir(parents=True, exist_ok=True)
     note = PngInfo()
     note.add_text("Software", _SOFTWARE)
@@ -52,24 +52,24 @@ def write_picture(path: Path, rows: Sequence[Row]) -> None:
 
 def _is_ours(path: Path) -> bool:
     try:
-        with Image.open(path) as picture:
-            return picture.info.get("Software") == _SOFTWARE
+        with Image.open(path) as image:
+            return image.info.get("Software") == _SOFTWARE
     except (OSError, ValueError, SyntaxError):
         return False
 
 
 def _draw_row(row: Row) -> Image.Image:
-    number = row.place.first
+    number = row.location.first
     reference, new = (_read_frame(*run, number) for run in (row.reference, row.new))
-    frames = [reference, new, _mark(new, row.place.beyond)]
+    frames = [reference, new, _mark(new, row.location.beyond)]
     font = ImageFont.load_default(_TEXT)
     size = frames[0].size
     strip = Image.new("RGB", (3 * size[0] + 2 * _GAP, size[1] + _LINE + _GAP), "white")
     draw = ImageDraw.Draw(strip)
     name = "".join(letter if letter.isprintable() else "?" for letter in row.prompt)[-60:]
     labels = f"{name}, frame {number}: reference", "new", "difference beyond the noise"
-    for place, (frame, text) in enumerate(zip(frames, labels, strict=True)):
-        left = place * (size[0] + _GAP)
+    for index, (frame, text) in enumerate(zip(frames, labels, strict=True)):
+        left = index * (size[0] + _GAP)
         strip.paste(frame.resize(size), (left, _LINE))
         while len(text) > 3 and draw.textlength(text, font=font) > size[0]:
             text = text[1:]  # the end of the label is more informative
@@ -84,7 +84,7 @@ def _read_frame(path: Path | None, sketch: Sketch, number: int) -> Image.Image:
         pixels = next(itertools.islice(read_content(path, like=sketch).frames, number, None))
     else:
         nearest = int(np.abs(np.array(sketch.numbers) - number).argmin())
-        pixels = np.dstack([each.pictures[nearest] for each in (sketch, sketch.opacity) if each])
+        pixels = np.dstack([layer.pictures[nearest] for layer in (sketch, sketch.opacity) if layer])
     _, height, width, _ = sketch.shape
     scale = min(HEIGHT / height, WIDEST / width)
     size = max(1, round(width * scale)), max(1, round(height * scale))

@@ -16,8 +16,8 @@ from pytest_oasis import pytest_addoption as pytest_addoption
 from pytest_oasis import pytest_terminal_summary as pytest_terminal_summary
 
 if TYPE_CHECKING:
-    from oasis.extras.references.localisation import Place
-    from oasis.extras.references.regression import Sketched
+    from oasis.extras.references.localisation import ChangeLocation
+    from oasis.extras.references.regression import SketchedPrompt
     from oasis.extras.references.sketch import Sketch
 
 
@@ -27,10 +27,8 @@ class References:
     If `tried` is a list, it receives a report on which faults would be caught in each video that passes.
     """
 
-    def __init__(
-        self, folder: Path, recorded: list[str] | None, pictures: Path, tried: list[str] | None = None
-    ) -> None:
-        self.folder, self.recorded, self.pictures = folder, recorded, pictures
+    def __init__(self, folder: Path, recorded: list[str] | None, figures: Path, tried: list[str] | None = None) -> None:
+        self.folder, self.recorded, self.figures = folder, recorded, figures
         self.tried = tried
 
     def check(self, video: Any, prompt: str) -> None:
@@ -47,46 +45,48 @@ class References:
             raise UserError(f"invalid prompt name {prompt!r}; use a name, or a relative path of names separated by '/'")
         paths = runs.runs_in(self.folder / prompt)
         references, new = runs.sketch_together(paths, video)
-        checked = regression.Sketched(name=prompt, references=references, names=[path.name for path in paths], new=new)
+        checked = regression.SketchedPrompt(
+            name=prompt, references=references, names=[path.name for path in paths], new=new
+        )
         if self.recorded is not None:
             self.recorded.append(self._record(checked))
             return
         others = self._others(prompt)
-        finding = regression.judge([checked, *others]).findings[0]
+        finding = regression.evaluate_prompts([checked, *others]).findings[0]
         if finding.answer == "noise":
             if self.tried is not None:
                 self.tried += faults.try_faults(checked, video, "the new video", others).lines()
             return
         lines = [str(finding), *finding.notes]
-        if finding.place:
-            lines.append(str(self._draw(video, checked, paths[0], finding.place)))
+        if finding.location:
+            lines.append(str(self._draw(video, checked, paths[0], finding.location)))
         if finding.more:
             lines.append(
                 "record more known-good runs, preferably on other GPUs or days, with pytest --record-references"
             )
         pytest.fail("\n".join(lines), pytrace=False)
 
-    def _record(self, checked: "Sketched") -> str:
+    def _record(self, checked: "SketchedPrompt") -> str:
         """Add a run to the references, and return a line that says so."""
         from oasis.extras.references import regression, runs
 
         new = checked.new
-        place = self.folder / checked.name
+        folder = self.folder / checked.name
         for name, reference in zip(checked.names, checked.references, strict=True):
             if reference.fingerprint == new.fingerprint:
-                return f"{place / name} is identical to the new run, so the test passes and nothing is recorded"
+                return f"{folder / name} is identical to the new run, so the test passes and nothing is recorded"
         if checked.references and checked.references[0].shape != new.shape:
             raise UserError(
-                f"{place}: its references differ from the new run in size or length; remove them before you record"
+                f"{folder}: its references differ from the new run in size or length; remove them before you record"
             )
-        finding = regression.judge([checked]).findings[0]
-        path = place / f"{time.strftime('%Y-%m-%d', time.gmtime())}_{new.fingerprint[:8]}{runs.SKETCH}"
-        place.mkdir(parents=True, exist_ok=True)
+        finding = regression.evaluate_prompts([checked]).findings[0]
+        path = folder / f"{time.strftime('%Y-%m-%d', time.gmtime())}_{new.fingerprint[:8]}{runs.SKETCH}"
+        folder.mkdir(parents=True, exist_ok=True)
         runs.write_sketch(path, new)
         doubt = f"; {finding.why}. Remove it unless you know that the run is good"
         return f"{path}: recorded{doubt if finding.answer == 'changed' else ''}"
 
-    def _others(self, prompt: str) -> "list[Sketched]":
+    def _others(self, prompt: str) -> "list[SketchedPrompt]":
         """Load the other prompts' sketches to estimate variation across prompts; videos are too slow to read."""
         from oasis.extras.references import regression, runs
 
@@ -95,17 +95,19 @@ class References:
             if path.parent != self.folder / prompt:
                 groups.setdefault(path.parent, []).append(runs.read_sketch(path))
         return [
-            regression.Sketched(name=str(folder), references=group, names=[str(folder)] * len(group), new=group[0])
+            regression.SketchedPrompt(
+                name=str(folder), references=group, names=[str(folder)] * len(group), new=group[0]
+            )
             for folder, group in groups.items()
-            if len({each.shape for each in group}) == 1
+            if len({sketch.shape for sketch in group}) == 1
         ]
 
-    def _draw(self, video: Any, checked: "Sketched", reference: Path, place: "Place") -> Path:
+    def _draw(self, video: Any, checked: "SketchedPrompt", reference: Path, location: "ChangeLocation") -> Path:
         """Draw where a change begins, and return the path of the image."""
         from oasis.extras.references import figure
 
-        path = self.pictures / "changed.png"
-        shown = Path(video) if isinstance(video, str | Path) else None
-        row = figure.Row(checked.name, place, (reference, checked.references[0]), (shown, checked.new))
-        figure.write_picture(path, [row])
+        path = self.figures / "changed.png"
+        source = Path(video) if isinstance(video, str | Path) else None
+        row = figure.Row(checked.name, location, (reference, checked.references[0]), (source, checked.new))
+        figure.write_figure(path, [row])
         return path

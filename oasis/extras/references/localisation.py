@@ -8,7 +8,7 @@ import numpy as np
 from jaxtyping import Bool, Float
 from numpy import ndarray
 
-from oasis.extras.references.distances import in_cells, lines_standing_out, usual_differences
+from oasis.extras.references.distances import find_seams, in_cells, usual_differences
 from oasis.extras.references.sketch import Sketch
 
 TIMES = 2.0
@@ -24,7 +24,7 @@ NEXT = 4
 _ROWS, _COLUMNS = ("top", "middle", "bottom"), ("left", "middle", "right")
 
 
-class Place(NamedTuple):
+class ChangeLocation(NamedTuple):
     """The location of a change: its first frame, its last frame before the video recovers, and its region.
 
     `beyond` is a map of the excess over the noise at the start of the change, from 0 to 1.
@@ -48,23 +48,25 @@ class Place(NamedTuple):
         return f"{when}, in {self.region}"
 
 
-def find_place(references: Sequence[Sketch], new: Sketch) -> Place:
+def locate_change(references: Sequence[Sketch], new: Sketch) -> ChangeLocation:
     """Return where a new video begins to differ from references of the same height and width."""
-    count = min(len(new.looks), *(len(each.looks) for each in references))
+    count = min(len(new.looks), *(len(run.looks) for run in references))
     scale = usual_differences(new.shape[3])
 
     def deviating(looks: slice) -> Float[ndarray, "t"]:
-        curves = [each.looks[:count, looks].astype(np.float64) / scale[looks] for each in (*references, new)]
+        curves = [run.looks[:count, looks].astype(np.float64) / scale[looks] for run in (*references, new)]
         return _beyond_references(curves, lambda difference: np.abs(difference).max(axis=1), USUAL_FRAME)
 
-    numbers = [number for number in new.numbers if all(number in each.numbers for each in references)]
-    pictures = [
-        np.stack([each.pictures[each.numbers.index(number)] for number in numbers]).astype(np.float32)
-        for each in (*references, new)
+    numbers = [number for number in new.numbers if all(number in run.numbers for run in references)]
+    thumbnails = [
+        np.stack([run.pictures[run.numbers.index(number)] for number in numbers]).astype(np.float32)
+        for run in (*references, new)
     ]
     times = deviating(slice(None, -1))  # omit the temporal difference, which also reacts to the previous frame
-    seen = _beyond_references(pictures, lambda difference: np.sqrt(np.square(difference).mean((1, 2, 3))), USUAL_PIXELS)
-    times[numbers] = np.maximum(times[numbers], seen)
+    deviation = _beyond_references(
+        thumbnails, lambda difference: np.sqrt(np.square(difference).mean((1, 2, 3))), USUAL_PIXELS
+    )
+    times[numbers] = np.maximum(times[numbers], deviation)
     if times.max() < 1:
         times = np.maximum(times, deviating(slice(-1, None)))
     differs = times >= min(1.0, times.max())
@@ -72,10 +74,10 @@ def find_place(references: Sequence[Sketch], new: Sketch) -> Place:
     after = ~differs[first:]
     lasts_to_end = differs[first:].mean() > 0.5 or not after.any()  # possibly with gaps, since some frames are noisier
     last = count - 1 if lasts_to_end else first + int(after.argmax()) - 1
-    chosen = [place for place, number in enumerate(numbers) if first <= number <= last][:NEXT]
+    chosen = [index for index, number in enumerate(numbers) if first <= number <= last][:NEXT]
     chosen = chosen or [int(np.abs(np.array(numbers) - first).argmin())]
-    beyond = _beyond_in_cells([each[chosen] for each in pictures])
-    return Place(first, last, new.shape[0], _name_region(beyond > 0.25), beyond)
+    beyond = _beyond_in_cells([frames[chosen] for frames in thumbnails])
+    return ChangeLocation(first, last, new.shape[0], _name_region(beyond > 0.25), beyond)
 
 
 def _beyond_references(
@@ -106,7 +108,7 @@ def _difference_and_noise(
     difference = size(new - np.mean(references, axis=0))
     if len(references) == 1:
         return difference, np.full(1, usual)
-    others = [np.mean([*references[:place], *references[place + 1 :]], axis=0) for place in range(len(references))]
+    others = [np.mean([*references[:index], *references[index + 1 :]], axis=0) for index in range(len(references))]
     return difference, np.max([size(one - mean) for one, mean in zip(references, others, strict=True)], axis=0)
 
 
@@ -115,11 +117,11 @@ def _name_region(differs: Bool[ndarray, "rows columns"]) -> str:
     if not differs.any() or differs.mean() >= WHOLE:
         return "the whole frame"
     names = []
-    for axis, words in ((1, _ROWS), (0, _COLUMNS)):
+    for axis, labels in ((1, _ROWS), (0, _COLUMNS)):
         share = np.asarray(differs.any(axis=axis))
         low, high = int(share.argmax()), len(share) - 1 - int(share[::-1].argmax())
         wide = (high - low + 1) / len(share) > WHOLE
-        names.append("" if wide else words[int(3 * (low + high + 1) / 2 / len(share))])
+        names.append("" if wide else labels[int(3 * (low + high + 1) / 2 / len(share))])
     row, column = names
     if not row and not column:
         return "several parts of the frame"
@@ -128,20 +130,20 @@ def _name_region(differs: Bool[ndarray, "rows columns"]) -> str:
     return "the " + " ".join(dict.fromkeys(filter(None, names)))
 
 
-def describe_change(references: Sequence[Sketch], new: Sketch, way: str, place: Place) -> str:
+def describe_change(references: Sequence[Sketch], new: Sketch, kind: str, location: ChangeLocation) -> str:
     """Describe what looks different; return "" if only the image content differs."""
-    if way == "seams":
+    if kind == "seams":
         sides = {"columns": "between columns", "rows": "between rows"}
-        lines = {side: lines_standing_out(references, new, side) for side in sides}
-        return " and ".join(f"lines {sides[side]} {_list(found)}" for side, found in lines.items() if found)
-    if way not in ("look", "colour", "frame"):
+        lines = {side: find_seams(references, new, side) for side in sides}
+        return " and ".join(f"lines {sides[side]} {_list(seams)}" for side, seams in lines.items() if seams)
+    if kind not in ("look", "colour", "frame"):
         return ""
-    frames = slice(place.first, place.first + 1) if way == "frame" else slice(None)
-    looks = [each.looks[frames].mean(axis=0, dtype=np.float64) for each in (*references, new)]
+    frames = slice(location.first, location.first + 1) if kind == "frame" else slice(None)
+    looks = [run.looks[frames].mean(axis=0, dtype=np.float64) for run in (*references, new)]
     change = looks[-1] - np.mean(looks[:-1], axis=0)
-    compared = slice(new.shape[3] if way == "colour" else None)
-    most = int(np.abs(change / usual_differences(new.shape[3]))[compared].argmax())
-    return _name_look(most, float(change[most]), float(looks[-1][most] - change[most]), new)
+    compared = slice(new.shape[3] if kind == "colour" else None)
+    largest = int(np.abs(change / usual_differences(new.shape[3]))[compared].argmax())
+    return _name_look(largest, float(change[largest]), float(looks[-1][largest] - change[largest]), new)
 
 
 def _name_look(number: int, change: float, before: float, new: Sketch) -> str:
@@ -160,5 +162,5 @@ def _name_look(number: int, change: float, before: float, new: Sketch) -> str:
 
 
 def _list(numbers: Sequence[int]) -> str:
-    named = ", ".join(map(str, numbers[:4]))
-    return f"{named}, ..." if len(numbers) > 4 else named
+    listed = ", ".join(map(str, numbers[:4]))
+    return f"{listed}, ..." if len(numbers) > 4 else listed

@@ -19,11 +19,11 @@ LABELS = {
 def differences(references: Sequence[Sketch], new: Sketch) -> list[str]:
     """Return a sentence for each metadata property that matches none of the references that have it."""
     sentences = []
-    for name, own in new.form.items():
-        known = sorted({each.form[name] for each in references if name in each.form})
-        if known and own not in known:
-            sentences.append(f"{LABELS.get(name, name)}: {own} (references: {' or '.join(known)})")
-    usual = [each.overshoot for each in references if RANGE in each.form]
+    for name, value in new.form.items():
+        known = sorted({run.form[name] for run in references if name in run.form})
+        if known and value not in known:
+            sentences.append(f"{LABELS.get(name, name)}: {value} (references: {' or '.join(known)})")
+    usual = [run.overshoot for run in references if RANGE in run.form]
     if usual and new.overshoot > TIMES * max(usual) + LEVELS:
         sentences.append(
             f"its values lie up to {new.overshoot / 255:.0%} outside the range {new.form[RANGE]}, compared with "
@@ -34,7 +34,7 @@ def differences(references: Sequence[Sketch], new: Sketch) -> list[str]:
 
 def not_compared(references: Sequence[Sketch], new: Sketch) -> Iterator[str]:
     """Yield a note for each part of a run that the comparison does not cover."""
-    if new.opacity and not any(each.form for each in references):
+    if new.opacity and not any(run.form for run in references):
         yield (
             "its alpha channel is not compared, because the references were recorded by an older version; record "
             "them again"

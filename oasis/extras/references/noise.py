@@ -14,19 +14,19 @@ import numpy as np
 from jaxtyping import Float
 from numpy import ndarray
 
-from oasis.extras.references.distances import WAYS, Way
+from oasis.extras.references.distances import DISTANCE_KINDS, DistanceKind
 
 Run = TypeVar("Run")
 Answer = Literal["noise", "changed", "too few references"]
-LEAST = 3
+MIN_REFERENCES = 3
 """Minimum number of references needed to classify a difference as noise."""
-ODD, CHANCE = 0.25, 0.30
+RUN_STD, PAIR_STD = 0.25, 0.30
 """Standard deviations of the per-run and per-pair terms of a log distance."""
 SURE, DOUBTFUL = 4.0, 3.0
 """Thresholds in standard deviations: changed above the first, noise below the second."""
-PRIOR = 12
+PRIOR_WEIGHT = 12
 """Weight of the built-in spread, as an equivalent number of references."""
-MOST = 30
+MAX_REFERENCES = 30
 """The largest number of references that is ever asked for."""
 
 
@@ -37,7 +37,7 @@ class Distances(NamedTuple):
     to: Float[ndarray, "n ways"]
 
 
-class Usual(NamedTuple):
+class Prior(NamedTuple):
     """The prior from other prompts: mean and spread of log distances, and a noise scale (1 is typical)."""
 
     mean: Float[ndarray, "ways"]
@@ -45,9 +45,11 @@ class Usual(NamedTuple):
     oddness: float
 
 
-def nothing_known(ways: Mapping[str, Way] = WAYS) -> Usual:
+def default_prior(kinds: Mapping[str, DistanceKind] = DISTANCE_KINDS) -> Prior:
     """Return the built-in prior, used before any references are seen."""
-    return Usual(np.array([way.usual for way in ways.values()]), np.array([way.spread for way in ways.values()]), 1.0)
+    return Prior(
+        np.array([kind.usual for kind in kinds.values()]), np.array([kind.spread for kind in kinds.values()]), 1.0
+    )
 
 
 class Score(NamedTuple):
@@ -62,18 +64,18 @@ class Score(NamedTuple):
 
 
 def measure_distances(
-    references: Sequence[Run], new: Run | None, distance: Callable[[Run, Run], Float[ndarray, "ways"]], ways: int
+    references: Sequence[Run], new: Run | None, distance: Callable[[Run, Run], Float[ndarray, "ways"]], size: int
 ) -> Distances:
-    """Compute the distances among references and to a new run. `distance` returns `ways` values per pair."""
+    """Compute the distances among references and to a new run. `distance` returns `size` values per pair."""
     count = len(references)
-    among = np.full((count, count, ways), np.nan)
+    among = np.full((count, count, size), np.nan)
     for one, other in itertools.combinations(range(count), 2):
         among[one, other] = among[other, one] = distance(references[one], references[other])
-    to = [distance(each, new) for each in references if new is not None]
-    return Distances(among, np.array(to).reshape(-1, ways))
+    to = [distance(run, new) for run in references if new is not None]
+    return Distances(among, np.array(to).reshape(-1, size))
 
 
-def score_video(distances: Distances, usual: Usual) -> Score:
+def score_video(distances: Distances, usual: Prior) -> Score:
     """Score the new video against the references for every kind of distance."""
     count = len(distances.to)
     expected = usual.mean
@@ -81,24 +83,24 @@ def score_video(distances: Distances, usual: Usual) -> Score:
     if count > 1:
         expected = weight * _mean_among(distances.among) + (1 - weight) * usual.mean
     beyond = distances.to.mean(axis=0) - expected
-    counts = range(count + 1, MOST)
+    counts = range(count + 1, MAX_REFERENCES)
     enough = (number for number in counts if (beyond > SURE * _weight_and_deviation(number, usual)[1]).any())
-    return Score(np.exp(beyond), beyond / deviation, next(enough, MOST) - count)
+    return Score(np.exp(beyond), beyond / deviation, next(enough, MAX_REFERENCES) - count)
 
 
 def _mean_among(among: Float[ndarray, "n n ways"]) -> Float[ndarray, "ways"]:
     return among[np.triu_indices(len(among), 1)].mean(axis=0)
 
 
-def _weight_and_deviation(count: int, usual: Usual) -> tuple[Float[ndarray, "ways"], Float[ndarray, "ways"]]:
+def _weight_and_deviation(count: int, usual: Prior) -> tuple[Float[ndarray, "ways"], Float[ndarray, "ways"]]:
     """Return the weight of the references' distances against the prior, and the residual standard deviation.
 
     The weight minimizes that standard deviation.
     """
     prompt = usual.spread**2
-    odd = (ODD * usual.oddness) ** 2
+    odd = (RUN_STD * usual.oddness) ** 2
     pairs = count * (count - 1) / 2
-    chance = (CHANCE * usual.oddness) ** 2
+    chance = (PAIR_STD * usual.oddness) ** 2
     if count == 1:
         return np.zeros(len(prompt)), np.sqrt(prompt + 2 * odd + chance)
     weight = (prompt + 2 * odd / count) / (prompt + 4 * odd / count + chance / pairs)
@@ -106,24 +108,24 @@ def _weight_and_deviation(count: int, usual: Usual) -> tuple[Float[ndarray, "way
     return weight, np.sqrt(left + chance * (1 / count + weight**2 / pairs))
 
 
-def learn_usual(prompts: Sequence[Float[ndarray, "n n ways"]], number: int, start: Usual) -> Usual:
+def estimate_prior(prompts: Sequence[Float[ndarray, "n n ways"]], number: int, start: Prior) -> Prior:
     """Estimate the prior for prompt `number` from all references; `start` counts as one more prompt.
 
     The prompt's own references contribute to `oddness`; the mean and spread come from the other prompts only.
     """
-    others = [among for place, among in enumerate(prompts) if place != number and len(among) > 1]
+    others = [among for index, among in enumerate(prompts) if index != number and len(among) > 1]
     means = np.array([_mean_among(among) for among in others]).reshape(-1, len(start.mean))
     mean = (start.mean + means.sum(axis=0)) / (1 + len(means))
     spread = np.sqrt((2 * start.spread**2 + np.square(means - mean).sum(axis=0)) / (2 + len(means)))
     scores = (score for among in prompts for score in score_references(among, start))
     squares = [float(np.square(score.deviations).mean()) for score in scores]
-    return Usual(mean, spread, math.sqrt((PRIOR + sum(squares)) / (PRIOR + len(squares))))
+    return Prior(mean, spread, math.sqrt((PRIOR_WEIGHT + sum(squares)) / (PRIOR_WEIGHT + len(squares))))
 
 
-def score_references(among: Float[ndarray, "n n ways"], usual: Usual) -> list[Score]:
+def score_references(among: Float[ndarray, "n n ways"], usual: Prior) -> list[Score]:
     """Return a leave-one-out score for each reference, or an empty list if there are fewer than three."""
     scores = []
-    for number in range(len(among) if len(among) >= LEAST else 0):
-        others = [each for each in range(len(among)) if each != number]
+    for number in range(len(among) if len(among) >= MIN_REFERENCES else 0):
+        others = [other for other in range(len(among)) if other != number]
         scores.append(score_video(Distances(among[np.ix_(others, others)], among[number, others]), usual))
     return scores

@@ -12,8 +12,14 @@ from jaxtyping import Float
 from oasis.errors import UserError
 from oasis.extras.references import metadata, noise, runs
 from oasis.extras.references.attention import Trace, first_difference, read_trace
-from oasis.extras.references.distances import OPACITY_WAYS, WAYS, Way, log_distances, opacity_distances
-from oasis.extras.references.localisation import Place, describe_change, find_place
+from oasis.extras.references.distances import (
+    DISTANCE_KINDS,
+    OPACITY_KINDS,
+    DistanceKind,
+    log_distances,
+    opacity_distances,
+)
+from oasis.extras.references.localisation import ChangeLocation, describe_change, locate_change
 from oasis.extras.references.noise import Answer
 from oasis.extras.references.sketch import Sketch
 
@@ -27,8 +33,8 @@ class Finding:
     """The test result for the new video of one prompt.
 
     `references` counts distinct references, and `more` is the number of additional ones needed. `times` is the new
-    video's distance from the references, relative to their distance from each other, for each of `WAYS`; `deviations`
-    is the same in standard deviations. `why` explains the answer, `place` is where a change begins, and `layer` is the
+    video's distance from the references, relative to their distance from each other, for each of `DISTANCE_KINDS`; `deviations`
+    is the same in standard deviations. `why` explains the answer, `location` is where a change begins, and `layer` is the
     first attention call that differs.
     """
 
@@ -39,7 +45,7 @@ class Finding:
     more: int = 0
     times: Mapping[str, float] = field(default_factory=dict)
     deviations: Mapping[str, float] = field(default_factory=dict)
-    place: Place | None = None
+    location: ChangeLocation | None = None
     layer: str = ""
     notes: tuple[str, ...] = ()
 
@@ -48,7 +54,7 @@ class Finding:
 
     def record(self) -> dict[str, Any]:
         """Return the finding as a JSON-serializable dict."""
-        change = self.place
+        change = self.location
         begins = change and {"first_frame": change.first, "last_frame": change.last, "region": change.region}
         return {
             "prompt": self.prompt,
@@ -56,8 +62,8 @@ class Finding:
             "references": self.references,
             "more": self.more,
             "text": str(self),
-            "times": {way: round(times, 3) for way, times in self.times.items()},
-            "deviations": {way: round(deviation, 3) for way, deviation in self.deviations.items()},
+            "times": {kind: round(times, 3) for kind, times in self.times.items()},
+            "deviations": {kind: round(deviation, 3) for kind, deviation in self.deviations.items()},
             "begins": begins,
             "first_layer": self.layer,
             "notes": list(self.notes),
@@ -82,7 +88,7 @@ class Report:
 
 
 @dataclass(frozen=True, kw_only=True)
-class Sketched:
+class SketchedPrompt:
     """A prompt with the sketches of its runs; `names` are the names of the references.
 
     `traces` holds the attention traces of the references, then that of the new run; it is empty if the new run has
@@ -96,11 +102,11 @@ class Sketched:
     traces: Sequence[Trace] = ()
 
 
-def read_prompt(prompt: runs.Prompt) -> Sketched:
+def read_prompt(prompt: runs.Prompt) -> SketchedPrompt:
     """Read the runs of a prompt."""
     traces = [runs.trace_beside(path) for path in (*prompt.references, prompt.new)]
     references, new = runs.sketch_together(prompt.references, prompt.new)
-    return Sketched(
+    return SketchedPrompt(
         name=prompt.name,
         references=references,
         names=[str(path) for path in prompt.references],
@@ -109,52 +115,57 @@ def read_prompt(prompt: runs.Prompt) -> Sketched:
     )
 
 
-def judge(prompts: Sequence[Sketched], ways: Mapping[str, Way] = WAYS) -> Report:
+def evaluate_prompts(prompts: Sequence[SketchedPrompt], kinds: Mapping[str, DistanceKind] = DISTANCE_KINDS) -> Report:
     """Judge each prompt and all prompts together. Raises `UserError` if a prompt's references differ in size.
 
-    `ways` are the distances to use: `WAYS`, optionally followed by others.
+    `kinds` are the distances to use: `DISTANCE_KINDS`, optionally followed by others.
     """
-    among = [_among_references(prompt, ways) for prompt in prompts]
-    findings = [_judge_with(prompt, among, number, ways)(prompt.new) for number, prompt in enumerate(prompts)]
-    answer, why = _judge_together(findings, ways)
+    among = [_among_references(prompt, kinds) for prompt in prompts]
+    findings = [_make_evaluator(prompt, among, number, kinds)(prompt.new) for number, prompt in enumerate(prompts)]
+    answer, why = _overall_answer(findings, kinds)
     return Report(findings=findings, answer=answer, why=why)
 
 
-def judge_of_prompt(prompt: Sketched, others: Sequence[Sketched] = ()) -> Callable[[Sketch], Finding]:
-    """Return a function that judges any new run of a prompt, as `judge` does beside other prompts."""
-    return _judge_with(prompt, [_among_references(each, WAYS) for each in (prompt, *others)], 0, WAYS)
+def prompt_evaluator(prompt: SketchedPrompt, others: Sequence[SketchedPrompt] = ()) -> Callable[[Sketch], Finding]:
+    """Return a function that judges any new run of a prompt, as `evaluate_prompts` does beside other prompts."""
+    return _make_evaluator(
+        prompt, [_among_references(other, DISTANCE_KINDS) for other in (prompt, *others)], 0, DISTANCE_KINDS
+    )
 
 
-def _among_references(prompt: Sketched, ways: Mapping[str, Way]) -> Float[np.ndarray, "n n ways"]:
-    distance = partial(log_distances, ways=ways)
-    return noise.measure_distances(_without_copies(prompt), None, distance, len(ways)).among
+def _among_references(prompt: SketchedPrompt, kinds: Mapping[str, DistanceKind]) -> Float[np.ndarray, "n n ways"]:
+    distance = partial(log_distances, kinds=kinds)
+    return noise.measure_distances(_without_copies(prompt), None, distance, len(kinds)).among
 
 
-def _judge_with(
-    prompt: Sketched, among: Sequence[Float[np.ndarray, "n n ways"]], number: int, ways: Mapping[str, Way]
+def _make_evaluator(
+    prompt: SketchedPrompt,
+    among: Sequence[Float[np.ndarray, "n n ways"]],
+    number: int,
+    kinds: Mapping[str, DistanceKind],
 ) -> Callable[[Sketch], Finding]:
     """Return the judge for a prompt. `among` has every prompt's reference distances, this one's at `number`."""
     references = _without_copies(prompt)
-    usual = noise.learn_usual(among, number, noise.nothing_known(ways))
+    usual = noise.estimate_prior(among, number, noise.default_prior(kinds))
 
-    def judge_run(new: Sketch) -> Finding:
-        to = [log_distances(each, new, ways) for each in references if _size(each) == _size(new)]
-        distances = noise.Distances(among[number], np.array(to).reshape(-1, len(ways)))
-        return _judge_prompt(replace(prompt, new=new), references, distances, usual, ways)
+    def evaluate(new: Sketch) -> Finding:
+        to = [log_distances(sketch, new, kinds) for sketch in references if _size(sketch) == _size(new)]
+        distances = noise.Distances(among[number], np.array(to).reshape(-1, len(kinds)))
+        return _evaluate_prompt(replace(prompt, new=new), references, distances, usual, kinds)
 
-    return judge_run
+    return evaluate
 
 
-def _without_copies(prompt: Sketched) -> list[Sketch]:
+def _without_copies(prompt: SketchedPrompt) -> list[Sketch]:
     """Return the distinct references. Raises `UserError` if they differ in size."""
-    for name, each in zip(prompt.names, prompt.references, strict=True):
-        if _size(each) != _size(prompt.references[0]):
+    for name, sketch in zip(prompt.names, prompt.references, strict=True):
+        if _size(sketch) != _size(prompt.references[0]):
             raise UserError(
-                f"{name} has {_describe_size(each)}, but {prompt.names[0]} has "
+                f"{name} has {_describe_size(sketch)}, but {prompt.names[0]} has "
                 f"{_describe_size(prompt.references[0])}; all references of a prompt must have the same size and "
                 "length"
             )
-    return list({each.sha256: each for each in prompt.references}.values())
+    return list({sketch.sha256: sketch for sketch in prompt.references}.values())
 
 
 def _size(run: Sketch) -> tuple[Any, ...]:
@@ -169,54 +180,56 @@ def _describe_size(run: Sketch) -> str:
     return f"{frames} {'frame' if frames == 1 else 'frames'} of {width}x{height}{kind}"
 
 
-def _judge_prompt(
-    prompt: Sketched,
+def _evaluate_prompt(
+    prompt: SketchedPrompt,
     references: Sequence[Sketch],
     distances: noise.Distances,
-    usual: noise.Usual,
-    ways: Mapping[str, Way],
+    usual: noise.Prior,
+    kinds: Mapping[str, DistanceKind],
 ) -> Finding:
     """Judge a prompt by size, then metadata, then colour and alpha, of which the worse result counts."""
     changed = Finding(prompt=prompt.name, answer="changed", references=len(references), why="")
     if not references:
-        return replace(changed, answer="too few references", why="it has no references", more=noise.LEAST)
+        return replace(changed, answer="too few references", why="it has no references", more=noise.MIN_REFERENCES)
     new, first = prompt.new, references[0]
     if _size(new) != _size(first):
         same_frames = new.shape[1:] == first.shape[1:] and new.latent == first.latent
-        place = find_place(references, new) if same_frames else None
-        begins = f"; it differs {place}" if place else ""
+        location = locate_change(references, new) if same_frames else None
+        begins = f"; it differs {location}" if location else ""
         why = f"it has {_describe_size(new)}, but the references have {_describe_size(first)}{begins}"
-        return replace(changed, why=why, place=place)
+        return replace(changed, why=why, location=location)
     if differences := metadata.differences(prompt.references, new):
         return replace(changed, why="; ".join(differences))
-    colours = _judge_distances(prompt, references, distances, usual, ways)
+    colours = _evaluate_distances(prompt, references, distances, usual, kinds)
     colours = replace(colours, notes=(*colours.notes, *metadata.not_compared(prompt.references, new)))
-    opacity = _judge_opacity(prompt)
+    opacity = _evaluate_opacity(prompt)
     if opacity and _WORST_FIRST.index(opacity.answer) < _WORST_FIRST.index(colours.answer):
         why = f"its alpha channel: {opacity.why}"
-        return replace(colours, answer=opacity.answer, why=why, more=opacity.more, place=opacity.place)
+        return replace(colours, answer=opacity.answer, why=why, more=opacity.more, location=opacity.location)
     return colours
 
 
-def _judge_opacity(prompt: Sketched) -> Finding | None:
+def _evaluate_opacity(prompt: SketchedPrompt) -> Finding | None:
     """Judge the alpha channel as a grey video; return None unless the run and a reference both have one."""
-    known = [(name, each.opacity) for name, each in zip(prompt.names, prompt.references, strict=True) if each.opacity]
+    known = [
+        (name, sketch.opacity) for name, sketch in zip(prompt.names, prompt.references, strict=True) if sketch.opacity
+    ]
     if prompt.new.opacity is None or not known:
         return None
     names, references = zip(*known, strict=True)
-    alpha = Sketched(name=prompt.name, references=references, names=names, new=prompt.new.opacity)
+    alpha = SketchedPrompt(name=prompt.name, references=references, names=names, new=prompt.new.opacity)
     different = _without_copies(alpha)
-    distances = noise.measure_distances(different, alpha.new, opacity_distances, len(OPACITY_WAYS))
-    usual = noise.learn_usual([distances.among], 0, noise.nothing_known(OPACITY_WAYS))
-    return _judge_distances(alpha, different, distances, usual, OPACITY_WAYS)
+    distances = noise.measure_distances(different, alpha.new, opacity_distances, len(OPACITY_KINDS))
+    usual = noise.estimate_prior([distances.among], 0, noise.default_prior(OPACITY_KINDS))
+    return _evaluate_distances(alpha, different, distances, usual, OPACITY_KINDS)
 
 
-def _judge_distances(
-    prompt: Sketched,
+def _evaluate_distances(
+    prompt: SketchedPrompt,
     references: Sequence[Sketch],
     distances: noise.Distances,
-    usual: noise.Usual,
-    ways: Mapping[str, Way],
+    usual: noise.Prior,
+    kinds: Mapping[str, DistanceKind],
 ) -> Finding:
     """Judge a run by its distances, given that its size and metadata match the references."""
     count = len(references)
@@ -224,77 +237,83 @@ def _judge_distances(
     if copies := len(prompt.references) - count:
         notes.append(f"{copies} of its references are duplicates and do not count towards the noise estimate")
     finding = Finding(prompt=prompt.name, answer="noise", references=count, why="", notes=tuple(notes))
-    for name, each in zip(prompt.names, prompt.references, strict=True):
-        if each.sha256 == prompt.new.sha256:
+    for name, sketch in zip(prompt.names, prompt.references, strict=True):
+        if sketch.sha256 == prompt.new.sha256:
             return replace(finding, why=f"identical to {name}")
     score = noise.score_video(distances, usual)
-    times = dict(zip(ways, score.times.tolist(), strict=True))
-    deviations = dict(zip(ways, score.deviations.tolist(), strict=True))
+    times = dict(zip(kinds, score.times.tolist(), strict=True))
+    deviations = dict(zip(kinds, score.deviations.tolist(), strict=True))
     finding = replace(finding, times=times, deviations=deviations)
-    way = max(deviations, key=deviations.__getitem__)
+    kind = max(deviations, key=deviations.__getitem__)
     known = "its only reference" if count == 1 else f"its {count} references"
     usually = "is typical" if count == 1 else "they are from each other"
-    far = f"{times[way]:.1f} times as far from {known} as {usually}, in {ways[way].what}"
-    if deviations[way] > noise.SURE:
-        return _with_change(replace(finding, why=far), prompt, references, way)
-    if count < noise.LEAST:
+    far = f"{times[kind]:.1f} times as far from {known} as {usually}, in {kinds[kind].what}"
+    if deviations[kind] > noise.SURE:
+        return _with_change(replace(finding, why=far), prompt, references, kind)
+    if count < noise.MIN_REFERENCES:
         why = f"the noise level cannot be estimated from {known}"
-        return replace(finding, answer="too few references", why=why, more=noise.LEAST - count)
-    if deviations[way] > noise.DOUBTFUL:
+        return replace(finding, answer="too few references", why=why, more=noise.MIN_REFERENCES - count)
+    if deviations[kind] > noise.DOUBTFUL:
         return replace(finding, answer="too few references", why=f"{far}, which may be noise", more=score.more)
     return replace(finding, why=f"at most {far}")
 
 
-def _with_change(finding: Finding, prompt: Sketched, references: Sequence[Sketch], way: str) -> Finding:
+def _with_change(finding: Finding, prompt: SketchedPrompt, references: Sequence[Sketch], kind: str) -> Finding:
     """Mark a finding as changed, adding what differs, where, and the first differing layer."""
-    place = find_place(references, prompt.new)
-    what = describe_change(references, prompt.new, way, place)
+    location = locate_change(references, prompt.new)
+    what = describe_change(references, prompt.new, kind, location)
     layer = first_difference(prompt.traces[:-1], prompt.traces[-1]) if prompt.traces else ""
-    parts = [f"{finding.why} ({what})" if what else finding.why, str(place)]
+    parts = [f"{finding.why} ({what})" if what else finding.why, str(location)]
     if layer:
         parts.append(f"attention differs from {layer} on")
-    return replace(finding, answer="changed", why="; ".join(parts), place=place, layer=layer)
+    return replace(finding, answer="changed", why="; ".join(parts), location=location, layer=layer)
 
 
-def _odd_references(prompt: Sketched, references: Sequence[Sketch], among: Any, usual: noise.Usual) -> Iterator[str]:
+def _odd_references(
+    prompt: SketchedPrompt, references: Sequence[Sketch], among: Any, usual: noise.Prior
+) -> Iterator[str]:
     """Yield a warning for each reference that is an outlier among the others."""
-    if len(references) <= noise.LEAST:
+    if len(references) <= noise.MIN_REFERENCES:
         return
-    names = {each.sha256: name for name, each in zip(prompt.names, prompt.references, strict=True)}
-    for each, score in zip(references, noise.score_references(among, usual), strict=True):
+    names = {sketch.sha256: name for name, sketch in zip(prompt.names, prompt.references, strict=True)}
+    for sketch, score in zip(references, noise.score_references(among, usual), strict=True):
         if score.deviations.max() > noise.SURE:
             times = score.times[int(np.argmax(score.deviations))]
             yield (
-                f"{names[each.sha256]} is {times:.1f} times as far from the other references as they are from each "
+                f"{names[sketch.sha256]} is {times:.1f} times as far from the other references as they are from each "
                 "other; remove it unless you know that the run is good"
             )
 
 
-def _judge_together(findings: Sequence[Finding], ways: Mapping[str, Way]) -> tuple[Answer, str]:
+def _overall_answer(findings: Sequence[Finding], kinds: Mapping[str, DistanceKind]) -> tuple[Answer, str]:
     """Return the overall answer; small changes may be significant only across all prompts."""
-    by_answer = {answer: [each.prompt for each in findings if each.answer == answer] for answer in STATUSES}
+    by_answer = {answer: [finding.prompt for finding in findings if finding.answer == answer] for answer in STATUSES}
     if changed := by_answer["changed"]:
         verb = "differs" if len(changed) == 1 else "differ"
         return "changed", f"{len(changed)} of {_prompts(len(findings))} {verb} by more than noise ({_names(changed)})"
-    if way := _way_that_all_differ_in(findings, ways):
-        return "changed", f"no single prompt differs by more than noise, but together they do, in {way.what}"
+    if kind := _pooled_change(findings, kinds):
+        return "changed", f"no single prompt differs by more than noise, but together they do, in {kind.what}"
     if few := by_answer["too few references"]:
-        more = max(each.more for each in findings)
+        more = max(finding.more for finding in findings)
         return "too few references", f"record {more} more reference(s) for {_names(few)}"
     prompts, is_single = _prompts(len(findings)), len(findings) == 1
-    if not any(each.deviations for each in findings):
+    if not any(finding.deviations for finding in findings):
         return "noise", f"{prompts} {'is' if is_single else 'are'} identical to a reference"
     verb = "differs" if is_single else "differ"
     return "noise", f"{prompts} {verb} from the references no more than the references differ from each other"
 
 
-def _way_that_all_differ_in(findings: Sequence[Finding], ways: Mapping[str, Way]) -> Way | None:
+def _pooled_change(findings: Sequence[Finding], kinds: Mapping[str, DistanceKind]) -> DistanceKind | None:
     """Return the most significant distance pooled over prompts with enough references, or None if all are noise."""
-    scored = [list(each.deviations.values()) for each in findings if each.deviations and each.references >= noise.LEAST]
+    scored = [
+        list(finding.deviations.values())
+        for finding in findings
+        if finding.deviations and finding.references >= noise.MIN_REFERENCES
+    ]
     if len(scored) < 2:
         return None
     together = np.sum(scored, axis=0) / math.sqrt(len(scored))
-    return list(ways.values())[int(together.argmax())] if together.max() > noise.SURE else None
+    return list(kinds.values())[int(together.argmax())] if together.max() > noise.SURE else None
 
 
 def _prompts(count: int) -> str:
@@ -302,5 +321,5 @@ def _prompts(count: int) -> str:
 
 
 def _names(prompts: Sequence[str]) -> str:
-    named = ", ".join(prompts[:6])
-    return f"{named} and {len(prompts) - 6} more" if len(prompts) > 6 else named
+    listed = ", ".join(prompts[:6])
+    return f"{listed} and {len(prompts) - 6} more" if len(prompts) > 6 else listed

@@ -13,7 +13,7 @@ import numpy as np
 from oasis import files
 from oasis.errors import UserError
 from oasis.extras.references import arrays, noise
-from oasis.extras.references.sketch import PICTURES, SCALES, Content, Sketch, sketch_content
+from oasis.extras.references.sketch import MAX_THUMBNAILS, SCALES, Content, Sketch, sketch_content
 from oasis.video.entries import visible_entries
 
 SKETCH = ".sketch.npz"
@@ -47,21 +47,21 @@ def find_prompts(references: Path, new: Path) -> list[Prompt]:
         name = run_name(new)
         folder = references / name
         return [Prompt(name, runs_in(folder if folder.is_dir() else references), new)]
-    found = dict[str, Path]()
+    new_runs = dict[str, Path]()
     for name, path in _new_runs(new, references, ""):
-        if name in found:
+        if name in new_runs:
             raise UserError(
-                f"{found[name]} and {path} both belong to the prompt {name!r}; keep only one new video per prompt"
+                f"{new_runs[name]} and {path} both belong to the prompt {name!r}; keep only one new video per prompt"
             )
-        found[name] = path
-    if not found:
+        new_runs[name] = path
+    if not new_runs:
         raise UserError(f"{new}: contains no video; it needs one per prompt, such as PROMPT.mp4")
-    if missing := list(_prompts_without(references, found)):
+    if missing := list(_prompts_without(references, new_runs)):
         raise UserError(
             f"{new}: no video for {', '.join(missing)}; it needs one for each prompt in {references} (found: "
-            f"{', '.join(found)})"
+            f"{', '.join(new_runs)})"
         )
-    return [Prompt(name, runs_in(references / name), path) for name, path in sorted(found.items())]
+    return [Prompt(name, runs_in(references / name), path) for name, path in sorted(new_runs.items())]
 
 
 def hold_out(references: Path) -> list[Prompt]:
@@ -78,15 +78,15 @@ def hold_out(references: Path) -> list[Prompt]:
         raise UserError(f"{references}: contains no runs; it needs one subfolder of runs per prompt")
     prompts = []
     for name, folder in folders.items():
-        found = runs_in(folder)
-        whole = [run for run in found if not run.name.endswith(SKETCH)]
-        if len(found) <= noise.LEAST or not whole:
+        paths = runs_in(folder)
+        whole = [run for run in paths if not run.name.endswith(SKETCH)]
+        if len(paths) <= noise.MIN_REFERENCES or not whole:
             raise UserError(
-                f"{folder}: has {len(found)} runs, {len(whole)} of them with frames. Holding one out needs "
-                f"{noise.LEAST + 1} runs, at least one with frames; record more, or pass known-good videos: oasis "
+                f"{folder}: has {len(paths)} runs, {len(whole)} of them with frames. Holding one out needs "
+                f"{noise.MIN_REFERENCES + 1} runs, at least one with frames; record more, or pass known-good videos: oasis "
                 "verify --references REFERENCES NEW --faults"
             )
-        prompts.append(Prompt(name, [run for run in found if run != whole[-1]], whole[-1]))
+        prompts.append(Prompt(name, [run for run in paths if run != whole[-1]], whole[-1]))
     return prompts
 
 
@@ -116,47 +116,49 @@ def _new_runs(folder: Path, references: Path, prefix: str) -> Iterator[tuple[str
             yield name, path
         elif path.is_dir():
             inner = list(_new_runs(path, references, f"{name}/"))
-            alone = (references / name).is_dir() and not any((references / each).is_dir() for each, _ in inner)
+            alone = (references / name).is_dir() and not any(
+                (references / inner_name).is_dir() for inner_name, _ in inner
+            )
             yield from [(name, run) for _, run in inner] if alone else inner  # PROMPT/any-name.mp4
 
 
 def _is_run(path: Path, references: Path | None = None) -> bool:
     """Return whether a path is a run. A folder of images is not, if `references` has a prompt folder for one."""
     if path.is_dir():
-        pictures = [each for each in visible_entries(path) if each.is_file() and _is_picture(each)]
-        return bool(pictures) and not any(references and (references / each.stem).is_dir() for each in pictures)
+        images = [entry for entry in visible_entries(path) if entry.is_file() and _is_image(entry)]
+        return bool(images) and not any(references and (references / image.stem).is_dir() for image in images)
     if path.name.endswith(ATTENTION):
         return False
     if _holds_arrays(path):
         return True
     from oasis.video import containers  # imported lazily: arrays and sketches do not need PyAV
 
-    return _is_picture(path) or containers.is_video(path)
+    return _is_image(path) or containers.is_video(path)
 
 
 def _holds_arrays(path: Path) -> bool:
     return path.name.endswith((SKETCH, ATTENTION)) or path.suffix.lower() in arrays.SUFFIXES
 
 
-def _is_picture(path: Path) -> bool:
+def _is_image(path: Path) -> bool:
     if _holds_arrays(path):
         return False
     from oasis.video import folders
 
-    return folders.is_picture(path)
+    return folders.is_image(path)
 
 
-def _prompts_without(folder: Path, found: Collection[str], name: str = "") -> Iterator[str]:
+def _prompts_without(folder: Path, present: Collection[str], name: str = "") -> Iterator[str]:
     """Yield the names of prompts in a folder of references that are not among those found."""
-    if name in found:
+    if name in present:
         return
-    is_above = not name or any(each.startswith(f"{name}/") for each in found)
+    is_above = not name or any(other.startswith(f"{name}/") for other in present)
     if not is_above and runs_in(folder):
         yield name
         return
     for path in visible_entries(folder):
         if path.is_dir():
-            yield from _prompts_without(path, found, f"{name}/{path.name}".strip("/"))
+            yield from _prompts_without(path, present, f"{name}/{path.name}".strip("/"))
 
 
 def sketch_run(path: Path) -> Sketch:
@@ -188,7 +190,7 @@ def sketch_together(references: Sequence[Any], new: Any) -> tuple[list[Sketch], 
     known = [number for number in range(len(references)) if ranges[number]]
     if known:
         # Stored sketches cannot be read again; otherwise prefer images to latents, and the range that clips less.
-        first = max(known, key=lambda each: (is_stored[each], not sketches[each].latent, ranges[each] == "-1 to 1"))
+        first = max(known, key=lambda index: (is_stored[index], not sketches[index].latent, ranges[index] == "-1 to 1"))
         for number, video in enumerate(videos):
             if ranges[number] not in (None, ranges[first]) and not is_stored[number]:
                 sketches[number] = sketch_content(read_content(video, like=sketches[first]))
@@ -250,6 +252,6 @@ def _read_parts(stored: Mapping[str, Any], prefix: str) -> Sketch:
         sha256=str(parts["sha256"]),
     )
     frames, _, _, channels = sketch.shape
-    if sketch.looks.shape != (frames, channels + 2 + 3 * SCALES) or len(sketch.pictures) != min(frames, PICTURES):
+    if sketch.looks.shape != (frames, channels + 2 + 3 * SCALES) or len(sketch.pictures) != min(frames, MAX_THUMBNAILS):
         raise UserError("its arrays are inconsistent")
     return sketch

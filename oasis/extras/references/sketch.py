@@ -21,7 +21,7 @@ SCALES = 4
 """Sharpness is measured at full size, a half, a quarter and an eighth."""
 SHORT_SIDE = 32
 """Short side of the thumbnails, in pixels."""
-PICTURES = 64
+MAX_THUMBNAILS = 64
 """Maximum number of thumbnails per run."""
 FAINT = 0.1
 """Offset added before taking logarithms; smaller differences in grey levels are negligible."""
@@ -141,7 +141,7 @@ class _Sketcher:
             raise UserError("the video has no frames")
         self.looks[0][-1] = self.looks[min(1, count - 1)][-1]
         self.digest.update(str((count, *self.shape)).encode())
-        numbers = sorted({round(number) for number in np.linspace(0, count - 1, min(count, PICTURES))})
+        numbers = sorted({round(number) for number in np.linspace(0, count - 1, min(count, MAX_THUMBNAILS))})
         return Sketch(
             shape=(count, *self.shape),
             latent=self.latent,
@@ -155,7 +155,7 @@ class _Sketcher:
 
 
 def _sharpness(planes: Float[ndarray, "c h w"]) -> list[float]:
-    found = []
+    features = []
     for _ in range(SCALES):
         _, height, width = planes.shape
         across = np.abs(np.diff(planes, axis=2)).mean() if width > 1 else 0.0
@@ -164,9 +164,9 @@ def _sharpness(planes: Float[ndarray, "c h w"]) -> list[float]:
         if min(height, width) > 2:
             cross = planes[:, :-2, 1:-1] + planes[:, 2:, 1:-1] + planes[:, 1:-1, :-2] + planes[:, 1:-1, 2:]
             detail = np.sqrt(np.square(4 * planes[:, 1:-1, 1:-1] - cross).mean())
-        found += [float(np.log(value + FAINT)) for value in (across, along, detail)]
+        features += [float(np.log(value + FAINT)) for value in (across, along, detail)]
         planes = _halve(planes)
-    return found
+    return features
 
 
 def _halve(planes: Float[ndarray, "c h w"]) -> Float[ndarray, "c h/2 w/2"]:

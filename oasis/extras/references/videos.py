@@ -30,7 +30,7 @@ def content_of_clip(path: Path) -> Content:
         "bits of a sample": str(sample_bits(first)),
         "dynamic range": _HDR.get(first.color_trc, "standard"),
     }
-    if not folders.pictures_of_clip(path):
+    if not folders.images_of_clip(path):
         with containers.open_video(path) as (container, _):
             tracks = [f"{track.layout.nb_channels} x {track.rate} Hz" for track in container.streams.audio]
         form["frame rate"] = f"{float(info.fps):.4g} a second"
@@ -41,11 +41,11 @@ def content_of_clip(path: Path) -> Content:
 
 
 def _decode(path: Path) -> Iterator[VideoFrame]:
-    if pictures := folders.pictures_of_clip(path):
-        yield from folders.decode_pictures(pictures)
+    if images := folders.images_of_clip(path):
+        yield from folders.decode_images(images)
     else:
-        with containers.open_video(path) as film:
-            yield from decoding.decode_frames(path, *film)
+        with containers.open_video(path) as opened:
+            yield from decoding.decode_frames(path, *opened)
 
 
 def _frames(path: Path) -> Iterator[UInt8[ndarray, "h w c"]]:

@@ -15,7 +15,7 @@ from numpy import ndarray
 
 from oasis.extras.repair.quality import FrameQuality, measure_quality
 from oasis.video import cuts, folders, pixels
-from oasis.video.source import Pixels, Source, describe_source, with_missing_pictures
+from oasis.video.source import Pixels, Source, describe_source, with_missing_images
 
 LONGEST_DEFECT = 8
 """Maximum number of consecutive bad frames; longer stretches are considered part of the content."""
@@ -36,7 +36,7 @@ _LONGEST_RUIN = 3  # maximum number of consecutive ruined frames within a scene
 _ALIKE, _UNLIKE = 8.0, 25.0
 # Minimum ruined fraction of a frame, and its minimum ratio to the fraction that motion causes in nearby frames.
 _PART, _USUAL = 0.12, 4.0
-_KEPT = 0.27  # a ruined frame retains this fraction of what its neighbours share; less means a different image
+_MIN_INTACT = 0.27  # a ruined frame retains this fraction of what its neighbours share; less means a different image
 _TWO_TONES = 0.7  # minimum fraction of pixels near the brightness extremes in a two-tone image
 _SAME_DRAWING = 0.7  # minimum luma correlation between two versions of the same drawing
 _SAME_SCENE = 0.6  # minimum fraction of similar pixels between nearby frames of the same scene
@@ -49,7 +49,7 @@ _REPEAT_SHARE = 0.15  # maximum change in a repeated frame, as a fraction of the
 _JUMP = 0.4  # minimum change after a repeat, on a scale from one frame's change (0) to two frames' (1)
 _LONGEST_FREEZE = 3  # maximum number of consecutive repeated frames
 _COLOUR_LEFT = 0.25  # maximum colour spread of a colourless frame, relative to its neighbours
-_LEAST_COLOUR = 3.0  # colour spread, in levels, below which a video counts as monochrome
+_MIN_COLOUR = 3.0  # colour spread, in levels, below which a video counts as monochrome
 _FIELD_BALANCES = 0.3, 0.8  # one field is blank below the first value; both are intact above the second
 _SLOWEST = 0.3  # usual change, in levels, below which a repeated frame is harmless
 
@@ -57,7 +57,7 @@ Neighbourhood: TypeAlias = Sequence[FrameQuality | None]
 """A window centred on one frame; entries outside the video or the scene are None."""
 
 
-class _Seen(NamedTuple):
+class _AnalysedFrame(NamedTuple):
     """The scene index and quality features of an analysed frame."""
 
     scene: int
@@ -75,31 +75,31 @@ class Survey:
     _interruptions: set[int] = field(default_factory=set)
     """First frames of short interruptions after which the previous scene resumes."""
 
-    def observe(self, film: Iterable[tuple[Pixels, bool]]) -> Iterator[tuple[Pixels, bool]]:
+    def observe(self, frames: Iterable[tuple[Pixels, bool]]) -> Iterator[tuple[Pixels, bool]]:
         """Pass (frame, starts_scene) pairs through, recording defects with a delay of a few frames."""
         length = 2 * LONGEST_DEFECT + 1
-        window: deque[_Seen | None] = deque([None] * length, maxlen=length)
+        window: deque[_AnalysedFrame | None] = deque([None] * length, maxlen=length)
         number = -1
-        for number, (frame, starts_scene) in enumerate(film):
+        for number, (frame, starts_scene) in enumerate(frames):
             if starts_scene:
                 self.cuts.append(number)
             quality = None if number in self.broken else measure_quality(pixels.to_8_bits(frame))
-            window.append(None if quality is None else _Seen(len(self.cuts), quality))
-            self._judge_frame(window, number - LONGEST_DEFECT)
+            window.append(None if quality is None else _AnalysedFrame(len(self.cuts), quality))
+            self._classify_frame(window, number - LONGEST_DEFECT)
             yield frame, starts_scene
         for last_number in range(number + 1 - LONGEST_DEFECT, number + 1):
             window.append(None)
-            self._judge_frame(window, last_number)
+            self._classify_frame(window, last_number)
         self.cuts = self.scenes_without(self.bad, number + 1)
 
-    def _judge_frame(self, window: Sequence[_Seen | None], number: int) -> None:
+    def _classify_frame(self, window: Sequence[_AnalysedFrame | None], number: int) -> None:
         """Judge frame `number`, which is at the centre of the window."""
         middle = window[LONGEST_DEFECT]
         if middle is None:
             return
         neighbourhood = [other.quality if other and other.scene == middle.scene else None for other in window]
         defect = defect_of_frame(neighbourhood)
-        is_short_scene = sum(each is not None for each in neighbourhood) <= LONGEST_DEFECT
+        is_short_scene = sum(other is not None for other in neighbourhood) <= LONGEST_DEFECT
         before = _nearest_of_another_scene(middle, list(window)[:LONGEST_DEFECT][::-1])
         after = _nearest_of_another_scene(middle, list(window)[LONGEST_DEFECT:])
         if is_short_scene and before and after and _is_same_scene(before, after):
@@ -121,11 +121,11 @@ class Survey:
         return [cut for cut in self.cuts if cut not in left_out]
 
 
-def _nearest_of_another_scene(frame: _Seen, others: Iterable[_Seen | None]) -> FrameQuality | None:
+def _nearest_of_another_scene(frame: _AnalysedFrame, others: Iterable[_AnalysedFrame | None]) -> FrameQuality | None:
     return next((other.quality for other in others if other and other.scene != frame.scene), None)
 
 
-def survey_film(frames: Iterable[Pixels], broken: Container[int] = ()) -> Survey:
+def survey_frames(frames: Iterable[Pixels], broken: Container[int] = ()) -> Survey:
     """Analyse frames in one streaming pass. `broken` lists those that the decoder reports as damaged."""
     result = Survey(broken=broken)
     deque(result.observe(cuts.mark_scene_cuts(frames, pixels.to_8_bits)), maxlen=0)
@@ -141,12 +141,12 @@ def survey_clip(path: Path) -> tuple[Source, Survey, list[int]]:
 
     def look(frames: Iterator[Pixels], broken: Container[int]) -> None:
         if path.is_dir():
-            pictures, _, _ = folders.frames_without_gaps(path, LONGEST_DEFECT)
-            shown = zip(frames, itertools.groupby(pictures), strict=True)
-            frames = (frame for frame, (_, places) in shown for _ in places)
-        surveys.append(survey_film(frames, broken))
+            paths, _, _ = folders.frames_without_gaps(path, LONGEST_DEFECT)
+            groups = zip(frames, itertools.groupby(paths), strict=True)
+            frames = (frame for frame, (_, repeats) in groups for _ in repeats)
+        surveys.append(survey_frames(frames, broken))
 
-    source, missing = with_missing_pictures(describe_source(path, observe=look), LONGEST_DEFECT)
+    source, missing = with_missing_images(describe_source(path, observe=look), LONGEST_DEFECT)
     return source, surveys[0], missing
 
 
@@ -186,7 +186,7 @@ def _defect_between(neighbourhood: Neighbourhood, back: int, ahead: int) -> str:
         return SOFT
     # Between soft frames one with fine texture, such as grass, would pass for noisy.
     are_soft = (np.maximum(before.details, after.details) < SOFT_SHARE * frame.details).all()
-    if not are_soft and _is_noisy(frame, before, after) and not _is_meant_to_be(frame, before, after):
+    if not are_soft and _is_noisy(frame, before, after) and not _is_intentional(frame, before, after):
         return NOISY
     return RUINED if is_ruined else ""
 
@@ -198,7 +198,7 @@ def _is_ruined(neighbourhood: Neighbourhood, back: int, ahead: int) -> bool:
         (back + ahead <= _LONGEST_RUIN + 1 or _is_sudden(neighbourhood, back, ahead))
         and (share := ruined_share(frame, before, after)) > _PART
         and share > _USUAL * _share_ruined_by_motion(neighbourhood)
-        and not _is_meant_to_be(frame, before, after)
+        and not _is_intentional(frame, before, after)
         and _stands_still_around(neighbourhood, frame, back, ahead)
     )
 
@@ -216,7 +216,7 @@ def _lost_part(frame: FrameQuality, before: FrameQuality, after: FrameQuality) -
     if frame.field_balance < blank and min(before.field_balance, after.field_balance) > whole:
         return RUINED
     usual_spread = min(before.colour_spread, after.colour_spread)
-    if usual_spread < _LEAST_COLOUR or frame.colour_spread > _COLOUR_LEFT * usual_spread:
+    if usual_spread < _MIN_COLOUR or frame.colour_spread > _COLOUR_LEFT * usual_spread:
         return ""
     light_stays = all(
         _difference_of_levels(frame.grey_levels, other.grey_levels) < _LIGHT_LEFT / 2 for other in (before, after)
@@ -257,7 +257,7 @@ def _largest_difference(one: FrameQuality, other: FrameQuality) -> Float32[ndarr
     return np.abs(one.colours - other.colours).max(axis=-1)
 
 
-def _is_meant_to_be(frame: FrameQuality, before: FrameQuality, after: FrameQuality) -> bool:
+def _is_intentional(frame: FrameQuality, before: FrameQuality, after: FrameQuality) -> bool:
     """Return whether a frame differs intentionally, like an impact frame in animation or a very short shot.
 
     Such a frame is the same drawing in different colours, or shares nothing with its neighbours. Damage instead leaves
@@ -267,8 +267,8 @@ def _is_meant_to_be(frame: FrameQuality, before: FrameQuality, after: FrameQuali
         return False
     if _is_in_two_tones(frame, (before, after)):
         return True
-    kept = np.minimum(_largest_difference(frame, before), _largest_difference(frame, after)) < 2 * _ALIKE
-    if kept.mean() > _KEPT * (_largest_difference(before, after) < 2 * _ALIKE).mean():
+    intact = np.minimum(_largest_difference(frame, before), _largest_difference(frame, after)) < 2 * _ALIKE
+    if intact.mean() > _MIN_INTACT * (_largest_difference(before, after) < 2 * _ALIKE).mean():
         return False
     unlike = np.logical_or(*_unlike_parts(frame, before, after))
     if not unlike.any():
@@ -336,9 +336,9 @@ def _is_sudden(neighbourhood: Neighbourhood, back: int, ahead: int) -> bool:
     if not _changes_at_once(neighbourhood, back, ahead):
         return False
     first, last = LONGEST_DEFECT - back, LONGEST_DEFECT + ahead
-    before, second, last_but_one, after = (neighbourhood[place] for place in (first, first + 1, last - 1, last))
+    before, second, last_but_one, after = (neighbourhood[index] for index in (first, first + 1, last - 1, last))
     assert before is not None and second is not None and last_but_one is not None and after is not None
-    return all(ruined_share(each, before, after) > _SUDDEN for each in (second, last_but_one))
+    return all(ruined_share(frame, before, after) > _SUDDEN for frame in (second, last_but_one))
 
 
 def _shows_nothing(frame: FrameQuality, before: FrameQuality, after: FrameQuality) -> bool:
@@ -375,7 +375,7 @@ def _defect_between_scenes(frame: FrameQuality, before: FrameQuality, after: Fra
         return NOISY
     if _shows_nothing(frame, before, after):
         return RUINED
-    if ruined_share(frame, before, after) > _PART and not _is_meant_to_be(frame, before, after):
+    if ruined_share(frame, before, after) > _PART and not _is_intentional(frame, before, after):
         return RUINED
     return _lost_part(frame, before, after)
 
@@ -383,9 +383,9 @@ def _defect_between_scenes(frame: FrameQuality, before: FrameQuality, after: Fra
 def _share_ruined_by_motion(neighbourhood: Neighbourhood) -> float:
     """Return the largest `ruined_share` among frames far from the centre, as a baseline for motion."""
     shares = []
-    for place in range(1, len(neighbourhood) - 1):
-        before, frame, after = neighbourhood[place - 1 : place + 2]
-        if abs(place - LONGEST_DEFECT) > _LONGEST_RUIN + 1 and before and frame and after:
+    for index in range(1, len(neighbourhood) - 1):
+        before, frame, after = neighbourhood[index - 1 : index + 2]
+        if abs(index - LONGEST_DEFECT) > _LONGEST_RUIN + 1 and before and frame and after:
             shares.append(ruined_share(frame, before, after))
     return max(shares, default=0.0)
 
@@ -395,37 +395,37 @@ def _is_repeated(neighbourhood: Neighbourhood) -> bool:
 
     Frequent repeats, as in animation, are considered part of the content.
     """
-    shown = {place: each.thumbnail for place, each in enumerate(neighbourhood) if each is not None}
+    thumbnails = {index: frame.thumbnail for index, frame in enumerate(neighbourhood) if frame is not None}
 
     @functools.cache
     def change(last: int, count: int) -> float:
-        return float(np.abs(shown[last] - shown[last - count]).mean())
+        return float(np.abs(thumbnails[last] - thumbnails[last - count]).mean())
 
     return any(
-        _is_frozen(range(first, first + length), shown.keys(), change)
+        _is_frozen(range(first, first + length), thumbnails.keys(), change)
         for length in range(1, _LONGEST_FREEZE + 1)
         for first in range(LONGEST_DEFECT - length + 1, LONGEST_DEFECT + 1)
     )
 
 
-def _is_frozen(run: range, places: Set[int], change: Callable[[int, int], float]) -> bool:
+def _is_frozen(run: range, indices: Set[int], change: Callable[[int, int], float]) -> bool:
     """Return whether the frames in `run` are static, no nearby frames are, and the next frame jumps.
 
     A jump is a change that matches the number of skipped frames rather than a single frame. `change(last, count)` is
     the difference between the frames at `last` and `last - count`.
     """
     leap = len(run) + 1
-    if not places >= {*range(run.start - 1 - leap, run.stop + leap + 2)}:
+    if not indices >= {*range(run.start - 1 - leap, run.stop + leap + 2)}:
         return False
     around = [*range(run.start - 5, run.start), *range(run.stop + 1, run.stop + 6)]
-    least_step = min(change(last, 1) for last in around if {last - 1, last} <= places)
+    min_step = min(change(last, 1) for last in around if {last - 1, last} <= indices)
     step_within = max(change(last, 1) for last in run)
     usual_step = fmean(change(last, 1) for last in (run.start - 2, run.start - 1, run.stop + 1, run.stop + 2))
-    if usual_step <= _SLOWEST or not step_within < _REPEAT_SHARE * usual_step < least_step:
+    if usual_step <= _SLOWEST or not step_within < _REPEAT_SHARE * usual_step < min_step:
         return False
     usual_leap = fmean(change(last, leap) for last in (run.start - 1, run.stop + leap, run.stop + leap + 1))
     return (
-        2 * step_within < least_step
+        2 * step_within < min_step
         and usual_leap > 1.15 * usual_step
         and usual_step + _JUMP * (usual_leap - usual_step) < change(run.stop, 1) < 3 * usual_leap
     )

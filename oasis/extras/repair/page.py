@@ -14,7 +14,7 @@ from oasis.upscale.job import format_time
 from oasis.video import pixels
 from oasis.video.source import Pixels, upright_frames
 
-MOST_PICTURES = 8
+MAX_EXAMPLES = 8
 """Maximum number of frames shown, sampled evenly from the bad ones."""
 
 
@@ -24,32 +24,32 @@ class RepairPage:
     def __init__(self, job: RepairJob) -> None:
         self.job = job
         bad = sorted(job.bad)
-        places = np.linspace(0, len(bad) - 1, min(MOST_PICTURES, len(bad))).round().astype(int)
-        self._pictures: dict[int, tuple[str, str] | None] = {bad[place]: None for place in places}
+        indices = np.linspace(0, len(bad) - 1, min(MAX_EXAMPLES, len(bad))).round().astype(int)
+        self._examples: dict[int, tuple[str, str] | None] = {bad[index]: None for index in indices}
 
     def add(self, number: int, before: Pixels, after: Pixels) -> None:
         """Store the before and after images of a frame, if the page shows it."""
-        if number in self._pictures:
-            self._pictures[number] = _image_address(before), _image_address(after)
+        if number in self._examples:
+            self._examples[number] = _data_url(before), _data_url(after)
 
     def write(self) -> None:
         """Write the page."""
-        if None in self._pictures.values():
-            films = zip(upright_frames(self.job.source), upright_frames(self.job.out), strict=False)
-            for number, pair in enumerate(itertools.islice(films, max(self._pictures) + 1)):
+        if None in self._examples.values():
+            pairs = zip(upright_frames(self.job.source), upright_frames(self.job.out), strict=False)
+            for number, pair in enumerate(itertools.islice(pairs, max(self._examples) + 1)):
                 self.add(number, *pair)
         source = self.job.source
-        pictures = [
+        examples = [
             (number, format_time(source.seconds(number)), self.job.bad[number], *(pair or ()))
-            for number, pair in self._pictures.items()
+            for number, pair in self._examples.items()
         ]
         page = render_template(
-            "repair.html.j2", film=source.path.name, pictures=pictures, bad=len(self.job.bad), count=len(source.times)
+            "repair.html.j2", film=source.path.name, pictures=examples, bad=len(self.job.bad), count=len(source.times)
         )
         files.write_text(self.job.page, page)
 
 
-def _image_address(frame: Pixels) -> str:
+def _data_url(frame: Pixels) -> str:
     """Encode a frame as a JPEG data URL."""
     buffer = io.BytesIO()
     Image.fromarray(pixels.to_8_bits(frame)).save(buffer, "JPEG", quality=92)

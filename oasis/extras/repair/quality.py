@@ -9,7 +9,7 @@ from numpy import ndarray
 
 from oasis.video import luma, pixels
 
-MOST_COLUMNS = 640
+MAX_WIDTH = 640
 """Maximum width for measuring detail; wider frames are downscaled by an integer factor."""
 _THUMBNAIL_COLUMNS = 80  # columns of the small image
 _BLOCK = 16  # size of the blocks whose energies are compared within a frame
@@ -62,11 +62,11 @@ def measure_quality(rgb: UInt8[ndarray, "h w 3"]) -> FrameQuality:
     colours = pixels.shrink_by_area(rgb, max(1, round(_THUMBNAIL_COLUMNS * height / width)), _THUMBNAIL_COLUMNS)
     thumbnail = colours @ LUMA_WEIGHTS
     brightness = float(thumbnail.mean()) + 16
-    factor = -(-width // MOST_COLUMNS)
-    picture = _shrink(grey, factor) if factor > 1 else grey.astype(np.float32)
+    factor = -(-width // MAX_WIDTH)
+    image = _shrink(grey, factor) if factor > 1 else grey.astype(np.float32)
     calm_energy, mean_energy = [], []
     for down, right in _DIRECTIONS:
-        blocks = _block_energy(_second_difference(picture, down, right))
+        blocks = _block_energy(_second_difference(image, down, right))
         calm_energy.append(float(np.percentile(blocks, 10)) if blocks.size else 0.0)
         mean_energy.append(float(blocks.mean()) if blocks.size else 0.0)
     return FrameQuality(
@@ -94,12 +94,12 @@ def _shrink(grey: UInt8[ndarray, "h w"], factor: int) -> Float32[ndarray, "y x"]
     return cells.mean(axis=(1, 3), dtype=np.float32)
 
 
-def _second_difference(picture: Float32[ndarray, "h w"], down: int, right: int) -> Float32[ndarray, "y x"]:
+def _second_difference(image: Float32[ndarray, "h w"], down: int, right: int) -> Float32[ndarray, "y x"]:
     """Return the second difference of the interior pixels along a direction."""
-    rows, columns = picture.shape
-    one = picture[1 - down : rows - 1 - down, 1 - right : columns - 1 - right]
-    other = picture[1 + down : rows - 1 + down, 1 + right : columns - 1 + right]
-    return 2 * picture[1:-1, 1:-1] - one - other
+    rows, columns = image.shape
+    one = image[1 - down : rows - 1 - down, 1 - right : columns - 1 - right]
+    other = image[1 + down : rows - 1 + down, 1 + right : columns - 1 + right]
+    return 2 * image[1:-1, 1:-1] - one - other
 
 
 def _block_energy(values: Float32[ndarray, "h w"]) -> Float32[ndarray, "y x"]:

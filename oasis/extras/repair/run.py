@@ -11,7 +11,7 @@ from av.video.frame import VideoFrame
 
 from oasis.extras.repair.restore import restore_frames
 from oasis.model.checkpoint import Loaded
-from oasis.upscale.job import FilmJob, FinishedSegments
+from oasis.upscale.job import FinishedSegments, VideoJob
 from oasis.video import folders, stored
 from oasis.video.source import Pixels, decoded_frames, upright_frames, upright_pixels
 from oasis.video.target import choose_target, encoder_frame_rate, write_segment
@@ -23,11 +23,11 @@ _LONGEST_STRETCH = 16
 """Maximum number of bad frames restored together; users may mark longer runs, which are split."""
 _LATENT_FRAMES = 4
 """Frames per latent frame; restoration is best when bad frames fill such groups after the first frame."""
-_MOST_BEFORE = _LATENT_FRAMES + 1  # maximum number of context frames before the first bad one
+_MAX_CONTEXT = _LATENT_FRAMES + 1  # maximum number of context frames before the first bad one
 
 
 @dataclass(frozen=True, kw_only=True)
-class RepairJob(FilmJob):
+class RepairJob(VideoJob):
     """A video to repair, with its bad frames (number to defect) and its scene cuts."""
 
     record_name = RECORD
@@ -58,9 +58,9 @@ def plan_stretches(bad: Iterable[int], cuts: Sequence[int], count: int) -> list[
         start = max([0, *previous, *(cut for cut in cuts if cut <= run[0])])
         stop = min((cut for cut in cuts if cut > run[0]), default=count)
         has_good_after = run[-1] + 1 < stop
-        seen = max(run[0] - 1 - (0 if has_good_after else _LATENT_FRAMES), start)
-        last = seen + 1 + _LATENT_FRAMES * (-(-(run[-1] - seen) // _LATENT_FRAMES) + 1)
-        first = max(seen - has_good_after, start)  # an extra frame to calibrate the interpolation error
+        anchor = max(run[0] - 1 - (0 if has_good_after else _LATENT_FRAMES), start)
+        last = anchor + 1 + _LATENT_FRAMES * (-(-(run[-1] - anchor) // _LATENT_FRAMES) + 1)
+        first = max(anchor - has_good_after, start)  # an extra frame to calibrate the interpolation error
         plan.append((range(first, min(last, stop)), run))
     return plan
 
@@ -70,7 +70,7 @@ def finished_repair(loaded: Loaded, job: RepairJob) -> dict[str, Any] | None:
     return job.finished(_settings(loaded, job))
 
 
-def repair_film(
+def repair_video(
     loaded: Loaded,
     job: RepairJob,
     *,
@@ -86,26 +86,26 @@ def repair_film(
     """
     parts = FinishedSegments.beside(job.out)
     settings = _settings(loaded, job)
-    with parts.going_on(settings, job.source.path, log):
+    with parts.resuming(settings, job.source.path, log):
         planned = plan_stretches(job.bad, job.cuts, len(job.source.times))
         notes = parts.intact_notes()
-        pictures = choose_target(parts.folder / "pictures", job.source, scale=1)
+        png_target = choose_target(parts.folder / "pictures", job.source, scale=1)
 
         def restore(number: int, frames: Iterator[Pixels]) -> Iterator[Pixels]:
             """Restore the bad frames of a stretch, reusing saved frames if they exist."""
             span, numbers = planned[number]
-            made = [numbers[0], numbers[-1] + 1]
-            if notes.get(number, {}).get("frames") != made:  # missing, or split differently by an older version
-                defects = {each - span.start: defect for each, defect in job.bad.items() if each in span}
+            extent = [numbers[0], numbers[-1] + 1]
+            if notes.get(number, {}).get("frames") != extent:  # missing, or split differently by an older version
+                defects = {bad - span.start: defect for bad, defect in job.bad.items() if bad in span}
                 indices = [bad - span.start for bad in numbers]
                 new_frames = restore_frames(loaded.model, list(frames), defects, indices)
-                parts.add(number, new_frames, pictures, frames=range(*made), tile="")
+                parts.add(number, new_frames, png_target, frames=range(*extent), tile="")
             progress(len(numbers))
             return upright_frames(parts.path(number))
 
-        film = parts.folder / f"film{job.target.suffix}"
-        _write_film(film, job, _restored_film(job, planned, restore, show))
-        record = job.write_output([film], parts.folder, settings) | {"frames": len(job.times)}
+        path = parts.folder / f"film{job.target.suffix}"
+        _write_video(path, job, _restored_frames(job, planned, restore, show))
+        record = job.write_output([path], parts.folder, settings) | {"frames": len(job.times)}
         job.write_record(record)
     for note in record["notes"]:
         log(f"{job.out}: {note}")
@@ -125,7 +125,7 @@ def _settings(loaded: Loaded, job: RepairJob) -> dict[str, Any]:
     return json.loads(json.dumps(settings, default=str))
 
 
-def _restored_film(
+def _restored_frames(
     job: RepairJob,
     planned: Sequence[tuple[range, list[int]]],
     restore: Callable[[int, Iterator[Pixels]], Iterator[Pixels]],
@@ -144,14 +144,14 @@ def _restored_film(
         return held[number]
 
     def release(number: int) -> VideoFrame:
-        held.pop(number - _MOST_BEFORE, None)
+        held.pop(number - _MAX_CONTEXT, None)
         return frame_at(number)
 
     done = 0
     for stretch, (span, bad) in enumerate(planned):
         yield from ((release(number), None) for number in range(done, bad[0]))
-        seen = (upright_pixels(job.source.path, number, frame_at(number)) for number in span)
-        for number, pixels in zip(bad, restore(stretch, seen), strict=True):
+        context = (upright_pixels(job.source.path, number, frame_at(number)) for number in span)
+        for number, pixels in zip(bad, restore(stretch, context), strict=True):
             frame = release(number)
             show(number, upright_pixels(job.source.path, number, frame), pixels)
             yield frame, pixels
@@ -159,13 +159,14 @@ def _restored_film(
     yield from ((release(number), None) for number in range(done, len(job.times)))
 
 
-def _write_film(path: Path, job: RepairJob, film: Iterable[tuple[VideoFrame, Pixels | None]]) -> None:
+def _write_video(path: Path, job: RepairJob, frames_in: Iterable[tuple[VideoFrame, Pixels | None]]) -> None:
     """Write all frames: in their stored format for FFV1, otherwise encoded as in `oasis upscale`."""
     clip = job.source.path
     if job.target.codec == "ffv1":
-        stored.write_with_changed_frames(path, clip, film, encoder_frame_rate(job.target))
+        stored.write_with_changed_frames(path, clip, frames_in, encoder_frame_rate(job.target))
         return
     frames = (
-        upright_pixels(clip, number, frame) if pixels is None else pixels for number, (frame, pixels) in enumerate(film)
+        upright_pixels(clip, number, frame) if pixels is None else pixels
+        for number, (frame, pixels) in enumerate(frames_in)
     )
     write_segment(path, frames, job.target)

@@ -32,7 +32,7 @@ def attend_within_limits(
     parts = []
     for start in range(0, len(q), BATCH):
         items = slice(start, start + BATCH)
-        own_mask = mask[items] if mask is not None and by_item else mask
-        parts.append(attention(q[items], k[items], v[items], own_mask, width**-0.5))
+        batch_mask = mask[items] if mask is not None and by_item else mask
+        parts.append(attention(q[items], k[items], v[items], batch_mask, width**-0.5))
     out, *others = parts[0] if len(parts) == 1 else map(torch.cat, zip(*parts, strict=True))
     return out[..., :width], *others

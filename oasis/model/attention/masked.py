@@ -25,7 +25,7 @@ def pattern_mask(pattern: Pattern, grid: Grid, device: torch.device | str = "cpu
         return F.pad(video, (pattern.text, 0, pattern.text, 0), value=True)
     token = torch.arange(grid.tokens, device=device)
     frame = token // grid.frame
-    places = (frame, token % grid.frame // grid.w, token % grid.w)
+    positions = (frame, token % grid.frame // grid.w, token % grid.w)
 
     def distances(position: Tensor) -> Tensor:
         return (position[:, None] - position[None, :]).abs()
@@ -36,13 +36,13 @@ def pattern_mask(pattern: Pattern, grid: Grid, device: torch.device | str = "cpu
         case Pattern(kind="frame"):
             return distances(frame) == 0
         case Pattern(kind="window", size=(*_,) as size, shifts=shifts):
-            sides = zip(places[-len(size) :], shifts, size, strict=True)
-            return torch.stack([distances((place + shift) // side) == 0 for place, shift, side in sides]).all(dim=0)
+            sides = zip(positions[-len(size) :], shifts, size, strict=True)
+            return torch.stack([distances((pos + shift) // side) == 0 for pos, shift, side in sides]).all(dim=0)
         case Pattern(kind="neighbour", frames=int(reach)):
             return distances(frame) <= reach
         case Pattern(kind="sliding", radius=(*_,) as radius):
-            reaches = zip(places[-len(radius) :], radius, strict=True)
-            return torch.stack([distances(place) <= reach for place, reach in reaches]).all(dim=0)
+            reaches = zip(positions[-len(radius) :], radius, strict=True)
+            return torch.stack([distances(pos) <= reach for pos, reach in reaches]).all(dim=0)
     raise AssertionError(f"no mask for {pattern}")
 
 

@@ -92,14 +92,14 @@ def _attend_in_chunk(
     masks: dict[tuple[int, int], Tensor] = {}
     results = []
     for span, *tensors in zip(spans, queries, keys, values, strict=True):
-        own, seen = span.sizes
-        if (own, seen) not in masks:
-            to_cells = "tiles q k -> (b tiles i) 1 (own q) (seen k)"
-            masks[own, seen] = repeat(visible, to_cells, b=batch, i=span.cells, own=own, seen=seen)
+        q_frames, kv_frames = span.sizes
+        if (q_frames, kv_frames) not in masks:
+            to_cells = "tiles q k -> (b tiles i) 1 (tq q) (tk k)"
+            masks[q_frames, kv_frames] = repeat(visible, to_cells, b=batch, i=span.cells, tq=q_frames, tk=kv_frames)
         query, key, value = (rearrange(x, "c heads (i t) n d -> (c i) heads (t n) d", i=span.cells) for x in tensors)
         from_cells = "(b tiles i) heads (t n) x -> b heads tiles (i t) n x"
-        outputs = attention(query, key, value, masks[own, seen])
-        results.append([rearrange(x, from_cells, b=batch, i=span.cells, t=own) for x in outputs])
+        outputs = attention(query, key, value, masks[q_frames, kv_frames])
+        results.append([rearrange(x, from_cells, b=batch, i=span.cells, t=q_frames) for x in outputs])
     return tuple(torch.cat(parts, dim=3) for parts in zip(*results, strict=True))
 
 

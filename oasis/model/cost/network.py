@@ -110,22 +110,22 @@ class _Counter(TorchFunctionMode):
         self.calls = 1
         self.phase = "setup"
         self.tensors = model.state_dict(keep_vars=True)
-        self.places = {id(tensor): _level_of_tensor(name) for name, tensor in self.tensors.items()}
-        self.place = SumLevel("setup")
+        self.levels = {id(tensor): _level_of_tensor(name) for name, tensor in self.tensors.items()}
+        self.level = SumLevel("setup")
         """Where the last product counted: attention reads no weights, and counts beside the projection before it."""
         self.sums: dict[SumLevel, OperationCount] = {}
 
-    def add(self, place: SumLevel, work: OperationCount) -> None:
+    def add(self, level: SumLevel, work: OperationCount) -> None:
         """Add work that every call of the network does."""
-        self.sums[place] = self.sums.get(place, OperationCount()) + work.repeated(self.calls)
+        self.sums[level] = self.sums.get(level, OperationCount()) + work.repeated(self.calls)
 
     def operations(self, calls: int) -> list[Operation]:
         """Return the operations by phase, with the parameters of the network, which are read in each of `calls`."""
         for tensor in self.tensors.values():
-            place, self.calls = self.places[id(tensor)], 1
-            reads = 1 if place.phase == "setup" else calls
-            self.add(place, OperationCount(parameters=tensor.numel(), weights=tensor.numel() * reads))
-        operations = [Operation(**place._asdict(), work=work) for place, work in self.sums.items()]
+            level, self.calls = self.levels[id(tensor)], 1
+            reads = 1 if level.phase == "setup" else calls
+            self.add(level, OperationCount(parameters=tensor.numel(), weights=tensor.numel() * reads))
+        operations = [Operation(**level._asdict(), work=work) for level, work in self.sums.items()]
         return sorted(operations, key=lambda operation: get_args(Phase).index(operation.phase))
 
     @contextlib.contextmanager
@@ -150,24 +150,24 @@ class _Counter(TorchFunctionMode):
     def _add_product(self, weight: Tensor, output: Tensor) -> None:
         outputs, inputs = weight.shape[:2]
         positions, reads = output.numel() // outputs, 0
-        self.place = self.places[id(weight if weight._base is None else weight._base)]
+        self.level = self.levels[id(weight if weight._base is None else weight._base)]
         if self.phase == "bicubic":  # the part of a clip that latents cannot hold: the decoder's basis again, twice
             decodes = outputs > inputs
-            self.place = SumLevel("bicubic", "linear decoding" if decodes else "projection onto latents")
+            self.level = SumLevel("bicubic", "linear decoding" if decodes else "projection onto latents")
             reads = weight.numel()
         flops = 2 * positions * weight.numel()
         moved = positions * (inputs + outputs)
         work = OperationCount(dense=flops, useful=flops, executed=flops, weights=reads, activations=moved)
-        self.add(self.place, work)
+        self.add(self.level, work)
 
     def _add_attention(self, query: Tensor, key: Tensor, value: Tensor) -> None:
-        place = self.place
+        level = self.level
         *batch, queries, d = query.shape
         keys = key.shape[-2]
-        if place.phase == "dit":
-            place = place._replace(part=CROSS_ATTENTION)
+        if level.phase == "dit":
+            level = level._replace(part=CROSS_ATTENTION)
         else:
-            place = place._replace(detail=place.detail.replace(".to_qkv", " scores and values"))
+            level = level._replace(detail=level.detail.replace(".to_qkv", " scores and values"))
         flops_of_pair, pairs = 4 * d * math.prod(batch), queries * keys
         work = OperationCount(
             dense=flops_of_pair * pairs,
@@ -175,7 +175,7 @@ class _Counter(TorchFunctionMode):
             executed=flops_of_pair * padded_pairs(Tile(queries, keys), self.tile),
             activations=2 * query.numel() + key.numel() + value.numel(),
         )
-        self.add(place, work)
+        self.add(level, work)
 
 
 def _level_of_tensor(name: str) -> SumLevel:

@@ -79,7 +79,7 @@ def sums_by_level(operations: Sequence[Operation]) -> dict[SumLevel, OperationCo
     sums = {SumLevel("total"): replace(calls, parameters=total(operations).parameters)}
     for operation in operations:
         phase, part, layer, detail = operation.phase, operation.part, operation.layer, operation.detail
-        of_part = [SumLevel(phase, part, *place) for place in ((-1, ""), (-1, detail), (layer, ""), (layer, detail))]
+        of_part = [SumLevel(phase, part, *rest) for rest in ((-1, ""), (-1, detail), (layer, ""), (layer, detail))]
         for level in dict.fromkeys([SumLevel(phase), *of_part]):
             sums[level] = sums.get(level, OperationCount()) + operation.work
     order = {part: number for number, part in enumerate(dict.fromkeys(level[:2] for level in sums))}

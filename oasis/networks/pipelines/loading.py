@@ -128,8 +128,8 @@ def find_snapshot(folder: Path) -> Path:
     if not snapshots.is_dir():
         return folder
     commits = sorted(path for path in snapshots.iterdir() if path.is_dir())
-    if main.is_file() and (wanted := snapshots / main.read_text().strip()) in commits:
-        return wanted
+    if main.is_file() and (snapshot := snapshots / main.read_text().strip()) in commits:
+        return snapshot
     if len(commits) != 1:
         names = ", ".join(path.name for path in commits) or "nothing"
         raise UserError(
@@ -175,11 +175,11 @@ def read_config(path: Path) -> dict[str, Any]:
             f"{path} does not exist; a pipeline folder must contain transformer/, vae/ and scheduler/"
         )
 
-    def named(file: Field) -> dict[str, Any]:
+    def parse(file: Field) -> dict[str, Any]:
         file.mapping().get("_class_name", Field("_class_name", None)).text()
         return file.value
 
-    return records.parse_file(path, named)
+    return records.parse_file(path, parse)
 
 
 def _load_model(name: str, folder: Path, dtype: torch.dtype, variant: str | None) -> Any:
@@ -236,10 +236,10 @@ def load_prompt(folder: Path, family: Family, file: Path | None, variant: str | 
         return PromptEmbedding(torch.zeros(1, tokens, width), "no prompt: zeros")
     length_fits = embedding.shape[1] <= tokens if family.padding_is_zero else embedding.shape[1] == tokens
     if embedding.shape[2] != width or not length_fits:
-        least = "at most " if family.padding_is_zero else ""
+        qualifier = "at most " if family.padding_is_zero else ""
         raise UserError(
             f"{file or folder}: the prompt embedding has shape {tuple(embedding.shape[1:])}, but this model needs "
-            f"{least}{tokens} tokens of width {width}"
+            f"{qualifier}{tokens} tokens of width {width}"
         )
     return PromptEmbedding(F.pad(embedding, (0, 0, 0, tokens - embedding.shape[1])), source)
 

@@ -15,7 +15,7 @@ from oasis import files, networks
 from oasis.data.weights import WEIGHTS
 from oasis.deploy.dispatch import remove_graphs
 from oasis.errors import UserError
-from oasis.model.configs import EARLIER, MODELS
+from oasis.model.configs import LEGACY_MODELS, MODELS
 from oasis.networks.inference import root_of
 from oasis.networks.loaded import LoadedModel
 from oasis.networks.reduced.stored_code import load_code, save_code
@@ -41,7 +41,7 @@ def save_architecture(folder: Path, original: LoadedModel) -> dict[str, Any]:
     elif (kind := kind_of(spec.source)) == "code":
         spec, code = save_code(folder, original, spec)
         return {"original": spec.to_json(), "code": code}
-    elif spec.source not in (*networks.NAMES, *MODELS, *EARLIER):
+    elif spec.source not in (*networks.NAMES, *MODELS, *LEGACY_MODELS):
         prefix = DIFFUSERS_PREFIX if kind == "diffusers" else ""
         _copy_original(Path(spec.source.removeprefix(prefix)), folder / _COPIES[kind], with_folders=kind != "oasis")
         spec = replace(spec, source=prefix + _COPIES[kind])
@@ -67,7 +67,7 @@ def load_architecture(folder: Path, recipe: Mapping[str, Any], load: Loader) -> 
             raise
         except (AttributeError, KeyError, TypeError, ValueError) as error:
             raise UserError(f"{folder} has no valid recipe ({error!r}); run `oasis redundancy` again") from error
-    if spec.source not in (*MODELS, *EARLIER):
+    if spec.source not in (*MODELS, *LEGACY_MODELS):
         spec = replace(spec, source=_locate(folder, spec.source, is_legacy=is_legacy))
     model = load(spec).model
     remove_graphs(model)  # the original may be a reduced model itself

@@ -4,12 +4,12 @@ import math
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from oasis.score.registry import Measure
+from oasis.score.registry import Metric
 
 ARROWS = {"higher": "↑", "lower": "↓", "zero": "→\N{NO-BREAK SPACE}0", "one": "→\N{NO-BREAK SPACE}1"}
-UNSURE, BUSY = "†", "‡"
+NOT_SIGNIFICANT, BUSY = "†", "‡"
 SIGNS = {
-    UNSURE: "not significantly better than every other method (paired t-test over clips at the 5 % level)",
+    NOT_SIGNIFICANT: "not significantly better than every other method (paired t-test over clips at the 5 % level)",
     BUSY: "timed while other programs were running",
 }
 """Footnote marks and their meanings."""
@@ -27,7 +27,7 @@ class Column(NamedTuple):
     better: str = ""
     note: str = ""
     main: bool = True
-    measure: Measure | None = None
+    measure: Metric | None = None
 
     @property
     def head(self) -> str:
@@ -38,7 +38,7 @@ class Column(NamedTuple):
 class Cell(NamedTuple):
     """A table cell: the displayed text, its details, and the value (NaN if there is none).
 
-    `best` and `second` rank it within its column, by the displayed digits. `sign` is `UNSURE`, `BUSY` or "".
+    `best` and `second` rank it within its column, by the displayed digits. `sign` is `NOT_SIGNIFICANT`, `BUSY` or "".
     """
 
     text: str = ""

@@ -31,7 +31,7 @@ def check_score_file(
         raise UserError(f"{name}: there are no rows. Pass a scores.csv written by `oasis score`.")
     for field in ("method", "dataset"):
         stated = fingerprint.get(field)
-        _refuse_rows(scores, scores[field] != stated, field, f"{stated!r}, as in the file's fingerprint")
+        _check_field(scores, scores[field] != stated, field, f"{stated!r}, as in the file's fingerprint")
     method = scores["method"].iloc[0]
     if method not in cards:
         raise UserError(
@@ -53,13 +53,13 @@ def check_rows(frame: pd.DataFrame) -> None:
             raise UserError(f"{file_and_line(frame[rows].iloc[0])}: {error}") from error
         # A value out of range is probably in another unit, such as per cent.
         outside = (frame["value"] < low - _TOLERANCE) | (frame["value"] > high + _TOLERANCE)
-        _refuse_rows(frame, outside & rows, "value", f"between {low:g} and {high:g} for {name}. Check its unit.")
+        _check_field(frame, outside & rows, "value", f"between {low:g} and {high:g} for {name}. Check its unit.")
     for dataset in frame["dataset"].cat.categories:
         rows, names = frame["dataset"] == dataset, clips.accepted_clip_names(dataset)
         if clips.canonical_name(dataset) != dataset:
-            _refuse_rows(frame, rows, "dataset", f"{clips.canonical_name(dataset)!r}, the name on its dataset card")
+            _check_field(frame, rows, "dataset", f"{clips.canonical_name(dataset)!r}, the name on its dataset card")
         if names is not None:
-            _refuse_rows(frame, rows & ~frame["clip"].isin(names), "clip", f"a clip of the dataset {dataset}")
+            _check_field(frame, rows & ~frame["clip"].isin(names), "clip", f"a clip of the dataset {dataset}")
     twice = frame.duplicated(["dataset", "measure", "kind", "method", "clip"])
     if twice.any():
         second = int(np.flatnonzero(twice)[0])
@@ -70,7 +70,7 @@ def check_rows(frame: pd.DataFrame) -> None:
         )
 
 
-def _refuse_rows(frame: pd.DataFrame, bad: Any, field: str, allowed: str) -> None:
+def _check_field(frame: pd.DataFrame, bad: Any, field: str, allowed: str) -> None:
     if bad.any():
         row = frame.iloc[int(np.flatnonzero(bad)[0])].to_dict()
         value = float(row[field]) if field == "value" else row[field]
@@ -90,7 +90,7 @@ def mark_incomparable_rows(scores: pd.DataFrame) -> pd.DataFrame:
     """
     ok = (scores["status"] == "ok").to_numpy()
     current = scores["measure"].map(lambda name: registry.find(name).version).to_numpy(np.int64)
-    compared = scores["measure"].map(lambda name: registry.find(name).needs_truth).to_numpy(np.bool_)
+    compared = scores["measure"].map(lambda name: registry.find(name).needs_gt).to_numpy(np.bool_)
     has_input = (scores["lq_sha256"] != "").to_numpy()
     has_region = ok & ~scores["region"].isin(("", "none")).to_numpy()
     tests = {

@@ -9,7 +9,7 @@ from functools import lru_cache
 from oasis.data import cards
 from oasis.data.cards import DatasetCard
 
-MISSION = ("reds4", "videolq", "udm10")
+CORE_DATASETS = ("reds4", "videolq", "udm10")
 """The datasets that the leaderboard mentions even if nothing was measured on them."""
 PROVISIONAL = "+provisional"
 _INPUTS = {"bi": "bicubic", "bd": "blurred", "real": "real-world", "dove": "DOVE's input", "pfnl": "PFNL's input"}
@@ -26,7 +26,7 @@ def card_of(dataset: str) -> DatasetCard | None:
 
 
 @lru_cache
-def set_name(dataset: str) -> str:
+def dataset_name(dataset: str) -> str:
     """Return a dataset's name without its input and suffix: reds4 for reds4-bi+provisional."""
     card = card_of(dataset)
     return cards.ground_truth_name(card.name) if card else dataset.removesuffix(PROVISIONAL)
@@ -53,16 +53,16 @@ def accepted_clip_names(dataset: str) -> set[str] | None:
 
 
 def sort_key(dataset: str) -> tuple[bool, int, int, str, bool]:
-    """Return the sort key of a dataset: `MISSION` first, then in the order of the cards, and built-in ones last.
+    """Return the sort key of a dataset: `CORE_DATASETS` first, then in the order of the cards, and built-in ones last.
 
     A provisional table, which has every method, precedes the table that will replace it.
     """
     known = [*_cards_by_dataset()]
     card = card_of(dataset)
-    whole = set_name(dataset)
+    whole = dataset_name(dataset)
     return (
         card is not None and card.task == "built-in",
-        MISSION.index(whole) if whole in MISSION else len(MISSION),
+        CORE_DATASETS.index(whole) if whole in CORE_DATASETS else len(CORE_DATASETS),
         known.index(card.name) if card else len(known),
         dataset.removesuffix(PROVISIONAL),
         not dataset.endswith(PROVISIONAL),
@@ -80,7 +80,7 @@ def title(dataset: str) -> str:
     card = card_of(dataset)
     if card is None:
         return dataset.removesuffix(PROVISIONAL)
-    if card.name == set_name(dataset):
+    if card.name == dataset_name(dataset):
         return card.title
-    kind = card.name.removeprefix(f"{set_name(dataset)}-")
+    kind = card.name.removeprefix(f"{dataset_name(dataset)}-")
     return f"{card.title}, {_INPUTS.get(kind, kind)}"

@@ -5,9 +5,9 @@ from collections.abc import Collection, Sequence
 from oasis.data.cards import DatasetCard
 from oasis.report.board.cells import Column
 from oasis.score import registry
-from oasis.score.registry import Measure
+from oasis.score.registry import Metric
 
-WITH_TRUTH = (
+FULL_REFERENCE = (
     "psnr@y",
     "ssim@y",
     "lpips@alex",
@@ -15,7 +15,7 @@ WITH_TRUTH = (
     "ewarp_excess@dis-full-occ-x1000",
     "dover@fused",
 )
-WITHOUT_TRUTH = (
+NO_REFERENCE = (
     "musiq@pyiqa-every10",
     "clipiqa@dove-every10",
     "niqe@pyiqa-every10",
@@ -24,8 +24,8 @@ WITHOUT_TRUTH = (
     "sharpness@laplacian",
 )
 """No-reference metrics. Sharpness needs no weights and balances the warping error, which rewards blur."""
-ON_DOVE_INPUT = ("psnr@pyiqa", "ssim@pyiqa", *WITH_TRUTH[2:4], "clipiqa@dove-every10", *WITH_TRUTH[4:])
-BLIND_LABELS = {
+ON_DOVE_INPUT = ("psnr@pyiqa", "ssim@pyiqa", *FULL_REFERENCE[2:4], "clipiqa@dove-every10", *FULL_REFERENCE[4:])
+NO_REFERENCE_LABELS = {
     "musiq": "MUSIQ",
     "clipiqa": "CLIP-IQA",
     "niqe": "NIQE",
@@ -46,16 +46,16 @@ _VARIANTS = {
 _DECIMALS = {"psnr": 2, "musiq": 2, "niqe": 2, "brisque": 2, "vmaf": 2, "ewarp": 2, "ewarp_excess": 2, "sharpness": 1}
 
 
-def measures_of_set(card: DatasetCard) -> tuple[str, ...]:
+def dataset_metrics(card: DatasetCard) -> tuple[str, ...]:
     """Return the metrics of a dataset's table, with the colour space and border crop that its card specifies."""
     if not card.has_gt:
-        return WITHOUT_TRUTH
+        return NO_REFERENCE
     if _has_dove_protocol(card):
         return ON_DOVE_INPUT
     colours = "rgb" if card.protocol_classic.get("psnr", "").startswith("RGB") else "y"
     border = card.protocol_classic.get("crop_border", "0").partition(" ")[0]
     protocol = f"{colours}-crop{border}" if border.isdecimal() and int(border) else colours
-    return (f"psnr@{protocol}", f"ssim@{protocol}", *WITH_TRUTH[2:])
+    return (f"psnr@{protocol}", f"ssim@{protocol}", *FULL_REFERENCE[2:])
 
 
 def _has_dove_protocol(card: DatasetCard) -> bool:
@@ -67,7 +67,7 @@ def describe_protocol(card: DatasetCard, names: Collection[str]) -> str:
     used = [name for name in names if family(name) in ("psnr", "ssim")]
     if not used or card.task == "built-in":
         return ""
-    usual = measures_of_set(card)[:2]
+    usual = dataset_metrics(card)[:2]
     if _has_dove_protocol(card):
         if set(usual).issuperset(used):
             return f"Scored with DOVE's protocol: PSNR on RGB, SSIM on luma, no border crop ({', '.join(used)})"
@@ -77,43 +77,49 @@ def describe_protocol(card: DatasetCard, names: Collection[str]) -> str:
     return f"Protocol: {', '.join(used)}; the usual protocol of this dataset is {', '.join(usual)}"
 
 
-def family(measure: str) -> str:
+def family(name: str) -> str:
     """Return the part of a metric's name before "@"."""
-    return measure.partition("@")[0]
+    return name.partition("@")[0]
 
 
-def printed_decimals(measure: Measure) -> int:
+def reported_decimals(metric: Metric) -> int:
     """Return the number of decimals that papers report for a metric."""
-    return _DECIMALS.get(family(measure.name), measure.digits)
+    return _DECIMALS.get(family(metric.name), metric.digits)
 
 
-def measure_columns(names: Collection[str], card: DatasetCard | None) -> list[Column]:
+def metric_columns(names: Collection[str], card: DatasetCard | None) -> list[Column]:
     """Return a column per metric, main ones first; the main variant of a family is that of the dataset's protocol."""
-    preferred = [*(measures_of_set(card) if card else ()), *registry.PROFILES["leaderboard"].measures]
+    preferred = [*(dataset_metrics(card) if card else ()), *registry.PROFILES["leaderboard"].measures]
     by_use = sorted(names, key=lambda name: (preferred.index(name) if name in preferred else len(preferred), name))
     present = [registry.find(name) for name in by_use]
-    main = _with_truth(present) if any(measure.needs_truth for measure in present) else _without_truth(present)
+    main = (
+        _full_reference_columns(present)
+        if any(metric.needs_gt for metric in present)
+        else _no_reference_columns(present)
+    )
     others = [registry.find(name) for name in sorted(names) if name not in {column.key for column in main}]
     return [*main, *(Column(one.name, one.name, one.better, main=not main, measure=one) for one in others)]
 
 
-def _with_truth(present: Sequence[Measure]) -> list[Column]:
-    first_by_place = {measure.place: measure for measure in reversed(present) if measure.place}
-    main = [first_by_place[place] for place in sorted(first_by_place)]
-    main += [measure for measure in present if measure.name.startswith("clipiqa@dove")][:1]
-    return [Column(_label(measure), measure.name, measure.better, measure=measure) for measure in main]
+def _full_reference_columns(present: Sequence[Metric]) -> list[Column]:
+    first_by_position = {metric.place: metric for metric in reversed(present) if metric.place}
+    main = [first_by_position[position] for position in sorted(first_by_position)]
+    main += [metric for metric in present if metric.name.startswith("clipiqa@dove")][:1]
+    return [Column(_label(metric), metric.name, metric.better, measure=metric) for metric in main]
 
 
-def _without_truth(present: Sequence[Measure]) -> list[Column]:
-    first_by_family = {family(measure.name): measure for measure in reversed(present)}
-    main = [first_by_family[name] for name in BLIND_LABELS if name in first_by_family]
-    return [Column(_label(one, BLIND_LABELS[family(one.name)]), one.name, one.better, measure=one) for one in main]
+def _no_reference_columns(present: Sequence[Metric]) -> list[Column]:
+    first_by_family = {family(metric.name): metric for metric in reversed(present)}
+    main = [first_by_family[name] for name in NO_REFERENCE_LABELS if name in first_by_family]
+    return [
+        Column(_label(one, NO_REFERENCE_LABELS[family(one.name)]), one.name, one.better, measure=one) for one in main
+    ]
 
 
-def _label(measure: Measure, label: str = "") -> str:
+def _label(metric: Metric, label: str = "") -> str:
     """Return the label of a metric, with its colour space where protocols differ in it."""
-    label = label or measure.label or BLIND_LABELS[family(measure.name)]
-    variant = _VARIANTS.get(registry.split_name(measure.name).base)
+    label = label or metric.label or NO_REFERENCE_LABELS[family(metric.name)]
+    variant = _VARIANTS.get(registry.split_name(metric.name).base)
     return f"{label} ({variant})" if variant else label
 
 

@@ -32,16 +32,16 @@ PARTS = {
 }
 """Groups of transformer components in the FLOPs figure; the remaining components are small."""
 DECODER, OTHER = "decoder", "other"
-MOST_SETS = 4
+MAX_DATASETS = 4
 ROUTINGS_TITLE = "KL-based against random head routing"
 _ARMS = {"chosen by KL": "KL routing", "chosen by chance": "random routing"}  # stored names, and their labels
 LABEL_RISES = tuple(sign * points for points in range(6, 90, 9) for sign in (1, -1))
 """Vertical offsets of a label from its point, in points, in the order in which they are tried."""
-PLAIN_NUMBERS = FuncFormatter(lambda value, place: f"{value:g}")
+PLAIN_NUMBERS = FuncFormatter(lambda value, _: f"{value:g}")
 """Tick formatter for logarithmic axes, which would otherwise show powers of ten."""
 
 
-class Picture(NamedTuple):
+class Plot(NamedTuple):
     """A figure: its file stem, title, caption, drawing function and data."""
 
     name: str
@@ -52,31 +52,31 @@ class Picture(NamedTuple):
 
 
 @cached_on_rows
-def find_pictures(rows: Rows) -> list[Picture]:
+def find_plots(rows: Rows) -> list[Plot]:
     """Return the figures for which there is data."""
-    pictures = [
-        Picture(
+    plots = [
+        Plot(
             "quality-time",
             "Quality against time",
             "Top left is better. Time is per 320x180 input frame, upscaled 4x; bars span the 20th to 80th percentile.",
             draw_quality,
             quality_and_time(rows),
         ),
-        Picture(
+        Plot(
             "routings",
             ROUTINGS_TITLE,
             "PSNR between the routed and the dense output at equal cost. Bands span the worst to the best clip.",
             draw_fidelity,
             rows.fidelity,
         ),
-        Picture(
+        Plot(
             "flops",
             "FLOPs by component",
             "Per frame upscaled from 320x180 to 1280x720, computed from tensor shapes at 2 FLOPs per multiply-add.",
             draw_flops,
             flops_by_part(rows.costs),
         ),
-        Picture(
+        Plot(
             "attention",
             "Attention time against clip length",
             "Self-attention of one layer: dense, routed, and with one pattern for all heads. Axes are logarithmic.",
@@ -84,12 +84,12 @@ def find_pictures(rows: Rows) -> list[Picture]:
             attention_by_length(rows.timings),
         ),
     ]
-    return [picture for picture in pictures if not picture.rows.empty]
+    return [plot for plot in plots if not plot.rows.empty]
 
 
-def write_pictures(rows: Rows, out: Path) -> list[Path]:
+def write_plots(rows: Rows, out: Path) -> list[Path]:
     """Write pictures/NAME.png and .svg below `out`, and return their paths."""
-    figures = {picture.name: partial(picture.draw, picture.rows) for picture in find_pictures(rows)}
+    figures = {plot.name: partial(plot.draw, plot.rows) for plot in find_plots(rows)}
     return charts.write_figures(out / FOLDER, figures)
 
 
@@ -98,13 +98,13 @@ def quality_and_time(rows: Rows) -> pd.DataFrame:
     table = rows.summary[rows.summary["complete"] & (rows.summary["kind"] == KINDS["measured"])]
     parts = []
     for dataset, part in table.groupby("dataset", sort=False):
-        column = measured.leading_measure(rows, str(dataset))
+        column = measured.sort_column_of(rows, str(dataset))
         seconds, label = _seconds_as_in_table(rows, str(dataset))
         if column is not None and len(chosen := part[part["measure"] == column.key].merge(seconds, on="method")) > 1:
             arrow = "lower is better" if column.better == "lower" else "higher is better"
             parts.append(chosen.assign(panel=f"{_title_of_panel(rows, chosen)}\n{column.name}, {arrow}", xlabel=label))
     order = measured.datasets_in_order(rows)
-    parts = sorted(parts, key=lambda part: order.index(part["dataset"].iloc[0]))[:MOST_SETS]
+    parts = sorted(parts, key=lambda part: order.index(part["dataset"].iloc[0]))[:MAX_DATASETS]
     if not parts:
         return pd.DataFrame()
     short = {name: card.title.partition(" (")[0] for name, card in rows.cards.items()}
@@ -142,8 +142,8 @@ def draw_quality(table: pd.DataFrame, size: tuple[float, float] | None = None) -
     figure = _figure(3.6 * -(-len(panels) // 2), "Quality against time")
     if size:  # for a paper, whose caption replaces the title
         figure = Figure(figsize=size, layout="constrained")
-    places = figure.subplots(-(-len(panels) // 2), min(2, len(panels)), squeeze=False).ravel()
-    for axes, panel in zip(places, panels, strict=False):
+    grid = figure.subplots(-(-len(panels) // 2), min(2, len(panels)), squeeze=False).ravel()
+    for axes, panel in zip(grid, panels, strict=False):
         part = table[table["panel"] == panel]
         axes.hlines(part["mean"], part["p20"], part["p80"], color="0.6", linewidth=1)
         sns.scatterplot(part, x="p50", y="mean", hue="title", palette=colours, legend=False, s=45, ax=axes)
@@ -165,9 +165,9 @@ def draw_quality(table: pd.DataFrame, size: tuple[float, float] | None = None) -
             axes.set(title="", ylabel=panel.rpartition("\n")[2])
         if panel.endswith("lower is better"):
             axes.invert_yaxis()
-    for axes in places[len(panels) :]:
+    for axes in grid[len(panels) :]:
         axes.remove()
-    _part_labels(_finish(figure), places[: len(panels)])
+    _separate_labels(_finish(figure), grid[: len(panels)])
     return figure
 
 
@@ -179,11 +179,11 @@ def _label_log_axis(axes: Axes) -> None:
     axes.xaxis.set_minor_formatter(NullFormatter())
 
 
-def _part_labels(figure: Figure, places: Iterable[Axes]) -> None:
+def _separate_labels(figure: Figure, panels: Iterable[Axes]) -> None:
     """Move each label to the nearest position inside its panel where it covers no point and no other label."""
     figure.draw_without_rendering()
     figure.set_layout_engine("none")  # another layout would move the points away from under them
-    for axes in places:
+    for axes in panels:
         labels = [text for text in axes.texts if isinstance(text, Annotation)]
         points = axes.transData.transform([label.xy for label in labels])
         taken = [Bbox.from_bounds(x - 5, y - 5, 10, 10) for x, y in points]
@@ -249,10 +249,10 @@ def draw_flops(table: pd.DataFrame) -> Figure:
     groups = [name for name in (*dict.fromkeys(PARTS.values()), DECODER, OTHER) if name in set(table["group"])]
     sizes = [part for part in (totals[totals < totals.max() / 5], totals[totals >= totals.max() / 5]) if len(part)]
     figure = _figure(0.45 * len(totals) + 1.2, "FLOPs by component")
-    places = figure.subplots(len(sizes), 1, squeeze=False, height_ratios=[*map(len, sizes)]).ravel()
+    grid = figure.subplots(len(sizes), 1, squeeze=False, height_ratios=[*map(len, sizes)]).ravel()
     colours = dict(zip(groups, charts.palette(len(groups)), strict=True))
-    for axes, subjects in zip(places, sizes, strict=True):
-        part = table[table["subject"].isin(subjects.index)]
+    for axes, model_totals in zip(grid, sizes, strict=True):
+        part = table[table["subject"].isin(model_totals.index)]
         sns.histplot(
             part,
             y="subject",
@@ -266,7 +266,7 @@ def draw_flops(table: pd.DataFrame) -> Figure:
             legend=False,
             ax=axes,
         )
-        axes.set(xlabel="TFLOP per frame" if axes is places[-1] else "", ylabel="")
+        axes.set(xlabel="TFLOP per frame" if axes is grid[-1] else "", ylabel="")
     handles = [Patch(color=colour, label=name) for name, colour in colours.items()]
     figure.legend(handles=handles, loc="outside lower center", ncols=len(handles), frameon=False)
     return _finish(figure)

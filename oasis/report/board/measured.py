@@ -12,7 +12,7 @@ import pandas as pd
 from oasis.report.board import clips, columns, costs
 from oasis.report.board.cells import (
     BUSY,
-    UNSURE,
+    NOT_SIGNIFICANT,
     BoardTable,
     Cell,
     Column,
@@ -24,7 +24,7 @@ from oasis.report.board.cells import (
 from oasis.report.board.conditions import Conditions
 from oasis.report.board.rows import KINDS, Rows, cached_on_rows
 from oasis.score import registry, significance
-from oasis.score.registry import Measure
+from oasis.score.registry import Metric
 
 Entry: TypeAlias = tuple[str, str]
 """A method and the origin of its values (see `KINDS`)."""
@@ -39,39 +39,39 @@ TUNING_SET = "vid4"
 def measured_tables(rows: Rows) -> Iterator[BoardTable]:
     """Yield a table per dataset in the order of `datasets_in_order`, with the best method in the first row."""
     for dataset in datasets_in_order(rows):
-        yield _scored_sets(rows)[dataset].table
+        yield _scored_datasets(rows)[dataset].table
 
 
 @cached_on_rows
-def _scored_sets(rows: Rows) -> dict[str, "_ScoredSet"]:
-    return {dataset: _ScoredSet(rows, dataset) for dataset in rows.summary["dataset"].unique()}
+def _scored_datasets(rows: Rows) -> dict[str, "_ScoredDataset"]:
+    return {dataset: _ScoredDataset(rows, dataset) for dataset in rows.summary["dataset"].unique()}
 
 
 @cached_on_rows
 def datasets_in_order(rows: Rows) -> list[str]:
     """Return the scored datasets: complete ones before partial ones, real before built-in, fuller tables first."""
 
-    def place(dataset: str) -> tuple[bool, bool, int]:
-        scored, card = _scored_sets(rows)[dataset], clips.card_of(dataset)
-        main = [column.key for column in scored.measure_columns if column.main]
+    def sort_key(dataset: str) -> tuple[bool, bool, int]:
+        scored, card = _scored_datasets(rows)[dataset], clips.card_of(dataset)
+        main = [column.key for column in scored.metric_columns if column.main]
         filled = scored.means["complete"] & scored.means["measure"].isin(main)
         return bool(scored.parts), card is not None and card.task == "built-in", -int(filled.sum())
 
-    return sorted(sorted(rows.summary["dataset"].unique(), key=clips.sort_key), key=place)
+    return sorted(sorted(rows.summary["dataset"].unique(), key=clips.sort_key), key=sort_key)
 
 
-def leading_measure(rows: Rows, dataset: str) -> Column | None:
+def sort_column_of(rows: Rows, dataset: str) -> Column | None:
     """Return the column that sorts a dataset's table, or None if no column is suitable."""
-    return _ScoredSet(rows, dataset).leading
+    return _ScoredDataset(rows, dataset).leading
 
 
-def badness(value: float, measure: str) -> float:
-    """Return `Measure.badness`, infinite for no value."""
-    return math.inf if math.isnan(value) else float(registry.find(measure).badness(value))
+def badness(value: float, metric: str) -> float:
+    """Return `Metric.badness`, infinite for no value."""
+    return math.inf if math.isnan(value) else float(registry.find(metric).badness(value))
 
 
 @dataclass
-class _ScoredSet:
+class _ScoredDataset:
     """The rows of one dataset."""
 
     rows: Rows
@@ -94,33 +94,33 @@ class _ScoredSet:
         return {(row["method"], row["kind"]): self.rows.conditions[row["file"]] for row in self._records}
 
     @cached_property
-    def measure_columns(self) -> list[Column]:
-        return columns.measure_columns(list(self.means["measure"].unique()), clips.card_of(self.dataset))
+    def metric_columns(self) -> list[Column]:
+        return columns.metric_columns(list(self.means["measure"].unique()), clips.card_of(self.dataset))
 
     @cached_property
     def leading(self) -> Column | None:
         """The sort column: the first eligible one among those with values for the most methods."""
         filled = self.means[self.means["complete"]]["measure"].value_counts()
         for count in sorted(set(filled), reverse=True):
-            if column := columns.leading_column(self.measure_columns, filled.index[filled >= count]):
+            if column := columns.leading_column(self.metric_columns, filled.index[filled >= count]):
                 return column
         return None
 
     @cached_property
     def table(self) -> BoardTable:
-        all_columns: list[ColumnWithCells] = [(one, self._cells_of_measure(one.key)) for one in self.measure_columns]
+        all_columns: list[ColumnWithCells] = [(one, self._metric_cells(one.key)) for one in self.metric_columns]
         all_columns += [self._times(), self._flops(), self._parameters()]
         filled = [(column, cells) for column, cells in all_columns if any(cell.text for cell in cells.values())]
         cells_by_key = {column.key: cells for column, cells in filled}
-        lead = self.leading.key if self.leading else ""
+        sort_column = self.leading.key if self.leading else ""
 
-        def place(entry: Entry) -> tuple[float, str]:
-            distance = badness(cells_by_key[lead].get(entry, Cell()).value, lead) if lead else 0.0
+        def sort_key(entry: Entry) -> tuple[float, str]:
+            distance = badness(cells_by_key[sort_column].get(entry, Cell()).value, sort_column) if sort_column else 0.0
             return distance, self.rows.cards[entry[0]].title
 
         lines = [
             self._line(entry, tuple(cells.get(entry, Cell()) for _, cells in filled))
-            for entry in sorted(self.conditions, key=place)
+            for entry in sorted(self.conditions, key=sort_key)
         ]
         return BoardTable(
             name=self.dataset,
@@ -129,7 +129,7 @@ class _ScoredSet:
             lines=tuple(lines),
             notes=tuple(self._omitted_metrics(cells_by_key)),
             caveats=tuple(self._caveats()),
-            sorted_by=lead,
+            sorted_by=sort_column,
             is_partial=bool(self.parts),
         )
 
@@ -145,36 +145,38 @@ class _ScoredSet:
     def _frames(self) -> dict[Entry, list[int]]:
         """The numbers of frames of the clips that have a score."""
         scored = self.scores[self.scores["status"] == "ok"]
-        most = scored.groupby(["method", "kind", "clip"], observed=True)["frames"].max()
-        return {entry: part.tolist() for entry, part in most.groupby(level=["method", "kind"], observed=True)}
+        max_frames = scored.groupby(["method", "kind", "clip"], observed=True)["frames"].max()
+        return {entry: part.tolist() for entry, part in max_frames.groupby(level=["method", "kind"], observed=True)}
 
     @cached_property
     def parts(self) -> list[str]:
         """Words for the title on what is missing from the dataset; empty if it is complete."""
         count, listed = int(self.means["n_expected"].max()), clips.clip_count(self.dataset)
-        stated = list(dict.fromkeys(each.part for each in self.conditions.values() if each.part))
+        stated = list(dict.fromkeys(conditions.part for conditions in self.conditions.values() if conditions.part))
         some = f"{count} of {listed} clips"
         if count >= listed or any(some in part for part in stated):
             return stated
         return [some, *stated]
 
-    def _cells_of_measure(self, name: str) -> dict[Entry, Cell]:
-        measure = registry.find(name)
+    def _metric_cells(self, name: str) -> dict[Entry, Cell]:
+        metric = registry.find(name)
         records = [row for row in self._records if row["measure"] == name]
         cells = {}
         for row in records:
             entry = row["method"], row["kind"]
-            cells[entry] = _value_cell(row, measure, self._reasons.get((*entry, name), ""))
+            cells[entry] = _value_cell(row, metric, self._reasons.get((*entry, name), ""))
         ranked = [(row["method"], row["kind"]) for row in records if _is_ranked(row)]
         if len(ranked) > 1:
-            cells |= _marked({entry: cells[entry] for entry in ranked}, measure, self._carries_lead(name, ranked))
+            cells |= _marked(
+                {entry: cells[entry] for entry in ranked}, metric, self._has_significant_lead(name, ranked)
+            )
         return cells
 
-    def _carries_lead(self, measure: str, ranked: list[Entry]) -> bool:
-        part = self.scores[(self.scores["measure"] == measure) & (self.scores["kind"] == KINDS["measured"])]
+    def _has_significant_lead(self, metric: str, ranked: list[Entry]) -> bool:
+        part = self.scores[(self.scores["measure"] == metric) & (self.scores["kind"] == KINDS["measured"])]
         by_clip = part.pivot(index="clip", columns="method", values="value")
         values = {method: by_clip[method].dropna().to_numpy() for method, _ in ranked}
-        return significance.judge_lead(measure, values).carried
+        return significance.lead_significance(metric, values).carried
 
     @cached_property
     def _reasons(self) -> dict[tuple[str, str, str], str]:
@@ -185,9 +187,9 @@ class _ScoredSet:
     def _times(self) -> ColumnWithCells:
         """Return the time column: from the timing run, or from this dataset if a method (a script) has no timing."""
         timed = costs.seconds_per_frame(self.rows)
-        on_set = {entry: each for entry, each in self.conditions.items() if each.seconds is not None}
+        on_set = {entry: stated for entry, stated in self.conditions.items() if stated.seconds is not None}
         if any(method not in timed.index for method, _ in on_set):
-            cells = {entry: _time_cell(each.seconds or 0.0, "", each.busy) for entry, each in on_set.items()}
+            cells = {entry: _time_cell(stated.seconds or 0.0, "", stated.busy) for entry, stated in on_set.items()}
             return Column("Time", "time", "lower", "seconds per frame of these clips, including file I/O"), cells
         cells = {}
         for method, kind in self.conditions:
@@ -210,7 +212,7 @@ class _ScoredSet:
         return Column("Parameters", "parameters", "lower", "trained parameters"), cells
 
     def _caveats(self) -> Iterator[str]:
-        yield from dict.fromkeys(caveat for each in self.conditions.values() for caveat in each.caveats)
+        yield from dict.fromkeys(caveat for conditions in self.conditions.values() for caveat in conditions.caveats)
         aligned = self.means[~self.means["align"].isin(("none", ""))].drop_duplicates(["method", "align"])
         for policy, part in aligned.groupby("align", observed=True):
             yield _describe_policy(str(policy), list(part["method"]), len(part) == len(self.conditions))
@@ -224,8 +226,8 @@ class _ScoredSet:
     def _demonstration_caveat(self) -> Iterator[str]:
         """Yield what the tiny OASIS is, if it is worse than bicubic by a full-reference metric of single frames."""
         losses = []
-        for column in self.measure_columns:
-            if column.main and column.measure and column.measure.needs_truth and column.measure.single_frames:
+        for column in self.metric_columns:
+            if column.main and column.measure and column.measure.needs_gt and column.measure.single_frames:
                 means = self.means[self.means["measure"] == column.key].groupby("method")["mean"].first().dropna()
                 ours = column.measure.badness(means[means.index.str.startswith(DEMONSTRATION)])
                 if "bicubic" in means and (ours > column.measure.badness(means["bicubic"])).any():
@@ -237,11 +239,11 @@ class _ScoredSet:
             )
 
     def _was_tuned_here(self, method: str) -> bool:
-        return method.startswith(DEMONSTRATION) and clips.set_name(self.dataset) == TUNING_SET
+        return method.startswith(DEMONSTRATION) and clips.dataset_name(self.dataset) == TUNING_SET
 
     def _omitted_metrics(self, shown_keys: Collection[str]) -> Iterator[str]:
         """Yield why each metric that no method has a value for is missing."""
-        for column in self.measure_columns:
+        for column in self.metric_columns:
             if column.key not in shown_keys:
                 reason = next(text for (_, _, metric), text in self._reasons.items() if metric == column.key)
                 yield f"{column.name} is missing ({reason.replace('`', '')})"  # tables show texts as they are
@@ -251,36 +253,36 @@ def _is_ranked(mean: Mapping[Any, Any]) -> bool:
     return pd.notna(mean["rank"]) and math.isfinite(mean["mean"]) and mean["kind"] == KINDS["measured"]
 
 
-def _marked(cells: Mapping[Entry, Cell], measure: Measure, is_carried: bool) -> dict[Entry, Cell]:
+def _marked(cells: Mapping[Entry, Cell], metric: Metric, is_significant: bool) -> dict[Entry, Cell]:
     """Return cells with the best and the second marked; those that show the same digits share a rank."""
-    decimals = columns.printed_decimals(measure)
-    shown = {entry: measure.badness(round(cell.value, decimals)) for entry, cell in cells.items()}
-    best, *others = sorted(set(shown.values()))
+    decimals = columns.reported_decimals(metric)
+    rounded = {entry: metric.badness(round(cell.value, decimals)) for entry, cell in cells.items()}
+    best, *others = sorted(set(rounded.values()))
     marked = {}
     for entry, cell in cells.items():
-        if shown[entry] == best:
-            marked[entry] = cell._replace(best=True, sign="" if is_carried else UNSURE)
-        elif shown[entry] == others[0]:
+        if rounded[entry] == best:
+            marked[entry] = cell._replace(best=True, sign="" if is_significant else NOT_SIGNIFICANT)
+        elif rounded[entry] == others[0]:
             marked[entry] = cell._replace(second=True)
     return marked
 
 
-def _value_cell(row: Mapping[Any, Any], measure: Measure, reason: str) -> Cell:
+def _value_cell(row: Mapping[Any, Any], metric: Metric, reason: str) -> Cell:
     if not row["n_ok"] and reason:
         return Cell("", reason)
     if not row["complete"]:
         return Cell(f"{row['n_ok']} of {row['n_expected']} clips", "no mean is given unless every clip has a score")
     if math.isinf(row["mean"]):
         return Cell("∞", "scored before identical frames were capped at 60 dB; score it again")
-    details = [fixed_decimals(row["mean"], measure.digits)]
+    details = [fixed_decimals(row["mean"], metric.digits)]
     if math.isfinite(row["low"]):
-        details[0] += f" [{fixed_decimals(row['low'], measure.digits)}, {fixed_decimals(row['high'], measure.digits)}]"
+        details[0] += f" [{fixed_decimals(row['low'], metric.digits)}, {fixed_decimals(row['high'], metric.digits)}]"
     low, high = row["rank_low"], row["rank_high"]
     if pd.notna(low):
         details.append(f"rank {low}" if low == high else f"rank {low} to {high}")
     if row["apart"]:
         details.append(f"not ranked: {row['apart']}")
-    text = fixed_decimals(row["mean"], columns.printed_decimals(measure)).replace("-", "\N{MINUS SIGN}")
+    text = fixed_decimals(row["mean"], columns.reported_decimals(metric)).replace("-", "\N{MINUS SIGN}")
     return Cell(text, ", ".join(details), float(row["mean"]))
 
 

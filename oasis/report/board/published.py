@@ -21,11 +21,11 @@ def published_tables(rows: Rows) -> dict[str, list[BoardTable]]:
 def tables_by_source(rows: Rows) -> dict[str, list[BoardTable]]:
     """Return the reported tables, preceded by the mean opinion scores of a subjective study."""
     published = published_tables(rows)
-    return {str(registry.PEOPLE["source"]): [_opinion_table()], **published} if published else {}
+    return {str(registry.HUMAN_STUDY["source"]): [_opinion_table()], **published} if published else {}
 
 
 def _opinion_table() -> BoardTable:
-    people = registry.PEOPLE
+    people = registry.HUMAN_STUDY
     lines = tuple(
         Line("", method, "", "reported", (Cell(f"{score:.2f} ({low:.2f} to {high:.2f})", "", score),))
         for method, (score, low, high) in people["methods"].items()
@@ -66,10 +66,10 @@ def _published_table(part: pd.DataFrame) -> BoardTable:
 
 def _describe_metric(row: "pd.Series[Any]") -> str:
     metric = row["measure"]
-    words = {"same": f"is {metric}", "inferred": f"probably {metric}", "irreproducible": "cannot be reproduced"}
+    meanings = {"same": f"is {metric}", "inferred": f"probably {metric}", "irreproducible": "cannot be reproduced"}
     times_more = f" times {row['factor']:g}" if row["factor"] != 1 else ""
     scale = f", {row['scale']}" if row["scale"] else ""
-    return f"{words.get(row['status'], 'definition unknown')}{times_more}{scale}: {row['note']}"
+    return f"{meanings.get(row['status'], 'definition unknown')}{times_more}{scale}: {row['note']}"
 
 
 def published_beside_ours(rows: Rows) -> BoardTable | None:

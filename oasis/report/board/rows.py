@@ -197,7 +197,7 @@ def _read_published_values(results: Path) -> pd.DataFrame:
         file = path_in_report(path, results)
         for line, row in enumerate(tables.read_rows(path, reported.Reported)[0], start=2):
             card, card_note = reported.card_of_reported_dataset(row.dataset)
-            meaning = asdict(reported.measure_of_reported_column(row.metric, row.protocol))
+            meaning = asdict(reported.metric_of_reported_column(row.metric, row.protocol))
             rows.append({**asdict(row), **meaning, "card": card, "card_note": card_note, "file": file, "line": line})
     columns = [field.name for record in (reported.Reported, reported.Comparable) for field in fields(record)]
     frame = pd.DataFrame(rows, columns=[*columns, "card", "card_note", "file", "line"])

@@ -19,7 +19,7 @@ from oasis.score import registry
 
 ASSETS = ("board.js", "plots.js", "viewer.js")
 SLICE = "-xt"
-TRUTH = "ground-truth"
+GT_NAME = "ground-truth"
 """The name that ground-truth images have in place of a method name."""
 PAIR = ["n", "difference", "low", "high", "p", "p_holm"]
 
@@ -37,11 +37,11 @@ def write_site(rows: Rows, out: Path, frames: Path, home: Path) -> list[Path]:
     Returns:
         The paths of all files written.
     """
-    from oasis.report.board.figures import FOLDER, find_pictures  # matplotlib and seaborn are slow to import
+    from oasis.report.board.figures import FOLDER, find_plots  # matplotlib and seaborn are slow to import
 
     inside_report = (home.resolve().parent / "site" / "style.css").is_file()
     methods, datasets = (file_names(rows.scores[name].cat.categories) for name in ("method", "dataset"))
-    contents, clips = tables.contents(rows), _clips_with_pictures(rows, frames)
+    contents, clips = tables.contents(rows), _clips_with_frames(rows, frames)
     with files.replacing_folder(out) as temporary:
         texts = dict(_row_pages(rows, methods, datasets, "../" if inside_report else ""))
         texts |= {f"data/{datasets[name]}.js": text for name, text in _data_scripts(rows)}
@@ -53,11 +53,11 @@ def write_site(rows: Rows, out: Path, frames: Path, home: Path) -> list[Path]:
             "board.html.j2",
             site="../site" if inside_report else "site",
             **contents,
-            pictures=[one for one in find_pictures(rows) if (out / FOLDER / f"{one.name}.png").exists()],
+            pictures=[one for one in find_plots(rows) if (out / FOLDER / f"{one.name}.png").exists()],
             methods=methods,
             datasets=datasets,
             clips=clips,
-            best=_best_pictured_method(contents["measured"], clips),
+            best=_best_method_with_frames(contents["measured"], clips),
             arrows=ARROWS,
             protocols=[registry.find(name) for name in sorted(rows.summary["measure"].unique())],
             cards=[rows.cards[name] for name in methods],
@@ -77,8 +77,8 @@ def _row_pages(rows: Rows, methods: dict[str, str], datasets: dict[str, str], pa
     for (method, dataset), part in rows.scores.groupby(["method", "dataset"], observed=True, sort=True):
         sheets = []
         for (kind, file), sheet in part.groupby(["kind", "file"], observed=True, sort=True):
-            sheet_measures = [registry.find(str(name)) for name in sheet["measure"].unique()]
-            sheets.append({"kind": kind, "file": file, "measures": sheet_measures, "clips": _cells_by_clip(sheet)})
+            sheet_metrics = [registry.find(str(name)) for name in sheet["measure"].unique()]
+            sheets.append({"kind": kind, "file": file, "measures": sheet_metrics, "clips": _cells_by_clip(sheet)})
         card, site = rows.cards[str(method)], f"../../{parent}site"
         text = render_template("rows.html.j2", card=card, dataset=title(str(dataset)), sheets=sheets, site=site)
         yield f"rows/{methods[str(method)]}/{datasets[str(dataset)]}.html", text
@@ -88,12 +88,12 @@ def _cells_by_clip(scores: pd.DataFrame) -> dict[str, dict[str, Cell]]:
     """Return the cell of every clip and metric: its value, or why it has none."""
     cells: dict[str, dict[str, Cell]] = {}
     columns = (scores[name].tolist() for name in ("clip", "measure", "status", "value", "reason"))
-    for clip, measure, status, value, reason in zip(*columns, strict=True):
+    for clip, metric, status, value, reason in zip(*columns, strict=True):
         if status == "ok":
-            cell = Cell(fixed_decimals(value, registry.find(measure).digits), "", value)
+            cell = Cell(fixed_decimals(value, registry.find(metric).digits), "", value)
         else:
             cell = Cell(f"{status}: {reason}")
-        cells.setdefault(clip, {})[measure] = cell
+        cells.setdefault(clip, {})[metric] = cell
     return cells
 
 
@@ -107,32 +107,34 @@ def _data_scripts(rows: Rows) -> Iterator[tuple[str, str]]:
     pairs = {key: part for key, part in rows.comparisons.groupby(["dataset", "measure"], observed=True)}
     for dataset, scores in rows.scores.groupby("dataset", observed=True, sort=True):
         entries = sorted(set(zip(scores["method"], scores["kind"], strict=True)))
-        place = {entry: number for number, entry in enumerate(entries)}
-        by_measure = {}
-        for measure, part in scores.groupby("measure", observed=True, sort=True):
-            by_measure[str(measure)] = {
-                "digits": registry.find(str(measure)).digits,
-                "values": _values_by_entry(part, place),
-                "pairs": _numbers_by_pair(pairs.get((dataset, measure), rows.comparisons[:0]), place),
+        indices = {entry: number for number, entry in enumerate(entries)}
+        by_metric = {}
+        for metric, part in scores.groupby("measure", observed=True, sort=True):
+            by_metric[str(metric)] = {
+                "digits": registry.find(str(metric)).digits,
+                "values": _values_by_entry(part, indices),
+                "pairs": _numbers_by_pair(pairs.get((dataset, metric), rows.comparisons[:0]), indices),
             }
-        text = json.dumps({"entries": entries, "measures": by_measure}, allow_nan=False, separators=(",", ":"))
+        text = json.dumps({"entries": entries, "measures": by_metric}, allow_nan=False, separators=(",", ":"))
         without_tags = text.replace("<", "\\u003c")
         yield str(dataset), f"oasisData({without_tags});\n"
 
 
-def _values_by_entry(scores: pd.DataFrame, place: Mapping[tuple[str, str], int]) -> list[list[float | None]]:
-    """Return the values of all clips, a list for every entry (method, kind) at its `place`."""
-    values: list[list[float | None]] = [[] for _ in place]
+def _values_by_entry(scores: pd.DataFrame, indices: Mapping[tuple[str, str], int]) -> list[list[float | None]]:
+    """Return the values of all clips, a list for every entry (method, kind) at its `indices`."""
+    values: list[list[float | None]] = [[] for _ in indices]
     for method, kind, value in zip(scores["method"], scores["kind"], scores["value"], strict=True):
-        values[place[method, kind]].append(_json_value(value))
+        values[indices[method, kind]].append(_json_value(value))
     return values
 
 
-def _numbers_by_pair(compared: pd.DataFrame, place: Mapping[tuple[str, str], int]) -> dict[str, list[Any]]:
+def _numbers_by_pair(compared: pd.DataFrame, indices: Mapping[tuple[str, str], int]) -> dict[str, list[Any]]:
     """Return the numbers of every comparison by "a,b", the indices of its two entries."""
     sides = (zip(compared[f"method_{side}"], compared[f"kind_{side}"], strict=True) for side in "ab")
     numbers = zip(*(compared[name].tolist() for name in (*PAIR, "better")), strict=True)
-    return {f"{place[a]},{place[b]}": list(map(_json_value, row)) for a, b, row in zip(*sides, numbers, strict=True)}
+    return {
+        f"{indices[a]},{indices[b]}": list(map(_json_value, row)) for a, b, row in zip(*sides, numbers, strict=True)
+    }
 
 
 def _json_value(value: Any) -> Any:
@@ -142,7 +144,7 @@ def _json_value(value: Any) -> Any:
     return value
 
 
-def _clips_with_pictures(rows: Rows, frames: Path) -> list[dict[str, Any]]:
+def _clips_with_frames(rows: Rows, frames: Path) -> list[dict[str, Any]]:
     """Return all clips with example images, and the URLs of their frames and x-t slices by method."""
     shots_by_clip: dict[tuple[str, str], dict[str, dict[str, str]]] = {}
     for path in sorted(Path(frames).glob("*/*/*.png")):
@@ -150,8 +152,8 @@ def _clips_with_pictures(rows: Rows, frames: Path) -> list[dict[str, Any]]:
         method = path.stem.removesuffix(SLICE)
         shots = shots_by_clip.setdefault((dataset, clip), {}).setdefault(method, {"frame": "", "slice": ""})
         shots["slice" if path.stem.endswith(SLICE) else "frame"] = link_address("frames", dataset, clip, file)
-    order = {dataset: place for place, dataset in enumerate(datasets_in_order(rows))}
-    titles = {TRUTH: "Ground truth"} | {name: card.title for name, card in rows.cards.items()}
+    order = {dataset: index for index, dataset in enumerate(datasets_in_order(rows))}
+    titles = {GT_NAME: "Ground truth"} | {name: card.title for name, card in rows.cards.items()}
     return [
         {
             "dataset": dataset,
@@ -159,11 +161,11 @@ def _clips_with_pictures(rows: Rows, frames: Path) -> list[dict[str, Any]]:
             "name": clip,
             "shots": [(name, titles.get(name, name), shot) for name, shot in shots.items()],
         }
-        for (dataset, clip), shots in sorted(shots_by_clip.items(), key=lambda each: order.get(each[0][0], len(order)))
+        for (dataset, clip), shots in sorted(shots_by_clip.items(), key=lambda item: order.get(item[0][0], len(order)))
     ]
 
 
-def _best_pictured_method(board_tables: list[BoardTable], clips: list[dict[str, Any]]) -> dict[str, str]:
+def _best_method_with_frames(board_tables: list[BoardTable], clips: list[dict[str, Any]]) -> dict[str, str]:
     """Return, by dataset, the highest method in its table that has a frame."""
     framed = {clip["dataset"]: {name for name, _, shot in clip["shots"] if shot["frame"]} for clip in clips}
     return {

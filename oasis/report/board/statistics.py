@@ -1,6 +1,6 @@
 """Means and ranks with confidence intervals, and paired comparisons of methods. There is no composite score.
 
-Ranks and tests use `Measure.badness`, for which lower is better: the value, its negative, or each clip's distance from
+Ranks and tests use `Metric.badness`, for which lower is better: the value, its negative, or each clip's distance from
 an ideal value of 0 or 1.
 """
 
@@ -16,7 +16,7 @@ from numpy.typing import NDArray
 from oasis.report.board import clips
 from oasis.runs import limits
 from oasis.score import intervals, registry
-from oasis.score.registry import Measure
+from oasis.score.registry import Metric
 
 KEY = ["dataset", "measure", "method", "kind"]
 MEANS = ["mean", "low", "high", "n_ok", "n_expected", "complete"]
@@ -44,7 +44,7 @@ class ComparedValues:
     """
 
     dataset: str
-    measure: Measure
+    measure: Metric
     clips: tuple[str, ...]
     entries: pd.DataFrame
     values: Values
@@ -53,11 +53,11 @@ class ComparedValues:
 
     @property
     def distances(self) -> Values:
-        """`Measure.badness` of the values: lower is better."""
+        """`Metric.badness` of the values: lower is better."""
         return np.asarray(self.measure.badness(self.values))
 
 
-def group_by_measure(scores: pd.DataFrame) -> Iterator[ComparedValues]:
+def group_by_metric(scores: pd.DataFrame) -> Iterator[ComparedValues]:
     """Yield the values of each dataset and metric, sorted by these; rows may have any order."""
     # NumPy instead of a groupby for each group: a benchmark calls this after every step, on many small groups.
     columns = {name: _CodedColumn.of(scores[name]) for name in (*KEY, "clip", "file", "apart", "align")}
@@ -66,15 +66,15 @@ def group_by_measure(scores: pd.DataFrame) -> Iterator[ComparedValues]:
         present = set(columns["clip"].labels[np.unique(columns["clip"].codes[of_dataset])])
         listed = set(clips.clip_names(dataset) or ())
         clip_order = tuple(sorted(listed if listed and listed <= present else present))
-        place_of_clip = pd.Index(clip_order).get_indexer(columns["clip"].labels)
-        for measure, rows in columns["measure"].split(of_dataset):
+        clip_indices = pd.Index(clip_order).get_indexer(columns["clip"].labels)
+        for metric, rows in columns["measure"].split(of_dataset):
             entries, entry_of_row = _entries_of_rows(columns, rows)
             table = np.full((len(entries["method"]), len(clip_order) + 1), np.nan)  # the last column: unlisted clips
-            table[entry_of_row, place_of_clip[columns["clip"].codes[rows]]] = values[rows]
+            table[entry_of_row, clip_indices[columns["clip"].codes[rows]]] = values[rows]
             complete = ~np.isnan(table[:, :-1]).any(axis=1)
             yield ComparedValues(
                 dataset=dataset,
-                measure=registry.find(measure),
+                measure=registry.find(metric),
                 clips=clip_order,
                 entries=pd.DataFrame(entries),
                 values=table[:, :-1].copy(),
@@ -125,7 +125,7 @@ def summary(scores: pd.DataFrame) -> pd.DataFrame:
     the complete rows of one protocol and kind (1 is best, and ties share a rank); they are <NA> for other rows, and the
     bounds need 3 clips. `apart` says why a complete row is not ranked, and `align` is the alignment policy.
     """
-    frame = _map_groups(_summary_of_group, group_by_measure(scores), SUMMARY)
+    frame = _map_groups(_summary_of_group, group_by_metric(scores), SUMMARY)
     for name in RANKS:
         frame[name] = frame[name].astype("Int64")
     order = ["dataset", "measure", "kind", "rank", "method"]
@@ -133,11 +133,11 @@ def summary(scores: pd.DataFrame) -> pd.DataFrame:
 
 
 def _map_groups(
-    work: Callable[[ComparedValues], pd.DataFrame], measure_groups: Iterable[ComparedValues], columns: Sequence[str]
+    work: Callable[[ComparedValues], pd.DataFrame], groups: Iterable[ComparedValues], columns: Sequence[str]
 ) -> pd.DataFrame:
     """Return the rows of all groups, computed in threads; NumPy releases the GIL while it sorts and multiplies."""
     with ThreadPoolExecutor(limits.available_cpus()) as pool:
-        parts = list(pool.map(work, measure_groups))
+        parts = list(pool.map(work, groups))
     return pd.concat(parts, ignore_index=True) if parts else pd.DataFrame(columns=columns)
 
 
@@ -147,9 +147,9 @@ def _summary_of_group(group: ComparedValues) -> pd.DataFrame:
     finite = np.isfinite(group.values).all(axis=1)
     if finite.any():
         low, high = intervals.bounds_of_resamples(intervals.resampled_means(group.values[finite], group.clips))
-        least, most = group.measure.bounds
+        lowest, highest = group.measure.bounds
         for name, bound in (("low", low), ("high", high)):
-            means[name][finite] = np.clip(_round_steadily(group, bound), least, most)
+            means[name][finite] = np.clip(_round_steadily(group, bound), lowest, highest)
     return pd.DataFrame(
         {
             **{name: column.array for name, column in group.entries.items()},
@@ -189,7 +189,7 @@ def comparisons(scores: pd.DataFrame) -> pd.DataFrame:
     if `p_holm` is below 0.05 and the mean and the rank sum agree in sign, and otherwise "neither". Pairs that are
     incomplete or differ in protocol have only `n`.
     """
-    groups = (group for group in group_by_measure(scores) if len(group.entries) > 1)
+    groups = (group for group in group_by_metric(scores) if len(group.entries) > 1)
     return _map_groups(_comparisons_of_group, groups, COMPARISONS)
 
 
@@ -230,9 +230,9 @@ def _compare_pairs(values: Values, names: tuple[str, ...]) -> dict[str, Values]:
     return {**{name: np.where(finite, statistic, np.nan) for name, statistic in numbers.items()}, "p": p, "sign": sign}
 
 
-def _better_of_pairs(measure: Measure, difference: Values, sign: Values, p: Values) -> pd.Categorical:
+def _better_of_pairs(metric: Metric, difference: Values, sign: Values, p: Values) -> pd.Categorical:
     agreed = np.isnan(difference) | (np.sign(difference) == sign)
-    shown = (p < ALPHA) & agreed
-    a_wins = sign == (1 if measure.better == "higher" else -1)
-    codes = np.where(shown, np.where(a_wins, 0, 1), 2)
+    significant = (p < ALPHA) & agreed
+    a_wins = sign == (1 if metric.better == "higher" else -1)
+    codes = np.where(significant, np.where(a_wins, 0, 1), 2)
     return pd.Categorical.from_codes(codes, categories=["a", "b", "neither"])

@@ -30,7 +30,7 @@ def contents(rows: Rows) -> dict[str, Any]:
     return {
         "measured": measured,
         "shared_notes": list(shared_notes(measured)),
-        "unmeasured": unmeasured_sets(rows),
+        "unmeasured": unmeasured_datasets(rows),
         "signs": SIGNS,
         "few": warn_of_few_clips(rows),
         "fidelity": fidelity_table(rows),
@@ -47,15 +47,15 @@ def shared_notes(measured: Sequence[BoardTable]) -> Iterator[str]:
     columns = [column for table in measured for column in table.columns]
     yield from dict.fromkeys(f"{column.name}: {column.note}" for column in columns if column.key in ("time", "flops"))
     metrics = {column.name: column.measure for column in columns if column.main and column.measure}
-    if any(measure.name.startswith("clipiqa@pyiqa") for measure in metrics.values()):
+    if any(metric.name.startswith("clipiqa@pyiqa") for metric in metrics.values()):
         yield "CLIP-IQA (RGB) lacks the yuv444p round trip of DOVE and VSREval, so it is not comparable with CLIP-IQA"
     yield from filter(None, [registry.agreement_sentence(metrics)])
 
 
-def unmeasured_sets(rows: Rows) -> list[str]:
-    """Return the titles of the `MISSION` datasets that have no results."""
-    measured = {clips.set_name(str(name)) for name in rows.summary["dataset"].unique()}
-    return [clips.title(name) for name in clips.MISSION if name not in measured]
+def unmeasured_datasets(rows: Rows) -> list[str]:
+    """Return the titles of the `CORE_DATASETS` datasets that have no results."""
+    measured = {clips.dataset_name(str(name)) for name in rows.summary["dataset"].unique()}
+    return [clips.title(name) for name in clips.CORE_DATASETS if name not in measured]
 
 
 def warn_of_few_clips(rows: Rows) -> str:
@@ -80,14 +80,14 @@ def routing_tables(rows: Rows) -> Iterator[BoardTable]:
         for row in data.to_dict("records"):
             metric = row["measure"]
             losses[row["rule"], metric] = badness(row["quality"], metric) - badness(row["quality_dense"], metric)
-        measure_names = sorted(data["measure"].unique())
+        metric_names = sorted(data["measure"].unique())
         lines = []
         for row in data.drop_duplicates("rule").to_dict("records"):
             values = [row[name] for name in COSTS]
-            values += [losses.get((row["rule"], measure), math.nan) for measure in measure_names]
+            values += [losses.get((row["rule"], metric), math.nan) for metric in metric_names]
             cells = tuple(Cell(three_digits(value), f"{value:.6g}", float(value)) for value in values)
             lines.append(Line("", row["rule"], "control" if row["control"] else "", "", cells))
-        heads = (*COSTS.values(), *(f"{measure} lost" for measure in measure_names))
+        heads = (*COSTS.values(), *(f"{metric} lost" for metric in metric_names))
         yield BoardTable(
             name=str(model),
             title=f"Routings of {model}",

@@ -11,7 +11,7 @@ from oasis.errors import UserError
 from oasis.files import tables
 from oasis.files.tables import Timing
 from oasis.runs.timing.machine import MachineState, machine_record, machine_state
-from oasis.runs.timing.rounds import TOTAL, Clock, Measurement, Until, measure
+from oasis.runs.timing.rounds import TOTAL, Clock, Measurement, StoppingRule, measure
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -21,7 +21,7 @@ class TimingSetting:
     device: str = "cpu"
     dtype: str = "float32"
     cold: bool = False
-    rounds: int | Until = field(default_factory=Until)
+    rounds: int | StoppingRule = field(default_factory=StoppingRule)
 
 
 @dataclass(kw_only=True)
@@ -66,7 +66,7 @@ class Timings:
 
 def time_functions(
     calls: Mapping[str, Callable[[], Any]],
-    rounds: int | Until,
+    rounds: int | StoppingRule,
     device: str,
     *,
     dtype: str = "float32",

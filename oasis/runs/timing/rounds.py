@@ -59,19 +59,19 @@ def clock_overhead(clock: Clock, function: Callable[[], Any] = lambda: None) -> 
 
 
 @dataclass(frozen=True, kw_only=True)
-class Until:
+class StoppingRule:
     """Repeat until every median is known to `spread` (see `median_spread`), or `seconds` of measured time are used up.
 
-    At least `least` rounds are run. Warm-up and flushes are not measured time.
+    At least `min_rounds` rounds are run. Warm-up and flushes are not measured time.
     """
 
     spread: float = 0.02
     seconds: float = 60.0
-    least: int = 5
+    min_rounds: int = 5
 
     def __post_init__(self) -> None:
-        if self.spread <= 0 or self.seconds <= 0 or self.least < 1:
-            raise UserError(f"spread and seconds must be positive and least must be at least 1, got {self}")
+        if self.spread <= 0 or self.seconds <= 0 or self.min_rounds < 1:
+            raise UserError(f"spread and seconds must be positive and min_rounds must be at least 1, got {self}")
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -95,7 +95,7 @@ class Measurement:
 @exact_float32()
 def measure(
     functions: Mapping[str, Callable[[], Any]],
-    rounds: int | Until,
+    rounds: int | StoppingRule,
     *,
     device: torch.device | str = "cpu",
     before_call: Callable[[], None] | None = None,
@@ -158,11 +158,11 @@ def median_spread(values: list[float]) -> float:
     return (high - low) / 2 / middle if middle and len(values) > 1 else math.inf
 
 
-def _stop_reason(rounds: int | Until, seconds: Mapping[str, list[float]]) -> Stopped | None:
+def _stop_reason(rounds: int | StoppingRule, seconds: Mapping[str, list[float]]) -> Stopped | None:
     rounds_done = len(next(iter(seconds.values())))
     if isinstance(rounds, int):
         return "rounds" if rounds_done == rounds else None
-    if rounds_done < rounds.least:
+    if rounds_done < rounds.min_rounds:
         return None
     if all(median_spread(values) <= rounds.spread for values in seconds.values()):
         return "spread"
@@ -172,10 +172,10 @@ def _stop_reason(rounds: int | Until, seconds: Mapping[str, list[float]]) -> Sto
 def _summarise_phase(
     phase: str, calls: list[dict[str, float]], first: list[dict[str, float]], stopped: Stopped
 ) -> Measurement:
-    own_seconds, first_seconds = ([call.get(phase, 0.0) for call in each] for each in (calls, first))
-    p20, p50, p80 = np.quantile(own_seconds, (0.2, 0.5, 0.8)).tolist()
+    seconds, first_seconds = ([call.get(phase, 0.0) for call in series] for series in (calls, first))
+    p20, p50, p80 = np.quantile(seconds, (0.2, 0.5, 0.8)).tolist()
     ratio = None
     if all(first_seconds):
-        ratio = statistics.median(own / other for own, other in zip(own_seconds, first_seconds, strict=True))
-    spread = median_spread(own_seconds)
+        ratio = statistics.median(value / other for value, other in zip(seconds, first_seconds, strict=True))
+    spread = median_spread(seconds)
     return Measurement(p20=p20, p50=p50, p80=p80, ratio=ratio, spread=spread, rounds=len(calls), stopped=stopped)

@@ -25,7 +25,7 @@ from oasis.errors import UserError
 from oasis.score.align.colour import ColourFit
 from oasis.score.align.inspection import Inspection
 from oasis.score.align.policy import NONE, Crop, Frames, Matrix, Policy, Resize, Shift
-from oasis.score.align.registration import LEAST_SIDE_FOR_DRIFT
+from oasis.score.align.registration import MIN_SIDE_FOR_DRIFT
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -59,7 +59,7 @@ class Mismatch(UserError):
         self.finding = finding
 
 
-def check_gate(inspection: Inspection, policy: Policy, assumed: Matrix = UNSTATED) -> Policy:
+def check_alignment(inspection: Inspection, policy: Policy, assumed: Matrix = UNSTATED) -> Policy:
     """Check the alignment, and return the policy with `common` resolved into explicit offsets.
 
     Raises:
@@ -123,7 +123,7 @@ def suggest_policy(inspection: Inspection, assumed: Matrix = UNSTATED, stated: M
     `assumed` has the colour matrices assumed for untagged clips (None for tagged ones), `stated` those that the user
     gave.
     """
-    if inspection.place and not inspection.registered:
+    if inspection.placement and not inspection.registered:
         return Policy(unregistered=True, matrix=stated)
     matrix = _matrix_for_colours(inspection.colour, assumed, stated)
     policy = Policy(matrix=matrix, resize=Resize() if inspection.resized else None)
@@ -160,11 +160,11 @@ def _resolve_common(policy: Policy, inspection: Inspection) -> Policy:
     if not mismatches(replace(inspection, colour=None), exact):
         return exact
     exact = replace(exact, frames=policy.frames or _common_frames(inspection))
-    place, output, reference = inspection.place, inspection.output, inspection.reference
-    if exact.crop or exact.shift or exact.resize or place is None or not inspection.registered:
+    placement, output, reference = inspection.placement, inspection.output, inspection.reference
+    if exact.crop or exact.shift or exact.resize or placement is None or not inspection.registered:
         return exact
-    x = _whole_pixels(place.x, reference.width - output.width, inspection)
-    y = _whole_pixels(place.y, reference.height - output.height, inspection)
+    x = _whole_pixels(placement.x, reference.width - output.width, inspection)
+    y = _whole_pixels(placement.y, reference.height - output.height, inspection)
     whole = (x, y, output.width, output.height) == (0, 0, reference.width, reference.height)
     return exact if whole else replace(exact, shift=Shift(x=x, y=y))
 
@@ -182,9 +182,9 @@ def _limits(inspection: Inspection) -> Limits:
 
 
 def _is_misplaced(inspection: Inspection, policy: Policy) -> bool:
-    place = inspection.place
+    placement = inspection.placement
     limits = _limits(inspection)
-    if place is None:
+    if placement is None:
         return False
     output, reference = inspection.output, inspection.reference
     other_size = (output.height, output.width) != (reference.height, reference.width)
@@ -193,10 +193,10 @@ def _is_misplaced(inspection: Inspection, policy: Policy) -> bool:
     crop, shift = policy.crop or Crop(), policy.shift or Shift()
     # Deviations within three standard errors do not count. The error of a slope is about twice as large, and that is
     # doubled because a network's distortions are correlated between regions.
-    noise = 3 * place.scatter / math.sqrt(place.matched)
-    largest = limits.shift * max(1, LEAST_SIDE_FOR_DRIFT / min(output.height, output.width))
-    distance = max(abs(place.x - crop.left - shift.x), abs(place.y - crop.top - shift.y))
-    drift = max(abs(place.drift_x), abs(place.drift_y))
+    noise = 3 * placement.scatter / math.sqrt(placement.matched)
+    largest = limits.shift * max(1, MIN_SIDE_FOR_DRIFT / min(output.height, output.width))
+    distance = max(abs(placement.x - crop.left - shift.x), abs(placement.y - crop.top - shift.y))
+    drift = max(abs(placement.drift_x), abs(placement.drift_y))
     return distance > max(largest, noise) or drift > max(limits.drift, 4 * noise)
 
 
@@ -205,12 +205,12 @@ def _is_discoloured(fit: ColourFit, limits: Limits) -> bool:
     return fit.mistake is not None or strong or any(abs(offset) > limits.offset for offset in fit.offset)
 
 
-def _whole_pixels(measured: float, room: int, inspection: Inspection) -> int:
+def _whole_pixels(measured: float, slack: int, inspection: Inspection) -> int:
     """Round a measured offset to an integer number of pixels.
 
     Against an LQ reference, it snaps to a nearby typical crop position (start, centre or end).
     """
-    usual = min((0, room // 2, room), key=lambda offset: abs(measured - offset))
+    usual = min((0, slack // 2, slack), key=lambda offset: abs(measured - offset))
     near = inspection.degraded and abs(measured - usual) <= _limits(inspection).shift
     return usual if near else round(measured)
 

@@ -9,10 +9,10 @@ from numpy import ndarray
 from oasis.video.luma import BT601, BT709
 
 SWAPPED = "red and blue swapped"
-_LEAST_CHANGE = 0.5  # mean squared change, in grey levels, below which a mistake cannot be detected
+_MIN_CHANGE = 0.5  # mean squared change, in grey levels, below which a mistake cannot be detected
 _SHARE_OF_MISTAKE = (0.6, 1.4)  # regression coefficients that count as this mistake; 1 is an exact match
-_LEAST_REDUCTION = 3.0  # factor by which undoing a mistake of range must reduce the mean squared difference
-_LEAST_CHANNEL_REDUCTION = 1.5  # the same for channels; the colour changes of published networks reach 1.25
+_MIN_REDUCTION = 3.0  # factor by which undoing a mistake of range must reduce the mean squared difference
+_MIN_CHANNEL_REDUCTION = 1.5  # the same for channels; the colour changes of published networks reach 1.25
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -78,8 +78,8 @@ def _channel_mistake(output: Float[ndarray, "n 3"], reference: Float[ndarray, "n
         power = float(np.mean(expected**2))
         share = float(np.mean(expected * observed)) / power if power else 0.0
         before, after = float(np.mean(observed**2)), float(np.mean((observed - expected) ** 2))
-        is_similar = power >= _LEAST_CHANGE and _SHARE_OF_MISTAKE[0] <= share <= _SHARE_OF_MISTAKE[1]
-        if is_similar and before >= _LEAST_CHANNEL_REDUCTION * after:
+        is_similar = power >= _MIN_CHANGE and _SHARE_OF_MISTAKE[0] <= share <= _SHARE_OF_MISTAKE[1]
+        if is_similar and before >= _MIN_CHANNEL_REDUCTION * after:
             error_by_mistake[name] = after
     return min(error_by_mistake, key=lambda name: error_by_mistake[name]) if error_by_mistake else None
 
@@ -95,6 +95,6 @@ def _range_mistake(output: Float[ndarray, "n 3"], reference: Float[ndarray, "n 3
     before = float(np.mean((output - reference) ** 2))
     for name, (gain, offset) in _RANGE_MISTAKES.items():
         after = float(np.mean((output - np.clip(gain * reference + offset, 0, 255)) ** 2))
-        if before >= _LEAST_CHANGE and before >= _LEAST_REDUCTION * after:
+        if before >= _MIN_CHANGE and before >= _MIN_REDUCTION * after:
             return name
     return None

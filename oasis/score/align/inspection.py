@@ -13,16 +13,16 @@ from numpy import ndarray
 
 from oasis.score.align import colour, lag
 from oasis.score.align.colour import ColourFit
-from oasis.score.align.lag import Lag, Run, Sketch, keep_frames, resample_to_output
+from oasis.score.align.lag import Lag, Run, Sketch, resample_to_output, sample_frames
 from oasis.score.align.policy import ClipSize
-from oasis.score.align.registration import Place, follow_place, register
+from oasis.score.align.registration import Placement, register, track_placement
 
 FrameReader = Callable[[], Iterator[UInt8[ndarray, "h w 3"]]]
 """Every call decodes the clip from its first frame on."""
 _REGISTERED_FRAMES = 5
 _BLOCK_SIDES = (16, 8)  # pixels; the smaller is used if there are too few large blocks
-_LEAST_BLOCKS = 64  # per frame, needed for comparing colours
-_LARGEST_MOVE = {False: 0.5, True: 2.0}
+_MIN_BLOCKS = 64  # per frame, needed for comparing colours
+_MAX_MOVE = {False: 0.5, True: 2.0}
 """Tolerated shift over time, in pixels. Correct pairs reach 0.13 against ground truth and 1.5 against LQ input."""
 _SAME_ERROR = 1.5  # MSE ratio up to which two positions fit equally well
 _LAG_COST_RATIO = 0.6  # a temporal offset is accepted if its cost is below this share of that without one
@@ -43,7 +43,7 @@ class Inspection:
     Attributes:
         reference: The size of the grid on which they are compared.
         degraded: Whether the reference is a low-quality input.
-        place: The output's position in the reference, or None if the frames have too little texture.
+        placement: The output's position in the reference, or None if the frames have too little texture.
         resized: Whether the output was resized to that grid first.
         lag: Output frame i shows reference frame i + lag. None if there is too little motion to tell.
         colour: The colour fit, or None if the clips are not registered or too small.
@@ -54,7 +54,7 @@ class Inspection:
     output: ClipSize
     reference: ClipSize
     degraded: bool = False
-    place: Place | None = None
+    placement: Placement | None = None
     resized: bool = False
     lag: int | None = None
     colour: ColourFit | None = None
@@ -64,7 +64,7 @@ class Inspection:
     @property
     def registered(self) -> bool:
         """Whether the output was found in the reference."""
-        return self.place is not None and self.place.registered
+        return self.placement is not None and self.placement.registered
 
     def __str__(self) -> str:
         where = self.where or "the frames have too little texture to be registered"
@@ -93,15 +93,15 @@ class Inspection:
     @property
     def where(self) -> str | None:
         """A description of the output's position, or None if the frames have too little texture."""
-        if self.place is None:
+        if self.placement is None:
             return None
-        place = self.place
-        support = f"{place.matched} of {place.regions} regions, scatter {place.scatter:.2f} px"
+        placement = self.placement
+        support = f"{placement.matched} of {placement.regions} regions, scatter {placement.scatter:.2f} px"
         if not self.registered:
             return f"the content cannot be registered ({support})"
         whole = ", resized as a whole," if self.resized else ""
-        drift = f"drift to the borders {place.drift_x:+z.2f}, {place.drift_y:+z.2f} px"
-        return f"registration places the output{whole} at left {place.x:z.2f}, top {place.y:z.2f} ({drift}; {support})"
+        drift = f"drift to the borders {placement.drift_x:+z.2f}, {placement.drift_y:+z.2f} px"
+        return f"registration places the output{whole} at left {placement.x:z.2f}, top {placement.y:z.2f} ({drift}; {support})"
 
 
 def measure_alignment(first: Sketch, second: Sketch, reference: FrameReader, *, degraded: bool = False) -> Inspection:
@@ -110,25 +110,25 @@ def measure_alignment(first: Sketch, second: Sketch, reference: FrameReader, *, 
     `reference` is decoded again if there may be a temporal offset. `degraded` says that it is an LQ input.
     """
     best = unshifted = _register_sketches(first, second, 0)
-    likely = unshifted.lags([*([unshifted.place] if unshifted.place else []), *unshifted.usual])
-    moments = sorted({each.lag for each in likely if each.error <= 4 * likely[0].error + 1})
-    if any(moments) and unshifted.place:
+    likely = unshifted.lags([*([unshifted.placement] if unshifted.placement else []), *unshifted.usual])
+    offsets = sorted({guess.lag for guess in likely if guess.error <= 4 * likely[0].error + 1})
+    if any(offsets) and unshifted.placement:
         # A wrong temporal offset misregisters moving content, so try all likely offsets.
         frames = range(second.size.frames)
-        numbers = {number + offset for offset in moments for number in _frames_to_register(first, frames, offset)}
-        later_reference = replace(second, kept=keep_frames(reference(), numbers, second.size))
-        candidates = (_register_sketches(first, later_reference, offset) for offset in moments if offset)
+        numbers = {number + offset for offset in offsets for number in _frames_to_register(first, frames, offset)}
+        later_reference = replace(second, samples=sample_frames(reference(), numbers, second.size))
+        candidates = (_register_sketches(first, later_reference, offset) for offset in offsets if offset)
         shifted = min(candidates, key=lambda candidate: candidate.cost)
         best = shifted if shifted.cost < _LAG_COST_RATIO * unshifted.cost else unshifted
-    lags = best.lags([best.place] if best.place else best.usual)
+    lags = best.lags([best.placement] if best.placement else best.usual)
     best, runs = _find_runs(best, degraded)
     return Inspection(
         output=first.size,
         reference=second.size,
         degraded=degraded,
-        place=best.place,
+        placement=best.placement,
         resized=best.resized,
-        lag=lags[0].lag if lags and lags[0].told else None,
+        lag=lags[0].lag if lags and lags[0].is_certain else None,
         colour=_compare_colours(best, degraded),
         runs=tuple(runs) if len(runs) > 1 else (),
         move=_find_move(best, degraded) if len(runs) < 2 else None,
@@ -142,51 +142,55 @@ class _Registration:
     output: Sketch
     reference: Sketch
     lag: int
-    place: Place | None
+    placement: Placement | None
     resized: bool
 
     @property
-    def usual(self) -> list[Place]:
+    def usual(self) -> list[Placement]:
         """The typical crop positions: top left, centre and bottom right."""
         output, reference = self.output.size, self.reference.size
         x, y = reference.width - output.width, reference.height - output.height
-        return [Place(x=part * x, y=part * y) for part in (0.0, 0.5, 1.0)]
+        return [Placement(x=part * x, y=part * y) for part in (0.0, 0.5, 1.0)]
 
     @property
     def cost(self) -> float:
         """A penalty in pixels for disagreement between regions and for distance from the typical positions."""
-        if self.place is None or not self.place.mostly_matched:
+        if self.placement is None or not self.placement.mostly_matched:
             return math.inf
-        distance = min(math.dist((at.x, at.y), (self.place.x, self.place.y)) for at in self.usual)
-        return _disagreement(self.place) + min(0.5, distance) + 0.1
+        distance = min(math.dist((usual.x, usual.y), (self.placement.x, self.placement.y)) for usual in self.usual)
+        return _disagreement(self.placement) + min(0.5, distance) + 0.1
 
-    def lags(self, places: list[Place]) -> list[Lag]:
+    def lags(self, placements: list[Placement]) -> list[Lag]:
         """Return the best lag for each candidate position, sorted by error."""
-        lags = [each for place in places if (each := lag.find_lag(self.output, self.reference, place))]
-        return sorted(lags, key=lambda each: each.error)
+        lags = [best for placement in placements if (best := lag.find_lag(self.output, self.reference, placement))]
+        return sorted(lags, key=lambda match: match.error)
 
 
 def _register_sketches(output: Sketch, reference: Sketch, lag_tried: int) -> _Registration:
     """Register the output. If its size differs, try it both as a crop and as a resized full frame."""
-    numbers = _frames_to_register(output, reference.kept, lag_tried)
-    references = [reference.kept[number + lag_tried].luma for number in numbers]
+    numbers = _frames_to_register(output, reference.samples, lag_tried)
+    references = [reference.samples[number + lag_tried].luma for number in numbers]
 
-    def placed(shown: Sketch, *, resized: bool) -> _Registration:
-        place = register([shown.kept[number].luma for number in numbers], references) if numbers else None
-        return _Registration(output=shown, reference=reference, lag=lag_tried, place=place, resized=resized)
+    def placed(sketch: Sketch, *, resized: bool) -> _Registration:
+        placement = register([sketch.samples[number].luma for number in numbers], references) if numbers else None
+        return _Registration(output=sketch, reference=reference, lag=lag_tried, placement=placement, resized=resized)
 
     part = placed(output, resized=False)
-    if part.place is None or _same_size(output.size, reference.size):
+    if part.placement is None or _same_size(output.size, reference.size):
         return part
     whole = placed(output.resized(reference.size), resized=True)
-    if whole.place is None or not whole.place.mostly_matched:
+    if whole.placement is None or not whole.placement.mostly_matched:
         return part
-    return whole if not part.place.mostly_matched or _disagreement(whole.place) < _disagreement(part.place) else part
+    return (
+        whole
+        if not part.placement.mostly_matched or _disagreement(whole.placement) < _disagreement(part.placement)
+        else part
+    )
 
 
 def _frames_to_register(output: Sketch, references: Container[int], lag_tried: int) -> list[int]:
     """Choose a few frames common to both clips, avoiding the first and last, which methods restore from padding."""
-    numbers = sorted(number for number in output.kept if number + lag_tried in references)
+    numbers = sorted(number for number in output.samples if number + lag_tried in references)
     inner = numbers[1:-1] if len(numbers) > _REGISTERED_FRAMES else numbers
     chosen = np.linspace(0, len(inner) - 1, min(_REGISTERED_FRAMES, len(inner))).round().astype(int)
     return [inner[i] for i in chosen]
@@ -197,13 +201,13 @@ def _find_runs(best: _Registration, degraded: bool) -> tuple[_Registration, list
 
     In a panning shot, delayed frames look like a spatial shift. In that case the shift is reset to zero.
     """
-    here, usual = best.place, best.usual[0]
-    found = lag.find_runs(best.output, best.reference, here or usual, degraded=degraded)
-    if len(found.runs) > 1 and here and _same_size(best.output.size, best.reference.size):
+    here, usual = best.placement, best.usual[0]
+    result = lag.find_runs(best.output, best.reference, here or usual, degraded=degraded)
+    if len(result.runs) > 1 and here and _same_size(best.output.size, best.reference.size):
         other = lag.find_runs(best.output, best.reference, usual, degraded=degraded)
-        if len(other.runs) > 1 and other.error <= _SAME_ERROR * found.error:
-            return replace(best, place=replace(here, x=0.0, y=0.0, drift_x=0.0, drift_y=0.0)), other.runs
-    return best, found.runs
+        if len(other.runs) > 1 and other.error <= _SAME_ERROR * result.error:
+            return replace(best, placement=replace(here, x=0.0, y=0.0, drift_x=0.0, drift_y=0.0)), other.runs
+    return best, result.runs
 
 
 def _find_move(best: _Registration, degraded: bool) -> Move | None:
@@ -211,31 +215,31 @@ def _find_move(best: _Registration, degraded: bool) -> Move | None:
 
     A single deviating frame does not count, because the method may have distorted it.
     """
-    numbers = sorted(number for number in best.output.kept if number + best.lag in best.reference.kept)
-    if best.place is None or not best.place.mostly_matched or len(numbers) < 2:
+    numbers = sorted(number for number in best.output.samples if number + best.lag in best.reference.samples)
+    if best.placement is None or not best.placement.mostly_matched or len(numbers) < 2:
         return None
-    shifts = follow_place(
-        [best.output.kept[number].luma for number in numbers],
-        [best.reference.kept[number + best.lag].luma for number in numbers],
-        best.place,
+    shifts = track_placement(
+        [best.output.samples[number].luma for number in numbers],
+        [best.reference.samples[number + best.lag].luma for number in numbers],
+        best.placement,
     )
-    told = np.isfinite(shifts[:, 0])
-    shifts, numbers = shifts[told], list(itertools.compress(numbers, told))
+    is_valid = np.isfinite(shifts[:, 0])
+    shifts, numbers = shifts[is_valid], list(itertools.compress(numbers, is_valid))
     if len(numbers) < 2:
         return None
     # Split at the frame that minimises the sum of squared deviations on both sides.
-    parts = [(shifts[:cut], shifts[cut:]) for cut in range(1, len(numbers))]
+    parts = [(shifts[:split], shifts[split:]) for split in range(1, len(numbers))]
     spreads = [sum(float(((side - side.mean(0)) ** 2).sum()) for side in part) for part in parts]
-    spread, (before, after) = min(zip(spreads, parts, strict=True), key=lambda each: each[0])
+    spread, (before, after) = min(zip(spreads, parts, strict=True), key=lambda item: item[0])
     x, y = (np.median(after, axis=0) - np.median(before, axis=0)).tolist()
     one = min(len(before), len(after)) == 1 < len(numbers) - 2
-    if one or math.hypot(x, y) <= max(_LARGEST_MOVE[degraded], 4 * math.sqrt(spread / len(numbers))):
+    if one or math.hypot(x, y) <= max(_MAX_MOVE[degraded], 4 * math.sqrt(spread / len(numbers))):
         return None
     return Move(numbers[len(before)], x, y)
 
 
-def _disagreement(place: Place) -> float:
-    return abs(place.drift_x) + abs(place.drift_y) + place.scatter
+def _disagreement(placement: Placement) -> float:
+    return abs(placement.drift_x) + abs(placement.drift_y) + placement.scatter
 
 
 def _same_size(output: ClipSize, reference: ClipSize) -> bool:
@@ -243,19 +247,19 @@ def _same_size(output: ClipSize, reference: ClipSize) -> bool:
 
 
 def _compare_colours(best: _Registration, degraded: bool) -> ColourFit | None:
-    output, reference, place = best.output, best.reference, best.place
-    numbers = _frames_to_register(output, reference.kept, best.lag)
-    if place is None and _same_size(output.size, reference.size):
-        place = Place(x=0.0, y=0.0)
-    if place is None or not numbers or not place.registered:
+    output, reference, placement = best.output, best.reference, best.placement
+    numbers = _frames_to_register(output, reference.samples, best.lag)
+    if placement is None and _same_size(output.size, reference.size):
+        placement = Placement(x=0.0, y=0.0)
+    if placement is None or not numbers or not placement.registered:
         return None
-    first = np.stack([output.kept[number].colour for number in numbers]).astype(np.float32)
-    second = np.stack([reference.kept[number + best.lag].colour for number in numbers]).astype(np.float32)
-    seen = resample_to_output(output, reference, place, second)
+    first = np.stack([output.samples[number].colour for number in numbers]).astype(np.float32)
+    second = np.stack([reference.samples[number + best.lag].colour for number in numbers]).astype(np.float32)
+    resampled = resample_to_output(output, reference, placement, second)
     for side in _BLOCK_SIDES:
-        shown_colours, seen_colours = (_block_means(colours, output.pitch, side) for colours in (first, seen))
+        shown_colours, seen_colours = (_block_means(colours, output.pitch, side) for colours in (first, resampled))
         common = np.isfinite(seen_colours[:, 0])
-        if np.count_nonzero(common) >= _LEAST_BLOCKS * len(numbers):
+        if np.count_nonzero(common) >= _MIN_BLOCKS * len(numbers):
             break
     else:
         return None

@@ -13,20 +13,20 @@ from scipy.ndimage import gaussian_filter
 
 from oasis.errors import UserError
 from oasis.score.align.policy import ClipSize
-from oasis.score.align.registration import Place
+from oasis.score.align.registration import Placement
 from oasis.video import pixels
 
 _THUMBNAIL_COLUMNS = 64
-_KEPT_FRAMES = 8
-_LARGEST_LAG = 8  # largest lag that is tried, in frames; larger if the reference is longer
+_SAMPLED_FRAMES = 8
+_MAX_LAG = 8  # largest lag that is tried, in frames; larger if the reference is longer
 _ERROR_RATIO = 1.2
 _ROUNDING_ERROR = 0.2  # MSE caused by rounding two thumbnails
-_LEAST_COMMON_CELLS = 256  # minimum overlap of the two clips
+_MIN_COMMON_CELLS = 256  # minimum overlap of the two clips
 _BLUR_SIGMA = 1.5  # in cells of the clip with the larger cells
 
 
 @dataclass(frozen=True, kw_only=True)
-class KeptFrame:
+class SampledFrame:
     """A frame's luma on the comparison grid, and its colour thumbnail."""
 
     luma: UInt8[ndarray, "h w"]
@@ -38,23 +38,23 @@ class Sketch:
     """A compact summary of a clip for alignment, on a comparison grid of `size`.
 
     `thumbnails`: means of the green channel over cells of `pitch` (columns, rows) pixels of that grid, from the top
-    left corner on. `kept`: 8 to 16 evenly spaced frames (all of a shorter clip) by number.
+    left corner on. `samples`: 8 to 16 evenly spaced frames (all of a shorter clip) by number.
     """
 
     size: ClipSize
     thumbnails: UInt8[ndarray, "t v u"]
     pitch: tuple[float, float]
-    kept: dict[int, KeptFrame]
+    samples: dict[int, SampledFrame]
 
     def resized(self, target: ClipSize) -> "Sketch":
         """Return the sketch of the clip with its frames resized as a whole."""
         size = replace(target, frames=self.size.frames)
         pitch = self.pitch[0] * size.width / self.size.width, self.pitch[1] * size.height / self.size.height
-        kept = {
+        samples = {
             number: replace(frame, luma=pixels.resize_like_opencv(frame.luma, size.height, size.width))
-            for number, frame in self.kept.items()
+            for number, frame in self.samples.items()
         }
-        return replace(self, size=size, pitch=pitch, kept=kept)
+        return replace(self, size=size, pitch=pitch, samples=samples)
 
 
 class SketchingFrames:
@@ -69,7 +69,7 @@ class SketchingFrames:
     ) -> None:
         self._frames, self._scale, self._native = iter(frames), scale, native
         self._thumbnails: list[UInt8[ndarray, "v u"]] = []
-        self._kept: dict[int, KeptFrame] = {}
+        self._samples: dict[int, SampledFrame] = {}
         self._stride = 1
         self._sides = (0, 0)
 
@@ -81,10 +81,12 @@ class SketchingFrames:
             # Green carries most of the luma, and needs no copy if frames are stored in planes.
             self._thumbnails.append(_thumbnail(frame[..., 1]))
             if number % self._stride == 0:
-                self._kept[number] = _kept_frame(frame, *self._grid())
-                if len(self._kept) > 2 * _KEPT_FRAMES:
+                self._samples[number] = _sampled_frame(frame, *self._grid())
+                if len(self._samples) > 2 * _SAMPLED_FRAMES:
                     self._stride *= 2
-                    self._kept = {number: kept for number, kept in self._kept.items() if number % self._stride == 0}
+                    self._samples = {
+                        number: sample for number, sample in self._samples.items() if number % self._stride == 0
+                    }
             yield frame
 
     def sketch(self) -> Sketch:
@@ -99,26 +101,26 @@ class SketchingFrames:
             size=ClipSize(frames=len(self._thumbnails), height=height, width=width),
             thumbnails=np.stack(self._thumbnails),
             pitch=(factor * width / columns, factor * height / rows),
-            kept=self._kept,
+            samples=self._samples,
         )
 
     def _grid(self) -> tuple[int, int]:
         return self._native or (self._sides[1] * self._scale, self._sides[0] * self._scale)
 
 
-def keep_frames(
+def sample_frames(
     frames: Iterable[UInt8[ndarray, "h w 3"]], numbers: Collection[int], size: ClipSize
-) -> dict[int, KeptFrame]:
+) -> dict[int, SampledFrame]:
     """Return the frames with these numbers as `sketch` keeps them, on a grid of `size`."""
     numbered = enumerate(itertools.islice(frames, max(numbers, default=-1) + 1))
-    return {number: _kept_frame(frame, size.width, size.height) for number, frame in numbered if number in numbers}
+    return {number: _sampled_frame(frame, size.width, size.height) for number, frame in numbered if number in numbers}
 
 
-def _kept_frame(frame: UInt8[ndarray, "h w 3"], width: int, height: int) -> KeptFrame:
+def _sampled_frame(frame: UInt8[ndarray, "h w 3"], width: int, height: int) -> SampledFrame:
     luma = pixels.rgb_to_grey(frame)
     if luma.shape != (height, width):
         luma = pixels.resize_like_opencv(luma, height, width)
-    return KeptFrame(luma=luma, colour=_thumbnail(frame))
+    return SampledFrame(luma=luma, colour=_thumbnail(frame))
 
 
 def _thumbnail(frame: UInt8[ndarray, "h w *c"]) -> UInt8[ndarray, "v u *c"]:
@@ -132,24 +134,24 @@ def _shrink_factor(rows: int, columns: int) -> int:
 
 
 class Lag(NamedTuple):
-    """Output frame i shows reference frame i + lag. `told` is True if this is certain, not just the best guess.
+    """Output frame i shows reference frame i + lag. `is_certain` is True if this is certain, not just the best guess.
 
     `error` is the mean squared difference of the thumbnails at this lag.
     """
 
     lag: int
     error: float
-    told: bool
+    is_certain: bool
 
 
-def find_lag(output: Sketch, reference: Sketch, place: Place) -> Lag | None:
-    """Return the lag between two clips with the output at `place`, or None if they overlap too little.
+def find_lag(output: Sketch, reference: Sketch, placement: Placement) -> Lag | None:
+    """Return the lag between two clips with the output at `placement`, or None if they overlap too little.
 
     Each lag is scored by the MSE of thumbnails, normalised to equal mean per frame and equal contrast per clip. The
-    best lag is `told` if its error is 1.2 times smaller than every other. The result is 0 unless another lag beats 0 by
+    best lag is certain if its error is 1.2 times smaller than every other. The result is 0 unless another lag beats 0 by
     that factor. Only lags with an overlap of at least half of the shorter clip are tried.
     """
-    curve = _errors_by_lag(output, reference, place)
+    curve = _errors_by_lag(output, reference, placement)
     if not curve:
         return None
     best, *others = sorted(curve, key=lambda lag: (curve[lag], abs(lag)))
@@ -175,25 +177,25 @@ class Runs(NamedTuple):
     error: float
 
 
-def find_runs(output: Sketch, reference: Sketch, place: Place, *, degraded: bool = False) -> Runs:
+def find_runs(output: Sketch, reference: Sketch, placement: Placement, *, degraded: bool = False) -> Runs:
     """Return the segments of an output that have a constant lag, in order, or none if they cannot be determined.
 
     A repeated or dropped frame shifts all later ones and starts a new segment. Frozen or swapped frames do not, because
     the following ones are in sync again. A segment must fit clearly better than its neighbour's lag would.
     """
-    cells = _common_cells(output, reference, place)
+    cells = _common_cells(output, reference, placement)
     if cells is None:
         return Runs([], np.inf)
     first, second = map(len, cells)
-    lags = np.arange(min(0, second - first) - _LARGEST_LAG, max(0, second - first) + _LARGEST_LAG + 1)
+    lags = np.arange(min(0, second - first) - _MAX_LAG, max(0, second - first) + _MAX_LAG + 1)
     errors = np.full((first, len(lags)), np.inf)
     for column, lag in enumerate(lags.tolist()):
         frames, squares = _squares_at_lag(*cells, lag)
         errors[frames, column] = np.mean(squares, axis=1) + _ROUNDING_ERROR
-    least = errors.min(axis=1)
-    if not np.isfinite(least).all():
+    min_errors = errors.min(axis=1)
+    if not np.isfinite(min_errors).all():
         return Runs([], np.inf)
-    path = _cheapest_path(errors / np.maximum(least, np.median(least))[:, None], _JUMP_COST[degraded])
+    path = _cheapest_path(errors / np.maximum(min_errors, np.median(min_errors))[:, None], _JUMP_COST[degraded])
     return Runs(_runs_along(path, lags, errors), float(errors[np.arange(first), path].mean()))
 
 
@@ -239,14 +241,14 @@ def _cheapest_path(costs: Float[ndarray, "t lags"], change: float) -> Int[ndarra
     return np.array(path[::-1])
 
 
-def _errors_by_lag(output: Sketch, reference: Sketch, place: Place) -> dict[int, float]:
-    cells = _common_cells(output, reference, place)
+def _errors_by_lag(output: Sketch, reference: Sketch, placement: Placement) -> dict[int, float]:
+    cells = _common_cells(output, reference, placement)
     if cells is None:
         return {}
     first, second = map(len, cells)
-    lags = range(-_LARGEST_LAG, max(0, second - first) + _LARGEST_LAG + 1)
+    lags = range(-_MAX_LAG, max(0, second - first) + _MAX_LAG + 1)
     squares = {lag: _squares_at_lag(*cells, lag)[1] for lag in lags}
-    return {lag: float(np.mean(each)) for lag, each in squares.items() if 2 * len(each) >= min(first, second)}
+    return {lag: float(np.mean(values)) for lag, values in squares.items() if 2 * len(values) >= min(first, second)}
 
 
 def _squares_at_lag(
@@ -259,18 +261,18 @@ def _squares_at_lag(
 
 
 def _common_cells(
-    output: Sketch, reference: Sketch, place: Place
+    output: Sketch, reference: Sketch, placement: Placement
 ) -> tuple[Float32[ndarray, "t cells"], Float32[ndarray, "s cells"]] | None:
     """Return the overlapping cells of both clips, normalised in mean and contrast, or None if there are too few."""
     # Cells of different sizes average differently; smoothing both to the same scale removes most of that difference.
     blur = [_BLUR_SIGMA * max(sides) for sides in zip(output.pitch, reference.pitch, strict=True)]
     output_cells = _smooth(output, blur)
-    reference_cells = resample_to_output(output, reference, place, _smooth(reference, blur))
+    reference_cells = resample_to_output(output, reference, placement, _smooth(reference, blur))
     common = np.isfinite(reference_cells[0])
     top, left = (min(4, side // 4) for side in common.shape)  # smoothing reaches across the border
     common[:top] = common[len(common) - top :] = False
     common[:, :left] = common[:, common.shape[1] - left :] = False
-    if np.count_nonzero(common) < _LEAST_COMMON_CELLS:
+    if np.count_nonzero(common) < _MIN_COMMON_CELLS:
         return None
     output_cells, reference_cells = (
         part[:, common] - part[:, common].mean(axis=1, keepdims=True) for part in (output_cells, reference_cells)
@@ -287,13 +289,17 @@ def _smooth(clip: Sketch, blur: list[float]) -> Float32[ndarray, "t v u"]:
 
 
 def resample_to_output(
-    output: Sketch, reference: Sketch, place: Place, cells: Float32[ndarray, "t v u *c"]
+    output: Sketch, reference: Sketch, placement: Placement, cells: Float32[ndarray, "t v u *c"]
 ) -> Float32[ndarray, "t y x *c"]:
     """Resample cells of the reference to the positions of the output's cells, linearly; NaN outside the reference."""
     (height, width), (rows, columns) = output.thumbnails.shape[1:], cells.shape[1:3]
     size, (pitch_x, pitch_y) = output.size, output.pitch
-    across = _interpolation_weights(columns, width, pitch_x, reference.pitch[0], size.width, place.x, place.drift_x)
-    down = _interpolation_weights(rows, height, pitch_y, reference.pitch[1], size.height, place.y, place.drift_y)
+    across = _interpolation_weights(
+        columns, width, pitch_x, reference.pitch[0], size.width, placement.x, placement.drift_x
+    )
+    down = _interpolation_weights(
+        rows, height, pitch_y, reference.pitch[1], size.height, placement.y, placement.drift_y
+    )
     return np.einsum("yv,tvu...,xu->tyx...", down, cells, across, optimize=True)
 
 

@@ -87,43 +87,43 @@ _MINIMA = {"width": 1, "height": 1, "count": 1, "left": 0, "top": 0}
 class Fit:
     """The parts of two clips that are compared: frames in pairs, rows and columns.
 
-    `shown` is the region of an output frame, and `seen` the region of a reference frame. If the reference is not used,
-    `seen` is None and `reference_frames` is empty.
+    `output_region` is the region of an output frame, and `reference_region` the region of a reference frame. If the reference is not used,
+    `reference_region` is None and `reference_frames` is empty.
     """
 
     resize: ClipSize | None
-    shown: tuple[slice, slice]
-    seen: tuple[slice, slice] | None
+    output_region: tuple[slice, slice]
+    reference_region: tuple[slice, slice] | None
     output_frames: range
     reference_frames: range
 
     def __str__(self) -> str:
         """Say which part of the reference is compared, "none" if it is not used."""
-        if self.seen is None:
+        if self.reference_region is None:
             return "none"
-        parts = zip(("rows", "columns", "frames"), self._seen(), strict=True)
+        parts = zip(("rows", "columns", "frames"), self._reference_spans(), strict=True)
         return ", ".join(f"{name} {start} to {stop - 1}" for name, (start, stop) in parts)
 
-    def _seen(self) -> list[tuple[int, int]]:
-        rows, columns = self.seen or (slice(0, 0), slice(0, 0))
+    def _reference_spans(self) -> list[tuple[int, int]]:
+        rows, columns = self.reference_region or (slice(0, 0), slice(0, 0))
         frames = self.reference_frames
         return [(rows.start, rows.stop), (columns.start, columns.stop), (frames.start, frames.stop)]
 
     def within(self, other: "Fit") -> "Fit":
         """Return the intersection with another fit on the same reference. Raises UserError if it is empty."""
-        spans = zip(self._seen(), other._seen(), strict=True)
+        spans = zip(self._reference_spans(), other._reference_spans(), strict=True)
         both = [(max(one[0], two[0]), min(one[1], two[1])) for one, two in spans]
         if any(start >= stop for start, stop in both):
             raise UserError(
                 f"the outputs share no region of the reference: this one covers {self}, another covers {other}"
             )
-        shown = (self.shown[0].start, self.shown[1].start, self.output_frames.start)
-        moved = [start - seen for start, (seen, _) in zip(shown, self._seen(), strict=True)]
+        starts = (self.output_region[0].start, self.output_region[1].start, self.output_frames.start)
+        moved = [start - origin for start, (origin, _) in zip(starts, self._reference_spans(), strict=True)]
         rows, columns, frames = ((start + by, stop + by) for (start, stop), by in zip(both, moved, strict=True))
         return replace(
             self,
-            seen=(slice(*both[0]), slice(*both[1])),
-            shown=(slice(*rows), slice(*columns)),
+            reference_region=(slice(*both[0]), slice(*both[1])),
+            output_region=(slice(*rows), slice(*columns)),
             reference_frames=range(*both[2]),
             output_frames=range(*frames),
         )
@@ -131,28 +131,28 @@ class Fit:
     @property
     def height(self) -> int:
         """The number of compared rows."""
-        return self.shown[0].stop - self.shown[0].start
+        return self.output_region[0].stop - self.output_region[0].start
 
     @property
     def width(self) -> int:
         """The number of compared columns."""
-        return self.shown[1].stop - self.shown[1].start
+        return self.output_region[1].stop - self.output_region[1].start
 
     def output(self, frame: UInt8[ndarray, "y x 3"]) -> UInt8[ndarray, "h w 3"]:
         """Return the compared part of an output frame."""
         whole = pixels.resize_like_opencv(frame, self.resize.height, self.resize.width) if self.resize else frame
-        return np.ascontiguousarray(whole[self.shown])
+        return np.ascontiguousarray(whole[self.output_region])
 
     def reference(self, frame: UInt8[ndarray, "y x 3"]) -> UInt8[ndarray, "h w 3"]:
         """Return the compared part of a reference frame. Requires that the reference is used."""
-        return np.ascontiguousarray(frame[self.seen])
+        return np.ascontiguousarray(frame[self.reference_region])
 
 
 @dataclass(frozen=True, kw_only=True)
 class Policy:
     """All allowed differences; none by default.
 
-    `check.check_gate` replaces `common` by the crop, shift and frames that a pair of clips needs. `as_is` accepts any
+    `check.check_alignment` replaces `common` by the crop, shift and frames that a pair of clips needs. `as_is` accepts any
     colour, shift, drift, scatter and temporal offset if sizes and frame counts match. `unregistered` allows only
     no-reference metrics. `str` gives the canonical text for `parse_policy`. Raises UserError for sides and counts below
     1, negative crop offsets, unknown matrices, and `unregistered` with any part but `matrix`.
@@ -175,10 +175,10 @@ class Policy:
         parts = [part for name in _PARTS if name != "matrix" and (part := getattr(self, name))]
         if self.unregistered and (parts or self.as_is or self.common):
             raise UserError(f"--align {self}: unregistered uses no reference, so it can be combined only with matrix")
-        for part, (field, least) in itertools.product(parts, _MINIMA.items()):
+        for part, (field, minimum) in itertools.product(parts, _MINIMA.items()):
             value = getattr(part, field, None)
-            if value is not None and value < least:
-                raise UserError(f"--align {self}: {field} is {value}; it must be at least {least}")
+            if value is not None and value < minimum:
+                raise UserError(f"--align {self}: {field} is {value}; it must be at least {minimum}")
 
     def __str__(self) -> str:
         """Return the policy as `parse_policy` reads it, "none" if nothing is allowed."""
@@ -190,7 +190,9 @@ class Policy:
         """Return the compared parts of clips of these sizes. Raises ValueError if the policy does not make them fit."""
         if self.unregistered:
             whole, frames = (slice(0, output.height), slice(0, output.width)), range(output.frames)
-            return Fit(resize=None, shown=whole, seen=None, output_frames=frames, reference_frames=range(0))
+            return Fit(
+                resize=None, output_region=whole, reference_region=None, output_frames=frames, reference_frames=range(0)
+            )
         resized = output
         if size := self.resize:
             resized = replace(output, width=size.width or reference.width, height=size.height or reference.height)
@@ -198,13 +200,13 @@ class Policy:
         x, y = (self.shift.x, self.shift.y) if self.shift else (0, 0)
         rows = _overlap(resized.height, crop.top, height, y)
         columns = _overlap(resized.width, crop.left, width, x)
-        if any(shown.start >= shown.stop for shown, _ in (rows, columns)):
+        if any(span.start >= span.stop for span, _ in (rows, columns)):
             raise UserError(f"--align {self}: nothing overlaps after the shift")
         output_frames, reference_frames = _paired_frames(self.frames, output.frames, reference.frames)
         return Fit(
             resize=resized if self.resize else None,
-            shown=(rows[0], columns[0]),
-            seen=(rows[1], columns[1]),
+            output_region=(rows[0], columns[0]),
+            reference_region=(rows[1], columns[1]),
             output_frames=output_frames,
             reference_frames=reference_frames,
         )

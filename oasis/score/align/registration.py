@@ -12,7 +12,7 @@ from scipy.ndimage import sobel
 
 from oasis.video import pixels
 
-LEAST_SIDE_FOR_DRIFT = 192
+MIN_SIDE_FOR_DRIFT = 192
 """Minimum side length for measuring in three regions; a shorter side has a single region, and no drift."""
 LARGEST_SCATTER = 0.5
 """Scatter, in pixels, at which an image counts as distorted and cannot be registered."""
@@ -22,13 +22,13 @@ _LARGEST_REGION = 256  # the longest side of a region, so that cost does not gro
 _FOLLOWED_REGION = 128  # the same limit when every frame is inspected
 _FOLLOWED_REACH = 8  # pixels around such a region
 _SIGMAS = (4.0, 1.5)  # sigmas of the Gaussian filter, in pixels: wide to find a region, narrow to measure its shift
-_LEAST_TEXTURE = 0.05  # least mean squared slope of a region along its flattest direction, in grey levels per pixel
-_LEAST_CORRELATION = 0.5  # minimum correlation coefficient for a region to match
-_MOST_STEPS = 10
+_MIN_TEXTURE = 0.05  # least mean squared slope of a region along its flattest direction, in grey levels per pixel
+_MIN_CORRELATION = 0.5  # minimum correlation coefficient for a region to match
+_MAX_STEPS = 10
 
 
 @dataclass(frozen=True, kw_only=True)
-class Place:
+class Placement:
     """Output pixel (i, j) shows reference pixel (i + x + drift_x * u, j + y + drift_y * v).
 
     u and v go from -1 at the left and upper border of the output to 1 at the right and lower one. `scatter`: robust
@@ -55,7 +55,7 @@ class Place:
         return self.mostly_matched and self.scatter < LARGEST_SCATTER
 
 
-def register(outputs: Sequence[UInt8[ndarray, "h w"]], references: Sequence[UInt8[ndarray, "y x"]]) -> Place | None:
+def register(outputs: Sequence[UInt8[ndarray, "h w"]], references: Sequence[UInt8[ndarray, "y x"]]) -> Placement | None:
     """Return where the output lies in the reference, from lumas of simultaneous frames; None if they are too flat.
 
     Normalised cross-correlation at low resolution (Lewis 1995) finds the offset; least squares on gradients (Lucas and
@@ -73,22 +73,24 @@ def register(outputs: Sequence[UInt8[ndarray, "h w"]], references: Sequence[UInt
     if not textured.size:
         return None
     middle = np.nanmedian(textured, axis=0)
-    is_matched = middle[:, 4] >= _LEAST_CORRELATION
+    is_matched = middle[:, 4] >= _MIN_CORRELATION
     x, y = start
     if not is_matched.any():
-        return Place(x=x, y=y, scatter=np.inf, regions=len(middle))
+        return Placement(x=x, y=y, scatter=np.inf, regions=len(middle))
     centres, shifts = middle[is_matched, :2], middle[is_matched, 2:4]
-    x, drift_x = _fit_line(centres[:, 0], shifts[:, 0], width >= LEAST_SIDE_FOR_DRIFT)
-    y, drift_y = _fit_line(centres[:, 1], shifts[:, 1], height >= LEAST_SIDE_FOR_DRIFT)
+    x, drift_x = _fit_line(centres[:, 0], shifts[:, 0], width >= MIN_SIDE_FOR_DRIFT)
+    y, drift_y = _fit_line(centres[:, 1], shifts[:, 1], height >= MIN_SIDE_FOR_DRIFT)
     errors = textured[:, is_matched, 2:4] - ([x, y] + [drift_x, drift_y] * centres)
     scatter = float(1.4826 * np.nanmedian(np.abs(errors)))
-    return Place(x=x, y=y, drift_x=drift_x, drift_y=drift_y, scatter=scatter, regions=len(middle), matched=len(centres))
+    return Placement(
+        x=x, y=y, drift_x=drift_x, drift_y=drift_y, scatter=scatter, regions=len(middle), matched=len(centres)
+    )
 
 
-def follow_place(
-    outputs: Sequence[UInt8[ndarray, "h w"]], references: Sequence[UInt8[ndarray, "y x"]], place: Place
+def track_placement(
+    outputs: Sequence[UInt8[ndarray, "h w"]], references: Sequence[UInt8[ndarray, "y x"]], placement: Placement
 ) -> Float[ndarray, "frames 2"]:
-    """Return each output frame's offset (x, y) from `place`, or NaN where it cannot be measured.
+    """Return each output frame's offset (x, y) from `placement`, or NaN where it cannot be measured.
 
     Much cheaper than `register`: it searches only for the centres of up to five regions, near their expected positions.
     """
@@ -96,24 +98,26 @@ def follow_place(
     down, across = _region_spans(height, _FOLLOWED_REGION), _region_spans(width, _FOLLOWED_REGION)
     spans = [(rows, columns) for i, rows in enumerate(down) for j, columns in enumerate(across) if (i + j) % 2 == 0]
     pairs = zip(outputs, references, strict=True)
-    shifts = np.array([[_deviation(output, reference, span, place) for span in spans] for output, reference in pairs])
-    told = np.isfinite(shifts[..., 0]).any(axis=1)
+    shifts = np.array(
+        [[_deviation(output, reference, span, placement) for span in spans] for output, reference in pairs]
+    )
+    is_valid = np.isfinite(shifts[..., 0]).any(axis=1)
     moved = np.full((len(outputs), 2), np.nan)
-    moved[told] = np.nanmedian(shifts[told], axis=1)
+    moved[is_valid] = np.nanmedian(shifts[is_valid], axis=1)
     return moved
 
 
 def _deviation(
-    output: UInt8[ndarray, "h w"], reference: UInt8[ndarray, "y x"], span: tuple[slice, slice], place: Place
+    output: UInt8[ndarray, "h w"], reference: UInt8[ndarray, "y x"], span: tuple[slice, slice], placement: Placement
 ) -> tuple[float, float]:
     """Return a region's offset from its expected position, or NaN if it is flat or not found."""
     patch = _Patch(_smooth(output[span], _SIGMAS[-1]))
     if patch.flat:
         return np.nan, np.nan
     corners, expected = [], []
-    offsets, drifts = (place.y, place.x), (place.drift_y, place.drift_x)
-    for region, side, at, drift in zip(span, output.shape, offsets, drifts, strict=True):
-        start = region.start + at + drift * ((region.start + region.stop) / side - 1)
+    offsets, drifts = (placement.y, placement.x), (placement.drift_y, placement.drift_x)
+    for region, side, offset, drift in zip(span, output.shape, offsets, drifts, strict=True):
+        start = region.start + offset + drift * ((region.start + region.stop) / side - 1)
         corners.append(max(0, math.floor(start) - _FOLLOWED_REACH))
         expected.append(start - corners[-1])
     near = tuple(
@@ -123,7 +127,7 @@ def _deviation(
     if min(reference[near].shape) < _SMALLEST_SIDE // 2:
         return np.nan, np.nan
     shift = np.array(expected[::-1])
-    if patch.find(_smooth(reference[near], _SIGMAS[-1]), (0, 0), shift) < _LEAST_CORRELATION:
+    if patch.find(_smooth(reference[near], _SIGMAS[-1]), (0, 0), shift) < _MIN_CORRELATION:
         return np.nan, np.nan
     return float(shift[0] - expected[1]), float(shift[1] - expected[0])
 
@@ -147,11 +151,11 @@ def _coarse_shift(outputs: Sequence[ndarray], references: Sequence[ndarray]) -> 
 def _correlation_map(field: Float32[ndarray, "y x"], patch: Float32[ndarray, "h w"]) -> Float[ndarray, "v u"]:
     """Return the normalised cross-correlation of a patch at every position in a field, 0 where either is flat."""
     field, patch = (values.astype(np.float64) - values.mean() for values in (field, patch))
-    places = tuple(slice(whole - part + 1) for whole, part in zip(field.shape, patch.shape, strict=True))
+    valid = tuple(slice(whole - part + 1) for whole, part in zip(field.shape, patch.shape, strict=True))
 
     def sums(values: ndarray, weights: ndarray) -> ndarray:
         spectrum = np.fft.rfft2(values) * np.fft.rfft2(weights, field.shape).conj()
-        return np.fft.irfft2(spectrum, field.shape)[places]
+        return np.fft.irfft2(spectrum, field.shape)[valid]
 
     window = np.ones_like(patch)
     variance = sums(field**2, window) - sums(field, window) ** 2 / patch.size
@@ -177,7 +181,7 @@ def _region_spans(side: int, largest: int = _LARGEST_REGION) -> list[slice]:
 
     A short side is one span.
     """
-    if side < LEAST_SIDE_FOR_DRIFT:
+    if side < MIN_SIDE_FOR_DRIFT:
         return [slice(0, side)]
     border = side // 24
     third = (side - 2 * border) // 3
@@ -193,7 +197,7 @@ def _locate_regions(
 ) -> Float[ndarray, "regions 5"]:
     """Locate every region of a frame, from the coarse scale to the fine.
 
-    Each row holds a region's centre (u and v, as in `Place`), its shift (x, y) and its correlation; NaN if it is flat.
+    Each row holds a region's centre (u and v, as in `Placement`), its shift (x, y) and its correlation; NaN if it is flat.
     """
     height, width = output.shape
     scales = [(_smooth(output, sigma), _smooth(reference, sigma)) for sigma in _SIGMAS]
@@ -218,7 +222,7 @@ class _Patch:
         # Sobel's weights add up to 8.
         self.slopes = [sobel(patch, axis, mode="mirror") / 8 for axis in (1, 0)]
         self.hessian = np.array([[np.vdot(a, b) for b in self.slopes] for a in self.slopes], dtype=np.float64)
-        self.flat = bool(np.linalg.eigvalsh(self.hessian)[0] < _LEAST_TEXTURE * patch.size)
+        self.flat = bool(np.linalg.eigvalsh(self.hessian)[0] < _MIN_TEXTURE * patch.size)
         self.pixels = patch - patch.mean()
         self.norm = float(np.linalg.norm(self.pixels))
 
@@ -232,15 +236,15 @@ class _Patch:
     def find(self, reference: Float32[ndarray, "y x"], corner: tuple[int, int], shift: Float[ndarray, "2"]) -> float:
         """Refine `shift` in place to the patch's position in the reference, and return the final correlation."""
         likeness = 0.0
-        for _ in range(_MOST_STEPS):
-            seen = _interpolated_crop(reference, shift + corner, self.pixels.shape)
-            seen -= seen.mean()
-            norm = float(np.linalg.norm(seen))
+        for _ in range(_MAX_STEPS):
+            crop = _interpolated_crop(reference, shift + corner, self.pixels.shape)
+            crop -= crop.mean()
+            norm = float(np.linalg.norm(crop))
             if norm < 1e-3 * self.norm:
                 return 0.0
-            likeness = float(np.vdot(self.pixels, seen)) / (self.norm * norm)
+            likeness = float(np.vdot(self.pixels, crop)) / (self.norm * norm)
             # Differences in contrast do not count: both patches get the same norm.
-            error = self.pixels - seen * (self.norm / norm)
+            error = self.pixels - crop * (self.norm / norm)
             step = np.linalg.solve(self.hessian, [np.vdot(slope, error) for slope in self.slopes])
             shift += np.clip(step, -4, 4)
             if np.abs(step).max() < 0.01:

@@ -85,14 +85,14 @@ def _score_pairs(
 ) -> dict[str, Float64[ndarray, "frames borders"]]:
     suits_tecogan = setting.frames >= 5 and min(setting.height, setting.width) >= 48
     tecogan = pixel.make(TECOGAN, setting) if suits_tecogan else None
-    found = []
+    by_frame = []
     for output, reference in pairs:
-        found.append(score_frame(output, reference))
+        by_frame.append(score_frame(output, reference))
         if tecogan:
             tecogan.add(output, reference)
-    if not found:
+    if not by_frame:
         raise UserError("it has no frames")
-    scores = {name: np.stack([frame[name] for frame in found]) for name in PROTOCOLS}
+    scores = {name: np.stack([frame[name] for frame in by_frame]) for name in PROTOCOLS}
     if tecogan:
         for name, result in tecogan.result().items():
             scores[name] = np.full((len(result.series), len(BORDERS)), np.nan)
@@ -104,10 +104,10 @@ def score_frame(output: Frame, reference: Frame) -> Scores:
     """Return the scores of a frame by protocol, one for each of `BORDERS`; NaN where a border leaves nothing."""
     errors = np.subtract(output.rgb, reference.rgb, dtype=np.float32)
     products = np.empty((*errors.shape[:2], len(_PRODUCTS)), np.float32)
-    for at, (one, two) in enumerate(_PRODUCTS):
-        np.multiply(errors[..., one], errors[..., two], out=products[..., at])
+    for index, (one, two) in enumerate(_PRODUCTS):
+        np.multiply(errors[..., one], errors[..., two], out=products[..., index])
     moments = _means_inside(products)
-    found = _all_ssim(output, reference)
+    scores = _all_ssim(output, reference)
     for name in PROTOCOLS:
         view, compare, options = pixel.PROTOCOLS[name]
         if compare is not pixel.psnr:
@@ -117,8 +117,8 @@ def score_frame(output: Frame, reference: Frame) -> Scores:
         else:
             difference = np.subtract(view(output), view(reference), dtype=np.float32)
             squares = _means_inside(np.atleast_3d(difference * difference)).mean(axis=1)
-        found[name] = psnr_from_mse(squares / 255**2 + options.get("eps", 0), data_range=1)
-    return found
+        scores[name] = psnr_from_mse(squares / 255**2 + options.get("eps", 0), data_range=1)
+    return scores
 
 
 def _combine(
@@ -133,7 +133,7 @@ def _combine(
 
 def _means_inside(maps: Float32[ndarray, "h w n"]) -> Float64[ndarray, "borders n"]:
     """Return means of maps inside each of `BORDERS`."""
-    (rows, inner_rows), (columns, inner_columns) = map(_cut_at_borders, maps.shape[:2])
+    (rows, inner_rows), (columns, inner_columns) = map(_split_at_borders, maps.shape[:2])
     blocks = np.add.reduceat(np.add.reduceat(maps, rows, axis=0).astype(np.float64), columns, axis=1)
     sums = np.einsum("br,rcn,bc->bn", inner_rows, blocks, inner_columns)
     height, width = (np.maximum(side - 2 * np.array(BORDERS), 0) for side in maps.shape[:2])
@@ -142,35 +142,35 @@ def _means_inside(maps: Float32[ndarray, "h w n"]) -> Float64[ndarray, "borders 
 
 
 @functools.lru_cache(maxsize=32)
-def _cut_at_borders(length: int) -> tuple[list[int], Float64[ndarray, "borders pieces"]]:
+def _split_at_borders(length: int) -> tuple[list[int], Float64[ndarray, "borders pieces"]]:
     """Split an axis at all borders; return the start of each piece, and a mask of the pieces inside each border."""
-    starts = sorted({place for border in BORDERS for place in (border, length - border) if 0 <= place < length})
-    places, limits = np.array(starts), np.array(BORDERS)[:, None]
-    return starts, ((places >= limits) & (places < length - limits)).astype(np.float64)
+    starts = sorted({edge for border in BORDERS for edge in (border, length - border) if 0 <= edge < length})
+    edges, limits = np.array(starts), np.array(BORDERS)[:, None]
+    return starts, ((edges >= limits) & (edges < length - limits)).astype(np.float64)
 
 
 def _all_ssim(output: Frame, reference: Frame) -> Scores:
     """Return SSIM by protocol; those that share a view and a window share its means and variances."""
-    found: Scores = {}
+    scores: Scores = {}
     names = (name for name in PROTOCOLS if pixel.PROTOCOLS[name].compare is pixel.ssim)
     for _, group in itertools.groupby(sorted(names, key=_shared_part), key=_shared_part):
-        found |= _ssim_of_one_window(list(group), output, reference)
-    return found
+        scores |= _ssim_of_one_window(list(group), output, reference)
+    return scores
 
 
 def _ssim_of_one_window(names: list[str], output: Frame, reference: Frame) -> Scores:
     """Return SSIM by protocols that share a view and a window."""
     variants = [pixel.PROTOCOLS[name].options for name in names]
     shared = {name: value for name, value in variants[0].items() if name in ("taps", "beyond")}
-    shown, seen = map(pixel.PROTOCOLS[names[0]].view, (output, reference))
-    stripes = pixel.ssim_stripes(shown, seen, variants, **shared, blur=_filter())
+    output_view, gt_view = map(pixel.PROTOCOLS[names[0]].view, (output, reference))
+    stripes = pixel.ssim_stripes(output_view, gt_view, variants, **shared, blur=_filter())
     products = ([luminance * contrast for contrast in contrasts] for luminance, contrasts in stripes)
-    found: Scores = {}
+    results: Scores = {}
     for name, parts in zip(names, zip(*products, strict=True), strict=True):
         scores = _means_inside(np.moveaxis(np.concatenate(parts, axis=1), 0, -1)).mean(axis=1)
         # With padding, cropping first would move the padded edge, so one map cannot give the cropped scores.
-        found[name] = np.where(np.array(BORDERS) > 0, math.nan, scores) if "beyond" in shared else scores
-    return found
+        results[name] = np.where(np.array(BORDERS) > 0, math.nan, scores) if "beyond" in shared else scores
+    return results
 
 
 def _shared_part(name: str) -> tuple[int, int, str]:
@@ -188,8 +188,8 @@ def _filter() -> Callable[[Float32[ndarray, "n c h w"], NDArray[np.float64]], Fl
 
     def apply(images: ndarray, taps: NDArray[np.float64]) -> ndarray:
         whole, reach = np.empty(images.shape, np.float32), len(taps) // 2
-        for place in np.ndindex(images.shape[:2]):
-            cv2.sepFilter2D(images[place], -1, taps, taps, dst=whole[place])
+        for index in np.ndindex(images.shape[:2]):
+            cv2.sepFilter2D(images[index], -1, taps, taps, dst=whole[index])
         return whole[..., reach:-reach, reach:-reach]
 
     return apply

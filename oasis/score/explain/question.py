@@ -14,8 +14,8 @@ from oasis.runs import dist
 from oasis.score import clip, registry
 from oasis.score.explain import borders, by_ffmpeg, search
 from oasis.score.explain.by_ffmpeg import FilterValue
-from oasis.score.explain.reported import Printed
-from oasis.score.explain.search import Finding, Reading, Try
+from oasis.score.explain.reported import ReportedValue
+from oasis.score.explain.search import Candidate, Finding, Reading
 from oasis.score.metrics.meter import Result
 from oasis.score.request import ClipJob, Plan, has_coarse_chroma
 
@@ -26,13 +26,13 @@ FACTORS = (1, 100, 1000, 10)
 
 
 @dataclass(frozen=True, kw_only=True)
-class OtherMeasure:
+class SlowMetricMatch:
     """The closest protocol found for a slow metric (not PSNR or SSIM): its name, value and scale `factor`.
 
     `problem` says why there is no value.
     """
 
-    printed: Printed
+    reported: ReportedValue
     name: str = ""
     value: float = math.nan
     factor: int = 1
@@ -41,7 +41,7 @@ class OtherMeasure:
     @property
     def fits(self) -> bool:
         """Whether the scaled value matches the reported one."""
-        return abs(self.value * self.factor - self.printed.value) <= 0.5 * self.printed.unit + 2e-4 * self.factor
+        return abs(self.value * self.factor - self.reported.value) <= 0.5 * self.reported.unit + 2e-4 * self.factor
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -49,39 +49,41 @@ class Outcome:
     """The result of a protocol search. `finding` is None if neither PSNR nor SSIM was reported."""
 
     finding: Finding | None
-    others: tuple[OtherMeasure, ...]
+    others: tuple[SlowMetricMatch, ...]
     readings: tuple[Reading, ...]
-    refused: str = ""
+    rejection: str = ""
     by_ffmpeg: tuple[FilterValue, ...] = ()
 
     @property
     def explained(self) -> bool:
         """Whether a protocol gives all reported values."""
         quick = self.finding is None or self.finding.explained or bool(self.by_ffmpeg)
-        return quick and all(each.fits for each in self.others)
+        return quick and all(other.fits for other in self.others)
 
 
-def find_protocol(plan: Plan, printed: Sequence[Printed], workers: int) -> Outcome:
+def find_protocol(plan: Plan, reported: Sequence[ReportedValue], workers: int) -> Outcome:
     """Try protocols until one gives the reported values.
 
     Raises ValueError if clips are missing or cannot be compared.
     """
-    quick = [each for each in printed if each.family in search.PROTOCOLS]
-    slow = [each for each in printed if each not in quick]
-    plan = _needed_clips(plan, printed, truth=bool(quick))
+    quick = [value for value in reported if value.family in search.PROTOCOLS]
+    slow = [value for value in reported if value not in quick]
+    plan = _needed_clips(plan, reported, needs_gt=bool(quick))
     if not quick:
-        return Outcome(finding=None, others=_other_measures(plan, slow, None, workers), readings=())
-    finding, readings, refused = _search_readings(plan, quick, workers)
+        return Outcome(finding=None, others=_match_slow_metrics(plan, slow, None, workers), readings=())
+    finding, readings, rejection = _search_readings(plan, quick, workers)
     return Outcome(
         finding=finding,
-        others=_other_measures(plan, slow, finding.best, workers),
+        others=_match_slow_metrics(plan, slow, finding.best, workers),
         readings=readings,
-        refused=refused,
+        rejection=rejection,
         by_ffmpeg=() if finding.explained else by_ffmpeg.find_parts(plan, quick),
     )
 
 
-def _search_readings(plan: Plan, printed: Sequence[Printed], workers: int) -> tuple[Finding, tuple[Reading, ...], str]:
+def _search_readings(
+    plan: Plan, reported: Sequence[ReportedValue], workers: int
+) -> tuple[Finding, tuple[Reading, ...], str]:
     """Try one way of decoding and aligning the clips after another, until PSNR and SSIM are explained.
 
     Returns the finding, the readings that could be scored, and the reason why the first rejected one failed. Raises
@@ -89,25 +91,25 @@ def _search_readings(plan: Plan, printed: Sequence[Printed], workers: int) -> tu
     """
     readings: list[Reading] = []
     finding = None
-    refused = ""
+    rejection = ""
     for reading in _read_clips(plan, workers):
-        if problems := [each for each in reading.clips if each.problem]:
-            refused = refused or f"{problems[0].clip}: {problems[0].problem}"
+        if problems := [tried for tried in reading.clips if tried.problem]:
+            rejection = rejection or f"{problems[0].clip}: {problems[0].problem}"
             continue
         readings.append(reading)
-        finding = search.search(readings, printed)
+        finding = search.search(readings, reported)
         if finding.explained:
             break
     if finding is None:
-        raise UserError(refused)
-    return finding, tuple(readings), refused
+        raise UserError(rejection)
+    return finding, tuple(readings), rejection
 
 
-def _needed_clips(plan: Plan, printed: Sequence[Printed], *, truth: bool) -> Plan:
+def _needed_clips(plan: Plan, reported: Sequence[ReportedValue], *, needs_gt: bool) -> Plan:
     """Restrict the plan to the clips that reported values refer to; a mean needs all clips."""
-    wanted = {each.clip for each in printed}
-    jobs = tuple(job for job in plan.jobs if "" in wanted or job.clip in wanted)
-    if truth and not jobs[0].has_reference:
+    requested = {value.clip for value in reported}
+    jobs = tuple(job for job in plan.jobs if "" in requested or job.clip in requested)
+    if needs_gt and not jobs[0].has_reference:
         raise UserError("--printed: PSNR and SSIM need the ground truth; run: oasis score OUTPUTS GT --printed VALUES")
     lacking = {
         "output": [job.clip for job in jobs if job.output is None],
@@ -117,7 +119,7 @@ def _needed_clips(plan: Plan, printed: Sequence[Printed], *, truth: bool) -> Pla
         if names:
             raise UserError(
                 f"--printed: a mean needs all clips, but there is no {what} for {', '.join(names)}; pass per-clip "
-                f"values for the other clips, such as CLIP:{printed[0].family}={printed[0].text}"
+                f"values for the other clips, such as CLIP:{reported[0].family}={reported[0].text}"
             )
     return replace(plan, jobs=jobs)
 
@@ -128,10 +130,10 @@ def _read_clips(plan: Plan, workers: int) -> Iterator[Reading]:
     yield Reading(first)
     paths = (path for job in plan.jobs for path in (job.output, job.reference) if path)
     opencv = not plan.jobs[0].opencv and any(map(has_coarse_chroma, paths))
-    refused = any(each.problem for each in first)
-    if refused and plan.jobs[0].policy == "none":
+    rejected = any(tried.problem for tried in first)
+    if rejected and plan.jobs[0].policy == "none":
         yield from _read_aligned_clips(plan, workers, opencv=opencv)
-    if opencv and not refused:
+    if opencv and not rejected:
         yield Reading(borders.try_clips(plan, workers, opencv=True), ("--opencv",), 0)
 
 
@@ -141,18 +143,20 @@ def _read_aligned_clips(plan: Plan, workers: int, *, opencv: bool) -> Iterator[R
         aligned = borders.try_clips(plan, workers, policy=policy)
         cost = 0 if policy == "common" else 1
         yield Reading(aligned, ("--align", policy), cost)
-        if opencv and not any(each.problem for each in aligned):
+        if opencv and not any(tried.problem for tried in aligned):
             both = borders.try_clips(plan, workers, policy=policy, opencv=True)
             yield Reading(both, ("--align", policy, "--opencv"), cost)
 
 
-def _other_measures(plan: Plan, printed: Sequence[Printed], best: Try | None, workers: int) -> tuple[OtherMeasure, ...]:
+def _match_slow_metrics(
+    plan: Plan, reported: Sequence[ReportedValue], best: Candidate | None, workers: int
+) -> tuple[SlowMetricMatch, ...]:
     """Compute the slow metrics, with the decoding and averaging that were found for PSNR and SSIM."""
     jobs = [_read_as(job, best.reading) if best else job for job in plan.jobs]
-    found: list[OtherMeasure] = []
-    for family in dict.fromkeys(each.family for each in printed):
-        found += _try_family(jobs, [each for each in printed if each.family == family], best, workers)
-    return tuple(found)
+    matches: list[SlowMetricMatch] = []
+    for family in dict.fromkeys(value.family for value in reported):
+        matches += _try_family(jobs, [value for value in reported if value.family == family], best, workers)
+    return tuple(matches)
 
 
 def _read_as(job: ClipJob, reading: Reading) -> ClipJob:
@@ -162,24 +166,24 @@ def _read_as(job: ClipJob, reading: Reading) -> ClipJob:
 
 
 def _try_family(
-    jobs: Sequence[ClipJob], printed: Sequence[Printed], best: Try | None, workers: int
-) -> list[OtherMeasure]:
+    jobs: Sequence[ClipJob], reported: Sequence[ReportedValue], best: Candidate | None, workers: int
+) -> list[SlowMetricMatch]:
     """Try the protocols of one family until all its reported values are found, and return the nearest for each."""
-    tried: dict[Printed, list[OtherMeasure]] = {each: [] for each in printed}
-    for name in _protocols_to_try(printed):
+    tried: dict[ReportedValue, list[SlowMetricMatch]] = {value: [] for value in reported}
+    for name in _protocols_to_try(reported):
         results = _score_clips(jobs, name, workers)
-        for each in printed:
-            tried[each].append(_compare(each, name, results, best))
+        for value in reported:
+            tried[value].append(_compare(value, name, results, best))
         if all(_nearest(candidates).fits for candidates in tried.values()):
             break
-    return [_nearest(tried[each]) for each in printed]
+    return [_nearest(tried[value]) for value in reported]
 
 
-def _protocols_to_try(printed: Sequence[Printed]) -> list[str]:
+def _protocols_to_try(reported: Sequence[ReportedValue]) -> list[str]:
     """Return the candidate protocols of one family, the standard one first, because others may be much slower."""
-    stated = {each.protocol for each in printed}
-    possible = [each for each in registry.measures_of_family(printed[0].family) if stated <= {"", each.name}]
-    return [each.name for each in sorted(possible, key=lambda each: not each.usual)]
+    stated = {value.protocol for value in reported}
+    possible = [metric for metric in registry.metrics_of_family(reported[0].family) if stated <= {"", metric.name}]
+    return [metric.name for metric in sorted(possible, key=lambda metric: not metric.usual)]
 
 
 def _score_clips(jobs: Sequence[ClipJob], name: str, workers: int) -> dict[str, Result]:
@@ -193,27 +197,29 @@ def _score_clips(jobs: Sequence[ClipJob], name: str, workers: int) -> dict[str, 
     }
 
 
-def _nearest(candidates: Sequence[OtherMeasure]) -> OtherMeasure:
+def _nearest(candidates: Sequence[SlowMetricMatch]) -> SlowMetricMatch:
     return min(candidates, key=lambda other: (not other.fits, bool(other.problem), _distance(other)))
 
 
-def _distance(other: OtherMeasure) -> float:
-    return math.inf if other.problem else abs(other.value * other.factor - other.printed.value)
+def _distance(other: SlowMetricMatch) -> float:
+    return math.inf if other.problem else abs(other.value * other.factor - other.reported.value)
 
 
-def _compare(printed: Printed, name: str, results: Mapping[str, Result], best: Try | None) -> OtherMeasure:
-    wanted = {printed.clip: results[printed.clip]} if printed.clip else results
-    problem = next((result.reason for result in wanted.values() if result.status != "ok"), "")
+def _compare(
+    reported: ReportedValue, name: str, results: Mapping[str, Result], best: Candidate | None
+) -> SlowMetricMatch:
+    selected = {reported.clip: results[reported.clip]} if reported.clip else results
+    problem = next((result.reason for result in selected.values() if result.status != "ok"), "")
     if problem:
-        return OtherMeasure(printed=printed, name=name, problem=problem)
+        return SlowMetricMatch(reported=reported, name=name, problem=problem)
     values, lengths = [], []
-    for result in wanted.values():
+    for result in selected.values():
         chosen = search.choose_frames(best.frames, len(result.series)) if best and result.series else None
         series = result.series[chosen.start : chosen.stop] if chosen else result.series
         values.append(statistics.fmean(series) if series else result.value)
         lengths.append(max(1, len(series)))
     mean = statistics.fmean(values, lengths if best and best.mean == "frames" else None)
-    return _nearest([OtherMeasure(printed=printed, name=name, value=mean, factor=factor) for factor in FACTORS])
+    return _nearest([SlowMetricMatch(reported=reported, name=name, value=mean, factor=factor) for factor in FACTORS])
 
 
 def describe_input(plan: Plan) -> str:
@@ -221,17 +227,17 @@ def describe_input(plan: Plan) -> str:
     job = next((job for job in plan.jobs if job.lq and job.reference), None)
     if job is None or job.lq is None or job.reference is None:
         return ""
-    truth, lq = (next(iter(video.frame_arrays(path))) for path in (job.reference, job.lq))
-    scale = truth.shape[0] // lq.shape[0]
-    if scale != named.SCALE or any(side % scale for side in truth.shape[:2]) or truth.shape[0] // scale != lq.shape[0]:
+    gt, lq = (next(iter(video.frame_arrays(path))) for path in (job.reference, job.lq))
+    scale = gt.shape[0] // lq.shape[0]
+    if scale != named.SCALE or any(side % scale for side in gt.shape[:2]) or gt.shape[0] // scale != lq.shape[0]:
         return f"the input ({lq.shape[1]}x{lq.shape[0]}) is not a quarter of the size of the ground truth"
     off = {
-        name: float(np.abs(make(truth).astype(int) - lq).mean())
+        name: float(np.abs(make(gt).astype(int) - lq).mean())
         for name, make in named.FIXED.items()
         if name not in ("bi", "bd")
     }
     name = min(off, key=off.__getitem__)
-    others = ", ".join(each for each in off if each != name)
+    others = ", ".join(other for other in off if other != name)
     if off[name] < 0.01:
         caveat = f"papers that use another degradation ({others}) report different numbers"
         return f"the input was generated with {name}; {caveat}"

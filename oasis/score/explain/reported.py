@@ -16,7 +16,7 @@ MEANS = re.compile(r"(average|avg\.?|mean|all|overall|total)( .*)?", re.IGNORECA
 
 
 @dataclass(frozen=True, kw_only=True)
-class Printed:
+class ReportedValue:
     """A reported value.
 
     Attributes:
@@ -38,7 +38,9 @@ class Printed:
         return f"{self.clip}: {self.family} {self.text}" if self.clip else f"{self.family} {self.text}"
 
 
-def read_printed(text: str, clips: Sequence[str], method: str, dataset: str = "") -> tuple[list[Printed], list[str]]:
+def read_reported_values(
+    text: str, clips: Sequence[str], method: str, dataset: str = ""
+) -> tuple[list[ReportedValue], list[str]]:
     """Return the values of `--printed`, and notes on how they were understood.
 
     `text` is a list of values or the path of a table. `clips` are the valid clip names. `method` selects the row of a
@@ -53,19 +55,21 @@ def read_printed(text: str, clips: Sequence[str], method: str, dataset: str = ""
         cells = list(_read_list(text))
         where = "--printed"
     known = {clip.casefold(): clip for clip in clips}
-    printed = []
+    reported = []
     for clip, name, number in cells:
         if clip and clip.casefold() not in known:
             raise UserError(f"{where}: there is no clip {clip!r}; the clips are {', '.join(clips)}")
-        printed.append(replace(parse_value(name, number, where), clip=known[clip.casefold()] if clip else ""))
-    if not printed:
+        reported.append(replace(parse_value(name, number, where), clip=known[clip.casefold()] if clip else ""))
+    if not reported:
         advice = "pass values such as psnr=27.24,ssim=0.8251, or a table with such columns"
         raise UserError(f"{where}: no value was found; {advice}")
-    seen: dict[tuple[str, str, str], Printed] = {}
-    for each in printed:
-        if seen.setdefault((each.clip, each.family, each.protocol), each) != each:
-            raise UserError(f"{where}: {each} was already given as {seen[each.clip, each.family, each.protocol].text}")
-    return _put_right(list(seen.values()))
+    unique: dict[tuple[str, str, str], ReportedValue] = {}
+    for value in reported:
+        if unique.setdefault((value.clip, value.family, value.protocol), value) != value:
+            raise UserError(
+                f"{where}: {value} was already given as {unique[value.clip, value.family, value.protocol].text}"
+            )
+    return _correct_mistakes(list(unique.values()))
 
 
 def _read_list(text: str) -> Iterator[tuple[str, str, str]]:
@@ -81,12 +85,12 @@ def _read_list(text: str) -> Iterator[tuple[str, str, str]]:
             if match is None:
                 raise UserError(f"--printed {text}: separate the values in {name.strip()}={piece} with a comma")
             value, following = match.groups()
-        clip, _, measure = name.strip().rpartition(":")
-        yield clip.strip(), measure.strip(), value.strip()
+        clip, _, metric = name.strip().rpartition(":")
+        yield clip.strip(), metric.strip(), value.strip()
         name = following
 
 
-def parse_value(name: str, text: str, where: str = "--printed") -> Printed:
+def parse_value(name: str, text: str, where: str = "--printed") -> ReportedValue:
     """Parse a reported number and its precision; decimal commas, "dB" and "%" are accepted."""
     family, protocol = _family(name, where)
     match = re.fullmatch(r"[*\s]*([+-]?\d*(?:[.,]\d+)?)\s*(%|dB)?[*\s]*", text, re.IGNORECASE)
@@ -98,7 +102,7 @@ def parse_value(name: str, text: str, where: str = "--printed") -> Printed:
     if match[2] == "%":
         value /= 100
         digits += 2
-    return Printed(family=family, protocol=protocol, value=value, unit=10.0**-digits, text=text.strip(" *"))
+    return ReportedValue(family=family, protocol=protocol, value=value, unit=10.0**-digits, text=text.strip(" *"))
 
 
 def _family(name: str, where: str) -> tuple[str, str]:
@@ -107,7 +111,7 @@ def _family(name: str, where: str) -> tuple[str, str]:
         full = registry.find(name.lower()).name
         return full.partition("@")[0], full
     word = re.sub(r"[^a-z0-9]", "", name.casefold())
-    families = sorted({each.partition("@")[0] for each in registry.MEASURES}, key=len, reverse=True)
+    families = sorted({metric.partition("@")[0] for metric in registry.METRICS}, key=len, reverse=True)
     for family in families:
         if re.match(rf"{family.replace('_', '')}(?![a-z]{{3}})", word):
             return family, ""
@@ -115,7 +119,7 @@ def _family(name: str, where: str) -> tuple[str, str]:
     raise UserError(f"{where}: {name!r} is not a metric{suggestion}")
 
 
-def is_measure(name: str) -> bool:
+def is_metric(name: str) -> bool:
     """Return whether the name of a column is that of a metric."""
     try:
         return bool(_family(name, ""))
@@ -123,27 +127,27 @@ def is_measure(name: str) -> bool:
         return False
 
 
-def _put_right(printed: list[Printed]) -> tuple[list[Printed], list[str]]:
+def _correct_mistakes(reported: list[ReportedValue]) -> tuple[list[ReportedValue], list[str]]:
     """Correct common mistakes in tables: swapped PSNR and SSIM columns, and fractions given as percentages."""
     notes = []
-    by_clip: dict[str, dict[str, Printed]] = {}
-    for each in printed:
-        by_clip.setdefault(each.clip, {})[each.family] = each
+    by_clip: dict[str, dict[str, ReportedValue]] = {}
+    for value in reported:
+        by_clip.setdefault(value.clip, {})[value.family] = value
     pairs = [(row["psnr"], row["ssim"]) for row in by_clip.values() if row.keys() >= {"psnr", "ssim"}]
     if pairs and all(psnr.value <= 1 < ssim.value for psnr, ssim in pairs):
         notes.append("PSNR and SSIM seem to be swapped, so they are read the other way round")
         other = {"psnr": "ssim", "ssim": "psnr"}
-        printed = [replace(each, family=other.get(each.family, each.family), protocol="") for each in printed]
+        reported = [replace(value, family=other.get(value.family, value.family), protocol="") for value in reported]
     result = []
-    for each in printed:
-        most = max(metric.bounds[1] for metric in registry.measures_of_family(each.family))
-        if each.value > most == 1:
-            if each.value > 100:
+    for value in reported:
+        maximum = max(metric.bounds[1] for metric in registry.metrics_of_family(value.family))
+        if value.value > maximum == 1:
+            if value.value > 100:
                 allowed = "it must be at most 1, or at most 100 as a percentage"
-                raise UserError(f"--printed: {each.family} is {each.text}; {allowed}")
-            notes.append(f"{each} is read as {each.value / 100:.6g}")
-            each = replace(each, value=each.value / 100, unit=each.unit / 100)
-        result.append(each)
+                raise UserError(f"--printed: {value.family} is {value.text}; {allowed}")
+            notes.append(f"{value} is read as {value.value / 100:.6g}")
+            value = replace(value, value=value.value / 100, unit=value.unit / 100)
+        result.append(value)
     return result, notes
 
 
@@ -156,13 +160,13 @@ def _read_table(path: Path, clips: Sequence[str], method: str, dataset: str) -> 
     rows = read_cells(path)
     first = [cell.casefold() for cell in rows[0]]
     if {"clip", "measure", "value"} <= set(first):
-        clip, measure, value = map(first.index, ("clip", "measure", "value"))
-        yield from ((row[clip], row[measure], row[value]) for row in rows[1:] if row[value])
+        clip, metric, value = map(first.index, ("clip", "measure", "value"))
+        yield from ((row[clip], row[metric], row[value]) for row in rows[1:] if row[value])
         return
     known = {clip.casefold() for clip in clips}
     if dataset.casefold() not in known:
         rows = _part_of_test_set(path, rows, dataset, known)
-    top = next((at for at, row in enumerate(rows) if _is_header(row, known)), None)
+    top = next((index for index, row in enumerate(rows) if _is_header(row, known)), None)
     if top is None and any(map(MEANS.fullmatch, rows[0][1:])):
         top = 0
     if top is None:
@@ -175,7 +179,7 @@ def _read_table(path: Path, clips: Sequence[str], method: str, dataset: str) -> 
 
 
 def _is_header(row: list[str], clips: Collection[str]) -> bool:
-    return any(is_measure(cell) or cell.casefold() in clips for cell in row[1:])
+    return any(is_metric(cell) or cell.casefold() in clips for cell in row[1:])
 
 
 def _words(text: str) -> list[str]:
@@ -189,15 +193,19 @@ def _part_of_test_set(path: Path, rows: list[list[str]], dataset: str, clips: Co
     """
     sets, *below = rows
     words = _words(dataset)
-    named = [at for at, cell in enumerate(sets) if at and words and words[0] in _words(cell) and not is_measure(cell)]
-    places = [at for at in named if set(words) <= set(_words(sets[at]))] or named  # vid4-bd is "Vid4 (BD)", or "Vid4"
-    if not places or not below:
+    mentions = [
+        index for index, cell in enumerate(sets) if index and words and words[0] in _words(cell) and not is_metric(cell)
+    ]
+    columns = [
+        index for index in mentions if set(words) <= set(_words(sets[index]))
+    ] or mentions  # vid4-bd is "Vid4 (BD)", or "Vid4"
+    if not columns or not below:
         return rows
-    if len({sets[at] for at in places}) > 1:
-        headings = " and ".join(sets[at] for at in places)
+    if len({sets[index] for index in columns}) > 1:
+        headings = " and ".join(sets[index] for index in columns)
         raise UserError(f"{path}: the columns {headings} could each be {dataset}; keep only one of them")
-    start = places[0]
-    stop = next((at for at in range(start, len(sets)) if sets[at] not in ("", sets[start])), None)
+    start = columns[0]
+    stop = next((index for index in range(start, len(sets)) if sets[index] not in ("", sets[start])), None)
     part = [[row[0], *row[start:stop]] for row in below]
     return part if _is_header(part[0], clips) else [[sets[0], "average"], *part]
 
@@ -221,14 +229,14 @@ def _rows_of_method(path: Path, body: list[list[str]], clips: Sequence[str], met
 def _read_row(header: list[str], row: list[str], clips: Collection[str]) -> Iterator[tuple[str, str, str]]:
     label = _label(row)
     clip_of_row = label if label.casefold() in clips else ""
-    for place, (name, text) in enumerate(zip(header, row, strict=False)):
-        if not re.search(r"\d", text) or (place == 0 and not is_measure(name)):
+    for index, (name, text) in enumerate(zip(header, row, strict=False)):
+        if not re.search(r"\d", text) or (index == 0 and not is_metric(name)):
             continue
         if MEANS.fullmatch(name):
-            yield from (("", measure, number) for measure, number in _split_pair(text, label))
+            yield from (("", metric, number) for metric, number in _split_pair(text, label))
         elif name.casefold() in clips:
-            yield from ((name, measure, number) for measure, number in _split_pair(text, label))
-        elif is_measure(name):
+            yield from ((name, metric, number) for metric, number in _split_pair(text, label))
+        elif is_metric(name):
             yield clip_of_row, name, text
 
 
@@ -236,7 +244,7 @@ def _split_pair(text: str, label: str) -> list[tuple[str, str]]:
     """Return the metrics and numbers of a cell such as "27.24/0.8251", of which the larger is the PSNR."""
     numbers = re.split(r"\s*[/|]\s*", text)
     if len(numbers) == 1:
-        return [(label if is_measure(label) else "psnr", text)]
+        return [(label if is_metric(label) else "psnr", text)]
     return list(zip(("psnr", "ssim", "lpips"), numbers, strict=False))
 
 
@@ -258,6 +266,6 @@ def read_cells(path: Path) -> list[list[str]]:
     if not lines:
         raise UserError(f"{path} is empty; expected a table with columns such as psnr and ssim")
     # Semicolons and tabs separate wherever they are; commas may belong to numbers.
-    separator = next((each for each in ";\t" if all(each in line for line in lines[:2])), ",")
+    separator = next((mark for mark in ";\t" if all(mark in line for line in lines[:2])), ",")
     table = csv.reader(io.StringIO(text), delimiter=separator, skipinitialspace=True)
     return [[cell.strip() for cell in row] for row in table if any(map(str.strip, row))]

@@ -1,6 +1,6 @@
 """Match reported values against every protocol, and estimate the probability of a coincidental match.
 
-A `Try` is a protocol for each metric, with a shared border crop, frame selection, averaging and decoder. Each unusual
+A `Candidate` is a protocol for each metric, with a shared border crop, frame selection, averaging and decoder. Each unusual
 choice costs a point (`PROTOCOLS`, `FRAMES`, ...). A cheap match is stronger evidence than an expensive one, because the
 probability of a coincidence counts only the tries that cost at most as much.
 """
@@ -16,7 +16,7 @@ from jaxtyping import Float64, Int64
 from numpy import ndarray
 
 from oasis.score.explain.borders import BORDERS, TriedClip
-from oasis.score.explain.reported import Printed
+from oasis.score.explain.reported import ReportedValue
 from oasis.score.metrics.psnr import pool_psnr
 from oasis.score.registry import split_frames
 
@@ -72,9 +72,9 @@ FRAMES |= dict.fromkeys((f"-first{count}" for count in (5, 7, 10, 20, 25, 30, 31
 MEANS = {"clips": 0, "frames": 1, "pooled": 2}
 """Cost of averaging over clips, over all frames, or over clips with the PSNR of their pooled MSE."""
 USUAL_BORDERS = {0: 0, 4: 1, 8: 1}
-MOST = 3
+MAX_COST = 3
 """The maximum cost of a try. Beyond it, almost any pair of values has a match."""
-LUCK = 0.03
+MAX_FALSE_MATCH_RATE = 0.03
 """The largest probability of a coincidence at which a match counts as an explanation."""
 _ROUNDING = {"psnr": 2e-4, "ssim": 2e-5}
 """Tolerance for scripts that compute in float32."""
@@ -92,7 +92,7 @@ class Reading(NamedTuple):
 
 
 @dataclass(frozen=True, kw_only=True)
-class Try:
+class Candidate:
     """A candidate: one protocol per metric, and the result that it gives for each reported value."""
 
     names: tuple[str, ...]
@@ -120,25 +120,25 @@ class Try:
 class Finding:
     """The result of a search.
 
-    `fitting` holds the tries that match every reported value, the most common first. `luck` is the probability that
+    `fitting` holds the tries that match every reported value, the most common first. `false_match_rate` is the probability that
     wrong values would match a try at least as common as the first, or 1 if none matches. `nearest` is the closest
     common try. `tried` counts all tries, and `others` the matching ones.
     """
 
-    printed: tuple[Printed, ...]
-    fitting: tuple[Try, ...]
-    luck: float
-    nearest: Try
+    reported: tuple[ReportedValue, ...]
+    fitting: tuple[Candidate, ...]
+    false_match_rate: float
+    nearest: Candidate
     tried: int
     others: int
 
     @property
     def explained(self) -> bool:
         """Whether a protocol matches the values, and a coincidence is unlikely."""
-        return bool(self.fitting) and self.luck <= LUCK
+        return bool(self.fitting) and self.false_match_rate <= MAX_FALSE_MATCH_RATE
 
     @property
-    def best(self) -> Try:
+    def best(self) -> Candidate:
         """The try that explains the values, or else the nearest."""
         return self.fitting[0] if self.explained else self.nearest
 
@@ -149,27 +149,27 @@ class _Table(NamedTuple):
     settings: list[tuple[Reading, str, str, tuple[str, ...]]]
     rows: Int64[ndarray, "tries"]
     costs: Int64[ndarray, "tries"]
-    values: Float64[ndarray, "tries printed"]
+    values: Float64[ndarray, "tries reported"]
 
 
-def search(readings: Sequence[Reading], printed: Sequence[Printed]) -> Finding:
+def search(readings: Sequence[Reading], reported: Sequence[ReportedValue]) -> Finding:
     """Return which tries give the reported values. Raises ValueError if no clip could be scored."""
-    in_order = tuple(each for family in PROTOCOLS for each in printed if each.family == family)
+    in_order = tuple(value for family in PROTOCOLS for value in reported if value.family == family)
     table = _table(readings, in_order)
-    texts, units = (np.array([getattr(each, name) for each in in_order]) for name in ("value", "unit"))
-    room = np.array([_ROUNDING[each.family] for each in in_order])
-    off = np.abs(table.values - texts)
-    fits = (off <= units / 2 + room).all(axis=1)
+    targets, units = (np.array([getattr(value, name) for value in in_order]) for name in ("value", "unit"))
+    tolerance = np.array([_ROUNDING[value.family] for value in in_order])
+    off = np.abs(table.values - targets)
+    fits = (off <= units / 2 + tolerance).all(axis=1)
     # A last digit that was truncated, or averaged from rounded per-clip values, costs one point.
     nearly = (off <= 1.5 * units).all(axis=1) & ~fits
     costs = table.costs + nearly
-    kept = np.flatnonzero((fits | nearly) & (costs <= MOST))
-    kept = kept[np.lexsort(((off / units).sum(axis=1)[kept], costs[kept]))]
+    matches = np.flatnonzero((fits | nearly) & (costs <= MAX_COST))
+    matches = matches[np.lexsort(((off / units).sum(axis=1)[matches], costs[matches]))]
 
-    def describe(row: int) -> Try:
+    def describe(row: int) -> Candidate:
         number, border = divmod(int(table.rows[row]), len(BORDERS))
         reading, frames, mean, names = table.settings[number]
-        return Try(
+        return Candidate(
             names=names,
             border=BORDERS[border],
             frames=frames,
@@ -183,24 +183,26 @@ def search(readings: Sequence[Reading], printed: Sequence[Printed]) -> Finding:
     # Distances are relative to the spread of the usual tries.
     distance = (off / np.maximum(usual.std(axis=0), 1e-3)).mean(axis=1) + 0.1 * table.costs
     return Finding(
-        printed=in_order,
-        fitting=tuple(map(describe, kept[:200])),
-        luck=_chance(table, in_order, units, room, int(costs[kept[0]])) if len(kept) else 1.0,
+        reported=in_order,
+        fitting=tuple(map(describe, matches[:200])),
+        false_match_rate=_false_match_rate(table, in_order, units, tolerance, int(costs[matches[0]]))
+        if len(matches)
+        else 1.0,
         nearest=describe(int(np.argmin(distance))),
         tried=len(table.costs),
-        others=len(kept),
+        others=len(matches),
     )
 
 
-def _table(readings: Sequence[Reading], printed: Sequence[Printed]) -> _Table:
-    protocols = [_possible_protocols(family, printed) for family in dict.fromkeys(each.family for each in printed)]
+def _table(readings: Sequence[Reading], reported: Sequence[ReportedValue]) -> _Table:
+    protocols = [_possible_protocols(family, reported) for family in dict.fromkeys(value.family for value in reported)]
     border_costs = np.array([USUAL_BORDERS.get(border, 2) for border in BORDERS])
     settings, costs, values = [], [], []
     for reading, frames, mean in itertools.product(readings, FRAMES, MEANS):
         shared = reading.cost + FRAMES[frames] + MEANS[mean]
-        if shared > MOST:
+        if shared > MAX_COST:
             continue
-        columns = _values_of_protocols(reading.clips, printed, protocols, frames, mean)
+        columns = _values_of_protocols(reading.clips, reported, protocols, frames, mean)
         if not columns:
             continue
         for names in itertools.product(*columns):
@@ -208,32 +210,32 @@ def _table(readings: Sequence[Reading], printed: Sequence[Printed]) -> _Table:
             costs.append(shared + _cost_of_names(names) + border_costs)
             values.append(np.concatenate([column[name] for column, name in zip(columns, names, strict=True)], axis=-1))
     every_cost, every_value = np.concatenate(costs), np.concatenate(values)
-    rows = np.flatnonzero(np.isfinite(every_value).all(axis=1) & (every_cost <= MOST))
+    rows = np.flatnonzero(np.isfinite(every_value).all(axis=1) & (every_cost <= MAX_COST))
     return _Table(settings, rows, every_cost[rows], every_value[rows])
 
 
-def _possible_protocols(family: str, printed: Sequence[Printed]) -> list[str]:
+def _possible_protocols(family: str, reported: Sequence[ReportedValue]) -> list[str]:
     """Return the protocols of a family that reported values name, or all if they name none."""
-    named = {each.protocol for each in printed if each.family == family} - {""}
-    return [name for name in PROTOCOLS[family] if not named or name in named]
+    stated = {value.protocol for value in reported if value.family == family} - {""}
+    return [name for name in PROTOCOLS[family] if not stated or name in stated]
 
 
 def _values_of_protocols(
-    clips: Sequence[TriedClip], printed: Sequence[Printed], protocols: list[list[str]], frames: str, mean: str
-) -> list[dict[str, Float64[ndarray, "borders printed"]]]:
+    clips: Sequence[TriedClip], reported: Sequence[ReportedValue], protocols: list[list[str]], frames: str, mean: str
+) -> list[dict[str, Float64[ndarray, "borders reported"]]]:
     """Return, per family, each protocol's results for the reported values; empty if the clips are too short."""
-    found = []
+    columns = []
     for names in protocols:
         family = names[0].partition("@")[0]
-        wanted = [each.clip for each in printed if each.family == family]
+        names_of_clips = [value.clip for value in reported if value.family == family]
         values = {}
         for name in names:
             means = _means_by_clip(clips, name, frames, mean)
             if means is None:
                 return []
-            values[name] = np.stack([means[clip] for clip in wanted], axis=-1)
-        found.append(values)
-    return found
+            values[name] = np.stack([means[clip] for clip in names_of_clips], axis=-1)
+        columns.append(values)
+    return columns
 
 
 def _means_by_clip(
@@ -273,11 +275,11 @@ def _cost_of_names(names: tuple[str, ...]) -> int:
     return max(costs) if len(names) < 2 or names in TOGETHER else sum(costs) + 1
 
 
-def _chance(
+def _false_match_rate(
     table: _Table,
-    printed: Sequence[Printed],
-    units: Float64[ndarray, "printed"],
-    room: Float64[ndarray, "printed"],
+    reported: Sequence[ReportedValue],
+    units: Float64[ndarray, "reported"],
+    tolerance: Float64[ndarray, "reported"],
     cost: int,
 ) -> float:
     """Estimate the probability that wrong values match a try of at most this cost.
@@ -286,36 +288,36 @@ def _chance(
     times `WRONG`, plus a little noise per value.
     """
     random = np.random.default_rng(0)
-    reach = np.array([WRONG[each.family] for each in printed])
+    reach = np.array([WRONG[value.family] for value in reported])
     usual = table.values[table.costs == table.costs.min()]
     size = np.exp(random.uniform(math.log(0.1), 0, (_DRAWS, 1)))
     starts = usual[random.integers(len(usual), size=_DRAWS)]
     offsets = random.uniform(-1, 1, (_DRAWS, 1)) + random.normal(scale=0.2, size=(_DRAWS, len(reach)))
-    drawn = np.round((starts + size * reach * offsets) / units) * units
-    hit = np.zeros(len(drawn), bool)
-    for points, within in ((cost, 0.5 * units + room), (cost - 1, 1.5 * units)):
+    samples = np.round((starts + size * reach * offsets) / units) * units
+    hit = np.zeros(len(samples), bool)
+    for points, within in ((cost, 0.5 * units + tolerance), (cost - 1, 1.5 * units)):
         reached = np.unique(np.round(table.values[table.costs <= points] / units, 1), axis=0) * units
         for part in np.array_split(reached, max(1, len(reached) // 500)):
-            hit |= (np.abs(drawn[:, None] - part) <= within).all(axis=2).any(axis=1)
+            hit |= (np.abs(samples[:, None] - part) <= within).all(axis=2).any(axis=1)
     return float(hit.mean())
 
 
-def value_of(found: Try, asked: Sequence[Printed]) -> list[float]:
+def value_of(candidate: Candidate, queries: Sequence[ReportedValue]) -> list[float]:
     """Return a try's results for other values, with NaN for metrics that it has no protocol for."""
-    names = _protocols_by_family(found)
+    names = _protocols_by_family(candidate)
     protocols = [[names[family]] for family in PROTOCOLS if family in names]
-    inside = [each for each in asked if each.family in names]
-    columns = _values_of_protocols(found.reading.clips, inside, protocols, found.frames, found.mean)
-    border = BORDERS.index(found.border)
-    values = [value for column in columns for each in column.values() for value in each[border]]
-    by_value = dict(zip([each for family in names for each in inside if each.family == family], values, strict=True))
-    return [float(by_value.get(each, math.nan)) for each in asked]
+    inside = [query for query in queries if query.family in names]
+    columns = _values_of_protocols(candidate.reading.clips, inside, protocols, candidate.frames, candidate.mean)
+    border = BORDERS.index(candidate.border)
+    values = [value for column in columns for table in column.values() for value in table[border]]
+    by_value = dict(zip([query for family in names for query in inside if query.family == family], values, strict=True))
+    return [float(by_value.get(query, math.nan)) for query in queries]
 
 
-def _protocols_by_family(found: Try) -> dict[str, str]:
+def _protocols_by_family(candidate: Candidate) -> dict[str, str]:
     """Return a try's protocols by family, adding the usual partner if it covers only PSNR or only SSIM."""
-    if len(found.names) == 1:
+    if len(candidate.names) == 1:
         for psnr, ssim in TOGETHER:
-            if found.names[0] in (psnr, ssim) and PROTOCOLS["psnr"][psnr] + PROTOCOLS["ssim"][ssim] < 2:
+            if candidate.names[0] in (psnr, ssim) and PROTOCOLS["psnr"][psnr] + PROTOCOLS["ssim"][ssim] < 2:
                 return {"psnr": psnr, "ssim": ssim}
-    return {name.partition("@")[0]: name for name in found.names}
+    return {name.partition("@")[0]: name for name in candidate.names}

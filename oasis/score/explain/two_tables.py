@@ -11,11 +11,11 @@ from typing import NamedTuple
 from oasis.errors import UserError
 from oasis.runs import formatting
 from oasis.score.comparability import shorten_list
-from oasis.score.explain.reported import MEANS, is_measure, parse_value, read_cells
+from oasis.score.explain.reported import MEANS, is_metric, parse_value, read_cells
 
 LIMITED_TO_FULL = 20 * math.log10(255 / 219)
 """PSNR gain in dB of limited-range luma over full-range luma."""
-MOST_OFFSET = 10
+MAX_OFFSET = 10
 """Frames by which two lists may be shifted."""
 
 
@@ -40,13 +40,13 @@ def compare_tables(mine: Path, theirs: Path) -> tuple[bool, list[str]]:
     lines = []
     agree = True
     for name, their_values in others.items():
-        found = {each: _compare(ours[each], their_values) for each in _counterparts(name, ours)}
-        if not found:
+        results = {metric: _compare(ours[metric], their_values) for metric in _counterparts(name, ours)}
+        if not results:
             continue
-        best = min(found, key=lambda each: found[each].distance)
-        agree &= found[best].equal
+        best = min(results, key=lambda metric: results[metric].distance)
+        agree &= results[best].equal
         called = name if name.casefold() == best.casefold() else f"{name} against our {best}"
-        lines += [f"{called}: {text}" for text in found[best].texts]
+        lines += [f"{called}: {text}" for text in results[best].texts]
     if not lines:
         listed = f"{', '.join(ours) or 'none'}, but {theirs} has {', '.join(others) or 'none'}"
         raise UserError(f"{mine} has the metrics {listed}; the tables need a metric in common")
@@ -55,7 +55,7 @@ def compare_tables(mine: Path, theirs: Path) -> tuple[bool, list[str]]:
 
 def _counterparts(name: str, ours: Collection[str]) -> list[str]:
     """Return our candidates for one of their metrics: the one of the same name, or else all of its family."""
-    return [name] if name in ours else [each for each in ours if _family(each) == _family(name)]
+    return [name] if name in ours else [metric for metric in ours if _family(metric) == _family(name)]
 
 
 def read_values(path: Path) -> dict[str, Clips]:
@@ -79,7 +79,7 @@ def read_values(path: Path) -> dict[str, Clips]:
 
 
 def _is_header(row: Sequence[str]) -> bool:
-    return any(map(is_measure, row)) or _is_long(row)
+    return any(map(is_metric, row)) or _is_long(row)
 
 
 def _is_long(header: Sequence[str]) -> bool:
@@ -96,7 +96,7 @@ class _Columns:
         self._names = [cell.casefold() for cell in header]
         self._clip = self._find("clip|video|name|sequence|folder|file")
         self._frame = self._find("frame|frames?[ _]?(no|number|id)|n|index")
-        if self._clip is None and self._frame is None and not is_measure(self._names[0]):
+        if self._clip is None and self._frame is None and not is_metric(self._names[0]):
             self._clip = 0
 
     def clip(self, row: Sequence[str]) -> str:
@@ -106,7 +106,7 @@ class _Columns:
     def frame(self, row: Sequence[str], number: int) -> int | None:
         """Return a row's frame, or None for a whole clip; without clip and frame columns, return `number`."""
         if self._frame is not None:
-            return _whole(self._path, row[self._frame])
+            return _frame_number(self._path, row[self._frame])
         return number if self._clip is None else None
 
     def values(self, row: Sequence[str]) -> list[tuple[str, str]]:
@@ -114,12 +114,12 @@ class _Columns:
         if _is_long(self._header):
             cells = [(row[self._names.index("measure")], row[self._names.index("value")])]
         else:
-            places = [at for at, name in enumerate(self._names) if at != self._clip and is_measure(name)]
-            cells = [(self._header[at], row[at]) for at in places]
+            indices = [index for index, name in enumerate(self._names) if index != self._clip and is_metric(name)]
+            cells = [(self._header[index], row[index]) for index in indices]
         return [(name, text) for name, text in cells if text]
 
     def _find(self, pattern: str) -> int | None:
-        return next((at for at, name in enumerate(self._names) if re.fullmatch(pattern, name)), None)
+        return next((index for index, name in enumerate(self._names) if re.fullmatch(pattern, name)), None)
 
 
 def _shorten(text: str) -> str:
@@ -130,7 +130,7 @@ def _shorten(text: str) -> str:
         return text
 
 
-def _whole(path: Path, text: str) -> int:
+def _frame_number(path: Path, text: str) -> int:
     match = re.fullmatch(r"\D*(\d+)(\.0|\.\D+)?", text)
     if match is None:
         raise UserError(f"{path}: the frame number {text!r} is not an integer")
@@ -141,18 +141,18 @@ def _family(name: str) -> str:
     return parse_value(name, "0").family
 
 
-class _Found(NamedTuple):
+class _Comparison(NamedTuple):
     equal: bool
     distance: float
     texts: list[str]
 
 
-def _compare(ours: Clips, theirs: Clips) -> _Found:
+def _compare(ours: Clips, theirs: Clips) -> _Comparison:
     """Compare the values of one metric."""
     clips = sorted(ours.keys() & theirs.keys())
     if not clips:
         text = _same_under_other_names(_means(ours), _means(theirs))
-        return _Found(False, 0.0 if text else math.inf, [text or "no clip is in both tables under the same name"])
+        return _Comparison(False, 0.0 if text else math.inf, [text or "no clip is in both tables under the same name"])
     unpaired = [
         f"only {whose} table has {shorten_list(names)}"
         for whose, names in (("our", ours.keys() - theirs.keys()), ("their", theirs.keys() - ours.keys()))
@@ -165,14 +165,14 @@ def _compare(ours: Clips, theirs: Clips) -> _Found:
 
 def _compare_means(
     ours: Mapping[str, Value], theirs: Mapping[str, Value], clips: Sequence[str], unpaired: Sequence[str]
-) -> _Found:
+) -> _Comparison:
     """Compare the shared `clips` by one value each; `unpaired` describes the remaining clips."""
     text = _difference_of_clips({clip: (ours[clip], theirs[clip]) for clip in clips})
     distance = statistics.fmean(abs(theirs[clip].number - ours[clip].number) for clip in clips)
-    return _Found(not (unpaired or text), distance, [*unpaired, text or f"all {len(clips)} clips agree"])
+    return _Comparison(not (unpaired or text), distance, [*unpaired, text or f"all {len(clips)} clips agree"])
 
 
-def _compare_series(ours: Clips, theirs: Clips, clips: Sequence[str], unpaired: Sequence[str]) -> _Found:
+def _compare_series(ours: Clips, theirs: Clips, clips: Sequence[str], unpaired: Sequence[str]) -> _Comparison:
     """Compare the shared `clips` frame by frame; `unpaired` describes the remaining clips."""
     texts = list(unpaired)
     distances = []
@@ -182,7 +182,7 @@ def _compare_series(ours: Clips, theirs: Clips, clips: Sequence[str], unpaired: 
         distances.append(statistics.fmean(abs(two[n].number - one[n].number) for n in shared) if shared else math.inf)
         if text := _difference_of_frames(one, two, shared, distances[-1]):
             texts.append(f"{clip}: {text}" if clip else text)
-    return _Found(not texts, statistics.fmean(distances), texts or ["all frames agree"])
+    return _Comparison(not texts, statistics.fmean(distances), texts or ["all frames agree"])
 
 
 def _difference_of_clips(pairs: Mapping[str, tuple[Value, Value]]) -> str:
@@ -190,15 +190,15 @@ def _difference_of_clips(pairs: Mapping[str, tuple[Value, Value]]) -> str:
     differing = {clip: pair for clip, pair in pairs.items() if not _same(*pair)}
     if not differing:
         return ""
-    ours, theirs = ({clip: pair[place] for clip, pair in differing.items()} for place in range(2))
+    ours, theirs = ({clip: pair[side] for clip, pair in differing.items()} for side in range(2))
     if reason := _same_under_other_names(ours, theirs) or _constant([*pairs.values()]):
         return reason
     off = {clip: two.number - one.number for clip, (one, two) in differing.items()}
     worst = sorted(off, key=lambda clip: -abs(off[clip]))
     same = f"; the other {len(pairs) - len(off)} agree" if len(off) < len(pairs) else ""
-    shown = ", ".join(f"{clip} {off[clip]:+.4g}" for clip in worst[:8])
+    listed = ", ".join(f"{clip} {off[clip]:+.4g}" for clip in worst[:8])
     more = f" and {len(off) - 8} more" if len(off) > 8 else ""
-    return f"{len(off)} of {len(pairs)} clips differ (theirs minus ours): {shown}{more}{same}"
+    return f"{len(off)} of {len(pairs)} clips differ (theirs minus ours): {listed}{more}{same}"
 
 
 def _difference_of_frames(
@@ -211,7 +211,7 @@ def _difference_of_frames(
     as_texts = dict(enumerate(ours[n] for n in sorted(ours, key=str)))
     if len(ours) == len(theirs) == _matches(as_texts, theirs, 0):
         return "their frames are sorted alphabetically (1, 10, 11, 2); the file names need leading zeros"
-    offset = max(range(-MOST_OFFSET, MOST_OFFSET + 1), key=lambda by: (_matches(ours, theirs, by), -abs(by)))
+    offset = max(range(-MAX_OFFSET, MAX_OFFSET + 1), key=lambda by: (_matches(ours, theirs, by), -abs(by)))
     count = _matches(ours, theirs, offset)
     if offset and count > max(straight, 0.8 * min(len(ours), len(theirs)) - abs(offset)):
         first = max(0, -offset)
@@ -233,9 +233,9 @@ def _constant(pairs: Sequence[tuple[Value, Value]]) -> str:
         return ""
     off = [two.number - one.number for one, two in pairs]
     mean = statistics.fmean(off)
-    room = max(max(one.unit, two.unit) for one, two in pairs) * 1.01
-    if max(abs(each - mean) for each in off) <= room:
-        ranges = abs(abs(mean) - LIMITED_TO_FULL) <= room
+    tolerance = max(max(one.unit, two.unit) for one, two in pairs) * 1.01
+    if max(abs(offset - mean) for offset in off) <= tolerance:
+        ranges = abs(abs(mean) - LIMITED_TO_FULL) <= tolerance
         why = ", because one used limited-range luma and the other full-range luma" if ranges else ""
         return f"all values differ by {mean:+.4g}{why}"
     for factor in (100, 0.01, 10, 0.1, 1000, 0.001):

@@ -21,7 +21,7 @@ from oasis.score import failed_checks, registry
 from oasis.score.fetch import sources
 from oasis.score.fetch.packages import unpack
 from oasis.score.fetch.transfer import Unreachable
-from oasis.score.registry import Example, Measure
+from oasis.score.registry import Example, Metric
 
 
 def resolve_names(names: Iterable[str]) -> tuple[list[str], list[str]]:
@@ -33,8 +33,8 @@ def resolve_names(names: Iterable[str]) -> tuple[list[str], list[str]]:
     weight_names: list[str] = []
     testset_names: list[str] = []
     for name in names:
-        if (found := _weights_of_name(name)) is not None:
-            weight_names += found
+        if (needed := _weights_of_name(name)) is not None:
+            weight_names += needed
         elif (whole := name.partition("-")[0]) in TESTSETS:
             testset_names.append(whole)  # vid4-bi and vid4-bd have one ground truth
         else:
@@ -44,19 +44,19 @@ def resolve_names(names: Iterable[str]) -> tuple[list[str], list[str]]:
 
 def _weights_of_name(name: str) -> list[str] | None:
     """Return the weights that a name stands for; None if it is not a name of metrics or weights."""
-    if named := _measures_of_name(name):
-        needed = [weight for measure in named for weight in measure.weights]
+    if metrics := _metrics_of_name(name):
+        needed = [weight for metric in metrics for weight in metric.weights]
         # A family may include a protocol with no downloadable weights, which is an error only if requested by name.
-        return [weight for weight in needed if len(named) == 1 or WEIGHTS[weight].sources]
+        return [weight for weight in needed if len(metrics) == 1 or WEIGHTS[weight].sources]
     if name in WEIGHTS:
         return [name]
     return [weight for weight in WEIGHTS if weight.startswith(f"{name}/")] or None
 
 
-def _measures_of_name(name: str) -> list[registry.Measure]:
+def _metrics_of_name(name: str) -> list[registry.Metric]:
     if name in registry.PROFILES or "@" in name:
-        return [registry.find(each) for each in registry.parse_names(name)]
-    return list(registry.measures_of_family(name))
+        return [registry.find(member) for member in registry.parse_names(name)]
+    return list(registry.metrics_of_family(name))
 
 
 def download(names: Iterable[str], *, copies: bool = False) -> Iterator[str]:
@@ -77,10 +77,10 @@ def download(names: Iterable[str], *, copies: bool = False) -> Iterator[str]:
         UserError: If a metric does not reproduce the value of its official code on this machine.
     """
     weight_names, testset_names = resolve_names(names)
-    copies |= sources.copies_wanted()
-    wanted = [*weight_names, *testset_names]
-    if all(map(_is_here, wanted)) and not _with_failed_check(wanted):  # the folder may be read-only
-        yield from (f"{name}: {_place_of(name)}" for name in wanted)
+    copies |= sources.copies_enabled()
+    requested = [*weight_names, *testset_names]
+    if all(map(_is_downloaded, requested)) and not _with_failed_check(requested):  # the folder may be read-only
+        yield from (f"{name}: {_path_of(name)}" for name in requested)
         return
     folder = weights.weights_folder()
     failed: dict[str, str] = {}
@@ -88,36 +88,36 @@ def download(names: Iterable[str], *, copies: bool = False) -> Iterator[str]:
         _lock_when_free(folder) as is_locked,
         tempfile.TemporaryDirectory(prefix=".downloads.", dir=folder) as downloads,
     ):
-        unchecked = _with_failed_check(wanted)
-        for name in wanted:
+        unchecked = _with_failed_check(requested)
+        for name in requested:
             try:
-                if not _is_here(name):
+                if not _is_downloaded(name):
                     yield from _download_missing(name, Path(downloads), copies, is_locked)
                     unchecked.add(name)
-                yield f"{name}: {_place_of(name)}"
+                yield f"{name}: {_path_of(name)}"
             except Unreachable as error:
                 failed[name] = str(error)
-        yield from _check_new_measures(unchecked, Path(downloads))
+        yield from _check_new_metrics(unchecked, Path(downloads))
     if failed:
         raise Unreachable(f"{'; '.join(failed.values())}; {_advice(failed, copies)}")
 
 
-def _with_failed_check(wanted: Iterable[str]) -> set[str]:
-    """Return the weights in `wanted` that belong to a metric whose last self-check failed."""
-    failed = [each for each in registry.MEASURES.values() if each.example and failed_checks.reason(each.name)]
-    return {weight for measure in failed for weight in measure.weights}.intersection(wanted)
+def _with_failed_check(requested: Iterable[str]) -> set[str]:
+    """Return the weights in `requested` that belong to a metric whose last self-check failed."""
+    failed = [metric for metric in registry.METRICS.values() if metric.example and failed_checks.reason(metric.name)]
+    return {weight for metric in failed for weight in metric.weights}.intersection(requested)
 
 
-def _check_new_measures(downloaded: set[str], downloads: Path) -> Iterator[str]:
+def _check_new_metrics(downloaded: set[str], downloads: Path) -> Iterator[str]:
     """Check the metrics whose weights have become complete.
 
     Raises `UserError` after all of them if a value is wrong.
     """
-    families: dict[tuple[str, ...], list[Measure]] = {}  # DOVER's three values come from one run
-    for measure in registry.MEASURES.values():
-        if measure.example and downloaded.intersection(measure.weights) and all(map(_is_here, measure.weights)):
-            key = (measure.name.partition("@")[0], measure.example.address, *measure.weights)
-            families.setdefault(key, []).append(measure)
+    families: dict[tuple[str, ...], list[Metric]] = {}  # DOVER's three values come from one run
+    for metric in registry.METRICS.values():
+        if metric.example and downloaded.intersection(metric.weights) and all(map(_is_downloaded, metric.weights)):
+            key = (metric.name.partition("@")[0], metric.example.address, *metric.weights)
+            families.setdefault(key, []).append(metric)
     failures: list[str] = []
     for family in families.values():
         yield from _check_together(family, downloads, failures)
@@ -128,12 +128,12 @@ def _check_new_measures(downloaded: set[str], downloads: Path) -> Iterator[str]:
         )
 
 
-def _check_together(family: list[Measure], downloads: Path, failures: list[str]) -> Iterator[str]:
+def _check_together(family: list[Metric], downloads: Path, failures: list[str]) -> Iterator[str]:
     """Check protocols that share an input, record the outcomes, and append any errors to `failures`."""
     from oasis.score.metrics import groups  # imports torch, which takes seconds
     from oasis.score.metrics.meter import Unavailable
 
-    examples = {measure.name: measure.example for measure in family if measure.example}
+    examples = {metric.name: metric.example for metric in family if metric.example}
     try:
         values = groups.measure_example(list(examples), _example_file(examples[family[0].name], downloads))
     except (Unreachable, Unavailable, ImportError) as error:
@@ -143,14 +143,14 @@ def _check_together(family: list[Measure], downloads: Path, failures: list[str])
         failures.append(f"{family[0].name} cannot be computed ({error})")
         failed_checks.record(family[0], failures[-1].replace(f"{weights.weights_folder()}/", ""))
         return
-    for measure in family:
-        value, example = values[measure.name], examples[measure.name]
-        failure = groups.describe_mismatch(measure.name, example, value)
-        failed_checks.record(measure, failure)
+    for metric in family:
+        value, example = values[metric.name], examples[metric.name]
+        failure = groups.describe_mismatch(metric.name, example, value)
+        failed_checks.record(metric, failure)
         if failure:
             failures.append(failure)
         else:
-            yield f"{measure.name}: gives {value:.4f} on a known input; the official code gives {example.value:.4f}"
+            yield f"{metric.name}: gives {value:.4f} on a known input; the official code gives {example.value:.4f}"
 
 
 def _advice(failed: Iterable[str], copies: bool) -> str:
@@ -158,7 +158,9 @@ def _advice(failed: Iterable[str], copies: bool) -> str:
     folder = weights.weights_folder()
     advice = f"you can set OASIS_MIRROR=URL to try a mirror first, or copy the files to {folder} yourself"
     versions = (version for name in failed if name in WEIGHTS for version in _versions(name))
-    left_out = dict.fromkeys(str(each) for version in versions for each in version.sources if sources.is_copy(each))
+    left_out = dict.fromkeys(
+        str(source) for version in versions for source in version.sources if sources.is_copy(source)
+    )
     if copies or not left_out:
         return advice
     remedy = "run `oasis fetch --copies` or set OASIS_WEIGHTS_FROM=packages to use third-party copies"
@@ -208,12 +210,12 @@ def _lock_when_free(folder: Path) -> Iterator[bool]:
         yield is_locked
 
 
-def _is_here(name: str) -> bool:
+def _is_downloaded(name: str) -> bool:
     state = testset_state(name) if name in TESTSETS else weights.weights_state(name)
     return state == "here"
 
 
-def _place_of(name: str) -> Path:
+def _path_of(name: str) -> Path:
     return layout.fetched_ground_truth_folder(name) if name in TESTSETS else weights.find_weights(name)
 
 

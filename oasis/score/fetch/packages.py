@@ -41,11 +41,11 @@ def extract_member(source: Packaged, path: Path, downloads: Path) -> None:
 
     Raises `Unreachable` if there is no such package.
     """
-    place = downloads / source.sha256
-    if not place.is_dir():
-        with files.replacing_folder(place) as temporary:
+    folder = downloads / source.sha256
+    if not folder.is_dir():
+        with files.replacing_folder(folder) as temporary:
             _download_package(source, temporary)
-    member = unpack(next(path for path in place.iterdir() if path.is_file())) / source.member
+    member = unpack(next(path for path in folder.iterdir() if path.is_file())) / source.member
     if source.convolutions:
         with member.open("rb") as file:
             save_convolutions(file, source.convolutions, path)
@@ -63,8 +63,8 @@ def _download_package(source: Packaged, folder: Path) -> None:
     is_npm = "@" in source.package
     tool, required, command = ("npm", "npm", _npm_command) if is_npm else ("pip", "pip or uv", _pip_command)
     try:
-        shown = 2 if sys.stderr.isatty() else subprocess.DEVNULL  # on a terminal pip shows its progress bar
-        process = subprocess.run(command(source, folder), stdout=shown, stderr=subprocess.PIPE, text=True, check=False)
+        stdout = 2 if sys.stderr.isatty() else subprocess.DEVNULL  # on a terminal pip shows its progress bar
+        process = subprocess.run(command(source, folder), stdout=stdout, stderr=subprocess.PIPE, text=True, check=False)
     except FileNotFoundError as error:
         raise Unreachable(f"{source} needs {required}, which is not installed") from error
     if process.returncode:

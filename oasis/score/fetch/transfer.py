@@ -26,7 +26,7 @@ def download(address: str, path: Path, size: int | None = None) -> None:
     while size is None or transfer.present_bytes < size:
         before = transfer.present_bytes
         try:
-            if transfer.go_on():
+            if transfer.resume():
                 return
         except requests.HTTPError as error:
             raise Unreachable(str(error)) from error
@@ -51,7 +51,7 @@ class _Transfer:
     def present_bytes(self) -> int:
         return self.path.stat().st_size if self.path.exists() else 0
 
-    def go_on(self) -> bool:
+    def resume(self) -> bool:
         """Request the missing bytes, and return whether the file is complete. Errors of `requests` propagate."""
         present = self.present_bytes
         with requests.get(self.address, headers=self._headers(), stream=True, timeout=self.timeout) as response:
@@ -77,9 +77,9 @@ class _Transfer:
     def _write(self, response: requests.Response, start: int) -> None:
         total = start + int(response.headers.get("Content-Length", 0))
         how = {"desc": self.path.name, "initial": start, "disable": None, "leave": False}
-        with self.path.open("ab" if start else "wb") as file, tqdm.wrapattr(file, "write", total, **how) as shown:
+        with self.path.open("ab" if start else "wb") as file, tqdm.wrapattr(file, "write", total, **how) as progress:
             for part in response.iter_content(1 << 16):
-                shown.write(part)
+                progress.write(part)
                 if self.size is not None and file.tell() >= self.size:
                     break
 

@@ -28,29 +28,29 @@ class BoundaryMeter:
     """
 
     def __init__(self, names: Sequence[str], setting: Setting) -> None:
-        self._places = {
-            name: _seam_places(name, setting) if len(boundary_sizes(name)) == 2 else _frame_pair_places(name, setting)
+        self._masks = {
+            name: _seam_masks(name, setting) if len(boundary_sizes(name)) == 2 else _frame_pair_masks(name, setting)
             for name in names
         }
-        self._axes = {axis for places in self._places.values() for axis in places}
+        self._axes = {axis for masks in self._masks.values() for axis in masks}
         self._errors = [np.zeros(length - 1) for length in (setting.frames, setting.height, setting.width)]
         self._before: Int16[ndarray, "h w 3"] | None = None
-        self._seen = 0
+        self._index = 0
 
     def add(self, output: Frame, reference: Frame | None) -> None:
         """Add the next frame. Raises ValueError if there is no reference."""
         error = np.subtract(output.rgb, known(reference).rgb, dtype=np.int16)
         if 0 in self._axes and self._before is not None:
-            self._errors[0][self._seen - 1] = np.abs(error - self._before).mean()
+            self._errors[0][self._index - 1] = np.abs(error - self._before).mean()
         for axis in self._axes - {0}:
             self._errors[axis] += np.abs(np.diff(error, axis=axis - 1)).mean(axis=(2 - axis, 2))
         self._before = error
-        self._seen += 1
+        self._index += 1
 
     def result(self) -> dict[str, Result]:
         """Return the ratios; for tile seams, the mean over both directions."""
         results = {}
-        for name, masks_by_axis in self._places.items():
+        for name, masks_by_axis in self._masks.items():
             ratios = (boundary_ratio(self._errors[axis], masks) for axis, masks in masks_by_axis.items())
             results[name] = Result(value=statistics.fmean(ratios))
         return results
@@ -59,33 +59,33 @@ class BoundaryMeter:
 make = BoundaryMeter
 
 
-def boundary_ratio(errors: Float[ndarray, " n"], places: BoundaryMasks) -> float:
+def boundary_ratio(errors: Float[ndarray, " n"], masks: BoundaryMasks) -> float:
     """Return the ratio of mean errors at boundaries and in the interior: 1 for 0 / 0, and infinite for x / 0."""
-    boundary, interior = float(errors[places.boundary].mean()), float(errors[places.interior].mean())
+    boundary, interior = float(errors[masks.boundary].mean()), float(errors[masks.interior].mean())
     if interior == 0:
         return 1.0 if boundary == 0 else math.inf
     return boundary / interior
 
 
-def _frame_pair_places(name: str, setting: Setting) -> dict[int, BoundaryMasks]:
+def _frame_pair_masks(name: str, setting: Setting) -> dict[int, BoundaryMasks]:
     """Return the boundary masks of consecutive frame pairs, indexed by the later frame: 1, 2, ..."""
     later = np.arange(1, setting.frames)
     across = np.isin(later, setting.cuts)
     chunk = boundary_sizes(name)
     near = later % chunk[0] == 0 if chunk else np.isin(later, [cut + side for cut in setting.cuts for side in (-1, 1)])
-    places = BoundaryMasks(near & ~across, ~near & ~across)
+    masks = BoundaryMasks(near & ~across, ~near & ~across)
     wrong = {
-        "none of its {} pairs of frames is at such a boundary": places.boundary,
-        "all of its {} pairs of frames are at boundaries": places.interior,
+        "none of its {} pairs of frames is at such a boundary": masks.boundary,
+        "all of its {} pairs of frames are at boundaries": masks.interior,
     }
     for text, mask in wrong.items():
         if not mask.any():
             cuts = ", ".join(map(str, setting.cuts)) or "none"
             raise Unavailable(f"{setting.clip}: {name}: {text.format(len(later))}; scene cuts: {cuts}")
-    return {0: places}
+    return {0: masks}
 
 
-def _seam_places(name: str, setting: Setting) -> dict[int, BoundaryMasks]:
+def _seam_masks(name: str, setting: Setting) -> dict[int, BoundaryMasks]:
     """Return the seam masks for steps between rows (axis 1) and columns (axis 2), indexed by the later one."""
     masks_by_axis = {}
     for axis, (side, size) in enumerate(zip((setting.height, setting.width), boundary_sizes(name), strict=True), 1):

@@ -87,21 +87,21 @@ class ViewCollector:
 
     def __init__(self, setting: Setting, views: Iterable[View]) -> None:
         self._setting = setting
-        self._seen = 0
-        self._pictures = {view: np.empty((len(view.frames), SIDE, SIDE, 3), dtype=np.uint8) for view in views}
+        self._index = 0
+        self._pixels = {view: np.empty((len(view.frames), SIDE, SIDE, 3), dtype=np.uint8) for view in views}
 
     def add(self, output: Frame, reference: Frame | None) -> None:
         """Collect the parts of the next frame that belong to views; there is no reference."""
-        for view, pictures in self._pictures.items():
-            places = [place for place, number in enumerate(view.frames) if number == self._seen]
-            if places:
-                pictures[places] = view.of(output.rgb)
-        self._seen += 1
+        for view, pixels in self._pixels.items():
+            indices = [index for index, number in enumerate(view.frames) if number == self._index]
+            if indices:
+                pixels[indices] = view.of(output.rgb)
+        self._index += 1
 
     def mean_score(self, network: Callable[[Tensor], Tensor], what: str, *views: View) -> float:
         """Return the mean score of the concatenated views; raise UserError, naming `what`, if it is not finite."""
-        pictures = np.concatenate([self._pictures[view] for view in views])
-        clip = rearrange(torch.from_numpy(pictures), "t h w c -> c t h w").to(self._setting.device)
+        pixels = np.concatenate([self._pixels[view] for view in views])
+        clip = rearrange(torch.from_numpy(pixels), "t h w c -> c t h w").to(self._setting.device)
         with exact_inference():
             score = float(network(clip).mean())
         if not math.isfinite(score):
@@ -124,7 +124,7 @@ class DoverMeter(ViewCollector):
         """Return the mean over the draws of each metric."""
         raw_by_view = {
             view: self.mean_score(getattr(self._network, view.branch), f"DOVER's {view.branch} branch", view)
-            for view in self._pictures
+            for view in self._pixels
         }
         raws: list[dict[str, float]] = [{} for _ in self._draws]
         for raw, views in zip(raws, self._draws, strict=True):
@@ -174,8 +174,8 @@ def draw_views(frames: int, height: int, width: int, seed: int) -> tuple[View, .
 def fragment_views(groups: Sequence[Sequence[int]], height: int, width: int, seed: int) -> Iterator[View]:
     """Yield a view of fragments for each group of frames, at the corners that the official code draws from `seed`."""
     corners = fragment_corners(height, width, len(groups), torch.Generator().manual_seed(seed)).tolist()
-    for frames, places in zip(groups, corners, strict=True):
-        yield View(tuple(frames), tuple((y, x) for y, x in places))
+    for frames, group_corners in zip(groups, corners, strict=True):
+        yield View(tuple(frames), tuple((y, x) for y, x in group_corners))
 
 
 def frame_numbers(
@@ -187,9 +187,9 @@ def frame_numbers(
     """
     segment = frames // segments
     start = segment * np.arange(segments)
-    room = segment - INTERVAL * length
-    if room > 0:
-        start += random.randint(room, size=segments)
+    slack = segment - INTERVAL * length
+    if slack > 0:
+        start += random.randint(slack, size=segments)
     return (start[:, None] + INTERVAL * np.arange(length)) % frames
 
 
@@ -209,8 +209,8 @@ def cut_fragments(rgb: UInt8[ndarray, "h w 3"], corners: Iterable[tuple[int, int
     if min(rgb.shape[:2]) < SIDE:
         larger = _interpolate(rgb.astype(np.float32) / 255, scale_factor=SIDE / min(rgb.shape[:2]))
         rgb = (larger * 255).astype(np.uint8)  # truncated, not rounded
-    cut = [rgb[y : y + FRAGMENT, x : x + FRAGMENT] for y, x in corners]
-    return rearrange(np.stack(cut), "(i j) h w c -> (i h) (j w) c", i=GRID)
+    fragments = [rgb[y : y + FRAGMENT, x : x + FRAGMENT] for y, x in corners]
+    return rearrange(np.stack(fragments), "(i j) h w c -> (i h) (j w) c", i=GRID)
 
 
 def resize_square(rgb: UInt8[ndarray, "h w 3"], side: int) -> UInt8[ndarray, "side side 3"]:
@@ -224,9 +224,9 @@ def _interpolate(image: Float32[ndarray, "h w 3"], **size: Any) -> Float32[ndarr
 
 
 def _random_offsets(side: int, groups: int, random: torch.Generator) -> Int[ndarray, "7 7 groups"]:
-    room = side // GRID - FRAGMENT
+    slack = side // GRID - FRAGMENT
     shape = (GRID, GRID, groups)
-    return torch.randint(room, shape, generator=random).numpy() if room > 0 else np.zeros(shape, dtype=np.int64)
+    return torch.randint(slack, shape, generator=random).numpy() if slack > 0 else np.zeros(shape, dtype=np.int64)
 
 
 def _cell_starts(side: int) -> Int[ndarray, "7"]:

@@ -101,15 +101,15 @@ class FragmentAttention(ShiftedWindowAttention3d):
         x = F.pad(x, (0, 0, 0, -width % c, 0, -height % b, 0, -length % a))
         t, h, w, _ = x.shape
 
-        def windows(each: Tensor) -> Tensor:
-            moved = torch.roll(each, [-step for step in shift], (0, 1, 2))
+        def windows(tensor: Tensor) -> Tensor:
+            moved = torch.roll(tensor, [-step for step in shift], (0, 1, 2))
             return rearrange(moved, "(t a) (h b) (w c) d -> (t h w) (a b c) d", a=a, b=b, c=c)
 
-        x = self._attended(windows(x), windows(fragment_places((t, h, w), window, shift).to(x)))
+        x = self._attended(windows(x), windows(fragment_positions((t, h, w), window, shift).to(x)))
         x = rearrange(x, "(t h w) (a b c) d -> (t a) (h b) (w c) d", a=a, b=b, c=c, t=t // a, h=h // b)
         return torch.roll(x, shift, (0, 1, 2))[:length, :height, :width]
 
-    def _attended(self, x: Float[Tensor, "w n c"], place: Float[Tensor, "w n 3"]) -> Float[Tensor, "w n c"]:
+    def _attended(self, x: Float[Tensor, "w n c"], position: Float[Tensor, "w n 3"]) -> Float[Tensor, "w n c"]:
         q, k, v = rearrange(self.qkv(x), "w n (qkv heads d) -> qkv w heads n d", qkv=3, heads=self.num_heads)
         # The official code uses the first rows of the full index even if the window was shrunk to a small feature map.
         index = self.relative_position_index[: x.shape[1], : x.shape[1]]
@@ -117,7 +117,7 @@ class FragmentAttention(ShiftedWindowAttention3d):
         same = self.fragment_position_bias_table
         within = across if same is None else rearrange(same[index], "n m heads -> heads n m")
         out = []
-        chunks = (tensor.split(WINDOWS_AT_ONCE) for tensor in (q, k, v, place))
+        chunks = (tensor.split(WINDOWS_AT_ONCE) for tensor in (q, k, v, position))
         for some_q, some_k, some_v, some in zip(*chunks, strict=True):
             # The distance may exceed 1 fragment, so that this extrapolates, as the authors' code does.
             bias = torch.lerp(within, across, torch.cdist(some[..., :2], some[..., :2], p=1)[:, None])
@@ -126,7 +126,7 @@ class FragmentAttention(ShiftedWindowAttention3d):
         return self.proj(rearrange(torch.cat(out), "w heads n d -> w n (heads d)"))
 
 
-def fragment_places(size: Sequence[int], window: Sequence[int], shift: Sequence[int]) -> Int[Tensor, "t h w 3"]:
+def fragment_positions(size: Sequence[int], window: Sequence[int], shift: Sequence[int]) -> Int[Tensor, "t h w 3"]:
     """Return each token's fragment row and column, and a code for the borders that the cyclic shift wraps it over.
 
     There are as many fragments, evenly spaced, as a window has rows and columns.

@@ -27,7 +27,7 @@ SPARED_BYTES = 20e9
 
 
 @contextlib.contextmanager
-def keeping_features(folder: Path) -> Iterator[None]:
+def caching_features(folder: Path) -> Iterator[None]:
     """Cache features in a hidden subfolder of `folder`, also in child processes, and remove that subfolder on exit."""
     folder = folder / ".oasis-features"
     shutil.rmtree(folder, ignore_errors=True)  # files left by a killed run may be truncated
@@ -38,28 +38,28 @@ def keeping_features(folder: Path) -> Iterator[None]:
         shutil.rmtree(folder, ignore_errors=True)
 
 
-def with_kept_truth(network: Any, weights_sha256: str) -> Callable[[Tensor, Tensor], Tensor]:
+def with_cached_gt(network: Any, weights_sha256: str) -> Callable[[Tensor, Tensor], Tensor]:
     """Wrap pyiqa's DISTS so that it caches the ground-truth features. The results are bit-identical."""
     comparison = copy.copy(network)
     comparison.forward_once = lambda features: features
 
-    def distance(output: Tensor, truth: Tensor) -> Tensor:
-        return comparison(network.forward_once(output), _features_of_truth(network, truth, weights_sha256))
+    def distance(output: Tensor, gt: Tensor) -> Tensor:
+        return comparison(network.forward_once(output), _gt_features(network, gt, weights_sha256))
 
     return distance
 
 
-def _features_of_truth(network: Any, truth: Tensor, weights_sha256: str) -> list[Tensor]:
-    if not os.environ.get(VARIABLE) or truth.device.type != "cpu":  # a GPU computes faster than a disk reads
-        return network.forward_once(truth)
+def _gt_features(network: Any, gt: Tensor, weights_sha256: str) -> list[Tensor]:
+    if not os.environ.get(VARIABLE) or gt.device.type != "cpu":  # a GPU computes faster than a disk reads
+        return network.forward_once(gt)
     folder = Path(os.environ[VARIABLE])
-    about = f"{weights_sha256} {tuple(truth.shape)} {torch.__version__} {torch.get_num_threads()}"
-    path = folder / f"{hashlib.sha256(about.encode() + truth.numpy().tobytes()).hexdigest()}.pt"
+    key = f"{weights_sha256} {tuple(gt.shape)} {torch.__version__} {torch.get_num_threads()}"
+    path = folder / f"{hashlib.sha256(key.encode() + gt.numpy().tobytes()).hexdigest()}.pt"
     if path.exists():
         return torch.load(path, weights_only=True, mmap=True)  # keeps strides, which affect rounding
-    features = network.forward_once(truth)
+    features = network.forward_once(gt)
     folder.mkdir(parents=True, exist_ok=True)
-    if shutil.disk_usage(folder).free > SPARED_BYTES + sum(each.nbytes for each in features):
+    if shutil.disk_usage(folder).free > SPARED_BYTES + sum(tensor.nbytes for tensor in features):
         with files.replacing_file(path) as temporary:
             torch.save(features, temporary)
     return features

@@ -124,7 +124,7 @@ def farneback_flow(first: UInt8[ndarray, "h w"], second: UInt8[ndarray, "h w"]) 
     )
 
 
-def check_frame_size(what: str, least: int, height: int, width: int) -> None:
+def check_frame_size(what: str, min_side: int, height: int, width: int) -> None:
     """Raise ValueError if frames are too small; below 32 pixels OpenCV's DIS crashes the process or returns NaN."""
-    if min(height, width) < least:
-        raise NoScore(f"{what} needs at least {least}x{least} pixels, got {height}x{width}")
+    if min(height, width) < min_side:
+        raise NoScore(f"{what} needs at least {min_side}x{min_side} pixels, got {height}x{width}")

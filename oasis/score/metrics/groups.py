@@ -32,29 +32,29 @@ def make_meters(names: Sequence[str], setting: Setting) -> tuple[list[MeterGroup
     metric does not apply to the clip.
     """
     groups: dict[str, list[str]] = {}
-    refused: dict[str, Exception] = {}
+    errors: dict[str, Exception] = {}
     for name in names:
-        if min(setting.height, setting.width) < (least := registry.find(name).smallest):
-            refused[name] = NoScore(
+        if min(setting.height, setting.width) < (min_side := registry.find(name).smallest):
+            errors[name] = NoScore(
                 f"{setting.clip}: frames of {setting.width}x{setting.height} pixels are too small for {name}, "
-                f"which needs {least} on each side"
+                f"which needs {min_side} on each side"
             )
         elif failure := failed_checks.reason(name):
-            refused[name] = failed_checks.FailedCheck(failure)
+            errors[name] = failed_checks.FailedCheck(failure)
         else:
             groups.setdefault(_group_key(name), []).append(name)
-    made = [group for members in groups.values() for group in _make_together(members, setting, refused)]
-    return made, refused
+    meters = [group for members in groups.values() for group in _make_together(members, setting, errors)]
+    return meters, errors
 
 
-def _make_together(names: list[str], setting: Setting, refused: dict[str, Exception]) -> list[MeterGroup]:
-    """Return one meter for all metrics or, if that fails, one per metric. Errors are recorded in `refused`."""
+def _make_together(names: list[str], setting: Setting, errors: dict[str, Exception]) -> list[MeterGroup]:
+    """Return one meter for all metrics or, if that fails, one per metric. Errors are recorded in `errors`."""
     try:
         meter = importlib.import_module(module_of(names[0])).make(names, setting)
     except (Unavailable, weights.MissingWeights, ValueError, ImportError, RuntimeError) as error:  # also of packages
         if len(names) > 1:
-            return [group for name in names for group in _make_together([name], setting, refused)]
-        refused[names[0]] = error
+            return [group for name in names for group in _make_together([name], setting, errors)]
+        errors[names[0]] = error
         return []
     return [MeterGroup(tuple(names), meter)]
 

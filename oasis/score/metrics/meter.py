@@ -143,7 +143,7 @@ class Framewise:
     def __init__(self, scores: Mapping[str, Callable[..., float | str]], setting: Setting, first: int = 0) -> None:
         self._scores = scores
         self._clip = setting.clip
-        self._seen = 0
+        self._index = 0
         self._frames = {name: scored_frames(name, setting)[first:] for name in scores}
         self._values: dict[str, dict[int, float]] = {name: {} for name in scores}
         self._reasons = dict.fromkeys(scores, "none of the clip's frames is selected")
@@ -152,18 +152,18 @@ class Framewise:
         """Score the next frame. Raises `NoScore` if a score is NaN."""
         self._add(output, reference)
 
-    def _add(self, *given: object) -> None:
+    def _add(self, *args: object) -> None:
         for name, score in self._scores.items():
-            if self._seen in self._frames[name]:
+            if self._index in self._frames[name]:
                 with exact_inference():
-                    value = score(*given)
+                    value = score(*args)
                 if isinstance(value, str):
                     self._reasons[name] = value
                 elif math.isnan(value):
-                    raise NoScore(f"{self._clip}: {name} of frame {self._seen} is {value}, which is not a valid score")
+                    raise NoScore(f"{self._clip}: {name} of frame {self._index} is {value}, which is not a valid score")
                 else:
-                    self._values[name][self._seen] = value
-        self._seen += 1
+                    self._values[name][self._index] = value
+        self._index += 1
 
     def result(self) -> dict[str, Result]:
         """Return each metric's mean and per-frame values. Raises `NoScore` if no frame counts."""
@@ -179,14 +179,14 @@ class Framewise:
         return statistics.fmean(values)
 
 
-class ShownFrames(NamedTuple):
+class FramePair(NamedTuple):
     """A frame of the output, and that of the reference."""
 
     output: Frame
     reference: Frame | None
 
 
-PairScore = Callable[[int, ShownFrames, ShownFrames], float | str]
+PairScore = Callable[[int, FramePair, FramePair], float | str]
 """Scores a pair of frames, given (number, previous, current); a string result says why the pair is skipped."""
 
 
@@ -195,7 +195,7 @@ class Pairwise(Framewise):
 
     def __init__(self, scores: Mapping[str, PairScore], setting: Setting) -> None:
         super().__init__(scores, setting, first=1)
-        self._before: ShownFrames | None = None
+        self._before: FramePair | None = None
         for name, numbers in self._frames.items():
             if not numbers:
                 count = setting.frames
@@ -204,8 +204,8 @@ class Pairwise(Framewise):
 
     def add(self, output: Frame, reference: Frame | None) -> None:
         """Score the next frame with the one before it."""
-        now = ShownFrames(output, reference)
-        self._add(self._seen, self._before, now)
+        now = FramePair(output, reference)
+        self._add(self._index, self._before, now)
         self._before = now
 
 
@@ -222,10 +222,10 @@ def scored_frames(name: str, setting: Setting) -> Sequence[int]:
             rule = "TecoGAN's protocol skips the first and last 2 frames, so it needs at least 5"
             raise NoScore(f"{rule}, but the clip has {setting.frames}")
         numbers = slice(2, -2)
-    kept = range(setting.frames)[numbers]
-    if numbers.start and not kept:
+    selected = range(setting.frames)[numbers]
+    if numbers.start and not selected:
         raise NoScore(f"{name} skips {2 * numbers.start} frames, but the clip has only {setting.frames}")
-    return kept
+    return selected
 
 
 def scored_region(name: str, setting: Setting) -> tuple[slice, slice]:
@@ -235,11 +235,11 @@ def scored_region(name: str, setting: Setting) -> tuple[slice, slice]:
     `crop_8x8`).
     """
     base, border, *_ = split_name(name)
-    places = []
+    spans = []
     for side in (setting.height, setting.width):
-        kept = (side - 16) // 32 * 32 if base.endswith("@tecogan") else side - 2 * border
-        places.append(slice((side - kept) // 2, (side - kept) // 2 + kept))
-    return places[0], places[1]
+        size = (side - 16) // 32 * 32 if base.endswith("@tecogan") else side - 2 * border
+        spans.append(slice((side - size) // 2, (side - size) // 2 + size))
+    return spans[0], spans[1]
 
 
 @contextlib.contextmanager
@@ -271,8 +271,8 @@ def measure_clip(
     frames = list(output)
     height, width, _ = frames[0].shape
     meter = make(names, Setting(**{"clip": "clip"} | facts, frames=len(frames), height=height, width=width))
-    seen = itertools.repeat(None, len(frames)) if reference is None else map(Frame, reference)
-    for frame, other in zip(frames, seen, strict=True):
+    references = itertools.repeat(None, len(frames)) if reference is None else map(Frame, reference)
+    for frame, other in zip(frames, references, strict=True):
         meter.add(Frame(frame), other)
     return meter.result()
 

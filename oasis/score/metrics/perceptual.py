@@ -22,7 +22,7 @@ from torch import Tensor, nn
 from oasis.data import weights
 from oasis.errors import UserError
 from oasis.score import registry
-from oasis.score.metrics.feature_cache import with_kept_truth
+from oasis.score.metrics.feature_cache import with_cached_gt
 from oasis.score.metrics.loading import (
     clip_importable,
     fill_network,
@@ -67,8 +67,8 @@ def distances_between_files(
     """
     compared = registry.parse_names(names)
     for name in compared:
-        measure = registry.find(name)
-        if measure.better != "lower" or measure.needs != "reference" or measure.module != "perceptual":
+        metric = registry.find(name)
+        if metric.better != "lower" or metric.needs != "reference" or metric.module != "perceptual":
             allowed = "a distance between frames: lpips, dists or gmsd"
             raise UserError(f"--metrics is {name}, but --references needs {allowed}")
 
@@ -87,14 +87,14 @@ def _make_score(name: str, setting: Setting) -> Score:
     if name == "clipiqa@dove":
         of_rgb = _make_score("clipiqa@pyiqa", setting)
         return lambda output, _: of_rgb(output.stored, None)
-    measure, device = registry.find(name), setting.device
-    paths = [weights.find_weights(each) for each in measure.weights]
+    metric, device = registry.find(name), setting.device
+    paths = [weights.find_weights(weight) for weight in metric.weights]
     if name in _STATISTICS:
         return _STATISTICS[name](*paths)
-    if measure.name.startswith("lpips@"):
+    if metric.name.startswith("lpips@"):
         network = lpips_network("vgg" if name == "lpips@vgg" else "alex", device)
     elif name == "dists@pyiqa":
-        network = with_kept_truth(_load_dists(*paths, device), weights.hash_weights("vgg16"))
+        network = with_cached_gt(_load_dists(*paths, device), weights.hash_weights("vgg16"))
     elif name in _NETWORKS:
         network = _NETWORKS[name](*paths, device)
     else:
@@ -102,8 +102,8 @@ def _make_score(name: str, setting: Setting) -> Score:
     rows, columns = scored_region(name, setting)
 
     def score(output: Frame, reference: Frame | None) -> float:
-        shown = [output] if measure.needs == "nothing" else [output, known(reference)]
-        return float(network(*(frame.tensor[..., rows, columns].to(device) for frame in shown)))
+        inputs = [output] if metric.needs == "nothing" else [output, known(reference)]
+        return float(network(*(frame.tensor[..., rows, columns].to(device) for frame in inputs)))
 
     return score
 
@@ -222,13 +222,13 @@ def _load_brisque_imquality(path: Path) -> Score:
 
     with naming_wrong_file(path, "BRISQUE"), np.load(path) as stored:
         keys = ("sv", "sv_coef", "rho", "gamma", "feat_min", "feat_max")
-        vectors, coefficients, rho, gamma, least, most = (stored[key].astype(np.float64) for key in keys)
+        vectors, coefficients, rho, gamma, low, high = (stored[key].astype(np.float64) for key in keys)
 
     def brisque(frame: Frame, _: Frame | None) -> float:
         luma = rearrange(torch.from_numpy(frame.y_full.round()), "h w -> 1 1 h w")
         half = imresize(luma, scale=0.5, antialiasing=True)
         features = torch.cat([natural_scene_statistics(luma), natural_scene_statistics(half)], dim=-1).numpy()
-        scaled = 2 * (features - least) / (most - least) - 1
+        scaled = 2 * (features - low) / (high - low) - 1
         return float(coefficients @ np.exp(-gamma * ((scaled - vectors) ** 2).sum(axis=1)) - rho)
 
     return brisque

@@ -55,8 +55,8 @@ def _make_score(name: str, setting: Setting) -> Callable[[Frame, Frame | None], 
     protocol = PROTOCOLS[split_name(name).base]
 
     def score(output: Frame, reference: Frame | None) -> float:
-        shown, seen = (protocol.view(frame)[inside] for frame in (output, known(reference)))
-        return float(protocol.compare(shown, seen, **protocol.options))
+        output_view, gt_view = (protocol.view(frame)[inside] for frame in (output, known(reference)))
+        return float(protocol.compare(output_view, gt_view, **protocol.options))
 
     return score
 

@@ -14,7 +14,7 @@ from scipy import ndimage, signal
 
 from oasis.score.metrics.meter import Frame, Result, Setting, known
 
-LEAST_CHUNK, LEAST_TILE = 5, 64
+MIN_CHUNK, MIN_TILE = 5, 64
 """The smallest distances of seams, in frames and in pixels."""
 GRIDS = {0: 4, 1: 32, 2: 32}
 """Periods, in frames, rows and columns, of a network's own grid artefacts, which are not seams."""
@@ -27,7 +27,7 @@ CLEAR = 6.0
 """Standard errors by which changes at seams must stand out; a search over all distances reaches 5 on noise."""
 BLOCK = 32
 """Pixels along a seam over which steps are averaged, so that texture does not count."""
-MOST_DISTANCES = 4000
+MAX_DISTANCES = 4000
 """Maximum number of distances to search; beyond it, those with the highest autocorrelation are chosen."""
 NOISE = 0.05
 """Grey levels added to both changes, so that the ratio is defined for repeated frames, as in cartoons."""
@@ -46,22 +46,22 @@ class SeamMeter:
 
     def __init__(self, names: Sequence[str], setting: Setting) -> None:
         self._names = names
-        self._seen = 0
+        self._index = 0
         self._before: tuple[Int16[ndarray, "h w 3"], ...] | None = None
         self._changes = [np.zeros((2, side - 1)) for side in (setting.frames, setting.height, setting.width)]
 
     def add(self, output: Frame, reference: Frame | None) -> None:
         """Add the next frame, and that of the input, enlarged."""
-        shown, lq = (frame.rgb.astype(np.int16) for frame in (output, known(reference)))
-        now = shown - lq, lq
+        pixels, lq = (frame.rgb.astype(np.int16) for frame in (output, known(reference)))
+        now = pixels - lq, lq
         if "seams@chunk" in self._names and self._before:
             pairs = zip(now, self._before, strict=True)
-            self._changes[0][:, self._seen - 1] = [np.abs(one - other).mean() for one, other in pairs]
+            self._changes[0][:, self._index - 1] = [np.abs(one - other).mean() for one, other in pairs]
         if "seams@tile" in self._names:
             for axis in (1, 2):
                 self._changes[axis] += [_steps(image, axis) for image in now]
         self._before = now
-        self._seen += 1
+        self._index += 1
 
     def result(self) -> dict[str, Result]:
         """Return the ratio of the output's change at seams to that elsewhere (1 without seams), and their positions."""
@@ -70,7 +70,7 @@ class SeamMeter:
             ratios, texts = [1.0], []
             axes = (0,) if name == "seams@chunk" else (1, 2)
             for axis in axes:
-                seams = find_seams(self._changes[axis], LEAST_TILE if axis else LEAST_CHUNK, GRIDS[axis])
+                seams = find_seams(self._changes[axis], MIN_TILE if axis else MIN_CHUNK, GRIDS[axis])
                 if seams:
                     ratios.append(seams.ratio)
                     texts.append(TEXTS[axis].format(seams))
@@ -88,8 +88,8 @@ def _steps(image: Int16[ndarray, "h w 3"], axis: int) -> Float[ndarray, " n"]:
     return np.asarray(np.abs(np.add.reduceat(steps, starts, axis=1) / BLOCK).mean(axis=(1, 2)))
 
 
-def find_seams(changes: Float[ndarray, "2 n"], least: int, grid: int) -> Seams | None:
-    """Find periodic peaks, at least `least` apart, in the change of the residual (output minus input).
+def find_seams(changes: Float[ndarray, "2 n"], min_distance: int, grid: int) -> Seams | None:
+    """Find periodic peaks, at least `min_distance` apart, in the change of the residual (output minus input).
 
     Returns None if there are none.
 
@@ -97,39 +97,39 @@ def find_seams(changes: Float[ndarray, "2 n"], least: int, grid: int) -> Seams |
     significant period wins. Three or more seams may start anywhere; two must lie at multiples of their distance, and a
     single one must stand out from all other changes.
     """
-    if changes.shape[1] < 2 * least:
+    if changes.shape[1] < 2 * min_distance:
         return None
-    added, own = np.log(changes + NOISE)
-    excess = ndimage.median_filter(added - own, 4 * grid + 1, mode="mirror")
-    excess = added - own - excess
+    added, original = np.log(changes + NOISE)
+    excess = ndimage.median_filter(added - original, 4 * grid + 1, mode="mirror")
+    excess = added - original - excess
     for phase in range(grid):
         excess[phase::grid] -= np.median(excess[phase::grid])
     scores = np.clip(excess / max(1.4826 * float(np.median(np.abs(excess))), 1e-3), -CLEAR, 3 * CLEAR)
     second = np.sort(scores)[-2]
     best, clearest = None, CLEAR
     is_raised = scores > 1
-    for distance in _likely_distances(scores, least):
+    for distance in _likely_distances(scores, min_distance):
         whole = (0, -len(scores) % distance)
         # For each phase: whether the change is raised at every seam, and by enough in total.
         raised = np.logical_and.reduce(np.pad(is_raised, whole, constant_values=True).reshape(-1, distance))
         raised[max(len(scores) - 2 * distance, 0) : -1] = False  # there are fewer than three
         raised &= np.pad(scores, whole).reshape(-1, distance).sum(axis=0) > clearest * (len(scores) // distance) ** 0.5
         for first in np.flatnonzero(raised).tolist():
-            there = scores[first::distance]
-            clear = float(there.mean() * len(there) ** 0.5 if len(there) > 1 else there[0] - second)
-            if clear > clearest and np.median(there) > CLEAR / 2:
+            at_seams = scores[first::distance]
+            clear = float(at_seams.mean() * len(at_seams) ** 0.5 if len(at_seams) > 1 else at_seams[0] - second)
+            if clear > clearest and np.median(at_seams) > CLEAR / 2:
                 ratio = float(np.exp(excess[first::distance].mean()))
                 best, clearest = Seams(distance, first + 1, ratio), clear
     return best
 
 
-def _likely_distances(scores: Float[ndarray, " n"], least: int) -> list[int]:
+def _likely_distances(scores: Float[ndarray, " n"], min_distance: int) -> list[int]:
     """Return the distances to search, all if there are few, so that the time does not grow with the square of n."""
-    distances = np.arange(least, len(scores) + 1)
-    if len(distances) <= MOST_DISTANCES:
+    distances = np.arange(min_distance, len(scores) + 1)
+    if len(distances) <= MAX_DISTANCES:
         return distances.tolist()
     clear = np.where(scores > CLEAR / 2, scores, 0)
     likeness = signal.correlate(clear, clear, method="fft")[len(scores) - 1 :]
     likeness = np.append(likeness, 0)
     likeness[clear.argmax() + 1] = np.inf  # a single seam has no autocorrelation peak
-    return np.sort(distances[np.argsort(-likeness[distances], kind="stable")[:MOST_DISTANCES]]).tolist()
+    return np.sort(distances[np.argsort(-likeness[distances], kind="stable")[:MAX_DISTANCES]]).tolist()

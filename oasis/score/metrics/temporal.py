@@ -10,10 +10,10 @@ from numpy import ndarray
 from scipy import ndimage
 
 from oasis.score.metrics import flow, perceptual
-from oasis.score.metrics.meter import Frame, Framewise, PairScore, Pairwise, Setting, ShownFrames, known, scored_region
+from oasis.score.metrics.meter import Frame, FramePair, Framewise, PairScore, Pairwise, Setting, known, scored_region
 
 STATIC_CHANGE = 2
-LEAST_STATIC_SHARE = 0.001
+MIN_STATIC_SHARE = 0.001
 """The share of static pixels that a pair needs to count."""
 
 
@@ -32,29 +32,31 @@ def sharpness(output: Frame, reference: Frame | None) -> float:
     return float(ndimage.laplace(output.grey, output=np.float64, mode="mirror").var())
 
 
-def static_pixels(earlier: UInt8[ndarray, "h w 3"], later: UInt8[ndarray, "h w 3"]) -> Bool[ndarray, "h w"]:
+def static_pixels(previous: UInt8[ndarray, "h w 3"], later: UInt8[ndarray, "h w 3"]) -> Bool[ndarray, "h w"]:
     """Return the static pixels: they and their 8 neighbours change by at most STATIC_CHANGE in every channel."""
-    calm = np.all(_absolute_change(earlier, later) <= STATIC_CHANGE, axis=-1)
+    calm = np.all(_absolute_change(previous, later) <= STATIC_CHANGE, axis=-1)
     return ndimage.binary_erosion(calm, np.ones((3, 3)), border_value=1)
 
 
 def _flicker_of_static_pixels(name: str, setting: Setting) -> PairScore:
     """Return the score of `flicker@static`: mean change of the output, 0..255, where the reference is static."""
-    most = 0.0
+    max_share = 0.0
 
-    def score(number: int, before: ShownFrames, now: ShownFrames) -> float | str:
-        nonlocal most
+    def score(number: int, before: FramePair, now: FramePair) -> float | str:
+        nonlocal max_share
         calm = static_pixels(known(before.reference).rgb, known(now.reference).rgb)
-        most = max(most, share := float(calm.mean()))
-        if share < LEAST_STATIC_SHARE:
-            return f"at most {most:.3%} of the reference's pixels are static, but {LEAST_STATIC_SHARE:.1%} are needed"
+        max_share = max(max_share, share := float(calm.mean()))
+        if share < MIN_STATIC_SHARE:
+            return (
+                f"at most {max_share:.3%} of the reference's pixels are static, but {MIN_STATIC_SHARE:.1%} are needed"
+            )
         return float(_absolute_change(before.output.rgb, now.output.rgb)[calm].mean())
 
     return score
 
 
-def _absolute_change(earlier: UInt8[ndarray, "h w 3"], later: UInt8[ndarray, "h w 3"]) -> UInt8[ndarray, "h w 3"]:
-    return np.maximum(earlier, later) - np.minimum(earlier, later)
+def _absolute_change(previous: UInt8[ndarray, "h w 3"], later: UInt8[ndarray, "h w 3"]) -> UInt8[ndarray, "h w 3"]:
+    return np.maximum(previous, later) - np.minimum(previous, later)
 
 
 def _flicker_of_vbench(name: str, setting: Setting) -> PairScore:
@@ -71,7 +73,7 @@ def _compare_changes(change: Callable[[Frame, Frame], Any], score: Callable[[Any
 def _farneback_difference(name: str, setting: Setting) -> PairScore:
     inside = scored_region(name, setting)
     return _compare_changes(
-        lambda earlier, later: flow.farneback_flow(earlier.grey, later.grey),
+        lambda previous, later: flow.farneback_flow(previous.grey, later.grey),
         lambda ours, theirs: float(np.linalg.norm((ours - theirs).astype(np.float64), axis=-1)[inside].mean()),
     )
 
@@ -81,7 +83,7 @@ def _raft_difference(name: str, setting: Setting) -> PairScore:
     network = flow.load_raft(flow.TORCHVISION, setting.device).train()
     estimate = flow.Raft(network=network, updates=12, sees=(0, 1), device=setting.device)
     return _compare_changes(
-        lambda earlier, later: estimate(later.tensor, earlier.tensor),
+        lambda previous, later: estimate(later.tensor, previous.tensor),
         lambda ours, theirs: 10 * float(np.abs(ours - theirs).mean(dtype=np.float64)),
     )
 
@@ -90,7 +92,7 @@ def _lpips_change(name: str, setting: Setting, factor: int) -> PairScore:
     rows, columns = scored_region(name, setting)
     lpips = perceptual.lpips_network("alex", setting.device)
     return _compare_changes(
-        lambda earlier, later: float(lpips(*(frame.tensor[..., rows, columns] for frame in (earlier, later)))),
+        lambda previous, later: float(lpips(*(frame.tensor[..., rows, columns] for frame in (previous, later)))),
         lambda ours, theirs: factor * abs(ours - theirs),
     )
 

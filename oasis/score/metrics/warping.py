@@ -14,7 +14,7 @@ from torch import Tensor
 from torch.nn import functional
 
 from oasis.score.metrics import flow
-from oasis.score.metrics.meter import Frame, PairScore, Pairwise, Setting, ShownFrames, Unavailable, known
+from oasis.score.metrics.meter import Frame, FramePair, PairScore, Pairwise, Setting, Unavailable, known
 from oasis.video.warp import sample_along_flow
 
 
@@ -37,9 +37,9 @@ class Protocol:
         """Return the image that is warped and scored, RGB in [0, 1]."""
         return halve_and_pad(frame.tensor) if self.evalcrafter else frame.tensor
 
-    def error(self, earlier: Frame, later: Frame, motion: VisibleMotion) -> float:
+    def error(self, previous: Frame, later: Frame, motion: VisibleMotion) -> float:
         """Return the warping error of a pair, not multiplied by 1000."""
-        error = warping_error(self.image(earlier), self.image(later), motion)
+        error = warping_error(self.image(previous), self.image(later), motion)
         return 3 * error if self.evalcrafter else error
 
 
@@ -81,12 +81,12 @@ def _squared_length(flow_map: Float[ndarray, "h w 2"]) -> Float[ndarray, "h w"]:
     return np.einsum("hwc,hwc->hw", flow_map, flow_map)
 
 
-def warping_error(earlier: Float[Tensor, "1 3 h w"], later: Float[Tensor, "1 3 h w"], motion: VisibleMotion) -> float:
-    """Return the mean squared difference per channel of `later`, warped, and `earlier` where it is not hidden.
+def warping_error(previous: Float[Tensor, "1 3 h w"], later: Float[Tensor, "1 3 h w"], motion: VisibleMotion) -> float:
+    """Return the mean squared difference per channel of `later`, warped, and `previous` where it is not hidden.
 
     0 if everything is hidden, as in phoenix104104/fast_blind_video_consistency@bce0c7e.
     """
-    squared = (warp(later, motion.flow) - earlier.double()).square().mean(dim=1)[0]
+    squared = (warp(later, motion.flow) - previous.double()).square().mean(dim=1)[0]
     visible = squared[torch.from_numpy(~motion.hidden)]
     return float(visible.mean()) if len(visible) else 0.0
 
@@ -113,14 +113,14 @@ def _make_scores(protocol: Protocol, key: str, setting: Setting) -> dict[str, Pa
     follow = functools.lru_cache(maxsize=1)(find_motion)
 
     @functools.lru_cache(maxsize=1)
-    def error(number: int, before: ShownFrames, now: ShownFrames) -> float | str:
+    def error(number: int, before: FramePair, now: FramePair) -> float | str:
         motion = follow(number, before, now)
         # A pair without a common point scores 0 in the published code, which here would count as perfect.
         if protocol.by == "true" and motion.hidden.all():
             return "every pixel is occluded in the next frame"
         return 1000 * protocol.error(before.output, now.output, motion)
 
-    def excess(number: int, before: ShownFrames, now: ShownFrames) -> float | str:
+    def excess(number: int, before: FramePair, now: FramePair) -> float | str:
         of_output = error(number, before, now)
         if isinstance(of_output, str):
             return of_output
@@ -130,14 +130,14 @@ def _make_scores(protocol: Protocol, key: str, setting: Setting) -> dict[str, Pa
     return {f"ewarp@{key}": error, f"ewarp_excess@{key}": excess}
 
 
-def _exact_motion(setting: Setting) -> Callable[[int, ShownFrames, ShownFrames], VisibleMotion]:
+def _exact_motion(setting: Setting) -> Callable[[int, FramePair, FramePair], VisibleMotion]:
     true_flow = setting.true_flow
     if true_flow is None:
         raise Unavailable(f"{setting.clip}: the exact optical flow is known only for the built-in clips")
     return lambda number, before, now: VisibleMotion(*true_flow(number - 1))
 
 
-def _estimated_motion(protocol: Protocol, setting: Setting) -> Callable[[int, ShownFrames, ShownFrames], VisibleMotion]:
+def _estimated_motion(protocol: Protocol, setting: Setting) -> Callable[[int, FramePair, FramePair], VisibleMotion]:
     if protocol.by != "dis":
         is_exact = protocol.by == "raft-exact"
         weights, sees = (flow.THINGS, RANGE_DIVIDED_TWICE) if is_exact else (flow.TORCHVISION, (-1.0, 1.0))
@@ -148,8 +148,8 @@ def _estimated_motion(protocol: Protocol, setting: Setting) -> Callable[[int, Sh
             return flow.dis_flow(first.grey, second.grey)
         return raft(protocol.image(first), protocol.image(second))
 
-    def follow(number: int, before: ShownFrames, now: ShownFrames) -> VisibleMotion:
-        first, second = (shown.output if protocol.of == "output" else known(shown.reference) for shown in (before, now))
+    def follow(number: int, before: FramePair, now: FramePair) -> VisibleMotion:
+        first, second = (pair.output if protocol.of == "output" else known(pair.reference) for pair in (before, now))
         forward, backward = find(first, second), find(second, first)
         return VisibleMotion(forward, occlusion_mask(forward, backward))
 

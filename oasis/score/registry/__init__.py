@@ -35,7 +35,7 @@ class Example:
 class Agreement:
     """How often a metric agrees with human preference, with a 95 % confidence interval over source videos.
 
-    Most pairs include a poor upscaler; `among_good` counts the agreements among the `PEOPLE["pairs_of_good"]` pairs of
+    Most pairs include a poor upscaler; `among_good` counts the agreements among the `HUMAN_STUDY["pairs_of_good"]` pairs of
     two good ones. `of` names the measured variant if its definition differs from ours. benchmarks/agree_with_people.py
     computes the numbers.
     """
@@ -53,20 +53,20 @@ class Agreement:
     @property
     def count_among_good(self) -> str:
         """Return "24 of 46"."""
-        return f"{self.among_good} of {PEOPLE['pairs_of_good']}"
+        return f"{self.among_good} of {HUMAN_STUDY['pairs_of_good']}"
 
     @property
     def sentence(self) -> str:
         """The agreement as a clause whose subject is the metric."""
         of = f"; measured with {self.of}" if self.of else ""
         return (
-            f"agrees with viewers in {self} of {PEOPLE['pairs']} pairs of upscaled videos, most of which include a "
+            f"agrees with viewers in {self} of {HUMAN_STUDY['pairs']} pairs of upscaled videos, most of which include a "
             f"poor upscaler, and in {self.count_among_good} pairs of two good ones; guessing gets half{of}"
         )
 
 
 @dataclass(frozen=True, kw_only=True)
-class Measure:
+class Metric:
     """A metric under one protocol. None means unknown.
 
     Attributes:
@@ -118,7 +118,7 @@ class Measure:
         return (str(self.people), self.people.count_among_good) if self.people else ("?", "?")
 
     @property
-    def needs_truth(self) -> bool:
+    def needs_gt(self) -> bool:
         """Whether it compares with a ground truth."""
         return self.needs in ("reference", "true flow")
 
@@ -147,40 +147,40 @@ def _read_yaml(name: str) -> dict[str, Any]:
     return records.parse_file(Path(__file__).with_name(name), lambda file: file.value)
 
 
-PEOPLE = _read_yaml("people.yaml")
+HUMAN_STUDY = _read_yaml("people.yaml")
 """Agreement with human preference by metric, and the numbers of `pairs` and `sources` behind it."""
 
 
-def agreement_sentence(measure_by_label: Mapping[str, Measure]) -> str:
+def agreement_sentence(metric_by_label: Mapping[str, Metric]) -> str:
     """Describe the metrics' agreement with human preference, without a final full stop; "" if none is known."""
-    known = {label: measure.people for label, measure in measure_by_label.items() if measure.people}
+    known = {label: metric.people for label, metric in metric_by_label.items() if metric.people}
     if not known:
         return ""
     shares = ", ".join(f"{label} {100 * people.share:.0f} %" for label, people in known.items())
     counts = ", ".join(f"{label} {people.count_among_good}" for label, people in known.items())
     return (
-        f"Agreement with viewers on {PEOPLE['pairs']} pairs of upscaled videos, most of which include a poor upscaler: "
+        f"Agreement with viewers on {HUMAN_STUDY['pairs']} pairs of upscaled videos, most of which include a poor upscaler: "
         f"{shares}. On pairs of two good upscalers: {counts}. Random guessing gets half"
     )
 
 
-def _read_measures() -> Iterator[Measure]:
+def _read_metrics() -> Iterator[Metric]:
     """Yield the metrics of measures.yaml; a protocol inherits the fields of its family."""
     for family, common in _read_yaml("measures.yaml").items():
-        for protocol, own in common.pop("protocols").items():
-            fields_of_measure = {**common, **own}
-            if "example" in fields_of_measure:
-                fields_of_measure["example"] = Example(**fields_of_measure["example"])
+        for protocol, overrides in common.pop("protocols").items():
+            fields = {**common, **overrides}
+            if "example" in fields:
+                fields["example"] = Example(**fields["example"])
             name = f"{family}@{protocol}"
-            people = Agreement(**PEOPLE["measures"][name]) if name in PEOPLE["measures"] else None
-            yield Measure(name=name, people=people, **fields_of_measure)
+            people = Agreement(**HUMAN_STUDY["measures"][name]) if name in HUMAN_STUDY["measures"] else None
+            yield Metric(name=name, people=people, **fields)
 
 
-_MEASURES_OF_FILE = {measure.name: measure for measure in _read_measures()}
-_BOUNDARY_KINDS = [_MEASURES_OF_FILE.pop(f"boundary@{kind}") for kind in ("cut", "chunk", "tile")]
+_METRICS_OF_FILE = {metric.name: metric for metric in _read_metrics()}
+_BOUNDARY_KINDS = [_METRICS_OF_FILE.pop(f"boundary@{kind}") for kind in ("cut", "chunk", "tile")]
 
 
-def find_boundary(name: str) -> Measure | None:
+def find_boundary(name: str) -> Metric | None:
     """Return `boundary@cut`, `boundary@chunk-N` or `boundary@tile-HxW` (numbers from 2), None for other names."""
     sizes = boundary_sizes(name)
     if not sizes and name != "boundary@cut":
@@ -196,7 +196,7 @@ def boundary_sizes(name: str) -> tuple[int, ...]:
     return tuple(int(text) for text in match.groups() if text) if match else ()
 
 
-def find_own(name: str) -> Measure | None:
+def find_custom(name: str) -> Metric | None:
     """Return the custom metric that a table name describes, or None for other names.
 
     NAME@own is a per-frame, full-reference metric for which higher is better. The suffixes -blind, -clip and -lower
@@ -209,7 +209,7 @@ def find_own(name: str) -> Measure | None:
     better: Better = "lower" if lower else "higher"
     how = "computed on the whole clip" if whole_clip else "averaged over frames"
     advice = "" if lower else f" (otherwise set {label}.lower_better = True)"
-    return Measure(
+    return Metric(
         name=name,
         label=label,
         better=better,
@@ -223,19 +223,19 @@ def find_own(name: str) -> Measure | None:
 
 LISTED_BOUNDARIES = ("boundary@chunk-8", "boundary@chunk-13", "boundary@tile-160x288", "boundary@cut")
 """The listed boundary metrics; other sizes work too. 13 and 160x288 are the strides of `oasis upscale` at x4."""
-MEASURES = _MEASURES_OF_FILE | {each.name: each for each in filter(None, map(find_boundary, LISTED_BOUNDARIES))}
+METRICS = _METRICS_OF_FILE | {metric.name: metric for metric in filter(None, map(find_boundary, LISTED_BOUNDARIES))}
 _PROFILES = _read_yaml("profiles.yaml")
-PROFILES = {name: Profile(name=name, **about) for name, about in _PROFILES["profiles"].items()}
+PROFILES = {name: Profile(name=name, **entry) for name, entry in _PROFILES["profiles"].items()}
 IRREPRODUCIBLE: list[dict[str, Any]] = _PROFILES["irreproducible"]
 """Published columns whose code was never released: shown as reported, never compared with ours."""
-_FAMILIES = {name.partition("@")[0] for name in MEASURES}
-WITH_CROP = tuple(name for name in MEASURES if name.startswith(("psnr@", "ssim@")) and not name.endswith("@tecogan"))
+_FAMILIES = {name.partition("@")[0] for name in METRICS}
+WITH_CROP = tuple(name for name in METRICS if name.startswith(("psnr@", "ssim@")) and not name.endswith("@tecogan"))
 """Metrics that can leave out a border, as in "psnr@y-crop4"."""
 ALL_FRAMES = slice(None)
 THREE_FRAMES = (0, 50, 99)
 
 
-def find(name: str) -> Measure:
+def find(name: str) -> Metric:
     """Return a metric by its name, which may have suffixes.
 
     `-cropN` cuts N pixels off every border (PSNR, SSIM), `-pooled` is the PSNR of the mean squared error, not the mean
@@ -243,39 +243,39 @@ def find(name: str) -> Measure:
     end, `-3f` takes frames 0, 50 and 99 (RealBasicVSR's rule for VideoLQ). `boundary@chunk-N` and `boundary@tile-HxW`
     take any sizes. Raises ValueError for an unknown name.
     """
-    if own := find_own(name):
-        return own
+    if custom := find_custom(name):
+        return custom
     base, crop, pooled, frames = split_name(name)
-    measure = MEASURES.get(base) or find_boundary(base)
-    if measure is None:
-        raise UserError(f"unknown metric {name!r}; `oasis metrics` lists them all{suggest(name, MEASURES)}")
+    metric = METRICS.get(base) or find_boundary(base)
+    if metric is None:
+        raise UserError(f"unknown metric {name!r}; `oasis metrics` lists them all{suggest(name, METRICS)}")
     if crop:
-        what = f"{measure.what}; {crop} pixels cropped from every border"
-        measure = dataclasses.replace(measure, what=what, smallest=measure.smallest + 2 * crop)
+        what = f"{metric.what}; {crop} pixels cropped from every border"
+        metric = dataclasses.replace(metric, what=what, smallest=metric.smallest + 2 * crop)
     if pooled:
         if not base.startswith("psnr@"):
             raise UserError(f"{name}: -pooled applies only to PSNR (psnr@...)")
-        what = f"{measure.what}; computed from the mean squared error of all frames"
-        measure = dataclasses.replace(measure, what=what, most=math.inf)
+        what = f"{metric.what}; computed from the mean squared error of all frames"
+        metric = dataclasses.replace(metric, what=what, most=math.inf)
     if frames != ALL_FRAMES:
-        _refuse_part_of_frames(name, measure)
-        measure = dataclasses.replace(measure, what=f"{measure.what}; {_describe_frames(frames)} only")
-    return dataclasses.replace(measure, name=name)
+        _check_frame_selection(name, metric)
+        metric = dataclasses.replace(metric, what=f"{metric.what}; {_describe_frames(frames)} only")
+    return dataclasses.replace(metric, name=name)
 
 
-def _refuse_part_of_frames(name: str, measure: Measure) -> None:
+def _check_frame_selection(name: str, metric: Metric) -> None:
     """Raise UserError if a metric does not support the frame-selection suffix of `name`."""
     suffix = name.removeprefix(split_frames(name)[0])
-    if measure.name.endswith("@tecogan"):
+    if metric.name.endswith("@tecogan"):
         raise UserError(f"{name}: TecoGAN's protocol selects its own frames; remove {suffix}")
-    if not measure.single_frames:
-        allowed = ", ".join(sorted({each.name.partition("@")[0] for each in MEASURES.values() if each.single_frames}))
+    if not metric.single_frames:
+        allowed = ", ".join(sorted({other.name.partition("@")[0] for other in METRICS.values() if other.single_frames}))
         raise UserError(f"{name}: this metric needs consecutive frames; {suffix} applies only to {allowed}")
 
 
 def suggest(word: str, known: Iterable[str]) -> str:
     """Return "; did you mean ...?" if a known word is similar, else ""."""
-    return "".join(f"; did you mean {each}?" for each in difflib.get_close_matches(word, known, n=1))
+    return "".join(f"; did you mean {match}?" for match in difflib.get_close_matches(word, known, n=1))
 
 
 def split_frames(name: str) -> tuple[str, tuple[int, ...] | slice]:
@@ -322,9 +322,9 @@ def split_name(name: str) -> NameParts:
     return NameParts(base, int(border or 0), stem.endswith("-pooled"), frames)
 
 
-def measures_of_family(name: str) -> tuple[Measure, ...]:
+def metrics_of_family(name: str) -> tuple[Metric, ...]:
     """Return all metrics of a family, the part of a metric's name before "@"; none for another word."""
-    return tuple(measure for measure in MEASURES.values() if measure.name.partition("@")[0] == name)
+    return tuple(metric for metric in METRICS.values() if metric.name.partition("@")[0] == name)
 
 
 def split_words(text: str) -> list[str]:
@@ -345,11 +345,11 @@ def parse_names(text: str) -> tuple[str, ...]:
         elif "@" in word:
             names[find(word).name] = None
         else:
-            names[_usual_measure(word)] = None
+            names[_default_metric(word)] = None
     return tuple(names)
 
 
-def is_measure(word: str) -> bool:
+def is_metric(word: str) -> bool:
     """Return whether a word names a profile, a metric or a family."""
     try:
         return bool(parse_names(word))
@@ -363,36 +363,36 @@ OTHERS_OF_PYIQA = "ahiq|arniqa|cnniqa|cw_ssim|ilniqe|liqe|metaiqa|msswd|nima|piq
 """Unsupported pyiqa metrics whose names could be mistaken for misspellings of supported ones."""
 
 
-def _usual_measure(word: str) -> str:
+def _default_metric(word: str) -> str:
     pattern = r"(.*?)((?:-crop\d+)?(?:-pooled)?(?:-3f|-(?:every|first|skip)\d+)?)"
     word, suffix = re.fullmatch(pattern, word, re.DOTALL).groups()  # type: ignore[union-attr]
-    name = _measure_by_other_name(word) or _measure_of_family(word)
+    name = _metric_by_alias(word) or _metric_of_family(word)
     return find(name + suffix).name
 
 
-def _measure_by_other_name(word: str) -> str | None:
+def _metric_by_alias(word: str) -> str | None:
     """Resolve an alternative spelling such as lpips-vgg. Raises UserError for unsupported variants."""
     if word in NAMES_OF_PYIQA:
         return NAMES_OF_PYIQA[word]
-    family = next((each for each in _FAMILIES if re.match(rf"{each}[^a-z]", word)), None)
+    family = next((name for name in _FAMILIES if re.match(rf"{name}[^a-z]", word)), None)
     if family in (None, word) or word in _FAMILIES:
         if re.match(rf"({OTHERS_OF_PYIQA})(?![a-z])", word):
             raise UserError(f"pyiqa's {word!r} is not supported; `oasis metrics` lists the available metrics")
         return None
     name = f"{family}@{word[len(family) + 1 :]}"
-    if name not in MEASURES:
-        present = ", ".join(measure.name for measure in measures_of_family(family))
+    if name not in METRICS:
+        present = ", ".join(metric.name for metric in metrics_of_family(family))
         raise UserError(f"unknown metric {word!r}; the available protocols of {family} are {present}")
     return name
 
 
-def _measure_of_family(word: str) -> str:
-    members = measures_of_family(word)
-    for measure in members:
-        if measure.usual or len(members) == 1:
-            return measure.name
+def _metric_of_family(word: str) -> str:
+    members = metrics_of_family(word)
+    for metric in members:
+        if metric.usual or len(members) == 1:
+            return metric.name
     if members:
-        names = ", ".join(measure.name for measure in members)
+        names = ", ".join(metric.name for metric in members)
         raise UserError(f"{word!r} has several protocols and no default; choose one of {names}")
     known, suggestion = ", ".join(PROFILES), suggest(word, {*PROFILES, *_FAMILIES})
     raise UserError(f"{word!r} is neither a profile ({known}) nor a metric from `oasis metrics`{suggestion}")

@@ -59,7 +59,7 @@ def run_ablation(request: AblationRequest, work: Path, out: Path, *, workers: in
     videos = None if request.videos is None else _degraded_videos(request, request.videos)
     if not compat.find_settings_file(work / runs.SETTINGS_FILE).exists():
         taken = [work / name for name in (*_WORK_ENTRIES, *(request.recipes or ()))]
-        files.refuse_overwriting(taken, advice="pass another folder as --work")
+        files.check_overwrite(taken, advice="pass another folder as --work")
     with files.locked_folder(work):
         record = _record(request)
         _check_settings(request, record, work)
@@ -73,7 +73,7 @@ def _record(request: AblationRequest) -> dict[str, Any]:
     if request.videos is None:
         judged_on = request.builtin_names("test")
     else:
-        judged_on = list(hashes_of_videos(request.videos, judged=True))
+        judged_on = list(hashes_of_videos(request.videos, with_test_clips=True))
     return {
         "oasis": oasis.__version__,
         "torch": torch.__version__,
@@ -143,7 +143,7 @@ def _ablation_rows(
 def _arms_of_routings(request: AblationRequest, work: Path) -> tuple[list[Arm], list[Arm]]:
     """Return the arms to train, and the same arms with the initial weights, which are scored before training."""
     chosen = choose_arms(routing_arms(_profile_heads(request, work, work / "heads")), request.arms)
-    _refuse_other_routings(chosen, work)
+    _check_routings(chosen, work)
     arms = [replace(arm, schedule=request.schedule or CONSTANT) for arm in chosen]
     return arms, [replace(arm, model=request.studied_model) for arm in arms]
 
@@ -156,7 +156,7 @@ def _arms_of_schedules(request: AblationRequest) -> tuple[list[Arm], list[Arm]]:
     return arms, [Arm(name="untrained", rule="none", control=True, model=request.start)]
 
 
-def _refuse_other_routings(arms: Sequence[Arm], work: Path) -> None:
+def _check_routings(arms: Sequence[Arm], work: Path) -> None:
     """Raise `UserError` if `work` has arms with other routings, as happens when the profiled clips change."""
     routings = {arm.name: "/".join(arm.table.layers) for arm in arms if arm.table is not None}
     begun = runs.Store(work).record("arms", lambda: routings)
@@ -214,17 +214,17 @@ def train_arm(request: AblationRequest, arm: Arm, seed: int, work: Path) -> list
     Returns:
         An arm for the checkpoint after each scored stage, followed by one for the final checkpoint.
     """
-    place = work / "trained" / f"{arm.name}-seed-{seed}"
+    run_folder = work / "trained" / f"{arm.name}-seed-{seed}"
     scored = request.scored_stages()
-    arm = replace(arm, seed=seed, model=str(place / "model"))
-    arms = [replace(arm, steps=steps, model=str(place / "after" / name)) for name, steps in scored.items()]
-    if (place / "model").exists():
+    arm = replace(arm, seed=seed, model=str(run_folder / "model"))
+    arms = [replace(arm, steps=steps, model=str(run_folder / "after" / name)) for name, steps in scored.items()]
+    if (run_folder / "model").exists():
         return [*arms, arm]
 
     def keep_scored_stage(stage: Stage, model: Oasis) -> None:
         if stage.name in scored:
-            (place / "after").mkdir(exist_ok=True)
-            save(model, place / "after" / stage.name, trained=True, dtype=torch.float16)
+            (run_folder / "after").mkdir(exist_ok=True)
+            save(model, run_folder / "after" / stage.name, trained=True, dtype=torch.float16)
 
     tqdm.write(f"ablation: training {arm.folder}")
     for folder in (work / "trained", work / "routings"):
@@ -245,8 +245,8 @@ def train_arm(request: AblationRequest, arm: Arm, seed: int, work: Path) -> list
         bf16=request.bf16,
         device=request.device,
     )
-    model = training.run_training(settings, place, after_stage=keep_scored_stage)
-    save(model, place / "model", trained=True, dtype=torch.float16)
+    model = training.run_training(settings, run_folder, after_stage=keep_scored_stage)
+    save(model, run_folder / "model", trained=True, dtype=torch.float16)
     return [*arms, arm]
 
 
@@ -264,8 +264,8 @@ def _score_arms(request: AblationRequest, arms: Sequence[Arm], lq: str, work: Pa
         heldout.write_upscaled_clips(_lazy_upscaler(arm, request.device), clips, work / "outputs" / lq / arm.folder)
     # No colour correction: a short training can shift colours, and the score should reflect that.
     align = "as-is" if request.frames == heldout.FRAMES else f"frames:start=0,count={request.frames};as-is"
-    places = work / "outputs" / lq, folder, work / "scores" / lq
-    return heldout.score_arms([arm.folder for arm in arms], *places, clips=len(names), align=align, workers=workers)
+    folders = work / "outputs" / lq, folder, work / "scores" / lq
+    return heldout.score_arms([arm.folder for arm in arms], *folders, clips=len(names), align=align, workers=workers)
 
 
 def _lazy_upscaler(arm: Arm, device: str) -> heldout.Upscale:

@@ -11,9 +11,9 @@ from oasis import files
 from oasis.files import tables
 from oasis.report import charts
 from oasis.score import intervals, registry
-from oasis.score.verdict import judge_measure, margin_of
+from oasis.score.verdict import equivalence_test, margin_of
 
-SHOWN_MEASURES = ("psnr@y", "ssim@y", "ms_ssim@pyiqa", "gmsd@pyiqa", "ewarp_excess@dis-full-occ-x1000")
+PLOTTED_METRICS = ("psnr@y", "ssim@y", "ms_ssim@pyiqa", "gmsd@pyiqa", "ewarp_excess@dis-full-occ-x1000")
 
 
 def write_figures(rows: Path) -> Iterator[Path]:
@@ -46,22 +46,22 @@ def differences_to_reference(rows: pd.DataFrame) -> pd.DataFrame:
     rows = rows.assign(trained=(rows["steps"] > 0).astype(int))
     reference = rows.loc[rows["trained"] == 1, "arm"].iloc[0]
     variants = rows["arm"].nunique() - 1
-    for (study, lq, measure), part in rows.groupby(["study", "lq", "measure"], sort=False):
-        badness = part.assign(badness=registry.find(str(measure)).badness(part["value"]))
+    for (study, lq, metric), part in rows.groupby(["study", "lq", "measure"], sort=False):
+        badness = part.assign(badness=registry.find(str(metric)).badness(part["value"]))
         by_clip = badness.pivot_table(index="clip", columns=["trained", "arm"], values="badness")
-        margin = margin_of(str(measure), {})
+        margin = margin_of(str(metric), {})
         for (trained, arm), arm_rows in part.groupby(["trained", "arm"], sort=False):
             base = (trained, reference) if (trained, reference) in by_clip else (1, reference)
             losses = by_clip[trained, arm] - by_clip[base]
             difference = intervals.mean_with_interval(-losses)
             verdict = ""
             if margin is not None and (trained, arm) != base:
-                verdict = str(judge_measure(str(measure), losses.to_dict(), margin, arms=variants))
+                verdict = str(equivalence_test(str(metric), losses.to_dict(), margin, arms=variants))
             summaries.append(
                 {
                     "study": study,
                     "lq": lq,
-                    "measure": measure,
+                    "measure": metric,
                     "arm": arm,
                     "control": arm_rows["control"].iloc[0],
                     "trained": trained,
@@ -99,7 +99,7 @@ def verdict_lines(differences: pd.DataFrame) -> Iterator[str]:
 def difference_figure(table: pd.DataFrame, lq: str) -> Figure:
     """Draw the differences of all arms on one input type, before and after training, with a panel per metric."""
     reference = table.loc[table["trained"] == 1, "arm"].iloc[0]
-    rows = _rows_to_draw(table[table["measure"].isin(SHOWN_MEASURES)]).assign(panel=lambda rows: rows["measure"])
+    rows = _rows_to_draw(table[table["measure"].isin(PLOTTED_METRICS)]).assign(panel=lambda rows: rows["measure"])
     figure = charts.interval_dots(rows, title=f"Difference from {reference} on {_input_label(lq)}; positive is better")
     for axes in figure.axes:
         axes.locator_params(axis="x", nbins=4)  # labels with many decimals would overlap

@@ -18,7 +18,7 @@ from oasis.score.metrics.meter import Frame, Setting
 from oasis.studies.ablation.heldout import Upscale
 from oasis.studies.degraded import degrade
 
-MEASURES = ("psnr@y", "ssim@y")
+METRICS = ("psnr@y", "ssim@y")
 LQ_SIZE = 32, 48
 """Height and width of the low-quality centre crop of a video."""
 SEED = 1
@@ -29,7 +29,7 @@ class DegradedClip(NamedTuple):
 
     name: str
     lq: UInt8[Tensor, "t 3 h w"]
-    truth: UInt8[np.ndarray, "t 4*h 4*w 3"]
+    gt: UInt8[np.ndarray, "t 4*h 4*w 3"]
     frames: dict[str, Bool[np.ndarray, "t"]]
 
 
@@ -49,44 +49,46 @@ def degrade_videos(videos: Path, recipes: Sequence[str], frames: int, limit: int
         UserError: If a video is too short or too small.
     """
     height, width = (clips.SCALE * side for side in LQ_SIZE)
-    cut = clips.ClipSelection(frames=frames, crop=(height, width), clips=limit)
-    for clip in clips.load_selected_clips(str(videos), cut):
+    selection = clips.ClipSelection(frames=frames, crop=(height, width), clips=limit)
+    for clip in clips.load_selected_clips(str(videos), selection):
         if clip.lq.shape != (frames, 3, height, width):
             count, _, rows, columns = clip.lq.shape
             raise UserError(
                 f"{videos}: {clip.name} has {count} frames of {columns}x{rows}, but at least {frames} frames of "
                 f"{width}x{height} are needed. Remove it from --videos."
             )
-        truth = np.ascontiguousarray(rearrange(clip.lq, "t c h w -> t h w c").numpy())
+        gt = np.ascontiguousarray(rearrange(clip.lq, "t c h w -> t h w c").numpy())
         for name in recipes:
-            lq, flags = degrade(truth, name, clip.name, SEED)
+            lq, flags = degrade(gt, name, clip.name, SEED)
             bad = np.array(flags, dtype=bool)
             by_quality = {f"{name}-bad": bad, f"{name}-good": ~bad} if flags else {name: np.ones(frames, dtype=bool)}
-            yield DegradedClip(clip.name, lq, truth, by_quality)
+            yield DegradedClip(clip.name, lq, gt, by_quality)
 
 
 def hash_of_clips(degraded: Sequence[DegradedClip]) -> str:
     """Return a SHA-256 of the inputs of the scores: metrics, clip names, frame types and pixels."""
-    digest = hashlib.sha256(repr(MEASURES).encode())
+    digest = hashlib.sha256(repr(METRICS).encode())
     for clip in degraded:
         digest.update(repr((clip.name, list(clip.frames))).encode())
-        for array in (clip.lq.numpy(), clip.truth, *clip.frames.values()):
+        for array in (clip.lq.numpy(), clip.gt, *clip.frames.values()):
             digest.update(array.tobytes())
     return digest.hexdigest()
 
 
 def score_upscaler(upscale: Upscale, degraded: Sequence[DegradedClip], store: runs.Store, name: str) -> list[ClipScore]:
     """Return the scores of a model on all clips, cached in `store` under `name`."""
-    record = store.record(name, lambda: {"scores": [each for clip in degraded for each in _score_clip(upscale, clip)]})
+    record = store.record(
+        name, lambda: {"scores": [score for clip in degraded for score in _score_clip(upscale, clip)]}
+    )
     return [ClipScore(*score) for score in record["scores"]]
 
 
 def _score_clip(upscale: Upscale, clip: DegradedClip) -> Iterator[ClipScore]:
-    frames, height, width, _ = clip.truth.shape
-    meter = pixel.make(MEASURES, Setting(clip=clip.name, frames=frames, height=height, width=width))
-    for output, truth in zip(upscale(clip.lq), clip.truth, strict=True):
-        meter.add(Frame(np.ascontiguousarray(rearrange(output, "c h w -> h w c").numpy())), Frame(truth))
-    for measure, result in meter.result().items():
+    frames, height, width, _ = clip.gt.shape
+    meter = pixel.make(METRICS, Setting(clip=clip.name, frames=frames, height=height, width=width))
+    for output, gt in zip(upscale(clip.lq), clip.gt, strict=True):
+        meter.add(Frame(np.ascontiguousarray(rearrange(output, "c h w -> h w c").numpy())), Frame(gt))
+    for metric, result in meter.result().items():
         for quality, chosen in clip.frames.items():
             if chosen.any():
-                yield ClipScore(quality, clip.name, measure, float(np.array(result.series)[chosen].mean()))
+                yield ClipScore(quality, clip.name, metric, float(np.array(result.series)[chosen].mean()))

@@ -12,7 +12,7 @@ from matplotlib.colors import Normalize
 from oasis import __version__, files
 from oasis.errors import UserError
 from oasis.report import charts
-from oasis.report.sections import write_chapter
+from oasis.report.sections import write_section
 from oasis.routing.densities import Densities, read
 from oasis.score import intervals
 
@@ -78,7 +78,7 @@ def write_page(
             xlabel="denoising step",
         ),
         "matrix": lambda: charts.pair_matrices(
-            {"": tables["pairs"]}, list(densities), least=0.5, label="Spearman correlation"
+            {"": tables["pairs"]}, list(densities), vmin=0.5, label="Spearman correlation"
         ),
         "windows": lambda: charts.heat_maps(
             {
@@ -92,8 +92,8 @@ def write_page(
             xlabel="layer",
         ),
     }
-    there = {"needs": True, "steps": summary["steps"].max() > 1, "matrix": len(tables["pairs"])}
-    there["windows"] = len(tables["windows"])
+    has_data = {"needs": True, "steps": summary["steps"].max() > 1, "matrix": len(tables["pairs"])}
+    has_data["windows"] = len(tables["windows"])
     hashes = {path.name: files.sha256(path) for path in (*paths.values(), *(windows or {}).values())}
 
     def percent_range(column: str) -> str:
@@ -101,19 +101,19 @@ def write_page(
         return " to ".join(dict.fromkeys(f"{share:.0%}" for share in (summary[column].min(), summary[column].max())))
 
     with files.replacing_folder(folder) as temporary:
-        write_chapter(
+        write_section(
             temporary,
             "densities",
             tables=tables,
             digits=4,
-            figures={name: draw for name, draw in drawings.items() if there[name]},
+            figures={name: draw for name, draw in drawings.items() if has_data[name]},
             record={"command": command, "sha256": hashes, "oasis": __version__},
             trained=True,
             models=list(dict.fromkeys(name.partition("-")[0] for name in densities)),
             span=percent_range,
             summary=summary,
             pairs=tables["pairs"].sort_values("value").to_dict("records"),
-            windows=_summed_windows(tables["windows"]) if there["windows"] else [],
+            windows=_summed_windows(tables["windows"]) if has_data["windows"] else [],
         )
 
 
@@ -160,7 +160,7 @@ def _window_shares(path: Path, steps: Densities) -> pd.DataFrame:
     """Return the share and density of each window type per layer, excluding steps with only global attention."""
     try:
         sizes = json.loads(path.read_text("utf-8"))
-        windows = np.array([sizes["_".join(map(str, place))] for place in np.ndindex(steps.shape)])
+        windows = np.array([sizes["_".join(map(str, key))] for key in np.ndindex(steps.shape)])
         spans_clip = (windows == windows.max(axis=0)).tolist()
     except (ValueError, KeyError, TypeError) as error:
         shape = " x ".join(map(str, steps.shape))

@@ -16,14 +16,14 @@ from oasis.data import clips
 from oasis.errors import UserError
 from oasis.files import tables
 from oasis.heads import DiffusersOptions, common_grid
-from oasis.heads.description import narrowed_heads
+from oasis.heads.description import local_head_patterns
 from oasis.redundancy.head_ablation import Batch, HeadAblation, HeadVariant
-from oasis.report.sections import Chapter
+from oasis.report.sections import Section
 from oasis.routing import RoutingTable, decide, rules
 from oasis.routing.decide import Rule
 from oasis.routing.heads import IMPORTANCE, read_heads
 from oasis.runs import dist
-from oasis.runs.timing import Until
+from oasis.runs.timing import StoppingRule
 from oasis.runs.timing.results import time_functions
 from oasis.score.devices import torch_threads
 from oasis.studies.folders import replacing_results
@@ -34,7 +34,7 @@ from oasis.studies.report import Report
 LADDER = (0.2, 0.3, 0.4, 0.5, 0.6, 0.7, 0.8, 0.9)
 KL, HARM = "kl_mean", "latent_mse"
 SEEDS = 5
-UNTIL = Until(spread=0.05, seconds=20.0)
+UNTIL = StoppingRule(spread=0.05, seconds=20.0)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -80,7 +80,7 @@ def write_for_report(report: Report) -> None:
     run(request, report.work / "chunks", report.out / "frontier", workers=report.workers)
 
 
-def run(request: FrontierRequest, work: Path, out: Path, *, workers: int = 1, engine: dist.Engine = "local") -> Chapter:
+def run(request: FrontierRequest, work: Path, out: Path, *, workers: int = 1, engine: dist.Engine = "local") -> Section:
     """Choose routings, run them on held-out clips, time a few, and write the report into `out`.
 
     A resumed run reuses the finished jobs in `work`, which only one program may use at a time.
@@ -105,7 +105,7 @@ def write_frontier_table(
     loaded_clips = ablation.load_clips()
     settings = fingerprint(request, ablation, loaded_clips)
     batches = [
-        Batch([HeadVariant(narrowed_heads(table), columns) for table, columns in step])
+        Batch([HeadVariant(local_head_patterns(table), columns) for table, columns in step])
         for step in routings_by_step(request).values()
     ]
     store = runs.Store(work / "frontier-chunks")
@@ -170,15 +170,16 @@ def routings_by_step(request: FrontierRequest) -> dict[float | None, list[Candid
     """
     by_statistic = choices_by_statistic(request.harms)
     choices = by_statistic[KL]
-    least_cost = int(choices.cost.min()) * choices.loss[..., 0].size
-    steps = [ratio for ratio in sorted(request.ratios) if choices.limit(ratio) >= least_cost]
+    min_cost = int(choices.cost.min()) * choices.loss[..., 0].size
+    steps = [ratio for ratio in sorted(request.ratios) if choices.limit(ratio) >= min_cost]
     if not steps:
         raise UserError(
             f"no ratio of {', '.join(map(str, request.ratios))} can be met by these patterns at the grid "
             f"{choices.grid}; use higher --ratios, longer clips or smaller windows"
         )
     uniform = {
-        f"uniform {each.name}": Rule(name="uniform", parameters={"pattern": each.name}) for each in choices.patterns[1:]
+        f"uniform {pattern.name}": Rule(name="uniform", parameters={"pattern": pattern.name})
+        for pattern in choices.patterns[1:]
     }
     return {
         **{ratio: list(_routings_of_step(by_statistic, ratio, request.seeds)) for ratio in steps},
@@ -228,7 +229,7 @@ def write_lpips_table(request: FrontierRequest, path: Path) -> None:
     routings, ablation = routings_by_step(request), request.ablation
     half = min(filter(None, routings), key=lambda ratio: abs(ratio - 0.5))
     variants = [HeadVariant({}, {"arm": "dense", "seed": None, "ratio": half})] + [
-        HeadVariant(narrowed_heads(table), {name: columns[name] for name in ("arm", "seed", "ratio")})
+        HeadVariant(local_head_patterns(table), {name: columns[name] for name in ("arm", "seed", "ratio")})
         for table, columns in routings[half]
         if columns["arm"] in frontier_page.MAIN_ARMS
     ]
@@ -240,14 +241,14 @@ def write_lpips_table(request: FrontierRequest, path: Path) -> None:
 def time_some_routings(request: FrontierRequest, path: Path) -> None:
     """Time the network on the first clip (dense, under three KL budgets, and uniform) and write the rows."""
     ablation = request.ablation
-    subject = ablation.subject
-    clip = clips.load_selected_clip(request.data, request.cut, 0, clean=subject.about.clean).lq
+    adapter = ablation.subject
+    clip = clips.load_selected_clip(request.data, request.cut, 0, clean=adapter.description.clean).lq
     *steps, uniform = routings_by_step(request).values()
     budgets = [(table, columns) for step in steps for table, columns in step if columns["arm"] == "budget KL"]
-    calls = {"dense": subject.routed(clip, None)}
+    calls = {"dense": adapter.routed(clip, None)}
     for table, columns in (budgets[0], budgets[len(budgets) // 2], budgets[-1], *uniform):
         ratio = columns["ratio"]
-        calls[f"{columns['arm']} {ratio:g}" if ratio else columns["arm"]] = subject.routed(clip, table)
+        calls[f"{columns['arm']} {ratio:g}" if ratio else columns["arm"]] = adapter.routed(clip, table)
     case = "x".join(map(str, (len(clip), *clip.shape[2:])))
     time_functions(
         calls, UNTIL, request.device, what="model", case=case, backend=ablation.backend, frames=len(clip)

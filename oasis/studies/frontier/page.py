@@ -12,7 +12,7 @@ from matplotlib.figure import Figure
 from oasis import files
 from oasis.files import tables
 from oasis.report import charts
-from oasis.report.sections import Chapter, write_chapter
+from oasis.report.sections import Section, write_section
 from oasis.score.intervals import Mean
 from oasis.studies.frontier.tables import BUDGETS, RANDOM, means_by_arm, paired_differences, prediction_quality
 from oasis.studies.harm.tables import MARGIN, describe_clips
@@ -39,7 +39,7 @@ GREY = {MAIN_ARMS[RANDOM]: {"color": "0.45"}}
 COST: dict[str, Any] = {"xlabel": "attention FLOPs as a share of dense"}
 
 
-def write_page(folder: Path) -> Chapter:
+def write_page(folder: Path) -> Section:
     """Read frontier.csv, fronts.csv and seconds.csv in `folder`; write the derived tables and the report."""
     executed, record = tables.read_rows(folder / "frontier.csv", tables.ExecutedRouting)
     rows = pd.DataFrame(executed)
@@ -48,17 +48,17 @@ def write_page(folder: Path) -> Chapter:
     predicted = prediction_quality(rows)
     overall = differences[differences["ratio"].isna()].set_index(["measure", "first", "second"]).sort_index()
 
-    def advantage(first: str, second: str, measure: str = "psnr_to_dense") -> Mean:
+    def advantage(first: str, second: str, metric: str = "psnr_to_dense") -> Mean:
         """Return the advantage in dB of one selection over another, as a mean over all budgets."""
-        return mean_from_row(overall.loc[measure, first, second], "difference")
+        return mean_from_row(overall.loc[metric, first, second], "difference")
 
     costs = dict(zip(rows["arm"] + rows["ratio"].map(" {:g}".format), rows["attention_flops_ratio"], strict=True))
     costs |= dict(zip(rows["arm"], rows["attention_flops_ratio"], strict=True))
     timings, _ = tables.read_rows(folder / "seconds.csv", tables.Timing)
-    shares = {words: share_without_loss(means[means["arm"] == arm]) for arm, words in _main_arms(means).items()}
+    shares = {label: share_without_loss(means[means["arm"] == arm]) for arm, label in _main_arms(means).items()}
     middle = min(means["ratio"].dropna(), key=lambda ratio: abs(ratio - 0.5))
     controls = {arm: {"color": "0.6"} for arm in means.loc[means["control"] == 1, "arm"]}
-    return write_chapter(
+    return write_section(
         folder,
         "frontier",
         tables={"means": means, "differences": differences, "predicted": predicted},
@@ -79,11 +79,11 @@ def write_page(folder: Path) -> Chapter:
         truth=bool(rows["psnr_y"].notna().all()),
         margin=MARGIN,
         predicted=[
-            (words, *(mean_from_row(row, column) for column in ("spearman", "within")))
-            for name, words in SUMMED_STATISTICS.items()
+            (label, *(mean_from_row(row, column) for column in ("spearman", "within")))
+            for name, label in SUMMED_STATISTICS.items()
             for row in predicted[predicted["statistic"] == name].to_dict("records")
         ],
-        timings=[(each.subject, each.ratio, costs[each.subject]) for each in timings if each.subject in costs],
+        timings=[(row.subject, row.ratio, costs[row.subject]) for row in timings if row.subject in costs],
         middle=middle,
         half=_results_at(means, middle),
         lpips=_lpips_by_arm(folder / "lpips.csv"),
@@ -94,15 +94,15 @@ def write_page(folder: Path) -> Chapter:
 
 
 def _main_arms(rows: pd.DataFrame) -> dict[str, str]:
-    return {arm: words for arm, words in MAIN_ARMS.items() if arm in set(rows["arm"])}
+    return {arm: label for arm, label in MAIN_ARMS.items() if arm in set(rows["arm"])}
 
 
 def _results_at(means: pd.DataFrame, ratio: float) -> dict[str, tuple[Mean, Mean]]:
     """Return the change in PSNR-Y and the fidelity gain over random by selection, at one budget."""
     rows = means[means["ratio"] == ratio].set_index("arm")
     return {
-        words: (mean_from_row(rows.loc[arm], "gain"), mean_from_row(rows.loc[arm], "over_random"))
-        for arm, words in _main_arms(means).items()
+        label: (mean_from_row(rows.loc[arm], "gain"), mean_from_row(rows.loc[arm], "over_random"))
+        for arm, label in _main_arms(means).items()
         if arm != RANDOM
     }
 
@@ -112,8 +112,8 @@ def _lpips_by_arm(path: Path) -> dict[str, Mean]:
     if not path.exists():
         return {}
     rows = files.read_csv(path)
-    words = {"dense": "dense", **_main_arms(rows)}
-    return {words[arm]: mean_over_clips(rows[rows["arm"] == arm], "lpips") for arm in words}
+    labels = {"dense": "dense", **_main_arms(rows)}
+    return {labels[arm]: mean_over_clips(rows[rows["arm"] == arm], "lpips") for arm in labels}
 
 
 def share_without_loss(steps: pd.DataFrame) -> float | None:
@@ -143,8 +143,8 @@ def draw_predictions(rows: pd.DataFrame) -> Figure:
     series = np.where(means["control"], "control", "chosen by a statistic")
     means = means.assign(value=10 ** means["value"], series=series)
     parts = [
-        means.assign(x=means[column], panel=f"against summed {words}")
-        for column, words in zip(columns, SUMMED_STATISTICS.values(), strict=True)
+        means.assign(x=means[column], panel=f"against summed {label}")
+        for column, label in zip(columns, SUMMED_STATISTICS.values(), strict=True)
     ]
     title = "Latent MSE of every routing on held-out clips"
     return charts.scatter_chart(pd.concat(parts), title=title, xscale="log", yscale="log")

@@ -27,7 +27,7 @@ INVERSE = {"inverse KL": "kl_mean", "inverse harm": "latent_mse"}
 
 MAX_PSNR = 150.0
 """PSNR in dB beyond which float32 resolves no difference; identical outputs count as this."""
-MEASURES = {"psnr_to_dense": "PSNR to dense (dB)", "psnr_y": "psnr@y (dB)"}
+METRICS = {"psnr_to_dense": "PSNR to dense (dB)", "psnr_y": "psnr@y (dB)"}
 ARM_PAIRS = tuple(
     (first, second)
     for first, others in {
@@ -79,18 +79,16 @@ def paired_differences(rows: pd.DataFrame) -> pd.DataFrame:
     """
     difference_rows = []
     stepped = rows[rows["ratio"].notna()]
-    for measure in MEASURES:
-        if stepped[measure].isna().any():
+    for metric in METRICS:
+        if stepped[metric].isna().any():
             continue
-        values = {
-            arm: _array_of_draws(part, part[measure].clip(upper=MAX_PSNR)) for arm, part in stepped.groupby("arm")
-        }
+        values = {arm: _array_of_draws(part, part[metric].clip(upper=MAX_PSNR)) for arm, part in stepped.groupby("arm")}
         for first, second in (pair for pair in ARM_PAIRS if set(pair) <= set(values)):
             draws = _bootstrap_means(values[first] - values[second])
             steps = sorted(stepped["ratio"].unique())
             for ratio, column in [*zip(steps, draws.T, strict=True), (None, draws.mean(axis=1))]:
                 difference = interval_of_resamples(column, values[first].shape[2])
-                difference_rows.append((measure, first, second, ratio, *difference))
+                difference_rows.append((metric, first, second, ratio, *difference))
     return pd.DataFrame(difference_rows, columns=["measure", "first", "second", "ratio", "difference", "low", "high"])
 
 
@@ -106,7 +104,7 @@ def prediction_quality(rows: pd.DataFrame) -> pd.DataFrame:
     harm = np.log10(np.maximum(stepped["latent_mse"].to_numpy(), 1e-15)).reshape(shape)
     generator = np.random.default_rng(0)
     clips, routings = (bootstrap_indices(generator, *size) for size in (harm.shape[2:], harm.shape[:2]))
-    means = np.stack([harm[..., drawn].mean(axis=2) for drawn in clips])
+    means = np.stack([harm[..., sample].mean(axis=2) for sample in clips])
     quality_rows = []
     for name in TOTALS:
         totals = stepped[f"{name}_total"].to_numpy().reshape(shape)[None, ..., 0]
@@ -133,7 +131,7 @@ def _array_of_draws(part: pd.DataFrame, values: pd.Series) -> Float[np.ndarray, 
     keys = (part["seed"].astype(float), part["ratio"].astype(float), part["clip"])
     axes = [np.unique(key.to_numpy(), return_inverse=True) for key in keys]
     array = np.full([len(labels) for labels, _ in axes], np.nan)
-    array[tuple(places for _, places in axes)] = values.to_numpy(float)
+    array[tuple(indices for _, indices in axes)] = values.to_numpy(float)
     return array
 
 

@@ -15,11 +15,11 @@ from torch import Tensor
 
 from oasis import heads
 from oasis.data import clips
-from oasis.heads import Subject, probe
+from oasis.heads import ModelAdapter, probe
 from oasis.report.charts import palette
-from oasis.report.sections import Chapter, write_chapter
+from oasis.report.sections import Section, write_section
 from oasis.routing import RoutingTable
-from oasis.studies.profile.attention_maps import Picture, brightness, draw_mosaic, overlay
+from oasis.studies.profile.attention_maps import RgbImage, brightness, draw_mosaic, overlay
 from oasis.studies.profile.results import ProfiledRun, read_run
 from oasis.studies.report import Report
 
@@ -31,21 +31,21 @@ def write_for_report(report: Report) -> None:
     """Write this study's section for `oasis study`, using the same clip as the profile's attention maps."""
     request, run = report.request, read_run(report.chapter("profile"))
     clip = next(clip for clip in clips.load_clips(request.data) if clip.name == run.attention_maps["clip"].item())
-    subject = heads.load(request.model, options=request.diffusers, device=request.device)
-    frames = clips.crop_clip(clip, request.cut, subject.about.clean).lq
-    write_page(subject, run, frames, report.out / "gallery", run.record)
+    adapter = heads.load(request.model, options=request.diffusers, device=request.device)
+    frames = clips.crop_clip(clip, request.cut, adapter.description.clean).lq
+    write_page(adapter, run, frames, report.out / "gallery", run.record)
 
 
 def write_page(
-    subject: Subject, run: ProfiledRun, frames: UInt8[Tensor, "t 3 h w"], folder: Path, record: Mapping[str, Any]
-) -> Chapter:
+    adapter: ModelAdapter, run: ProfiledRun, frames: UInt8[Tensor, "t 3 h w"], folder: Path, record: Mapping[str, Any]
+) -> Section:
     """Write the section into `folder`; `frames` is the clip of the run's attention maps, with the same crop."""
     t, y, x = query = tuple(run.attention_maps["query"].tolist())
-    places = list(np.ndindex(len(run.table.layers), run.table.heads))
-    attention = probe.attention_maps(subject, frames, places, query)
+    all_heads = list(np.ndindex(len(run.table.layers), run.table.heads))
+    attention = probe.attention_maps(adapter, frames, all_heads, query)
     rows = attention_mass(attention, t, run.table)
-    own, uniform = rows.loc[rows["frame"] == t, "mass"], 1 / len(attention[0])
-    return write_chapter(
+    own_mass, uniform = rows.loc[rows["frame"] == t, "mass"], 1 / len(attention[0])
+    return write_section(
         folder,
         "gallery",
         tables={"mass": rows},
@@ -53,9 +53,9 @@ def write_page(
         record=record,
         links={"../profile/index.html": "Statistics of every head"},
         trained=bool(run.record["trained"]),
-        inside=int((own > 2 * uniform).sum()),
-        outside=int((own < uniform / 2).sum()),
-        heads=len(own),
+        inside=int((own_mass > 2 * uniform).sum()),
+        outside=int((own_mass < uniform / 2).sum()),
+        heads=len(own_mass),
         uniform=uniform,
         clip=run.attention_maps["clip"].item(),
         place=f"row {y}, column {x} of latent frame {t}",
@@ -98,13 +98,13 @@ def draw_panel(
     attention: Float[np.ndarray, "gt gh gw"],
     query: Sequence[int],
     color: tuple[float, ...],
-) -> Picture:
+) -> RgbImage:
     """Return one head's panel: its attention map, a strip with the mass per frame, and a coloured border."""
     heat, by_frame = attention[query[0]], attention.sum(axis=(1, 2))
-    picture = overlay(frame, brightness(heat), query[1:])
+    image = overlay(frame, brightness(heat), query[1:])
     strip = matplotlib.colormaps["inferno"](by_frame / by_frame.max())[:, :3]
-    strip = strip[np.arange(picture.shape[1]) * len(strip) // picture.shape[1]]
-    whole = np.concatenate([picture, np.broadcast_to(strip, (STRIP_HEIGHT, *strip.shape))])
+    strip = strip[np.arange(image.shape[1]) * len(strip) // image.shape[1]]
+    whole = np.concatenate([image, np.broadcast_to(strip, (STRIP_HEIGHT, *strip.shape))])
     panel = np.full([side + 2 * BORDER_WIDTH for side in whole.shape[:2]] + [3], color)
     panel[BORDER_WIDTH:-BORDER_WIDTH, BORDER_WIDTH:-BORDER_WIDTH] = whole
     return panel

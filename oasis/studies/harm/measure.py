@@ -26,18 +26,18 @@ from oasis.heads import adapters
 from oasis.model.attention import attend
 from oasis.model.cost import attended_pairs
 from oasis.redundancy.head_ablation import Batch, HeadAblation, HeadVariant
-from oasis.report.sections import Chapter
+from oasis.report.sections import Section
 from oasis.routing import GLOBAL, Pattern
 from oasis.routing.grid import Grid
 from oasis.runs import dist
-from oasis.runs.timing import Until
+from oasis.runs.timing import StoppingRule
 from oasis.runs.timing.results import time_functions
 from oasis.score.devices import torch_threads
 from oasis.studies.folders import replacing_results
 from oasis.studies.harm import page as harm_page
 from oasis.studies.report import Report, StudyRequest
 
-UNTIL = Until(spread=0.05, seconds=10.0)
+UNTIL = StoppingRule(spread=0.05, seconds=10.0)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -69,7 +69,7 @@ def write_for_report(report: Report) -> None:
     run(HarmRequest(**vars(report.request)), report.work / "chunks", report.out / "harm", workers=report.workers)
 
 
-def run(request: HarmRequest, work: Path, out: Path, *, workers: int = 1, engine: dist.Engine = "local") -> Chapter:
+def run(request: HarmRequest, work: Path, out: Path, *, workers: int = 1, engine: dist.Engine = "local") -> Section:
     """Ablate the heads, and write the report into `out`, with latency.csv for `oasis route --latency`.
 
     A resumed run reuses the finished jobs in `work`, which only one program may use at a time.
@@ -91,9 +91,9 @@ def write_harm_tables(
     number of workers do not change a byte.
     """
     ablation = request.ablation
-    subject, loaded_clips = ablation.subject, ablation.load_clips()
-    grid = adapters.common_grid(subject, [(clip.name, clip.lq) for clip in loaded_clips])
-    patterns = adapters.parse_local_patterns(request.patterns, subject.about.text)
+    adapter, loaded_clips = ablation.subject, ablation.load_clips()
+    grid = adapters.common_grid(adapter, [(clip.name, clip.lq) for clip in loaded_clips])
+    patterns = adapters.parse_local_patterns(request.patterns, adapter.description.text)
     for pattern in patterns:
         if attended_pairs(pattern, grid) == attended_pairs(replace(GLOBAL, text=pattern.text), grid):
             raise UserError(
@@ -111,8 +111,8 @@ def write_harm_tables(
         settings["asked"] = json.loads(json.dumps(asdict(request.diffusers), default=str))
     store = runs.Store(work / "chunks")
     store.check_settings(settings, __name__)
-    clip_count, layers = len(loaded_clips), subject.about.shape[0]
-    planned = plan_head_changes(subject.about.shape, patterns, pairs=request.pairs, seed=request.seed)
+    clip_count, layers = len(loaded_clips), adapter.description.shape[0]
+    planned = plan_head_changes(adapter.description.shape, patterns, pairs=request.pairs, seed=request.seed)
     batches = []
     for layer in range(layers):
         variants = [change.variant for change in planned if change.first_layer == layer]
@@ -125,7 +125,7 @@ def write_harm_tables(
     heads_csv = store.record("heads", lambda: {"csv": files.csv_of_dataframe(statistics(), 9)})["csv"]
     changes = [tables.OutputChange(**row) for part in results for row in part["changes"]]
     rows = [_harm_rows(part) for part in results]  # each in the order of `planned`
-    harms = [next(rows[clip * layers + each.first_layer]) for clip in range(clip_count) for each in planned]
+    harms = [next(rows[clip * layers + change.first_layer]) for clip in range(clip_count) for change in planned]
     with replacing_results(out, "harm") as folder:
         tables.write_rows(folder / "changes.csv", tables.OutputChange, changes, settings)
         files.write_text(folder / "heads.csv", heads_csv)
@@ -137,8 +137,8 @@ def _harm_rows(record: dict[str, Any]) -> Iterator[tables.Harm]:
     """Yield the rows of harms.csv from the record of one batch."""
     yield from (tables.Harm(**row) for row in record.get("harms", ()))  # as earlier versions cached them
     for row in record.get("rows", ()):
-        dense, own = row.pop("psnr_y_dense"), row.pop("psnr_y")
-        yield tables.Harm(**row, psnr_y_loss=None if dense is None else dense - own)
+        dense, ablated = row.pop("psnr_y_dense"), row.pop("psnr_y")
+        yield tables.Harm(**row, psnr_y_loss=None if dense is None else dense - ablated)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -198,19 +198,21 @@ def plan_head_changes(
     return planned
 
 
-def _output_changes(dense: adapters.Dense, clip: str, *, number: int, patterns: Sequence[Pattern]) -> dict[str, Any]:
+def _output_changes(
+    dense: adapters.DenseForward, clip: str, *, number: int, patterns: Sequence[Pattern]
+) -> dict[str, Any]:
     return {"changes": [asdict(row) for row in output_changes_of_layer(dense, clip, number, patterns)]}
 
 
 @torch.inference_mode()
 def output_changes_of_layer(
-    dense: adapters.Dense, clip: str, number: int, patterns: Sequence[Pattern]
+    dense: adapters.DenseForward, clip: str, number: int, patterns: Sequence[Pattern]
 ) -> Iterator[tables.OutputChange]:
     """Yield how much each pattern changes the output of each head in a layer, without a whole attention matrix."""
     layer = dense.layer(number)
     stream = _root_mean_square(layer.tokens)
     for pattern in patterns:
-        difference = (layer.found - layer.output_under(pattern))[:, :, pattern.text :]
+        difference = (layer.output - layer.output_under(pattern))[:, :, pattern.text :]
         for head, columns in enumerate(layer.columns):
             written = einsum(difference[:, head], columns, "b n d, c d -> b n c") * layer.gate
             yield tables.OutputChange(
@@ -235,7 +237,7 @@ def time_patterns(request: HarmRequest, grid: Grid, path: Path) -> None:
     Inputs are random, which does not change the time. A row times a whole layer; `heads` in the fingerprint is its
     number of heads.
     """
-    description = request.ablation.subject.about
+    description = request.ablation.subject.description
     heads = description.shape[1]
     generator = torch.Generator().manual_seed(0)
     shape = (1, heads, description.text + grid.tokens, description.head_dim)

@@ -12,7 +12,7 @@ from matplotlib.figure import Figure
 from scipy.stats import rankdata
 
 from oasis.report import charts
-from oasis.report.sections import Chapter, write_chapter
+from oasis.report.sections import Section, write_section
 from oasis.score.intervals import Mean
 from oasis.studies.harm import tables
 from oasis.studies.resampling import mean_from_row
@@ -21,7 +21,7 @@ SMALLEST_HARM = 1e-12
 """Stands for an error of 0 on a logarithmic axis; it is below what float32 resolves."""
 
 
-def write_page(folder: Path) -> Chapter:
+def write_page(folder: Path) -> Section:
     """Read a run's rows in `folder`, and write correlations.csv, additivity.csv and the report there."""
     measured = tables.read_harm_arrays(folder)
     correlations = tables.correlation_table(measured)
@@ -39,8 +39,8 @@ def write_page(folder: Path) -> Chapter:
     if losses is not None:
         verdicts.update(tables.verdicts_against_dense(losses.reshape(len(losses), -1).T).tolist())
     means = measured.harms["latent_mse" if losses is None else "psnr_y_loss"].mean(axis=0)
-    most_harmful = np.transpose(np.unravel_index(np.argsort(-means, axis=None)[:3], means.shape))
-    return write_chapter(
+    top_heads = np.transpose(np.unravel_index(np.argsort(-means, axis=None)[:3], means.shape))
+    return write_section(
         folder,
         "harm",
         tables={"correlations": correlations, "additivity": additivity},
@@ -61,7 +61,7 @@ def write_page(folder: Path) -> Chapter:
         heads=measured.harms["latent_mse"][0, ..., 0].size,
         patterns=measured.patterns,
         worst=tables.harm_of_worst_head(measured),
-        most_harmful=[(layer, head, measured.patterns[i], means[layer, head, i]) for layer, head, i in most_harmful],
+        most_harmful=[(layer, head, measured.patterns[i], means[layer, head, i]) for layer, head, i in top_heads],
         margin=tables.MARGIN,
         groups=[(row, mean_from_row(row, "ratio")) for row in additivity.to_dict("records")],
         clips=tables.describe_clips(measured.record),
@@ -71,13 +71,13 @@ def write_page(folder: Path) -> Chapter:
 
 def draw_harm_map(measured: tables.HarmArrays) -> Figure:
     """Draw the error from restricting each head alone, by layer and head, with one panel per pattern."""
-    to_truth = "psnr_y_loss" in measured.harms
-    means = measured.harms["psnr_y_loss" if to_truth else "latent_mse"].mean(axis=0)
+    has_gt = "psnr_y_loss" in measured.harms
+    means = measured.harms["psnr_y_loss" if has_gt else "latent_mse"].mean(axis=0)
     return charts.heat_maps(
         {f"one head restricted to {name}": pd.DataFrame(means[..., i]) for i, name in enumerate(measured.patterns)},
         norm=Normalize(0, max(float(means.max()), SMALLEST_HARM)),
-        label="PSNR-Y loss against ground truth (dB)" if to_truth else "latent MSE to the dense model",
-        form="{:z.2f}".format if to_truth else "{:.0e}".format,
+        label="PSNR-Y loss against ground truth (dB)" if has_gt else "latent MSE to the dense model",
+        form="{:z.2f}".format if has_gt else "{:.0e}".format,
         xlabel="head",
         ylabel="layer",
     )

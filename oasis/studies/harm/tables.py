@@ -41,7 +41,7 @@ CONTROLS = ("depth", "random")
 HARMS = {"latent_mse": "latent MSE", "pixel_mse": "pixel MSE", "psnr_y_loss": "loss of psnr@y"}
 GROUPS = ("pair, one layer", "pair, two layers", "layer")
 """Groups of changes to several heads."""
-ADDITIVITY_MEASURES = ("slope", "r2", "ratio", "spearman")
+ADDITIVITY_METRICS = ("slope", "r2", "ratio", "spearman")
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
@@ -148,13 +148,13 @@ def rank_correlations(
     weights = resampling.bootstrap_weights(resampling.bootstrap_indices(generator, len(harm)))
     heads = resampling.bootstrap_indices(generator, *harm.shape[1:3])
 
-    def drawn(cube: ClipHeadArray) -> Draws:
+    def resample(cube: ClipHeadArray) -> Draws:
         means = np.einsum("rc,clhp->rlhp", weights, cube, optimize=True)
         return np.take_along_axis(means, heads[..., None], axis=2)
 
-    statistic_draws = {name: drawn(cube) for name, cube in statistics.items()}
+    statistic_draws = {name: resample(cube) for name, cube in statistics.items()}
     statistic_draws["random"] = np.random.default_rng([0, 1]).random((resampling.RESAMPLES, *harm.shape[1:]))
-    harm_draws = drawn(harm)
+    harm_draws = resample(harm)
     groups = {name: [number] for number, name in enumerate(names)}
     if len(names) != 1:
         groups["all"] = list(range(len(names)))
@@ -176,9 +176,9 @@ def _correlation_rows(
     }
     for name, draws in spearman.items():
         if name == "random":  # new in every resample, and independent of clips
-            rho = intervals.interval_of_resamples(draws, 1, draws.mean(), least=-1.0, most=1.0)
+            rho = intervals.interval_of_resamples(draws, 1, draws.mean(), minimum=-1.0, maximum=1.0)
         else:
-            rho = intervals.interval_of_resamples(draws, clips, None, least=-1.0, most=1.0)
+            rho = intervals.interval_of_resamples(draws, clips, None, minimum=-1.0, maximum=1.0)
         more_than_kl = intervals.interval_of_resamples(draws - spearman[KL], clips, rho.value - spearman[KL][0])
         has_kendall = control == "none" and name != "random"
         yield {
@@ -233,7 +233,7 @@ def additivity_table(sums: pd.DataFrame) -> pd.DataFrame:
         factors, shares = _measure_additivity(*draws)
         columns = resampling.interval_columns(factors, clips) | resampling.interval_columns(shares, clips, most=1.0)
         rows.append({"group": group, "points": points, "clips": clips, **columns})
-    numbers = [name + end for name in ADDITIVITY_MEASURES for end in resampling.ENDS]
+    numbers = [name + end for name in ADDITIVITY_METRICS for end in resampling.ENDS]
     return pd.DataFrame(rows, columns=["group", "points", "clips", *numbers])
 
 

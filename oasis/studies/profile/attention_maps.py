@@ -20,7 +20,7 @@ DARK = {
     **dict.fromkeys(("text.color", "axes.labelcolor", "xtick.labelcolor", "ytick.labelcolor"), "#e4e6ea"),
 }
 """Style of heat maps over photographs, which have a dark background even on light pages."""
-Picture = Float[np.ndarray, "y x 3"]
+RgbImage = Float[np.ndarray, "y x 3"]
 
 
 def draw_attention_maps(maps: AttentionMaps) -> Figure:
@@ -52,20 +52,20 @@ def brightness(attention: Float[np.ndarray, "..."]) -> Float[np.ndarray, "..."]:
     return np.sqrt(attention / (float(attention.max()) or 1.0))
 
 
-def overlay(frame: UInt8[np.ndarray, "y x 3"], heat: Float[np.ndarray, "h w"], query: Sequence[int] | None) -> Picture:
+def overlay(frame: UInt8[np.ndarray, "y x 3"], heat: Float[np.ndarray, "h w"], query: Sequence[int] | None) -> RgbImage:
     """Overlay a token heat map (0 to 1) on a greyscale frame, and mark the query token in cyan."""
     rows, columns = (np.arange(size) * cells // size for size, cells in zip(frame.shape[:2], heat.shape, strict=True))
     values = np.clip(heat[rows][:, columns], 0, 1)[..., None]
     opacity = 0.3 + 0.6 * values
     grey = frame.mean(axis=2, keepdims=True) / 255 * 0.8
-    picture = grey * (1 - opacity) + matplotlib.colormaps["inferno"](values[..., 0])[..., :3] * opacity
+    image = grey * (1 - opacity) + matplotlib.colormaps["inferno"](values[..., 0])[..., :3] * opacity
     if query is not None:
-        picture[(rows[:, None] == query[0]) & (columns == query[1])] = (0, 1, 1)
-    return picture
+        image[(rows[:, None] == query[0]) & (columns == query[1])] = (0, 1, 1)
+    return image
 
 
 @matplotlib.rc_context(STYLE | DARK)
-def draw_mosaic(panels: Sequence[Sequence[Picture]], rows: Sequence[str], columns: Sequence[str]) -> Figure:
+def draw_mosaic(panels: Sequence[Sequence[RgbImage]], rows: Sequence[str], columns: Sequence[str]) -> Figure:
     """Draw equally sized images in a grid with labelled rows and columns."""
     padded = np.pad(panels, ((0, 0), (0, 0), (GAP, GAP), (GAP, GAP), (0, 0)), constant_values=0.09)
     mosaic = rearrange(padded, "rows columns y x rgb -> (rows y) (columns x) rgb")

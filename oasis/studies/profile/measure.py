@@ -27,7 +27,7 @@ from oasis import files, runs, video
 from oasis import heads as subjects
 from oasis.data import builtin, clips
 from oasis.errors import UserError
-from oasis.heads import Observer, Subject, common_grid, parse_local_patterns, probe
+from oasis.heads import ModelAdapter, Observer, common_grid, parse_local_patterns, probe
 from oasis.heads.adapters import PATTERNS
 from oasis.report import charts
 from oasis.routing import Pattern, RoutingTable, decide, densities
@@ -167,7 +167,7 @@ class _Plan:
     """A validated request with its loaded model and clips (name, frames); `started` is when loading began."""
 
     request: ProfileRequest
-    subject: Subject
+    adapter: ModelAdapter
     clips: Sequence[tuple[str, Tensor]]
     patterns: Sequence[Pattern]
     grid: Grid
@@ -180,7 +180,7 @@ class _Plan:
         """A hash of everything that the tables depend on."""
         request = self.request
         settings = {
-            "subject": asdict(self.subject.about),
+            "subject": asdict(self.adapter.description),
             "clips": [(name, frames.shape, _sha256_of_pixels(frames)) for name, frames in self.clips],
             "patterns": [pattern.name for pattern in self.patterns],
             "rule": str(self.rule),
@@ -204,22 +204,22 @@ def _plan(request: ProfileRequest, pool: ThreadPoolExecutor | None, rendered: Re
     started = time.monotonic()
     rule = None if request.rule is None else decide.parse_rule(request.rule)
     parse_local_patterns(request.patterns)  # before the model is loaded
-    subject = subjects.load(request.model, options=request.diffusers, backend=request.backend, device=request.device)
-    run_timesteps = subject.run_timesteps(request.run_steps) if request.run_steps else request.steps or ()
+    adapter = subjects.load(request.model, options=request.diffusers, backend=request.backend, device=request.device)
+    run_timesteps = adapter.run_timesteps(request.run_steps) if request.run_steps else request.steps or ()
     for timestep in request.steps or ():
-        with subject.at_timestep(timestep):  # raises if the model does not support it
+        with adapter.at_timestep(timestep):  # raises if the model does not support it
             pass
-    patterns = parse_local_patterns(request.patterns, subject.about.text)
+    patterns = parse_local_patterns(request.patterns, adapter.description.text)
     loaded_clips = _load_clips(request, pool, rendered())
-    cut_clips = [(clip.name, clips.crop_clip(clip, request.cut, subject.about.clean).lq) for clip in loaded_clips]
-    grid = common_grid(subject, cut_clips)
+    cropped = [(clip.name, clips.crop_clip(clip, request.cut, adapter.description.clean).lq) for clip in loaded_clips]
+    grid = common_grid(adapter, cropped)
     return _Plan(
         request=request,
-        subject=subject,
-        clips=cut_clips,
+        adapter=adapter,
+        clips=cropped,
         patterns=patterns,
         grid=grid,
-        rule=_check_rule_is_feasible(rule, patterns, grid, subject.about.head_order),
+        rule=_check_rule_is_feasible(rule, patterns, grid, adapter.description.head_order),
         run_timesteps=run_timesteps,
         started=started,
     )
@@ -236,25 +236,25 @@ def _load_clips(
         lq, hr = (video.frames_to_tensor(frames) for frames in (rendered[name].lq, rendered[name].hr))
         return clips.LoadedClip(name=name, lq=lq, hr=hr, fps=builtin.FPS)
 
-    def each(render: Callable[[str], clips.LoadedClip], names: Sequence[str]) -> Iterator[clips.LoadedClip]:
+    def mapper(render: Callable[[str], clips.LoadedClip], names: Sequence[str]) -> Iterator[clips.LoadedClip]:
         return (pool.map if pool else map)(partial(load, render), names)
 
-    return clips.load_clips(request.data, frames=request.frames, each=each)
+    return clips.load_clips(request.data, frames=request.frames, mapper=mapper)
 
 
 def _write_profile(plan: _Plan, out: Path, pool: ThreadPoolExecutor | None) -> RoutingTable:
-    subject, grid = plan.subject, plan.grid
+    adapter, grid = plan.adapter, plan.grid
     # The attention maps use the most detailed token in the middle frame of one clip as their query.
     clip, frames = plan.clips[len(plan.clips) // 2]
-    shown_frames = subject.pictures(frames)
+    shown_frames = adapter.background_images(frames)
     query = (grid.t // 2, *_most_detailed_token(shown_frames[grid.t // 2], grid))
-    shown_attention = probe.QueryAttention(subject, grid, query)
+    shown_attention = probe.QueryAttention(adapter, grid, query)
     with replacing_results(out, "profile") as folder:
         head_tables = _measure_clips(plan, pool, {clip: shown_attention})
         if plan.request.needs_importance:
             from oasis.redundancy.head_importance import with_importance
 
-            rated = with_importance(head_tables.heads, subject, plan.clips, plan.patterns)
+            rated = with_importance(head_tables.heads, adapter, plan.clips, plan.patterns)
             head_tables = head_tables._replace(heads=rated)
         for name, rows in head_tables._asdict().items():
             if len(rows):  # there is no text.csv without text tokens
@@ -273,12 +273,12 @@ def _write_profile(plan: _Plan, out: Path, pool: ThreadPoolExecutor | None) -> R
             labels=np.array(list(typical)),
             heads=np.array(list(typical.values())),
             query=np.array(shown_attention.query),
-            frames=np.stack([_enlarged_picture(frame, subject.about.scale) for frame in shown_frames]),
+            frames=np.stack([_enlarged_frame(frame, adapter.description.scale) for frame in shown_frames]),
             attention=shown_attention.maps(list(typical.values())),
         )
         if plan.request.steps:
             densities.write(folder / "density.csv", _densities_of_run(plan, plan.request.steps, pool))
-        saved = savings.record_of_savings(subject, frames, table, plan.request.device, timed=plan.request.time)
+        saved = savings.record_of_savings(adapter, frames, table, plan.request.device, timed=plan.request.time)
         record = _run_record(plan, heads_csv_sha256) | saved
         files.write_text(folder / "run.json", json.dumps(record, indent=2, ensure_ascii=False) + "\n")
         with charts.errors_as_warnings("index.html"):
@@ -294,8 +294,8 @@ def _densities_of_run(
     """Return the density of every head at every sampling step, from measurements at `steps`."""
     measured = []
     for timestep in steps:
-        with plan.subject.at_timestep(timestep) as subject:
-            heads = _measure_clips(replace(plan, subject=subject, patterns=plan.patterns[:1]), pool).heads
+        with plan.adapter.at_timestep(timestep) as adapter:
+            heads = _measure_clips(replace(plan, adapter=adapter, patterns=plan.patterns[:1]), pool).heads
         measured.append(densities.max_density(heads))
     return densities.for_run(np.stack(measured), steps, plan.run_timesteps)
 
@@ -313,8 +313,8 @@ def _check_rule_is_feasible(
 def _measure_clips(
     plan: _Plan, pool: ThreadPoolExecutor | None, other_probes: Mapping[str, Observer] | None = None
 ) -> probe.HeadTables:
-    subject, layers = plan.subject, len(plan.subject.about.head_order)
-    is_small = isinstance(subject, subjects.OasisSubject) and subject.loaded.model.dit.config.dim <= SMALL
+    adapter, layers = plan.adapter, len(plan.adapter.description.head_order)
+    is_small = isinstance(adapter, subjects.OasisAdapter) and adapter.loaded.model.dit.config.dim <= SMALL
     shared_pool = pool if is_small and plan.request.device == "cpu" else None
     with tqdm(total=len(plan.clips) * layers, desc="probing heads", unit="layer", delay=0.5, dynamic_ncols=True) as bar:
 
@@ -322,7 +322,7 @@ def _measure_clips(
             if shared_pool:
                 torch.set_num_threads(1)  # affects only this thread
             return probe.measure_heads(
-                subject, [clip], plan.patterns, tick=bar.update, queries=plan.request.queries, beside=other_probes
+                adapter, [clip], plan.patterns, tick=bar.update, queries=plan.request.queries, beside=other_probes
             )
 
         tables_by_clip = list((shared_pool.map if shared_pool else map)(measure_clip, plan.clips))
@@ -363,23 +363,23 @@ def _most_detailed_token(frame: UInt8[Tensor, "3 h w"], grid: Grid) -> tuple[int
     return y + edge_h, x + edge_w
 
 
-def _enlarged_picture(frame: UInt8[Tensor, "3 h w"], scale: int) -> UInt8[np.ndarray, "y x 3"]:
+def _enlarged_frame(frame: UInt8[Tensor, "3 h w"], scale: int) -> UInt8[np.ndarray, "y x 3"]:
     image = Image.fromarray(rearrange(frame, "c h w -> h w c").numpy())
     return np.asarray(image.resize((image.width * scale, image.height * scale), Image.Resampling.BICUBIC))
 
 
 def _run_record(plan: _Plan, heads_csv_sha256: str) -> dict[str, Any]:
-    request, subject = plan.request, plan.subject
+    request, adapter = plan.request, plan.adapter
     return {
-        "model": subject.about.name,
-        "weights_sha256": subject.about.weights_sha256,
-        "trained": subject.about.trained,
-        **subject.about.record,
+        "model": adapter.description.name,
+        "weights_sha256": adapter.description.weights_sha256,
+        "trained": adapter.description.trained,
+        **adapter.description.record,
         "data": request.data,
         "clips": {name: list(frames.shape) for name, frames in plan.clips},
         "rule": str(plan.rule),
         "patterns": [pattern.name for pattern in plan.patterns],
-        "backend": subject.about.backend,
+        "backend": adapter.description.backend,
         "device": runs.device_name(request.device),
         "threads": torch.get_num_threads(),
         "settings_sha256": plan.settings_sha256,

@@ -10,7 +10,7 @@ from matplotlib.figure import Figure
 
 from oasis import files
 from oasis.report import charts
-from oasis.report.sections import Chapter, write_chapter
+from oasis.report.sections import Section, write_section
 from oasis.routing import RoutingTable, parse_pattern
 from oasis.routing.heads import SPECIALISED_KL_REL, count_heads_mostly_inside, share_of_specialised_heads
 from oasis.routing.needs import TAU, Needs
@@ -21,7 +21,7 @@ from oasis.studies.profile.results import RUN_FILES, read_run, token_grid
 MEAN_COLUMNS = ["kl_mean", "kl_rel", "mass_mean", "out_err", "entropy_mean", "dist_t", "dist_xy"]
 
 
-def write_page(folder: Path) -> Chapter:
+def write_page(folder: Path) -> Section:
     """Write the report page of a profiling run into its folder, deterministically.
 
     Args:
@@ -54,7 +54,7 @@ def write_page(folder: Path) -> Chapter:
     counts = run.table.counts()
     measured = run.heads.fillna({"kl_rel": 0})  # undefined for a pattern that includes every token
     needs = Needs.of(measured)
-    return write_chapter(
+    return write_section(
         folder,
         "profile",
         tables={"means": means, "clips": by_clip},
@@ -91,8 +91,8 @@ def mean_statistics(heads: pd.DataFrame, table: RoutingTable) -> pd.DataFrame:
     """
     groups = heads.groupby(["layer", "head", "pattern"], as_index=False)
     means = groups[MEAN_COLUMNS].mean().assign(kl_std=groups["kl_mean"].std()["kl_mean"])
-    places = zip(means["layer"], means["head"], strict=True)
-    means.insert(2, "chosen", [table.layer_patterns(layer)[head].name for layer, head in places])
+    keys = zip(means["layer"], means["head"], strict=True)
+    means.insert(2, "chosen", [table.layer_patterns(layer)[head].name for layer, head in keys])
     return means
 
 

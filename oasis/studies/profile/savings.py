@@ -7,7 +7,7 @@ from typing import Any
 from jaxtyping import UInt8
 from torch import Tensor
 
-from oasis.heads import OasisSubject, Subject
+from oasis.heads import ModelAdapter, OasisAdapter
 from oasis.model.configs import OasisConfig
 from oasis.report import charts
 from oasis.routing import RoutingTable
@@ -28,12 +28,12 @@ def attention_share(config: OasisConfig, tokens: int) -> float:
 
 
 def record_of_savings(
-    subject: Subject, frames: UInt8[Tensor, "t 3 h w"], table: RoutingTable, device: str, *, timed: bool
+    adapter: ModelAdapter, frames: UInt8[Tensor, "t 3 h w"], table: RoutingTable, device: str, *, timed: bool
 ) -> dict[str, Any]:
     """Return the entries of run.json that relate a routing to the rest of the model.
 
     Args:
-        subject: The dense model.
+        adapter: The dense model.
         frames: One of the profiled clips.
         table: The routing.
         device: Where the model runs.
@@ -43,13 +43,13 @@ def record_of_savings(
         `attention_share` for an OASIS model, and `savings` (the fields of `oasis.adapters.Savings`) if timed.
     """
     record: dict[str, Any] = {}
-    if isinstance(subject, OasisSubject):
-        record["attention_share"] = round(attention_share(subject.loaded.model.config, subject.grid(frames).tokens), 4)
+    if isinstance(adapter, OasisAdapter):
+        record["attention_share"] = round(attention_share(adapter.loaded.model.config, adapter.grid(frames).tokens), 4)
     if timed and table.ratio < 1:
         from oasis.adapters import compare_forwards  # imports the FLOP counter, which takes seconds
 
         with charts.errors_as_warnings("the timing of the routed model"):
-            dense, routed = subject.routed(frames, None), subject.routed(frames, table)
+            dense, routed = adapter.routed(frames, None), adapter.routed(frames, table)
             saved = compare_forwards(dense, routed, device=device, rounds=1)
             if saved.dense_flops and math.isfinite(saved.error + saved.time_ratio):
                 record["savings"] = asdict(saved)

@@ -16,7 +16,7 @@ from oasis.data import builtin, clips
 from oasis.errors import UserError
 from oasis.files import records
 from oasis.redundancy.quality import psnr_y
-from oasis.report.sections import Chapter
+from oasis.report.sections import Section
 from oasis.routing import FRAME
 from oasis.studies.degraded import degrade
 from oasis.studies.reach import page
@@ -32,39 +32,39 @@ UnevenClip = tuple[clips.LoadedClip, list[bool]]
 def write_for_report(report: Report) -> None:
     """Write this study's section for `oasis study`; it needs an OASIS model and more than one frame."""
     request = report.request
-    subject = heads.load(request.model, options=request.diffusers, device=request.device)
-    if isinstance(subject, heads.OasisSubject) and request.cut.frames > 1:
-        run(subject, degrade_builtin_clips(request.cut, request.seed), report.out / "reach")
+    adapter = heads.load(request.model, options=request.diffusers, device=request.device)
+    if isinstance(adapter, heads.OasisAdapter) and request.cut.frames > 1:
+        run(adapter, degrade_builtin_clips(request.cut, request.seed), report.out / "reach")
 
 
-def run(subject: heads.OasisSubject, uneven_clips: Iterable[UnevenClip], out: Path) -> Chapter:
+def run(adapter: heads.OasisAdapter, uneven_clips: Iterable[UnevenClip], out: Path) -> Section:
     """Evaluate a model on clips, and write reach.csv and the report section into `out`."""
-    rows = pd.DataFrame(measure_reach(subject, uneven_clips))
+    rows = pd.DataFrame(measure_reach(adapter, uneven_clips))
     out.mkdir(parents=True, exist_ok=True)
     files.write_csv(out / "reach.csv", rows)
     record = {
-        "model": subject.about.name,
-        "weights_sha256": subject.about.weights_sha256,
-        "trained": subject.about.trained,
+        "model": adapter.description.name,
+        "weights_sha256": adapter.description.weights_sha256,
+        "trained": adapter.description.trained,
         "clips": list(dict.fromkeys(rows["clip"])),
         "oasis": oasis.__version__,
     }
     return page.write_page(out, record)
 
 
-def degrade_builtin_clips(cut: clips.ClipSelection, seed: int) -> Iterator[UnevenClip]:
-    """Yield built-in test clips with both damaged and undamaged frames; `cut` must select at least two frames."""
-    for name in builtin.builtin_clip_names("test")[: cut.clips]:
+def degrade_builtin_clips(selection: clips.ClipSelection, seed: int) -> Iterator[UnevenClip]:
+    """Yield built-in test clips with both damaged and undamaged frames; `selection` must select at least two frames."""
+    for name in builtin.builtin_clip_names("test")[: selection.clips]:
         clean = builtin.render_clip(name).hr
-        lq, bad = degrade(clean, RECIPE, name, seed, mixed=cut.frames)
+        lq, bad = degrade(clean, RECIPE, name, seed, mixed=selection.frames)
         clip = clips.LoadedClip(name=name, lq=lq, hr=frames_to_tensor(clean), fps=builtin.FPS)
-        yield clips.crop_clip(clip, cut, clean=False), bad[: cut.frames]
+        yield clips.crop_clip(clip, selection, clean=False), bad[: selection.frames]
 
 
-def read_degraded_clips(lq: Path, cut: clips.ClipSelection) -> Iterator[UnevenClip]:
+def read_degraded_clips(lq: Path, selection: clips.ClipSelection) -> Iterator[UnevenClip]:
     """Yield videos written by `oasis degrade --recipe uneven`; raise `UserError` for another recipe."""
     paths = clips.find_clips(lq)
-    for clip in clips.load_selected_clips(str(lq), cut):
+    for clip in clips.load_selected_clips(str(lq), selection):
         path = paths[clip.name].with_name(f"{paths[clip.name].name}.json")
         recipe = records.parse_file(path, lambda file: file.value)["recipe"]
         if recipe["name"] != RECIPE:
@@ -76,21 +76,21 @@ def read_degraded_clips(lq: Path, cut: clips.ClipSelection) -> Iterator[UnevenCl
 
 
 @torch.inference_mode()
-def measure_reach(subject: heads.OasisSubject, uneven_clips: Iterable[UnevenClip]) -> Iterator[dict[str, object]]:
+def measure_reach(adapter: heads.OasisAdapter, uneven_clips: Iterable[UnevenClip]) -> Iterator[dict[str, object]]:
     """Yield the PSNR-Y of the damaged ("bad") and undamaged ("good") frames of every clip, per attention variant.
 
     The variants are "dense", "own frame" (every head restricted to its own latent frame), "none" (no self-attention)
     and "LAYER.HEAD" (only that head restricted).
     """
-    places = list(np.ndindex(subject.about.shape))
+    all_heads = list(np.ndindex(adapter.description.shape))
     for clip, bad in tqdm(uneven_clips, desc="ablating temporal attention", unit="clip", disable=None):
         assert clip.hr is not None
-        dense = subject.dense(clip.lq)
+        dense = adapter.dense(clip.lq)
         runs = {
             "dense": partial(dense.changed, {}),
-            "own frame": partial(dense.changed, dict.fromkeys(places, FRAME)),
-            "none": partial(subject.run, clip.lq, silence_heads),
-            **{f"{layer}.{head}": partial(dense.changed, {(layer, head): FRAME}) for layer, head in places},
+            "own frame": partial(dense.changed, dict.fromkeys(all_heads, FRAME)),
+            "none": partial(adapter.run, clip.lq, silence_heads),
+            **{f"{layer}.{head}": partial(dense.changed, {(layer, head): FRAME}) for layer, head in all_heads},
         }
         for attention, compute_latents in runs.items():
             frames = zip(dense.pixels(compute_latents()).split(1), clip.hr.split(1), strict=True)

@@ -11,11 +11,11 @@ from matplotlib.figure import Figure
 
 from oasis import files
 from oasis.report import charts
-from oasis.report.sections import Chapter, write_chapter
+from oasis.report.sections import Section, write_section
 from oasis.score.intervals import Mean, mean_with_interval
 
 
-def write_page(folder: Path, record: Mapping[str, Any]) -> Chapter:
+def write_page(folder: Path, record: Mapping[str, Any]) -> Section:
     """Write the report section from reach.csv in `folder`."""
     rows = files.read_csv(folder / "reach.csv", dtype={"clip": str, "attention": str}, keep_default_na=False)
     quality = rows.pivot(index="clip", columns=["quality", "attention"], values="psnr_y")
@@ -27,7 +27,7 @@ def write_page(folder: Path, record: Mapping[str, Any]) -> Chapter:
 
     single_heads = losses["bad"].drop(columns=["dense", "own frame", "none"])
     by_head = single_heads.mean()
-    return write_chapter(
+    return write_section(
         folder,
         "reach",
         figures={
@@ -45,8 +45,8 @@ def write_page(folder: Path, record: Mapping[str, Any]) -> Chapter:
 
 def draw_heads(by_head: "pd.Series[float]") -> Figure:
     """Draw the loss on damaged frames when a single head is restricted to its own frame, by layer and head."""
-    places = by_head.index.str.split(".", expand=True)
-    cells = pd.Series(by_head.to_numpy(), [places.get_level_values(level).astype(int) for level in (0, 1)]).unstack()
+    keys = by_head.index.str.split(".", expand=True)
+    cells = pd.Series(by_head.to_numpy(), [keys.get_level_values(level).astype(int) for level in (0, 1)]).unstack()
     norm = Normalize(0, max(float(by_head.max()), 0.01))
     label = "PSNR-Y loss on damaged frames (dB)"
     return charts.heat_maps({"": cells}, norm=norm, label=label, xlabel="head", ylabel="layer")

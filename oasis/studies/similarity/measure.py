@@ -20,7 +20,7 @@ from oasis.data import clips
 from oasis.model.oasis import Oasis
 from oasis.redundancy.head_effect import EffectMeter
 from oasis.report import charts
-from oasis.report.sections import read_chapter, write_report
+from oasis.report.sections import read_section, write_report
 from oasis.routing import RoutingTable
 from oasis.routing.heads import read_heads
 from oasis.studies.folders import replacing_results
@@ -53,39 +53,41 @@ def run(request: StudyRequest, out: Path, profile: Path | None = None) -> Path:
         UserError: If the request is invalid.
         OSError: If a file cannot be read or written.
     """
-    subject = subjects.load(request.model, options=request.diffusers, device=request.device)
+    adapter = subjects.load(request.model, options=request.diffusers, device=request.device)
     with replacing_results(out, "redundancy") as folder:
-        chapters = _write_chapters(subject, request, folder, profile)
+        sections = _write_sections(adapter, request, folder, profile)
         with charts.errors_as_warnings("index.html"):
-            write_report(folder, f"Head, layer and token redundancy in {subject.about.name}", chapters)
+            write_report(folder, f"Head, layer and token redundancy in {adapter.description.name}", sections)
     return out / "index.html"
 
 
 def write_sections(request: StudyRequest, folder: Path) -> dict[str, str]:
     """Write the sections into an empty folder, and return their titles by the relative paths of their pages."""
-    subject = subjects.load(request.model, options=request.diffusers, device=request.device)
-    chapters = _write_chapters(subject, request, folder, None)
-    return {f"{chapter.name}/index.html": read_chapter(chapter).title for chapter in chapters}
+    adapter = subjects.load(request.model, options=request.diffusers, device=request.device)
+    sections = _write_sections(adapter, request, folder, None)
+    return {f"{section.name}/index.html": read_section(section).title for section in sections}
 
 
-def _write_chapters(subject: subjects.Subject, request: StudyRequest, folder: Path, profile: Path | None) -> list[Path]:
+def _write_sections(
+    adapter: subjects.ModelAdapter, request: StudyRequest, folder: Path, profile: Path | None
+) -> list[Path]:
     if profile is None:
         profile = folder / "profile"
         profiling.profile(profiling.request_of_study(request), profile)
-    rows = _measure_tables(subject, request, profile)
-    record = _record(subject, request, files.sha256(profile / "heads.csv"))
+    rows = _measure_tables(adapter, request, profile)
+    record = _record(adapter, request, files.sha256(profile / "heads.csv"))
     return redundancy_page.write_pages(rows, folder, profile, record)
 
 
-def _record(subject: subjects.Subject, request: StudyRequest, heads_csv_sha256: str) -> dict[str, Any]:
+def _record(adapter: subjects.ModelAdapter, request: StudyRequest, heads_csv_sha256: str) -> dict[str, Any]:
     record = {
         "format": 1,
         "kind": "redundancy",
-        "name": subject.about.name,
-        "weights_sha256": subject.about.weights_sha256,
-        "trained": subject.about.trained,
+        "name": adapter.description.name,
+        "weights_sha256": adapter.description.weights_sha256,
+        "trained": adapter.description.trained,
         **{name: value for name, value in asdict(request).items() if name != "diffusers"},
-        **subject.about.record,
+        **adapter.description.record,
         "device": runs.device_name(request.device),
         "heads_csv_sha256": heads_csv_sha256,
         "versions": {"oasis": oasis.__version__} | {name: version(name) for name in ("torch", "scikit-learn", "numpy")},
@@ -93,15 +95,15 @@ def _record(subject: subjects.Subject, request: StudyRequest, heads_csv_sha256: 
     return json.loads(json.dumps(record))
 
 
-def _measure_tables(subject: subjects.Subject, request: StudyRequest, profile: Path) -> dict[str, pd.DataFrame]:
+def _measure_tables(adapter: subjects.ModelAdapter, request: StudyRequest, profile: Path) -> dict[str, pd.DataFrame]:
     table = RoutingTable.load(profile / "routing.json")
     clusters, groups = alike.group_heads(read_heads(profile / "heads.csv"), table, seed=request.seed)
     rows_by_table: dict[str, list[dict[str, Any]]] = {name: [] for name in redundancy_page.COLUMNS}
-    loaded_clips = clips.load_selected_clips(request.data, request.cut, clean=subject.about.clean)
-    steps = len(loaded_clips) * len(list(model_changes(subject)))
+    loaded_clips = clips.load_selected_clips(request.data, request.cut, clean=adapter.description.clean)
+    steps = len(loaded_clips) * len(list(model_changes(adapter)))
     with tqdm(total=steps, desc="ablating layers", unit="ablation", delay=0.5, dynamic_ncols=True) as progress:
         for clip in loaded_clips:
-            for name, rows in _measure_clip(subject, clip, request.seed):
+            for name, rows in _measure_clip(adapter, clip, request.seed):
                 rows_by_table[name].extend(rows)
                 progress.update(name in ("skips", "constants"))
     tables = {name: pd.DataFrame(rows, columns=redundancy_page.COLUMNS[name]) for name, rows in rows_by_table.items()}
@@ -110,16 +112,16 @@ def _measure_tables(subject: subjects.Subject, request: StudyRequest, profile: P
 
 
 def _measure_clip(
-    subject: subjects.Subject, clip: clips.LoadedClip, seed: int
+    adapter: subjects.ModelAdapter, clip: clips.LoadedClip, seed: int
 ) -> Iterator[tuple[str, Iterable[dict[str, Any]]]]:
     """Yield (table name, rows) for one clip."""
-    forward, dense = alike.record_forward(subject, clip.lq), subject.dense(clip.lq)
+    forward, dense = alike.record_forward(adapter, clip.lq), adapter.dense(clip.lq)
     yield "similarity", alike.similarity_rows(clip.name, forward, seed=seed)
-    judge = EffectMeter(dense, clip.hr)
-    for name, description, changed in model_changes(subject):
+    meter = EffectMeter(dense, clip.hr)
+    for name, description, changed in model_changes(adapter):
         with changed:
-            effect = judge.effect_of_latents(subject.run(clip.lq))
-        quality = None if judge.psnr_y is None else effect["psnr_y"] - judge.psnr_y
+            effect = meter.effect_of_latents(adapter.run(clip.lq))
+        quality = None if meter.psnr_y is None else effect["psnr_y"] - meter.psnr_y
         row: dict[str, Any] = {"clip": clip.name, **description}
         row |= {"latent_rel": effect["latent_mse_rel"], "psnr_to_whole": effect["psnr_to_dense"]}
         if description.get("part") == "layer":
@@ -127,14 +129,14 @@ def _measure_clip(
             row["update_rel"] = float((after - before).norm() / before.norm())
         yield name, [{**row, "quality": quality}]
     clean = clip.lq if clip.hr is None else clip.hr
-    frames = torch.stack(subject.pictures(clean))
-    rows, columns = (side * clean.shape[-1] // clip.lq.shape[-1] for side in subject.about.token)
+    frames = torch.stack(adapter.background_images(clean))
+    rows, columns = (side * clean.shape[-1] // clip.lq.shape[-1] for side in adapter.description.token)
     motion = alike.token_motion(frames, (rows, columns))
     yield "tokens", alike.token_similarity_rows(clip.name, forward, motion, seed=seed)
 
 
 def model_changes(
-    subject: subjects.Subject,
+    adapter: subjects.ModelAdapter,
 ) -> Iterator[tuple[str, dict[str, Any], contextlib.AbstractContextManager[Any]]]:
     """Yield each ablation as (table name, identifying columns, context manager that applies it).
 
@@ -142,20 +144,20 @@ def model_changes(
     into a bias. OASIS models, which take one step, are also run with a padding-only prompt and at timesteps that they
     were not trained for.
     """
-    for layer, block in enumerate(subject.blocks):
+    for layer, block in enumerate(adapter.blocks):
         parts = {"layer": list(block.parts.values())} | {part: [module] for part, module in block.parts.items()}
         for part, modules in parts.items():
             yield "skips", {"layer": layer, "part": part}, replacing_outputs(torch.zeros_like, modules)
     constants: dict[str, contextlib.AbstractContextManager[Any]] = {}
-    prompted = [block.parts["cross-attention"] for block in subject.blocks if "cross-attention" in block.parts]
+    prompted = [block.parts["cross-attention"] for block in adapter.blocks if "cross-attention" in block.parts]
     if prompted:
         constants["no cross-attention"] = replacing_outputs(torch.zeros_like, prompted)
         constants["cross-attention as a bias"] = replacing_outputs(
             lambda added: added.mean(1, keepdim=True).expand_as(added), prompted
         )
-    if isinstance(subject, subjects.OasisSubject):
-        constants["prompt of padding"] = _padding_prompt(subject.loaded.model)
-        constants |= {f"timestep {timestep:g}": subject.at_timestep(timestep) for timestep in TIMESTEPS}
+    if isinstance(adapter, subjects.OasisAdapter):
+        constants["prompt of padding"] = _padding_prompt(adapter.loaded.model)
+        constants |= {f"timestep {timestep:g}": adapter.at_timestep(timestep) for timestep in TIMESTEPS}
     for name, changed in constants.items():
         yield "constants", {"change": name}, changed
 

@@ -12,7 +12,7 @@ from sklearn.decomposition import PCA
 
 from oasis import files
 from oasis.report import charts
-from oasis.report.sections import read_chapter, write_chapter
+from oasis.report.sections import read_section, write_section
 from oasis.routing.heads import read_heads
 from oasis.score import intervals
 from oasis.studies.resampling import group_means, mean_over_clips
@@ -20,7 +20,7 @@ from oasis.studies.similarity.statistics import head_features
 
 HIGH_CKA = 0.9
 """CKA above which two heads count as near-duplicates."""
-TABLES_OF_CHAPTER = {
+TABLES_OF_SECTION = {
     "similarity": ("similarity", "clusters", "groups"),
     "layers": ("skips", "constants"),
     "tokens": ("tokens",),
@@ -39,7 +39,7 @@ CHANGE_LABELS = {
     "prompt of padding": "a padding-only prompt",
 }
 """Labels for the values of `change` in constants.csv that are not shown as they are stored."""
-PLACE_LABELS = {
+PREDICTOR_LABELS = {
     "moved": "previous frame, motion-compensated",
     "same": "previous frame, same position",
     "beside": "same frame, adjacent token",
@@ -50,11 +50,11 @@ PLACE_LABELS = {
 def write_page(folder: Path) -> None:
     """Regenerate the three sections in `folder` from their tables and the adjacent profile folder."""
     rows = {
-        name: files.read_csv(folder / chapter / f"{name}.csv")
-        for chapter, names in TABLES_OF_CHAPTER.items()
+        name: files.read_csv(folder / section / f"{name}.csv")
+        for section, names in TABLES_OF_SECTION.items()
         for name in names
     }
-    write_pages(rows, folder, folder.parent / "profile", read_chapter(folder / "similarity").record)
+    write_pages(rows, folder, folder.parent / "profile", read_section(folder / "similarity").record)
 
 
 def write_pages(rows: Mapping[str, pd.DataFrame], folder: Path, profile: Path, record: Mapping[str, Any]) -> list[Path]:
@@ -92,14 +92,14 @@ def write_pages(rows: Mapping[str, pd.DataFrame], folder: Path, profile: Path, r
         "tokens": tokens.pivot_table(index=["clip", "layer"], columns="place", values="explained").reset_index(),
         "motion": tokens["motion"].mean(),
     }
-    for chapter, tables in TABLES_OF_CHAPTER.items():
-        place = folder / chapter
-        place.mkdir(exist_ok=True)
+    for section, tables in TABLES_OF_SECTION.items():
+        subfolder = folder / section
+        subfolder.mkdir(exist_ok=True)
         for name in tables:
-            files.write_csv(place / f"{name}.csv", rows[name], None, record)
-        links = {Path(os.path.relpath(profile / "index.html", place)).as_posix(): "Statistics of every head"}
-        write_chapter(place, chapter, figures=figures[chapter], record=record, links=links, **values)
-    return [folder / chapter for chapter in TABLES_OF_CHAPTER]
+            files.write_csv(subfolder / f"{name}.csv", rows[name], None, record)
+        links = {Path(os.path.relpath(profile / "index.html", subfolder)).as_posix(): "Statistics of every head"}
+        write_section(subfolder, section, figures=figures[section], record=record, links=links, **values)
+    return [folder / section for section in TABLES_OF_SECTION]
 
 
 def _rank_correlation(skips: pd.DataFrame) -> intervals.Mean:
@@ -166,5 +166,5 @@ def draw_token_similarity(tokens: pd.DataFrame) -> Figure:
     """Draw how well other tokens predict a token, by layer."""
     titles = {"explained": "explained variance", "cosine": "mean cosine similarity"}
     rows = group_means(tokens, ["layer", "place"], titles)
-    rows = rows.assign(x=rows["layer"], series=rows["place"].map(PLACE_LABELS))
+    rows = rows.assign(x=rows["layer"], series=rows["place"].map(PREDICTOR_LABELS))
     return charts.line_chart(rows, xlabel="layer (-1: patch embedding)", ylim=(-1.2, 1))

@@ -17,7 +17,7 @@ from sklearn.preprocessing import StandardScaler
 from torch import Tensor
 
 from oasis.errors import UserError
-from oasis.heads import Subject
+from oasis.heads import ModelAdapter
 from oasis.routing import RoutingTable
 from oasis.score.metrics.flow import dis_flow
 from oasis.score.metrics.pixel import luma
@@ -42,7 +42,7 @@ class RecordedForward(NamedTuple):
 
 
 @torch.inference_mode()
-def record_forward(subject: Subject, frames: UInt8[Tensor, "t 3 h w"]) -> RecordedForward:
+def record_forward(adapter: ModelAdapter, frames: UInt8[Tensor, "t 3 h w"]) -> RecordedForward:
     """Run a model on one clip and record its layers; memory is linear in tokens.
 
     Raises:
@@ -50,25 +50,25 @@ def record_forward(subject: Subject, frames: UInt8[Tensor, "t 3 h w"]) -> Record
     """
     stream: list[Tensor] = []
     heads: list[Tensor] = []
-    description, blocks = subject.about, subject.blocks
+    description, blocks = adapter.description, adapter.blocks
 
-    def first(_: Any, given: tuple[Any, ...], named: Mapping[str, Any]) -> None:
-        stream.append((*given, *named.values())[0][0])
+    def first(_: Any, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> None:
+        stream.append((*args, *kwargs.values())[0][0])
 
     def behind(_: Any, __: Any, output: Any) -> None:
         tokens = output if isinstance(output, Tensor) else output[0]
         stream.append(tokens[0])
 
-    def found(_: Any, given: tuple[Tensor, ...]) -> None:
+    def record_heads(_: Any, args: tuple[Tensor, ...]) -> None:
         order = torch.tensor(description.head_order[len(heads)]).argsort()
-        heads.append(rearrange(given[0][0, description.text :], "n (heads d) -> n heads d", heads=len(order))[:, order])
+        heads.append(rearrange(args[0][0, description.text :], "n (heads d) -> n heads d", heads=len(order))[:, order])
 
     with contextlib.ExitStack() as hooks:
         hooks.callback(blocks[0].module.register_forward_pre_hook(first, with_kwargs=True).remove)
         for block in blocks:
             hooks.callback(block.module.register_forward_hook(behind).remove)
-            hooks.callback(block.parts["self-attention"].register_forward_pre_hook(found).remove)
-        subject.run(frames)
+            hooks.callback(block.parts["self-attention"].register_forward_pre_hook(record_heads).remove)
+        adapter.run(frames)
     if (len(stream), len(heads)) != (len(blocks) + 1, len(blocks)):
         raise AssertionError(
             f"Recorded {len(stream)} residual streams and {len(heads)} attention outputs for {len(blocks)} layers"
@@ -76,17 +76,17 @@ def record_forward(subject: Subject, frames: UInt8[Tensor, "t 3 h w"]) -> Record
     return RecordedForward(stream, heads)
 
 
-def similarity_rows(clip: str, seen: RecordedForward, *, seed: int) -> Iterator[dict[str, Any]]:
+def similarity_rows(clip: str, forward: RecordedForward, *, seed: int) -> Iterator[dict[str, Any]]:
     """Yield the linear CKA between all pairs of heads, of layer outputs, and of residual updates.
 
     `null` is the random baseline: the CKA after shuffling the tokens of one feature set.
     """
     generator = torch.Generator().manual_seed(seed)
-    shuffled = torch.randperm(seen.stream[0].shape[0], generator=generator).to(seen.stream[0].device)
+    shuffled = torch.randperm(forward.stream[0].shape[0], generator=generator).to(forward.stream[0].device)
     kinds = {
-        "head": seen.heads,
-        "stream": [after[:, None] for after in seen.stream[1:]],
-        "update": [(after - before)[:, None] for before, after in itertools.pairwise(seen.stream)],
+        "head": forward.heads,
+        "stream": [after[:, None] for after in forward.stream[1:]],
+        "update": [(after - before)[:, None] for before, after in itertools.pairwise(forward.stream)],
     }
     for of, features in kinds.items():
         tensors = [x.to(torch.promote_types(x.dtype, torch.float32)) for x in features]
@@ -96,8 +96,8 @@ def similarity_rows(clip: str, seen: RecordedForward, *, seed: int) -> Iterator[
         names = [(layer, h if of == "head" else None) for layer, x in enumerate(tensors) for h in range(x.shape[1])]
         for i, (layer, head) in enumerate(names):
             for j, (other_layer, other_head) in enumerate(names[:i]):
-                place = {"layer": layer, "head": head, "other_layer": other_layer, "other_head": other_head}
-                yield {"clip": clip, "of": of, **place, "cka": similarities[i][j], "null": null[i][j]}
+                pair = {"layer": layer, "head": head, "other_layer": other_layer, "other_head": other_head}
+                yield {"clip": clip, "of": of, **pair, "cka": similarities[i][j], "null": null[i][j]}
 
 
 def _cka_of_all(layers: Sequence[Float[Tensor, "n _ d"]], order: slice | Int[Tensor, "n"]) -> list[list[float]]:
@@ -114,10 +114,10 @@ def cka(first: Float[Tensor, "n a d"], second: Float[Tensor, "n b e"]) -> Float[
     feature sets give 0.
     """
     first, second = (x - x.mean(0) for x in (first, second))
-    own, theirs = (
+    norms, theirs = (
         torch.stack([_squared_norms(x, x)[0, 0] for x in tensor.split(1, dim=1)]) for tensor in (first, second)
     )
-    scale = (own[:, None] * theirs).sqrt()
+    scale = (norms[:, None] * theirs).sqrt()
     return torch.where(scale > 0, _squared_norms(first, second) / scale.clamp_min(torch.finfo(scale.dtype).tiny), 0.0)
 
 
@@ -129,7 +129,7 @@ def _squared_norms(first: Float[Tensor, "n a d"], second: Float[Tensor, "n b e"]
 
 
 def token_similarity_rows(
-    clip: str, seen: RecordedForward, motion: Sequence[Float[Tensor, "h w 2"]], *, seed: int
+    clip: str, forward: RecordedForward, motion: Sequence[Float[Tensor, "h w 2"]], *, seed: int
 ) -> Iterator[dict[str, Any]]:
     """Yield the similarity between tokens and their predictors, per layer and for every latent frame but the first.
 
@@ -137,15 +137,15 @@ def token_similarity_rows(
     mean token. The argument `motion` is the output of `token_motion`, and the column `motion` is its mean magnitude in
     tokens.
     """
-    for layer, stream in enumerate(seen.stream, -1):
+    for layer, stream in enumerate(forward.stream, -1):
         tensor = stream.to(torch.promote_types(stream.dtype, torch.float32))
         for frame, flow in enumerate(motion, 1):
             h, w, _ = flow.shape
             centred = rearrange(tensor - tensor.mean(0), "(t h w) c -> t c h w", h=h, w=w)
             length = float(flow.square().sum(-1).sqrt().mean())
             similarities = compare_tokens(centred[frame], centred[frame - 1], flow.to(centred), seed=seed)
-            for place, (cosine, explained) in similarities.items():
-                columns = {"clip": clip, "layer": layer, "frame": frame, "place": place}
+            for predictor, (cosine, explained) in similarities.items():
+                columns = {"clip": clip, "layer": layer, "frame": frame, "place": predictor}
                 yield {**columns, "cosine": cosine, "explained": explained, "motion": length}
 
 

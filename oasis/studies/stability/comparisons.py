@@ -46,12 +46,12 @@ def patterns_of_heads(tables: Sequence[HeadStatistics], reference: HeadStatistic
         chosen, resampled = table.routing.chosen, table.resampled_patterns
         names = [table.choices.patterns[number].name for number in chosen]
         same = (chosen == reference.routing.chosen).astype(int)
-        share = (resampled == chosen).mean(axis=0) if len(table.clips) >= intervals.LEAST_CLIPS else math.nan
+        share = (resampled == chosen).mean(axis=0) if len(table.clips) >= intervals.MIN_CLIPS else math.nan
         parts.append(table.head_rows().assign(pattern=names, same=same, kept=share))
     return pd.concat(parts, ignore_index=True)
 
 
-class PairMeasure(NamedTuple):
+class PairMetric(NamedTuple):
     """One metric between two tables, with its confidence interval; `pattern` is empty for routing metrics."""
 
     pattern: str
@@ -70,62 +70,62 @@ def compare_pairs(tables: Sequence[HeadStatistics]) -> pd.DataFrame:
     `-chance` compares two bootstrap samples of the less stable table. Patterns that cover a table's whole token grid
     are excluded.
     """
-    chances = {table.name: list(_chance_measures(table)) for table in tables}
+    chances = {table.name: list(_baseline_metrics(table)) for table in tables}
     rows: list[tuple[object, ...]] = []
     for a, b in itertools.combinations(tables, 2):
         less_alike = [
-            min(pair, key=lambda each: each.value if each.measure.startswith("spearman") else -each.value)
+            min(pair, key=lambda metric: metric.value if metric.measure.startswith("spearman") else -metric.value)
             for pair in zip(chances[a.name], chances[b.name], strict=True)
         ]
         unlimited = a.unlimited_patterns | b.unlimited_patterns
         shared = len({*a.clips} & {*b.clips})
-        for one, other, measures in (
-            (a, b, (*_pair_measures(a, b), *less_alike, *_regret_measures(a, b))),
-            (b, a, _regret_measures(b, a)),
+        for one, other, metrics in (
+            (a, b, (*_pair_metrics(a, b), *less_alike, *_regret_metrics(a, b))),
+            (b, a, _regret_metrics(b, a)),
         ):
             clips = len(one.clips), len(other.clips), shared
-            rows += [(one.name, other.name, *each, *clips) for each in measures if each.pattern not in unlimited]
-    return pd.DataFrame(rows, columns=["a", "b", *PairMeasure._fields, "clips_a", "clips_b", "clips_shared"])
+            rows += [(one.name, other.name, *metric, *clips) for metric in metrics if metric.pattern not in unlimited]
+    return pd.DataFrame(rows, columns=["a", "b", *PairMetric._fields, "clips_a", "clips_b", "clips_shared"])
 
 
-def _pair_measures(a: HeadStatistics, b: HeadStatistics) -> Iterator[PairMeasure]:
+def _pair_metrics(a: HeadStatistics, b: HeadStatistics) -> Iterator[PairMetric]:
     clips = min(len(a.clips), len(b.clips))
     for number, pattern in enumerate(a.local):
         means = (a.mean[number], b.mean[number])
         resampled = (a.resampled[number], b.resampled[number])
-        for measure, value, draws in (
+        for metric, value, draws in (
             ("spearman", intervals.spearman(*means), intervals.spearman(*resampled)),
             ("kendall", intervals.kendall(*means), intervals.kendall(*(draws[:FEW_RESAMPLES] for draws in resampled))),
         ):
-            low, high = intervals.basic_interval(value, draws, clips, least=-1, most=1)
-            yield PairMeasure(pattern, measure, float(value), float(low), float(high))
+            low, high = intervals.basic_interval(value, draws, clips, minimum=-1, maximum=1)
+            yield PairMetric(pattern, metric, float(value), float(low), float(high))
         value, draws = (np.abs(one - other).mean(axis=-1) for one, other in (means, resampled))
         low, high = intervals.distance_interval(value, draws, clips)
-        yield PairMeasure(pattern, "difference", float(value), float(low), float(high))
-    yield PairMeasure("", "changed", *_distance_of_routings(a, b, changed_share, 1))
+        yield PairMetric(pattern, "difference", float(value), float(low), float(high))
+    yield PairMetric("", "changed", *_distance_of_routings(a, b, changed_share, 1))
     apart = _distance_of_routings(a, b, lambda one, other: 1 - kappa(one, other), 2)
-    yield PairMeasure("", "kappa", 1 - apart.value, 1 - apart.high, 1 - apart.low)
+    yield PairMetric("", "kappa", 1 - apart.value, 1 - apart.high, 1 - apart.low)
 
 
 def _distance_of_routings(
-    a: HeadStatistics, b: HeadStatistics, distance: Callable[[HeadPatterns, HeadPatterns], HeadValues], most: float
+    a: HeadStatistics, b: HeadStatistics, distance: Callable[[HeadPatterns, HeadPatterns], HeadValues], maximum: float
 ) -> intervals.Mean:
     value = distance(a.routing.chosen, b.routing.chosen)
     draws = distance(a.resampled_patterns, b.resampled_patterns)
-    basic = intervals.distance_interval(value, draws, min(len(a.clips), len(b.clips)), most=most)
+    basic = intervals.distance_interval(value, draws, min(len(a.clips), len(b.clips)), maximum=maximum)
     return intervals.Mean(float(value), *map(float, intervals.widen_to_resamples(basic, draws)))
 
 
-def _regret_measures(a: HeadStatistics, b: HeadStatistics) -> Iterator[PairMeasure]:
+def _regret_metrics(a: HeadStatistics, b: HeadStatistics) -> Iterator[PairMetric]:
     values = a.routing.regret(b.routing)
     draws = np.array([one.regret(other) for one, other in zip(a.resampled_routings, b.resampled_routings, strict=True)])
-    basic = intervals.basic_interval(np.array(values), draws, min(len(a.clips), len(b.clips)), least=0)
+    basic = intervals.basic_interval(np.array(values), draws, min(len(a.clips), len(b.clips)), minimum=0)
     bounds = intervals.widen_to_resamples(basic, draws)
-    for measure, value, low, high in zip(("regret", "regret_share"), values, *bounds, strict=True):
-        yield PairMeasure("", measure, value, float(low), float(high))
+    for metric, value, low, high in zip(("regret", "regret_share"), values, *bounds, strict=True):
+        yield PairMetric("", metric, value, float(low), float(high))
 
 
-def _chance_measures(table: HeadStatistics) -> Iterator[PairMeasure]:
+def _baseline_metrics(table: HeadStatistics) -> Iterator[PairMetric]:
     """Yield the resampling baselines of a table, by comparing each bootstrap sample with the next."""
     draws = {
         (pattern, "spearman"): intervals.spearman(means[:-1], means[1:])
@@ -134,10 +134,10 @@ def _chance_measures(table: HeadStatistics) -> Iterator[PairMeasure]:
     draws["", "changed"] = changed_share(table.resampled_patterns[:-1], table.resampled_patterns[1:])
     regrets = [one.regret(other)[1] for one, other in itertools.pairwise(table.resampled_routings)]
     draws["", "regret_share"] = np.array(regrets)
-    for (pattern, measure), values in draws.items():
+    for (pattern, metric), values in draws.items():
         numbers = [values.mean(), *np.quantile(values, [0.025, 0.975])]
-        numbers = numbers if len(table.clips) >= intervals.LEAST_CLIPS else [math.nan] * 3
-        yield PairMeasure(pattern, measure + CHANCE, *map(float, numbers))
+        numbers = numbers if len(table.clips) >= intervals.MIN_CLIPS else [math.nan] * 3
+        yield PairMetric(pattern, metric + CHANCE, *map(float, numbers))
 
 
 def changed_share(one: HeadPatterns, other: HeadPatterns) -> Float[np.ndarray, "*resamples"]:
@@ -163,7 +163,7 @@ def agreement_by_clips(table: HeadStatistics) -> pd.DataFrame:
     """
     rows: list[tuple[object, ...]] = []
     clips, seed = len(table.clips), table.comparison.seed
-    of_all, of_others = (_spread_evenly(most) for most in (clips - 1, clips // 2))
+    of_all, of_others = (_spread_evenly(limit) for limit in (clips - 1, clips // 2))
     for count in sorted(of_all | of_others):
         if count in of_all:
             parts = [(part, tuple(range(clips))) for (part,) in draw_disjoint_groups(clips, count, 1, seed)]
@@ -174,9 +174,9 @@ def agreement_by_clips(table: HeadStatistics) -> pd.DataFrame:
     return pd.DataFrame(rows, columns=["against", "clips", "pattern", "measure", "mean", "low", "high", "draws"])
 
 
-def _spread_evenly(most: int) -> set[int]:
-    """Return at most MAX_SIZES evenly spaced integers from 1 to `most`."""
-    return {*np.linspace(1, most, min(most, MAX_SIZES)).round().astype(int).tolist()}
+def _spread_evenly(limit: int) -> set[int]:
+    """Return at most MAX_SIZES evenly spaced integers from 1 to `limit`."""
+    return {*np.linspace(1, limit, min(limit, MAX_SIZES)).round().astype(int).tolist()}
 
 
 def _agreement_of_subsets(
@@ -185,13 +185,13 @@ def _agreement_of_subsets(
     """Yield (pattern, metric, mean, low, high, number of pairs) over pairs of clip subsets."""
     names = [*((pattern, "spearman") for pattern in table.local), ("", "same"), ("", "regret_share")]
     routings = {clips: table.routing_of_clips(clips) for clips in {*itertools.chain.from_iterable(pairs)}}
-    measures = []
+    metrics = []
     for one, other in ((routings[first], routings[second]) for first, second in pairs):
         alike = intervals.spearman(one.loss.T[1:], other.loss.T[1:])
-        measures.append([*alike, 1 - changed_share(one.chosen, other.chosen), one.regret(other)[1]])
-    for (pattern, measure), values in zip(names, np.array(measures, np.float64).T, strict=True):
+        metrics.append([*alike, 1 - changed_share(one.chosen, other.chosen), one.regret(other)[1]])
+    for (pattern, metric), values in zip(names, np.array(metrics, np.float64).T, strict=True):
         if pattern not in table.unlimited_patterns:
-            yield pattern, measure, values.mean(), *np.quantile(values, [0.025, 0.975]), len(values)
+            yield pattern, metric, values.mean(), *np.quantile(values, [0.025, 0.975]), len(values)
 
 
 def clips_needed(agreement: float, clips: int, target: float) -> float:
@@ -206,8 +206,8 @@ def clips_needed(agreement: float, clips: int, target: float) -> float:
 def draw_disjoint_groups(clips: int, size: int, groups: int, seed: int) -> list[tuple[ClipNumbers, ...]]:
     """Return tuples of disjoint groups of `size` clips: all of them, or MAX_SUBSETS random ones if there are more."""
     if math.prod(math.comb(clips - size * group, size) for group in range(groups)) <= MAX_SUBSETS:
-        drawn = itertools.product(itertools.combinations(range(clips), size), repeat=groups)
-        return [parts for parts in drawn if len({*itertools.chain(*parts)}) == size * groups]
+        candidates = itertools.product(itertools.combinations(range(clips), size), repeat=groups)
+        return [parts for parts in candidates if len({*itertools.chain(*parts)}) == size * groups]
     generator = np.random.default_rng([seed, size, *range(2, groups + 1)])
     orders = [generator.permutation(clips).tolist() for _ in range(MAX_SUBSETS)]
     return [tuple(tuple(order[size * group :][:size]) for group in range(groups)) for order in orders]
@@ -232,26 +232,26 @@ def _transfer_rows(a: HeadStatistics, b: HeadStatistics) -> Iterator[tuple[objec
         groups[ALL] = [*itertools.chain.from_iterable(groups.values())]
     clips = len(a.clips), len(b.clips)
     for pattern, numbers in groups.items():
-        for (statistic, measure), values in _transfer_measures(a, b, numbers).items():
-            most = 1 if measure == "spearman" and statistic in GRID_STATISTICS else math.inf
-            bounds = intervals.basic_interval(values[-1], values[:-1], min(clips), least=-most, most=most)
-            yield a.name, b.name, pattern, statistic, measure, values[-1], *bounds, *clips
+        for (statistic, metric), values in _transfer_metrics(a, b, numbers).items():
+            limit = 1 if metric == "spearman" and statistic in GRID_STATISTICS else math.inf
+            bounds = intervals.basic_interval(values[-1], values[:-1], min(clips), minimum=-limit, maximum=limit)
+            yield a.name, b.name, pattern, statistic, metric, values[-1], *bounds, *clips
 
 
-def _transfer_measures(
+def _transfer_metrics(
     a: HeadStatistics, b: HeadStatistics, patterns: Sequence[int]
 ) -> dict[tuple[str, str], Float[np.ndarray, "resamples"]]:
     """Return the values by (statistic, metric): one per bootstrap sample, followed by that of the full data."""
-    measures = {}
+    metrics = {}
     for statistic in GRID_STATISTICS:
         means = [np.concatenate(table.means(statistic)[patterns]) for table in (a, b)]
         draws = [np.concatenate(table.resampled_means(statistic)[patterns], axis=-1) for table in (a, b)]
         for name, function in {"spearman": intervals.spearman, "slope": slope, "error": relative_difference}.items():
-            measures[statistic, name] = np.append(function(*draws), function(*means))
+            metrics[statistic, name] = np.append(function(*draws), function(*means))
     for name in ("spearman", "error"):
-        both = [measures[statistic, name] for statistic in GRID_STATISTICS]
-        measures[" - ".join(GRID_STATISTICS), name] = np.subtract(*both)
-    return measures
+        both = [metrics[statistic, name] for statistic in GRID_STATISTICS]
+        metrics[" - ".join(GRID_STATISTICS), name] = np.subtract(*both)
+    return metrics
 
 
 def slope(one: HeadValues, other: HeadValues) -> Float[np.ndarray, "*resamples"]:

@@ -18,7 +18,7 @@ from oasis import heads as subjects
 from oasis.data import builtin
 from oasis.data.clips import SCALE, ClipSelection, crop_centre
 from oasis.errors import UserError
-from oasis.heads import DiffusersOptions, OasisSubject, Subject, probe
+from oasis.heads import DiffusersOptions, ModelAdapter, OasisAdapter, probe
 from oasis.heads.adapters import PATTERNS
 from oasis.routing import GLOBAL, parse_pattern
 from oasis.routing import shares as routings
@@ -118,13 +118,13 @@ def probe_conditions(
         UserError: If the cached tables have other settings, or a condition does not fit the clips or the model.
     """
     folder = work / "conditions"
-    subject = _load_dense(model, device, options)
+    adapter = _load_dense(model, device, options)
     settings = {
-        "conditions": [asdict(each) for each in conditions],
+        "conditions": [asdict(condition) for condition in conditions],
         "patterns": patterns,
         "device": device,
         "asked": str(options),
-        "weights_sha256": subject.about.weights_sha256,
+        "weights_sha256": adapter.description.weights_sha256,
         "oasis": oasis.__version__,
     }
     store = runs.Store(folder)
@@ -138,7 +138,7 @@ def probe_conditions(
             all_clips = read_heads(tables[condition.part_of])
             heads = all_clips[all_clips["clip"].isin(condition.clips)]
         else:
-            other = _load_dense(condition.weights, device, None) if condition.weights else subject
+            other = _load_dense(condition.weights, device, None) if condition.weights else adapter
             heads = _probe_condition(other, condition, clean, patterns)
         files.write_csv(path, heads, 9)
 
@@ -147,39 +147,39 @@ def probe_conditions(
     return tables
 
 
-def _load_dense(model: str, device: str, options: DiffusersOptions | None) -> Subject:
+def _load_dense(model: str, device: str, options: DiffusersOptions | None) -> ModelAdapter:
     """Load a model with global attention in every head, ignoring its routing."""
-    subject = subjects.load(model, options=options, device=device)
-    if isinstance(subject, OasisSubject):
-        table = routings.read_or_build_table(GLOBAL.name, subject.about.name, *subject.about.shape)
-        subject.loaded.model.dit.route(table)
-    return subject
+    adapter = subjects.load(model, options=options, device=device)
+    if isinstance(adapter, OasisAdapter):
+        table = routings.read_or_build_table(GLOBAL.name, adapter.description.name, *adapter.description.shape)
+        adapter.loaded.model.dit.route(table)
+    return adapter
 
 
 def _probe_condition(
-    subject: Subject,
+    adapter: ModelAdapter,
     condition: Condition,
     clean: Callable[[str], UInt8[np.ndarray, "t h w 3"]],
     patterns: Sequence[str],
 ) -> pd.DataFrame:
     names = condition.clips or builtin.builtin_clip_names("train")
-    cut_clips = ((name, _cut_clip(name, clean(name), condition, subject)) for name in names)
-    local_patterns = [replace(parse_pattern(pattern), text=subject.about.text) for pattern in patterns]
-    with nullcontext(subject) if condition.timestep is None else subject.at_timestep(condition.timestep) as changed:
-        return probe.measure_heads(changed, cut_clips, local_patterns).heads
+    cropped = ((name, _prepare_clip(name, clean(name), condition, adapter)) for name in names)
+    local_patterns = [replace(parse_pattern(pattern), text=adapter.description.text) for pattern in patterns]
+    with nullcontext(adapter) if condition.timestep is None else adapter.at_timestep(condition.timestep) as changed:
+        return probe.measure_heads(changed, cropped, local_patterns).heads
 
 
-def _cut_clip(
-    name: str, hr: UInt8[np.ndarray, "t h w 3"], condition: Condition, subject: Subject
+def _prepare_clip(
+    name: str, hr: UInt8[np.ndarray, "t h w 3"], condition: Condition, adapter: ModelAdapter
 ) -> UInt8[Tensor, "t 3 y x"]:
     """Degrade a clip, unless the model reads clean clips, and crop it as the condition specifies."""
-    if subject.about.clean:
+    if adapter.description.clean:
         frames, scale = frames_to_tensor(hr), SCALE
     else:
         frames, scale = degrade(hr, condition.degradation, name, condition.seed)[0], 1
     size = (condition.frames, *condition.crop)
     clip_size = (len(frames), *(side // scale for side in frames.shape[2:]))
-    if any(not 1 <= size <= most for size, most in zip(size, clip_size, strict=True)):
+    if any(not 1 <= size <= limit for size, limit in zip(size, clip_size, strict=True)):
         raise UserError(
             f"condition {condition.table!r} takes {'x'.join(map(str, size))} (frames, height, width) from LQ clips "
             f"of {'x'.join(map(str, clip_size))}; each size must be between 1 and that of the clips"

@@ -14,7 +14,7 @@ from matplotlib.figure import Figure
 import oasis
 from oasis.errors import UserError
 from oasis.report import charts
-from oasis.report.sections import write_chapter
+from oasis.report.sections import write_section
 from oasis.routing import decide
 from oasis.studies.folders import replacing_results
 from oasis.studies.resampling import mean_from_row
@@ -35,7 +35,7 @@ HIGH_REGRET = 0.1
 """Regret (see `ChosenRouting.regret`) above which a routing counts as not transferring."""
 FEW_CLIPS = 6
 """Number of clips below which confidence intervals are only approximate."""
-MEASURES = {
+METRIC_LABELS = {
     "spearman": "Spearman correlation",
     "changed": "heads that change pattern",
     "same": "heads with the same pattern",
@@ -99,7 +99,7 @@ def write_page(
     transfer = rows["transfer"]
     transfer = transfer[(transfer["pattern"] == comparisons.ALL) & (transfer["measure"] == "error")]
     with replacing_results(folder, "stability") as temporary:
-        write_chapter(
+        write_section(
             temporary,
             "stability",
             tables=rows,
@@ -168,13 +168,13 @@ def compare_axes(
 ) -> Iterator[dict[str, Any]]:
     """Yield, for each axis and metric, the least similar pair of tables and its resampling baseline."""
     values = pairs.dropna(subset="value").set_index(["a", "b", "pattern", "measure"]).sort_index()
-    for axis, wanted in _pairs_by_axis(others, reference).items():
-        names = dict.fromkeys(name.removeprefix(f"{axis}/") for _, name in wanted)
-        found: dict[str, Any] = {"about": f"{axis.capitalize() or 'Other conditions'} ({', '.join(names)})"}
-        for measure in ("spearman", "changed", "regret_share"):
-            if worst := _least_alike(values, wanted, measure):
-                found[measure] = worst
-        yield found
+    for axis, compared in _pairs_by_axis(others, reference).items():
+        names = dict.fromkeys(name.removeprefix(f"{axis}/") for _, name in compared)
+        summary: dict[str, Any] = {"about": f"{axis.capitalize() or 'Other conditions'} ({', '.join(names)})"}
+        for metric in ("spearman", "changed", "regret_share"):
+            if worst := _least_alike(values, compared, metric):
+                summary[metric] = worst
+        yield summary
 
 
 def _pairs_by_axis(others: Sequence[HeadStatistics], reference: HeadStatistics) -> dict[str, list[tuple[str, str]]]:
@@ -192,18 +192,18 @@ def _pairs_by_axis(others: Sequence[HeadStatistics], reference: HeadStatistics) 
     return axes
 
 
-def _least_alike(values: pd.DataFrame, wanted: Sequence[tuple[str, str]], measure: str) -> dict[str, Any] | None:
+def _least_alike(values: pd.DataFrame, compared: Sequence[tuple[str, str]], metric: str) -> dict[str, Any] | None:
     """Return the least similar pair by one metric, with its value and resampling baseline; None without values."""
-    directed = set(wanted)
-    if measure != "regret_share":  # only regret is asymmetric
-        directed |= {(b, a) for a, b in wanted}
-    rows = values[values.index.get_level_values("measure") == measure]
+    directed = set(compared)
+    if metric != "regret_share":  # only regret is asymmetric
+        directed |= {(b, a) for a, b in compared}
+    rows = values[values.index.get_level_values("measure") == metric]
     rows = rows[[key[:2] in directed for key in rows.index]]
     if not len(rows):
         return None
-    sign = 1 if measure == "spearman" else -1
+    sign = 1 if metric == "spearman" else -1
     a, b, pattern, _ = worst = (sign * rows["value"]).idxmin()
-    chance = (a, b, pattern, measure + comparisons.CHANCE)
+    chance = (a, b, pattern, metric + comparisons.CHANCE)
     return {
         "mean": mean_from_row(rows.loc[worst], "value"),
         "pair": f"{a} and {b}",
@@ -221,12 +221,12 @@ def _draw_heads(means: pd.DataFrame, label: str) -> Figure:
 
 def _draw_comparison(pairs: pd.DataFrame, reference: HeadStatistics, others: Sequence[HeadStatistics]) -> Figure:
     """Draw the agreement of every table with the reference, and the resampling baseline, with a panel per metric."""
-    rows = pairs[pairs["measure"].str.removesuffix(comparisons.CHANCE).isin(MEASURES)]
+    rows = pairs[pairs["measure"].str.removesuffix(comparisons.CHANCE).isin(METRIC_LABELS)]
     rows = rows[(rows["a"] == reference.name) | ((rows["b"] == reference.name) & (rows["measure"] != "regret_share"))]
-    measures = rows["measure"].str.removesuffix(comparisons.CHANCE)
-    series = np.where(rows["measure"] == measures, rows["pattern"].replace("", "routing"), "resampling baseline")
+    metrics = rows["measure"].str.removesuffix(comparisons.CHANCE)
+    series = np.where(rows["measure"] == metrics, rows["pattern"].replace("", "routing"), "resampling baseline")
     names = np.where(rows["a"] == reference.name, rows["b"], rows["a"])
-    rows = rows.assign(row=names, panel=measures.map(MEASURES), series=series)
+    rows = rows.assign(row=names, panel=metrics.map(METRIC_LABELS), series=series)
     rows = rows.sort_values("row", key=lambda names: names.map([table.name for table in others].index), kind="stable")
     return charts.interval_dots(rows, zero=False, title=f"Agreement with {charts.shorten(reference.name)}")
 
@@ -235,13 +235,13 @@ def _draw_matrices(pairs: pd.DataFrame, names: Sequence[str]) -> Figure:
     """Draw the rank correlation between all pairs of tables, with one matrix per pattern."""
     rows = pairs[pairs["measure"] == "spearman"]
     panels = {str(pattern): part for pattern, part in rows.groupby("pattern", sort=False)}
-    return charts.pair_matrices(panels, names, least=0.5, label="Spearman correlation")
+    return charts.pair_matrices(panels, names, vmin=0.5, label="Spearman correlation")
 
 
 def _draw_agreement(unseen: pd.DataFrame) -> Figure:
     """Draw the agreement between two disjoint sets of clips against their size."""
     rows = unseen.rename(columns={"clips": "x", "mean": "value"})
-    rows = rows.assign(panel=unseen["measure"].map(MEASURES), series=unseen["pattern"].replace("", "routing"))
+    rows = rows.assign(panel=unseen["measure"].map(METRIC_LABELS), series=unseen["pattern"].replace("", "routing"))
     return charts.line_chart(rows, band=True, xlabel="clips per set")
 
 

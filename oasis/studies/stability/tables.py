@@ -63,13 +63,13 @@ class ChosenRouting:
         placement of the same patterns: 0 is optimal, and 1 is as good as random in expectation.
         """
         # Sum in the order of `rules.pareto_front` (last head first), so that rounding cannot beat the front.
-        own_loss = float(np.cumsum(np.take_along_axis(other.loss, self.chosen[:, None], axis=1)[::-1])[-1])
+        total = float(np.cumsum(np.take_along_axis(other.loss, self.chosen[:, None], axis=1)[::-1])[-1])
         pairs, loss = other.front
         best = float(loss[np.searchsorted(pairs, other.pairs[self.chosen].sum(), side="right") - 1])
         possible_gain = float(other.loss.mean(axis=0)[self.chosen].sum()) - best
-        regret = max(own_loss - best, 0.0)
+        regret = max(total - best, 0.0)
         # If the possible gain is only rounding error, all placements are equally good and the regret is 0.
-        return regret, regret / possible_gain if possible_gain > 1e-9 * own_loss else 0.0
+        return regret, regret / possible_gain if possible_gain > 1e-9 * total else 0.0
 
 
 class HeadStatistics:
@@ -100,7 +100,9 @@ class HeadStatistics:
         self.grid = self.choices.grid
         self.clips: tuple[str, ...] = tuple(self.choices.record["clips"])
         self.local = [pattern.name for pattern in self.choices.patterns[1:]]
-        self.unlimited_patterns = {each.name for each in self.choices.patterns if uniform_kl(each, self.grid) == 0}
+        self.unlimited_patterns = {
+            pattern.name for pattern in self.choices.patterns if uniform_kl(pattern, self.grid) == 0
+        }
         self.values = {
             statistic: column_array(heads, statistic, self.local, KEY_COLUMNS)
             for statistic in {comparison.statistic, *GRID_STATISTICS}
@@ -126,7 +128,7 @@ class HeadStatistics:
 
     def head_rows(self) -> pd.DataFrame:
         """Return the table's name, layer and head of every head, in the order of the arrays."""
-        layer, head = (places.ravel() for places in np.indices(self.choices.loss.shape[:2]))
+        layer, head = (indices.ravel() for indices in np.indices(self.choices.loss.shape[:2]))
         return pd.DataFrame({"table": self.name, "layer": layer, "head": head})
 
     def _route(self, means: Float[np.ndarray, "local heads"]) -> ChosenRouting:

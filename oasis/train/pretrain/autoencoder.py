@@ -23,7 +23,7 @@ SIZES = (
     CropSize(batch=1, frames=17, height=40, width=40),
 )
 """Used in turn: many crops for colour, long ones for the causal convolutions, large ones for interior pixels."""
-PICTURES = CropSize(batch=200, frames=1, height=64, width=64)
+IMAGES = CropSize(batch=200, frames=1, height=64, width=64)
 """The training images of the linear core."""
 LEARNING_RATE = 2e-5
 KL_WEIGHT = 1e-6
@@ -73,9 +73,9 @@ def train_resampling(vae: Any, crops: ClipCrops, steps: int, seed: int) -> None:
     """Train only the spatial downsampling and upsampling convolutions of a new VAE, skipping the other layers."""
     halving = [block.resample[1] for block in vae.encoder.down_blocks if hasattr(block, "resample")]
     doubling = [block.upsamplers[0].resample[1] for block in vae.decoder.up_blocks[:-1]]
-    pictures = draw_clips(crops, PICTURES, np.random.default_rng((seed, 3)))[:, :, 0]
+    images = draw_clips(crops, IMAGES, np.random.default_rng((seed, 3)))[:, :, 0]
     widths = [min(layer.out_channels, vae.config.z_dim) for layer in halving]
-    kernels = train_kernels(pictures, widths, steps, seed)
+    kernels = train_kernels(images, widths, steps, seed)
     with torch.no_grad():
         for layer, kernel in zip((*halving, *doubling), kernels, strict=True):
             layer.weight.zero_()

@@ -19,7 +19,7 @@ from oasis.train.stages import CropSize
 
 PIECE = CropSize(batch=1, frames=17, height=160, width=160)
 """Size of the pieces that are encoded once; batches are cropped from their latents."""
-CUTS = ((10, 3, 12), (3, 5, 16), (10, 3, 12), (2, 5, 20))
+CROPS = ((10, 3, 12), (3, 5, 16), (10, 3, 12), (2, 5, 20))
 """Crops in a batch, their latent frames, and their side in latents; taken in turn."""
 LEARNING_RATE = 3e-3
 
@@ -64,8 +64,8 @@ def train_transformer(
 
     def loss_of_step(step: int) -> Tensor:
         generator = np.random.default_rng((seed, 2, step))
-        count, frames, side = CUTS[step % len(CUTS)]
-        clean = torch.stack([_cut(latents, frames, side, generator) for _ in range(count)])
+        count, frames, side = CROPS[step % len(CROPS)]
+        clean = torch.stack([_crop(latents, frames, side, generator) for _ in range(count)])
         noise = torch.from_numpy(generator.standard_normal(clean.shape, dtype=np.float32))
         sigma = torch.from_numpy(generator.standard_normal(count, dtype=np.float32)).sigmoid()
         noisy = torch.lerp(clean, noise, rearrange(sigma, "b -> b 1 1 1 1"))
@@ -75,7 +75,7 @@ def train_transformer(
     return descend(transformer, loss_of_step, steps, LEARNING_RATE, state_file)
 
 
-def _cut(
+def _crop(
     latents: Float[Tensor, "b c t h w"], frames: int, side: int, generator: np.random.Generator
 ) -> Float[Tensor, "c frames side side"]:
     """Crop a random square from a piece, starting at its first latent frame, which is encoded differently."""

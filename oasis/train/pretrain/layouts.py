@@ -40,7 +40,9 @@ def write_official(folder: Path, diffusers: Path, config: OasisConfig) -> None:
         for name in network_without_values(config).dit.state_dict()
     }
     tensors.write_file(folder / WEIGHTS, renamed, torch.float16)
-    vae = {official_vae_name(name, config.vae.blocks): each for name, each in tensors.read(diffusers / "vae").items()}
+    vae = {
+        official_vae_name(name, config.vae.blocks): tensor for name, tensor in tensors.read(diffusers / "vae").items()
+    }
     with files.replacing_file(folder / "Wan2.1_VAE.pth") as temporary, open(temporary, "wb") as file:
         torch.save(vae, file)
     described = {

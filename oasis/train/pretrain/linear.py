@@ -17,21 +17,21 @@ from oasis.model.vae import principal_components
 from oasis.train.start import RIDGE, least_squares
 
 Kernel = Float[Tensor, "_o _i 3 3"]
-Pictures = Float[Tensor, "_b _c _h _w"]
+Images = Float[Tensor, "_b _c _h _w"]
 BATCH, LEARNING_RATE = 4, 6e-3
 SPREAD = 0.5
 """Initial RMS of every intermediate channel, roughly that of pixels."""
 
 
-def train_kernels(pictures: Pictures, widths: Sequence[int], steps: int, seed: int) -> list[Kernel]:
+def train_kernels(images: Images, widths: Sequence[int], steps: int, seed: int) -> list[Kernel]:
     """Train with MSE, and return the downsampling kernels (`widths` channels), then the upsampling kernels."""
-    halving, levels = _principal_kernels(pictures, widths)
+    halving, levels = _principal_kernels(images, widths)
     doubling = _least_squares_kernels(levels)
     kernels = [kernel.contiguous().requires_grad_() for kernel in (*halving, *doubling)]
     adam = torch.optim.Adam(kernels, betas=(0.9, 0.98))
     generator = np.random.default_rng((seed, 4))
     for step in trange(steps, desc="linear core", unit="step"):
-        x = batch = pictures[generator.integers(len(pictures), size=BATCH)]
+        x = batch = images[generator.integers(len(images), size=BATCH)]
         for kernel in kernels[: len(widths)]:
             x = _halve(x, kernel)
         for kernel in kernels[len(widths) :]:
@@ -43,18 +43,18 @@ def train_kernels(pictures: Pictures, widths: Sequence[int], steps: int, seed: i
     return [kernel.detach() for kernel in kernels]
 
 
-def _halve(x: Pictures, kernel: Kernel) -> Pictures:
+def _halve(x: Images, kernel: Kernel) -> Images:
     return F.conv2d(F.pad(x, (0, 1, 0, 1)), kernel, stride=2)
 
 
-def _double(x: Pictures, kernel: Kernel) -> Pictures:
+def _double(x: Images, kernel: Kernel) -> Images:
     return F.conv2d(F.interpolate(x, scale_factor=2), kernel, padding=1)
 
 
-def _principal_kernels(pictures: Pictures, widths: Sequence[int]) -> tuple[list[Kernel], list[Pictures]]:
+def _principal_kernels(images: Images, widths: Sequence[int]) -> tuple[list[Kernel], list[Images]]:
     """Return kernels that keep the principal components of 2x2 blocks, and the images at all their sizes."""
     kernels = []
-    levels = [pictures]
+    levels = [images]
     lengths = torch.ones(3)  # of each channel's unit in pixels, so that components are those of pixels
     for width in widths:
         blocks = rearrange(levels[-1] * lengths[:, None, None], "b c (h fh) (w fw) -> (b h w) (c fh fw)", fh=2, fw=2)
@@ -66,14 +66,14 @@ def _principal_kernels(pictures: Pictures, widths: Sequence[int]) -> tuple[list[
     return kernels, levels
 
 
-def _least_squares_kernels(levels: Sequence[Pictures]) -> list[Kernel]:
+def _least_squares_kernels(levels: Sequence[Images]) -> list[Kernel]:
     """Return kernels that lead from the smallest size back to each larger one."""
     kernels = []
     decoded = levels[-1]
     for target in reversed(levels[:-1]):
         samples = (
-            (F.unfold(picture, 3, padding=1).T, rearrange(wanted, "c h w -> (h w) c"))
-            for picture, wanted in zip(F.interpolate(decoded, scale_factor=2), target, strict=True)
+            (F.unfold(image, 3, padding=1).T, rearrange(expected, "c h w -> (h w) c"))
+            for image, expected in zip(F.interpolate(decoded, scale_factor=2), target, strict=True)
         )
         kernels.append(rearrange(least_squares(samples, RIDGE).weight.float(), "(c kh kw) o -> o c kh kw", kh=3, kw=3))
         decoded = _double(decoded, kernels[-1])

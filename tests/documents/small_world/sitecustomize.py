@@ -170,7 +170,7 @@ def one_level(axis: Any) -> None:
 @shrinks("oasis.runs.timing.rounds")
 def few_rounds(rounds: Any) -> None:
     def stop_early(until: Any) -> None:
-        vars(until).update(seconds=0.01, least=2)
+        vars(until).update(seconds=0.01, min_rounds=2)
 
     change(rounds.Until, __post_init__=stop_early)
 

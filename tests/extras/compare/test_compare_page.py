@@ -13,7 +13,7 @@ from oasis import cli, video
 from oasis.cli import compare, options
 from oasis.extras.compare import excerpt
 from oasis.video import ffmpeg
-from oasis.video.random_access import FRAMES, describe_film, frame_at, read_frames
+from oasis.video.random_access import FRAMES, describe_video, frame_at, read_frames
 
 
 @pytest.fixture(scope="module")
@@ -28,7 +28,7 @@ def test_frames_from_the_middle_are_those_of_their_numbers(film: Path, tmp_path:
     for name in ("recording.ts", "raw.h264"):  # without an index, and without times
         assert ffmpeg.run_ffmpeg("-i", f"file:{film}", "-c", "copy", str(tmp_path / name))[0]
     for path, first in ((film, 0), (film, 21), *((path, 21) for path in sorted(tmp_path.iterdir()))):
-        found = read_frames(describe_film(path), first)
+        found = read_frames(describe_video(path), first)
         expected = list(video.frame_arrays(path))[first : first + FRAMES]
         assert len(found) == FRAMES and np.array_equal(found, expected)
 
@@ -70,9 +70,9 @@ def test_a_page_shows_the_film_and_is_made_once(tmp_path: Path, capsys: pytest.C
 
 def test_what_does_not_fit_is_refused(film: Path) -> None:
     with pytest.raises(ValueError, match=r"film\.mp4: .* 1\.7 s.* 2 s"):
-        frame_at(describe_film(film), 2)
+        frame_at(describe_video(film), 2)
     with pytest.raises(ValueError, match=r"film\.mp4: .*48x32.* 4 times"):
-        excerpt.describe_truth(describe_film(film), film)
+        excerpt.describe_ground_truth(describe_video(film), film)
     with pytest.raises(ValueError, match="'1m'"):
         options.parse_time("1m")
 
@@ -97,9 +97,9 @@ def test_the_comparison_of_another_film_is_never_replaced_without_a_word(
     folder = Path("runs", f"compare-{film.stem}")  # as --out leaves it
     folder.mkdir(parents=True)
     said: list[str] = []
-    excerpt.cut_excerpt(describe_film(film), folder, {}, 0, log=said.append)
+    excerpt.write_excerpt(describe_video(film), folder, {}, 0, log=said.append)
     assert [compare._default_folder(each).name for each in (namesake, film)] == [f"{folder.name}-2", folder.name]
-    excerpt.cut_excerpt(describe_film(namesake), folder, {}, 0, log=said.append)
+    excerpt.write_excerpt(describe_video(namesake), folder, {}, 0, log=said.append)
     assert len(said) == 1 and f"other frames from {film}" in said[0]
 
 
@@ -109,11 +109,11 @@ def test_an_excerpt_is_cut_anew_when_a_picture_of_its_film_has_changed(tmp_path:
     folder.mkdir()
     said: list[str] = []
     for _ in range(2):
-        excerpt.cut_excerpt(describe_film(film), folder, {}, 0, log=said.append)
+        excerpt.write_excerpt(describe_video(film), folder, {}, 0, log=said.append)
     assert not said
     first, second = sorted(film.iterdir())
     second.write_bytes(first.read_bytes())  # the time of the folder stays
-    cut = excerpt.cut_excerpt(describe_film(film), folder, {}, 0, log=said.append)
+    cut = excerpt.write_excerpt(describe_video(film), folder, {}, 0, log=said.append)
     assert len(said) == 1 and np.array_equal(*video.frame_arrays(cut.clip))
 
 

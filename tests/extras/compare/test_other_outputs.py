@@ -11,7 +11,7 @@ from PIL import Image
 from oasis import cli, video
 from oasis.data import builtin
 from oasis.extras.compare import excerpt, finished
-from oasis.video.random_access import describe_film
+from oasis.video.random_access import describe_video
 
 
 def write(path: Path, frames: np.ndarray) -> Path:
@@ -50,11 +50,11 @@ WAYS = {  # what a program makes of the truth, what is said of it, and by how ma
 @pytest.mark.parametrize("way", WAYS)
 def test_an_output_is_cut_to_the_pixels_of_the_truth(film: Path, truth: np.ndarray, tmp_path: Path, way: str) -> None:
     change, said, levels = WAYS[way]
-    source = describe_film(film)
+    source = describe_video(film)
     output = finished.describe_output("theirs", write(tmp_path / "theirs.mkv", change(truth)), source)
-    first, [(_, placement)] = finished.place_outputs(source, [output], {}, 1)
-    clip = excerpt.cut_excerpt(source, tmp_path, {}, first, within=finished.common_region(source, [placement]))
-    made = finished.cut_output(output, placement, clip)
+    first, [(_, placement)] = finished.align_outputs(source, [output], {}, 1)
+    clip = excerpt.write_excerpt(source, tmp_path, {}, first, within=finished.common_region(source, [placement]))
+    made = finished.crop_output(output, placement, clip)
     rows, columns = (slice(4 * side.start, 4 * side.stop) for side in clip.region())
     wanted = truth[first : first + 16, rows, columns].astype(int)
     assert np.abs(np.stack(list(video.frame_arrays(made.clip))) - wanted).mean() <= levels

@@ -20,7 +20,7 @@ from torch.nn.attention.flex_attention import BlockMask
 
 from oasis.cli import main
 from oasis.extras.recall import measure
-from oasis.extras.recall.blocks import cut_into_blocks
+from oasis.extras.recall.blocks import partition_into_blocks
 from oasis.extras.recall.choices import grid_tokens, parse_choice
 from oasis.extras.recall.stored import read_calls
 from oasis.heads import AttentionCall, Tokens
@@ -171,7 +171,7 @@ MASKS = ("seen.npy", "hides:hidden.npy")
 
 def test_numbers_are_those_of_a_masked_softmax() -> None:
     call = random_call()
-    blocks = cut_into_blocks([64], 150, None, torch.device("cpu"))
+    blocks = partition_into_blocks([64], 150, None, torch.device("cpu"))
     masks = parse_choice("mean:ratio=0.34")(call, blocks, range(3))
     mask = torch.cat([mask.expand(1, 2, len(blocks.tokens(block)), 150) for block, mask in enumerate(masks)], 2)
     attention = (0.5 * call.query @ call.key.mT).softmax(-1)
@@ -193,7 +193,7 @@ def test_blocks_after_the_queries_of_causal_attention_do_not_count() -> None:
 
 def test_subblocks_are_compared_by_the_log_sum_exp_of_their_means() -> None:
     call = random_call(count=128)
-    blocks = cut_into_blocks([64], 128, None, torch.device("cpu"))
+    blocks = partition_into_blocks([64], 128, None, torch.device("cpu"))
     query, key = (x[0].view(2, 2, 4, 16, 4).mean(3) for x in (call.query, call.key))  # heads, blocks, parts, d
     scores = torch.tensor(
         [

@@ -50,7 +50,7 @@ def test_a_kernel_is_held_against_dense_attention_and_its_choice(
     monkeypatch.chdir(tmp_path)
     monkeypatch.delitem(sys.modules, "judged", raising=False)
     monkeypatch.setattr(measure, "PAIRS", 1)  # as of a long sequence, of which one block is measured
-    monkeypatch.setattr(measure, "LEAST_BLOCKS", 1)
+    monkeypatch.setattr(measure, "MIN_BLOCKS", 1)
     Path("judged.py").write_text(KERNELS)
     q, k, v = torch.randn(3, 3, 200, 8, generator=torch.Generator().manual_seed(0)).to(dtype)
     torch.save({"q": q, "k": k, "v": v}, "clip.pt")

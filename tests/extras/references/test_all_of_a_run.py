@@ -21,8 +21,8 @@ from oasis.video.source import frame_arrays
 
 def finding_of(references: Sequence[Any], new: Any) -> regression.Finding:
     sketches, sketch = runs.sketch_together(references, new)
-    prompt = regression.Sketched(name="boat", references=sketches, names=["a"] * len(sketches), new=sketch)
-    return regression.judge([prompt]).findings[0]
+    prompt = regression.SketchedPrompt(name="boat", references=sketches, names=["a"] * len(sketches), new=sketch)
+    return regression.evaluate_prompts([prompt]).findings[0]
 
 
 def cut_out(seed: int, radius: float = 15, colours: int | None = None) -> ndarray:

@@ -8,7 +8,7 @@ import pytest
 from drifting import draw_run
 from numpy import ndarray
 
-from oasis.extras.references.regression import Finding, Report, Sketched, judge
+from oasis.extras.references.regression import Finding, Report, SketchedPrompt, evaluate_prompts
 from oasis.extras.references.sketch import Sketch, sketch_frames
 
 
@@ -17,13 +17,13 @@ def sketch(seed: int, drift: float = 1.0, prompt: int = 0) -> Sketch:
     return sketch_frames(draw_run(seed, drift, prompt))
 
 
-def prompt_of(references: list[Sketch], new: Sketch, name: str = "hiker") -> Sketched:
+def prompt_of(references: list[Sketch], new: Sketch, name: str = "hiker") -> SketchedPrompt:
     names = [f"{number}.mp4" for number in range(len(references))]
-    return Sketched(name=name, references=references, names=names, new=new)
+    return SketchedPrompt(name=name, references=references, names=names, new=new)
 
 
 def finding_of(references: list[Sketch], new: Sketch) -> Finding:
-    return judge([prompt_of(references, new)]).findings[0]
+    return evaluate_prompts([prompt_of(references, new)]).findings[0]
 
 
 def with_fault(put: Callable[[ndarray], ndarray], seed: int = 99) -> Finding:
@@ -124,7 +124,7 @@ def test_small_changes_add_up_over_prompts() -> None:
             new = np.clip(draw_run(20, 1.0, prompt) + np.array([levels, 0, 0]), 0, 255).round().astype(np.uint8)
             references = [sketch(seed, 1.0, prompt) for seed in range(4)]
             checked.append(prompt_of(references, sketch_frames(new), f"prompt {prompt}"))
-        return judge(checked)
+        return evaluate_prompts(checked)
 
     assert report(0, 5).answer == "noise"
     assert report(3, 5).answer == "changed"

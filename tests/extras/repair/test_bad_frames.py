@@ -8,7 +8,7 @@ from jaxtyping import UInt8
 from numpy import ndarray
 
 from oasis.data import builtin
-from oasis.extras.repair.find import COLOURLESS, NOISY, REPEATED, RUINED, SOFT, survey_film
+from oasis.extras.repair.find import COLOURLESS, NOISY, REPEATED, RUINED, SOFT, survey_frames
 from oasis.extras.repair.run import plan_stretches
 from oasis.video import pixels
 
@@ -38,58 +38,60 @@ def ruined(frame: UInt8[ndarray, "h w 3"]) -> UInt8[ndarray, "h w 3"]:
 @pytest.mark.parametrize(("damage", "what"), [(soft, SOFT), (noisy, NOISY), (ruined, RUINED), (np.zeros_like, None)])
 @pytest.mark.parametrize("bad", [{11}, {11, 12}])
 def test_damage_is_found(film: Film, damage: Callable[[ndarray], ndarray], what: str | None, bad: set[int]) -> None:
-    found = survey_film(damage(frame) if number in bad else frame for number, frame in enumerate(film))
+    found = survey_frames(damage(frame) if number in bad else frame for number, frame in enumerate(film))
     assert set(found.bad) == bad and found.cuts == []
     assert what is None or set(found.bad.values()) == {what}
 
 
 def test_noise_is_found_soon_after_the_first_frame(film: Film) -> None:
     bad = range(1, 9)
-    assert set(survey_film(noisy(frame) if number in bad else frame for number, frame in enumerate(film)).bad) == {*bad}
+    assert set(survey_frames(noisy(frame) if number in bad else frame for number, frame in enumerate(film)).bad) == {
+        *bad
+    }
 
 
 def test_grass_between_soft_frames_is_no_noise() -> None:
     grass = np.random.default_rng(0).integers(60, 200, (128, 240, 1), dtype=np.uint8).repeat(3, axis=2)
     field = np.stack([grass[:, 2 * number :][:, :160] for number in range(24)])
-    assert survey_film(soft(frame) if number in (9, 12) else frame for number, frame in enumerate(field)).bad == {
+    assert survey_frames(soft(frame) if number in (9, 12) else frame for number, frame in enumerate(field)).bad == {
         9: SOFT,
         12: SOFT,
     }
 
 
 def test_a_repeated_frame_is_found_where_it_is_an_exception(film: Film) -> None:
-    assert survey_film([*film[:11], film[10], *film[12:]]).bad == {11: REPEATED}
-    assert survey_film(film.repeat(2, axis=0)).bad == {}  # as in animation
-    assert survey_film([*film[:11], film[10], *film[11:23]]).bad == {}  # nothing is missing after it
+    assert survey_frames([*film[:11], film[10], *film[12:]]).bad == {11: REPEATED}
+    assert survey_frames(film.repeat(2, axis=0)).bad == {}  # as in animation
+    assert survey_frames([*film[:11], film[10], *film[11:23]]).bad == {}  # nothing is missing after it
 
 
 @pytest.mark.parametrize("length", [2, 3])
 def test_a_film_that_freezes_and_jumps_is_found_but_not_one_that_pauses(film: Film, length: int) -> None:
     frozen = [*film[:11], *[film[10]] * length]
-    assert survey_film([*frozen, *film[11 + length :]]).bad == dict.fromkeys(range(11, 11 + length), REPEATED)
-    assert survey_film([*frozen, *film[11:]]).bad == {}
-    assert survey_film(film[:: length + 1].repeat(length + 1, axis=0)).bad == {}  # as in animation
+    assert survey_frames([*frozen, *film[11 + length :]]).bad == dict.fromkeys(range(11, 11 + length), REPEATED)
+    assert survey_frames([*frozen, *film[11:]]).bad == {}
+    assert survey_frames(film[:: length + 1].repeat(length + 1, axis=0)).bad == {}  # as in animation
 
 
 def test_a_grey_frame_is_found_unless_the_film_turns_grey(film: Film) -> None:
     grey = np.stack([pixels.rgb_to_grey(frame) for frame in film])[..., None].repeat(3, axis=3)
-    assert list(survey_film([*film[:11], grey[11], *film[12:]]).bad) == [11]
+    assert list(survey_frames([*film[:11], grey[11], *film[12:]]).bad) == [11]
     pale = (0.6 * grey + 0.4 * film).astype(np.uint8)
-    assert survey_film([*pale[:11], grey[11], *pale[12:]]).bad == {11: COLOURLESS}
-    assert survey_film([*film[:11], *grey[11:]]).bad == survey_film(grey).bad == {}
+    assert survey_frames([*pale[:11], grey[11], *pale[12:]]).bad == {11: COLOURLESS}
+    assert survey_frames([*film[:11], *grey[11:]]).bad == survey_frames(grey).bad == {}
 
 
 @pytest.mark.parametrize("colour", [(180, 150, 230), (255, 255, 255), (0, 0, 0)])
 def test_a_lost_field_is_found_unless_all_frames_have_such_lines(film: Film, colour: tuple[int, int, int]) -> None:
     lined = film.copy()
     lined[:, ::2] = colour
-    assert list(survey_film([*film[:11], lined[11], *film[12:]]).bad) == [11]
-    assert survey_film(lined).bad == {}
+    assert list(survey_frames([*film[:11], lined[11], *film[12:]]).bad) == [11]
+    assert survey_frames(lined).bad == {}
 
 
 def test_an_impact_of_two_drawings_is_good(film: Film) -> None:
     stark = np.where(film[12].mean(axis=-1, keepdims=True) > np.median(film[12]), 255, 0).astype(np.uint8)
-    assert survey_film([*film[:11], ~film[11], stark.repeat(3, axis=2), *film[13:]]).bad == {}
+    assert survey_frames([*film[:11], ~film[11], stark.repeat(3, axis=2), *film[13:]]).bad == {}
 
 
 def test_good_films_have_no_bad_frames(film: Film) -> None:
@@ -98,8 +100,8 @@ def test_good_films_have_no_bad_frames(film: Film) -> None:
     flash[11] = np.minimum(film[11].astype(int) + 120, 255)
     other = np.stack([film[0][::-1, ::-1]] * 12)
     for good in (film, film[:1], film[:1].repeat(20, axis=0), (film * light).astype(np.uint8), flash):
-        assert survey_film(good).bad == {}
-    assert survey_film([*film[:12], *other]).bad == {} and survey_film([*film[:12], *other]).cuts == [12]
+        assert survey_frames(good).bad == {}
+    assert survey_frames([*film[:12], *other]).bad == {} and survey_frames([*film[:12], *other]).cuts == [12]
 
 
 def lost_colours(frame: UInt8[ndarray, "h w 3"]) -> UInt8[ndarray, "h w 3"]:
@@ -111,7 +113,7 @@ def lost_colours(frame: UInt8[ndarray, "h w 3"]) -> UInt8[ndarray, "h w 3"]:
 @pytest.mark.parametrize("damage", [lost_colours, np.zeros_like])
 def test_colours_and_long_damage_are_found(film: Film, damage: Callable[[ndarray], ndarray]) -> None:
     bad = {10, 11, 12, 13}
-    found = survey_film(damage(frame) if number in bad else frame for number, frame in enumerate(film))
+    found = survey_frames(damage(frame) if number in bad else frame for number, frame in enumerate(film))
     assert set(found.bad) == bad and found.cuts == []
 
 
@@ -124,14 +126,14 @@ def two_tone(frame: UInt8[ndarray, "h w 3"]) -> UInt8[ndarray, "h w 3"]:
 @pytest.mark.parametrize("effect", [np.invert, two_tone, lambda frame: np.full_like(frame, 255)])
 @pytest.mark.parametrize("shown", [{11}, {11, 12}, {10, 11, 12, 13, 14}])
 def test_what_is_meant_to_be_is_good(film: Film, effect: Callable[[ndarray], ndarray], shown: set[int]) -> None:
-    assert survey_film(effect(frame) if number in shown else frame for number, frame in enumerate(film)).bad == {}
+    assert survey_frames(effect(frame) if number in shown else frame for number, frame in enumerate(film)).bad == {}
 
 
 def test_the_last_frame_before_older_pictures_is_good(film: Film) -> None:
     fast = film[:, :, :120]
     fast = np.stack([np.roll(fast[0], -13 * number, axis=1) for number in range(24)])  # a fast pan
     holes = [fast[10], fast[11], fast[10], *fast[10:21]]  # a decoder fills the hole behind frame 11 with frame 10
-    assert 11 not in survey_film([*fast[:10], *holes]).bad
+    assert 11 not in survey_frames([*fast[:10], *holes]).bad
 
 
 def test_the_network_sees_good_frames_of_the_same_scene_around_bad_ones() -> None:

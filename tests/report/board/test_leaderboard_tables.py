@@ -198,9 +198,7 @@ def balanced(text: str) -> bool:
 def test_the_latex_has_the_structure_that_compiles(board: Path, tmp_path: Path) -> None:
     board = Path(shutil.copytree(board, tmp_path / "wide"))
     board_rows.card(board, "wide", title="50 % {Wide} #1")
-    names = [name for name in registry.MEASURES if not registry.MEASURES[name].place][
-        : leaderboard.COLUMNS_PER_PAGE + 2
-    ]
+    names = [name for name in registry.METRICS if not registry.METRICS[name].place][: leaderboard.COLUMNS_PER_PAGE + 2]
     wide = [row for name in names for row in board_rows.of_values("wide", [0.5] * 4, measure=name, dataset="wide-set")]
     board_rows.scores(board, "wide.csv", wide)
     text = written(board)["leaderboard.tex"]

@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from messages import raises_about
 
-from oasis.runs.timing import TOTAL, Measurement, Until, measure, median_spread
+from oasis.runs.timing import TOTAL, Measurement, StoppingRule, measure, median_spread
 
 
 class Played:
@@ -48,13 +48,13 @@ def test_ratios_do_not_see_a_machine_that_drifts(drift: list[float], factor: flo
 
 def test_rounds_end_when_the_medians_are_known() -> None:
     steady = Played({"a": [9.0, 1.0, 1.0, 1.0], "b": [9.0, 2.0, 2.0, 2.0]})
-    found = measure(steady.functions, Until(spread=0.02, seconds=1000, least=3), clock=steady.clock)
+    found = measure(steady.functions, StoppingRule(spread=0.02, seconds=1000, min_rounds=3), clock=steady.clock)
     assert found["a"][TOTAL].stopped == "spread" and found["a"][TOTAL].rounds == 3
 
 
 def test_or_when_the_measured_time_is_used_up() -> None:
     noisy = Played({"a": [1.0, 2.0], "b": [1.0, 1.0]})
-    found = measure(noisy.functions, Until(spread=0.02, seconds=25, least=3), clock=noisy.clock)
+    found = measure(noisy.functions, StoppingRule(spread=0.02, seconds=25, min_rounds=3), clock=noisy.clock)
     assert found["b"][TOTAL].stopped == "seconds" and found["b"][TOTAL].rounds == 10
 
 
@@ -86,4 +86,4 @@ def test_caches_can_be_flushed_before_every_call_and_outside_the_clock() -> None
 
 def test_a_median_is_never_known_exactly() -> None:
     with raises_about("spread positive"):
-        Until(spread=0)
+        StoppingRule(spread=0)

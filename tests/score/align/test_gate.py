@@ -31,10 +31,10 @@ def inspect(output, reference, *, degraded=False, **grid):
 def is_advised(found, policy):
     """Whether the advice compares what `policy` does, after checking that it is accepted and nothing else was."""
     with pytest.raises(check.Mismatch) as error:
-        check.check_gate(found, NONE)
+        check.check_alignment(found, NONE)
     advised = check.suggest_policy(found)
     assert str(error.value).replace("'", "").endswith(f": --align {advised}")
-    accepted, expected = check.check_gate(found, advised), parse_policy(policy)
+    accepted, expected = check.check_alignment(found, advised), parse_policy(policy)
     sizes = found.output, found.reference
     return accepted.fit(*sizes) == expected.fit(*sizes) and accepted.as_is == expected.as_is
 
@@ -47,8 +47,8 @@ def enlarged(frames, scale=4):
 def test_equal_grids_pass_even_if_degraded(name):
     rendered = builtin.render_clip(name, frames=5, height=192, width=320)
     for output in (rendered.hr, enlarged(rendered.lq)):
-        check.check_gate(inspect(output, rendered.hr), NONE)
-        check.check_gate(inspect(output, rendered.lq, degraded=True, scale=4), NONE)
+        check.check_alignment(inspect(output, rendered.hr), NONE)
+        check.check_alignment(inspect(output, rendered.lq, degraded=True, scale=4), NONE)
 
 
 @settings(max_examples=4, deadline=None)
@@ -58,13 +58,13 @@ def test_crop_and_shift_are_found_and_nothing_else_is_accepted(left, top, x, y):
     cropped = inspect(reference[:, top : top + 168, left : left + 280], reference)
     assert is_advised(cropped, f"crop:left={left},top={top},width=280,height=168")
     with pytest.raises(check.Mismatch, match=r"not resolved.*--align crop"):
-        check.check_gate(cropped, parse_policy(f"crop:left={(left + 20) % 41},top={top}"))
-    check.check_gate(cropped, parse_policy(f"crop:left={(left + 20) % 41},top={top};as-is"))
+        check.check_alignment(cropped, parse_policy(f"crop:left={(left + 20) % 41},top={top}"))
+    check.check_alignment(cropped, parse_policy(f"crop:left={(left + 20) % 41},top={top};as-is"))
     if x or y:
         shifted = inspect(np.roll(reference, (-y, -x), (1, 2)), reference)
         assert is_advised(shifted, f"shift:x={x},y={y}")
         with pytest.raises(check.Mismatch):
-            check.check_gate(shifted, parse_policy(f"shift:x={x + 1},y={y}"))
+            check.check_alignment(shifted, parse_policy(f"shift:x={x + 1},y={y}"))
 
 
 @pytest.mark.parametrize(("width", "height"), [(324, 192), (320, 184), (160, 96), (480, 288)])
@@ -72,9 +72,9 @@ def test_a_resize_is_told_from_a_crop(width, height):
     output = [cv2.resize(frame, (width, height), interpolation=cv2.INTER_AREA) for frame in clip().hr[:5]]
     found = inspect(output, clip().hr[:5])
     assert is_advised(found, "resize")
-    check.check_gate(found, parse_policy("resize:width=320,height=192"))
+    check.check_alignment(found, parse_policy("resize:width=320,height=192"))
     with pytest.raises(check.Mismatch):
-        check.check_gate(found, parse_policy("shift:x=0,y=0;frames:start=0,count=5"))
+        check.check_alignment(found, parse_policy("shift:x=0,y=0;frames:start=0,count=5"))
 
 
 @pytest.mark.parametrize("shift", [0.5, 0.3])
@@ -96,7 +96,7 @@ def test_the_drift_of_align_corners_is_refused_unless_accepted():
         cv2.warpAffine(frame, matrix, (320, 192), flags=flags, borderMode=cv2.BORDER_REPLICATE) for frame in small
     ]
     found = inspect(output, clip().hr[:5])
-    assert abs(found.place.drift_x + 1.5) < 0.3 and abs(found.place.drift_y + 1.5) < 0.3
+    assert abs(found.placement.drift_x + 1.5) < 0.3 and abs(found.placement.drift_y + 1.5) < 0.3
     assert is_advised(found, "as-is")
 
 
@@ -114,7 +114,7 @@ def test_the_drift_of_align_corners_is_refused_unless_accepted():
 )
 def test_temporal_offsets_counts_and_places_are_found(shown, seen, x, policy):
     found = inspect(clip().hr[shown], clip().hr[seen])
-    assert abs(found.place.x - x) < 0.05 and found.place.scatter < 0.1
+    assert abs(found.placement.x - x) < 0.05 and found.placement.scatter < 0.1
     assert is_advised(found, policy)
 
 
@@ -127,34 +127,34 @@ def test_swapped_channels_are_refused(degraded):
 def test_a_wrong_range_is_refused_against_ground_truth_only():
     output = (16 + clip().hr[:5] * (219 / 255)).round().astype(np.uint8)
     assert is_advised(inspect(output, clip().hr[:5]), "as-is")
-    check.check_gate(inspect(output, clip().hr[:5], degraded=True), NONE)
+    check.check_alignment(inspect(output, clip().hr[:5], degraded=True), NONE)
 
 
 def test_other_content_is_unregistered():
     other = builtin.render_clip("chelsea-zoom", frames=5, height=192, width=320, degraded=False).hr
     found = inspect(other, clip().hr[:5])
     assert is_advised(found, "unregistered")
-    check.check_gate(found, parse_policy("as-is"))
+    check.check_alignment(found, parse_policy("as-is"))
 
 
 @pytest.mark.parametrize("size", [(1, 192, 320), (1, 1, 1), (2, 16, 16), (3, 5, 300), (40, 33, 34)])
 def test_clips_of_any_size_equal_themselves(size):
     frames = np.random.default_rng(0).integers(0, 256, (*size, 3), dtype=np.uint8)
-    check.check_gate(inspect(frames, frames), NONE)
+    check.check_alignment(inspect(frames, frames), NONE)
 
 
 def test_flat_clips_cannot_tell_and_pass():
     black = np.zeros((4, 192, 320, 3), np.uint8)
     found = inspect(black, black)
-    assert found.place is None and found.lag is None
-    check.check_gate(found, NONE)
+    assert found.placement is None and found.lag is None
+    check.check_alignment(found, NONE)
 
 
 def test_flat_clips_of_other_sizes_need_the_users_word():
     found = inspect(np.zeros((4, 90, 160, 3), np.uint8), np.zeros((4, 96, 160, 3), np.uint8))
     with raises_about("160x90 160x96 inferred", check.Mismatch):
-        check.check_gate(found, NONE)
-    check.check_gate(found, parse_policy("crop:top=3"))
+        check.check_alignment(found, NONE)
+    check.check_alignment(found, parse_policy("crop:top=3"))
 
 
 def test_a_clip_without_frames_is_an_error():
@@ -207,7 +207,7 @@ def test_published_outputs_lie_where_they_are_known_to_lie(shared, folder, name,
     found = inspect(*map(beginning, files), **options)
     assert found.lag in (0, None)
     if policy == "none":
-        check.check_gate(found, NONE)
+        check.check_alignment(found, NONE)
     else:
         assert is_advised(found, policy)
 
@@ -221,5 +221,5 @@ def test_the_output_of_a_gan_is_accepted(name, shared, published, monkeypatch):
     lq = np.stack([Image.fromarray(frame).resize(size, Image.Resampling.BICUBIC) for frame in truth])
     output = networks.load("realesr-general-x4v3").model(torch.from_numpy(lq).permute(3, 0, 1, 2)[None] / 127.5 - 1)
     frames = ((output[0].permute(1, 2, 3, 0) + 1) * 127.5).clamp(0, 255).round().byte().numpy()
-    check.check_gate(inspect(frames, truth), NONE)
+    check.check_alignment(inspect(frames, truth), NONE)
     assert inspect(frames[..., ::-1], truth).colour.mistake == "red and blue swapped"

@@ -9,10 +9,10 @@ from hypothesis import strategies as st
 
 from oasis.data import builtin
 from oasis.score.align import lag
-from oasis.score.align.lag import SketchingFrames, keep_frames, resample_to_output
-from oasis.score.align.registration import Place
+from oasis.score.align.lag import SketchingFrames, resample_to_output, sample_frames
+from oasis.score.align.registration import Placement
 
-HERE = Place(x=0.0, y=0.0, drift_x=0.0, drift_y=0.0, scatter=0.0, regions=9, matched=9)
+HERE = Placement(x=0.0, y=0.0, drift_x=0.0, drift_y=0.0, scatter=0.0, regions=9, matched=9)
 
 
 def sketch(frames, **grid):
@@ -26,7 +26,7 @@ def frames(name):
 
 def told(output, reference, place=HERE):
     found = lag.find_lag(output, reference, place)
-    return found.lag if found and found.told else None
+    return found.lag if found and found.is_certain else None
 
 
 @settings(max_examples=8, deadline=None)
@@ -46,7 +46,7 @@ def test_a_part_of_a_longer_clip_is_found():
 
 def test_it_is_looked_for_where_the_picture_lies():
     clip = frames("coffee-turn")
-    place = Place(x=20.0, y=10.0, drift_x=0.0, drift_y=0.0, scatter=0.0, regions=9, matched=9)
+    place = Placement(x=20.0, y=10.0, drift_x=0.0, drift_y=0.0, scatter=0.0, regions=9, matched=9)
     assert told(sketch(clip[3:20, 10:90, 20:140]), sketch(clip), place) == 3
 
 
@@ -69,7 +69,7 @@ def noise(*shape):
 @settings(max_examples=20, deadline=None)
 @given(st.integers(1, 200))
 def test_a_few_evenly_spread_frames_are_kept(count):
-    kept = list(sketch(noise(1, 4, 4).repeat(count, axis=0)).kept)
+    kept = list(sketch(noise(1, 4, 4).repeat(count, axis=0)).samples)
     assert min(8, count) <= len(kept) <= 16
     assert kept[0] == 0 and len({b - a for a, b in itertools.pairwise(kept)}) <= 1
     assert kept[-1] + (kept[1] if len(kept) > 1 else 1) >= count
@@ -88,8 +88,8 @@ def test_the_grid_of_comparison_is_the_enlarged_one(options):
     found = sketch(noise(2, 20, 30), **options)
     width, height = options.get("native", (120, 80))
     assert (found.size.width, found.size.height, found.size.frames) == (width, height, 2)
-    assert found.kept[0].luma.shape == (height, width) and found.pitch == (width / 30, height / 20)
-    assert np.array_equal(keep_frames(noise(2, 20, 30), {1}, found.size)[1].luma, found.kept[1].luma)
+    assert found.samples[0].luma.shape == (height, width) and found.pitch == (width / 30, height / 20)
+    assert np.array_equal(sample_frames(noise(2, 20, 30), {1}, found.size)[1].luma, found.samples[1].luma)
 
 
 @settings(max_examples=20, deadline=None)
@@ -99,7 +99,7 @@ def test_cells_are_laid_over_by_their_place_in_pixels(x, y):
     columns, rows = np.meshgrid(np.arange(128), np.arange(96))
     slope = np.stack([columns, columns + rows // 2, rows], axis=-1).astype(np.uint8)
     whole, part = sketch([slope]), sketch([slope[:66, :90]])
-    place = Place(x=float(x), y=float(y), drift_x=0.0, drift_y=0.0, scatter=0.0, regions=0, matched=0)
+    place = Placement(x=float(x), y=float(y), drift_x=0.0, drift_y=0.0, scatter=0.0, regions=0, matched=0)
     seen = resample_to_output(part, whole, place, whole.thumbnails.astype(np.float32))[0]
     there = (columns + x) + (rows + y) / 2
     inside = (columns + x >= 2) & (columns + x < 126) & (rows + y >= 2) & (rows + y < 94)

@@ -82,8 +82,8 @@ def test_what_is_compared_is_what_both_show(policy, output, reference):
         fit = policy.fit(output, reference)
     except ValueError:
         return
-    assert not policy.unregistered or fit.seen is None
-    if fit.seen is None:
+    assert not policy.unregistered or fit.reference_region is None
+    if fit.reference_region is None:
         return
     wanted = (
         (policy.resize.height or reference.height, policy.resize.width or reference.width) if policy.resize else None
@@ -98,7 +98,7 @@ def test_what_is_compared_is_what_both_show(policy, output, reference):
         for j in range(height)
         if 0 <= i + shift.x < columns and 0 <= j + shift.y < rows
     }
-    shown, seen = plane(height, width)[fit.shown], fit.reference(plane(reference.height, reference.width))
+    shown, seen = plane(height, width)[fit.output_region], fit.reference(plane(reference.height, reference.width))
     assert seen.shape == (fit.height, fit.width, 3)
     found = dict(zip(map(tuple, shown[..., :2].reshape(-1, 2)), map(tuple, seen[..., :2].reshape(-1, 2)), strict=True))
     assert found == pairs
@@ -137,7 +137,7 @@ def test_equal_sizes_need_no_policy_and_pass_untouched(size):
 
 def test_unregistered_takes_the_whole_output_and_no_reference():
     fit = Policy(unregistered=True).fit(ClipSize(frames=3, height=4, width=5), ClipSize(frames=9, height=8, width=7))
-    assert fit.seen is None and len(fit.output_frames) == 3
+    assert fit.reference_region is None and len(fit.output_frames) == 3
     assert np.array_equal(fit.output(plane(4, 5)), plane(4, 5))
 
 
@@ -192,5 +192,9 @@ def test_what_several_outputs_show_is_what_each_of_them_shows(parts, reference):
         shared.output_frames.start - shared.reference_frames.start
         == fits[0].output_frames.start - fits[0].reference_frames.start
     )
-    moved = [shown.start - seen.start for shown, seen in zip(shared.shown, shared.seen, strict=True)]
-    assert moved == [shown.start - seen.start for shown, seen in zip(fits[0].shown, fits[0].seen, strict=True)]
+    moved = [
+        shown.start - seen.start for shown, seen in zip(shared.output_region, shared.reference_region, strict=True)
+    ]
+    assert moved == [
+        shown.start - seen.start for shown, seen in zip(fits[0].output_region, fits[0].reference_region, strict=True)
+    ]

@@ -10,7 +10,7 @@ from oasis.data import opencv
 from oasis.score.explain import borders
 from oasis.score.metrics import pixel
 from oasis.score.metrics.meter import Frame, measure_frames
-from oasis.score.registry import measures_of_family
+from oasis.score.registry import metrics_of_family
 
 
 def pair(noise: float, height: int = 90, width: int = 101) -> tuple[Frame, Frame]:
@@ -33,7 +33,7 @@ def test_all_borders_at_once_are_each_by_itself(noise: float, by_opencv: bool, m
     found = borders.score_frame(output, reference)
     borders._filter.cache_clear()
     assert set(found) | {"psnr@tecogan", "ssim@tecogan"} == {
-        measure.name for family in ("psnr", "ssim") for measure in measures_of_family(family)
+        measure.name for family in ("psnr", "ssim") for measure in metrics_of_family(family)
     }
     for name, scores in found.items():
         for border, score in zip(borders.BORDERS, scores, strict=True):

@@ -4,13 +4,13 @@ from pathlib import Path
 
 import pytest
 
-from oasis.score.explain.reported import read_printed
+from oasis.score.explain.reported import read_reported_values
 
 CLIPS = ["calendar", "city"]
 
 
 def read(text: str) -> dict[tuple[str, str], tuple[float, float]]:
-    printed, _ = read_printed(text, CLIPS, "BasicVSR")
+    printed, _ = read_reported_values(text, CLIPS, "BasicVSR")
     return {(each.clip, each.family): (round(each.value, 9), each.unit) for each in printed}
 
 
@@ -95,7 +95,7 @@ def test_lists_that_say_nothing_are_refused(text: str) -> None:
 def test_of_a_table_of_test_sets_the_one_that_is_scored_is_read(tmp_path: Path, table: str, dataset: str) -> None:
     path = tmp_path / "table.csv"
     path.write_text(table.format("27.24/0.8251"), encoding="utf-8")
-    printed, _ = read_printed(str(path), ["calendar"], "mine", dataset)
+    printed, _ = read_reported_values(str(path), ["calendar"], "mine", dataset)
     assert list(map(str, printed)) == ["psnr 27.24", "ssim 0.8251"]
 
 
@@ -104,4 +104,4 @@ def test_a_test_set_is_never_guessed(tmp_path: Path, dataset: str, said: str) ->
     path = tmp_path / "table.csv"
     path.write_text("Method,Vid4 BI,Vid4 BD\nmine,27.24/0.8251,27.96/0.8553\n", encoding="utf-8")
     with pytest.raises(ValueError, match=said):
-        read_printed(str(path), ["calendar"], "mine", dataset)
+        read_reported_values(str(path), ["calendar"], "mine", dataset)

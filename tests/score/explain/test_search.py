@@ -113,7 +113,7 @@ def test_wrong_values_are_not_explained(reading: Reading, clips: list[Clip]) -> 
 def test_few_digits_prove_nothing(reading: Reading, clips: list[Clip]) -> None:
     psnr, _ = by_clips(basicsr, clips, border=8)
     found = explained(reading, psnr=f"{psnr:.1f}")
-    assert found.fitting and not found.explained and found.luck > 0.1
+    assert found.fitting and not found.explained and found.false_match_rate > 0.1
 
 
 def test_the_command_answers_and_its_own_command_gives_the_printed_values(

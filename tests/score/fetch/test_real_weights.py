@@ -97,7 +97,7 @@ def test_dovers_expected_values_follow_from_what_its_authors_published() -> None
     ]
     for branches in published:
         technical, aesthetic = (mean + z * deviation for z, mean, deviation in branches)
-        for measure in registry.measures_of_family("dover"):
+        for measure in registry.metrics_of_family("dover"):
             value = dover.fuse_scores(measure.name, {"technical": technical, "aesthetic": aesthetic})
             assert measure.example and measure.example.value == pytest.approx(value, abs=2e-3)
 

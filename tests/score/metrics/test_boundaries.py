@@ -8,7 +8,7 @@ from messages import raises_about
 
 from oasis.score.metrics import boundary
 from oasis.score.metrics.meter import Unavailable, measure_clip
-from oasis.score.registry import LISTED_BOUNDARIES, boundary_sizes, find_boundary, measures_of_family
+from oasis.score.registry import LISTED_BOUNDARIES, boundary_sizes, find_boundary, metrics_of_family
 
 
 def measured(names, outputs, references=None, cuts=()):
@@ -143,5 +143,5 @@ def test_other_names_are_none(name):
 
 
 def test_the_examples_find_themselves():
-    assert tuple(map(find_boundary, LISTED_BOUNDARIES)) == measures_of_family("boundary")
+    assert tuple(map(find_boundary, LISTED_BOUNDARIES)) == metrics_of_family("boundary")
     assert "boundary@cut" in LISTED_BOUNDARIES

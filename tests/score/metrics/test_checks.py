@@ -3,7 +3,7 @@
 import re
 from pathlib import Path
 
-from oasis.score.registry import MEASURES
+from oasis.score.registry import METRICS
 
 PUBLISHED = "test_pixel.py::test_equals_what_the_published_tools_gave"
 VECTORS = "test_pixel.py::test_every_protocol_gives_its_value"
@@ -97,7 +97,7 @@ CHECKS = {
 
 
 def test_every_measure_has_its_check() -> None:
-    assert set(CHECKS) == set(MEASURES)
+    assert set(CHECKS) == set(METRICS)
     for check in CHECKS.values():
         file, _, test = check.partition("::")
         assert re.search(rf"^def {test}\(", (Path(__file__).parent / file).read_text(encoding="utf-8"), re.MULTILINE), (

@@ -13,7 +13,7 @@ from oasis.data import weights
 from oasis.score import registry
 from oasis.score.metrics import flow, groups, perceptual
 from oasis.score.metrics.meter import Frame, Pairwise, Result, Setting, Unavailable, measure_clip
-from oasis.score.registry import MEASURES
+from oasis.score.registry import METRICS
 
 BLACK = np.zeros((99, 176, 176, 3), dtype=np.uint8)
 RAMP = np.tile(np.arange(192, dtype=np.uint8)[:, None], (176, 1, 3))
@@ -65,7 +65,7 @@ IN_TIME = ("seams", "ewarp", "tof", "tlp", "flicker", "boundary", "colour", "dov
 
 
 def test_three_frames_are_taken_of_measures_that_look_at_single_frames():
-    for name in MEASURES:
+    for name in METRICS:
         if name.startswith(IN_TIME) or name.endswith("@tecogan"):
             with pytest.raises(ValueError, match=r"consecutive frames|TecoGAN"):
                 registry.find(f"{name}-3f")
@@ -133,7 +133,7 @@ def test_clips_that_do_not_fit_are_refused_in_a_sentence(name, frames, reason):
         measured(name, BLACK[:frames], BLACK[:frames])
 
 
-COMPARING = [name for name, about in MEASURES.items() if about.needs in ("reference", "input") and not about.weights]
+COMPARING = [name for name, about in METRICS.items() if about.needs in ("reference", "input") and not about.weights]
 
 
 @pytest.mark.parametrize("name", [name for name in COMPARING if "true-flow" not in name])
@@ -142,7 +142,7 @@ def test_a_measure_that_compares_needs_a_reference(name):
         measured(name, BLACK[:17], cuts=(8,))
 
 
-WITH_WEIGHTS = {about.weights[0]: name for name, about in MEASURES.items() if about.weights}
+WITH_WEIGHTS = {about.weights[0]: name for name, about in METRICS.items() if about.weights}
 
 
 @pytest.mark.parametrize("weight", WITH_WEIGHTS)
@@ -194,7 +194,7 @@ def test_another_measure_is_not_taken_for_a_misspelt_one(typed):
 
 def test_frames_that_are_too_small_are_refused_at_the_door():
     """One pixel below the limit; that the limit itself is measured, the tests of the measures show."""
-    for measure in (*MEASURES.values(), registry.find("ssim@y-crop3")):
+    for measure in (*METRICS.values(), registry.find("ssim@y-crop3")):
         if measure.smallest > 1:
             small = Setting(clip="clip", frames=101, height=measure.smallest - 1, width=400)
             made, refused = groups.make_meters([measure.name], small)

@@ -24,7 +24,7 @@ from oasis import video
 from oasis.data import weights
 from oasis.score.metrics import feature_cache, loading, perceptual
 from oasis.score.metrics.meter import Frame, Setting, measure_clip
-from oasis.score.registry import MEASURES
+from oasis.score.registry import METRICS
 
 cv2 = pytest.importorskip("cv2", exc_type=ImportError)
 
@@ -102,7 +102,7 @@ def test_dists_equals_the_reference_also_with_kept_features(
     monkeypatch.setattr(feature_cache, "SPARED_BYTES", 0)
     with (
         network.stage1.register_forward_hook(lambda *_: passes.append(1)),
-        feature_cache.keeping_features(folder),
+        feature_cache.caching_features(folder),
     ):
         for _ in range(3):
             assert measured(["dists@pyiqa"], inputs["pred_u8"], inputs["gt_u8"])["dists@pyiqa"] == result
@@ -173,7 +173,7 @@ def test_the_smallest_frames_are_measured(folder: Path, shared: Shared) -> None:
     for file in ("niqe_pris_params.npz", "niqe_modelparameters.mat", "brisque_svr.npz"):
         (folder / file).symlink_to(shared(f"data/weights/{file}"))
     for name in ("nrqm@pyiqa", "pi@pyiqa", "niqe@pyiqa", "niqe@basicsr", "brisque@pyiqa", "brisque@imquality"):
-        side = MEASURES[name].smallest
+        side = METRICS[name].smallest
         assert np.isfinite(measured([name], picture(side, side))[name].value), name
 
 

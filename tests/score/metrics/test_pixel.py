@@ -22,9 +22,9 @@ from threadpoolctl import threadpool_limits
 from oasis.score.metrics import pixel
 from oasis.score.metrics.meter import Frame, Setting, measure_clip, measure_frames, scored_frames, scored_region
 from oasis.score.metrics.pixel import FLAT_WINDOW, GAUSSIAN_WINDOW, ssim
-from oasis.score.registry import WITH_CROP, measures_of_family, split_name
+from oasis.score.registry import WITH_CROP, metrics_of_family, split_name
 
-NAMES = [measure.name for measure in (*measures_of_family("psnr"), *measures_of_family("ssim"))]
+NAMES = [measure.name for measure in (*metrics_of_family("psnr"), *metrics_of_family("ssim"))]
 FREE = list(WITH_CROP)
 BT601 = np.array([65.481, 128.553, 24.966])
 

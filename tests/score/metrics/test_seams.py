@@ -31,19 +31,19 @@ def changes(places: list[int], count: int = 160, size: float = 3.0, seed: int = 
 )
 def test_the_length_of_a_chunk_is_worked_out(places: list[int], expected: tuple[int, int] | None) -> None:
     size = 8 if len(places) == 1 else 3  # a single jump must be a clear one
-    found = seams.find_seams(changes(list(places), size=size), seams.LEAST_CHUNK, 4)
+    found = seams.find_seams(changes(list(places), size=size), seams.MIN_CHUNK, 4)
     assert (found and found[:2]) == expected
     assert found is None or size / 2 < found.ratio < 2 * size
 
 
 def test_a_long_clip_takes_no_longer_for_each_frame(monkeypatch: pytest.MonkeyPatch) -> None:
     """Where not every distance can be searched, those are left out that show nothing."""
-    monkeypatch.setattr(seams, "MOST_DISTANCES", 40)
+    monkeypatch.setattr(seams, "MAX_DISTANCES", 40)
     for distance in (7, 60, 230):
         places = list(range(distance, 1001, distance))
-        found = seams.find_seams(changes(places, 1000), seams.LEAST_CHUNK, 4)
+        found = seams.find_seams(changes(places, 1000), seams.MIN_CHUNK, 4)
         assert found is not None and found[:2] == (distance, distance)
-    found = seams.find_seams(changes([640], 1000, 12), seams.LEAST_CHUNK, 4)
+    found = seams.find_seams(changes([640], 1000, 12), seams.MIN_CHUNK, 4)
     assert found is not None and found[:2] == (640, 640)
     assert len(seams._likely_distances(np.zeros(100_000), 5)) == 40
 
@@ -51,8 +51,8 @@ def test_a_long_clip_takes_no_longer_for_each_frame(monkeypatch: pytest.MonkeyPa
 def test_chance_and_scene_cuts_are_no_seams() -> None:
     cut = changes([])
     cut[:, 60] *= 20  # both change
-    assert seams.find_seams(cut, seams.LEAST_CHUNK, 4) is None
-    false = [seams.find_seams(changes([], seed=seed), seams.LEAST_CHUNK, 4) for seed in range(20)]
+    assert seams.find_seams(cut, seams.MIN_CHUNK, 4) is None
+    false = [seams.find_seams(changes([], seed=seed), seams.MIN_CHUNK, 4) for seed in range(20)]
     assert sum(each is not None for each in false) <= 1
 
 

@@ -9,7 +9,7 @@ from scipy import ndimage
 
 from oasis.score.metrics import perceptual
 from oasis.score.metrics.meter import Frame, measure_clip, measure_frames
-from oasis.score.registry import MEASURES
+from oasis.score.registry import METRICS
 
 PERFECT = {"gmsd": 0, "fsim": 1, "vif": 1, "nlpd": 0}
 FAMILIES = tuple(PERFECT)
@@ -40,7 +40,7 @@ def test_more_noise_scores_worse_and_no_change_scores_perfect(family: str, seed:
     perfect, good, bad = (measured(family, scene(seed, noise), clean) for noise in (0.0, 4.0, 24.0))
     assert perfect == pytest.approx(PERFECT[family], abs=1e-5)
     assert abs(good - perfect) < abs(bad - perfect)
-    assert (bad < good) == (MEASURES[f"{family}@pyiqa"].better == "higher")
+    assert (bad < good) == (METRICS[f"{family}@pyiqa"].better == "higher")
 
 
 def test_fsim_equals_piq() -> None:
@@ -155,7 +155,7 @@ def test_a_clip_is_the_mean_of_its_frames() -> None:
 
 @pytest.mark.parametrize("family", FAMILIES)
 def test_the_smallest_frames_are_measured(family: str) -> None:
-    side = MEASURES[f"{family}@pyiqa"].smallest
+    side = METRICS[f"{family}@pyiqa"].smallest
     random = np.random.default_rng(0)
     a, b = (Frame(random.integers(0, 256, (side, side, 3), dtype=np.uint8)) for _ in range(2))
     assert np.isfinite(measured(family, a, b))

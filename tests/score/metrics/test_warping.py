@@ -14,11 +14,11 @@ from safetensors.numpy import load_file
 from oasis.data import builtin, weights
 from oasis.score.metrics import flow, warping
 from oasis.score.metrics.meter import Frame, measure_clip
-from oasis.score.registry import measures_of_family
+from oasis.score.registry import metrics_of_family
 
 cv2 = pytest.importorskip("cv2", exc_type=ImportError)
 
-WARPING = (*measures_of_family("ewarp"), *measures_of_family("ewarp_excess"))
+WARPING = (*metrics_of_family("ewarp"), *metrics_of_family("ewarp_excess"))
 SIZES = st.tuples(st.integers(2, 9), st.integers(2, 9))
 
 

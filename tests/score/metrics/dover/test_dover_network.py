@@ -8,7 +8,7 @@ from safetensors.torch import load_file
 from torch import Tensor
 
 from oasis.score.metrics import dover_network
-from oasis.score.metrics.dover_network import ConvNeXt3D, Dover, SwinTransformer3D, empty_network, fragment_places
+from oasis.score.metrics.dover_network import ConvNeXt3D, Dover, SwinTransformer3D, empty_network, fragment_positions
 
 
 def small(folder: Path) -> Dover:
@@ -74,7 +74,7 @@ def test_the_network_has_the_authors_names_shapes_and_types(shared: Callable[[st
 
 
 def test_fragments_cover_a_map_evenly() -> None:
-    row, column, _ = fragment_places((2, 56, 14), (8, 7, 7), (0, 0, 0)).unbind(-1)
+    row, column, _ = fragment_positions((2, 56, 14), (8, 7, 7), (0, 0, 0)).unbind(-1)
     assert row[1, :, 3].tolist() == [i // 8 for i in range(56)]
     assert column[0, 9].tolist() == [j // 2 for j in range(14)]
 

@@ -20,7 +20,7 @@ from oasis.score.metrics.dover_network import Dover, FragmentAttention, empty_ne
 from oasis.score.metrics.meter import measure_clip, measure_frames
 
 Clip = NDArray[np.uint8]
-NAMES = tuple(measure.name for measure in registry.measures_of_family("dover"))
+NAMES = tuple(measure.name for measure in registry.metrics_of_family("dover"))
 
 
 class Stand(Dover):
@@ -90,7 +90,7 @@ def test_draws_are_five_follow_the_clips_name_and_leave_other_random_numbers_alo
     assert first == again
     assert first["dover@technical"] != other["dover@technical"]
     assert len(set(dover.draw_seeds("calendar"))) == 5
-    assert all("mean over 5 draws" in measure.what for measure in registry.measures_of_family("dover"))
+    assert all("mean over 5 draws" in measure.what for measure in registry.metrics_of_family("dover"))
     assert torch.equal(torch.get_rng_state(), states[0])
     assert np.array_equal(np.random.get_state()[1], states[1])
 
