@@ -26,7 +26,7 @@ from matplotlib.figure import Figure
 from scripts import run_script
 
 from oasis import files, networks, video
-from oasis.data.degrade import named
+from oasis.data.degrade import recipes
 from oasis.model.loading import load_model
 from oasis.routing import RoutingTable, decide
 from oasis.routing.decide import Rule
@@ -62,9 +62,9 @@ def draw(film: Path, harms: Path, out: Path, first: int, at: str) -> None:
 
 def degrade(clip: np.ndarray, recipe: str) -> np.ndarray:
     """Return a clip "t h w c" a quarter as large, by a recipe of `oasis degrade`."""
-    generator, noise_seed = named.generator_and_noise_seed("x", 1)
-    drawn = named.draw_recipe(recipe, generator, *clip.shape[:3])
-    return np.stack(list(named.apply_recipe(drawn, iter(clip), noise_seed)))
+    generator, noise_seed = recipes.generator_and_noise_seed("x", 1)
+    drawn = recipes.draw_recipe(recipe, generator, *clip.shape[:3])
+    return np.stack(list(recipes.apply_recipe(drawn, iter(clip), noise_seed)))
 
 
 def routings(harms: Path) -> list[RoutingTable]:

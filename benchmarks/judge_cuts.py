@@ -21,7 +21,7 @@ from scripts import run_script
 
 from oasis import video
 from oasis.data.clips import find_clips
-from oasis.data.degrade import named
+from oasis.data.degrade import recipes as named
 from oasis.video import cuts
 
 FRAMES = 9

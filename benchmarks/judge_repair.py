@@ -28,7 +28,7 @@ from scripts import run_script
 
 from oasis import files, video
 from oasis.data.clips import find_clips
-from oasis.extras.repair.find import REPEATED, RUINED, SOFT
+from oasis.extras.repair.detection import REPEATED, RUINED, SOFT
 from oasis.extras.repair.restore import restore_frames
 from oasis.extras.repair.run import plan_stretches
 from oasis.model.loading import load_model

@@ -26,7 +26,7 @@ from scripts import append_rows, run_jobs, run_script, software_and_cores
 
 from oasis import video
 from oasis.data import builtin
-from oasis.data.degrade import named
+from oasis.data.degrade import recipes as named
 from oasis.data.degrade.stages import STAGES, Frames, Stage
 
 

@@ -27,12 +27,12 @@ from oasis.runs.timing import TOTAL, measure
 from oasis.runs.timing.machine import processor_name
 from oasis.train import shards
 from oasis.train.dataset import ClipCrops, Corpus, builtin_training_clips
+from oasis.train.initialisation import new_model
 from oasis.train.loop import TrainingRun, train
 from oasis.train.parallel import Processes
 from oasis.train.perceptual import load_features
 from oasis.train.shards import Shards
 from oasis.train.stages import PRESETS, Preset, Stage, need_latents
-from oasis.train.start import new_model
 
 ROUNDS = 5
 

@@ -24,8 +24,8 @@ from scripts import run_script
 from oasis import files
 from oasis.files import records
 from oasis.files.markdown import markdown_table
-from oasis.score.explain import question, reported, search
-from oasis.score.explain.search import Finding, Reading
+from oasis.score.explain import matching, protocol_search, reported
+from oasis.score.explain.matching import Finding, Reading
 from oasis.score.request import Plan, ScoreRequest, plan
 
 TITLE = "# Protocols recovered from reported values"
@@ -65,10 +65,10 @@ def _find_outputs(row: Printed, work: Path, gt: Path | None) -> Plan | None:
 
 
 def _recover_row(row: Printed, clips: Plan, workers: int) -> Recovered:
-    outcome = question.find_protocol(clips, _without_protocols(row), workers)
+    outcome = protocol_search.find_protocol(clips, _without_protocols(row), workers)
     assert outcome.finding
     wrong = [_without_protocols(other) for other in PRINTED if other.method != row.method]
-    explained = [search.search([Reading(outcome.readings[0].clips)], values).explained for values in wrong]
+    explained = [matching.search([Reading(outcome.readings[0].clips)], values).explained for values in wrong]
     return Recovered(row, outcome.finding, sum(explained), len(explained))
 
 

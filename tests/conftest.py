@@ -37,7 +37,7 @@ LONGEST = (
     *ALONE,
     "tests/benchmark/",
     "tests/redundancy/",
-    "tests/test_finished_work.py",
+    "tests/test_resuming.py",
     "tests/test_light.py",
     "tests/test_published_networks.py",
     "tests/test_reproduce.py",
@@ -55,8 +55,8 @@ LONGEST = (
     "tests/studies/test_study.py",
     "tests/train/test_small_wan.py",
     "tests/train/test_training_run.py",
-    "tests/upscale/test_own_model.py",
-    "tests/video/test_films_agree.py",
+    "tests/upscale/test_custom_model.py",
+    "tests/video/test_ffmpeg_parity.py",
 )
 """Files that start first. The others follow by falling number of tests, so that both workers end on short ones."""
 

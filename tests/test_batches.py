@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 import torch
-from little import moving
 from messages import assert_mentions
+from mini_models import moving
 from PIL import Image
 
 from oasis import video

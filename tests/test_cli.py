@@ -13,8 +13,8 @@ from pathlib import Path
 
 import pytest
 import torch
-from little import WAN, checkpoint, moving
 from messages import assert_mentions, raises_about
+from mini_models import WAN, checkpoint, moving
 
 from oasis import cli, files, video
 from oasis.cli import main

@@ -192,7 +192,7 @@ print(*sorted(Seeing.seen))
 
 
 def test_every_module_of_0134afc_can_be_imported() -> None:
-    """If this fails after a rename, add the old name to `oasis.compat.MODULES`."""
+    """If this fails after a rename, add the old name to `oasis.compat.names.MODULES`."""
     names = Path(__file__).with_name("legacy_modules.txt").read_text(encoding="utf-8").split()
     assert len([importlib.import_module(name) for name in names]) > 300
 

@@ -3,8 +3,8 @@
 from pathlib import Path
 
 import pytest
-from little import moving
 from messages import assert_mentions
+from mini_models import moving
 
 from oasis import video
 from oasis.cli import main

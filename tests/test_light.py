@@ -68,7 +68,7 @@ assert main(["recall", "mean:ratio=0.5", "dump.safetensors"]) == 0
 READER = """
 import importlib.util, torch
 from diffusers import AutoencoderKLWan, FlowMatchEulerDiscreteScheduler, WanPipeline
-from little_pipelines import transformer
+from mini_pipelines import transformer
 from oasis.cli import main
 assert not any(map(importlib.util.find_spec, ("av", "scipy", "pytest", "torchvision")))
 
@@ -220,7 +220,7 @@ def examples_with_hooks(page: str) -> list[str]:
 def test_the_documented_examples_run_with_the_light_package_alone(light_site: Path, tmp_path: Path) -> None:
     examples = [examples_with_hooks(page) for page in ("README.md", "docs/attention-heads.md", "docs/routing.md")]
     assert all(examples[1:])
-    shutil.copy(ROOT / "tests" / "little_pipelines.py", tmp_path)
+    shutil.copy(ROOT / "tests" / "mini_pipelines.py", tmp_path)
     (tmp_path / "examples.py").write_text("\n".join([READER, *itertools.chain(*examples)]))
     # -S hides this environment's site-packages.
     done = subprocess.run(

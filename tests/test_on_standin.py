@@ -13,7 +13,7 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 
 import pytest
-from little import WAN, checkpoint, moving
+from mini_models import WAN, checkpoint, moving
 
 from oasis import video
 from oasis.routing import FRAME, GLOBAL, RoutingTable, window

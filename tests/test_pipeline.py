@@ -9,8 +9,8 @@ import numpy as np
 import pytest
 import torch
 from einops import rearrange
-from little import checkpoint, moving
 from messages import raises_about
+from mini_models import checkpoint, moving
 from PIL import Image
 
 from oasis import video

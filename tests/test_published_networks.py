@@ -7,7 +7,7 @@ from pathlib import Path
 import pandas as pd
 import pytest
 import torch
-from little import moving
+from mini_models import moving
 
 from oasis import networks, video
 from oasis.benchmark import timing

@@ -10,10 +10,10 @@ from typing import NamedTuple
 from oasis import runs, video
 from oasis.data import builtin, cards, clips, copies, layout, pairs
 from oasis.data.copies import DatasetCopy
-from oasis.data.degrade.named import SCALE
+from oasis.data.degrade.recipes import SCALE
 from oasis.data.pairs import Version
 from oasis.errors import UserError
-from oasis.report.board.clips import canonical_name, card_of
+from oasis.report.board.datasets import canonical_name, card_of
 from oasis.report.html import file_names
 from oasis.video import folders
 

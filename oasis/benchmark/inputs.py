@@ -10,8 +10,8 @@ from pathlib import Path
 from oasis import runs, video
 from oasis.benchmark.datasets import BUILTIN, ClipSize, Dataset
 from oasis.data import prepare
-from oasis.data.degrade import named
-from oasis.report.board.clips import PROVISIONAL
+from oasis.data.degrade import recipes
+from oasis.report.board.datasets import PROVISIONAL
 from oasis.report.html import file_names
 from oasis.score.align.check import UNSTATED
 from oasis.score.align.policy import MATRICES, Matrix
@@ -145,7 +145,7 @@ class PreparedDataset:
         if dataset.inputs:
             lq = truncated(dataset.inputs[name], "lq")
             gt = truncated(dataset.gt_paths[name], "gt") if dataset.gt_paths else None
-        elif dataset.recipe in named.FIXED:
+        elif dataset.recipe in recipes.FIXED:
             lq, gt = self._degraded(truncated(dataset.gt_paths[name], "gt"), stem, folder / "made")
         else:  # sampled strengths depend on the length, so degrade the whole clip
             if dataset.name == BUILTIN:

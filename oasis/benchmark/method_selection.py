@@ -9,10 +9,10 @@ from pathlib import Path
 
 from oasis import networks
 from oasis.benchmark import builtin_methods
-from oasis.benchmark.function import FunctionMethod, IsolatedMethod
+from oasis.benchmark.command_method import INPUT, OUTPUT, ScriptMethod
 from oasis.benchmark.method_types import Method, NetworkMethod, OutputsMethod
+from oasis.benchmark.python_method import FunctionMethod, IsolatedMethod
 from oasis.benchmark.request import BenchRequest, MethodSource
-from oasis.benchmark.script import INPUT, OUTPUT, ScriptMethod
 from oasis.errors import UserError
 from oasis.networks.loader import LoadedModel, ModelSpec
 from oasis.report.board.site import GT_NAME

@@ -13,7 +13,7 @@ from oasis.benchmark.request import BenchRequest, Log
 from oasis.benchmark.result import BenchResult
 from oasis.errors import UserError
 from oasis.report import charts, qualitative
-from oasis.report.board.clips import dataset_name
+from oasis.report.board.datasets import dataset_name
 from oasis.report.board.rows import Rows
 from oasis.report.html import file_names
 from oasis.report.reported_rows import read_reported

@@ -21,8 +21,8 @@ from oasis.benchmark.scores import Scored
 from oasis.data.cards.methods import MethodCard, load_method_cards
 from oasis.files import tables
 from oasis.report.board import rows
-from oasis.report.board.clips import PROVISIONAL
 from oasis.report.board.conditions import Conditions
+from oasis.report.board.datasets import PROVISIONAL
 from oasis.report.leaderboard import write_leaderboard
 from oasis.report.reported_rows import ReportedRow
 

@@ -32,9 +32,9 @@ from oasis.benchmark.work_folder import check_folders, using_folders
 from oasis.data.clips import summarise_names
 from oasis.errors import UserError
 from oasis.files import tables
-from oasis.report.board.clips import dataset_name, title
 from oasis.report.board.columns import describe_protocol
 from oasis.report.board.conditions import Conditions
+from oasis.report.board.datasets import dataset_name, title
 from oasis.report.board.site import GT_NAME
 from oasis.runs import limits
 from oasis.runs.formatting import format_duration

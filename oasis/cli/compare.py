@@ -52,13 +52,13 @@ def _compare(args: argparse.Namespace) -> None:
     paths = _parse_pairs("--with", getattr(args, "with"), existing_path)
     took = _parse_pairs("--took", args.took, parse_time)
 
-    from oasis.extras.compare import excerpt, finished, page, upscalers
+    from oasis.extras.compare import excerpt, external_outputs, page, upscalers
     from oasis.upscale.network import load_network
     from oasis.video.random_access import describe_video, frame_at
 
     _check_names(paths, took, taken=(*names, page.GT_LABEL))
     source = describe_video(args.film)
-    others = [finished.describe_output(name, path, source, took.get(name)) for name, path in paths.items()]
+    others = [external_outputs.describe_output(name, path, source, took.get(name)) for name, path in paths.items()]
     out = args.out or _default_folder(args.film)
     inputs = [path for path in (args.film, args.gt, *paths.values()) if path]
     files.check_overwrite([out], inputs, may_replace=excerpt.is_comparison_folder)
@@ -68,11 +68,11 @@ def _compare(args: argparse.Namespace) -> None:
     gt = None if args.gt is None else excerpt.describe_ground_truth(source, args.gt)
     loaded = {name: load_network(name, choose_device(args.device)) for name in names}
     previews = excerpt.read_previews(source)
-    first_frame, placed = finished.align_outputs(source, others, previews, first_frame)
-    within = finished.common_region(source, [placement for _, placement in placed])
+    first_frame, placed = external_outputs.align_outputs(source, others, previews, first_frame)
+    within = external_outputs.common_region(source, [placement for _, placement in placed])
     with files.locked_folder(out):
         clip = excerpt.write_excerpt(source, out, previews, first_frame, gt, _print_note, within)
-        theirs = [finished.crop_output(output, placement, clip) for output, placement in placed]
+        theirs = [external_outputs.crop_output(output, placement, clip) for output, placement in placed]
         for output in theirs:
             _print_note(f"{output.name}: {output.origin}")
         times = _plan_times(loaded, clip, may_leave_out=not args.models)
@@ -182,7 +182,7 @@ def _available_models() -> tuple[str, ...]:
 
 def _bad_frames_note(source: "Source", previews: "Mapping[int, list[Pixels]]") -> str:
     """Return a sentence about degraded frames in the sampled parts of a video, or "" if there are none."""
-    from oasis.extras.repair.find import survey_frames
+    from oasis.extras.repair.detection import survey_frames
     from oasis.upscale.job import format_time
 
     for first, frames in previews.items():

@@ -236,15 +236,15 @@ def _warn_of_mixed_copies(folder: Path, expected: str) -> None:
 
 def _parse_recipe(text: str) -> "str | Mapping[str, Any]":
     """Return the name of a known recipe, or the recipe that a file holds."""
-    from oasis.data.degrade import named
+    from oasis.data.degrade import recipes
 
-    if text in named.NAMES:
+    if text in recipes.NAMES:
         return text
     if not text.endswith(".json"):
         raise UserError(
-            f"--recipe is {text!r}; choose one of {', '.join(named.NAMES)}, or pass a recipe file NAME.json"
+            f"--recipe is {text!r}; choose one of {', '.join(recipes.NAMES)}, or pass a recipe file NAME.json"
         )
-    return named.load_recipe(Path(text))
+    return recipes.load_recipe(Path(text))
 
 
 def _degrade_or_return_error(job: "PrepareJob") -> "PreparedClip | Exception":

@@ -80,7 +80,7 @@ def _recall(args: argparse.Namespace) -> int:
     out = check_result_folder(args.out, "recall.csv")
 
     from oasis.extras.recall import measure
-    from oasis.extras.recall.stored import parse_tokens
+    from oasis.extras.recall.saved_tensors import parse_tokens
 
     selection = None
     if not args.paths:

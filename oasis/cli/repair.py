@@ -102,7 +102,7 @@ def _repair_video(
     path: Path, out: Path, selection: FrameSelection, load: "Callable[[], Loaded]", *, may_replace: bool
 ) -> None:
     """Repair one video, and say what was found and done."""
-    from oasis.extras.repair.find import LONGEST_DEFECT, survey_clip
+    from oasis.extras.repair.detection import LONGEST_DEFECT, survey_clip
     from oasis.extras.repair.run import RepairJob
     from oasis.video import stills
     from oasis.video.target import choose_target
@@ -149,7 +149,7 @@ def _choose_frames(
     source: "Source", detected: Mapping[int, str], missing: Sequence[int], selection: FrameSelection
 ) -> tuple[dict[int, str], dict[int, str]]:
     """Return the frames to restore, in order, and the damaged frames that are left as they are, with their defects."""
-    from oasis.extras.repair.find import DAMAGED, LONGEST_DEFECT, MISSING
+    from oasis.extras.repair.detection import DAMAGED, LONGEST_DEFECT, MISSING
 
     defects = dict(detected) | dict.fromkeys(missing, MISSING) | dict.fromkeys(source.broken, DAMAGED)
     too_long = {number for run in runs_of(source.broken) if len(run) > LONGEST_DEFECT for number in run}

@@ -177,7 +177,7 @@ def _explain_tables(mine: Path, theirs: Path) -> int:
 
 def _explain_reported(requests: "Sequence[ScoreRequest]", args: argparse.Namespace) -> int:
     """Print which protocol reproduces the reported values, and return 1 if none does."""
-    from oasis.score.explain import answer, question
+    from oasis.score.explain import formatting, protocol_search
     from oasis.score.explain.reported import read_reported_values
     from oasis.score.request import plan_all_methods
 
@@ -189,9 +189,9 @@ def _explain_reported(requests: "Sequence[ScoreRequest]", args: argparse.Namespa
     reported, notes = read_reported_values(args.printed, [job.clip for job in plan.jobs], plan.method, plan.card.name)
     for line in notes:
         print("note:", line, file=sys.stderr)
-    outcome = question.find_protocol(plan, reported, args.workers)
-    input_note = "" if outcome.explained else question.describe_input(plan)
-    print("\n".join(answer.answer(plan, outcome, _scoring_command(args), input_note)))
+    outcome = protocol_search.find_protocol(plan, reported, args.workers)
+    input_note = "" if outcome.explained else protocol_search.describe_input(plan)
+    print("\n".join(formatting.answer(plan, outcome, _scoring_command(args), input_note)))
     return 0 if outcome.explained else 1
 
 

@@ -137,7 +137,7 @@ def _upscale(args: argparse.Namespace) -> int:
 
 def _run_job(args: argparse.Namespace, loaded: "LoadedNetwork", job: "Job", process: "ProcessRank") -> None:
     """Upscale one clip, then print a summary and its degraded frames."""
-    from oasis.extras.repair.find import Survey
+    from oasis.extras.repair.detection import Survey
     from oasis.upscale.planning import progress_bar
     from oasis.upscale.run import upscale_clip
 

@@ -8,7 +8,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from oasis.data import camera, photos
-from oasis.data.degrade import named
+from oasis.data.degrade import recipes
 from oasis.errors import UserError
 
 FPS = Fraction(25)
@@ -92,10 +92,10 @@ def render_clip(
     spec = CLIPS[name]
     seed = spec.seed if seed is None else seed
     motion, strengths = (np.random.default_rng([seed, stream]) for stream in range(2))
-    recipe = named.draw_recipe("standard", strengths, frames, height, width)
+    recipe = recipes.draw_recipe("standard", strengths, frames, height, width)
     cuts = [frames // 2] if spec.motion == "cut" and frames > 1 else []
     hr, flow, occluded = _render_scene(spec, motion, Shape(frames, height, width), cuts)
-    lq = np.stack(list(named.apply_recipe(recipe, hr, seed))) if degraded else hr[:0, ::4, ::4]
+    lq = np.stack(list(recipes.apply_recipe(recipe, hr, seed))) if degraded else hr[:0, ::4, ::4]
     return BuiltinClip(name, hr, lq, flow, occluded, cuts, recipe)
 
 

@@ -25,7 +25,7 @@ from PIL import ExifTags, Image
 from torch import Tensor
 
 from oasis import data, video
-from oasis.data import builtin, unusable
+from oasis.data import builtin, unusable_files
 from oasis.errors import UserError
 from oasis.video import containers, folders
 
@@ -91,10 +91,10 @@ def find_clips(
         inputs = [path for path in candidates if not is_oasis_output(path)] or candidates
         clips_by_name = _name_clips(source, without_camera_previews(inputs))
         if not clips_by_name:
-            detail = unusable.describe(source) or f"found {summarise_names(folders.visible_entries(source))}"
+            detail = unusable_files.describe(source) or f"found {summarise_names(folders.visible_entries(source))}"
             raise UserError(f"{source}: no clips (videos or folders of images); {detail}")
         _warn_of_left_out_files(source, candidates, {*clips_by_name.values()}, is_oasis_output)
-    unusable.check_usable(clips_by_name.values())
+    unusable_files.check_usable(clips_by_name.values())
     for path in filter(Path.is_dir, clips_by_name.values()):
         with contextlib.suppress(ValueError, OSError):  # reported when the clip is read
             frames = folders.find_frame_sequence(path)
@@ -114,7 +114,7 @@ def find_clips_at(folder: Path, pattern: str = "{clip}") -> dict[str, Path]:
     above, _, below = (part.strip("/") for part in pattern.partition("{clip}"))
     entries = folders.visible_entries(folder / above) if (folder / above).is_dir() else []
     paths = without_camera_previews([entry for entry in entries if is_clip(entry / below)])
-    unusable.check_usable(path / below for path in paths)
+    unusable_files.check_usable(path / below for path in paths)
     return {name: path / below for name, path in _name_clips(folder / above, paths).items()}
 
 

@@ -18,7 +18,7 @@ import numpy as np
 from oasis import video
 from oasis.data import cards, fingerprints, layout, pairs
 from oasis.data.cards import DatasetCard, Layout
-from oasis.data.degrade import named
+from oasis.data.degrade import recipes
 from oasis.data.pairs import Version
 from oasis.data.prepare import recipe_of_prepared_folder
 from oasis.errors import UserError
@@ -141,7 +141,7 @@ class _Search:
             lq = self._best(versions, "lq")
             return self._copy({}, {"": lq.clips}, lq) if lq else None
         related = [other for other in versions if self._naming(other) in ("this", "none", self._naming(gt))]
-        inputs = pairs.inputs_of(gt, related, self.card.scale or named.SCALE)
+        inputs = pairs.inputs_of(gt, related, self.card.scale or recipes.SCALE)
         by_name = {self._name_of_input(gt, lq): lq.clips for lq in reversed(inputs)}  # the first one wins
         return self._copy(gt.clips, by_name, gt)
 
@@ -266,9 +266,11 @@ def recipe_of_input(card: DatasetCard, gt: Mapping[str, Path], inputs: Mapping[s
     """Return the name of the card's recipe that reproduces the first frame of an input, or "" if none does."""
     clip = next(name for name in inputs if name in gt)
     clean, lq = (next(video.frame_arrays(clips[clip])) for clips in (gt, inputs))
-    height, width = (side - side % named.SCALE for side in clean.shape[:2])
+    height, width = (side - side % recipes.SCALE for side in clean.shape[:2])
     for name, recipe in card.recipes.items():
-        degraded = named.FIXED[recipe](np.ascontiguousarray(clean[:height, :width])) if recipe in named.FIXED else None
+        degraded = (
+            recipes.FIXED[recipe](np.ascontiguousarray(clean[:height, :width])) if recipe in recipes.FIXED else None
+        )
         if degraded is not None and degraded.shape == lq.shape and np.abs(degraded.astype(float) - lq).mean() < SAME:
             return name
     return ""

@@ -9,7 +9,7 @@ from PIL import Image
 
 from oasis import video
 from oasis.data.cards import FrameSize
-from oasis.data.degrade.named import SCALE
+from oasis.data.degrade.recipes import SCALE
 
 Verdict = Literal["same", "different", "unknown"]
 _GRID = 16

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Literal
 from unicodedata import normalize
 
-from oasis.data import clips, unusable, weights
+from oasis.data import clips, unusable_files, weights
 from oasis.data.cards import Clips, DatasetCard, Layout, ground_truth_name
 from oasis.errors import UserError
 from oasis.video import folders
@@ -94,7 +94,7 @@ def _describe_absence(card: DatasetCard, root: Path, role: Role, clips_by_name: 
     expected = ", ".join((card.clips.names or ())[:6]) + (", ..." if card.clips.count > 6 else "")
     where = ", ".join(dict.fromkeys(pattern for _, patterns in _layout_patterns(card, role) for pattern in patterns))
     present = clips.summarise_names(clips_by_name.values() if clips_by_name else folders.visible_entries(root))
-    detail = unusable.describe(root) or f"the folder contains {present}"
+    detail = unusable_files.describe(root) or f"the folder contains {present}"
     advice = " (if they have other names, rename them or map them with --names)" if clips_by_name else ""
     return (
         f"{root}: none of the {card.clips.count} clips of {card.name} ({expected}) was found; looked for folders of "

@@ -23,7 +23,7 @@ import oasis
 from oasis import files, runs, video
 from oasis.data import builtin, clips
 from oasis.data.clips import PixelHash, hash_pixels
-from oasis.data.degrade import named
+from oasis.data.degrade import recipes
 from oasis.data.degrade.stages import Frames, Stage
 from oasis.data.outputs import OutputNaming, record_path, relative_source_path
 from oasis.errors import UserError
@@ -50,14 +50,14 @@ def prepare_dataset(clips: Mapping[str, Source], out: Path, *, dataset: str, rec
     Raises ValueError for an unknown recipe, a clip that cannot be read, is smaller than 4 pixels or would be
     overwritten, or if `out` belongs to another dataset, recipe or seed.
     """
-    if recipe not in named.NAMES:
-        raise UserError(f"there is no recipe {recipe!r}; choose one of {', '.join(named.NAMES)}")
+    if recipe not in recipes.NAMES:
+        raise UserError(f"there is no recipe {recipe!r}; choose one of {', '.join(recipes.NAMES)}")
     prepared = _PreparedFolder.open(out, dataset=dataset, recipe=recipe, seed=seed)
     cached = 0
     for name, source in tqdm(clips.items(), desc="preparing", unit="clip", disable=None):
         if clean := prepared.clip_to_prepare(name, source):
             sampled, noise_seed, lq = clean.degrade(recipe, dataset, name, seed)
-            noted = None if recipe in named.FIXED else {"recipe": sampled, "noise_seed": noise_seed}
+            noted = None if recipe in recipes.FIXED else {"recipe": sampled, "noise_seed": noise_seed}
             prepared.add(name, clean, lq, noted)
         else:
             cached += 1
@@ -95,8 +95,8 @@ class _CleanClip:
     def read(cls, source: Source, name: str) -> "_CleanClip":
         first = next(video.frame_arrays(source)) if isinstance(source, Path) else source[0]
         height, width, _ = first.shape
-        if min(height, width) < named.SCALE:
-            raise UserError(f"{name} is {width}x{height} pixels; it must be at least {named.SCALE}x{named.SCALE}")
+        if min(height, width) < recipes.SCALE:
+            raise UserError(f"{name} is {width}x{height} pixels; it must be at least {recipes.SCALE}x{recipes.SCALE}")
         content = _hash_cropped_pixels(source)
         return cls(source, content, None if (height, width) == content[1:3] else [height, width])
 
@@ -112,16 +112,16 @@ class _CleanClip:
 
         The recipe is drawn if only its name is given; `names`: see `named.generator_and_noise_seed`.
         """
-        generator, noise_seed = named.generator_and_noise_seed(*names)
+        generator, noise_seed = recipes.generator_and_noise_seed(*names)
         frames, height, width, _ = self.content
         if isinstance(recipe, str):
-            recipe = named.draw_recipe(recipe, generator, frames, height, width)
+            recipe = recipes.draw_recipe(recipe, generator, frames, height, width)
         if (recipe["frames"], recipe["height"], recipe["width"]) != (frames, height, width):
             needed = f"{recipe['frames']} frames of {recipe['width']}x{recipe['height']}"
             raise UserError(
                 f"{self.source} has {frames} frames of {width}x{height} pixels, but the recipe is for {needed}"
             )
-        return recipe, noise_seed, named.apply_recipe(recipe, _cropped_frames(self.source), noise_seed)
+        return recipe, noise_seed, recipes.apply_recipe(recipe, _cropped_frames(self.source), noise_seed)
 
 
 @dataclass(frozen=True)
@@ -208,7 +208,7 @@ def _cropped_frames(source: Source) -> Iterator[Pixels]:
     frames: Iterable[Pixels] = video.frame_arrays(source) if isinstance(source, Path) else source
     for frame in frames:
         height, width, _ = frame.shape
-        yield frame[: height - height % named.SCALE, : width - width % named.SCALE]
+        yield frame[: height - height % recipes.SCALE, : width - width % recipes.SCALE]
 
 
 def _hash_cropped_pixels(source: Source) -> PixelHash:
@@ -333,5 +333,5 @@ def first_frame_after_each_stage(prepared: PreparedClip) -> list[tuple[Stage, UI
                 firsts.append((stage, np.rint(np.clip(frame, 0, 255)).astype(np.uint8)))
             yield frame
 
-    deque(named.apply_recipe(record["recipe"], _cropped_frames(source), record["noise_seed"], keep_first_frame), 0)
+    deque(recipes.apply_recipe(record["recipe"], _cropped_frames(source), record["noise_seed"], keep_first_frame), 0)
     return firsts

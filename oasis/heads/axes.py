@@ -8,8 +8,8 @@ from typing import Any, Generic, NamedTuple, TypeAlias, TypeVar
 import torch
 from torch import Tensor
 
-from oasis.heads import parts
-from oasis.heads.parts import PICKED, SIDES, Axis, Part, Role, certainty
+from oasis.heads import axis_parts
+from oasis.heads.axis_parts import PICKED, SIDES, Axis, Part, Role, certainty
 
 Value = TypeVar("Value")
 Shape: TypeAlias = tuple[Axis, ...]
@@ -145,7 +145,7 @@ class Axes:
         source, output = step.inputs[0], step.outputs[0]
         if source.numel() != output.numel() or not output.numel():  # read as another type, or empty
             return self._like_first(step)
-        axes = parts.regroup([*map(self._parts, self.of(source), source.shape)], output.shape)
+        axes = axis_parts.regroup([*map(self._parts, self.of(source), source.shape)], output.shape)
         self._merged(axes)
         return [axes]
 
@@ -200,7 +200,7 @@ class Axes:
         tensors = [tensor for tensor in step.inputs if tensor.ndim == output.ndim]
         pieces = [self._parts(self.of(tensor)[along], tensor.shape[along]) for tensor in tensors]
         axes = self._best_known(tensors, output.shape)
-        axes = (*axes[:along], parts.join(pieces, self._unknown()), *axes[along + 1 :])
+        axes = (*axes[:along], axis_parts.join(pieces, self._unknown()), *axes[along + 1 :])
         self._merged(axes)
         return [axes]
 
@@ -226,7 +226,7 @@ class Axes:
         ]
 
     def _slice(self, axis: Axis, start: int, stop: int) -> Axis:
-        return None if axis is None or stop <= start else parts.slice_axis(axis, start, stop, self._unknown())
+        return None if axis is None or stop <= start else axis_parts.slice_axis(axis, start, stop, self._unknown())
 
     def _without_axis(self, step: TorchCall) -> list[Shape]:
         axes = self.of(step.inputs[0])
@@ -282,7 +282,9 @@ def _fitting(axes: Shape, tensor: Tensor) -> Shape | None:
     if tensor.is_nested or len(axes) != tensor.ndim:
         return None
     pairs = zip(axes, tensor.shape, strict=True)
-    fitting = tuple(axis if axis is not None and parts.length_of(axis) == length else None for axis, length in pairs)
+    fitting = tuple(
+        axis if axis is not None and axis_parts.length_of(axis) == length else None for axis, length in pairs
+    )
     return fitting if any(fitting) else None
 
 
@@ -302,7 +304,7 @@ def _resized(axes: Shape, before: Sequence[int], after: Sequence[int]) -> Shape:
 
 def _of_length(axis: Axis, length: int) -> Axis:
     """Return an axis that may have been padded, pooled or enlarged: rows stay rows."""
-    if axis is None or parts.length_of(axis) == length:
+    if axis is None or axis_parts.length_of(axis) == length:
         return axis
     is_side = len(axis) == 1 and axis[0].is_of_clip and axis[0].length > 1
     return (axis[0]._replace(length=length),) if is_side else None

@@ -8,7 +8,7 @@ from diffusers.models.embeddings import apply_rotary_emb
 from torch import Tensor
 
 from oasis.heads.processors import NoProcessorError, ProcessorRouting, RoutedLayer, named_layers
-from oasis.heads.stored import RoutingSettings
+from oasis.heads.routing_config import RoutingSettings
 from oasis.heads.watching import attention_modules
 
 Rotary = tuple[Tensor, Tensor]

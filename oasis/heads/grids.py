@@ -3,8 +3,8 @@
 from collections.abc import Sequence
 
 from oasis.errors import UserError
-from oasis.heads.functions import Origin
-from oasis.heads.parts import Axis, order_of
+from oasis.heads.axis_parts import Axis, order_of
+from oasis.heads.interception import Origin
 from oasis.heads.sequences import SequenceLayouts, is_other_input
 from oasis.heads.tokens import Contents, Tokens
 from oasis.routing.grid import Grid

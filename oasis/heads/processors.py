@@ -13,7 +13,7 @@ from torch import Tensor, nn
 from oasis.errors import UserError
 from oasis.heads.hooks import PROCESSORS
 from oasis.heads.kernel import Layout, routed_attention
-from oasis.heads.stored import RoutingSettings
+from oasis.heads.routing_config import RoutingSettings
 from oasis.heads.tokens import Tokens, profiled_grid
 from oasis.heads.watching import is_backward_pass
 from oasis.routing import GLOBAL

@@ -11,13 +11,13 @@ from typing import Literal, get_args
 from torch import Tensor, nn
 
 from oasis.errors import UserError
-from oasis.heads import stored
+from oasis.heads import routing_config
 from oasis.heads.calls import AttentionCall, Observer, attend_by_head
 from oasis.heads.hooks import PROCESSORS, unwrap
-from oasis.heads.identity import check_weights_match, is_transformers_model, weights_sha256
-from oasis.heads.stored import RoutingSettings
+from oasis.heads.routing_config import RoutingSettings
 from oasis.heads.tokens import Contents, check_text_tokens, profiled_grid, warn_if_far
 from oasis.heads.watching import Watcher, attention_modules, check_not_routed, watcher_of
+from oasis.heads.weight_hash import check_weights_match, is_transformers_model, weights_sha256
 from oasis.model.attention import BACKENDS
 from oasis.networks.pipelines.families import FAMILIES
 from oasis.routing import GLOBAL, RoutingTable
@@ -70,7 +70,7 @@ def route(
     model = unwrap(transformer)
     check_not_routed(model)
     if table is None:
-        settings = stored.read(model).overridden(backend, tokens, layers, order)
+        settings = routing_config.read(model).overridden(backend, tokens, layers, order)
     else:
         settings = RoutingSettings(table, backend, tokens, layers, order)
     if settings.backend not in BACKENDS:
@@ -78,7 +78,7 @@ def route(
     if table is not None and check_weights:
         check_weights_match(model, table.weights_sha256, weights)
     _install(model, settings, method)
-    stored.write(model, settings)
+    routing_config.write(model, settings)
 
 
 def _install(model: nn.Module, settings: RoutingSettings, method: Method) -> None:
@@ -196,7 +196,7 @@ def unroute(transformer: nn.Module, *, warn: bool = True) -> str:
         summary, has_run = str(watcher), bool(watcher.numbers)
     else:
         raise UserError(f"this {type(model).__name__} is not routed, so there is nothing to undo")
-    stored.erase(model)
+    routing_config.erase(model)
     if warn and not has_run:
         warnings.warn(f"unroute was called before any routed head had run ({summary})", stacklevel=2)
     logger.info("routed %s", summary)

@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 
 from oasis.errors import UserError
-from oasis.heads.parts import SIDES, Axis, Part, length_of, order_of, pieces_of, runs_of
+from oasis.heads.axis_parts import SIDES, Axis, Part, length_of, order_of, pieces_of, runs_of
 from oasis.heads.tokens import Tokens
 from oasis.routing.grid import Grid
 

@@ -15,9 +15,9 @@ from oasis.errors import UserError
 from oasis.heads.adapters import PATTERNS, parse_local_patterns
 from oasis.heads.calls import AttentionCall
 from oasis.heads.hooks import unwrap
-from oasis.heads.identity import weights_sha256
 from oasis.heads.notebook import html_of_needs
 from oasis.heads.recorder import QUERIES, HeadProbe, grid_columns
+from oasis.heads.weight_hash import weights_sha256
 from oasis.routing.grid import Grid
 from oasis.routing.heads import COLUMNS, DENSITY, check_heads
 from oasis.routing.needs import Needs

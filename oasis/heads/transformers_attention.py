@@ -12,7 +12,7 @@ from transformers import AttentionInterface
 
 from oasis.errors import UserError
 from oasis.heads.processors import NoProcessorError, ProcessorRouting, RoutedLayer, named_layers
-from oasis.heads.stored import RoutingSettings
+from oasis.heads.routing_config import RoutingSettings
 
 IMPLEMENTATION = "oasis_routed"
 GRID_LAST = (

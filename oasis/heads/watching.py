@@ -20,11 +20,11 @@ from torch import Tensor, nn
 from oasis.errors import UserError
 from oasis.heads.axes import Axes, ByTensor
 from oasis.heads.calls import AttentionCall, CombinedObserver, Observer
-from oasis.heads.counting import LayerNumbers, StepCounter
-from oasis.heads.functions import AttentionMode, Origin
 from oasis.heads.grids import GridFinder
 from oasis.heads.hooks import HOOK_LIMITS, PROCESSORS, CallPatcher, owner_of, unwrap
+from oasis.heads.interception import AttentionMode, Origin
 from oasis.heads.layouts import SLICES, CallFields, by_head, heads_of, join_parts
+from oasis.heads.numbering import LayerNumbers, StepCounter
 from oasis.heads.tokens import Contents, Tokens
 from oasis.networks.inference import tensors_in
 from oasis.networks.state import eager_mode

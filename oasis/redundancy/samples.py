@@ -195,12 +195,12 @@ def _downscaled(name: str, clip: Any, cropping: Cropping) -> Sample:
 
 def _degraded(name: str, gt: Frames, scale: int) -> Frames:
     """Return the clip after blur, downscaling, noise and compression."""
-    from oasis.data.degrade import named, strengths
+    from oasis.data.degrade import recipes, strengths
 
-    generator, seed = named.generator_and_noise_seed(name, 0)
+    generator, seed = recipes.generator_and_noise_seed(name, 0)
     recipe = strengths.draw_strengths(generator, len(gt), inconsistent=False)
     # The blur is drawn for x4, in pixels of the clean clip; it keeps its width in LQ pixels.
-    recipe |= {"scale": scale, "blur_sigma": [sigma * scale / named.SCALE for sigma in recipe["blur_sigma"]]}
+    recipe |= {"scale": scale, "blur_sigma": [sigma * scale / recipes.SCALE for sigma in recipe["blur_sigma"]]}
     frames = np.ascontiguousarray(gt.movedim(1, 3).numpy())
     return video.frames_to_tensor(np.stack(list(strengths.degrade_frames(recipe, frames, seed))))
 

@@ -11,7 +11,7 @@ import pandas as pd
 from markupsafe import Markup
 
 from oasis.files import cells, tables
-from oasis.report.board import clips
+from oasis.report.board import datasets
 from oasis.report.board.cells import SIGNS, BoardTable, Cell, Column, Line
 from oasis.report.board.columns import WON_BY_BLUR, family
 from oasis.report.board.measured import measured_tables
@@ -113,7 +113,7 @@ def _in_unit(cell: Cell, unit: float) -> Cell:
 
 
 def _clips_of(table: BoardTable) -> int:
-    return clips.clip_count(table.name) or max(line.clips for line in table.lines)
+    return datasets.clip_count(table.name) or max(line.clips for line in table.lines)
 
 
 def _caption(table: BoardTable) -> Iterator[str]:
@@ -206,10 +206,10 @@ def _value_row(scores: pd.DataFrame, expected: int) -> dict[str, Any]:
     first = scores.iloc[0]
     scored = scores[scores["status"] == "ok"]
     failed = scores[scores["status"] != "ok"]
-    card, name = clips.card_of(first["dataset"]), clips.dataset_name(first["dataset"])
+    card, name = datasets.card_of(first["dataset"]), datasets.dataset_name(first["dataset"])
     metric, _, protocol = first["measure"].partition("@")
     if len(scored) == expected:
-        status = "provisional" if first["dataset"].endswith(clips.PROVISIONAL) else "ok"
+        status = "provisional" if first["dataset"].endswith(datasets.PROVISIONAL) else "ok"
     else:
         status = "incomplete" if len(scored) else first["status"]
     return {

@@ -7,7 +7,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 
 from oasis.errors import UserError
-from oasis.report.board import clips
+from oasis.report.board import datasets
 from oasis.report.board.cells import BoardTable, Cell, Column, Line
 from oasis.report.board.columns import family
 from oasis.score import registry
@@ -31,9 +31,9 @@ class ReportedRow:
 
     def belongs_to(self, dataset: str) -> bool:
         """Return whether it is for a dataset of the benchmark, such as "reds4-bi"; no name matches all."""
-        card = clips.card_of(dataset)
-        names = (dataset.removesuffix(clips.PROVISIONAL), clips.dataset_name(dataset), card.title if card else "")
-        return not self.dataset or clips.canonical_name(self.dataset).casefold() in map(str.casefold, names)
+        card = datasets.card_of(dataset)
+        names = (dataset.removesuffix(datasets.PROVISIONAL), datasets.dataset_name(dataset), card.title if card else "")
+        return not self.dataset or datasets.canonical_name(self.dataset).casefold() in map(str.casefold, names)
 
 
 def read_reported(path: Path) -> list[ReportedRow]:

@@ -5,7 +5,7 @@ from jaxtyping import UInt8
 from torch import Tensor
 
 from oasis import video
-from oasis.data.degrade import named
+from oasis.data.degrade import recipes
 
 
 def degrade(
@@ -24,10 +24,10 @@ def degrade(
         The low-quality frames, and for each frame whether it is damaged. The list is empty for recipes that damage no
             frames.
     """
-    generator, noise_seed = named.generator_and_noise_seed(name, seed)
+    generator, noise_seed = recipes.generator_and_noise_seed(name, seed)
     while True:
-        sampled = named.draw_recipe(recipe, generator, *clean.shape[:3])
+        sampled = recipes.draw_recipe(recipe, generator, *clean.shape[:3])
         bad = sampled["drawn"].get("bad", [])
         if len({*bad[:mixed]}) != 1:
-            lq = np.stack(list(named.apply_recipe(sampled, clean, noise_seed)))
+            lq = np.stack(list(recipes.apply_recipe(sampled, clean, noise_seed)))
             return video.frames_to_tensor(lq), bad

@@ -23,8 +23,8 @@ from oasis.report.html import render_template
 from oasis.routing import RoutingTable
 from oasis.train.dataset import ClipCrops, hashes_of_videos, training_clips
 from oasis.train.encoder import read_encoder
+from oasis.train.initialisation import FIT_BATCHES, load_backbone, load_vae
 from oasis.train.stages import PRESETS, CropSize
-from oasis.train.start import FIT_BATCHES, load_backbone, load_vae
 
 CROP = CropSize(batch=1, frames=9, height=128, width=128)
 """One of `FIT_BATCHES` crops for fitting the patch embedding; each has 192 patches of 192 numbers."""

@@ -21,7 +21,7 @@ from torch.utils.data import DataLoader, IterableDataset, get_worker_info
 from oasis import video
 from oasis.data import builtin, cards, clips
 from oasis.data.builtin import BuiltinClip
-from oasis.data.degrade import named
+from oasis.data.degrade import recipes
 from oasis.errors import UserError
 from oasis.files import records
 from oasis.score.metrics import flow
@@ -276,8 +276,8 @@ def degrade_randomly(family: str, hr: Frames, inconsistent: bool, generator: np.
     """Return a crop with a random degradation of a family."""
     frames, height, width, _ = hr.shape
     names = FAMILIES[family][inconsistent]
-    recipe = named.draw_recipe(names[generator.integers(len(names))], generator, frames, height, width)
-    return np.stack(list(named.apply_recipe(recipe, hr, seed=int(generator.integers(2**31)))))
+    recipe = recipes.draw_recipe(names[generator.integers(len(names))], generator, frames, height, width)
+    return np.stack(list(recipes.apply_recipe(recipe, hr, seed=int(generator.integers(2**31)))))
 
 
 def draw_crop_region(shape: Sequence[int], size: CropSize, generator: np.random.Generator) -> CropRegion:

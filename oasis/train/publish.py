@@ -19,7 +19,7 @@ from torch import Tensor
 
 from oasis import files, heads, upscale, video
 from oasis.data import builtin, clips
-from oasis.data.degrade import named
+from oasis.data.degrade import recipes
 from oasis.errors import UserError
 from oasis.heads.probe import measure_heads
 from oasis.model import tensors
@@ -198,8 +198,8 @@ def held_out_pairs(real: Path | None) -> Iterator[HeldOutPair]:
             if min(hr.shape[1:3]) >= 720:
                 hr = reduce_by_2(hr)
             hr = hr[:, : hr.shape[1] // 4 * 4, : hr.shape[2] // 4 * 4]
-            recipe = named.draw_recipe("standard", np.random.default_rng((number, segment)), *hr.shape[:3])
-            lq = np.stack(list(named.apply_recipe(recipe, hr, seed=1000 * number + segment)))
+            recipe = recipes.draw_recipe("standard", np.random.default_rng((number, segment)), *hr.shape[:3])
+            lq = np.stack(list(recipes.apply_recipe(recipe, hr, seed=1000 * number + segment)))
             name = f"{clip_name}-{start}"
             yield HeldOutPair(group="real", name=name, lq=frames_to_tensor(lq), hr=frames_to_tensor(hr))
 

@@ -26,6 +26,7 @@ from oasis.train import memory_estimate, sanity_checks, state
 from oasis.train.dataset import BUILTIN_SHAPE, CropSource, hashes_of_videos, holds_crops, training_clips
 from oasis.train.encoder import WanEncoder, encoder_config, read_encoder
 from oasis.train.forecast import Forecast, matmul_speed, repeats_per_crop
+from oasis.train.initialisation import load_backbone, load_trained_model, load_vae, new_model, reopen_gates
 from oasis.train.loop import TrainingRun, train
 from oasis.train.parallel import Parallel, Processes, device_of_process, join_processes
 from oasis.train.perceptual import load_features
@@ -42,7 +43,6 @@ from oasis.train.stages import (
     sizes_of,
     write_stages,
 )
-from oasis.train.start import load_backbone, load_trained_model, load_vae, new_model, reopen_gates
 
 SEED = 2026
 MAX_REPEATS = 50

@@ -22,10 +22,10 @@ from av.video.stream import VideoStream
 from oasis import files
 from oasis.errors import UserError
 from oasis.video import containers, decoding, ffmpeg, remux_check, spherical, stills, streams
-from oasis.video.clock import CLOCK_RESTARTED
 from oasis.video.source import Source
 from oasis.video.streams import StreamPlan
 from oasis.video.target import Target, encoder_frame_rate, ffmpeg_hdr_options, remove_stale_frames, viewing_elements
+from oasis.video.timestamps import CLOCK_RESTARTED
 
 # MP4 can be piped only in fragments; with one frame in each, they store all times exactly.
 _FRAGMENTS = {

@@ -13,8 +13,8 @@ from av.stream import Stream
 
 from oasis.video import containers, ffmpeg, streams
 from oasis.video.colour import UNSPECIFIED_MATRICES
-from oasis.video.contents import SLACK, Contents, describe_losses, late_streams, read_contents
 from oasis.video.source import Source, describe_source
+from oasis.video.stream_contents import SLACK, Contents, describe_losses, late_streams, read_contents
 from oasis.video.streams import StreamPlan
 from oasis.video.target import Target
 

@@ -20,11 +20,12 @@ from jaxtyping import UInt8
 from numpy import ndarray
 
 from oasis.errors import UserError
-from oasis.video import clock, containers, decoding, folders, stills
-from oasis.video.clock import FPS as FPS
+from oasis.video import containers, decoding, folders, stills
+from oasis.video import timestamps as clock
 from oasis.video.colour import UNSPECIFIED_MATRICES, Colour, colour_of_frame, rgb_frame
 from oasis.video.containers import OpenVideo
 from oasis.video.side_data import read_side_data
+from oasis.video.timestamps import FPS as FPS
 from oasis.video.upright import Pixels as Pixels
 from oasis.video.upright import sample_bits, top_level, turn_upright, turned_alike
 from oasis.video.upright import upright_pixels as upright_pixels

@@ -7,7 +7,7 @@ import sys
 from dataclasses import dataclass
 from pathlib import Path
 
-import little
+import mini_models
 import numpy as np
 import pytest
 from messages import assert_mentions, raises_about
@@ -43,7 +43,7 @@ class Ran:
 
 def write_clip(folder: Path, seed: int, height: int = 96, width: int = 128) -> None:
     folder.mkdir(parents=True)
-    for number, frame in enumerate(little.moving(FRAMES, height, width, seed=seed)):
+    for number, frame in enumerate(mini_models.moving(FRAMES, height, width, seed=seed)):
         Image.fromarray(np.ascontiguousarray(frame.permute(1, 2, 0).numpy())).save(folder / f"{number:08d}.png")
 
 
@@ -67,9 +67,9 @@ def ran(warm_python: str, tmp_path_factory: pytest.TempPathFactory):  # type: ig
         small = functools.partial(builtin.render_clip, frames=5, height=64, width=96)
         patch.setattr(builtin, "render_clip", functools.cache(small))
         patch.setattr(timing, "_was_busy", lambda path: False)  # else it is timed again, and gives other bytes
-        draw = figures.write_plots  # seconds after every step; test_own_methods.py has those of a bench half done
+        draw = figures.write_plots  # seconds after every step; test_custom_methods.py has those of a bench half done
         patch.setattr(figures, "write_plots", lambda rows, out: [] if rows.fidelity.empty else draw(rows, out))
-        little.checkpoint(folder / "little")
+        mini_models.checkpoint(folder / "little")
         patch.chdir(folder)  # paths are relative, as people type them
         request = runner.BenchRequest(data=Path("sets"), model="little", methods=("oasis", "bicubic", "imdn"))
         said: list[str] = []

@@ -16,7 +16,7 @@ from oasis.benchmark import datasets
 from oasis.benchmark.inputs import PreparedDataset
 from oasis.data import cards, fingerprints
 from oasis.data.cards import DatasetCard, Layout
-from oasis.data.degrade import named
+from oasis.data.degrade import recipes
 from oasis.errors import UserError
 
 LUMA = np.array([65.481, 128.553, 24.966]) / 255
@@ -111,7 +111,7 @@ class Download:
         recipe = next(iter(self.card.recipes.values()), "bi")
         values = []
         for truth in map(image, range(2)):
-            lq = degraded(truth, self.card.scale or 4) if self.has_lq else named.FIXED[recipe](truth)
+            lq = degraded(truth, self.card.scale or 4) if self.has_lq else recipes.FIXED[recipe](truth)
             error = np.array(Image.fromarray(lq).resize((48, 48), Image.Resampling.NEAREST)) - truth.astype(float)
             values.append(10 * np.log10(255**2 / np.mean(np.square(error if weights is None else error @ weights))))
         return float(np.mean(values))
@@ -277,7 +277,7 @@ def test_real_clips_match_their_fingerprints_and_no_others(shared) -> None:
 def test_methods_under_align_common_are_scored_on_the_same_pixels() -> None:
     """A method with other colours is scored uncorrected, and must still be cropped to what the others show."""
     truth = image(0, 128, 128)
-    output = named.FIXED["bi"](truth).repeat(4, axis=0).repeat(4, axis=1)
+    output = recipes.FIXED["bi"](truth).repeat(4, axis=0).repeat(4, axis=1)
     save(Path("clips/a"), truth)
     save(Path("inner/a"), output[8:-8, 8:-8])
     methods = {"whole": nearest, "dark": lambda frames: nearest(frames) * 0, "inner": "inner"}

@@ -4,7 +4,7 @@ import os
 from pathlib import Path
 from types import SimpleNamespace
 
-import little
+import mini_models
 import pytest
 import torch
 import torch.nn.functional as F
@@ -31,7 +31,7 @@ def clips(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> list[Clip]:
     monkeypatch.setattr("oasis.benchmark.timing.SIZE", (2, 24, 32))
     made = []
     for seed, name in enumerate("ab"):
-        video.write_clip(lq := Path(f"{name}.mkv"), little.moving(3, 12, 16, seed=seed), 25)
+        video.write_clip(lq := Path(f"{name}.mkv"), mini_models.moving(3, 12, 16, seed=seed), 25)
         place = {"dataset": "own", "gt": None, "is_truncated": False, "work": Path("work"), "matrix": None}
         made.append(Clip(name=name, stem=name, lq=lq, size=ClipSize(3, 12, 16), **place))
     return made

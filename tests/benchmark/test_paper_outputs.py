@@ -5,7 +5,7 @@ import subprocess
 import time
 from pathlib import Path
 
-import little
+import mini_models
 import numpy as np
 import pytest
 import torch.nn.functional as F
@@ -33,7 +33,7 @@ def save(folder: Path, frames: np.ndarray) -> Path:
 
 
 def clip(seed: int = 0) -> np.ndarray:
-    return np.ascontiguousarray(little.moving(3, 96, 128, seed=seed).permute(0, 2, 3, 1).numpy())
+    return np.ascontiguousarray(mini_models.moving(3, 96, 128, seed=seed).permute(0, 2, 3, 1).numpy())
 
 
 class Net(nn.Module):

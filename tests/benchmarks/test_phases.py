@@ -4,7 +4,7 @@ import pytest
 import torch
 from hypothesis import given
 from hypothesis import strategies as st
-from little import network
+from mini_models import network
 from phases import cpu_section_clock, exclusive_seconds, section_overhead
 
 from oasis.runs.sections import section

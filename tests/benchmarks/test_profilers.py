@@ -11,8 +11,8 @@ import profile_pipeline as pipeline
 import pytest
 import torch
 import trends
-from little import checkpoint, moving
 from messages import raises_about
+from mini_models import checkpoint, moving
 from profiler import Profile
 from torch import Tensor
 from trends import fit_growth

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from messages import raises_about
 
 from oasis.data import builtin, camera, photos
-from oasis.data.degrade import named
+from oasis.data.degrade import recipes
 from oasis.data.degrade.stages import blur_gaussian
 
 
@@ -83,7 +83,7 @@ def test_a_moving_object_covers_what_lies_before_it():
 
 def test_lq_is_the_recipe_applied(clip):
     seed = builtin.CLIPS[clip.name].seed
-    np.testing.assert_array_equal(clip.lq, np.stack(list(named.apply_recipe(clip.recipe, clip.hr, seed))))
+    np.testing.assert_array_equal(clip.lq, np.stack(list(recipes.apply_recipe(clip.recipe, clip.hr, seed))))
 
 
 @pytest.mark.slow

@@ -16,7 +16,7 @@ from messages import raises_about
 
 from oasis.data import builtin, cards
 from oasis.data.cards import DatasetCard, FrameSize
-from oasis.data.degrade import named
+from oasis.data.degrade import recipes
 
 FOLDER = Path(__file__).parents[2] / "datasets"
 NAMES = sorted(path.stem for path in FOLDER.glob("*.yaml"))
@@ -156,7 +156,7 @@ def test_sizes_and_layouts_of_our_cards(card: DatasetCard) -> None:
     assert card.hr_size is not None or not card.has_gt
     assert any(layout.lq for layout in card.layouts)
     assert any(layout.gt for layout in card.layouts) == card.has_gt
-    assert set(card.recipes.values()) <= set(named.NAMES)
+    assert set(card.recipes.values()) <= set(recipes.NAMES)
 
 
 def test_every_published_dataset_links_to_its_download(card: DatasetCard) -> None:

@@ -2,22 +2,22 @@
 
 from pathlib import Path
 
-import little
+import mini_models
 import numpy as np
 import pytest
 from PIL import Image
 
 from oasis.data import copies
-from oasis.data.degrade import named
+from oasis.data.degrade import recipes
 
-FRAMES = [frame.permute(1, 2, 0).numpy() for frame in little.moving(2, 64, 96)]
+FRAMES = [frame.permute(1, 2, 0).numpy() for frame in mini_models.moving(2, 64, 96)]
 
 
 def write(folder: Path, name: str = "{:08d}.png", recipe: str | None = None) -> None:
     folder.mkdir(parents=True)
     for number, frame in enumerate(FRAMES):
         pixels = np.ascontiguousarray(frame)
-        Image.fromarray(named.FIXED[recipe](pixels) if recipe else pixels).save(folder / name.format(number))
+        Image.fromarray(recipes.FIXED[recipe](pixels) if recipe else pixels).save(folder / name.format(number))
 
 
 @pytest.mark.parametrize(

@@ -8,7 +8,7 @@ from messages import raises_about
 
 from oasis import video
 from oasis.data import builtin, clips, prepare
-from oasis.data.degrade import named, stages
+from oasis.data.degrade import recipes, stages
 
 
 def clip(frames=3, height=24, width=32, seed=0):
@@ -33,19 +33,19 @@ def run(out, recipe="bi", seed=0, dataset="set", **clips):
     return prepare.prepare_dataset(clips, out, dataset=dataset, recipe=recipe, seed=seed)
 
 
-@pytest.mark.parametrize("recipe", named.NAMES)
+@pytest.mark.parametrize("recipe", recipes.NAMES)
 def test_lq_is_what_the_recipe_makes_and_the_record_says_so(tmp_path, recipe):
     video.write_clip(tmp_path / "a.mkv", tensor(clip()), 25)
     record = run(tmp_path / "out", recipe, a=tmp_path / "a.mkv")
     found = read(tmp_path / "out/lq/a")
-    if recipe in named.FIXED:
-        expected = named.FIXED[recipe](clip())
+    if recipe in recipes.FIXED:
+        expected = recipes.FIXED[recipe](clip())
         assert not (tmp_path / "out/recipes").exists()
     else:
-        drawn = named.load_recipe(tmp_path / "out/recipes/a.json")  # so that `oasis degrade --recipe` takes it, too
+        drawn = recipes.load_recipe(tmp_path / "out/recipes/a.json")  # so that `oasis degrade --recipe` takes it, too
         assert drawn["name"] == recipe
         noise_seed = json.loads((tmp_path / "out/recipes/a.json").read_text())["noise_seed"]
-        expected = np.stack(list(named.apply_recipe(drawn, clip(), noise_seed)))
+        expected = np.stack(list(recipes.apply_recipe(drawn, clip(), noise_seed)))
     np.testing.assert_array_equal(found, expected)
     assert record == json.loads((tmp_path / "out/prepared.json").read_text())
     assert {name: record[name] for name in record if name != "clips"} == {
@@ -132,7 +132,7 @@ def test_builtin_clips_are_written_as_they_are_rendered(tmp_path, monkeypatch):
         made = builtin.render_clip(name)
         np.testing.assert_array_equal(read(tmp_path / "gt" / name), made.hr)
         np.testing.assert_array_equal(read(tmp_path / "lq" / name), made.lq)
-        assert named.load_recipe(tmp_path / "recipes" / f"{name}.json") == made.recipe
+        assert recipes.load_recipe(tmp_path / "recipes" / f"{name}.json") == made.recipe
     assert (record["recipe"], len(record["clips"])) == ("builtin", 2)
     before = stored(tmp_path)
     prepare.prepare_builtin_clips(tmp_path)

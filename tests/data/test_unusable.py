@@ -6,7 +6,7 @@ import pytest
 from messages import raises_about
 from PIL import Image
 
-from oasis.data import cards, clips, layout, unusable
+from oasis.data import cards, clips, layout, unusable_files
 
 POINTER = "version https://git-lfs.github.com/spec/v1\noid sha256:{:064x}\nsize 12345\n"
 
@@ -28,7 +28,7 @@ def test_what_git_lfs_never_fetched_is_called_that(missing: str, tmp_path: Path)
     save_clip(tmp_path / "whole")
     with pytest.raises(ValueError, match=rf"{re.escape(str(path))} .*`git lfs pull`"):
         clips.find_clips(tmp_path)
-    assert unusable.is_pointer(path) and not unusable.is_pointer(tmp_path / "whole/00000000.png")
+    assert unusable_files.is_pointer(path) and not unusable_files.is_pointer(tmp_path / "whole/00000000.png")
 
 
 def test_a_test_set_that_git_lfs_never_fetched_is_called_that(tmp_path: Path) -> None:

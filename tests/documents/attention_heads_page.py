@@ -4,7 +4,7 @@ import functools
 from pathlib import Path
 
 import pandas as pd
-from brought import ROOT, clips, reduced_clips
+from user_files import ROOT, clips, reduced_clips
 
 
 def profiled_run(heads_csv: Path, *, first: int) -> None:

@@ -4,7 +4,7 @@ import functools
 import sys
 from pathlib import Path
 
-from brought import clips, copy_of_set
+from user_files import clips, copy_of_set
 
 ENLARGE = """import pathlib, sys
 from PIL import Image

@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from brought import film
+from user_files import film
 
 
 def larger_clips(folder: Path) -> None:

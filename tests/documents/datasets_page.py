@@ -2,7 +2,7 @@
 
 import shutil
 
-from brought import ROOT, clips, copy_of_set
+from user_files import ROOT, clips, copy_of_set
 
 WORDS = {"NAME": "udm10"}
 FILES = {

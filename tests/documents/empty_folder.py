@@ -13,8 +13,8 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import psutil
-from brought import material_of
 from page_examples import Example, Page
+from user_files import material_of
 from warm_python import started_server
 
 HERE = Path(__file__).parent

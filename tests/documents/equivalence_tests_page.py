@@ -2,8 +2,8 @@
 
 import functools
 
-from brought import clips
 from metrics_page import scores
+from user_files import clips
 
 WEIGHTS = ("alexnet", "vgg16")
 FILES = {

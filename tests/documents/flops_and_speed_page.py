@@ -3,7 +3,7 @@
 from pathlib import Path
 
 import torch
-from brought import clips
+from user_files import clips
 
 SOURCE = """
 from torch import nn

@@ -3,7 +3,7 @@
 import functools
 from pathlib import Path
 
-from brought import clips
+from user_files import clips
 
 from oasis import cli
 

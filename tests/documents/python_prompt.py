@@ -14,7 +14,7 @@ from pathlib import Path
 
 sys.path.append(str(Path(__file__).parents[1]))
 
-from brought import Material, material_of
+from user_files import Material, material_of
 
 
 def run_block(code: str, names: dict[str, object], material: Material) -> None:

@@ -3,7 +3,7 @@
 import functools
 
 import torch
-from brought import clips
+from user_files import clips
 
 SOURCE = """
 import torch.nn.functional as F

@@ -2,6 +2,6 @@
 
 import functools
 
-from brought import film
+from user_files import film
 
 FILES = {"clip.mp4": functools.partial(film, count=24)}

@@ -4,7 +4,7 @@ import functools
 import json
 from pathlib import Path
 
-from brought import clips
+from user_files import clips
 
 
 def stages(path: Path) -> None:

@@ -2,6 +2,6 @@
 
 import functools
 
-from brought import clips
+from user_files import clips
 
 FILES = {"clean": functools.partial(clips, count=9, size=128), "lq": None}

@@ -1,7 +1,7 @@
 """Run the examples of the README and the docs as typed: in an empty folder, in order, on small inputs.
 
 One page: `python -m pytest tests/documents -m slow -k metrics_page -s`. page_examples.py says what an example is
-and how to mark one, brought.py what readers bring, small_world/sitecustomize.py what is smaller here than at home.
+and how to mark one, user_files.py what readers bring, small_world/sitecustomize.py what is smaller here than at home.
 """
 
 import json

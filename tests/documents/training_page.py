@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from brought import film
+from user_files import film
 
 
 def other_videos(folder: Path) -> None:

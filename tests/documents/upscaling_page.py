@@ -3,7 +3,7 @@
 from pathlib import Path
 
 import torch
-from brought import frames
+from user_files import frames
 
 from oasis import video
 

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 import torch
-from little_pipelines import frames, pipeline
+from mini_pipelines import frames, pipeline
 
 from oasis import video
 from oasis.studies.profile import measure as profiling

@@ -10,12 +10,12 @@ import pytest
 import torch
 import torch.nn.functional as F
 from diffusers import CogVideoXTransformer3DModel, WanTransformer3DModel
-from little_pipelines import KINDS, TEXT, forward, transformer
+from mini_pipelines import KINDS, TEXT, forward, transformer
+from reference_statistics import check_statistics
 from safetensors.torch import load_file
 from test_routed_pipelines import GRIDS, attending, text_of
 from torch import Tensor, nn
 from wan_golden import DIT_CASES, read
-from whole_matrices import check_statistics
 
 from oasis.heads import watch
 from oasis.heads.probe import HeadProbe, HeadTables

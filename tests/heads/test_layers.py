@@ -11,13 +11,13 @@ import pytest
 import torch
 import torch.nn.functional as F
 import torch.utils.checkpoint
-from little_pipelines import forward as inputs_of
-from little_pipelines import pipeline, transformer
+from mini_pipelines import forward as inputs_of
+from mini_pipelines import pipeline, transformer
 from torch import Tensor, nn
 
 from oasis import adapters, heads
 from oasis.heads import pipelines
-from oasis.heads.parts import Part, regroup
+from oasis.heads.axis_parts import Part, regroup
 from oasis.heads.routed import weights_sha256
 from oasis.routing import FRAME, RoutingTable
 from oasis.routing.heads import read_heads

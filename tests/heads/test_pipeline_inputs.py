@@ -9,7 +9,7 @@ from typing import Any
 import diffusers
 import pytest
 import torch
-from little_pipelines import TEXT, frames
+from mini_pipelines import TEXT, frames
 from safetensors.torch import save_file
 from tokenizers import Tokenizer, models, pre_tokenizers, processors
 from transformers import PreTrainedTokenizerFast, T5Config, T5EncoderModel, UMT5Config, UMT5EncoderModel

@@ -5,7 +5,7 @@ from pathlib import Path
 import pandas as pd
 import pytest
 import torch
-from little_pipelines import frames, pipeline, transformer
+from mini_pipelines import frames, pipeline, transformer
 
 from oasis import video
 from oasis.cli import main

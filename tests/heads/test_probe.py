@@ -5,7 +5,7 @@ import dataclasses
 import numpy as np
 import pytest
 import torch
-from whole_matrices import check_statistics
+from reference_statistics import check_statistics
 
 from oasis.heads import probe, watch
 from oasis.heads.dit import OasisAdapter, network_input

@@ -13,7 +13,7 @@ import numpy as np
 import pandas as pd
 import pytest
 import torch
-from little_pipelines import KINDS, LAYERS, TEXT, frames, transformer
+from mini_pipelines import KINDS, LAYERS, TEXT, frames, transformer
 from safetensors.torch import save_file
 
 from oasis import adapters

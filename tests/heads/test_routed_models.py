@@ -14,8 +14,8 @@ import pytest
 import torch
 import torch.nn.functional as F
 import transformers
-from little_pipelines import LAYERS, TEXT, forward, transformer
-from plain_runs import MODELS, draw, first_tensor, fresh
+from mini_pipelines import LAYERS, TEXT, forward, transformer
+from reference_runs import MODELS, draw, first_tensor, fresh
 from torch import Tensor, nn
 from torch.utils._python_dispatch import TorchDispatchMode
 

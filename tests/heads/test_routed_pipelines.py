@@ -13,7 +13,7 @@ import numpy as np
 import pytest
 import torch
 import torch.nn.functional as F
-from little_pipelines import KINDS, LAYERS, TEXT, forward, transformer
+from mini_pipelines import KINDS, LAYERS, TEXT, forward, transformer
 from torch import Tensor, nn
 
 from oasis import adapters

@@ -9,7 +9,7 @@ import diffusers
 import pytest
 import torch
 import torch.nn.functional as F
-from little_transformers import TRANSFORMERS, VIDEO
+from tiny_transformers import TRANSFORMERS, VIDEO
 from torch import Tensor, nn
 
 from oasis.heads import AttentionCall, change, watch

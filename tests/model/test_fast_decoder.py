@@ -9,7 +9,7 @@ import numpy as np
 import pytest
 import torch
 import torch.nn.functional as F
-from little import parameter_counts
+from mini_models import parameter_counts
 from small_models import randomised, small_oasis
 from torch import Tensor
 
@@ -22,11 +22,11 @@ from oasis.model.vae import FastDecoder
 from oasis.train import shards, stages
 from oasis.train.dataset import Batch, ClipCrops, Corpus, CropSize
 from oasis.train.encoder import WanEncoder
+from oasis.train.initialisation import load_vae
 from oasis.train.loop import TrainingRun, train
 from oasis.train.losses import Objective
 from oasis.train.shards import Shards
 from oasis.train.stages import PRESETS, Stage
-from oasis.train.start import load_vae
 
 FAST = VAEConfig(kind="fast", channels=16, width=8, blocks=2)
 

@@ -4,7 +4,7 @@ import pytest
 import torch
 from hypothesis import example, given
 from hypothesis import strategies as st
-from little import network
+from mini_models import network
 from small_models import small_oasis
 from torch import Tensor, nn
 

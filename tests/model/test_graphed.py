@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 import torch
-from little import called_again, network, routed_network
+from mini_models import called_again, network, routed_network
 from small_models import randomised, small_oasis
 from torch import Tensor
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import torch
 from hypothesis import given
 from hypothesis import strategies as st
-from little import parameter_counts
+from mini_models import parameter_counts
 from small_models import WAN_VAE, randomised, small_oasis
 from wan_golden import listed_shapes
 

@@ -9,7 +9,7 @@ import pytest
 import torch
 import torch._dynamo
 import torch._dynamo.testing
-from little import WAN, network, routed_network
+from mini_models import WAN, network, routed_network
 from small_models import randomised
 
 from oasis.model.layers import rotary_table

@@ -7,7 +7,7 @@ from datetime import timedelta
 from pathlib import Path
 from typing import Any, NamedTuple
 
-import little
+import mini_models
 import pytest
 import torch
 import torch.distributed as dist
@@ -53,7 +53,7 @@ CASES = {
 
 
 def network(case: Case) -> Oasis:
-    model = little.network(layers=len(case.layers), heads=len(case.layers[0])).requires_grad_(False)
+    model = mini_models.network(layers=len(case.layers), heads=len(case.layers[0])).requires_grad_(False)
     route(model, RoutingTable(model="little", weights_sha256="", patterns=PATTERNS, layers=case.layers), None)
     return model
 
@@ -100,7 +100,7 @@ def work(rank: int, folder: Path) -> None:
     model = share_tokens_over_processes(network(CASES["dense"]), groups[3])
     results["clip"] = model(lq)
     results["probe"] = refusal(model.latents, lq, probe=lambda *_: None)
-    results["two heads"] = refusal(share_tokens_over_processes, little.network(heads=2), groups[3])
+    results["two heads"] = refusal(share_tokens_over_processes, mini_models.network(heads=2), groups[3])
     model.dit.head.requires_grad_(True)
     results["gradient of the head"] = refusal(model, lq)
     model.requires_grad_(True)

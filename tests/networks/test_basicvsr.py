@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 import torch
 from einops import rearrange
-from little import moving
+from mini_models import moving
 from PIL import Image
 from torch import Tensor, nn
 

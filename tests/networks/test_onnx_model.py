@@ -10,7 +10,7 @@ import onnx
 import pytest
 import torch
 import torch.nn.functional as F
-from little import moving
+from mini_models import moving
 from onnx import TensorProto, helper, numpy_helper
 from torch import Tensor, nn
 

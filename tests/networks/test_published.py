@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 import torch
-from little import moving
+from mini_models import moving
 
 from oasis import networks
 from oasis.data import weights

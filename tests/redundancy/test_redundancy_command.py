@@ -9,7 +9,7 @@ import pandas as pd
 import planted
 import pytest
 import torch
-from little import checkpoint
+from mini_models import checkpoint
 
 import oasis
 from oasis import video

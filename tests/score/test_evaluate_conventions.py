@@ -2,7 +2,7 @@
 
 import pytest
 import torch
-from little import moving
+from mini_models import moving
 
 import oasis
 from oasis.errors import UserError

@@ -15,7 +15,7 @@ import oasis
 from oasis import runs, video
 from oasis.cli import main
 from oasis.data import builtin, cards
-from oasis.data.degrade.named import FIXED
+from oasis.data.degrade.recipes import FIXED
 from oasis.files import tables
 from oasis.files.tables import Score
 from oasis.score import provenance, registry

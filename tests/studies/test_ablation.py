@@ -7,8 +7,8 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from little import moving
 from messages import assert_mentions
+from mini_models import moving
 
 from oasis import video
 from oasis.cli import main

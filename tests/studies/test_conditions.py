@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-import little
+import mini_models
 import numpy as np
 import pandas as pd
 import pytest
@@ -11,7 +11,7 @@ from messages import raises_about
 
 import oasis
 from oasis.data import builtin
-from oasis.data.degrade import named
+from oasis.data.degrade import recipes
 from oasis.heads import probe
 from oasis.heads.dit import OasisAdapter
 from oasis.model import checkpoint
@@ -33,7 +33,7 @@ def other(axis: str, name: str, **changes: object) -> conditions.Condition:
 
 @pytest.fixture(scope="module")
 def model(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    return little.checkpoint(tmp_path_factory.mktemp("model") / "little")
+    return mini_models.checkpoint(tmp_path_factory.mktemp("model") / "little")
 
 
 def test_a_condition_is_a_probe_of_the_clips_it_says(model: Path, tmp_path: Path) -> None:
@@ -44,9 +44,9 @@ def test_a_condition_is_a_probe_of_the_clips_it_says(model: Path, tmp_path: Path
     loaded.model.fold_constants()
     taken = []
     for name in CLIPS:
-        generator, noise = named.generator_and_noise_seed(name, 3)
-        recipe = named.draw_recipe("bi", generator, 9, 96, 144)
-        lq = np.stack(list(named.apply_recipe(recipe, builtin.render_clip(name).hr, noise)))
+        generator, noise = recipes.generator_and_noise_seed(name, 3)
+        recipe = recipes.draw_recipe("bi", generator, 9, 96, 144)
+        lq = np.stack(list(recipes.apply_recipe(recipe, builtin.render_clip(name).hr, noise)))
         taken.append((name, frames_to_tensor(lq[:5, 4:20, 10:26])))
     wanted = probe.measure_heads(OasisAdapter(loaded), taken, [parse_pattern(name) for name in PATTERNS]).heads
     found = read_heads(path)
@@ -55,7 +55,7 @@ def test_a_condition_is_a_probe_of_the_clips_it_says(model: Path, tmp_path: Path
 
 
 def test_each_condition_changes_what_it_says_and_nothing_else(model: Path, tmp_path: Path) -> None:
-    little.checkpoint(tmp_path / "other", seed=1)
+    mini_models.checkpoint(tmp_path / "other", seed=1)
     tried = [
         SMALL,
         other("content", "two", clips=CLIPS[:2], part_of="reference/small"),
@@ -105,7 +105,7 @@ def test_weights_that_come_with_a_routing_are_probed_dense() -> None:
     assert all(pattern == GLOBAL for layer in found.model.dit.patterns for pattern in layer)
     assert found.weights_sha256 == routed.weights_sha256
     dense = checkpoint.load(Path(oasis.__file__).parent / "assets" / "tiny-routed").model.eval()
-    lq = little.moving(5, 12, 12).transpose(0, 1)[None] / 127.5 - 1
+    lq = mini_models.moving(5, 12, 12).transpose(0, 1)[None] / 127.5 - 1
     with torch.inference_mode():
         one, other, another = (each(lq) for each in (found.model, dense, routed.model))
     assert torch.allclose(one, other, atol=1e-5) and not torch.allclose(one, another, atol=1e-3)

@@ -7,7 +7,7 @@ import pytest
 import torch
 from hypothesis import given
 from hypothesis import strategies as st
-from little import moving, network
+from mini_models import moving, network
 
 from oasis.heads.description import patterns_by_layer
 from oasis.heads.dit import DenseOasis, OasisAdapter

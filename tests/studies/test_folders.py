@@ -6,8 +6,8 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from little import checkpoint, moving
 from messages import assert_mentions
+from mini_models import checkpoint, moving
 
 from oasis import video
 from oasis.cli import main

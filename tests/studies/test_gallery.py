@@ -3,7 +3,7 @@
 import numpy as np
 import pandas as pd
 import pytest
-from little import checkpoint, moving
+from mini_models import checkpoint, moving
 
 from oasis import video
 from oasis.heads.dit import OasisAdapter

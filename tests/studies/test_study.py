@@ -17,9 +17,9 @@ import numpy as np
 import pandas as pd
 import pytest
 import torch
-from little import checkpoint, moving
-from little_pipelines import pipeline
 from messages import assert_mentions, raises_about
+from mini_models import checkpoint, moving
+from mini_pipelines import pipeline
 from torch import Tensor
 
 from oasis import video

@@ -22,11 +22,11 @@ from oasis.model.unshuffle import unshuffle
 from oasis.model.wan_decoder import WanDecoder
 from oasis.routing import FRAME, GLOBAL, RoutingTable
 from oasis.train import convert as module
-from oasis.train import start
+from oasis.train import initialisation
 from oasis.train.convert import ConversionRequest, convert
 from oasis.train.dataset import ClipCrops, CropSize
+from oasis.train.initialisation import load_trained_model
 from oasis.train.stages import PRESETS
-from oasis.train.start import load_trained_model
 
 TABLE = RoutingTable(
     model=SMALL.name, weights_sha256="", patterns={"G": GLOBAL, "F": FRAME}, layers=("GF", "FG"), rule={"name": "mine"}
@@ -40,7 +40,7 @@ def small(monkeypatch: pytest.MonkeyPatch) -> None:
     noise = np.random.default_rng(0).integers(0, 256, (9, 64, 64, 3), dtype=np.uint8)
     monkeypatch.setattr(module, "training_clips", lambda videos, family: ClipCrops({"noise": noise}, family))
     monkeypatch.setattr(module, "CROP", CropSize(batch=1, frames=5, height=64, width=64))
-    for place in (module, start):
+    for place in (module, initialisation):
         monkeypatch.setattr(place, "FIT_BATCHES", 3)
 
 
@@ -83,7 +83,7 @@ def test_the_fitted_embedding_shows_the_network_what_it_knows(tmp_path: Path) ->
     model = load(tmp_path / "out").model
     embedding, pretrained = model.dit.patch_embedding, transformer().patch_embedding
     encoder = module.read_encoder(tmp_path / "wan" / "Wan2.1_VAE.pth", SMALL.vae)
-    batches = list(start._fitting_batches(module.training_clips(None, "moderate"), (module.CROP,), 2026))
+    batches = list(initialisation._fitting_batches(module.training_clips(None, "moderate"), (module.CROP,), 2026))
     seen = torch.cat([embedding(unshuffle(batch.lq, 4)) for batch in batches])
     expected = torch.cat([pretrained(SMALL.clean_share * encoder.encode(batch.hr)) for batch in batches])
     assert (seen - expected).var() < 0.9 * expected.var()

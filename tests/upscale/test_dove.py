@@ -5,7 +5,7 @@ import shutil
 from collections.abc import Callable
 from pathlib import Path
 
-import little_dove
+import mini_dove
 import pytest
 import torch
 import torch.nn.functional as F
@@ -69,7 +69,7 @@ SIGNAL = 0.39354405750427773
 
 @pytest.fixture(scope="module")
 def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    return little_dove.folder(tmp_path_factory.mktemp("published"))
+    return mini_dove.folder(tmp_path_factory.mktemp("published"))
 
 
 @pytest.fixture(scope="module")
@@ -78,7 +78,7 @@ def model(folder: Path) -> dove.Dove:
 
 
 def lq(t: int, h: int, w: int) -> Tensor:
-    return video.to_network(little_dove.clip(t, h, w)).transpose(0, 1)[None]
+    return video.to_network(mini_dove.clip(t, h, w)).transpose(0, 1)[None]
 
 
 def places(clip: Tensor, h: int, w: int) -> Tensor:
@@ -113,7 +113,7 @@ def test_the_steps_are_these(size: tuple[int, int, int], model: dove.Dove) -> No
             16, None, (rows, columns), noised.shape[1] // 2, grid_type="slice", max_size=(rows, columns)
         )
         velocity = model.network(
-            noised, little_dove.drawn("prompt", 1, 5, 6), torch.tensor([399]), image_rotary_emb=rotary
+            noised, mini_dove.drawn("prompt", 1, 5, 6), torch.tensor([399]), image_rotary_emb=rotary
         )
         clean = SIGNAL**0.5 * noised - (1 - SIGNAL) ** 0.5 * velocity.sample
         expected = model.vae.decode(clean[:, 1:].transpose(1, 2) / 0.7).sample[:, :, :t, : 4 * h, : 4 * w]
@@ -154,7 +154,7 @@ def test_what_is_not_dove_is_refused(folder: Path, tmp_path: Path) -> None:
 
 
 def test_its_folder_is_a_model_of_the_command(folder: Path, tmp_path: Path) -> None:
-    video.write_clip(tmp_path / "in.mkv", little_dove.clip(3, 16, 20), 24)
+    video.write_clip(tmp_path / "in.mkv", mini_dove.clip(3, 16, 20), 24)
     assert cli.main(["upscale", str(tmp_path / "in.mkv"), str(tmp_path / "out.mkv"), "--model", str(folder)]) == 0
     expected = load_network(str(folder), "cpu").model(lq(3, 16, 20))[0].transpose(0, 1)
     assert torch.equal(video.read_clip(tmp_path / "out.mkv").frames, video.from_network(expected))

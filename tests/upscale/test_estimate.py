@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 import torch
-from little import checkpoint, moving
+from mini_models import checkpoint, moving
 
 from oasis import networks, video
 from oasis.cli import main

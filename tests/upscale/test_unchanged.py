@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 import torch
-from little import moving
+from mini_models import moving
 from torch import nn
 
 from oasis import networks, video

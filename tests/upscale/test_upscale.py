@@ -8,7 +8,7 @@ import torch
 from einops import repeat
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from little import moving, network
+from mini_models import moving, network
 
 from oasis import video
 from oasis.model.loading import build

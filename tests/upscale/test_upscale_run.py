@@ -22,7 +22,7 @@ import av
 import numpy as np
 import pytest
 import torch
-from little import WAN, called_again, checkpoint, moving
+from mini_models import WAN, called_again, checkpoint, moving
 
 from oasis import networks, video
 from oasis.cli import main

@@ -3,8 +3,8 @@
 from pathlib import Path
 
 import pytest
-from little import checkpoint
 from made import GREY, beside, encode, seconds, upscaled
+from mini_models import checkpoint
 from odd import BROKEN, READ, REFUSED
 
 from oasis import video

@@ -21,7 +21,7 @@ from oasis.extras.recall import budgets, kernels
 from oasis.extras.recall.blocks import Blocks, partition_into_blocks
 from oasis.extras.recall.choices import ESTIMATES, Choice, grid_tokens, parse_choice, unmasked_blocks, unmasked_scores
 from oasis.extras.recall.functions import UserFunction
-from oasis.extras.recall.stored import Layout, read_calls
+from oasis.extras.recall.saved_tensors import Layout, read_calls
 from oasis.extras.recall.summary import Summary, summary_without_page
 from oasis.heads import AttentionCall, DiffusersOptions, Tokens
 from oasis.studies.folders import replacing_results

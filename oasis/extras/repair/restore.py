@@ -15,7 +15,7 @@ from torch import Tensor
 
 from oasis import video
 from oasis.data.opencv import OpenCVMissing
-from oasis.extras.repair.find import COLOURLESS, DAMAGED, MISSING, REPEATED, RUINED
+from oasis.extras.repair.detection import COLOURLESS, DAMAGED, MISSING, REPEATED, RUINED
 from oasis.extras.repair.quality import LUMA_WEIGHTS
 from oasis.model.feather import run_in_tiles
 from oasis.model.oasis import Oasis

@@ -12,7 +12,7 @@ from av.video.frame import VideoFrame
 from oasis.extras.repair.restore import restore_frames
 from oasis.model.checkpoint import Loaded
 from oasis.upscale.job import FinishedSegments, VideoJob
-from oasis.video import folders, stored
+from oasis.video import folders, lossless
 from oasis.video.source import Pixels, decoded_frames, upright_frames, upright_pixels
 from oasis.video.target import choose_target, encoder_frame_rate, write_segment
 
@@ -163,7 +163,7 @@ def _write_video(path: Path, job: RepairJob, frames_in: Iterable[tuple[VideoFram
     """Write all frames: in their stored format for FFV1, otherwise encoded as in `oasis upscale`."""
     clip = job.source.path
     if job.target.codec == "ffv1":
-        stored.write_with_changed_frames(path, clip, frames_in, encoder_frame_rate(job.target))
+        lossless.write_with_changed_frames(path, clip, frames_in, encoder_frame_rate(job.target))
         return
     frames = (
         upright_pixels(clip, number, frame) if pixels is None else pixels

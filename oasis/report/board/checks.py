@@ -9,7 +9,7 @@ from numpy.typing import NDArray
 
 from oasis.data.cards.methods import MethodCard
 from oasis.errors import UserError
-from oasis.report.board import clips
+from oasis.report.board import datasets
 from oasis.score import registry
 
 _SENTENCES = {
@@ -55,9 +55,9 @@ def check_rows(frame: pd.DataFrame) -> None:
         outside = (frame["value"] < low - _TOLERANCE) | (frame["value"] > high + _TOLERANCE)
         _check_field(frame, outside & rows, "value", f"between {low:g} and {high:g} for {name}. Check its unit.")
     for dataset in frame["dataset"].cat.categories:
-        rows, names = frame["dataset"] == dataset, clips.accepted_clip_names(dataset)
-        if clips.canonical_name(dataset) != dataset:
-            _check_field(frame, rows, "dataset", f"{clips.canonical_name(dataset)!r}, the name on its dataset card")
+        rows, names = frame["dataset"] == dataset, datasets.accepted_clip_names(dataset)
+        if datasets.canonical_name(dataset) != dataset:
+            _check_field(frame, rows, "dataset", f"{datasets.canonical_name(dataset)!r}, the name on its dataset card")
         if names is not None:
             _check_field(frame, rows & ~frame["clip"].isin(names), "clip", f"a clip of the dataset {dataset}")
     twice = frame.duplicated(["dataset", "measure", "kind", "method", "clip"])

@@ -19,7 +19,7 @@ from matplotlib.ticker import FuncFormatter, LogLocator, MaxNLocator, NullFormat
 from matplotlib.transforms import Bbox
 
 from oasis.report import charts
-from oasis.report.board import clips, costs, measured
+from oasis.report.board import costs, datasets, measured
 from oasis.report.board.rows import KINDS, Rows, cached_on_rows
 
 FOLDER = "pictures"
@@ -128,9 +128,9 @@ def _seconds_as_in_table(rows: Rows, dataset: str) -> tuple[pd.DataFrame, str]:
 
 def _title_of_panel(rows: Rows, means: pd.DataFrame) -> str:
     first = means.iloc[0]
-    count, listed = first["n_expected"], clips.clip_count(first["dataset"])
+    count, listed = first["n_expected"], datasets.clip_count(first["dataset"])
     some = f"{count} of {listed} clips" if count < listed else ""
-    title = ", ".join(filter(None, (clips.title(first["dataset"]), some, rows.conditions[first["file"]].part)))
+    title = ", ".join(filter(None, (datasets.title(first["dataset"]), some, rows.conditions[first["file"]].part)))
     return textwrap.fill(title, 48)
 
 

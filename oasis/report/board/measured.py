@@ -9,7 +9,7 @@ from typing import Any, TypeAlias
 
 import pandas as pd
 
-from oasis.report.board import clips, columns, costs
+from oasis.report.board import columns, costs, datasets
 from oasis.report.board.cells import (
     BUSY,
     NOT_SIGNIFICANT,
@@ -52,12 +52,12 @@ def datasets_in_order(rows: Rows) -> list[str]:
     """Return the scored datasets: complete ones before partial ones, real before built-in, fuller tables first."""
 
     def sort_key(dataset: str) -> tuple[bool, bool, int]:
-        scored, card = _scored_datasets(rows)[dataset], clips.card_of(dataset)
+        scored, card = _scored_datasets(rows)[dataset], datasets.card_of(dataset)
         main = [column.key for column in scored.metric_columns if column.main]
         filled = scored.means["complete"] & scored.means["measure"].isin(main)
         return bool(scored.parts), card is not None and card.task == "built-in", -int(filled.sum())
 
-    return sorted(sorted(rows.summary["dataset"].unique(), key=clips.sort_key), key=sort_key)
+    return sorted(sorted(rows.summary["dataset"].unique(), key=datasets.sort_key), key=sort_key)
 
 
 def sort_column_of(rows: Rows, dataset: str) -> Column | None:
@@ -95,7 +95,7 @@ class _ScoredDataset:
 
     @cached_property
     def metric_columns(self) -> list[Column]:
-        return columns.metric_columns(list(self.means["measure"].unique()), clips.card_of(self.dataset))
+        return columns.metric_columns(list(self.means["measure"].unique()), datasets.card_of(self.dataset))
 
     @cached_property
     def leading(self) -> Column | None:
@@ -124,7 +124,7 @@ class _ScoredDataset:
         ]
         return BoardTable(
             name=self.dataset,
-            title=", ".join((clips.title(self.dataset), *self.parts)),
+            title=", ".join((datasets.title(self.dataset), *self.parts)),
             columns=tuple(column for column, _ in filled),
             lines=tuple(lines),
             notes=tuple(self._omitted_metrics(cells_by_key)),
@@ -151,7 +151,7 @@ class _ScoredDataset:
     @cached_property
     def parts(self) -> list[str]:
         """Words for the title on what is missing from the dataset; empty if it is complete."""
-        count, listed = int(self.means["n_expected"].max()), clips.clip_count(self.dataset)
+        count, listed = int(self.means["n_expected"].max()), datasets.clip_count(self.dataset)
         stated = list(dict.fromkeys(conditions.part for conditions in self.conditions.values() if conditions.part))
         some = f"{count} of {listed} clips"
         if count >= listed or any(some in part for part in stated):
@@ -239,7 +239,7 @@ class _ScoredDataset:
             )
 
     def _was_tuned_here(self, method: str) -> bool:
-        return method.startswith(DEMONSTRATION) and clips.dataset_name(self.dataset) == TUNING_SET
+        return method.startswith(DEMONSTRATION) and datasets.dataset_name(self.dataset) == TUNING_SET
 
     def _omitted_metrics(self, shown_keys: Collection[str]) -> Iterator[str]:
         """Yield why each metric that no method has a value for is missing."""

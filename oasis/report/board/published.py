@@ -4,7 +4,7 @@ from typing import Any
 
 import pandas as pd
 
-from oasis.report.board import clips
+from oasis.report.board import datasets
 from oasis.report.board.cells import BoardTable, Cell, Column, Line, fixed_decimals
 from oasis.report.board.rows import Rows
 from oasis.score import registry
@@ -107,5 +107,5 @@ def published_beside_ours(rows: Rows) -> BoardTable | None:
 
 def _is_whole(rows: Rows, mean: dict[str, Any]) -> bool:
     """Return whether a summary row covers all clips and frames of its dataset."""
-    has_all_clips = mean["n_expected"] >= clips.clip_count(mean["dataset"])
+    has_all_clips = mean["n_expected"] >= datasets.clip_count(mean["dataset"])
     return has_all_clips and not rows.conditions[mean["file"]].part

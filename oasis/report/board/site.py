@@ -11,7 +11,7 @@ import pandas as pd
 from oasis import files
 from oasis.report.board import tables
 from oasis.report.board.cells import ARROWS, BoardTable, Cell, fixed_decimals
-from oasis.report.board.clips import title
+from oasis.report.board.datasets import title
 from oasis.report.board.measured import datasets_in_order
 from oasis.report.board.rows import Rows
 from oasis.report.html import TEMPLATES, file_names, link_address, render_template

@@ -13,7 +13,7 @@ import numpy as np
 import pandas as pd
 from numpy.typing import NDArray
 
-from oasis.report.board import clips
+from oasis.report.board import datasets
 from oasis.runs import limits
 from oasis.score import intervals, registry
 from oasis.score.registry import Metric
@@ -64,7 +64,7 @@ def group_by_metric(scores: pd.DataFrame) -> Iterator[ComparedValues]:
     values = scores["value"].to_numpy(np.float64)
     for dataset, of_dataset in columns["dataset"].split(np.arange(len(scores))):
         present = set(columns["clip"].labels[np.unique(columns["clip"].codes[of_dataset])])
-        listed = set(clips.clip_names(dataset) or ())
+        listed = set(datasets.clip_names(dataset) or ())
         clip_order = tuple(sorted(listed if listed and listed <= present else present))
         clip_indices = pd.Index(clip_order).get_indexer(columns["clip"].labels)
         for metric, rows in columns["measure"].split(of_dataset):

@@ -4,7 +4,7 @@ import math
 from collections.abc import Iterator, Sequence
 from typing import Any
 
-from oasis.report.board import clips
+from oasis.report.board import datasets
 from oasis.report.board.cells import SIGNS
 from oasis.report.board.cells import BoardTable as BoardTable
 from oasis.report.board.cells import Cell as Cell
@@ -54,8 +54,8 @@ def shared_notes(measured: Sequence[BoardTable]) -> Iterator[str]:
 
 def unmeasured_datasets(rows: Rows) -> list[str]:
     """Return the titles of the `CORE_DATASETS` datasets that have no results."""
-    measured = {clips.dataset_name(str(name)) for name in rows.summary["dataset"].unique()}
-    return [clips.title(name) for name in clips.CORE_DATASETS if name not in measured]
+    measured = {datasets.dataset_name(str(name)) for name in rows.summary["dataset"].unique()}
+    return [datasets.title(name) for name in datasets.CORE_DATASETS if name not in measured]
 
 
 def warn_of_few_clips(rows: Rows) -> str:
@@ -66,7 +66,7 @@ def warn_of_few_clips(rows: Rows) -> str:
         count, pairs = int(part["n"].max()), part["measure"].value_counts()
         min_p = 2.0 ** (1 - count)  # of Wilcoxon's test, when one method wins on every clip
         if min_p * pairs[pairs > 0].min() >= ALPHA:  # Holm's correction multiplies it by the number of pairs
-            counts_by_title[clips.title(str(dataset))] = count
+            counts_by_title[datasets.title(str(dataset))] = count
     every = len(counts_by_title) == rows.summary["dataset"].nunique()
     titles = "any dataset here" if every else "; ".join(counts_by_title)
     sentence = f"There are too few clips for a significant Wilcoxon test between pairs of methods on {titles}."

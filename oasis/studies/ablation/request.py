@@ -6,7 +6,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 
 from oasis.data import builtin
-from oasis.data.degrade import named
+from oasis.data.degrade import recipes
 from oasis.errors import UserError
 from oasis.files import tables
 from oasis.studies.ablation import heldout
@@ -71,8 +71,8 @@ class AblationRequest:
             raise UserError(
                 "--recipes needs --videos. Built-in clips always use the degradation of the training crops."
             )
-        if unknown := set(self.recipes or ()) - set(named.NAMES):
-            raise UserError(f"--recipes: unknown degradation {min(unknown)!r}. Choose from: {', '.join(named.NAMES)}")
+        if unknown := set(self.recipes or ()) - set(recipes.NAMES):
+            raise UserError(f"--recipes: unknown degradation {min(unknown)!r}. Choose from: {', '.join(recipes.NAMES)}")
         self.training_stages()
         available = len(builtin.builtin_clip_names("test"))
         if self.videos is None and self.clips is not None and not 1 <= self.clips <= available:

@@ -14,7 +14,7 @@ from torch import Tensor
 from tqdm import trange
 
 from oasis.model.vae import principal_components
-from oasis.train.start import RIDGE, least_squares
+from oasis.train.initialisation import RIDGE, least_squares
 
 Kernel = Float[Tensor, "_o _i 3 3"]
 Images = Float[Tensor, "_b _c _h _w"]

@@ -6,18 +6,18 @@ import re
 import numpy as np
 import pytest
 
-from oasis.data.degrade import named, strengths
+from oasis.data.degrade import recipes, strengths
 
 
 def degraded(recipe):
     detail = np.random.default_rng(0).integers(0, 256, (8, 8, 3), dtype=np.uint8).repeat(8, 0).repeat(8, 1)
     clip = np.stack([np.roll(detail, 4 * number, axis=1) for number in range(recipe["frames"])])
-    return np.stack(list(named.apply_recipe(recipe, clip, seed=0)))
+    return np.stack(list(recipes.apply_recipe(recipe, clip, seed=0)))
 
 
 def undamaged(name, frames):
     """Return a recipe that reduces the clip and does nothing else."""
-    recipe = named.draw_recipe(name, np.random.default_rng(0), frames, 64, 64)
+    recipe = recipes.draw_recipe(name, np.random.default_rng(0), frames, 64, 64)
     whole = {"jpeg_quality": None, "bits": 0, "shown": list(range(frames)), "torn": [[0, 0]] * frames}
     whole |= dict.fromkeys(("blended", "noise_sigma"), [0.0] * frames) | {"blur_sigma": [0.5] * frames}
     recipe["drawn"] |= {field: value for field, value in whole.items() if field in recipe["drawn"]}
@@ -37,7 +37,7 @@ def test_damage_begins_anywhere_in_stretches_of_many_lengths_and_leaves_a_good_f
 
 
 def test_bad_frames_lose_the_detail_that_good_ones_keep():
-    recipe = named.draw_recipe("uneven", np.random.default_rng(1), 17, 64, 64)
+    recipe = recipes.draw_recipe("uneven", np.random.default_rng(1), 17, 64, 64)
     recipe["drawn"] |= {"bits": 0, "shown": list(range(17)), "noise_sigma": [0.0] * 17}
     bad, left = np.array(recipe["drawn"]["bad"]), degraded(recipe).std(axis=(1, 2, 3))
     assert bad.any() and left[bad].max() < 0.8 * left[~bad].min()
@@ -46,7 +46,7 @@ def test_bad_frames_lose_the_detail_that_good_ones_keep():
 @pytest.mark.parametrize("frames", [1, 2, 6])
 def test_damage_of_any_kind_leaves_every_frame_there(frames):
     for seed in range(8):
-        recipe = named.draw_recipe("damaged", np.random.default_rng(seed), frames, 64, 64)
+        recipe = recipes.draw_recipe("damaged", np.random.default_rng(seed), frames, 64, 64)
         assert degraded(recipe).shape == (frames, 16, 16, 3)
 
 
@@ -93,4 +93,4 @@ def test_a_recipe_that_cannot_have_been_drawn_is_refused(tmp_path, name, field, 
     recipe["drawn"][field] = value
     (tmp_path / "recipe.json").write_text(json.dumps(recipe))
     with pytest.raises(ValueError, match=re.escape(f"recipe.json: field 'drawn.{field}{said};")):
-        named.load_recipe(tmp_path / "recipe.json")
+        recipes.load_recipe(tmp_path / "recipe.json")

@@ -12,7 +12,7 @@ from PIL import Image
 from oasis import video
 from oasis.cli import main
 from oasis.data.clips import hash_pixels
-from oasis.data.degrade import named
+from oasis.data.degrade import recipes
 
 
 def pixels(frames=3, height=24, width=32, seed=0):
@@ -40,20 +40,20 @@ def stored(folder):
     return {path: (path.read_bytes(), path.stat().st_ino) for path in sorted(folder.rglob("*")) if path.is_file()}
 
 
-@pytest.mark.parametrize("name", named.NAMES)
+@pytest.mark.parametrize("name", recipes.NAMES)
 def test_the_record_holds_all_that_makes_the_clip_again(tmp_path, name):
     clip, out = write(tmp_path / "a.mkv"), tmp_path / "lq.mkv"
     assert run(clip, out, "--recipe", name, "--seed", 3) == 0
     record = json.loads((tmp_path / "lq.mkv.json").read_text())
     found = video.read_clip(out)
-    expected = np.stack(list(named.apply_recipe(record["recipe"], pixels(), record["noise_seed"])))
+    expected = np.stack(list(recipes.apply_recipe(record["recipe"], pixels(), record["noise_seed"])))
     np.testing.assert_array_equal(found.frames.permute(0, 2, 3, 1).numpy(), expected)
     assert found.fps == 24
     assert record["lq_sha256"] == hash_pixels(video.frame_tensors(out)).sha256
     assert record["source_sha256"] == hash_pixels(video.frame_tensors(clip)).sha256
     assert (record["clip"], record["seed"], record["cropped_from"]) == ("a", 3, None)
-    assert named.load_recipe(tmp_path / "lq.mkv.json") == record["recipe"]
-    assert record["noise_seed"] == named.generator_and_noise_seed("a", 3)[1]
+    assert recipes.load_recipe(tmp_path / "lq.mkv.json") == record["recipe"]
+    assert record["noise_seed"] == recipes.generator_and_noise_seed("a", 3)[1]
     assert run(clip, tmp_path / "again.mkv", "--recipe", tmp_path / "lq.mkv.json", "--seed", 3) == 0
     assert (tmp_path / "again.mkv").read_bytes() == out.read_bytes()
 
@@ -180,7 +180,7 @@ def test_photographs_of_mixed_sizes_are_degraded_one_by_one_and_not_again(tmp_pa
     assert run(tmp_path / "HR", tmp_path / "LR", "--recipe", "bi") == 0
     for name, pixels in photographs.items():
         height, width = (side - side % 4 for side in sizes[name])
-        expected = named.FIXED["bi"](np.ascontiguousarray(pixels[:height, :width]))
+        expected = recipes.FIXED["bi"](np.ascontiguousarray(pixels[:height, :width]))
         assert np.array_equal(Image.open((tmp_path / "LR" / name).with_suffix(".png")), expected)
     before = stored(tmp_path)
     assert run(tmp_path / "HR", tmp_path / "LR", "--recipe", "bi") == 0

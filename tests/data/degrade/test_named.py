@@ -7,14 +7,14 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from messages import raises_about
 
-from oasis.data.degrade import named, second_order, stages
-from oasis.data.degrade.named import NAMES
+from oasis.data.degrade import recipes, second_order, stages
+from oasis.data.degrade.recipes import NAMES
 from oasis.data.degrade.second_order import VARIANTS, PipelineForm
 from oasis.runs import dist
 
 cv2 = pytest.importorskip("cv2", exc_type=ImportError)
 
-DRAWN = [name for name in NAMES if name not in named.FIXED]
+DRAWN = [name for name in NAMES if name not in recipes.FIXED]
 
 
 def clip(frames=4, height=24, width=32, seed=0):
@@ -22,18 +22,18 @@ def clip(frames=4, height=24, width=32, seed=0):
 
 
 def drawn(name, seed=0, frames=4, height=24, width=32):
-    return named.draw_recipe(name, np.random.default_rng(seed), frames, height, width)
+    return recipes.draw_recipe(name, np.random.default_rng(seed), frames, height, width)
 
 
 def applied(recipe, frames, seed=0):
-    return np.stack(list(named.apply_recipe(recipe, frames, seed)))
+    return np.stack(list(recipes.apply_recipe(recipe, frames, seed)))
 
 
 def degraded(job):
     """Degrade a clip of a name, in any process."""
     name, clip_name = job
-    generator, seed = named.generator_and_noise_seed(clip_name, 3)
-    recipe = named.draw_recipe(name, generator, 4, 24, 32)
+    generator, seed = recipes.generator_and_noise_seed(clip_name, 3)
+    recipe = recipes.draw_recipe(name, generator, 4, 24, 32)
     return recipe, applied(recipe, clip(seed=len(clip_name)), seed).tobytes()
 
 
@@ -61,7 +61,7 @@ def test_what_is_drawn_is_read_back(tmp_path_factory, name, seed):
     recipe = drawn(name, seed)
     for held in (recipe, {"recipe": recipe, "seed": 3}):
         path.write_text(json.dumps(held))
-        assert named.load_recipe(path) == recipe
+        assert recipes.load_recipe(path) == recipe
 
 
 def test_names_mean_what_their_families_do():
@@ -105,7 +105,7 @@ def test_bytes_depend_neither_on_the_process_nor_on_the_order_of_clips():
 
 
 def test_seeds_differ_by_name_and_number():
-    seeds = [named.generator_and_noise_seed(name, seed) for name in ("a", "b") for seed in (0, 1)]
+    seeds = [recipes.generator_and_noise_seed(name, seed) for name in ("a", "b") for seed in (0, 1)]
     assert len({noise for _, noise in seeds}) == 4
     assert len({generator.integers(2**62) for generator, _ in seeds}) == 4
 
@@ -198,7 +198,7 @@ def test_a_mutated_recipe_is_refused_in_one_sentence(tmp_path_factory, data, nam
     file = tmp_path_factory.mktemp("recipe") / "r.json"
     file.write_text(json.dumps(recipe))
     with pytest.raises(ValueError, match=r"r\.json: ") as refused:
-        named.load_recipe(file)
+        recipes.load_recipe(file)
     assert any(said in str(refused.value) for said in ("allowed: ", "required: ", "must give 8x6 pixels"))
     assert "\n" not in str(refused.value)
 
@@ -216,7 +216,7 @@ def test_a_mutated_recipe_is_refused_in_one_sentence(tmp_path_factory, data, nam
 def test_what_is_no_recipe_is_refused(tmp_path, text, said):
     (tmp_path / "r.json").write_text(text)
     with pytest.raises(ValueError) as refused:
-        named.load_recipe(tmp_path / "r.json")
+        recipes.load_recipe(tmp_path / "r.json")
     assert str(refused.value).startswith(str(tmp_path / "r.json")) and said in str(refused.value)
 
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import numpy as np
 import pytest
-from little import moving
+from mini_models import moving
 
 from oasis import cli, video
 from oasis.cli import compare, options

@@ -10,7 +10,7 @@ from PIL import Image
 
 from oasis import cli, video
 from oasis.data import builtin
-from oasis.extras.compare import excerpt, finished
+from oasis.extras.compare import excerpt, external_outputs
 from oasis.video.random_access import describe_video
 
 
@@ -51,10 +51,12 @@ WAYS = {  # what a program makes of the truth, what is said of it, and by how ma
 def test_an_output_is_cut_to_the_pixels_of_the_truth(film: Path, truth: np.ndarray, tmp_path: Path, way: str) -> None:
     change, said, levels = WAYS[way]
     source = describe_video(film)
-    output = finished.describe_output("theirs", write(tmp_path / "theirs.mkv", change(truth)), source)
-    first, [(_, placement)] = finished.align_outputs(source, [output], {}, 1)
-    clip = excerpt.write_excerpt(source, tmp_path, {}, first, within=finished.common_region(source, [placement]))
-    made = finished.crop_output(output, placement, clip)
+    output = external_outputs.describe_output("theirs", write(tmp_path / "theirs.mkv", change(truth)), source)
+    first, [(_, placement)] = external_outputs.align_outputs(source, [output], {}, 1)
+    clip = excerpt.write_excerpt(
+        source, tmp_path, {}, first, within=external_outputs.common_region(source, [placement])
+    )
+    made = external_outputs.crop_output(output, placement, clip)
     rows, columns = (slice(4 * side.start, 4 * side.stop) for side in clip.region())
     wanted = truth[first : first + 16, rows, columns].astype(int)
     assert np.abs(np.stack(list(video.frame_arrays(made.clip))) - wanted).mean() <= levels

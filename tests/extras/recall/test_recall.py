@@ -22,7 +22,7 @@ from oasis.cli import main
 from oasis.extras.recall import measure
 from oasis.extras.recall.blocks import partition_into_blocks
 from oasis.extras.recall.choices import grid_tokens, parse_choice
-from oasis.extras.recall.stored import read_calls
+from oasis.extras.recall.saved_tensors import read_calls
 from oasis.heads import AttentionCall, Tokens
 from oasis.routing import densities
 

@@ -8,7 +8,7 @@ from jaxtyping import UInt8
 from numpy import ndarray
 
 from oasis.data import builtin
-from oasis.extras.repair.find import COLOURLESS, NOISY, REPEATED, RUINED, SOFT, survey_frames
+from oasis.extras.repair.detection import COLOURLESS, NOISY, REPEATED, RUINED, SOFT, survey_frames
 from oasis.extras.repair.run import plan_stretches
 from oasis.video import pixels
 

@@ -6,7 +6,7 @@ import torch.distributed
 from exact import check_against_the_mask, draw_qkv
 from hypothesis import given
 from hypothesis import strategies as st
-from little import network
+from mini_models import network
 from strategies import grids, patterns
 from torch import Tensor
 

@@ -11,7 +11,7 @@ import pytest
 import torch
 from hypothesis import given
 from hypothesis import strategies as st
-from little import parameter_counts
+from mini_models import parameter_counts
 from small_models import SMALL_VAE, WAN_VAE, small_oasis
 from strategies import grids, patterns
 from torch import Tensor, nn

@@ -10,7 +10,7 @@ from PIL import Image
 
 from oasis.files import tables
 from oasis.files.tables import Routing, Score, Timing
-from oasis.report.board import clips as cards
+from oasis.report.board import datasets as cards
 from oasis.report.board import rows as board
 from oasis.score import registry
 

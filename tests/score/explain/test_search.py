@@ -15,8 +15,8 @@ from oasis.cli import main
 from oasis.data import builtin, opencv
 from oasis.files import records
 from oasis.score.explain.borders import try_clips
+from oasis.score.explain.matching import Finding, Reading, search
 from oasis.score.explain.reported import parse_value
-from oasis.score.explain.search import Finding, Reading, search
 from oasis.score.request import ScoreRequest, plan
 from oasis.video.ffmpeg import ffmpeg_with_pipe
 

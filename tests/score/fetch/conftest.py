@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
-from served import TOY, Server
+from local_server import TOY, Server
 
 from oasis.data import weights
 

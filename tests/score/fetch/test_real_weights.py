@@ -8,8 +8,8 @@ import numpy as np
 import pytest
 import skimage
 import torch
+from local_server import Server
 from PIL import Image
-from served import Server
 
 from oasis import video
 from oasis.cli import main

@@ -20,9 +20,9 @@ from unittest import mock
 import numpy as np
 import pytest
 import torch
+from local_server import TOY, Server
 from messages import assert_mentions, raises_about
 from safetensors.numpy import load_file, save
-from served import TOY, Server
 
 from oasis import files
 from oasis.cli import main

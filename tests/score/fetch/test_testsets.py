@@ -6,8 +6,8 @@ from pathlib import Path
 import numpy as np
 import pytest
 import yaml
+from local_server import Server
 from PIL import Image
-from served import Server
 
 from oasis import video
 from oasis.cli import main

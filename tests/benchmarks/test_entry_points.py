@@ -7,8 +7,8 @@ from pathlib import Path
 import profile_peers
 import profile_scoring
 import pytest
-from little import checkpoint, moving
 from messages import assert_mentions
+from mini_models import checkpoint, moving
 
 from oasis import video
 from oasis.files import tables

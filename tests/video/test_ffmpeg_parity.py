@@ -13,7 +13,7 @@ from numpy import ndarray
 from oracle import RATE, Kind, Mark, Shown, kinds, show, write_film
 
 from oasis.cli import main
-from oasis.extras.repair.find import REPEATED
+from oasis.extras.repair.detection import REPEATED
 from oasis.extras.repair.run import RepairJob, repair_video
 from oasis.model.checkpoint import Loaded
 from oasis.model.loading import load_model

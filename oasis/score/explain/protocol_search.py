@@ -8,14 +8,14 @@ from dataclasses import dataclass, replace
 import numpy as np
 
 from oasis import video
-from oasis.data.degrade import named
+from oasis.data.degrade import recipes
 from oasis.errors import UserError
 from oasis.runs import dist
 from oasis.score import clip, registry
-from oasis.score.explain import borders, by_ffmpeg, search
+from oasis.score.explain import borders, by_ffmpeg, matching
 from oasis.score.explain.by_ffmpeg import FilterValue
+from oasis.score.explain.matching import Candidate, Finding, Reading
 from oasis.score.explain.reported import ReportedValue
-from oasis.score.explain.search import Candidate, Finding, Reading
 from oasis.score.metrics.meter import Result
 from oasis.score.request import ClipJob, Plan, has_coarse_chroma
 
@@ -66,7 +66,7 @@ def find_protocol(plan: Plan, reported: Sequence[ReportedValue], workers: int) -
 
     Raises ValueError if clips are missing or cannot be compared.
     """
-    quick = [value for value in reported if value.family in search.PROTOCOLS]
+    quick = [value for value in reported if value.family in matching.PROTOCOLS]
     slow = [value for value in reported if value not in quick]
     plan = _needed_clips(plan, reported, needs_gt=bool(quick))
     if not quick:
@@ -97,7 +97,7 @@ def _search_readings(
             rejection = rejection or f"{problems[0].clip}: {problems[0].problem}"
             continue
         readings.append(reading)
-        finding = search.search(readings, reported)
+        finding = matching.search(readings, reported)
         if finding.explained:
             break
     if finding is None:
@@ -214,7 +214,7 @@ def _compare(
         return SlowMetricMatch(reported=reported, name=name, problem=problem)
     values, lengths = [], []
     for result in selected.values():
-        chosen = search.choose_frames(best.frames, len(result.series)) if best and result.series else None
+        chosen = matching.choose_frames(best.frames, len(result.series)) if best and result.series else None
         series = result.series[chosen.start : chosen.stop] if chosen else result.series
         values.append(statistics.fmean(series) if series else result.value)
         lengths.append(max(1, len(series)))
@@ -229,11 +229,11 @@ def describe_input(plan: Plan) -> str:
         return ""
     gt, lq = (next(iter(video.frame_arrays(path))) for path in (job.reference, job.lq))
     scale = gt.shape[0] // lq.shape[0]
-    if scale != named.SCALE or any(side % scale for side in gt.shape[:2]) or gt.shape[0] // scale != lq.shape[0]:
+    if scale != recipes.SCALE or any(side % scale for side in gt.shape[:2]) or gt.shape[0] // scale != lq.shape[0]:
         return f"the input ({lq.shape[1]}x{lq.shape[0]}) is not a quarter of the size of the ground truth"
     off = {
         name: float(np.abs(make(gt).astype(int) - lq).mean())
-        for name, make in named.FIXED.items()
+        for name, make in recipes.FIXED.items()
         if name not in ("bi", "bd")
     }
     name = min(off, key=off.__getitem__)

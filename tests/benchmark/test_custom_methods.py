@@ -11,7 +11,7 @@ from dataclasses import asdict, replace
 from pathlib import Path
 
 import imageio_ffmpeg
-import little
+import mini_models
 import numpy as np
 import pytest
 import torch
@@ -21,7 +21,7 @@ from PIL import Image
 from oasis import bench, video
 from oasis.benchmark import costs, inputs, stopwatch, timing
 from oasis.cli import main
-from oasis.data.degrade import named
+from oasis.data.degrade import recipes
 
 LENGTHS = {"beach": 5, "my city": 3, "night.v2": 4, "still": 1, "walk": 2}
 MY_VSR = """
@@ -51,7 +51,7 @@ OWN = [
 
 
 def clip(frames: int, seed: int = 0, height: int = 64, width: int = 80) -> np.ndarray:
-    return np.ascontiguousarray(little.moving(frames, height, width, seed=seed).permute(0, 2, 3, 1).numpy())
+    return np.ascontiguousarray(mini_models.moving(frames, height, width, seed=seed).permute(0, 2, 3, 1).numpy())
 
 
 def save(path: Path, frames: np.ndarray) -> None:
@@ -101,7 +101,7 @@ def finished(tmp_path_factory: pytest.TempPathFactory) -> Path:
     for seed, (name, frames) in enumerate(LENGTHS.items()):
         truth = clip(frames, seed)
         save(folder / "clips" / (f"{name}.mkv" if seed % 2 == 0 else name), truth)
-        save(folder / "outputs" / f"{name}.mkv", enlarged(named.FIXED["bi"](truth), Image.Resampling.BICUBIC))
+        save(folder / "outputs" / f"{name}.mkv", enlarged(recipes.FIXED["bi"](truth), Image.Resampling.BICUBIC))
     (folder / "my_vsr.py").write_text(MY_VSR.format(mode="nearest"))
     (folder / "infer.py").write_text(INFER)
     done = subprocess.run(
@@ -129,7 +129,7 @@ def test_a_function_a_script_and_outputs_have_the_scores_of_numpy_with_each_clip
     ways = {"mine": Image.Resampling.NEAREST, script: Image.Resampling.LANCZOS, "theirs": Image.Resampling.BICUBIC}
     truths = [clip(frames, seed) for seed, frames in enumerate(LENGTHS.values())]
     for method, how in ways.items():
-        expected = np.mean([psnr(enlarged(named.FIXED["bi"](truth), how), truth, LUMA) for truth in truths])
+        expected = np.mean([psnr(enlarged(recipes.FIXED["bi"](truth), how), truth, LUMA) for truth in truths])
         assert float(found[method]["value"]) == pytest.approx(expected, abs=1e-3)
         assert (found[method]["clips"], found[method]["frames"], found[method]["status"]) == ("5", "15", "ok")
     assert values("ewarp_excess")["mine"]["status"] == "incomplete"  # a single frame has no motion
@@ -196,7 +196,7 @@ def test_a_provisional_table_comes_first_and_a_stopped_run_goes_on(empty_folder:
     result = run()
     assert Path("calls.txt").read_text().split() == ["10", "16", "16"]
     assert "provisional" not in Path("runs/bench/leaderboard.md").read_text(encoding="utf-8") + str(result)
-    expected = psnr(enlarged(named.FIXED["bi"](truth), Image.Resampling.NEAREST), truth, None)  # of RGB
+    expected = psnr(enlarged(recipes.FIXED["bi"](truth), Image.Resampling.NEAREST), truth, None)  # of RGB
     assert f"{expected:.2f}" in str(result) and "PSNR (RGB)" in str(result) and "011 (16 frames)" in str(result)
     assert result.values.query("measure == 'psnr'")["value"].tolist() == pytest.approx([expected] * 2, abs=1e-4)
     assert result.save("paper/table.md").read_text(encoding="utf-8").count(f"**{expected:.2f}**") == 2
@@ -207,10 +207,10 @@ def test_a_provisional_table_comes_first_and_a_stopped_run_goes_on(empty_folder:
 def test_udm10_in_its_original_archive_gets_scores_and_a_module_stays_as_it_was(empty_folder: None) -> None:
     truth = clip(2)
     save(Path("SETS/udm10/archpeople/truth"), truth)
-    save(Path("SETS/udm10/archpeople/blur4"), named.FIXED["bd-pfnl"](truth))
+    save(Path("SETS/udm10/archpeople/blur4"), recipes.FIXED["bd-pfnl"](truth))
     module = torch.nn.Sequential(torch.nn.Dropout(), torch.nn.Upsample(scale_factor=4), torch.nn.PReLU())
     result = bench({"mine": module}, data="SETS", metrics=["psnr@y"])
-    expected = psnr(enlarged(named.FIXED["bd"](truth), Image.Resampling.NEAREST), truth, LUMA)
+    expected = psnr(enlarged(recipes.FIXED["bd"](truth), Image.Resampling.NEAREST), truth, LUMA)
     assert result.complete and result.values["value"].tolist() == pytest.approx([expected], abs=1e-3)
     assert module.training and module[0].training and result.rows.cards["mine"].parameters == 1
 

@@ -6,7 +6,7 @@ from pathlib import Path
 from statistics import fmean
 
 import pytest
-from little import moving
+from mini_models import moving
 
 from oasis import video
 from oasis.cli import main

@@ -3,7 +3,7 @@
 import re
 from pathlib import Path
 
-import little
+import mini_models
 import pytest
 import torch
 import torch.nn.functional as F
@@ -89,4 +89,4 @@ def test_the_full_size_has_the_windows_of_the_paper(model: str, window: str) -> 
 
 
 def test_a_folder_has_those_of_its_size(tmp_path: Path) -> None:
-    assert default_patterns(str(little.checkpoint(tmp_path / "model"))) == ("frame", "window-8x8")
+    assert default_patterns(str(mini_models.checkpoint(tmp_path / "model"))) == ("frame", "window-8x8")

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 import torch
-from little import moving
+from mini_models import moving
 
 import oasis
 from oasis import video

@@ -20,7 +20,7 @@ import numpy as np
 import pytest
 import torch
 from diffusers.hooks import HookRegistry, LayerSkipConfig, apply_layer_skip
-from plain_runs import MODELS, Answer, Model, first_tensor, fresh, run_plainly
+from reference_runs import MODELS, Answer, Model, first_tensor, fresh, run_plainly
 from torch import Tensor, nn
 from torch.testing._internal.distributed.fake_pg import FakeStore
 

@@ -14,7 +14,7 @@ import diffusers
 import pytest
 import torch
 import torch.nn.functional as F
-from little_transformers import TRANSFORMERS
+from tiny_transformers import TRANSFORMERS
 from torch import Tensor, nn
 
 from oasis import heads

@@ -9,8 +9,8 @@ from torch import nn
 
 from oasis.errors import UserError
 from oasis.files.records import Field
-from oasis.heads.identity import is_transformers_model
 from oasis.heads.tokens import Contents
+from oasis.heads.weight_hash import is_transformers_model
 from oasis.routing import FORMAT, RoutingTable
 
 KEY = "_oasis_routing"

@@ -1,6 +1,6 @@
 """The answer that watching and routing must give, found without them: a model runs plainly, its attention written out.
 
-`MODELS` is one side of the grid in test_plain_runs.py; a line there is another model.
+`MODELS` is one side of the grid in test_reference_runs.py; a line there is another model.
 """
 
 import contextlib
@@ -15,7 +15,7 @@ import timm.models
 import torch
 import torch.nn.functional as F
 import transformers
-from little_transformers import TRANSFORMERS, VIDEO
+from tiny_transformers import TRANSFORMERS, VIDEO
 from torch import Tensor, nn
 
 from oasis.model.attention.masked import pattern_mask

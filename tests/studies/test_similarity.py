@@ -6,9 +6,9 @@ import pytest
 import torch
 from hypothesis import given
 from hypothesis import strategies as st
-from little import checkpoint, moving, network
-from little_pipelines import pipeline
 from messages import raises_about
+from mini_models import checkpoint, moving, network
+from mini_pipelines import pipeline
 
 from oasis import heads as subjects
 from oasis import video

@@ -10,13 +10,13 @@ import av
 import numpy as np
 import pytest
 import torch
-from little import checkpoint, moving
+from mini_models import checkpoint, moving
 from PIL import Image
 
 from oasis import video
 from oasis.cli import main
 from oasis.extras.repair import run
-from oasis.extras.repair.find import COLOURLESS, NOISY, REPEATED, RUINED
+from oasis.extras.repair.detection import COLOURLESS, NOISY, REPEATED, RUINED
 from oasis.extras.repair.restore import restore_frames
 from oasis.model.loading import load_model
 from oasis.model.oasis import Oasis

@@ -8,7 +8,7 @@ import numpy as np
 import pandas as pd
 import pytest
 import torch
-from little import checkpoint, moving
+from mini_models import checkpoint, moving
 
 from oasis import files, video
 from oasis.routing import RoutingTable, densities

@@ -1,4 +1,4 @@
-"""The house around the package: layout, pins, doors, README, versions."""
+"""The repository around the package: layout, pinned dependencies, entry points, README and versions."""
 
 import re
 import subprocess

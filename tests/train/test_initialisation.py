@@ -18,10 +18,10 @@ from oasis.model.dit import DiT
 from oasis.model.loading import load_model
 from oasis.model.oasis import Oasis
 from oasis.model.unshuffle import unshuffle
-from oasis.train import shards, start
+from oasis.train import initialisation, shards
 from oasis.train.dataset import ClipCrops, Corpus, CropSize
+from oasis.train.initialisation import AffineFit, compose_embedding, initialise_randomly, least_squares
 from oasis.train.shards import Shards
-from oasis.train.start import AffineFit, compose_embedding, initialise_randomly, least_squares
 
 SMALL = replace(
     TINY,
@@ -53,7 +53,7 @@ def backbone(path: Path, names: str) -> DiT:
 def test_a_backbone_is_taken_whole_and_its_embedding_reads_pixels(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, names: str
 ) -> None:
-    monkeypatch.setattr(start, "FIT_BATCHES", 8)
+    monkeypatch.setattr(initialisation, "FIT_BATCHES", 8)
     # Latents that are means of pixels, so that a linear map of the clean clip's pixels knows them, and of degraded ones
     # almost.
     encoder = lambda hr: np.repeat(hr[::4, 4::8, 4::8].transpose(3, 0, 1, 2) / 127.5 - 1, 6, axis=0)[:16]  # noqa: E731
@@ -62,12 +62,14 @@ def test_a_backbone_is_taken_whole_and_its_embedding_reads_pixels(
     torch.manual_seed(0)
     model = Oasis(CONFIG)
     source = Shards(tmp_path / "shards")
-    explained = start.load_backbone(model, tmp_path / "wan.safetensors", source, (SIZE,), 0, embedding="least-squares")
+    explained = initialisation.load_backbone(
+        model, tmp_path / "wan.safetensors", source, (SIZE,), 0, embedding="least-squares"
+    )
     for name, tensor in pretrained.state_dict().items():
         if not name.startswith("patch_embedding."):
             assert torch.equal(model.dit.state_dict()[name], tensor), name
     assert explained is not None and explained.shape == (16,) and bool((explained > 0).all())
-    batch = next(start._fitting_batches(source, (SIZE,), 0))
+    batch = next(initialisation._fitting_batches(source, (SIZE,), 0))
     seen, expected = (
         model.dit.patch_embedding(unshuffle(batch.lq, 4)),
         pretrained.patch_embedding(CONFIG.clean_share * batch.latents),
@@ -80,8 +82,8 @@ def test_without_latents_only_a_random_embedding_can_start(tmp_path: Path) -> No
     model = Oasis(CONFIG)
     path = tmp_path / "wan.safetensors"
     with pytest.raises(ValueError, match=r"--backbone .* --embedding random"):
-        start.load_backbone(model, path, clips(), (SIZE,), 0, embedding="least-squares")
-    assert start.load_backbone(model, path, clips(), (SIZE,), 0, embedding="random") is None
+        initialisation.load_backbone(model, path, clips(), (SIZE,), 0, embedding="least-squares")
+    assert initialisation.load_backbone(model, path, clips(), (SIZE,), 0, embedding="random") is None
     assert model.dit.patch_embedding.weight.std() > 0 and not model.dit.patch_embedding.bias.any()
 
 
@@ -90,7 +92,7 @@ def test_a_loosened_network_computes_the_same_with_open_gates() -> None:
     model.unfold_constants()
     lq = torch.rand(1, 3, 5, 8, 8) * 2 - 1
     before, spread = model.latents(lq), model.skip.residual_std.clone()
-    start.reopen_gates(model, clips("uneven"), replace(SIZE, batch=1), seed=0)
+    initialisation.reopen_gates(model, clips("uneven"), replace(SIZE, batch=1), seed=0)
     modulation = model.condition().modulation
     torch.testing.assert_close(modulation[:, [2, 5]], torch.ones_like(modulation[:, [2, 5]]), atol=1e-5, rtol=0)
     assert (model.skip.residual_std / spread).log().abs().max() > 0.1
@@ -105,7 +107,7 @@ def test_closed_forms_start_above_nothing() -> None:
         (CropSize(batch=4, frames=5, height=64, width=64),),
         seed=0,
     )
-    start.initialise_in_closed_form(model, [corpus.batch(number)[:2] for number in range(24)])
+    initialisation.initialise_in_closed_form(model, [corpus.batch(number)[:2] for number in range(24)])
     lq, hr = corpus.batch(100)[:2]
     with torch.no_grad():
         latents = model.vae.encode(hr)
@@ -129,7 +131,7 @@ def test_skip_is_the_least_squares_solution() -> None:
             torch.stack([truth(F.pad(x, (1, 1, 1, 1), mode="replicate")) for x in part.unbind(2)], dim=2)
             for part in folded
         ]
-        start.fit_skip(model.skip, folded, made, ridge=1e-12)
+        initialisation.fit_skip(model.skip, folded, made, ridge=1e-12)
         torch.testing.assert_close(model.skip.filter.weight, truth.weight, atol=1e-4, rtol=0)
         torch.testing.assert_close(model.skip.filter.bias, truth.bias, atol=1e-4, rtol=0)
         assert model.skip.residual_std.max() < 1e-4
@@ -141,7 +143,7 @@ def test_whitened_embedding_has_unit_variance_whatever_the_inputs() -> None:
     samples = torch.randn(4_000, 48) @ torch.linalg.qr(torch.randn(48, 48)).Q * scales + 3
     embedding = nn.Conv3d(48, 64, 1)
     with torch.no_grad():
-        start.initialise_whitening(embedding, samples)
+        initialisation.initialise_whitening(embedding, samples)
         out = rearrange(embedding(rearrange(samples, "n i -> 1 i 1 1 n")), "1 o 1 1 n -> n o")
     np.testing.assert_allclose(out.mean(0), 0, atol=1e-3)
     np.testing.assert_allclose(out.var(0).mean(), 1, rtol=0.3)

@@ -1,4 +1,4 @@
-"""The board of real film: its committed page, and how methods are ranked on it."""
+"""The leaderboard of real videos: its committed page, and how methods are ranked on it."""
 
 from pathlib import Path
 

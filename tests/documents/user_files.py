@@ -1,4 +1,4 @@
-"""What readers bring to the examples: films, folders of clips, a pipeline; all of it tiny.
+"""The files that the examples expect from their reader: videos, folders of clips, a pipeline; all of it tiny.
 
 A page that needs something else has a file beside this one, named as its test is (`metrics_page.py`), with any of:
 
@@ -19,7 +19,7 @@ from typing import Any
 
 import numpy as np
 import torch
-from little import moving
+from mini_models import moving
 from PIL import Image
 
 from oasis import video
@@ -88,7 +88,7 @@ def from_the_clone(path: Path) -> None:
 def wan_pipeline() -> Any:
     """Return diffusers' pipeline of Wan with few random weights, which makes 9 frames of 160x160 pixels in 2 steps."""
     from diffusers import AutoencoderKLWan, FlowMatchEulerDiscreteScheduler, WanPipeline
-    from little_pipelines import transformer
+    from mini_pipelines import transformer
 
     class SmallPipeline(WanPipeline):
         def __call__(self, prompt: str, **options: Any) -> Any:

@@ -16,7 +16,7 @@ from torch.overrides import TorchFunctionMode
 
 from oasis.errors import UserError
 from oasis.heads.axes import Axes, ByTensor, TorchCall
-from oasis.heads.parts import Axis
+from oasis.heads.axis_parts import Axis
 from oasis.heads.sequences import is_other_input
 from oasis.networks.inference import tensors_in
 

@@ -8,10 +8,10 @@ from collections.abc import Iterator, Sequence
 import oasis
 from oasis.files import tables
 from oasis.score import registry
-from oasis.score.explain import by_ffmpeg, search
-from oasis.score.explain.question import Outcome, SlowMetricMatch
+from oasis.score.explain import by_ffmpeg, matching
+from oasis.score.explain.matching import Candidate, Finding
+from oasis.score.explain.protocol_search import Outcome, SlowMetricMatch
 from oasis.score.explain.reported import ReportedValue
-from oasis.score.explain.search import Candidate, Finding
 from oasis.score.request import Plan
 
 WIDTH = 100
@@ -177,10 +177,10 @@ def _difference(finding: Finding, one: Candidate, two: Candidate) -> tuple[float
         clips = [""]
     queries = [
         ReportedValue(family=family, value=0, unit=units.get(family, 1e-4 if family == "ssim" else 0.01), clip=clip)
-        for family in search.PROTOCOLS
+        for family in matching.PROTOCOLS
         for clip in clips
     ]
-    values = [search.value_of(candidate, queries) for candidate in (one, two)]
+    values = [matching.value_of(candidate, queries) for candidate in (one, two)]
     rows = zip(queries, *values, strict=True)
     differences = [(abs(a - b) / query.unit, query, a, b) for query, a, b in rows if math.isfinite(a - b)]
     size, query, a, b = max(differences, key=lambda difference: difference[0])

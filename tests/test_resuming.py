@@ -1,4 +1,4 @@
-"""What every command that keeps its work promises: whatever stopped it, the same command goes on, to the same bytes."""
+"""Every command that caches its work resumes after any interruption, with byte-identical results."""
 
 import contextlib
 import errno
@@ -13,12 +13,12 @@ from typing import NamedTuple
 import numpy as np
 import pytest
 import yaml
-from little import checkpoint, moving
 from messages import assert_mentions
+from mini_models import checkpoint, moving
 
 from oasis import files, video
 from oasis.cli import main
-from oasis.extras.repair import find
+from oasis.extras.repair import detection
 from oasis.model.checkpoint import save
 from oasis.studies.stability import conditions
 from oasis.train import publish, shards
@@ -143,7 +143,7 @@ def place(undrawn: None, quick: None, tmp_path_factory: pytest.TempPathFactory) 
         patch.setattr(publish, "publish", lambda model, out, *_, **options: save(model, out / "model", trained=True))
         one = replace(conditions.REFERENCE, frames=5, crop=(16, 16), clips=("china-pan", "coffee-turn"))
         patch.setattr(conditions, "conditions_for_model", lambda model: [one])
-        patch.setattr(find, "survey_frames", lambda pictures, broken=(): find.Survey())  # takes a while, too
+        patch.setattr(detection, "survey_frames", lambda pictures, broken=(): detection.Survey())  # takes a while, too
         yield folder
 
 

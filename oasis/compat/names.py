@@ -1,0 +1,436 @@
+"""Legacy import paths and names, which an import hook resolves to the current objects.
+
+A renamed module gets a line in `MODULES` and a renamed function or class a line in `NAMES`; both names then work.
+"""
+
+import functools
+import sys
+from collections.abc import Callable, Mapping
+from importlib import import_module
+from importlib.abc import Loader
+from importlib.machinery import ModuleSpec
+from importlib.util import find_spec
+from pkgutil import resolve_name
+from types import ModuleType
+from typing import Any
+
+MODULES = {
+    "align": "score.align",
+    "attention": "model.attention",
+    "benchmark.choice": "benchmark.method_selection",
+    "benchmark.entrants": "benchmark.method_types",
+    "benchmark.fidelity": "benchmark.routing_fidelity",
+    "benchmark.frames": "benchmark.previews",
+    "benchmark.function": "benchmark.python_method",
+    "benchmark.identity": "benchmark.method_hashes",
+    "benchmark.library": "benchmark.api",
+    "benchmark.load": "benchmark.stopwatch",
+    "benchmark.material": "benchmark.inputs",
+    "benchmark.measure": "benchmark.runner",
+    "benchmark.methods": "benchmark.builtin_methods",
+    "benchmark.missing": "benchmark.required_weights",
+    "benchmark.results": "benchmark.results_folder",
+    "benchmark.script": "benchmark.command_method",
+    "benchmark.sets": "benchmark.datasets",
+    "benchmark.speeds": "benchmark.timing",
+    "benchmark.timed": "benchmark.timing",
+    "benchmark.work": "benchmark.work_folder",
+    "cards": "data.cards",
+    "compare": "extras.compare",
+    "compare.film": "video.random_access",
+    "configs": "model.configs",
+    "cost": "model.cost",
+    "costs": "model.cost.files",
+    "data.degrade.named": "data.degrade.recipes",
+    "data.unusable": "data.unusable_files",
+    "degrade": "data.degrade",
+    "dist": "runs.dist",
+    "earlier": "compat",
+    "extras.compare.film": "video.random_access",
+    "extras.compare.finished": "extras.compare.external_outputs",
+    "extras.compare.placing": "extras.compare.registration",
+    "extras.recall.stored": "extras.recall.saved_tensors",
+    "extras.references.forms": "extras.references.metadata",
+    "extras.references.gate": "extras.references.regression",
+    "extras.references.picture": "extras.references.figure",
+    "extras.references.places": "extras.references.localisation",
+    "extras.repair.find": "extras.repair.detection",
+    "fetch": "score.fetch",
+    "grid": "routing.grid",
+    "heads.cogvideox": "networks.pipelines.cogvideox",
+    "heads.counting": "heads.numbering",
+    "heads.entrances": "heads.hooks",
+    "heads.functions": "heads.interception",
+    "heads.identity": "heads.weight_hash",
+    "heads.parts": "heads.axis_parts",
+    "heads.stored": "heads.routing_config",
+    "heads.subjects": "heads.adapters",
+    "heads.wan": "networks.pipelines.wan",
+    "intervals": "score.intervals",
+    "kept": "model.cache",
+    "lab": "studies",
+    "lab.conditions": "studies.stability.conditions",
+    "lab.effect": "redundancy.head_effect",
+    "limits": "runs.limits",
+    "measures": "score.registry",
+    "metrics": "score.metrics",
+    "model.colours": "model.colour_correction",
+    "model.context": "model.sequence_parallel",
+    "model.kept": "model.cache",
+    "model.tokens": "model.sequence_parallel",
+    "networks.view": "networks.receptive_field",
+    "opencv": "data.opencv",
+    "peers": "networks",
+    "peers.dove": "networks.dove",
+    "pixels": "video.pixels",
+    "profiling.library": "profiling.api",
+    "records": "files.records",
+    "redundancy.content": "redundancy.generated_clips",
+    "redundancy.effect": "redundancy.head_effect",
+    "redundancy.findings": "redundancy.axis_findings",
+    "redundancy.int8": "networks.reduced.dynamic_int8",
+    "redundancy.layers": "networks.reduced.layers",
+    "redundancy.library": "redundancy.api",
+    "redundancy.recipe": "networks.reduced.recipe",
+    "redundancy.results": "redundancy.aggregation",
+    "redundancy.summary": "redundancy.reduction_findings",
+    "redundancy.wrappers": "networks.reduced.wrappers",
+    "references": "extras.references",
+    "repair": "extras.repair",
+    "report.board.clips": "report.board.datasets",
+    "report.board.pictures": "report.board.figures",
+    "report.chapters": "report.sections",
+    "runs.earlier": "compat",
+    "runs.places": "runs.default_folders",
+    "runs.wording": "runs.formatting",
+    "score.align.gate": "score.align.check",
+    "score.calling": "score.api_arguments",
+    "score.explain.answer": "score.explain.formatting",
+    "score.explain.printed": "score.explain.reported",
+    "score.explain.question": "score.explain.protocol_search",
+    "score.explain.search": "score.explain.matching",
+    "score.finding": "score.discovery",
+    "score.judging": "score.equivalence",
+    "score.leads": "score.significance",
+    "score.measures": "score.registry",
+    "score.metrics.kept_features": "score.metrics.feature_cache",
+    "score.own": "score.custom_metrics",
+    "score.own_meter": "score.custom_meter",
+    "score.rivals": "score.comparison_table",
+    "score.sharing": "score.hub_export",
+    "score.verification": "verification",
+    "sections": "runs.sections",
+    "studies.bench": "benchmark",
+    "studies.bench.entrants": "benchmark.method_types",
+    "studies.bench.material": "benchmark.inputs",
+    "studies.effect": "redundancy.head_effect",
+    "studies.recall": "extras.recall",
+    "studies.redundancy": "studies.similarity",
+    "studies.similarity.similarity": "studies.similarity.statistics",
+    "study": "studies",
+    "study.conditions": "studies.stability.conditions",
+    "study.effect": "redundancy.head_effect",
+    "study.run": "studies.report",
+    "subjects": "heads",
+    "tables": "files.tables",
+    "tiling": "model.tiling",
+    "timing": "runs.timing",
+    "train.corpus": "train.dataset",
+    "train.room": "train.memory_estimate",
+    "train.start": "train.initialisation",
+    "train.trial": "train.sanity_checks",
+    "upscale.choice": "upscale.defaults",
+    "upscale.comparison": "extras.compare",
+    "upscale.dove": "networks.dove",
+    "upscale.earlier": "compat",
+    "upscale.film": "upscale.planning",
+    "upscale.library": "upscale.api",
+    "upscale.peers": "networks",
+    "upscale.peers.dove": "networks.dove",
+    "upscale.work": "upscale.worker",
+    "video.clock": "video.timestamps",
+    "video.contents": "video.stream_contents",
+    "video.film": "video.random_access",
+    "video.joining": "video.remux",
+    "video.mending": "video.remux_check",
+    "video.stored": "video.lossless",
+    "weights": "data.weights",
+}
+"""Current module by legacy module. An entry for a package also covers its submodules."""
+NAMES = {
+    "benchmark.builtin_methods": {"Method": "BuiltinMethod", "choose_methods": "choose_builtin_methods"},
+    "benchmark.command_method": {"ScriptEntrant": "ScriptMethod"},
+    "benchmark.datasets": {"BenchedSet": "Dataset", "find_sets": "find_datasets"},
+    "benchmark.figures": {"Place": "Region", "complete_place": "complete_region"},
+    "benchmark.inputs": {"Material": "PreparedDataset", "hash_if_there": "hash_if_readable"},
+    "benchmark.method_selection": {"choose_entrants": "choose_methods"},
+    "benchmark.method_types": {
+        "CalledEntrant": "UserCodeMethod",
+        "Entrant": "Method",
+        "NetworkEntrant": "NetworkMethod",
+        "OutputsEntrant": "OutputsMethod",
+    },
+    "benchmark.previews": {"write_pictures": "write_previews"},
+    "benchmark.python_method": {"FunctionEntrant": "FunctionMethod", "IsolatedEntrant": "IsolatedMethod"},
+    "benchmark.request": {"Say": "Log", "What": "MethodSource"},
+    "benchmark.required_weights": {"empty_columns": "describe_skipped_metrics"},
+    "benchmark.scores": {"measures_for": "metrics_for"},
+    "benchmark.stopwatch": {"Lap": "Elapsed"},
+    "data.camera": {"PhotoSubject": "PhotoObject"},
+    "data.cards": {
+        "describe": "describe_card",
+        "inputs": "cards_of_lq_inputs",
+        "names": "card_names",
+        "table": "summary_rows",
+        "truth": "ground_truth_name",
+    },
+    "data.cards.dataset": {"Places": "PathPatterns"},
+    "data.cards.reported": {"measure_of_reported_column": "metric_of_reported_column"},
+    "data.copies": {"lies_in": "is_inside"},
+    "data.degrade": {"apply": "degrade_array", "draw": "draw_recipe"},
+    "data.unusable_files": {"refuse_unusable": "check_usable"},
+    "extras.compare.excerpt": {
+        "compared_film": "compared_video",
+        "cut_excerpt": "write_excerpt",
+        "describe_truth": "describe_ground_truth",
+        "holds_pictures": "holds_frames",
+        "write_pictures": "write_frames",
+    },
+    "extras.compare.external_outputs": {"cut_output": "crop_output", "place_outputs": "align_outputs"},
+    "extras.compare.upscalers": {"share_of_film": "computed_share"},
+    "extras.recall.blocks": {"cut_into_blocks": "partition_into_blocks"},
+    "extras.references.distances": {"Way": "DistanceKind", "lines_standing_out": "find_seams"},
+    "extras.references.figure": {"write_picture": "write_figure"},
+    "extras.references.localisation": {"Place": "ChangeLocation", "find_place": "locate_change"},
+    "extras.references.noise": {"Usual": "Prior", "learn_usual": "estimate_prior", "nothing_known": "default_prior"},
+    "extras.references.regression": {
+        "Sketched": "SketchedPrompt",
+        "judge": "evaluate_prompts",
+        "judge_of_prompt": "prompt_evaluator",
+    },
+    "extras.repair.detection": {"survey_film": "survey_frames"},
+    "extras.repair.restore": {"Picture": "Frame"},
+    "extras.repair.run": {"repair_film": "repair_video"},
+    "files": {"refuse_overwriting": "check_overwrite"},
+    "heads": {
+        "Asked": "DiffusersOptions",
+        "Dense": "DenseForward",
+        "OasisSubject": "OasisAdapter",
+        "Own": "OasisAdapter",
+        "Subject": "ModelAdapter",
+        "local_patterns": "parse_local_patterns",
+    },
+    "heads.adapters": {
+        "Asked": "DiffusersOptions",
+        "Dense": "DenseForward",
+        "Own": "OasisAdapter",
+        "Subject": "ModelAdapter",
+        "local_patterns": "parse_local_patterns",
+    },
+    "heads.axes": {"Step": "TorchCall"},
+    "heads.axis_parts": {"cut": "slice_axis"},
+    "heads.calls": {"Together": "CombinedObserver"},
+    "heads.description": {
+        "SubjectDescription": "AdapterDescription",
+        "VideoSubject": "VideoAdapter",
+        "narrowed_heads": "local_head_patterns",
+    },
+    "heads.dit": {"OasisSubject": "OasisAdapter"},
+    "heads.hooks": {"Entrance": "PatchedCall", "Entrances": "CallPatcher"},
+    "heads.interception": {"Audience": "AttentionListener", "Mode": "AttentionMode"},
+    "heads.layouts": {"Facts": "CallFields"},
+    "heads.numbering": {"Clock": "StepCounter"},
+    "heads.pipelines": {"DiffusersSubject": "DiffusersAdapter"},
+    "heads.routed": {
+        "Family": "networks.pipelines.families:Family",
+        "find_family": "networks.pipelines.families:find_family",
+    },
+    "heads.sequences": {"Sequences": "SequenceLayouts"},
+    "heads.upscalers": {"UpscalerSubject": "UpscalerAdapter"},
+    "heads.watching": {
+        "Running": "RunningModule",
+        "computes_gradients": "is_backward_pass",
+        "refuse_if_routed": "check_not_routed",
+    },
+    "model.checkpoint": {"Foreign": "Naming"},
+    "model.sequence_parallel": {"spread": "share_tokens_over_processes"},
+    "model.tensors": {"refuse_not_finite": "check_finite"},
+    "networks": {"LoadedPublishedNetwork": "model.checkpoint:Loaded"},
+    "networks.receptive_field": {"measure_view": "measure_receptive_field"},
+    "networks.restrictions": {"check_place": "check_import"},
+    "redundancy.axes.blocks": {"Skip": "networks.reduced.stand_ins:Skip"},
+    "redundancy.axis": {"Cut": "Removal"},
+    "redundancy.execution": {"Judge": "Evaluator"},
+    "report.board.columns": {
+        "measure_columns": "metric_columns",
+        "measures_of_set": "dataset_metrics",
+        "printed_decimals": "reported_decimals",
+    },
+    "report.board.datasets": {"set_name": "dataset_name"},
+    "report.board.figures": {"Picture": "Plot", "find_pictures": "find_plots", "write_pictures": "write_plots"},
+    "report.board.measured": {"leading_measure": "sort_column_of"},
+    "report.board.statistics": {"group_by_measure": "group_by_metric"},
+    "report.board.tables": {"unmeasured_sets": "unmeasured_datasets"},
+    "report.charts": {"is_oasis_picture": "is_oasis_figure"},
+    "report.paper": {"write_pictures": "write_figures"},
+    "report.paper_table": {"markdown_cell": "report.table_formats:markdown_cell"},
+    "report.sections": {
+        "Chapter": "Section",
+        "read_chapter": "read_section",
+        "tell": "write_section",
+        "write_chapter": "write_section",
+    },
+    "runs": {"say_what_was_there": "log_cached"},
+    "runs.store": {"say_what_was_there": "log_cached"},
+    "runs.timing": {"Until": "StoppingRule"},
+    "runs.timing.rounds": {"Until": "StoppingRule"},
+    "score.align.check": {"check_gate": "check_alignment"},
+    "score.align.lag": {"KeptFrame": "SampledFrame", "keep_frames": "sample_frames"},
+    "score.align.registration": {"Place": "Placement", "follow_place": "track_placement"},
+    "score.api_arguments": {"Metric": "MetricLike", "undisturbed_torch": "preserve_rng_state"},
+    "score.custom_metrics": {"OwnMeasure": "CustomMetric", "is_own": "is_custom"},
+    "score.discovery": {"FoundClips": "LocatedClips"},
+    "score.equivalence": {"judge_measure": "equivalence_test"},
+    "score.explain.matching": {"Try": "Candidate"},
+    "score.explain.protocol_search": {"OtherMeasure": "SlowMetricMatch"},
+    "score.explain.reported": {
+        "Printed": "ReportedValue",
+        "is_measure": "is_metric",
+        "read_printed": "read_reported_values",
+    },
+    "score.fetch": {"Measure": "Metric"},
+    "score.fetch.sources": {"copies_wanted": "copies_enabled"},
+    "score.listing": {"list_measures": "list_metrics"},
+    "score.metrics.dover_network": {"fragment_places": "fragment_positions"},
+    "score.metrics.feature_cache": {"keeping_features": "caching_features", "with_kept_truth": "with_cached_gt"},
+    "score.metrics.meter": {"ShownFrames": "FramePair"},
+    "score.provenance": {"versions_of_measures": "metric_versions"},
+    "score.registry": {
+        "Measure": "Metric",
+        "find_own": "find_custom",
+        "is_measure": "is_metric",
+        "measures_of_family": "metrics_of_family",
+    },
+    "score.run": {"refuse_overwriting": "check_overwrite"},
+    "score.scoring": {"keeping_other_runs": "backing_up_scores"},
+    "score.significance": {"judge_lead": "lead_significance", "least_lead": "min_significant_lead"},
+    "score.summary": {"MeasureMean": "MetricMean", "mean_of_measures": "metric_means"},
+    "score.variants": {"default_measures": "default_metrics"},
+    "score.verdict": {"judge_measure": "equivalence_test"},
+    "studies.folders": {"REPLACED": "files:REPLACED", "refuse_other_commands": "check_folder_command"},
+    "studies.profile.attention_maps": {"Picture": "RgbImage"},
+    "studies.stability.comparisons": {"PairMeasure": "PairMetric"},
+    "train.dataset": {
+        "CropPlace": "CropRegion",
+        "cut_crop": "extract_crop",
+        "cut_motion": "crop_motion",
+        "draw_crop_place": "draw_crop_region",
+    },
+    "train.forecast": {"product_speed": "matmul_speed", "times_seen": "repeats_per_crop"},
+    "train.pretrain.linear": {"Pictures": "Images"},
+    "train.publish": {"decided_before": "reusable_routing"},
+    "train.sanity_checks": {"try_run": "run_sanity_checks"},
+    "train.state": {"DivergenceWatch": "DivergenceMonitor"},
+    "upscale": {"starts": "tile_starts"},
+    "upscale.job": {"FilmJob": "VideoJob"},
+    "upscale.recurrent": {"kept_bytes": "feature_bytes"},
+    "upscale.unchanged": {"view_for_parts": "usable_receptive_field"},
+    "video": {
+        "arrays": "frame_arrays",
+        "as_tensor": "frames_to_tensor",
+        "count": "count_frames",
+        "describe": "describe_source",
+        "info": "clip_info",
+        "read": "read_clip",
+        "stream": "frame_tensors",
+        "write": "write_clip",
+    },
+    "video.containers": {
+        "CHECKS": "video.decoding:CHECKS",
+        "Film": "OpenVideo",
+        "chroma_place": "chroma_location",
+        "decode_frames": "video.decoding:decode_frames",
+        "hide_png_profile": "video.decoding:hide_png_profile",
+        "is_animated_picture": "is_animated_image",
+        "read_packets": "video.decoding:read_packets",
+    },
+    "video.cuts": {"Picture": "Thumbnail"},
+    "video.folders": {
+        "decode_pictures": "decode_images",
+        "is_picture": "is_image",
+        "pictures_of_clip": "images_of_clip",
+    },
+    "video.numbering": {"order_pictures": "order_images"},
+    "video.random_access": {"describe_film": "describe_video"},
+    "video.remux_check": {"describe_changed_picture": "describe_changed_colours"},
+    "video.source": {
+        "Clip": "video.tensors:Clip",
+        "chroma_place_of_clip": "chroma_location_of_clip",
+        "frame_tensors": "video.tensors:frame_tensors",
+        "frames_to_tensor": "video.tensors:frames_to_tensor",
+        "read_clip": "video.tensors:read_clip",
+        "with_missing_pictures": "with_missing_images",
+    },
+    "video.stills": {
+        "decode_picture": "decode_image",
+        "is_still_picture": "is_still_image",
+        "picture_codec": "image_codec",
+        "read_picture_tags": "read_image_tags",
+    },
+    "video.stream_contents": {"describe_lacks": "describe_losses"},
+    "video.streams": {"Way": "StreamPlan"},
+}
+"""Current name by legacy name, for each current module. "module:name" stands for a name that has moved."""
+
+
+class _Finder(Loader):
+    """Import hook that resolves legacy modules and names to the current objects, without copying them."""
+
+    def find_spec(self, name: str, path: Any = None, target: object = None) -> ModuleSpec | None:
+        package, *parts = name.split(".")
+        if package != "oasis":
+            return None
+        for end in range(len(parts), 0, -1):
+            if new_name := MODULES.get(".".join(parts[:end])):
+                place = ".".join([package, new_name, *parts[end:]])
+                return ModuleSpec(name, self, loader_state=place) if find_spec(place) else None
+        if not (names := _legacy_names(".".join(parts))):
+            return None
+        # Other finders may do more than find it: that of jaxtyping checks shapes, that of pytest explains assertions.
+        others = (other for other in sys.meta_path if other is not self)
+        spec = next(filter(None, (other.find_spec(name, path) for other in others)), None)
+        if spec and spec.loader:
+            spec.loader.exec_module = _adding_names(spec.loader.exec_module, name, names)  # type: ignore[method-assign]
+        return spec
+
+    def exec_module(self, module: ModuleType) -> None:
+        assert module.__spec__ is not None
+        sys.modules[module.__name__] = import_module(module.__spec__.loader_state)
+
+
+def _legacy_names(module: str) -> dict[str, str]:
+    """Return the legacy attributes of a module: its entry in `NAMES`, and its submodules that have moved."""
+    moved = {old.rpartition(".")[2]: f"{new}:" for old, new in MODULES.items() if old.rpartition(".")[0] == module}
+    return moved | NAMES.get(module, {})
+
+
+def _adding_names(run: Callable[[ModuleType], None], name: str, names: Mapping[str, str]) -> Callable[..., None]:
+    """Wrap a loader's `exec_module`, so that the module `name` also answers to its legacy `names`."""
+
+    def run_and_add(module: ModuleType) -> None:
+        run(module)
+        if module.__name__ == name:  # pytest has one loader for all modules
+            vars(module)["__getattr__"] = functools.partial(_find_name, module, names, vars(module).get("__getattr__"))
+
+    return run_and_add
+
+
+def _find_name(module: ModuleType, names: Mapping[str, str], fallback: Callable[[str], Any] | None, name: str) -> Any:
+    if name in names:
+        return resolve_name(f"oasis.{names[name]}") if ":" in names[name] else getattr(module, names[name])
+    if fallback:
+        return fallback(name)
+    raise AttributeError(f"module {module.__name__!r} has no attribute {name!r}")
+
+
+sys.meta_path.insert(0, _Finder())
