@@ -24,9 +24,10 @@ from torch import Tensor
 from oasis import files, runs
 from oasis.deploy.runtime import Session, import_openvino
 from oasis.networks import loader
+from oasis.networks.reduced.graphs import MODEL_FILE
 from oasis.redundancy import generated_clips, quality
 from oasis.redundancy.aggregation import mean_scores
-from oasis.redundancy.exporting import MODEL_FILE, export_frame
+from oasis.redundancy.exporting import export_frame
 from oasis.redundancy.options import MAX_SIDE, Tolerance
 from oasis.redundancy.reduction import TARGET
 from oasis.redundancy.samples import Cropping, Sample, load_samples, read_samples

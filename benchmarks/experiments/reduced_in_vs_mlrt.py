@@ -22,7 +22,7 @@ import torch
 from oasis import files, video
 from oasis.data import builtin
 from oasis.deploy.runtime import Session
-from oasis.redundancy.exporting import FLOAT_FILE, MODEL_FILE
+from oasis.networks.reduced.graphs import FLOAT_FILE, MODEL_FILE
 from oasis.redundancy.quality import psnr_between
 
 STORED = Path(__file__).parents[2] / "reports" / "redundancy" / "runtimes.csv"

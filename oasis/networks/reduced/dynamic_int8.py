@@ -135,7 +135,7 @@ def _on_onednn(
     levels = torch.add(pixels.new_tensor(zero + 0.5), pixels, alpha=1 / step).to(torch.int16).to(torch.uint8)
     layout = (stride, padding, dilation, 1)
     quantized_input = (levels.permute(0, 3, 1, 2), step, zero)
-    float_output = (1.0, 0, torch.float32, "none", [], "")  # scale, zero point, type, and no fused activation
+    float_output: Any = (1.0, 0, torch.float32, "none", [], "")  # scale, zero point, type, no fused activation
     return torch.ops.onednn.qconv_pointwise(*quantized_input, *_pack(weight, layout), bias, *layout, *float_output)
 
 
