@@ -133,16 +133,16 @@ def compare_with_people(file: Path | None, write: bool) -> None:
 def _rows_of_agreement(pairs: list[Pair]) -> list[tuple[str, ...]]:
     """Return a header and a row for each column of the ratings, the one that agrees most first."""
     good_count = len(pairs_of_good_upscalers(pairs))
-    measure_by_column = {column: name for name, (column, _) in COLUMNS_OF_MEASURES.items()}
-    agreements = {column: agreement(pairs, column) for column in (*measure_by_column, *OTHER_COLUMNS)}
+    metric_by_column = {column: name for name, (column, _) in COLUMNS_OF_MEASURES.items()}
+    agreements = {column: agreement(pairs, column) for column in (*metric_by_column, *OTHER_COLUMNS)}
     rows: list[tuple[str, ...]] = [
         ("column", "our metric", "agrees with viewers", "among good methods", "median difference of pairs rated alike")
     ]
-    for column, agreed in sorted(agreements.items(), key=lambda each: -each[1]["share"]):
+    for column, agreed in sorted(agreements.items(), key=lambda item: -item[1]["share"]):
         alike = np.median([abs(pair.one[column] - pair.two[column]) for pair in pairs if not pair.apart])
         share = f"{agreed['share']:.1%} ({agreed['low']:.0%} to {agreed['high']:.0%})"
         among_good = f"{agreed['among_good']} of {good_count}"
-        rows.append((column, measure_by_column.get(column, "-"), share, among_good, f"{alike:.3g}"))
+        rows.append((column, metric_by_column.get(column, "-"), share, among_good, f"{alike:.3g}"))
     return rows
 
 
@@ -150,7 +150,7 @@ def _mean_opinions(ratings: list[dict[str, Any]]) -> dict[str, intervals.Mean]:
     """Return every upscaler's mean over sources, best first."""
     opinions = pd.DataFrame(ratings).groupby(["method", "source"])["mos"].mean()
     scores = ((title, intervals.mean_with_interval(opinions[name])) for name, title in TITLES.items())
-    return dict(sorted(scores, key=lambda each: -each[1].value))
+    return dict(sorted(scores, key=lambda item: -item[1].value))
 
 
 def _write_numbers(pairs: list[Pair], people: dict[str, intervals.Mean], *, sources: int) -> None:

@@ -57,28 +57,28 @@ def motion_of(frames: np.ndarray) -> float:
 
 def answer_questions(model: str, clean: Path, training: Path) -> Iterator[dict[str, object]]:
     """Yield the rows of all questions."""
-    subject = adapters.load(model)
+    adapter = adapters.load(model)
     patterns = adapters.parse_local_patterns(("frame", *WINDOWS))
     videos = clips.find_clips(training)
     frames = [(name, video.read_clip(path).frames[:FRAMES, :, :32, :48]) for name, path in videos.items()]
-    heads = measure_heads(subject, frames, patterns, queries=8).heads
+    heads = measure_heads(adapter, frames, patterns, queries=8).heads
     fixed = {name: route(heads, ("frame", name), "budget") for name in WINDOWS}
     by_chance = [route(heads, ("frame", PAPER), "random-within", seed=seed) for seed in range(SEEDS)]
     for clip in degrade_videos(clean, ["uneven"], FRAMES, None):
-        own = measure_heads(subject, [(clip.name, clip.lq)], patterns[:2], queries=8).heads
+        clip_heads = measure_heads(adapter, [(clip.name, clip.lq)], patterns[:2], queries=8).heads
         arms = [
             *(("window", name, None, table) for name, table in fixed.items()),
             ("clip", FIXED, None, fixed[PAPER]),
-            ("clip", OWN, None, route(own, ("frame", PAPER), "budget")),
+            ("clip", OWN, None, route(clip_heads, ("frame", PAPER), "budget")),
             *(("clip", RANDOM, seed, table) for seed, table in enumerate(by_chance)),
         ]
         motion = round(motion_of(clip.gt), 3)
         with torch.inference_mode():
-            meter = EffectMeter(subject.dense(clip.lq), video.frames_to_tensor(clip.gt))
+            meter = EffectMeter(adapter.dense(clip.lq), video.frames_to_tensor(clip.gt))
             for question, arm, seed, table in arms:
                 effect = meter.effect_of(local_head_patterns(table))
-                about = {"question": question, "arm": arm, "seed": seed, "clip": clip.name, "motion": motion}
-                yield about | {"ratio": table.ratio, "heads": table.spread, "psnr_to_dense": effect["psnr_to_dense"]}
+                labels = {"question": question, "arm": arm, "seed": seed, "clip": clip.name, "motion": motion}
+                yield labels | {"ratio": table.ratio, "heads": table.spread, "psnr_to_dense": effect["psnr_to_dense"]}
 
 
 def route(heads: pd.DataFrame, patterns: Sequence[str], rule: str, **more: int) -> decide.RoutingTable:

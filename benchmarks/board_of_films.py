@@ -91,8 +91,8 @@ def read_means(work: Path, model: str) -> pd.DataFrame:
 
 def bad_frames(degraded: Path) -> list[int]:
     """Return the indices of a degraded clip's damaged frames, from its JSON record."""
-    drawn = records.parse_file(Path(f"{degraded}.json"), lambda file: file.value)["recipe"]["drawn"]
-    return [number for number, is_bad in enumerate(drawn.get("bad", ())) if is_bad]
+    sampled = records.parse_file(Path(f"{degraded}.json"), lambda file: file.value)["recipe"]["drawn"]
+    return [number for number, is_bad in enumerate(sampled.get("bad", ())) if is_bad]
 
 
 def page_lines(rows: pd.DataFrame) -> Iterator[str]:

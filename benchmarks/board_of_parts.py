@@ -162,8 +162,8 @@ def _bench_part(part: Part, data: Path, work: Path, results: ResultsFolder) -> N
             link.unlink()
         link.symlink_to((data / source).resolve(strict=True))
     methods: list[str | Path] = [*part.networks, *(work / "published" / method for method in part.outputs)]
-    named = tuple(("", method) for method in methods)
-    request = BenchRequest(data=work / "data", named=named, frames=part.limit, align=part.align, timed=False)
+    pairs = tuple(("", method) for method in methods)
+    request = BenchRequest(data=work / "data", named=pairs, frames=part.limit, align=part.align, timed=False)
     result = Bench(request, work / "bench", work / "bench" / "work", 1, print).run()
     print(result)
     for file, conditions in result.rows.conditions.items():
@@ -182,10 +182,10 @@ def _card(method: str) -> MethodCard:
 def _conditions(part: Part, of_bench: Conditions) -> Conditions:
     """Return the bench's conditions with the words of a piece; its times are not those of one machine at rest."""
     caveats = [
-        each for each in of_bench.caveats if not each.startswith(("Outputs of", "The outputs of"))
+        caveat for caveat in of_bench.caveats if not caveat.startswith(("Outputs of", "The outputs of"))
     ]  # the piece says it of all
-    words = ", ".join(filter(None, (part.words, of_bench.part)))
-    return replace(of_bench, part=words, caveats=(*caveats, *part.caveats), seconds=None, busy=False)
+    description = ", ".join(filter(None, (part.words, of_bench.part)))
+    return replace(of_bench, part=description, caveats=(*caveats, *part.caveats), seconds=None, busy=False)
 
 
 if __name__ == "__main__":

@@ -61,7 +61,7 @@ def analyse_with_fvcore(model: nn.Module, inputs: Sequence[Tensor], *, handle: b
     if handle:
         analysis.set_op_handle(
             "aten::scaled_dot_product_attention",
-            lambda inputs, outputs: sdpa_flop_count(*(each.type().sizes() for each in inputs[:3])) // 2,
+            lambda inputs, outputs: sdpa_flop_count(*(value.type().sizes() for value in inputs[:3])) // 2,
         )
     return analysis
 

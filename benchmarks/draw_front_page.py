@@ -48,23 +48,23 @@ def draw(film: Path, harms: Path, out: Path, first: int, at: str) -> None:
     frames, height, width = SIZE
     top, left = map(int, at.split("x"))
     taken = islice(video.frame_arrays(film), first, first + frames)
-    truth = np.stack([frame[top : top + height, left : left + width] for frame in taken])
-    lq = degrade(truth, "uneven")
+    gt = np.stack([frame[top : top + height, left : left + width] for frame in taken])
+    lq = degrade(gt, "uneven")
     dense, right, *others = (upscale_tiny(lq, table) for table in (None, *routings(harms)))
     by_chance = sorted(others, key=lambda clip: psnr(clip, dense))[DRAWS // 2]
     outputs = [clip[SHOWN] for clip in (dense, right, by_chance)]
-    save(draw_halves(lq[SHOWN], truth[SHOWN], outputs), Path(out, "half-of-attention.jpg"))
+    save(draw_halves(lq[SHOWN], gt[SHOWN], outputs), Path(out, "half-of-attention.jpg"))
     all_draws = ", ".join(f"{psnr(clip, dense):.1f}" for clip in others)
     print(f"PSNR against the dense output: {psnr(right, dense):.1f} dB; with random heads: {all_draws} dB")
-    noisy = degrade(truth, "standard")[SHOWN : SHOWN + 1]
+    noisy = degrade(gt, "standard")[SHOWN : SHOWN + 1]
     save(draw_pair(noisy[0], enlarge(networks.load(RECOMMENDED).model, noisy)[0]), Path(out, "upscaled.jpg"))
 
 
 def degrade(clip: np.ndarray, recipe: str) -> np.ndarray:
     """Return a clip "t h w c" a quarter as large, by a recipe of `oasis degrade`."""
     generator, noise_seed = recipes.generator_and_noise_seed("x", 1)
-    drawn = recipes.draw_recipe(recipe, generator, *clip.shape[:3])
-    return np.stack(list(recipes.apply_recipe(drawn, iter(clip), noise_seed)))
+    sampled = recipes.draw_recipe(recipe, generator, *clip.shape[:3])
+    return np.stack(list(recipes.apply_recipe(sampled, iter(clip), noise_seed)))
 
 
 def routings(harms: Path) -> list[RoutingTable]:
@@ -95,7 +95,7 @@ def psnr(one: np.ndarray, other: np.ndarray) -> float:
     return float(20 * np.log10(255 / np.sqrt(np.square(one.astype(float) - other).mean())))
 
 
-def draw_halves(lq: np.ndarray, truth: np.ndarray, outputs: Sequence[np.ndarray]) -> Figure:
+def draw_halves(lq: np.ndarray, gt: np.ndarray, outputs: Sequence[np.ndarray]) -> Figure:
     """Draw input and truth, the outputs, and below them how they differ from the first."""
     figure, axes = plt.subplots(2, 4, figsize=(13, 4.4), layout="constrained")
     titles = (
@@ -104,14 +104,14 @@ def draw_halves(lq: np.ndarray, truth: np.ndarray, outputs: Sequence[np.ndarray]
         "Half the attention, routed",
         "Half the attention, random heads",
     )
-    for axis, title, picture in zip(axes[0], titles, (pixels(lq), *outputs), strict=True):
+    for axis, title, image in zip(axes[0], titles, (pixels(lq), *outputs), strict=True):
         axis.set_title(title, fontsize=15)
-        axis.imshow(picture)
-    axes[1, 0].imshow(truth)
+        axis.imshow(image)
+    axes[1, 0].imshow(gt)
     axes[1, 0].set_xlabel("Ground truth", fontsize=13)
     what = f"Difference from dense,\namplified {STRONGER} times"
     axes[1, 1].text(0.5, 0.5, what, fontsize=15, ha="center", va="center", transform=axes[1, 1].transAxes)
-    axes[1, 1].imshow(np.ones_like(truth) * 255)
+    axes[1, 1].imshow(np.ones_like(gt) * 255)
     for axis, output in zip(axes[1, 2:], outputs[1:], strict=True):
         difference = np.abs(output.astype(float) - outputs[0]).mean(axis=2)
         axis.imshow(difference * STRONGER, cmap="magma", vmin=0, vmax=255)
@@ -121,11 +121,11 @@ def draw_halves(lq: np.ndarray, truth: np.ndarray, outputs: Sequence[np.ndarray]
 def draw_pair(lq: np.ndarray, output: np.ndarray) -> Figure:
     """Draw a frame beside the same frame upscaled."""
     figure, axes = plt.subplots(1, 2, figsize=(13, 4.3), layout="constrained")
-    for axis, title, picture in zip(
+    for axis, title, image in zip(
         axes, ("Before", f"after oasis upscale ({RECOMMENDED})"), (pixels(lq), output), strict=True
     ):
         axis.set_title(title, fontsize=15)
-        axis.imshow(picture)
+        axis.imshow(image)
     return figure
 
 

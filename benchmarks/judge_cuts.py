@@ -21,7 +21,7 @@ from scripts import run_script
 
 from oasis import video
 from oasis.data.clips import find_clips
-from oasis.data.degrade import recipes as named
+from oasis.data.degrade.recipes import NAMES, apply_recipe, draw_recipe, generator_and_noise_seed
 from oasis.video import cuts
 
 FRAMES = 9
@@ -38,9 +38,9 @@ def joined_videos(paths: list[Path]) -> Iterator[UInt8[ndarray, "t h w 3"]]:
         )
     begins = []
     for path in paths:
-        about = video.clip_info(path)
-        if about.frames < FRAMES or about.height < PART[0].stop or about.width < PART[1].stop:
-            has = f"{about.frames} frames of {about.width}x{about.height}"
+        info = video.clip_info(path)
+        if info.frames < FRAMES or info.height < PART[0].stop or info.width < PART[1].stop:
+            has = f"{info.frames} frames of {info.width}x{info.height}"
             raise ValueError(
                 f"{path}: has {has}, but at least {FRAMES} frames of {PART[1].stop}x{PART[0].stop} pixels are needed"
             )
@@ -52,17 +52,17 @@ def joined_videos(paths: list[Path]) -> Iterator[UInt8[ndarray, "t h w 3"]]:
 def count_wrong_cuts(clips: Path, recipes: list[str] | None) -> None:
     joined = list(joined_videos(list(find_clips(clips).values())))
     print(f"{'quality':24}{'cuts':>6}{'false':>7}{'missed':>8}")
-    for name in ("as they are", *(recipes or named.NAMES)):
+    for name in ("as they are", *(recipes or NAMES)):
         false = missed = 0
         for number, pair in enumerate(joined):
-            generator, seed = named.generator_and_noise_seed("cuts", name, number)
-            if name in named.NAMES:
-                recipe = named.draw_recipe(name, generator, *pair.shape[:3])
-                pair = np.stack(list(named.apply_recipe(recipe, pair, seed)))
-            found = set(cuts.find_scene_cuts(pair))
-            false, missed = false + len(found - {FRAMES}), missed + (FRAMES not in found)
+            generator, seed = generator_and_noise_seed("cuts", name, number)
+            if name in NAMES:
+                recipe = draw_recipe(name, generator, *pair.shape[:3])
+                pair = np.stack(list(apply_recipe(recipe, pair, seed)))
+            detected = set(cuts.find_scene_cuts(pair))
+            false, missed = false + len(detected - {FRAMES}), missed + (FRAMES not in detected)
         print(f"{name:24}{len(joined):6}{false:7}{missed:8}", flush=True)
 
 
 if __name__ == "__main__":
-    raise SystemExit(run_script(__doc__, count_wrong_cuts, recipes="|".join(named.NAMES)))
+    raise SystemExit(run_script(__doc__, count_wrong_cuts, recipes="|".join(NAMES)))

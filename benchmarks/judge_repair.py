@@ -37,13 +37,13 @@ from oasis.score.metrics.flow import dis_flow
 from oasis.score.metrics.warping import warp
 from oasis.video import pixels
 
-Film = UInt8[ndarray, "t h w 3"]
-Damaged = tuple[Film, dict[int, str]]
+Clip = UInt8[ndarray, "t h w 3"]
+Damaged = tuple[Clip, dict[int, str]]
 FRAMES, SIZE, PLACE = 13, (96, 160), 6
 """Frames, rows and columns that are taken of every video, and the first frame that is damaged."""
 
 
-def h264(film: Film, quality: int, *, shorten: int | None = None, **options: str) -> Film:
+def h264(clip: Clip, quality: int, *, shorten: int | None = None, **options: str) -> Clip:
     """Return a film that x264 encoded; of packet `shorten` two thirds are cut off, and players do what they can."""
     encoder, decoder = av.CodecContext.create("libx264", "w"), av.CodecContext.create("h264", "r")
     encoder.height, encoder.width, encoder.pix_fmt = *SIZE, "yuv420p"
@@ -51,8 +51,8 @@ def h264(film: Film, quality: int, *, shorten: int | None = None, **options: str
     encoder.options = {"crf": str(quality), "bf": "0", "preset": "fast", **options}
     decoder.thread_count, decoder.options = 1, {"flags": "+output_corrupt"}
     packets = []
-    for number, picture in enumerate(film):
-        frame = VideoFrame.from_ndarray(np.ascontiguousarray(picture), format="rgb24").reformat(format="yuv420p")
+    for number, image in enumerate(clip):
+        frame = VideoFrame.from_ndarray(np.ascontiguousarray(image), format="rgb24").reformat(format="yuv420p")
         frame.pts = number
         packets += encoder.encode(frame)
     content = [bytes(packet) for packet in (*packets, *encoder.encode(None))]
@@ -62,32 +62,32 @@ def h264(film: Film, quality: int, *, shorten: int | None = None, **options: str
     return np.stack([frame.to_ndarray(format="rgb24") for frame in frames])
 
 
-def starve_codec(film: Film) -> Damaged:
-    fine, poor = h264(film, 12), h264(film, 46)
+def starve_codec(clip: Clip) -> Damaged:
+    fine, poor = h264(clip, 12), h264(clip, 46)
     fine[PLACE : PLACE + 4] = poor[PLACE : PLACE + 4]
     return fine, dict.fromkeys(range(PLACE, PLACE + 4), SOFT)
 
 
-def cut_packet(film: Film) -> Damaged:
-    whole, cut = h264(film, 14, g="4"), h264(film, 14, shorten=PLACE - 1, g="4")
-    return cut, {
-        number: RUINED for number in range(FRAMES) if np.abs(cut[number].astype(int) - whole[number]).mean() > 0.3
+def cut_packet(clip: Clip) -> Damaged:
+    whole, truncated = h264(clip, 14, g="4"), h264(clip, 14, shorten=PLACE - 1, g="4")
+    return truncated, {
+        number: RUINED for number in range(FRAMES) if np.abs(truncated[number].astype(int) - whole[number]).mean() > 0.3
     }
 
 
-def drop_frame(film: Film) -> Damaged:
-    return np.stack([*film[:PLACE], film[PLACE - 1], *film[PLACE + 1 :]]), {PLACE: REPEATED}
+def drop_frame(clip: Clip) -> Damaged:
+    return np.stack([*clip[:PLACE], clip[PLACE - 1], *clip[PLACE + 1 :]]), {PLACE: REPEATED}
 
 
-def add_tape_streaks(film: Film) -> Damaged:
-    generator, frame = np.random.default_rng(1), film[PLACE].copy()
+def add_tape_streaks(clip: Clip) -> Damaged:
+    generator, frame = np.random.default_rng(1), clip[PLACE].copy()
     for row in generator.integers(0, SIZE[0] - 3, 14):
         start, length = generator.integers(0, SIZE[1] // 2), generator.integers(30, SIZE[1])
         frame[row : row + generator.integers(1, 4), start : start + length] = generator.choice([20, 230, 255])
-    return np.stack([*film[:PLACE], frame, *film[PLACE + 1 :]]), {PLACE: RUINED}
+    return np.stack([*clip[:PLACE], frame, *clip[PLACE + 1 :]]), {PLACE: RUINED}
 
 
-DAMAGE: dict[str, Callable[[Film], Damaged]] = {
+DAMAGE: dict[str, Callable[[Clip], Damaged]] = {
     "few bits": starve_codec,
     "cut packet": cut_packet,
     "dropped": drop_frame,
@@ -95,12 +95,12 @@ DAMAGE: dict[str, Callable[[Film], Damaged]] = {
 }
 
 
-def untrained_repairs(film: Film, bad: dict[int, str], place: int) -> dict[str, ndarray]:
+def untrained_repairs(clip: Clip, bad: dict[int, str], index: int) -> dict[str, ndarray]:
     """Return a bad frame by all ways that need no training."""
-    good = [number for number in range(len(film)) if number not in bad]
-    sides = max(number for number in good if number < place), min(number for number in good if number > place)
-    share = (place - sides[0]) / (sides[1] - sides[0])
-    frame, before, after = (film[number].astype(float) for number in (place, *sides))
+    good = [number for number in range(len(clip)) if number not in bad]
+    sides = max(number for number in good if number < index), min(number for number in good if number > index)
+    share = (index - sides[0]) / (sides[1] - sides[0])
+    frame, before, after = (clip[number].astype(float) for number in (index, *sides))
     nearest = before if share <= 0.5 else after
     warped = _warp(nearest, _optical_flow(coarse_picture(frame), coarse_picture(nearest)))
     flow = _optical_flow(before, after)
@@ -114,7 +114,7 @@ def untrained_repairs(film: Film, bad: dict[int, str], place: int) -> dict[str, 
 
 
 def _optical_flow(one: ndarray, other: ndarray) -> ndarray:
-    return dis_flow(*(pixels.rgb_to_grey(each.round().clip(0, 255).astype(np.uint8)) for each in (one, other)))
+    return dis_flow(*(pixels.rgb_to_grey(image.round().clip(0, 255).astype(np.uint8)) for image in (one, other)))
 
 
 def _warp(frame: ndarray, flow: ndarray) -> ndarray:
@@ -128,19 +128,19 @@ def coarse_picture(frame: ndarray) -> ndarray:
     return large[0].permute(1, 2, 0).numpy()
 
 
-def psnr(frame: ndarray, truth: ndarray) -> float:
-    return float(10 * np.log10(255**2 / np.square(frame.astype(float).clip(0, 255) - truth).mean()))
+def psnr(frame: ndarray, gt: ndarray) -> float:
+    return float(10 * np.log10(255**2 / np.square(frame.astype(float).clip(0, 255) - gt).mean()))
 
 
-def judge_ways(model: Oasis, film: Film, shown: Film, bad: dict[int, str]) -> "pd.Series[float]":
+def judge_ways(model: Oasis, clip: Clip, damaged: Clip, bad: dict[int, str]) -> "pd.Series[float]":
     """Return the mean PSNR of the bad frames of a film by every way to make them anew."""
     ((span, numbers),) = plan_stretches(bad, [], FRAMES)
     defects = {number - span.start: bad[number] for number in numbers}
-    repaired_frames = restore_frames(model, list(shown[span.start : span.stop]), defects)
+    repaired_frames = restore_frames(model, list(damaged[span.start : span.stop]), defects)
     results = [
         {
-            way: psnr(frame, film[number])
-            for way, frame in (untrained_repairs(shown, bad, number) | {"oasis repair": repaired_frame}).items()
+            repair: psnr(frame, clip[number])
+            for repair, frame in (untrained_repairs(damaged, bad, number) | {"oasis repair": repaired_frame}).items()
         }
         for number, repaired_frame in zip(numbers, repaired_frames, strict=True)
     ]
@@ -150,13 +150,13 @@ def judge_ways(model: Oasis, film: Film, shown: Film, bad: dict[int, str]) -> "p
 def judge_repairs(clips: Path, model: str, csv: Path | None) -> None:
     network, rows = load_model(model).model, list[dict[str, object]]()
     for name, path in find_clips(clips).items():
-        film = np.stack(list(islice(video.frame_arrays(path), FRAMES)))
-        top, left = ((side - kept) // 2 for side, kept in zip(film.shape[1:3], SIZE, strict=True))
-        film = film[:, top : top + SIZE[0], left : left + SIZE[1]]
+        clip = np.stack(list(islice(video.frame_arrays(path), FRAMES)))
+        top, left = ((side - cropped) // 2 for side, cropped in zip(clip.shape[1:3], SIZE, strict=True))
+        clip = clip[:, top : top + SIZE[0], left : left + SIZE[1]]
         for kind, damage in DAMAGE.items():
-            shown, bad = damage(film)
+            damaged, bad = damage(clip)
             if bad:  # a film that stands still loses nothing with a packet
-                rows.append({"clip": name, "damage": kind, **judge_ways(network, film, shown, bad)})
+                rows.append({"clip": name, "damage": kind, **judge_ways(network, clip, damaged, bad)})
                 print(pd.DataFrame(rows[-1:]).to_string(index=False, header=len(rows) == 1, float_format="%9.2f"))
     table = pd.DataFrame(rows)
     best = table.drop(columns=["clip", "damage", "oasis repair"]).max(axis=1)

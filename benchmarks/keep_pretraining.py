@@ -77,14 +77,14 @@ def held_out_crops(clean: Path) -> Iterator[HeldOut]:
         yield HeldOut(Path(path).stem, batch.lq, encoder.encode(batch.clean))
 
 
-def choices_by_loss(subject: OasisAdapter, shards: Shards) -> tuple[Choices, Choices]:
+def choices_by_loss(adapter: OasisAdapter, shards: Shards) -> tuple[Choices, Choices]:
     """Return two losses per head and pattern on training crops: KL, and the latent error from restricting the head."""
     patterns = adapters.parse_local_patterns(("frame", CELL_WINDOW))
     crops = shards.lq_crops(STAGE.sizes[0])
-    by_kl = Choices.of(measure_heads(subject, crops, patterns, queries=8).heads, "kl_mean", "")
+    by_kl = Choices.of(measure_heads(adapter, crops, patterns, queries=8).heads, "kl_mean", "")
     harm = np.zeros_like(by_kl.loss)
     for _, frames in crops:
-        dense = subject.dense(frames)
+        dense = adapter.dense(frames)
         for layer, head, number in np.ndindex(*harm.shape[:2], len(patterns)):
             changed = dense.changed({(layer, head): by_kl.patterns[number + 1]})
             harm[layer, head, number + 1] += float((changed - dense.latents).square().mean()) / len(crops)
@@ -165,8 +165,8 @@ def measure(clean: Path, model: Path, shards: Shards, seeds: int, work: Path) ->
             tables = routing_tables(*choices, seed)
             for variant in (DENSE, *ROUTINGS, RAW, RANDOM):
                 start = starting_model(loaded.model, variant, tables.get(variant), seed)
-                found = store.record(f"{variant}-{seed}", partial(train_and_judge, start, shards, held_out, seed))
-                for row in found["rows"]:
+                record = store.record(f"{variant}-{seed}", partial(train_and_judge, start, shards, held_out, seed))
+                for row in record["rows"]:
                     yield {"variant": variant, "seed": seed, **row, "z": linear[row["clip"]]}
 
 
@@ -181,11 +181,11 @@ def beside_dense(rows: pd.DataFrame) -> pd.DataFrame:
     summary = []
     for variant in (*ROUTINGS, RAW, RANDOM):
         excess = 100 * (errors[variant] / errors[DENSE] - 1)
-        for (measure_name, steps), part in excess.groupby(["measure", "steps"]):
+        for (metric, steps), part in excess.groupby(["measure", "steps"]):
             by_seed = part.groupby("seed").mean()
             mean = intervals.mean_with_interval(part.groupby("clip").mean())
-            about = {"variant": variant, "measure": measure_name, "steps": steps}
-            summary.append(about | mean._asdict() | {"least": by_seed.min(), "most": by_seed.max()})
+            labels = {"variant": variant, "measure": metric, "steps": steps}
+            summary.append(labels | mean._asdict() | {"least": by_seed.min(), "most": by_seed.max()})
     return pd.DataFrame(summary)
 
 

@@ -30,9 +30,9 @@ FRAMES, CROP = 17, (40, 64)
 
 def measure_reach(lq: Path, gt: Path, model: str, out: Path) -> None:
     check_result_folder(out, "reach.csv")
-    cut = ClipSelection(frames=FRAMES, crop=CROP, truth=str(gt))
-    chapter = measure.run(OasisAdapter(load_model(model)), measure.read_degraded_clips(lq, cut), out)
-    print("\n".join([*(finding.text for finding in chapter.findings), str(out / "index.html")]))
+    selection = ClipSelection(frames=FRAMES, crop=CROP, truth=str(gt))
+    section = measure.run(OasisAdapter(load_model(model)), measure.read_degraded_clips(lq, selection), out)
+    print("\n".join([*(finding.text for finding in section.findings), str(out / "index.html")]))
 
 
 if __name__ == "__main__":

@@ -40,35 +40,35 @@ def main(models: tuple[str, ...] | None, device: str | None, csv: Path | None) -
     rows = []
     with tempfile.TemporaryDirectory() as folder:
         for height, width in SIZES:
-            film = Path(folder, f"{width}.mkv")
-            write_film(film, height, width)
+            video_path = Path(folder, f"{width}.mkv")
+            write_film(video_path, height, width)
             for name in models or MODELS:
-                found = try_network(name, film, device)
-                rows.append({"model": name, "width": width, "height": height, **found})
-                print(f"{name:22} {width}x{height}  {found['seconds']:10.0f} s  {found['mib']:6.0f} MiB", flush=True)
-    about = {
+                result = try_network(name, video_path, device)
+                rows.append({"model": name, "width": width, "height": height, **result})
+                print(f"{name:22} {width}x{height}  {result['seconds']:10.0f} s  {result['mib']:6.0f} MiB", flush=True)
+    metadata = {
         "frames": FRAMES,
         "processor": machine.processor_name(choose_device(device)),
         "threads": torch.get_num_threads(),
     }
-    append_rows(csv, pd.DataFrame(rows).assign(**about, **software_and_cores("torch")))
+    append_rows(csv, pd.DataFrame(rows).assign(**metadata, **software_and_cores("torch")))
 
 
 def write_film(path: Path, height: int, width: int) -> None:
     """Write a built-in clip with a moving camera in this size, there and back so often that chunks are whole."""
-    clip = 2 * [*(there := builtin.render_clip("china-pan").hr), *there[::-1]]
+    clip = 2 * [*(forwards := builtin.render_clip("china-pan").hr), *forwards[::-1]]
     frames = (np.asarray(Image.fromarray(frame).resize((width, height), Image.Resampling.BICUBIC)) for frame in clip)
     video.write_clip(path, map(video.frames_to_tensor, (frame.copy() for frame in frames)), 25)
 
 
-def try_network(name: str, film: Path, device: str | None) -> dict[str, float]:
+def try_network(name: str, video_path: Path, device: str | None) -> dict[str, float]:
     """Return the seconds that a minute of film takes, and the memory."""
     model = load_network(name, choose_device(device)).model
     options = UpscaleOptions(cheapest_tiles=name == defaults.BUILT_IN)
-    job = plan_job(model, film, film.with_name("out.mp4"), options, print)
-    found = estimate(model, job)
-    seconds = (found.network_seconds + found.other_seconds) / found.frames * FRAMES
-    return {"seconds": seconds, "mib": found.device_mib or found.host_mib}
+    job = plan_job(model, video_path, video_path.with_name("out.mp4"), options, print)
+    result = estimate(model, job)
+    seconds = (result.network_seconds + result.other_seconds) / result.frames * FRAMES
+    return {"seconds": seconds, "mib": result.device_mib or result.host_mib}
 
 
 if __name__ == "__main__":

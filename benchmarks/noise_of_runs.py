@@ -190,7 +190,7 @@ class Prompt:
         among = np.full((len(references), len(references), len(DISTANCE_KINDS)), np.nan)
         for one, other in itertools.permutations(range(len(references)), 2):
             among[one, other] = self.distances[references[one], references[other], ""]
-        to = np.array([self.distances[new, each, fault] for each in references])
+        to = np.array([self.distances[new, candidate, fault] for candidate in references])
         start = noise.default_prior()
         usual = noise.estimate_prior([among], 0, start)
         deviations = noise.score_video(noise.Distances(among, to), usual).deviations.max()
@@ -209,7 +209,7 @@ class Prompt:
         candidates = [only] if only else self.runs[new]
         for _ in range(DRAWS):
             run = draw.choice(candidates)
-            others = [each for each in self.runs[references] if each != run]
+            others = [candidate for candidate in self.runs[references] if candidate != run]
             if len(others) < count:
                 return None
             answers[self.answer(tuple(sorted(draw.sample(others, count))), run, fault)] += 1
@@ -230,8 +230,8 @@ def mean_psnr(prompt: Prompt, one: str, other: str) -> intervals.Mean:
     for _ in range(500):
         first = generator.choice(left, len(left)).tolist()
         resampled.append(mean(first, first if one == other else generator.choice(right, len(right)).tolist()))
-    found = np.array(resampled)
-    return intervals.interval_of_resamples(found[np.isfinite(found)], min(len(left), len(right)), mean(left, right))
+    samples = np.array(resampled)
+    return intervals.interval_of_resamples(samples[np.isfinite(samples)], min(len(left), len(right)), mean(left, right))
 
 
 def page_lines(rows: pd.DataFrame) -> Iterator[str]:
@@ -337,7 +337,7 @@ def _faults_put_in(prompts: Sequence[Prompt]) -> Iterator[str]:
 
 def _share_caught(prompts: Sequence[Prompt], video: Path, fault: str) -> str:
     """Return the detection rate of a fault in a video, or "" if its pipeline has too few other runs."""
-    prompt = next(each for each in prompts if each.case == str(video.parent))
+    prompt = next(candidate for candidate in prompts if candidate.case == str(video.parent))
     pipeline = next(name for name, runs in prompt.runs.items() if video.stem in runs)
     answers = prompt.shares(pipeline, pipeline, 3, fault, video.stem)
     return f"{answers['changed'] / DRAWS:.0%}" if answers else ""
@@ -372,7 +372,7 @@ def draw_distances(rows: pd.DataFrame) -> Figure:
     scatter = np.random.default_rng(SEED)
     prompts = [Prompt(case, rows) for case in CASES]
     colours = {"same pipeline": "#0072b2", "different pipeline, VAE algorithm or number of steps": "#d55e00"}
-    for place, prompt in enumerate(prompts):
+    for position, prompt in enumerate(prompts):
         pipeline = {run: name for name, runs in prompt.runs.items() for run in runs}
         for shift, (label, colour) in zip((-0.17, 0.17), colours.items(), strict=True):
             same = label == "same pipeline"
@@ -381,8 +381,10 @@ def draw_distances(rows: pd.DataFrame) -> Figure:
                 for (one, other), psnr in prompt.psnr.items()
                 if one < other and (pipeline[one] == pipeline[other]) == same
             ]
-            heights = place + shift + scatter.uniform(-0.11, 0.11, len(values))
-            axes.scatter(values, heights, s=9, color=colour, alpha=0.6, linewidth=0, label=label if not place else None)
+            heights = position + shift + scatter.uniform(-0.11, 0.11, len(values))
+            axes.scatter(
+                values, heights, s=9, color=colour, alpha=0.6, linewidth=0, label=label if not position else None
+            )
     axes.axvspan(*PUBLISHED, color="0.85", zorder=0, label="reported for sparse attention")
     axes.set_yticks(range(len(prompts)), [prompt.case.replace("/", "\n") for prompt in prompts])
     axes.set_ylim(len(prompts) - 0.5, -0.5)

@@ -176,8 +176,8 @@ def plan_lines(out: Path) -> Iterator[str]:
 
     for number, step in enumerate(STEPS, 1):
         state = "done" if step.path(out).exists() else f"at most {step.limit} s"
-        words = (word or repr(word) for word in step.command if not word.startswith("tests/"))
-        yield f"{number:2}. {step.file:28} {state:14} {' '.join(words)}"
+        arguments = (word or repr(word) for word in step.command if not word.startswith("tests/"))
+        yield f"{number:2}. {step.file:28} {state:14} {' '.join(arguments)}"
     yield "\nESTIMATED, not measured, from counted FLOPs and bytes"
     yield f"at {FLOPS / 1e12:.0f} TFLOP/s and {BYTES / 1e12} TB/s:"
     dit = WAN_1_3B.dit
@@ -189,9 +189,9 @@ def plan_lines(out: Path) -> Iterator[str]:
     }
     for name, (config, routing) in networks.items():
         work = cost.sums_by_level(cost.operations(config, (33, 180, 320), routing))[cost.SumLevel("total")]
-        least = max(work.executed / FLOPS, 2 * (work.weights + work.activations) / BYTES)
+        lower_bound = max(work.executed / FLOPS, 2 * (work.weights + work.activations) / BYTES)
         yield (
-            f"  {CLIP} {name}: {work.executed / 1e12:.1f} TFLOP, at least {least:.2f} s per call; {ROUNDS} "
+            f"  {CLIP} {name}: {work.executed / 1e12:.1f} TFLOP, at least {lower_bound:.2f} s per call; {ROUNDS} "
             "calls are timed"
         )
     missing = [names for module, names in PACKAGES.items() if importlib.util.find_spec(module) is None]

@@ -116,14 +116,14 @@ def time_attention(
         case = replace(case, dense=sdpa.fastest_backend(call, torch.device(timings.setting.device)))
         candidates: dict[str, tuple[str, str, tuple[Pattern, ...]]] = {
             DENSE: (DENSE, case.dense, ()),
-            **{f"{subject} ({backend})": (subject, backend, patterns) for subject, backend, patterns in routed},
+            **{f"{label} ({backend})": (label, backend, patterns) for label, backend, patterns in routed},
             **{name: (name, "folded", ()) for name in PROBES if probe},
         }
         timings.tokens[str(grid)] = grid.tokens
         timings.time(
             {name: attention_call(case, *candidate) for name, candidate in candidates.items()},
-            {name: {"subject": subject, "backend": backend} for name, (subject, backend, _) in candidates.items()},
-            {name: (warm_attention_call, case, *each) for name, each in candidates.items()},
+            {name: {"subject": label, "backend": backend} for name, (label, backend, _) in candidates.items()},
+            {name: (warm_attention_call, case, *fields) for name, fields in candidates.items()},
             what="attention",
             case=str(grid),
             baseline=DENSE,

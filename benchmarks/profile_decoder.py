@@ -111,7 +111,7 @@ def time_decoders(timings: Profile, candidates: Sequence[DecoderCandidate], size
     """Time every candidate on every size; the first one is the baseline, and calls of a round follow each other."""
     by_name = {candidate.name: candidate for candidate in candidates}
     # A replay allocates nothing: its memory was taken before.
-    measured = {name: each for name, each in by_name.items() if each.way != "graphed"}
+    measured = {name: variant for name, variant in by_name.items() if variant.way != "graphed"}
     for size in sizes:
         timings.time(
             {name: decoding_call(candidate, size) for name, candidate in by_name.items()},
@@ -152,8 +152,8 @@ def seam_errors(candidate: DecoderCandidate, size: Size) -> list[Band]:
 def _distances_to_seams(tiles: list[slice], length: int) -> Tensor:
     """Return how far each pixel of an axis lies from the nearest seam; infinite where there is none."""
     seams = [SPATIAL_STRIDE * (left.stop + right.start) / 2 for left, right in pairwise(tiles)]
-    places = torch.arange(length * SPATIAL_STRIDE) + 0.5
-    return (places[:, None] - torch.tensor([*seams, float("inf")])).abs().amin(1)
+    positions = torch.arange(length * SPATIAL_STRIDE) + 0.5
+    return (positions[:, None] - torch.tensor([*seams, float("inf")])).abs().amin(1)
 
 
 def _diffusers_decoding_call(network: WanDecoder, z: Tensor) -> Callable[[], Any]:
@@ -192,8 +192,8 @@ def profile_decoder(
         vae=vae,
         setting=timings.setting,
     )
-    wanted = {"compiled": compile, "graphed": graph}
-    candidates = [replace(tiles, way=way) for way in get_args(Way) if wanted.get(way, True)]
+    enabled = {"compiled": compile, "graphed": graph}
+    candidates = [replace(tiles, way=mode) for mode in get_args(Way) if enabled.get(mode, True)]
     title = "RANDOM WEIGHTS" if vae is None else f"weights of {vae.name}"
     print(f"{title}, random latents; base width {width}")
     seams = [line for case in cases for line in seam_lines(tiles, case)]  # first, because it refuses wrong tiles

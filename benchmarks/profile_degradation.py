@@ -26,7 +26,7 @@ from scripts import append_rows, run_jobs, run_script, software_and_cores
 
 from oasis import video
 from oasis.data import builtin
-from oasis.data.degrade import recipes as named
+from oasis.data.degrade.recipes import NAMES, SCALE, apply_recipe, draw_recipe, generator_and_noise_seed
 from oasis.data.degrade.stages import STAGES, Frames, Stage
 
 
@@ -64,11 +64,11 @@ def degrade_clip(clip: Path, frames: int, name: str, number: int) -> dict[str, f
     cv2.setNumThreads(1)  # there is one worker per core
     start, cpu = time.monotonic(), time.process_time()  # the first has one origin for all processes of a machine
     pixels = list(itertools.islice(video.frame_arrays(clip), frames))
-    generator, seed = named.generator_and_noise_seed(f"clip-{number}", 0)
-    height, width = (side - side % named.SCALE for side in pixels[0].shape[:2])
-    recipe = named.draw_recipe(name, generator, len(pixels), height, width)
+    generator, seed = generator_and_noise_seed(f"clip-{number}", 0)
+    height, width = (side - side % SCALE for side in pixels[0].shape[:2])
+    recipe = draw_recipe(name, generator, len(pixels), height, width)
     steps = Stopwatch()
-    count = sum(1 for _ in named.apply_recipe(recipe, (frame[:height, :width] for frame in pixels), seed, steps.watch))
+    count = sum(1 for _ in apply_recipe(recipe, (frame[:height, :width] for frame in pixels), seed, steps.watch))
     times = {"start": start, "end": time.monotonic(), "frames": count, "cpu": time.process_time() - cpu}
     return times | {step: steps.seconds[step] for step in STAGES}
 
@@ -102,7 +102,7 @@ def profile_degradation(
             clip, name = Path(scratch, "clip.mkv"), builtin.builtin_clip_names("test")[0]
             clear = builtin.render_clip(name, frames=frames, height=720, width=1280).hr
             video.write_clip(clip, video.frames_to_tensor(clear), builtin.FPS)
-        for name in recipes or named.NAMES:
+        for name in recipes or NAMES:
             rows.append(measure_recipe(name, clip, frames, clips, workers))
             print(pd.Series(rows[-1]).to_string(float_format="{:.1f}".format), end="\n\n", flush=True)
     append_rows(csv, pd.DataFrame(rows).assign(**software_and_cores("numpy", "opencv-python-headless", "av")))
@@ -114,7 +114,7 @@ if __name__ == "__main__":
             __doc__,
             profile_degradation,
             ("recipe", "frames_per_cpu_s", "workers"),
-            recipes="|".join(named.NAMES),
+            recipes="|".join(NAMES),
             cores=os.cpu_count() or 1,
         )
     )

@@ -133,10 +133,10 @@ def gains_over_bicubic(models: dict[str, Oasis]) -> pd.DataFrame:
 def draw_gain_against_time(gained: pd.DataFrame, timings: Profile, figure: Path) -> None:
     times = {row.subject: 1000 * row.p50 / row.frames for row in timings.rows}
     points = pd.DataFrame({"x": times, "value": gained.mean()}).dropna().rename_axis("series").reset_index()
-    picture = charts.scatter_chart(
+    chart = charts.scatter_chart(
         points, xlabel="ms per frame", ylabel="PSNR-Y over bicubic, dB", xlim=(0, None), ylim=(0, None)
     )
-    figure.write_bytes(charts.render_figure(picture, "png"))
+    figure.write_bytes(charts.render_figure(chart, "png"))
 
 
 def train_designs(models: dict[str, Oasis], steps: int, folder: Path, device: str) -> None:

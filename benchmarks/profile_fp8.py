@@ -74,18 +74,18 @@ def rows_of_model(name: str, frames: int, device: str) -> list[Row]:
     rows = []
     for clip_name in builtin.builtin_clip_names("test"):
         clip = builtin.render_clip(clip_name, frames=frames)
-        truth = video.frames_to_tensor(clip.hr)
+        gt = video.frames_to_tensor(clip.hr)
         upscaled = {kind: upscale_clip(model, clip) for kind, model in models.items()}
         exact, exactly_predicted = upscaled[NUMBER_FORMATS[0]]
         for kind, (frames_of, predicted) in upscaled.items():
-            quality = psnr_y(frames_of, truth)
+            quality = psnr_y(frames_of, gt)
             rows.append(
                 Row(
                     model=name,
                     numbers=kind,
                     clip=clip_name,
                     truth=quality,
-                    difference=quality - psnr_y(exact, truth),
+                    difference=quality - psnr_y(exact, gt),
                     output=psnr_y(frames_of, exact),
                     error=float((predicted - exactly_predicted).std() / exactly_predicted.std()),
                 )
@@ -96,8 +96,8 @@ def rows_of_model(name: str, frames: int, device: str) -> list[Row]:
 
 
 def profile_fp8(model: list[str] | None, frames: int, device: str | None, csv: Path | None) -> None:
-    place = choose_device(device)
-    rows = [row for name in model or ["tiny", "tiny-routed"] for row in rows_of_model(name, frames, place)]
+    target_device = choose_device(device)
+    rows = [row for name in model or ["tiny", "tiny-routed"] for row in rows_of_model(name, frames, target_device)]
     print(pd.DataFrame(rows).to_string(index=False, float_format="%.4f"))
     print(
         "truth: PSNR-Y against the ground truth; difference: change from float32; output: PSNR-Y against the float32 "
@@ -108,7 +108,7 @@ def profile_fp8(model: list[str] | None, frames: int, device: str | None, csv: P
         record = {
             "oasis": __version__,
             "torch": torch.__version__,
-            "device": place,
+            "device": target_device,
             "frames": frames,
             "cores": os.cpu_count(),
         }

@@ -27,12 +27,12 @@ def run_and_time(job: list[str]) -> tuple[float, float]:
     start = time.monotonic()
     with subprocess.Popen(job, stdout=subprocess.PIPE, stderr=subprocess.STDOUT) as running:
         assert running.stdout
-        said = running.stdout.read(1)
+        output = running.stdout.read(1)
         first = time.monotonic() - start
-        said += running.stdout.read()
+        output += running.stdout.read()
     if running.returncode:
-        last_words = said.decode(errors="replace").strip().rpartition("\n")[-1]
-        raise ValueError(f"{' '.join(job)} ended with status {running.returncode}: {last_words}")
+        last_line = output.decode(errors="replace").strip().rpartition("\n")[-1]
+        raise ValueError(f"{' '.join(job)} ended with status {running.returncode}: {last_line}")
     return time.monotonic() - start, first
 
 

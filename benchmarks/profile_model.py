@@ -152,11 +152,11 @@ def time_networks(timings: Profile, networks: Mapping[str, TimedNetwork], clips:
         timings.tokens[case_name(clip)] = first.dit.grid((latent.t, latent.h, latent.w)).tokens
         dense = fastest_dense_backend(first, clip, timings.setting)
         # A replay of a graph allocates nothing: its memory was taken by the capture.
-        measured = {name: each for name, each in networks.items() if "graph" not in each.forms}
+        measured = {name: variant for name, variant in networks.items() if "graph" not in variant.forms}
         timings.time(
-            {name: network_call(each, clip, dense, models[name]) for name, each in networks.items()},
+            {name: network_call(variant, clip, dense, models[name]) for name, variant in networks.items()},
             row_fields(networks, dense),
-            {name: (network_call, each, clip, dense) for name, each in measured.items()},
+            {name: (network_call, variant, clip, dense) for name, variant in measured.items()},
             clock_with_rest(device_section_clock(timings.setting.device)),
             what="model",
             case=case_name(clip),

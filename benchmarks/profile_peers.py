@@ -266,10 +266,10 @@ def profile_peers(timings: Profile, size: str | None, small: bool, count: bool) 
         flush=True,
     )
     time_peers(timings, builders, clip)
-    about = timings.about
-    lines = [cost_line(name, about["parameters"][name], by_step) for name, by_step in about["flops"].items()]
+    metadata = timings.about
+    lines = [cost_line(name, metadata["parameters"][name], by_step) for name, by_step in metadata["flops"].items()]
     lines += [f"{name}: {rate:.2f} frames/s" for name, rate in trends.frame_rates(timings, io=True).items()]
-    lines += [f"{name}: not timed, {why}" for name, why in about["not timed"].items()]
+    lines += [f"{name}: not timed, {why}" for name, why in metadata["not timed"].items()]
     return lines
 
 

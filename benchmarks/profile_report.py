@@ -61,8 +61,10 @@ def write_rows(root: Path, methods: int, datasets: int, clips: int) -> None:
         for dataset in range(datasets):
             noise = np.random.default_rng((method, dataset)).random((clips, len(MEASURES)))
             values = 0.8 * clip_values[dataset] + 0.1 * noise + 0.1 * method / methods
-            path, place = root / "results" / "measured" / f"{name}-set-{dataset}.csv", f"set-{dataset}"
-            tables.write_rows(path, Score, _score_rows(name, place, values), {"method": name, "dataset": place})
+            path, dataset_name = root / "results" / "measured" / f"{name}-set-{dataset}.csv", f"set-{dataset}"
+            tables.write_rows(
+                path, Score, _score_rows(name, dataset_name, values), {"method": name, "dataset": dataset_name}
+            )
 
 
 def _score_rows(method: str, dataset: str, values: np.ndarray) -> list[Score]:
@@ -71,8 +73,8 @@ def _score_rows(method: str, dataset: str, values: np.ndarray) -> list[Score]:
             method=method,
             dataset=dataset,
             clip=f"{clip:03d}",
-            measure=measure,
-            version=registry.find(measure).version,
+            measure=metric,
+            version=registry.find(metric).version,
             status="ok",
             value=float(values[clip, column]),
             frames=32,
@@ -82,7 +84,7 @@ def _score_rows(method: str, dataset: str, values: np.ndarray) -> list[Score]:
             reason="",
         )
         for clip in range(values.shape[0])
-        for column, measure in enumerate(MEASURES)
+        for column, metric in enumerate(MEASURES)
     ]
 
 

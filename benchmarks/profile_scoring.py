@@ -70,7 +70,7 @@ def score_with_oasis(pairs: list[Pair]) -> tuple[int, float]:
     """Return the frames scored, and the memory of all processes together, each at its highest."""
     answers = run_jobs(score_pair, pairs, os.cpu_count() or 1)
     peaks = {os.getpid(): peak_resident_mib()} | {
-        process: peak for _, process, peak in sorted(answers, key=lambda each: each[2])
+        process: peak for _, process, peak in sorted(answers, key=lambda answer: answer[2])
     }
     return sum(frames for frames, _, _ in answers), sum(peaks.values())
 
@@ -120,8 +120,8 @@ def profile_scoring(
     with tempfile.TemporaryDirectory() as scratch:
         if not outputs:
             write_builtin_pairs(Path(scratch), clips, parse_sizes("--shape", size, 3))
-        truth = gt or Path(scratch, "gt")
-        pairs = [(path, truth / path.name) for path in sorted((outputs or Path(scratch, "outputs")).iterdir())]
+        gt_folder = gt or Path(scratch, "gt")
+        pairs = [(path, gt_folder / path.name) for path in sorted((outputs or Path(scratch, "outputs")).iterdir())]
         if side:
             print(json.dumps(measure_side(side, pairs)))
             return
@@ -134,12 +134,12 @@ def profile_scoring(
     table = measured.assign(ratio=measured["ours"] / measured["pyiqa"]).groupby(level=1, sort=False).median()
     print(table.to_string(float_format="%.4f"))
     if csv:
-        about = {"data": "given clips" if outputs else f"{clips} built-in clips of {size}", "rounds": rounds}
+        metadata = {"data": "given clips" if outputs else f"{clips} built-in clips of {size}", "rounds": rounds}
         machine = {
             "processor": processor_name("cpu"),
             **software_and_cores("torch", "opencv-python-headless", "av", "pyiqa"),
         }
-        files.write_csv(csv, table.rename_axis("quantity").reset_index().assign(**about, **machine), digits=None)
+        files.write_csv(csv, table.rename_axis("quantity").reset_index().assign(**metadata, **machine), digits=None)
 
 
 if __name__ == "__main__":

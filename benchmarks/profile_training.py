@@ -46,7 +46,7 @@ def profile_training(preset: str, crops: int, steps: int, device: str | None, cs
         stored = Shards(Path(temporary) / "shards")
         corpora = {"on the fly": Corpus(clips, [size], seed=0), "shards": Corpus(stored, [size], seed=0)}
         batches = {name: partial(next, map(corpus.batch, itertools.count())) for name, corpus in corpora.items()}
-        seconds = {name: found[TOTAL].p50 for name, found in measure(batches, ROUNDS, warm_up=0).items()}
+        seconds = {name: phases[TOTAL].p50 for name, phases in measure(batches, ROUNDS, warm_up=0).items()}
         rows = [
             {"what": f"batch {name}", "seconds": median, "ratio": seconds["on the fly"] / median}
             for name, median in seconds.items()

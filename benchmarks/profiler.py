@@ -28,7 +28,7 @@ FLUSHED_CACHES = 4
 _CACHES = Path("/sys/devices/system/cpu/cpu0/cache")
 
 
-def run_profiler(about: str, run: Callable[..., Sequence[str] | None], **words: object) -> int:
+def run_profiler(description: str, run: Callable[..., Sequence[str] | None], **values: object) -> int:
     """Run a profiler as `run_script` does, with arguments that say how it is timed, and return its exit status.
 
     `run` gets a `Profile`, to which it adds rows, and its own arguments by name; it returns its findings, or None if it
@@ -54,19 +54,19 @@ def run_profiler(about: str, run: Callable[..., Sequence[str] | None], **words: 
         threads: int | None,
         no_memory: bool,
         csv: Path | None,
-        **own: Any,
+        **extra: Any,
     ) -> None:
         if threads is not None:
             torch.set_num_threads(threads)
-        place = choose_device(device)
+        target_device = choose_device(device)
         until = rounds or StoppingRule(spread=spread, seconds=seconds)
-        number_type = dtype or ("bfloat16" if place == "cuda" else "float32")
-        setting = TimingSetting(device=place, dtype=number_type, cold=cold, rounds=until)
+        number_type = dtype or ("bfloat16" if target_device == "cuda" else "float32")
+        setting = TimingSetting(device=target_device, dtype=number_type, cold=cold, rounds=until)
         timings = Profile(setting=setting, memory=not no_memory)
-        if (findings := run(timings, **own)) is not None:
+        if (findings := run(timings, **extra)) is not None:
             print_timings(timings, findings, csv)
 
-    return run_script(about + usage, run_with_setting, [column.name for column in fields(Timing)], **words)
+    return run_script(description + usage, run_with_setting, [column.name for column in fields(Timing)], **values)
 
 
 @dataclass(kw_only=True)
@@ -84,14 +84,14 @@ class Profile(Timings):
     def time(
         self,
         calls: Mapping[str, Callable[[], Any]],
-        own_fields: Mapping[str, Mapping[str, Any]],
+        extra_fields: Mapping[str, Mapping[str, Any]],
         builds: Mapping[str, Build],
         clock: Clock | None = None,
         **common_fields: Any,
     ) -> None:
         """Time calls in turns, the first of them the baseline, and append a row for each phase of each.
 
-        `own_fields` are those of the rows of a call by its name, `common_fields` those of all rows. Peak memory is
+        `extra_fields` are those of the rows of a call by its name, `common_fields` those of all rows. Peak memory is
         measured of the calls that `builds` knows how to build. The machine before and after, the kernels that ran and
         the harness's overhead are noted, too.
         """
@@ -110,7 +110,7 @@ class Profile(Timings):
             peak = peak_memory_mib(*builds[name], device=device, built=call) if measured else None
             for phase, measurement in phases.items():
                 peak_mib = peak if phase == TOTAL else None
-                self.add(measurement, phase=phase, peak_mib=peak_mib, **own_fields[name], **common_fields)
+                self.add(measurement, phase=phase, peak_mib=peak_mib, **extra_fields[name], **common_fields)
 
     def table(self) -> str:
         """Return the rows as text."""

@@ -50,7 +50,7 @@ def recover(gt: Path | None, work: Path, out: Path, workers: int) -> int:
         raise ValueError(f"{work} contains no outputs of a method with reported values. Run `reproduce.py` first.")
     files.write_text(out, "\n".join(_table_lines(recovered)) + "\n")
     print(out)
-    return 0 if all(_is_right(each) for each in recovered) else 1
+    return 0 if all(_is_right(recovery) for recovery in recovered) else 1
 
 
 def _find_outputs(row: Printed, work: Path, gt: Path | None) -> Plan | None:
@@ -76,11 +76,11 @@ def _without_protocols(row: Printed) -> list[reported.ReportedValue]:
     return [reported.parse_value(name.partition("@")[0], text) for name, text in row.values.items()]
 
 
-def _is_right(found: Recovered) -> bool:
+def _is_right(recovery: Recovered) -> bool:
     """Return whether the known protocol was found; for a method with other weights, the nearest match suffices."""
-    finding = found.finding
+    finding = recovery.finding
     chosen = finding.fitting[0] if finding.explained else finding.nearest
-    return chosen.measures == tuple(found.row.values) and (finding.explained or bool(found.row.note))
+    return chosen.measures == tuple(recovery.row.values) and (finding.explained or bool(recovery.row.note))
 
 
 def _table_lines(recovered: list[Recovered]) -> Iterator[str]:
@@ -97,8 +97,8 @@ def _table_lines(recovered: list[Recovered]) -> Iterator[str]:
 
 
 def _table_rows(recovered: list[Recovered]) -> Iterator[list[str]]:
-    for each in recovered:
-        row, finding = each.row, each.finding
+    for recovery in recovered:
+        row, finding = recovery.row, recovery.finding
         chosen = finding.fitting[0] if finding.explained else finding.nearest
         names = ", ".join(f"`{name}`" for name in chosen.measures)
         yield [
@@ -109,7 +109,7 @@ def _table_rows(recovered: list[Recovered]) -> Iterator[list[str]]:
             " / ".join(f"{value:.4f}" for value in chosen.values),
             f"{100 * finding.false_match_rate:.1f} %" if finding.explained else "-",
             str(len(finding.fitting) - 1 if finding.explained else 0),
-            f"{each.wrong} of {each.tried}",
+            f"{recovery.wrong} of {recovery.tried}",
         ]
 
 

@@ -126,10 +126,22 @@ def reproduce(
 def _run_method(method: str, dataset: str, gt: Path | None, more_metrics: str, work: Path, results: Path) -> None:
     """Fetch, prepare, upscale and score, and copy the scores into `results`."""
     inputs, outputs, scores = (work / dataset / name for name in ("lq", f"outputs/{method}", f"scores/{method}"))
-    printed = [name for row in PRINTED if (row.method, row.dataset) == (method, dataset) for name in row.values]
-    metrics, truth = ",".join([*printed, more_metrics]), ["--gt", gt] if gt else []
+    reported = [name for row in PRINTED if (row.method, row.dataset) == (method, dataset) for name in row.values]
+    metrics, gt_args = ",".join([*reported, more_metrics]), ["--gt", gt] if gt else []
     policy = ["--align", ALIGN[dataset]] if dataset in ALIGN else []
-    score = ["score", "--dataset", dataset, *truth, *policy, "--metrics", metrics, "--method", method, "--out", scores]
+    score = [
+        "score",
+        "--dataset",
+        dataset,
+        *gt_args,
+        *policy,
+        "--metrics",
+        metrics,
+        "--method",
+        method,
+        "--out",
+        scores,
+    ]
     steps: list[list[object]] = [["fetch", *metrics.split(","), *([] if gt else [cards.ground_truth_name(dataset)])]]
     authors, source = work / "authors" / method, "authors"
     if authors.is_dir():
@@ -138,7 +150,7 @@ def _run_method(method: str, dataset: str, gt: Path | None, more_metrics: str, w
         source = "measured"
         outputs.parent.mkdir(parents=True, exist_ok=True)
         steps += [["fetch", method]] if method in weights.WEIGHTS else []
-        steps += [["datasets", "prepare", dataset, work / dataset, *truth]]
+        steps += [["datasets", "prepare", dataset, work / dataset, *gt_args]]
         steps += [["upscale", inputs, outputs, "--model", MODELS.get(method, method)]]
         steps += [[*score, "--outputs", outputs, "--lq", inputs]]
     run_commands(steps)
@@ -196,16 +208,16 @@ def _table_rows(folder: Path) -> Iterator[list[str]]:
             for score in tables.read_rows(path, tables.Score)[0]
         ]
         means = {mean.measure: mean.mean for mean in summary.metric_means(scores)}
-        for name, printed in row.values.items():
+        for name, reported in row.values.items():
             mean = means.get(name)
-            comparison = "not run" if mean is None else compare_with_printed(printed, mean, row.note)
+            comparison = "not run" if mean is None else compare_with_printed(reported, mean, row.note)
             measured = "" if mean is None else f"{mean:.4f}"
-            yield [row.method, row.dataset, f"`{name}`", printed, measured, comparison, row.source]
+            yield [row.method, row.dataset, f"`{name}`", reported, measured, comparison, row.source]
 
 
-def compare_with_printed(printed: str, mean: float, note: str) -> str:
+def compare_with_printed(reported: str, mean: float, note: str) -> str:
     """Say whether the mean rounds to a reported value, or else by how many units of the last digit it differs."""
-    number = Decimal(printed)
+    number = Decimal(reported)
     unit = Decimal(1).scaleb(int(number.as_tuple().exponent))
     off = int((Decimal(mean).quantize(unit) - number) / unit)
     if not off:

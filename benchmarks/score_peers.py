@@ -96,10 +96,10 @@ def _score_case(folder: Path) -> Iterator[tuple[str, ...]]:
         if path.name in (reference, "input.mp4", "gt.mp4", "gt.mkv"):
             continue
         strict_rows, aligned_rows = _score_without_and_with_policy(path)
-        refused = {row.measure for row in strict_rows if row.status != "ok"}
+        rejected = {row.measure for row in strict_rows if row.status != "ok"}
         for row in aligned_rows:
             value = "" if row.value is None else f"{row.value:.{find(row.measure).digits}f}"
-            verdict = "refused" if row.measure in refused else "scored"
+            verdict = "refused" if row.measure in rejected else "scored"
             yield folder.name, path.stem, row.measure, verdict, row.align, value, row.status, row.reason
         print(
             f"{folder.name} {path.stem}: {strict_rows[0].status} -> {aligned_rows[0].status}",

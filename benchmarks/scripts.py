@@ -15,16 +15,16 @@ from oasis.cli.options import Parser, check_result_file, exit_status
 from oasis.runs import dist
 
 
-def run_script(about: str, run: Callable[..., int | None], columns: Collection[str] = (), **words: object) -> int:
+def run_script(doc: str, run: Callable[..., int | None], columns: Collection[str] = (), **values: object) -> int:
     """Run a script and return its exit status.
 
-    `about` ends with its arguments, as `Parser.add_usage` reads them, below "Arguments:"; `run` gets each by its name.
-    `words` are put there in place of their names in braces. With `columns`, a file that --csv names and that lacks one
+    `doc` ends with its arguments, as `Parser.add_usage` reads them, below "Arguments:"; `run` gets each by its name.
+    `values` fill the placeholders in braces. With `columns`, a file that --csv names and that lacks one
     of them is somebody else's, and refused.
     """
-    description, _, usage = about.partition("\nArguments:\n")
+    description, _, usage = doc.partition("\nArguments:\n")
     parser = Parser(description=description)
-    parser.add_usage(usage.format(**words))
+    parser.add_usage(usage.format(**values))
 
     def run_with_arguments() -> int | None:
         arguments = vars(parser.parse_args())
@@ -50,9 +50,9 @@ def refuse_foreign_report(rows: Path, columns: Collection[str], *derived: Path) 
 def run_commands(steps: Iterable[Sequence[object]]) -> None:
     """Run commands of `oasis`, each of them shown before; SystemExit at the first that fails, which has said why."""
     for step in steps:
-        words = [str(word) for word in step]
-        print("$ oasis", shlex.join(words), flush=True)
-        if status := cli.main(words):
+        arguments = [str(word) for word in step]
+        print("$ oasis", shlex.join(arguments), flush=True)
+        if status := cli.main(arguments):
             raise SystemExit(status)
 
 

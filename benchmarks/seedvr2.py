@@ -95,8 +95,8 @@ class FrameAttention(nn.Module):
     def forward(self, clip: Float[Tensor, "b c t h w"]) -> Float[Tensor, "b c t h w"]:
         """Let the places of every frame look at each other."""
         b, _, _, h, _ = clip.shape
-        places = rearrange(self.norm(clip), "b c t h w -> (b t) 1 (h w) c")
-        attended = self.out(F.scaled_dot_product_attention(*self.qkv(places).chunk(3, dim=-1)))
+        tokens = rearrange(self.norm(clip), "b c t h w -> (b t) 1 (h w) c")
+        attended = self.out(F.scaled_dot_product_attention(*self.qkv(tokens).chunk(3, dim=-1)))
         return clip + rearrange(attended, "(b t) 1 (h w) c -> b c t h w", b=b, h=h)
 
 

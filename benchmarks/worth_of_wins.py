@@ -34,13 +34,13 @@ def write_chapter(out: Path | None, derive: bool, file: Path | None) -> None:
     out = out or REPORTS
     refuse_foreign_report(out / "wins" / "leads.csv", ["source"], out / "wins.md", out / "wins")
     rows = page.read_rows(REPORTS)
-    found = printed.find_leads(rows.published)
-    judged = printed.judge(found, rows.spread)
+    margins = printed.find_leads(rows.published)
+    judged = printed.judge(margins, rows.spread)
     (out / "wins").mkdir(parents=True, exist_ok=True)
-    files.write_text(out / "wins.md", page.fill_page(rows, found))
+    files.write_text(out / "wins.md", page.fill_page(rows, margins))
     files.write_csv(out / "wins" / "leads.csv", judged[[*judged.columns.drop("source"), "source"]])
-    pictures = charts.write_figures(out / "wins", {"leads": picture.draw_leads(judged)})
-    print(out / "wins.md", out / "wins" / "leads.csv", *pictures, sep="\n")
+    figures = charts.write_figures(out / "wins", {"leads": picture.draw_leads(judged)})
+    print(out / "wins.md", out / "wins" / "leads.csv", *figures, sep="\n")
 
 
 def renew_spreads(ratings: Path) -> None:

@@ -68,16 +68,16 @@ def half_of_the_heads(model: Any, gt: Path, other_kl: Path | None) -> dict[str, 
     plan = plan_axes(network, ["heads"])["heads"]
     row: dict[str, object] = {"pattern": plan.settings["pattern"], "heads": len(plan.units)}
     half = [
-        replace(each, flops_ratio=1.0, execution="simulated")
+        replace(entry, flops_ratio=1.0, execution="simulated")
         for batch in plan.batches
-        for each in batch
-        if each.level == 0.5
+        for entry in batch
+        if entry.level == 0.5
     ]
     if other_kl is not None:  # layers and heads are in the order of the units
         order = pd.read_csv(other_kl).groupby(["layer", "head"])["kl_mean"].mean().to_numpy().argsort()
-        lowest = [plan.units[at] for at in order[: len(order) // 2]]
+        lowest = [plan.units[position] for position in order[: len(order) // 2]]
         step = Step(
-            "heads", merge_units(Removal({each["module"]: [each["unit"]]}, 1, 0) for each in lowest), plan.settings
+            "heads", merge_units(Removal({entry["module"]: [entry["unit"]]}, 1, 0) for entry in lowest), plan.settings
         )
         half.append(replace(half[0], selection="kl_other_clips", steps=(step,)))
     evaluator = Evaluator(
@@ -99,7 +99,7 @@ def main() -> None:
     parser.add_argument("--out", type=Path, default=STORED, help="the table to write")
     args = parser.parse_args()
     rows = []
-    for name, _, source in (each.partition("=") for each in args.models):
+    for name, _, source in (entry.partition("=") for entry in args.models):
         model = loader.load(source or name).model
         rows.append(
             {"network": name} | half_of_the_heads(model, args.gt, OTHER_KL.get(name)) | against_ablation(model, args.gt)

@@ -41,13 +41,13 @@ class Case(NamedTuple):
 
 def wan() -> Case:
     """Return the miniature Wan, which predicts the flow of a noised clip."""
-    subject: Any = heads.load(f"diffusers:{Path(oasis.__file__).parent / 'assets' / 'wan-small'}")
+    adapter: Any = heads.load(f"diffusers:{Path(oasis.__file__).parent / 'assets' / 'wan-small'}")
 
     def inputs(path: Path) -> dict[str, Any]:
         frames = video.read_clip(path, 17).frames
-        return dict(subject.arguments(frames[..., : frames.shape[2] // 16 * 16, : frames.shape[3] // 16 * 16]))
+        return dict(adapter.arguments(frames[..., : frames.shape[2] // 16 * 16, : frames.shape[3] // 16 * 16]))
 
-    return Case(subject.transformer, inputs, ("frame", "window-3x5x5"), ".attn1")
+    return Case(adapter.transformer, inputs, ("frame", "window-3x5x5"), ".attn1")
 
 
 def dinov2() -> Case:

@@ -74,11 +74,11 @@ def compare_heads(name: str, videos: Path) -> Iterator[dict[str, Any]]:
     loaded = clips.load_selected_clips(str(videos), clips.ClipSelection(frames=17, crop=crop))
     if len(loaded) < 2:
         raise UserError(f"{videos} holds one clip; at least two are needed")
-    subject = heads.load(source)
+    adapter = heads.load(source)
     patterns = heads.parse_local_patterns(["frame", *WINDOWS.values()])
-    measured = measure_heads(subject, [(clip.name, clip.lq) for clip in loaded], patterns, queries=1).heads
+    measured = measure_heads(adapter, [(clip.name, clip.lq) for clip in loaded], patterns, queries=1).heads
     is_chosen_on = measured["clip"].isin([clip.name for clip in loaded[::2]])
-    held_out = [subject.dense(clip.lq) for clip in loaded[1::2]]
+    held_out = [adapter.dense(clip.lq) for clip in loaded[1::2]]
 
     def route(rows: pd.DataFrame, window: str, rule: str) -> RoutingTable:
         rows = rows[rows["pattern"].isin(["frame", window])]
@@ -88,7 +88,10 @@ def compare_heads(name: str, videos: Path) -> Iterator[dict[str, Any]]:
         tables = {window: route(measured[is_chosen_on], window, rule) for window in WINDOWS.values()}
         for window, table in tables.items():
             changes = local_head_patterns(table)
-            errors = [float((each.changed(changes) - each.latents).norm() / each.latents.norm()) for each in held_out]
+            errors = [
+                float((forward.changed(changes) - forward.latents).norm() / forward.latents.norm())
+                for forward in held_out
+            ]
             yield {
                 **{"model": name, "rule": rule, "window": window, "heads": table.spread, "ratio": table.ratio},
                 "mean_kl": measured.loc[measured["pattern"] == window, "kl_mean"].mean(),
@@ -110,8 +113,8 @@ def main() -> None:
     if (args.what == "heads") != (args.videos is not None) or args.rounds < 1:
         parser.error("heads needs a folder of videos and time takes none; --rounds must be at least 1")
     if args.csv:
-        own_column = "sliding_s" if args.what == "time" else "changed_by_window"
-        check_result_file(args.csv, lambda path: files.read_csv(path, usecols=[own_column]))
+        result_column = "sliding_s" if args.what == "time" else "changed_by_window"
+        check_result_file(args.csv, lambda path: files.read_csv(path, usecols=[result_column]))
     torch.set_num_threads(1)
     if args.what == "time":
         table = pd.DataFrame(time_windows(args.rounds))

@@ -49,10 +49,10 @@ class Scores(NamedTuple):
 
 def read_measured(results: Path) -> list[Scores]:
     """Return the per-clip scores measured here: on uniformly degraded real videos, and on the leaderboard."""
-    films = files.read_csv(results / "films.csv").query("recipe == 'standard'").assign(dataset=FILMS)
+    videos = files.read_csv(results / "films.csv").query("recipe == 'standard'").assign(dataset=FILMS)
     board = pd.concat(files.read_csv(path) for path in sorted(results.glob("measured/*.csv")))
     board["dataset"] = board["dataset"].map(SETS)
-    rows = pd.concat([films, board], ignore_index=True)
+    rows = pd.concat([videos, board], ignore_index=True)
     rows["metric"] = rows["measure"].str.replace(r"-every\d+$", "", regex=True).map(METRICS)
     return list(_split(rows, [FILMS, *SETS.values()]))
 
@@ -75,6 +75,6 @@ def _split(rows: pd.DataFrame, datasets: list[str]) -> Iterator[Scores]:
 def pooled(scores: list[Scores], kind: str = "good") -> dict[str, float]:
     """Return the spread of all pairs of a kind, by metric."""
     by_metric: dict[str, list[float]] = {}
-    for each in scores:
-        by_metric.setdefault(each.metric, []).extend(each.spreads(kind))
-    return {metric: spreads.pool(each) for metric, each in by_metric.items() if each}
+    for entry in scores:
+        by_metric.setdefault(entry.metric, []).extend(entry.spreads(kind))
+    return {metric: spreads.pool(entry) for metric, entry in by_metric.items() if entry}

@@ -17,17 +17,17 @@ Choice = tuple[str, list[pd.DataFrame]]
 """The description of an assumption, and the tested leads for each of its variants."""
 
 
-def of_spread(leads: pd.DataFrame, pairs: pd.DataFrame, measured: list[by_clip.Scores]) -> Iterator[Choice]:
+def of_spread(margins: pd.DataFrame, pairs: pd.DataFrame, measured: list[by_clip.Scores]) -> Iterator[Choice]:
     """Yield other choices of the spread."""
     usual = spreads.pooled(pairs)
     intervals = spreads.with_intervals(pairs)
     good = pairs[pairs["kind"] == "good"].groupby("metric")["one_input"]
-    degraded = [each for each in measured if each.name in (by_clip.FILMS, by_clip.SETS["vid4-real"])]
+    degraded = [entry for entry in measured if entry.name in (by_clip.FILMS, by_clip.SETS["vid4-real"])]
     variants = {
         "each source left out in turn": [spreads.pooled(pairs, name) for name in pairs.filter(like="without_")],
         "all spreads at either end of their intervals": [
-            {metric: each.low for metric, each in intervals.items()},
-            {metric: each.high for metric, each in intervals.items()},
+            {metric: entry.low for metric, entry in intervals.items()},
+            {metric: entry.high for metric, entry in intervals.items()},
         ],
         "inputs of any resolution and codec as clips": [spreads.pooled(pairs, "any_input")],
         "the mean of each source over its inputs as a clip": [spreads.pooled(pairs, "mean_input")],
@@ -36,8 +36,8 @@ def of_spread(leads: pd.DataFrame, pairs: pd.DataFrame, measured: list[by_clip.S
         "good against poor upscalers": [spreads.pooled(pairs, kind="mixed")],
         "our own degraded clips for PSNR, SSIM, LPIPS and DISTS": [usual | by_clip.pooled(degraded)],
     }
-    for words, each in variants.items():
-        yield f"Spread: {words}", [printed.judge(leads, spread) for spread in each]
+    for label, entry in variants.items():
+        yield f"Spread: {label}", [printed.judge(margins, spread) for spread in entry]
 
 
 def _by_metric(spread: "pd.Series[float]") -> dict[str, float]:
@@ -46,25 +46,25 @@ def _by_metric(spread: "pd.Series[float]") -> dict[str, float]:
 
 def of_counting(rows: pd.DataFrame, spread: dict[str, float]) -> Iterator[Choice]:
     """Yield other choices of the test, and of what counts as a lead; `rows`: of `printed.with_clips`."""
-    leads = printed.judge(printed.find_leads(rows), spread)
-    in_table = leads.groupby(["protocol", "dataset"])["lead"].transform("size")
-    in_paper = leads.groupby("protocol")["lead"].transform("size")
-    yield "Test: as if the clips had this very spread", [printed.judge(leads, spread, sources=leads["clips"])]
-    yield "Test: at 90 % and at 99 %", [printed.judge(leads, spread, alpha) for alpha in (0.1, 0.01)]
-    yield "Test: Bonferroni over the metrics of a table", [printed.judge(leads, spread, ALPHA / in_table)]
-    yield "Test: Bonferroni over all leads of a paper", [printed.judge(leads, spread, ALPHA / in_paper)]
-    yield "Leads: each paper left out in turn", [leads[leads["protocol"] != paper] for paper in printed.PAPERS]
-    yield "Leads: only where the paper's own method is first", [leads[leads["own"]]]
+    margins = printed.judge(printed.find_leads(rows), spread)
+    in_table = margins.groupby(["protocol", "dataset"])["lead"].transform("size")
+    in_paper = margins.groupby("protocol")["lead"].transform("size")
+    yield "Test: as if the clips had this very spread", [printed.judge(margins, spread, sources=margins["clips"])]
+    yield "Test: at 90 % and at 99 %", [printed.judge(margins, spread, alpha) for alpha in (0.1, 0.01)]
+    yield "Test: Bonferroni over the metrics of a table", [printed.judge(margins, spread, ALPHA / in_table)]
+    yield "Test: Bonferroni over all leads of a paper", [printed.judge(margins, spread, ALPHA / in_paper)]
+    yield "Leads: each paper left out in turn", [margins[margins["protocol"] != paper] for paper in printed.PAPERS]
+    yield "Leads: only where the paper's own method is first", [margins[margins["own"]]]
     yield "Leads: versions of a method ranked apart", [printed.judge(printed.find_leads(rows, "method"), spread)]
-    yield f"Leads: only {', '.join(SAME_DEFINITION)}", [leads[leads["metric"].isin(SAME_DEFINITION)]]
+    yield f"Leads: only {', '.join(SAME_DEFINITION)}", [margins[margins["metric"].isin(SAME_DEFINITION)]]
 
 
-def order_on_other_sets(leads: pd.DataFrame, rows: pd.DataFrame) -> pd.DataFrame:
+def order_on_other_sets(margins: pd.DataFrame, rows: pd.DataFrame) -> pd.DataFrame:
     """Return whether the two methods of each lead keep their order on the paper's other synthetic datasets."""
     degraded = rows[rows["dataset"].isin(DEGRADED_SETS)]
     merit = degraded[["protocol", "metric", "method", "dataset", "merit"]].rename(columns={"dataset": "other"})
     both = (
-        leads[leads["dataset"].isin(DEGRADED_SETS)]
+        margins[margins["dataset"].isin(DEGRADED_SETS)]
         .merge(merit.rename(columns={"method": "first"}), on=["protocol", "metric", "first"])
         .merge(merit.rename(columns={"method": "second"}), on=["protocol", "metric", "second", "other"])
         .query("other != dataset")
@@ -88,4 +88,4 @@ def spreads_between_sets(rows: pd.DataFrame) -> dict[str, float]:
             differences = merit[one] - merit[two]
             squares = clips * (differences - np.average(differences, weights=clips)) ** 2
             by_metric.setdefault(str(metric), []).append(np.sqrt(squares.sum() / (len(merit) - 1)))
-    return {metric: spreads.pool(each) for metric, each in by_metric.items() if metric in spreads.RATED}
+    return {metric: spreads.pool(entry) for metric, entry in by_metric.items() if metric in spreads.RATED}

@@ -32,9 +32,9 @@ def of_real_differences(scores: Scores) -> dict[str, list[float]]:
     borrowed = _pooled_spreads(values[networks[:, 2 : 2 + METHODS, None], sources[:, None]])
     shares: dict[str, list[float]] = {"own": [], "borrowed": []}
     for clips in CLIPS:
-        drawn = np.take_along_axis(differences, random.randint(values.shape[1], size=(DRAWS, clips)), axis=1)
-        shares["own"].append(float(np.mean(significance.p_values(drawn) < ALPHA)))
-        shares["borrowed"].append(float(np.mean(np.abs(drawn.mean(axis=1)) > least_printed_lead(borrowed, clips))))
+        resampled = np.take_along_axis(differences, random.randint(values.shape[1], size=(DRAWS, clips)), axis=1)
+        shares["own"].append(float(np.mean(significance.p_values(resampled) < ALPHA)))
+        shares["borrowed"].append(float(np.mean(np.abs(resampled.mean(axis=1)) > least_printed_lead(borrowed, clips))))
     return shares
 
 

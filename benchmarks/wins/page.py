@@ -45,18 +45,18 @@ def read_rows(reports: Path) -> Rows:
     )
 
 
-def fill_page(rows: Rows, found: pd.DataFrame) -> str:
+def fill_page(rows: Rows, margins: pd.DataFrame) -> str:
     """Render the page for the leads returned by `printed.find_leads`."""
-    judged = printed.judge(found, rows.spread)
+    judged = printed.judge(margins, rows.spread)
     by_paper = judged.groupby("protocol")["carried"].mean()
-    shares = _shares_of_choices(rows, found)
+    shares = _shares_of_choices(rows, margins)
     environment = Environment(undefined=StrictUndefined, keep_trailing_newline=True)
     environment.filters |= {"percent": _percent, "number": _number, "span": _span}
     template = environment.from_string(Path(__file__).with_name("page.md.j2").read_text(encoding="utf-8"))
     return template.render(
         leads=len(judged),
         carried=judged["carried"].sum(),
-        left_out=len(found) - len(judged),
+        left_out=len(margins) - len(judged),
         own=judged[judged["own"]]["carried"],
         by_table=judged.groupby(["protocol", "dataset"])["carried"].agg(["all", "any"]),
         by_paper=by_paper,
@@ -64,7 +64,7 @@ def fill_page(rows: Rows, found: pd.DataFrame) -> str:
         shares=np.concatenate(list(shares.values())),
         planned=significance.plan_leads({"psnr": 0.3})[0].clips,
         kept=choices.order_on_other_sets(judged, rows.published),
-        between_sets=printed.judge(found, choices.spreads_between_sets(rows.published))["carried"].mean(),
+        between_sets=printed.judge(margins, choices.spreads_between_sets(rows.published))["carried"].mean(),
         rated_errors=errors.of_rated_pairs(rows.pairs),
         neighbours=_count_neighbours(rows),
         table_of_least=_table_of_least(judged, rows.spread),
@@ -74,7 +74,7 @@ def fill_page(rows: Rows, found: pd.DataFrame) -> str:
         table_of_estimates=_table_of_estimates(rows),
         table_of_errors=_table_of_errors(rows.measured),
         table_of_choices=_table(
-            ["Assumption", "Significant"], ([words, _span(each)] for words, each in shares.items())
+            ["Assumption", "Significant"], ([label, _span(entry)] for label, entry in shares.items())
         ),
     )
 
@@ -103,9 +103,9 @@ def _table_of_least(judged: pd.DataFrame, spread: dict[str, float]) -> str:
     ).to_dict()
     lines = []
     for clips, sets in names.items():
-        least = printed.least_printed_lead(list(spread.values()), clips)
+        threshold = printed.least_printed_lead(list(spread.values()), clips)
         carried = judged[judged["clips"] == clips]["carried"]
-        lines.append([sets, f"{clips:.0f}", *map(_number, least), _count(carried) if len(carried) else ""])
+        lines.append([sets, f"{clips:.0f}", *map(_number, threshold), _count(carried) if len(carried) else ""])
     totals = [_count(judged[judged["metric"] == metric]["carried"]) for metric in spread]
     lines.append(["**Significant leads**", "", *totals, f"**{_count(judged['carried'])}**"])
     return _table(["Dataset", "Clips", *spread, "Significant leads"], lines)
@@ -120,9 +120,11 @@ def _table_of_claims(rows: Rows) -> str:
 
 
 def _table_of_clean_input(rows: Rows) -> str:
-    largest = max((each for each in rows.printed_by_clip if each.metric == "PSNR"), key=lambda each: len(each.values))
-    found = pd.DataFrame(claims.leads_on_clean_input(rows.published))
-    judged = printed.judge(found, by_clip.pooled([largest], "neighbours"), sources=len(largest.values))
+    largest = max(
+        (entry for entry in rows.printed_by_clip if entry.metric == "PSNR"), key=lambda entry: len(entry.values)
+    )
+    margins = pd.DataFrame(claims.leads_on_clean_input(rows.published))
+    judged = printed.judge(margins, by_clip.pooled([largest], "neighbours"), sources=len(largest.values))
     lines = [
         [
             f"{row['first']} beats {row['second']}",
@@ -155,11 +157,11 @@ def _table_of_spreads(pairs: pd.DataFrame, judged: pd.DataFrame) -> str:
 def _table_of_estimates(rows: Rows) -> str:
     cells: dict[tuple[str, int], dict[str, str]] = {}
     for kind, scores in (("measured", rows.measured), ("reported", rows.printed_by_clip)):
-        for each in scores:
-            cell = _number(spreads.pool(each.spreads()))
-            if len(mixed := each.spreads("mixed")):
+        for entry in scores:
+            cell = _number(spreads.pool(entry.spreads()))
+            if len(mixed := entry.spreads("mixed")):
                 cell += f" / {_number(spreads.pool(mixed))}"
-            cells.setdefault((f"{each.name} ({kind})", len(each.values)), {})[each.metric] = cell
+            cells.setdefault((f"{entry.name} ({kind})", len(entry.values)), {})[entry.metric] = cell
     metrics = by_clip.METRICS.values()
     lines = [[*key, *(by_metric.get(metric, "") for metric in metrics)] for key, by_metric in cells.items()]
     return _table(["Scores by clip", "Clips", *metrics], lines)
@@ -168,21 +170,22 @@ def _table_of_estimates(rows: Rows) -> str:
 def _count_neighbours(rows: Rows) -> "pd.Series[int]":
     """Count the leads between adjacent methods in per-clip tables, and how many are significant by each spread."""
     counts = []
-    for each in rows.printed_by_clip:
-        differences = each.differences("neighbours")
-        least = printed.least_printed_lead(rows.spread[each.metric], len(each.values))
-        own = significance.p_values(differences) < ALPHA
-        counts.append({"leads": len(own), "own": own.sum(), "borrowed": (abs(differences.mean(axis=1)) > least).sum()})
+    for entry in rows.printed_by_clip:
+        differences = entry.differences("neighbours")
+        threshold = printed.least_printed_lead(rows.spread[entry.metric], len(entry.values))
+        is_significant = significance.p_values(differences) < ALPHA
+        exceeds = abs(differences.mean(axis=1)) > threshold
+        counts.append({"leads": len(is_significant), "own": is_significant.sum(), "borrowed": exceeds.sum()})
     return pd.DataFrame(counts).sum()
 
 
 def _table_of_errors(measured: list[by_clip.Scores]) -> str:
-    shares = {each.metric: errors.of_real_differences(each) for each in measured if each.name == by_clip.FILMS}
-    words = {"borrowed": "from six clips of four other networks, as on this page", "own": "of the clips themselves"}
-    lines = [[words[kind], metric, *map(_percent, each[kind])] for kind in words for metric, each in shares.items()]
+    shares = {entry.metric: errors.of_real_differences(entry) for entry in measured if entry.name == by_clip.FILMS}
+    labels = {"borrowed": "from six clips of four other networks, as on this page", "own": "of the clips themselves"}
+    lines = [[labels[kind], metric, *map(_percent, entry[kind])] for kind in labels for metric, entry in shares.items()]
     return _table(["Spread", "Metric", *(f"{clips} clips" for clips in errors.CLIPS)], lines)
 
 
-def _shares_of_choices(rows: Rows, found: pd.DataFrame) -> dict[str, list[float]]:
-    tried = [*choices.of_spread(found, rows.pairs, rows.measured), *choices.of_counting(rows.published, rows.spread)]
-    return {words: [each["carried"].mean() for each in variants] for words, variants in tried}
+def _shares_of_choices(rows: Rows, margins: pd.DataFrame) -> dict[str, list[float]]:
+    tried = [*choices.of_spread(margins, rows.pairs, rows.measured), *choices.of_counting(rows.published, rows.spread)]
+    return {label: [entry["carried"].mean() for entry in variants] for label, variants in tried}

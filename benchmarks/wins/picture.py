@@ -15,17 +15,17 @@ CARRIED, UNTOLD = COLORS[0], COLORS[3]
 
 
 @matplotlib.rc_context(STYLE | {"font.size": 11.0, "xtick.labelsize": 11.0, "ytick.labelsize": 12.0})
-def draw_leads(leads: pd.DataFrame) -> Figure:
+def draw_leads(margins: pd.DataFrame) -> Figure:
     """Draw one row of points per metric, sorted by the share of significant leads."""
-    shares = leads.groupby("metric")["carried"].mean().sort_values(kind="stable")
-    untold = (~leads["carried"]).sum()
+    shares = margins.groupby("metric")["carried"].mean().sort_values(kind="stable")
+    untold = (~margins["carried"]).sum()
     figure = Figure(figsize=(WIDTH, WIDTH * 9 / 16), layout="constrained")
-    figure.suptitle(f"{untold} of {len(leads)} reported leads are not significant", size=17, weight="bold")
+    figure.suptitle(f"{untold} of {len(margins)} reported leads are not significant", size=17, weight="bold")
     axes = figure.subplots()
     axes.axvspan(LEFT / 1.3, 1, color=UNTOLD, alpha=0.07, linewidth=0)
     axes.axvline(1, color="0.15", linewidth=1)
-    for place, metric in enumerate(shares.index):
-        _draw_row(axes, place, leads[leads["metric"] == metric])
+    for position, metric in enumerate(shares.index):
+        _draw_row(axes, position, margins[margins["metric"] == metric])
     top = len(shares) - 0.1
     axes.text(0.9, top, "not significant", color=UNTOLD, weight="bold", ha="right", va="center")
     axes.text(1.1, top, "significant", color=CARRIED, weight="bold", va="center")
@@ -37,7 +37,7 @@ def draw_leads(leads: pd.DataFrame) -> Figure:
     axes.spines[["top", "right", "left"]].set_visible(False)
     axes.set_xlabel("lead of the best method over the second, relative to the smallest significant lead", size=11)
     figure.supxlabel(
-        f"Tables of {leads['protocol'].nunique()} papers on generative video upscaling. Estimated: they give only "
+        f"Tables of {margins['protocol'].nunique()} papers on generative video upscaling. Estimated: they give only "
         "means, so the spread between clips is taken from Herb et al., QoMEX 2026.",
         size=8.5,
         color="0.35",
@@ -45,10 +45,12 @@ def draw_leads(leads: pd.DataFrame) -> Figure:
     return figure
 
 
-def _draw_row(axes: Axes, place: int, leads: pd.DataFrame) -> None:
-    ordered = leads.assign(multiple=leads["lead"] / leads["least"]).sort_values("multiple", kind="stable")
-    heights = place + 0.2 * np.resize([0, 1, -1], len(ordered))  # so that neighbours do not hide each other
+def _draw_row(axes: Axes, position: int, margins: pd.DataFrame) -> None:
+    ordered = margins.assign(multiple=margins["lead"] / margins["least"]).sort_values("multiple", kind="stable")
+    heights = position + 0.2 * np.resize([0, 1, -1], len(ordered))  # so that neighbours do not hide each other
     colors = np.where(ordered["carried"], CARRIED, UNTOLD).tolist()
     axes.scatter(ordered["multiple"].clip(LEFT, RIGHT), heights, s=42, c=colors, linewidths=0.6, zorder=3)
-    axes.axhline(place, xmax=0.9, color="0.9", linewidth=0.6)
-    axes.text(RIGHT * 2.2, place, f"{leads['carried'].sum()} of {len(leads)}", color=CARRIED, ha="right", va="center")
+    axes.axhline(position, xmax=0.9, color="0.9", linewidth=0.6)
+    axes.text(
+        RIGHT * 2.2, position, f"{margins['carried'].sum()} of {len(margins)}", color=CARRIED, ha="right", va="center"
+    )

@@ -104,12 +104,12 @@ def with_intervals(pairs: pd.DataFrame) -> dict[str, Mean]:
 
 def package_file(pairs: pd.DataFrame) -> str:
     """Return oasis/score/spreads.yaml, by which `oasis verify --plan --lead` counts clips."""
-    by_measure = {}
+    by_metric = {}
     for metric, spread in with_intervals(pairs).items():
         rated = RATED[metric]
-        by_measure[rated.measure] = [float(f"{each * rated.to_printed / rated.to_ours:.3g}") for each in spread]
+        by_metric[rated.measure] = [float(f"{value * rated.to_printed / rated.to_ours:.3g}") for value in spread]
     return (
         "# Written by benchmarks/worth_of_wins.py; reports/wins.md says what limits these numbers.\n"
         "# Standard deviation between clips of the difference of two good upscalers, and its 95 % interval;\n"
-        f"# {CREDIT}.\n{yaml.safe_dump(by_measure, sort_keys=False, default_flow_style=None)}"
+        f"# {CREDIT}.\n{yaml.safe_dump(by_metric, sort_keys=False, default_flow_style=None)}"
     )

@@ -72,9 +72,8 @@ class BuiltinMethod:
     def card(self, loaded: LoadedModel | None) -> MethodCard:
         """Return its card, without the number of parameters if it could not be loaded."""
         published = "" if self.is_path else self.model  # a file's name says nothing about its origin
-        venue, link = next(
-            (publication for start, publication in PUBLICATIONS.items() if published.startswith(start)), ("", "")
-        )
+        matches = (publication for start, publication in PUBLICATIONS.items() if published.startswith(start))
+        venue, link = next(matches, ("", ""))
         classic = self.model == networks.BICUBIC
         parameters = count_parameters(loaded.model) if loaded else None
         return MethodCard(
@@ -113,8 +112,8 @@ def choose_builtin_methods(requested: Sequence[str] | None, model: str, heads: P
     """Resolve names of built-in methods.
 
     Args:
-        requested: The names. None selects bicubic, `model` (dense and routed), and the downloaded networks that are fast
-            enough and suit real-world video.
+        requested: The names. None selects bicubic, `model` (dense and routed), and the downloaded networks that are
+            fast enough and suit real-world video.
         model: The model that "oasis" stands for.
         heads: The folder of its head profile, whose routing is used if the model has none of its own.
 
@@ -147,13 +146,7 @@ def _oasis_methods(model: str, heads: Path) -> list[BuiltinMethod]:
 def is_known(name: str) -> bool:
     """Return whether `choose_builtin_methods` accepts a name: a known network, or the folder or file of a model."""
     path = Path(name)
-    if (
-        name == "oasis"
-        or name in OASIS_MODELS
-        or name in networks.NAMES
-        or name in MODELS
-        or name.startswith(DIFFUSERS_PREFIX)
-    ):
+    if name in ("oasis", *OASIS_MODELS, *networks.NAMES, *MODELS) or name.startswith(DIFFUSERS_PREFIX):
         return True
     if os.path.isfile(path):
         return path.suffix in spandrel.SUFFIXES or networks.is_onnx(path)

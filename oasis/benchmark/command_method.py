@@ -38,32 +38,28 @@ class ScriptMethod(UserCodeMethod):
         """Run the command on a copy of the input, and return the clip that it wrote (frames or a video)."""
         scratch = (clip.work / ".oasis-script").absolute()  # without the clip's name, which a shell might read
         shutil.rmtree(scratch, ignore_errors=True)
-        input_folder, output_folder = scratch / "input", scratch / "output"
-        output_folder.mkdir(parents=True)
-        video.write_clip(input_folder, video.frame_tensors(clip.lq), video.FPS)
+        input_dir, output_dir = scratch / "input", scratch / "output"
+        output_dir.mkdir(parents=True)
+        video.write_clip(input_dir, video.frame_tensors(clip.lq), video.FPS)
         log = clip.output_path(self.name, ".log")
-        arguments = [
-            word.replace(INPUT, str(input_folder)).replace(OUTPUT, str(output_folder)) for word in self.arguments
-        ]
+        arguments = [word.replace(INPUT, str(input_dir)).replace(OUTPUT, str(output_dir)) for word in self.arguments]
         stopwatch = Stopwatch()
         with log.open("wb") as stream:
-            status = subprocess.run(
-                arguments, stdin=subprocess.DEVNULL, stdout=stream, stderr=stream, check=False
-            ).returncode
+            process = subprocess.run(arguments, stdin=subprocess.DEVNULL, stdout=stream, stderr=stream, check=False)
         elapsed = stopwatch.elapsed()
-        if status:
+        if status := process.returncode:
             raise UserError(f"{self.title} exited with status {status} on {clip.name}: {_log_tail(log)}")
-        written = _clips_in(output_folder)
+        written = _clips_in(output_dir)
         if len(written) != 1:
             raise UserError(
-                f"{self.title} wrote {len(written)} clips to {OUTPUT} for {clip.name}; it must write numbered frames or "
-                f"one video to that folder. It printed: {_log_tail(log)}"
+                f"{self.title} wrote {len(written)} clips to {OUTPUT} for {clip.name}; it must write numbered frames "
+                f"or one video to that folder. It printed: {_log_tail(log)}"
             )
         out = clip.output_path(self.name, suffix="")
         shutil.rmtree(out, ignore_errors=True)
-        output_folder.rename(out)
+        output_dir.rename(out)
         shutil.rmtree(scratch)
-        return out / written[0].relative_to(output_folder), elapsed
+        return out / written[0].relative_to(output_dir), elapsed
 
 
 def _split_command(command: str) -> list[str]:
@@ -84,8 +80,8 @@ def _split_command(command: str) -> list[str]:
     interpreter = {".py": sys.executable, ".sh": "bash"}.get(program.suffix)
     if interpreter is None or not program.is_file():
         raise UserError(
-            f"the command {command!r} begins with {arguments[0]!r}, which is not an executable or an existing .py or .sh "
-            "file"
+            f"the command {command!r} begins with {arguments[0]!r}, which is not an executable or an existing .py or "
+            ".sh file"
         )
     return [interpreter, str(program), *arguments[1:]]
 

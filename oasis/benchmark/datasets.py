@@ -281,9 +281,9 @@ def _custom_sets(data: Path, inputs: str | None, ignored: Sequence[Path]) -> Ite
     """Yield a dataset for each folder that holds a GT/LQ pair, or nothing but a GT or LQ folder."""
     taken: list[Path] = []
     for folder, versions in copies.searched_folders(data, ignored) if data.is_dir() else ():
-        if not copies.is_inside(folder, taken) and (
-            roles := _roles_in(folder, versions, inputs, is_top=folder == data)
-        ):
+        if copies.is_inside(folder, taken):
+            continue
+        if roles := _roles_in(folder, versions, inputs, is_top=folder == data):
             taken.append(folder)
             gt_paths, lq = (_clips_of(folder, version) if version else {} for version in roles)
             if gt_paths and lq and (unpaired := sorted(gt_paths.keys() ^ lq.keys())):
@@ -307,9 +307,8 @@ def _roles_in(
     labelled = [
         group for group in groups if group.role and (is_alone or (is_top and group.label.lower() in ("gt", "lq")))
     ]
-    if len({group.role for group in labelled}) == 1 and any(
-        group.clips.keys() != labelled[0].clips.keys() for group in labelled
-    ):
+    has_one_role = len({group.role for group in labelled}) == 1
+    if has_one_role and any(group.clips.keys() != labelled[0].clips.keys() for group in labelled):
         return None  # two collections of clips, not two versions of one
     lone = min(labelled, key=lambda group: group.role, default=None)
     if lone is None:

@@ -27,7 +27,8 @@ from oasis.runs.user_code import describe_bug, describe_error
 
 T = TypeVar("T")
 _BOOTSTRAP = (
-    "import sys; sys.path[:] = sys.argv[2:]; import oasis.benchmark.python_method, oasis.benchmark.isolation as server; "
+    "import sys; sys.path[:] = sys.argv[2:]; "
+    "import oasis.benchmark.python_method, oasis.benchmark.isolation as server; "
     "server.serve(int(sys.argv[1]))"
 )
 

@@ -32,9 +32,8 @@ def choose_methods(request: BenchRequest, heads: Path) -> list[Method]:
     """
     names = request.methods if request.methods is not None or not request.named else ()
     code = [name for name in names or () if split_reference(name) or _is_reduced_user_code(name)]
-    known = builtin_methods.choose_builtin_methods(
-        names and [name for name in names if name not in code], request.model, heads
-    )
+    builtin_names = names and [name for name in names if name not in code]
+    known = builtin_methods.choose_builtin_methods(builtin_names, request.model, heads)
     methods: list[Method] = [NetworkMethod(method, request.device) for method in known]
     for title, what in (*(("", name) for name in code), *request.named):
         methods += _resolve(title, what, request, heads)

@@ -26,10 +26,10 @@ PLOT_SIZE = (3.3, 2.7)
 class Paper:
     """Checks `--reported` and `--figure` before any work, collects the outputs, and draws the figures at the end."""
 
-    def __init__(self, request: BenchRequest, materials: Sequence[PreparedDataset], log: Log) -> None:
-        self.prepared_sets, self.log = materials, log
+    def __init__(self, request: BenchRequest, prepared_sets: Sequence[PreparedDataset], log: Log) -> None:
+        self.prepared_sets, self.log = prepared_sets, log
         self.reported = tuple(read_reported(Path(request.reported))) if request.reported else ()
-        self.regions = {prepared.dataset: list[Region]() for prepared in materials}
+        self.regions = {prepared.dataset: list[Region]() for prepared in prepared_sets}
         self._outputs: dict[tuple[str, str], dict[Method, Path]] = {}
         for text in request.figure:
             self._add_region(Region.parse(text))

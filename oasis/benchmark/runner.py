@@ -72,7 +72,7 @@ class Bench:
         self.paper = Paper(request, self.prepared_sets, self.log)
 
     def _choose_sets(self, ignored: Sequence[Path]) -> Iterator[str]:
-        """Set `sets` and `measures`, and yield a sentence on everything in the data folder that is skipped."""
+        """Set `sets` and `metrics`, and yield a sentence on everything in the data folder that is skipped."""
         request = self.request
         datasets = find_datasets(
             request.data, names=request.sets, inputs=request.inputs, count=request.clips, ignored=ignored
@@ -84,11 +84,8 @@ class Bench:
             if not self.sets:
                 raise UserError(f"{skipped} cannot be scored: {reason}")
             yield f"Skipping {skipped}: {reason}"
-        if (
-            request.data
-            and not (request.sets or request.clips)
-            and (unused := unused_folders(request.data, datasets, ignored))
-        ):
+        is_subset = request.sets or request.clips
+        if request.data and not is_subset and (unused := unused_folders(request.data, datasets, ignored)):
             yield f"Not recognised as a dataset, so skipped: {summarise_names(unused)}. Pass one as --data to use it."
 
     def dry_run(self) -> None:
@@ -230,11 +227,8 @@ class Bench:
         if not self.request.allowed.common or len(steps) == 1:
             for step in steps:
                 results = self._run_method(step, all_steps)
-                yield (
-                    step,
-                    results,
-                    score_outputs(step.method, prepared, results[0], self.request, self.workers, self.log),
-                )
+                scored = score_outputs(step.method, prepared, results[0], self.request, self.workers, self.log)
+                yield step, results, scored
             return
         by_method = {step.method: self._run_method(step, all_steps) for step in steps}
         outputs = {method: results[0] for method, results in by_method.items()}
@@ -342,6 +336,5 @@ def _total_time(outputs: Sequence[Output]) -> Elapsed | None:
     durations = [output.elapsed for output in outputs if output.elapsed]
     if len(durations) < len(outputs):
         return None
-    return Elapsed(
-        sum(duration.seconds for duration in durations), sum(duration.other_cpu_seconds for duration in durations)
-    )
+    seconds = sum(duration.seconds for duration in durations)
+    return Elapsed(seconds, sum(duration.other_cpu_seconds for duration in durations))

@@ -32,9 +32,8 @@ class Stopwatch:
     def elapsed(self) -> Elapsed:
         """Return the times since the start."""
         now = _clocks()
-        return Elapsed(
-            now.seconds - self._start.seconds, max(0.0, now.other_cpu_seconds - self._start.other_cpu_seconds)
-        )
+        other_cpu_seconds = max(0.0, now.other_cpu_seconds - self._start.other_cpu_seconds)
+        return Elapsed(now.seconds - self._start.seconds, other_cpu_seconds)
 
 
 def machine_is_idle() -> bool:
@@ -47,6 +46,5 @@ def machine_is_idle() -> bool:
 def _clocks() -> Elapsed:
     machine, process = psutil.cpu_times(), psutil.Process().cpu_times()
     working = machine.user + machine.nice + machine.system + getattr(machine, "steal", 0.0)
-    return Elapsed(
-        time.perf_counter(), working - (process.user + process.system + process.children_user + process.children_system)
-    )
+    this_process = process.user + process.system + process.children_user + process.children_system
+    return Elapsed(time.perf_counter(), working - this_process)

@@ -184,9 +184,9 @@ def _degrade(args: argparse.Namespace) -> int:
     if args.sheet and (args.sheet.suffix != ".png" or not args.sheet.parent.is_dir()):
         raise UserError(f"--sheet is {args.sheet}; it must be a .png file in an existing folder")
     if args.sheet:
-        from oasis.report import charts as plots
+        from oasis.report import charts
 
-        files.check_overwrite([args.sheet], list(outputs_by_source), may_replace=plots.is_oasis_figure)
+        files.check_overwrite([args.sheet], list(outputs_by_source), may_replace=charts.is_oasis_figure)
     copies_before = [_describe_copy(job.out) for job in jobs]
     results = _degrade_clips(jobs, batch, min(args.workers, len(jobs)))
     for number in sorted(results):

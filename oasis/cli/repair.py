@@ -31,9 +31,8 @@ class FrameSelection:
 
     def by_option(self) -> dict[str, set[int]]:
         """Return the frames that each option names, if it was given."""
-        return {
-            option: frames for option, frames in (("--frames", self.requested), ("--keep", self.excluded)) if frames
-        }
+        options = {"--frames": self.requested, "--keep": self.excluded}
+        return {option: frames for option, frames in options.items() if frames}
 
 
 def add(commands: Commands) -> None:
@@ -130,8 +129,8 @@ def _repair_video(
         return
     for line in describe_bad_frames(source, bad):
         print(line)
-    cuts = survey.scenes_without(bad, len(source.times))
-    job = RepairJob(source=source, target=target, out=out, bad=bad, cuts=cuts)
+    scene_starts = survey.scenes_without(bad, len(source.times))
+    job = RepairJob(source=source, target=target, out=out, bad=bad, cuts=scene_starts)
     files.check_overwrite([job.page], may_replace=lambda page: may_replace)
     _run_job(load(), job)
 

@@ -270,14 +270,14 @@ def _stability(args: argparse.Namespace) -> None:
 
     defaults = {"reference": None, "rule": stability_page.RULE, "resamples": stability_page.RESAMPLES, "seed": 0}
     if args.statistic == "density" or any(map(densities.is_density_table, paths.values())):
-        from oasis.studies.densities import page as chapter
+        from oasis.studies.densities import page as densities_page
 
         if unused := [f"--{name}" for name, value in defaults.items() if getattr(args, name) != value]:
             raise UserError(
                 f"{', '.join(unused)} cannot be used with density tables, which are compared without routing rules or "
                 "resampling"
             )
-        chapter.write_page(paths, args.out, windows=windows, command=args.command)
+        densities_page.write_page(paths, args.out, windows=windows, command=args.command)
     else:
         options = {name: getattr(args, name) for name in (*defaults, "statistic")}
         stability_page.write_page(paths, args.out, **options, command=args.command)

@@ -1,6 +1,6 @@
 """Model adapters for attention analysis: OASIS, diffusers pipelines, and super-resolution transformers.
 
-`ModelAdapter` and `DenseForward` define the interface that studies use. `dit` is the simplest of the three implementations.
+`ModelAdapter` and `DenseForward` define the interface that studies use. `dit` is the simplest implementation.
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -36,8 +36,8 @@ PREFIX = "diffusers:"
 class ModelAdapter(Protocol):
     """Model adapter: a dense model whose heads can be observed and restricted.
 
-    `frames` are RGB in 0..255; `description.clean` says whether they are GT or LQ. Operations that do not apply to a model,
-    such as timesteps for an image upscaler, raise UserError.
+    `frames` are RGB in 0..255; `description.clean` says whether they are GT or LQ. Operations that do not apply to a
+    model, such as timesteps for an image upscaler, raise UserError.
     """
 
     @property

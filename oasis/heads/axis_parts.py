@@ -19,8 +19,8 @@ PICKED = (0, 0)
 class Part(NamedTuple):
     """An axis of a clip, or a part of one.
 
-    `key` is what parts sort by: the index of the clip, of the axis, and of the half in each split. A negative clip index
-    marks a tensor of which only the token order is known. `pieces` are the sequences that were concatenated into it.
+    `key` is what parts sort by: the index of the clip, of the axis, and of the half in each split. A negative clip
+    index marks a tensor of which only the token order is known. `pieces` are the sequences concatenated into it.
     """
 
     key: tuple[int, ...]

@@ -154,9 +154,8 @@ class AttentionCall:
             return replace(picked, logits=self.scores(indices)[items][..., indices])
         if self.is_plain:
             return picked
-        mask = Bias(mask=self._mask_by_head, causal=self.causal, order=indices).of_queries(
-            slice(None), self.query.dtype
-        )
+        bias = Bias(mask=self._mask_by_head, causal=self.causal, order=indices)
+        mask = bias.of_queries(slice(None), self.query.dtype)
         mask = mask if len(mask) == 1 else mask[items]
         return replace(picked, mask=mask.masked_fill(mask <= MASKED, -torch.inf), causal=False)
 
@@ -275,9 +274,9 @@ class AttentionCall:
         video, order = self.known_tokens.video, self.known_tokens.order
         if video.stop == len(indices) and order is None:
             return None
-        raster = (
-            indices[video] if order is None else indices[video][torch.tensor(order, device=indices.device).argsort()]
-        )
+        raster = indices[video]
+        if order is not None:
+            raster = raster[torch.tensor(order, device=indices.device).argsort()]
         return torch.cat([indices[: video.start], indices[video.stop :], raster])
 
 

@@ -27,7 +27,8 @@ class VideoAdapter:
     def run_timesteps(self: Any, count: int) -> list[float]:
         """Raise UserError; only adapters of diffusion pipelines have multi-step schedules."""
         raise UserError(
-            f"{self.description.name} is a one-step model and cannot run {count} sampling steps; use a diffusers pipeline"
+            f"{self.description.name} is a one-step model and cannot run {count} sampling steps; "
+            "use a diffusers pipeline"
         )
 
 

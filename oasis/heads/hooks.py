@@ -51,9 +51,9 @@ class CallPatcher:
 class PatchedCall:
     """Replaces the call of one module."""
 
-    def __init__(self, entrances: CallPatcher, path: str, module: nn.Module, call: Callable[..., Any]) -> None:
+    def __init__(self, patcher: CallPatcher, path: str, module: nn.Module, call: Callable[..., Any]) -> None:
         functools.update_wrapper(self, call)
-        self.patcher = entrances
+        self.patcher = patcher
         self.path = path
         self.module = module
         self.call = call

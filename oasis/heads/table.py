@@ -80,8 +80,8 @@ class HeadTable:
             self.parameter_ids = ids
         elif (actual := weights_sha256(watched)) != (expected := self.columns["weights_sha256"]):
             raise UserError(
-                f"this HeadTable was created for a {self.columns['model']} with weights {expected[:12]}, but the watched "
-                f"{type(watched).__name__} has weights {actual[:12]}; create one HeadTable per model"
+                f"this HeadTable was created for a {self.columns['model']} with weights {expected[:12]}, but the "
+                f"watched {type(watched).__name__} has weights {actual[:12]}; create one HeadTable per model"
             )
 
     def __call__(self, call: AttentionCall) -> None:

@@ -1,7 +1,7 @@
 """Watch and change the attention of any PyTorch model while it runs, whatever its class.
 
-`hooks` reports module calls, `functions` finds the attention in them, `grids` infers the layout of the sequence, and
-`counting` numbers layers and forwards. This module turns them into the `AttentionCall`s that an observer receives.
+`hooks` reports module calls, `interception` finds the attention in them, `grids` infers the sequence layout, and
+`numbering` numbers layers and forwards. This module turns them into the `AttentionCall`s that an observer receives.
 """
 
 import contextlib
@@ -271,12 +271,8 @@ class Watcher:
         """Raise UserError if a pipeline calls a submodule directly, and the token grid of its attention layers cannot
         be inferred.
         """  # noqa: D205
-        if (
-            self.needed
-            and self.grids.declared is None
-            and self.grids.without_grid
-            and not self.numbering.current_layers
-        ):
+        lacks_grid = self.grids.declared is None and self.grids.without_grid
+        if self.needed and lacks_grid and not self.numbering.current_layers:
             (module, (length, _)), *_ = self.grids.without_grid.items()
             raise UserError(
                 f"this pipeline calls {path} directly instead of the forward of {self.name}, so the grid of the "
@@ -346,11 +342,9 @@ class Watcher:
         self._finish_layer()
         self.from_layer.clear()
         tokens = self._tokens_for(running.path, query, key, origin)
-        number = (
-            None
-            if tokens is None
-            else self.numbering.number_of(running.path, forward=self.forwards, is_recomputed=is_recomputed)
-        )
+        number = None
+        if tokens is not None:
+            number = self.numbering.number_of(running.path, forward=self.forwards, is_recomputed=is_recomputed)
         self.last = Layer(running, site, number, tokens)
         return self.last, False
 

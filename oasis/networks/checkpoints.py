@@ -42,8 +42,8 @@ def load_weights(module: nn.Module, path: Path, key: str | None = None) -> str:
     Raises:
         UserError: If the file cannot be read, or if no state dict or several fit.
     """
-    own = module.state_dict()
-    expected = _normalized(own)
+    initial = module.state_dict()
+    expected = _normalized(initial)
     if not expected:
         raise UserError(f"{path}: the model has no parameters to load these weights into")
     content = read_checkpoint(path)
@@ -66,7 +66,7 @@ def load_weights(module: nn.Module, path: Path, key: str | None = None) -> str:
         raise UserError(f"{path}: {problem}; choose with --weights-key from {', '.join(map(repr, fitting))}")
     state = fitting[chosen]
     tensors.check_finite({name: state[name] for name in _normalized(dict(module.named_parameters()))}, str(path))
-    module.load_state_dict({name: state.get(_plain_name(name), value) for name, value in own.items()})
+    module.load_state_dict({name: state.get(_plain_name(name), value) for name, value in initial.items()})
     others = ", ".join(name or "the top level" for name in fitting if name != chosen)
     where = f" from {chosen!r}" if chosen else ""
     weights = "EMA weights" if _is_swapped(content) and chosen.startswith("state_dict") else "weights"

@@ -180,9 +180,8 @@ class _Detection(Trial):
         swapped = replace(fit, output=fit.output.flip(1))
         if fit.output.shape[1] == 3 and swapped.fidelity() > max(score + 5, _FAITHFUL_DB):
             raise UserError(f"{name} swaps red and blue; it must return the channel order (RGB or BGR) that it gets")
-        best = max(
-            self._readings(fit), key=lambda reading: min(reading.fidelity(), _EXACT_DB)
-        )  # the first that is good
+        # Among equally exact readings, the first wins.
+        best = max(self._readings(fit), key=lambda reading: min(reading.fidelity(), _EXACT_DB))
         gain = best.fidelity() - score if best.fidelity() >= _FAITHFUL_DB else 0.0
         # A moderate constant offset also shrinks in a wider range, so it is no evidence of one.
         has_offset = score > _OFFSET_DB and fit.fidelity(centred=True) >= _FAITHFUL_DB

@@ -327,7 +327,7 @@ def builtin_training_clips() -> Iterator[tuple[str, BuiltinClip]]:
 
 
 def hashes_of_videos(folder: Path, *, with_test_clips: bool = False) -> dict[str, str]:
-    """Return the SHA-256 of each training clip in `folder` by relative path; `with_test_clips` includes test clips too."""
+    """Return the SHA-256 of each training clip in `folder` by relative path; `with_test_clips` adds test clips."""
     paths = clips.find_clips(folder).values() if with_test_clips else training_videos(folder)
     return {str(path.relative_to(folder)): folders.hash_clip_files(path) for path in paths}
 

@@ -141,9 +141,8 @@ def matmul_speed(config: OasisConfig, device: str, bf16: bool) -> float:
     dtype = torch.bfloat16 if bf16 else torch.float32
     tokens = torch.randn(rows, config.dit.dim, device=device, dtype=dtype)
     weight = torch.randn(config.dit.ffn_dim, config.dit.dim, device=device, dtype=dtype)
-    times = measure(
-        {"product": lambda: F.linear(tokens, weight)}, StoppingRule(seconds=1.0, min_rounds=2), device=device
-    )
+    rounds = StoppingRule(seconds=1.0, min_rounds=2)
+    times = measure({"product": lambda: F.linear(tokens, weight)}, rounds, device=device)
     return 2 * rows * weight.numel() / times["product"][TOTAL].p20
 
 

@@ -29,7 +29,7 @@ from oasis.model.loading import load_model
 from oasis.model.oasis import Oasis, network_without_values
 from oasis.model.unshuffle import crop_clip, pad_clip
 from oasis.model.vae import FastDecoder
-from oasis.report import charts as plots
+from oasis.report import charts
 from oasis.report.html import render_template
 from oasis.routing import RoutingTable
 from oasis.routing.decide import parse_rule, route_heads
@@ -94,7 +94,7 @@ def publish(
             table = replace(RoutingTable.load(routing), weights_sha256=weights_sha256)
         table.save(folder / "routing.json")
     statistics = read_heads(heads_csv)
-    with plots.errors_as_warnings("loss.png"), files.replacing_file(folder / "loss.png") as temporary_file:
+    with charts.errors_as_warnings("loss.png"), files.replacing_file(folder / "loss.png") as temporary_file:
         plot_loss(run / "log.csv").savefig(temporary_file, dpi=120, metadata={"Software": None})
     methods: dict[str, Callable[[HeldOutPair], Tensor]] = {
         "bicubic": upscale_bicubically,
@@ -287,7 +287,7 @@ def plot_loss(log: Path) -> Figure:
             curves.append(pd.DataFrame({"panel": panel, "series": series, "x": rows["step"], "value": values}))
     small_dots = {"marker": ".", "markersize": 2}  # a single point is invisible without a marker
     styles = {"every tenth step": small_dots | {"color": "0.75", "linewidth": 0.8}, "running median": small_dots}
-    return plots.line_chart(pd.concat(curves), styles=styles, beside=2, xlabel="step")
+    return charts.line_chart(pd.concat(curves), styles=styles, beside=2, xlabel="step")
 
 
 def hours_of_stages(log: Path) -> dict[str, float]:
@@ -304,9 +304,6 @@ def render_card(scores: pd.DataFrame, **variables: Any) -> str:
         "all": sum(tensor.numel() for tensor in network.state_dict().values()),
         "buffers": sum(buffer.numel() for buffer in network.buffers()),
     }
-    variables = {
-        "profiled_crops": 0,
-        "patterns": variables["config"].dit.local_patterns,
-        "numbers": numbers,
-    } | variables
+    defaults = {"profiled_crops": 0, "patterns": variables["config"].dit.local_patterns, "numbers": numbers}
+    variables = defaults | variables
     return render_template("published.md.j2", str, scores=scores, gains=gains, videos=videos, **variables)

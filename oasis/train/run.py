@@ -333,9 +333,8 @@ def warn_of_trained_videos(held_out: Path, settings: TrainingSettings) -> None:
         trained = Shards(settings.shards).index["videos"]
     else:
         trained = hashes_of_videos(settings.videos) if settings.videos else {}
-    both = [
-        name for name, digest in hashes_of_videos(held_out, with_test_clips=True).items() if digest in trained.values()
-    ]
+    held_out_hashes = hashes_of_videos(held_out, with_test_clips=True)
+    both = [name for name, digest in held_out_hashes.items() if digest in trained.values()]
     if both:
         warnings.warn(
             f"{held_out}: the model is trained on {', '.join(both)}, so its scores on these clips are optimistic",

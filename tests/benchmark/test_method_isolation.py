@@ -136,7 +136,7 @@ def test_datasets_of_another_scale_are_skipped() -> None:
     ]
     method = entrant(nearest)
     list(method.prepare(sets))
-    assert [method.takes_part(each) for each in sets] == [True, False]
+    assert [method.applies_to(each) for each in sets] == [True, False]
     with pytest.raises(UserError, match=r"x4.*x1.*lq/"):
         list(method.prepare(sets[1:]))
 

@@ -114,7 +114,7 @@ def test_a_disk_that_cannot_hold_two_states_is_refused_first(
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(memory_estimate, "free_disk", lambda folder: 40 * 10**9)
     monkeypatch.setattr(memory_estimate, "free_memory", lambda device: 141 * 10**9)
-    monkeypatch.setattr("oasis.train.run.product_speed", lambda *_: 790e12)
+    monkeypatch.setattr("oasis.train.run.matmul_speed", lambda *_: 790e12)
     command = ["train", "--out", "runs/full", "--preset", "wan-1.3b", "--device", "cpu"]
     shortage = r"disk of runs/full .*40 GB .*46 GB"
     assert main(command) == 2

@@ -172,7 +172,7 @@ def few_rounds(rounds: Any) -> None:
     def stop_early(until: Any) -> None:
         vars(until).update(seconds=0.01, min_rounds=2)
 
-    change(rounds.Until, __post_init__=stop_early)
+    change(rounds.StoppingRule, __post_init__=stop_early)
 
 
 @shrinks("oasis.benchmark.timing")
