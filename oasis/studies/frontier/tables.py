@@ -111,7 +111,7 @@ def prediction_quality(rows: pd.DataFrame) -> pd.DataFrame:
         draws = [np.take_along_axis(values, routings, axis=2) for values in (totals, means)]
         flat = [values.reshape(len(values), -1) for values in draws]
         correlations = {"spearman": spearman(*flat), "within": spearman_within(*draws)}
-        columns = interval_columns(correlations, harm.shape[2], least=-1.0, most=1.0)
+        columns = interval_columns(correlations, harm.shape[2], minimum=-1.0, maximum=1.0)
         quality_rows.append({"statistic": name, "routings": totals.size, "clips": harm.shape[2], **columns})
     return pd.DataFrame(quality_rows)
 

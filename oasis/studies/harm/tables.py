@@ -231,7 +231,7 @@ def additivity_table(sums: pd.DataFrame) -> pd.DataFrame:
         drawn_clips, drawn_points = (resampling.bootstrap_indices(generator, length) for length in (clips, points))
         draws = [np.take_along_axis(harm[drawn_clips].mean(axis=1), drawn_points, axis=1) for harm in by_clip]
         factors, shares = _measure_additivity(*draws)
-        columns = resampling.interval_columns(factors, clips) | resampling.interval_columns(shares, clips, most=1.0)
+        columns = resampling.interval_columns(factors, clips) | resampling.interval_columns(shares, clips, maximum=1.0)
         rows.append({"group": group, "points": points, "clips": clips, **columns})
     numbers = [name + end for name in ADDITIVITY_METRICS for end in resampling.ENDS]
     return pd.DataFrame(rows, columns=["group", "points", "clips", *numbers])
@@ -240,7 +240,7 @@ def additivity_table(sums: pd.DataFrame) -> pd.DataFrame:
 def _measure_additivity(
     summed: Float[np.ndarray, "draws points"], joint: Float[np.ndarray, "draws points"]
 ) -> tuple[dict[str, Float[np.ndarray, "draws"]], dict[str, Float[np.ndarray, "draws"]]]:
-    """Return the ADDITIVITY_MEASURES of every draw by name: those without a limit, and those of at most 1."""
+    """Return the `ADDITIVITY_METRICS` of every draw by name: those without a limit, and those of at most 1."""
     variance = np.square(joint - joint.mean(axis=1, keepdims=True)).sum(axis=1)
     slope = _divide_or_zero((summed * joint).sum(axis=1), np.square(summed).sum(axis=1))
     explained = 1 - _divide_or_zero(np.square(joint - summed).sum(axis=1), variance)
