@@ -89,14 +89,14 @@ def _flaws_of_copy(
         flaws.append((name, "missing", f"{path}: {reason}"))
     flaws += [(name, "extra", f"{path}: {card.name} has no such clip") for name, path in copy.extra.items()]
     if card.clips.names is None and len(clips) != card.clips.count:
-        message = (
-            f"{root}: {len(clips)} clips at {copy.pattern}, but {_describe_expected(card, 'clips', card.clips.count)}"
-        )
+        expected = _describe_expected(card, "clips", card.clips.count)
+        message = f"{root}: {len(clips)} clips at {copy.pattern}, but {expected}"
         flaws.append(("", "missing" if len(clips) < card.clips.count else "extra", message))
     flaws += [(name, *flaw) for name, clip in clips.items() for flaw in _flaws_of_clip(card, role, name, clip)]
     total = sum(clip.frames for clip in clips.values())
     if card.clips.total_frames not in (None, total) and all(kind == "size" for _, kind, _ in flaws):
-        message = f"{root}: {total} frames at {copy.pattern}, but {_describe_expected(card, 'clips', card.clips.total_frames)}"
+        expected = _describe_expected(card, "clips", card.clips.total_frames)
+        message = f"{root}: {total} frames at {copy.pattern}, but {expected}"
         flaws.append(("", "frames", message))
     return [Flaw(role=role, clip=name, kind=kind, message=message) for name, kind, message in flaws]
 

@@ -58,8 +58,8 @@ def load_clips(
     """Yield the clips of `source`: a name in `BUILTIN`, or a path for `find_clips`.
 
     `frames` limits the frames read per clip, and `numbers` selects the clips. Errors of `find_clips` are raised
-    immediately, not on the first iteration; reading a clip raises the errors of `video.read_clip`. `mapper` is the `map`
-    function that renders the built-in clips, such as that of a pool.
+    immediately, not on the first iteration; reading a clip raises the errors of `video.read_clip`. `mapper` is the
+    `map` function that renders the built-in clips, such as that of a pool.
     """
     if source in BUILTIN:
         if Path(source).exists():

@@ -93,10 +93,7 @@ def searched_folders(top: Path, ignored: Sequence[Path] = ()) -> Iterator[tuple[
             raise UserError(f"{top} holds more than {MAX_FOLDERS} folders. Pass a folder closer to the datasets.")
         if folder == top or not is_inside(folder, ignored):
             versions = pairs.versions_in(folder)
-            yield (
-                folder,
-                [version for version in versions if not is_inside(next(iter(version.clips.values())), ignored)],
-            )
+            yield folder, [v for v in versions if not is_inside(next(iter(v.clips.values())), ignored)]
 
 
 def is_inside(path: Path, folders: Sequence[Path]) -> bool:
@@ -161,11 +158,8 @@ class _Search:
                 yield Version(pattern, role, clips)
 
     def _layouts_of(self, version: Version) -> list[Layout]:
-        return [
-            option
-            for option in self.card.layouts
-            if version.pattern.lower() in map(str.lower, (*option.gt, *option.lq))
-        ]
+        pattern = version.pattern.lower()
+        return [option for option in self.card.layouts if pattern in map(str.lower, (*option.gt, *option.lq))]
 
     def _best(self, versions: Sequence[Version], role: pairs.Role) -> Version | None:
         """Return the version in this role that has most of the card's clips, without the clips of other datasets."""
@@ -192,9 +186,8 @@ class _Search:
         matched = {name: version.clips[name] for name in names if name in version.clips}
         if not matched:
             return None
-        may_match = any(option.with_others for option in self._layouts_of(version)) or len(version.clips) <= 2 * len(
-            matched
-        )
+        is_shared = any(option.with_others for option in self._layouts_of(version))
+        may_match = is_shared or len(version.clips) <= 2 * len(matched)
         if may_match and (naming == "this" or (naming == "none" and self._are_telling(names, len(matched)))):
             return replace(version, clips=matched)
         may_hold_others = may_match or self._is_named_in_short()
@@ -227,9 +220,8 @@ class _Search:
 
     def _compare_content(self, clips: Mapping[str, Path]) -> tuple[tuple[str, ...], tuple[str, ...]]:
         """Return the clips that match their fingerprints, and those that do not."""
-        verdicts = {
-            name: _verdict(clips[name], expected) for name, expected in self.card.fingerprints.items() if name in clips
-        }
+        fingerprints = self.card.fingerprints
+        verdicts = {name: _verdict(clips[name], fingerprints[name]) for name in fingerprints if name in clips}
         same = tuple(name for name, verdict in verdicts.items() if verdict == "same")
         return same, tuple(name for name, verdict in verdicts.items() if verdict == "different")
 
@@ -268,9 +260,8 @@ def recipe_of_input(card: DatasetCard, gt: Mapping[str, Path], inputs: Mapping[s
     clean, lq = (next(video.frame_arrays(clips[clip])) for clips in (gt, inputs))
     height, width = (side - side % recipes.SCALE for side in clean.shape[:2])
     for name, recipe in card.recipes.items():
-        degraded = (
-            recipes.FIXED[recipe](np.ascontiguousarray(clean[:height, :width])) if recipe in recipes.FIXED else None
-        )
+        degrade = recipes.FIXED.get(recipe)
+        degraded = degrade(np.ascontiguousarray(clean[:height, :width])) if degrade else None
         if degraded is not None and degraded.shape == lq.shape and np.abs(degraded.astype(float) - lq).mean() < SAME:
             return name
     return ""

@@ -22,8 +22,8 @@ DEPTH = 3
 class DatasetClips:
     """Clips in a folder, by name: videos or folders of frames.
 
-    `pattern`: the pattern of their paths. `layout`: the card's layout that fits, None for the plain one. `missing`: names
-    on the card without a clip. `extra`: clips that are not on the card.
+    `pattern`: the pattern of their paths. `layout`: the card's layout that fits, None for the plain one. `missing`:
+    names on the card without a clip. `extra`: clips that are not on the card.
     """
 
     clips: dict[str, Path]

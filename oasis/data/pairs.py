@@ -25,7 +25,7 @@ class Version:
     """One version of the clips in a folder, such as the ground truth or an LQ input.
 
     Attributes:
-        pattern: Where the clips are, relative to the folder: "GT/{clip}", "{clip}/blur4", or "gt.mp4" for a single clip.
+        pattern: The clips' paths, relative to the folder: "GT/{clip}", "{clip}/blur4", or "gt.mp4" for a single clip.
         role: The role that the folder names indicate, or "".
         clips: Videos or folders of frames, by clip name.
     """
@@ -165,9 +165,8 @@ def find_pair(folder: Path, versions: Sequence[Version]) -> tuple[Version, list[
 def _reject_mismatched_folders(folder: Path, versions: Sequence[Version]) -> None:
     groups = [version for version in versions if version.pattern.endswith("/{clip}")]
     gt = next((version for version in groups if version.role == "gt"), None)
-    inputs = (
-        version for version in groups if version.role == "lq" and version.label.lower() not in _NOT_INPUT_AT_FULL_SIZE
-    )
+    low_quality = [version for version in groups if version.role == "lq"]
+    inputs = (version for version in low_quality if version.label.lower() not in _NOT_INPUT_AT_FULL_SIZE)
     if gt and (lq := next(inputs, None)):
         raise UserError(
             f"{folder}: {gt.label} and {lq.label} are not a pair. They need the same clip names, and the frames in "

@@ -109,9 +109,8 @@ def motorcycle_disparity(shrink: float, shape: tuple[int, int]) -> Array:
     with np.load(_path_in_package(*DISPARITY)) as arrays:
         raw = arrays["arr_0"]  # infinite where it was not measured
     disparity = pd.DataFrame(np.where(np.isfinite(raw), raw, np.nan))
-    filled = (
-        np.fmin(disparity.ffill(axis=1), disparity.bfill(axis=1)).fillna(np.nanmedian(disparity)).to_numpy(np.float32)
-    )
+    farther = np.fmin(disparity.ffill(axis=1), disparity.bfill(axis=1))
+    filled = farther.fillna(np.nanmedian(disparity)).to_numpy(np.float32)
     smooth = blur_gaussian(filled[:, :, None], 1.5 * shrink)[:, :, 0]
     rows = (np.arange(shape[0]) + 0.5) * raw.shape[0] / shape[0] - 0.5
     columns = (np.arange(shape[1]) + 0.5) * raw.shape[1] / shape[1] - 0.5

@@ -111,7 +111,7 @@ def _describe_columns(board_tables: list[BoardTable]) -> list[str]:
 def _values_csv(rows: Rows) -> str:
     """Return all values as CSV, measured ones first; means have two more decimals than a clip's value.
 
-    For reported rows, `metric` and `protocol` are as published and `source` names the publication; for measured ones,
+    For reported rows, `measure` and `protocol` are as published and `source` names the publication; for measured ones,
     `source` is the score file.
     """
     lines: list[dict[str, Any]] = []

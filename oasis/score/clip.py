@@ -116,7 +116,7 @@ def _find_region(job: ClipJob) -> Region | None:
 
 @functools.lru_cache(maxsize=3)  # output, ground truth and input
 def _decoded_clip(path: Path, matrix: int | None, mask: tuple[bool, ...] | None, by_opencv: bool) -> DecodedClip:
-    """Open a clip restricted to the `mask` frames, or with all frames if that is None."""
+    """Open a clip restricted to the frames in `mask`, or with all frames if that is None."""
     untagged = None if matrix is None else MATRICES[matrix]
     every = functools.partial(video.frame_arrays, path, untagged=untagged)
     if by_opencv:
@@ -166,17 +166,17 @@ class _AlignedClips:
     def _open_clips(self, output: Path) -> dict[str, DecodedClip]:
         """Open those of the clips "output", "reference" and "lq" that the job has."""
         job, matrices, rendered = self.job, self.stated.matrix, self.rendered
-        kept_of_output, kept_of_other = self.paired or (None, None)
-        clips = {"output": _decoded_clip(output, matrices.output, kept_of_output, job.opencv)}
+        output_mask, other_mask = self.paired or (None, None)
+        clips = {"output": _decoded_clip(output, matrices.output, output_mask, job.opencv)}
         if rendered is not None:
             clips["reference"] = DecodedClip(lambda: iter(rendered.hr))
         elif job.has_reference:
             if job.reference is None:
                 raise UserError("there is no ground truth for this clip")
-            clips["reference"] = _decoded_clip(job.reference, matrices.reference, kept_of_other, job.opencv)
+            clips["reference"] = _decoded_clip(job.reference, matrices.reference, other_mask, job.opencv)
         if job.lq:
             matrix = None if "reference" in clips else matrices.reference
-            clips["lq"] = _decoded_clip(job.lq, matrix, kept_of_other, job.opencv)
+            clips["lq"] = _decoded_clip(job.lq, matrix, other_mask, job.opencv)
         return clips
 
     def settle_by_all_frames(self) -> None:
@@ -378,9 +378,8 @@ class _AlignedClips:
         """Return the compared parts of the output, the ground truth, and the input at the size of the output."""
         fit, grid = self.fit, self.sizes[1]
         outputs, references = self._compared_parts(clips["output"], clips.get("reference", ()))
-        gts: Iterator[Frame | None] = (
-            references if fit.reference_region and "reference" in clips else itertools.repeat(None)
-        )
+        has_gt = fit.reference_region and "reference" in clips
+        gts: Iterator[Frame | None] = references if has_gt else itertools.repeat(None)
         inputs: Iterator[Frame | None] = itertools.repeat(None)
         if fit.reference_region and with_input:
             inputs = (
@@ -443,7 +442,7 @@ def _errors_as_results(names: Sequence[str], values: dict[str, Result]) -> Itera
 
 
 def _limit_frame_values(results: dict[str, Result]) -> dict[str, Result]:
-    """Cap per-frame values at the metric's `cap`, because the PSNR of an identical frame is infinite."""
+    """Cap per-frame values at the metric's `most`, because the PSNR of an identical frame is infinite."""
     values = {}
     for name, result in results.items():
         cap = registry.find(name).most

@@ -17,7 +17,7 @@ from oasis.score.metrics.meter import Frame, Framewise, Meter, Result, Setting, 
 
 
 def make_meter(name: str, metrics: Sequence[CustomMetric], setting: Setting) -> Meter:
-    """Return the meter of one of the `metrics` measures. Raises `Unavailable` if none has this name."""
+    """Return the meter of one of the custom `metrics`. Raises `Unavailable` if none has this name."""
     custom = next((metric for metric in metrics if metric.name == name), None)
     if custom is None:
         raise Unavailable("its function is not known; name it as FILE.py:FUNCTION")

@@ -28,7 +28,7 @@ Values = Float[np.ndarray, "..."]
 
 
 class Interval(NamedTuple):
-    """Bounds of a 95 % confidence interval, NaN where there are fewer than LEAST_CLIPS clips."""
+    """Bounds of a 95 % confidence interval, NaN where there are fewer than `MIN_CLIPS` clips."""
 
     low: Values
     high: Values
@@ -116,7 +116,7 @@ def interval_of_resamples(
 def stretched_weights(clips: tuple[str, ...]) -> Float[np.ndarray, "resamples clips"]:
     """Return `clip_weights` stretched around uniform, so that plain percentiles equal `percentile_interval`.
 
-    Some are negative. NaN for fewer than LEAST_CLIPS clips.
+    Some are negative. NaN for fewer than `MIN_CLIPS` clips.
     """
     equal = 1 / len(clips)
     return equal + _few_clips_factor(len(clips)) * (clip_weights(clips, SORTED_RESAMPLES, 0) - equal)

@@ -21,9 +21,9 @@ def list_metrics() -> list[str]:
         *tables.align_columns(rows),
         "",
         *_wrap(
-            f"people agree: how often a metric agrees with human preference, in {registry.HUMAN_STUDY['pairs']} pairs of "
-            f"upscaled videos from {registry.HUMAN_STUDY['sources']} sources, with its confidence interval; 50 % is the "
-            "random baseline, ? means unknown. Most pairs include a poor upscaler",
+            f"people agree: how often a metric agrees with human preference, in {registry.HUMAN_STUDY['pairs']} "
+            f"pairs of upscaled videos from {registry.HUMAN_STUDY['sources']} sources, with its confidence interval; "
+            "50 % is the random baseline, ? means unknown. Most pairs include a poor upscaler",
             f"among good: the same for pairs of two good upscalers ({', '.join(registry.HUMAN_STUDY['good'])})",
         ),
         "",

@@ -86,10 +86,10 @@ def pair_clips_by_name(names: Collection[str], others: Collection[str]) -> dict[
     """
     in_both_runs = set(_words(" ".join(names))) & set(_words(" ".join(others)))
 
-    def shared_words(name: str) -> tuple[str, ...]:
+    def common_parts(name: str) -> tuple[str, ...]:
         return tuple(word for word in _words(name) if word in in_both_runs)
 
-    for read in (_without_time, _without_time_and_id, shared_words, _without_numbers):
+    for read in (_without_time, _without_time_and_id, common_parts, _without_numbers):
         if pairs := _pair_by_reading(names, others, read):
             return pairs
     return {}

@@ -35,7 +35,7 @@ def min_significant_lead(spread: ArrayLike, clips: ArrayLike, alpha: ArrayLike =
 def p_values(differences: NDArray[np.float64]) -> NDArray[np.float64]:
     """Return the two-sided p of Student's paired test of each row (pairs, clips).
 
-    It is 1 if the test does not apply: for fewer than LEAST_CLIPS clips, or infinite or all-zero differences.
+    It is 1 if the test does not apply: for fewer than `MIN_CLIPS` clips, or infinite or all-zero differences.
     """
     clips = differences.shape[-1]
     if clips < MIN_CLIPS:
@@ -131,7 +131,7 @@ def lead_significance(metric: str, values: ValuesByMethod) -> Lead:
         differences = np.where(rest == best, 0.0, rest - best)
         not_significant = np.flatnonzero(p_values(differences) >= ALPHA)
         index = not_significant[0] if len(not_significant) else 0
-        lead = float(differences[index].mean())
+        difference = float(differences[index].mean())
         spread = float(differences[index].std(ddof=1)) if len(best) >= MIN_CLIPS else math.nan
     reach = float(min_significant_lead(spread, len(best)))
     return Lead(
@@ -139,11 +139,11 @@ def lead_significance(metric: str, values: ValuesByMethod) -> Lead:
         first=first,
         second=others[index],
         rivals=tuple(others[index] for index in not_significant),
-        lead=lead,
-        low=lead - reach,
-        high=lead + reach,
+        lead=difference,
+        low=difference - reach,
+        high=difference + reach,
         clips=len(best),
-        needed=clips_for_lead(lead, spread),
+        needed=clips_for_lead(difference, spread),
     )
 
 
@@ -204,8 +204,8 @@ class LeadPlan:
         fewest, most = (_format_count(count).removeprefix("about ") for count in (self.fewest, self.most))
         bounds = "" if fewest == most else f" ({fewest} to {most})"
         return (
-            f"{self.measure}: detecting a lead of {lead} needs {_format_count(self.clips)} clips{bounds}, because per-clip "
-            f"differences between {self.among} have a standard deviation of {spread}"
+            f"{self.measure}: detecting a lead of {lead} needs {_format_count(self.clips)} clips{bounds}, because "
+            f"per-clip differences between {self.among} have a standard deviation of {spread}"
         )
 
 
@@ -256,9 +256,8 @@ def _plans_of_pilot(name: str, lead: float, pilot: Comparison) -> list[LeadPlan]
     plans = []
     for verdict in verdicts:
         spread = float(np.std(verdict.losses, ddof=1))
-        low, high = spread * np.sqrt(
-            (verdict.clips - 1) / stats.chi2.isf([ALPHA / 2, 1 - ALPHA / 2], verdict.clips - 1)
-        )
+        dof = verdict.clips - 1
+        low, high = spread * np.sqrt(dof / stats.chi2.isf([ALPHA / 2, 1 - ALPHA / 2], dof))
         plans.append(_plan(verdict.measure, lead, (spread, low, high), f"{pilot.base} and {pilot.fast}"))
     return plans
 

@@ -34,9 +34,9 @@ def score_variants(
 ) -> dict[str, Path]:
     """Return a score file for each of the `outputs`, by name, written below `out`.
 
-    `reference` is the ground truth if `has_gt` is set, and otherwise the baseline; generated videos drift apart, so then
-    only explicit offsets in `align` are applied. Clips that no output has are skipped, and a clip that only some have
-    raises UserError. `names_of_outputs` are rules for `clips.rename_clips`, for names that do not match. See
+    `reference` is the ground truth if `has_gt` is set, and otherwise the baseline; generated videos drift apart, so
+    then only explicit offsets in `align` are applied. Clips that no output has are skipped, and a clip that only some
+    have raises UserError. `names_of_outputs` are rules for `clips.rename_clips`, for names that do not match. See
     `ScoreRequest` for `functions`.
     """
     names = metrics or default_metrics(has_gt=has_gt)

@@ -33,8 +33,8 @@ def _filter_graph(first: VideoFrame, **filters: str) -> Graph:
 class FrameShaper:
     """Converts frames to the size and format of the first one; without `log`, a change raises UserError.
 
-    `crop` holds the options of the crop filter, or "". `chroma_location` is set on every frame, because swscale reads it
-    there and some decoders omit it; it is None if only the frames can provide it.
+    `crop` holds the options of the crop filter, or "". `chroma_location` is set on every frame, because swscale reads
+    it there and some decoders omit it; it is None if only the frames can provide it.
     """
 
     path: Path

@@ -20,8 +20,7 @@ from jaxtyping import UInt8
 from numpy import ndarray
 
 from oasis.errors import UserError
-from oasis.video import containers, decoding, folders, stills
-from oasis.video import timestamps as clock
+from oasis.video import containers, decoding, folders, stills, timestamps
 from oasis.video.colour import UNSPECIFIED_MATRICES, Colour, colour_of_frame, rgb_frame
 from oasis.video.containers import OpenVideo
 from oasis.video.side_data import read_side_data
@@ -119,12 +118,13 @@ def clip_info(path: Path | str, *, fps: Fraction = FPS, frames: int | None = Non
     if opened is None:
         return info_of_first
     with containers.open_video(path) as (container, video):
-        timestamps = (packet.pts for packet in container.demux(video) if packet.size and not packet.is_discard)
-        stored = list(itertools.islice(timestamps, None if frames is None else frames + _MAX_REORDERED))
+        all_pts = (packet.pts for packet in container.demux(video) if packet.size and not packet.is_discard)
+        stored = list(itertools.islice(all_pts, None if frames is None else frames + _MAX_REORDERED))
         times = sorted(pts for pts in stored if pts is not None)[:frames]
         tick = Fraction(video.time_base or 1)
-    rate = clock.frame_rate(info_of_first.fps, [after - before for before, after in itertools.pairwise(times)], tick)
-    return replace(info_of_first, fps=rate, frames=len(stored[:frames]), constant_rate=clock.is_constant_rate(times))
+    durations = [after - before for before, after in itertools.pairwise(times)]
+    rate, is_constant = timestamps.frame_rate(info_of_first.fps, durations, tick), timestamps.is_constant_rate(times)
+    return replace(info_of_first, fps=rate, frames=len(stored[:frames]), constant_rate=is_constant)
 
 
 def frame_arrays(path: Path | str, *, untagged: int | None = None) -> Iterator[UInt8[ndarray, "h w 3"]]:
@@ -175,8 +175,8 @@ def describe_source(
     with _open_clip(path) as (images, opened):
         size = path.stat().st_size
         metadata = (dict(opened[0].metadata), dict(opened[1].metadata)) if opened else ({}, {})
-        origin, start = clock.start_of_clock(opened)
-        times = clock.Clock(path, origin, summary.notes.append)
+        origin, start = timestamps.start_of_clock(opened)
+        times = timestamps.Clock(path, origin, summary.notes.append)
         timed = map(times.time, _decode_clip(path, images, opened, summary.notes.append, summary.broken))
         decoded = itertools.starmap(summary.add, itertools.islice(timed, None if frames is None else frames + 1))
         if observe is not None:
@@ -189,8 +189,8 @@ def describe_source(
     has_times = not images and typical.pts is not None and typical.time_base
     tick = Fraction(typical.time_base or 1) if has_times else 1 / info.fps
     durations = summary.durations()
-    fps = info.fps if images else clock.frame_rate(info.fps, durations, tick)
-    info = replace(info, fps=fps, frames=len(summary.starts), constant_rate=clock.is_constant_rate(summary.starts))
+    fps = info.fps if images else timestamps.frame_rate(info.fps, durations, tick)
+    info = replace(info, fps=fps, frames=len(summary.starts), constant_rate=timestamps.is_constant_rate(summary.starts))
     matrix, range_ = (2, 0) if images else (typical.colorspace, typical.color_range)  # viewers show images as RGB
     return Source(
         **vars(info),
@@ -264,7 +264,7 @@ def with_missing_images(source: Source, longest: int) -> tuple[Source, list[int]
 
 
 def upright_frames(path: Path | str | Source) -> Iterator[Pixels]:
-    """Yield the frames of a clip, upright, in bounded memory; those of a folder are the `pictures` of a source.
+    """Yield the frames of a clip, upright, in bounded memory; those of a folder are the `images` of a source.
 
     Errors are those of `frame_arrays`, but damage is concealed as players do, and frames before the first key frame are
     skipped. Raises UserError if the rotation is not a multiple of 90 degrees or changes between frames.
@@ -330,7 +330,7 @@ def _info_from_first_frame(
     else:
         aspect = Fraction(opened[1].sample_aspect_ratio or 1)
         interlaced = first.interlaced_frame or opened[1].codec_context.field_order > 1  # 0 unknown, 1 progressive
-        info = replace(info, fps=clock.stated_rate(opened, fps), pixel_aspect=aspect, interlaced=interlaced)
+        info = replace(info, fps=timestamps.stated_rate(opened, fps), pixel_aspect=aspect, interlaced=interlaced)
     if containers.display_directions(first)[0]:
         return info
     return replace(info, height=info.width, width=info.height, pixel_aspect=1 / info.pixel_aspect)  # rotated

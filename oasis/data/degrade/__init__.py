@@ -1,4 +1,4 @@
-"""Degradations of clean clips: the individual steps (`stages`), and recipes that sample their strengths (`named`)."""
+"""Degradations of clean clips: the individual steps (`stages`), and the `recipes` that sample their strengths."""
 
 from oasis.data.degrade.strengths import Recipe, degrade_array, draw_recipe
 

@@ -54,7 +54,7 @@ NAMES = tuple(DRAWS)
 def draw_recipe(name: str, generator: np.random.Generator, frames: int, height: int, width: int) -> dict[str, Any]:
     """Draw the recipe of a clip of `frames` frames of `height` x `width` pixels; equal generators give equal recipes.
 
-    A recipe is plain data for JSON: `format`, `name`, the sizes, and `sampled`, what `DRAWS` gives. Raises ValueError for
+    A recipe is plain data for JSON: `format`, `name`, the sizes, and `drawn`, what `DRAWS` gives. Raises ValueError for
     an unknown name, or a side that is not a multiple of 4.
     """
     if name not in NAMES:

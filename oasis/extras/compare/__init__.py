@@ -1,6 +1,6 @@
 """`oasis compare`: run several upscalers on a few frames of a video and show them side by side.
 
-`excerpt` selects frames and stores them as a clip, `upscalers` runs and scores models on it, `finished` adds outputs of
-other programs, `registration` aligns those outputs with the video, and `page` shows the results. All files are stored
-in one folder and are reused by later calls.
+`excerpt` selects frames and stores them as a clip, `upscalers` runs and scores models on it, `external_outputs` adds
+outputs of other programs, `registration` aligns those outputs with the video, and `page` shows the results. All files
+are stored in one folder and are reused by later calls.
 """

@@ -99,8 +99,8 @@ def describe_ground_truth(source: Source, path: Path) -> Source:
     if (gt.height, gt.width, gt.fps) != (SCALE * source.height, SCALE * source.width, source.fps):
         descriptions = [f"{c.width}x{c.height}, {float(c.fps):.6g} frames per second" for c in (gt, source)]
         raise UserError(
-            f"{path}: the ground truth is {descriptions[0]}, but {source.path} is {descriptions[1]}; it must be {SCALE} "
-            "times as large, with the same frame rate"
+            f"{path}: the ground truth is {descriptions[0]}, but {source.path} is {descriptions[1]}; it must be "
+            f"{SCALE} times as large, with the same frame rate"
         )
     return gt
 

@@ -33,8 +33,8 @@ def describe_output(name: str, path: Path, source: Source, seconds: float | None
     clip = describe_video(path)
     if clip.frames > 1.25 * source.frames + MAX_LAG:
         raise UserError(
-            f"{path}: has {clip.frames} frames, but {source.path} has {source.frames}; use an output with one frame per "
-            "input frame, without frame interpolation"
+            f"{path}: has {clip.frames} frames, but {source.path} has {source.frames}; use an output with one frame "
+            "per input frame, without frame interpolation"
         )
     return FinishedOutput(name=name, clip=clip, seconds=_recorded_seconds(path) if seconds is None else seconds)
 
@@ -78,7 +78,8 @@ def _common_first_frame(source: Source, placed: Sequence[tuple[FinishedOutput, P
     if latest < earliest:
         names = ", ".join(str(output.clip.path) for output, _ in placed)
         raise UserError(
-            f"{names}: fewer than {count} frames overlap with {source.path}; compare fewer frames, or use longer outputs"
+            f"{names}: fewer than {count} frames overlap with {source.path}; compare fewer frames, or use longer "
+            "outputs"
         )
     return min(max(first, earliest), latest)
 

@@ -96,10 +96,8 @@ def find_seams(references: Sequence[Sketch], new: Sketch, side: str) -> list[int
     """Return the columns or rows that are preceded by a seam in the new video but not in the references."""
     profiles = [_seam_strength(getattr(run, side)) for run in (*references, new)]
     more = profiles[-1] - np.max(profiles[:-1], axis=0)
-    return [
-        int(number) + 1
-        for number in np.flatnonzero(more > max(0.5 * more.max(initial=0), DISTANCE_KINDS["seams"].minimum))
-    ]
+    threshold = max(0.5 * more.max(initial=0), DISTANCE_KINDS["seams"].minimum)
+    return [int(number) + 1 for number in np.flatnonzero(more > threshold)]
 
 
 def _seam_strength(profile: Float[ndarray, "n"]) -> Float[ndarray, "n"]:

@@ -36,7 +36,7 @@ class Row(NamedTuple):
 
 
 def write_figure(path: Path, rows: Sequence[Row]) -> None:
-    """Write a PNG of up to `MAX_PROMPTS` changed prompts. Raises `UserError` rather than overwrite an unrelated file."""
+    """Write a PNG of up to `MAX_PROMPTS` changed prompts. Raises `UserError` if `path` is an unrelated file."""
     strips = [_draw_row(row) for row in rows[:MAX_PROMPTS]]
     width = max(strip.width for strip in strips)
     sheet = Image.new("RGB", (width, sum(strip.height for strip in strips)), "white")

@@ -47,9 +47,9 @@ class Prior(NamedTuple):
 
 def default_prior(kinds: Mapping[str, DistanceKind] = DISTANCE_KINDS) -> Prior:
     """Return the built-in prior, used before any references are seen."""
-    return Prior(
-        np.array([kind.usual for kind in kinds.values()]), np.array([kind.spread for kind in kinds.values()]), 1.0
-    )
+    means = np.array([kind.usual for kind in kinds.values()])
+    spreads = np.array([kind.spread for kind in kinds.values()])
+    return Prior(means, spreads, 1.0)
 
 
 class Score(NamedTuple):

@@ -33,9 +33,9 @@ class Finding:
     """The test result for the new video of one prompt.
 
     `references` counts distinct references, and `more` is the number of additional ones needed. `times` is the new
-    video's distance from the references, relative to their distance from each other, for each of `DISTANCE_KINDS`; `deviations`
-    is the same in standard deviations. `why` explains the answer, `location` is where a change begins, and `layer` is the
-    first attention call that differs.
+    video's distance from the references, relative to their distance from each other, for each of `DISTANCE_KINDS`;
+    `deviations` is the same in standard deviations. `why` explains the answer, `location` is where a change begins, and
+    `layer` is the first attention call that differs.
     """
 
     prompt: str
@@ -128,9 +128,8 @@ def evaluate_prompts(prompts: Sequence[SketchedPrompt], kinds: Mapping[str, Dist
 
 def prompt_evaluator(prompt: SketchedPrompt, others: Sequence[SketchedPrompt] = ()) -> Callable[[Sketch], Finding]:
     """Return a function that judges any new run of a prompt, as `evaluate_prompts` does beside other prompts."""
-    return _make_evaluator(
-        prompt, [_among_references(other, DISTANCE_KINDS) for other in (prompt, *others)], 0, DISTANCE_KINDS
-    )
+    among = [_among_references(other, DISTANCE_KINDS) for other in (prompt, *others)]
+    return _make_evaluator(prompt, among, 0, DISTANCE_KINDS)
 
 
 def _among_references(prompt: SketchedPrompt, kinds: Mapping[str, DistanceKind]) -> Float[np.ndarray, "n n ways"]:

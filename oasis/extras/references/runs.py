@@ -83,8 +83,8 @@ def hold_out(references: Path) -> list[Prompt]:
         if len(paths) <= noise.MIN_REFERENCES or not whole:
             raise UserError(
                 f"{folder}: has {len(paths)} runs, {len(whole)} of them with frames. Holding one out needs "
-                f"{noise.MIN_REFERENCES + 1} runs, at least one with frames; record more, or pass known-good videos: oasis "
-                "verify --references REFERENCES NEW --faults"
+                f"{noise.MIN_REFERENCES + 1} runs, at least one with frames; record more, or pass known-good videos: "
+                "oasis verify --references REFERENCES NEW --faults"
             )
         prompts.append(Prompt(name, [run for run in paths if run != whole[-1]], whole[-1]))
     return prompts

@@ -1,5 +1,5 @@
 """`oasis repair`: detect and restore briefly degraded frames of a video.
 
-`find` detects bad frames from their `quality` features, `restore` reconstructs them from their remaining content and
+`detection` finds bad frames from their `quality` features, `restore` reconstructs them from their remaining content and
 their neighbours, `run` writes the video with all other frames unchanged, and `page` shows them before and after.
 """

@@ -118,7 +118,7 @@ class Survey:
         for first, stop in itertools.pairwise([0, *self.cuts, count]):
             if all(number in bad for number in range(first, stop)):
                 left_out |= {first, stop} if first in self._interruptions or not first else {first}
-        return [cut for cut in self.cuts if cut not in left_out]
+        return [number for number in self.cuts if number not in left_out]
 
 
 def _nearest_of_another_scene(frame: _AnalysedFrame, others: Iterable[_AnalysedFrame | None]) -> FrameQuality | None:

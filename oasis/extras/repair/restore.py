@@ -56,7 +56,7 @@ def restore_frames(
 ) -> list[Pixels]:
     """Restore the bad frames in a stretch of video. `defects` maps their indices in `frames` to their defects.
 
-    If `indices` is given, only those frames are returned; the other defects are still treated as bad, at almost no cost.
+    If `indices` is given, only those frames are returned; other defects still count as bad, at almost no cost.
 
     Partly ruined and repeated frames are rebuilt from their intact parts and from motion-compensated interpolation of
     the good frames on both sides; colourless frames take only their colour from it. Other bad frames still show motion

@@ -159,14 +159,14 @@ def _restored_frames(
     yield from ((release(number), None) for number in range(done, len(job.times)))
 
 
-def _write_video(path: Path, job: RepairJob, frames_in: Iterable[tuple[VideoFrame, Pixels | None]]) -> None:
+def _write_video(path: Path, job: RepairJob, decoded: Iterable[tuple[VideoFrame, Pixels | None]]) -> None:
     """Write all frames: in their stored format for FFV1, otherwise encoded as in `oasis upscale`."""
     clip = job.source.path
     if job.target.codec == "ffv1":
-        lossless.write_with_changed_frames(path, clip, frames_in, encoder_frame_rate(job.target))
+        lossless.write_with_changed_frames(path, clip, decoded, encoder_frame_rate(job.target))
         return
     frames = (
         upright_pixels(clip, number, frame) if pixels is None else pixels
-        for number, (frame, pixels) in enumerate(frames_in)
+        for number, (frame, pixels) in enumerate(decoded)
     )
     write_segment(path, frames, job.target)

@@ -86,8 +86,8 @@ def published_beside_ours(rows: Rows) -> BoardTable | None:
     lines = []
     for row in rows.reported.to_dict("records"):
         card = names.get(row["method"].casefold())
-        datasets = (f"{row['card']}-dove", row["card"]) if row["protocol"] == "DOVE" else (row["card"],)
-        keys = [(card.name, dataset, row["measure"]) for dataset in datasets] if card else []
+        variants = (f"{row['card']}-dove", row["card"]) if row["protocol"] == "DOVE" else (row["card"],)
+        keys = [(card.name, dataset, row["measure"]) for dataset in variants] if card else []
         our_row = next((our_rows[key] for key in keys if key in our_rows), None)
         if card and our_row:
             value = row["factor"] * our_row["mean"]

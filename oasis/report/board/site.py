@@ -121,7 +121,7 @@ def _data_scripts(rows: Rows) -> Iterator[tuple[str, str]]:
 
 
 def _values_by_entry(scores: pd.DataFrame, indices: Mapping[tuple[str, str], int]) -> list[list[float | None]]:
-    """Return the values of all clips, a list for every entry (method, kind) at its `indices`."""
+    """Return the values of all clips, a list for every entry (method, kind) at its index in `indices`."""
     values: list[list[float | None]] = [[] for _ in indices]
     for method, kind, value in zip(scores["method"], scores["kind"], scores["value"], strict=True):
         values[indices[method, kind]].append(_json_value(value))

@@ -101,7 +101,8 @@ class Inspection:
             return f"the content cannot be registered ({support})"
         whole = ", resized as a whole," if self.resized else ""
         drift = f"drift to the borders {placement.drift_x:+z.2f}, {placement.drift_y:+z.2f} px"
-        return f"registration places the output{whole} at left {placement.x:z.2f}, top {placement.y:z.2f} ({drift}; {support})"
+        corner = f"left {placement.x:z.2f}, top {placement.y:z.2f}"
+        return f"registration places the output{whole} at {corner} ({drift}; {support})"
 
 
 def measure_alignment(first: Sketch, second: Sketch, reference: FrameReader, *, degraded: bool = False) -> Inspection:
@@ -181,11 +182,8 @@ def _register_sketches(output: Sketch, reference: Sketch, lag_tried: int) -> _Re
     whole = placed(output.resized(reference.size), resized=True)
     if whole.placement is None or not whole.placement.mostly_matched:
         return part
-    return (
-        whole
-        if not part.placement.mostly_matched or _disagreement(whole.placement) < _disagreement(part.placement)
-        else part
-    )
+    fits_better = _disagreement(whole.placement) < _disagreement(part.placement)
+    return whole if fits_better or not part.placement.mostly_matched else part
 
 
 def _frames_to_register(output: Sketch, references: Container[int], lag_tried: int) -> list[int]:
@@ -257,13 +255,13 @@ def _compare_colours(best: _Registration, degraded: bool) -> ColourFit | None:
     second = np.stack([reference.samples[number + best.lag].colour for number in numbers]).astype(np.float32)
     resampled = resample_to_output(output, reference, placement, second)
     for side in _BLOCK_SIDES:
-        shown_colours, seen_colours = (_block_means(colours, output.pitch, side) for colours in (first, resampled))
-        common = np.isfinite(seen_colours[:, 0])
+        output_means, reference_means = (_block_means(colours, output.pitch, side) for colours in (first, resampled))
+        common = np.isfinite(reference_means[:, 0])
         if np.count_nonzero(common) >= _MIN_BLOCKS * len(numbers):
             break
     else:
         return None
-    fit = colour.compare_colours(shown_colours[common], seen_colours[common])
+    fit = colour.compare_colours(output_means[common], reference_means[common])
     # Restored contrast and compression of the input look like such mistakes; only swapped channels are certain.
     return replace(fit, mistake=None) if degraded and fit.mistake != colour.SWAPPED else fit
 

@@ -148,8 +148,8 @@ def find_lag(output: Sketch, reference: Sketch, placement: Placement) -> Lag | N
     """Return the lag between two clips with the output at `placement`, or None if they overlap too little.
 
     Each lag is scored by the MSE of thumbnails, normalised to equal mean per frame and equal contrast per clip. The
-    best lag is certain if its error is 1.2 times smaller than every other. The result is 0 unless another lag beats 0 by
-    that factor. Only lags with an overlap of at least half of the shorter clip are tried.
+    best lag is certain if its error is 1.2 times smaller than every other. The result is 0 unless another lag beats 0
+    by that factor. Only lags with an overlap of at least half of the shorter clip are tried.
     """
     curve = _errors_by_lag(output, reference, placement)
     if not curve:
@@ -294,12 +294,9 @@ def resample_to_output(
     """Resample cells of the reference to the positions of the output's cells, linearly; NaN outside the reference."""
     (height, width), (rows, columns) = output.thumbnails.shape[1:], cells.shape[1:3]
     size, (pitch_x, pitch_y) = output.size, output.pitch
-    across = _interpolation_weights(
-        columns, width, pitch_x, reference.pitch[0], size.width, placement.x, placement.drift_x
-    )
-    down = _interpolation_weights(
-        rows, height, pitch_y, reference.pitch[1], size.height, placement.y, placement.drift_y
-    )
+    reference_x, reference_y = reference.pitch
+    across = _interpolation_weights(columns, width, pitch_x, reference_x, size.width, placement.x, placement.drift_x)
+    down = _interpolation_weights(rows, height, pitch_y, reference_y, size.height, placement.y, placement.drift_y)
     return np.einsum("yv,tvu...,xu->tyx...", down, cells, across, optimize=True)
 
 

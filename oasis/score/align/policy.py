@@ -87,8 +87,8 @@ _MINIMA = {"width": 1, "height": 1, "count": 1, "left": 0, "top": 0}
 class Fit:
     """The parts of two clips that are compared: frames in pairs, rows and columns.
 
-    `output_region` is the region of an output frame, and `reference_region` the region of a reference frame. If the reference is not used,
-    `reference_region` is None and `reference_frames` is empty.
+    `output_region` is the region of an output frame, and `reference_region` the region of a reference frame. If the
+    reference is not used, `reference_region` is None and `reference_frames` is empty.
     """
 
     resize: ClipSize | None
@@ -152,8 +152,8 @@ class Fit:
 class Policy:
     """All allowed differences; none by default.
 
-    `check.check_alignment` replaces `common` by the crop, shift and frames that a pair of clips needs. `as_is` accepts any
-    colour, shift, drift, scatter and temporal offset if sizes and frame counts match. `unregistered` allows only
+    `check.check_alignment` replaces `common` by the crop, shift and frames that a pair of clips needs. `as_is` accepts
+    any colour, shift, drift, scatter and temporal offset if sizes and frame counts match. `unregistered` allows only
     no-reference metrics. `str` gives the canonical text for `parse_policy`. Raises UserError for sides and counts below
     1, negative crop offsets, unknown matrices, and `unregistered` with any part but `matrix`.
     """

@@ -197,7 +197,7 @@ def _locate_regions(
 ) -> Float[ndarray, "regions 5"]:
     """Locate every region of a frame, from the coarse scale to the fine.
 
-    Each row holds a region's centre (u and v, as in `Placement`), its shift (x, y) and its correlation; NaN if it is flat.
+    Each row holds a region's centre (u and v, as in `Placement`), shift (x, y) and correlation; NaN if it is flat.
     """
     height, width = output.shape
     scales = [(_smooth(output, sigma), _smooth(reference, sigma)) for sigma in _SIGMAS]

@@ -46,8 +46,9 @@ def answer(plan: Plan, outcome: Outcome, command: Sequence[str], input_note: str
 def _answer_of_ffmpeg(plan: Plan, outcome: Outcome) -> list[str]:
     matches = outcome.by_ffmpeg
     parts = " and ".join(f'"{match.part}" of its {match.reported.family} filter' for match in matches)
+    values = _list_values([match.reported for match in matches])
     sentence = (
-        f"{_list_values([match.reported for match in matches])} {'is' if len(matches) == 1 else 'are'} what ffmpeg prints: "
+        f"{values} {'is' if len(matches) == 1 else 'are'} what ffmpeg prints: "
         f"{parts}. ffmpeg uses the stored planes without conversion, and 8x8 windows for SSIM."
     )
     rows = [("clip", "ffmpeg", "reported", "measured")]
@@ -80,10 +81,11 @@ def _verdict(outcome: Outcome, chosen: Candidate | None, input_note: str) -> Ite
 
 def _verdict_on_psnr_and_ssim(finding: Finding) -> Iterator[str]:
     values = _list_values(finding.reported)
+    share = _share(finding.false_match_rate)
     if finding.explained:
         yield f"{values} {'is' if len(finding.reported) == 1 else 'are'} {_describe(finding.best)}."
         yield (
-            f"By coincidence, {_share(finding.false_match_rate)} wrong values would match a protocol at least this common "
+            f"By coincidence, {share} wrong values would match a protocol at least this common "
             f"({finding.tried} protocols were tried)."
         )
         return
@@ -91,7 +93,7 @@ def _verdict_on_psnr_and_ssim(finding: Finding) -> Iterator[str]:
     if finding.fitting:
         yield (
             f"{finding.others} of {finding.tried} protocols match, first {_describe(finding.fitting[0])}; but "
-            f"{_share(finding.false_match_rate)} wrong values would match such an uncommon protocol by coincidence. More digits, "
+            f"{share} wrong values would match such an uncommon protocol by coincidence. More digits, "
             "another metric or per-clip values would settle it."
         )
     yield f"The closest common protocol is {_describe(finding.nearest)}. {_describe_residual(finding, finding.nearest)}"
@@ -140,13 +142,8 @@ def _table(outcome: Outcome, chosen: Candidate | None) -> list[str]:
     if chosen and outcome.finding:
         names = dict(zip((name.partition("@")[0] for name in chosen.names), chosen.measures, strict=True))
         rows += [
-            (
-                reported.clip or "mean",
-                names[reported.family],
-                reported.text,
-                f"{value:.{max(4, _digits(reported.unit) + 1)}f}",
-            )
-            for reported, value in zip(outcome.finding.reported, chosen.values, strict=True)
+            (entry.clip or "mean", names[entry.family], entry.text, f"{value:.{max(4, _digits(entry.unit) + 1)}f}")
+            for entry, value in zip(outcome.finding.reported, chosen.values, strict=True)
         ]
     for other in outcome.others:
         measured = "-" if other.problem else f"{other.value * other.factor:.4f}"
@@ -170,7 +167,7 @@ def _alternatives(finding: Finding, chosen: Candidate) -> Iterator[str]:
 
 
 def _difference(finding: Finding, one: Candidate, two: Candidate) -> tuple[float, str, float, float]:
-    """Return the largest difference between two tries in units of the last digit, its label, and both values."""
+    """Return the largest difference between two candidates in units of the last digit, its label, and both values."""
     units = {value.family: value.unit for value in finding.reported}
     clips = ["", *(clip.clip for clip in one.reading.clips)]
     if len(clips) == 2:

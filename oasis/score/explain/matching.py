@@ -1,8 +1,8 @@
 """Match reported values against every protocol, and estimate the probability of a coincidental match.
 
-A `Candidate` is a protocol for each metric, with a shared border crop, frame selection, averaging and decoder. Each unusual
-choice costs a point (`PROTOCOLS`, `FRAMES`, ...). A cheap match is stronger evidence than an expensive one, because the
-probability of a coincidence counts only the tries that cost at most as much.
+A `Candidate` is a protocol for each metric, with a shared border crop, frame selection, averaging and decoder. Each
+unusual choice costs a point (`PROTOCOLS`, `FRAMES`, ...). A cheap match is stronger evidence than an expensive one,
+because the probability of a coincidence counts only the candidates that cost at most as much.
 """
 
 import itertools
@@ -73,7 +73,7 @@ MEANS = {"clips": 0, "frames": 1, "pooled": 2}
 """Cost of averaging over clips, over all frames, or over clips with the PSNR of their pooled MSE."""
 USUAL_BORDERS = {0: 0, 4: 1, 8: 1}
 MAX_COST = 3
-"""The maximum cost of a try. Beyond it, almost any pair of values has a match."""
+"""The maximum cost of a candidate. Beyond it, almost any pair of values has a match."""
 MAX_FALSE_MATCH_RATE = 0.03
 """The largest probability of a coincidence at which a match counts as an explanation."""
 _ROUNDING = {"psnr": 2e-4, "ssim": 2e-5}
@@ -120,9 +120,9 @@ class Candidate:
 class Finding:
     """The result of a search.
 
-    `fitting` holds the tries that match every reported value, the most common first. `false_match_rate` is the probability that
-    wrong values would match a try at least as common as the first, or 1 if none matches. `nearest` is the closest
-    common try. `tried` counts all tries, and `others` the matching ones.
+    `fitting` holds the candidates that match every reported value, the most common first. `false_match_rate` is the
+    probability that wrong values would match a candidate at least as common as the first, or 1 if none matches.
+    `nearest` is the closest common candidate. `tried` counts all candidates, and `others` the matching ones.
     """
 
     reported: tuple[ReportedValue, ...]
@@ -144,16 +144,16 @@ class Finding:
 
 
 class _Table(NamedTuple):
-    """All tries as arrays. Each entry of `rows` is `setting index * len(BORDERS) + border index`."""
+    """All candidates as arrays. Each entry of `rows` is `setting index * len(BORDERS) + border index`."""
 
     settings: list[tuple[Reading, str, str, tuple[str, ...]]]
-    rows: Int64[ndarray, "tries"]
-    costs: Int64[ndarray, "tries"]
-    values: Float64[ndarray, "tries reported"]
+    rows: Int64[ndarray, "candidates"]
+    costs: Int64[ndarray, "candidates"]
+    values: Float64[ndarray, "candidates reported"]
 
 
 def search(readings: Sequence[Reading], reported: Sequence[ReportedValue]) -> Finding:
-    """Return which tries give the reported values. Raises ValueError if no clip could be scored."""
+    """Return which candidates give the reported values. Raises ValueError if no clip could be scored."""
     in_order = tuple(value for family in PROTOCOLS for value in reported if value.family == family)
     table = _table(readings, in_order)
     targets, units = (np.array([getattr(value, name) for value in in_order]) for name in ("value", "unit"))
@@ -180,14 +180,13 @@ def search(readings: Sequence[Reading], reported: Sequence[ReportedValue]) -> Fi
         )
 
     usual = table.values[table.costs <= max(1, int(table.costs.min()))]
-    # Distances are relative to the spread of the usual tries.
+    # Distances are relative to the spread of the usual candidates.
     distance = (off / np.maximum(usual.std(axis=0), 1e-3)).mean(axis=1) + 0.1 * table.costs
+    rate = _false_match_rate(table, in_order, units, tolerance, int(costs[matches[0]])) if len(matches) else 1.0
     return Finding(
         reported=in_order,
         fitting=tuple(map(describe, matches[:200])),
-        false_match_rate=_false_match_rate(table, in_order, units, tolerance, int(costs[matches[0]]))
-        if len(matches)
-        else 1.0,
+        false_match_rate=rate,
         nearest=describe(int(np.argmin(distance))),
         tried=len(table.costs),
         others=len(matches),
@@ -227,13 +226,13 @@ def _values_of_protocols(
     columns = []
     for names in protocols:
         family = names[0].partition("@")[0]
-        names_of_clips = [value.clip for value in reported if value.family == family]
+        clip_names = [value.clip for value in reported if value.family == family]
         values = {}
         for name in names:
             means = _means_by_clip(clips, name, frames, mean)
             if means is None:
                 return []
-            values[name] = np.stack([means[clip] for clip in names_of_clips], axis=-1)
+            values[name] = np.stack([means[clip] for clip in clip_names], axis=-1)
         columns.append(values)
     return columns
 
@@ -282,7 +281,7 @@ def _false_match_rate(
     tolerance: Float64[ndarray, "reported"],
     cost: int,
 ) -> float:
-    """Estimate the probability that wrong values match a try of at most this cost.
+    """Estimate the probability that wrong values match a candidate of at most this cost.
 
     Wrong values simulate another method: the results of a common protocol, plus a shared offset on a scale of 0.1 to 1
     times `WRONG`, plus a little noise per value.
@@ -303,7 +302,7 @@ def _false_match_rate(
 
 
 def value_of(candidate: Candidate, queries: Sequence[ReportedValue]) -> list[float]:
-    """Return a try's results for other values, with NaN for metrics that it has no protocol for."""
+    """Return a candidate's results for other values, with NaN for metrics that it has no protocol for."""
     names = _protocols_by_family(candidate)
     protocols = [[names[family]] for family in PROTOCOLS if family in names]
     inside = [query for query in queries if query.family in names]
@@ -315,7 +314,7 @@ def value_of(candidate: Candidate, queries: Sequence[ReportedValue]) -> list[flo
 
 
 def _protocols_by_family(candidate: Candidate) -> dict[str, str]:
-    """Return a try's protocols by family, adding the usual partner if it covers only PSNR or only SSIM."""
+    """Return a candidate's protocols by family, adding the usual partner if it covers only PSNR or only SSIM."""
     if len(candidate.names) == 1:
         for psnr, ssim in TOGETHER:
             if candidate.names[0] in (psnr, ssim) and PROTOCOLS["psnr"][psnr] + PROTOCOLS["ssim"][ssim] < 2:

@@ -193,12 +193,9 @@ def _part_of_test_set(path: Path, rows: list[list[str]], dataset: str, clips: Co
     """
     sets, *below = rows
     words = _words(dataset)
-    mentions = [
-        index for index, cell in enumerate(sets) if index and words and words[0] in _words(cell) and not is_metric(cell)
-    ]
-    columns = [
-        index for index in mentions if set(words) <= set(_words(sets[index]))
-    ] or mentions  # vid4-bd is "Vid4 (BD)", or "Vid4"
+    mentions = [i for i, cell in enumerate(sets) if i and words and words[0] in _words(cell) and not is_metric(cell)]
+    exact = [index for index in mentions if set(words) <= set(_words(sets[index]))]
+    columns = exact or mentions  # vid4-bd is "Vid4 (BD)", or "Vid4"
     if not columns or not below:
         return rows
     if len({sets[index] for index in columns}) > 1:

@@ -72,7 +72,7 @@ def _frame_pair_masks(name: str, setting: Setting) -> dict[int, BoundaryMasks]:
     later = np.arange(1, setting.frames)
     across = np.isin(later, setting.cuts)
     chunk = boundary_sizes(name)
-    near = later % chunk[0] == 0 if chunk else np.isin(later, [cut + side for cut in setting.cuts for side in (-1, 1)])
+    near = later % chunk[0] == 0 if chunk else np.isin(later, [t + side for t in setting.cuts for side in (-1, 1)])
     masks = BoundaryMasks(near & ~across, ~near & ~across)
     wrong = {
         "none of its {} pairs of frames is at such a boundary": masks.boundary,

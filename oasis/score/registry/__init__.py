@@ -35,9 +35,9 @@ class Example:
 class Agreement:
     """How often a metric agrees with human preference, with a 95 % confidence interval over source videos.
 
-    Most pairs include a poor upscaler; `among_good` counts the agreements among the `HUMAN_STUDY["pairs_of_good"]` pairs of
-    two good ones. `of` names the measured variant if its definition differs from ours. benchmarks/agree_with_people.py
-    computes the numbers.
+    Most pairs include a poor upscaler; `among_good` counts the agreements among the `HUMAN_STUDY["pairs_of_good"]`
+    pairs of two good ones. `of` names the measured variant if its definition differs from ours.
+    benchmarks/agree_with_people.py computes the numbers.
     """
 
     share: float
@@ -60,8 +60,8 @@ class Agreement:
         """The agreement as a clause whose subject is the metric."""
         of = f"; measured with {self.of}" if self.of else ""
         return (
-            f"agrees with viewers in {self} of {HUMAN_STUDY['pairs']} pairs of upscaled videos, most of which include a "
-            f"poor upscaler, and in {self.count_among_good} pairs of two good ones; guessing gets half{of}"
+            f"agrees with viewers in {self} of {HUMAN_STUDY['pairs']} pairs of upscaled videos, most of which "
+            f"include a poor upscaler, and in {self.count_among_good} pairs of two good ones; guessing gets half{of}"
         )
 
 
@@ -159,8 +159,8 @@ def agreement_sentence(metric_by_label: Mapping[str, Metric]) -> str:
     shares = ", ".join(f"{label} {100 * people.share:.0f} %" for label, people in known.items())
     counts = ", ".join(f"{label} {people.count_among_good}" for label, people in known.items())
     return (
-        f"Agreement with viewers on {HUMAN_STUDY['pairs']} pairs of upscaled videos, most of which include a poor upscaler: "
-        f"{shares}. On pairs of two good upscalers: {counts}. Random guessing gets half"
+        f"Agreement with viewers on {HUMAN_STUDY['pairs']} pairs of upscaled videos, most of which include a poor "
+        f"upscaler: {shares}. On pairs of two good upscalers: {counts}. Random guessing gets half"
     )
 
 

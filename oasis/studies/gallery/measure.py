@@ -44,7 +44,7 @@ def write_page(
     all_heads = list(np.ndindex(len(run.table.layers), run.table.heads))
     attention = probe.attention_maps(adapter, frames, all_heads, query)
     rows = attention_mass(attention, t, run.table)
-    own_mass, uniform = rows.loc[rows["frame"] == t, "mass"], 1 / len(attention[0])
+    frame_mass, uniform = rows.loc[rows["frame"] == t, "mass"], 1 / len(attention[0])
     return write_section(
         folder,
         "gallery",
@@ -53,9 +53,9 @@ def write_page(
         record=record,
         links={"../profile/index.html": "Statistics of every head"},
         trained=bool(run.record["trained"]),
-        inside=int((own_mass > 2 * uniform).sum()),
-        outside=int((own_mass < uniform / 2).sum()),
-        heads=len(own_mass),
+        inside=int((frame_mass > 2 * uniform).sum()),
+        outside=int((frame_mass < uniform / 2).sum()),
+        heads=len(frame_mass),
         uniform=uniform,
         clip=run.attention_maps["clip"].item(),
         place=f"row {y}, column {x} of latent frame {t}",

@@ -24,10 +24,18 @@ from tqdm import tqdm
 
 import oasis
 from oasis import files, runs, video
-from oasis import heads as subjects
 from oasis.data import builtin, clips
 from oasis.errors import UserError
-from oasis.heads import ModelAdapter, Observer, common_grid, parse_local_patterns, probe
+from oasis.heads import (
+    DiffusersOptions,
+    ModelAdapter,
+    OasisAdapter,
+    Observer,
+    common_grid,
+    load,
+    parse_local_patterns,
+    probe,
+)
 from oasis.heads.adapters import PATTERNS
 from oasis.report import charts
 from oasis.routing import Pattern, RoutingTable, decide, densities
@@ -80,7 +88,7 @@ class ProfileRequest:
     run_steps: int | None = None
     backend: str = "folded"
     device: str = "cpu"
-    diffusers: subjects.DiffusersOptions | None = None
+    diffusers: DiffusersOptions | None = None
     command: str = ""
     time: bool = False
     statistic: str = "kl_mean"
@@ -204,7 +212,7 @@ def _plan(request: ProfileRequest, pool: ThreadPoolExecutor | None, rendered: Re
     started = time.monotonic()
     rule = None if request.rule is None else decide.parse_rule(request.rule)
     parse_local_patterns(request.patterns)  # before the model is loaded
-    adapter = subjects.load(request.model, options=request.diffusers, backend=request.backend, device=request.device)
+    adapter = load(request.model, options=request.diffusers, backend=request.backend, device=request.device)
     run_timesteps = adapter.run_timesteps(request.run_steps) if request.run_steps else request.steps or ()
     for timestep in request.steps or ():
         with adapter.at_timestep(timestep):  # raises if the model does not support it
@@ -230,14 +238,14 @@ def _load_clips(
 ) -> Iterator[clips.LoadedClip]:
     """Yield the clips of a request, without rendering those in `rendered` again."""
 
-    def load(render: Callable[[str], clips.LoadedClip], name: str) -> clips.LoadedClip:
+    def load_clip(render: Callable[[str], clips.LoadedClip], name: str) -> clips.LoadedClip:
         if name not in rendered:
             return render(name)
         lq, hr = (video.frames_to_tensor(frames) for frames in (rendered[name].lq, rendered[name].hr))
         return clips.LoadedClip(name=name, lq=lq, hr=hr, fps=builtin.FPS)
 
     def mapper(render: Callable[[str], clips.LoadedClip], names: Sequence[str]) -> Iterator[clips.LoadedClip]:
-        return (pool.map if pool else map)(partial(load, render), names)
+        return (pool.map if pool else map)(partial(load_clip, render), names)
 
     return clips.load_clips(request.data, frames=request.frames, mapper=mapper)
 
@@ -314,7 +322,7 @@ def _measure_clips(
     plan: _Plan, pool: ThreadPoolExecutor | None, other_probes: Mapping[str, Observer] | None = None
 ) -> probe.HeadTables:
     adapter, layers = plan.adapter, len(plan.adapter.description.head_order)
-    is_small = isinstance(adapter, subjects.OasisAdapter) and adapter.loaded.model.dit.config.dim <= SMALL
+    is_small = isinstance(adapter, OasisAdapter) and adapter.loaded.model.dit.config.dim <= SMALL
     shared_pool = pool if is_small and plan.request.device == "cpu" else None
     with tqdm(total=len(plan.clips) * layers, desc="probing heads", unit="layer", delay=0.5, dynamic_ncols=True) as bar:
 

@@ -14,8 +14,7 @@ from torch import Tensor, nn
 from tqdm import tqdm
 
 import oasis
-from oasis import files, runs
-from oasis import heads as subjects
+from oasis import files, heads, runs
 from oasis.data import clips
 from oasis.model.oasis import Oasis
 from oasis.redundancy.head_effect import EffectMeter
@@ -26,7 +25,7 @@ from oasis.routing.heads import read_heads
 from oasis.studies.folders import replacing_results
 from oasis.studies.profile import measure as profiling
 from oasis.studies.report import Report, StudyRequest
-from oasis.studies.similarity import page as redundancy_page
+from oasis.studies.similarity import page as similarity_page
 from oasis.studies.similarity import statistics as alike
 
 TIMESTEPS = (0.0, 200.0, 600.0, 999.0)
@@ -53,7 +52,7 @@ def run(request: StudyRequest, out: Path, profile: Path | None = None) -> Path:
         UserError: If the request is invalid.
         OSError: If a file cannot be read or written.
     """
-    adapter = subjects.load(request.model, options=request.diffusers, device=request.device)
+    adapter = heads.load(request.model, options=request.diffusers, device=request.device)
     with replacing_results(out, "redundancy") as folder:
         sections = _write_sections(adapter, request, folder, profile)
         with charts.errors_as_warnings("index.html"):
@@ -63,23 +62,23 @@ def run(request: StudyRequest, out: Path, profile: Path | None = None) -> Path:
 
 def write_sections(request: StudyRequest, folder: Path) -> dict[str, str]:
     """Write the sections into an empty folder, and return their titles by the relative paths of their pages."""
-    adapter = subjects.load(request.model, options=request.diffusers, device=request.device)
+    adapter = heads.load(request.model, options=request.diffusers, device=request.device)
     sections = _write_sections(adapter, request, folder, None)
     return {f"{section.name}/index.html": read_section(section).title for section in sections}
 
 
 def _write_sections(
-    adapter: subjects.ModelAdapter, request: StudyRequest, folder: Path, profile: Path | None
+    adapter: heads.ModelAdapter, request: StudyRequest, folder: Path, profile: Path | None
 ) -> list[Path]:
     if profile is None:
         profile = folder / "profile"
         profiling.profile(profiling.request_of_study(request), profile)
     rows = _measure_tables(adapter, request, profile)
     record = _record(adapter, request, files.sha256(profile / "heads.csv"))
-    return redundancy_page.write_pages(rows, folder, profile, record)
+    return similarity_page.write_pages(rows, folder, profile, record)
 
 
-def _record(adapter: subjects.ModelAdapter, request: StudyRequest, heads_csv_sha256: str) -> dict[str, Any]:
+def _record(adapter: heads.ModelAdapter, request: StudyRequest, heads_csv_sha256: str) -> dict[str, Any]:
     record = {
         "format": 1,
         "kind": "redundancy",
@@ -95,10 +94,10 @@ def _record(adapter: subjects.ModelAdapter, request: StudyRequest, heads_csv_sha
     return json.loads(json.dumps(record))
 
 
-def _measure_tables(adapter: subjects.ModelAdapter, request: StudyRequest, profile: Path) -> dict[str, pd.DataFrame]:
+def _measure_tables(adapter: heads.ModelAdapter, request: StudyRequest, profile: Path) -> dict[str, pd.DataFrame]:
     table = RoutingTable.load(profile / "routing.json")
     clusters, groups = alike.group_heads(read_heads(profile / "heads.csv"), table, seed=request.seed)
-    rows_by_table: dict[str, list[dict[str, Any]]] = {name: [] for name in redundancy_page.COLUMNS}
+    rows_by_table: dict[str, list[dict[str, Any]]] = {name: [] for name in similarity_page.COLUMNS}
     loaded_clips = clips.load_selected_clips(request.data, request.cut, clean=adapter.description.clean)
     steps = len(loaded_clips) * len(list(model_changes(adapter)))
     with tqdm(total=steps, desc="ablating layers", unit="ablation", delay=0.5, dynamic_ncols=True) as progress:
@@ -106,13 +105,13 @@ def _measure_tables(adapter: subjects.ModelAdapter, request: StudyRequest, profi
             for name, rows in _measure_clip(adapter, clip, request.seed):
                 rows_by_table[name].extend(rows)
                 progress.update(name in ("skips", "constants"))
-    tables = {name: pd.DataFrame(rows, columns=redundancy_page.COLUMNS[name]) for name, rows in rows_by_table.items()}
+    tables = {name: pd.DataFrame(rows, columns=similarity_page.COLUMNS[name]) for name, rows in rows_by_table.items()}
     tables["similarity"] = tables["similarity"].astype({"head": "Int64", "other_head": "Int64"})  # empty for layers
     return {**tables, "clusters": clusters, "groups": groups}
 
 
 def _measure_clip(
-    adapter: subjects.ModelAdapter, clip: clips.LoadedClip, seed: int
+    adapter: heads.ModelAdapter, clip: clips.LoadedClip, seed: int
 ) -> Iterator[tuple[str, Iterable[dict[str, Any]]]]:
     """Yield (table name, rows) for one clip."""
     forward, dense = alike.record_forward(adapter, clip.lq), adapter.dense(clip.lq)
@@ -136,7 +135,7 @@ def _measure_clip(
 
 
 def model_changes(
-    adapter: subjects.ModelAdapter,
+    adapter: heads.ModelAdapter,
 ) -> Iterator[tuple[str, dict[str, Any], contextlib.AbstractContextManager[Any]]]:
     """Yield each ablation as (table name, identifying columns, context manager that applies it).
 
@@ -155,7 +154,7 @@ def model_changes(
         constants["cross-attention as a bias"] = replacing_outputs(
             lambda added: added.mean(1, keepdim=True).expand_as(added), prompted
         )
-    if isinstance(adapter, subjects.OasisAdapter):
+    if isinstance(adapter, heads.OasisAdapter):
         constants["prompt of padding"] = _padding_prompt(adapter.loaded.model)
         constants |= {f"timestep {timestep:g}": adapter.at_timestep(timestep) for timestep in TIMESTEPS}
     for name, changed in constants.items():

@@ -14,11 +14,10 @@ from tqdm import tqdm
 
 import oasis
 from oasis import compat, files, runs
-from oasis import heads as subjects
 from oasis.data import builtin
 from oasis.data.clips import SCALE, ClipSelection, crop_centre
 from oasis.errors import UserError
-from oasis.heads import DiffusersOptions, ModelAdapter, OasisAdapter, probe
+from oasis.heads import PREFIX, DiffusersOptions, ModelAdapter, OasisAdapter, load, probe
 from oasis.heads.adapters import PATTERNS
 from oasis.routing import GLOBAL, parse_pattern
 from oasis.routing import shares as routings
@@ -94,7 +93,7 @@ def conditions_for_model(model: str) -> tuple[Condition, ...]:
 
     A diffusers model reads clean clips, so the degradation and seed conditions are omitted for it.
     """
-    if model.startswith(subjects.PREFIX):
+    if model.startswith(PREFIX):
         on_clean_clips = (condition for condition in CONDITIONS if condition.axis not in ("degradation", "seed"))
         return tuple(condition for condition in on_clean_clips if condition.timestep != 1000)
     return (*CONDITIONS, *TRAINING.get(model, ()))
@@ -149,7 +148,7 @@ def probe_conditions(
 
 def _load_dense(model: str, device: str, options: DiffusersOptions | None) -> ModelAdapter:
     """Load a model with global attention in every head, ignoring its routing."""
-    adapter = subjects.load(model, options=options, device=device)
+    adapter = load(model, options=options, device=device)
     if isinstance(adapter, OasisAdapter):
         table = routings.read_or_build_table(GLOBAL.name, adapter.description.name, *adapter.description.shape)
         adapter.loaded.model.dit.route(table)
