@@ -87,6 +87,7 @@ MODULES = {
     "records": "files.records",
     "redundancy.content": "redundancy.generated_clips",
     "redundancy.effect": "redundancy.head_effect",
+    "redundancy.elimination": "redundancy.channel_order",
     "redundancy.findings": "redundancy.axis_findings",
     "redundancy.int8": "networks.reduced.dynamic_int8",
     "redundancy.layers": "networks.reduced.layers",

@@ -2,13 +2,15 @@
 
 1. Inputs: `options` has the settings, `samples` and `generated_clips` the clips, and `network` the original model.
 2. `analysis` finds what can go. `planning` has every axis in `axes` rank its units by `gradients`, and `execution`
-   builds variants and scores their `quality` on crops. The axes use `coupling`, `elimination` and `refit` for channels,
-   `dataflow` and `branches` for blocks, `static_int8` for precision, and `head_importance` for heads. `temporal`
-   measures which frames matter, and `breakdown` where the cost lies.
+   builds variants and scores their `quality` on crops. The axes use `coupling`, `channel_order` and `refit` for
+   channels, `dataflow` and `branches` for blocks, `static_int8` for precision, and `head_importance` for heads.
+   `temporal` measures which frames matter, and `breakdown` where the cost lies.
 3. `reduction` makes the reduced model. `search` proposes combinations, `distillation` may train them, `exporting` turns
    them into ONNX, `timing` times them, and `verification` tests the saved folder in a `fresh_process`.
 4. `report` is the result: rows from `aggregation`, sentences from the two `*_findings`, and the `figure`.
 
-`head_ablation` and `head_effect` serve `oasis harm` and `oasis frontier`. `axes` says how to add an axis, and
-`oasis.deploy` how to add a runtime. `oasis.networks.reduced` loads a saved model.
+`head_ablation` and `head_effect` serve `oasis harm` and `oasis frontier`. `oasis.networks.reduced` loads a saved model.
+
+`axes` says how to add an axis. A new runtime gets a session and a mode in `oasis.deploy`, a name in `options.RUNTIMES`,
+and a place among the alternatives of `timing.Timer`, whose `has_openvino` also decides where int8 is tried.
 """

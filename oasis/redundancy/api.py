@@ -12,11 +12,10 @@ from typing import Any
 import torch
 from torch import nn
 
-from oasis.errors import UserError
 from oasis.networks import loader
 from oasis.networks.state import copy_module
 from oasis.redundancy.analysis import Data, run_analysis
-from oasis.redundancy.options import AXES, Options, Tolerance, Workload
+from oasis.redundancy.options import AXES, Options, Tolerance, Workload, check_finetune
 from oasis.redundancy.report import RedundancyReport, check_folder
 from oasis.redundancy.samples import Clips
 from oasis.runs.dist import Engine
@@ -103,8 +102,7 @@ def analyze(
         >>> report.export("fast.onnx")  # doctest: +SKIP
         >>> fast = report.reduce(max_psnr_drop=0.1)  # doctest: +SKIP
     """
-    if finetune < 0:
-        raise UserError(f"finetune is {finetune}; use an integer of at least 0")
+    check_finetune(finetune)
     tolerance = Tolerance(max_drop=max_drop, max_lpips=max_lpips, min_psnr=min_psnr, max_flicker=max_flicker)
     workload = Workload(size=size and (size[0], size[1]), budget=budget)
     options = Options(

@@ -100,6 +100,8 @@ class Axis(ABC):
     """One kind of redundancy. The constructor finds the units, and raises `NotApplicable` if there are none."""
 
     name: ClassVar[str]
+    verb: ClassVar[str] = ""
+    """What happens to its units, such as "removed". Only axes with a verb are pruned in a reduced model."""
     needs_gradients = False
     needs_own_pass = False
     """Whether the hooks of other axes would disturb `probing`."""
@@ -185,6 +187,7 @@ def ranked_batches(
     for level, with_controls in levels.items():
         chosen = {key: first_removals(ranking, level * total) for key, ranking in rankings.items()}
         size = len(next(iter(chosen.values())))
+        # Levels that round to the same removals share one batch; a level with controls replaces one without.
         if with_controls or size not in batches:
             batches[size] = [
                 _variant(template, key, removals, total, total_flops)

@@ -193,6 +193,7 @@ def _sizes(calls: Sequence[Call], path: Path, shapes: Sequence[torch.Size], chan
             candidates += range(rank)
         rules = [_size_rule(candidate, [source[candidate] for source in sources], observed) for candidate in candidates]
         rule = next(filter(None, rules), None)
+        # A size that never varied is a constant, unless it follows the batch or equals a size of the argument.
         if is_fixed and (rule is None or dim == channel_dim or not (is_batch or rule[1:3] == [1, 1])):
             sizes.append(observed[0])
         else:
@@ -201,7 +202,7 @@ def _sizes(calls: Sequence[Call], path: Path, shapes: Sequence[torch.Size], chan
 
 
 def _size_rule(dim: int, source: Sequence[int], observed: Sequence[int]) -> list[int] | None:
-    """Return the one multiple or rounded fraction of `source` that gives the observed sizes."""
+    """Return the one rule [dim, factor, stride, offset] with observed = (source * factor + offset) // stride."""
     ratio = Fraction(observed[0], max(source[0], 1))
     pairs = list(zip(source, observed, strict=True))
     if ratio.denominator == 1 and all(size * ratio == result for size, result in pairs):

@@ -273,7 +273,8 @@ class _Tracer(TorchFunctionMode):
 
     def _find(self, label: int) -> int:
         while (parent := self._parents[label]) != label:
-            self._parents[label] = label = self._parents[parent]
+            self._parents[label] = self._parents[parent]  # path halving
+            label = self._parents[label]
         return label
 
 

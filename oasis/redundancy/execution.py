@@ -148,7 +148,7 @@ def run_job(job: Job) -> dict[str, Any]:
 def _execute(network: Network, evaluator: Evaluator, variant: Variant) -> Result:
     try:
         return evaluator.score(network, variant, build(network, variant))
-    except OUT_OF_MEMORY as error:
+    except _FAILURES as error:
         return _failure(error)
 
 

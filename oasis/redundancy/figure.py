@@ -100,7 +100,7 @@ def describe_original(network: Network, rows: pd.DataFrame) -> str:
     if count.parameters:
         facts.append(f"{count.parameters / 1e6:.3g} M parameters")
     if count.total:
-        facts.append(f"{EngFormatter('FLOPs', places=1)(count.total / frames)} per {width}x{height} LQ frame")
+        facts.append(f"{EngFormatter('FLOPs', places=1)(count.total / frames)} per {height}x{width} LQ frame")
     return f"Original: {', '.join(facts)}" if facts else ""
 
 

@@ -67,8 +67,8 @@ class Options:
             )
         if self.crop is not None and min(self.crop) < MIN_SIDE:
             raise TooSmall(f"--crop is {self.crop[0]}x{self.crop[1]}; use at least {MIN_SIDE}x{MIN_SIDE}")
-        counts = {"clips": self.max_clips, "frames": self.frames, "seeds": self.seeds, "seed": self.seed}
-        for (name, value), minimum in zip(counts.items(), (1, 1, 1, 0), strict=True):
+        counts = ("clips", self.max_clips, 1), ("frames", self.frames, 1), ("seeds", self.seeds, 1)
+        for name, value, minimum in (*counts, ("seed", self.seed, 0)):
             if value is not None and value < minimum:
                 raise UserError(f"--{name} is {value}; use an integer of at least {minimum}")
         if self.pattern is not None and parse_pattern(self.pattern).kind == "global":
@@ -93,3 +93,9 @@ class Workload:
             raise UserError(f"--size is {self.size[0]}x{self.size[1]}; use sides from {MIN_SIDE} to {MAX_SIDE} pixels")
         if not (math.isfinite(self.budget) and self.budget > 0):
             raise UserError(f"--budget is {self.budget}; use a positive number of seconds")
+
+
+def check_finetune(steps: int) -> None:
+    """Raise UserError unless a number of distillation steps is valid."""
+    if steps < 0:
+        raise UserError(f"finetune is {steps}; use an integer of at least 0")

@@ -43,8 +43,9 @@ def plan_axes(network: Network, names: Sequence[str], profile: Profile = ()) -> 
             axes.append(AXES[name](network))
     ranked = [axis for axis in axes if axis.needs_gradients]
     failures: dict[str, str] = {}
-    shared = [axis for axis in ranked if not axis.needs_own_pass]
-    for group in filter(None, [shared, *([axis] for axis in ranked if axis.needs_own_pass)]):
+    groups = [[axis for axis in ranked if not axis.needs_own_pass]]
+    groups += [[axis] for axis in ranked if axis.needs_own_pass]
+    for group in filter(None, groups):
         failures |= rank_by_gradients(network, group)
     for axis in axes:
         plans[axis.name] = _plan(axis, failures.get(axis.name))

@@ -152,6 +152,7 @@ def tolerance_used(means: Mapping[str, Any], tolerance: Tolerance) -> dict[str, 
     """
     required, losses = tolerance.min_psnr, {"flicker": (means.get("flicker_change", math.nan), tolerance.max_flicker)}
     if not math.isnan(means["psnr_change"]):
+        # An independent error this many dB below the original's own costs `max_drop`; a generous one needs less.
         margin = min(MIN_MARGIN, -10 * math.log10(10 ** (tolerance.max_drop / 10) - 1 + 1e-12))
         required = min(means["psnr_original"] + margin, MAX_PSNR)
         losses["psnr"] = -means["psnr_change"], tolerance.max_drop

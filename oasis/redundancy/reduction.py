@@ -9,7 +9,7 @@ import shutil
 import statistics
 import time
 import warnings
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import cached_property
 from pathlib import Path
@@ -89,6 +89,7 @@ class Reducer:
     store: runs.Store
     _current: dict[str, Runnable] = field(default_factory=dict, repr=False)
     """The last model that was deployed. There is never more than one copy beside the original."""
+    _failures: dict[str, dict[str, Any]] = field(default_factory=dict, repr=False)
 
     def time_variants(self, executed: Sequence[tuple[Variant, Result]], tolerance: Tolerance) -> dict[str, Timing]:
         """Time variants of single axes within a fifth of the budget, and return their timings by `key_of`.
@@ -96,9 +97,11 @@ class Reducer:
         The strongest acceptable variant of each curve comes first, because the report names it. Controls are not timed.
         """
         timeable = [(variant, result) for variant, result in executed if self._is_timeable(variant)]
-        strongest = {}
+        strongest, failed_curves = {}, set()
         for variant, result in timeable:
-            if is_within(mean_scores(result["clips"]), tolerance):
+            if not is_within(mean_scores(result["clips"]), tolerance):
+                failed_curves.add(variant.name)
+            elif variant.name not in failed_curves:
                 strongest[variant.name] = variant, result
         first = sorted(strongest.values(), key=lambda pair: (pair[0].axis != "precision", pair[1]["flops_ratio"]))
         variants = {key_of(variant): variant for variant, _ in (*first, *timeable)}
@@ -112,7 +115,7 @@ class Reducer:
                 keys.append(key)
             return {"keys": keys}
 
-        self.timer.baseline  # noqa: B018  # it has a budget of its own
+        _ = self.timer.baseline  # measure it now, so that it does not count against the deadline
         name = f"timed-{self.timer.key}-{runs.hash_of_values(keys=list(variants))[:8]}"
         return {key: self._timing(variants[key], 0) for key in self.store.record(name, time_within_budget)["keys"]}
 
@@ -136,11 +139,11 @@ class Reducer:
                 if _median(candidate.result["timing"]) <= MAX_TIME_RATIO:
                     return self._finish(candidate, rejected)
             rejected.append((candidate, _reason(candidate, used)))
-            if ACCEPTED < used < math.inf:
+            if ACCEPTED < used < math.inf:  # it loses too much: aim lower
                 self._search.rejected_times[proposal.family] = proposal.expected_time
                 shrink = min(max(TARGET / used, 0.2), 0.75) / len(rejected)  # further after every rejection
                 target = max(proposal.used * shrink, MIN_TARGET)
-            elif proposal.pruning.steps:  # it did not run, or was no faster
+            elif proposal.pruning.steps:  # it did not run, or was no faster: give up pruning, then this precision
                 axes = []
             else:
                 del families[proposal.family]
@@ -231,15 +234,26 @@ class Reducer:
             self._current[key] = Runnable(model, deployment)
         return self._current[key]
 
+    def _cached(self, name: str, compute: Callable[[], dict[str, Any]]) -> dict[str, Any]:
+        """Return a record of the store. A failure is not stored, so that the next run tries again."""
+        record = self._failures.get(name) or self.store.get(name)
+        if record is None:
+            record = compute()
+            if "error" in record:
+                self._failures[name] = record
+            else:
+                self.store.put(name, record)
+        return record
+
     def _timing(self, variant: Variant, finetune: int) -> Timing:
-        def compute() -> Timing:
+        def compute() -> dict[str, Any]:
             try:
                 return self.timer.compare(self._runnable(variant, finetune))
             except _FAILURES as error:
                 warnings.warn(f"{variant.description} is not timed: {describe_error(error)[:200]}", stacklevel=2)
-                return {}
+                return {"error": describe_error(error)[:200]}
 
-        return self.store.record(f"time-{self.timer.key}-{key_of(variant, finetune)}", compute)
+        return self._cached(f"time-{self.timer.key}-{key_of(variant, finetune)}", compute)
 
     def _with_final_timing(self, candidate: Candidate) -> Candidate:
         """Time a candidate again, because the fastest of several noisy measurements is a lucky one."""
@@ -252,7 +266,7 @@ class Reducer:
             return {**timing, "size": self.timer.final_size}
 
         name = f"final-time-{self.timer.key}-{key_of(candidate.variant, candidate.finetune)}"
-        return replace(candidate, result=candidate.result | {"timing": self.store.record(name, compute)})
+        return replace(candidate, result=candidate.result | {"timing": self._cached(name, compute)})
 
     def _verified(self, proposal: Proposal) -> Candidate:
         variant, finetune = proposal.variant, proposal.finetune
@@ -265,7 +279,7 @@ class Reducer:
             upscale = functools.partial(self._upscale, variant, finetune)
             return {"flops_ratio": flops, "mode": mode, **self.verifier.verify(upscale)}
 
-        record = self.store.record(f"verified-{self.verifier.key}-{self._folder(variant, finetune).name}", verify)
+        record = self._cached(f"verified-{self.verifier.key}-{self._folder(variant, finetune).name}", verify)
         clips = verification.rows_of(record, HELD_OUT)
         timing = self._timing(variant, finetune) if variant.steps else {}
         result = {"flops_ratio": record["flops_ratio"], "clips": clips, "timing": timing}

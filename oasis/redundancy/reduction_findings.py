@@ -90,7 +90,7 @@ def _describe_float_layers(best: Candidate, reducer: Reducer) -> str:
     in_graphs = list(filter(reducer.timer.export_plan.covers, layers))
     last = max(index for index, name in enumerate(in_graphs) if name in step.units)
     groups = {
-        "too sensitive for int8": in_graphs[:last:-1],
+        "too sensitive for int8": in_graphs[last + 1 :][::-1],
         "no faster in int8 on this CPU": [name for name in in_graphs[:last] if name not in step.units],
         "left in PyTorch": [name for name in layers if name not in in_graphs],
     }

@@ -1,4 +1,4 @@
-"""The result of a redundancy analysis: tables, a figure, a page, and the reduced model."""
+"""The result of an analysis. It runs the search for a tolerance, and gives tables, a page and the reduced model."""
 
 import base64
 import json
@@ -26,7 +26,7 @@ from oasis.networks.reduced.steps import is_static_int8
 from oasis.redundancy import aggregation, axis_findings, breakdown, exporting, temporal
 from oasis.redundancy.analysis import Analysis
 from oasis.redundancy.axis import Variant
-from oasis.redundancy.options import Tolerance
+from oasis.redundancy.options import Tolerance, check_finetune
 from oasis.redundancy.reduction import Candidate
 from oasis.redundancy.reduction_findings import describe_reduction, measurements
 from oasis.redundancy.search import UNCHANGED, key_of
@@ -255,6 +255,7 @@ class RedundancyReport:
         overrides = {"max_drop": max_drop, "min_psnr": min_psnr}
         tolerance = replace(self.tolerance, **{name: value for name, value in overrides.items() if value is not None})
         best, finetune = self._reduction.best, self._finetune if finetune is None else finetune
+        check_finetune(finetune)
         has_int8 = best is not None and any(map(is_static_int8, best.variant.steps))
         if (tolerance, finetune) == (self.tolerance, self._finetune) and not (as_module and has_int8):
             return best

@@ -21,6 +21,7 @@ from oasis.deploy.quantization import always_gains
 from oasis.networks.reduced.steps import HALF_TYPES, Step
 from oasis.redundancy import generated_clips, quality, static_int8
 from oasis.redundancy.aggregation import mean_scores
+from oasis.redundancy.axes import AXES
 from oasis.redundancy.axes.precision import STATIC_INT8
 from oasis.redundancy.axis import Plan, Removal, Variant, merge_units
 from oasis.redundancy.execution import Evaluator, Result
@@ -37,7 +38,7 @@ TRADED_LEVELS = 3
 MIN_OPTIONAL_SHARE = 0.05
 """Linear, transposed and depthwise layers are tried in int8 if they have at least this share of the FLOPs."""
 FLOAT32, INT8, INT8_EVERYWHERE = "float32", "int8", "int8, also in linear, transposed and depthwise layers"
-_VERBS = {"channels": "removed", "blocks": "removed", "heads": "restricted"}
+_VERBS = {name: axis.verb for name, axis in AXES.items() if axis.verb}
 
 
 @dataclass(frozen=True)
@@ -130,6 +131,8 @@ class Search:
         first = bisect.bisect_left(levels, True, key=lambda level: combine(level, Change()).used < target)
         if first == len(levels):
             return []
+        # For the strongest acceptable precision and the next milder ones, find the strongest pruning that still fits.
+        # With distillation, the next three prunings are tried too. Only the fastest mix is returned.
         ladder, mixes = self._pruning_levels(axes), list[Proposal]()
         for precision in levels[first : first + TRADED_LEVELS] if ladder else ():
             # Only a pruning that beats the best mix so far is worth evaluating.

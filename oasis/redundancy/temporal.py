@@ -130,7 +130,8 @@ def _profile_clip(model: nn.Module, sample: Sample, device: str, method: str) ->
     rows = [{"measurement": method, "offset": offset, "share": share} for offset, share in shares.items()]
     for (measurement, offset), frames in _variants(shares).items():
         with contextlib.suppress(*_FAILURES):  # a model may need a minimum number of frames
-            output = forward_clip(model, lq[:, :, [middle + frame for frame in frames]])[:, :, -frames[0]]
+            position = middle if measurement == WITHOUT else -frames[0]
+            output = forward_clip(model, lq[:, :, [middle + frame for frame in frames]])[:, :, position]
             if output.isfinite().all():
                 rows.append({"measurement": measurement, "offset": offset, **_scores(output, original, sample)})
     return method, rows

@@ -41,7 +41,7 @@ MIN_CROP = 36
 """The smallest side to which a budget crops frames; some flow pyramids fail at 32 pixels."""
 _FAILURES = (RuntimeError, UserError, *OUT_OF_MEMORY)
 Timing = dict[str, list[float]]
-"""For each of `results.TIMES`, a ratio for every round."""
+"""For each of `aggregation.TIMES`, a ratio for every round."""
 
 
 @dataclass(frozen=True)
@@ -65,15 +65,16 @@ class Timer:
     def __init__(self, network: Network, store: runs.Store, workload: Workload, frame_size: tuple[int, int]) -> None:
         self.network, self.store, self.workload, self.frame_size = network, store, workload, frame_size
         self.threads = torch.get_num_threads()
-        self.key = runs.hash_of_values(**asdict(workload), frame_size=frame_size, threads=self.threads)[:8]
+        machine = {"threads": self.threads, "openvino": runtime.unavailable_reason() or runtime.version()}
+        self.key = runs.hash_of_values(**asdict(workload), frame_size=frame_size, **machine)[:8]
 
     @cached_property
     def export_plan(self) -> ExportPlan:
         """How the original exports to ONNX."""
+        if reason := runtime.unavailable_reason():
+            return ExportPlan(reason=reason)
 
         def plan() -> dict[str, Any]:
-            if reason := runtime.unavailable_reason():
-                return asdict(ExportPlan(reason=reason))
             on_cpu = self.network.model if self.network.options.device == "cpu" else self.network.copy().cpu()
             with_parts = self.network.options.runtime == "openvino"
             return asdict(exporting.plan_export(self.network, on_cpu, with_parts=with_parts))
@@ -178,7 +179,7 @@ class Timer:
         """Return the clip to time. The clips' frames are cropped if a call would take a twentieth of the budget."""
         example, limit = self.network.example, self.workload.budget / 20
         per_pixel = min(self._seconds(example) for _ in range(2)) / example[0, 0].numel()
-        size = self.workload.size or shrunk(self.frame_size, limit / per_pixel / self._frames(0))
+        size = self.workload.size or shrunk(self.frame_size, limit / per_pixel / self._frames(affordable=0))
         frames = self._frames(self.workload.budget / 100 / (per_pixel * math.prod(size)))
         has_attention = any("attention" in name or "bmm" in name for name in self.network.count.by_operator)
         if has_attention and self.workload.size is None:  # its time may grow with the square of the area

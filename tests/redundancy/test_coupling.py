@@ -7,7 +7,7 @@ from torch import nn
 
 from oasis.networks.reduced import layers
 from oasis.redundancy.coupling import trace_coupling
-from oasis.redundancy.elimination import elimination_order
+from oasis.redundancy.channel_order import elimination_order
 from oasis.redundancy.refit import InputStatistics
 
 

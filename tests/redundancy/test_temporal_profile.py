@@ -91,3 +91,9 @@ def test_a_sliding_window_is_executed_without_each_of_its_frames():
 def test_single_frames_have_no_profile():
     assert profile_of(nn.Upsample(scale_factor=2), layout="bchw") == profile_of(Causal(), frames=1) == []
     assert temporal.clip_length([]) == temporal.MIN_LENGTH
+
+
+def test_replacing_the_first_frame_of_a_short_clip_costs_only_its_weight():
+    profile = temporal.profile_table(profile_of(Taps({0: 0.999, -2: 0.001}), frames=5))
+    without_first = profile.query("measurement == @temporal.WITHOUT and offset == -2")
+    assert len(without_first) == 2 and without_first["psnr_to_original"].min() > 60

@@ -1,7 +1,8 @@
 """The six axes of redundancy.
 
-A new axis is a subclass of `oasis.redundancy.axis.Axis` in a file here, with an entry below and in `options.AXES`. If
-reduced models may use it, `oasis.networks.reduced.steps` must be able to apply its steps.
+A new axis is a subclass of `oasis.redundancy.axis.Axis` in a file here, with an entry below and in `options.AXES`, and
+a colour in `panels.COLOURS`. If reduced models may use it, it also needs a `verb`, an entry in `breakdown.REMOVABLE`,
+and a function in `oasis.networks.reduced.steps`.
 """
 
 from collections.abc import Iterable

@@ -38,7 +38,7 @@ _REPLACEMENTS = {"zeros": "zeros", "mean": "its mean", "gain": "a constant gain"
 class Blocks(Axis):
     """Ranks the modules that `oasis.redundancy.branches` finds by the effect of their stand-ins."""
 
-    name = "blocks"
+    name, verb = "blocks", "removed"
     needs_gradients = True
 
     def __init__(self, network: Network) -> None:

@@ -28,8 +28,8 @@ from oasis.redundancy.axis import (
     ranked_batches,
 )
 from oasis.redundancy.branches import passing
+from oasis.redundancy.channel_order import elimination_order
 from oasis.redundancy.coupling import Group, Member, trace_coupling
-from oasis.redundancy.elimination import elimination_order
 from oasis.redundancy.gradients import cell_sums, tap
 from oasis.redundancy.network import Network
 from oasis.runs.precision import exact_float32
@@ -44,7 +44,7 @@ NARROW_STEPS = 8
 class Channels(Axis):
     """Ranks every removable channel by the error that remains after the other channels have taken over."""
 
-    name = "channels"
+    name, verb = "channels", "removed"
     needs_gradients = True
 
     def __init__(self, network: Network) -> None:
@@ -185,7 +185,10 @@ class Channels(Axis):
         return Removal(dict(units), len(channels), flops, error_per_flop)
 
     def _removals(self, group: Group, order: Sequence[int], errors: Sequence[float] | None = None) -> list[Removal]:
-        """Split ordered channels into removals, except the last. Prices never fall, so sorting keeps the order."""
+        """Split ordered channels into removals; the last `_step_size` channels always stay.
+
+        The error per FLOP is made non-decreasing, so that sorting by it keeps this order.
+        """
         step = _step_size(group)
         bounds = [0, *range(group.width % step or step, group.width - step + 1, step)]
         flops, price, removals = max(self._removal(group, [0]).flops, 1.0), 0.0, []

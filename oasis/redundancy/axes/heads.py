@@ -58,7 +58,7 @@ class RestrictedHeads(nn.Module):
 class Heads(Axis):
     """Ranks heads by the effect of one local pattern. OASIS models run it natively, others through a hook."""
 
-    name = "heads"
+    name, verb = "heads", "restricted"
     needs_gradients = True
     needs_own_pass = True  # the hook finds the token grid by following tensors
     passes = PASSES
@@ -84,7 +84,7 @@ class Heads(Axis):
             pairs = call.query.shape[:3].numel() * call.query.shape[2]
             self._attention_flops[call.module] += 2 * pairs * (call.query.shape[-1] + call.value.shape[-1])
             self.saved[call.module] += flops_saved_per_head(call, self.pattern)
-        self.saved = +self.saved
+        self.saved = +self.saved  # drops the modules in which the pattern saves nothing
         if not self.saved:
             raise NotApplicable(f"{self.pattern.name} covers the whole token grid {calls[0].grid}; set --pattern")
         self.sites = {
