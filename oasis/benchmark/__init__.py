@@ -12,5 +12,5 @@ Start at `runner`, which takes a `request` (from `api` or the command line) thro
 5. Output. `results_folder` writes rows and tables, `previews` the report's images, `paper` and `figures` the PDFs.
 
 A new kind of method subclasses `method_types.UserCodeMethod`, as `command_method` does, and gets a branch in
-`method_selection`. A new network or runtime belongs in `oasis.networks`, whose loader the benchmark uses.
+`method_selection`. A new network or model file format belongs in `oasis.networks`, whose loader the benchmark uses.
 """

@@ -1,7 +1,7 @@
 """Parameters and FLOPs of every method of a benchmark, and the runtime of the user's own models.
 
-All timing is done by `timing`: for built-in networks before the run, and for the user's models afterwards, when they
-are known to work. Code named by path gets a process of its own.
+`runner` times built-in networks before the run. This module times the user's models afterwards, when they are known to
+work. Both follow the protocol in `timing`. Code named by path gets a process of its own.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -157,10 +157,10 @@ def _count(loaded: LoadedModel, size: Size) -> _Costs:
     flops, first = sum(profile.flops * number for profile, number in profiles), profiles[0][0]
     if first.estimated and not flops:
         return _Costs()  # it computes outside PyTorch
-    remark = "are estimated from a smaller input" if first.estimated else ""
+    remarks = ["are estimated from a smaller input"] if first.estimated else []
     if first.missing_operators:
-        remark = f"do not include {', '.join(first.missing_operators)}"
-    return _Costs(parameters=first.parameters, flops=flops, remark=remark)
+        remarks.append(f"do not include {', '.join(first.missing_operators)}")
+    return _Costs(parameters=first.parameters, flops=flops, remark=" and ".join(remarks))
 
 
 def _timed_pieces(model: Any, size: Size, flops: int | None) -> Mapping[Size, float]:

@@ -297,7 +297,7 @@ def _custom_sets(data: Path, inputs: str | None, ignored: Sequence[Path]) -> Ite
 def _roles_in(
     folder: Path, versions: Sequence[Version], inputs: str | None, *, is_top: bool
 ) -> tuple[Version | None, Version | None] | None:
-    """Return the ground truth and the LQ input in a folder; `inputs` may name the folder of the LQ input."""
+    """Return a folder's ground truth and LQ input (which `inputs` may name), or one alone; None if it is no dataset."""
     considered = [version for version in versions if is_top or "{clip}" in version.pattern]
     if pair := pairs.find_pair(folder, considered):
         gt, candidates = pair

@@ -128,7 +128,8 @@ class PreparedDataset:
     @cached_property
     def clips(self) -> list[Clip]:
         """The clips. Their files are generated on first access unless they are cached."""
-        stems = file_names(clip.replace(".", "\0") for clip in self.sizes)  # what follows a dot would be a suffix
+        # What follows a dot would count as a suffix, so dots become a character that `file_names` must replace.
+        stems = file_names(clip.replace(".", "\0") for clip in self.sizes)
         return [self._clip(clip, stems[clip.replace(".", "\0")]) for clip in self.sizes]
 
     def _clip(self, name: str, stem: str) -> Clip:

@@ -21,7 +21,7 @@ from oasis.runs.user_code import split_reference
 
 
 def choose_methods(request: BenchRequest, heads: Path) -> list[Method]:
-    """Return all methods of a request, in the user's order. User code is loaded and tried; networks are not yet.
+    """Return all methods of a request, built-in ones first. User code is loaded and tried; networks are not yet.
 
     Args:
         request: The methods and their options.
@@ -30,9 +30,9 @@ def choose_methods(request: BenchRequest, heads: Path) -> list[Method]:
     Raises:
         UserError: If something is not a method, or if two methods have the same name.
     """
-    names = request.methods if request.methods is not None or not request.named else ()
+    names = () if request.methods is None and request.named else request.methods  # None selects the defaults
     code = [name for name in names or () if split_reference(name) or _is_reduced_user_code(name)]
-    builtin_names = names and [name for name in names if name not in code]
+    builtin_names = None if names is None else [name for name in names if name not in code]
     known = builtin_methods.choose_builtin_methods(builtin_names, request.model, heads)
     methods: list[Method] = [NetworkMethod(method, request.device) for method in known]
     for title, what in (*(("", name) for name in code), *request.named):

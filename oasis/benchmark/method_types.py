@@ -40,7 +40,10 @@ class Method(ABC):
     uses_cache = True
     """Whether outputs of an earlier run may be reused."""
     profiled: ModelSpec | LoadedModel | None = None
-    """The model to count and time, if there is one. A spec must be loaded in a process of its own."""
+    """The model to count and time, if there is one. A spec must be loaded in a process of its own.
+
+    If a method that gets input has none, all user methods are timed with file I/O, so that they compare.
+    """
     skipped_sets: frozenset[str] = frozenset()
 
     def __init__(self, name: str, title: str) -> None:
@@ -120,7 +123,7 @@ class NetworkMethod(Method):
         return runs.hash_of_values(name=self.loaded.model.name, weights=self.loaded.weights_sha256, routing=routing)
 
     @cached_property
-    def profiled(self) -> LoadedModel:
+    def profiled(self) -> LoadedModel:  # type: ignore[override]
         """The model to count and time."""
         return self.loaded
 

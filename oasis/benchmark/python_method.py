@@ -90,6 +90,7 @@ class IsolatedMethod(_ModelMethod):
 
     def __init__(self, name: str, title: str, spec: ModelSpec, device: str) -> None:
         super().__init__(name, title)
+        # By the user's spec, because `summary.spec` also calls a model that leaks state stateless.
         self.device, self.stays_loaded = device, spec.stateful is False
         self.summary = isolation.call_isolated(f"{title} cannot be loaded", _inspect, spec, title, device)
         self.profiled = self.summary.spec

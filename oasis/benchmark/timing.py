@@ -124,7 +124,8 @@ def _attention_calls(device: str) -> Calls:
         grid, generator = Grid(length, *FRAME), torch.Generator().manual_seed(0)
         qkv = torch.randn(3, 1, HEADS, grid.tokens, HEAD_WIDTH, generator=generator).to(device, getattr(torch, dtype))
         for label, shares in ATTENTION.items():
-            call = partial(torch.inference_mode()(attend), *qkv, patterns_by_shares(shares, HEADS), grid)
+            patterns = patterns_by_shares(shares, HEADS)
+            call = partial(torch.inference_mode()(attend), qkv[0], qkv[1], qkv[2], patterns, grid)
             calls[call] = TimedCall(subject=label, what="attention", case=(length, *FRAME), dtype=dtype)
     return calls
 

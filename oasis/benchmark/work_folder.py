@@ -50,6 +50,7 @@ def using_folders(out: Path, work: Path) -> Iterator[None]:
 
 def _at_risk_in_output(out: Path) -> list[Path]:
     scores = out.glob("results/measured/*.csv")  # they identify folders whose marker was not copied, or predates it
+    # The fingerprint is JSON inside a CSV field, so its quotes are doubled.
     if (out / _OUTPUT_MARKER).exists() or any('""made_by""' in first_lines(path, 2) for path in scores):
         return []
     if first_lines(out / "leaderboard.csv").startswith("kind,dataset,measure,"):  # written by `oasis report`
