@@ -59,13 +59,13 @@ class Report:
 
     def chapter(self, name: str) -> Path:
         """Return the folder of a study's sections, running the study first if they are missing."""
-        if not self.has_section(name):
+        if not self.has_chapter(name):
             started = time.monotonic()
             import_module(f"{studies.__name__}.{name}.measure").write_for_report(self)
             self.report_progress(f"{name}: {time.monotonic() - started:.0f} s")
         return self.out / name
 
-    def has_section(self, name: str) -> bool:
+    def has_chapter(self, name: str) -> bool:
         """Return whether a study's sections have been written."""
         return next((self.out / name).rglob(SECTION_FILE), None) is not None
 
@@ -92,7 +92,7 @@ def write_study(report: Report) -> Path:
     with runs.Store(report.work).opened(settings, __name__):
         report.out.mkdir(parents=True, exist_ok=True)
         files.write_text(path, json.dumps(settings, indent=1) + "\n")
-        runs.log_cached(report.out, sum(map(report.has_section, names)), len(names))
+        runs.log_cached(report.out, sum(map(report.has_chapter, names)), len(names))
         for name in names:
             report.chapter(name)
         return _write_index(report.out)
