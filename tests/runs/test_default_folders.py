@@ -72,7 +72,7 @@ def test_the_profile_of_another_model_of_the_same_name_stays(monkeypatch: pytest
         out.mkdir(parents=True, exist_ok=True)
         (out / "profiles.csv").write_text(request.model)
         (out / "run.json").write_text("{}")
-        return SimpleNamespace(counts=dict, rule={"attention_flops_ratio": 1.0})
+        return SimpleNamespace(counts=dict, ratio=1.0)
 
     monkeypatch.setattr(measure, "profile", profile)
     for model in ("a/model", "b/model", "a/model"):
