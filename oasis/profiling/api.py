@@ -21,7 +21,8 @@ from oasis.profiling.latency import Latency, measure_latency
 from oasis.runs.user_code import reporting_errors
 
 _EXPENSIVE = re.compile(
-    r"::|fft|rnn|lstm|gru|linalg(?!_vector_norm|_cross|_check|__?powsum)|cdist|conv|attention|mm$|linear$|kernel"
+    r"::|fft|rnn|lstm|gru|linalg(?!_vector_norm|_cross|_check|__?powsum)|cdist|conv|attention|mm$|linear$"
+    r"|(?<!prelu_)kernel"
 )
 """Names of operators that may be a large part of the work if they are not counted."""
 

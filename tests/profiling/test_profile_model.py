@@ -153,8 +153,9 @@ def test_an_expensive_operator_without_a_formula_is_named():
     assert profile.uncounted["_fft_c2c"] == 2 and profile.missing_operators == ["_fft_c2c"]
 
 
-def test_a_norm_is_no_large_part_of_the_work():
+def test_norms_and_activations_are_no_large_part_of_the_work():
     def upscale(frames):
+        frames = F.prelu(frames, frames.new_ones(3))
         return F.interpolate(frames + 0 * F.normalize(frames, dim=1) * frames.norm(), scale_factor=2)
 
     profile = profile_model(upscale, (1, 8, 8), device="cpu")

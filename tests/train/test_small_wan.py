@@ -51,6 +51,7 @@ def place(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
         yield Path.cwd()
 
 
+@pytest.mark.slow
 def test_convert_profile_route_train_and_upscale(place: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     latent, pixel = PRESET.routed
     monkeypatch.setitem(
