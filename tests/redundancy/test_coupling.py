@@ -6,8 +6,8 @@ import torch.nn.functional as F
 from torch import nn
 
 from oasis.networks.reduced import layers
-from oasis.redundancy.coupling import trace_coupling
 from oasis.redundancy.channel_order import elimination_order
+from oasis.redundancy.coupling import trace_coupling
 from oasis.redundancy.refit import InputStatistics
 
 
