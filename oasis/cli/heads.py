@@ -7,7 +7,6 @@ import textwrap
 import warnings
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, nullcontext
-from importlib import import_module
 from importlib.util import find_spec
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -35,6 +34,7 @@ from oasis.model.configs import BACKENDS, CELL_WINDOW, PRESETS, with_stored_wind
 from oasis.routing import RoutingTable
 from oasis.runs.default_folders import default_folder
 from oasis.runs.limits import available_cpus
+from oasis.studies import import_study
 from oasis.studies.folders import check_folder_command, command_of
 from oasis.studies.profile import startup
 
@@ -259,7 +259,7 @@ def _plot(args: argparse.Namespace) -> None:
 
         rewrite_pages(args.folder)
     elif command in ("profile", "harm", "frontier"):
-        import_module(f"oasis.studies.{command}.page").write_page(args.folder)
+        import_study(command, "page").write_page(args.folder)
     else:
         raise UserError(
             f"{args.folder} contains results of `oasis {command}`; pass the results of profile, harm, frontier or study"

@@ -1,1 +1,13 @@
 """Experiments on attention heads, one per subpackage; `report` runs all of them on one model."""
+
+from importlib import import_module
+from types import ModuleType
+
+STORED_NAMES = {"similarity": "redundancy"}
+"""The name of a study in reports and commands, where it is not that of its subpackage."""
+
+
+def import_study(name: str, module: str) -> ModuleType:
+    """Return the module `measure` or `page` of the study with this name."""
+    packages = {stored: package for package, stored in STORED_NAMES.items()}
+    return import_module(f"{__name__}.{packages.get(name, name)}.{module}")

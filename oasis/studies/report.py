@@ -9,7 +9,6 @@ import json
 import time
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
-from importlib import import_module
 from pathlib import Path
 from typing import Any
 
@@ -61,7 +60,7 @@ class Report:
         """Return the folder of a study's sections, running the study first if they are missing."""
         if not self.has_chapter(name):
             started = time.monotonic()
-            import_module(f"{studies.__name__}.{name}.measure").write_for_report(self)
+            studies.import_study(name, "measure").write_for_report(self)
             self.report_progress(f"{name}: {time.monotonic() - started:.0f} s")
         return self.out / name
 
@@ -102,7 +101,7 @@ def find_studies() -> list[str]:
     """Return the names of the included studies in order, without importing any of them."""
     sources = Path(__file__).parent.glob("*/measure.py")
     names = [path.parent.name for path in sources if "write_for_report" in path.read_text(encoding="utf-8")]
-    return sorted(names, key=_position)
+    return sorted((studies.STORED_NAMES.get(name, name) for name in names), key=_position)
 
 
 def rewrite_pages(out: Path) -> Path:
@@ -122,7 +121,7 @@ def rewrite_pages(out: Path) -> Path:
     for folder in sorted(path for path in out.iterdir() if path.is_dir()):
         name = folder.name.partition("-")[0]
         if name in FROM_TABLES and name in find_studies():
-            import_module(f"{studies.__name__}.{name}.page").write_page(folder)
+            studies.import_study(name, "page").write_page(folder)
     return _write_index(out)
 
 
