@@ -106,7 +106,7 @@ def describe_reach(plan: Plan) -> str:
     """Return the share of the FLOPs that an axis analysed and why not the rest; nothing if that is all or none."""
     if not plan.reach or plan.reach >= 0.995:
         return ""
-    reasons = f" (not analysed: {plan.unreached})" if plan.unreached else ""
+    reasons = f" (the rest: {plan.unreached})" if plan.unreached else ""
     return f"reach {100 * plan.reach:.0f} % of the FLOPs{reasons}"
 
 
