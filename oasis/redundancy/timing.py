@@ -35,6 +35,8 @@ from oasis.runs.user_code import describe_error
 
 MIN_ROUNDS, MAX_ROUNDS, MAX_FINAL_ROUNDS = 3, 7, 15
 """Rounds are added while they take less than a hundredth of the budget, or a twentieth for the reduced model."""
+HOPELESS = 5
+"""A variant that takes this many times as long as the baseline, as through a hook, gets only one round."""
 TIE = 1.03
 """OpenVINO is the lossless baseline unless it takes longer than PyTorch by more than this: it gives a portable file."""
 MIN_CROP = 36
@@ -218,10 +220,11 @@ class Timer:
             if device != "cpu" or runnable.deployment.needs_warm_up(size):
                 measure({name: calls[name]}, 1, warm_up=0)
                 recorded[name].clear()
-        measure(calls, MIN_ROUNDS, warm_up=0)
-        per_round = sum(map(statistics.median, recorded.values()))
-        if (more := min(max_rounds, int(seconds / per_round)) - MIN_ROUNDS) > 0:
-            measure(calls, more, warm_up=0)
+        measure(calls, 1, warm_up=0)
+        first = {name: times[0] for name, times in recorded.items()}
+        rounds = max(MIN_ROUNDS, min(max_rounds, int(seconds / sum(first.values()))))
+        if rounds > 1 and first.get("variant", 0) <= HOPELESS * first.get("lossless", math.inf):
+            measure(calls, rounds - 1, warm_up=0)
         return recorded
 
 
