@@ -393,8 +393,8 @@ class _Finder(Loader):
             return None
         for end in range(len(parts), 0, -1):
             if new_name := MODULES.get(".".join(parts[:end])):
-                place = ".".join([package, new_name, *parts[end:]])
-                return ModuleSpec(name, self, loader_state=place) if find_spec(place) else None
+                current = ".".join([package, new_name, *parts[end:]])
+                return ModuleSpec(name, self, loader_state=current) if find_spec(current) else None
         if not (names := _legacy_names(".".join(parts))):
             return None
         # Other finders may do more than find it: that of jaxtyping checks shapes, that of pytest explains assertions.

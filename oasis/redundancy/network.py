@@ -36,7 +36,7 @@ def is_lossless(model: nn.Module, deployment: Deployment, lq: Float[Tensor, "1 3
 
 
 def untimed_deployment(model: nn.Module, lq: Float[Tensor, "1 3 t h w"]) -> Deployment:
-    """Return how passes run that are only scored: channels-last on a CPU if possible, which saves a fifth."""
+    """Return how passes run that are only scored: channels-last on a CPU if possible, which is usually faster."""
     channels_last = Deployment(CHANNELS_LAST)
     is_worth_trying = lq.is_cpu and has_convolutions(model)
     return channels_last if is_worth_trying and is_lossless(model, channels_last, lq) else Deployment(EAGER)
