@@ -17,7 +17,6 @@ from mini_pipelines import KINDS, LAYERS, TEXT, frames, transformer
 from safetensors.torch import save_file
 
 from oasis import adapters
-from oasis import heads as subjects
 from oasis.cli import main
 from oasis.model import tensors
 from oasis.routing import RoutingTable
@@ -107,7 +106,7 @@ def test_the_clean_clip_is_read_where_there_is_one(
     folder_of: Folder, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     seen = []
-    real = subjects.load
+    real = profiling.load
 
     def loading(*given: Any, **named: Any) -> object:
         model = real(*given, **named)
@@ -115,7 +114,7 @@ def test_the_clean_clip_is_read_where_there_is_one(
         monkeypatch.setattr(type(model), "arguments", lambda self, clip: seen.append(clip) or arguments(self, clip))
         return model
 
-    monkeypatch.setattr(subjects, "load", loading)
+    monkeypatch.setattr(profiling, "load", loading)
     monkeypatch.setattr(profiling.clips, "load_clips", lambda *_, **__: iter([clip()]))
     command = ["profile", "--model", f"diffusers:{folder_of('wan')}", "--out", str(tmp_path / "run"), "--device", "cpu"]
     assert main([*command, "--frames", "1", "--crop", "16x32", "--patterns", "frame,window-1x1"]) == 0
