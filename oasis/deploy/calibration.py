@@ -113,21 +113,25 @@ def _record(
     rows = -(-rows * len(inputs) // total_frames) if layer.weight.ndim == 4 else -(-rows // passes)
     patches = sample_patches(layer, inputs, rows, generator)
     features = [patches[:, block].flatten(1) for block in blocks]
-    grams = [weight * (block.T @ block) for block in features]
-    statistics.grams = list(map(torch.add, statistics.grams, grams)) if statistics.grams else grams
+    statistics.grams = statistics.grams or [block.new_zeros(block.shape[1], block.shape[1]) for block in features]
+    for gram, block in zip(statistics.grams, features, strict=True):
+        gram.addmm_(block.T, block, alpha=weight)
     statistics.sums = statistics.sums + weight * patches.sum(0)
     statistics.weight += weight * len(patches)
 
 
 def sample_patches(layer: Any, inputs: Tensor, count: int, generator: torch.Generator) -> Float[Tensor, "n c taps"]:
     """Return the patches that the layer's filters see at some random positions."""
-    spatial = inputs.ndim - 2
-    if taps_of(layer) > 1:
+    kernel = list(zip(layer.kernel_size, layer.dilation, strict=True)) if taps_of(layer) > 1 else []
+    if kernel:
         mode = "constant" if layer.padding_mode == "zeros" else layer.padding_mode
         inputs = F.pad(inputs, padding_of(layer), mode=mode)
-        for dim, (size, dilation) in enumerate(zip(layer.kernel_size, layer.dilation, strict=True), start=2):
-            inputs = inputs.unfold(dim, (size - 1) * dilation + 1, 1)[..., ::dilation]
-    patches = inputs.movedim(1, spatial + 1)
-    grid = patches.shape[: spatial + 1]
-    positions = torch.randperm(grid.numel(), generator=generator)[:count]
-    return rearrange(patches[torch.unravel_index(positions, grid)], "n c ... -> n c (...)")
+    # Pixels are numbered, and gathered as whole rows of channels: indexing unfolded patches is several times slower.
+    corners, offsets = torch.arange(inputs[:, 0].numel()).view(inputs[:, 0].shape), torch.tensor([0])
+    for dim, (size, dilation) in enumerate(kernel, start=1):
+        offsets = (offsets[:, None] + torch.arange(size) * dilation * corners.stride(dim)).flatten()
+        corners = corners.narrow(dim, 0, corners.shape[dim] - (size - 1) * dilation)
+    chosen = corners.flatten()[torch.randperm(corners.numel(), generator=generator)[:count]]
+    pixels = inputs.movedim(1, -1).reshape(-1, inputs.shape[1])
+    rows = pixels.index_select(0, (chosen[:, None] + offsets).flatten().to(inputs.device))
+    return rearrange(rows, "(n taps) c -> n c taps", taps=len(offsets)).contiguous()
