@@ -2,9 +2,9 @@
 
 1. Inputs: `options` has the settings, `samples` and `generated_clips` the clips, and `network` the original model.
 2. `analysis` finds what can go. `planning` has every axis in `axes` rank its units by `gradients`, and `execution`
-   builds variants and scores their `quality` on crops. The axes use `coupling`, `channel_order` and `refit` for
-   channels, `dataflow` and `branches` for blocks, `static_int8` for precision, and `head_importance` for heads.
-   `temporal` measures which frames matter, and `breakdown` where the cost lies.
+   builds variants and scores their `quality` on crops, in `workers`. The axes use `coupling`, `channel_order` and
+   `refit` for channels, `dataflow` and `branches` for blocks, `static_int8` for precision, and `head_importance` for
+   heads. `temporal` measures which frames matter, and `breakdown` where the cost lies.
 3. `reduction` makes the reduced model. `search` proposes combinations, `distillation` may train them, `exporting` turns
    them into ONNX, `timing` times them, and `verification` tests the saved folder in a `fresh_process`.
 4. `report` is the result: rows from `aggregation`, sentences from the two `*_findings`, and the `figure`.

@@ -23,7 +23,7 @@ from oasis.networks.reduced.folding import find_folds
 from oasis.redundancy import quality, temporal
 from oasis.redundancy.axis import Plan, Variant
 from oasis.redundancy.breakdown import cost_by_part
-from oasis.redundancy.execution import Evaluator, Job, Result, run_job
+from oasis.redundancy.execution import NO_MEMORY, Batch, Evaluator, Result, run_batch
 from oasis.redundancy.gradients import OUT_OF_MEMORY
 from oasis.redundancy.network import Network
 from oasis.redundancy.options import MIN_SIDE, Options, Workload
@@ -33,8 +33,8 @@ from oasis.redundancy.reduction import Reducer
 from oasis.redundancy.samples import Clips, Cropping, Sample, load_samples, read_samples
 from oasis.redundancy.timing import Timer
 from oasis.redundancy.verification import HeldOut, Verifier
+from oasis.redundancy.workers import Workers
 from oasis.runs import dist
-from oasis.runs.limits import release_memory
 from oasis.runs.precision import exact_float32
 from oasis.runs.timing.machine import processor_name
 
@@ -85,7 +85,7 @@ def run_analysis(
         options: What to analyse.
         work: The cache. Each combination of model, clips and options gets its own subfolder.
         workload: On what the result's `reducer` times and verifies models.
-        workers: Processes that execute variants. A model that exists only in memory uses this process.
+        workers: Processes that run the untimed passes. A model that exists only in memory uses this process.
         engine: Whether they run on this machine or on a Ray cluster.
 
     Raises:
@@ -112,21 +112,11 @@ def run_analysis(
         plans = {name: Plan.from_json(plan) for name, plan in stored["plans"].items()}
         if use_default_dtype(model, options.device):  # units are ranked in float32, but variants compare in this type
             evaluator = _evaluator(network, held_out)
-        job = Job(
-            key=key,
-            variants=(),
-            evaluator=evaluator,
-            spec=loaded.spec,
-            calibration=network.calibration,
-            options=options,
-            folds=folds,
-            untimed=network.untimed,
-            network=network,
-        )
-        results = _execute(plans, job, store, workers, engine)
+        pool = Workers(network=network, key=key, spec=loaded.spec, folds=folds, count=workers, engine=engine)
+        results = _execute(plans, evaluator, store, pool)
     sources = HeldOut(data.lq, data.gt, [sample.name for sample in evaluator.samples], cropping)
     timer = Timer(network, store, workload or Workload(), sources.sizes[0])
-    verifier = Verifier(network, sources, timer, store, record["ground_truth"], evaluator.lpips_device)
+    verifier = Verifier(pool, sources, timer, store, record["ground_truth"], evaluator.lpips_device)
     costs = {"flops": network.count.total, "parameters": network.count.parameters}
     return Analysis(
         loaded=loaded,
@@ -231,27 +221,23 @@ def _record(loaded: LoadedModel, network: Network, evaluator: Evaluator) -> dict
 
 
 def _execute(
-    plans: Mapping[str, Plan], job: Job, store: runs.Store, workers: int, engine: dist.Engine
+    plans: Mapping[str, Plan], evaluator: Evaluator, store: runs.Store, workers: Workers
 ) -> list[tuple[Variant, Result]]:
-    """Return the result of every variant; batches that the store lacks are executed now."""
+    """Return the result of every variant. Batches that the store lacks are executed now."""
     batches = {f"{axis}-{index}": batch for axis, plan in plans.items() for index, batch in enumerate(plan.batches)}
-    missing = [name for name in batches if store.get(name) is None]
-    runs.log_cached(store.folder, len(batches) - len(missing), len(batches))
-    workers = max(1, min(workers, len(missing)))
-    if job.spec is None or not missing or (job.options.device != "cpu" and engine == "local"):
-        workers, engine = 1, "local"  # each process would hold its own copies on the GPU
-    jobs = [replace(job, variants=batches[name]) for name in missing]
-    if (workers, engine) != (1, "local"):
-        jobs = [job.for_worker() for job in jobs]
-        release_memory()  # of the backward passes
-    with tqdm(total=sum(len(job.variants) for job in jobs), desc="executing", unit="variant", leave=False) as bar:
-        for index, record in dist.run_jobs(run_job, jobs, workers=workers, engine=engine, device=job.options.device):
+    results = {name: record["results"] for name in batches if (record := store.get(name)) is not None}
+    missing = [name for name in batches if name not in results]
+    runs.log_cached(store.folder, len(results), len(batches))
+    tasks = [Batch.of(workers.network, batches[name], evaluator) for name in missing]
+    with tqdm(total=sum(len(task.variants) for task in tasks), desc="executing", unit="variant", leave=False) as bar:
+        for index, outcome in workers.limited_to(len(tasks)).run(run_batch, tasks):
             name = missing[index]
-            if isinstance(record, dist.LostJob):
-                bar.write(f"warning: {name}: {record}; use fewer --workers or a smaller --crop", file=sys.stderr)
+            if isinstance(outcome, dist.LostJob):
+                bar.write(f"warning: {name}: {outcome}; use fewer --workers or a smaller --crop", file=sys.stderr)
+                results[name] = [{"error": "its worker ran out of memory or was killed"}] * len(batches[name])
             else:
-                store.put(name, record)
-            bar.update(len(jobs[index].variants))
-    lost = {"error": "its worker ran out of memory or was killed"}
-    records = {name: store.get(name) or {"results": [lost] * len(batch)} for name, batch in batches.items()}
-    return [pair for name, batch in batches.items() for pair in zip(batch, records[name]["results"], strict=True)]
+                results[name] = outcome
+                if not any(result.get("error") == NO_MEMORY for result in outcome):  # the next run may have more
+                    store.put(name, {"results": outcome})
+            bar.update(len(batches[name]))
+    return [pair for name, batch in batches.items() for pair in zip(batch, results[name], strict=True)]

@@ -1,17 +1,14 @@
-"""Build variants and score them on crops of clips, in this process or in workers."""
+"""Build variants and score them on crops of clips."""
 
 import math
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from functools import cached_property
 from typing import Any
 
-import torch
 from torch import Tensor, nn
 
-from oasis.deploy.deployment import Deployment
 from oasis.deploy.quantization import Int8Parameters
-from oasis.networks import loader
 from oasis.networks.inference import forward_clip
 from oasis.networks.reduced.steps import is_static_int8
 from oasis.networks.state import seeded
@@ -22,14 +19,13 @@ from oasis.redundancy.axes.regions import Composite
 from oasis.redundancy.axis import Variant
 from oasis.redundancy.gradients import OUT_OF_MEMORY
 from oasis.redundancy.network import Network
-from oasis.redundancy.options import Options
-from oasis.redundancy.preparation import prepare, use_default_dtype
+from oasis.redundancy.refit import InputStatistics
 from oasis.redundancy.samples import Sample
-from oasis.runs.precision import exact_float32
 from oasis.runs.timing.rounds import TOTAL, wall_clock
 
 Result = dict[str, Any]
 """`flops_ratio`, and `clips`: the scores on each clip. A variant that failed has an `error` instead."""
+NO_MEMORY = "it does not fit into memory"
 _FAILURES = (RuntimeError, TypeError, *OUT_OF_MEMORY)  # such as an operator without a 16-bit kernel
 
 
@@ -94,7 +90,7 @@ def _run_and_count(network: Network, model: nn.Module, lq: Tensor) -> tuple[Tens
 
 def _failure(error: BaseException) -> Result:
     if isinstance(error, OUT_OF_MEMORY):
-        return {"error": "it does not fit into memory"}
+        return {"error": NO_MEMORY}
     return {"error": f"{type(error).__name__}: {error}".splitlines()[0][:200]}
 
 
@@ -109,40 +105,30 @@ def build(network: Network, variant: Variant) -> nn.Module:
     return apply_steps(network.model if only_wraps and variant.steps else network.copy(), variant.steps, network)
 
 
-@dataclass(frozen=True, kw_only=True)
-class Job:
-    """One batch of variants. Other processes load the model from `spec`; this one uses `network`."""
+@dataclass(frozen=True)
+class Batch:
+    """Variants that one worker executes, with what was calibrated for them, so that it need not calibrate again."""
 
-    key: str
     variants: Sequence[Variant]
     evaluator: Evaluator
-    spec: loader.ModelSpec | None
-    calibration: Sequence[Sample]
-    options: Options
-    folds: Mapping[str, Any]
-    untimed: Deployment
-    network: Network | None = field(default=None, repr=False)
-    int8: Mapping[str, Int8Parameters] | None = field(default=None, repr=False)
+    int8: Mapping[str, Int8Parameters] | None = None
+    statistics: Mapping[tuple[str, ...], InputStatistics] = field(default_factory=dict)
 
-    def for_worker(self) -> "Job":
-        """Return the job without what cannot be sent to another process, and with the calibration that it needs."""
-        assert self.network is not None
-        needs_int8 = any(is_static_int8(step) for variant in self.variants for step in variant.steps)
-        int8 = static_int8.parameters_of_original(self.network) if needs_int8 else None
-        return replace(self, network=None, int8=int8)
+    @classmethod
+    def of(cls, network: Network, variants: Sequence[Variant], evaluator: Evaluator) -> "Batch":
+        """Return a batch with the calibration that its variants need."""
+        steps = [step for variant in variants for step in variant.steps]
+        int8 = static_int8.parameters_of_original(network) if any(map(is_static_int8, steps)) else None
+        statistics = network.cached_statistics if any(step.axis == "channels" for step in steps) else {}
+        return cls(variants, evaluator, int8, statistics)
 
 
-_loaded: dict[str, Network] = {}
-"""A worker's model, by the key of the analysis."""
-
-
-@exact_float32()
-def run_job(job: Job) -> dict[str, Any]:
-    """Execute one batch, one variant at a time, and return its results as JSON values."""
-    network = job.network or _network_of_worker(job)
-    if job.int8 is not None:
-        static_int8.adopt_parameters(network, job.int8)
-    return {"results": [_execute(network, job.evaluator, variant) for variant in job.variants]}
+def run_batch(network: Network, batch: Batch) -> list[Result]:
+    """Execute one variant at a time, and return the results as JSON values."""
+    network.cached_statistics |= batch.statistics
+    if batch.int8 is not None:
+        static_int8.adopt_parameters(network, batch.int8)
+    return [_execute(network, batch.evaluator, variant) for variant in batch.variants]
 
 
 def _execute(network: Network, evaluator: Evaluator, variant: Variant) -> Result:
@@ -150,16 +136,3 @@ def _execute(network: Network, evaluator: Evaluator, variant: Variant) -> Result
         return evaluator.score(network, variant, build(network, variant))
     except _FAILURES as error:
         return _failure(error)
-
-
-def _network_of_worker(job: Job) -> Network:
-    if job.key not in _loaded:
-        assert job.spec is not None
-        torch.set_num_threads(1)  # the other workers have the other cores
-        _loaded.clear()
-        model = loader.load(job.spec, device=job.options.device).model
-        prepare(model, job.folds)
-        use_default_dtype(model, job.options.device)
-        _loaded[job.key] = Network(model, job.calibration, job.options)
-        _loaded[job.key].untimed = job.untimed
-    return _loaded[job.key]

@@ -56,6 +56,7 @@ class Network:
         frames: The frames of each sample that are needed: all, or only one for a single-image model.
         calibration: The calibration samples, cut to these frames.
         clip_length: The number of frames in each held-out clip.
+        cached_statistics: The results of `input_statistics`, by their layers.
     """
 
     def __init__(self, model: nn.Module, calibration: Sequence[Sample], options: Options) -> None:
@@ -63,7 +64,7 @@ class Network:
         self.frames = slice(1) if is_frame_wise(model) else slice(None)
         self.calibration = [sample.part(self.frames) for sample in calibration]
         self.clip_length = options.frames or len(calibration[0].lq)
-        self._statistics: dict[tuple[str, ...], InputStatistics] = {}
+        self.cached_statistics: dict[tuple[str, ...], InputStatistics] = {}
         self._outputs: dict[tuple[str, object], Tensor] = {}
 
     def copy(self) -> nn.Module:
@@ -126,8 +127,9 @@ class Network:
     def input_statistics(self, layers: Sequence[str]) -> InputStatistics:
         """Return the second moments of some layers' inputs over the calibration clips; they are cached."""
         key = tuple(layers)
-        if key not in self._statistics:
+        if key not in self.cached_statistics:
             inputs = (sample.input(self.options.device) for sample in self.calibration)
             passes = [functools.partial(forward_clip, self.model, lq) for lq in inputs]
-            self._statistics[key] = InputStatistics(self.root, layers, passes, self.example.shape[2])
-        return self._statistics[key]
+            with self.untimed.installed(self.model):
+                self.cached_statistics[key] = InputStatistics(self.root, layers, passes, self.example.shape[2])
+        return self.cached_statistics[key]

@@ -130,13 +130,16 @@ class Reducer:
         families = self._search.families(lambda layer: with_int8 and self.timer.export_plan.covers(layer))
         axes, target, rejected = list(self.plans), TARGET, list[tuple[Candidate, str]]()
         for _ in range(MAX_ATTEMPTS):
-            if (proposal := self._fastest(families, axes, tolerance, target, finetune)) is None:
+            if (fastest := self._fastest(families, axes, tolerance, target, finetune)) is None:
                 break
-            candidate = self._verified(proposal)
+            proposal, timing = fastest
+            candidate = self._verified(proposal, timing)
             used = verification.tolerance_used(candidate.verification, tolerance)
             if used <= ACCEPTED:
-                candidate = self._with_final_timing(candidate)
-                if _median(candidate.result["timing"]) <= MAX_TIME_RATIO:
+                # The fastest of several short measurements is a lucky one.
+                timing = self._final_timing(proposal.variant, proposal.finetune)
+                candidate = replace(candidate, result=candidate.result | {"timing": timing})
+                if _median(timing) <= MAX_TIME_RATIO:
                     return self._finish(candidate, rejected)
             rejected.append((candidate, _reason(candidate, used)))
             if ACCEPTED < used < math.inf:  # it loses too much: aim lower
@@ -192,17 +195,20 @@ class Reducer:
         tolerance: Tolerance,
         target: float,
         finetune: int,
-    ) -> Proposal | None:
-        """Return the proposal with the least measured time. Pruning must beat the same precision without it."""
-        best, best_time = None, 1.0
+    ) -> tuple[Proposal, Timing] | None:
+        """Return the proposal with the least measured time. Pruning must beat the same precision without it.
+
+        The first proposal usually wins, so it gets its final timing at once; its rivals get a shorter one.
+        """
+        best, best_time, measure = None, 1.0, self._final_timing
         for family, levels in sorted(families.items(), key=lambda item: item[1][0].time):
-            if family == FLOAT32 and best is not None and not best.pruning.steps and best_time < 0.7:
+            if family == FLOAT32 and best is not None and not best[0].pruning.steps and best_time < 0.7:
                 continue  # what pruning could not add to this precision cannot beat it alone
             for proposal in self._search.propose(family, levels, axes, tolerance, target, finetune):
                 if proposal.expected_time < best_time * 1.05:
-                    measured = _median(self._timing(proposal.variant, proposal.finetune))
-                    if measured <= MAX_TIME_RATIO * best_time:
-                        best, best_time = proposal, measured
+                    timing, measure = measure(proposal.variant, proposal.finetune), self._timing
+                    if _median(timing) <= MAX_TIME_RATIO * best_time:
+                        best, best_time = (proposal, timing), _median(timing)
         return best
 
     def _lossless(self, rejected: list[tuple[Candidate, str]]) -> Candidate | None:
@@ -210,13 +216,13 @@ class Reducer:
         mode = self.timer.baseline["mode"]
         if mode == EAGER and not self.timer.export_plan.whole:
             return None
-        candidate = self._verified(UNCHANGED)
+        ratios = self.timer.baseline_ratios(mode)
+        timing = {"time_ratio": ratios, "time_ratio_lossless": [1.0] * len(ratios), "size": self.timer.baseline["size"]}
+        candidate = self._verified(UNCHANGED, timing)
         if (used := verification.tolerance_used(candidate.verification, _LOSSLESS)) > 1:
             rejected.append((candidate, _reason(candidate, used)))
             return None
-        ratios = self.timer.baseline_ratios(mode)
-        timing = {"time_ratio": ratios, "time_ratio_lossless": [1.0] * len(ratios), "size": self.timer.baseline["size"]}
-        return replace(candidate, result=candidate.result | {"timing": timing})
+        return candidate
 
     def _finish(self, best: Candidate | None, rejected: Sequence[tuple[Candidate, str]]) -> Reduction:
         self._release()
@@ -246,42 +252,36 @@ class Reducer:
         return record
 
     def _timing(self, variant: Variant, finetune: int) -> Timing:
+        return self._measured("time", self.timer.compare, variant, finetune)
+
+    def _final_timing(self, variant: Variant, finetune: int) -> Timing:
+        timing = self._measured("final-time", self.timer.compare_with_both, variant, finetune)
+        return {**timing, "size": list(self.timer.final_size)}
+
+    def _measured(self, kind: str, compare: Callable[[Runnable], Timing], variant: Variant, finetune: int) -> Timing:
         def compute() -> dict[str, Any]:
             try:
-                return self.timer.compare(self._runnable(variant, finetune))
+                return compare(self._runnable(variant, finetune))
             except _FAILURES as error:
                 warnings.warn(f"{variant.description} is not timed: {describe_error(error)[:200]}", stacklevel=2)
                 return {"error": describe_error(error)[:200]}
 
-        return self._cached(f"time-{self.timer.key}-{key_of(variant, finetune)}", compute)
+        return self._cached(f"{kind}-{self.timer.key}-{key_of(variant, finetune)}", compute)
 
-    def _with_final_timing(self, candidate: Candidate) -> Candidate:
-        """Time a candidate again, because the fastest of several noisy measurements is a lucky one."""
-
-        def compute() -> dict[str, Any]:
-            try:
-                timing = self.timer.compare_with_both(self._runnable(candidate.variant, candidate.finetune))
-            except _FAILURES as error:
-                return {"error": describe_error(error)[:200]}
-            return {**timing, "size": self.timer.final_size}
-
-        name = f"final-time-{self.timer.key}-{key_of(candidate.variant, candidate.finetune)}"
-        return replace(candidate, result=candidate.result | {"timing": self._cached(name, compute)})
-
-    def _verified(self, proposal: Proposal) -> Candidate:
+    def _verified(self, proposal: Proposal, timing: Timing) -> Candidate:
         variant, finetune = proposal.variant, proposal.finetune
 
         def verify() -> dict[str, Any]:
             total, runnable = self.network.count.total, self._runnable(variant, finetune)
             flops = count_flops(runnable.model, self.network.example).total / total if total else math.nan
             mode = runnable.deployment.mode
+            runnable.deployment.release()
             del runnable
             upscale = functools.partial(self._upscale, variant, finetune)
             return {"flops_ratio": flops, "mode": mode, **self.verifier.verify(upscale)}
 
         record = self._cached(f"verified-{self.verifier.key}-{self._folder(variant, finetune).name}", verify)
         clips = verification.rows_of(record, HELD_OUT)
-        timing = self._timing(variant, finetune) if variant.steps else {}
         result = {"flops_ratio": record["flops_ratio"], "clips": clips, "timing": timing}
         level = round(1 - record["flops_ratio"], 4)
         return Candidate(replace(variant, level=level), finetune, result, record, record["mode"])

@@ -9,7 +9,7 @@ import itertools
 import json
 import math
 from collections import Counter
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass, field, replace
 from functools import cached_property
 
@@ -125,8 +125,7 @@ class Search:
         def combine(precision: Change, pruning: Change, steps: int = 0) -> Proposal:
             if precision.time * pruning.time <= self.rejected_times.get(family, 0):
                 return Proposal(family, precision, pruning, math.inf, steps)
-            used = Counter(self._used(precision, tolerance, 0)) + Counter(self._used(pruning, tolerance, steps))
-            return Proposal(family, precision, pruning, max(used.values(), default=0.0), steps)
+            return Proposal(family, precision, pruning, self._used(precision, pruning, steps, tolerance, target), steps)
 
         first = bisect.bisect_left(levels, True, key=lambda level: combine(level, Change()).used < target)
         if first == len(levels):
@@ -174,32 +173,39 @@ class Search:
         times = {count: max(0.05, 1 - saved[count - 1] / total) for count in sorted(counts - {0})}
         return [_pruning(removals[:count], self.plans, time) for count, time in times.items()]
 
-    def _used(self, change: Change, tolerance: Tolerance, finetune: int) -> dict[tuple[str, str], float]:
-        """Return the share of each limit that a change uses, by group of clips and limit."""
-        if not change.steps:
-            return {}
+    def _used(self, precision: Change, pruning: Change, finetune: int, tolerance: Tolerance, target: float) -> float:
+        """Return the largest share of any limit that two changes use together; from `target` on, a lower bound."""
+        used = Counter[tuple[str, str]]()
+        for change, steps in ((precision, 0), (pruning, finetune)):
+            for group, result in self._results(change, steps):
+                if "error" in result:
+                    return math.inf
+                shares = quality.tolerance_used(mean_scores(result["clips"]), tolerance)
+                used.update({(group, name): share for name, share in shares.items()})
+                if max(used.values()) >= target:
+                    return max(used.values())
+        return max(used.values(), default=0.0)
+
+    def _results(self, change: Change, finetune: int) -> Iterator[tuple[str, Result]]:
+        """Yield the scores of a change on each group of clips. The model is only built if one is not cached."""
         variant = replace(_as_variant(change.steps, change.description), flops_ratio=1.0)
-
-        def evaluate() -> dict[str, Result]:
-            try:
-                model = self.build(variant, finetune)
-            except (RuntimeError, MemoryError) as error:
-                return {"failed": {"error": str(error)}}
-            evaluators = self._evaluators.items()
-            return {group: evaluator.score(self.network, variant, model) for group, evaluator in evaluators}
-
-        used: dict[tuple[str, str], float] = {}
-        for group, result in self.store.record(f"search-{key_of(variant, finetune)}", evaluate).items():
-            if "error" in result:
-                return {(group, "error"): math.inf}
-            shares = quality.tolerance_used(mean_scores(result["clips"]), tolerance)
-            used |= {(group, name): share for name, share in shares.items()}
-        return used
+        model: nn.Module | None = None
+        for group, evaluator in self._evaluators.items() if change.steps else ():
+            name = f"search-{group}-{key_of(variant, finetune)}"
+            if (result := self.store.get(name)) is None:
+                try:
+                    model = self.build(variant, finetune) if model is None else model
+                    result = evaluator.score(self.network, variant, model)
+                except (RuntimeError, MemoryError) as error:
+                    result = {"error": str(error)}
+                self.store.put(name, result)
+            yield group, result
 
     @cached_property
     def _evaluators(self) -> dict[str, Evaluator]:
+        """The smooth clips come first: they are shorter, and most changes that fail do so on them."""
         smooth = generated_clips.smooth_samples("train", static_int8.generated_cropping(self.network))
-        evaluators = {"calibration": self._evaluator(self.network.calibration), "smooth": self._evaluator(smooth)}
+        evaluators = {"smooth": self._evaluator(smooth), "calibration": self._evaluator(self.network.calibration)}
         return {group: evaluator for group, evaluator in evaluators.items() if evaluator.samples}
 
     def _evaluator(self, clips: Sequence[Sample]) -> Evaluator:

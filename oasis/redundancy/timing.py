@@ -93,10 +93,10 @@ class Timer:
         """The fastest lossless `mode`, the `seconds` of each mode in every round, and the `size` of the clip."""
         return self.store.record(f"baseline-{self.key}", self._measure_baseline)
 
-    @property
-    def seconds_per_pixel(self) -> float:
-        """The time of the original in eager PyTorch for one LQ pixel of one frame."""
-        return float(statistics.median(self.baseline["seconds"][EAGER]) / math.prod(self.baseline["size"]))
+    def seconds_per_pixel(self, mode: str = EAGER) -> float:
+        """Return the time of the original for one LQ pixel of one frame; in eager PyTorch if `mode` was not timed."""
+        seconds = self.baseline["seconds"]
+        return float(statistics.median(seconds.get(mode, seconds[EAGER])) / math.prod(self.baseline["size"]))
 
     def baseline_ratios(self, mode: str) -> list[float]:
         """Return the time of the original in a mode as a share of that in eager PyTorch, for every round."""
@@ -138,7 +138,7 @@ class Timer:
     def final_size(self) -> tuple[int, int, int]:
         """Frames, height and width of the clip on which a reduced model is timed."""
         _, height, width = self.baseline["size"]
-        return self._frames(self.workload.budget / 25 / (self.seconds_per_pixel * height * width)), height, width
+        return self._frames(self.workload.budget / 25 / (self.seconds_per_pixel() * height * width)), height, width
 
     def release(self) -> None:
         """Free the memory of the compiled baseline."""

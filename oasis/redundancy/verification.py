@@ -8,6 +8,8 @@ from functools import cached_property
 from pathlib import Path
 from typing import Any
 
+import numpy as np
+import torch
 from safetensors.torch import load_file, save_file
 from tqdm import tqdm
 
@@ -20,6 +22,8 @@ from oasis.redundancy.network import Network
 from oasis.redundancy.options import MAX_SIDE, Tolerance
 from oasis.redundancy.samples import Clips, Cropping, Frames, Sample
 from oasis.redundancy.timing import Timer, shrunk
+from oasis.redundancy.workers import Workers
+from oasis.runs.limits import available_memory
 from oasis.runs.user_code import describe_error
 
 FRAMES = 20
@@ -31,6 +35,8 @@ MAX_PIXELS = 2**21
 BUILTIN_SIZE, GENERATED_SIZE = (96, 128), (56, 76)
 """LQ sizes of the built-in clips and of the generated ones, which no crop of the analysis has by default."""
 GENERATED_SHARE, DRAWN_FRAMES = 0.2, 4
+MIN_WORKER_SECONDS, WORKER_BYTES = 60, 4 * 2**30
+"""The original runs in workers if it takes longer than this, and each needs so much free memory."""
 HELD_OUT, SMOOTH, DRAWN = "held-out", "smooth", "drawn"
 REQUIRED = (HELD_OUT, SMOOTH)
 """The groups of clips that must be within the tolerance. Drawn frames are only reported."""
@@ -47,10 +53,10 @@ class HeldOut:
     names: Sequence[str]
     cropping: Cropping
 
-    def read(self, count: int, frames: int, crop: tuple[int, int]) -> list[Sample]:
-        """Return the first frames of the first clips."""
+    def read(self, name: str, frames: int, crop: tuple[int, int]) -> Sample:
+        """Return the first frames of a clip."""
         cropping = replace(self.cropping, frames=frames, crop=crop, max_clips=len(self.names))
-        return samples.read_named(self.lq, self.gt, self.names[:count], cropping)
+        return samples.read_named(self.lq, self.gt, [name], cropping)[0]
 
     @cached_property
     def sizes(self) -> list[tuple[int, int]]:
@@ -58,14 +64,15 @@ class HeldOut:
         if samples.are_builtin(self.lq, self.gt):
             return [BUILTIN_SIZE] * len(self.names)
         first_frames = replace(self, cropping=replace(self.cropping, degradation="bicubic"))
-        return [(clip.lq.shape[2], clip.lq.shape[3]) for clip in first_frames.read(len(self.names), 1, (MAX_SIDE,) * 2)]
+        clips = (first_frames.read(name, 1, (MAX_SIDE, MAX_SIDE)) for name in self.names)
+        return [(clip.lq.shape[2], clip.lq.shape[3]) for clip in clips]
 
 
 @dataclass
 class Verifier:
     """Chooses clips within the budget, and compares a model's outputs for them with the original's."""
 
-    network: Network
+    workers: Workers
     held_out: HeldOut
     timer: Timer
     store: runs.Store
@@ -75,7 +82,7 @@ class Verifier:
     @cached_property
     def groups(self) -> dict[str, list[Sample]]:
         """The clips by group."""
-        pixels = self.timer.workload.budget / self.timer.seconds_per_pixel
+        pixels = self.timer.workload.budget / self._seconds_per_pixel
         affordable = (
             GENERATED_SHARE * pixels / math.prod(GENERATED_SIZE) / (len(generated_clips.SMOOTH_CLIPS["test"]) + 1)
         )
@@ -96,6 +103,10 @@ class Verifier:
         """Identifies the clips."""
         return runs.hash_of_values(clips=[clip.digest for clips in self.groups.values() for clip in clips])[:8]
 
+    @property
+    def _seconds_per_pixel(self) -> float:
+        return self.timer.seconds_per_pixel(self.workers.network.untimed.mode)
+
     def _whole_clips(self, pixels: float) -> list[Sample]:
         """Return as many clips as possible with whole frames, whose areas together have at most so many pixels."""
         sizes = self.held_out.sizes
@@ -104,12 +115,13 @@ class Verifier:
         if count < min(MIN_CLIPS, len(sizes)):
             count = min(MIN_CLIPS, len(sizes))
             largest = min(largest, pixels / count)
-        height, width = map(max, zip(*(shrunk(size, largest) for size in sizes[:count]), strict=True))
-        return self.held_out.read(count, FRAMES, (height, width))
+        clips = zip(self.held_out.names[:count], sizes, strict=False)
+        return [self.held_out.read(name, FRAMES, shrunk(size, largest)) for name, size in clips]
 
     def verify(self, upscale: Callable[[Sequence[Frames]], Iterable[Frames]]) -> Verification:
         """Score the outputs of a model; `upscale` yields one for each LQ clip."""
         all_clips = [(group, clip) for group, members in self.groups.items() for clip in members]
+        self._run_original_in_workers([clip for _, clip in all_clips])
         progress = tqdm(all_clips, "original", unit="clip", leave=False)
         clips = [(group, clip) for group, clip in progress if "error" not in self._original(clip)]
         if not any(group == HELD_OUT for group, _ in clips):
@@ -121,6 +133,19 @@ class Verifier:
         except (RuntimeError, UserError, *OUT_OF_MEMORY) as error:
             return {"error": " ".join(str(error).split())[:300] or type(error).__name__}
         return {"clips": rows}
+
+    def _run_original_in_workers(self, clips: Sequence[Sample]) -> None:
+        """Cache the original's outputs, if they take long. A clip on which a worker fails is left to this process."""
+        missing = [clip for clip in clips if self.store.get(f"original-{clip.digest}") is None]
+        seconds = self._seconds_per_pixel * sum(clip.lq[:, 0].numel() for clip in missing)
+        count = min(len(missing), available_memory() // WORKER_BYTES) if seconds > MIN_WORKER_SECONDS else 1
+        workers = self.workers.limited_to(count)
+        if workers.count > 1 and workers.engine == "local":
+            self.timer.release()
+            outputs = workers.run(_try_original, [clip.lq for clip in missing])
+            for index, frames in tqdm(outputs, "original", len(missing), unit="clip", leave=False):
+                if isinstance(frames, np.ndarray):
+                    self._original_frames(missing[index], torch.from_numpy(frames))
 
     def _original(self, clip: Sample) -> dict[str, Any]:
         """Return the original's scores for a clip, or its `error`."""
@@ -136,10 +161,9 @@ class Verifier:
 
         return self.store.record(f"original-{clip.digest}", score)
 
-    def _original_frames(self, clip: Sample) -> Frames:
+    def _original_frames(self, clip: Sample, computed: Frames | None = None) -> Frames:
         def write(path: Path) -> None:
-            with self.network.untimed.installed(self.network.model):
-                frames = fresh_process.upscale(self.network.model, clip.lq, self.network.options.device)
+            frames = _run_original(self.workers.network, clip.lq) if computed is None else computed
             save_file({"frames": frames.contiguous()}, path)
 
         return load_file(self.store.file(f"original-{clip.digest}.safetensors", write))["frames"]
@@ -154,6 +178,18 @@ class Verifier:
         height, width = clip.lq.shape[2:]
         is_whole = (height, width) in self.held_out.sizes
         return row | {"flicker_change": flicker, "size": [len(clip.lq), height, width], "whole": is_whole}
+
+
+def _run_original(network: Network, lq: Frames) -> Frames:
+    with network.untimed.installed(network.model):
+        return fresh_process.upscale(network.model, lq, network.options.device)
+
+
+def _try_original(network: Network, lq: Frames) -> np.ndarray | None:
+    try:
+        return _run_original(network, lq).numpy()  # a tensor would return through shared memory
+    except (RuntimeError, *OUT_OF_MEMORY):
+        return None
 
 
 def rows_of(verification: Verification, group: str) -> list[Mapping[str, Any]]:

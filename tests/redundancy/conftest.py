@@ -18,4 +18,5 @@ def counted_time():
         patch.setattr(quality, "lpips_function", lambda device: None)
         patch.setattr(timing, "MIN_ROUNDS", 1)
         patch.setattr(verification, "GENERATED_SIZE", (20, 28))
+        patch.setattr(verification, "FRAMES", 5)
         yield

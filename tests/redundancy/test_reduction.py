@@ -180,11 +180,13 @@ def test_without_a_measured_saving_the_lossless_baseline_is_handed_over(monkeypa
     assert count_int8_layers(report.export(tmp_path / "same.onnx").read_bytes()) == 0
 
 
-def test_a_lucky_timing_does_not_decide(monkeypatch):
+def test_a_lucky_short_timing_does_not_decide(monkeypatch):
+    monkeypatch.setattr(Timer, "compare", lambda *_: {"time_ratio": [0.1], "time_ratio_lossless": [0.1]})
     monkeypatch.setattr(Timer, "compare_with_both", lambda *_: {"time_ratio": [1.0], "time_ratio_lossless": [1.0]})
-    report = analyze(planted.Net(dead_block=True), axes="blocks", layout="btchw", runtime="torch")
-    assert list(report.variants.query("axis == 'combined'")["time_ratio"]) == [1]
-    assert report.findings["reduced"].startswith("none")
+    report = analyze(planted.Net(dead_block=True), axes="precision,blocks", layout="btchw", min_psnr=40)
+    rows = report.variants.query("axis == 'combined'")
+    assert set(rows["time_ratio_lossless"]) == {1} and "no faster" in report.findings["rejected"]
+    assert rows.iloc[-1]["description"] == "unchanged"
 
 
 class NeedsItsBlockLater(planted.Net):

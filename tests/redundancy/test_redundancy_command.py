@@ -58,7 +58,7 @@ def test_the_folder_has_tables_figures_and_a_reduced_model_without_pickles(finis
 def test_a_second_run_executes_nothing_and_gives_the_same_rows(finished, monkeypatch):
     monkeypatch.chdir(finished)
     before = (OUT / "redundancy.csv").read_bytes()
-    for name in ("run_job", "plan_axes"):
+    for name in ("run_batch", "plan_axes"):
         monkeypatch.setattr(analysis, name, None)
     assert main(COMMAND) == 0
     assert (OUT / "redundancy.csv").read_bytes() == before and not list(OUT.glob("replaced-*"))

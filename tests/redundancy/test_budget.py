@@ -1,0 +1,112 @@
+"""What the budget lets the analysis time and verify, and what it repeats after a failure."""
+
+import math
+import shutil
+from types import SimpleNamespace
+
+import pandas as pd
+import planted
+import pytest
+import torch
+from torch import nn
+
+import oasis
+from oasis import runs
+from oasis.deploy.deployment import Deployment
+from oasis.networks import loader
+from oasis.redundancy import execution, fresh_process, timing, verification
+from oasis.redundancy.network import Network
+from oasis.redundancy.options import Options, Workload
+from oasis.redundancy.samples import Cropping, Sample
+from oasis.redundancy.timing import Runnable, Timer
+
+pytestmark = pytest.mark.usefixtures("undrawn")
+SMALL = {"calibration": planted.clips(2, side=48, seed=1), "crop": (16, 16), "frames": 3, "device": "cpu"}
+SMALL |= {"axes": "blocks", "runtime": "torch", "layout": "btchw", "value_range": "0..1", "stateful": False}
+
+
+def whole_clips(sizes, budget):
+    """Return the shapes of the clips that verify a model which takes a second for every thousand pixels."""
+    lq = {f"clip-{number}": torch.zeros(30, 3, *size, dtype=torch.uint8) for number, size in enumerate(sizes)}
+    cropping = Cropping(frames=3, crop=(16, 16), scale=2, max_clips=6, degradation="bicubic")
+    timer = SimpleNamespace(workload=Workload(budget=budget), seconds_per_pixel=lambda mode: 1e-3)
+    workers = SimpleNamespace(network=SimpleNamespace(untimed=Deployment()))
+    held_out = verification.HeldOut(lq, None, list(lq), cropping)
+    verifier = verification.Verifier(workers, held_out, timer, None, False, None)
+    return [(len(clip.lq), *clip.lq.shape[2:]) for clip in verifier.groups[verification.HELD_OUT]]
+
+
+def test_a_smaller_budget_verifies_fewer_whole_clips_and_then_crops_each_within_it(monkeypatch):
+    monkeypatch.setattr(verification.generated_clips, "smooth_samples", lambda *_: [])
+    monkeypatch.setattr(verification.generated_clips, "drawn_samples", lambda *_: [])
+    sizes = [(60, 160), (160, 60), (60, 160), (60, 160)]
+    assert whole_clips(sizes, 1000) == [(20, *size) for size in sizes]
+    assert whole_clips(sizes, 750) == [(20, *size) for size in sizes[:3]]
+    cropped = whole_clips(sizes, 400)
+    assert cropped == [(20, 44, 116), (20, 116, 44), (20, 44, 116)]
+    assert 1e-3 * sum(map(math.prod, cropped)) <= 400 * (1 - verification.GENERATED_SHARE)
+
+
+class GlobalAttention(nn.Module):
+    def forward(self, image):
+        tokens = nn.functional.avg_pool2d(image, 8).flatten(2).transpose(1, 2)
+        mixed = torch.bmm(torch.bmm(tokens, tokens.transpose(1, 2)), tokens).mean()
+        return nn.functional.interpolate(image + 1e-6 * mixed, scale_factor=2)
+
+
+def timer_of(module, folder, frame_size, budget):
+    model = loader.load(module, layout="bchw", value_range="0..1", stateful=False).model
+    sample = Sample("clip", torch.zeros(1, 3, 16, 16, dtype=torch.uint8), None)
+    network = Network(model, [sample], Options(device="cpu", runtime="torch"))
+    return Timer(network, runs.Store(folder), Workload(budget=budget), frame_size)
+
+
+def test_global_attention_is_timed_on_a_crop_that_fits_the_budget(tmp_path, monkeypatch):
+    def quadratic(function, device):
+        return (function.args[-1][0, 0].numel() / 1e4) ** 2
+
+    monkeypatch.setattr(execution, "seconds_of", quadratic)
+    _, height, width = timer_of(GlobalAttention(), tmp_path, (400, 400), budget=100).baseline["size"]
+    assert 3 < (height * width / 1e4) ** 2 <= 100 / 20  # the small example alone predicts 0.4 s for the whole frame
+
+
+@pytest.mark.parametrize(("slowdown", "rounds"), [(2, timing.MIN_ROUNDS), (timing.HOPELESS + 1, 1)])
+def test_a_far_slower_variant_is_timed_once(slowdown, rounds, tmp_path, monkeypatch):
+    timer = timer_of(nn.Upsample(scale_factor=2), tmp_path, (40, 40), budget=1)
+    variant = timer.network.copy()
+    monkeypatch.setattr(execution, "seconds_of", lambda function, device: slowdown if function.func is variant else 1)
+    assert timer.compare(Runnable(variant, Deployment()))["time_ratio_lossless"] == [slowdown] * rounds
+
+
+def analyze(folder, out, **options):
+    if not (folder / "net.py").exists():
+        shutil.copy(planted.__file__, folder / "net.py")
+    lq = planted.clips(3, frames=4, side=24)
+    return oasis.analyze(f"{folder / 'net.py'}:Net(dead_block=True)", lq, out=folder / out, **SMALL | options)
+
+
+@pytest.mark.slow
+@pytest.mark.filterwarnings("ignore:.*is not timed")
+@pytest.mark.usefixtures("counted_time", "warm_processes")
+def test_the_next_run_repeats_what_ran_out_of_memory(tmp_path, monkeypatch):
+    def run_out(*_):
+        raise torch.OutOfMemoryError
+
+    with monkeypatch.context() as patch:
+        patch.setattr(execution, "build", run_out)
+        patch.setattr(Timer, "compare_with_both", run_out)
+        patch.setattr(fresh_process, "upscale_in_new_process", run_out)
+        failed = analyze(tmp_path, "out")
+    assert "memory" in failed.findings["blocks"] and failed.findings["reduced"].startswith("none")
+    repeated = analyze(tmp_path, "out")
+    assert "memory" not in repeated.findings["blocks"] and "block" in repeated.variants.iloc[-1]["description"]
+    assert repeated.variants.iloc[-1]["within_tolerance"] and (tmp_path / "out" / "reduced").is_dir()
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("counted_time", "warm_processes")
+def test_workers_verify_against_the_same_original(tmp_path, monkeypatch):
+    alone = analyze(tmp_path, "alone")
+    monkeypatch.setattr(verification, "WORKER_BYTES", 1)
+    monkeypatch.setattr(verification, "_run_original", None)  # only the workers have it
+    pd.testing.assert_frame_equal(analyze(tmp_path, "shared", workers=2).loss_by_frame, alone.loss_by_frame)
