@@ -26,13 +26,13 @@ def rows(
 ) -> pd.DataFrame:
     """Return head statistics for `kl` in nats, "clips layers heads patterns"."""
     layers, heads = kl.shape[1:3]
-    found = []
+    result = []
     for (number, clip), layer, head, (place, pattern) in itertools.product(
         enumerate(clips), range(layers), range(heads), enumerate(patterns)
     ):
         value = float(kl[number, layer, head, place])
         uniform = uniform_kl(parse_pattern(pattern), grid)
-        found.append(
+        result.append(
             {
                 **{"model": model, "weights_sha256": "5a" * 32, "clip": clip, "T": grid.t, "H": grid.h, "W": grid.w},
                 **{"timestep": 399.0, "layer": layer, "head": head, "pattern": pattern, "kl_mean": value},
@@ -41,7 +41,7 @@ def rows(
                 **{"self_mass": 0.01, "queries": grid.tokens, "dtype": "float32", "backend": "folded"},
             }
         )
-    return pd.DataFrame(found, columns=list(COLUMNS))
+    return pd.DataFrame(result, columns=list(COLUMNS))
 
 
 def drawn(

@@ -33,9 +33,9 @@ def folder(tmp_path: Path) -> Path:
 def test_a_clip_that_fails_does_not_stop_the_others(folder, tmp_path, capsys, command):
     arguments = [*command.split(), str(folder), str(tmp_path / "out")]
     assert main(arguments) == 1
-    said = capsys.readouterr()
-    assert [Path(line.split()[0]).name for line in said.out.splitlines()] == ["a.mkv", "c.mkv"]
-    lines = [line for line in said.err.splitlines() if line.startswith(("error", "warning"))]
+    output = capsys.readouterr()
+    assert [Path(line.split()[0]).name for line in output.out.splitlines()] == ["a.mkv", "c.mkv"]
+    lines = [line for line in output.err.splitlines() if line.startswith(("error", "warning"))]
     assert lines[0].startswith(f"warning: {folder}: ") and "thumb 1.png" in lines[0]
     assert lines[1].startswith(f"error: {folder}/b.mp4: ")
     assert len(lines) == 3 and lines[2].startswith("error: 1 of 3 clips failed")
@@ -53,12 +53,10 @@ def test_one_clip_that_fails_is_refused(folder, tmp_path, capsys):
 
 @pytest.mark.parametrize("name", ["a.gif", "a.apng", "a.webp", "a.png"])
 def test_animations_keep_their_times(tmp_path, name):
-    pictures = [Image.effect_noise((32, 24), 60).convert("RGB") for _ in range(4)]
+    images = [Image.effect_noise((32, 24), 60).convert("RGB") for _ in range(4)]
     times = [40, 80, 40, 100]
     kind = {"apng": "png"}.get(name[2:], name[2:])
-    pictures[0].save(
-        tmp_path / name, format=kind, save_all=True, append_images=pictures[1:], duration=times, lossless=True
-    )
+    images[0].save(tmp_path / name, format=kind, save_all=True, append_images=images[1:], duration=times, lossless=True)
     assert main(["upscale", "--model", "bicubic", str(tmp_path / name), str(tmp_path / "out.mp4")]) == 0
     about = video.describe_source(tmp_path / "out.mp4")
     assert (about.width, about.height) == (128, 96)
@@ -68,8 +66,8 @@ def test_animations_keep_their_times(tmp_path, name):
 @pytest.mark.parametrize("name", ["a.gif", "a.apng", "a.webp"])
 @pytest.mark.parametrize("kept", [0.3, 0.7, 0.99])
 def test_an_animation_that_is_cut_off_is_refused(tmp_path, name, kept):
-    pictures = [Image.effect_noise((32, 24), 60).convert("RGB") for _ in range(4)]
-    pictures[0].save(tmp_path / name, format={"apng": "png"}.get(name[2:]), save_all=True, append_images=pictures[1:])
+    images = [Image.effect_noise((32, 24), 60).convert("RGB") for _ in range(4)]
+    images[0].save(tmp_path / name, format={"apng": "png"}.get(name[2:]), save_all=True, append_images=images[1:])
     assert video.count_frames(tmp_path / name) == 4
     content = (tmp_path / name).read_bytes()
     (tmp_path / name).write_bytes(content[: int(kept * len(content))])
@@ -78,8 +76,8 @@ def test_an_animation_that_is_cut_off_is_refused(tmp_path, name, kept):
 
 
 def test_a_transparent_animation_is_refused(tmp_path, capsys):
-    pictures = [Image.new("RGBA", (32, 24), (9, 9, 9, 99 + number)) for number in range(2)]
-    pictures[0].save(tmp_path / "a.webp", save_all=True, append_images=pictures[1:], lossless=True)
+    images = [Image.new("RGBA", (32, 24), (9, 9, 9, 99 + number)) for number in range(2)]
+    images[0].save(tmp_path / "a.webp", save_all=True, append_images=images[1:], lossless=True)
     assert main(["upscale", "--model", "bicubic", str(tmp_path / "a.webp"), str(tmp_path / "out.mp4")]) == 2
     assert_mentions(capsys.readouterr().err, "a.webp frame 0 transparen")
 

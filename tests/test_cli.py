@@ -53,8 +53,8 @@ class World:
         return [str(self.root / word[1:]) if word.startswith("@") else word for word in text.split()]
 
     def state(self) -> dict[str, bytes | None]:
-        found = sorted(self.root.rglob("*"))
-        return {str(path.relative_to(self.root)): path.read_bytes() if path.is_file() else None for path in found}
+        result = sorted(self.root.rglob("*"))
+        return {str(path.relative_to(self.root)): path.read_bytes() if path.is_file() else None for path in result}
 
     def _clips(self) -> None:
         video.write_clip(self.root / "clip.mkv", moving(5, 16, 16), Fraction(30000, 1001))
@@ -86,13 +86,13 @@ def refused(world, before, capsys):
 
     def run(arguments, *, late=False):
         assert main(arguments) == 2
-        said = capsys.readouterr()
-        lines = [line for line in said.err.splitlines() if line.strip()]
+        output = capsys.readouterr()
+        lines = [line for line in output.err.splitlines() if line.strip()]
         if arguments[0] == "profile" and not lines[0].startswith("error: "):  # it has announced its work
             del lines[0]
         if late:  # the progress bar is there already
             lines = [line for line in lines if not line.startswith(BARS)]
-        assert len(lines) == 1 and lines[0].startswith("error: ") and said.out == "", said
+        assert len(lines) == 1 and lines[0].startswith("error: ") and output.out == "", output
         assert world.state() == before
         return lines[0]
 
@@ -167,8 +167,8 @@ def test_an_output_of_the_other_kind_is_refused_before_any_work(world, refused, 
     (tmp_path / "folder.mkv").mkdir()
     (tmp_path / "file").write_text("mine")
     for name in ("folder.mkv", "file"):
-        said = refused([*world("upscale @clip.mkv --model @model"), str(tmp_path / name)])
-        assert_mentions(said, f"{tmp_path / name} file folder")
+        output = refused([*world("upscale @clip.mkv --model @model"), str(tmp_path / name)])
+        assert_mentions(output, f"{tmp_path / name} file folder")
     assert (tmp_path / "file").read_text() == "mine" and not list((tmp_path / "folder.mkv").iterdir())
 
 
@@ -209,9 +209,9 @@ def test_a_folder_that_may_not_be_written_is_told_before_any_work(world, refused
 def test_a_write_that_fails_leaves_nothing(world, refused, file_size_limit, no_page, command, name):
     """The system refuses every byte of a file after the first few, as a full disk does, wherever it is written from."""
     with file_size_limit(600):
-        said = refused(world(command), late=True)
+        output = refused(world(command), late=True)
     place = f".{name}.parts/run.json" if command.startswith("upscale") else name
-    assert said == f"error: {world.root / place}: {os.strerror(errno.EFBIG)}"
+    assert output == f"error: {world.root / place}: {os.strerror(errno.EFBIG)}"
 
 
 @pytest.mark.parametrize("stage", ["probe", "decide"])  # a page that cannot be written costs only itself
@@ -255,10 +255,10 @@ def test_a_run_that_fails_leaves_the_one_before(world, monkeypatch, no_page, tmp
 def test_profile_ends_with_the_findings_of_its_page_and_one_path(world, tmp_path, monkeypatch, capsys):
     monkeypatch.setattr("oasis.report.charts.write_figures", lambda *_: [])
     assert main([*world(PROFILE), "--out", str(tmp_path / "run"), "--time"]) == 0
-    said = capsys.readouterr().out
+    output = capsys.readouterr().out
     answers = json.loads((tmp_path / "run" / "chapter.json").read_text())["answer"]
-    assert len(answers) == 3 and all(answer in " ".join(said.split()) for answer in answers)
-    assert said.count(str(tmp_path)) == 1 and str(tmp_path / "run" / "index.html") in said.splitlines()[-1]
+    assert len(answers) == 3 and all(answer in " ".join(output.split()) for answer in answers)
+    assert output.count(str(tmp_path)) == 1 and str(tmp_path / "run" / "index.html") in output.splitlines()[-1]
     record = json.loads((tmp_path / "run" / "run.json").read_text())
     counted = record["savings"]["routed_flops"] / record["savings"]["dense_flops"]
     saved = 1 - RoutingTable.load(tmp_path / "run" / "routing.json").ratio
@@ -283,8 +283,8 @@ def test_one_frame_of_one_pixel_works(world, no_page, tmp_path, capsys):
     for name in ("out.mkv", "out.mp4", "out"):
         assert main(["upscale", *world("@dot.mkv --model @model"), str(tmp_path / name)]) == 0
         assert video.read_clip(tmp_path / name).frames.shape == (1, 3, 4, 4)
-    said = capsys.readouterr().out.splitlines()
-    assert said[0].startswith("G  global") and said[3].startswith("attention FLOPs  1.0000 ")
+    output = capsys.readouterr().out.splitlines()
+    assert output[0].startswith("G  global") and output[3].startswith("attention FLOPs  1.0000 ")
 
 
 def test_upscale_dense_and_routed(world, tmp_path, capsys):
@@ -344,9 +344,9 @@ def test_upscale_by_random_weights_says_so(world, tmp_path, capsys):
 def test_from_a_clip_to_a_table_and_through_the_later_steps(world, no_page, monkeypatch, tmp_path, capsys):
     out = tmp_path / "deep" / "run"
     assert main([*world(PROFILE), "--out", str(out), "--rule", "threshold:tau=0.5"]) == 0
-    said = capsys.readouterr().out.splitlines()
-    assert [line[:1] for line in said[:3]] == ["G", "F", "W"] and said[3].startswith("attention FLOPs  ")
-    assert said[4:] == ["", f"Results: {out}"]  # without a page
+    output = capsys.readouterr().out.splitlines()
+    assert [line[:1] for line in output[:3]] == ["G", "F", "W"] and output[3].startswith("attention FLOPs  ")
+    assert output[4:] == ["", f"Results: {out}"]  # without a page
     assert {path.name for path in out.iterdir()} == {
         "heads.csv",
         "looks.npz",
@@ -404,8 +404,8 @@ def test_arguments_are_read_as_a_usage_text_shows_them():
         [required]
         --seed INT         any number
     """)
-    found = parser.parse_args(["/", "a", "--seed", "-1", "b", "--align", "x", "--align", "y", "--size", "1", "2"])
-    assert vars(found) == {
+    result = parser.parse_args(["/", "a", "--seed", "-1", "b", "--align", "x", "--align", "y", "--size", "1", "2"])
+    assert vars(result) == {
         **{"film": Path("/"), "others": ["a", "b"], "frames": 17, "align": ["x", "y"], "fetch": False},
         **{"size": ["1", "2"], "device": None, "seed": -1},
     }
@@ -559,5 +559,5 @@ def test_a_table_that_memory_cannot_hold_is_refused_by_name_before_it_is_read(
     with open("big.csv", "wb") as file:
         file.truncate(500_000_000)  # takes no room on the disk
     assert main(command.replace("BIG", "big.csv").split()) == 2
-    said = capsys.readouterr().err
-    assert said.startswith("error: big.csv: ") and "500 MB" in said and "400 MB" in said
+    output = capsys.readouterr().err
+    assert output.startswith("error: big.csv: ") and "500 MB" in output and "400 MB" in output

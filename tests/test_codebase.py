@@ -108,9 +108,9 @@ def test_every_dependency_is_listed_with_its_licence() -> None:
 def test_every_door_prints_help_and_those_to_analyses_need_no_torch_for_it() -> None:
     analysis = [door for door in SCRIPTS if door.parts[0] == "analysis"]
     benchmarks = [door for door in SCRIPTS if door not in analysis]  # these are about torch
-    said = [line.split() for line in _python("-c", HELP, *map(str, analysis + benchmarks)).splitlines()]
-    assert [(door, usage) for door, usage, _ in said] == [(str(door), "True") for door in analysis + benchmarks]
-    assert {torch for _, _, torch in said[: len(analysis)]} == {"False"}
+    output = [line.split() for line in _python("-c", HELP, *map(str, analysis + benchmarks)).splitlines()]
+    assert [(door, usage) for door, usage, _ in output] == [(str(door), "True") for door in analysis + benchmarks]
+    assert {torch for _, _, torch in output[: len(analysis)]} == {"False"}
 
 
 def test_no_door_hides_a_standard_module() -> None:
@@ -134,9 +134,9 @@ def test_the_manual_names_every_script_and_command() -> None:
 
 @pytest.mark.parametrize("mark", ["main", "tests"])
 def test_the_readme_holds_a_command_of_one_line_for_ci(mark: str) -> None:
-    found = re.findall(rf"^<!-- ci: {mark} -->\n```bash\n(.*)\n```$", README, flags=re.MULTILINE)
-    assert len(found) == 1
-    assert found[0].startswith("python3 -m venv .venv && .venv/bin/pip install -q -c constraints.txt ")
+    result = re.findall(rf"^<!-- ci: {mark} -->\n```bash\n(.*)\n```$", README, flags=re.MULTILINE)
+    assert len(result) == 1
+    assert result[0].startswith("python3 -m venv .venv && .venv/bin/pip install -q -c constraints.txt ")
 
 
 @pytest.mark.parametrize("page", PAGES)

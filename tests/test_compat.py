@@ -57,8 +57,8 @@ TABLES = {
 def test_tables_of_0_1_0_can_be_read(tmp_path: Path, record: Any) -> None:
     about = {"format": 1, "oasis": "0.1.0", **({} if record is tables.Score else {"kind": record.KIND})}
     (tmp_path / "rows.csv").write_text("\n".join([f"# {json.dumps(about)}", *TABLES[record], ""]))
-    (row,), found = tables.read_rows(tmp_path / "rows.csv", record)
-    assert found["oasis"] == "0.1.0" and str(next(iter(vars(row).values()))) == TABLES[record][1].partition(",")[0]
+    (row,), result = tables.read_rows(tmp_path / "rows.csv", record)
+    assert result["oasis"] == "0.1.0" and str(next(iter(vars(row).values()))) == TABLES[record][1].partition(",")[0]
 
 
 DIT = {"in_channels": 48, "out_channels": 12, "dim": 32, "heads": 4, "layers": 2, "ffn_dim": 32, "patch": [1, 1, 1]}
@@ -187,8 +187,10 @@ import oasis.video, oasis.upscale.job
 oasis.video.arrays, oasis.upscale.starts
 print(*sorted(Seeing.seen))
 """
-    seen = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True).stdout.split()
-    assert {"oasis.video", "oasis.upscale", "oasis.upscale.job", "oasis.files"} <= set(seen)
+    recorded = subprocess.run(
+        [sys.executable, "-c", program], capture_output=True, text=True, check=True
+    ).stdout.split()
+    assert {"oasis.video", "oasis.upscale", "oasis.upscale.job", "oasis.files"} <= set(recorded)
 
 
 def test_every_module_of_0134afc_can_be_imported() -> None:

@@ -22,10 +22,10 @@ def no_compiler(monkeypatch):
     monkeypatch.setattr(doctor, "attend", attend)
 
 
-def line(lines, *words):
-    found = [text for text in lines if text.split()[: len(words)] == list(words)]
-    assert len(found) == 1, (words, lines)
-    return found[0]
+def line(lines, *args):
+    result = [text for text in lines if text.split()[: len(args)] == list(args)]
+    assert len(result) == 1, (args, lines)
+    return result[0]
 
 
 def test_everything_has_its_line():

@@ -32,7 +32,7 @@ def commands_of(text: str) -> tuple[list[str], list[str]]:
             blocks += line
     lines = blocks.replace("\\\n", " ").splitlines()
     words = (part.strip() for line in lines for part in re.split(r"\s#\s|&&|\|\||;|\s>>?\s|\s\|\s", line))
-    commands = [re.sub(r"^(?:- run: |\$ |[A-Z_]+=\S+ |torchrun .* -m |\S*bin/)*", "", each) for each in words]
+    commands = [re.sub(r"^(?:- run: |\$ |[A-Z_]+=\S+ |torchrun .* -m |\S*bin/)*", "", word) for word in words]
     return commands, re.findall(r"`([^`\n]+)`", prose)
 
 
@@ -55,9 +55,9 @@ def test_commands_in_documents_are_understood(page: str, monkeypatch: pytest.Mon
     parser = cli._MainParser()
     blocks, in_sentences = (
         {
-            each: misunderstood(parser, each)
-            for each in commands
-            if each.startswith("oasis ") and not re.search(r"\.\.\.|[{[]", each)
+            item: misunderstood(parser, item)
+            for item in commands
+            if item.startswith("oasis ") and not re.search(r"\.\.\.|[{[]", item)
         }
         for commands in commands_of((ROOT / page).read_text(encoding="utf-8"))
     )

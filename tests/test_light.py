@@ -177,15 +177,15 @@ def built_wheel(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 def with_dependencies(requirements: list[str]) -> set[str]:
     """Return the installed distributions that pip would choose for some requirements."""
-    seen: set[tuple[str, str]] = set()
+    recorded: set[tuple[str, str]] = set()
     waiting = [Requirement(line) for line in requirements]
     while waiting:
         requirement = waiting.pop()
-        for name, extra in {(canonicalize_name(requirement.name), e) for e in ("", *requirement.extras)} - seen:
-            seen.add((name, extra))
+        for name, extra in {(canonicalize_name(requirement.name), e) for e in ("", *requirement.extras)} - recorded:
+            recorded.add((name, extra))
             needs = map(Requirement, metadata.requires(name) or ())
             waiting += [need for need in needs if not need.marker or need.marker.evaluate({"extra": extra})]
-    return {name for name, _ in seen}
+    return {name for name, _ in recorded}
 
 
 @pytest.fixture(scope="module")
@@ -240,7 +240,7 @@ def test_its_wheel_has_every_source_and_no_weights(built_wheel: Path) -> None:
     with zipfile.ZipFile(path) as wheel:
         names = set(wheel.namelist())
     sources = {
-        each.relative_to(ROOT).as_posix() for kind in ("py", "j2", "c") for each in ROOT.glob(f"oasis/**/*.{kind}")
+        item.relative_to(ROOT).as_posix() for kind in ("py", "j2", "c") for item in ROOT.glob(f"oasis/**/*.{kind}")
     }
     assert {*sources, "oasis/py.typed", "oasis/assets/cards/udm10.yaml"} <= names
     assert any(name.endswith("/LICENSE") for name in names)

@@ -95,9 +95,9 @@ def device(shared: Callable[[str], Path], tmp_path_factory: pytest.TempPathFacto
 
 
 @pytest.fixture(scope="module")
-def place(tmp_path_factory: pytest.TempPathFactory) -> Path:
+def workspace(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """Return a folder with a clip, little models, a routing of theirs, crops and a plan of training."""
-    folder = tmp_path_factory.mktemp("place")
+    folder = tmp_path_factory.mktemp("workspace")
     video.write_clip(folder / "clip.mkv", moving(5, 16, 24), 25)
     checkpoint(folder / "model")
     checkpoint(folder / "wan", layers=1, vae=WAN)
@@ -117,14 +117,14 @@ def place(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return folder
 
 
-def check(device: Callable[..., str], place: Path, commands: Sequence[str]) -> None:
+def check(device: Callable[..., str], workspace: Path, commands: Sequence[str]) -> None:
     """Run commands whose `@` is the folder's path, on CUDA; every one must end well."""
-    (place / "program.py").write_text(PROGRAM)
-    (place / "commands.json").write_text(
-        json.dumps([command.replace("@", f"{place}/").split() for command in commands])
+    (workspace / "program.py").write_text(PROGRAM)
+    (workspace / "commands.json").write_text(
+        json.dumps([command.replace("@", f"{workspace}/").split() for command in commands])
     )
-    failed = json.loads(device(place / "program.py", place / "commands.json"))
-    assert not failed, "\n\n".join(f"{command}: {said}" for command, said in failed.items())
+    failed = json.loads(device(workspace / "program.py", workspace / "commands.json"))
+    assert not failed, "\n\n".join(f"{command}: {output}" for command, output in failed.items())
 
 
 def test_tests_that_need_a_gpu_pass(device: Callable[..., str]) -> None:
@@ -135,15 +135,15 @@ def test_tests_that_need_a_gpu_pass(device: Callable[..., str]) -> None:
         for path in files
         if "pytest.mark.gpu" in path.read_text(encoding="utf-8") and "benchmarks" not in path.parts
     ]
-    said = device("-m", "pytest", "-p", "standin", "-p", "no:cacheprovider", "-q", "-m", "gpu", *holding)
-    assert " passed" in said and "failed" not in said
+    output = device("-m", "pytest", "-p", "standin", "-p", "no:cacheprovider", "-q", "-m", "gpu", *holding)
+    assert " passed" in output and "failed" not in output
 
 
-def test_profilers_run(device: Callable[..., str], place: Path) -> None:
+def test_profilers_run(device: Callable[..., str], workspace: Path) -> None:
     common = "--device cuda --rounds 1"
     check(
         device,
-        place,
+        workspace,
         [
             f"profiler profile_attention {common} --grid 2x4x4 --frames 1 --sizes 4x6 --heads 3 --d 8 "
             "--csv @attention.csv",
@@ -157,15 +157,15 @@ def test_profilers_run(device: Callable[..., str], place: Path) -> None:
     )
 
 
-def test_training_stops_and_goes_on(device: Callable[..., str], place: Path) -> None:
-    check(device, place, ["stopped @trained --start tiny --shards @shards --stages @plan.json --device cuda"])
+def test_training_stops_and_goes_on(device: Callable[..., str], workspace: Path) -> None:
+    check(device, workspace, ["stopped @trained --start tiny --shards @shards --stages @plan.json --device cuda"])
 
 
-def test_heads_are_measured_and_changed(device: Callable[..., str], place: Path) -> None:
+def test_heads_are_measured_and_changed(device: Callable[..., str], workspace: Path) -> None:
     common = "--model @model --data @clip.mkv --patterns frame,window-2x2 --device cuda"
     check(
         device,
-        place,
+        workspace,
         [
             f"profile {common} --out @profile",
             f"profile {common} --out @profile-varlen --backend varlen",
@@ -174,12 +174,12 @@ def test_heads_are_measured_and_changed(device: Callable[..., str], place: Path)
     )
 
 
-def test_clips_are_upscaled_in_every_way(device: Callable[..., str], place: Path) -> None:
+def test_clips_are_upscaled_in_every_way(device: Callable[..., str], workspace: Path) -> None:
     routed = "--routing @routing.json --tile 5x16x24 --device cuda"
     tiny = "--model tiny-routed --tile 5x16x24 --device cuda --dtype bfloat16"
     check(
         device,
-        place,
+        workspace,
         [
             "upscale @clip.mkv @dense.mkv --model @model --device cuda",
             f"upscale @clip.mkv @float32.mkv --model @model {routed} --dtype float32",

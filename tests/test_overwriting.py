@@ -15,7 +15,7 @@ NOTES = "my own notes, 3.5\n"
 
 
 @pytest.fixture
-def place(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+def workspace(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     """Return a folder, the current one, with head statistics and files of a user."""
     write(tmp_path / "heads.csv", drawn(0, 3))
     names = ["site/index.html", "notes.csv", "package.json", "dense_layers.json", "work/harm/index.html"]
@@ -55,12 +55,12 @@ def state(folder: Path) -> dict[Path, bytes]:
     ],
 )
 def test_a_command_replaces_no_file_of_a_user(
-    place: Path, capsys: pytest.CaptureFixture[str], command: str, named: str
+    workspace: Path, capsys: pytest.CaptureFixture[str], command: str, named: str
 ) -> None:
-    before = state(place)
+    before = state(workspace)
     assert main(command.split()) == 2
     assert re.search(rf"error: {re.escape(named)}:? .*already", capsys.readouterr().err)
-    assert state(place) == before
+    assert state(workspace) == before
 
 
 @pytest.mark.parametrize(
@@ -76,7 +76,7 @@ def test_a_command_replaces_no_file_of_a_user(
     ],
 )
 def test_a_profiler_replaces_no_file_of_a_user(
-    place: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, command: str
+    workspace: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, command: str
 ) -> None:
     name, *arguments = command.split()
     monkeypatch.setattr(sys, "argv", [name, *arguments])
@@ -84,10 +84,10 @@ def test_a_profiler_replaces_no_file_of_a_user(
     with pytest.raises(SystemExit) as ended:
         runpy.run_path(str(ROOT / "benchmarks" / f"{name}.py"), run_name="__main__")
     assert ended.value.code == 2 and re.search(r"error: notes\.csv:? .*already", capsys.readouterr().err)
-    assert (place / "notes.csv").read_text() == NOTES
+    assert (workspace / "notes.csv").read_text() == NOTES
 
 
 @pytest.mark.parametrize("command", ["route heads.csv --dense-layers 1 --out new/a.json", "flops --csv new/b.csv"])
-def test_what_a_command_made_is_made_anew(place: Path, command: str) -> None:
-    (place / "new").mkdir()
+def test_what_a_command_made_is_made_anew(workspace: Path, command: str) -> None:
+    (workspace / "new").mkdir()
     assert main(command.split()) == main(command.split()) == 0

@@ -118,9 +118,9 @@ each_command = pytest.mark.parametrize("name", CHEAP)
 
 
 @pytest.fixture(scope="module")
-def place(undrawn: None, quick: None, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
+def workspace(undrawn: None, quick: None, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
     """Yield a folder with a model, a film, and clips with their truth."""
-    folder = tmp_path_factory.mktemp("place")
+    folder = tmp_path_factory.mktemp("workspace")
     checkpoint(folder / "little")
     video.write_clip(folder / "film.mkv", moving(30, 14, 20), 24)
     for name, first in (("gt", 0), ("lq", 1)):
@@ -168,10 +168,10 @@ def before_each_file(look: Callable[[Path], object]) -> Iterator[list[Path]]:
 class Run:
     """A command in a folder of its own, whose inputs are links."""
 
-    def __init__(self, name: str, place: Path, folder: Path) -> None:
+    def __init__(self, name: str, workspace: Path, folder: Path) -> None:
         self.command, self.folder = COMMANDS[name], folder
         (folder / "made").mkdir(parents=True)
-        for path in place.iterdir():
+        for path in workspace.iterdir():
             (folder / path.name).symlink_to(path)
 
     def __call__(self, options: str = "") -> int:
@@ -191,17 +191,17 @@ class Run:
 
     def results(self) -> dict[str, bytes]:
         """Return the bytes of all results."""
-        found = sorted((self.folder / "made").glob(self.command.results))
-        return {str(path.relative_to(self.folder)): path.read_bytes() for path in found if path.is_file()}
+        result = sorted((self.folder / "made").glob(self.command.results))
+        return {str(path.relative_to(self.folder)): path.read_bytes() for path in result if path.is_file()}
 
 
 @pytest.fixture(scope="module")
-def whole(place: Path, tmp_path_factory: pytest.TempPathFactory) -> Callable[..., Whole]:
+def whole(workspace: Path, tmp_path_factory: pytest.TempPathFactory) -> Callable[..., Whole]:
     """Return what a command makes that nothing stops, and how many files it writes."""
 
     @functools.cache
     def make(name: str, options: str = "") -> Whole:
-        run = Run(name, place, tmp_path_factory.mktemp("whole") / "run")
+        run = Run(name, workspace, tmp_path_factory.mktemp("whole") / "run")
         with before_each_file(lambda path: None) as written:
             assert run(options) == 0
         assert run.results()
@@ -211,9 +211,9 @@ def whole(place: Path, tmp_path_factory: pytest.TempPathFactory) -> Callable[...
 
 
 @pytest.fixture
-def run(request: pytest.FixtureRequest, place: Path, tmp_path: Path) -> Run:
+def run(request: pytest.FixtureRequest, workspace: Path, tmp_path: Path) -> Run:
     """Return a command that has not run yet."""
-    return Run(request.getfixturevalue("name"), place, tmp_path / "run")
+    return Run(request.getfixturevalue("name"), workspace, tmp_path / "run")
 
 
 @each_command
@@ -262,10 +262,10 @@ def test_two_programs_at_once_do_not_disturb_each_other(name: str, run: Run, who
 def test_other_settings_never_get_what_these_made(name: str, run: Run, whole, capsys) -> None:
     run.stop(whole(name).count // 3)
     before = {path: path.read_bytes() for path in run.folder.rglob("*") if path.is_file()}
-    status, said = run(run.command.other), capsys.readouterr().err
+    status, output = run(run.command.other), capsys.readouterr().err
     if run.command.refusal:
         assert status == 2
-        assert_mentions(said.rpartition("error: ")[2], run.command.refusal)
+        assert_mentions(output.rpartition("error: ")[2], run.command.refusal)
         assert {path: path.read_bytes() for path in before} == before
     else:
         assert status == 0 and run.results() == whole(name, run.command.other).results

@@ -67,8 +67,8 @@ def test_the_stored_spreads_are_those_of_the_ratings(ratings):
 )
 def test_a_cell_by_plain_arithmetic(ratings, metric, column, divisor, paper, dataset, clips):
     videos = json.loads(ratings.read_text(encoding="utf-8"))
-    value = {(each["method"], each["source"], each["resolution"], each["codec"]): each[column] for each in videos}
-    sources = {each["source"] for each in videos}
+    value = {(video["method"], video["source"], video["resolution"], video["codec"]): video[column] for video in videos}
+    sources = {video["source"] for video in videos}
     variances = [
         statistics.variance(value[one, source, size, codec] - value[two, source, size, codec] for source in sources)
         for one, two in itertools.combinations(("dove", "seedvr2", "starlightmini", "rhea"), 2)

@@ -101,8 +101,8 @@ def _fork(client: socket.socket, clients: dict[int, socket.socket]) -> dict[str,
     elif pid := os.fork():
         clients[pid] = client
     else:
-        for each in (client, *clients.values()):
-            each.close()
+        for item in (client, *clients.values()):
+            item.close()
         return json.loads(line) | {"files": files}
     for file in files:
         os.close(file)
@@ -135,7 +135,7 @@ def take_over(request: dict[str, Any], python: str) -> None:
     os.chdir(request["folder"])
     os.environ.clear()
     os.environ.update(request["environment"])
-    sys.path[1:1] = [os.path.abspath(each) for each in os.environ.get("PYTHONPATH", "").split(os.pathsep) if each]
+    sys.path[1:1] = [os.path.abspath(item) for item in os.environ.get("PYTHONPATH", "").split(os.pathsep) if item]
     sys.stdout.reconfigure(line_buffering=True)
     sys.executable = python
     multiprocessing.set_executable(python)

@@ -27,9 +27,9 @@ def memory_of_tree(process: psutil.Process) -> int:
     """Return the bytes that a process and its descendants hold, with shared pages counted once."""
     total = 0
     with contextlib.suppress(psutil.Error):  # it may have ended
-        for each in (process, *process.children(recursive=True)):
+        for member in (process, *process.children(recursive=True)):
             with contextlib.suppress(psutil.Error):
-                total += each.memory_full_info().pss
+                total += member.memory_full_info().pss
     return total
 
 

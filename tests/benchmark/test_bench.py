@@ -72,9 +72,9 @@ def ran(warm_python: str, tmp_path_factory: pytest.TempPathFactory):  # type: ig
         mini_models.checkpoint(folder / "little")
         patch.chdir(folder)  # paths are relative, as people type them
         request = runner.BenchRequest(data=Path("sets"), model="little", methods=("oasis", "bicubic", "imdn"))
-        said: list[str] = []
-        assert runner.Bench(request, Path("out"), Path("out/work"), 1, said.append).run().complete
-        yield Ran(request, Path("out"), said)
+        output: list[str] = []
+        assert runner.Bench(request, Path("out"), Path("out/work"), 1, output.append).run().complete
+        yield Ran(request, Path("out"), output)
 
 
 def test_sets_are_found_and_missing_inputs_are_made(ran: Ran) -> None:

@@ -65,7 +65,7 @@ def save(path: Path, frames: np.ndarray) -> None:
 
 
 def enlarged(frames: np.ndarray, how: Image.Resampling) -> np.ndarray:
-    return np.stack([Image.fromarray(each).resize((4 * each.shape[1], 4 * each.shape[0]), how) for each in frames])
+    return np.stack([Image.fromarray(frame).resize((4 * frame.shape[1], 4 * frame.shape[0]), how) for frame in frames])
 
 
 def psnr(output: np.ndarray, truth: np.ndarray, weights: np.ndarray | None) -> float:
@@ -99,9 +99,9 @@ def empty_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 def finished(tmp_path_factory: pytest.TempPathFactory) -> Path:
     folder = tmp_path_factory.mktemp("own methods")
     for seed, (name, frames) in enumerate(LENGTHS.items()):
-        truth = clip(frames, seed)
-        save(folder / "clips" / (f"{name}.mkv" if seed % 2 == 0 else name), truth)
-        save(folder / "outputs" / f"{name}.mkv", enlarged(recipes.FIXED["bi"](truth), Image.Resampling.BICUBIC))
+        gt = clip(frames, seed)
+        save(folder / "clips" / (f"{name}.mkv" if seed % 2 == 0 else name), gt)
+        save(folder / "outputs" / f"{name}.mkv", enlarged(recipes.FIXED["bi"](gt), Image.Resampling.BICUBIC))
     (folder / "my_vsr.py").write_text(MY_VSR.format(mode="nearest"))
     (folder / "infer.py").write_text(INFER)
     done = subprocess.run(
@@ -124,14 +124,14 @@ def ran(finished: Path, empty_folder: None) -> Iterator[str]:
 
 
 def test_a_function_a_script_and_outputs_have_the_scores_of_numpy_with_each_clip_at_its_length(ran: str) -> None:
-    found = values()
-    script = next(name for name in found if name.startswith("A-B"))
+    result = values()
+    script = next(name for name in result if name.startswith("A-B"))
     ways = {"mine": Image.Resampling.NEAREST, script: Image.Resampling.LANCZOS, "theirs": Image.Resampling.BICUBIC}
-    truths = [clip(frames, seed) for seed, frames in enumerate(LENGTHS.values())]
+    gts = [clip(frames, seed) for seed, frames in enumerate(LENGTHS.values())]
     for method, how in ways.items():
-        expected = np.mean([psnr(enlarged(recipes.FIXED["bi"](truth), how), truth, LUMA) for truth in truths])
-        assert float(found[method]["value"]) == pytest.approx(expected, abs=1e-3)
-        assert (found[method]["clips"], found[method]["frames"], found[method]["status"]) == ("5", "15", "ok")
+        expected = np.mean([psnr(enlarged(recipes.FIXED["bi"](gt), how), gt, LUMA) for gt in gts])
+        assert float(result[method]["value"]) == pytest.approx(expected, abs=1e-3)
+        assert (result[method]["clips"], result[method]["frames"], result[method]["status"]) == ("5", "15", "ok")
     assert values("ewarp_excess")["mine"]["status"] == "incomplete"  # a single frame has no motion
     assert ran.index("LPIPS is skipped: ") < ran.index("left in total") < ran.index("PSNR (Y)")
     assert not list(Path("runs").rglob("heads*"))
@@ -171,8 +171,8 @@ def test_rows_of_other_frames_never_stand_in_one_table(ran: str, capsys) -> None
 
 
 def test_a_provisional_table_comes_first_and_a_stopped_run_goes_on(empty_folder: None) -> None:
-    truth = clip(16)
-    save(Path("SETS/REDS4/GT/011"), truth)
+    gt = clip(16)
+    save(Path("SETS/REDS4/GT/011"), gt)
     stop = Path("stop")
 
     def upscale(frames: torch.Tensor) -> torch.Tensor:
@@ -196,7 +196,7 @@ def test_a_provisional_table_comes_first_and_a_stopped_run_goes_on(empty_folder:
     result = run()
     assert Path("calls.txt").read_text().split() == ["10", "16", "16"]
     assert "provisional" not in Path("runs/bench/leaderboard.md").read_text(encoding="utf-8") + str(result)
-    expected = psnr(enlarged(recipes.FIXED["bi"](truth), Image.Resampling.NEAREST), truth, None)  # of RGB
+    expected = psnr(enlarged(recipes.FIXED["bi"](gt), Image.Resampling.NEAREST), gt, None)  # of RGB
     assert f"{expected:.2f}" in str(result) and "PSNR (RGB)" in str(result) and "011 (16 frames)" in str(result)
     assert result.values.query("measure == 'psnr'")["value"].tolist() == pytest.approx([expected] * 2, abs=1e-4)
     assert result.save("paper/table.md").read_text(encoding="utf-8").count(f"**{expected:.2f}**") == 2
@@ -205,12 +205,12 @@ def test_a_provisional_table_comes_first_and_a_stopped_run_goes_on(empty_folder:
 
 
 def test_udm10_in_its_original_archive_gets_scores_and_a_module_stays_as_it_was(empty_folder: None) -> None:
-    truth = clip(2)
-    save(Path("SETS/udm10/archpeople/truth"), truth)
-    save(Path("SETS/udm10/archpeople/blur4"), recipes.FIXED["bd-pfnl"](truth))
+    gt = clip(2)
+    save(Path("SETS/udm10/archpeople/truth"), gt)
+    save(Path("SETS/udm10/archpeople/blur4"), recipes.FIXED["bd-pfnl"](gt))
     module = torch.nn.Sequential(torch.nn.Dropout(), torch.nn.Upsample(scale_factor=4), torch.nn.PReLU())
     result = bench({"mine": module}, data="SETS", metrics=["psnr@y"])
-    expected = psnr(enlarged(recipes.FIXED["bd"](truth), Image.Resampling.NEAREST), truth, LUMA)
+    expected = psnr(enlarged(recipes.FIXED["bd"](gt), Image.Resampling.NEAREST), gt, LUMA)
     assert result.complete and result.values["value"].tolist() == pytest.approx([expected], abs=1e-3)
     assert module.training and module[0].training and result.rows.cards["mine"].parameters == 1
 
@@ -225,9 +225,9 @@ def test_a_method_that_fails_on_a_later_clip_has_no_mean_and_the_others_go_on(em
 
 
 def test_other_colours_are_scored_where_the_bench_ran_the_method_and_refused_where_files_came(empty_folder, capsys):
-    truth = clip(2)
-    save(Path("clips/a"), truth)
-    save(Path("dark/a"), truth // 2)
+    gt = clip(2)
+    save(Path("clips/a"), gt)
+    save(Path("dark/a"), gt // 2)
     result = bench({"run": lambda frames: nearest(frames) / 2, "brought": "dark"}, data="clips", metrics="psnr")
     assert result.values.set_index("method")["status"].to_dict() == {"run": "ok", "brought": "failed"}
     assert "run was scored under --align as-is" in str(result) and result.problems[0].endswith("--align as-is")
@@ -237,8 +237,10 @@ def test_other_colours_are_scored_where_the_bench_ran_the_method_and_refused_whe
 
 def test_bicubic_on_reds4_has_its_known_psnr(empty_folder: None, shared) -> None:
     Path("REDS4/011").mkdir(parents=True)
-    film = shared("data/testsets/reds4/011_truth.mp4")
-    subprocess.run([imageio_ffmpeg.get_ffmpeg_exe(), "-i", film, "-frames:v", "9", "REDS4/011/%08d.png"], check=True)
+    video_file = shared("data/testsets/reds4/011_truth.mp4")
+    subprocess.run(
+        [imageio_ffmpeg.get_ffmpeg_exe(), "-i", video_file, "-frames:v", "9", "REDS4/011/%08d.png"], check=True
+    )
     table = str(bench("bicubic", data=".", limit=8, metrics="psnr@rgb", timing=False))
     assert " 26.26 " in table and "1 of 4 clips, first 8 frames" in table
 
@@ -270,9 +272,9 @@ def test_a_dry_run_says_hours_and_gigabytes_and_writes_nothing(empty_folder: Non
         for number in range(1, 100):
             (folder / f"{number:08d}.png").symlink_to("00000000.png")
     assert main(["bench", "--data", "SETS", "--dry-run", "--device", "cpu"]) == 0
-    said = capsys.readouterr().out
-    assert "REDS4, bi: 4 of 4 clips" in said and "400 frames" in said and "0.7 GB of disk" in said
-    assert "provisional table" in said and os.listdir() == ["SETS"]
+    output = capsys.readouterr().out
+    assert "REDS4, bi: 4 of 4 clips" in output and "400 frames" in output and "0.7 GB of disk" in output
+    assert "provisional table" in output and os.listdir() == ["SETS"]
 
 
 @pytest.mark.parametrize(

@@ -110,9 +110,9 @@ class Download:
     def expected_psnr(self, weights: np.ndarray | None) -> float:
         recipe = next(iter(self.card.recipes.values()), "bi")
         values = []
-        for truth in map(image, range(2)):
-            lq = degraded(truth, self.card.scale or 4) if self.has_lq else recipes.FIXED[recipe](truth)
-            error = np.array(Image.fromarray(lq).resize((48, 48), Image.Resampling.NEAREST)) - truth.astype(float)
+        for gt in map(image, range(2)):
+            lq = degraded(gt, self.card.scale or 4) if self.has_lq else recipes.FIXED[recipe](gt)
+            error = np.array(Image.fromarray(lq).resize((48, 48), Image.Resampling.NEAREST)) - gt.astype(float)
             values.append(10 * np.log10(255**2 / np.mean(np.square(error if weights is None else error @ weights))))
         return float(np.mean(values))
 
@@ -125,36 +125,42 @@ DOWNLOADS = [
     if (layout.lq if has_lq else layout.gt)
 ]
 SIDE_BY_SIDE = [
-    [each for each in group if each]
-    for group in itertools.zip_longest(*([each for each in DOWNLOADS if each.card is card] for card in PUBLISHED))
+    [item for item in group if item]
+    for group in itertools.zip_longest(
+        *([download for download in DOWNLOADS if download.card is card] for card in PUBLISHED)
+    )
 ]
 """Groups with at most one download of each dataset; together they hold every download."""
 
 
-@pytest.mark.parametrize("downloads", [[each] for each in DOWNLOADS] + SIDE_BY_SIDE, ids=lambda each: str(each[-1]))
+@pytest.mark.parametrize(
+    "downloads", [[download] for download in DOWNLOADS] + SIDE_BY_SIDE, ids=lambda item: str(item[-1])
+)
 def test_every_layout_is_found_with_the_right_files(downloads: list[Download]) -> None:
-    written = {each.dataset: each.unpack(Path("data")) for each in downloads}
-    found = {each.name: {"gt": each.gt_paths, "lq": each.inputs} for each in datasets.find_datasets(Path("data"))}
-    assert found == written
+    written = {download.dataset: download.unpack(Path("data")) for download in downloads}
+    result = {item.name: {"gt": item.gt_paths, "lq": item.inputs} for item in datasets.find_datasets(Path("data"))}
+    assert result == written
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("downloads", [[each] for each in DOWNLOADS] + SIDE_BY_SIDE, ids=lambda each: str(each[-1]))
+@pytest.mark.parametrize(
+    "downloads", [[download] for download in DOWNLOADS] + SIDE_BY_SIDE, ids=lambda item: str(item[-1])
+)
 def test_every_layout_gets_the_psnr_of_numpy(downloads: list[Download], monkeypatch: pytest.MonkeyPatch) -> None:
     if len(downloads) == 1:  # the pages take most of the time; the groups write them for every layout
         monkeypatch.setattr("oasis.benchmark.results_folder.write_leaderboard", lambda *_: [])
-    for each in downloads:
-        each.unpack(Path("data"))
+    for download in downloads:
+        download.unpack(Path("data"))
     monkeypatch.setattr("oasis.benchmark.runner.Bench._fill_table", publishing_only_at_the_end)
-    scales = {each.card.scale if each.has_lq else 4 for each in downloads}  # real pairs have one size
+    scales = {download.card.scale if download.has_lq else 4 for download in downloads}  # real pairs have one size
     methods = {f"x{scale}": {1: lambda frames: frames, 4: nearest}[scale] for scale in scales}
     result = bench(methods, data="data", metrics="psnr@rgb,sharpness")
     scores = result.rows.scores.groupby(["dataset", "measure"], observed=True)["value"]
-    assert result.complete and {table.name for table in result.tables} == {each.dataset for each in downloads}
-    for each in downloads:
-        assert scores.count()[each.dataset, "sharpness@laplacian"] == 2
-        if each.card.has_gt:
-            assert scores.mean()[each.dataset, "psnr@rgb"] == pytest.approx(each.expected_psnr(None), abs=1e-3)
+    assert result.complete and {table.name for table in result.tables} == {download.dataset for download in downloads}
+    for download in downloads:
+        assert scores.count()[download.dataset, "sharpness@laplacian"] == 2
+        if download.card.has_gt:
+            assert scores.mean()[download.dataset, "psnr@rgb"] == pytest.approx(download.expected_psnr(None), abs=1e-3)
 
 
 def publishing_only_at_the_end(self, material, steps, all_steps) -> None:
@@ -163,8 +169,10 @@ def publishing_only_at_the_end(self, material, steps, all_steps) -> None:
 
 
 def test_doves_input_is_scored_with_doves_protocol_and_other_inputs_with_their_own() -> None:
-    dove = next(each for each in DOWNLOADS if each.dataset == "udm10-dove")
-    classic = next(each for each in DOWNLOADS if each.dataset == "udm10" and "BDx4" in each.layout.used_by)
+    dove = next(download for download in DOWNLOADS if download.dataset == "udm10-dove")
+    classic = next(
+        download for download in DOWNLOADS if download.dataset == "udm10" and "BDx4" in download.layout.used_by
+    )
     dove.unpack(Path("data/DOVE"))
     classic.unpack(Path("data/mmagic"))
     result = bench({"mine": nearest}, data="data")
@@ -200,16 +208,16 @@ def test_own_pairs_are_recognised_by_names_and_sizes(truth: str, lq: str, other:
     lay_out(Path("data"), "ab", truth, lq)
     for name in "ab" if other else "":
         save(Path("data", other.format(clip=name)), image(0, 24, 24))
-    (found,) = datasets.find_datasets(Path("data"))
-    assert found.card.task == "own"
-    assert found.gt_paths == {name: Path("data", truth.format(clip=name)) for name in "ab"}
-    assert found.inputs == {name: Path("data", lq.format(clip=name)) for name in "ab"}
+    (result,) = datasets.find_datasets(Path("data"))
+    assert result.card.task == "own"
+    assert result.gt_paths == {name: Path("data", truth.format(clip=name)) for name in "ab"}
+    assert result.inputs == {name: Path("data", lq.format(clip=name)) for name in "ab"}
 
 
 def test_clips_whose_names_only_resemble_roles_stay_ground_truth() -> None:
     lay_out(Path("data"), ["target", "motion_blur", "more/original/c"], "{clip}")
-    (found,) = datasets.find_datasets(Path("data"))
-    assert (len(found.gt_paths), found.inputs) == (3, {})
+    (result,) = datasets.find_datasets(Path("data"))
+    assert (len(result.gt_paths), result.inputs) == (3, {})
 
 
 def test_folders_that_are_not_a_pair_are_rejected() -> None:
@@ -246,18 +254,18 @@ THIRTY = [f"{number:03d}" for number in range(30)]
 )
 def test_look_alikes_do_not_get_a_datasets_name(data: str, names, truth: str, lq: str, expected: str) -> None:
     lay_out(Path(data), names, truth, *filter(None, [lq]))
-    (found,) = datasets.find_datasets(Path(data))
-    assert (found.name, len(found.clips)) == (expected, len(names))
-    assert (bool(found.gt_paths), bool(found.inputs)) == (bool(truth), bool(lq))
+    (result,) = datasets.find_datasets(Path(data))
+    assert (result.name, len(result.clips)) == (expected, len(names))
+    assert (bool(result.gt_paths), bool(result.inputs)) == (bool(truth), bool(lq))
 
 
 def test_other_content_loses_the_name_and_another_size_is_stated() -> None:
     save(Path("full/REDS4/GT/011"), image(0, 1280, 720))
-    (found,) = datasets.find_datasets(Path("full"), names=["reds4"])
-    assert (found.name, found.card.task) == ("not-reds4-bi", "own") and "011" in found.remark
+    (result,) = datasets.find_datasets(Path("full"), names=["reds4"])
+    assert (result.name, result.card.task) == ("not-reds4-bi", "own") and "011" in result.remark
     save(Path("crop/REDS4/GT/011"), image())
-    (found,) = datasets.find_datasets(Path("crop"))
-    assert found.altered_clips() == ["011"] and "not the published" in PreparedDataset(found, None, Path("work")).part
+    (result,) = datasets.find_datasets(Path("crop"))
+    assert result.altered_clips() == ["011"] and "not the published" in PreparedDataset(result, None, Path("work")).part
 
 
 def test_real_clips_match_their_fingerprints_and_no_others(shared) -> None:
@@ -271,17 +279,17 @@ def test_real_clips_match_their_fingerprints_and_no_others(shared) -> None:
     assert fingerprints.fingerprint(paths["vid4", "foliage"]) == cards.load("vid4").fingerprints["foliage"]
     Path("unnamed").mkdir()
     Path("unnamed/011.mp4").symlink_to(paths["reds4", "011"])
-    assert [each.name for each in datasets.find_datasets(Path("unnamed"))] == ["reds4-bi"]
+    assert [item.name for item in datasets.find_datasets(Path("unnamed"))] == ["reds4-bi"]
 
 
 def test_methods_under_align_common_are_scored_on_the_same_pixels() -> None:
     """A method with other colours is scored uncorrected, and must still be cropped to what the others show."""
-    truth = image(0, 128, 128)
-    output = recipes.FIXED["bi"](truth).repeat(4, axis=0).repeat(4, axis=1)
-    save(Path("clips/a"), truth)
+    gt = image(0, 128, 128)
+    output = recipes.FIXED["bi"](gt).repeat(4, axis=0).repeat(4, axis=1)
+    save(Path("clips/a"), gt)
     save(Path("inner/a"), output[8:-8, 8:-8])
     methods = {"whole": nearest, "dark": lambda frames: nearest(frames) * 0, "inner": "inner"}
     result = bench(methods, data="clips", metrics="psnr@rgb", align="common")
-    errors = {"whole": output - truth.astype(float), "inner": output - truth.astype(float), "dark": truth.astype(float)}
+    errors = {"whole": output - gt.astype(float), "inner": output - gt.astype(float), "dark": gt.astype(float)}
     expected = {name: 10 * np.log10(255**2 / np.mean(error[8:-8, 8:-8] ** 2)) for name, error in errors.items()}
     assert result.values.set_index("method")["value"].to_dict() == pytest.approx(expected, abs=1e-3)

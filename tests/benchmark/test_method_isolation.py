@@ -120,7 +120,7 @@ def test_outputs_of_callables_in_memory_are_reused_only_under_a_version(clips: l
     def is_cached(version: str | None) -> bool:
         return entrant(nearest, versions=(("mine", version),) if version else ()).output(clips[0], print).cached
 
-    assert [is_cached(each) for each in (None, None, "1", "1", "2")] == [False, False, False, True, False]
+    assert [is_cached(item) for item in (None, None, "1", "1", "2")] == [False, False, False, True, False]
     with pytest.raises(UserError, match="'other'"):
         entrant(nearest, versions=(("other", "1"),))
 
@@ -136,7 +136,7 @@ def test_datasets_of_another_scale_are_skipped() -> None:
     ]
     method = entrant(nearest)
     list(method.prepare(sets))
-    assert [method.applies_to(each) for each in sets] == [True, False]
+    assert [method.applies_to(item) for item in sets] == [True, False]
     with pytest.raises(UserError, match=r"x4.*x1.*lq/"):
         list(method.prepare(sets[1:]))
 
@@ -166,12 +166,12 @@ class Net(torch.nn.Module):
 @pytest.mark.slow
 def test_conventions_and_checkpoints_give_the_psnr_of_plain_torch(clips: list[Clip]) -> None:
     gain, lq = torch.tensor([0.03, -0.02, 0.01])[:, None, None], video.read_clip(clips[0].lq).frames / 255
-    truth = F.interpolate(lq, scale_factor=4, mode="bilinear").mul(255).round()
-    for folder, frames in (("lq", lq.mul(255).round()), ("gt", truth)):
+    gt = F.interpolate(lq, scale_factor=4, mode="bilinear").mul(255).round()
+    for folder, frames in (("lq", lq.mul(255).round()), ("gt", gt)):
         Path("data", folder).mkdir(parents=True)
         video.write_clip(Path("data", folder, "a.mkv"), frames.byte(), 25)
     plain = nearest(lq + gain * (lq + lq.roll(1, 0) / 2).cos()).mul(255).clamp(0, 255).round()
-    psnr = float((10 * torch.log10(255**2 / (plain - truth).square().mean(dim=(1, 2, 3)))).mean())
+    psnr = float((10 * torch.log10(255**2 / (plain - gt).square().mean(dim=(1, 2, 3)))).mean())
     Path("net.py").write_text(HEADER + GRID)
     torch.save({"params": {"gain": gain}}, "net.pth")
     grid = [

@@ -79,7 +79,7 @@ def result(tmp_path_factory):
 def test_every_method_has_its_costs_in_the_order_that_was_given(result):
     (table,) = result.tables
     cells = {
-        line.title: dict(zip((each.key for each in table.columns), line.cells, strict=True)) for line in table.lines
+        line.title: dict(zip((column.key for column in table.columns), line.cells, strict=True)) for line in table.lines
     }
     assert list(cells) == ["A_B & C§", "plain", "net"] and cells["net"]["psnr@y"].best
     assert [cells["A_B & C§"][key].text for key in ("psnr@y", "lpips", "parameters")] == ["99.10", ".250", "6.3"]
@@ -105,18 +105,18 @@ def test_a_paper_can_refer_to_the_table_and_include_the_figures(result):
 
 
 def test_the_figure_looks_where_the_methods_differ_and_holds_their_pixels(tmp_path, monkeypatch):
-    truth = clip()
-    other = truth.copy()
+    gt = clip()
+    other = gt.copy()
     other[2, 40:72, 80:112] ^= 128
-    outputs = {"same": save(tmp_path / "same", truth), "other": save(tmp_path / "other", other)}
-    lq = save(tmp_path / "lq", truth[:, ::4, ::4])
+    outputs = {"same": save(tmp_path / "same", gt), "other": save(tmp_path / "other", other)}
+    lq = save(tmp_path / "lq", gt[:, ::4, ::4])
     comparison = Comparison(name="a", size=ClipSize(3, 24, 32), lq=lq, gt=outputs["same"], outputs=outputs)
     place = complete_region([comparison], None)
     assert place == Region("a", 2, Box(80, 40, 32, 32)) == Region.parse(str(place))
     assert complete_region([comparison], Region.parse("a:1")).frame == 1
     assert comparison.as_pdf(place) == comparison.as_pdf(place)
     panels = {}
-    monkeypatch.setattr("oasis.benchmark.figures.draw_comparison", lambda *given: panels.update(given[2]))
+    monkeypatch.setattr("oasis.benchmark.figures.draw_comparison", lambda *args: panels.update(args[2]))
     monkeypatch.setattr("oasis.benchmark.figures.as_pdf", lambda _: b"")
     comparison.as_pdf(place)
     assert list(panels) == ["LQ input", "same", "other", "Ground truth"]

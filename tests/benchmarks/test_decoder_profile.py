@@ -23,12 +23,12 @@ STREAMED = DecoderCandidate(way="streamed", width=2, tile=(3, 3), overlap=1, vae
 
 def test_every_way_has_a_row_that_refers_to_the_first_and_comes_back(tmp_path: Path) -> None:
     ways = [dataclasses.replace(STREAMED, way=way) for way in get_args(decoder.Way)[:4]]
-    found = decoder.time_decoders(Profile(setting=TimingSetting(rounds=1)), ways, [(2, 1, 2)])
-    assert [row.subject for row in found.rows] == ["diffusers", "streamed", "whole", "tiles 3x3 sharing 1"]
-    assert {(row.case, row.frames, row.what) for row in found.rows} == {("2x1x2", 5, "decoder")}
-    assert {row.baseline for row in found.rows} == {"diffusers"} and found.rows[0].ratio == 1
-    found.write(tmp_path / "rows.csv")
-    assert tables.read_rows(tmp_path / "rows.csv", tables.Timing)[0] == found.rows
+    result = decoder.time_decoders(Profile(setting=TimingSetting(rounds=1)), ways, [(2, 1, 2)])
+    assert [row.subject for row in result.rows] == ["diffusers", "streamed", "whole", "tiles 3x3 sharing 1"]
+    assert {(row.case, row.frames, row.what) for row in result.rows} == {("2x1x2", 5, "decoder")}
+    assert {row.baseline for row in result.rows} == {"diffusers"} and result.rows[0].ratio == 1
+    result.write(tmp_path / "rows.csv")
+    assert tables.read_rows(tmp_path / "rows.csv", tables.Timing)[0] == result.rows
 
 
 def test_graphs_are_refused_on_the_processor() -> None:
@@ -58,5 +58,5 @@ def test_errors_are_told_by_distance_from_the_seam() -> None:
 def test_weights_of_a_file_are_used(tmp_path: Path) -> None:
     other = WanDecoder(VAEConfig(kind="wan", channels=16, width=2, blocks=2)).requires_grad_(False)
     save_file(other.state_dict(), tmp_path / "vae.safetensors")
-    found = decoder.build_decoder(dataclasses.replace(STREAMED, vae=tmp_path / "vae.safetensors"))
-    assert all(torch.equal(tensor, other.state_dict()[name]) for name, tensor in found.state_dict().items())
+    result = decoder.build_decoder(dataclasses.replace(STREAMED, vae=tmp_path / "vae.safetensors"))
+    assert all(torch.equal(tensor, other.state_dict()[name]) for name, tensor in result.state_dict().items())

@@ -14,9 +14,9 @@ from oasis import cli
 def test_the_plan_says_what_is_done_and_what_is_estimated(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     (tmp_path / "model_cuda.csv").touch()
     assert on_gpu.run_or_show_steps(tmp_path, minutes=10, dry_run=True) == 0
-    said = capsys.readouterr().out
-    assert "2. model_cuda.csv               done" in said and "ESTIMATED" in said
-    assert "536.8 TFLOP" in said and "0.68 s" in said  # 536.8 / 790
+    output = capsys.readouterr().out
+    assert "2. model_cuda.csv               done" in output and "ESTIMATED" in output
+    assert "536.8 TFLOP" in output and "0.68 s" in output  # 536.8 / 790
     assert [path.name for path in tmp_path.iterdir()] == ["model_cuda.csv"]
 
 
@@ -60,8 +60,8 @@ def test_steps_are_run_once_and_what_failed_comes_last(
     assert on_gpu.run_steps(tmp_path, time.monotonic() + 600) == 1
     monkeypatch.setattr(on_gpu, "STEPS", steps)
     assert on_gpu.run_steps(tmp_path, time.monotonic() + 600) == 1
-    said = [line.split(" after ")[0] for line in capsys.readouterr().out.splitlines()]
-    assert said == ["bad.csv: exit status 3", "good.csv: done", "new.csv: done", "bad.csv: exit status 3"]
+    output = [line.split(" after ")[0] for line in capsys.readouterr().out.splitlines()]
+    assert output == ["bad.csv: exit status 3", "good.csv: done", "new.csv: done", "bad.csv: exit status 3"]
     assert on_gpu.run_steps(tmp_path, time.monotonic() + 20) == 1
     (line,) = capsys.readouterr().out.splitlines()
     assert "time" in line and ".csv" not in line

@@ -64,7 +64,7 @@ def test_routed_is_what_the_quota_rule_gives_with_equal_shares_per_layer() -> No
     wanted = read_or_build_table(THIRDS, SMALL.name, 2, 12)
     for layer, heads in enumerate(chosen):
         assert sorted(patterns[head].name for head in heads) == sorted(
-            each.name for each in wanted.layer_patterns(layer)
+            item.name for item in wanted.layer_patterns(layer)
         )
 
 
@@ -104,10 +104,10 @@ def test_seedvr2_is_as_large_as_published_and_its_shapes_cost_what_a_run_does() 
 
 def test_a_network_without_room_says_so_and_the_others_go_on() -> None:
     chosen = {"greedy": partial(Greedy, SMALL), "heavy": Heavy, "ours": partial(Oasis, SMALL)}
-    found = peers.time_peers(Profile(setting=ONCE), chosen, CLIP)
-    assert [row.phase for row in found.rows] == [TOTAL, *STEPS] and {row.baseline for row in found.rows} == {"ours"}
-    assert sorted(found.about["not timed"]) == ["greedy", "heavy"]
-    for reason in found.about["not timed"].values():
+    result = peers.time_peers(Profile(setting=ONCE), chosen, CLIP)
+    assert [row.phase for row in result.rows] == [TOTAL, *STEPS] and {row.baseline for row in result.rows} == {"ours"}
+    assert sorted(result.about["not timed"]) == ["greedy", "heavy"]
+    for reason in result.about["not timed"].values():
         assert_mentions(reason, "memory ours")
     with raises_about("cpu 9x8x12", ValueError):
         peers.time_peers(Profile(setting=ONCE), {"greedy": chosen["greedy"]}, CLIP)
@@ -129,9 +129,9 @@ def test_every_network_runs_on_cuda_and_knows_its_memory(monkeypatch: pytest.Mon
     monkeypatch.setattr(
         peers,
         "build_with_random_weights",
-        lambda *given: built.append(given) or model.build_with_random_weights(*given),
+        lambda *args: built.append(args) or model.build_with_random_weights(*args),
     )
     timings = Profile(setting=TimingSetting(device="cuda", dtype="bfloat16", rounds=3), memory=True)
-    found = peers.time_peers(timings, peers.network_builders(small=True), CLIP)
-    assert len(found.rows) == 20 and all(row.peak_mib for row in found.rows if row.phase == TOTAL)
+    result = peers.time_peers(timings, peers.network_builders(small=True), CLIP)
+    assert len(result.rows) == 20 and all(row.peak_mib for row in result.rows if row.phase == TOTAL)
     assert len(built) == 5  # memory is that of the network that was timed, not of a second one

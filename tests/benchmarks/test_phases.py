@@ -40,28 +40,28 @@ def size(tree: Tree) -> float:
 @given(trees)
 def test_sections_nest_and_what_is_their_own_sums_to_the_total(tree: Tree) -> None:
     ticks = Ticks()
-    found = cpu_section_clock(now=ticks)(lambda: ticks.run(tree))
-    assert found[TOTAL] == size(tree)
-    assert {name: found[name] for name in tree} == {name: size(inner) for name, inner in tree.items()}
-    alone = exclusive_seconds(found)
-    assert sum(alone.values()) == found[TOTAL] and alone[TOTAL] == 1 + len(tree)
+    result = cpu_section_clock(now=ticks)(lambda: ticks.run(tree))
+    assert result[TOTAL] == size(tree)
+    assert {name: result[name] for name in tree} == {name: size(inner) for name, inner in tree.items()}
+    alone = exclusive_seconds(result)
+    assert sum(alone.values()) == result[TOTAL] and alone[TOTAL] == 1 + len(tree)
 
 
 def test_spans_of_one_name_add_up_and_unwanted_names_are_left_out() -> None:
     ticks = Ticks()
-    found = cpu_section_clock(now=ticks, names=("b",))(lambda: (ticks.run({"a": {"b": {}}}), ticks.run({"b": {}})))
-    assert found == {TOTAL: 8, "b": 2}
+    result = cpu_section_clock(now=ticks, names=("b",))(lambda: (ticks.run({"a": {"b": {}}}), ticks.run({"b": {}})))
+    assert result == {TOTAL: 8, "b": 2}
 
 
 def test_the_network_passes_through_its_sections_and_recording_changes_no_bit() -> None:
     model = network().requires_grad_(False)
     clip = torch.rand(1, 3, 5, 16, 24, generator=torch.Generator().manual_seed(0))
     recorded = []
-    found = cpu_section_clock()(lambda: recorded.append(model(clip)))
+    result = cpu_section_clock()(lambda: recorded.append(model(clip)))
     assert torch.equal(recorded[0], model(clip))
-    assert list(found) == [TOTAL, *NETWORK]
-    assert sum(exclusive_seconds(found).values()) == pytest.approx(found[TOTAL])
-    assert all(seconds > 0 for seconds in exclusive_seconds(found).values())
+    assert list(result) == [TOTAL, *NETWORK]
+    assert sum(exclusive_seconds(result).values()) == pytest.approx(result[TOTAL])
+    assert all(seconds > 0 for seconds in exclusive_seconds(result).values())
 
 
 @pytest.mark.slow
@@ -72,8 +72,8 @@ def test_compiled_code_is_one_piece() -> None:
     latents = model.latents(clip)
     expected = compiled(latents, clip)
     out = []
-    found = cpu_section_clock()(lambda: out.append(compiled(latents, clip)))
-    assert list(found) == [TOTAL]
+    result = cpu_section_clock()(lambda: out.append(compiled(latents, clip)))
+    assert list(result) == [TOTAL]
     assert torch.equal(out[0], expected) and torch.equal(out[0], model.decode(latents, clip))
 
 

@@ -35,26 +35,26 @@ COMPILED = pytest.mark.skipif("standin_gpu" in sys.modules, reason="the stand-in
 def test_attention_has_a_baseline_growth_and_crossover_and_its_rows_come_back(tmp_path: Path) -> None:
     grids = [Grid(2, 8, 8), Grid(4, 8, 8)]
     routed = [patterns_by_shares("frame=1,global=1", 2)]
-    found = attention.time_attention(Profile(setting=ONCE), grids, routed, heads=2, d=16)
+    result = attention.time_attention(Profile(setting=ONCE), grids, routed, heads=2, d=16)
     subjects = ["dense", "1 frame + 1 global", *attention.PROBES]
-    assert [(row.subject, row.case) for row in found.rows] == [(s, str(grid)) for grid in grids for s in subjects]
-    assert {row.baseline for row in found.rows} == {"dense"} and found.rows[0].ratio == 1
-    assert any("attention" in name for name in found.kernels["dense"])
-    fits = trends.growth_by_candidate(found)
-    assert fits["dense"] == fit_growth([128, 256], [row.p50 for row in found.rows if row.subject == "dense"])
-    assert set(trends.crossover_by_routing(found)) == {"1 frame + 1 global (folded)"}
-    assert trends.growth_by_candidate(found, ["2x8x8"]) == {}
-    found.write(tmp_path / "rows.csv")
+    assert [(row.subject, row.case) for row in result.rows] == [(s, str(grid)) for grid in grids for s in subjects]
+    assert {row.baseline for row in result.rows} == {"dense"} and result.rows[0].ratio == 1
+    assert any("attention" in name for name in result.kernels["dense"])
+    fits = trends.growth_by_candidate(result)
+    assert fits["dense"] == fit_growth([128, 256], [row.p50 for row in result.rows if row.subject == "dense"])
+    assert set(trends.crossover_by_routing(result)) == {"1 frame + 1 global (folded)"}
+    assert trends.growth_by_candidate(result, ["2x8x8"]) == {}
+    result.write(tmp_path / "rows.csv")
     rows, about = tables.read_rows(tmp_path / "rows.csv", tables.Timing)
-    assert rows == found.rows and about["kernels"] == found.kernels and about["harness_overhead"] > 0
-    assert all(row.subject in found.table() for row in rows)
+    assert rows == result.rows and about["kernels"] == result.kernels and about["harness_overhead"] > 0
+    assert all(row.subject in result.table() for row in rows)
 
 
 def test_ordered_tokens_are_a_backend_of_attention_and_of_networks(tmp_path: Path) -> None:
     routed = [patterns_by_shares("window-2x2=2,frame=1", 3)]
     small = {"heads": 3, "d": 8, "backends": ["folded", "ordered"]}
-    found = attention.time_attention(Profile(setting=ONCE), [Grid(2, 4, 6)], routed, **small)
-    assert [row.backend for row in found.rows][1:3] == ["folded", "ordered"]
+    result = attention.time_attention(Profile(setting=ONCE), [Grid(2, 4, 6)], routed, **small)
+    assert [row.backend for row in result.rows][1:3] == ["folded", "ordered"]
     with raises_about("ordered window"):
         attention.time_attention(Profile(setting=ONCE), [Grid(2, 4, 6)], [patterns_by_shares("frame", 3)], **small)
     network = model.build_network(model.TimedNetwork(model="random-tiny", layers=1, routing=THIRDS, backend="ordered"))
@@ -65,19 +65,19 @@ def test_a_network_s_phases_are_rows_and_give_amdahl_s_ceiling(tmp_path: Path) -
     folder = checkpoint(tmp_path / "model")
     setting = TimingSetting(rounds=3)
     networks = model.networks_to_time(str(folder), setting, routings=["frame"])
-    found = model.time_networks(Profile(setting=setting), networks, [(5, 16, 24)])
-    dense, routed = dict.fromkeys(row.subject for row in found.rows)
-    rows = {(row.subject, row.phase): row for row in found.rows}
+    result = model.time_networks(Profile(setting=setting), networks, [(5, 16, 24)])
+    dense, routed = dict.fromkeys(row.subject for row in result.rows)
+    rows = {(row.subject, row.phase): row for row in result.rows}
     assert dense.endswith("dense") and routed.endswith("frame")
     assert rows[dense, TOTAL].frames == 5 and rows[routed, TOTAL].baseline == dense
     whole, part = rows[dense, TOTAL].p50, rows[dense, "dit/self-attention"].p50
-    assert trends.amdahl_limits(found)[f"{dense} on 5x16x24"] == pytest.approx(whole / (whole - part))
-    assert trends.frame_rates(found, io=True)[f"{dense} on 5x16x24"] == pytest.approx(5 / whole)
+    assert trends.amdahl_limits(result)[f"{dense} on 5x16x24"] == pytest.approx(whole / (whole - part))
+    assert trends.frame_rates(result, io=True)[f"{dense} on 5x16x24"] == pytest.approx(5 / whole)
     inside = sum(row.p50 for (name, phase), row in rows.items() if name == dense and phase.startswith("dit/"))
     assert inside == pytest.approx(rows[dense, "dit"].p50, rel=0.9)
-    assert found.tokens == {"5x16x24": 2 * 8 * 12}
-    found.write(tmp_path / "rows.csv")
-    assert tables.read_rows(tmp_path / "rows.csv", tables.Timing)[0] == found.rows
+    assert result.tokens == {"5x16x24": 2 * 8 * 12}
+    result.write(tmp_path / "rows.csv")
+    assert tables.read_rows(tmp_path / "rows.csv", tables.Timing)[0] == result.rows
 
 
 def test_a_network_as_graphs_is_timed_beside_the_others_as_a_whole(
@@ -86,12 +86,12 @@ def test_a_network_as_graphs_is_timed_beside_the_others_as_a_whole(
     monkeypatch.setattr("oasis.model.graphed.capture_graphs", without_sections)
     folder = str(checkpoint(tmp_path / "model"))
     networks = model.networks_to_time(folder, ONCE, routings=["frame"], forms=["graph"])
-    found = model.time_networks(Profile(setting=ONCE), networks, [(5, 16, 24)])
-    totals = [(row.subject, row.baseline) for row in found.rows if row.phase == TOTAL]
+    result = model.time_networks(Profile(setting=ONCE), networks, [(5, 16, 24)])
+    totals = [(row.subject, row.baseline) for row in result.rows if row.phase == TOTAL]
     dense = f"{folder} dense"
     assert totals == [(f"{folder} {name}", dense) for name in ("dense", "frame", "dense graph", "frame graph")]
-    assert {row.phase for row in found.rows if row.subject == f"{folder} dense graph"} == {TOTAL, "decoder", "bicubic"}
-    assert set(trends.amdahl_limits(found)) == {f"{folder} {name} on 5x16x24" for name in ("dense", "frame (folded)")}
+    assert {row.phase for row in result.rows if row.subject == f"{folder} dense graph"} == {TOTAL, "decoder", "bicubic"}
+    assert set(trends.amdahl_limits(result)) == {f"{folder} {name} on 5x16x24" for name in ("dense", "frame (folded)")}
 
 
 @pytest.mark.gpu
@@ -104,8 +104,8 @@ def test_every_backend_and_form_of_a_network_is_timed_on_cuda(backend: str) -> N
     networks = model.networks_to_time(
         "random-tiny", setting, layers=1, routings=[THIRDS], backends=[backend], forms=forms
     )
-    found = model.time_networks(Profile(setting=setting), networks, [(5, 16, 24), (1, 16, 24)])
-    totals = [row for row in found.rows if row.phase == TOTAL]
+    result = model.time_networks(Profile(setting=setting), networks, [(5, 16, 24), (1, 16, 24)])
+    totals = [row for row in result.rows if row.phase == TOTAL]
     assert len(totals) == 2 * 2 * 2 * (1 + fp8_runs) and all(row.p50 > 0 for row in totals)
 
 
@@ -132,17 +132,17 @@ def test_the_pipeline_is_timed_as_decode_network_encode(tmp_path: Path) -> None:
     folder, clip = checkpoint(tmp_path / "model"), tmp_path / "in.mkv"
     video.write_clip(clip, moving(7, 16, 24), fps=25)
     networks = model.networks_to_time(str(folder), ONCE, routings=["frame"])
-    found = pipeline.time_pipeline(Profile(setting=ONCE), networks, clip, suffix=".mkv", tiling=Tiling.of(5, 16, 24))
-    assert [row.phase for row in found.rows] == [TOTAL, "decode", "network", "encode"] * 2
-    assert {row.case for row in found.rows} == {"7x16x24"} and {row.frames for row in found.rows} == {7}
-    with_io, without = (trends.frame_rates(found, io=io) for io in (True, False))
+    result = pipeline.time_pipeline(Profile(setting=ONCE), networks, clip, suffix=".mkv", tiling=Tiling.of(5, 16, 24))
+    assert [row.phase for row in result.rows] == [TOTAL, "decode", "network", "encode"] * 2
+    assert {row.case for row in result.rows} == {"7x16x24"} and {row.frames for row in result.rows} == {7}
+    with_io, without = (trends.frame_rates(result, io=io) for io in (True, False))
     assert list(with_io) == list(without) and all(without[name] > with_io[name] for name in with_io)
 
 
 def test_pipeline_phases_lie_side_by_side() -> None:
     shown = {TOTAL: 10.0, "encode": 9.0, "encode/network": 7.0, "encode/network/decode": 1.0}
-    found = pipeline.clock_with_separate_phases(lambda function: shown)(lambda: None)
-    assert found == {TOTAL: 10.0, "decode": 1.0, "network": 6.0, "encode": 2.0}
+    result = pipeline.clock_with_separate_phases(lambda function: shown)(lambda: None)
+    assert result == {TOTAL: 10.0, "decode": 1.0, "network": 6.0, "encode": 2.0}
     assert list(pipeline.items_made_in_section("decode", iter(np.arange(3)))) == [0, 1, 2]
 
 

@@ -11,9 +11,9 @@ lengths = st.lists(st.integers(1, 10**6), min_size=3, max_size=8, unique=True)
 
 @given(lengths, st.floats(-1, 3), st.floats(1e-6, 1e3))
 def test_a_fit_recovers_a_known_exponent(tokens: list[int], exponent: float, factor: float) -> None:
-    found = fit_growth(tokens, [factor * n**exponent for n in tokens])
-    assert found.exponent == pytest.approx(exponent, abs=1e-6)
-    assert found.error == pytest.approx(0, abs=1e-6) and found.points == len(tokens)
+    result = fit_growth(tokens, [factor * n**exponent for n in tokens])
+    assert result.exponent == pytest.approx(exponent, abs=1e-6)
+    assert result.error == pytest.approx(0, abs=1e-6) and result.points == len(tokens)
 
 
 @given(st.integers(0, 2**32 - 1), st.integers(3, 9))
@@ -23,9 +23,9 @@ def test_exponent_and_error_are_those_of_linear_regression(seed: int, points: in
     seconds = generator.uniform(0.1, 10, points).tolist()
     (slope, _), covariance = np.polyfit(np.log(tokens), np.log(seconds), 1, cov="unscaled")
     residual = np.log(seconds) - np.polyval(np.polyfit(np.log(tokens), np.log(seconds), 1), np.log(tokens))
-    found = fit_growth(tokens, seconds)
-    assert found.exponent == pytest.approx(slope, rel=1e-6, abs=1e-9)
-    assert found.error == pytest.approx(
+    result = fit_growth(tokens, seconds)
+    assert result.exponent == pytest.approx(slope, rel=1e-6, abs=1e-9)
+    assert result.error == pytest.approx(
         math.sqrt(covariance[0, 0] * (residual @ residual) / (points - 2)), rel=1e-6, abs=1e-9
     )
 
@@ -40,10 +40,10 @@ def test_what_has_no_exponent_is_refused(tokens: list[int], seconds: list[float]
         fit_growth(tokens, seconds)
 
 
-@given(st.floats(100, 10_000), lengths.filter(lambda found: min(found) < 100 and max(found) > 10_000))
+@given(st.floats(100, 10_000), lengths.filter(lambda result: min(result) < 100 and max(result) > 10_000))
 def test_the_crossover_of_power_laws_is_exact(where: float, tokens: list[int]) -> None:
-    found = find_crossover(tokens, [math.sqrt(where / n) for n in tokens])
-    assert found.tokens == pytest.approx(where) and found.between and found.longest == max(tokens)
+    result = find_crossover(tokens, [math.sqrt(where / n) for n in tokens])
+    assert result.tokens == pytest.approx(where) and result.between and result.longest == max(tokens)
 
 
 def test_a_crossover_counts_only_if_it_lasts() -> None:

@@ -152,13 +152,13 @@ def test_no_path_leaves_the_photograph(seed, motion, photo, frames):
 
 def nearest(row, viewpoint, x):
     """Every piece of the row tried; of the solutions of u - viewpoint * d(u) = x the one with the largest d."""
-    found = []
+    result = []
     for left in range(len(row) - 1):
         start, stop = (u - viewpoint * row[u] for u in (left, left + 1))
         if start != stop and 0 <= (x - start) / (stop - start) <= 1:
             share = (x - start) / (stop - start)
-            found.append((row[left] + share * (row[left + 1] - row[left]), left + share))
-    return max(found)[1] if found else float(np.clip(x, 0, len(row) - 1))
+            result.append((row[left] + share * (row[left + 1] - row[left]), left + share))
+    return max(result)[1] if result else float(np.clip(x, 0, len(row) - 1))
 
 
 @settings(max_examples=50, deadline=None)
@@ -167,9 +167,9 @@ def test_front_is_the_nearest_of_all_solutions(seed, viewpoint):
     generator = np.random.default_rng(seed)
     rows = np.cumsum(generator.normal(0, 2, (2, 24)), axis=1)
     x = generator.uniform(-2, 25, (2, 30))
-    found = photos.find_visible_position(rows, viewpoint, x)
+    result = photos.find_visible_position(rows, viewpoint, x)
     expected = [[nearest(row, viewpoint, position) for position in line] for row, line in zip(rows, x, strict=True)]
-    np.testing.assert_allclose(found, expected, atol=1e-9)
+    np.testing.assert_allclose(result, expected, atol=1e-9)
 
 
 def test_depth_has_no_gaps():

@@ -98,19 +98,19 @@ def test_a_name_an_alias_or_a_path(name: str | Path) -> None:
 
 
 def test_what_the_cards_say_of_their_clips() -> None:
-    found = {name: cards.load(name).clips for name in NAMES}
+    result = {name: cards.load(name).clips for name in NAMES}
     counts = dict(builtin=12, mvsr4x=15, realvsr=50, reds4=4, spmcs=30, udm10=10, vid4=4, videolq=50, youhq40=40)
     counts["builtin-test"] = 4
     totals = dict(
         builtin=204, mvsr4x=1500, realvsr=2500, reds4=400, spmcs=930, udm10=320, vid4=171, videolq=4771, youhq40=1280
     )
     totals["builtin-test"] = 68
-    assert counts.items() <= {name: clips.count for name, clips in found.items()}.items()
-    assert totals.items() <= {name: clips.total_frames for name, clips in found.items()}.items()
-    assert found["reds4"].names == ("000", "011", "015", "020")
-    assert found["vid4"].frames == {"calendar": 41, "city": 34, "foliage": 49, "walk": 47}
-    assert (found["vid4"].lengths("walk"), found["vid4"].lengths("run")) == ((47,), ())
-    assert found["videolq"].names == tuple(f"{number:03d}" for number in range(50))
+    assert counts.items() <= {name: clips.count for name, clips in result.items()}.items()
+    assert totals.items() <= {name: clips.total_frames for name, clips in result.items()}.items()
+    assert result["reds4"].names == ("000", "011", "015", "020")
+    assert result["vid4"].frames == {"calendar": 41, "city": 34, "foliage": 49, "walk": 47}
+    assert (result["vid4"].lengths("walk"), result["vid4"].lengths("run")) == ((47,), ())
+    assert result["videolq"].names == tuple(f"{number:03d}" for number in range(50))
 
 
 def test_videolq_is_46_long_clips_and_vid4() -> None:
@@ -176,10 +176,10 @@ def test_facts_are_those_of_the_survey(shared: Any) -> None:
         card, fact = cards.load(name), survey[there]
         assert (card.task, card.has_gt, card.clips.count) == (fact["task"], fact["has_gt"], fact["n_clips"])
         for field, key in (("hr_size", "resolution_hr"), ("lr_size", "resolution_lr"), ("licence", "licence")):
-            said = fact.get(key)
-            unverified = fact.get(f"{key}_unverified", isinstance(said, dict) and said["unverified"])
+            output = fact.get(key)
+            unverified = fact.get(f"{key}_unverified", isinstance(output, dict) and output["unverified"])
             assert unverified == (field in card.uncertain), (name, field)
-            value, size = said["value"] if isinstance(said, dict) else said, getattr(card, field)
+            value, size = output["value"] if isinstance(output, dict) else output, getattr(card, field)
             assert not isinstance(size, FrameSize) or str(size) == value or value.startswith("same as HR"), (
                 name,
                 field,
@@ -202,8 +202,8 @@ def test_the_text_says_everything(card: DatasetCard) -> None:
     assert text.startswith(f"{card.title} ({card.name})\n")
     assert max(map(len, text.splitlines())) <= 110
     words = " ".join(text.split())
-    for said in (card.lq_recipe, card.source, card.licence, *card.traps, *(card.clips.names or ())):
-        assert " ".join(said.split()) in words
+    for output in (card.lq_recipe, card.source, card.licence, *card.traps, *(card.clips.names or ())):
+        assert " ".join(output.split()) in words
     for layout in card.layouts:
         assert all(place in words for place in (*layout.gt, *layout.lq))
     for field in dataclasses.fields(card):

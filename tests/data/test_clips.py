@@ -67,8 +67,8 @@ def test_one_clip(tmp_path, frames, name):
 
 @pytest.mark.parametrize("name", ["long.mkv", "long.mp4"])
 def test_of_a_long_film_only_the_first_frames_are_read(tmp_path, monkeypatch, name):
-    film = torch.arange(200, dtype=torch.uint8)[:, None, None, None].expand(-1, 3, 16, 16).contiguous()
-    video.write_clip(tmp_path / name, film, 30)
+    video_file = torch.arange(200, dtype=torch.uint8)[:, None, None, None].expand(-1, 3, 16, 16).contiguous()
+    video.write_clip(tmp_path / name, video_file, 30)
     whole = next(clips.load_clips(tmp_path / name))
     decoded = []
     pixels_of = upright.frame_to_rgb
@@ -76,7 +76,9 @@ def test_of_a_long_film_only_the_first_frames_are_read(tmp_path, monkeypatch, na
     read_packets = decoding.read_packets
     packets = []
     monkeypatch.setattr(
-        decoding, "read_packets", lambda *film: (packets.append(each) or each for each in read_packets(*film))
+        decoding,
+        "read_packets",
+        lambda *video_file: (packets.append(item) or item for item in read_packets(*video_file)),
     )
     clip = next(clips.load_clips(tmp_path / name, frames=3))
     assert torch.equal(clip.lq, whole.lq[:3]) and clip.fps == whole.fps == 30
@@ -118,8 +120,8 @@ def held(root: Path, *names: str) -> Path:
             with av.open(str(path), "w", format=kind.get(path.suffix, "mp4")) as container:
                 stream = container.add_stream("mpeg2video" if path.suffix == ".mpg" else "mpeg4", rate=25)
                 stream.width, stream.height, stream.pix_fmt = 32, 24, "yuv420p"
-                for picture in noise:
-                    container.mux(stream.encode(av.VideoFrame.from_image(picture)))
+                for image in noise:
+                    container.mux(stream.encode(av.VideoFrame.from_image(image)))
                 container.mux(stream.encode(None))
     return root
 
@@ -159,7 +161,7 @@ def test_clips_of_a_folder(tmp_path, recwarn, names, found, left_out):
     clips_found = clips.find_clips(held(tmp_path, *names))
     assert tuple(clips_found) == tuple(tmp_path.name if name == "." else name for name in found)
     assert all(video.count_frames(path) for path in clips_found.values())
-    assert ", ".join(str(each.message).split(": ")[-1] for each in recwarn) == left_out
+    assert ", ".join(str(item.message).split(": ")[-1] for item in recwarn) == left_out
 
 
 def test_links_are_followed_but_not_in_a_circle_and_those_to_nothing_fail_by_name(tmp_path):
@@ -168,17 +170,17 @@ def test_links_are_followed_but_not_in_a_circle_and_those_to_nothing_fail_by_nam
     (tmp_path / "all/self").symlink_to("self")
     (tmp_path / "all/more").symlink_to(tmp_path / "elsewhere")
     (tmp_path / "all/unmounted").symlink_to("/nowhere/city")
-    found = clips.find_clips(tmp_path / "all")
-    assert {name for name in found if "back" not in name} == {"more/three", "one", "self", "two", "unmounted"}
-    assert {name for name in found if "back" in name} == {"back/elsewhere/three"}
+    result = clips.find_clips(tmp_path / "all")
+    assert {name for name in result if "back" not in name} == {"more/three", "one", "self", "two", "unmounted"}
+    assert {name for name in result if "back" in name} == {"back/elsewhere/three"}
     with raises_about("unmounted file", FileNotFoundError):
-        video.read_clip(found["unmounted"])
+        video.read_clip(result["unmounted"])
 
 
 def test_missing_frames_are_said(tmp_path, recwarn):
     held(tmp_path, *(f"a/{number}_x4.png" for number in (1, 2, 4, 8)), "a/cover.png", "b/3.png")
     assert list(clips.find_clips(tmp_path)) == ["a", "b"]
-    assert [str(each.message) for each in recwarn] == [
+    assert [str(item.message) for item in recwarn] == [
         f"{tmp_path}/a: frames are missing: 3, 5 to 7",
         f"{tmp_path}/a: skipped files that are not frames of the clip: cover.png",
     ]
@@ -208,23 +210,23 @@ def test_a_large_folder_is_found_without_opening_its_pictures(tmp_path, monkeypa
 def test_clips_in_folders_of_their_own_are_looked_at_once(tmp_path, monkeypatch):
     held(tmp_path, *(f"{number:02d}/ours/{frame}.png" for number in range(20) for frame in "012"))
     held(tmp_path, "07/notes.txt")
-    seen, find = [], clips.without_camera_previews
-    monkeypatch.setattr(clips, "without_camera_previews", lambda paths: seen.extend(paths) or find(paths))
+    recorded, find = [], clips.without_camera_previews
+    monkeypatch.setattr(clips, "without_camera_previews", lambda paths: recorded.extend(paths) or find(paths))
     with pytest.warns(UserWarning, match="skipped.*notes.txt"):
         assert len(clips.find_clips(tmp_path)) == 20
-    assert len(seen) == 20 + 21  # to choose among them, and to say what is left out
+    assert len(recorded) == 20 + 21  # to choose among them, and to say what is left out
 
 
 def test_clips_are_called_as_rules_say():
-    found = {name: Path(name) for name in ("a_x4", "b_x4", "tour")}
-    assert list(clips.rename_clips(found, ["tour=calendar", "{clip}_x4"])) == ["a", "b", "calendar"]
-    assert list(clips.rename_clips(found, ["{clip}_x4=00{clip}"])) == ["00a", "00b", "tour"]
+    result = {name: Path(name) for name in ("a_x4", "b_x4", "tour")}
+    assert list(clips.rename_clips(result, ["tour=calendar", "{clip}_x4"])) == ["a", "b", "calendar"]
+    assert list(clips.rename_clips(result, ["{clip}_x4=00{clip}"])) == ["00a", "00b", "tour"]
     settings = {name: Path(name) for name in ("a_cfg=7", "b_cfg=7", "tour")}  # outputs often bear theirs
     assert list(clips.rename_clips(settings, ["{clip}_cfg=7"])) == ["a", "b", "tour"]
     assert list(clips.rename_clips(settings, ["a_cfg=7=calendar", "tour==1"])) == ["calendar", "b_cfg=7", "=1"]
     assert list(clips.rename_clips({"a/a": Path("a"), "b/a": Path("b")}, ["{clip}/{clip}"])) == ["a", "b/a"]
     with raises_about("a_x4 b_x4 'c'"):
-        clips.rename_clips(found, ["{clip}_x4=c"])
+        clips.rename_clips(result, ["{clip}_x4=c"])
 
 
 def test_the_ground_truth_is_cut_with_the_clip():

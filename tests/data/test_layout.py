@@ -57,10 +57,10 @@ def test_layouts_found_in_the_wild(
 ) -> None:
     for clip in clips:
         png(tmp_path / place / clip)
-    found = layout.find_dataset_clips(cards.load(name), tmp_path, role)
-    assert found.clips == {clip: tmp_path / place / clip for clip in clips}
-    assert (found.missing, found.extra) == ((), {})
-    assert (found.layout is None) == (place == ".")
+    result = layout.find_dataset_clips(cards.load(name), tmp_path, role)
+    assert result.clips == {clip: tmp_path / place / clip for clip in clips}
+    assert (result.missing, result.extra) == ((), {})
+    assert (result.layout is None) == (place == ".")
 
 
 def test_layouts_are_found_in_any_letter_case(tmp_path: Path) -> None:
@@ -95,19 +95,19 @@ def test_of_equal_places_the_first_is_taken(tmp_path: Path) -> None:
 def test_accents_may_be_signs_of_their_own_as_macos_writes_them(tmp_path: Path) -> None:
     names = ("caf\N{LATIN SMALL LETTER E WITH ACUTE}", "two")
     paths = [empty(tmp_path / name) for name in ("cafe\N{COMBINING ACUTE ACCENT}.mkv", "two.mkv")]
-    found = layout.find_dataset_clips(layout.card_of_clip_names("mine", names), tmp_path, "outputs")
-    assert found.clips == dict(zip(names, paths, strict=True)) and not found.extra
+    result = layout.find_dataset_clips(layout.card_of_clip_names("mine", names), tmp_path, "outputs")
+    assert result.clips == dict(zip(names, paths, strict=True)) and not result.extra
 
 
 def test_clips_of_other_sets_are_extra_unless_they_belong_there(tmp_path: Path, reds4: DatasetCard) -> None:
     for clip in (*REDS4[:3], "001"):
         for place in ("train_sharp", "outputs"):
             png(tmp_path / place / clip)
-    found = layout.find_dataset_clips(reds4, tmp_path, "gt")
-    assert (tuple(found.clips), found.missing, found.extra) == (REDS4[:3], ("020",), {})
-    found = layout.find_dataset_clips(reds4, tmp_path / "outputs", "outputs")
-    assert (tuple(found.clips), found.missing) == (REDS4[:3], ("020",))
-    assert found.extra == {"001": tmp_path / "outputs" / "001"}
+    result = layout.find_dataset_clips(reds4, tmp_path, "gt")
+    assert (tuple(result.clips), result.missing, result.extra) == (REDS4[:3], ("020",), {})
+    result = layout.find_dataset_clips(reds4, tmp_path / "outputs", "outputs")
+    assert (tuple(result.clips), result.missing) == (REDS4[:3], ("020",))
+    assert result.extra == {"001": tmp_path / "outputs" / "001"}
 
 
 def test_a_clip_that_is_there_twice_is_refused(tmp_path: Path, reds4: DatasetCard) -> None:
@@ -124,7 +124,7 @@ def test_nothing_is_chosen_among_layouts(tmp_path: Path) -> None:
     assert layout.find_dataset_clips(card, tmp_path, "gt").clips == {"walk": tmp_path / "GT" / "walk"}
     with raises_about("vid4 BIx4/{clip} BDx4/{clip}"):
         layout.find_dataset_clips(card, tmp_path, "lq")
-    assert [found.pattern for found in layout.find_in_every_layout(card, tmp_path, "lq")] == [
+    assert [result.pattern for result in layout.find_in_every_layout(card, tmp_path, "lq")] == [
         "BIx4/{clip}",
         "BDx4/{clip}",
     ]
@@ -179,18 +179,18 @@ def test_one_clip_is_the_other_whatever_its_name(tmp_path: Path) -> None:
     empty(tmp_path / "other.mkv")
     with raises_about("mine (film) other.mkv upscaled.mkv", FileNotFoundError):
         layout.find_dataset_clips(layout.card_of_clip_names("mine", ("film",)), tmp_path, "outputs")
-    found = layout.find_dataset_clips(
+    result = layout.find_dataset_clips(
         layout.card_of_clip_names("mine", ("film", "tour")), tmp_path, "outputs", ("other=tour", "upscaled=film")
     )
-    assert found.clips == {"film": path, "tour": tmp_path / "other.mkv"}
+    assert result.clips == {"film": path, "tour": tmp_path / "other.mkv"}
 
 
 def test_a_second_set_of_names_is_its_own_layout(tmp_path: Path, reds4: DatasetCard) -> None:
     named = Layout(used_by="x", gt=("GT/{clip}",), lq=(), names=("a", "b", "c", "d"))
     card = dataclasses.replace(reds4, layouts=(named,))
     png(tmp_path / "GT" / "a")
-    found = layout.find_dataset_clips(card, tmp_path, "gt")
-    assert (tuple(found.clips), found.missing, found.layout) == (("a",), ("b", "c", "d"), named)
+    result = layout.find_dataset_clips(card, tmp_path, "gt")
+    assert (tuple(result.clips), result.missing, result.layout) == (("a",), ("b", "c", "d"), named)
 
 
 @pytest.mark.parametrize("above", ["train", "train_sharp/train", "a/b/c"])
@@ -201,11 +201,11 @@ def test_a_set_is_found_below_the_folders_of_its_archive(above: str, tmp_path: P
             (tmp_path / place / name).mkdir(parents=True)
             (tmp_path / place / name / "00000000.png").touch()
     card = cards.load("reds4")
-    truth = layout.find_dataset_clips(card, tmp_path, "gt")
-    assert [path.parent for path in truth.clips.values()] == [tmp_path / above / "train_sharp"] * 4
-    assert truth.pattern == f"{above}/train_sharp/{{clip}}"
-    found = layout.find_dataset_clips(card, tmp_path, "lq")
-    assert found.clips["015"] == tmp_path / above / "train_sharp_bicubic/X4/015"
+    gt = layout.find_dataset_clips(card, tmp_path, "gt")
+    assert [path.parent for path in gt.clips.values()] == [tmp_path / above / "train_sharp"] * 4
+    assert gt.pattern == f"{above}/train_sharp/{{clip}}"
+    result = layout.find_dataset_clips(card, tmp_path, "lq")
+    assert result.clips["015"] == tmp_path / above / "train_sharp_bicubic/X4/015"
     (tmp_path / "copy/train_sharp/000").mkdir(parents=True)
     (tmp_path / "copy/train_sharp/000/00000000.png").touch()
     if above == "train":

@@ -37,7 +37,7 @@ def run(out, recipe="bi", seed=0, dataset="set", **clips):
 def test_lq_is_what_the_recipe_makes_and_the_record_says_so(tmp_path, recipe):
     video.write_clip(tmp_path / "a.mkv", tensor(clip()), 25)
     record = run(tmp_path / "out", recipe, a=tmp_path / "a.mkv")
-    found = read(tmp_path / "out/lq/a")
+    result = read(tmp_path / "out/lq/a")
     if recipe in recipes.FIXED:
         expected = recipes.FIXED[recipe](clip())
         assert not (tmp_path / "out/recipes").exists()
@@ -46,7 +46,7 @@ def test_lq_is_what_the_recipe_makes_and_the_record_says_so(tmp_path, recipe):
         assert drawn["name"] == recipe
         noise_seed = json.loads((tmp_path / "out/recipes/a.json").read_text())["noise_seed"]
         expected = np.stack(list(recipes.apply_recipe(drawn, clip(), noise_seed)))
-    np.testing.assert_array_equal(found, expected)
+    np.testing.assert_array_equal(result, expected)
     assert record == json.loads((tmp_path / "out/prepared.json").read_text())
     assert {name: record[name] for name in record if name != "clips"} == {
         "format": 1,
@@ -94,7 +94,9 @@ def test_what_is_done_is_left_alone_and_what_is_not_is_made(tmp_path):
     (out / "lq/a/00000001.png").unlink()
     video.write_clip(out / "lq/b", tensor(clip(3, 6, 8, seed=5)), 25)
     run(out, "consistent", a=clip(), b=clip(seed=1))
-    assert {name: found[0] for name, found in stored(out).items()} == {name: found[0] for name, found in whole.items()}
+    assert {name: result[0] for name, result in stored(out).items()} == {
+        name: result[0] for name, result in whole.items()
+    }
 
     changed = run(out, "consistent", a=clip(2, seed=9), b=clip(seed=1))["clips"]
     assert changed["a"]["gt_sha256"] == clips.hash_pixels(tensor(clip(2, seed=9))).sha256

@@ -21,10 +21,10 @@ def test_the_committed_tables_are_read_whole() -> None:
 
 def test_every_named_measure_and_card_exists_and_directions_agree() -> None:
     rows = tables.read_rows(ROWS / "published.csv", reported.Reported)[0]
-    found = [reported.metric_of_reported_column(row.metric, row.protocol) for row in rows]
-    for row, one in zip(rows, found, strict=True):
+    result = [reported.metric_of_reported_column(row.metric, row.protocol) for row in rows]
+    for row, one in zip(rows, result, strict=True):
         assert not one.measure or (registry.find(one.measure).better == "higher") == row.higher_is_better, row
-    assert {one.status for one in found} == {"same", "inferred", "unknown", "irreproducible"}
+    assert {one.status for one in result} == {"same", "inferred", "unknown", "irreproducible"}
     names = {reported.card_of_reported_dataset(row.dataset)[0] for row in rows} - {None}
     assert names <= {*cards.card_names(), *cards.cards_of_lq_inputs()}
 
@@ -41,8 +41,8 @@ def test_every_printed_dover_says_its_scale_and_keeps_to_it() -> None:
 
 def test_the_column_that_nobody_can_reproduce_has_no_measure() -> None:
     for protocol in ("DOVE", "OASIS"):
-        found = reported.metric_of_reported_column("DOVER", protocol)
-        assert (found.measure, found.status) == (None, "irreproducible")
+        result = reported.metric_of_reported_column("DOVER", protocol)
+        assert (result.measure, result.status) == (None, "irreproducible")
     assert Counter(reported.metric_of_reported_column("PSNR", p).status for p in ("DOVE", "SEEDVR")) == {
         "same": 1,
         "unknown": 1,

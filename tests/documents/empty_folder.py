@@ -54,7 +54,7 @@ def started_machine(small_models: Path) -> Iterator[Machine]:
 
 def _environment(programs: str) -> dict[str, str]:
     inherited = {name: value for name, value in os.environ.items() if not name.startswith(("OASIS", "PYTEST"))}
-    modules = [os.path.abspath(each) for each in os.environ.get("PYTHONPATH", "").split(os.pathsep) if each]
+    modules = [os.path.abspath(item) for item in os.environ.get("PYTHONPATH", "").split(os.pathsep) if item]
     return inherited | {
         "PATH": os.pathsep.join([programs, str(SCRIPTS), os.environ["PATH"]]),
         "PYTHONPATH": os.pathsep.join([str(HERE / "small_world"), *modules]),
@@ -99,16 +99,18 @@ class Reader:
         self.log.write_bytes(b"")
         before = self.machine.cpu_seconds()
         status = self._run_python(text) if example.language == "python" else self._run_command(text)
-        said = self.log.read_text(encoding="utf-8", errors="replace")
+        output = self.log.read_text(encoding="utf-8", errors="replace")
         seconds = self.machine.cpu_seconds() - before
-        sys.stdout.write(f"\n$ {text}\n{said}[line {example.line}: status {status}, {seconds:.0f} CPU seconds]\n")
+        sys.stdout.write(f"\n$ {text}\n{output}[line {example.line}: status {status}, {seconds:.0f} CPU seconds]\n")
         sys.stdout.flush()
         expected = max((mark.status for mark in marks), default=0)
-        if status == expected and "Traceback (most recent call last)" not in said:
+        if status == expected and "Traceback (most recent call last)" not in output:
             return ""
-        if example.in_sentence and status == 2 and UNFINISHED.search(said):
+        if example.in_sentence and status == 2 and UNFINISHED.search(output):
             return ""
-        return f"line {example.line}: {text.strip()}\nended with status {status}, not {expected}:\n{said[-LAST_WORDS:]}"
+        return (
+            f"line {example.line}: {text.strip()}\nended with status {status}, not {expected}:\n{output[-LAST_WORDS:]}"
+        )
 
     def _run_command(self, command: str) -> int:
         with self.log.open("ab") as log:

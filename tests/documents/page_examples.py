@@ -92,7 +92,7 @@ def read_page(markdown: str) -> Page:
     """Return the examples and marks of a text; a command that sentences and tables repeat counts once."""
     tokens = MarkdownIt().enable("table").parse(markdown)
     examples: list[Example] = []
-    for example in sorted([*_in_blocks(tokens), *_in_text(tokens)], key=lambda each: each.line):
+    for example in sorted([*_in_blocks(tokens), *_in_text(tokens)], key=lambda item: item.line):
         if not (example.in_sentence and any(example.text == earlier.text for earlier in examples)):
             examples.append(example)
     comments = [line.strip() for token in tokens if token.type == "html_block" for line in token.content.splitlines()]
@@ -100,15 +100,15 @@ def read_page(markdown: str) -> Page:
 
 
 def _read_mark(comment: str) -> Mark:
-    found = MARK.fullmatch(comment)
-    if not found:
+    result = MARK.fullmatch(comment)
+    if not result:
         raise ValueError(f"{comment} is no mark; {Path(__file__).name} shows their forms")
     return Mark(
-        text=found["text"],
-        reason=found["reason"],
-        runs=found["kind"] != "not run",
-        options=found["options"] or "",
-        status=int(found["status"] or 0),
+        text=result["text"],
+        reason=result["reason"],
+        runs=result["kind"] != "not run",
+        options=result["options"] or "",
+        status=int(result["status"] or 0),
     )
 
 
@@ -137,10 +137,10 @@ def _commands(script: str, first_line: int) -> Iterator[Example]:
     if re.search(r"\w=\$|^export |^cd |<<", script, re.MULTILINE):
         yield Example(line=first_line, language="bash", text=script.strip())
         return
-    for found in re.finditer(r"(?:\\\n|.)+", script):
-        command = re.sub(r"(^|\s)#\s.*", "", re.sub(r"\s*\\\n\s*", " ", found[0])).strip()
+    for result in re.finditer(r"(?:\\\n|.)+", script):
+        command = re.sub(r"(^|\s)#\s.*", "", re.sub(r"\s*\\\n\s*", " ", result[0])).strip()
         if command:
-            yield Example(line=first_line + script.count("\n", 0, found.start()), language="bash", text=command)
+            yield Example(line=first_line + script.count("\n", 0, result.start()), language="bash", text=command)
 
 
 def _in_text(tokens: list[Token]) -> Iterator[Example]:

@@ -57,9 +57,9 @@ def machine(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Machine]:
 def test_examples_run(name: str, machine: Machine, published: Callable[..., Path], tmp_path: Path) -> None:
     reader = Reader(machine, name, tmp_path)
     (tmp_path / "weights").mkdir()
-    for each in reader.material.weights:
-        published(each)
-        shutil.copy(weights.find_weights(each), tmp_path / "weights")
+    for weight in reader.material.weights:
+        published(weight)
+        shutil.copy(weights.find_weights(weight), tmp_path / "weights")
     if failures := reader.follow(PAGES[name]):
         pytest.fail("\n\n".join([f"{len(failures)} examples failed in {reader.folder}", *failures]), pytrace=False)
 
@@ -115,7 +115,7 @@ def test_examples_are_found_in_the_readers_order() -> None:
         "`oasis score A B` again, `oasis train ...`, `oasis degrade A B`.\n\n"
         "```yaml\n- run: |\n    oasis fetch \\\n      lpips\n```\n\n```\nwhat it prints\n```\n"
     )
-    assert [(each.line, each.text, each.in_sentence) for each in page.examples] == [
+    assert [(example.line, example.text, example.in_sentence) for example in page.examples] == [
         (3, "oasis frontier", False),
         (3, "oasis score A B", False),
         (5, "oasis degrade A B", True),

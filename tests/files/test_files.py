@@ -91,15 +91,15 @@ def test_no_file_of_a_user_is_replaced_and_no_input_lost(tmp_path):
     (tmp_path / "link").symlink_to(clip)
     files.check_overwrite([empty, tmp_path / "new.csv"], [clip])
     files.check_overwrite([mine, full], [clip], may_replace=lambda path: True)
-    for output, said in (
+    for output, message in (
         (mine, "already exists"),
         (full, "already exists"),
         (clip / "new.csv", "inside"),
     ):
-        with pytest.raises(ValueError, match=said):
+        with pytest.raises(ValueError, match=message):
             files.check_overwrite([output], [clip])
-    for output, said in ((tmp_path / "link", "lost"), (tmp_path, "contains")):
-        with pytest.raises(ValueError, match=said):
+    for output, message in ((tmp_path / "link", "lost"), (tmp_path, "contains")):
+        with pytest.raises(ValueError, match=message):
             files.check_overwrite([output], [clip], may_replace=lambda path: True)
     with pytest.raises(ValueError, match="would be written twice"):
         files.check_overwrite([empty / "a", empty / "a"])
@@ -140,8 +140,8 @@ def test_a_users_files_inside_a_replaced_subfolder_stay(tmp_path):
     with files.replacing_folder(data.parent) as temporary:
         (temporary / "data").mkdir()
         (temporary / "data" / "reds4.js").write_text("new")
-    found = {str(path.relative_to(data)): path.read_text() for path in data.rglob("*.*")}
-    assert found == {"REDS4/0.png": "mine", "reds4.js": "new"}
+    result = {str(path.relative_to(data)): path.read_text() for path in data.rglob("*.*")}
+    assert result == {"REDS4/0.png": "mine", "reds4.js": "new"}
 
 
 def test_locking_keeps_the_contents_of_another_programs_lock_file(tmp_path):
@@ -177,10 +177,10 @@ def test_what_is_no_folder_is_kept(tmp_path):
 
 
 def test_a_folder_is_for_one_program_until_it_ends(tmp_path):
-    said = f"from pathlib import Path; from oasis import files; hold = files.locked_folder(Path({str(tmp_path)!r})); "
-    said += "hold.__enter__(); "
+    output = f"from pathlib import Path; from oasis import files; hold = files.locked_folder(Path({str(tmp_path)!r})); "
+    output += "hold.__enter__(); "
     holder = subprocess.Popen(
-        [sys.executable, "-c", said + "print(1, flush=True); input()"], stdin=subprocess.PIPE, stdout=subprocess.PIPE
+        [sys.executable, "-c", output + "print(1, flush=True); input()"], stdin=subprocess.PIPE, stdout=subprocess.PIPE
     )
     assert holder.stdout.readline() == b"1\n"
     with raises_about("another process"), files.locked_folder(tmp_path):

@@ -25,10 +25,10 @@ def test_tensors_come_back_as_they_were_saved(tmp_path: Path, zipped: bool, dtyp
     layer = torch.nn.Linear(2, 3)
     content = {"params": tensors, "layer": layer.state_dict(), "pair": (layer.weight, [1.5, "text"])}
     torch.save(content, tmp_path / "a.pth", _use_new_zipfile_serialization=zipped)
-    found = read_pth(tmp_path / "a.pth", mmap=True)
-    torch.testing.assert_close(found["params"], tensors, rtol=0, atol=0)
-    assert torch.equal(found["layer"]["bias"], layer.bias) and torch.equal(found["pair"][0], layer.weight)
-    assert found["pair"][1] == [1.5, "text"]
+    result = read_pth(tmp_path / "a.pth", mmap=True)
+    torch.testing.assert_close(result["params"], tensors, rtol=0, atol=0)
+    assert torch.equal(result["layer"]["bias"], layer.bias) and torch.equal(result["pair"][0], layer.weight)
+    assert result["pair"][1] == [1.5, "text"]
 
 
 class Touches:

@@ -60,8 +60,8 @@ def test_reading_gives_back_what_was_written(tmp_path_factory: pytest.TempPathFa
     path = tmp_path_factory.mktemp("rows") / "timings.csv"
     written = [timing(subject=name, p20=s, p50=s, p80=s, peak_mib=peak) for name, s, peak in rows]
     tables.write_rows(path, Timing, written, {"processor": 'x, "y" # z'})
-    found, fingerprint = tables.read_rows(path, Timing)
-    assert found == written
+    result, fingerprint = tables.read_rows(path, Timing)
+    assert result == written
     assert fingerprint == {"format": 1, "kind": "timings", "processor": 'x, "y" # z'}
 
 
@@ -134,8 +134,8 @@ def test_reading_gives_back_scores(tmp_path_factory: pytest.TempPathFactory, row
         for clip, reason, value in rows
     ]
     tables.write_rows(path, Score, written, {"dataset": 'UDM10, # "x"'})
-    found, fingerprint = tables.read_rows(path, Score)
-    assert found == written
+    result, fingerprint = tables.read_rows(path, Score)
+    assert result == written
     assert fingerprint == {"format": 1, "dataset": 'UDM10, # "x"'}
 
 

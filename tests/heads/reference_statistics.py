@@ -20,7 +20,7 @@ def explicit(q: Tensor, k: Tensor, v: Tensor, grid: Grid, patterns: Sequence[Pat
     place = torch.cartesian_prod(*(torch.arange(length, dtype=torch.float64) for length in (grid.t, grid.h, grid.w)))
     step = place[:, None] - place[None, :]
     held = whole.sort(dim=-1, descending=True).values.cumsum(-1)
-    found = {
+    result = {
         "entropy_mean": -(video * video.log()).sum(-1).mean((0, 2)),
         "dist_t": (video * step[..., 0].abs()).sum(-1).mean((0, 2)),
         "dist_xy": (video * step[..., 1:].square().sum(-1).sqrt()).sum(-1).mean((0, 2)),
@@ -36,7 +36,7 @@ def explicit(q: Tensor, k: Tensor, v: Tensor, grid: Grid, patterns: Sequence[Pat
         uniform = (mask.shape[1] / mask.sum(1).double()).log().mean()
         error, size = (x.square().sum((0, 2, 3)).sqrt() for x in ((whole - cut) @ v, whole @ v))
         middle, high = torch.quantile(kl.transpose(0, 1).flatten(1), torch.tensor([0.5, 0.95], dtype=kl.dtype), dim=1)
-        found |= {
+        result |= {
             f"kl_mean {pattern.name}": kl.mean((0, 2)),
             f"kl_p50 {pattern.name}": middle,
             f"kl_p95 {pattern.name}": high,
@@ -45,20 +45,20 @@ def explicit(q: Tensor, k: Tensor, v: Tensor, grid: Grid, patterns: Sequence[Pat
             f"out_err {pattern.name}": error / size,
         }
     frames = video.unflatten(3, (grid.t, grid.frame)).sum(-1).unflatten(2, (grid.t, grid.frame)).mean((0, 3))
-    return found | {f"mass {dt}": frames.diagonal(dt, dim1=-2, dim2=-1).mean(-1) for dt in range(1 - grid.t, grid.t)}
+    return result | {f"mass {dt}": frames.diagonal(dt, dim1=-2, dim2=-1).mean(-1) for dt in range(1 - grid.t, grid.t)}
 
 
 def check_statistics(
-    found: HeadTables,
+    result: HeadTables,
     layers: Mapping[int, tuple[Tensor, ...]],
     grid: Grid,
     patterns: Sequence[Pattern],
     text: int = 0,
 ) -> None:
     """Hold the probe's rows against the matrices of queries, keys and values, by layer."""
-    heads = pd.DataFrame(found.heads).set_index(["layer", "head", "pattern"])
-    profiles = pd.DataFrame(found.profiles).set_index(["layer", "head", "dt"])
-    texts = pd.DataFrame(found.text, columns=["layer", "head", "text_mass"]).set_index(["layer", "head"])
+    heads = pd.DataFrame(result.heads).set_index(["layer", "head", "pattern"])
+    profiles = pd.DataFrame(result.profiles).set_index(["layer", "head", "dt"])
+    texts = pd.DataFrame(result.text, columns=["layer", "head", "text_mass"]).set_index(["layer", "head"])
     for layer, qkv in layers.items():
         for name, values in explicit(*qkv, grid, patterns, text).items():
             column, _, which = name.partition(" ")

@@ -160,9 +160,9 @@ def test_typical_heads_are_the_extremes():
         for head, pair in values.items()
         for name, value in zip(("frame", "window-8x8"), pair, strict=True)
     }
-    found = select_typical_heads(statistics(rows))
-    assert found == {"most global": (0, 0), "most intra-frame": (0, 1), "most local": (1, 0)}
-    assert list(found) == ["most global", "most intra-frame", "most local"]
+    result = select_typical_heads(statistics(rows))
+    assert result == {"most global": (0, 0), "most intra-frame": (0, 1), "most local": (1, 0)}
+    assert list(result) == ["most global", "most intra-frame", "most local"]
 
 
 @pytest.mark.parametrize(
@@ -176,5 +176,5 @@ def test_typical_heads_are_the_extremes():
 )
 def test_no_head_is_typical_twice(heads, patterns, labels):
     rows = {(0, head, pattern): 0.5 + 0.1 * head for head in range(heads) for pattern in patterns}
-    found = select_typical_heads(statistics(rows))
-    assert list(found) == labels and len(set(found.values())) == len(found)
+    result = select_typical_heads(statistics(rows))
+    assert list(result) == labels and len(set(result.values())) == len(result)

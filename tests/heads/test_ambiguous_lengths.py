@@ -64,17 +64,17 @@ def arguments(name: str, size: Size, words: int) -> dict[str, Any]:
 
 def attention_by_hand(model: nn.Module, given: Mapping[str, Any], attends: str) -> list[Tensor]:
     """Return the attention "b heads n n" of the modules whose names fit, from what torch's kernel gets."""
-    found: list[list[Tensor]] = []
+    result: list[list[Tensor]] = []
     inside, kernel = list[bool](), F.scaled_dot_product_attention
 
-    def listen(query: Tensor, key: Tensor, *args: Any, **named: Any) -> Tensor:
+    def listen(query: Tensor, key: Tensor, *args: Any, **kwargs: Any) -> Tensor:
         if inside:
-            found[-1].append((query @ key.mT / query.shape[-1] ** 0.5).softmax(-1))
-        return kernel(query, key, *args, **named)
+            result[-1].append((query @ key.mT / query.shape[-1] ** 0.5).softmax(-1))
+        return kernel(query, key, *args, **kwargs)
 
     def enter(*_: Any) -> None:
         inside.append(True)
-        found.append([])
+        result.append([])
 
     modules = [module for name, module in model.named_modules() if re.search(attends, name)]
     hooks = [module.register_forward_pre_hook(enter) for module in modules]
@@ -84,7 +84,7 @@ def attention_by_hand(model: nn.Module, given: Mapping[str, Any], attends: str) 
         model(**given)
     for hook in hooks:
         hook.remove()
-    return [torch.cat(items) for items in found]
+    return [torch.cat(items) for items in result]
 
 
 def shares_by_hand(attention: Tensor, size: Size, text_first: bool) -> list[float]:
@@ -100,9 +100,9 @@ def shares_by_hand(attention: Tensor, size: Size, text_first: bool) -> list[floa
     return shares
 
 
-def measured(model: nn.Module, given: Mapping[str, Any], **said: Any) -> list[dict[str, Any]]:
+def measured(model: nn.Module, given: Mapping[str, Any], **output: Any) -> list[dict[str, Any]]:
     table = heads.HeadTable(model, ("frame", "window-2x2"), queries=1)
-    with heads.watch(model, table, **said), torch.no_grad():
+    with heads.watch(model, table, **output), torch.no_grad():
         model(**given)
     return table.rows
 
@@ -161,7 +161,7 @@ class Factorised(nn.Module):
             return self.spatial(x.permute(0, 3, 4, 2, 1).flatten(1, 3))
         within, across = x.permute(0, 2, 3, 4, 1).flatten(2, 3).flatten(0, 1), x.permute(0, 3, 4, 2, 1).flatten(0, 2)
         if self.hidden:
-            within, across = (torch.tensor(each.tolist()) for each in (within, across))
+            within, across = (torch.tensor(item.tolist()) for item in (within, across))
         return self.spatial(within).sum() + self.temporal(across).sum()
 
 

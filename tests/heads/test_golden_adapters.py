@@ -77,9 +77,9 @@ def cogvideox(folder: Path) -> Golden:
 @pytest.fixture(params=[*(f"wan_dit/{case}" for case in DIT_CASES), *(f"cogvideox_dit/{case}" for case in COG_CASES)])
 def golden(request: pytest.FixtureRequest, shared: Shared) -> Golden:
     folder = shared(f"golden/{request.param}")
-    found = wan(folder) if "wan" in request.param else cogvideox(folder)
-    found.model.eval().requires_grad_(False)
-    return found
+    result = wan(folder) if "wan" in request.param else cogvideox(folder)
+    result.model.eval().requires_grad_(False)
+    return result
 
 
 def token_grid(golden: Golden) -> Grid:
@@ -95,9 +95,9 @@ def test_reference_outputs_come_out_under_the_probe(golden: Golden) -> None:
     order = (tuple(range(golden.model.config.num_attention_heads)),) * len(layers)
     recorder = HeadProbe(PATTERNS)
     with watch(golden.model, recorder, layers=layers):
-        found = golden.model(**golden.given, return_dict=False)[0]
-    assert torch.equal(found, before)
-    assert (found - golden.expected).abs().max() < golden.tolerance
+        result = golden.model(**golden.given, return_dict=False)[0]
+    assert torch.equal(result, before)
+    assert (result - golden.expected).abs().max() < golden.tolerance
     assert len(recorder.head_rows) == len(layers) * len(order[0]) * len(PATTERNS)
     assert {row["queries"] for row in recorder.head_rows} == {token_grid(golden).tokens * len(golden.expected)}
     assert len(recorder.text_rows) == (len(layers) * len(order[0]) if golden.text else 0)
@@ -105,9 +105,11 @@ def test_reference_outputs_come_out_under_the_probe(golden: Golden) -> None:
 
 @pytest.mark.parametrize("case", ["v1_0_rotary", "v1_5_rotary"])
 def test_rotary_positions_are_the_references(case: str, shared: Shared) -> None:
-    found = cogvideox(shared(f"golden/cogvideox_dit/{case}"))
-    config = found.model.config
-    for ours, theirs in zip(rotary_positions(token_grid(found), config), found.given["image_rotary_emb"], strict=True):
+    result = cogvideox(shared(f"golden/cogvideox_dit/{case}"))
+    config = result.model.config
+    for ours, theirs in zip(
+        rotary_positions(token_grid(result), config), result.given["image_rotary_emb"], strict=True
+    ):
         torch.testing.assert_close(ours, theirs, rtol=0, atol=1e-6)
 
 
@@ -124,6 +126,6 @@ def test_statistics_are_those_of_the_matrices_that_diffusers_makes(kind: str) ->
     recorder = HeadProbe(patterns)
     with watch(model, recorder, layers=list(attention_modules(model))):
         model(**given)
-    found = HeadTables(recorder.head_rows, recorder.profile_rows, recorder.text_rows)
-    check_statistics(found, own, grid, patterns, text)
+    result = HeadTables(recorder.head_rows, recorder.profile_rows, recorder.text_rows)
+    check_statistics(result, own, grid, patterns, text)
     assert bool(recorder.text_rows) == (text == TEXT)

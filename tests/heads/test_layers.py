@@ -58,9 +58,9 @@ def run_blocks(model: Any, x: Tensor) -> Tensor:
     return x
 
 
-def kl_of(model: nn.Module, run: Callable[[], Any], **named: Any) -> list[float]:
+def kl_of(model: nn.Module, run: Callable[[], Any], **kwargs: Any) -> list[float]:
     table = heads.HeadTable(model, patterns="frame")
-    with heads.watch(model, table, **named), torch.no_grad():
+    with heads.watch(model, table, **kwargs), torch.no_grad():
         run()
     return [row["kl_mean"] for row in table.rows]
 
@@ -70,9 +70,9 @@ def routing_for(model: nn.Module, layers: int = 2) -> RoutingTable:
     return RoutingTable(model="any", weights_sha256=digest, patterns={"F": FRAME}, layers=("FF",) * layers)
 
 
-def run_routed(model: nn.Module, clip: Tensor = CLIP, count: int = 2, **named: Any) -> Tensor:
+def run_routed(model: nn.Module, clip: Tensor = CLIP, count: int = 2, **kwargs: Any) -> Tensor:
     """Return the output of a model in which the heads of so many layers see their own frames alone."""
-    adapters.route(model, routing_for(model, count), **named)
+    adapters.route(model, routing_for(model, count), **kwargs)
     output = model(clip)
     adapters.unroute(model)
     return output
@@ -147,8 +147,8 @@ def test_an_order_that_is_no_raster_can_be_said(by_number: bool) -> None:
     plain.blocks = nn.ModuleList([model.attention])
     grid, order = {"video": (4, 4, 4)}, torch.arange(64).view(2, 2, 2, 2, 2, 2).permute(0, 2, 4, 1, 3, 5).flatten()
     expected = kl_of(plain, lambda: plain(CLIP))
-    for said in ((2, 2, 2), order.tolist()):
-        assert kl_of(model, lambda: model(CLIP), tokens=grid, order=said) == pytest.approx(expected, abs=1e-5)
+    for output in ((2, 2, 2), order.tolist()):
+        assert kl_of(model, lambda: model(CLIP), tokens=grid, order=output) == pytest.approx(expected, abs=1e-5)
     for asked, message in (
         ({"tokens": grid}, r"attention .* 64 tokens .* order="),
         ({}, r"0 layers .* tokens="),
@@ -189,13 +189,13 @@ class Wan(Blocks):
 @pytest.mark.parametrize("model", [Blocks(), Wan()])
 def test_tables_have_the_timesteps_of_the_model(model: nn.Module, tmp_path: Path) -> None:
     table = heads.HeadTable(model, patterns="frame")
-    with heads.watch(model, table) as seen, torch.no_grad():
+    with heads.watch(model, table) as recorded, torch.no_grad():
         for timestep in (900, 500):
             for _ in ("with the prompt", "without"):
                 model(CLIP, torch.tensor([timestep]))
     table.save(tmp_path / "heads.csv")
     assert read_heads(tmp_path / "heads.csv").groupby("clip")["timestep"].first().tolist() == [900, 900, 500, 500]
-    assert str(seen).endswith("4 forward passes in 2 steps")
+    assert str(recorded).endswith("4 forward passes in 2 steps")
 
 
 class Uneven(nn.Module):
@@ -287,9 +287,9 @@ def test_a_pipeline_is_found_in_the_cache_of_hugging_face(tmp_path: Path) -> Non
     (cache / "refs").mkdir()
     (cache / "refs" / "main").write_text("abc")
     (cache / "snapshots" / "old").mkdir()
-    found = pipelines.load(cache, pipelines.DiffusersOptions())
-    assert (found.name, found.part) == (cache.name, cache / "snapshots" / "abc" / "transformer")
-    assert found.run_timesteps(4) == pytest.approx([1000, 858, 602, 9], abs=1)
+    result = pipelines.load(cache, pipelines.DiffusersOptions())
+    assert (result.name, result.part) == (cache.name, cache / "snapshots" / "abc" / "transformer")
+    assert result.run_timesteps(4) == pytest.approx([1000, 858, 602, 9], abs=1)
     (cache / "refs" / "main").write_text("gone")
     with pytest.raises(ValueError, match=r"snapshot .*abc, old"):
         pipelines.load(cache, pipelines.DiffusersOptions())
@@ -309,8 +309,8 @@ def test_forwards_that_skip_layers_are_left_out(tmp_path: Path) -> None:
     table = watch_skipping(None, 0, None)
     with pytest.warns(UserWarning, match=r"1 of 3 .* skipped .*: forward 1"):
         table.save(tmp_path / "heads.csv")
-    found = pd.read_csv(tmp_path / "heads.csv")
-    assert found["kl_mean"].tolist()[:4] == found["kl_mean"].tolist()[4:] and len(found) == 8
-    assert json.loads(found["layer"].to_json(orient="values")) == [0, 0, 1, 1] * 2
+    result = pd.read_csv(tmp_path / "heads.csv")
+    assert result["kl_mean"].tolist()[:4] == result["kl_mean"].tolist()[4:] and len(result) == 8
+    assert json.loads(result["layer"].to_json(orient="values")) == [0, 0, 1, 1] * 2
     with pytest.raises(ValueError, match=r"blocks\.0 first .* pass 2"):
         watch_skipping(0, None)

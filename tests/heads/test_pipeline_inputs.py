@@ -93,12 +93,12 @@ def test_the_grid_is_that_of_the_forward_whatever_the_clips_size(
 ) -> None:
     model = load(folder_of(kind))
     clip = frames(t, h, w)
-    seen: list[tuple[int, ...]] = []
-    model.run(clip, lambda call: None if call.layer is None else seen.append(tuple(call.query.shape)))
+    recorded: list[tuple[int, ...]] = []
+    model.run(clip, lambda call: None if call.layer is None else recorded.append(tuple(call.query.shape)))
     grid = model.grid(clip)
     latent = -(-(t - 1) // 4) + 1
     wanted = Grid(-(-latent // 2) if kind == "cogvideox-1.5" else latent, -(-h // 16), -(-w // 16))
-    assert grid == wanted and {shape[2] for shape in seen} == {model.description.text + grid.tokens}
+    assert grid == wanted and {shape[2] for shape in recorded} == {model.description.text + grid.tokens}
 
 
 def test_padding_repeats_what_is_last() -> None:
@@ -150,9 +150,9 @@ def test_prompts_come_from_a_file_or_are_zeros(folder_of: Folder, tmp_path: Path
     assert not wan.prompt.embedding.any() and cog.prompt.embedding.shape == (1, TEXT, 6)
     words = torch.randn(3, 8)
     save_file({"prompt": words}, tmp_path / "wan.safetensors")
-    found = load(folder_of("wan"), prompt_embeds=tmp_path / "wan.safetensors").prompt
-    assert torch.equal(found.embedding[0, :3], words) and not found.embedding[0, 3:].any()
-    assert found.source.startswith(f"{tmp_path / 'wan.safetensors'} (sha256 ")
+    result = load(folder_of("wan"), prompt_embeds=tmp_path / "wan.safetensors").prompt
+    assert torch.equal(result.embedding[0, :3], words) and not result.embedding[0, 3:].any()
+    assert result.source.startswith(f"{tmp_path / 'wan.safetensors'} (sha256 ")
     for content, message in (
         ({"a": words, "b": words + 1}, r"one tensor .* \(3, 8\), \(3, 8\)"),
         ({"a": torch.zeros(2, 3, 8)}, r"one tensor .* \(2, 3, 8\)"),
@@ -199,10 +199,10 @@ def test_the_folders_text_encoder_says_the_empty_prompt_as_the_pipeline_does(
     length = 512 if kind == "wan" else TEXT
     with torch.no_grad():
         expected = kinds[kind]._get_t5_prompt_embeds(stand_in, "", max_sequence_length=length, device="cpu")
-    found = load(folder).prompt
-    assert found.source == "the empty prompt, by the folder's text encoder"
-    torch.testing.assert_close(found.embedding, expected, rtol=0, atol=1e-6)
-    assert bool(found.embedding[0, 1:].any()) == (kind != "wan")
+    result = load(folder).prompt
+    assert result.source == "the empty prompt, by the folder's text encoder"
+    torch.testing.assert_close(result.embedding, expected, rtol=0, atol=1e-6)
+    assert bool(result.embedding[0, 1:].any()) == (kind != "wan")
     weights = folder / "text_encoder" / "model.safetensors"
     norm = "encoder.final_layer_norm.weight"
     save_file({name: tensor.clone() for name, tensor in tensors.read(weights).items() if name != norm}, weights)

@@ -34,8 +34,8 @@ def test_of_two_transformers_the_one_that_runs_at_the_timestep_is_measured(wan: 
     copytree(wan / "transformer", wan / "transformer_2")
     second = write_other(wan / "transformer" / WEIGHTS, wan / "transformer_2" / WEIGHTS)
     (wan / "model_index.json").write_text(json.dumps({"_class_name": "WanPipeline", "boundary_ratio": 0.875}))
-    found = {timestep: load(wan, timestep=timestep).weights_sha256 for timestep in (874.0, 875.0)}
-    assert found == {874.0: second, 875.0: first}
+    result = {timestep: load(wan, timestep=timestep).weights_sha256 for timestep in (874.0, 875.0)}
+    assert result == {874.0: second, 875.0: first}
     model = load(wan)
     assert model.description.record["of the transformers"] == "transformer_2"
     with model.at_timestep(200.0) as same, model.at_timestep(900.0) as other:
@@ -87,6 +87,6 @@ def test_a_variant_may_lie_in_shards(wan: Path) -> None:
     (wan / "transformer" / WEIGHTS).unlink()
     whole.transformer.save_pretrained(wan / "transformer", variant="fp16", max_shard_size="10KB")
     assert len(list((wan / "transformer").glob("*.safetensors"))) > 1
-    found = load(wan)
-    assert found.weights_sha256 != whole.weights_sha256
-    assert (found.transformer.patch_embedding.weight == whole.transformer.patch_embedding.weight).all()
+    result = load(wan)
+    assert result.weights_sha256 != whole.weights_sha256
+    assert (result.transformer.patch_embedding.weight == whole.transformer.patch_embedding.weight).all()

@@ -76,11 +76,11 @@ def test_exactly_the_planted_heads_are_harmless_and_foretold(planted: Path) -> N
     heads = read_heads(planted / "harm" / "heads.csv").groupby(["pattern", "layer", "head"]).max()
     assert about["timestep"] == 300 and about["crop"] == [128, 192]
     for name, wanted in PLANTED.items():
-        pattern = next(each for each in about["patterns"] if each.startswith(name))
+        pattern = next(item for item in about["patterns"] if item.startswith(name))
         alone = pd.DataFrame([row for row in rows if row.kind == "head" and row.patterns == pattern])
         worst = alone.groupby(["layers", "heads"])["latent_mse_rel"].max()
-        found = {(int(layer), int(head)) for (layer, head), harm in worst.items() if harm < NOTHING}
-        assert found == wanted, worst
+        result = {(int(layer), int(head)) for (layer, head), harm in worst.items() if harm < NOTHING}
+        assert result == wanted, worst
         kl, importance = heads["kl_mean"][pattern], heads["importance"][pattern]
         assert set(kl[kl < 1e-3].index) == set(importance.nsmallest(len(wanted)).index) == wanted
     assert not any("nan" in finding.text for finding in read_section(planted / "harm").findings)

@@ -44,21 +44,21 @@ def projections(loaded: Loaded) -> dict[int, tuple[torch.Tensor, ...]]:
 
 
 def test_every_statistic_equals_the_explicit_matrix_in_float64(loaded: Loaded) -> None:
-    found = probe.measure_heads(OasisAdapter(loaded), [("clip", clip())], PATTERNS)
-    check_statistics(found, projections(loaded), Grid(3, 5, 7), PATTERNS)
+    result = probe.measure_heads(OasisAdapter(loaded), [("clip", clip())], PATTERNS)
+    check_statistics(result, projections(loaded), Grid(3, 5, 7), PATTERNS)
 
 
 def test_rows_are_complete_and_relative_to_a_uniform_head(loaded: Loaded) -> None:
-    found = probe.measure_heads(OasisAdapter(loaded), [("a", clip()), ("b", clip())], PATTERNS)
-    check_heads(found.heads)
-    assert len(found.heads) == 2 * 2 * 4 * len(PATTERNS)
+    result = probe.measure_heads(OasisAdapter(loaded), [("a", clip()), ("b", clip())], PATTERNS)
+    check_heads(result.heads)
+    assert len(result.heads) == 2 * 2 * 4 * len(PATTERNS)
     grid = Grid(3, 5, 7)
     for pattern in PATTERNS:
-        part = found.heads[found.heads["pattern"] == pattern.name]
+        part = result.heads[result.heads["pattern"] == pattern.name]
         np.testing.assert_allclose(part["kl_rel"], part["kl_mean"] / uniform_kl(pattern, grid))
     # Over the key frames, the mass of a query frame is 1; middle query frames have every offset from -1 to 1.
-    assert set(found.profiles["dt"]) == {-2, -1, 0, 1, 2}
-    assert found.profiles["mass"].between(0, 1).all()
+    assert set(result.profiles["dt"]) == {-2, -1, 0, 1, 2}
+    assert result.profiles["mass"].between(0, 1).all()
 
 
 def test_uniform_attention_scores_one_relative_to_itself(loaded: Loaded) -> None:

@@ -105,20 +105,20 @@ def test_timestep_noise_prompt_and_dtype_change_the_numbers(folder_of: Folder, c
 def test_the_clean_clip_is_read_where_there_is_one(
     folder_of: Folder, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    seen = []
+    recorded = []
     real = profiling.load
 
-    def loading(*given: Any, **named: Any) -> object:
-        model = real(*given, **named)
+    def loading(*args: Any, **kwargs: Any) -> object:
+        model = real(*args, **kwargs)
         arguments = type(model).arguments
-        monkeypatch.setattr(type(model), "arguments", lambda self, clip: seen.append(clip) or arguments(self, clip))
+        monkeypatch.setattr(type(model), "arguments", lambda self, clip: recorded.append(clip) or arguments(self, clip))
         return model
 
     monkeypatch.setattr(profiling, "load", loading)
     monkeypatch.setattr(profiling.clips, "load_clips", lambda *_, **__: iter([clip()]))
     command = ["profile", "--model", f"diffusers:{folder_of('wan')}", "--out", str(tmp_path / "run"), "--device", "cpu"]
     assert main([*command, "--frames", "1", "--crop", "16x32", "--patterns", "frame,window-1x1"]) == 0
-    assert torch.equal(seen[0], clip().hr[:1, :, 8:24, 0:32])
+    assert torch.equal(recorded[0], clip().hr[:1, :, 8:24, 0:32])
 
 
 def clip() -> profiling.clips.LoadedClip:

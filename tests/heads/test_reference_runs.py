@@ -137,11 +137,11 @@ class Cached(Way):
             return super().call(model, given) + super().call(model, given)
 
 
-def after(method: str, *values: Any, **named: Any) -> Callable[[nn.Module], nn.Module]:
+def after(method: str, *values: Any, **kwargs: Any) -> Callable[[nn.Module], nn.Module]:
     """Return a function that calls a method of a model, and returns the model."""
 
     def prepare(model: nn.Module) -> nn.Module:
-        getattr(model, method)(*values, **named)
+        getattr(model, method)(*values, **kwargs)
         return model
 
     return prepare
@@ -242,16 +242,18 @@ def check_watched(name: str, way: Way, dense: list[Tensor]) -> None:
     spec, pattern = MODELS[name], pattern_for(MODELS[name])
     model = way.prepare(fresh(name))
     table = heads.HeadTable(model, patterns=[pattern.name])
-    with heads.watch(model, table, tokens=way.tokens(spec)) as seen:
+    with heads.watch(model, table, tokens=way.tokens(spec)) as recorded:
         for before, after in zip(dense, way.call(model, spec.given), strict=True):
             torch.testing.assert_close(after, before)
-    assert seen.step == 0 or way.refusal or "timestep" not in spec.given
-    found: dict[str, list[float]] = {}
+    assert recorded.step == 0 or way.refusal or "timestep" not in spec.given
+    result: dict[str, list[float]] = {}
     for row in sorted(table.rows, key=lambda row: (row["layer"], row["head"])):
-        found.setdefault(row["clip"], []).append(row["kl_mean"])
-    if isinstance(way, Skipping) and "VACE" not in name and len(seen.numbers) > 1:
-        assert {row["layer"] for row in table.rows if row["clip"] == "forward 1"} == set(range(1, len(seen.numbers)))
-    whole = [values for values in found.values() if len(values) == max(map(len, found.values()))]
+        result.setdefault(row["clip"], []).append(row["kl_mean"])
+    if isinstance(way, Skipping) and "VACE" not in name and len(recorded.numbers) > 1:
+        assert {row["layer"] for row in table.rows if row["clip"] == "forward 1"} == set(
+            range(1, len(recorded.numbers))
+        )
+    whole = [values for values in result.values() if len(values) == max(map(len, result.values()))]
     assert len(whole) == len(dense) or not way.whole
     answers = way.answers(name, narrowed=False)
     for number, values in enumerate(whole):

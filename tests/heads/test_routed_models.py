@@ -193,11 +193,11 @@ def test_the_routing_is_saved_with_the_weights_and_copied_with_the_model(name: s
     adapters.route(loaded)
     copies = [loaded, copy.deepcopy(model), *([pickle.loads(pickle.dumps(model))] if name == "wan" else [])]
     adapters.unroute(model)
-    for each in copies:
-        torch.testing.assert_close(run(each, given), routed)
-        assert adapters.routing_of(each).pattern_by_head == table.pattern_by_head
-        adapters.unroute(each)
-        torch.testing.assert_close(run(each, given), dense)
+    for item in copies:
+        torch.testing.assert_close(run(item, given), routed)
+        assert adapters.routing_of(item).pattern_by_head == table.pattern_by_head
+        adapters.unroute(item)
+        torch.testing.assert_close(run(item, given), dense)
     model.save_pretrained(tmp_path / "dense")
     with pytest.raises(UserError, match=r"RoutingTable\.load"):
         adapters.route(type(model).from_pretrained(tmp_path / "dense"))

@@ -62,9 +62,9 @@ def attending(attend: Callable[[int, Tensor, Tensor, Tensor], Tensor], kind: str
     calls = iter(order)
     kernel = F.scaled_dot_product_attention
 
-    def attention(query: Tensor, key: Tensor, value: Tensor, **named: Any) -> Tensor:
+    def attention(query: Tensor, key: Tensor, value: Tensor, **kwargs: Any) -> Tensor:
         if key.shape[2] != tokens:  # a prompt's keys
-            return kernel(query, key, value, **named)
+            return kernel(query, key, value, **kwargs)
         return attend(next(calls), query, key, value)
 
     with pytest.MonkeyPatch.context() as patch:
@@ -92,7 +92,7 @@ def test_routed_equals_masks_in_diffusers_own_code_forward_and_backward(
 ) -> None:
     table, grid = table_for(kind, folder_of(kind)), GRIDS[kind]
     model, given = transformer(kind).double(), forward(kind)
-    found = []
+    result = []
     if fused:
         model.fuse_qkv_projections()
     for routed in (False, True):
@@ -104,8 +104,8 @@ def test_routed_equals_masks_in_diffusers_own_code_forward_and_backward(
             with attending(masked_by(table, grid), kind):
                 out = run(model, given)
         weight = torch.linspace(-1, 1, out.numel(), dtype=torch.float64).reshape(out.shape)
-        found.append([out, *torch.autograd.grad((out * weight).sum(), given["hidden_states"])])
-    for expected, actual in zip(*found, strict=True):
+        result.append([out, *torch.autograd.grad((out * weight).sum(), given["hidden_states"])])
+    for expected, actual in zip(*result, strict=True):
         assert actual.dtype == torch.float64 and expected.abs().max() > 0.1
         torch.testing.assert_close(actual, expected, rtol=0, atol=1e-10)
 
@@ -155,9 +155,9 @@ def test_watching_leaves_the_output_bit_identical_and_shows_what_diffusers_atten
     names = list(attention_modules(model))
     with watch(model, calls.append, layers=names):
         assert torch.equal(run(model, given), before)
-    seen = {call.layer: call for call in calls if call.layer is not None}
-    assert list(seen) == list(own) and len(seen) == LAYERS[kind]
-    for layer, call in seen.items():
+    recorded = {call.layer: call for call in calls if call.layer is not None}
+    assert list(recorded) == list(own) and len(recorded) == LAYERS[kind]
+    for layer, call in recorded.items():
         assert call.tokens is not None and call.tokens.grid == GRIDS[kind] and call.module == names[layer]
         assert all(torch.equal(a, b) for a, b in zip((call.query, call.key, call.value), own[layer], strict=True))
     assert torch.equal(run(model, given), before)
@@ -174,7 +174,7 @@ def test_a_layer_that_does_not_run_exactly_once_is_told(kind: str) -> None:
     name, attention = list(attention_modules(model).items())[1]
     own = attention.processor
 
-    def idle(attn: Any, states: Tensor, encoder_hidden_states: Any = None, *_: Any, **named: Any) -> Any:
+    def idle(attn: Any, states: Tensor, encoder_hidden_states: Any = None, *_: Any, **kwargs: Any) -> Any:
         return states if kind == "wan" else (states, encoder_hidden_states)
 
     with watch(model, lambda _: None, layers=list(attention_modules(model))):
@@ -191,19 +191,19 @@ class Twice:
         self.processor = processor
 
     def __call__(
-        self, attn: Any, hidden_states: Tensor, encoder_hidden_states: Any = None, *rest: Any, **named: Any
+        self, attn: Any, hidden_states: Tensor, encoder_hidden_states: Any = None, *rest: Any, **kwargs: Any
     ) -> Any:
-        self.processor(attn, hidden_states, encoder_hidden_states, *rest, **named)
-        return self.processor(attn, hidden_states, encoder_hidden_states, *rest, **named)
+        self.processor(attn, hidden_states, encoder_hidden_states, *rest, **kwargs)
+        return self.processor(attn, hidden_states, encoder_hidden_states, *rest, **kwargs)
 
 
 def test_what_does_not_fit_is_refused(folder_of: Folder, tmp_path: Path) -> None:
     wan, cog = transformer("wan"), transformer("cogvideox-1.0")
     table = table_for("wan", folder_of("wan"))
 
-    def refused(message: str, model: Any, table: RoutingTable, **named: Any) -> None:
+    def refused(message: str, model: Any, table: RoutingTable, **kwargs: Any) -> None:
         with pytest.raises(ValueError, match=message):
-            adapters.route(model, table, **named)
+            adapters.route(model, table, **kwargs)
         assert not model._forward_hooks
 
     refused(r"no weights .*nowhere", wan, table, weights=tmp_path / "nowhere")

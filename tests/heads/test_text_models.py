@@ -33,7 +33,7 @@ def padded(texts: Tensor) -> dict[str, Tensor]:
 
 
 def test_padding_changes_neither_heads_nor_recall(model: nn.Module, tmp_path: Path) -> None:
-    found = []
+    result = []
     for inputs in ([{"input_ids": text[None]} for text in TEXTS], [padded(TEXTS)]):
         table, recall = heads.HeadTable(model, patterns=(NEAR.name,)), RecallTable("mean:ratio=0.5", blocks=(4,))
         for observe in (table, recall):
@@ -43,8 +43,8 @@ def test_padding_changes_neither_heads_nor_recall(model: nn.Module, tmp_path: Pa
                     model(**arguments)
         table.save(tmp_path / "heads.csv")
         rows = (pd.read_csv(tmp_path / "heads.csv"), pd.DataFrame(recall.rows))
-        found.append([frame.sort_values(["clip", "layer", "head"]).select_dtypes("number") for frame in rows])
-    for alone, together in zip(*found, strict=True):
+        result.append([frame.sort_values(["clip", "layer", "head"]).select_dtypes("number") for frame in rows])
+    for alone, together in zip(*result, strict=True):
         pd.testing.assert_frame_equal(alone.reset_index(drop=True), together.reset_index(drop=True), atol=1e-4)
 
 

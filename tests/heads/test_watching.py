@@ -51,9 +51,9 @@ def test_video_transformers_are_watched_without_a_line_for_their_class(name: str
     with watch(model, calls.append):
         assert torch.equal(run(model, arguments), before)
     assert torch.equal(run(model, arguments), before)
-    seen = [call for call in calls if call.layer is not None]
-    assert sorted(call.layer or 0 for call in seen) == list(range(layers))
-    for call in seen:
+    recorded = [call for call in calls if call.layer is not None]
+    assert sorted(call.layer or 0 for call in recorded) == list(range(layers))
+    for call in recorded:
         assert call.tokens is not None and call.tokens.parts == parts and call.query.shape[1] == 2
         assert call.tokens.grid == (Grid(1, 4, 4) if parts["video"] == 16 else Grid(3, 4, 6))
         torch.testing.assert_close(call.scores().softmax(-1) @ call.value, call.output(), rtol=1e-4, atol=1e-5)
@@ -69,11 +69,11 @@ def test_upscalers_are_watched_and_changed_without_a_line_for_their_class(name: 
         before = model(image)
         with watch(model, calls.append):
             assert torch.equal(model(image), before)
-        seen = [call for call in calls if call.layer is not None]
-        assert [(call.query.shape[1], call.tokens and call.tokens.grid) for call in seen] == expected
+        recorded = [call for call in calls if call.layer is not None]
+        assert [(call.query.shape[1], call.tokens and call.tokens.grid) for call in recorded] == expected
         with watch(model, change({(0, 0): window(1, 1)})):
             assert not torch.equal(model(image), before)
-    call = seen[-1]  # shifted windows, whose mask stays
+    call = recorded[-1]  # shifted windows, whose mask stays
     for pattern in (window(2, 4), parse_pattern("sliding-r1x2")):
         masked = call.scores().masked_fill(~pattern_mask(pattern, expected[-1][1]), -torch.inf)
         torch.testing.assert_close(call.attend(pattern), masked.softmax(-1) @ call.value, rtol=1e-4, atol=1e-5)
@@ -179,8 +179,8 @@ def test_what_cannot_be_watched_is_named() -> None:
     sageattention = types.ModuleType("sageattention.core")
     exec("def sageattn(x):\n    return x.contiguous()", vars(sageattention))
 
-    def refused(message: str, model: Any, observe: Any = lambda _: None, **named: Any) -> None:
-        with pytest.raises(ValueError, match=message), watch(model, observe, **named):
+    def refused(message: str, model: Any, observe: Any = lambda _: None, **kwargs: Any) -> None:
+        with pytest.raises(ValueError, match=message), watch(model, observe, **kwargs):
             model(torch.ones(1, 16, 2, 2, 2))
         assert "forward" not in vars(model)
 

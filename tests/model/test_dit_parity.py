@@ -101,15 +101,15 @@ def test_output_with_collapsed_prompts(network: Network, output: str) -> None:
 
 
 def test_every_stored_step_on_the_way(network: Network) -> None:
-    seen: dict[str, Tensor] = {}
+    recorded: dict[str, Tensor] = {}
 
     def keep(name: str) -> Callable[..., None]:
-        return lambda module, inputs, output: seen.update({name: output})
+        return lambda module, inputs, output: recorded.update({name: output})
 
     dit, stored = network.dit, network.recorded
     handles = [dit.text_embedding.register_forward_hook(keep("text_embedding_out"))]
     handles += [
-        dit.blocks[0].register_forward_pre_hook(lambda module, inputs: seen.update(patch_embedding_out=inputs[0]))
+        dit.blocks[0].register_forward_pre_hook(lambda module, inputs: recorded.update(patch_embedding_out=inputs[0]))
     ]
     for layer, block in enumerate(dit.blocks):
         handles.append(block.register_forward_hook(keep(f"block{layer}_out")))
@@ -119,15 +119,15 @@ def test_every_stored_step_on_the_way(network: Network) -> None:
     dit(network.inputs["x"], dit.condition(network.timestep, padded))
     for handle in handles:
         handle.remove()
-    seen["e"], seen["e0"] = dit.time_embedding(network.timestep, like=padded)
-    seen["sinusoid"] = timestep_embedding(network.timestep, dit.config.freq_dim)
-    seen |= {f"{name}_first8": tensor[:, :8] for name, tensor in seen.items()}
+    recorded["e"], recorded["e0"] = dit.time_embedding(network.timestep, like=padded)
+    recorded["sinusoid"] = timestep_embedding(network.timestep, dit.config.freq_dim)
+    recorded |= {f"{name}_first8": tensor[:, :8] for name, tensor in recorded.items()}
     compared = set(stored) - set(OUTPUTS)
-    assert compared and compared <= set(seen)
+    assert compared and compared <= set(recorded)
     for name in compared:
         # Steps on the way reach larger values than outputs do; one float32 rounding there is as much more.
         scale = max(1.0, stored[name].abs().max().item() / 4)
-        assert peak(sample(seen[name]), stored[name]) < TOLERANCE * scale, name
+        assert peak(sample(recorded[name]), stored[name]) < TOLERANCE * scale, name
 
 
 @pytest.mark.parametrize("case", ["base", "odd_head"])

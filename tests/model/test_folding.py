@@ -135,10 +135,10 @@ def test_forgetting_one_part_when_heads_move_would_show(forgotten: str) -> None:
 def test_probe_sees_every_layer_once_and_changes_no_bit() -> None:
     dit, x = small(), noise(1, 12, 2, 4, 6)
     condition = dit.condition(TIMESTEP, noise(1, 3, 10))
-    seen = []
-    probed = dit(x, condition, probe=lambda layer, q, k, v: seen.append((layer, q.shape, k.shape, v.shape)))
+    recorded = []
+    probed = dit(x, condition, probe=lambda layer, q, k, v: recorded.append((layer, q.shape, k.shape, v.shape)))
     assert torch.equal(probed, dit(x, condition))
-    assert seen == [(layer, *3 * [(1, 4, 12, 12)]) for layer in range(2)]
+    assert recorded == [(layer, *3 * [(1, 4, 12, 12)]) for layer in range(2)]
 
 
 def test_inputs_that_do_not_split_into_patches_are_refused() -> None:

@@ -92,11 +92,11 @@ def steps(decoder: WanDecoder, z: Tensor) -> list[State]:
 def test_states_are_copies_of_one_size_that_a_step_leaves_alone() -> None:
     decoder = PAIRS[2][0]
     states = steps(decoder, latents(4, 2, 3))
-    sizes = [[tuple(each.shape) for each in state] for state in states]
+    sizes = [[tuple(item.shape) for item in state] for state in states]
     assert sizes[0] == sizes[1] == sizes[2] and len(sizes[0]) == 2 + 2 * (2 + 4 * 3) + 2
     for state in states:
-        assert all(each.untyped_storage().nbytes() == each.numel() * each.element_size() for each in state)
-    before = [each.clone() for each in states[1]]
+        assert all(item.untyped_storage().nbytes() == item.numel() * item.element_size() for item in state)
+    before = [item.clone() for item in states[1]]
     latent = latents(1, 2, 3, seed=9)[:, :, 0]
     once, twice = (decoder.step(latent, states[1])[0] for _ in range(2))
     assert torch.equal(once, twice)
@@ -151,16 +151,16 @@ def test_half_precision_is_as_good_as_diffusers() -> None:
 
 
 def test_the_attention_in_the_middle_is_fused(monkeypatch: pytest.MonkeyPatch) -> None:
-    seen: list[int] = []
+    recorded: list[int] = []
     plain = torch.nn.functional.scaled_dot_product_attention
 
     def watched(q: Tensor, k: Tensor, v: Tensor) -> Tensor:
-        seen.append(torch._fused_sdp_choice(q, k, v))
+        recorded.append(torch._fused_sdp_choice(q, k, v))
         return plain(q, k, v)
 
     monkeypatch.setattr(torch.nn.functional, "scaled_dot_product_attention", watched)
     PAIRS[1][0].decode(latents(2, 3, 4))
-    assert len(seen) == 2 and SDPBackend.MATH.value not in seen  # that one holds all scores of a frame at once
+    assert len(recorded) == 2 and SDPBackend.MATH.value not in recorded  # that one holds all scores of a frame at once
 
 
 def test_the_norm_of_nothing_is_nothing() -> None:

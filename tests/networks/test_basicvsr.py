@@ -50,8 +50,8 @@ def loaded(request: pytest.FixtureRequest) -> Loaded:
 def test_pixels_are_those_of_the_official_code(loaded: Loaded) -> None:
     scene = rearrange(video.to_network(moving(3, 36, 44)), "t c h w -> 1 c t h w")
     with torch.inference_mode():
-        found = loaded.model(scene)[0, :, :, 17, 31].T.flatten() / 2 + 0.5
-    torch.testing.assert_close(found, torch.tensor(OFFICIAL[loaded.model.name]), rtol=1e-4, atol=1e-5)
+        result = loaded.model(scene)[0, :, :, 17, 31].T.flatten() / 2 + 0.5
+    torch.testing.assert_close(result, torch.tensor(OFFICIAL[loaded.model.name]), rtol=1e-4, atol=1e-5)
 
 
 class RampFlow(nn.Module):

@@ -179,11 +179,11 @@ def test_state_lasts_for_one_clip_and_the_users_module_is_unchanged() -> None:
 
 
 def test_state_that_cannot_be_reset_is_rejected_but_noise_is_not() -> None:
-    seen: list[Tensor] = []
+    recorded: list[Tensor] = []
 
     def leaky(frames: Tensor) -> Tensor:
-        seen.append(frames.mean(dim=0, keepdim=True))
-        return up(0.9 * frames + 0.1 * seen[max(len(seen) - 2, 0)])
+        recorded.append(frames.mean(dim=0, keepdim=True))
+        return up(0.9 * frames + 0.1 * recorded[max(len(recorded) - 2, 0)])
 
     with pytest.raises(detection.StateLeakError):
         load(leaky)

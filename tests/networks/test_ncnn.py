@@ -28,10 +28,10 @@ def compact(convolutions: int) -> nn.Module:
 
 def test_weights_come_back_in_half_precision(tmp_path: Path) -> None:
     (tmp_path / "a.bin").write_bytes(stored(compact(2).state_dict()))
-    found = ncnn.read_weights(tmp_path / "a.bin", compact(2))
-    assert found.keys() == compact(2).state_dict().keys()
+    result = ncnn.read_weights(tmp_path / "a.bin", compact(2))
+    assert result.keys() == compact(2).state_dict().keys()
     for name, tensor in compact(2).state_dict().items():
-        assert torch.equal(found[name], tensor.half().float() if tensor.ndim == 4 else tensor)
+        assert torch.equal(result[name], tensor.half().float() if tensor.ndim == 4 else tensor)
 
 
 @pytest.mark.parametrize(

@@ -217,11 +217,11 @@ def test_bench_scores_counts_and_times_a_file(
 ) -> None:
     monkeypatch.setattr("oasis.benchmark.timing.SIZE", (2, 24, 32))
     monkeypatch.setattr("oasis.report.board.figures.write_plots", lambda *_: [])
-    truth = moving(6, 64, 96)
+    gt = moving(6, 64, 96)
     for name in ("gt", "lq"):
         (tmp_path / "data" / name).mkdir(parents=True)
-    video.write_clip(tmp_path / "data/gt/a", truth, 25)
-    video.write_clip(tmp_path / "data/lq/a", F.avg_pool2d(truth.float(), 2).round().byte(), 25)
+    video.write_clip(tmp_path / "data/gt/a", gt, 25)
+    video.write_clip(tmp_path / "data/lq/a", F.avg_pool2d(gt.float(), 2).round().byte(), 25)
     methods = {
         "file": window_file,
         "declared": loader.ModelSpec(str(window_file), window_padding="replicate"),

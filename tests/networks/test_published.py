@@ -34,6 +34,6 @@ def test_pixels_are_those_of_others(name: str, published: Callable[..., Path], m
     monkeypatch.setitem(weights.WEIGHTS, name, replace(weight, sources=packages))
     monkeypatch.setenv("OASIS_WEIGHTS", str(published(name)))
     with torch.inference_mode():
-        found = networks.load(name).model.network(moving(1, 36, 44) / 255)[0]
-    levels = torch.stack([255 * found[:, row, column] for row, column in PLACES]).flatten()
+        result = networks.load(name).model.network(moving(1, 36, 44) / 255)[0]
+    levels = torch.stack([255 * result[:, row, column] for row, column in PLACES]).flatten()
     torch.testing.assert_close(levels, torch.tensor(PIXELS[name]), rtol=0, atol=0.1)

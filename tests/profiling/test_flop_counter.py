@@ -52,7 +52,7 @@ def test_operators_match_a_count_by_hand(name, mode):
     with mode():
         count = count_flops(model, torch.rand(shape))
     assert (count.total, count.macs) == (2 * macs, macs)
-    assert count.parameters == sum(each.numel() for each in model.parameters())
+    assert count.parameters == sum(item.numel() for item in model.parameters())
 
 
 def test_modules_are_charged_however_they_are_called():

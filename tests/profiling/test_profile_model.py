@@ -119,7 +119,7 @@ def test_a_size_beyond_memory_is_counted_exactly_and_leaves_nothing_behind():
     assert profile.macs == np.prod(HUGE) * UPSAMPLER and not profile.estimated
     assert (profile.parameters, profile.stored_parameters) == (1344, 1374)
     assert [(row.module, row.type) for row in profile.modules] == [("up", "Sequential"), ("up.0", "Conv2d")]
-    assert not any(each.is_meta for each in (*GRIDS.values(), ones(16), loaded.model.network.mean))
+    assert not any(item.is_meta for item in (*GRIDS.values(), ones(16), loaded.model.network.mean))
     with pytest.raises(UserError, match="40x4320x7680 cannot be timed"):
         profile_model(loaded, HUGE, time=True, device="cpu")
 

@@ -75,7 +75,7 @@ def test_the_reduced_model_is_a_plain_module_with_the_users_call(redundant):
     model, _, report = redundant
     fast, clip = report.reduce(), planted.clips(1, frames=2, side=24, seed=5)[0][None]
     assert type(fast) is planted.Net and all(weight.requires_grad for weight in fast.parameters())
-    assert sum(each.numel() for each in fast.parameters()) < 0.7 * sum(each.numel() for each in model.parameters())
+    assert sum(item.numel() for item in fast.parameters()) < 0.7 * sum(item.numel() for item in model.parameters())
     buffer = io.BytesIO()
     torch.save(fast, buffer)
     with torch.no_grad():
@@ -86,9 +86,9 @@ def test_the_reduced_model_is_a_plain_module_with_the_users_call(redundant):
 
 def test_the_users_module_is_unchanged(redundant):
     model, before, _ = redundant
-    assert model.training and all(each.requires_grad and each.grad is None for each in model.parameters())
-    assert all(torch.equal(before[name], each) for name, each in model.state_dict().items())
-    assert not any(each._forward_hooks or each._forward_pre_hooks for each in model.modules())
+    assert model.training and all(item.requires_grad and item.grad is None for item in model.parameters())
+    assert all(torch.equal(before[name], item) for name, item in model.state_dict().items())
+    assert not any(item._forward_hooks or item._forward_pre_hooks for item in model.modules())
 
 
 def test_a_report_saves_figures_and_folders_but_not_over_other_files(redundant, tmp_path):
@@ -126,7 +126,7 @@ def test_cuda_finds_what_the_cpu_finds(monkeypatch):
     model = planted.Net(dead_block=True)
     on_cuda, on_cpu = (analyze(model, device=device).importance for device in ("cuda", "cpu"))
     assert list(on_cuda["module"]) == list(on_cpu["module"])
-    blocks = [list(each.query("axis == 'blocks'")["importance"]) for each in (on_cuda, on_cpu)]
+    blocks = [list(item.query("axis == 'blocks'")["importance"]) for item in (on_cuda, on_cpu)]
     assert blocks[0] == pytest.approx(blocks[1], rel=0.1, abs=1e-9)
 
 
@@ -175,8 +175,8 @@ def test_short_clips_and_failed_distillation_cost_only_themselves():
     options = SMALL | CONVENTION | {"calibration": stills, "axes": "channels,blocks", "finetune": 2}
     with pytest.warns(UserWarning) as caught:
         report = oasis.analyze(LateFusion(), [*LQ, LQ[0][:1]], **options)
-    said = " ".join(str(each.message) for each in caught)
-    assert "clip-3" in said and "--finetune" in said
+    output = " ".join(str(item.message) for item in caught)
+    assert "clip-3" in output and "--finetune" in output
     assert {"channels", "blocks", "combined"} == set(report.variants["axis"])
     assert report.reduce(finetune=0)(LQ[0][None]).shape == (1, 3, 3, 32, 32)
 
@@ -248,7 +248,7 @@ def test_no_clip_both_calibrates_and_judges():
     clean = planted.clips(6, side=48)
     cropping = Cropping(frames=2, crop=(16, 16), scale=2, max_clips=6, degradation="bicubic")
     calibration, held_out = load_samples(None, clean, None, cropping)
-    assert [each.name[-1] for each in (*calibration, *held_out)] == list("024135")
+    assert [item.name[-1] for item in (*calibration, *held_out)] == list("024135")
     assert held_out[0].lq.shape == (2, 3, 16, 16) and held_out[0].gt.shape == (2, 3, 32, 32)
     with pytest.raises(UserError, match="--calibration"):
         load_samples(None, clean[:2], clean[:2], cropping)

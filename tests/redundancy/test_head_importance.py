@@ -28,7 +28,7 @@ def test_the_estimate_is_the_error_of_ablation():
     table = oasis.head_importance(model, lambda: model(image), [PIXEL], passes=32)
     assert table["importance"][0] == 0
     assert list(table["importance"]) == pytest.approx(ablation(model, lambda: model(image), table), rel=0.25, abs=1e-12)
-    assert all(each.requires_grad and each.grad is None for each in model.parameters())
+    assert all(item.requires_grad and item.grad is None for item in model.parameters())
 
 
 @pytest.mark.usefixtures("counted_time")

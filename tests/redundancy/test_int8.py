@@ -48,8 +48,8 @@ def by_hand(layer, x):
 def test_the_kernel_agrees_with_rounding_by_hand(kind, options):
     plain, layer, x = converted(**options)
     if kind == "extreme":
-        for each in (plain, layer):
-            each.weight.sign_()
+        for item in (plain, layer):
+            item.weight.sign_()
     x = INPUTS[kind](x)
     # A value halfway between two levels may round either way.
     torch.testing.assert_close(layer(x), by_hand(plain, x), atol=5e-3, rtol=0)
@@ -66,7 +66,7 @@ def test_it_saves_compiles_counts_and_follows_its_weights(has_kernel, monkeypatc
     assert torch.equal(torch.load(io.BytesIO(buffer.getvalue()), weights_only=False)(x), output)
     assert torch.equal(torch.compile(layer, fullgraph=True, backend="aot_eager")(x), output)
     assert count_flops(layer, x).total == count_flops(plain, x).total
-    layer.load_state_dict({name: -each for name, each in plain.state_dict().items()})
+    layer.load_state_dict({name: -item for name, item in plain.state_dict().items()})
     torch.testing.assert_close(layer(x), -output)
     layer.weight.data.neg_()  # as a moving average of weights does
     layer.bias.data.neg_()
@@ -90,5 +90,5 @@ def test_an_untried_layout_is_not_used_for_batches():
 
 def test_gradients_pass_through_the_rounding():
     plain, layer, x = converted()
-    own, exact = (torch.autograd.grad(each(x.requires_grad_()).sum(), x)[0] for each in (layer, plain))
+    own, exact = (torch.autograd.grad(item(x.requires_grad_()).sum(), x)[0] for item in (layer, plain))
     torch.testing.assert_close(own, exact, atol=0.02, rtol=0)

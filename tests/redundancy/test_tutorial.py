@@ -16,7 +16,7 @@ def test_the_tutorial_ends_with_a_figure_a_smaller_model_and_a_table(tmp_path, m
     for cell in json.loads(NOTEBOOK.read_text(encoding="utf-8"))["cells"]:
         if cell["cell_type"] == "code":
             exec("".join(cell["source"]), names)
-    full, fast = (sum(each.numel() for each in names[name].parameters()) for name in ("net", "fast"))
+    full, fast = (sum(item.numel() for item in names[name].parameters()) for name in ("net", "fast"))
     assert fast < 0.8 * full
     assert (tmp_path / "redundancy.pdf").read_bytes().startswith(b"%PDF")
     assert "fast" in (tmp_path / "table.tex").read_text(encoding="utf-8")

@@ -33,7 +33,7 @@ def texts(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sections, "TEXTS_FOLDER", tmp_path)
 
 
-def _write(folder: Path, name: str = "first", about: str = "tiny", **given: Any) -> Section:
+def _write(folder: Path, name: str = "first", about: str = "tiny", **kwargs: Any) -> Section:
     folder.mkdir()
     (folder / "rows 1.csv").write_text("clip,value\n<i>,0.123456\nNA,3\n", encoding="utf-8")
     findings = [Finding("rho 0.5 (0.2 to 0.7) <b>", "shown"), Finding("none", "not shown")]
@@ -41,7 +41,7 @@ def _write(folder: Path, name: str = "first", about: str = "tiny", **given: Any)
     figure.subplots().plot([0, 1])
     links = {"../other/index.html": "the heads"}
     record = {**RECORD, "model": about}
-    return sections.write_section(folder, name, findings, {"map": figure}, record, links=links, what="heads", **given)
+    return sections.write_section(folder, name, findings, {"map": figure}, record, links=links, what="heads", **kwargs)
 
 
 def test_a_chapter_comes_back_as_it_was_written(tmp_path: Path) -> None:
@@ -55,7 +55,7 @@ def test_a_chapter_comes_back_as_it_was_written(tmp_path: Path) -> None:
 
 
 def test_what_cannot_be_drawn_or_said_costs_only_itself(tmp_path: Path) -> None:
-    def said() -> Iterator[Finding]:
+    def output() -> Iterator[Finding]:
         yield Finding("first", "shown")
         raise KeyError("second")
 
@@ -66,9 +66,9 @@ def test_what_cannot_be_drawn_or_said_costs_only_itself(tmp_path: Path) -> None:
         texts.read_text(encoding="utf-8").replace("  map:", "  other: {alt: '', caption: ''}\n  map:"), encoding="utf-8"
     )
     with pytest.warns(UserWarning) as warned:
-        chapter = sections.write_section(tmp_path, "first", said(), figures, RECORD, what="heads")
-    assert [str(each.message).partition(" could")[0] for each in warned] == ["first: some sentences", "map.png"]
-    assert [picture["name"] for picture in chapter.pictures] == ["other"] and (tmp_path / "other.svg").is_file()
+        chapter = sections.write_section(tmp_path, "first", output(), figures, RECORD, what="heads")
+    assert [str(item.message).partition(" could")[0] for item in warned] == ["first: some sentences", "map.png"]
+    assert [image["name"] for image in chapter.pictures] == ["other"] and (tmp_path / "other.svg").is_file()
     assert [finding.text for finding in chapter.findings] == ["first"] and not (tmp_path / "map.png").exists()
     page = (tmp_path / "index.html").read_text(encoding="utf-8")
     assert "rows%201.csv" in page and "other.png" in page and "map.png" not in page

@@ -20,12 +20,12 @@ def test_shares_become_heads_and_heads_a_label() -> None:
 @given(st.lists(st.floats(0.01, 100), min_size=1, max_size=3), st.integers(1, 40))
 def test_every_head_gets_a_pattern_and_no_share_is_off_by_a_head(weights: list[float], heads: int) -> None:
     names = ["global", "frame", "window-8x8"][: len(weights)]
-    found = patterns_by_shares(
+    result = patterns_by_shares(
         ",".join(f"{name}={weight!r}" for name, weight in zip(names, weights, strict=True)), heads
     )
-    assert len(found) == heads
+    assert len(result) == heads
     for pattern, weight in zip((GLOBAL, FRAME, window(8, 8)), weights, strict=False):
-        assert abs(found.count(pattern) - heads * weight / sum(weights)) < 1
+        assert abs(result.count(pattern) - heads * weight / sum(weights)) < 1
 
 
 @pytest.mark.parametrize(

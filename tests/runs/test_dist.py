@@ -112,20 +112,20 @@ def test_a_job_that_always_kills_its_worker_is_lost_and_the_others_are_not() -> 
 
 def test_a_run_that_is_stopped_starts_no_job_again(monkeypatch: pytest.MonkeyPatch) -> None:
     started: list[int] = []
-    found = {0: Future[int](), 1: Future[int]()}
-    found[0].set_result(0)
+    result = {0: Future[int](), 1: Future[int]()}
+    result[0].set_result(0)
 
     class Dying:
         def submit(self, function: object, job: int) -> Future[int]:
             started.append(job)
-            return found[job]
+            return result[job]
 
         def shutdown(self) -> None: ...
 
     monkeypatch.setattr(dist, "process_pool", lambda workers: Dying())
     answers = dist.run_jobs(square, [0, 1], workers=2)
     assert next(answers) == (0, 0)
-    threading.Timer(0.1, found[1].set_exception, [BrokenProcessPool()]).start()
+    threading.Timer(0.1, result[1].set_exception, [BrokenProcessPool()]).start()
     answers.close()  # type: ignore[attr-defined]
     assert sorted(started) == [0, 1]
 

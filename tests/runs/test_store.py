@@ -90,10 +90,10 @@ def test_a_stopped_run_goes_on_after_an_update_and_says_when_a_source_that_it_us
 ) -> None:
     runs.Store(tmp_path / "run").check_settings({"seed": 0}, "scratch.work")
     (package / name).write_text(PACKAGE[name] + "CHANGED = 1\n")
-    with warnings.catch_warnings(record=True) as said:
+    with warnings.catch_warnings(record=True) as output:
         warnings.simplefilter("always")
         runs.Store(tmp_path / "run").check_settings({"seed": 0}, "scratch.work")
-    assert [f"scratch/{name} changed" in str(each.message) for each in said] == [True] * (name in USED)
+    assert [f"scratch/{name} changed" in str(item.message) for item in output] == [True] * (name in USED)
 
 
 @pytest.mark.parametrize("updated", ["oasis", "torch"])
@@ -162,12 +162,12 @@ def test_a_script_is_a_source_of_its_own(tmp_path: Path) -> None:
 def test_the_studies_hash_all_that_decides_their_numbers() -> None:
     needed = {"routing", "model/cost", "model/attention", "data", "video"}
     for module in ("oasis.studies.harm.measure", "oasis.benchmark.runner"):
-        found = {
+        result = {
             parent.as_posix()
             for name in runs.hash_sources(module)
             for parent in Path(name).relative_to("oasis").parents
         }
-        assert needed <= found and not {"cli", "train"} & found
+        assert needed <= result and not {"cli", "train"} & result
     assert {"oasis/score/metrics/vmaf.py", "oasis/score/registry/measures.yaml"} <= set(
         runs.hash_sources("oasis.score.clip")
     )

@@ -43,16 +43,16 @@ def film(seed: int) -> Film:
     folder = Path(skimage.__file__).parent / "data"
     photograph = np.array(Image.open(folder / ("astronaut.png", "coffee.png", "chelsea.png")[seed % 3]).convert("RGB"))
     frames, (height, width) = int(random.integers(12, 19)), ((96, 128), (120, 160), (200, 256))[int(random.integers(3))]
-    x, y = (int(each) for each in random.integers(1, 4, 2))
+    x, y = (int(item) for item in random.integers(1, 4, 2))
     while True:
         top, left = (
             int(random.integers(0, whole - size - frames * step))
             for whole, size, step in zip(photograph.shape, (height, width), (y, x), strict=False)
         )
         starts = [(top + y * t, left + x * t) for t in range(frames)]
-        found = np.stack([photograph[row : row + height, column : column + width] for row, column in starts])
-        if all(np.abs(np.diff(found[0].mean(-1), axis=axis)).mean() > 4 for axis in (0, 1)):  # neither sky nor wall
-            return found
+        result = np.stack([photograph[row : row + height, column : column + width] for row, column in starts])
+        if all(np.abs(np.diff(result[0].mean(-1), axis=axis)).mean() > 4 for axis in (0, 1)):  # neither sky nor wall
+            return result
 
 
 def noisy(frames: Film, random: np.random.Generator) -> Film:
@@ -130,7 +130,7 @@ def _slid(frames: Film, x: int, y: int) -> Film:
 
 
 def _moved_halfway(truth: Film, made: Film, random: np.random.Generator) -> Faulty:
-    k, x, y = _middle(made, random), *(int(each) for each in random.integers(1, 5, 2))
+    k, x, y = _middle(made, random), *(int(item) for item in random.integers(1, 5, 2))
     output = made.copy()
     output[k:] = _slid(output[k:], -x, y)
     return Faulty(output=output, cause=f"from about frame|{LATE}", fits=_first(k))  # a pan looks like either
@@ -143,14 +143,14 @@ def _cropped(truth: Film, made: Film, random: np.random.Generator) -> Faulty:
 
 
 def _cropped_in_the_middle(truth: Film, made: Film, random: np.random.Generator) -> Faulty:
-    rows, columns = (slice(cut, -cut) for cut in (int(each) for each in random.integers(1, 9, 2)))
+    rows, columns = (slice(cut, -cut) for cut in (int(item) for item in random.integers(1, 9, 2)))
     part = (slice(None), rows, columns)
     policy = f"crop:left={columns.start},top={rows.start}"
     return Faulty(output=made[part], cause=SIZE, fits={"common": (WHOLE, part), policy: (WHOLE, part)})
 
 
 def _moved(truth: Film, made: Film, random: np.random.Generator) -> Faulty:
-    x, y = (int(each) for each in random.integers(1, 7, 2))  # not along the motion, or it would look like a delay
+    x, y = (int(item) for item in random.integers(1, 7, 2))  # not along the motion, or it would look like a delay
     parts = (slice(None), slice(y, None), slice(-x)), (slice(None), slice(-y), slice(x, None))
     fits = {"common": parts, f"shift:x={x},y={-y}": parts}
     return Faulty(output=_slid(made, x, -y), cause="registration places", fits=fits)
@@ -158,21 +158,21 @@ def _moved(truth: Film, made: Film, random: np.random.Generator) -> Faulty:
 
 def _resized(truth: Film, made: Film, random: np.random.Generator) -> Faulty:
     size = made.shape[2] + 16, made.shape[1] + 12
-    output = np.stack([cv2.resize(each, size, interpolation=cv2.INTER_CUBIC) for each in made])
+    output = np.stack([cv2.resize(item, size, interpolation=cv2.INTER_CUBIC) for item in made])
     return Faulty(output=output, cause=f"{SIZE}.*resized as a whole")
 
 
 def _in_bars(truth: Film, made: Film, random: np.random.Generator) -> Faulty:
     output = np.zeros_like(made)
     height, width = made.shape[1:3]
-    for frame, each in zip(output, made, strict=True):
-        frame[8:-8] = cv2.resize(each, (width, height - 16), interpolation=cv2.INTER_AREA)
+    for frame, item in zip(output, made, strict=True):
+        frame[8:-8] = cv2.resize(item, (width, height - 16), interpolation=cv2.INTER_AREA)
     return Faulty(output=output, cause="registration|registered|colours")
 
 
 def _other_film(truth: Film, made: Film, random: np.random.Generator) -> Faulty:
     other = noisy(film(int(random.integers(100, 200)) * 3 + 1), random)
-    output = np.stack([cv2.resize(each, truth.shape[2:0:-1]) for each in other])
+    output = np.stack([cv2.resize(item, truth.shape[2:0:-1]) for item in other])
     output = output[np.arange(len(truth)) % len(output)]
     return Faulty(output=np.ascontiguousarray(output[:, ::-1]), cause="registered|frames|registration")
 

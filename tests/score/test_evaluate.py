@@ -47,8 +47,8 @@ def clips(pairs: Path) -> dict[str, np.ndarray]:
     }
 
 
-def score(*words: object) -> int:
-    return main(["score", "--workers", "1", *map(str, words)])
+def score(*args: object) -> int:
+    return main(["score", "--workers", "1", *map(str, args)])
 
 
 def read(path: str) -> pd.DataFrame:
@@ -84,9 +84,9 @@ FORMS: dict[str, Callable[[np.ndarray], Any]] = {
 
 @pytest.mark.parametrize("form", FORMS)
 def test_every_form_of_a_clip_has_the_psnr_of_its_pixels(clips: dict[str, np.ndarray], form: str) -> None:
-    output, truth = clips["outputs"][0, :2], clips["gt"][0, :2]
-    table = oasis.evaluate(FORMS[form](output), truth, "psnr@rgb", per="frame")
-    errors = np.square(output.astype(float) - truth).mean(axis=(1, 2, 3))
+    output, gt = clips["outputs"][0, :2], clips["gt"][0, :2]
+    table = oasis.evaluate(FORMS[form](output), gt, "psnr@rgb", per="frame")
+    errors = np.square(output.astype(float) - gt).mean(axis=(1, 2, 3))
     assert list(table["value"]) == pytest.approx(10 * np.log10(255**2 / errors))
 
 
@@ -116,14 +116,14 @@ def test_what_does_not_fit_gets_a_sentence(outputs: Any, options: dict[str, Any]
 
 
 def test_the_gate_refuses_arrays_and_says_what_would_do(clips: dict[str, np.ndarray]) -> None:
-    output, truth = clips["outputs"][0, :, :88], clips["gt"][0]
+    output, gt = clips["outputs"][0, :, :88], clips["gt"][0]
     with pytest.raises(ValueError, match="align=common"):
-        oasis.evaluate(output, truth, "psnr")
+        oasis.evaluate(output, gt, "psnr")
     with pytest.warns(UserWarning, match="psnr@y has no value"):
-        assert oasis.evaluate(output, truth, "psnr", strict=False)["mean"].isna().all()
+        assert oasis.evaluate(output, gt, "psnr", strict=False)["mean"].isna().all()
     rivals = {"whole": clips["outputs"][0]}
     with pytest.warns(UserWarning, match="lpips@alex has no value.*oasis fetch"):
-        table = oasis.evaluate(output, truth, "psnr,lpips", align="common", method="cut", rivals=rivals)
+        table = oasis.evaluate(output, gt, "psnr,lpips", align="common", method="cut", rivals=rivals)
     assert list(table["method"]) == ["cut", "cut", "whole", "whole"]
     assert table["mean"][0] == table["mean"][2]  # of the part that both show
 
@@ -143,9 +143,9 @@ def test_functions_in_memory_get_frames_or_the_whole_clip(clips: dict[str, np.nd
         return len(output)
 
     frames.whole_clip = True  # type: ignore[attr-defined]
-    output, truth = clips["outputs"][0], clips["gt"][0]
-    table = oasis.evaluate(output, truth, {"L1": torch.nn.L1Loss(), "colour": frames}).set_index("measure")["mean"]
-    error = np.abs(output / 255 - truth / 255).mean()
+    output, gt = clips["outputs"][0], clips["gt"][0]
+    table = oasis.evaluate(output, gt, {"L1": torch.nn.L1Loss(), "colour": frames}).set_index("measure")["mean"]
+    error = np.abs(output / 255 - gt / 255).mean()
     assert dict(table) == {"l1@own": pytest.approx(error), "colour@own-blind-clip": 6}
 
 

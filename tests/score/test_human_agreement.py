@@ -24,11 +24,11 @@ def rated(method: str, mos: float, lpips: float) -> dict[str, object]:
 
 
 def test_only_videos_that_people_tell_apart_count() -> None:
-    found = agree_with_people.pairs_from_one_input(
+    result = agree_with_people.pairs_from_one_input(
         [rated("a", 4, 0.1), rated("b", 3, 0.2), rated("c", 2.9, 0.15), rated("source", 5, 0)]
     )
-    assert [pair.apart for pair in found] == [True, True, False]
-    assert agree_with_people.agreement(found, "lpips-alex")["share"] == 1
+    assert [pair.apart for pair in result] == [True, True, False]
+    assert agree_with_people.agreement(result, "lpips-alex")["share"] == 1
 
 
 def test_committed_numbers_are_those_of_the_published_file(shared: Callable[[str], Path]) -> None:

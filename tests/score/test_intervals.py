@@ -42,11 +42,11 @@ def _plain(estimate, resampled, clips):
 @pytest.mark.parametrize("kind", ["normal", "gamma"])
 def test_intervals_of_means_hold_95_percent(clips: int, kind: str) -> None:
     generator = np.random.default_rng([clips, len(kind)])
-    draw, truth = {
+    draw, gt = {
         "normal": (lambda n: generator.normal(size=n), 0.0),
         "gamma": (lambda n: generator.gamma(3.0, size=n), 3.0),  # skewed, as divergences are
     }[kind]
-    assert 0.90 <= _covered(draw, truth, clips, intervals.percentile_interval) <= 0.98
+    assert 0.90 <= _covered(draw, gt, clips, intervals.percentile_interval) <= 0.98
 
 
 def test_plain_percentiles_are_too_narrow_at_few_clips() -> None:
@@ -75,7 +75,7 @@ def _shares_held(
     for weights, others in zip(_weights(clips, "clip"), _weights(clips, "other"), strict=True):
         one, more = generator.normal(size=(2, 48))
         two = other(one, more)
-        noisy = [each + generator.normal(size=(clips, 48)) for each in (one, two)]
+        noisy = [item + generator.normal(size=(clips, 48)) for item in (one, two)]
         estimate = statistic(noisy[0].mean(axis=0), noisy[1].mean(axis=0))
         resampled = statistic(weights @ noisy[0], others @ noisy[1])
         for name, method in methods.items():
@@ -218,14 +218,14 @@ lists = arrays(np.float64, st.tuples(st.just(2), st.integers(2, 12)), elements=s
 @given(lists)
 def test_rank_correlations_are_scipys(values: np.ndarray) -> None:
     one, other = values
-    for found, wanted in (
+    for result, wanted in (
         (intervals.spearman(one, other), stats.spearmanr),
         (intervals.kendall(one, other), stats.kendalltau),
     ):
         if len(set(one)) == 1 or len(set(other)) == 1:
-            assert found == 0
+            assert result == 0
         else:
-            assert found == pytest.approx(wanted(one, other).statistic, abs=1e-12)
+            assert result == pytest.approx(wanted(one, other).statistic, abs=1e-12)
 
 
 def test_many_resamples_at_once_are_each_alone(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -233,8 +233,8 @@ def test_many_resamples_at_once_are_each_alone(monkeypatch: pytest.MonkeyPatch) 
     one, other = generator.integers(0, 9, (2, 7, 3, 10)).astype(float)
     monkeypatch.setattr(intervals, "PAIRS_AT_ONCE", 100)  # so that there are several chunks
     for measure in (intervals.spearman, intervals.kendall):
-        each = [[measure(one[i, j], other[i, j]) for j in range(3)] for i in range(7)]
-        assert np.allclose(measure(one, other), each, rtol=0, atol=1e-12)
+        item = [[measure(one[i, j], other[i, j]) for j in range(3)] for i in range(7)]
+        assert np.allclose(measure(one, other), item, rtol=0, atol=1e-12)
 
 
 SMALL_DIFFERENCES = st.lists(st.integers(-4, 4), min_size=1, max_size=9)

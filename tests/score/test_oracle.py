@@ -46,7 +46,7 @@ def official(name: str) -> Judge:
     metric = pyiqa.create_metric(name, device="cpu")
 
     def judge(one: Picture, two: Picture) -> float:
-        tensors = (torch.from_numpy(np.ascontiguousarray(each)).permute(2, 0, 1)[None] / 255 for each in (one, two))
+        tensors = (torch.from_numpy(np.ascontiguousarray(item)).permute(2, 0, 1)[None] / 255 for item in (one, two))
         return float(metric(*tensors))
 
     return judge
@@ -77,8 +77,10 @@ def scored(output: Film, truth: Film, folder: Path, measures: Sequence[str], ali
 def wrong(rows: list[Score], cause: str, output: Film, truth: Film, judges: dict[str, Judge]) -> str:
     """Return what is wrong with the answer, "" if it agrees with all judges or refuses and names the cause."""
     if cause:
-        said = {f"{row.status}: {row.reason}" for row in rows}
-        return "" if all(re.search(f"failed: .*({cause})", each) for each in said) else f"should be refused; {said}"
+        message = {f"{row.status}: {row.reason}" for row in rows}
+        return (
+            "" if all(re.search(f"failed: .*({cause})", item) for item in message) else f"should be refused; {message}"
+        )
     for row in rows:
         if row.status != "ok" or row.value is None:
             return f"should be scored; {row.reason}"
@@ -91,15 +93,15 @@ def wrong(rows: list[Score], cause: str, output: Film, truth: Film, judges: dict
 def problems_of(name: str, seed: int, judges: dict[str, Judge], folder: Path) -> dict[str, str]:
     """Return by policy what is wrong with the answer to a fault, "" where nothing is."""
     random = np.random.default_rng([seed, *name.encode()])
-    truth = film(seed)
-    faulty = FAULTS[name](truth, noisy(truth, random), random)
+    gt = film(seed)
+    faulty = FAULTS[name](gt, noisy(gt, random), random)
     cases: dict[str, tuple[str, Part, Part]] = {"none": (faulty.cause, WHOLE, WHOLE)}
     cases |= {policy: ("", *parts) for policy, parts in faulty.fits.items()}
-    found = {}
-    for number, (policy, (cause, shown, seen)) in enumerate(cases.items()):
-        rows = scored(faulty.output, truth, folder / f"{seed}-{number}", list(judges), policy)
-        found[policy] = wrong(rows, cause, cut(faulty.output, shown), cut(truth, seen), judges)
-    return found
+    result = {}
+    for number, (policy, (cause, shown, recorded)) in enumerate(cases.items()):
+        rows = scored(faulty.output, gt, folder / f"{seed}-{number}", list(judges), policy)
+        result[policy] = wrong(rows, cause, cut(faulty.output, shown), cut(gt, recorded), judges)
+    return result
 
 
 @pytest.mark.parametrize(
@@ -117,7 +119,7 @@ def test_every_fault_in_several_films_by_all_judges(name: str, tmp_path: Path) -
     judges = {measure: make() for measure, make in ALL.items()}
     seeds = range(list(FAULTS).index(name) % 2, 4, 2)  # two of the four videos, alternating between faults
     problems = {seed: problems_of(name, seed, judges, tmp_path) for seed in seeds}
-    assert not any(any(each.values()) for each in problems.values()), json.dumps(problems, indent=1)
+    assert not any(any(item.values()) for item in problems.values()), json.dumps(problems, indent=1)
 
 
 RUNS = ("dense", "again", "sparse")
@@ -134,9 +136,9 @@ def generated(names: str, folder: Path) -> dict[str, float]:
     """Write two seeds of two prompts by three runs; return by run the mean PSNR of luma against the first."""
     likeness = {name: list[float]() for name in RUNS}
     for number, (prompt, seed) in enumerate((prompt, seed) for prompt in ("a_cat", "a_boat") for seed in (1, 2)):
-        truth = film(number)
+        gt = film(number)
         for run_number, name in enumerate(RUNS):
-            made = noisy(truth, np.random.default_rng([number, run_number]))
+            made = noisy(gt, np.random.default_rng([number, run_number]))
             first = made if name == "dense" else first
             likeness[name].append(np.mean([psnr_of_luma(*pair) for pair in zip(made, first, strict=True)]))
             called = NAMES[names].format(prompt=prompt, seed=seed, run=run_number, number=number)
@@ -154,14 +156,14 @@ def test_verify_compares_the_same_seeds_or_says_what_to_do(
     likeness = generated(names, tmp_path)
     monkeypatch.chdir(tmp_path)
     status = main(["verify", "dense", "sparse", "--again", "again", "--metrics", "psnr@y", "--json", "--workers", "1"])
-    said = capsys.readouterr()
+    output = capsys.readouterr()
     if names == "times in place of seeds":  # nobody can know which belong together
         assert status == 2
-        assert_mentions(said.err, "--names")
+        assert_mentions(output.err, "--names")
         return
-    (found,) = json.loads(said.out)["measures"]
-    assert found["clips"] == 4
-    assert found["loss"] == pytest.approx(likeness["again"] - likeness["sparse"], abs=0.01)
+    (result,) = json.loads(output.out)["measures"]
+    assert result["clips"] == 4
+    assert result["loss"] == pytest.approx(likeness["again"] - likeness["sparse"], abs=0.01)
 
 
 def test_joined_tables_are_compared_as_one_or_refused(
@@ -171,10 +173,10 @@ def test_joined_tables_are_compared_as_one_or_refused(
     monkeypatch.chdir(tmp_path)
     losses = []
     for number in range(2):
-        truth = film(number)
-        save(truth, tmp_path / f"gt{number}/clip{number}")
-        made = [noisy(truth, np.random.default_rng([number, run_number])) for run_number in range(2)]
-        losses.append(np.subtract(*(np.mean([*map(psnr_of_luma, each, truth)]) for each in made)))
+        gt = film(number)
+        save(gt, tmp_path / f"gt{number}/clip{number}")
+        made = [noisy(gt, np.random.default_rng([number, run_number])) for run_number in range(2)]
+        losses.append(np.subtract(*(np.mean([*map(psnr_of_luma, item, gt)]) for item in made)))
         for name, frames in zip(("base", "fast"), made, strict=True):
             save(frames, tmp_path / f"{name}{number}/clip{number}")
             arguments = ["--metrics", "psnr@y", "--method", name, "--workers", "1", "--out", f"{name}{number}.csv"]
@@ -183,9 +185,9 @@ def test_joined_tables_are_compared_as_one_or_refused(
         Path(f"{name}.csv").write_bytes(b"".join(Path(f"{name}{number}.csv").read_bytes() for number in range(2)))
     capsys.readouterr()
     status = main(["verify", "base.csv", "fast.csv", "--margin", "psnr=0.1", "--json"])
-    said = capsys.readouterr()
-    if said.out:
-        (found,) = json.loads(said.out)["measures"]
-        assert found["clips"] == 2 and found["loss"] == pytest.approx(np.mean(losses), abs=0.01)
+    output = capsys.readouterr()
+    if output.out:
+        (result,) = json.loads(output.out)["measures"]
+        assert result["clips"] == 2 and result["loss"] == pytest.approx(np.mean(losses), abs=0.01)
     else:
-        assert status == 2 and re.search("header|second table", said.err), said.err
+        assert status == 2 and re.search("header|second table", output.err), output.err

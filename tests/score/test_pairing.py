@@ -31,14 +31,14 @@ def test_frames_pair_by_the_numbers_in_their_names(
     tmp_path: Path, output: list, truth: list, pairs: list | None
 ) -> None:
     output, truth = list(output), list(truth)
-    found = pairing.pair_frames_by_name(clip(tmp_path / "output", output), clip(tmp_path / "truth", truth))
+    result = pairing.pair_frames_by_name(clip(tmp_path / "output", output), clip(tmp_path / "truth", truth))
     if pairs is None:
-        assert found == []
+        assert result == []
         return
-    one = [number for number, kept in zip(output, found[0].output, strict=True) if kept]
-    two = [number for number, kept in zip(truth, found[0].other, strict=True) if kept]
+    one = [number for number, kept in zip(output, result[0].output, strict=True) if kept]
+    two = [number for number, kept in zip(truth, result[0].other, strict=True) if kept]
     assert list(zip(one, two, strict=True)) == pairs
-    assert found[0].consecutive == (len(pairs) == 1)
+    assert result[0].consecutive == (len(pairs) == 1)
 
 
 def test_a_number_that_counts_nothing_pairs_nothing(tmp_path: Path) -> None:
@@ -48,8 +48,8 @@ def test_a_number_that_counts_nothing_pairs_nothing(tmp_path: Path) -> None:
 
 def test_a_video_of_one_frame_pairs_with_the_first_of_a_folder_with_gaps(tmp_path: Path) -> None:
     video.write_clip(tmp_path / "output.mkv", torch.zeros(1, 3, 16, 16, dtype=torch.uint8), 25)
-    found = pairing.pair_frames_by_name(tmp_path / "output.mkv", clip(tmp_path / "truth", [0, 5, 10]))
-    assert found == [pairing.PairedFrames((True,), (True, False, False))]
+    result = pairing.pair_frames_by_name(tmp_path / "output.mkv", clip(tmp_path / "truth", [0, 5, 10]))
+    assert result == [pairing.PairedFrames((True,), (True, False, False))]
 
 
 PROMPTS = ("A red boat on a lake", "A red boat on the sea", "The street at night")

@@ -21,18 +21,18 @@ def test_ground_truth_beside_its_input_is_found(tmp_path: Path, place: str, data
     beside = {"{clip}/original": "{clip}/bicubic", "{clip}/truth": "{clip}/blur4", "GT/{clip}": "LR/{clip}"}.get(
         place, "val_sharp_bicubic/X4/{clip}"
     )
-    truth = clips(tmp_path / "set", *(each.replace("{clip}", name) for name in names for each in (place, beside)))
+    gt = clips(tmp_path / "set", *(item.replace("{clip}", name) for name in names for item in (place, beside)))
     outputs = clips(tmp_path / "results", *names)
-    planned = plan(ScoreRequest(outputs=outputs, gt=truth, dataset=dataset, metrics="psnr"))
+    planned = plan(ScoreRequest(outputs=outputs, gt=gt, dataset=dataset, metrics="psnr"))
     assert {job.clip: job.reference for job in planned.jobs} == {
-        name: truth / place.replace("{clip}", name) for name in names
+        name: gt / place.replace("{clip}", name) for name in names
     }
     assert all(job.output for job in planned.jobs)
 
 
 def test_names_that_a_user_gives_hold_for_whole_names(tmp_path: Path) -> None:
-    truth = clips(tmp_path / "set", "a/original", "a/input", "b/original", "b/input")
-    asked = ScoreRequest(outputs=clips(tmp_path / "results", "a", "b"), gt=truth, names=("{clip}={clip}/original",))
+    gt = clips(tmp_path / "set", "a/original", "a/input", "b/original", "b/input")
+    asked = ScoreRequest(outputs=clips(tmp_path / "results", "a", "b"), gt=gt, names=("{clip}={clip}/original",))
     assert [(job.clip, job.output is not None) for job in plan(asked).jobs] == [
         ("a/original", True),
         ("b/original", True),
@@ -40,17 +40,17 @@ def test_names_that_a_user_gives_hold_for_whole_names(tmp_path: Path) -> None:
 
 
 def test_one_clip_among_its_versions(tmp_path: Path) -> None:
-    truth = clips(tmp_path / "calendar", "original", "bicubic")
-    (job,) = plan(ScoreRequest(outputs=clips(tmp_path, "mine") / "mine", gt=truth)).jobs
-    assert job.reference == truth / "original"
+    gt = clips(tmp_path / "calendar", "original", "bicubic")
+    (job,) = plan(ScoreRequest(outputs=clips(tmp_path, "mine") / "mine", gt=gt)).jobs
+    assert job.reference == gt / "original"
 
 
 def test_clips_that_are_called_like_versions_are_clips(tmp_path: Path) -> None:
-    truth, outputs = (clips(tmp_path / root, "original", "remake") for root in ("set", "results"))
-    assert [job.clip for job in plan(ScoreRequest(outputs=outputs, gt=truth)).jobs] == ["original", "remake"]
+    gt, outputs = (clips(tmp_path / root, "original", "remake") for root in ("set", "results"))
+    assert [job.clip for job in plan(ScoreRequest(outputs=outputs, gt=gt)).jobs] == ["original", "remake"]
 
 
 def test_clips_without_an_input_are_named(tmp_path: Path) -> None:
-    truth, outputs = (clips(tmp_path / root, "a", "b") for root in ("set", "results"))
-    asked = ScoreRequest(outputs=outputs, gt=truth, lq=clips(tmp_path / "lq", "a", "c"))
+    gt, outputs = (clips(tmp_path / root, "a", "b") for root in ("set", "results"))
+    asked = ScoreRequest(outputs=outputs, gt=gt, lq=clips(tmp_path / "lq", "a", "c"))
     assert plan(asked).notes == (f"{tmp_path / 'lq'}: no input for: b",)

@@ -278,8 +278,8 @@ def test_two_paths_and_short_names_are_enough(
 ) -> None:
     words = [word if word.startswith("--") else str(pairs / word) for word in (*given, *named)]
     assert main(["score", *words, "--metrics", "psnr,ssim", "--out", str(tmp_path / "out"), "--workers", "1"]) == 0
-    said = capsys.readouterr()
-    assert "psnr means psnr@y" in said.err and "ssim means ssim@y" in said.err and "3/3" in said.out
+    output = capsys.readouterr()
+    assert "psnr means psnr@y" in output.err and "ssim means ssim@y" in output.err and "3/3" in output.out
 
 
 @pytest.mark.parametrize("words", [[], ["a", "b", "c"], ["a", "b", "--outputs", "c"]])
@@ -361,8 +361,8 @@ def test_datasets_are_listed_shown_and_checked(pairs: Path, capsys: pytest.Captu
 @pytest.mark.parametrize("side", ["output", "reference"])
 def test_the_matrix_of_untagged_video_is_advised_stated_and_recorded(tmp_path: Path, side: str) -> None:
     clip = builtin.render_clip("chelsea-zoom", frames=3, height=192, width=256)
-    truth, untagged = tmp_path / "truth.mkv", tmp_path / "untagged.mp4"
-    video.write_clip(truth, frames_to_tensor(clip.hr), 25)
+    gt, untagged = tmp_path / "truth.mkv", tmp_path / "untagged.mp4"
+    video.write_clip(gt, frames_to_tensor(clip.hr), 25)
     with av.open(str(untagged), "w") as container:
         stream = container.add_stream("libx264", rate=25, options={"crf": "5"})
         stream.width, stream.height, stream.pix_fmt = 256, 192, "yuv444p"
@@ -373,7 +373,7 @@ def test_the_matrix_of_untagged_video_is_advised_stated_and_recorded(tmp_path: P
             )
             container.mux(stream.encode(frame))
         container.mux(stream.encode(None))
-    clips = {"outputs": untagged, "gt": truth} if side == "output" else {"outputs": truth, "gt": untagged}
+    clips = {"outputs": untagged, "gt": gt} if side == "output" else {"outputs": gt, "gt": untagged}
     _, (row,) = scored(tmp_path, tmp_path / "out", metrics="psnr@rgb", **clips)
     assert row.status == "failed" and row.reason.endswith(f": --align matrix:{side}=709")
     _, (row,) = scored(tmp_path, tmp_path / "out", metrics="psnr@rgb", align=f"matrix:{side}=709", **clips)
@@ -442,6 +442,6 @@ def test_tables_are_written_ever_more_rarely(pairs: Path, tmp_path: Path, monkey
     )
     monkeypatch.setattr("oasis.score.clip.score_clip", lambda job: ClipScores())
     sizes: list[int] = []
-    monkeypatch.setattr(tables, "write_rows", lambda *given: sizes.append(1))
+    monkeypatch.setattr(tables, "write_rows", lambda *args: sizes.append(1))
     run(planned, tmp_path / "out")
     assert len(sizes) < 10

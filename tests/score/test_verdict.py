@@ -72,11 +72,11 @@ def judge(losses: np.ndarray, margin: float) -> verdict.Verdict:
 def test_a_plan_has_as_many_clips_as_it_takes() -> None:
     """In 8 of 10 comparisons of a variant that is the same; the spread is that of published comparisons."""
     plans = verdict.plan_clips({"psnr": 0.5, "lpips": 0.02})
-    assert [each.measure for each in plans] == ["psnr@y", "lpips@alex"]
-    for each in plans:
-        assert each.clips is not None and 30 <= each.clips <= 50
-        losses = np.random.default_rng(0).normal(0, each.spread, (1000, each.clips))
-        assert (verdict.answers_from_losses(losses, each.margin)[2] == "same").mean() >= 0.75
+    assert [plan.measure for plan in plans] == ["psnr@y", "lpips@alex"]
+    for plan in plans:
+        assert plan.clips is not None and 30 <= plan.clips <= 50
+        losses = np.random.default_rng(0).normal(0, plan.spread, (1000, plan.clips))
+        assert (verdict.answers_from_losses(losses, plan.margin)[2] == "same").mean() >= 0.75
     losses = np.array([0.02, 0.18, -0.05, 0.11, 0.09, -0.08, 0.14, 0.01])
     more = verdict.count_missing_clips(losses, 0.1)
     assert more is not None
@@ -178,8 +178,8 @@ def test_several_variants_are_one_table_and_the_worst_decides(
     assert head == "| Variant | psnr@y | Answer |"
     assert fp8.startswith("| fp8 | 0.0050 (") and fp8.endswith(", same | **same** |") and "**worse**" in sparse
     assert main([*given, "--json"]) == 1
-    found = json.loads(capsys.readouterr().out)
-    assert [(arm["fast"], arm["answer"]) for arm in found["arms"]] == [("fp8", "same"), ("sparse", "worse")]
+    result = json.loads(capsys.readouterr().out)
+    assert [(arm["fast"], arm["answer"]) for arm in result["arms"]] == [("fp8", "same"), ("sparse", "worse")]
     assert main([*given, "--arm", f"few={paths[2]}"]) == 1  # worse comes before what cannot be compared
     assert main(["verify", base, "--arm", f"fp8={paths[0]}", "--arm", f"few={paths[2]}", "--margin", "psnr=0.1"]) == 3
     assert main(["verify", base, "--arm", f"|x={paths[2]}"]) == 2
@@ -273,4 +273,4 @@ def test_of_an_identical_variant_every_measure_is_the_same(tmp_path: Path) -> No
     base = Path(scores(tmp_path / "base.csv", BASE[:4]))
     record = verdict.compare_score_files(base, base, names=("base", "copy"), margins={}).record()
     assert record["answer"] == "same"
-    assert [(each["answer"], each["more"]) for each in record["measures"]] == [("same", None)]
+    assert [(item["answer"], item["more"]) for item in record["measures"]] == [("same", None)]

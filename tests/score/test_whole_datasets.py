@@ -58,8 +58,10 @@ def psnr(
 ) -> float:
     """Return the mean PSNR of RGB over the frames that both have, in the part of the reference that both show."""
     shown = [np.asarray(Image.open(path)).astype(float) for path in sorted(output.iterdir())]
-    seen = [np.asarray(Image.open(path)).astype(float) for path in sorted(reference.iterdir())][first:]
-    pairs = [(a[rows, columns], b[: len(a), : a.shape[1]][rows, columns]) for a, b in zip(shown, seen, strict=False)]
+    recorded = [np.asarray(Image.open(path)).astype(float) for path in sorted(reference.iterdir())][first:]
+    pairs = [
+        (a[rows, columns], b[: len(a), : a.shape[1]][rows, columns]) for a, b in zip(shown, recorded, strict=False)
+    ]
     return float(np.mean([10 * np.log10(255**2 / np.mean((a - b) ** 2)) for a, b in pairs]))
 
 
@@ -67,8 +69,8 @@ def scored(out: Path) -> dict[str, Score]:
     return {row.clip: row for row in tables.read_rows(out / "scores.csv", Score)[0]}
 
 
-def score(*words: object, metrics: str = "psnr@rgb") -> int:
-    return main(["score", *map(str, words), "--metrics", metrics, "--workers", "1"])
+def score(*args: object, metrics: str = "psnr@rgb") -> int:
+    return main(["score", *map(str, args), "--metrics", metrics, "--workers", "1"])
 
 
 @pytest.mark.parametrize("made", [{"multiple": 8}, {"most": 3}, {"first": 1}])
@@ -111,8 +113,8 @@ def test_several_methods_are_scored_on_what_all_of_them_show(
     times = Counter(path for path in decoded if results in path.parents)
     assert [*times.values()] == [2] * 6  # to know what it shows, and to be scored, however many there are
     rows, columns = slice(88), slice(120)
-    found = scored(tmp_path / "all" / "late")["car"]
-    assert found.value == pytest.approx(psnr(results / "late" / "car", gt / "car", rows, columns, first=1))
+    result = scored(tmp_path / "all" / "late")["car"]
+    assert result.value == pytest.approx(psnr(results / "late" / "car", gt / "car", rows, columns, first=1))
     capsys.readouterr()
     for other in ("eight", "late"):
         assert main(["verify", *(str(tmp_path / "all" / name / "scores.csv") for name in ("whole", other))]) == 0
@@ -140,10 +142,10 @@ def test_single_pictures_are_clips_of_one_frame(tmp_path: Path) -> None:
         for name, (height, width) in names.items():
             Image.fromarray(frames_of("car")[0, :height, :width] // step * step).save(tmp_path / place / f"{name}.png")
     assert score(tmp_path / "ours", tmp_path / "gt", "--out", tmp_path / "out") == 0
-    found = scored(tmp_path / "out")
-    assert list(found) == list(names)
+    result = scored(tmp_path / "out")
+    assert list(result) == list(names)
     wrong = frames_of("car")[0, :72, :80].astype(float) % 4
-    assert found["bird"].value == pytest.approx(10 * np.log10(255**2 / np.mean(wrong**2)))
+    assert result["bird"].value == pytest.approx(10 * np.log10(255**2 / np.mean(wrong**2)))
 
 
 @pytest.mark.parametrize("name", [b"\xc6\xfb\xb3\xb5", "Straße".encode("latin-1"), b"=1+1", b"-old", b"a\nb"])

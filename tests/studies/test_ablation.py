@@ -36,7 +36,7 @@ OPTIONS = ["--clips", "1", "--frames", "5", "--seeds", "1", "--workers", "1"]
 
 
 @pytest.fixture
-def place(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+def workspace(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     clip = builtin.render_clip("coffee-turn", frames=6, height=64, width=64)
     shards.write_shards(tmp_path / "shards", ClipCrops({clip.name: clip.hr}, "uneven"), [CropSize(**SIZE)], 40, seed=0)
     (tmp_path / "plan.json").write_text(json.dumps([STAGE]))
@@ -50,22 +50,22 @@ def place(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return tmp_path
 
 
-def ablate(place: Path, study: str, *options: str) -> int:
-    given = ["--shards", str(place / "shards"), "--stages", str(place / "plan.json"), *OPTIONS]
-    return main(["ablate", study, str(place / "work"), *given, *options])
+def ablate(workspace: Path, study: str, *options: str) -> int:
+    given = ["--shards", str(workspace / "shards"), "--stages", str(workspace / "plan.json"), *OPTIONS]
+    return main(["ablate", study, str(workspace / "work"), *given, *options])
 
 
 @pytest.mark.slow
 def test_routings_are_scored_before_and_after_training(
-    place: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture
+    workspace: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture
 ) -> None:
     monkeypatch.setattr("oasis.studies.profile.page.write_page", lambda folder: None)  # nothing here reads it
     every = ablation.routing_arms
     monkeypatch.setattr(
         ablation, "routing_arms", lambda path: [a for a in every(path) if a.name in ("dense", "uniform-frame")]
     )
-    assert ablate(place, "routing") == 0
-    rows, about = tables.read_rows(place / "work" / "routing.csv", tables.Ablation)
+    assert ablate(workspace, "routing") == 0
+    rows, about = tables.read_rows(workspace / "work" / "routing.csv", tables.Ablation)
     assert [(row.arm, row.seed, row.lq, row.measure) for row in rows] == [
         (arm, seed, lq, measure)
         for seed in (None, 0)
@@ -78,49 +78,49 @@ def test_routings_are_scored_before_and_after_training(
     assert dense.kl_total == 0 and frame.kl_total > 0 and frame.kl_total != frame_after.kl_total
     assert len({row.value for row in (dense, frame, dense_after, frame_after)}) == 4
     assert about["judged_on"] == ["chelsea-zoom"] and about["profiled_on"] == ["astronaut-zoom"]
-    trained = load_model(place / "work" / "trained" / "uniform-frame-seed-0" / "model")
+    trained = load_model(workspace / "work" / "trained" / "uniform-frame-seed-0" / "model")
     assert trained.trained and trained.weights_sha256 != load_model("tiny").weights_sha256
     printed = capsys.readouterr().out
-    assert str(place / "work" / "routing-kl.png") in printed and "ewarp@true-flow-x1000: chelsea-zoom" in printed
+    assert str(workspace / "work" / "routing-kl.png") in printed and "ewarp@true-flow-x1000: chelsea-zoom" in printed
 
-    before = (place / "work" / "routing.csv").read_bytes()
-    assert ablate(place, "routing") == 0
-    assert (place / "work" / "routing.csv").read_bytes() == before
-    assert ablate(place, "schedule") == 2
+    before = (workspace / "work" / "routing.csv").read_bytes()
+    assert ablate(workspace, "routing") == 0
+    assert (workspace / "work" / "routing.csv").read_bytes() == before
+    assert ablate(workspace, "schedule") == 2
     assert_mentions(capsys.readouterr().err, "error: study 'routing' 'schedule'")
     monkeypatch.setattr(ablation, "routing_arms", lambda path: [replace(every(path)[1], name="uniform-frame")])
-    assert ablate(place, "routing") == 2
+    assert ablate(workspace, "routing") == 2
     assert_mentions(capsys.readouterr().err.rpartition("error: ")[2], "uniform-frame routing")
 
 
 @pytest.mark.slow
-def test_schedules_start_anew_and_meet_both_kinds_of_clips(place: Path) -> None:
-    options = ["--arms", "constant,reversed", "--precision", "bf16", "--out", str(place / "rows.csv")]
-    assert ablate(place, "schedule", *options) == 0
-    rows, about = tables.read_rows(place / "rows.csv", tables.Ablation)
+def test_schedules_start_anew_and_meet_both_kinds_of_clips(workspace: Path) -> None:
+    options = ["--arms", "constant,reversed", "--precision", "bf16", "--out", str(workspace / "rows.csv")]
+    assert ablate(workspace, "schedule", *options) == 0
+    rows, about = tables.read_rows(workspace / "rows.csv", tables.Ablation)
     assert [(row.arm, row.lq, row.seed) for row in rows[::2]] == [
         (arm, lq, 0) for arm in ("constant", "reversed") for lq in ("standard", "uneven")
     ]
     assert rows[0].value != rows[2].value and {row.steps for row in rows} == {2}
     assert (
         about["trained_in_bf16"]
-        and json.loads((place / "work/trained/reversed-seed-0/run.json").read_text())["settings"]["bf16"]
+        and json.loads((workspace / "work/trained/reversed-seed-0/run.json").read_text())["settings"]["bf16"]
     )
-    assert (place / "rows-uneven.svg").exists()
+    assert (workspace / "rows-uneven.svg").exists()
 
 
 @pytest.mark.slow
 def test_schedules_are_judged_on_real_videos_good_and_bad_frames_apart(
-    place: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture
+    workspace: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture
 ) -> None:
     monkeypatch.setattr(quality, "LQ_SIZE", (16, 16))
-    (place / "videos").mkdir()
+    (workspace / "videos").mkdir()
     for seed, name in enumerate("abc"):
-        video.write_clip(place / "videos" / f"{name}.mkv", moving(5, 72, 72, seed=seed), builtin.FPS)
-    given = ["--model", "tiny", "--videos", str(place / "videos"), "--steps", "4", "--arms", "reversed,early"]
+        video.write_clip(workspace / "videos" / f"{name}.mkv", moving(5, 72, 72, seed=seed), builtin.FPS)
+    given = ["--model", "tiny", "--videos", str(workspace / "videos"), "--steps", "4", "--arms", "reversed,early"]
     options = [*given, "--clips", "3", "--seeds", "2"]
-    assert ablate(place, "schedule", *options) == 0
-    rows, about = tables.read_rows(place / "work" / "schedule.csv", tables.Ablation)
+    assert ablate(workspace, "schedule", *options) == 0
+    rows, about = tables.read_rows(workspace / "work" / "schedule.csv", tables.Ablation)
     assert {(row.arm, row.seed, row.steps) for row in rows} == {
         ("untrained", None, 0),
         *((arm, seed, 4) for arm in ("reversed", "early") for seed in (0, 1)),
@@ -128,21 +128,23 @@ def test_schedules_are_judged_on_real_videos_good_and_bad_frames_apart(
     assert {row.lq for row in rows} == {"standard", "uneven-bad", "uneven-good"}
     assert [stage["name"] for stage in about["stages"]] == ["first-pixel", "second-pixel"]
     assert re.search(r"uneven-good: early .+ reversed: ", capsys.readouterr().out)
-    before = (place / "work" / "schedule.csv").read_bytes()
-    assert ablate(place, "schedule", *options) == 0 and (place / "work" / "schedule.csv").read_bytes() == before
-    assert ablate(place, "schedule", *options, "--clips", "1") == 0  # the same networks, and no score of other clips
-    fewer, _ = tables.read_rows(place / "work" / "schedule.csv", tables.Ablation)
+    before = (workspace / "work" / "schedule.csv").read_bytes()
+    assert ablate(workspace, "schedule", *options) == 0 and (workspace / "work" / "schedule.csv").read_bytes() == before
+    assert (
+        ablate(workspace, "schedule", *options, "--clips", "1") == 0
+    )  # the same networks, and no score of other clips
+    fewer, _ = tables.read_rows(workspace / "work" / "schedule.csv", tables.Ablation)
     assert fewer == [row for row in rows if row.clip == "a"]
 
 
 def test_videos_that_are_too_small_are_refused_before_anything_is_trained(
-    place: Path, capsys: pytest.CaptureFixture
+    workspace: Path, capsys: pytest.CaptureFixture
 ) -> None:
-    (place / "videos").mkdir()
-    video.write_clip(place / "videos" / "small.mkv", moving(5, 32, 48), builtin.FPS)
-    assert ablate(place, "schedule", "--videos", str(place / "videos")) == 2
+    (workspace / "videos").mkdir()
+    video.write_clip(workspace / "videos" / "small.mkv", moving(5, 32, 48), builtin.FPS)
+    assert ablate(workspace, "schedule", "--videos", str(workspace / "videos")) == 2
     assert_mentions(capsys.readouterr().err, "small 48x32 192x128")
-    assert not (place / "work").exists()
+    assert not (workspace / "work").exists()
 
 
 def test_rules_are_compared_at_the_cost_of_their_controls() -> None:
@@ -169,8 +171,8 @@ def test_rules_are_compared_at_the_cost_of_their_controls() -> None:
     ],
 )
 def test_bad_requests_are_one_sentence(
-    place: Path, capsys: pytest.CaptureFixture, study: str, option: str, value: str, facts: str
+    workspace: Path, capsys: pytest.CaptureFixture, study: str, option: str, value: str, facts: str
 ) -> None:
-    assert ablate(place, study, option, value) == 2
+    assert ablate(workspace, study, option, value) == 2
     assert_mentions(capsys.readouterr().err, facts)
-    assert not (place / "work").exists()
+    assert not (workspace / "work").exists()

@@ -28,7 +28,7 @@ DENSE = tables.Ablation(
 
 def rows(measure: str = "psnr@y", step: float = 1.0) -> list[tables.Ablation]:
     """Three clips; random is worse than dense by 1, 2 and 3 before training, by 0, 1 and 2 with both seeds after."""
-    found = []
+    result = []
     for clip, loss in (("a", 1.0), ("b", 2.0), ("c", 3.0)):
         for seed, steps, gain in ((None, 0, 0.0), (0, 5, 1.0), (1, 5, 1.0)):
             dense = replace(DENSE, clip=clip, seed=seed, steps=steps, measure=measure, value=30.0 + (seed or 0))
@@ -39,15 +39,15 @@ def rows(measure: str = "psnr@y", step: float = 1.0) -> list[tables.Ablation]:
                 "kl_total": 9.0,
                 "seconds_ratio": 0.7,
             }
-            found += [dense, replace(dense, **other, value=dense.value - step * (loss - gain))]
-    return found
+            result += [dense, replace(dense, **other, value=dense.value - step * (loss - gain))]
+    return result
 
 
 @pytest.mark.parametrize(("measure", "step"), [("psnr@y", 1.0), ("gmsd@pyiqa", -1.0)])
 def test_differences_are_paired_by_clip_and_seed_and_positive_where_better(measure: str, step: float) -> None:
-    found = differences_to_reference(pd.DataFrame(rows(measure, step))).set_index(["arm", "trained"])
-    assert found.loc[("dense", 0), "difference"] == found.loc[("dense", 1), "difference"] == 0
-    before, after = found.loc[("random-0", 0)], found.loc[("random-0", 1)]
+    result = differences_to_reference(pd.DataFrame(rows(measure, step))).set_index(["arm", "trained"])
+    assert result.loc[("dense", 0), "difference"] == result.loc[("dense", 1), "difference"] == 0
+    before, after = result.loc[("random-0", 0)], result.loc[("random-0", 1)]
     assert before["difference"] == -2 and after["difference"] == -1
     assert before["low"] < -3 and before["high"] > -1  # of three clips little is known of others
     assert (after["low"], after["high"]) == pytest.approx((before["low"] + 1, before["high"] + 1))  # seeds add no clips
@@ -57,22 +57,22 @@ def test_differences_are_paired_by_clip_and_seed_and_positive_where_better(measu
 def test_measures_that_are_best_at_zero_count_by_their_distance_to_it() -> None:
     table = pd.DataFrame(rows("ewarp_excess@true-flow-x1000"))
     table["value"] = table["arm"].map({"dense": 2.0, "random-0": -3.0})
-    found = differences_to_reference(table).set_index(["arm", "trained"])
-    assert found.loc[("random-0", 0), "difference"] == found.loc[("random-0", 1), "difference"] == -1
+    result = differences_to_reference(table).set_index(["arm", "trained"])
+    assert result.loc[("random-0", 0), "difference"] == result.loc[("random-0", 1), "difference"] == -1
 
 
 def test_rows_come_back_and_pictures_are_equal_each_time(tmp_path: Path) -> None:
     path = tmp_path / "routing.csv"
     tables.write_rows(path, tables.Ablation, rows(), {"frames": 5})
-    found, about = tables.read_rows(path, tables.Ablation)
-    assert found == rows() and about["frames"] == 5
+    result, about = tables.read_rows(path, tables.Ablation)
+    assert result == rows() and about["frames"] == 5
     written = list(write_figures(path))
-    assert [each.name for each in written] == [
+    assert [item.name for item in written] == [
         "routing-differences.csv",
         *(f"routing-{name}.{kind}" for name in ("standard", "kl") for kind in ("png", "svg")),
     ]
-    first = {each: each.read_bytes() for each in written}
-    assert first == {each: each.read_bytes() for each in write_figures(path)}
+    first = {item: item.read_bytes() for item in written}
+    assert first == {item: item.read_bytes() for item in write_figures(path)}
     assert min(Image.open(tmp_path / "routing-standard.png").size) > 100
 
 
@@ -80,7 +80,7 @@ def test_arms_scored_while_they_learn_show_how_their_differences_move(tmp_path: 
     early = [replace(row, steps=2, value=row.value - (row.arm != "dense")) for row in rows() if row.steps]
     path = tmp_path / "routing.csv"
     tables.write_rows(path, tables.Ablation, [*rows(), *early], {})
-    assert {"routing-by-steps.csv", "routing-by-steps.png"} < {each.name for each in write_figures(path)}
+    assert {"routing-by-steps.csv", "routing-by-steps.png"} < {item.name for item in write_figures(path)}
     growth = pd.read_csv(tmp_path / "routing-by-steps.csv").set_index(["arm", "steps"])["difference"]
     assert growth["random-0"].to_dict() == {2: -2, 5: -1} and not growth["dense"].any()
     last = pd.read_csv(tmp_path / "routing-differences.csv").set_index(["arm", "trained"])["difference"]

@@ -49,9 +49,9 @@ def test_a_condition_is_a_probe_of_the_clips_it_says(model: Path, tmp_path: Path
         lq = np.stack(list(recipes.apply_recipe(recipe, builtin.render_clip(name).hr, noise)))
         taken.append((name, frames_to_tensor(lq[:5, 4:20, 10:26])))
     wanted = probe.measure_heads(OasisAdapter(loaded), taken, [parse_pattern(name) for name in PATTERNS]).heads
-    found = read_heads(path)
-    assert found["timestep"].unique() == [200.0]
-    pd.testing.assert_frame_equal(found, wanted, check_dtype=False, rtol=1e-5, atol=1e-6)
+    result = read_heads(path)
+    assert result["timestep"].unique() == [200.0]
+    pd.testing.assert_frame_equal(result, wanted, check_dtype=False, rtol=1e-5, atol=1e-6)
 
 
 def test_each_condition_changes_what_it_says_and_nothing_else(model: Path, tmp_path: Path) -> None:
@@ -86,7 +86,7 @@ def test_what_is_there_is_kept_and_other_conditions_are_refused(
 ) -> None:
     made: list[str] = []
     run = probe.measure_heads
-    monkeypatch.setattr(probe, "measure_heads", lambda *given, **options: made.append("") or run(*given, **options))
+    monkeypatch.setattr(probe, "measure_heads", lambda *args, **options: made.append("") or run(*args, **options))
     both = [SMALL, other("seed", "1", seed=1)]
     first = conditions.probe_conditions(str(model), tmp_path, both, patterns=PATTERNS)
     before = {name: path.read_bytes() for name, path in first.items()}
@@ -101,13 +101,13 @@ def test_what_is_there_is_kept_and_other_conditions_are_refused(
 
 
 def test_weights_that_come_with_a_routing_are_probed_dense() -> None:
-    found, routed = conditions._load_dense("tiny-routed", "cpu", None).loaded, load_model("tiny-routed")
-    assert all(pattern == GLOBAL for layer in found.model.dit.patterns for pattern in layer)
-    assert found.weights_sha256 == routed.weights_sha256
+    result, routed = conditions._load_dense("tiny-routed", "cpu", None).loaded, load_model("tiny-routed")
+    assert all(pattern == GLOBAL for layer in result.model.dit.patterns for pattern in layer)
+    assert result.weights_sha256 == routed.weights_sha256
     dense = checkpoint.load(Path(oasis.__file__).parent / "assets" / "tiny-routed").model.eval()
     lq = mini_models.moving(5, 12, 12).transpose(0, 1)[None] / 127.5 - 1
     with torch.inference_mode():
-        one, other, another = (each(lq) for each in (found.model, dense, routed.model))
+        one, other, another = (item(lq) for item in (result.model, dense, routed.model))
     assert torch.allclose(one, other, atol=1e-5) and not torch.allclose(one, another, atol=1e-3)
 
 

@@ -82,9 +82,9 @@ def test_a_variant_is_the_routed_network_up_to_rounding(kind):
         routed.fold_constants()
         with torch.inference_mode():
             expected = routed.latents(dense.lq)
-        found = dense.changed(dict(zip(variant.heads, variant.patterns, strict=True)))
-        torch.testing.assert_close(found, expected, rtol=1e-12, atol=1e-12)
-        assert (found - dense.latents).abs().max() > 1e-6
+        result = dense.changed(dict(zip(variant.heads, variant.patterns, strict=True)))
+        torch.testing.assert_close(result, expected, rtol=1e-12, atol=1e-12)
+        assert (result - dense.latents).abs().max() > 1e-6
 
 
 def test_a_routed_network_is_refused():

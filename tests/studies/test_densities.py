@@ -74,7 +74,7 @@ def test_tables_are_compared_beside_the_windows_of_one(tmp_path: Path, monkeypat
     (tmp_path / "hunyuan-13b-windows").write_text(json.dumps(places))
     assert main(["stability", "heads", "--out", str(tmp_path / "out")]) == 0
     chapter = read_section(tmp_path / "out")
-    assert [picture["name"] for picture in chapter.pictures] == ["needs", "steps", "matrix", "windows"]
+    assert [image["name"] for image in chapter.pictures] == ["needs", "steps", "matrix", "windows"]
     assert re.search(r"67 ?% [^%]*window[^%]* 20 ?%", chapter.findings[5].text)
     pairs = pd.read_csv(tmp_path / "out" / "pairs.csv")
     assert list(pairs) == ["a", "b", "pattern", "measure", "value"]  # as `oasis stability` writes it of heads.csv

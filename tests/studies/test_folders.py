@@ -132,5 +132,5 @@ def test_the_profile_of_something_else_is_never_found(other: str) -> None:
         Path("kept/run.json").write_text(json.dumps({"model": "little"}))
         Path("kept/kept.json").unlink()
     request = replace(request, rule="uniform:pattern=global") if other == "frames" else request
-    found, wanted = (find_or_write_profile(request, Path(folder)) for folder in ("kept", "new"))
-    assert found.read_bytes() == wanted.read_bytes()
+    result, wanted = (find_or_write_profile(request, Path(folder)) for folder in ("kept", "new"))
+    assert result.read_bytes() == wanted.read_bytes()

@@ -26,7 +26,7 @@ STRETCH = stats.t.ppf(0.975, 2) / stats.norm.ppf(0.975) * (3 / 2) ** 0.5
 
 
 def rows(**changed):
-    found = []
+    result = []
     for (number, arm), ratio, clip in itertools.product(enumerate(WORTH), STEPS, CLIPS):
         for seed in (0, 1) if arm == RANDOM else (None,):
             psnr = WORTH[arm] + CLIP[clip] + 10 * ratio + (seed or 0)
@@ -38,8 +38,8 @@ def rows(**changed):
                 **dict.fromkeys(("latent_mse", "latent_mse_rel"), mse),
                 **{"latent_mse_total": -psnr, "psnr_to_dense": psnr, "psnr_y": psnr - 1, "psnr_y_dense": psnr},
             }
-            found.append(row | changed)
-    return pd.DataFrame(found)
+            result.append(row | changed)
+    return pd.DataFrame(result)
 
 
 def test_differences_are_paired_by_clip_and_step():

@@ -31,9 +31,9 @@ def test_a_panel_has_a_border_and_a_strip_of_all_frames():
     attention = np.zeros((2, 4, 6))
     attention[1, 0, 5] = 1
     panel = gallery.draw_panel(np.zeros((40, 60, 3), np.uint8), attention, (1, 2, 3), (0.0, 0.0, 1.0))
-    picture = panel[gallery.BORDER_WIDTH :, gallery.BORDER_WIDTH :]
-    assert tuple(picture[25, 35]) == (0, 1, 1) and tuple(panel[0, 0]) == (0, 0, 1)
-    strip = picture[40 : 40 + gallery.STRIP_HEIGHT, :60]
+    image = panel[gallery.BORDER_WIDTH :, gallery.BORDER_WIDTH :]
+    assert tuple(image[25, 35]) == (0, 1, 1) and tuple(panel[0, 0]) == (0, 0, 1)
+    strip = image[40 : 40 + gallery.STRIP_HEIGHT, :60]
     assert strip[:, 45].sum() > strip[:, 15].sum()
 
 

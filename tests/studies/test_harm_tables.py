@@ -56,14 +56,14 @@ def test_resamples_repeat_themselves_and_begin_with_the_sample():
 
 def rows_of(harm, clips=("a", "b"), together=1.0):
     """Rows of all variants of 2 layers of 3 heads where a joint harm is `together` times the sum of single ones."""
-    found = []
+    result = []
     for clip in clips:
         for variant in plan_head_changes((2, 3), PATTERNS, pairs=12, seed=3):
             single = sum(
-                harm(clip, *head, each.name) for head, each in zip(variant.heads, variant.patterns, strict=True)
+                harm(clip, *head, item.name) for head, item in zip(variant.heads, variant.patterns, strict=True)
             )
             value = float(single if variant.kind == "head" else together * single)
-            found.append(
+            result.append(
                 Harm(
                     clip=clip,
                     kind=variant.kind,
@@ -73,7 +73,7 @@ def rows_of(harm, clips=("a", "b"), together=1.0):
                     psnr_y_loss=None,
                 )
             )
-    return found
+    return result
 
 
 def harm_of(clip, layer, head, name):

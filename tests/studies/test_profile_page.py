@@ -23,7 +23,7 @@ def test_the_page_is_whole_needs_no_network_and_repeats_to_the_byte(make_run) ->
     folder = make_run()
     chapter = page.write_page(folder)
     text = (folder / "index.html").read_text(encoding="utf-8")
-    assert [picture["name"] for picture in chapter.pictures] == [
+    assert [image["name"] for image in chapter.pictures] == [
         *("looks", "routing", "kl-frame", "kl-window-8x8", "kl-scatter", "offset-profile")
     ]
     targets = re.findall(r'(?:src|href)="([^"]*)"', text)
@@ -108,9 +108,9 @@ def test_a_head_that_attends_to_one_frame_is_dark_on_the_others() -> None:
 def test_a_picture_shows_heat_where_attention_is_and_marks_the_query() -> None:
     heat = np.zeros((4, 6))
     heat[0, 5] = 1
-    picture = attention_maps.overlay(np.zeros((40, 60, 3), np.uint8), heat, (2, 3))
-    assert tuple(picture[25, 35]) == (0, 1, 1)  # row 2 of 4, column 3 of 6
-    assert picture[5, 55].sum() > 1.5 and picture[35, 5].sum() < 0.1
+    image = attention_maps.overlay(np.zeros((40, 60, 3), np.uint8), heat, (2, 3))
+    assert tuple(image[25, 35]) == (0, 1, 1)  # row 2 of 4, column 3 of 6
+    assert image[5, 55].sum() > 1.5 and image[35, 5].sum() < 0.1
 
 
 def test_a_clip_may_be_called_like_a_missing_value(make_run) -> None:

@@ -37,9 +37,9 @@ def test_a_part_left_out_is_a_part_whose_weights_are_zero(part, weights):
     state = emptied.loaded.model.state_dict()
     for name in ("weight", "bias"):
         state[f"dit.blocks.1.{weights}.{name}"].zero_()
-    found = run_without(whole, 1, part)
-    assert torch.equal(found, emptied.run(moving(5, 16, 16)))
-    assert not torch.equal(found, whole.run(moving(5, 16, 16)))
+    result = run_without(whole, 1, part)
+    assert torch.equal(result, emptied.run(moving(5, 16, 16)))
+    assert not torch.equal(result, whole.run(moving(5, 16, 16)))
 
 
 def test_a_layer_without_its_parts_is_a_shorter_network():
@@ -60,13 +60,13 @@ def test_what_is_seen_is_what_heads_found_and_layers_made_of_it(kind, tmp_path):
 
     with torch.inference_mode():
         model.run(frames, probe)
-    seen = alike.record_forward(model, frames)
-    assert {len(stream) for stream in seen.stream} == {model.grid(frames).tokens}
-    for layer, heads in enumerate(seen.heads):
+    recorded = alike.record_forward(model, frames)
+    assert {len(stream) for stream in recorded.stream} == {model.grid(frames).tokens}
+    for layer, heads in enumerate(recorded.heads):
         assert torch.allclose(heads, wanted[layer], atol=1e-5)
     with redundancy.replacing_outputs(torch.zeros_like, list(model.blocks[0].parts.values())):
         skipped = alike.record_forward(model, frames)
-    assert torch.equal(skipped.stream[0], seen.stream[0]) and torch.equal(skipped.stream[1], seen.stream[0])
+    assert torch.equal(skipped.stream[0], recorded.stream[0]) and torch.equal(skipped.stream[1], recorded.stream[0])
 
 
 def test_constants_come_back_after_a_change():
@@ -106,10 +106,10 @@ def by_matrices(x: torch.Tensor, y: torch.Tensor) -> float:
 def test_cka_is_that_of_the_matrices_of_tokens(seed, n, d, e):
     generator = torch.Generator().manual_seed(seed)
     one, other = (torch.randn(n, 2, width, generator=generator, dtype=torch.float64) + 3 for width in (d, e))
-    found = alike.cka(one, other)
+    result = alike.cka(one, other)
     for a in range(2):
         for b in range(2):
-            assert float(found[a, b]) == pytest.approx(by_matrices(one[:, a], other[:, b]), rel=1e-9, abs=1e-12)
+            assert float(result[a, b]) == pytest.approx(by_matrices(one[:, a], other[:, b]), rel=1e-9, abs=1e-12)
 
 
 def test_rotation_scale_and_shift_do_not_show_and_constants_score_nothing():
@@ -123,17 +123,17 @@ def test_tokens_that_moved_are_found_where_the_motion_leads():
     before = torch.randn(6, 8, 10, generator=torch.Generator().manual_seed(0), dtype=torch.float64)
     now = before.roll((1, 2), dims=(1, 2))  # what is at (y, x) now was at (y - 1, x - 2)
     motion = torch.tensor([-2.0, -1.0], dtype=torch.float64).expand(8, 10, 2)
-    found = alike.compare_tokens(now, before, motion, seed=0)
-    assert found["moved"] == pytest.approx((1, 1), abs=1e-12)
+    result = alike.compare_tokens(now, before, motion, seed=0)
+    assert result["moved"] == pytest.approx((1, 1), abs=1e-12)
     for place in ("same", "beside", "elsewhere"):
-        cosine, explained = found[place]
+        cosine, explained = result[place]
         assert abs(cosine) < 0.3 and explained == pytest.approx(-1, abs=0.5)
 
 
 def test_a_clip_without_motion_repeats_at_the_same_place():
     still = torch.randn(3, 4, 5, generator=torch.Generator().manual_seed(0), dtype=torch.float64)
-    found = alike.compare_tokens(still, still, torch.zeros(4, 5, 2, dtype=torch.float64), seed=0)
-    assert found["same"] == pytest.approx((1, 1)) and found["moved"] == pytest.approx((1, 1))
+    result = alike.compare_tokens(still, still, torch.zeros(4, 5, 2, dtype=torch.float64), seed=0)
+    assert result["same"] == pytest.approx((1, 1)) and result["moved"] == pytest.approx((1, 1))
 
 
 def test_motion_is_in_tokens_and_leads_backwards():

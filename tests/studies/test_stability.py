@@ -36,9 +36,11 @@ def read(paths: dict[str, Path], *, rule: str = "budget:ratio=0.5") -> list[Head
 
 
 def value(pairs: pd.DataFrame, measure: str, pattern: str = "", a: str = "a", b: str = "b") -> pd.Series:
-    found = pairs[(pairs["measure"] == measure) & (pairs["pattern"] == pattern) & (pairs["a"] == a) & (pairs["b"] == b)]
-    assert len(found) == 1
-    return found.iloc[0]
+    result = pairs[
+        (pairs["measure"] == measure) & (pairs["pattern"] == pattern) & (pairs["a"] == a) & (pairs["b"] == b)
+    ]
+    assert len(result) == 1
+    return result.iloc[0]
 
 
 def test_a_table_is_what_rules_see(tmp_path: Path) -> None:
@@ -138,12 +140,12 @@ def test_the_changed_share_by_hand(tmp_path: Path) -> None:
     other[0, 0, 0] = [9.0, 0.1]  # frame becomes window
     other[0, 1, 0] = [0.1, 9.0]  # global becomes frame
     paths = {
-        name: write(tmp_path / name / "heads.csv", np.repeat(each, 3, axis=0))
-        for name, each in (("a", kl), ("b", other))
+        name: write(tmp_path / name / "heads.csv", np.repeat(item, 3, axis=0))
+        for name, item in (("a", kl), ("b", other))
     }
-    found = read(paths, rule="threshold:tau=0.5")
-    assert value(stability.compare_pairs(found), "changed")["value"] == 0.5
-    rows = stability.patterns_of_heads(found, found[0])
+    result = read(paths, rule="threshold:tau=0.5")
+    assert value(stability.compare_pairs(result), "changed")["value"] == 0.5
+    rows = stability.patterns_of_heads(result, result[0])
     assert rows["pattern"].tolist() == [
         *("frame", "window-8x8", "global", "window-8x8"),
         *("window-8x8", "window-8x8", "frame", "window-8x8"),
@@ -163,8 +165,8 @@ def test_regret_is_against_the_best_of_every_choice(losses: np.ndarray, ratio: f
     rule = decide.Rule(name="budget", parameters={"ratio": ratio})
     one, other = (ChosenRouting(rule, Choices(patterns=patterns, pairs=pairs, loss=loss[None])) for loss in losses)
     chosen = one.chosen
-    every = [np.array(each) for each in itertools.product(range(3), repeat=4)]
-    best = min(losses[1][np.arange(4), each].sum() for each in every if pairs[each].sum() <= pairs[chosen].sum())
+    every = [np.array(item) for item in itertools.product(range(3), repeat=4)]
+    best = min(losses[1][np.arange(4), item].sum() for item in every if pairs[item].sum() <= pairs[chosen].sum())
     random = np.mean([losses[1][np.arange(4), chosen[list(order)]].sum() for order in itertools.permutations(range(4))])
     lost = losses[1][np.arange(4), chosen].sum() - best
     assert one.regret(other) == pytest.approx((lost, lost / (random - best) if lost else 0))
@@ -285,7 +287,7 @@ def test_order_of_rows_changes_nothing_and_equal_tables_give_equal_bytes(tmp_pat
     } <= set(names)
     for name in names:
         assert (tmp_path / "out-0" / name).read_bytes() == (tmp_path / "out-1" / name).read_bytes(), name
-    first, second = (stability.compare_pairs(read(each)) for each in (paths, shuffled))
+    first, second = (stability.compare_pairs(read(item)) for item in (paths, shuffled))
     pd.testing.assert_frame_equal(first, second, check_exact=True)
 
 
@@ -305,8 +307,8 @@ def test_the_command_writes_a_chapter(tmp_path: Path, capsys: pytest.CaptureFixt
     assert f"{worst:.2f} (" in next(finding.text for finding in chapter.findings if "lowest Spearman" in finding.text)
     page = (out / "index.html").read_text(encoding="utf-8")
     assert "<b>=" not in page and "other/&lt;b&gt;" in page
-    for picture in chapter.pictures:
-        assert (out / f"{picture['name']}.png").exists() and (out / f"{picture['name']}.svg").exists()
+    for image in chapter.pictures:
+        assert (out / f"{image['name']}.png").exists() and (out / f"{image['name']}.svg").exists()
 
 
 def test_one_table_has_intervals_and_the_curve_and_the_run_beside_it_says_whether_it_is_trained(tmp_path: Path) -> None:
@@ -331,14 +333,14 @@ def test_few_clips_have_no_intervals_and_say_so(tmp_path: Path) -> None:
 def test_parts_of_the_reference_are_held_against_each_other(tmp_path: Path) -> None:
     kl = drawn(14, 6)
     names = [f"clip-{number}" for number in range(6)]
-    found = read(
+    result = read(
         {
             "all": write(tmp_path / "all", kl),
             "content/first": write(tmp_path / "first", kl[:3], names[:3]),
             "content/second": write(tmp_path / "second", kl[3:], names[3:]),
         }
     )
-    (axis,) = stability_page.compare_axes(stability.compare_pairs(found), found[1:], found[0])
+    (axis,) = stability_page.compare_axes(stability.compare_pairs(result), result[1:], result[0])
     assert axis["spearman"]["pair"] == "content/first and content/second"
 
 

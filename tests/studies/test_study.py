@@ -65,21 +65,21 @@ class Studied(NamedTuple):
 
     def again(self, **changes: object) -> list[str]:
         """Run the study, or what is missing of it, on few pairs, draws and conditions, and return what it says."""
-        said: list[str] = []
+        output: list[str] = []
         with pytest.MonkeyPatch.context() as patch:
             ask_for_little(patch, pairs=4, frames=5, crop=(16, 16))
             request = dataclasses.replace(self.request, **changes)
-            run.write_study(run.Report(request=request, work=self.work, out=self.report, report_progress=said.append))
-        return said
+            run.write_study(run.Report(request=request, work=self.work, out=self.report, report_progress=output.append))
+        return output
 
 
 @pytest.fixture(scope="module")
 def studied(quick: None, undrawn: None, tmp_path_factory: pytest.TempPathFactory) -> Studied:
     folder = tmp_path_factory.mktemp("study")
     model = checkpoint(folder / "little", layers=2, heads=2, trained=False)
-    found = Studied(run.StudyRequest(model=str(model), cut=CUT), folder / "work", folder / "report")
-    found.again()
-    return found
+    result = Studied(run.StudyRequest(model=str(model), cut=CUT), folder / "work", folder / "report")
+    result.again()
+    return result
 
 
 def findings_of_report(report: Path, studies: set[str]) -> dict[str, str]:
@@ -90,8 +90,8 @@ def findings_of_report(report: Path, studies: set[str]) -> dict[str, str]:
         findings[name] = " ".join(finding.text for finding in chapter.findings)
         assert findings[name] and "nan" not in findings[name].split()
         assert chapter.title.replace("'", "&#39;") in page
-        for picture in (each["name"] for each in chapter.pictures):
-            assert f'src="{quote(f"{name}/{picture}.png")}"' in page and (path.parent / f"{picture}.svg").is_file()
+        for image in (item["name"] for item in chapter.pictures):
+            assert f'src="{quote(f"{name}/{image}.png")}"' in page and (path.parent / f"{image}.svg").is_file()
         assert all((path.parent / table["file"]).exists() for table in chapter.tables)
     assert {name.partition("/")[0] for name in findings} == studies
     return findings
@@ -178,10 +178,10 @@ def test_harm_is_what_a_whole_forward_says(studied: Studied) -> None:
 
 
 def test_a_frontier_executes_what_load_model_routes_on_held_out_clips(studied: Studied) -> None:
-    found, about = tables.read_rows(studied.report / "frontier" / "frontier.csv", tables.ExecutedRouting)
+    result, about = tables.read_rows(studied.report / "frontier" / "frontier.csv", tables.ExecutedRouting)
     clips = [sorted(builtin.builtin_clip_names(split)[:3]) for split in ("test", "train")]
     assert [list(about["clips"]), about["decided_on"]] == clips
-    rows = pd.DataFrame(found)
+    rows = pd.DataFrame(result)
     assert set(BUDGETS) < set(rows["arm"]) and {"uniform frame", "uniform window-8x8", "inverse KL"} < set(rows["arm"])
     stepped = rows[rows["ratio"].notna()]
     # The threshold's tau has steps, so it may end below; random arms cost what the budget over KL costs.
@@ -190,7 +190,7 @@ def test_a_frontier_executes_what_load_model_routes_on_held_out_clips(studied: S
     assert (costs[RANDOM] == costs["budget KL"]).all() and (costs["inverse KL"] == costs["budget KL"]).all()
     totals = stepped.pivot_table(index="ratio", columns="arm", values="kl_mean_total")
     assert (totals["budget KL"] <= totals["inverse KL"]).all() and (totals["budget KL"] < totals["inverse KL"]).any()
-    one = next(row for row in found if row.arm == "budget harm" and {*row.layers} > {"/", "G"})
+    one = next(row for row in result if row.arm == "budget harm" and {*row.layers} > {"/", "G"})
     clip = load_selected_clips("builtin-test", CUT)[0]
     (dense, _), (changed, _) = (
         whole_forward(studied.request.model, clip.lq, layers) for layers in (["GG", "GG"], one.layers.split("/"))
@@ -214,7 +214,7 @@ def test_the_chapters_of_redundancy_have_a_row_for_all_that_is_compared_and_repe
 
 
 def test_what_does_not_fit_is_one_sentence(studied: Studied, tmp_path: Path, capsys) -> None:
-    def said(*arguments: str) -> str:
+    def output(*arguments: str) -> str:
         capsys.readouterr()
         assert main([*arguments, "--workers", "1", "--device", "cpu"]) == 2
         return capsys.readouterr().err
@@ -230,9 +230,9 @@ def test_what_does_not_fit_is_one_sentence(studied: Studied, tmp_path: Path, cap
         "seeds 1": ["frontier", new, *harms, *mine, "--seeds", "1"],
         "harm weights": ["frontier", new, *harms, "--model", other],
     }.items():
-        assert_mentions(said(*arguments), facts)
+        assert_mentions(output(*arguments), facts)
     for model, facts in (("nope", "model 'nope'"), ("tiny-routed", "routed dense")):
-        assert_mentions(said("study", str(tmp_path / "none"), "--model", model), facts)
+        assert_mentions(output("study", str(tmp_path / "none"), "--model", model), facts)
         assert not (tmp_path / "none").exists()
 
 

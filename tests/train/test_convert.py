@@ -84,9 +84,9 @@ def test_the_fitted_embedding_shows_the_network_what_it_knows(tmp_path: Path) ->
     embedding, pretrained = model.dit.patch_embedding, transformer().patch_embedding
     encoder = module.read_encoder(tmp_path / "wan" / "Wan2.1_VAE.pth", SMALL.vae)
     batches = list(initialisation._fitting_batches(module.training_clips(None, "moderate"), (module.CROP,), 2026))
-    seen = torch.cat([embedding(unshuffle(batch.lq, 4)) for batch in batches])
+    recorded = torch.cat([embedding(unshuffle(batch.lq, 4)) for batch in batches])
     expected = torch.cat([pretrained(SMALL.clean_share * encoder.encode(batch.hr)) for batch in batches])
-    assert (seen - expected).var() < 0.9 * expected.var()
+    assert (recorded - expected).var() < 0.9 * expected.var()
 
 
 @pytest.mark.parametrize("dtype", [torch.bfloat16, torch.float16])

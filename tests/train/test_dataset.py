@@ -102,15 +102,15 @@ def test_background_processes_keep_the_order_of_batches(clips: dict[str, np.ndar
 def test_crops_are_degraded_inconsistently_as_often_as_asked(
     clips: dict[str, np.ndarray], family: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    seen: list[bool] = []
+    recorded: list[bool] = []
     source = ClipCrops(clips, family)
     original = corpus_module.degrade_randomly
-    monkeypatch.setattr(corpus_module, "degrade_randomly", lambda *args: seen.append(args[2]) or original(*args))
+    monkeypatch.setattr(corpus_module, "degrade_randomly", lambda *args: recorded.append(args[2]) or original(*args))
     size = (CropSize(batch=20, frames=1, height=32, width=32),)
     corpus = Corpus(source, size, seed=1, probability=lambda number: (0.0, 1.0, 0.5)[number])
     for number in range(3):
         corpus.batch(number)
-    assert sum(seen[:20]) == 0 and sum(seen[20:40]) == 20 and 4 <= sum(seen[40:]) <= 16
+    assert sum(recorded[:20]) == 0 and sum(recorded[20:40]) == 20 and 4 <= sum(recorded[40:]) <= 16
 
 
 def test_crops_come_from_inside_the_clip() -> None:
@@ -123,12 +123,12 @@ def test_crops_come_from_inside_the_clip() -> None:
 
 def test_augmentation_only_mirrors(clips: dict[str, np.ndarray]) -> None:
     whole = clips["clip0.mkv"][:9, :32, :32]
-    source, seen = ClipCrops({"whole": whole}, "moderate"), set()
+    source, recorded = ClipCrops({"whole": whole}, "moderate"), set()
     for seed in range(30):
         result = source.draw_crop(SIZES[1], np.random.default_rng(seed))[0]
         variants = {(x, t): whole[:, :, :: -1 if x else 1][:: -1 if t else 1] for x in (0, 1) for t in (0, 1)}
-        seen |= {key for key, variant in variants.items() if np.array_equal(result, variant)}
-    assert len(seen) == 4
+        recorded |= {key for key, variant in variants.items() if np.array_equal(result, variant)}
+    assert len(recorded) == 4
 
 
 @pytest.fixture(scope="module")
@@ -236,9 +236,9 @@ def test_crops_take_their_motion_along() -> None:
 
 
 def test_a_halved_point_is_seen_if_all_four_are() -> None:
-    seen = torch.ones(1, 2, 4, dtype=torch.bool)
-    seen[0, 1, 2] = False
-    half = crop_motion(Motion(torch.ones(1, 2, 4, 2), seen), CropRegion(np.s_[0:2, 0:2, 0:4], factor=2))
+    recorded = torch.ones(1, 2, 4, dtype=torch.bool)
+    recorded[0, 1, 2] = False
+    half = crop_motion(Motion(torch.ones(1, 2, 4, 2), recorded), CropRegion(np.s_[0:2, 0:2, 0:4], factor=2))
     assert half.visible.tolist() == [[[True, False]]]
     assert torch.equal(half.flow, torch.full((1, 1, 2, 2), 0.5))
 

@@ -70,11 +70,11 @@ def test_a_backbone_is_taken_whole_and_its_embedding_reads_pixels(
             assert torch.equal(model.dit.state_dict()[name], tensor), name
     assert explained is not None and explained.shape == (16,) and bool((explained > 0).all())
     batch = next(initialisation._fitting_batches(source, (SIZE,), 0))
-    seen, expected = (
+    recorded, expected = (
         model.dit.patch_embedding(unshuffle(batch.lq, 4)),
         pretrained.patch_embedding(CONFIG.clean_share * batch.latents),
     )
-    assert (seen - expected).var() < expected.var()
+    assert (recorded - expected).var() < expected.var()
 
 
 def test_without_latents_only_a_random_embedding_can_start(tmp_path: Path) -> None:
@@ -124,16 +124,16 @@ def test_skip_is_the_least_squares_solution() -> None:
     """Data made by a known 3x3 filter gives that filter back."""
     torch.manual_seed(0)
     model = Oasis(SMALL)
-    truth = nn.Conv2d(48, SMALL.dit.out_channels, 3)
+    gt = nn.Conv2d(48, SMALL.dit.out_channels, 3)
     folded = [torch.randn(2, 48, 3, 8, 8) for _ in range(12)]
     with torch.no_grad():
         made = [
-            torch.stack([truth(F.pad(x, (1, 1, 1, 1), mode="replicate")) for x in part.unbind(2)], dim=2)
+            torch.stack([gt(F.pad(x, (1, 1, 1, 1), mode="replicate")) for x in part.unbind(2)], dim=2)
             for part in folded
         ]
         initialisation.fit_skip(model.skip, folded, made, ridge=1e-12)
-        torch.testing.assert_close(model.skip.filter.weight, truth.weight, atol=1e-4, rtol=0)
-        torch.testing.assert_close(model.skip.filter.bias, truth.bias, atol=1e-4, rtol=0)
+        torch.testing.assert_close(model.skip.filter.weight, gt.weight, atol=1e-4, rtol=0)
+        torch.testing.assert_close(model.skip.filter.bias, gt.bias, atol=1e-4, rtol=0)
         assert model.skip.residual_std.max() < 1e-4
 
 

@@ -12,8 +12,8 @@ def moving(frames: int = 4, height: int = 6, width: int = 7, batch: int = 2) -> 
     generator = torch.Generator().manual_seed(3)
     clips = torch.randn(2, batch, 3, frames, height, width, generator=generator, dtype=torch.float64)
     flow = 1.5 * torch.randn(batch, frames - 1, height, width, 2, generator=generator, dtype=torch.float64)
-    seen = torch.rand(batch, frames - 1, height, width, generator=generator) < 0.7
-    return clips[0], clips[1], Motion(flow, seen)
+    recorded = torch.rand(batch, frames - 1, height, width, generator=generator) < 0.7
+    return clips[0], clips[1], Motion(flow, recorded)
 
 
 def plain_loss(predicted: Tensor, target: Tensor, motion: Motion, eps: float) -> float:

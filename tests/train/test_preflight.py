@@ -87,9 +87,7 @@ def test_the_state_is_as_large_as_was_said(shards: Path, tmp_path: Path, monkeyp
     sizes = []
     save = state.save
     monkeypatch.setattr("oasis.train.loop.SAVE_SECONDS", 0.0)
-    monkeypatch.setattr(
-        state, "save", lambda *given: (save(*given), sizes.append((given[0] / state.FILE).stat().st_size))
-    )
+    monkeypatch.setattr(state, "save", lambda *args: (save(*args), sizes.append((args[0] / state.FILE).stat().st_size)))
     usual = run_training(settings(tmp_path, shards), tmp_path / "usual")
     assert 2 * max(sizes) == pytest.approx(memory_estimate.disk_bytes(WAN_SMALL, STAGES), rel=0.05)
     assert usual.config.tile == (5, 12, 8)
@@ -121,8 +119,8 @@ def test_a_disk_that_cannot_hold_two_states_is_refused_first(
     assert re.search(shortage, capsys.readouterr().err)
     monkeypatch.setitem(PRESETS, "wan-1.3b", replace(FULL, stages=FULL.stages[:1], crops={"21x480x480": 10000}))
     assert main([*command, "--dry-run"]) == 1
-    said = capsys.readouterr().out
-    assert re.search(shortage, said) and "10,000  8 of 21x480x480" in said and "estimated" in said
+    output = capsys.readouterr().out
+    assert re.search(shortage, output) and "10,000  8 of 21x480x480" in output and "estimated" in output
     assert not list(tmp_path.iterdir())
 
 

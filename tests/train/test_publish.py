@@ -43,14 +43,14 @@ def test_a_routing_that_a_run_may_have_begun_with_stays(tmp_path: Path, monkeypa
 
 
 def test_long_films_are_read_a_segment_at_a_time(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    film = np.random.default_rng(0).integers(0, 256, (60, 18, 22, 3), dtype=np.uint8)
-    video.write_clip(tmp_path / "film.mkv", video.frames_to_tensor(film), 25)
+    video_file = np.random.default_rng(0).integers(0, 256, (60, 18, 22, 3), dtype=np.uint8)
+    video.write_clip(tmp_path / "film.mkv", video.frames_to_tensor(video_file), 25)
     monkeypatch.setattr(builtin, "builtin_clip_names", lambda split: ())
     monkeypatch.setattr(video, "read_clip", lambda path: pytest.fail("a film is larger than memory"))
     pairs = list(publish.held_out_pairs(tmp_path))
     assert [pair.name for pair in pairs] == ["film-0", "film-21", "film-43"]
     for pair, start in zip(pairs, (0, 21, 43), strict=True):
-        assert np.array_equal(pair.hr.permute(0, 2, 3, 1).numpy(), film[start : start + 17, :16, :20])
+        assert np.array_equal(pair.hr.permute(0, 2, 3, 1).numpy(), video_file[start : start + 17, :16, :20])
 
 
 def test_gain_is_positive_where_the_method_is_better(scores: pd.DataFrame) -> None:
@@ -118,9 +118,9 @@ def cosine(rows: int, columns: int, y: int = 16, x: int = 24) -> torch.Tensor:
 @given(rows=st.integers(0, 15), columns=st.integers(0, 23))
 def test_frequencies_below_those_of_the_small_grid_are_corrected_and_no_others(rows: int, columns: int) -> None:
     flat, wave = torch.full((1, 3, 16, 24), 100, dtype=torch.uint8), cosine(rows, columns)
-    seen = rows < 16 // 4 and columns < 24 // 4
+    recorded = rows < 16 // 4 and columns < 24 // 4
     corrected = correct_in_band_errors(flat, wave, scale=4).int()
-    assert (corrected - (wave if seen else flat).int()).abs().max() <= 1  # the wave was rounded
+    assert (corrected - (wave if recorded else flat).int()).abs().max() <= 1  # the wave was rounded
 
 
 @given(st.integers(0, 2**32))

@@ -76,7 +76,7 @@ def test_another_process_maps_the_arrays_itself(folder: Path) -> None:
 def test_without_latents_both_sides_are_mirrored_together(clips: ClipCrops, tmp_path: Path) -> None:
     shards.write_shards(tmp_path / "made", clips, SIZES[:1], 1, seed=3)
     hr, lq = (np.load(tmp_path / "made" / f"{kind}-5x32x48.npy")[0] for kind in ("hr", "lq-consistent"))
-    seen = set()
+    recorded = set()
     for seed in range(20):
         pair = Shards(tmp_path / "made").draw_pair(SIZES[0], False, np.random.default_rng(seed))
         mirrored = not np.array_equal(pair.hr, hr)
@@ -86,8 +86,8 @@ def test_without_latents_both_sides_are_mirrored_together(clips: ClipCrops, tmp_
             and np.array_equal(pair.lq, lq[:, :, ::step])
             and pair.latents is None
         )
-        seen.add(mirrored)
-    assert seen == {False, True}
+        recorded.add(mirrored)
+    assert recorded == {False, True}
 
 
 def test_every_size_has_as_many_pixels(folder: Path) -> None:

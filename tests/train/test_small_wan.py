@@ -36,7 +36,7 @@ def oasis(line: str) -> None:
 
 
 @pytest.fixture(scope="module")
-def place(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
+def workspace(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
     """Work in a folder with the converted model and crops, of short built-in clips along one path each."""
     with pytest.MonkeyPatch.context() as patch:
         patch.chdir(tmp_path_factory.mktemp("wan"))
@@ -52,7 +52,7 @@ def place(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
 
 
 @pytest.mark.slow
-def test_convert_profile_route_train_and_upscale(place: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_convert_profile_route_train_and_upscale(workspace: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     latent, pixel = PRESET.routed
     monkeypatch.setitem(
         PRESETS, "wan-small", replace(PRESET, routed=(replace(latent, steps=30), replace(pixel, steps=2)))
@@ -75,55 +75,59 @@ def test_convert_profile_route_train_and_upscale(place: Path, monkeypatch: pytes
     )
     assert load_model("runs/trained/model").model.config.tile == (9, 40, 40)
     assert "frame and sliding-r1x2x2" in Path("runs/trained/model/README.md").read_text()
-    truth = video.frames_to_tensor(clip.hr[:9]).float()
+    gt = video.frames_to_tensor(clip.hr[:9]).float()
     trained, untrained = (
-        (video.read_clip(Path(name)).frames - truth).square().mean() for name in ("larger.mkv", "untrained.mkv")
+        (video.read_clip(Path(name)).frames - gt).square().mean() for name in ("larger.mkv", "untrained.mkv")
     )
-    assert trained < untrained < 0.5 * truth.var()
+    assert trained < untrained < 0.5 * gt.var()
 
 
-def run_of(place: Path, folder: Path, **changes: object) -> tuple[Oasis, TrainingRun]:
-    model = load_model(place / "runs/wan").model
+def run_of(workspace: Path, folder: Path, **changes: object) -> tuple[Oasis, TrainingRun]:
+    model = load_model(workspace / "runs/wan").model
     model.unfold_constants()
     stage = replace(PRESET.stages[0], **changes)
-    source = Shards(place / "runs/crops")
+    source = Shards(workspace / "runs/crops")
     return model, TrainingRun(source=source, schedule=PRESET.schedule, stages=(stage,), folder=folder, seed=0)
 
 
-def test_a_trial_leaves_the_weights_as_they_were(place: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_trial_leaves_the_weights_as_they_were(
+    workspace: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(sanity_checks, "LEARNED", 1.0)
-    model, run = run_of(place, tmp_path)
-    found = sanity_checks.run_sanity_checks(model, run)
-    assert found["last_loss"] <= sanity_checks.LEARNED and found["first_loss"] < 1.5
-    torch.testing.assert_close(model.state_dict(), load_model(place / "runs/wan").model.state_dict(), rtol=0, atol=0)
+    model, run = run_of(workspace, tmp_path)
+    result = sanity_checks.run_sanity_checks(model, run)
+    assert result["last_loss"] <= sanity_checks.LEARNED and result["first_loss"] < 1.5
+    torch.testing.assert_close(
+        model.state_dict(), load_model(workspace / "runs/wan").model.state_dict(), rtol=0, atol=0
+    )
 
 
-def test_a_trial_stops_what_would_waste_hours(place: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    model, run = run_of(place, tmp_path)
+def test_a_trial_stops_what_would_waste_hours(workspace: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    model, run = run_of(workspace, tmp_path)
     monkeypatch.setattr(model, "add_skip", lambda folded, velocity: velocity)
     with pytest.raises(ValueError, match=r"initial loss .* --no-trial"):
         sanity_checks.run_sanity_checks(model, run)
-    model, run = run_of(place, tmp_path)
+    model, run = run_of(workspace, tmp_path)
     model.vae.post_quant_conv.weight.copy_(model.vae.post_quant_conv.weight.roll(1, dims=1))
     with pytest.raises(ValueError, match=r"do not decode.* --encoder"):
         sanity_checks.run_sanity_checks(model, run)
     monkeypatch.setattr(sanity_checks, "STEPS", 4)
     with pytest.raises(ValueError, match="overfit 8 crops in 4 steps"):
-        sanity_checks.run_sanity_checks(*run_of(place, tmp_path, learning_rate=1e-9))
+        sanity_checks.run_sanity_checks(*run_of(workspace, tmp_path, learning_rate=1e-9))
 
     def run_out(*_: object) -> None:
         raise torch.OutOfMemoryError
 
-    model, run = run_of(place, tmp_path)
+    model, run = run_of(workspace, tmp_path)
     model.dit.register_forward_hook(run_out)
     with pytest.raises(ValueError, match=r"stage latent .* memory .*'accumulate'"):
         sanity_checks.run_sanity_checks(model, run)
     assert not list(tmp_path.iterdir())
 
 
-def test_the_start_survives_bfloat16(place: Path) -> None:
-    model = load_model(place / "runs/wan").model
-    batch = dataset.Corpus(Shards(place / "runs/crops"), [replace(PRESET.stages[0].sizes[0], batch=1)], 0).batch(0)
+def test_the_start_survives_bfloat16(workspace: Path) -> None:
+    model = load_model(workspace / "runs/wan").model
+    batch = dataset.Corpus(Shards(workspace / "runs/crops"), [replace(PRESET.stages[0].sizes[0], batch=1)], 0).batch(0)
     exact = model.latents(batch.lq)
     rounded = model.bfloat16().latents(batch.lq.bfloat16())
     assert (rounded - exact).square().mean() < 0.05 * (exact - batch.latents).square().mean()
@@ -167,7 +171,7 @@ def test_pretraining_that_is_stopped_goes_on_to_the_same_bytes(tmp_path: Path, m
     oasis(f"{command} whole")
     muon_step, steps = descent._muon_step, iter(range(3))
     with monkeypatch.context() as patch:
-        patch.setattr(descent, "_muon_step", lambda *given: (next(steps), muon_step(*given)))
+        patch.setattr(descent, "_muon_step", lambda *args: (next(steps), muon_step(*args)))
         assert main(f"{command} stopped".split()) == 70  # the StopIteration is an unexpected error
     oasis(f"{command} stopped")
     for part in ("diffusers/transformer", "diffusers/vae", "official/Wan2.1_VAE.pth"):

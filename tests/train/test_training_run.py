@@ -78,8 +78,8 @@ def settings(tmp_path: Path, shards: Path, **other: Any) -> TrainingSettings:
 
 def video_file(path: Path, *, frames: int = 6, side: int = 48, fps: Fraction = Fraction(25)) -> Path:
     path.parent.mkdir(exist_ok=True)
-    pictures = np.random.default_rng(1).integers(0, 256, (frames, 3, side, side), dtype=np.uint8)
-    video.write_clip(path, iter(torch.from_numpy(pictures)), fps)
+    images = np.random.default_rng(1).integers(0, 256, (frames, 3, side, side), dtype=np.uint8)
+    video.write_clip(path, iter(torch.from_numpy(images)), fps)
     return path
 
 

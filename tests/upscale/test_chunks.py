@@ -25,14 +25,14 @@ def enumerate_cuts(marks: list[bool]):
 
 @given(marks=CUTS, tiling=TILINGS)
 def test_every_frame_comes_out_once_and_in_order(marks: list[bool], tiling: Tiling) -> None:
-    found = cut(marks, tiling)
-    assert [frame for chunk in found for frame in chunk.frames[: chunk.final_count]] == list(range(len(marks)))
-    for chunk in found:
+    result = cut(marks, tiling)
+    assert [frame for chunk in result for frame in chunk.frames[: chunk.final_count]] == list(range(len(marks)))
+    for chunk in result:
         assert list(chunk.span) == list(chunk.frames) and 1 <= len(chunk.frames) <= tiling.frames
-    for before, after in itertools.pairwise(found):
+    for before, after in itertools.pairwise(result):
         assert before.overlap_after == after.overlap_before
         assert before.frames[len(before.frames) - before.overlap_after :] == after.frames[: after.overlap_before]
-    assert not found or (found[0].overlap_before, found[-1].overlap_after) == (0, 0)
+    assert not result or (result[0].overlap_before, result[-1].overlap_after) == (0, 0)
 
 
 @given(marks=CUTS, tiling=TILINGS)
@@ -50,11 +50,11 @@ def test_no_chunk_sees_two_scenes_and_none_ends_but_at_a_cut_or_when_it_is_full(
 
 @given(marks=CUTS, tiling=TILINGS, seed=st.integers(0, 2**20))
 def test_the_tail_of_a_chunk_is_the_same_without_those_before(marks: list[bool], tiling: Tiling, seed: int) -> None:
-    found = cut(marks, tiling)
+    result = cut(marks, tiling)
     generator = torch.Generator().manual_seed(seed)
-    outputs = [torch.rand(1, 3, len(chunk.frames), 2, 2, generator=generator) for chunk in found]
+    outputs = [torch.rand(1, 3, len(chunk.frames), 2, 2, generator=generator) for chunk in result]
     tail = None
-    for chunk, output in zip(found, outputs, strict=True):
+    for chunk, output in zip(result, outputs, strict=True):
         alone = output[:, :, chunk.final_count :].clone()
         ready, tail = blend_chunk(chunk, output.clone(), tail)
         assert ready.shape[2] == chunk.final_count and torch.equal(tail, alone)

@@ -58,9 +58,9 @@ def test_bfloat16_is_suggested_only_where_it_is_native(command: str, label: str,
     for native, options, is_suggested in ((True, [], True), (True, ["--dtype", "float32"], False), (False, [], False)):
         monkeypatch.setattr(precision, "has_native_bfloat16", lambda native=native: native)
         assert main([command, "in.mkv", *MODEL, *options]) == 0
-        said = capsys.readouterr().err
-        assert ("--dtype bfloat16" in said) == (label in said) == is_suggested
-        assert ("1.75" in said) == (is_suggested and command == "estimate")
+        output = capsys.readouterr().err
+        assert ("--dtype bfloat16" in output) == (label in output) == is_suggested
+        assert ("1.75" in output) == (is_suggested and command == "estimate")
 
 
 @pytest.mark.slow

@@ -57,8 +57,8 @@ def test_bad_frames_are_no_cuts_and_hide_none(kind: str, bad: set[int]) -> None:
 
 @given(st.lists(st.floats(0.3, 1), min_size=9, max_size=9))
 def test_light_is_no_cut(factors: list[float]) -> None:
-    picture = clip("chelsea-zoom").hr[0]
-    assert cuts.find_scene_cuts([(picture * factor).astype(np.uint8) for factor in factors]) == ()
+    image = clip("chelsea-zoom").hr[0]
+    assert cuts.find_scene_cuts([(image * factor).astype(np.uint8) for factor in factors]) == ()
 
 
 def test_animation_that_shows_each_drawing_twice_has_no_cuts() -> None:

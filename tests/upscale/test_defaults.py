@@ -83,18 +83,18 @@ def test_a_run_that_goes_on_keeps_its_tiles(tmp_path: Path) -> None:
 
 def test_the_command_says_which_it_takes(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     video.write_clip(tmp_path / "film.mkv", moving(2, 8, 12), 24)
-    film, out = str(tmp_path / "film.mkv"), tmp_path / "film-x4.mp4"
-    assert main(["upscale", film]) == 0
-    said = capsys.readouterr()
-    assert said.err.splitlines()[0] == f"tiny-routed: {defaults.ADVICE}"
+    video_file, out = str(tmp_path / "film.mkv"), tmp_path / "film-x4.mp4"
+    assert main(["upscale", video_file]) == 0
+    output = capsys.readouterr()
+    assert output.err.splitlines()[0] == f"tiny-routed: {defaults.ADVICE}"
     assert "oasis fetch realesr-general-x4v3" in defaults.ADVICE
-    assert "built-in routing" in said.out
-    assert main(["upscale", film, "--model", "bicubic"]) == 0
+    assert "built-in routing" in output.out
+    assert main(["upscale", video_file, "--model", "bicubic"]) == 0
     made = out.read_bytes()
-    assert main(["upscale", film]) == 0
-    said = capsys.readouterr()
-    assert said.err.startswith(f"bicubic: {out} ")
-    assert "already" in said.out and out.read_bytes() == made
+    assert main(["upscale", video_file]) == 0
+    output = capsys.readouterr()
+    assert output.err.startswith(f"bicubic: {out} ")
+    assert "already" in output.out and out.read_bytes() == made
 
 
 def test_options_for_attention_heads_mean_the_network_that_has_them(
@@ -109,8 +109,8 @@ def test_options_for_attention_heads_mean_the_network_that_has_them(
 def test_the_reason_states_what_was_measured() -> None:
     rows = Path(__file__).parents[2] / "reports" / "results" / "real_video.csv"
     with rows.open(encoding="utf-8") as file:
-        found = [(row["method"], float(row["lpips@alex"])) for row in csv.DictReader(file)]
-    means = {name: f"{fmean(value for method, value in found if method == name):.2f}" for name in dict(found)}
+        result = [(row["method"], float(row["lpips@alex"])) for row in csv.DictReader(file)]
+    means = {name: f"{fmean(value for method, value in result if method == name):.2f}" for name in dict(result)}
     best, bicubic, slow = (means[name] for name in ("realesr-general-x4v3", "bicubic", "realesrgan-x4plus"))
     assert f"LPIPS {best}; bicubic {bicubic}; realesrgan-x4plus {slow}" in defaults.REASON
     assert f"LPIPS {best} on 21 real videos; bicubic {bicubic}" in defaults.ADVICE

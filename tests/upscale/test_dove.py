@@ -88,9 +88,9 @@ def places(clip: Tensor, h: int, w: int) -> Tensor:
 @pytest.mark.parametrize("size", OFFICIAL)
 def test_pixels_are_those_of_the_official_script(size: tuple[int, int, int], model: dove.Dove) -> None:
     t, h, w = size
-    found = model(lq(*size))
-    assert found.shape == (1, 3, t, 4 * h, 4 * w)
-    torch.testing.assert_close(places(found, h, w) / 2 + 0.5, torch.tensor(OFFICIAL[size]), rtol=0, atol=5e-5)
+    result = model(lq(*size))
+    assert result.shape == (1, 3, t, 4 * h, 4 * w)
+    torch.testing.assert_close(places(result, h, w) / 2 + 0.5, torch.tensor(OFFICIAL[size]), rtol=0, atol=5e-5)
 
 
 @pytest.mark.parametrize("size", [(2, 16, 16), (8, 5, 18), (17, 12, 12)])
@@ -124,8 +124,8 @@ def test_weights_are_bfloat16_unless_asked_and_pixels_float32(folder: Path, mode
     half = dove.load(folder)
     assert {x.dtype for x in half.parameters()} == {torch.bfloat16}
     assert load_network(str(folder), "cpu", "bfloat16").model.dtype == torch.float32  # of clips, and in records
-    found = half(lq(6, 20, 24))
-    assert found.dtype == torch.float32 and 0 < (found - model(lq(6, 20, 24))).abs().mean() < 0.01
+    result = half(lq(6, 20, 24))
+    assert result.dtype == torch.float32 and 0 < (result - model(lq(6, 20, 24))).abs().mean() < 0.01
 
 
 def test_what_is_not_dove_is_refused(folder: Path, tmp_path: Path) -> None:

@@ -26,7 +26,7 @@ def test_out_of_memory_it_goes_on_in_the_tiles_of_the_run(tmp_path: Path, monkey
     clip, out = describe_source(tmp_path / "in.mkv"), tmp_path / "out.mkv"
     tiling = Tiling(frames=5, height=32, width=32, overlap_frames=2, overlap=4)
     job = Job(source=clip, target=choose_target(out, clip, scale=4), out=out, scale=4, tiling=tiling)
-    forward, said = type(loaded.model).forward, []
+    forward, output = type(loaded.model).forward, []
 
     def limited(self, lq):
         if lq.shape[-1] * lq.shape[-2] > 256:
@@ -34,9 +34,9 @@ def test_out_of_memory_it_goes_on_in_the_tiles_of_the_run(tmp_path: Path, monkey
         return forward(self, lq)
 
     monkeypatch.setattr(type(loaded.model), "forward", limited)
-    found = estimate(loaded.model, job, log=said.append)
+    result = estimate(loaded.model, job, log=output.append)
     small = Tiling(frames=5, height=16, width=16, overlap_frames=2, overlap=4)
-    assert len(said) == 2 and found.tiles == small.calls((6, 40, 40)).total()
+    assert len(output) == 2 and result.tiles == small.calls((6, 40, 40)).total()
 
 
 def test_it_counts_the_calls_of_the_run_and_leaves_nothing(tmp_path: Path, monkeypatch) -> None:
@@ -47,18 +47,20 @@ def test_it_counts_the_calls_of_the_run_and_leaves_nothing(tmp_path: Path, monke
     tiling = Tiling(frames=5, height=12, width=16, overlap_frames=2, overlap=2)
     job = Job(source=clip, target=choose_target(out, clip, scale=4), out=out, scale=4, tiling=tiling)
     before = sorted(tmp_path.iterdir())
-    found = estimate(loaded.model, job)
+    result = estimate(loaded.model, job)
     assert sorted(tmp_path.iterdir()) == before
     forward, calls = type(loaded.model).forward, []
     monkeypatch.setattr(type(loaded.model), "forward", lambda self, lq: calls.append(1) or forward(self, lq))
     done = upscale_clip(loaded, job)
     assert done is not None
     assert (
-        (found.frames, found.scenes, found.tiles) == (23, 2, len(calls)) == (done.record["frames"], 2, 4 * found.chunks)
+        (result.frames, result.scenes, result.tiles)
+        == (23, 2, len(calls))
+        == (done.record["frames"], 2, 4 * result.chunks)
     )
-    assert found.network_seconds > 0 and found.other_seconds > 0 and found.device_mib is None
+    assert result.network_seconds > 0 and result.other_seconds > 0 and result.device_mib is None
     # The process that estimated has held as much as the run needed, and little more.
-    assert found.host_mib <= done.record["peak_mib"]["host"] < found.host_mib + 30
+    assert result.host_mib <= done.record["peak_mib"]["host"] < result.host_mib + 30
 
 
 @pytest.mark.parametrize(("name", "growth"), [("basicvsr-reds4", "longer clips"), ("bicubic", "independent")])

@@ -34,13 +34,13 @@ def test_what_is_no_picture_is_refused_by_its_number() -> None:
     lq = torch.linspace(-1, 1, 3 * 4 * 4 * 4).reshape(1, 3, 4, 4, 4)
     good = torch.rand(1, 3, 4, 8, 8)
     check_output(good, lq, Path("a.mp4"), range(10, 14))
-    for number, value, said in (
+    for number, value, output in (
         (2, float("nan"), "frame 12: .*NaN"),
         (3, float("-inf"), "frame 13: .*NaN or infinity"),
     ):
         bad = good.clone()
         bad[0, 1, number, 3, 3] = value
-        with pytest.raises(ValueError, match=rf"a\.mp4: {said}"):
+        with pytest.raises(ValueError, match=rf"a\.mp4: {output}"):
             check_output(bad, lq, Path("a.mp4"), range(10, 14))
     black = good.clone()
     black[:, :, 1] = -1

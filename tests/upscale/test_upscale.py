@@ -58,8 +58,8 @@ def run(model, frames, tiling):
 def test_a_pointwise_model_cannot_tell_where_the_cuts_are(tiling, t, h, w, scale):
     frames = torch.randint(0, 256, (t, 3, h, w), generator=torch.Generator().manual_seed(t), dtype=torch.uint8)
     model = Nearest(scale)
-    found = run(model, frames, tiling)
-    assert torch.equal(found, repeat(frames, "t c h w -> t c (h p) (w q)", p=scale, q=scale))
+    result = run(model, frames, tiling)
+    assert torch.equal(result, repeat(frames, "t c h w -> t c (h p) (w q)", p=scale, q=scale))
     most = (tiling.frames, tiling.height, tiling.width)
     assert all(size <= limit for sizes in model.sizes for size, limit in zip(sizes, most, strict=True))
 
@@ -77,12 +77,12 @@ def test_tiles_join_to_rounding(tiling, h, w):
 @given(length=st.integers(1, 300), size=st.integers(1, 40), part=st.floats(0, 1))
 def test_tiles_cover_and_overlap(length, size, part):
     overlap = int(part * ((size - 1) // 2))
-    found = tile_starts(length, size, overlap)
-    stops = [min(start + size, length) for start in found]
-    assert found[0] == 0 and stops[-1] == length
-    assert all(stop - start >= overlap for stop, start in zip(stops[:-1], found[1:], strict=True))
-    assert all(stop - start == min(size, length) for start, stop in zip(found, stops, strict=True))
-    assert len(found) == 1 or len(found) == -(-(length - overlap) // (size - overlap))  # no tile more than needed
+    result = tile_starts(length, size, overlap)
+    stops = [min(start + size, length) for start in result]
+    assert result[0] == 0 and stops[-1] == length
+    assert all(stop - start >= overlap for stop, start in zip(stops[:-1], result[1:], strict=True))
+    assert all(stop - start == min(size, length) for start, stop in zip(result, stops, strict=True))
+    assert len(result) == 1 or len(result) == -(-(length - overlap) // (size - overlap))  # no tile more than needed
 
 
 def test_neighbouring_outputs_are_mixed_by_weights_that_rise_linearly():
@@ -136,11 +136,11 @@ def model():
 
 def test_one_tile_is_the_models_own_output(model):
     frames = moving(6, 7, 9)
-    found = run(model, frames, Tiling(frames=9, height=8, width=16, overlap_frames=2, overlap=2))
+    result = run(model, frames, Tiling(frames=9, height=8, width=16, overlap_frames=2, overlap=2))
     with torch.inference_mode():
         wanted = video.from_network(model(video.to_network(frames).transpose(0, 1)[None])[0].transpose(0, 1))
-    assert torch.equal(found, wanted)
-    assert found.shape == (6, 3, 28, 36) and found.float().std() > 5
+    assert torch.equal(result, wanted)
+    assert result.shape == (6, 3, 28, 36) and result.float().std() > 5
 
 
 @pytest.mark.parametrize("size", [(1, 1, 1), (1, 5, 3), (2, 1, 8), (7, 3, 11), (40, 4, 5)])

@@ -116,13 +116,13 @@ def test_a_clip_that_is_there_is_not_made_again_unless_something_differs(loaded:
 
 def test_of_a_film_that_grows_meanwhile_what_was_there_is_made(loaded: Loaded, tmp_path: Path) -> None:
     whole = clip(tmp_path / "whole.mkv", moving(23, 14, 20)).read_bytes()
-    source, said = tmp_path / "now.mkv", list[str]()
+    source, output = tmp_path / "now.mkv", list[str]()
     source.write_bytes(whole[: len(whole) // 2])
     begun = job(source, tmp_path / "out.mkv")
     source.write_bytes(whole)
-    assert upscale_clip(loaded, begun, log=said.append).new  # type: ignore[union-attr]
+    assert upscale_clip(loaded, begun, log=output.append).new  # type: ignore[union-attr]
     assert 0 < len(begun.times) == video.count_frames(tmp_path / "out.mkv") < 23
-    assert said[-1].endswith("existed at the start")
+    assert output[-1].endswith("existed at the start")
     # One that was stopped goes on with all that is there now.
     source.write_bytes(whole[: len(whole) // 2])
     stopped(loaded, job(source, tmp_path / "later.mkv"), after=9)
@@ -163,9 +163,9 @@ def segments_begun(monkeypatch: pytest.MonkeyPatch) -> list[int]:
     numbers: list[int] = []
     add = FinishedSegments.add
 
-    def noting(self: FinishedSegments, number: int, *rest, **named) -> None:
+    def noting(self: FinishedSegments, number: int, *rest, **kwargs) -> None:
         numbers.append(number)
-        add(self, number, *rest, **named)
+        add(self, number, *rest, **kwargs)
 
     monkeypatch.setattr(FinishedSegments, "add", noting)
     return numbers
@@ -363,10 +363,10 @@ def test_out_of_memory_leads_to_smaller_tiles_said_and_recorded(
         return forward(self, lq)
 
     monkeypatch.setattr(type(loaded.model), "forward", limited)
-    said: list[str] = []
-    done = upscale_clip(loaded, job(source, tmp_path / "out.mkv", tiling=large), log=said.append)
+    output: list[str] = []
+    done = upscale_clip(loaded, job(source, tmp_path / "out.mkv", tiling=large), log=output.append)
     assert done is not None and done.record["tiles"] == ["5x16x16"]
-    assert len(said) == 2 and "5x32x32; retrying with tiles of 5x32x16" in said[0]
+    assert len(output) == 2 and "5x32x32; retrying with tiles of 5x32x16" in output[0]
     assert torch.equal(pixels(tmp_path / "out.mkv"), pixels(tmp_path / "small.mkv"))
     monkeypatch.setattr(type(loaded.model), "forward", lambda self, lq: limited(self, lq.repeat(1, 1, 1, 9, 9)))
     with pytest.raises(ValueError, match=r"frame 0 .* 5x16x16.* --tile"):
@@ -426,10 +426,12 @@ def test_what_is_no_picture_ends_the_run_and_loses_nothing(
         return forward(self, lq) * (float("nan") if calls > 3 else 1)
 
     monkeypatch.setattr(type(loaded.model), "forward", broken)
-    said: list[str] = []
+    output: list[str] = []
     with pytest.raises(ValueError, match=r"in\.mkv: frame 9: .*NaN"):
-        upscale_clip(loaded, job(source, tmp_path / "out.mkv"), log=said.append)
-    assert len(said) == 1 and said[0].startswith(f"1 finished segment(s) are saved in {tmp_path / '.out.mkv.parts'};")
+        upscale_clip(loaded, job(source, tmp_path / "out.mkv"), log=output.append)
+    assert len(output) == 1 and output[0].startswith(
+        f"1 finished segment(s) are saved in {tmp_path / '.out.mkv.parts'};"
+    )
     monkeypatch.setattr(type(loaded.model), "forward", forward)
     upscale_clip(loaded, job(source, tmp_path / "out.mkv"))
     assert (tmp_path / "out.mkv").read_bytes() == (tmp_path / "whole.mkv").read_bytes()
@@ -543,17 +545,17 @@ def test_two_processes_go_on_after_a_clip_that_fails_in_its_middle(tmp_path: Pat
 
 
 def three_turns_of_which_one_fails_in_the_second_process() -> list[str]:
-    said = []
+    output = []
     with processes.join_processes("cpu") as here:
         for turn in range(3):
             try:
                 with here.wait_for_all():
                     if turn == 1 and not here.is_first:
                         raise OSError("the disk of one is full")
-                said.append("done")
+                output.append("done")
             except (OSError, ValueError) as error:
-                said.append(str(error))
-    return said
+                output.append(str(error))
+    return output
 
 
 @pytest.mark.slow
@@ -582,10 +584,10 @@ def test_a_full_disk_keeps_finished_segments(
     bicubic = networks.load("bicubic")
     source = clip(tmp_path / "in.mkv", torch.cat([torch.full_like(noise, 90), noise]))
     upscale_clip(bicubic, job(source, tmp_path / "whole.mkv"))
-    said: list[str] = []
+    output: list[str] = []
     with file_size_limit(40_000), pytest.raises(OSError, match="File too large"):
-        upscale_clip(bicubic, job(source, tmp_path / "out.mkv"), log=said.append)
-    assert "finished segment" in said[0] and finished(tmp_path / "out.mkv") > 0
+        upscale_clip(bicubic, job(source, tmp_path / "out.mkv"), log=output.append)
+    assert "finished segment" in output[0] and finished(tmp_path / "out.mkv") > 0
     upscale_clip(bicubic, job(source, tmp_path / "out.mkv"))
     assert (tmp_path / "out.mkv").read_bytes() == (tmp_path / "whole.mkv").read_bytes()
 

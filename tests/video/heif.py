@@ -23,7 +23,7 @@ def box(kind: bytes, *parts: bytes, version: int | None = None) -> bytes:
 
 def photograph(
     path: Path,
-    picture: np.ndarray,
+    image: np.ndarray,
     *,
     tile: int = 64,
     colour: bytes = SRGB,
@@ -33,15 +33,17 @@ def photograph(
 ) -> Path:
     """Write RGB as a grid of tiles, with a thumbnail beside it; `turned` is a box (`irot`, `imir`) of the whole."""
     codec, kind, settings = CODECS[path.suffix[1:].lower()]
-    height, width = picture.shape[:2]
+    height, width = image.shape[:2]
     rows, columns = -(-height // tile), -(-width // tile)
-    padded = np.pad(picture, ((0, rows * tile - height), (0, columns * tile - width), (0, 0)), "edge")
+    padded = np.pad(image, ((0, rows * tile - height), (0, columns * tile - width), (0, 0)), "edge")
     tiles = padded.reshape(rows, tile, columns, tile, 3).swapaxes(1, 2).reshape(-1, tile, tile, 3)
-    film = encode(path.with_suffix(".mp4"), [*tiles, tiles[0]], codec=codec, pixels=pixels, options=OPTIONS[codec])
-    with av.open(str(film)) as container:
+    video_file = encode(
+        path.with_suffix(".mp4"), [*tiles, tiles[0]], codec=codec, pixels=pixels, options=OPTIONS[codec]
+    )
+    with av.open(str(video_file)) as container:
         extradata = container.streams.video[0].codec_context.extradata
         coded = [bytes(packet) for packet in container.demux(video=0) if packet.size]
-    film.unlink()
+    video_file.unlink()
     grid, thumbnail = len(coded) + 1, len(coded)
     coded.append(struct.pack(">BBBBHH", 0, 0, rows - 1, columns - 1, width, height))
     coded += [struct.pack(">I", 6) + exif] if exif else []  # where its tables begin

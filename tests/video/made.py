@@ -39,21 +39,23 @@ SOUND = ["-f", "lavfi", "-i", "sine=duration=0.4:sample_rate=48000"]
 
 def filmed(path, *arguments):
     """Write a video by ffmpeg."""
-    done, said = ffmpeg.run_ffmpeg(*arguments, str(path))
-    assert done, said
+    done, output = ffmpeg.run_ffmpeg(*arguments, str(path))
+    assert done, output
     return path
 
 
 def boxed(path, kind, content):
     """Put a box into the description of the samples of an MP4 of H.264 or HEVC, behind the decoder's settings."""
     record = struct.pack(">I4s", 8 + len(content), kind) + content
-    film = bytearray(path.read_bytes())
-    sample, place = (b"hvc1", film.find(b"hvcC") - 4) if b"hvcC" in film else (b"avc1", film.find(b"avcC") - 4)
-    place += struct.unpack_from(">I", film, place)[0]
+    video_file = bytearray(path.read_bytes())
+    sample, place = (
+        (b"hvc1", video_file.find(b"hvcC") - 4) if b"hvcC" in video_file else (b"avc1", video_file.find(b"avcC") - 4)
+    )
+    place += struct.unpack_from(">I", video_file, place)[0]
     for box in (b"moov", b"trak", b"mdia", b"minf", b"stbl", b"stsd", sample):
-        start = film.index(box, film.index(b"moov")) - 4
-        struct.pack_into(">I", film, start, struct.unpack_from(">I", film, start)[0] + len(record))
-    path.write_bytes(film[:place] + record + film[place:])
+        start = video_file.index(box, video_file.index(b"moov")) - 4
+        struct.pack_into(">I", video_file, start, struct.unpack_from(">I", video_file, start)[0] + len(record))
+    path.write_bytes(video_file[:place] + record + video_file[place:])
     return path
 
 
@@ -170,7 +172,7 @@ def uncollected():
     gc.freeze()  # hides what other tests hold: to look through it takes seconds
     gc.disable()
     try:
-        yield lambda: sum(type(each) in (av.Packet, av.VideoFrame) for each in gc.get_objects())
+        yield lambda: sum(type(item) in (av.Packet, av.VideoFrame) for item in gc.get_objects())
     finally:
         gc.enable()
         gc.unfreeze()

@@ -119,8 +119,8 @@ class Kind:
         return np.rot90(frames, angle // 90, axes=(1, 2))
 
     def __str__(self) -> str:
-        said = [mark.filters or " ".join(mark.copy or ()).strip() for mark in self.marks if mark != Mark()]
-        return f"{self.format}, {self.pixels}" + "".join(f", {each}" for each in said)
+        output = [mark.filters or " ".join(mark.copy or ()).strip() for mark in self.marks if mark != Mark()]
+        return f"{self.format}, {self.pixels}" + "".join(f", {item}" for item in output)
 
 
 def kinds(count: int, seed: int = 0) -> list[Kind]:
@@ -128,7 +128,7 @@ def kinds(count: int, seed: int = 0) -> list[Kind]:
     generator = np.random.default_rng(seed)
     formats = [(name, pixels) for name, (_, _, all_pixels) in FORMATS.items() for pixels in all_pixels]
     chosen = itertools.islice(itertools.cycle(formats), count)
-    return [Kind(*each, tuple(marks[generator.integers(len(marks))] for marks in MARKS.values())) for each in chosen]
+    return [Kind(*item, tuple(marks[generator.integers(len(marks))] for marks in MARKS.values())) for item in chosen]
 
 
 @cache
@@ -144,13 +144,13 @@ def pictures(moving_down: bool) -> ndarray:
 def write_film(kind: Kind, path: Path) -> Path | None:
     """Write a film of a kind as `path` with the suffix of its format; None if ffmpeg cannot."""
     suffix, codec, _ = FORMATS[kind.format]
-    film, whole = path.with_suffix(suffix), path.with_suffix(f".whole{suffix}")
+    video_file, whole = path.with_suffix(suffix), path.with_suffix(f".whole{suffix}")
     filters = [mark.filters for mark in kind.marks if mark.filters]
     # What changes pixels comes before their format.
-    filters = sorted(filters, key=lambda each: not each.startswith("format"))
-    place = sum(each.startswith("format") for each in filters)
+    filters = sorted(filters, key=lambda item: not item.startswith("format"))
+    place = sum(item.startswith("format") for item in filters)
     filters.insert(place, f"format={kind.pixels}")
-    fields = any("field_mode" in each for each in filters)
+    fields = any("field_mode" in item for item in filters)
     options = ["-c:v", *codec.split(), "-fps_mode", "passthrough"]
     options += ["-flags", "+ilme+ildct"] if fields and "libx264" in codec else []
     copies = [mark.copy for mark in kind.marks if mark.copy]
@@ -159,13 +159,13 @@ def write_film(kind: Kind, path: Path) -> Path | None:
     raw = ["-f", "rawvideo", "-pix_fmt", "rgb24", "-video_size", f"{SIZE[1]}x{SIZE[0]}", "-r", str(RATE), "-i", "-"]
     # Fields have chroma of their own, which zscale does not know: then colours are the same from top to bottom.
     content = pictures(not fields).tobytes()
-    if _ffmpeg([*raw, "-vf", ",".join(filters), *options, str(whole if copies else film)], content) is None:
+    if _ffmpeg([*raw, "-vf", ",".join(filters), *options, str(whole if copies else video_file)], content) is None:
         return None
     for before, after in copies:
-        arguments = [*before.split(), "-i", str(whole), "-c", "copy", *after.split(), str(film)]
+        arguments = [*before.split(), "-i", str(whole), "-c", "copy", *after.split(), str(video_file)]
         if _ffmpeg(arguments) is None:
             return None
-    return film
+    return video_file
 
 
 def _ffmpeg(arguments: Sequence[str], content: bytes = b"") -> tuple[bytes, str] | None:
@@ -209,9 +209,9 @@ def show(path: Path, kind: Kind | None = None, *, grey: bool = False) -> Shown |
         return show(path, kind, grey=True)  # zscale refuses some of its tags
     if result is None:
         return None
-    samples, said = result
+    samples, output = result
     by_filter: dict[str, list[dict[str, str]]] = {}
-    for line in said.splitlines():
+    for line in output.splitlines():
         if number := _FILTER.search(line):
             facts = dict(_FACT.findall(line))
             if "pts_time" in facts:
@@ -226,9 +226,9 @@ def show(path: Path, kind: Kind | None = None, *, grey: bool = False) -> Shown |
     bits = int((re.search(r"\d+", deepened[0]["fmt"].replace("yuv444p", "")) or ["8"])[0])
     levels = np.frombuffer(samples, np.uint8 if bits == 8 else "<u2").reshape(-1, planes, height, width).astype(float)
     frames = _to_rgb(levels, bits, deepened[0]["fmt"], stored[0])
-    if frames is not None and kind is not None and "displaymatrix" in said:
+    if frames is not None and kind is not None and "displaymatrix" in output:
         frames = kind.turn(frames)
-    return Shown(frames, [float(each["pts_time"]) for each in stored], stored[0])
+    return Shown(frames, [float(item["pts_time"]) for item in stored], stored[0])
 
 
 def _to_rgb(levels: ndarray, bits: int, pixels: str, stored: dict[str, str]) -> ndarray | None:

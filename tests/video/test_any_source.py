@@ -35,10 +35,10 @@ def test_times_are_as_stored_and_a_frame_lasts_until_the_next(tmp_path_factory, 
         settings={} if "mkv" in name else FINE,
     )
     about = video.describe_source(path)
-    found = times_of(path)
-    assert [pts for pts, _ in found] == [time * tick for time in times]
-    assert [duration for _, duration in found[:-1]] == [step * tick for step in steps]
-    assert found[-1][1] > 0
+    result = times_of(path)
+    assert [pts for pts, _ in result] == [time * tick for time in times]
+    assert [duration for _, duration in result[:-1]] == [step * tick for step in steps]
+    assert result[-1][1] > 0
     assert (about.height, about.width, about.bits, about.decoder.split()[0]) == (16, 16, 8, "h264")
 
 
@@ -72,13 +72,13 @@ def test_frames_are_turned_and_mirrored_as_a_player_does_it(tmp_path, matrix):
         prepare=lambda stream: stream.set_display_matrix(fixed),
     )
     about = video.describe_source(path)
-    found = [*source.upright_frames(path)]
+    result = [*source.upright_frames(path)]
     # Where a player puts the pixel in column p and row q, moved so that the least is 0.
     q, p = np.indices((6, 10))
     x, y = a * p + c * q, b * p + d * q
-    wanted = np.zeros_like(found[0])
+    wanted = np.zeros_like(result[0])
     wanted[y - y.min(), x - x.min()] = images[0]
-    assert np.array_equal(found[0], wanted)
+    assert np.array_equal(result[0], wanted)
     assert (about.height, about.width) == wanted.shape[:2]
     assert np.array_equal(next(video.frame_arrays(path)), wanted)
     assert (video.clip_info(path).height, video.clip_info(path).width) == wanted.shape[:2]
@@ -134,11 +134,11 @@ def test_frames_that_were_passed_do_not_wait_for_the_garbage_collector(tmp_path,
 def test_odd_inputs_are_read(tmp_path, name):
     path = encode(tmp_path / name, **READ[name])
     about = video.describe_source(path)
-    found = list(source.upright_frames(path))
+    result = list(source.upright_frames(path))
     images = READ[name].get("images", GREY)
-    assert len(found) == len(about.times) == len(images)
-    assert {frame.shape for frame in found} == {(about.height, about.width, 3)} == {(*images.shape[1:3], 3)}
-    assert found[0].dtype == (np.uint8 if about.bits == 8 else np.uint16)
+    assert len(result) == len(about.times) == len(images)
+    assert {frame.shape for frame in result} == {(about.height, about.width, 3)} == {(*images.shape[1:3], 3)}
+    assert result[0].dtype == (np.uint8 if about.bits == 8 else np.uint16)
     assert all(after[0] == sum(before) for before, after in itertools.pairwise(about.times))
     assert about.interlaced == ("interlaced" in name)
     assert about.notes == about.lost == ()

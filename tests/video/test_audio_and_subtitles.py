@@ -78,7 +78,7 @@ def sound(path: Path, channels: int, track: int = 0) -> np.ndarray:
 def pitches(samples: np.ndarray) -> list[list[int]]:
     """Return the tones in each channel, in the last but one fifth of a second."""
     power = abs(np.fft.rfft(samples[-19200:-9600] * np.hanning(9600)[:, None], axis=0))  # 5 Hz a step
-    return [[tone for tone in (60, *range(300, 2000, 100)) if each[tone // 5] > 0.1 * power.max()] for each in power.T]
+    return [[tone for tone in (60, *range(300, 2000, 100)) if item[tone // 5] > 0.1 * power.max()] for item in power.T]
 
 
 def marked_slow(cases: list[tuple], quick: list[tuple]) -> list:
@@ -94,17 +94,19 @@ def film_with_tones(tmp_path_factory: pytest.TempPathFactory) -> Callable[[str, 
         encoders = ["-c:v", "mpeg4" if container in (".avi", ".wmv") else "libx264", "-c:a", codec, "-strict", "-2"]
         if codec == "pcm_bluray":  # ffmpeg writes noise for 24 bits
             encoders += ["-sample_fmt", "s16"]
-        film = filmed(tmp_path_factory.mktemp("tones") / f"a{container}", *picture(0.8), *tones(layout, 0.8), *encoders)
-        return film, sound(film, CHANNELS[layout])
+        video_file = filmed(
+            tmp_path_factory.mktemp("tones") / f"a{container}", *picture(0.8), *tones(layout, 0.8), *encoders
+        )
+        return video_file, sound(video_file, CHANNELS[layout])
 
     return make
 
 
 @pytest.mark.parametrize(("container", "codec", "layout", "suffix"), marked_slow(COMBINATIONS, SAMPLE))
 def test_every_channel_arrives_in_its_place(tmp_path: Path, film_with_tones, container, codec, layout, suffix) -> None:
-    film, before = film_with_tones(container, codec, layout)
-    after = sound(upscaled(film, tmp_path / f"o{suffix}"), CHANNELS[layout])
-    assert all(len(each) == 1 for each in pitches(before))
+    video_file, before = film_with_tones(container, codec, layout)
+    after = sound(upscaled(video_file, tmp_path / f"o{suffix}"), CHANNELS[layout])
+    assert all(len(item) == 1 for item in pitches(before))
     order = sorted if layout == "6.1" else list  # ALAC has the same channels, the one behind last
     assert order(pitches(after)) == order(pitches(before))
     assert abs(len(after) - len(before)) < 0.06 * 48000
@@ -136,11 +138,11 @@ def test_sound_that_changes_its_codec_is_named(tmp_path: Path, capsys) -> None:
 
 @pytest.mark.parametrize("padding", [0, 2**23])
 def test_sound_that_begins_on_the_way_arrives_or_is_named(tmp_path: Path, padding: int, capsys) -> None:
-    film = broadcast(tmp_path, *[("mp2", "stereo")] * 8, ("ac3", "5.1(side)", "-streamid", "1:261"))
-    content, last = film.read_bytes(), (tmp_path / "part.ts").stat().st_size
+    video_file = broadcast(tmp_path, *[("mp2", "stereo")] * 8, ("ac3", "5.1(side)", "-streamid", "1:261"))
+    content, last = video_file.read_bytes(), (tmp_path / "part.ts").stat().st_size
     nothing = b"\x47\x1f\xff\x10".ljust(188, b"\xff") * (padding // 188)
-    film.write_bytes(content[:-last] + nothing + content[-last:])
-    out = upscaled(film, tmp_path / "o.mkv")
+    video_file.write_bytes(content[:-last] + nothing + content[-last:])
+    out = upscaled(video_file, tmp_path / "o.mkv")
     if len(beside(out)) == 2:
         assert len(pitches(sound(out, 6, track=1))) == 6 and abs(packets(out, "audio")[0][0]) < 0.1
     else:
@@ -148,8 +150,8 @@ def test_sound_that_begins_on_the_way_arrives_or_is_named(tmp_path: Path, paddin
 
 
 def test_sound_of_a_recording_that_begins_after_the_picture_stays_there(tmp_path: Path) -> None:
-    film = filmed(tmp_path / "a.ts", *picture(1), "-itsoffset", "0.4", *tones("stereo", 0.6), "-c:v", "libx264")
-    out = upscaled(film, tmp_path / "o.mkv")
+    video_file = filmed(tmp_path / "a.ts", *picture(1), "-itsoffset", "0.4", *tones("stereo", 0.6), "-c:v", "libx264")
+    out = upscaled(video_file, tmp_path / "o.mkv")
     assert abs(packets(out, "audio")[0][0] - seconds(out)[0] - 0.4) < 0.03
 
 
@@ -163,18 +165,18 @@ DAMAGED = [
 @pytest.mark.parametrize(("container", "codec", "suffix"), marked_slow(DAMAGED, DAMAGED[:1]))
 def test_damaged_sound_costs_no_more_than_its_moment(tmp_path: Path, container: str, codec: str, suffix: str) -> None:
     unchecked = ["-write_crc32", "0"] if container == ".mkv" else []
-    film = filmed(
+    video_file = filmed(
         tmp_path / f"a{container}", *picture(3), *tones("stereo", 3), "-c:v", "libx264", "-c:a", codec, *unchecked
     )
-    with av.open(str(film)) as opened:
+    with av.open(str(video_file)) as opened:
         places = [packet.pos for packet in opened.demux(audio=0) if packet.size and packet.pos is not None]
-    content, start = bytearray(film.read_bytes()), places[len(places) // 2]
+    content, start = bytearray(video_file.read_bytes()), places[len(places) // 2]
     for block in range(6 if container == ".ts" else 1):  # behind the headers of the container, which stay whole
         content[start + 188 * block + 30 : start + 188 * (block + 1)] = random.Random(block).randbytes(158)
-    film.write_bytes(content)
-    out = upscaled(film, tmp_path / f"o{suffix}")
+    video_file.write_bytes(content)
+    out = upscaled(video_file, tmp_path / f"o{suffix}")
     samples = sound(out, 2)
-    assert len(seconds(out)) == 15 and len(samples) > len(sound(film, 2)) - 0.15 * 48000
+    assert len(seconds(out)) == 15 and len(samples) > len(sound(video_file, 2)) - 0.15 * 48000
     assert pitches(samples) == [[300], [400]]
 
 
@@ -204,9 +206,9 @@ def test_all_lines_arrive_without_a_complaint(tmp_path: Path, container: str, co
 
 
 def test_lines_in_an_old_encoding_arrive(tmp_path: Path, capsys) -> None:
-    film = subtitled(tmp_path, ".mkv", "srt")
-    film.write_bytes(film.read_bytes().replace("é ".encode(), "é  ".encode("cp1252")))
-    assert played(upscaled(film, tmp_path / "o.mp4"), "-f", "srt").decode().count("Café") == 2
+    video_file = subtitled(tmp_path, ".mkv", "srt")
+    video_file.write_bytes(video_file.read_bytes().replace("é ".encode(), "é  ".encode("cp1252")))
+    assert played(upscaled(video_file, tmp_path / "o.mp4"), "-f", "srt").decode().count("Café") == 2
     (note,) = json.loads((tmp_path / "o.mp4.json").read_text(encoding="utf-8"))["notes"]
     assert note.endswith("Windows-1252") and note in capsys.readouterr().err
 
@@ -228,23 +230,23 @@ def join_with(monkeypatch: pytest.MonkeyPatch, *options: str) -> None:
 
 @pytest.mark.parametrize("name", ["o.mkv", "o.mp4"])
 def test_another_choice_of_streams_uses_all_finished_frames(tmp_path: Path, name: str, monkeypatch, capsys) -> None:
-    film = filmed(tmp_path / "a.mp4", *picture(1), *tones("stereo", 1))
+    video_file = filmed(tmp_path / "a.mp4", *picture(1), *tones("stereo", 1))
     out = tmp_path / name
     with monkeypatch.context() as failing:
         join_with(failing, "-f", "no such muxer")
-        assert main(["upscale", str(film), str(out), "--model", "bicubic"]) == 2
-    said = capsys.readouterr().err
-    assert "ffmpeg failed" in said and "--streams" in said and "are saved in" in said
+        assert main(["upscale", str(video_file), str(out), "--model", "bicubic"]) == 2
+    output = capsys.readouterr().err
+    assert "ffmpeg failed" in output and "--streams" in output and "are saved in" in output
     monkeypatch.setattr(FinishedSegments, "add", None)
-    frames = played(upscaled(film, out, "--no-streams"), "-f", "rawvideo")
+    frames = played(upscaled(video_file, out, "--no-streams"), "-f", "rawvideo")
     assert beside(out) == [] and len(seconds(out)) == 5
-    assert played(upscaled(film, out), "-f", "rawvideo") == frames
+    assert played(upscaled(video_file, out), "-f", "rawvideo") == frames
     assert beside(out) == [("audio", "aac")]
     assert sorted(path.name for path in tmp_path.iterdir()) == ["a.mp4", name, f"{name}.json"]
 
 
 def test_a_film_that_ffmpeg_ends_early_is_no_output(tmp_path: Path, monkeypatch, capsys) -> None:
-    film = filmed(tmp_path / "a.mp4", *picture(1))
+    video_file = filmed(tmp_path / "a.mp4", *picture(1))
     join_with(monkeypatch, "-frames:v", "2")
-    assert main(["upscale", str(film), str(tmp_path / "o.mkv"), "--model", "bicubic"]) == 2
+    assert main(["upscale", str(video_file), str(tmp_path / "o.mkv"), "--model", "bicubic"]) == 2
     assert "2 of 5 frames" in capsys.readouterr().err and not (tmp_path / "o.mkv").exists()

@@ -29,12 +29,12 @@ def test_tags_in_other_encodings_are_carried(tmp_path: Path) -> None:
 
 
 def test_borders_that_a_container_cuts_away_stay_away(tmp_path: Path) -> None:
-    film = filmed(tmp_path / "a.mp4", *PICTURE, "-pix_fmt", "yuv420p", "-c:v", "libx264")
-    whole = [*source.upright_frames(film)]
+    video_file = filmed(tmp_path / "a.mp4", *PICTURE, "-pix_fmt", "yuv420p", "-c:v", "libx264")
+    whole = [*source.upright_frames(video_file)]
     # The clean aperture: 48 columns, 40 rows, its centre 4 to the right and 2 above that of the picture; pairs of a
     # fraction.
-    boxed(film, b"clap", struct.pack(">IIIIiIiI", 48, 1, 40, 1, 4, 1, -2, 1))
-    for path in (film, filmed(tmp_path / "a.mkv", "-i", str(film), "-c", "copy")):
+    boxed(video_file, b"clap", struct.pack(">IIIIiIiI", 48, 1, 40, 1, 4, 1, -2, 1))
+    for path in (video_file, filmed(tmp_path / "a.mkv", "-i", str(video_file), "-c", "copy")):
         about = video.describe_source(path)
         assert (about.width, about.height) == (48, 40)
         for frame, before in zip(source.upright_frames(path), whole, strict=True):
@@ -54,14 +54,14 @@ def test_borders_that_a_container_cuts_away_stay_away(tmp_path: Path) -> None:
     ],
 )
 def test_a_film_that_is_cut_off_is_named_and_shown(tmp_path: Path, name: str, options: list[str]) -> None:
-    film = filmed(tmp_path / name, *PICTURE, *options)
-    assert (video.count_frames(film), video.describe_source(film).notes) == (10, ())
-    with av.open(str(film)) as container:
+    video_file = filmed(tmp_path / name, *PICTURE, *options)
+    assert (video.count_frames(video_file), video.describe_source(video_file).notes) == (10, ())
+    with av.open(str(video_file)) as container:
         hit = [packet for packet in container.demux(video=0) if packet.size and packet.pos is not None][-3]
-    film.write_bytes(film.read_bytes()[: hit.pos + hit.size // 2])
+    video_file.write_bytes(video_file.read_bytes()[: hit.pos + hit.size // 2])
     with pytest.raises(ValueError, match="truncated"):
-        video.count_frames(film)
-    about = video.describe_source(film)
+        video.count_frames(video_file)
+    about = video.describe_source(video_file)
     assert 5 <= len(about.times) < 10 and "truncated" in " ".join(about.notes)
 
 
@@ -81,20 +81,20 @@ def test_rare_kinds_are_read(tmp_path: Path, name: str, options: list[str]) -> N
 
 @pytest.mark.parametrize(("name", "codec"), [("b.nut", "ffv1"), ("b.ogv", "libtheora")])
 def test_what_a_film_was_before_it_was_trimmed_counts_not(tmp_path: Path, name: str, codec: str) -> None:
-    film = filmed(tmp_path / "a.mkv", *PICTURE, "-c:v", codec)
-    trimmed = filmed(tmp_path / name, "-i", str(film), "-t", "0.2", "-c", "copy")
+    video_file = filmed(tmp_path / "a.mkv", *PICTURE, "-c:v", codec)
+    trimmed = filmed(tmp_path / name, "-i", str(video_file), "-t", "0.2", "-c", "copy")
     with av.open(str(trimmed)) as container:
         assert "DURATION" in container.streams.video[0].metadata
     assert video.count_frames(trimmed) == 5
 
 
 def test_sound_and_picture_of_a_trimmed_film_start_together(tmp_path: Path) -> None:
-    film = filmed(tmp_path / "a.mp4", *PICTURE, *SOUND, "-g", "5")
+    video_file = filmed(tmp_path / "a.mp4", *PICTURE, *SOUND, "-g", "5")
     options = ["-c", "copy", "-avoid_negative_ts", "disabled"]  # an edit list hides what lies before 0
-    trimmed = filmed(tmp_path / "b.mp4", "-itsoffset", "-0.2", "-i", str(film), *options)
+    trimmed = filmed(tmp_path / "b.mp4", "-itsoffset", "-0.2", "-i", str(video_file), *options)
     out = upscaled(trimmed, tmp_path / "o.mkv")
-    sound, picture = packets(out, "audio"), packets(out, "video")
-    assert len(picture) == 5 and picture[0][0] == 0
+    sound, image = packets(out, "audio"), packets(out, "video")
+    assert len(image) == 5 and image[0][0] == 0
     assert sound[0][0] == 0 and 0.1 < sound[-1][0] < 0.2
 
 
@@ -102,8 +102,8 @@ def test_frames_of_another_size_become_like_the_first(tmp_path: Path) -> None:
     parts = [encode(tmp_path / "a.ts", GREY), encode(tmp_path / "b.ts", GREY[:, :32], pixels="yuv422p")]
     (tmp_path / "both.ts").write_bytes(b"".join(part.read_bytes() for part in parts))
     assert any("64x32 yuv422p" in note for note in video.describe_source(tmp_path / "both.ts").notes)
-    found = [*source.upright_frames(tmp_path / "both.ts")]
-    assert [(frame.shape, round(float(frame.mean()) / 40)) for frame in found] == [
+    result = [*source.upright_frames(tmp_path / "both.ts")]
+    assert [(frame.shape, round(float(frame.mean()) / 40)) for frame in result] == [
         ((48, 64, 3), level) for level in [0, 1, 2, 3] * 2
     ]
 
@@ -111,12 +111,12 @@ def test_frames_of_another_size_become_like_the_first(tmp_path: Path) -> None:
 def test_a_film_is_opened_once_to_be_described_and_once_for_what_lies_beside(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    film = filmed(tmp_path / "a.mp4", *PICTURE, *SOUND, "-metadata", "artist=Someone")
+    video_file = filmed(tmp_path / "a.mp4", *PICTURE, *SOUND, "-metadata", "artist=Someone")
     calls: list[str] = []
     for module, name in ((av, "open"), (ffmpeg, "run_ffmpeg")):
         call = getattr(module, name)
         monkeypatch.setattr(
-            module, name, lambda *given, call=call, name=name, **more: calls.append(name) or call(*given, **more)
+            module, name, lambda *args, call=call, name=name, **more: calls.append(name) or call(*args, **more)
         )
-    choose_target(tmp_path / "o.mkv", video.describe_source(film), scale=2)
+    choose_target(tmp_path / "o.mkv", video.describe_source(video_file), scale=2)
     assert calls == ["open", "open", "run_ffmpeg"]

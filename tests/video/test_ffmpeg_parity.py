@@ -48,25 +48,28 @@ def loaded() -> Loaded:
 
 
 def test_a_sample_of_all_kinds_agrees(tmp_path: Path, loaded: Loaded) -> None:
-    found = list(judge(kinds(ALL)[5::60], tmp_path, loaded))
-    assert len(found) > 3 and [each for each in found if each[1]] == []
+    result = list(judge(kinds(ALL)[5::60], tmp_path, loaded))
+    assert len(result) > 3 and [item for item in result if item[1]] == []
 
 
 def test_chroma_stays_in_its_place(tmp_path: Path, loaded: Loaded) -> None:
-    films = {"H.264 in MP4": "yuv420p", "ProRes in MOV": "yuv422p10le", "HEVC in MP4": "yuv422p10le"}
-    chosen = [Kind(name, pixels, ()) for name, pixels in films.items()]
+    video_files = {"H.264 in MP4": "yuv420p", "ProRes in MOV": "yuv422p10le", "HEVC in MP4": "yuv422p10le"}
+    chosen = [Kind(name, pixels, ()) for name, pixels in video_files.items()]
     chosen += [Kind("FFV1 in Matroska", "yuv420p", (Mark("setparams=chroma_location=center"),))]
     for number, kind in enumerate(chosen):
-        film = write_film(kind, tmp_path / f"{number}")
+        video_file = write_film(kind, tmp_path / f"{number}")
         (tmp_path / f"{number}").mkdir()
-        assert film is not None and disagreement(kind, film, tmp_path / f"{number}" / "repaired.mkv", loaded) == ""
+        assert (
+            video_file is not None
+            and disagreement(kind, video_file, tmp_path / f"{number}" / "repaired.mkv", loaded) == ""
+        )
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("shard", range(SHARDS))
 def test_all_kinds_agree(tmp_path: Path, loaded: Loaded, shard: int) -> None:
-    found = list(judge(kinds(ALL)[shard::SHARDS], tmp_path, loaded))
-    assert len(found) >= AT_LEAST // SHARDS and [each for each in found if each[1]] == []
+    result = list(judge(kinds(ALL)[shard::SHARDS], tmp_path, loaded))
+    assert len(result) >= AT_LEAST // SHARDS and [item for item in result if item[1]] == []
 
 
 def judge(chosen: list[Kind], folder: Path, loaded: Loaded) -> Iterator[tuple[str, str]]:
@@ -76,26 +79,26 @@ def judge(chosen: list[Kind], folder: Path, loaded: Loaded) -> Iterator[tuple[st
         place.mkdir()
         if kind.pixels == "rgb8":  # its dots are lost where frames are enlarged and reduced
             output = output and "repaired.mkv"
-        if film := write_film(kind, place / "film"):
-            yield str(kind), disagreement(kind, film, output and place / output, loaded)
+        if video_file := write_film(kind, place / "film"):
+            yield str(kind), disagreement(kind, video_file, output and place / output, loaded)
 
 
 def disagreement(kind: Kind, film: Path, out: Path | str, loaded: Loaded) -> str:
     """Return what differs between a film, its output if it has one, and what ffmpeg shows of both; "" if nothing."""
-    truth = show(film, kind)
+    gt = show(film, kind)
     try:
         source = describe_source(film)
         frames = read(source)
     except ValueError as error:
-        if truth is None:  # nobody reads it
+        if gt is None:  # nobody reads it
             return ""
         reasons = [mark.refused for mark in kind.marks if mark.refused]
         return "" if any(reason in str(error) for reason in reasons) else f"refused without its reason: {error}"
-    if truth is None or truth.frames is None:
+    if gt is None or gt.frames is None:
         return "read, though ffmpeg does not read it"
-    if wrong := difference(frames, truth.frames, *(FIELDS if truth.marks["i"] != "P" else ROUNDING)):
+    if wrong := difference(frames, gt.frames, *(FIELDS if gt.marks["i"] != "P" else ROUNDING)):
         return f"the film is read with {wrong}"
-    if wrong := other_times(source, truth):
+    if wrong := other_times(source, gt):
         return f"the film is read with {wrong}"
     if isinstance(out, str):
         return ""
@@ -104,16 +107,16 @@ def disagreement(kind: Kind, film: Path, out: Path | str, loaded: Loaded) -> str
         repair_video(loaded, RepairJob(source=source, target=target, out=out, bad={1: REPEATED}))
     elif main(["upscale", str(film), str(out), "--model", "bicubic", "--scale", "1"]) != 0:
         return "read, but not upscaled"
-    return wrong_output(source, frames, truth, out)
+    return wrong_output(source, frames, gt, out)
 
 
-def wrong_output(source: Source, frames: ndarray, truth: Shown, out: Path) -> str:
+def wrong_output(source: Source, frames: ndarray, gt: Shown, out: Path) -> str:
     """Return what differs between a film and its output."""
     result = describe_source(out)
     ours = read(result)
     theirs = show(out) if out.suffix else None
     allowed = {"repaired": ROUNDING, "larger": ENCODED if out.suffix in (".mp4", ".mov") else RESIZED}[out.stem]
-    allowed = np.maximum(allowed, FIELDS) if truth.marks["i"] != "P" else allowed
+    allowed = np.maximum(allowed, FIELDS) if gt.marks["i"] != "P" else allowed
     good = [number for number in range(len(frames)) if number != 1 or out.stem == "larger"]
     for who, shown in (("OASIS", ours), ("ffmpeg", None if theirs is None else theirs.frames)):
         if shown is None:
@@ -127,9 +130,9 @@ def wrong_output(source: Source, frames: ndarray, truth: Shown, out: Path) -> st
     if wrong := other_times(source, theirs):
         return f"the output has {wrong}"
     names = ["color_primaries", "color_trc"]
-    if out.stem == "repaired" and theirs.marks["fmt"] == truth.marks["fmt"]:
-        names += ["color_range", "color_space", "i", *["cl"] * (truth.marks["cl"] != "unspecified")]
-    lost = {name: (truth.marks[name], theirs.marks[name]) for name in names if truth.marks[name] != theirs.marks[name]}
+    if out.stem == "repaired" and theirs.marks["fmt"] == gt.marks["fmt"]:
+        names += ["color_range", "color_space", "i", *["cl"] * (gt.marks["cl"] != "unspecified")]
+    lost = {name: (gt.marks[name], theirs.marks[name]) for name in names if gt.marks[name] != theirs.marks[name]}
     lost = {name: pair for name, pair in lost.items() if pair[0] != "unknown"}
     return f"marks of the output are others: {lost}" if lost else ""
 
@@ -150,13 +153,13 @@ def difference(one: ndarray, other: ndarray, largest: float, mean: float) -> str
     return f"colours off by {differences.max():.1f} levels, {differences.mean():.2f} in the mean"
 
 
-def other_times(source: Source, truth: Shown) -> str:
+def other_times(source: Source, gt: Shown) -> str:
     """Return in words how times differ from what ffmpeg shows, from the first frame on; "" if by rounding.
 
     Times that go back, as of frames before a cut in Matroska, which has no negative ones, are made even.
     """
     ours = [float((time - source.times[0][0]) * source.time_base) for time, _ in source.times]
-    theirs = [time - truth.times[0] for time in truth.times]
+    theirs = [time - gt.times[0] for time in gt.times]
     if any(later <= earlier for earlier, later in itertools.pairwise(theirs)):
         theirs = [number / RATE for number in range(len(theirs))]
     if len(ours) == len(theirs) and np.abs(np.subtract(ours, theirs)).max() < 0.05 / RATE:

@@ -18,31 +18,31 @@ DATE, PLACE = "2019:07:14 15:16:17", (46.0, 30.0, 0.0)
 
 def exif() -> Image.Exif:
     """Return what a phone writes that is held upright, notes of its maker included."""
-    found = Image.Exif()
-    found[ExifTags.Base.Model], found[ExifTags.Base.Orientation] = "Phone 1", 6
+    result = Image.Exif()
+    result[ExifTags.Base.Model], result[ExifTags.Base.Orientation] = "Phone 1", 6
     shot = {ExifTags.Base.DateTimeOriginal: DATE, ExifTags.Base.ExifImageWidth: 64, ExifTags.Base.MakerNote: b"notes"}
-    found.get_ifd(ExifTags.IFD.Exif).update(shot)
-    found.get_ifd(ExifTags.IFD.GPSInfo).update({ExifTags.GPS.GPSLatitudeRef: "N", ExifTags.GPS.GPSLatitude: PLACE})
+    result.get_ifd(ExifTags.IFD.Exif).update(shot)
+    result.get_ifd(ExifTags.IFD.GPSInfo).update({ExifTags.GPS.GPSLatitudeRef: "N", ExifTags.GPS.GPSLatitude: PLACE})
     stored = Image.Exif()
-    stored.load(found.tobytes())  # as Pillow needs it for TIFF
+    stored.load(result.tobytes())  # as Pillow needs it for TIFF
     return stored
 
 
 @pytest.mark.parametrize("suffix", ["jpg", "png", "webp", "avif", "heic", "tif"])
 def test_a_photograph_keeps_its_date_and_place(tmp_path: Path, suffix: str) -> None:
-    picture = Image.effect_mandelbrot((64, 48), (-2, -1, 1, 1), 50).convert("RGB")
+    image = Image.effect_mandelbrot((64, 48), (-2, -1, 1, 1), 50).convert("RGB")
     if suffix in ("heic", "avif"):
-        photograph(tmp_path / f"a.{suffix}", np.asarray(picture), turned=box(b"irot", b"\3"), exif=exif().tobytes())
+        photograph(tmp_path / f"a.{suffix}", np.asarray(image), turned=box(b"irot", b"\3"), exif=exif().tobytes())
     else:
-        picture.save(tmp_path / f"a.{suffix}", exif=exif())
+        image.save(tmp_path / f"a.{suffix}", exif=exif())
     with Image.open(upscaled(tmp_path / f"a.{suffix}", tmp_path / "o.png")) as larger:
         larger.load()
-        found = larger.getexif()
+        result = larger.getexif()
         assert larger.size == (192, 256)
-    assert found[ExifTags.Base.Model] == "Phone 1"
-    assert found.get(ExifTags.Base.Orientation, 1) == 1  # its pixels are upright now
-    assert found.get_ifd(ExifTags.IFD.GPSInfo)[ExifTags.GPS.GPSLatitude] == PLACE
-    shot = found.get_ifd(ExifTags.IFD.Exif)
+    assert result[ExifTags.Base.Model] == "Phone 1"
+    assert result.get(ExifTags.Base.Orientation, 1) == 1  # its pixels are upright now
+    assert result.get_ifd(ExifTags.IFD.GPSInfo)[ExifTags.GPS.GPSLatitude] == PLACE
+    shot = result.get_ifd(ExifTags.IFD.Exif)
     assert (shot[ExifTags.Base.DateTimeOriginal], shot[ExifTags.Base.MakerNote]) == (DATE, b"notes")
     assert shot[ExifTags.Base.ExifImageWidth] == 192
 
@@ -91,10 +91,10 @@ def spherical(path: Path, *encoder: str) -> Path:
 
 @pytest.mark.parametrize("name", ["o.mp4", "o.mkv"])
 def test_one_can_still_look_around_in_a_spherical_film(tmp_path: Path, name: str) -> None:
-    film = spherical(tmp_path / "a.mp4", "-c:v", "libx265", "-tag:v", "hvc1", "-x265-params", "log-level=none")
-    before = video.describe_source(film).projection
+    video_file = spherical(tmp_path / "a.mp4", "-c:v", "libx265", "-tag:v", "hvc1", "-x265-params", "log-level=none")
+    before = video.describe_source(video_file).projection
     assert struct.pack(">5I", 0, 0, 0, 1 << 30, 1 << 30) in before
-    assert video.describe_source(upscaled(film, tmp_path / name)).projection == before
+    assert video.describe_source(upscaled(video_file, tmp_path / name)).projection == before
 
 
 def test_what_mov_cannot_say_of_a_part_of_a_sphere_is_named(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
@@ -103,8 +103,8 @@ def test_what_mov_cannot_say_of_a_part_of_a_sphere_is_named(tmp_path: Path, caps
 
 
 def test_what_a_folder_of_pictures_loses_is_named(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    film = filmed(tmp_path / "a.mp4", *PICTURE, *SOUND, "-metadata", "title=Our lake")
-    assert len([*upscaled(film, tmp_path / "o").glob("*.png")]) == 10
+    video_file = filmed(tmp_path / "a.mp4", *PICTURE, *SOUND, "-metadata", "title=Our lake")
+    assert len([*upscaled(video_file, tmp_path / "o").glob("*.png")]) == 10
     assert "audio aac, 48000 Hz, mono; title: lost, because" in capsys.readouterr().err
-    upscaled(film, tmp_path / "silent", "--streams", "none")
+    upscaled(video_file, tmp_path / "silent", "--streams", "none")
     assert "lost" not in capsys.readouterr().err

@@ -53,8 +53,8 @@ def test_the_rate_is_that_of_the_frames(tmp_path: Path, name: str, fps: Fraction
 
 
 def test_frames_of_a_moving_png_last_as_long_as_it_says(tmp_path: Path) -> None:
-    pictures = [Image.fromarray(image) for image in GREY]
-    pictures[0].save(tmp_path / "a.png", save_all=True, append_images=pictures[1:], duration=[30, 1000, 70, 500])
+    images = [Image.fromarray(image) for image in GREY]
+    images[0].save(tmp_path / "a.png", save_all=True, append_images=images[1:], duration=[30, 1000, 70, 500])
     about = video.describe_source(tmp_path / "a.png")
     assert [round(1000 * duration * about.time_base) for _, duration in about.times[:3]] == [30, 1000, 70]
     assert not about.constant_rate
@@ -84,10 +84,13 @@ def test_of_a_scan_that_begins_with_a_small_copy_the_large_picture_is_taken(tmp_
 
 
 def test_a_photograph_may_have_a_film_behind_it(tmp_path: Path) -> None:
-    picture = np.random.default_rng(0).integers(0, 256, (64, 64, 3), dtype=np.uint8)
-    Image.fromarray(picture).save(tmp_path / "a.jpg", progressive=True, exif=b"Exif\0\0\xff\xd8 a thumbnail \xff\xd9")
-    photo, film = (tmp_path / "a.jpg").read_bytes(), encode(tmp_path / "a.mp4").read_bytes() + b"\xff\xd9 \xff\xda"
-    (tmp_path / "a.jpg").write_bytes(photo + film)
+    image = np.random.default_rng(0).integers(0, 256, (64, 64, 3), dtype=np.uint8)
+    Image.fromarray(image).save(tmp_path / "a.jpg", progressive=True, exif=b"Exif\0\0\xff\xd8 a thumbnail \xff\xd9")
+    photo, video_file = (
+        (tmp_path / "a.jpg").read_bytes(),
+        encode(tmp_path / "a.mp4").read_bytes() + b"\xff\xd9 \xff\xda",
+    )
+    (tmp_path / "a.jpg").write_bytes(photo + video_file)
     assert video.count_frames(tmp_path / "a.jpg") == 1
     (tmp_path / "a.jpg").write_bytes(photo[:-100])
     with pytest.raises(ValueError, match=r"a\.jpg: .*MJPEG.*damaged"):
@@ -108,8 +111,8 @@ def test_a_profile_may_be_called_restricted(tmp_path: Path) -> None:
 
 
 def test_sound_that_pauses_while_the_picture_goes_on_stays_beside_it(tmp_path: Path) -> None:
-    film = ["-f", "lavfi", "-i", "testsrc=size=32x32:rate=2:duration=14", "-f", "lavfi", "-i", "sine=duration=14"]
-    path = filmed(tmp_path / "a.ts", *film, "-af", "aselect=not(between(t\\,1\\,13))", "-c:a", "aac")
+    video_file = ["-f", "lavfi", "-i", "testsrc=size=32x32:rate=2:duration=14", "-f", "lavfi", "-i", "sine=duration=14"]
+    path = filmed(tmp_path / "a.ts", *video_file, "-af", "aselect=not(between(t\\,1\\,13))", "-c:a", "aac")
     times = [time for time, _ in packets(upscaled(path, tmp_path / "o.mkv"), "audio")]
     assert max(after - before for before, after in itertools.pairwise(times)) > 11
 
@@ -117,8 +120,17 @@ def test_sound_that_pauses_while_the_picture_goes_on_stays_beside_it(tmp_path: P
 @pytest.mark.parametrize("sound", [True, False])
 def test_a_picture_that_pauses_is_no_new_clock(tmp_path: Path, sound: bool) -> None:
     pause = ["-vf", "select=not(between(t\\,1\\,19.9))", "-fps_mode", "vfr"]
-    film = ["-f", "lavfi", "-i", "testsrc=size=64x64:rate=10:duration=21", "-f", "lavfi", "-i", "sine=duration=21"]
-    path = filmed(tmp_path / "a.ts", *film, *pause, *(["-c:a", "aac"] if sound else ["-an"]))
+    video_file = [
+        "-f",
+        "lavfi",
+        "-i",
+        "testsrc=size=64x64:rate=10:duration=21",
+        "-f",
+        "lavfi",
+        "-i",
+        "sine=duration=21",
+    ]
+    path = filmed(tmp_path / "a.ts", *video_file, *pause, *(["-c:a", "aac"] if sound else ["-an"]))
     about = video.describe_source(path)
     longest = max(after - before for (before, _), (after, _) in itertools.pairwise(about.times)) * about.time_base
     assert longest > 18 and not about.notes

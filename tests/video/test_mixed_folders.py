@@ -92,8 +92,8 @@ def moments(form: str, step: float) -> list[str]:
 def test_names_are_put_in_order_and_none_is_missed(tmp_path: Path, names: list[str]) -> None:
     for name in names:
         (tmp_path / name).touch()
-    found = folders.find_frame_sequence(tmp_path)
-    assert ([path.name for path in found.frames.values()], found.others, found.missing) == (names, [], "")
+    result = folders.find_frame_sequence(tmp_path)
+    assert ([path.name for path in result.frames.values()], result.others, result.missing) == (names, [], "")
     assert folders.frames_without_gaps(tmp_path, 8)[2] == []
 
 

@@ -38,6 +38,6 @@ def test_what_is_refused_leaves_nothing(tmp_path: Path, model: Path, capsys: pyt
         BROKEN[name](tmp_path / name)
     before = sorted(tmp_path.iterdir())
     assert main(["upscale", str(tmp_path / name), str(tmp_path / "out.mkv"), "--model", str(model)]) == 2
-    said = capsys.readouterr().err.strip().splitlines()
-    assert said[-1].startswith("error: ") and name in said[-1]
+    output = capsys.readouterr().err.strip().splitlines()
+    assert output[-1].startswith("error: ") and name in output[-1]
     assert sorted(tmp_path.iterdir()) == before

@@ -35,12 +35,12 @@ def test_grey_is_opencvs_for_every_bit(cv2):
 def test_resized_is_opencvs_but_for_a_few_roundings(cv2, picture, height, width, most):
     smaller = height <= 150 and width <= 202
     expected = cv2.resize(picture, (width, height), interpolation=cv2.INTER_AREA if smaller else cv2.INTER_CUBIC)
-    for found, wanted in (
+    for result, wanted in (
         (picture, expected),
         (picture[..., 1], expected[..., 1]),
         (picture[..., ::-1], expected[..., ::-1]),
     ):
-        difference = np.abs(pixels.resize_like_opencv(found, height, width).astype(int) - wanted)
+        difference = np.abs(pixels.resize_like_opencv(result, height, width).astype(int) - wanted)
         assert difference.max() <= 1 and (difference > 0).mean() <= most
 
 
@@ -48,8 +48,8 @@ def test_filtered_is_opencvs_gaussian_inside(cv2, picture):
     taps = pixels.gaussian_weights(1.5, reach=5)
     np.testing.assert_allclose(taps, cv2.getGaussianKernel(11, 1.5)[:, 0], atol=1e-15)
     expected = cv2.GaussianBlur(picture.astype(np.float32), (11, 11), 1.5)[5:-5, 5:-5]
-    found = pixels.filter_rows_and_columns(np.moveaxis(picture, -1, 0).astype(np.float32), taps)
-    np.testing.assert_allclose(np.moveaxis(found, 0, -1), expected, atol=1e-3)
+    result = pixels.filter_rows_and_columns(np.moveaxis(picture, -1, 0).astype(np.float32), taps)
+    np.testing.assert_allclose(np.moveaxis(result, 0, -1), expected, atol=1e-3)
 
 
 @pytest.mark.parametrize("swapped", [False, True])

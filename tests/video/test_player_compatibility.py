@@ -25,8 +25,8 @@ def refusal(path: Path, capsys: pytest.CaptureFixture[str]) -> str:
 
 def test_a_clock_that_hiccups_costs_no_frame(tmp_path: Path) -> None:
     hiccup = ["-vf", "settb=1/90000,setpts='if(between(N,5,6),4*3600+N*6,N*3600)'", "-enc_time_base", "1:90000"]
-    film = filmed(tmp_path / "a.mp4", *PICTURE, *hiccup, "-fps_mode", "passthrough", "-bf", "0")
-    milliseconds = [1000 * time for time in seconds(upscaled(film, tmp_path / "o.mkv"))]
+    video_file = filmed(tmp_path / "a.mp4", *PICTURE, *hiccup, "-fps_mode", "passthrough", "-bf", "0")
+    milliseconds = [1000 * time for time in seconds(upscaled(video_file, tmp_path / "o.mkv"))]
     assert milliseconds == [0, 40, 80, 120, 160, 161, 162, 280, 320, 360]
 
 
@@ -41,11 +41,11 @@ def test_films_that_are_put_end_to_end_last_as_long_as_both(tmp_path: Path, name
 
 @pytest.mark.parametrize("mode", ["left_right", "bottom_top"])
 def test_a_film_in_3d_stays_one(tmp_path: Path, mode: str, capsys: pytest.CaptureFixture[str]) -> None:
-    film = filmed(tmp_path / "a.mkv", *PICTURE, "-metadata:s:v", f"stereo_mode={mode}")
-    for out in (upscaled(film, tmp_path / "o.mkv"), upscaled(film, tmp_path / "o.mkv", "--no-streams")):
+    video_file = filmed(tmp_path / "a.mkv", *PICTURE, "-metadata:s:v", f"stereo_mode={mode}")
+    for out in (upscaled(video_file, tmp_path / "o.mkv"), upscaled(video_file, tmp_path / "o.mkv", "--no-streams")):
         with av.open(str(out)) as container:
             assert container.streams.video[0].metadata["stereo_mode"] == mode
-    assert video.describe_source(out).pixel_aspect == video.describe_source(film).pixel_aspect
+    assert video.describe_source(out).pixel_aspect == video.describe_source(video_file).pixel_aspect
     assert "lost" not in capsys.readouterr().err
 
 
@@ -53,18 +53,18 @@ def test_a_film_in_3d_stays_one(tmp_path: Path, mode: str, capsys: pytest.Captur
 def test_a_generated_film_keeps_its_workflow(tmp_path: Path, name: str, capsys: pytest.CaptureFixture[str]) -> None:
     tags = {"prompt": json.dumps({"3": {"text": "灯台"}}, ensure_ascii=False), "workflow": "[" * 70000, "title": "Dusk"}
     words = [word for key, value in tags.items() for word in ("-metadata", f"{key}={value}")]
-    film = filmed(tmp_path / "a.mp4", *PICTURE, *words, "-movflags", "use_metadata_tags")
-    with av.open(str(upscaled(film, tmp_path / name))) as container:
+    video_file = filmed(tmp_path / "a.mp4", *PICTURE, *words, "-movflags", "use_metadata_tags")
+    with av.open(str(upscaled(video_file, tmp_path / name))) as container:
         assert {key: container.metadata.get(key) for key in tags} == tags
     assert "lost" not in capsys.readouterr().err
 
 
 def test_a_protected_film_is_refused(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     key = ["-encryption_scheme", "cenc-aes-ctr", "-encryption_key", "12" * 16, "-encryption_kid", "34" * 16]
-    film = filmed(tmp_path / "a.mp4", *PICTURE, *key)
-    assert "encrypted" in refusal(film, capsys)
+    video_file = filmed(tmp_path / "a.mp4", *PICTURE, *key)
+    assert "encrypted" in refusal(video_file, capsys)
     with pytest.raises(ValueError, match="encrypted"):
-        video.clip_info(film)
+        video.clip_info(video_file)
 
 
 @pytest.mark.parametrize("kind", ["zip", "tar", "gztar", "xztar"])
@@ -79,11 +79,11 @@ def test_an_old_ffmpeg_gives_way_to_that_of_the_package_or_is_named(tmp_path: Pa
     old = tmp_path / "ffmpeg"
     old.write_text(f"#!{sys.executable}\nprint('ffmpeg version 4.4.2\\nlibavformat    58. 76.100')\n", encoding="utf-8")
     old.chmod(0o755)
-    film = filmed(tmp_path / "a.mp4", *PICTURE)
+    video_file = filmed(tmp_path / "a.mp4", *PICTURE)
     monkeypatch.setenv("IMAGEIO_FFMPEG_EXE", str(old))
     with pytest.warns(UserWarning, match=r"4\.4\.2.* too old.* imageio-ffmpeg"):
         ffmpeg.program()
-    assert len(seconds(upscaled(film, tmp_path / "o.mp4"))) == 10
+    assert len(seconds(upscaled(video_file, tmp_path / "o.mp4"))) == 10
     with pytest.raises(ValueError, match=r"too old.* IMAGEIO_FFMPEG_EXE .* 7\.1"):
         ffmpeg._choose_program(str(old), tmp_path / "no binaries")
 

@@ -30,34 +30,34 @@ def tags(path: Path) -> dict[str, str]:
 )
 def test_light_levels_of_hdr10_are_carried(tmp_path: Path, name: str, options: list[str]) -> None:
     pq = ["-vf", "setparams=colorspace=9:color_primaries=9:color_trc=16:range=tv,format=yuv420p10le", "-c:v", "libx265"]
-    film = made(tmp_path / "hdr.mp4", "-mastering_display", DISPLAY, "-content_light", "1000,400", *PICTURE, *pq)
-    for path in (film, upscaled(film, tmp_path / name, *options)):
-        found = video.describe_source(path)
-        assert (found.display, found.light, found.tags.transfer) == (DISPLAY, "1000,400", 16)
+    video_file = made(tmp_path / "hdr.mp4", "-mastering_display", DISPLAY, "-content_light", "1000,400", *PICTURE, *pq)
+    for path in (video_file, upscaled(video_file, tmp_path / name, *options)):
+        result = video.describe_source(path)
+        assert (result.display, result.light, result.tags.transfer) == (DISPLAY, "1000,400", 16)
 
 
 @pytest.mark.parametrize("name", ["o.mp4", "o.mov", "o.mkv"])
 def test_place_date_and_words_of_a_phone_are_carried(tmp_path: Path, name: str, capsys: pytest.CaptureFixture) -> None:
-    said = {
+    output = {
         "location": "+48.0000+011.0000/",
         "artist": "Someone",
         "comment": "first steps",
         "title": "Löwe\nand = more",
     }
-    said["creation_time"] = "2019-07-14T10:11:12.000000Z"
-    words = [word for key, value in said.items() for word in ("-metadata", f"{key}={value}")]
+    output["creation_time"] = "2019-07-14T10:11:12.000000Z"
+    words = [word for key, value in output.items() for word in ("-metadata", f"{key}={value}")]
     phone = made(tmp_path / "phone.mp4", *PICTURE, *SOUND, *words)
-    found = tags(upscaled(phone, tmp_path / name))
-    assert {key: found.get(key) for key in said} == said
+    result = tags(upscaled(phone, tmp_path / name))
+    assert {key: result.get(key) for key in output} == output
     assert "lost" not in capsys.readouterr().err
 
 
 def test_what_a_container_cannot_say_is_named_at_the_end(tmp_path: Path, capsys: pytest.CaptureFixture) -> None:
     phone = made(tmp_path / "a.mkv", *PICTURE, "-metadata", "SHUTTER=1/50", "-metadata:s:v", "stereo_mode=left_right")
     upscaled(phone, tmp_path / "o.mp4")
-    said = capsys.readouterr().err
-    assert "o.mp4: SHUTTER: lost" in said
-    assert "stereoscopic video: lost" in said
+    output = capsys.readouterr().err
+    assert "o.mp4: SHUTTER: lost" in output
+    assert "stereoscopic video: lost" in output
 
 
 def test_fonts_covers_and_text_are_carried_or_named(tmp_path: Path, capsys: pytest.CaptureFixture) -> None:
@@ -66,19 +66,19 @@ def test_fonts_covers_and_text_are_carried_or_named(tmp_path: Path, capsys: pyte
     Image.new("RGB", (64, 64), "red").save(tmp_path / "cover.jpg")
     files = ["-attach", str(tmp_path / "font.ttf"), "-metadata:s:t:0", "mimetype=application/x-truetype-font"]
     files += ["-attach", str(tmp_path / "cover.jpg"), "-metadata:s:t:1", "mimetype=image/jpeg"]
-    film = made(tmp_path / "a.mkv", *PICTURE, *SOUND, "-i", str(tmp_path / "s.srt"), *files)
-    upscaled(film, tmp_path / "o.mkv")
-    assert beside(tmp_path / "o.mkv") == beside(film)
-    for path in (film, tmp_path / "o.mkv"):
+    video_file = made(tmp_path / "a.mkv", *PICTURE, *SOUND, "-i", str(tmp_path / "s.srt"), *files)
+    upscaled(video_file, tmp_path / "o.mkv")
+    assert beside(tmp_path / "o.mkv") == beside(video_file)
+    for path in (video_file, tmp_path / "o.mkv"):
         with av.open(str(path)) as container:
             assert container.streams.attachments[0].data == b"a font" * 99
             assert [len(bytes(next(container.demux(cover)))) > 99 for cover in container.streams.video[1:]] == [True]
     assert "lost" not in capsys.readouterr().err
-    upscaled(film, tmp_path / "o.mp4")
+    upscaled(video_file, tmp_path / "o.mp4")
     assert [kind for kind, _ in beside(tmp_path / "o.mp4")] == ["audio", "subtitle"]
-    said = capsys.readouterr().err
-    assert "attachment font.ttf: lost" in said
-    assert "subtitle ass: converted to mov_text" in said
+    output = capsys.readouterr().err
+    assert "attachment font.ttf: lost" in output
+    assert "subtitle ass: converted to mov_text" in output
     upscaled(tmp_path / "o.mp4", tmp_path / "p.mkv", "--streams", "subtitle")
     assert beside(tmp_path / "p.mkv") == [("subtitle", "ass")]
 
@@ -100,8 +100,8 @@ def test_a_recording_begins_with_its_first_whole_frame(tmp_path: Path, capsys: p
     upscaled(tmp_path / "cut.ts", tmp_path / "o.mkv")
     assert "first keyframe" in capsys.readouterr().err
     frames = [*source.upright_frames(whole)]
-    found = [*source.upright_frames(tmp_path / "cut.ts")]
-    assert len(found) == 5 and all((a == b).all() for a, b in zip(found, frames[5:], strict=True))
+    result = [*source.upright_frames(tmp_path / "cut.ts")]
+    assert len(result) == 5 and all((a == b).all() for a, b in zip(result, frames[5:], strict=True))
     # Sound and picture lie as they did.
     apart = [
         packets(path, "video")[-1][0] - packets(path, "audio")[-1][0]
@@ -133,9 +133,11 @@ def test_all_streams_end_with_the_last_frame(tmp_path: Path) -> None:
         ";FFMETADATA1\n[CHAPTER]\nTIMEBASE=1/1000\nSTART=0\nEND=100\n[CHAPTER]\nTIMEBASE=1/1000\nSTART=300\nEND=400\n"
     )
     (tmp_path / "c.txt").write_text(chapters, encoding="utf-8")
-    film = made(tmp_path / "a.mkv", *PICTURE, *SOUND, "-i", str(tmp_path / "s.srt"), "-i", str(tmp_path / "c.txt"))
+    video_file = made(
+        tmp_path / "a.mkv", *PICTURE, *SOUND, "-i", str(tmp_path / "s.srt"), "-i", str(tmp_path / "c.txt")
+    )
     for name in ("o.mkv", "o.mp4"):
-        with av.open(str(upscaled(film, tmp_path / name, "--frames", "5"))) as container:
+        with av.open(str(upscaled(video_file, tmp_path / name, "--frames", "5"))) as container:
             assert len(container.chapters()) == 1
             for stream in (container.streams.audio[0], container.streams.subtitles[0]):
                 container.seek(0)
@@ -145,15 +147,15 @@ def test_all_streams_end_with_the_last_frame(tmp_path: Path) -> None:
                     if packet.size
                 ]
                 assert Fraction(1, 5) <= max(ends) < Fraction(1, 5) + Fraction(1, 25)
-    assert len(packets(upscaled(film, tmp_path / "p.mkv"), "audio")) == len(packets(film, "audio"))
+    assert len(packets(upscaled(video_file, tmp_path / "p.mkv"), "audio")) == len(packets(video_file, "audio"))
 
 
 def test_dolby_vision_without_known_colours_is_refused(tmp_path: Path, capsys: pytest.CaptureFixture) -> None:
-    film = made(tmp_path / "a.mp4", *PICTURE, "-c:v", "libx265", "-tag:v", "hvc1")
+    video_file = made(tmp_path / "a.mp4", *PICTURE, "-c:v", "libx265", "-tag:v", "hvc1")
     boxed(
-        film, b"dvcC", struct.pack(">BBHB19x", 1, 0, 5 << 9 | 1 << 3 | 1, 0)
+        video_file, b"dvcC", struct.pack(">BBHB19x", 1, 0, 5 << 9 | 1 << 3 | 1, 0)
     )  # profile 5, level 1, a base layer for nothing else
-    assert main(["upscale", str(film), str(tmp_path / "o.mp4"), "--model", "bicubic"]) == 2
+    assert main(["upscale", str(video_file), str(tmp_path / "o.mp4"), "--model", "bicubic"]) == 2
     assert "Dolby Vision profile 5" in capsys.readouterr().err
 
 
@@ -162,9 +164,9 @@ def test_pictures_with_exif_are_read(tmp_path: Path) -> None:
     exif = Image.Exif()
     exif[0x131] = "An editor"
     for number in range(3):
-        picture = Image.new("RGB", (64, 48), (60 * number, 0, 0))
-        picture.save(tmp_path / f"png/{number}.png", exif=exif)
-        picture.save(tmp_path / f"{number}.jpg", exif=exif)
+        image = Image.new("RGB", (64, 48), (60 * number, 0, 0))
+        image.save(tmp_path / f"png/{number}.png", exif=exif)
+        image.save(tmp_path / f"{number}.jpg", exif=exif)
     assert len(seconds(upscaled(tmp_path / "png", tmp_path / "o.mkv"))) == 3
     lapse = made(tmp_path / "lapse.mov", "-i", str(tmp_path / "%d.jpg"), "-c", "copy")
     assert len(seconds(upscaled(lapse, tmp_path / "o.mp4"))) == 3 == video.count_frames(lapse)
@@ -177,13 +179,13 @@ def test_the_colours_of_pictures_are_carried_or_named(
     profile = bytes(16) + b"RGB " + bytes(108)
     for number in range(2):
         Image.new("RGB", (64, 48), (60 * number, 9, 0)).save(tmp_path / f"{number}.{suffix}", icc_profile=profile)
-    pictures = [upscaled(tmp_path / f"0.{suffix}", tmp_path / "one.png")]
-    pictures += sorted(upscaled(tmp_path, tmp_path / "all").glob("*.png"))
-    assert len(pictures) == 3
-    for path in pictures:
-        with Image.open(path) as picture:
-            picture.load()  # which checks the checksums
-            assert (picture.size, picture.info["icc_profile"]) == ((256, 192), profile)
+    images = [upscaled(tmp_path / f"0.{suffix}", tmp_path / "one.png")]
+    images += sorted(upscaled(tmp_path, tmp_path / "all").glob("*.png"))
+    assert len(images) == 3
+    for path in images:
+        with Image.open(path) as image:
+            image.load()  # which checks the checksums
+            assert (image.size, image.info["icc_profile"]) == ((256, 192), profile)
     assert "lost" not in capsys.readouterr().err
     upscaled(tmp_path / f"0.{suffix}", tmp_path / "film.mp4")
     assert "film.mp4: the colour profile (ICC): lost" in capsys.readouterr().err
@@ -202,8 +204,8 @@ def test_a_picture_becomes_a_picture_and_raw_samples_are_told_what_they_lack(
 ) -> None:
     Image.new("1", (64, 48), 1).save(tmp_path / "a.png")
     assert main(["upscale", str(tmp_path / "a.png"), "--model", "bicubic"]) == 0
-    with Image.open(tmp_path / "a-x4.png") as picture:
-        assert picture.size == (256, 192) and picture.getpixel((9, 9)) == (255, 255, 255)
+    with Image.open(tmp_path / "a-x4.png") as image:
+        assert image.size == (256, 192) and image.getpixel((9, 9)) == (255, 255, 255)
     (tmp_path / "a.yuv").write_bytes(bytes(64 * 48 * 3))
     assert main(["upscale", str(tmp_path / "a.yuv"), str(tmp_path / "o.mp4"), "--model", "bicubic"]) == 2
     assert "a.yuv: raw YUV" in capsys.readouterr().err
@@ -215,11 +217,11 @@ def test_turned_pictures_are_upscaled_upright_and_not_scored(tmp_path: Path, cap
     for name in ("turned", "upright"):
         (tmp_path / name).mkdir()
         for number in range(2):
-            picture = Image.effect_mandelbrot((64, 48), (-2, -1, 1 + number, 1), 50).convert("RGB")
+            image = Image.effect_mandelbrot((64, 48), (-2, -1, 1 + number, 1), 50).convert("RGB")
             if name == "turned":
-                picture.save(tmp_path / name / f"{number}.png", exif=exif)
+                image.save(tmp_path / name / f"{number}.png", exif=exif)
             else:
-                picture.transpose(Image.Transpose.ROTATE_270).save(tmp_path / name / f"{number}.png")
+                image.transpose(Image.Transpose.ROTATE_270).save(tmp_path / name / f"{number}.png")
         upscaled(tmp_path / name, tmp_path / f"{name}-x4")
     for number in range(2):
         turned, upright = (tmp_path / f"{name}-x4/{number:08}.png" for name in ("turned", "upright"))
@@ -230,10 +232,10 @@ def test_turned_pictures_are_upscaled_upright_and_not_scored(tmp_path: Path, cap
 
 @pytest.mark.parametrize(("name", "codec"), [("a.264", "libx264"), ("a.hevc", "libx265")])
 def test_a_raw_stream_has_the_rate_that_it_says(tmp_path: Path, name: str, codec: str) -> None:
-    film = made(tmp_path / name, "-f", "lavfi", "-i", "testsrc=size=64x64:rate=30:duration=0.4", "-c:v", codec)
-    assert video.clip_info(film, fps=Fraction(50)).fps == 30
+    video_file = made(tmp_path / name, "-f", "lavfi", "-i", "testsrc=size=64x64:rate=30:duration=0.4", "-c:v", codec)
+    assert video.clip_info(video_file, fps=Fraction(50)).fps == 30
     if codec == "libx265":
-        silent = made(tmp_path / "b.hevc", "-i", str(film), "-c:v", codec, "-x265-params", "vui-timing-info=0")
+        silent = made(tmp_path / "b.hevc", "-i", str(video_file), "-c:v", codec, "-x265-params", "vui-timing-info=0")
         assert video.clip_info(silent, fps=Fraction(50)).fps == 50
 
 
@@ -256,14 +258,14 @@ def test_names_are_taken_as_they_are(tmp_path: Path, monkeypatch: pytest.MonkeyP
 def test_what_cannot_end_well_is_refused_before_the_first_frame(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture
 ) -> None:
-    film = made(tmp_path / "x.mp4", *PICTURE)
+    video_file = made(tmp_path / "x.mp4", *PICTURE)
     monkeypatch.setattr("oasis.upscale.job.FinishedSegments.add", None)
     long = "x" * (os.pathconf(tmp_path, "PC_NAME_MAX") - 4) + ".mkv"
-    assert main(["upscale", str(film), str(tmp_path / long), "--model", "bicubic"]) == 2
+    assert main(["upscale", str(video_file), str(tmp_path / long), "--model", "bicubic"]) == 2
     assert "255 bytes" in capsys.readouterr().err
     monkeypatch.setattr(shutil, "disk_usage", lambda path: shutil._ntuple_diskusage(10**6, 10**6, 1000))
     for name in ("o.mkv", "o.mp4", "o"):
-        assert main(["upscale", str(film), str(tmp_path / name), "--model", "bicubic"]) == 2
+        assert main(["upscale", str(video_file), str(tmp_path / name), "--model", "bicubic"]) == 2
         assert f"{name}: the output needs" in capsys.readouterr().err
     assert sorted(path.name for path in tmp_path.iterdir()) == ["x.mp4"]
 
@@ -274,8 +276,8 @@ def test_a_recording_that_a_crash_ended_is_upscaled_as_far_as_it_goes(
     content = made(tmp_path / "whole.mkv", *PICTURE, "-c:v", "mjpeg").read_bytes()
     (tmp_path / "a.mkv").write_bytes(content[: content.index(b"Lavc", len(content) // 2)])
     upscaled(tmp_path / "a.mkv", tmp_path / "o.mp4")
-    found = len(seconds(tmp_path / "o.mp4"))
-    assert 4 <= found < 10 and "a.mkv: truncated" in capsys.readouterr().err
+    result = len(seconds(tmp_path / "o.mp4"))
+    assert 4 <= result < 10 and "a.mkv: truncated" in capsys.readouterr().err
 
 
 def test_sound_that_begins_later_than_the_picture_stays_there(tmp_path: Path) -> None:
@@ -290,8 +292,8 @@ def test_old_films_with_two_frames_in_a_packet_are_whole(tmp_path: Path) -> None
     def close_gap(number: int, packet: av.Packet) -> None:  # that the encoder left at the start
         packet.pts = packet.dts = number
 
-    film = made(tmp_path / "a.avi", *PICTURE, "-c:v", "libxvid", "-bf", "2")
-    out = upscaled(repacked(film, tmp_path / "b.avi", close_gap), tmp_path / "o.mp4")
+    video_file = made(tmp_path / "a.avi", *PICTURE, "-c:v", "libxvid", "-bf", "2")
+    out = upscaled(repacked(video_file, tmp_path / "b.avi", close_gap), tmp_path / "o.mp4")
     assert [25 * time for time in seconds(out)] == list(range(8))
 
 
@@ -312,25 +314,25 @@ def test_a_tiff_may_say_more_than_its_pixels(tmp_path: Path) -> None:
 
 def test_damage_in_a_recording_costs_no_more_than_its_frame(tmp_path: Path, capsys: pytest.CaptureFixture) -> None:
     groups = ["-c:v", "libx264", "-x264-params", "keyint=5:bframes=0:scenecut=0:repeat-headers=1"]
-    film = made(tmp_path / "a.mp4", *PICTURE, *groups)
-    with av.open(str(film)) as container:
+    video_file = made(tmp_path / "a.mp4", *PICTURE, *groups)
+    with av.open(str(video_file)) as container:
         hit = [packet for packet in container.demux(video=0) if packet.size][2]
-    content = bytearray(film.read_bytes())
+    content = bytearray(video_file.read_bytes())
     content[hit.pos + 4 : hit.pos + hit.size] = bytes(hit.size - 4)
-    film.write_bytes(content)
-    assert [25 * time for time in seconds(upscaled(film, tmp_path / "o.mp4"))] == [0, 1, 3, 4, 5, 6, 7, 8, 9]
+    video_file.write_bytes(content)
+    assert [25 * time for time in seconds(upscaled(video_file, tmp_path / "o.mp4"))] == [0, 1, 3, 4, 5, 6, 7, 8, 9]
     assert "a.mp4: damaged or truncated at frame 2 (" in capsys.readouterr().err
 
 
 def captioned(path: Path) -> Path:
     """Write 2.6 s of video in which the word "Hello" is shown from 0.48 to 2.4 s, as television says it (CEA-608)."""
-    said = {7: (0x14, 0x70), 9: b"He", 10: b"ll", 11: b"o\0", 5: (0x14, 0x20), 12: (0x14, 0x2F), 60: (0x14, 0x2C)}
+    output = {7: (0x14, 0x70), 9: b"He", 10: b"ll", 11: b"o\0", 5: (0x14, 0x20), 12: (0x14, 0x2F), 60: (0x14, 0x2C)}
     made(path.with_suffix(".264"), *PICTURE[:-1], "color=duration=2.6:size=64x64", "-c:v", "libx264", "-bf", "0")
     start, *units = path.with_suffix(".264").read_bytes().split(b"\0\0\1")
     frame = 0
     for number, unit in enumerate(units):
         if unit[0] & 31 in (1, 5) and unit[1] & 128:  # the first slice of a picture
-            pair = bytes(byte | 128 * (byte.bit_count() % 2 == 0) for byte in said.get(frame, b"\0\0"))
+            pair = bytes(byte | 128 * (byte.bit_count() % 2 == 0) for byte in output.get(frame, b"\0\0"))
             text = b"\xb5\0\x31GA94\3\x41\xff\xfc" + pair + b"\xff"
             units[number] = bytes([6, 4, len(text)]) + text + b"\x80\0\0\1" + unit
             frame += 1
@@ -344,12 +346,12 @@ def captioned(path: Path) -> Path:
 def test_captions_of_television_become_subtitles(
     tmp_path: Path, name: str, after: str, capsys: pytest.CaptureFixture
 ) -> None:
-    film = captioned(tmp_path / name)
-    out = upscaled(film, tmp_path / after)
+    video_file = captioned(tmp_path / name)
+    out = upscaled(video_file, tmp_path / after)
     assert "closed captions: converted" in capsys.readouterr().err
     with av.open(str(out)) as container:
         shown = [packet for packet in container.demux(subtitles=0) if b"Hello" in bytes(packet)]
         assert len(shown) == 1 and shown[0].pts is not None
         start = shown[0].pts * shown[0].time_base - seconds(out)[0]
         assert abs(start - Fraction(12, 25)) < Fraction(1, 25)
-    assert len(beside(upscaled(film, tmp_path / f"none-{after}", "--streams", "audio", "--frames", "5"))) == 1
+    assert len(beside(upscaled(video_file, tmp_path / f"none-{after}", "--streams", "audio", "--frames", "5"))) == 1

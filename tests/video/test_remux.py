@@ -81,13 +81,13 @@ def test_times_are_exact_or_the_nearest_millisecond(tmp_path_factory, suffix, ti
     written(
         folder / f"o{suffix}", about, noise(len(times), 2, 2), cuts=[cut] if cut else [], times=times, lossless=True
     )
-    found = seconds(folder / f"o{suffix}")
+    result = seconds(folder / f"o{suffix}")
     wanted = [pts * tick for pts, _ in times]
     if suffix == ".mkv":
-        assert all(abs(a - b) <= Fraction(1, 2000) for a, b in zip(found, wanted, strict=True))
-        assert found == wanted or tick != Fraction(1, 1000)
+        assert all(abs(a - b) <= Fraction(1, 2000) for a, b in zip(result, wanted, strict=True))
+        assert result == wanted or tick != Fraction(1, 1000)
     else:
-        assert found == wanted
+        assert result == wanted
         assert video.describe_source(folder / f"o{suffix}").frames == len(times)
 
 
@@ -215,12 +215,12 @@ def test_tags_and_the_proportion_of_a_pixel_are_stored(tmp_path, name, codec, ta
     aspect = Fraction(4, 3)
     about = plain(tmp_path, 64, 66, bits=10, tags=tags, colour=yuv, pixel_aspect=aspect)
     written(tmp_path / name, about, smooth(2, 64, 66, 10), codec=codec)
-    found = video.describe_source(tmp_path / name)
-    assert found.pixel_aspect == aspect
+    result = video.describe_source(tmp_path / name)
+    assert result.pixel_aspect == aspect
     if codec == "ffv1":
-        assert (found.tags.primaries, found.tags.transfer) == (tags.primaries, tags.transfer)
+        assert (result.tags.primaries, result.tags.transfer) == (tags.primaries, tags.transfer)
     else:
-        assert found.tags == (tags._replace(range=1) if codec == "prores" else tags)
+        assert result.tags == (tags._replace(range=1) if codec == "prores" else tags)
 
 
 @pytest.mark.parametrize(
@@ -238,15 +238,15 @@ def test_colours_survive_luma_and_chroma(tmp_path, name, codec, bits, tags):
     written(tmp_path / name, about, flat, codec=codec, **({} if codec == "prores" else {"crf": 0}))
     levels = (255 / 219 + 1.9 * 255 / 224) / 2 / 2 ** ((10 if codec == "prores" else bits) - 8)
     for frame, wanted in zip(source.upright_frames(tmp_path / name), flat, strict=True):
-        found = frame.astype(float) / (1 if frame.dtype == np.uint8 else 257)
+        result = frame.astype(float) / (1 if frame.dtype == np.uint8 else 257)
         # Twice: chroma is rounded again when its resolution is halved and doubled; then a level of what is read.
-        assert np.abs(found - wanted / 257).max() <= 2 * levels + 0.5
+        assert np.abs(result - wanted / 257).max() <= 2 * levels + 0.5
 
 
 def test_a_turned_video_becomes_an_upright_one(tmp_path):
     encode(tmp_path / "a.mp4", np.stack(smooth(4, 16, 32)), prepare=lambda stream: stream.set_display_rotation(90))
-    about, found, frames = again(tmp_path / "a.mp4", tmp_path / "o.mkv")
-    assert (about.height, found.height, found.width) == (32, 32, 16)
+    about, result, frames = again(tmp_path / "a.mp4", tmp_path / "o.mkv")
+    assert (about.height, result.height, result.width) == (32, 32, 16)
     assert all(np.array_equal(a, b) for a, b in zip(video.frame_arrays(tmp_path / "o.mkv"), frames, strict=True))
 
 

@@ -47,11 +47,11 @@ def test_cuts_leave_no_trace_where_nothing_is_lost(tmp_path_factory, kind, size,
         write_segment(parts[-1], (next(rest) for _ in range(length)), wanted)
         assert video.count_frames(parts[-1]) == length
     join_segments(folder / f"o{suffix}", parts, wanted, about, [(number, 1) for number in range(len(frames))])
-    found = pixels(folder / f"o{suffix}")
-    assert len(found) == len(frames)
+    result = pixels(folder / f"o{suffix}")
+    assert len(result) == len(frames)
     depth = 16 if suffix == "" and bits > 8 else bits
     assert video.describe_source(folder / f"o{suffix}").bits == depth
-    assert all(np.array_equal(a, b) for a, b in zip(found, frames, strict=True))
+    assert all(np.array_equal(a, b) for a, b in zip(result, frames, strict=True))
 
 
 def test_h265_loses_nothing_at_10_bits(tmp_path):

@@ -28,9 +28,9 @@ def shown(path: Path) -> np.ndarray:
     return frame if frame.dtype == np.uint8 else (frame // 257).astype(np.uint8)
 
 
-def apart(found: np.ndarray, wanted: np.ndarray) -> float:
-    assert found.shape == wanted.shape
-    return float(np.abs(found.astype(int) - wanted).mean())
+def apart(result: np.ndarray, wanted: np.ndarray) -> float:
+    assert result.shape == wanted.shape
+    return float(np.abs(result.astype(int) - wanted).mean())
 
 
 @pytest.mark.parametrize(
@@ -82,8 +82,8 @@ def test_a_photograph_that_is_cut_off_is_refused(tmp_path: Path) -> None:
 def test_a_scan_is_that_of_pillow(tmp_path: Path, mode: str) -> None:
     compression = "tiff_lzw" if mode in "P1" else "jpeg"
     Image.fromarray(scene(50, 67)).convert(mode).save(tmp_path / "a.TIF", compression=compression)
-    with Image.open(tmp_path / "a.TIF") as picture:
-        assert apart(shown(tmp_path / "a.TIF"), np.asarray(picture.convert("RGB"))) == 0
+    with Image.open(tmp_path / "a.TIF") as image:
+        assert apart(shown(tmp_path / "a.TIF"), np.asarray(image.convert("RGB"))) == 0
 
 
 def tiff(path: Path, samples: np.ndarray, *, tile: int = 16, white: int = 1, layout: int = 1) -> Path:
@@ -138,9 +138,9 @@ def test_of_several_pages_the_first_is_taken_and_the_others_are_named(tmp_path: 
 
 
 def test_what_is_too_large_for_ffmpeg_is_written_as_png(tmp_path: Path) -> None:
-    film = plain(tmp_path, 4320, 7680, frames=2)  # 8K
+    video_file = plain(tmp_path, 4320, 7680, frames=2)  # 8K
     for name in ("o.mp4", "o.mkv"):
         with pytest.raises(ValueError, match=r"30720x17280 .*--scale 2, .*PNG"):
-            choose_target(tmp_path / name, film, scale=4)
-    assert choose_target(tmp_path / "o", film, scale=4).width == 30720
-    assert choose_target(tmp_path / "o.mkv", film, scale=2).width == 15360
+            choose_target(tmp_path / name, video_file, scale=4)
+    assert choose_target(tmp_path / "o", video_file, scale=4).width == 30720
+    assert choose_target(tmp_path / "o.mkv", video_file, scale=2).width == 15360

@@ -32,11 +32,11 @@ from oasis.video.target import choose_target
     ],
 )
 def test_a_container_and_a_depth_choose_codec_and_pixel_format(tmp_path, name, bits, more, codec, pixels):
-    found = choose_target(tmp_path / name, plain(tmp_path, 16, 18, bits=bits), scale=4, **more)
-    assert (found.codec, found.pixels, found.height, found.width) == (codec, pixels, 64, 72)
-    assert found.bits >= bits
-    assert found.crf == (18 if codec in ("libx264", "libx265") and not found.lossless else None)
-    assert found.lossless == (codec in ("ffv1", "png", "libx264rgb") or "lossless" in more)
+    result = choose_target(tmp_path / name, plain(tmp_path, 16, 18, bits=bits), scale=4, **more)
+    assert (result.codec, result.pixels, result.height, result.width) == (codec, pixels, 64, 72)
+    assert result.bits >= bits
+    assert result.crf == (18 if codec in ("libx264", "libx265") and not result.lossless else None)
+    assert result.lossless == (codec in ("ffv1", "png", "libx264rgb") or "lossless" in more)
     assert list(tmp_path.iterdir()) == []
 
 
@@ -74,8 +74,8 @@ def test_what_cannot_be_written_is_refused_in_a_sentence(tmp_path, name, bits, m
 
 
 def test_depth_that_a_lossy_codec_lacks_is_rounded_and_that_is_said(tmp_path):
-    found = choose_target(tmp_path / "o.mp4", plain(tmp_path, 16, 18, bits=16), scale=4)
-    assert found.bits == 10 and len(found.notes) == 1 and "16 bits" in found.notes[0]
+    result = choose_target(tmp_path / "o.mp4", plain(tmp_path, 16, 18, bits=16), scale=4)
+    assert result.bits == 10 and len(result.notes) == 1 and "16 bits" in result.notes[0]
 
 
 def test_an_encoder_knows_its_smallest_size(tmp_path):
@@ -86,10 +86,10 @@ def test_an_encoder_knows_its_smallest_size(tmp_path):
 
 def test_streams_that_do_not_fit_are_converted_and_that_is_known_before_the_run(tmp_path):
     about = video.describe_source(encode(tmp_path / "in.mkv", audio="flac"))
-    found = choose_target(tmp_path / "o.mov", about, scale=1)
-    assert found.carried == ((1, "alac"),)
+    result = choose_target(tmp_path / "o.mov", about, scale=1)
+    assert result.carried == ((1, "alac"),)
     sound = "stream 1: audio flac, 48000 Hz, mono, fin"
-    assert len(found.notes) == 1 and found.notes[0].startswith(f"{sound}: converted to alac")
+    assert len(result.notes) == 1 and result.notes[0].startswith(f"{sound}: converted to alac")
     assert choose_target(tmp_path / "o.mov", about, scale=1, streams="none").carried == ()
     assert choose_target(tmp_path / "o.mp4", about, scale=1, streams="audio").carried == ((1, "copy"),)
     with pytest.raises(ValueError, match=rf"in\.mkv: .*'2'.* {sound}"):

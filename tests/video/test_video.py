@@ -15,8 +15,8 @@ def noise(*shape, seed=0):
 
 def smooth(frames, height, width):
     coarse = torch.rand(frames, 3, 4, 5, generator=torch.Generator().manual_seed(0))
-    found = torch.nn.functional.interpolate(coarse, size=(height, width), mode="bilinear", align_corners=False)
-    return (255 * found).round().to(torch.uint8)
+    result = torch.nn.functional.interpolate(coarse, size=(height, width), mode="bilinear", align_corners=False)
+    return (255 * result).round().to(torch.uint8)
 
 
 @pytest.mark.parametrize(("height", "width"), [(32, 48), (1, 1), (2, 2), (17, 33), (16, 31)])

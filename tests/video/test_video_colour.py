@@ -100,9 +100,9 @@ def test_chroma_of_lower_resolution_keeps_its_level(pixels, bits, full):
 @pytest.mark.parametrize("full", [False, True])
 def test_grey_keeps_its_range_and_is_rounded(pixels, bits, full):
     levels = np.arange(2**bits)[:: 2 ** (bits - 8) // 4 or 1].reshape(16, -1)
-    found = frame_to_rgb(frame_of(pixels, [levels], 1, full)).astype(float)
+    result = frame_to_rgb(frame_of(pixels, [levels], 1, full)).astype(float)
     neutral = np.full(levels.shape, 2 ** (bits - 1))
-    assert np.abs(found - formula(levels, neutral, neutral, 1, bits, full)).max() <= 0.5 + 1e-9
+    assert np.abs(result - formula(levels, neutral, neutral, 1, bits, full)).max() <= 0.5 + 1e-9
 
 
 @pytest.mark.parametrize(("pixels", "bits"), [("gbrp", 8), ("gbrp10le", 10), ("gbrp12le", 12), ("gbrp16le", 16)])
@@ -132,8 +132,8 @@ def test_other_pixel_formats_are_refused(pixels):
 @pytest.mark.parametrize("code", [0, 2, 3])
 def test_a_matrix_that_says_nothing_is_decided_by_the_height(height, code):
     planes = [np.full((height, 16), level) for level in (120, 90, 160)]
-    found = frame_to_rgb(frame_of("yuv444p", planes, code)) - formula(*planes, 6 if height < 720 else 1, 8, False)
-    assert np.abs(found).max() <= 0.52
+    result = frame_to_rgb(frame_of("yuv444p", planes, code)) - formula(*planes, 6 if height < 720 else 1, 8, False)
+    assert np.abs(result).max() <= 0.52
 
 
 @pytest.mark.parametrize(
@@ -160,10 +160,10 @@ def test_colours_of_files_are_those_of_the_formula(tmp_path, suffix, pixels, tag
     frame = frame_of(pixels, planes, tag)
     frame.color_range = range_
     path, inner = stored(tmp_path / f"clip{suffix}", frame), np.arange(128).reshape(4, 32)[:, 8:24].ravel()
-    found, colour = next(video.frame_arrays(path)), video.clip_info(path).colour
-    for each in itertools.product((6, 1), (False, True)):
-        error = np.abs(found - np.rint(formula(*planes, each[0], 8, each[1])))[:, inner].max()
-        assert (error <= 2) == (each == (matrix, full))
+    result, colour = next(video.frame_arrays(path)), video.clip_info(path).colour
+    for item in itertools.product((6, 1), (False, True)):
+        error = np.abs(result - np.rint(formula(*planes, item[0], 8, item[1])))[:, inner].max()
+        assert (error <= 2) == (item == (matrix, full))
     assert (colour.full_range, colour.matrix) == (full, MATRICES[matrix])
 
 
@@ -176,11 +176,11 @@ def test_a_file_with_a_matrix_that_is_not_read_is_refused(tmp_path, code):
 
 
 def test_primaries_alone_change_no_pixel(tmp_path):
-    frame, found = frame_of("yuv420p", np.full((3, 16, 16), [[[120]], [[90]], [[160]]])), set()
+    frame, result = frame_of("yuv420p", np.full((3, 16, 16), [[[120]], [[90]], [[160]]])), set()
     for code in (1, 2, 9):
         frame.color_primaries = code
-        found.add(next(video.frame_arrays(stored(tmp_path / "clip.mp4", frame))).tobytes())
-    assert len(found) == 1
+        result.add(next(video.frame_arrays(stored(tmp_path / "clip.mp4", frame))).tobytes())
+    assert len(result) == 1
 
 
 @pytest.mark.parametrize(("pixels", "bits"), [("yuv420p", 8), ("yuv422p", 8), ("yuv420p10le", 10)])
@@ -188,9 +188,9 @@ def test_odd_sizes_keep_every_row_and_column(tmp_path, pixels, bits):
     # Planes by hand: with its default flags swscale makes 4:2:0 of 10 bits from RGB of odd width differently from run
     # to run.
     planes = [np.full((17, 33), level * 2 ** (bits - 8)) for level in (120, 90, 160)]
-    found = next(video.frame_arrays(stored(tmp_path / "clip.mkv", frame_of(pixels, planes, 6))))
-    assert found.shape == (17, 33, 3)
-    assert np.abs(found - formula(*planes, 6, bits, False)).max() <= 0.52
+    result = next(video.frame_arrays(stored(tmp_path / "clip.mkv", frame_of(pixels, planes, 6))))
+    assert result.shape == (17, 33, 3)
+    assert np.abs(result - formula(*planes, 6, bits, False)).max() <= 0.52
 
 
 @pytest.mark.parametrize(("bits", "full"), [(8, False), (8, True), (10, False)])

@@ -52,19 +52,19 @@ def mutated(content, generator):
 
 def verdict(path, original):
     try:
-        found = list(video.frame_arrays(path))
+        result = list(video.frame_arrays(path))
         about, counted = video.clip_info(path), video.count_frames(path)
     except (ValueError, FileNotFoundError) as error:
         return "refused" if str(path) in str(error) and "\n" not in str(error) else f"unclear: {error!r}"
     except Exception as error:
         return f"error: {error!r}"
-    if {frame.shape for frame in found} != {original[0].shape} or (about.height, about.width, 3) != original[0].shape:
+    if {frame.shape for frame in result} != {original[0].shape} or (about.height, about.width, 3) != original[0].shape:
         return "size"
-    if counted != len(found) or len(found) > len(original):
+    if counted != len(result) or len(result) > len(original):
         return "number"
-    if len(found) < len(original):
+    if len(result) < len(original):
         return "fewer"
-    return "same" if all(np.array_equal(a, b) for a, b in zip(found, original, strict=True)) else "changed"
+    return "same" if all(np.array_equal(a, b) for a, b in zip(result, original, strict=True)) else "changed"
 
 
 def run(folder):
@@ -89,17 +89,17 @@ def verdicts(tmp_path_factory):
     command = [sys.executable, __file__, str(tmp_path_factory.mktemp("fuzz"))]
     done = subprocess.run(command, capture_output=True, text=True, timeout=120, cwd=Path(__file__).parents[2])
     assert done.returncode == 0, (done.stdout[-300:], done.stderr[-3000:])
-    found = {name: collections.Counter() for name in SOURCES}
+    result = {name: collections.Counter() for name in SOURCES}
     for line in done.stdout.splitlines():
-        name, _, said = line.split(" ", 2)
-        found[name][said] += 1
-    return found
+        name, _, output = line.split(" ", 2)
+        result[name][output] += 1
+    return result
 
 
 def test_a_damaged_file_is_refused_in_a_sentence_or_gives_frames_of_its_size(verdicts):
     assert sum(sum(counter.values()) for counter in verdicts.values()) == MUTANTS * len(SOURCES) >= 500
-    said = set().union(*verdicts.values())
-    assert said <= {"refused", "same", "changed", "fewer"}
+    output = set().union(*verdicts.values())
+    assert output <= {"refused", "same", "changed", "fewer"}
 
 
 @pytest.mark.parametrize("name", ["clip.png", "ffv1.mkv", "ffv1.avi"])

@@ -29,19 +29,19 @@ def png(path, samples, *, bits=8, kind=2, extra=b""):
 
 
 def only(path):
-    (found,) = video.frame_arrays(path)
-    return found
+    (result,) = video.frame_arrays(path)
+    return result
 
 
 @pytest.mark.parametrize("name", ["a.mp4", "a.mkv", "a"])
 def test_frames_that_were_passed_are_not_kept(tmp_path, name):
     video.write_clip(tmp_path / name, torch.zeros(30, 3, 16, 16, dtype=torch.uint8), 25)
-    seen = []
+    recorded = []
     for frame in video.frame_arrays(tmp_path / name):
-        seen.append(weakref.ref(frame))
+        recorded.append(weakref.ref(frame))
         del frame
-        assert sum(reference() is not None for reference in seen) <= 2
-    assert len(seen) == 30
+        assert sum(reference() is not None for reference in recorded) <= 2
+    assert len(recorded) == 30
 
 
 @pytest.mark.parametrize("suffix", [".mp4", ".mkv"])
@@ -168,9 +168,9 @@ def test_16_bits_are_rounded_to_8(tmp_path, kind, channels, name):
 def test_pictures_of_8_bits_and_less_are_those_of_pillow(tmp_path, kind):
     noise = np.random.default_rng(0).integers(0, 256, (17, 33, 3), dtype=np.uint8)
     Image.fromarray(noise).convert(kind).save(tmp_path / "0.png")
-    with Image.open(tmp_path / "0.png") as picture:
-        assert picture.mode == kind
-        assert np.array_equal(only(tmp_path), np.array(picture.convert("RGB")))
+    with Image.open(tmp_path / "0.png") as image:
+        assert image.mode == kind
+        assert np.array_equal(only(tmp_path), np.array(image.convert("RGB")))
 
 
 CLEAR = np.full((4, 4, 4), 255) - np.eye(4)[3] * np.eye(4)[3][:, None, None]

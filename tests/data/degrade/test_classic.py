@@ -69,17 +69,17 @@ SIDES = {
 def test_bi_is_matlabs_imresize(precision, seed, scale, rows, columns):
     # Equal, not close: weights are multiples of a power of two, which floats add exactly, or of 1/81, which no half is.
     clip = noise(2, rows * scale, columns * scale, 3, seed=seed)
-    found = stages.downscale_bicubic(clip, precision, scale)
-    assert (found.shape, found.dtype) == ((2, rows, columns, 3), np.uint8)
-    for small, frame in zip(found, clip, strict=True):
+    result = stages.downscale_bicubic(clip, precision, scale)
+    assert (result.shape, result.dtype) == ((2, rows, columns, 3), np.uint8)
+    for small, frame in zip(result, clip, strict=True):
         np.testing.assert_array_equal(small, imresize(frame, scale, rounds_between=precision == "uint8"))
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("clip", OFFICIAL_VID4)
 def test_bi_of_double_pictures_is_the_official_input_of_vid4(shared, clip):
-    truth = shared(f"data/testsets/vid4/{clip}.mkv")
-    lq = HashingFrames(FIXED[cards.load("vid4").recipes["bi"]](frame) for frame in video.frame_arrays(truth))
+    gt = shared(f"data/testsets/vid4/{clip}.mkv")
+    lq = HashingFrames(FIXED[cards.load("vid4").recipes["bi"]](frame) for frame in video.frame_arrays(gt))
     assert len(list(lq)) == cards.load("vid4").clips.lengths(clip)[0]
     assert lq.content().sha256 == OFFICIAL_VID4[clip]
 
@@ -98,9 +98,9 @@ def blurred_samples(frame, size, border, start):
 @pytest.mark.parametrize(("phase", "size", "border", "start"), [("mmagic", 12, "edge", 1), ("pfnl", 13, "reflect", 0)])
 def test_bd_is_a_gaussian_and_every_fourth_pixel(phase, size, border, start):
     clip = noise(2, 24, 32, 3)
-    found = stages.blur_and_decimate(clip, phase)
-    assert (found.shape, found.dtype) == ((2, 6, 8, 3), np.uint8)
-    for small, frame in zip(found, clip, strict=True):
+    result = stages.blur_and_decimate(clip, phase)
+    assert (result.shape, result.dtype) == ((2, 6, 8, 3), np.uint8)
+    for small, frame in zip(result, clip, strict=True):
         assert np.abs(small - blurred_samples(frame, size, border, start)).max() < 0.5 + 1e-9
 
 

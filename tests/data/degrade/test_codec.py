@@ -20,24 +20,24 @@ def distance(one, other):
 def test_jpeg_keeps_colours_and_clamps_what_no_picture_holds():
     frame = np.full((16, 16, 3), (300, 40, -60), np.float32)
     for swapped in (False, True):
-        found = stages.compress_as_jpeg(frame, 95, swapped=swapped)
-        assert found.dtype == np.float32
-        assert distance(found, np.float32((255, 40, 0))) < 3
+        result = stages.compress_as_jpeg(frame, 95, swapped=swapped)
+        assert result.dtype == np.float32
+        assert distance(result, np.float32((255, 40, 0))) < 3
 
 
 @settings(max_examples=12, deadline=None)
 @given(name=st.sampled_from(CODECS), frames=st.integers(1, 6), height=st.integers(2, 33), width=st.integers(2, 33))
 def test_as_many_frames_of_the_same_size_come_out(name, frames, height, width):
     clip = [pattern(height, width, seed) for seed in range(frames)]
-    found = list(stages.compress_as_video(iter(clip), name, 100_000))
-    assert [(frame.shape, frame.dtype) for frame in found] == [((height, width, 3), np.float32)] * frames
+    result = list(stages.compress_as_video(iter(clip), name, 100_000))
+    assert [(frame.shape, frame.dtype) for frame in result] == [((height, width, 3), np.float32)] * frames
 
 
 @pytest.mark.parametrize("name", CODECS)
 def test_a_long_clip_stays_in_order(name):
     levels = np.linspace(20, 230, 70)
-    found = list(stages.compress_as_video((np.full((32, 32, 3), level, np.float32) for level in levels), name, 50_000))
-    np.testing.assert_allclose([frame.mean() for frame in found], levels, atol=4)
+    result = list(stages.compress_as_video((np.full((32, 32, 3), level, np.float32) for level in levels), name, 50_000))
+    np.testing.assert_allclose([frame.mean() for frame in result], levels, atol=4)
 
 
 @pytest.mark.parametrize("name", CODECS)
@@ -52,9 +52,9 @@ def test_colours_stay_and_fewer_bits_are_farther_away(name):
 
 def test_frames_take_the_size_of_the_first():
     ramp = [np.broadcast_to(np.linspace(0, 255, width)[None, :, None], (32, width, 3)) for width in (40, 44, 36)]
-    found = list(stages.compress_as_video([frame.astype(np.float32) for frame in ramp], "libx264", 100_000))
-    assert [frame.shape for frame in found] == [(32, 40, 3)] * 3
-    assert distance(found[1], found[0]) < 3
+    result = list(stages.compress_as_video([frame.astype(np.float32) for frame in ramp], "libx264", 100_000))
+    assert [frame.shape for frame in result] == [(32, 40, 3)] * 3
+    assert distance(result[1], result[0]) < 3
 
 
 def test_overshoot_is_clamped_or_wrapped():

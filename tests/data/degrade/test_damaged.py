@@ -53,8 +53,8 @@ def test_damage_of_any_kind_leaves_every_frame_there(frames):
 def test_a_dropped_frame_shows_the_one_before():
     recipe = undamaged("uneven", 6)
     recipe["drawn"] |= {"shown": [0, 1, 1, 3, 3, 3], "light": [1.0] * 6}
-    found = degraded(recipe)
-    assert (found[1] == found[2]).all() and (found[3] == found[5]).all() and (found[2] != found[3]).any()
+    result = degraded(recipe)
+    assert (result[1] == result[2]).all() and (result[3] == result[5]).all() and (result[2] != result[3]).any()
 
 
 def test_a_torn_frame_shows_the_frame_before_in_its_lost_rows_alone():

@@ -14,29 +14,29 @@ SIGMA = st.floats(0.2, 3)
 def parameters(family, draw):
     if family == "sinc":
         return {"omega": draw(st.floats(np.pi / 5, np.pi))}
-    found = {"sigma_x": draw(SIGMA)}
+    result = {"sigma_x": draw(SIGMA)}
     if family not in ROUND:
-        found |= {"sigma_y": draw(SIGMA), "angle": draw(st.floats(-np.pi, np.pi))}
+        result |= {"sigma_y": draw(SIGMA), "angle": draw(st.floats(-np.pi, np.pi))}
     if "generalised" in family:
-        found["beta"] = draw(st.floats(0.5, 4))
+        result["beta"] = draw(st.floats(0.5, 4))
     if "plateau" in family:
-        found["beta"] = draw(st.floats(1, 2))
-    return found
+        result["beta"] = draw(st.floats(1, 2))
+    return result
 
 
 @settings(max_examples=100, deadline=None)
 @given(data=st.data(), size=SIZES, family=st.sampled_from(sorted(KERNELS)))
 def test_every_kernel_sums_to_one_and_is_symmetric_about_its_middle(data, size, family):
-    found = blur_kernel(family, size, **parameters(family, data.draw))
-    assert found.shape == (size, size)
-    assert found.sum() == pytest.approx(1, abs=1e-12)
-    np.testing.assert_allclose(found, found[::-1, ::-1], atol=1e-12)
+    result = blur_kernel(family, size, **parameters(family, data.draw))
+    assert result.shape == (size, size)
+    assert result.sum() == pytest.approx(1, abs=1e-12)
+    np.testing.assert_allclose(result, result[::-1, ::-1], atol=1e-12)
     if family in (*ROUND, "sinc"):
-        np.testing.assert_allclose(found, found.T, atol=1e-12)
-        np.testing.assert_allclose(found, found[::-1], atol=1e-12)
+        np.testing.assert_allclose(result, result.T, atol=1e-12)
+        np.testing.assert_allclose(result, result[::-1], atol=1e-12)
     if family != "sinc":
-        assert found.min() >= 0
-        assert found.argmax() == size**2 // 2
+        assert result.min() >= 0
+        assert result.argmax() == size**2 // 2
 
 
 @settings(max_examples=30, deadline=None)
@@ -55,8 +55,8 @@ def test_elliptic_kernels_are_the_formula_with_a_covariance(size, sigma_x, sigma
         ("generalised_aniso", np.exp(-(distance**beta) / 2), {"beta": beta}),
         ("plateau_aniso", 1 / (1 + distance**beta), {"beta": beta}),
     ):
-        found = blur_kernel(family, size, sigma_x=sigma_x, sigma_y=sigma_y, angle=angle, **extra)
-        np.testing.assert_allclose(found, values / values.sum(), atol=1e-9)
+        result = blur_kernel(family, size, sigma_x=sigma_x, sigma_y=sigma_y, angle=angle, **extra)
+        np.testing.assert_allclose(result, values / values.sum(), atol=1e-9)
 
 
 def test_round_kernels_are_elliptic_ones_with_equal_axes():
@@ -67,11 +67,11 @@ def test_round_kernels_are_elliptic_ones_with_equal_axes():
 
 @pytest.mark.parametrize("omega", [np.pi / 3, np.pi / 2, 2.2])
 def test_sinc_passes_low_frequencies_in_all_directions_and_stops_high_ones(omega):
-    found = blur_kernel("sinc", 101, omega=omega)  # 21 taps ripple by 0.15
+    result = blur_kernel("sinc", 101, omega=omega)  # 21 taps ripple by 0.15
     offsets = np.arange(101) - 50
     for direction in np.linspace(0, np.pi / 2, 5):
         phase = np.cos(direction) * offsets[None] + np.sin(direction) * offsets[:, None]
-        passed, stopped = ((found * np.cos(share * omega * phase)).sum() for share in (0.6, 1.4))
+        passed, stopped = ((result * np.cos(share * omega * phase)).sum() for share in (0.6, 1.4))
         assert passed == pytest.approx(1, abs=0.06)
         assert stopped == pytest.approx(0, abs=0.06)
 
@@ -96,8 +96,8 @@ def test_gaussian_noise_has_its_strength():
 @pytest.mark.parametrize("grey", [False, True])
 def test_poisson_noise_at_middle_grey_is_strong_or_weak_by_its_domain(domain, deviation, grey):
     frame = half_ramp(127)
-    found = stages.add_poisson_noise(frame, 1.0, grey=grey, domain=domain, generator=np.random.default_rng(0))
-    added = (found - frame)[:, 256:]
+    result = stages.add_poisson_noise(frame, 1.0, grey=grey, domain=domain, generator=np.random.default_rng(0))
+    added = (result - frame)[:, 256:]
     assert added.dtype == np.float32
     assert added.std() == pytest.approx(deviation, rel=0.02)
     assert abs(added.mean()) < deviation / 50
@@ -108,17 +108,17 @@ def test_poisson_noise_at_middle_grey_is_strong_or_weak_by_its_domain(domain, de
 def test_few_levels_mean_few_photons():
     frame = np.full((200, 300, 3), 64, np.float32)
     frame[:50], frame[50:100] = 10, 200  # three levels count as four
-    found = stages.add_poisson_noise(frame, 1.0, grey=False, domain="unit", generator=np.random.default_rng(0))
-    assert (found - frame)[100:].std() == pytest.approx(np.sqrt(255 * 64 / 4), rel=0.02)
+    result = stages.add_poisson_noise(frame, 1.0, grey=False, domain="unit", generator=np.random.default_rng(0))
+    assert (result - frame)[100:].std() == pytest.approx(np.sqrt(255 * 64 / 4), rel=0.02)
 
 
 def test_grey_noise_is_the_same_in_all_channels():
     frame = np.random.default_rng(1).uniform(20, 230, (64, 64, 3)).astype(np.float32)
     for grey in (True, False):
-        for found in (
+        for result in (
             stages.add_gaussian_noise(frame, 9.0, grey=grey, generator=np.random.default_rng(0)),
             stages.add_poisson_noise(frame, 1.0, grey=grey, domain="unit", generator=np.random.default_rng(0)),
         ):
-            added = found - frame
+            added = result - frame
             assert (np.abs(added[..., 0] - added[..., 1]).max() < 1e-3) == grey
             assert np.abs(added).max() > 5

@@ -30,9 +30,9 @@ def run(*arguments):
 
 def refused(capsys, *arguments):
     assert run(*arguments) == 2
-    said = capsys.readouterr().err
-    assert said.startswith("error: ") and said.count("\n") == 1
-    return said
+    output = capsys.readouterr().err
+    assert output.startswith("error: ") and output.count("\n") == 1
+    return output
 
 
 def stored(folder):
@@ -45,10 +45,10 @@ def test_the_record_holds_all_that_makes_the_clip_again(tmp_path, name):
     clip, out = write(tmp_path / "a.mkv"), tmp_path / "lq.mkv"
     assert run(clip, out, "--recipe", name, "--seed", 3) == 0
     record = json.loads((tmp_path / "lq.mkv.json").read_text())
-    found = video.read_clip(out)
+    result = video.read_clip(out)
     expected = np.stack(list(recipes.apply_recipe(record["recipe"], pixels(), record["noise_seed"])))
-    np.testing.assert_array_equal(found.frames.permute(0, 2, 3, 1).numpy(), expected)
-    assert found.fps == 24
+    np.testing.assert_array_equal(result.frames.permute(0, 2, 3, 1).numpy(), expected)
+    assert result.fps == 24
     assert record["lq_sha256"] == hash_pixels(video.frame_tensors(out)).sha256
     assert record["source_sha256"] == hash_pixels(video.frame_tensors(clip)).sha256
     assert (record["clip"], record["seed"], record["cropped_from"]) == ("a", 3, None)
@@ -91,7 +91,7 @@ def test_several_clips_in_worker_processes_are_those_of_one_and_are_not_made_aga
     assert run(tmp_path / "in", tmp_path / "one") == 0
     assert [line.count("already") for line in capsys.readouterr().out.splitlines()] == [1, 0, 1]
     again = stored(tmp_path / "one")
-    assert {path: found[0] for path, found in again.items()} == {path: found[0] for path, found in one.items()}
+    assert {path: result[0] for path, result in again.items()} == {path: result[0] for path, result in one.items()}
     assert again[tmp_path / "one/a.mkv"] == one[tmp_path / "one/a.mkv"]
     assert run(tmp_path / "in", tmp_path / "one", "--seed", 1) == 0
     assert not set(stored(tmp_path / "one").values()) & set(again.values())
@@ -145,18 +145,18 @@ def test_what_does_not_fit_is_one_sentence_and_leaves_nothing(tmp_path, capsys):
     assert "none.mkv: no such file" in refused(capsys, tmp_path / "none.mkv", out)
     assert_mentions(refused(capsys, clip, out, "--recipe", "nice"), "--recipe 'nice' standard")
     assert "none.json: No such file" in refused(capsys, clip, out, "--recipe", tmp_path / "none.json")
-    said = refused(capsys, clip, out, "--recipe", tmp_path / "bad.json")
-    assert_mentions(said, "bad.json 'recipe.drawn.stages[1].height[0]' 0 16384")
-    said = refused(capsys, longer, out, "--recipe", tmp_path / "made.mkv.json")
-    assert_mentions(said, "longer.mkv 4 3 32x24 recipe")
+    output = refused(capsys, clip, out, "--recipe", tmp_path / "bad.json")
+    assert_mentions(output, "bad.json 'recipe.drawn.stages[1].height[0]' 0 16384")
+    output = refused(capsys, longer, out, "--recipe", tmp_path / "made.mkv.json")
+    assert_mentions(output, "longer.mkv 4 3 32x24 recipe")
     assert_mentions(refused(capsys, clip, clip), "input output lost")
     assert "cannot write '.avi'" in refused(capsys, clip, tmp_path / "lq.avi")
     assert_mentions(refused(capsys, clip, tmp_path / "file"), "existing file folder")
     assert_mentions(refused(capsys, clip, tmp_path / "nowhere/lq.mkv"), "folder exist")
     assert_mentions(refused(capsys, tmp_path / "two", out), "folder suffix")
     assert_mentions(refused(capsys, clip, out, "--sheet", "s.jpg"), "--sheet s.jpg .png")
-    said = refused(capsys, clip, out, "--sheet", tmp_path / "nowhere/s.png")
-    assert_mentions(said, "--sheet nowhere/s.png folder")
+    output = refused(capsys, clip, out, "--sheet", tmp_path / "nowhere/s.png")
+    assert_mentions(output, "--sheet nowhere/s.png folder")
     assert "--workers is 0" in (main(["degrade", str(clip), str(out), "--workers", "0"]), capsys.readouterr().err)[1]
     assert stored(tmp_path) == before
 

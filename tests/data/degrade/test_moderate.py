@@ -31,48 +31,48 @@ def clip(frames=3, height=24, width=32, seed=0):
 @given(seed=st.integers(0, 2**32), frames=st.integers(1, 4), height=st.integers(1, 5), width=st.integers(1, 5))
 def test_consistent_is_the_recipe_of_the_built_in_clips_byte_for_byte(seed, frames, height, width):
     recipe = degrade.draw_recipe(np.random.default_rng(seed))
-    found = drawn(seed, frames, inconsistent=False)
-    assert {name: found[name] for name in ("resize", "scale")} == {"resize": recipe.resize, "scale": recipe.scale}
+    result = drawn(seed, frames, inconsistent=False)
+    assert {name: result[name] for name in ("resize", "scale")} == {"resize": recipe.resize, "scale": recipe.scale}
     for name in LISTS:
-        assert found[name] == (None if getattr(recipe, name) is None else [getattr(recipe, name)] * frames)
+        assert result[name] == (None if getattr(recipe, name) is None else [getattr(recipe, name)] * frames)
     pixels = clip(frames, 4 * height, 4 * width, seed)
-    np.testing.assert_array_equal(applied(found, pixels, 7), degrade.degrade_array(recipe, pixels, 7))
+    np.testing.assert_array_equal(applied(result, pixels, 7), degrade.degrade_array(recipe, pixels, 7))
 
 
 @settings(max_examples=50, deadline=None)
 @given(seed=st.integers(0, 2**32), frames=st.integers(1, 40))
 def test_inconsistent_strengths_start_alike_and_stay_in_the_ranges(seed, frames):
-    found, steady = drawn(seed, frames), drawn(seed, frames, inconsistent=False)
-    assert json.loads(json.dumps(found, allow_nan=False)) == found == drawn(seed, frames)
+    result, steady = drawn(seed, frames), drawn(seed, frames, inconsistent=False)
+    assert json.loads(json.dumps(result, allow_nan=False)) == result == drawn(seed, frames)
     for name, (low, high) in LIMITS.items():
         if steady[name] is None:
-            assert found[name] is None
+            assert result[name] is None
         else:
-            assert len(found[name]) == frames
-            assert found[name][0] == steady[name][0]
-            assert low <= min(found[name]) <= max(found[name]) <= high
-            assert all(type(value) is type(steady[name][0]) for value in found[name])
+            assert len(result[name]) == frames
+            assert result[name][0] == steady[name][0]
+            assert low <= min(result[name]) <= max(result[name]) <= high
+            assert all(type(value) is type(steady[name][0]) for value in result[name])
 
 
 @pytest.mark.parametrize("name", LISTS)
 def test_strengths_walk_in_small_steps_and_jump_as_often_as_said(name):
-    found = drawn(3, 20000)[name] or drawn(4, 20000)[name]
-    steps = np.abs(np.diff(found))
+    result = drawn(3, 20000)[name] or drawn(4, 20000)[name]
+    steps = np.abs(np.diff(result))
     low, high = LIMITS[name]
     # A jump may be as short as a step; of a uniform value, this share lands further away, but for the ends of the
     # range.
     bound = MAX_STEPS[name] + 0.5 * (name == "jpeg_quality")
     far = (steps > bound + 1e-9).mean()
-    assert len(set(found)) > 30
+    assert len(set(result)) > 30
     assert 0.8 * JUMP_PROBABILITY * (1 - 2 * bound / (high - low)) < far < 1.2 * JUMP_PROBABILITY
 
 
 def test_what_varies_reaches_the_pixels():
     recipe = drawn(5, 12)
     still = np.repeat(clip(1), 12, axis=0)
-    found = applied(recipe | {"noise_sigma": [0.0] * 12}, still, 0)
-    assert found.shape == (12, 6, 8, 3)
-    assert len({frame.tobytes() for frame in found}) > 6
+    result = applied(recipe | {"noise_sigma": [0.0] * 12}, still, 0)
+    assert result.shape == (12, 6, 8, 3)
+    assert len({frame.tobytes() for frame in result}) > 6
     assert not np.array_equal(applied(recipe, still, 0), applied(recipe, still, 1))
 
 
@@ -102,8 +102,8 @@ def test_area_is_the_mean_of_each_block():
 def test_bicubic_is_matlabs_imresize_away_from_the_borders():
     frame = floats(48, 64, 1)
     expected = contributions(48, 4) @ frame[:, :, 0].astype(np.float64) @ contributions(64, 4).T
-    found = stages.downscale(frame, 4, "bicubic")[:, :, 0]
-    np.testing.assert_allclose(found[2:-2, 2:-2], expected[2:-2, 2:-2], atol=1e-3)
+    result = stages.downscale(frame, 4, "bicubic")[:, :, 0]
+    np.testing.assert_allclose(result[2:-2, 2:-2], expected[2:-2, 2:-2], atol=1e-3)
 
 
 @settings(max_examples=20, deadline=None)
@@ -112,8 +112,8 @@ def test_downscaling_keeps_centres_in_place(scale, resize, slope):
     x = np.arange(96, dtype=np.float32)
     frame = np.broadcast_to(128 + slope * (x - 47.5), (96, 96)).astype(np.float32)[..., None]
     expected = 128 + slope * ((np.arange(96 // scale) + 0.5) * scale - 0.5 - 47.5)
-    found = stages.downscale(np.ascontiguousarray(frame), scale, resize)[0, :, 0]
-    np.testing.assert_allclose(found[2:-2], expected[2:-2], atol=1e-3)
+    result = stages.downscale(np.ascontiguousarray(frame), scale, resize)[0, :, 0]
+    np.testing.assert_allclose(result[2:-2], expected[2:-2], atol=1e-3)
 
 
 def test_a_size_that_does_not_divide_is_refused():

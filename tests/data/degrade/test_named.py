@@ -49,9 +49,9 @@ def test_as_many_frames_come_out_each_a_quarter_as_large(name, seed, frames, hei
     recipe = drawn(name, seed, frames, height, width)
     assert json.loads(json.dumps(recipe, allow_nan=False)) == recipe == drawn(name, seed, frames, height, width)
     assert recipe["name"] == name and recipe["format"] == 1
-    found, again = (applied(recipe, clip(frames, height, width, seed)) for _ in range(2))
-    assert (found.shape, found.dtype) == ((frames, height // 4, width // 4, 3), np.uint8)
-    np.testing.assert_array_equal(found, again)
+    result, again = (applied(recipe, clip(frames, height, width, seed)) for _ in range(2))
+    assert (result.shape, result.dtype) == ((frames, height // 4, width // 4, 3), np.uint8)
+    np.testing.assert_array_equal(result, again)
 
 
 @settings(max_examples=60, deadline=None)
@@ -115,8 +115,8 @@ def test_sharpness_of_a_still_clip_varies_only_where_it_is_inconsistent(name):
     """Only the first blur is left, so that nothing but its strength can change a frame."""
     still, steady = np.repeat(clip(1), 30, axis=0), {"standard-inconsistent": "standard"}.get(name, "consistent")
     changing = {}
-    for each in (name, steady):
-        recipes = (drawn(each, seed, 30) for seed in range(200))
+    for item in (name, steady):
+        recipes = (drawn(item, seed, 30) for seed in range(200))
         if "standard" in name:
             recipe = next(recipes)
             recipe["drawn"] |= {"noise_sigma": [0.0] * 30, "jpeg_quality": None}
@@ -124,7 +124,7 @@ def test_sharpness_of_a_still_clip_varies_only_where_it_is_inconsistent(name):
             recipe = next(recipe for recipe in recipes if recipe["drawn"]["stages"][0]["family"] == "iso")
             last = {"op": "resize", "interpolation": "area", "height": [6] * 30, "width": [8] * 30}
             recipe["drawn"]["stages"] = [recipe["drawn"]["stages"][0], last]
-        changing[each] = len({cv2.Laplacian(frame, cv2.CV_64F).var() for frame in applied(recipe, still)})
+        changing[item] = len({cv2.Laplacian(frame, cv2.CV_64F).var() for frame in applied(recipe, still)})
     assert changing[steady] == 1
     assert changing[name] > 5
 
@@ -199,7 +199,7 @@ def test_a_mutated_recipe_is_refused_in_one_sentence(tmp_path_factory, data, nam
     file.write_text(json.dumps(recipe))
     with pytest.raises(ValueError, match=r"r\.json: ") as refused:
         recipes.load_recipe(file)
-    assert any(said in str(refused.value) for said in ("allowed: ", "required: ", "must give 8x6 pixels"))
+    assert any(output in str(refused.value) for output in ("allowed: ", "required: ", "must give 8x6 pixels"))
     assert "\n" not in str(refused.value)
 
 

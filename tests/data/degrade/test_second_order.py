@@ -35,9 +35,9 @@ def drawn(seed, variant, frames=6, height=48, width=64):
 def values(recipe):
     """Every list of the recipe with the step that it belongs to."""
     for stage in recipe["stages"]:
-        for name, found in (stage | stage.get("parameters", {})).items():
-            if isinstance(found, list):
-                yield stage, name, found
+        for name, result in (stage | stage.get("parameters", {})).items():
+            if isinstance(result, list):
+                yield stage, name, result
 
 
 def rounds(recipe):
@@ -51,30 +51,33 @@ def rounds(recipe):
 def test_walks_stay_in_their_ranges_and_take_small_steps(seed):
     recipe = drawn(seed, VARIANTS["realbasicvsr"], frames=60)
     for stages, own, factor_step in zip(rounds(recipe), (FIRST, SECOND), (0.015, 0.03), strict=True):
-        for _, name, found in values({"stages": stages}):
-            assert len(found) == 60
+        for _, name, result in values({"stages": stages}):
+            assert len(result) == 60
             if name in ("height", "width"):
                 continue
             low, high = (own | ALWAYS)[name]
-            assert low - 1e-9 <= min(found) <= max(found) <= high + 1e-9
+            assert low - 1e-9 <= min(result) <= max(result) <= high + 1e-9
             if name != "beta":  # is drawn again in every frame
-                assert np.abs(np.diff(found)).max() <= (STEPS | {"factor": factor_step})[name] + 1e-9
-                assert len(set(found)) > 1
+                assert np.abs(np.diff(result)).max() <= (STEPS | {"factor": factor_step})[name] + 1e-9
+                assert len(set(result)) > 1
 
 
 @settings(max_examples=60, deadline=None)
 @given(seed=st.integers(0, 2**32))
 def test_what_is_consistent_does_not_change_from_frame_to_frame(seed):
-    assert all(len(set(found)) == 1 for _, _, found in values(drawn(seed, VARIANTS["consistent"])))
-    changing = {name for _, name, found in values(drawn(seed, VARIANTS["dove"], frames=40)) if len(set(found)) > 1}
+    assert all(len(set(result)) == 1 for _, _, result in values(drawn(seed, VARIANTS["consistent"])))
+    changing = {name for _, name, result in values(drawn(seed, VARIANTS["dove"], frames=40)) if len(set(result)) > 1}
     assert changing - {"beta"} == {"quality"}
 
 
 def test_betas_lie_between_one_and_a_bound():
     for variant, lists in ((VARIANTS["dove"], 8), (VARIANTS["consistent"], 1)):
-        found = [drawn(seed, variant, frames=8)["stages"] for seed in range(200)]
+        result = [drawn(seed, variant, frames=8)["stages"] for seed in range(200)]
         betas = [
-            stage["parameters"]["beta"] for stages in found for stage in stages if "beta" in stage.get("parameters", {})
+            stage["parameters"]["beta"]
+            for stages in result
+            for stage in stages
+            if "beta" in stage.get("parameters", {})
         ]
         assert len(betas) > 50
         assert all(min(beta) >= 1 or max(beta) <= 1 for beta in betas)
@@ -87,8 +90,8 @@ def test_a_thousand_draws_have_the_published_probabilities():
     def share(probability, hits, n=1000):
         assert abs(sum(hits) - n * probability) < 3 * math.sqrt(n * probability * (1 - probability))
 
-    def uniform(low, high, found):
-        assert abs(np.mean(found) - (low + high) / 2) < 3 * (high - low) / math.sqrt(12 * len(found))
+    def uniform(low, high, result):
+        assert abs(np.mean(result) - (low + high) / 2) < 3 * (high - low) / math.sqrt(12 * len(result))
 
     parts = [rounds(recipe) for recipe in recipes]
     first = [{stage["op"].split("_")[-1]: stage for stage in part[0]} for part in parts]
@@ -117,10 +120,10 @@ def test_a_thousand_draws_have_the_published_probabilities():
     uniform(math.pi / 3, math.pi, [stage["parameters"]["omega"][0] for stage in small])
 
     operations = [[stage["op"] for stage in part[1]] for part in parts]
-    share(0.8, [found[0] == "blur" for found in operations])
-    share(0.5, [found[-1] == "video" for found in operations])
-    last = [found.index("resize", found.index("jpeg")) + 1 for found in operations]
-    share(0.8, [found[place : place + 1] == ["blur"] for found, place in zip(operations, last, strict=True)])
+    share(0.8, [result[0] == "blur" for result in operations])
+    share(0.5, [result[-1] == "video" for result in operations])
+    last = [result.index("resize", result.index("jpeg")) + 1 for result in operations]
+    share(0.8, [result[place : place + 1] == ["blur"] for result, place in zip(operations, last, strict=True)])
     second = [next(stage for stage in part[1] if "mode" in stage) for part in parts]
     for mode, probability in (("up", 0.3), ("down", 0.4), ("keep", 0.3)):
         share(probability, [stage["mode"] == mode for stage in second])

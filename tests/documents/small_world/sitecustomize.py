@@ -92,7 +92,7 @@ def small_test_sets(dataset: Any) -> None:
 @shrinks("oasis.studies.stability.conditions")
 def few_conditions(conditions: Any) -> None:
     def shrink(all_conditions: tuple[Any, ...]) -> tuple[Any, ...]:
-        return tuple(dataclasses.replace(each, frames=5, crop=(16, 24)) for each in all_conditions[:4])
+        return tuple(dataclasses.replace(item, frames=5, crop=(16, 24)) for item in all_conditions[:4])
 
     training = {model: shrink(stages) for model, stages in conditions.TRAINING.items()}
     change(conditions, CONDITIONS=shrink(conditions.CONDITIONS), TRAINING=training)

@@ -28,28 +28,30 @@ def test_frames_from_the_middle_are_those_of_their_numbers(film: Path, tmp_path:
     for name in ("recording.ts", "raw.h264"):  # without an index, and without times
         assert ffmpeg.run_ffmpeg("-i", f"file:{film}", "-c", "copy", str(tmp_path / name))[0]
     for path, first in ((film, 0), (film, 21), *((path, 21) for path in sorted(tmp_path.iterdir()))):
-        found = read_frames(describe_video(path), first)
+        result = read_frames(describe_video(path), first)
         expected = list(video.frame_arrays(path))[first : first + FRAMES]
-        assert len(found) == FRAMES and np.array_equal(found, expected)
+        assert len(result) == FRAMES and np.array_equal(result, expected)
 
 
 def test_motion_and_detail_tell_and_a_cut_does_not() -> None:
     clip = moving(8, 32, 64).permute(0, 2, 3, 1).numpy()
     still, flat = clip[:1].repeat(8, axis=0), np.full_like(clip, 90)
     cut = np.concatenate([clip[:4] // 4, 255 - clip[4:] // 4])
-    order = [excerpt.liveliness(list(pictures)) for pictures in (cut, flat, still, clip)]
+    order = [excerpt.liveliness(list(images)) for images in (cut, flat, still, clip)]
     assert order == sorted(set(order))
     flat[:, 10:20, 30:50] = clip[:, 10:20, 30:50]
     assert excerpt.busiest_region(list(flat), 10, 20) == (slice(10, 20), slice(30, 50))
 
 
 def test_a_page_shows_the_film_and_is_made_once(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    film = tmp_path / "a <b>film.mp4"
-    video.write_clip(film, moving(FRAMES + 1, 32, 48), 1)  # so short that one moment of it is looked at, not twelve
-    arguments = ["compare", str(film), "--models", "bicubic", "--at", "0:01", "--out", str(tmp_path / "out")]
+    video_file = tmp_path / "a <b>film.mp4"
+    video.write_clip(
+        video_file, moving(FRAMES + 1, 32, 48), 1
+    )  # so short that one moment of it is looked at, not twelve
+    arguments = ["compare", str(video_file), "--models", "bicubic", "--at", "0:01", "--out", str(tmp_path / "out")]
     assert cli.main(arguments) == 0
     page = (tmp_path / "out" / "index.html").read_text(encoding="utf-8")
-    assert "<b>" not in page and f"oasis upscale '{film}' --model bicubic" in html.unescape(page)
+    assert "<b>" not in page and f"oasis upscale '{video_file}' --model bicubic" in html.unescape(page)
     for address in re.findall(r'(?:src|href)="([^"]+)"', page):
         assert (tmp_path / "out" / address).is_file()
     made = {path: path.stat().st_mtime_ns for path in (tmp_path / "out").rglob("*") if path.suffix in (".mkv", ".png")}
@@ -59,13 +61,13 @@ def test_a_page_shows_the_film_and_is_made_once(tmp_path: Path, capsys: pytest.C
     assert made == {path: path.stat().st_mtime_ns for path in made}
     assert "about" not in capsys.readouterr().err  # how long it will take
     damaged, removed, *_ = sorted(path for path in made if path.suffix == ".png")
-    pictures = {path: path.read_bytes() for path in (damaged, removed)}
+    images = {path: path.read_bytes() for path in (damaged, removed)}
     damaged.write_bytes(b"")  # as a power failure leaves it, and newer than its clip
     assert cli.main(arguments) == 0
-    assert damaged.read_bytes() == pictures[damaged]
+    assert damaged.read_bytes() == images[damaged]
     removed.unlink()
     assert cli.main(arguments) == 0
-    assert removed.read_bytes() == pictures[removed]
+    assert removed.read_bytes() == images[removed]
 
 
 def test_what_does_not_fit_is_refused(film: Path) -> None:
@@ -96,25 +98,25 @@ def test_the_comparison_of_another_film_is_never_replaced_without_a_word(
     namesake = Path(shutil.copy(film, tmp_path))
     folder = Path("runs", f"compare-{film.stem}")  # as --out leaves it
     folder.mkdir(parents=True)
-    said: list[str] = []
-    excerpt.write_excerpt(describe_video(film), folder, {}, 0, log=said.append)
-    assert [compare._default_folder(each).name for each in (namesake, film)] == [f"{folder.name}-2", folder.name]
-    excerpt.write_excerpt(describe_video(namesake), folder, {}, 0, log=said.append)
-    assert len(said) == 1 and f"other frames from {film}" in said[0]
+    output: list[str] = []
+    excerpt.write_excerpt(describe_video(film), folder, {}, 0, log=output.append)
+    assert [compare._default_folder(item).name for item in (namesake, film)] == [f"{folder.name}-2", folder.name]
+    excerpt.write_excerpt(describe_video(namesake), folder, {}, 0, log=output.append)
+    assert len(output) == 1 and f"other frames from {film}" in output[0]
 
 
 def test_an_excerpt_is_cut_anew_when_a_picture_of_its_film_has_changed(tmp_path: Path) -> None:
-    film, folder = tmp_path / "film", tmp_path / "out"
-    video.write_clip(film, moving(2, 16, 16), 25)
+    video_file, folder = tmp_path / "film", tmp_path / "out"
+    video.write_clip(video_file, moving(2, 16, 16), 25)
     folder.mkdir()
-    said: list[str] = []
+    output: list[str] = []
     for _ in range(2):
-        excerpt.write_excerpt(describe_video(film), folder, {}, 0, log=said.append)
-    assert not said
-    first, second = sorted(film.iterdir())
+        excerpt.write_excerpt(describe_video(video_file), folder, {}, 0, log=output.append)
+    assert not output
+    first, second = sorted(video_file.iterdir())
     second.write_bytes(first.read_bytes())  # the time of the folder stays
-    cut = excerpt.write_excerpt(describe_video(film), folder, {}, 0, log=said.append)
-    assert len(said) == 1 and np.array_equal(*video.frame_arrays(cut.clip))
+    cut = excerpt.write_excerpt(describe_video(video_file), folder, {}, 0, log=output.append)
+    assert len(output) == 1 and np.array_equal(*video.frame_arrays(cut.clip))
 
 
 def test_the_best_network_for_film_is_not_left_out_as_slow() -> None:

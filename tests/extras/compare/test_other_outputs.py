@@ -36,20 +36,20 @@ def film(truth: np.ndarray, tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 WAYS = {  # what a program makes of the truth, what is said of it, and by how many levels the excerpt may differ
-    "as it is": (lambda truth: truth, "208x160", 0),
-    "cropped around the middle": (lambda truth: truth[:, 16:-16, 8:-8], "columns 2 to 50 and rows 4 to 36", 0),
-    "cropped at the end": (lambda truth: truth[:, :144, :192], "columns 0 to 48 and rows 0 to 36", 0),
-    "padded": (lambda truth: np.pad(truth, ((0, 0), (0, 16), (0, 16), (0, 0))), "224x176", 0),
-    "with frames before": (lambda truth: np.concatenate([truth[3:0:-1], truth]), "3 frames late", 0),
-    "without its first and last": (lambda truth: truth[2:-3], "2 frames early", 0),
-    "of another shape": (lambda truth: resized(truth, 320, 240), "6.15x by 6x", 1.5),
-    "twice as large": (lambda truth: resized(truth, 104, 80), "upscaled 2x", 5),
+    "as it is": (lambda gt: gt, "208x160", 0),
+    "cropped around the middle": (lambda gt: gt[:, 16:-16, 8:-8], "columns 2 to 50 and rows 4 to 36", 0),
+    "cropped at the end": (lambda gt: gt[:, :144, :192], "columns 0 to 48 and rows 0 to 36", 0),
+    "padded": (lambda gt: np.pad(gt, ((0, 0), (0, 16), (0, 16), (0, 0))), "224x176", 0),
+    "with frames before": (lambda gt: np.concatenate([gt[3:0:-1], gt]), "3 frames late", 0),
+    "without its first and last": (lambda gt: gt[2:-3], "2 frames early", 0),
+    "of another shape": (lambda gt: resized(gt, 320, 240), "6.15x by 6x", 1.5),
+    "twice as large": (lambda gt: resized(gt, 104, 80), "upscaled 2x", 5),
 }
 
 
 @pytest.mark.parametrize("way", WAYS)
 def test_an_output_is_cut_to_the_pixels_of_the_truth(film: Path, truth: np.ndarray, tmp_path: Path, way: str) -> None:
-    change, said, levels = WAYS[way]
+    change, message, levels = WAYS[way]
     source = describe_video(film)
     output = external_outputs.describe_output("theirs", write(tmp_path / "theirs.mkv", change(truth)), source)
     first, [(_, placement)] = external_outputs.align_outputs(source, [output], {}, 1)
@@ -60,18 +60,18 @@ def test_an_output_is_cut_to_the_pixels_of_the_truth(film: Path, truth: np.ndarr
     rows, columns = (slice(4 * side.start, 4 * side.stop) for side in clip.region())
     wanted = truth[first : first + 16, rows, columns].astype(int)
     assert np.abs(np.stack(list(video.frame_arrays(made.clip))) - wanted).mean() <= levels
-    assert said in made.origin and made.seconds is None
+    assert message in made.origin and made.seconds is None
 
 
 def test_the_page_scores_it_and_says_what_it_cost(truth: np.ndarray, tmp_path: Path, capsys) -> None:
     truth = truth[:17]  # so short that one moment of it is looked at
-    film = write(tmp_path / "film.mkv", resized(truth, 52, 40))
+    video_file = write(tmp_path / "film.mkv", resized(truth, 52, 40))
     theirs, gt = write(tmp_path / "theirs.mp4", truth[:, 16:-16]), write(tmp_path / "gt.mkv", truth)
     Path(f"{theirs}.json").write_text(json.dumps({"seconds": 34}), encoding="utf-8")
     options = ["--models", "bicubic", "--gt", str(gt), "--out", str(tmp_path / "out")]
-    assert cli.main(["compare", str(film), "--with", f"<b>big={theirs}", *options]) == 0
-    said, page = capsys.readouterr().out, (tmp_path / "out/index.html").read_text(encoding="utf-8")
-    assert "<b>big is closest" in said and "--model '<b>" not in said + html.unescape(page)
+    assert cli.main(["compare", str(video_file), "--with", f"<b>big={theirs}", *options]) == 0
+    output, page = capsys.readouterr().out, (tmp_path / "out/index.html").read_text(encoding="utf-8")
+    assert "<b>big is closest" in output and "--model '<b>" not in output + html.unescape(page)
     assert "<b>" not in page and "2.00 (stated)" in page and "theirs.mp4, 208x128; cropped" in page
 
 

@@ -112,7 +112,7 @@ def test_blocks_of_queries_and_keys_may_differ(sizes: tuple[int, int], text: int
         assert row["kept"] == pytest.approx(kept[count], abs=1e-5)
         assert row["needed_mean"] == pytest.approx(np.searchsorted(kept, 0.9) / len(means[1]))
         sparse = weights * np.pad(ranks < count, ((0, 0), (text, 0)), constant_values=True)
-        dense, sparse = (each @ value / each.sum(1, keepdims=True) for each in (weights, sparse))
+        dense, sparse = (item @ value / item.sum(1, keepdims=True) for item in (weights, sparse))
         assert row["error"] == pytest.approx(np.linalg.norm(sparse - dense) / np.linalg.norm(dense), abs=1e-5)
     for choice in ("subblocks:ratio=0.4", "top-p:mass=0.5", "frame"):
         assert all(0.2 < row["kept"] < 0.9 for row in rows_of(call, choice, *sizes))
@@ -157,9 +157,9 @@ def test_budgets_fit_a_run_of_which_some_steps_were_measured(tmp_path: Path) -> 
 
 def test_a_mask_whose_ones_hide_is_refused_or_read_as_such(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
-    seen = torch.ones(150, 150, dtype=torch.bool).tril()
-    np.save("seen.npy", seen.numpy())
-    np.save("hidden.npy", ~seen.numpy())  # as nn.MultiheadAttention has it
+    recorded = torch.ones(150, 150, dtype=torch.bool).tril()
+    np.save("seen.npy", recorded.numpy())
+    np.save("hidden.npy", ~recorded.numpy())  # as nn.MultiheadAttention has it
     with pytest.raises(ValueError, match=r"inverted.* hides:hidden\.npy"):
         parse_choice("hidden.npy")
     results = [rows_of(random_call(), text, 50) for text in MASKS]

@@ -29,29 +29,29 @@ def settings(folder: Path, rows: pd.DataFrame, *blocks: int) -> dict[str, Any]:
 
 def test_settings_name_what_stays_dense(tmp_path: Path) -> None:
     assert format_ranges([0, 1, 47, 48, 49, 60]) == "0-1,47-49,60"
-    found = settings(tmp_path, needs(), 64)
-    sparse = found["vllm-omni"]["per_role"]["self"]["block_sparse"]
+    result = settings(tmp_path, needs(), 64)
+    sparse = result["vllm-omni"]["per_role"]["self"]["block_sparse"]
     assert sparse == {"sparsity": 0.77, "start_step": 4, "end_step": 2, "skip_layers": [0, 4]}
-    comfyui = found["comfyui"]
+    comfyui = result["comfyui"]
     steps = [step for step in range(20) if comfyui["start_percent"] < step / 20 < comfyui["end_percent"]]
     assert steps == list(range(4, 18)) and comfyui["dense_blocks"] == "0,4"
-    assert found["sglang-subblock"]["sparsity"] == 0  # it cannot end dense
-    found = settings(tmp_path, needs(18), 64)
-    assert found["sglang-subblock"] | {"tried_with": ""} == {
+    assert result["sglang-subblock"]["sparsity"] == 0  # it cannot end dense
+    result = settings(tmp_path, needs(18), 64)
+    assert result["sglang-subblock"] | {"tried_with": ""} == {
         "sparsity": 0.82,
         "skip_first_steps": 4,
         "skip_first_layers": 5,
         "tried_with": "",
     }
-    assert (found["sglang-sol-attn"]["dense_steps"], found["sglang-sol-attn"]["dense_layers"]) == (4, "0,4")
+    assert (result["sglang-sol-attn"]["dense_steps"], result["sglang-sol-attn"]["dense_layers"]) == (4, "0,4")
 
 
 @pytest.mark.parametrize(("needed", "tau"), [(0.45, 0.1), (0.15, 1.0), (0.06, 1.55), (0.5, 0.0)])
 def test_sol_attns_threshold_keeps_the_blocks_that_heads_need(tmp_path: Path, needed: float, tau: float) -> None:
     """ComfyUI documents that 1.0 keeps about 16 % of the blocks, and 1.5 about 7 %."""
-    found = settings(tmp_path, needs().assign(needed=needed), 64)
-    assert found["comfyui"]["tau"] == found["sglang-sol-attn"]["tau"] == tau
-    assert found["sglang-sol-attn"]["dense_steps"] == 0
+    result = settings(tmp_path, needs().assign(needed=needed), 64)
+    assert result["comfyui"]["tau"] == result["sglang-sol-attn"]["tau"] == tau
+    assert result["sglang-sol-attn"]["dense_steps"] == 0
 
 
 @pytest.mark.parametrize("ones_hide", [False, True])
@@ -63,8 +63,8 @@ def test_an_additive_mask_of_zeros_hides_nothing(tmp_path: Path, ones_hide: bool
 
 
 def test_every_engine_gets_a_file_or_the_blocks_that_give_one(tmp_path: Path) -> None:
-    found = settings(tmp_path, needs(), 128, 64)
-    assert found["spargeattn"]["topk"] == 0.91
+    result = settings(tmp_path, needs(), 128, 64)
+    assert result["spargeattn"]["topk"] == 0.91
     table = pd.read_csv(tmp_path / "engines.csv").set_index("engine")
     assert set(table.index) == set(budgets.ENGINES.values())
     written = table.dropna(subset="file")

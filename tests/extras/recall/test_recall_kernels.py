@@ -58,22 +58,22 @@ def test_a_kernel_is_held_against_dense_attention_and_its_choice(
     def run(choice: str, kernel: str, *options: str) -> tuple[int, str]:
         return main(["recall", choice, "clip.pt", "--kernel", kernel, *options]), capsys.readouterr().out
 
-    status, said = run("judged:keep", "judged:right")
-    assert status == 0 and "up to rounding" in said
+    status, output = run("judged:keep", "judged:right")
+    assert status == 0 and "up to rounding" in output
     assert "the kernel judged:right differs" in Path("runs/recall/index.html").read_text().replace("&#39;", "'")
     scores = q.double() @ k.double().mT / 8**0.5
     hidden = ~sys.modules["judged"].SEEN
-    dense, sparse = (each.softmax(-1) @ v.double() for each in (scores, scores.masked_fill(hidden, -torch.inf)))
+    dense, sparse = (item.softmax(-1) @ v.double() for item in (scores, scores.masked_fill(hidden, -torch.inf)))
     errors = (sparse - dense).flatten(1).norm(dim=1) / dense.flatten(1).norm(dim=1)
     assert pd.read_csv("runs/recall/recall.csv")["kernel_error"].tolist() == pytest.approx(errors.tolist(), rel=0.01)
     assert run("all", "judged:right", "--max-error", str(0.95 * float(errors.max())))[0] == 1
     assert run("all", "judged:right", "--max-error", str(1.05 * float(errors.max())))[0] == 0
-    said = run("judged:keep", "judged:loses_the_tail")[1]
-    assert "does not match" in said and "(step 0 layer 0 head 1)" in said
-    status, said = run("judged:keep", "judged:overflows")
-    assert status == 1 and "1 of 3 heads, first for step 0 layer 0 head 2" in said
-    status, said = run("all", "torch.nn.functional:scaled_dot_product_attention", "--max-error", "0.01")
-    assert status == 0 and said.startswith("The output of") and "It computes dense attention" in said
+    output = run("judged:keep", "judged:loses_the_tail")[1]
+    assert "does not match" in output and "(step 0 layer 0 head 1)" in output
+    status, output = run("judged:keep", "judged:overflows")
+    assert status == 1 and "1 of 3 heads, first for step 0 layer 0 head 2" in output
+    status, output = run("all", "torch.nn.functional:scaled_dot_product_attention", "--max-error", "0.01")
+    assert status == 0 and output.startswith("The output of") and "It computes dense attention" in output
 
 
 class Causal(nn.Module):

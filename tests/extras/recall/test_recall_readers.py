@@ -41,7 +41,7 @@ def wheels(tmp_path_factory: pytest.TempPathFactory) -> None:
     if not any(folder.glob("*.whl")):
         versions = {reader.tried_with.lower().replace(" ", "==") for reader in budgets.READERS.values()}
         options = ["--no-deps", "--only-binary=:all:", "--python-version=3.11", "--platform=manylinux_2_34_x86_64"]
-        wanted = [each for each in versions if each.startswith(("sglang", "vllm"))]
+        wanted = [version for version in versions if version.startswith(("sglang", "vllm"))]
         command = [sys.executable, "-m", "pip", "download", "-q", *options, f"--dest={folder}", *wanted]
         if (done := subprocess.run(command, capture_output=True, text=True)).returncode:
             pytest.skip(f"the wheels cannot be downloaded: {done.stderr[-200:]}")
@@ -72,7 +72,7 @@ def cut(path: str, *names: str, **others: Any) -> Any:
 def _is_constant(node: ast.stmt) -> bool:
     if not isinstance(node, ast.Assign) or not getattr(node.targets[0], "id", "").isupper():
         return False
-    return {each.id for each in ast.walk(node.value) if isinstance(each, ast.Name)} <= {"frozenset"}
+    return {item.id for item in ast.walk(node.value) if isinstance(item, ast.Name)} <= {"frozenset"}
 
 
 def written(folder: Path, name: str, *blocks: int, steps: int = 18) -> dict[str, Any]:

@@ -37,17 +37,17 @@ def cut_out(seed: int, radius: float = 15, colours: int | None = None) -> ndarra
 def write_film(
     path: Path, frames: ndarray, pixels: str = "yuv420p", rate: Fraction | int = 16, sound: bool = False
 ) -> Path:
-    with av.open(path, "w") as film:
-        stream = film.add_stream("ffv1", rate=rate)
+    with av.open(path, "w") as video_file:
+        stream = video_file.add_stream("ffv1", rate=rate)
         stream.width, stream.height, stream.pix_fmt = WIDTH, HEIGHT, pixels
         if sound:
-            track = film.add_stream("pcm_s16le", rate=8000, layout="mono")
+            track = video_file.add_stream("pcm_s16le", rate=8000, layout="mono")
             samples = av.AudioFrame.from_ndarray(np.zeros((1, 800), np.int16), format="s16", layout="mono")
             samples.sample_rate = 8000
-            film.mux(track.encode(samples))
+            video_file.mux(track.encode(samples))
         for frame in frames:
-            film.mux(stream.encode(av.VideoFrame.from_ndarray(frame, "rgba" if frame.shape[2] == 4 else "rgb24")))
-        film.mux(stream.encode())
+            video_file.mux(stream.encode(av.VideoFrame.from_ndarray(frame, "rgba" if frame.shape[2] == 4 else "rgb24")))
+        video_file.mux(stream.encode())
     return path
 
 
@@ -82,8 +82,8 @@ def test_a_change_of_opacity_is_drawn(tmp_path: Path, monkeypatch: pytest.Monkey
         References(Path("refs"), [], tmp_path).check(cut_out(seed), "boat")
     np.save("boat.npy", cut_out(9, radius=20))
     assert cli.main(["verify", "--references", "refs", "boat.npy", "--out", "out"]) == 1
-    with Image.open("out/changed.png") as picture:
-        corners = [picture.getpixel((left + 5, 27)) for left in (0, picture.width // 3 + 2)]
+    with Image.open("out/changed.png") as image:
+        corners = [image.getpixel((left + 5, 27)) for left in (0, image.width // 3 + 2)]
     assert corners == [(255, 255, 255)] * 2  # the chequerboard
 
 

@@ -44,22 +44,22 @@ def test_the_trial_says_what_the_gate_does(
         np.save(f"refs/boat/{seed}.npy", draw_run(seed))
     np.save("boat.npy", VIDEO)
 
-    def verify(*words: str) -> tuple[int, str]:
-        return cli.main(["verify", "--references", "refs", *words]), "".join(capsys.readouterr())
+    def verify(*args: str) -> tuple[int, str]:
+        return cli.main(["verify", "--references", "refs", *args]), "".join(capsys.readouterr())
 
-    status, said = verify("boat.npy", "--faults", "--json")
-    tried = json.loads(said)["prompts"][0]["faults"]
-    assert status == 0 and {"changed", "noise"} <= {each["answer"] for each in tried}
-    for each, faulty in list(zip(tried, faults.faulty_videos(VIDEO), strict=True))[::3]:
+    status, output = verify("boat.npy", "--faults", "--json")
+    tried = json.loads(output)["prompts"][0]["faults"]
+    assert status == 0 and {"changed", "noise"} <= {item["answer"] for item in tried}
+    for item, faulty in list(zip(tried, faults.faulty_videos(VIDEO), strict=True))[::3]:
         np.save("boat.npy", faulty.frames)
-        assert json.loads(verify("boat.npy", "--json")[1])["answer"] == each["answer"]
+        assert json.loads(verify("boat.npy", "--json")[1])["answer"] == item["answer"]
     np.save("boat.npy", VIDEO // 2)
-    status, said = verify("boat.npy", "--faults")
-    assert status == 2 and "boat.npy already fails" in said
-    status, said = verify("--faults")
-    assert status == 2 and "needs 4 runs" in said
+    status, output = verify("boat.npy", "--faults")
+    assert status == 2 and "boat.npy already fails" in output
+    status, output = verify("--faults")
+    assert status == 2 and "needs 4 runs" in output
     np.save("refs/boat/9.npy", VIDEO)
-    status, said = verify("--faults", "--markdown")
-    caught = sum(each["answer"] == "changed" for each in tried)
-    assert status == 0 and f"3 references catches {caught} " in said
-    assert said.count("\n| boat | ") == len(faults.FAULTS)
+    status, output = verify("--faults", "--markdown")
+    caught = sum(item["answer"] == "changed" for item in tried)
+    assert status == 0 and f"3 references catches {caught} " in output
+    assert output.count("\n| boat | ") == len(faults.FAULTS)

@@ -105,10 +105,10 @@ def test_a_doubtful_video_asks_for_as_many_references_as_tell() -> None:
     for levels in np.arange(0, 6, 0.5):
         moved = np.clip(draw_run(50).astype(float) + levels + np.random.default_rng(0).random(3), 0, 255)
         asked.append(finding_of(references, sketch_frames(moved.astype(np.uint8))))
-    answers = [each.answer for each in asked]
+    answers = [item.answer for item in asked]
     assert answers[0] == "noise" and answers[-1] == "changed"
-    assert [each.more for each in asked if each.answer == "too few references"] == sorted(
-        (each.more for each in asked if each.answer == "too few references"), reverse=True
+    assert [item.more for item in asked if item.answer == "too few references"] == sorted(
+        (item.more for item in asked if item.answer == "too few references"), reverse=True
     )
 
 

@@ -50,10 +50,10 @@ def found(refs: Path, new: Path) -> dict[str, tuple[list[str], str]]:
     ],
 )
 def test_a_video_in_memory_is_the_same_in_every_form(form: Callable[[], Any]) -> None:
-    expected, seen = sketch_video(VIDEO), sketch_video(form())
-    assert (seen.shape, seen.latent) == (expected.shape, False)
-    np.testing.assert_allclose(seen.looks, expected.looks, atol=1e-3)
-    np.testing.assert_allclose(seen.pictures.astype(int), expected.pictures, atol=1)  # rounding
+    expected, recorded = sketch_video(VIDEO), sketch_video(form())
+    assert (recorded.shape, recorded.latent) == (expected.shape, False)
+    np.testing.assert_allclose(recorded.looks, expected.looks, atol=1e-3)
+    np.testing.assert_allclose(recorded.pictures.astype(int), expected.pictures, atol=1)  # rounding
 
 
 @pytest.mark.parametrize("dtype", [torch.float32, torch.float16, torch.bfloat16])

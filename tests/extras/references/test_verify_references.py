@@ -72,8 +72,8 @@ def test_answers_and_statuses(folders: Path, capsys: pytest.CaptureFixture[str])
     assert "frame 4, in the whole frame" in lines[1]
     assert lines[-2] == str(folders / "out/changed.png")
     assert lines[-1] == "changed: 1 of 2 prompts differs by more than noise (wan/noodles)"
-    with Image.open(folders / "out/changed.png") as picture:
-        left, middle, right = np.split(np.asarray(picture)[30:-10, : picture.width // 3 * 3], 3, axis=1)
+    with Image.open(folders / "out/changed.png") as image:
+        left, middle, right = np.split(np.asarray(image)[30:-10, : image.width // 3 * 3], 3, axis=1)
     assert left[..., :3].mean() > 60 and middle[:, 10:-10].mean() < 5  # the reference, and the black frame
     assert (right[:, 10:-10, 0].astype(int) - right[:, 10:-10, 2]).mean() > 80  # orange all over
 
@@ -126,20 +126,20 @@ def test_the_fixture_records_and_judges(folders: Path) -> None:
         done = subprocess.run(command, cwd=folders, env=os.environ | environment, capture_output=True, text=True)
         return done.returncode, done.stdout
 
-    status, said = run("refs/hiker/0.npy")
-    assert status == 1 and "too few references: record 3 more" in said and "pytest --record-references" in said
-    status, said = run("refs/hiker/0.npy", "--record-references")
-    assert status == 0 and said.count(": recorded") == 1
-    status, said = run("refs/hiker/0.npy", "--try-faults")  # as of a pipeline that gives the same bits every time
-    assert status == 0 and "1 reference catches" in said and "and misses 0" in said
+    status, output = run("refs/hiker/0.npy")
+    assert status == 1 and "too few references: record 3 more" in output and "pytest --record-references" in output
+    status, output = run("refs/hiker/0.npy", "--record-references")
+    assert status == 0 and output.count(": recorded") == 1
+    status, output = run("refs/hiker/0.npy", "--try-faults")  # as of a pipeline that gives the same bits every time
+    assert status == 0 and "1 reference catches" in output and "and misses 0" in output
     (recorded,) = (folders / "known/wan/hiker").iterdir()
     assert runs.sketch_run(recorded).sha256 == runs.sketch_run(folders / "refs/hiker/0.npy").sha256
     for number in (1, 2):  # runs of any kind may lie there
         shutil.copy(folders / f"refs/hiker/{number}.npy", recorded.parent)
     assert run("new/hiker.npy")[0] == 0
     spoil(folders / "new/hiker.npy")
-    status, said = run("new/hiker.npy")
-    assert status == 1 and "only frame 4" in said and "changed.png" in said
+    status, output = run("new/hiker.npy")
+    assert status == 1 and "only frame 4" in output and "changed.png" in output
 
 
 def test_pytest_finds_the_fixture_by_itself() -> None:

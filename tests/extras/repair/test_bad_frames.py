@@ -38,9 +38,9 @@ def ruined(frame: UInt8[ndarray, "h w 3"]) -> UInt8[ndarray, "h w 3"]:
 @pytest.mark.parametrize(("damage", "what"), [(soft, SOFT), (noisy, NOISY), (ruined, RUINED), (np.zeros_like, None)])
 @pytest.mark.parametrize("bad", [{11}, {11, 12}])
 def test_damage_is_found(film: Film, damage: Callable[[ndarray], ndarray], what: str | None, bad: set[int]) -> None:
-    found = survey_frames(damage(frame) if number in bad else frame for number, frame in enumerate(film))
-    assert set(found.bad) == bad and found.cuts == []
-    assert what is None or set(found.bad.values()) == {what}
+    result = survey_frames(damage(frame) if number in bad else frame for number, frame in enumerate(film))
+    assert set(result.bad) == bad and result.cuts == []
+    assert what is None or set(result.bad.values()) == {what}
 
 
 def test_noise_is_found_soon_after_the_first_frame(film: Film) -> None:
@@ -113,8 +113,8 @@ def lost_colours(frame: UInt8[ndarray, "h w 3"]) -> UInt8[ndarray, "h w 3"]:
 @pytest.mark.parametrize("damage", [lost_colours, np.zeros_like])
 def test_colours_and_long_damage_are_found(film: Film, damage: Callable[[ndarray], ndarray]) -> None:
     bad = {10, 11, 12, 13}
-    found = survey_frames(damage(frame) if number in bad else frame for number, frame in enumerate(film))
-    assert set(found.bad) == bad and found.cuts == []
+    result = survey_frames(damage(frame) if number in bad else frame for number, frame in enumerate(film))
+    assert set(result.bad) == bad and result.cuts == []
 
 
 def two_tone(frame: UInt8[ndarray, "h w 3"]) -> UInt8[ndarray, "h w 3"]:

@@ -37,10 +37,10 @@ def film(tmp_path: Path) -> Path:
     frames[BAD] = torch.nn.functional.avg_pool2d(frames[BAD].float(), 15, 1, 7, count_include_pad=False).byte()
     video.write_clip(tmp_path / "silent.mp4", frames, 24)
     sound = ["-f", "lavfi", "-i", "sine=duration=1"]
-    done, said = ffmpeg.run_ffmpeg(
+    done, output = ffmpeg.run_ffmpeg(
         "-i", str(tmp_path / "silent.mp4"), *sound, "-c:v", "copy", str(tmp_path / "film.mp4")
     )
-    assert done, said
+    assert done, output
     return tmp_path / "film.mp4"
 
 
@@ -56,7 +56,7 @@ def test_all_but_bad_frames_keep_their_samples(
     decoded: list[Path] = []
     decode = decoding.decode_frames
     monkeypatch.setattr(
-        decoding, "decode_frames", lambda path, *rest: (decoded.append(path) or each for each in decode(path, *rest))
+        decoding, "decode_frames", lambda path, *rest: (decoded.append(path) or item for item in decode(path, *rest))
     )
     assert main(["repair", str(film), "--model", model, "--frames", "11-12"]) == 0
     monkeypatch.undo()
@@ -96,40 +96,42 @@ def test_a_stopped_repair_goes_on_also_if_a_new_version_cuts_the_film_otherwise(
 
 
 def test_copies_in_place_of_dropped_frames_become_what_was_dropped(model: str) -> None:
-    film = moving(9, 64, 96).permute(0, 2, 3, 1).numpy()
-    shown = [*film[:3], film[2], film[2], *film[5:]]
+    video_file = moving(9, 64, 96).permute(0, 2, 3, 1).numpy()
+    shown = [*video_file[:3], video_file[2], video_file[2], *video_file[5:]]
     made = restore_frames(load_model(model).model, shown, {3: REPEATED, 4: "named by --frames"})
-    for new, truth, before, after in zip(made, film[3:5], film[[2, 2]], film[[5, 5]], strict=True):
-        errors = [np.abs(each - truth.astype(float)).mean() for each in (new, before, after, before / 2 + after / 2)]
+    for new, gt, before, after in zip(made, video_file[3:5], video_file[[2, 2]], video_file[[5, 5]], strict=True):
+        errors = [np.abs(item - gt.astype(float)).mean() for item in (new, before, after, before / 2 + after / 2)]
         assert errors[0] < 0.5 * min(errors[1:])
 
 
 def test_where_nothing_moves_the_network_is_not_asked() -> None:
-    film = moving(1, 64, 96).permute(0, 2, 3, 1).numpy().repeat(5, axis=0)
-    noise = np.random.default_rng(0).normal(0, 15, film[0].shape)
-    shown = [*film[:2], (film[2] + noise).clip(0, 255).astype(np.uint8), *film[3:]]
+    video_file = moving(1, 64, 96).permute(0, 2, 3, 1).numpy().repeat(5, axis=0)
+    noise = np.random.default_rng(0).normal(0, 15, video_file[0].shape)
+    shown = [*video_file[:2], (video_file[2] + noise).clip(0, 255).astype(np.uint8), *video_file[3:]]
     no_network = cast("Oasis", SimpleNamespace(device=torch.device("cpu")))
     (restored,) = restore_frames(no_network, shown, {2: NOISY})
-    assert np.abs(restored.astype(int) - film[2]).max() <= 1
+    assert np.abs(restored.astype(int) - video_file[2]).max() <= 1
 
 
 def test_bad_frames_of_another_stretch_do_not_ask_the_network() -> None:
-    film = moving(9, 64, 96).permute(0, 2, 3, 1).numpy()
-    shown = film.copy()
+    video_file = moving(9, 64, 96).permute(0, 2, 3, 1).numpy()
+    shown = video_file.copy()
     shown[[0, 2], 20:30] = 255
     no_network = cast("Oasis", SimpleNamespace(device=torch.device("cpu")))
     (restored,) = restore_frames(no_network, list(shown), {0: RUINED, 2: RUINED}, [2])
-    errors = [np.square(each - film[2].astype(float)).mean() for each in (restored, shown[2])]
+    errors = [np.square(item - video_file[2].astype(float)).mean() for item in (restored, shown[2])]
     assert errors[0] < 0.1 * errors[1]
 
 
 def test_a_frame_without_colours_keeps_its_light() -> None:
-    film = moving(5, 64, 96).permute(0, 2, 3, 1).numpy()
-    shown = film.copy()
-    shown[2] = pixels.rgb_to_grey(film[2])[..., None]
+    video_file = moving(5, 64, 96).permute(0, 2, 3, 1).numpy()
+    shown = video_file.copy()
+    shown[2] = pixels.rgb_to_grey(video_file[2])[..., None]
     (made,) = restore_frames(cast("Oasis", None), list(shown), {2: COLOURLESS})
     assert np.abs(pixels.rgb_to_grey(made).astype(int) - shown[2, ..., 0]).mean() < 0.5
-    assert np.abs(made - film[2].astype(float)).mean() < 0.3 * np.abs(shown[2] - film[2].astype(float)).mean()
+    assert (
+        np.abs(made - video_file[2].astype(float)).mean() < 0.3 * np.abs(shown[2] - video_file[2].astype(float)).mean()
+    )
 
 
 def test_several_films_are_several_films(film: Path, model: str, capsys: pytest.CaptureFixture[str]) -> None:
@@ -144,11 +146,14 @@ def test_several_films_are_several_films(film: Path, model: str, capsys: pytest.
 
 @pytest.mark.parametrize("place", [0, 8])
 def test_a_flat_frame_at_an_end_continues_the_motion(model: str, place: int) -> None:
-    film = moving(9, 64, 96).permute(0, 2, 3, 1).numpy()
-    shown = film.copy()
+    video_file = moving(9, 64, 96).permute(0, 2, 3, 1).numpy()
+    shown = video_file.copy()
     shown[place] = (0, 135, 0)
     (made,) = restore_frames(load_model(model).model, list(shown), {place: "named by --frames"})
-    errors = [np.abs(each - film[place].astype(float)).mean() for each in (made, film[abs(place - 1)], shown[place])]
+    errors = [
+        np.abs(item - video_file[place].astype(float)).mean()
+        for item in (made, video_file[abs(place - 1)], shown[place])
+    ]
     assert errors[0] < 0.7 * errors[1] < errors[2]
 
 
@@ -176,19 +181,19 @@ def test_what_the_decoder_reports_is_named_and_good_frames_stay(
 ) -> None:
     video.write_clip(tmp_path / "whole.mkv", moving(20, 48, 64), 24)
     for name, length in (("short", 5), ("long", 10)):
-        film = tmp_path / f"{name}.mp4"
+        video_file = tmp_path / f"{name}.mp4"
         options = ["-pix_fmt", "yuv420p", "-x264-params", f"keyint={length}:scenecut=0:bframes=0"]
-        assert ffmpeg.run_ffmpeg("-i", str(tmp_path / "whole.mkv"), *options, str(film))[0]
-        content = bytearray(film.read_bytes())
-        with av.open(str(film)) as container:
+        assert ffmpeg.run_ffmpeg("-i", str(tmp_path / "whole.mkv"), *options, str(video_file))[0]
+        content = bytearray(video_file.read_bytes())
+        with av.open(str(video_file)) as container:
             hit = [packet for packet in container.demux(video=0) if packet.size][10]
         content[hit.pos + hit.size // 3 : hit.pos + hit.size] = bytes(hit.size - hit.size // 3)
-        film.write_bytes(content)
-        assert main(["repair", str(film), "--model", model]) == 0
-        said = capsys.readouterr()
-        assert "truncated at frame 10" in said.err
-        assert f"frames 10-{9 + length} at 0:00: damaged in the file" in said.out
-        assert film.with_name(f"{name}-repaired.mkv").exists() == (length < 9)
+        video_file.write_bytes(content)
+        assert main(["repair", str(video_file), "--model", model]) == 0
+        output = capsys.readouterr()
+        assert "truncated at frame 10" in output.err
+        assert f"frames 10-{9 + length} at 0:00: damaged in the file" in output.out
+        assert video_file.with_name(f"{name}-repaired.mkv").exists() == (length < 9)
     before, after = samples(tmp_path / "short.mp4"), samples(tmp_path / "short-repaired.mkv")
     changed = {number for number, pair in enumerate(zip(before, after, strict=True)) if not np.array_equal(*pair)}
     assert changed <= set(range(10, 15))
@@ -229,8 +234,8 @@ def test_refusals(film: Path, capsys: pytest.CaptureFixture[str], options: list[
 
 def test_upscaling_tells_of_bad_frames(film: Path, model: str, capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["upscale", str(film), "--model", "bicubic"]) == 0
-    said = capsys.readouterr().out
-    assert f"oasis repair {film}" in said
-    assert "frames 11-12 at 0:00: details are lost" in said
+    output = capsys.readouterr().out
+    assert f"oasis repair {film}" in output
+    assert "frames 11-12 at 0:00: details are lost" in output
     assert main(["upscale", str(film), str(film.with_name("ours.mkv")), "--model", model]) == 0
     assert "little restored" in capsys.readouterr().out

@@ -34,18 +34,18 @@ def test_attention_in_order_equals_the_mask_forward_and_backward(
 
 
 def test_heads_of_the_window_are_not_copied() -> None:
-    grid, by, seen = Grid(3, 6, 9), window(4, 3), []
+    grid, by, recorded = Grid(3, 6, 9), window(4, 3), []
     q, k, v = draw_qkv(grid.tokens, 2)
     attention = torch.nn.functional.scaled_dot_product_attention
 
     def watching(q: Tensor, k: Tensor, v: Tensor) -> Tensor:
-        seen.extend(x.untyped_storage().data_ptr() for x in (q, k, v))
+        recorded.extend(x.untyped_storage().data_ptr() for x in (q, k, v))
         return attention(q, k, v)
 
     with pytest.MonkeyPatch.context() as patched:
         patched.setattr(torch.nn.functional, "scaled_dot_product_attention", watching)
         attend_in_window_order(q[:1], k[:1], v[:1], [by, by], grid, by)
-    assert seen == 2 * [x.untyped_storage().data_ptr() for x in (q, k, v)]  # cells of 12x3 and of 6x3 tokens
+    assert recorded == 2 * [x.untyped_storage().data_ptr() for x in (q, k, v)]  # cells of 12x3 and of 6x3 tokens
 
 
 TABLE = RoutingTable(

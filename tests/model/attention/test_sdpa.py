@@ -70,9 +70,9 @@ def test_torch_fixes_the_order_of_its_kernels_before_one_is_preferred(monkeypatc
     calls = []
     attention, kernel = F.scaled_dot_product_attention, sdpa.sdpa_kernel
     monkeypatch.setattr(
-        F, "scaled_dot_product_attention", lambda *given, **named: calls.append("call") or attention(*given, **named)
+        F, "scaled_dot_product_attention", lambda *args, **kwargs: calls.append("call") or attention(*args, **kwargs)
     )
-    monkeypatch.setattr(sdpa, "sdpa_kernel", lambda *given, **named: calls.append("prefer") or kernel(*given, **named))
+    monkeypatch.setattr(sdpa, "sdpa_kernel", lambda *args, **kwargs: calls.append("prefer") or kernel(*args, **kwargs))
     sdpa.fix_kernel_order.cache_clear()
     q, k, v = torch.randn(3, 1, 2, GRID.tokens, 64, device="cuda", dtype=torch.bfloat16)
     with sdpa.use_backends({GLOBAL: "sdpa-math"}):

@@ -74,7 +74,11 @@ def counted() -> Iterator[Callable[[], dict[str, int]]]:
 
 
 def executed(operations: list[Operation], **where: object) -> int:
-    wanted = [each for each in operations if all(getattr(each, field) == value for field, value in where.items())]
+    wanted = [
+        operation
+        for operation in operations
+        if all(getattr(operation, field) == value for field, value in where.items())
+    ]
     assert wanted
     return cost.total(wanted).executed
 
@@ -117,14 +121,18 @@ def check_modules(config: OasisConfig, size: tuple[int, int, int]) -> None:
         name = f"dit.blocks.{layer}"
         assert executed(operations, phase="dit", layer=layer) == flops[name]
         assert executed(operations, part="mlp", layer=layer) == flops[f"{name}.mlp"]
-        projections = sum(flops[f"{name}.self_attention.{each}"] for each in ("query", "key", "value", "output"))
+        projections = sum(flops[f"{name}.self_attention.{item}"] for item in ("query", "key", "value", "output"))
         assert executed(operations, part="self-attention projections", layer=layer) == projections
-        projections = sum(flops[f"{name}.cross_attention.{each}"] for each in ("query", "output"))
+        projections = sum(flops[f"{name}.cross_attention.{item}"] for item in ("query", "output"))
         assert executed(operations, part="cross-attention projections", layer=layer) == projections
     if config.skip:
         assert executed(operations, phase="skip") == flops["skip"]
-    convolutions = {each.detail: each.work.executed for each in operations if each.phase == "decoder" and each.detail}
-    modules = {name.removeprefix("vae.").removeprefix("decoder."): each for name, each in flops.items()}
+    convolutions = {
+        operation.detail: operation.work.executed
+        for operation in operations
+        if operation.phase == "decoder" and operation.detail
+    }
+    modules = {name.removeprefix("vae.").removeprefix("decoder."): item for name, item in flops.items()}
     steps = {name: work for name, work in convolutions.items() if ".attentions." not in name}
     assert steps == {name: modules.get(name, 0) for name in steps}
     for name in {
@@ -133,8 +141,8 @@ def check_modules(config: OasisConfig, size: tuple[int, int, int]) -> None:
         assert modules[name] == sum(work for step, work in convolutions.items() if step.startswith(name))
     ours = {
         name.removeprefix("decoder.")
-        for name, each in model.vae.named_modules()
-        if isinstance(each, (nn.Conv2d, nn.Conv3d))
+        for name, item in model.vae.named_modules()
+        if isinstance(item, (nn.Conv2d, nn.Conv3d))
     }
     assert ours <= set(convolutions)
 
@@ -211,7 +219,9 @@ def test_activations_are_what_goes_into_and_out_of_the_modules(config: OasisConf
             number for name, number in moved.items() if inside in name
         )
     convolutions = {
-        each.detail: each.work.activations for each in operations if each.phase == "decoder" and each.detail
+        operation.detail: operation.work.activations
+        for operation in operations
+        if operation.phase == "decoder" and operation.detail
     }
     for name, number in moved.items():
         inner = name.removeprefix("vae.").removeprefix("decoder.")
@@ -271,8 +281,8 @@ def test_levels_add_up() -> None:
     assert sum(work.useful for work in phases) == sums[SumLevel("total")].useful
     for level, work in sums.items():
         if level.part and level.layer < 0 and not level.detail:
-            layers = [each for key, each in sums.items() if key[:2] == level[:2] and key.layer >= 0 and not key.detail]
-            assert not layers or sum(each.executed for each in layers) == work.executed
+            layers = [item for key, item in sums.items() if key[:2] == level[:2] and key.layer >= 0 and not key.detail]
+            assert not layers or sum(layer.executed for layer in layers) == work.executed
     rows = cost.cost_rows(operations, subject="tiny", case="5x16x16", itemsize=2)
     assert len(rows) == 3 * len(sums) == len({(row.phase, row.part, row.layer, row.kind) for row in rows})
     assert rows[0].phase == "total" and rows[0].parameters == 5_066_832

@@ -53,8 +53,8 @@ def card(root: Path, name: str, **more: Any) -> Path:
     folder = root / "methods"
     folder.mkdir(parents=True, exist_ok=True)
     path = folder / f"{len(list(folder.iterdir()))}.yaml"
-    said = {"name": name, "title": name.title(), "venue": "", "link": "", "parameters": None, "kind": "classic"}
-    path.write_text(yaml.safe_dump(said | {"ran_by": "a test", "note": ""} | more), encoding="utf-8")
+    output = {"name": name, "title": name.title(), "venue": "", "link": "", "parameters": None, "kind": "classic"}
+    path.write_text(yaml.safe_dump(output | {"ran_by": "a test", "note": ""} | more), encoding="utf-8")
     return path
 
 
@@ -69,8 +69,8 @@ def scores(
     """Write a score file and return its path."""
     folder = root / "results" / kind
     folder.mkdir(parents=True, exist_ok=True)
-    said = {"method": rows[0].method, "dataset": rows[0].dataset, **(fingerprint or {})}
-    tables.write_rows(folder / name, Score, rows, said)
+    output = {"method": rows[0].method, "dataset": rows[0].dataset, **(fingerprint or {})}
+    tables.write_rows(folder / name, Score, rows, output)
     return folder / name
 
 

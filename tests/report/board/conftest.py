@@ -53,14 +53,14 @@ def page(browser, site: Path) -> Iterator[object]:
     """
     context = browser.new_context(viewport={"width": 1280, "height": 900})
     tab = context.new_page()
-    said: list[str] = []
-    tab.on("console", lambda message: said.append(message.text))
-    tab.on("pageerror", lambda error: said.append(str(error)))
-    tab.on("request", lambda request: request.url.startswith("file://") or said.append(f"asked for {request.url}"))
-    tab.on("requestfailed", lambda request: said.append(f"did not get {request.url}"))
+    output: list[str] = []
+    tab.on("console", lambda message: output.append(message.text))
+    tab.on("pageerror", lambda error: output.append(str(error)))
+    tab.on("request", lambda request: request.url.startswith("file://") or output.append(f"asked for {request.url}"))
+    tab.on("requestfailed", lambda request: output.append(f"did not get {request.url}"))
     tab.goto((site / "index.html").as_uri())
     tab.get_by_role("tab", name="toy's <set>").click()  # the one with a missing clip; the page opens on sets with cards
     yield tab
     hacked = tab.evaluate("window.hacked")
     context.close()
-    assert (said, hacked) == ([], None)
+    assert (output, hacked) == ([], None)

@@ -42,7 +42,7 @@ def write_reports(folder: Path) -> None:
     (folder / "results" / "reported" / "efficiency.csv").write_text("".join(one_table), encoding="utf-8")
     timings = [board_rows.timing(method, "8x64x96", 0.01 * 3**place, frames=8) for place, method in enumerate(METHODS)]
     tables.write_rows(folder / "results" / "timings" / "cpu.csv", Timing, timings, {"processor": "a CPU"})
-    found = [
+    result = [
         Routing(
             model="tiny",
             rule=rule,
@@ -62,7 +62,7 @@ def write_reports(folder: Path) -> None:
             ("random:seed=0", 1, 0.6, 20.0, 0.8, 27.0),
         )
     ]
-    tables.write_rows(folder / "results" / "routings" / "tiny.csv", Routing, found, {})
+    tables.write_rows(folder / "results" / "routings" / "tiny.csv", Routing, result, {})
 
 
 def _scores(number: int, dataset: str) -> Iterator[Score]:
@@ -91,9 +91,9 @@ def write_frames(folder: Path) -> None:
         (folder / "udm10" / clip).mkdir(parents=True)
         for number, method in enumerate(("bicubic", "STAR", '<b>x"&#')):
             y, x = np.mgrid[:90, :160]
-            picture = np.stack([x + 30 * number, 2 * y, 255 * ((x // 8 + y // 8) % 2)], axis=-1).astype(np.uint8)
-            Image.fromarray(picture).save(folder / "udm10" / clip / f"{method}.png")
-            Image.fromarray(picture[:24]).save(folder / "udm10" / clip / f"{method}-xt.png")
+            image = np.stack([x + 30 * number, 2 * y, 255 * ((x // 8 + y // 8) % 2)], axis=-1).astype(np.uint8)
+            Image.fromarray(image).save(folder / "udm10" / clip / f"{method}.png")
+            Image.fromarray(image[:24]).save(folder / "udm10" / clip / f"{method}-xt.png")
 
 
 def load(folder: Path) -> board.Rows:

@@ -67,13 +67,13 @@ def test_details_and_other_measures_come_when_they_are_asked_for(page) -> None:
 
 
 def test_the_plot_follows_the_data_set_and_the_measure(page) -> None:
-    said = page.locator("#speed figcaption")
+    output = page.locator("#speed figcaption")
     page.get_by_role("tab", name="UDM10").click()
     assert page.locator("#speed").is_visible()  # one time holds for all data sets
     page.get_by_role("tab", name="toy's <set>").click()
-    assert said.inner_text().startswith("Best LPIPS")
+    assert output.inner_text().startswith("Best LPIPS")
     page.locator(f"{TABLE} th[data-measure='psnr@rgb'] button").click()
-    assert said.inner_text().startswith("Best PSNR")
+    assert output.inner_text().startswith("Best PSNR")
     assert page.locator("#speed circle").count() == 4  # one method is measured by others
     names = page.locator("#speed .name").all_text_contents()
     assert "Bicubic" in names and len(names) == len(set(names))
@@ -191,11 +191,11 @@ def _lowest_contrast(page) -> float:
         getComputedStyle(document.querySelector(ground)).backgroundColor,
         getComputedStyle(document.querySelector(ink)).color])"""
     )
-    found = []
+    result = []
     for pair in colors:
         dark, light = sorted(_luminance(text) for text in pair)
-        found.append((light + 0.05) / (dark + 0.05))
-    return min(found)
+        result.append((light + 0.05) / (dark + 0.05))
+    return min(result)
 
 
 def _luminance(text: str) -> float:

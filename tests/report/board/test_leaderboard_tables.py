@@ -120,16 +120,16 @@ def test_a_table_is_sorted_by_a_filled_column_of_its_protocol_that_blur_does_not
 ) -> None:
     for method, values in {"sharp": sharp.values(), "blurred": blurred}.items():
         board_rows.card(tmp_path, method)
-        found = [
+        result = [
             board_rows.score(
                 method=method, dataset=dataset, measure=name, value=value, status="ok" if value else "unavailable"
             )
             for name, value in zip(sharp, values, strict=True)
         ]
-        board_rows.scores(tmp_path, f"{method}.csv", found)
+        board_rows.scores(tmp_path, f"{method}.csv", result)
     (table,) = measured_tables(rows.load(tmp_path / "results", tmp_path / "methods"))
     assert [line.method for line in table.lines] == ["sharp", "blurred"]
-    assert [each.name for each in table.columns if each.key == table.sorted_by] == [column]
+    assert [item.name for item in table.columns if item.key == table.sorted_by] == [column]
 
 
 def test_an_infinite_mean_which_earlier_versions_stored_is_shown_last(tmp_path: Path) -> None:
@@ -140,12 +140,12 @@ def test_an_infinite_mean_which_earlier_versions_stored_is_shown_last(tmp_path: 
 
 def test_the_csv_has_every_value_of_every_kind(texts: dict[str, str]) -> None:
     table = list(csv.DictReader(io.StringIO(texts["leaderboard.csv"])))
-    found = {(row["kind"], row["method"]): row for row in table}
-    assert found["measured here", "two"]["mean"] == "32.625"
-    assert found["measured here", "two"]["source"] == "results/measured/two.csv"
-    assert found["measured here", "part"]["mean"] == "" and found["measured here", "part"]["n_ok"] == "3"
-    assert found["measured by others", "theirs"]["align"] == "crop:left=0,width=8"
-    assert found["reported", "Printed"]["mean"] == "24.1" and found["reported", "Printed"]["source"] == "paper A"
+    result = {(row["kind"], row["method"]): row for row in table}
+    assert result["measured here", "two"]["mean"] == "32.625"
+    assert result["measured here", "two"]["source"] == "results/measured/two.csv"
+    assert result["measured here", "part"]["mean"] == "" and result["measured here", "part"]["n_ok"] == "3"
+    assert result["measured by others", "theirs"]["align"] == "crop:left=0,width=8"
+    assert result["reported", "Printed"]["mean"] == "24.1" and result["reported", "Printed"]["source"] == "paper A"
 
 
 def test_comparisons_have_every_pair(texts: dict[str, str]) -> None:
@@ -170,18 +170,18 @@ def test_names_from_files_are_shown_as_they_are(tmp_path: Path) -> None:
 
 @given(st.text(st.characters(exclude_categories=("Cs",)), max_size=20))
 def test_escaped_markdown_has_no_live_character(text: str) -> None:
-    found = escaping.escape_markdown(text)
-    assert "\n" not in found and "<" not in found and ">" not in found
-    assert re.findall(r"(?<!\\)(?:\\\\)*[|`*_\[\]]", found) == []
+    result = escaping.escape_markdown(text)
+    assert "\n" not in result and "<" not in result and ">" not in result
+    assert re.findall(r"(?<!\\)(?:\\\\)*[|`*_\[\]]", result) == []
 
 
 @given(st.text(max_size=20))
 def test_escaped_latex_has_no_live_character(text: str) -> None:
-    found = escaping.escape_latex(text)
+    result = escaping.escape_latex(text)
     for command in {*escaping.LATEX_CHARACTERS.values()}:
-        found = found.replace(command, "")
-    assert re.search(r"[\\$&#_%^~<>|\"`]", found) is None
-    assert found.isprintable() or found == ""
+        result = result.replace(command, "")
+    assert re.search(r"[\\$&#_%^~<>|\"`]", result) is None
+    assert result.isprintable() or result == ""
     assert balanced(escaping.escape_latex(text))
 
 
@@ -229,12 +229,12 @@ def test_a_board_without_any_row_says_so(tmp_path: Path) -> None:
 def test_printed_numbers_stand_beside_ours_of_the_same_measure(tmp_path: Path) -> None:
     board_rows.card(tmp_path, "dove", title="DOVE")
     value = {"psnr@pyiqa": 25.0, "dover@technical": 0.5, "ewarp@dove-exact-half-occ-x1000": 1.5}
-    found = [
+    result = [
         board_rows.score(method="dove", dataset="udm10", clip=clip, measure=name, value=value[name])
         for name in value
         for clip in cards.load("udm10").clips.names or ()
     ]
-    board_rows.scores(tmp_path, "dove.csv", found)
+    board_rows.scores(tmp_path, "dove.csv", result)
     board_rows.reported(
         tmp_path,
         "DOVE,x,UDM10,PSNR,26.48,true,DOVE,paper",
@@ -248,7 +248,7 @@ def test_printed_numbers_stand_beside_ours_of_the_same_measure(tmp_path: Path) -
     table = published_beside_ours(rows.load(tmp_path / "results", tmp_path / "methods"))
     assert table is not None
     texts = {line.cells[1].text: [cell.text for cell in line.cells[2:]] for line in table.lines}
-    assert {name: found[:2] for name, found in texts.items()} == {
+    assert {name: result[:2] for name, result in texts.items()} == {
         "PSNR": ["26.48", "25.0000"],
         "DOVER-technical": ["13.1", "50.0000"],
         "E_warp": ["1.77", "1.5000"],
@@ -258,12 +258,12 @@ def test_printed_numbers_stand_beside_ours_of_the_same_measure(tmp_path: Path) -
 
 def test_a_routing_says_what_it_saves_and_what_it_loses_in_every_measure() -> None:
     shared = {"model": "m", "attention_flops_ratio": 0.5, "kl_total": 12.0, "seconds_ratio": 0.8}
-    found = [
+    result = [
         {**shared, "rule": "budget", "control": 0, "measure": "psnr@y", "quality": 29.9, "quality_dense": 30.0},
         {**shared, "rule": "budget", "control": 0, "measure": "lpips@alex", "quality": 0.25, "quality_dense": 0.2},
         {**shared, "rule": "random", "control": 1, "measure": "psnr@y", "quality": 30.5, "quality_dense": 30.0},
     ]
-    (table,) = tables.routing_tables(SimpleNamespace(routings=pd.DataFrame(found)))
+    (table,) = tables.routing_tables(SimpleNamespace(routings=pd.DataFrame(result)))
     assert [column.name for column in table.columns][3:] == ["lpips@alex lost", "psnr@y lost"]
     lines = {line.title: (line.venue, [cell.text for cell in line.cells]) for line in table.lines}
     assert lines["budget"] == ("", ["0.500", "0.800", "12.0", "0.0500", "0.100"])
@@ -293,8 +293,8 @@ def test_people_read_three_digits_and_programs_a_fixed_number(
 
 
 def write_scores(root: Path, method: str, dataset: str, values: dict[str, float], **fingerprint: object) -> None:
-    found = [board_rows.score(method=method, dataset=dataset, clip=clip, value=values[clip]) for clip in values]
-    board_rows.scores(root, f"{method}-{dataset}.csv", found, fingerprint=fingerprint)
+    result = [board_rows.score(method=method, dataset=dataset, clip=clip, value=values[clip]) for clip in values]
+    board_rows.scores(root, f"{method}-{dataset}.csv", result, fingerprint=fingerprint)
 
 
 def test_the_fullest_complete_table_comes_first_and_partial_datasets_stand_apart(tmp_path: Path) -> None:
@@ -306,10 +306,10 @@ def test_the_fullest_complete_table_comes_first_and_partial_datasets_stand_apart
         write_scores(tmp_path, method, "vid4-real", dict.fromkeys(vid4, 52 - psnr))
     write_scores(tmp_path, "bicubic", "vid4-bi", dict.fromkeys(vid4, 24.0))
     loaded = rows.load(tmp_path / "results", tmp_path / "methods")
-    found = list(measured_tables(loaded))
-    assert [table.name for table in found] == ["vid4-real", "vid4-bi", "reds4-bi", "spmcs"]
-    assert [table.is_partial for table in found] == [False, False, True, True]
-    assert [table.name for table in found if "demonstration" in " ".join(table.caveats)] == ["reds4-bi"]
+    result = list(measured_tables(loaded))
+    assert [table.name for table in result] == ["vid4-real", "vid4-bi", "reds4-bi", "spmcs"]
+    assert [table.is_partial for table in result] == [False, False, True, True]
+    assert [table.name for table in result if "demonstration" in " ".join(table.caveats)] == ["reds4-bi"]
     page = leaderboard.markdown(loaded)
     assert re.findall(r"^(#+) (\w+)", page, re.MULTILINE)[1:6] == [
         *(("##", "Vid4"), ("##", "Vid4"), ("##", "Partial"), ("###", "REDS4"), ("###", "SPMCS"))

@@ -30,12 +30,12 @@ def test_rows_have_their_kind_file_and_line_and_are_sorted(tmp_path: Path) -> No
     board_rows.board(tmp_path, {"two": [1.0, 2.0]})
     board_rows.card(tmp_path, "one")
     board_rows.scores(tmp_path, "x.csv", board_rows.of_values("one", [3.0, None])[::-1], kind="others")
-    found = load(tmp_path).scores
-    assert found["method"].tolist() == ["one", "one", "two", "two"]
-    assert found["kind"].tolist() == ["measured by others"] * 2 + ["measured here"] * 2
-    assert found["file"].tolist() == ["results/others/x.csv"] * 2 + ["results/measured/two.csv"] * 2
-    assert found["line"].tolist() == [3, 2, 2, 3]
-    assert found["value"].isna().tolist() == [False, True, False, False]
+    result = load(tmp_path).scores
+    assert result["method"].tolist() == ["one", "one", "two", "two"]
+    assert result["kind"].tolist() == ["measured by others"] * 2 + ["measured here"] * 2
+    assert result["file"].tolist() == ["results/others/x.csv"] * 2 + ["results/measured/two.csv"] * 2
+    assert result["line"].tolist() == [3, 2, 2, 3]
+    assert result["value"].isna().tolist() == [False, True, False, False]
 
 
 @given(st.randoms())
@@ -52,12 +52,12 @@ def test_the_order_of_rows_and_files_changes_no_byte(
         (root / "results").mkdir()
         for name in names:
             board_rows.card(root, name)
-            found = board_rows.of_values(name, values[name]) + board_rows.of_values(
+            result = board_rows.of_values(name, values[name]) + board_rows.of_values(
                 name, [0.1, 0.2, 0.3], measure="lpips@alex"
             )
             if number:
-                order.shuffle(found)
-            board_rows.scores(root, f"{name}.csv", found)
+                order.shuffle(result)
+            board_rows.scores(root, f"{name}.csv", result)
     for one, two in zip(*(write_tables(load(root), root / "out") for root in roots), strict=True):
         assert one.read_bytes() == two.read_bytes()
 
@@ -159,9 +159,9 @@ def test_what_is_set_apart(tmp_path: Path, methods: dict[str, dict[str, str]], r
     for name, more in methods.items():
         board_rows.card(tmp_path, name)
         changed = {key: value for key, value in more.items() if key not in ("lq", "kind")}
-        said = {"lq_sha256": {"000": more["lq"]}} if "lq" in more else {}
-        found = board_rows.of_values(name, [30.0], **changed)
-        board_rows.scores(tmp_path, f"{name}.csv", found, kind=more.get("kind", "measured"), fingerprint=said)
+        output = {"lq_sha256": {"000": more["lq"]}} if "lq" in more else {}
+        result = board_rows.of_values(name, [30.0], **changed)
+        board_rows.scores(tmp_path, f"{name}.csv", result, kind=more.get("kind", "measured"), fingerprint=output)
     loaded = load(tmp_path).scores
     assert dict(zip(loaded["method"], loaded["apart"], strict=True)) == reasons
 
@@ -175,18 +175,18 @@ def test_a_reported_number_twice_from_one_source_is_refused(tmp_path: Path) -> N
 def test_reported_numbers_say_what_they_mean(tmp_path: Path) -> None:
     board_rows.board(tmp_path, {})
     board_rows.reported(tmp_path, "A,x,UDM10,PSNR,24,true,DOVE,paper", "A,x,UDM10,DOVER,.5,true,DOVE,paper")
-    found = load(tmp_path).reported
-    assert found[["metric", "status", "card"]].to_numpy().tolist() == [
+    result = load(tmp_path).reported
+    assert result[["metric", "status", "card"]].to_numpy().tolist() == [
         ["DOVER", "irreproducible", "udm10"],
         ["PSNR", "same", "udm10"],
     ]
-    assert found["measure"].isna().tolist() == [True, False]
+    assert result["measure"].isna().tolist() == [True, False]
 
 
 def test_the_committed_rows_load_and_every_printed_number_has_its_cell() -> None:
     committed = load(Path(__file__).parents[3] / "reports")
     papers = published_tables(committed)
-    lines = [line for found in papers.values() for table in found for line in table.lines]
+    lines = [line for result in papers.values() for table in result for line in table.lines]
     assert sum(bool(cell.text) for line in lines for cell in line.cells) == len(committed.reported) > 1000
     assert set(papers) == set(committed.reported["source"])
 

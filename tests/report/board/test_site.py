@@ -70,7 +70,7 @@ def test_printed_numbers_share_no_table_with_measured_ones_or_with_another_sourc
         "measured by others",
     }
     printed = sum(
-        bool(cell.text) for found in papers.values() for table in found for line in table.lines for cell in line.cells
+        bool(cell.text) for result in papers.values() for table in result for line in table.lines for cell in line.cells
     )
     assert printed == len(rows.reported) and set(papers) == set(rows.reported["source"])
 
@@ -119,12 +119,12 @@ def test_cards_are_named_and_a_hash_stands_beside_each_file(site: Path) -> None:
 
 @given(NAMES)
 def test_no_two_names_share_a_file_and_none_leaves_its_folder(names: list[str]) -> None:
-    found = file_names(names)
-    assert set(found) == set(names)
-    lower = [slug.lower() for slug in found.values()]
+    result = file_names(names)
+    assert set(result) == set(names)
+    lower = [slug.lower() for slug in result.values()]
     assert len(lower) == len(set(lower))
     assert all(
-        re.fullmatch(r"[A-Za-z0-9_@+][A-Za-z0-9._@+-]*", slug) and not slug.endswith(".") for slug in found.values()
+        re.fullmatch(r"[A-Za-z0-9_@+][A-Za-z0-9._@+-]*", slug) and not slug.endswith(".") for slug in result.values()
     )
 
 

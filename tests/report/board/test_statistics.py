@@ -21,11 +21,11 @@ def scores(root: Path) -> pd.DataFrame:
 
 def test_means_and_intervals_by_hand(tmp_path: Path) -> None:
     values = [30.0, 31.0, 33.0, 30.5, 29.0, 35.0, 31.5, 32.0]
-    found = statistics.summary(scores(board_rows.board(tmp_path, {"one": values}))).iloc[0]
-    assert (found["n_ok"], found["n_expected"], found["complete"]) == (8, 8, True)
-    assert found["mean"] == pytest.approx(np.mean(values))
-    assert found["low"] < found["mean"] < found["high"]
-    assert list(found.index) == statistics.SUMMARY
+    result = statistics.summary(scores(board_rows.board(tmp_path, {"one": values}))).iloc[0]
+    assert (result["n_ok"], result["n_expected"], result["complete"]) == (8, 8, True)
+    assert result["mean"] == pytest.approx(np.mean(values))
+    assert result["low"] < result["mean"] < result["high"]
+    assert list(result.index) == statistics.SUMMARY
 
 
 @given(st.integers(0, 7), st.booleans())
@@ -35,8 +35,8 @@ def test_a_clip_without_a_value_takes_the_mean_away(
 ) -> None:
     root = board_rows.board(tmp_path_factory.mktemp("board"), {"whole": [30.0] * 8})
     board_rows.card(root, "partial")
-    found = board_rows.of_values("partial", [None if failed and one == clip else 50.0 for one in range(8)])
-    board_rows.scores(root, "partial.csv", [row for row in found if failed or row.clip != board_rows.CLIPS[clip]])
+    result = board_rows.of_values("partial", [None if failed and one == clip else 50.0 for one in range(8)])
+    board_rows.scores(root, "partial.csv", [row for row in result if failed or row.clip != board_rows.CLIPS[clip]])
     summary = statistics.summary(scores(root)).set_index("method")
     partial, whole = summary.loc["partial"], summary.loc["whole"]
     assert (partial["n_ok"], partial["n_expected"], partial["complete"]) == (7, 8, False)
@@ -55,9 +55,11 @@ def test_a_mean_needs_all_clips_of_the_card_once_a_method_has_them(tmp_path: Pat
     assert (alone["n_ok"], alone["n_expected"], alone["mean"]) == (3, 3, 30)
     board_rows.card(tmp_path, "two")
     board_rows.scores(tmp_path, "b.csv", [board_rows.score(method="two", dataset="reds4", clip=clip) for clip in names])
-    found = statistics.summary(scores(tmp_path)).set_index("method")
-    assert (found.loc["one", "n_ok"], found.loc["one", "n_expected"]) == (3, 4) and math.isnan(found.loc["one", "mean"])
-    assert found.loc["two", "mean"] == 30
+    result = statistics.summary(scores(tmp_path)).set_index("method")
+    assert (result.loc["one", "n_ok"], result.loc["one", "n_expected"]) == (3, 4) and math.isnan(
+        result.loc["one", "mean"]
+    )
+    assert result.loc["two", "mean"] == 30
 
 
 @given(BOARDS)
@@ -65,11 +67,11 @@ def test_a_mean_needs_all_clips_of_the_card_once_a_method_has_them(tmp_path: Pat
 def test_ranks_are_competition_ranks_and_lie_in_their_intervals(
     tmp_path_factory: pytest.TempPathFactory, board: dict[str, list[float]]
 ) -> None:
-    found = statistics.summary(scores(board_rows.board(tmp_path_factory.mktemp("board"), board)))
-    assert (found["rank_low"] <= found["rank"]).all() and (found["rank"] <= found["rank_high"]).all()
-    assert (found["rank_low"] >= 1).all() and (found["rank_high"] <= len(board)).all()
+    result = statistics.summary(scores(board_rows.board(tmp_path_factory.mktemp("board"), board)))
+    assert (result["rank_low"] <= result["rank"]).all() and (result["rank"] <= result["rank_high"]).all()
+    assert (result["rank_low"] >= 1).all() and (result["rank_high"] <= len(board)).all()
     means = {name: round(float(np.mean(values)), 6) for name, values in board.items()}
-    for row in found.to_dict("records"):
+    for row in result.to_dict("records"):
         assert row["rank"] == 1 + sum(one > means[row["method"]] for one in means.values())
 
 
@@ -85,8 +87,8 @@ def test_the_direction_is_the_measures(tmp_path: Path, measure: str, best: str) 
     root = board_rows.board(tmp_path, values, measure=measure)
     summary = statistics.summary(scores(root)).set_index("method")
     assert summary["rank"].idxmin() == best
-    found = statistics.comparisons(scores(root))
-    wins = {row[f"method_{row['better']}"] for row in found.to_dict("records") if row["better"] != "neither"}
+    result = statistics.comparisons(scores(root))
+    wins = {row[f"method_{row['better']}"] for row in result.to_dict("records") if row["better"] != "neither"}
     assert best in wins
     if best == "zero":
         assert summary.loc["cancels", "mean"] == 0 and summary.loc["cancels", "rank"] == 3
@@ -138,10 +140,10 @@ def test_pairs_are_those_of_plain_code(tmp_path: Path) -> None:
         name: (base + gain + generator.normal(0, 0.2, 8)).tolist()
         for name, gain in zip("abcd", (0, 0.1, 0.5, 3), strict=True)
     }
-    found = statistics.comparisons(scores(board_rows.board(tmp_path, board)))
-    assert list(found.columns) == statistics.COMPARISONS
-    assert len(found) == 6
-    for row in found.to_dict("records"):
+    result = statistics.comparisons(scores(board_rows.board(tmp_path, board)))
+    assert list(result.columns) == statistics.COMPARISONS
+    assert len(result) == 6
+    for row in result.to_dict("records"):
         differences = np.subtract(board[row["method_a"]], board[row["method_b"]])
         assert row["difference"] == pytest.approx(differences.mean())
         assert row["p"] == pytest.approx(stats.wilcoxon(differences).pvalue)
@@ -152,7 +154,7 @@ def test_pairs_are_those_of_plain_code(tmp_path: Path) -> None:
             pytest.approx(theirs.high, abs=width / 8),
         )
         assert row["n"] == 8
-    order = found.sort_values("p")
+    order = result.sort_values("p")
     assert order["p_holm"].is_monotonic_increasing
     assert order["p_holm"].iloc[0] == pytest.approx(6 * order["p"].iloc[0])
 
@@ -168,6 +170,8 @@ def test_a_mean_that_one_clip_turns_round_shows_no_winner(tmp_path: Path) -> Non
 
 
 def test_no_scores_give_empty_tables(tmp_path: Path) -> None:
-    found = scores(board_rows.board(tmp_path, {}))
-    assert list(statistics.summary(found).columns) == statistics.SUMMARY and statistics.summary(found).empty
-    assert list(statistics.comparisons(found).columns) == statistics.COMPARISONS and statistics.comparisons(found).empty
+    result = scores(board_rows.board(tmp_path, {}))
+    assert list(statistics.summary(result).columns) == statistics.SUMMARY and statistics.summary(result).empty
+    assert (
+        list(statistics.comparisons(result).columns) == statistics.COMPARISONS and statistics.comparisons(result).empty
+    )

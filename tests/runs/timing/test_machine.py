@@ -16,10 +16,10 @@ def test_throttling_is_seen_not_seen_or_unknown() -> None:
 
 def test_the_fingerprint_says_what_the_machine_is() -> None:
     now = machine.machine_state("cpu", lambda: None)
-    found = machine.machine_record("cpu", now, now, {"dense": ["kernel"]}, 0.000123456)
-    assert found["torch"] == torch.__version__ and found["threads"] == torch.get_num_threads()
-    assert found["harness_overhead"] == 0.00012 and found["kernels"] == {"dense": ["kernel"]}
-    assert found["memory_gib"] > 0 and found["processor"] and found["clocks_mhz"] == [now.clocks_mhz] * 2
+    result = machine.machine_record("cpu", now, now, {"dense": ["kernel"]}, 0.000123456)
+    assert result["torch"] == torch.__version__ and result["threads"] == torch.get_num_threads()
+    assert result["harness_overhead"] == 0.00012 and result["kernels"] == {"dense": ["kernel"]}
+    assert result["memory_gib"] > 0 and result["processor"] and result["clocks_mhz"] == [now.clocks_mhz] * 2
 
 
 def test_the_kernels_of_attention_are_named() -> None:

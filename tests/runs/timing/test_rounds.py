@@ -30,32 +30,32 @@ class Played:
 
 def test_candidates_take_turns_and_warm_up_is_not_counted() -> None:
     played = Played({"fast": [9.0, 1.0, 2.0, 4.0], "slow": [9.0, 2.0, 4.0, 12.0]})
-    found = measure(played.functions, rounds=3, clock=played.clock)
+    result = measure(played.functions, rounds=3, clock=played.clock)
     assert played.calls == ["fast", "slow"] * 4
-    assert found["fast"][TOTAL] == Measurement(
+    assert result["fast"][TOTAL] == Measurement(
         p20=pytest.approx(1.4), p50=2.0, p80=pytest.approx(3.2), ratio=1.0, spread=0.75, rounds=3, stopped="rounds"
     )
-    assert found["slow"][TOTAL].ratio == 2.0 and found["slow"][TOTAL].p50 == 4.0
+    assert result["slow"][TOTAL].ratio == 2.0 and result["slow"][TOTAL].p50 == 4.0
 
 
 @given(st.lists(st.floats(0.1, 10), min_size=1, max_size=20), st.floats(0.1, 10))
 def test_ratios_do_not_see_a_machine_that_drifts(drift: list[float], factor: float) -> None:
     played = Played({"base": drift, "other": [factor * x for x in drift]}, phase="part")
-    found = measure(played.functions, rounds=len(drift), warm_up=0, clock=played.clock)
-    assert found["other"][TOTAL].ratio == pytest.approx(factor) == found["other"]["part"].ratio
-    assert found["other"]["part"].p50 == pytest.approx(found["other"][TOTAL].p50 / 4)
+    result = measure(played.functions, rounds=len(drift), warm_up=0, clock=played.clock)
+    assert result["other"][TOTAL].ratio == pytest.approx(factor) == result["other"]["part"].ratio
+    assert result["other"]["part"].p50 == pytest.approx(result["other"][TOTAL].p50 / 4)
 
 
 def test_rounds_end_when_the_medians_are_known() -> None:
     steady = Played({"a": [9.0, 1.0, 1.0, 1.0], "b": [9.0, 2.0, 2.0, 2.0]})
-    found = measure(steady.functions, StoppingRule(spread=0.02, seconds=1000, min_rounds=3), clock=steady.clock)
-    assert found["a"][TOTAL].stopped == "spread" and found["a"][TOTAL].rounds == 3
+    result = measure(steady.functions, StoppingRule(spread=0.02, seconds=1000, min_rounds=3), clock=steady.clock)
+    assert result["a"][TOTAL].stopped == "spread" and result["a"][TOTAL].rounds == 3
 
 
 def test_or_when_the_measured_time_is_used_up() -> None:
     noisy = Played({"a": [1.0, 2.0], "b": [1.0, 1.0]})
-    found = measure(noisy.functions, StoppingRule(spread=0.02, seconds=25, min_rounds=3), clock=noisy.clock)
-    assert found["b"][TOTAL].stopped == "seconds" and found["b"][TOTAL].rounds == 10
+    result = measure(noisy.functions, StoppingRule(spread=0.02, seconds=25, min_rounds=3), clock=noisy.clock)
+    assert result["b"][TOTAL].stopped == "seconds" and result["b"][TOTAL].rounds == 10
 
 
 def test_the_spread_covers_the_true_median_95_times_in_100() -> None:

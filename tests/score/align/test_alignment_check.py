@@ -28,14 +28,14 @@ def inspect(output, reference, *, degraded=False, **grid):
     return inspection.measure_alignment(first, second, lambda: iter(reference), degraded=degraded)
 
 
-def is_advised(found, policy):
+def is_advised(result, policy):
     """Whether the advice compares what `policy` does, after checking that it is accepted and nothing else was."""
     with pytest.raises(check.Mismatch) as error:
-        check.check_alignment(found, NONE)
-    advised = check.suggest_policy(found)
+        check.check_alignment(result, NONE)
+    advised = check.suggest_policy(result)
     assert str(error.value).replace("'", "").endswith(f": --align {advised}")
-    accepted, expected = check.check_alignment(found, advised), parse_policy(policy)
-    sizes = found.output, found.reference
+    accepted, expected = check.check_alignment(result, advised), parse_policy(policy)
+    sizes = result.output, result.reference
     return accepted.fit(*sizes) == expected.fit(*sizes) and accepted.as_is == expected.as_is
 
 
@@ -70,11 +70,11 @@ def test_crop_and_shift_are_found_and_nothing_else_is_accepted(left, top, x, y):
 @pytest.mark.parametrize(("width", "height"), [(324, 192), (320, 184), (160, 96), (480, 288)])
 def test_a_resize_is_told_from_a_crop(width, height):
     output = [cv2.resize(frame, (width, height), interpolation=cv2.INTER_AREA) for frame in clip().hr[:5]]
-    found = inspect(output, clip().hr[:5])
-    assert is_advised(found, "resize")
-    check.check_alignment(found, parse_policy("resize:width=320,height=192"))
+    result = inspect(output, clip().hr[:5])
+    assert is_advised(result, "resize")
+    check.check_alignment(result, parse_policy("resize:width=320,height=192"))
     with pytest.raises(check.Mismatch):
-        check.check_alignment(found, parse_policy("shift:x=0,y=0;frames:start=0,count=5"))
+        check.check_alignment(result, parse_policy("shift:x=0,y=0;frames:start=0,count=5"))
 
 
 @pytest.mark.parametrize("shift", [0.5, 0.3])
@@ -84,8 +84,8 @@ def test_a_sub_pixel_shift_is_refused_unless_accepted(shift):
     output = [
         cv2.warpAffine(frame, matrix, (320, 192), flags=flags, borderMode=cv2.BORDER_REFLECT) for frame in clip().hr[:5]
     ]
-    found = inspect(output, clip().hr[:5])
-    assert is_advised(found, "as-is") and str(check.suggest_policy(found)) == "as-is"
+    result = inspect(output, clip().hr[:5])
+    assert is_advised(result, "as-is") and str(check.suggest_policy(result)) == "as-is"
 
 
 def test_the_drift_of_align_corners_is_refused_unless_accepted():
@@ -95,9 +95,9 @@ def test_the_drift_of_align_corners_is_refused_unless_accepted():
     output = [
         cv2.warpAffine(frame, matrix, (320, 192), flags=flags, borderMode=cv2.BORDER_REPLICATE) for frame in small
     ]
-    found = inspect(output, clip().hr[:5])
-    assert abs(found.placement.drift_x + 1.5) < 0.3 and abs(found.placement.drift_y + 1.5) < 0.3
-    assert is_advised(found, "as-is")
+    result = inspect(output, clip().hr[:5])
+    assert abs(result.placement.drift_x + 1.5) < 0.3 and abs(result.placement.drift_y + 1.5) < 0.3
+    assert is_advised(result, "as-is")
 
 
 @pytest.mark.parametrize(
@@ -113,15 +113,15 @@ def test_the_drift_of_align_corners_is_refused_unless_accepted():
     ],
 )
 def test_temporal_offsets_counts_and_places_are_found(shown, seen, x, policy):
-    found = inspect(clip().hr[shown], clip().hr[seen])
-    assert abs(found.placement.x - x) < 0.05 and found.placement.scatter < 0.1
-    assert is_advised(found, policy)
+    result = inspect(clip().hr[shown], clip().hr[seen])
+    assert abs(result.placement.x - x) < 0.05 and result.placement.scatter < 0.1
+    assert is_advised(result, policy)
 
 
 @pytest.mark.parametrize("degraded", [False, True])
 def test_swapped_channels_are_refused(degraded):
-    found = inspect(clip().hr[:5, ..., ::-1], clip().hr[:5], degraded=degraded)
-    assert found.colour.mistake == "red and blue swapped" and is_advised(found, "as-is")
+    result = inspect(clip().hr[:5, ..., ::-1], clip().hr[:5], degraded=degraded)
+    assert result.colour.mistake == "red and blue swapped" and is_advised(result, "as-is")
 
 
 def test_a_wrong_range_is_refused_against_ground_truth_only():
@@ -132,9 +132,9 @@ def test_a_wrong_range_is_refused_against_ground_truth_only():
 
 def test_other_content_is_unregistered():
     other = builtin.render_clip("chelsea-zoom", frames=5, height=192, width=320, degraded=False).hr
-    found = inspect(other, clip().hr[:5])
-    assert is_advised(found, "unregistered")
-    check.check_alignment(found, parse_policy("as-is"))
+    result = inspect(other, clip().hr[:5])
+    assert is_advised(result, "unregistered")
+    check.check_alignment(result, parse_policy("as-is"))
 
 
 @pytest.mark.parametrize("size", [(1, 192, 320), (1, 1, 1), (2, 16, 16), (3, 5, 300), (40, 33, 34)])
@@ -145,16 +145,16 @@ def test_clips_of_any_size_equal_themselves(size):
 
 def test_flat_clips_cannot_tell_and_pass():
     black = np.zeros((4, 192, 320, 3), np.uint8)
-    found = inspect(black, black)
-    assert found.placement is None and found.lag is None
-    check.check_alignment(found, NONE)
+    result = inspect(black, black)
+    assert result.placement is None and result.lag is None
+    check.check_alignment(result, NONE)
 
 
 def test_flat_clips_of_other_sizes_need_the_users_word():
-    found = inspect(np.zeros((4, 90, 160, 3), np.uint8), np.zeros((4, 96, 160, 3), np.uint8))
+    result = inspect(np.zeros((4, 90, 160, 3), np.uint8), np.zeros((4, 96, 160, 3), np.uint8))
     with raises_about("160x90 160x96 inferred", check.Mismatch):
-        check.check_alignment(found, NONE)
-    check.check_alignment(found, parse_policy("crop:top=3"))
+        check.check_alignment(result, NONE)
+    check.check_alignment(result, parse_policy("crop:top=3"))
 
 
 def test_a_clip_without_frames_is_an_error():
@@ -204,22 +204,22 @@ def beginning(path):
 def test_published_outputs_lie_where_they_are_known_to_lie(shared, folder, name, reference, options, policy):
     """The first frames of some; on all and whole clips the answers are the same."""
     files = (shared(f"data/peers/{folder}/{file}") for file in (name + reference[-4:], reference))
-    found = inspect(*map(beginning, files), **options)
-    assert found.lag in (0, None)
+    result = inspect(*map(beginning, files), **options)
+    assert result.lag in (0, None)
     if policy == "none":
-        check.check_alignment(found, NONE)
+        check.check_alignment(result, NONE)
     else:
-        assert is_advised(found, policy)
+        assert is_advised(result, policy)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["testsets/vid4/walk.mkv", "peers/vimeo7_data2/gt.mp4"])
 def test_the_output_of_a_gan_is_accepted(name, shared, published, monkeypatch):
     monkeypatch.setenv("OASIS_WEIGHTS", str(published("realesr-general-x4v3")))
-    truth = np.stack(list(itertools.islice(video.frame_arrays(shared(f"data/{name}")), 2)))
-    size = truth.shape[2] // 4, truth.shape[1] // 4
-    lq = np.stack([Image.fromarray(frame).resize(size, Image.Resampling.BICUBIC) for frame in truth])
+    gt = np.stack(list(itertools.islice(video.frame_arrays(shared(f"data/{name}")), 2)))
+    size = gt.shape[2] // 4, gt.shape[1] // 4
+    lq = np.stack([Image.fromarray(frame).resize(size, Image.Resampling.BICUBIC) for frame in gt])
     output = networks.load("realesr-general-x4v3").model(torch.from_numpy(lq).permute(3, 0, 1, 2)[None] / 127.5 - 1)
     frames = ((output[0].permute(1, 2, 3, 0) + 1) * 127.5).clamp(0, 255).round().byte().numpy()
-    check.check_alignment(inspect(frames, truth), NONE)
-    assert inspect(frames[..., ::-1], truth).colour.mistake == "red and blue swapped"
+    check.check_alignment(inspect(frames, gt), NONE)
+    assert inspect(frames[..., ::-1], gt).colour.mistake == "red and blue swapped"

@@ -45,14 +45,14 @@ def test_a_mistake_is_found_beside_honest_drift(mistake, gain, offset, seed):
 @given(*[st.lists(st.floats(*span), min_size=3, max_size=3) for span in ((0.95, 1.05), (-4, 4))], st.integers(0, 99))
 def test_drift_is_measured_and_is_no_mistake(gain, offset, seed):
     noise = np.random.default_rng(seed).normal(0, 2, REFERENCE.shape)
-    found = colour.compare_colours(128 + np.array(offset) + np.array(gain) * (REFERENCE - 128) + noise, REFERENCE)
-    assert found.mistake is None
-    assert np.allclose(found.gain, gain, atol=0.02) and np.allclose(found.offset, offset, atol=0.5)
+    result = colour.compare_colours(128 + np.array(offset) + np.array(gain) * (REFERENCE - 128) + noise, REFERENCE)
+    assert result.mistake is None
+    assert np.allclose(result.gain, gain, atol=0.02) and np.allclose(result.offset, offset, atol=0.5)
 
 
 def test_the_other_matrix_mistake_undoes_the_first():
-    found = colour.compare_colours(REFERENCE, decoded_as_bt709(REFERENCE))
-    assert found.mistake == "BT.709 decoded as BT.601"
+    result = colour.compare_colours(REFERENCE, decoded_as_bt709(REFERENCE))
+    assert result.mistake == "BT.709 decoded as BT.601"
 
 
 @pytest.mark.parametrize("level", [0, 90])

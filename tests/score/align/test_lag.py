@@ -25,8 +25,8 @@ def frames(name):
 
 
 def told(output, reference, place=HERE):
-    found = lag.find_lag(output, reference, place)
-    return found.lag if found and found.is_certain else None
+    result = lag.find_lag(output, reference, place)
+    return result.lag if result and result.is_certain else None
 
 
 @settings(max_examples=8, deadline=None)
@@ -77,19 +77,19 @@ def test_a_few_evenly_spread_frames_are_kept(count):
 
 def test_thumbnails_are_means_of_green():
     frames = noise(3, 74, 130)
-    found = sketch(frames)
-    assert found.pitch == (2, 2)
+    result = sketch(frames)
+    assert result.pitch == (2, 2)
     expected = reduce(frames[..., 1].astype(np.float64), "t (v y) (u x) -> t v u", "mean", y=2, x=2)
-    assert np.abs(found.thumbnails - expected).max() <= 0.5
+    assert np.abs(result.thumbnails - expected).max() <= 0.5
 
 
 @pytest.mark.parametrize("options", [{"scale": 4}, {"native": (120, 84)}])
 def test_the_grid_of_comparison_is_the_enlarged_one(options):
-    found = sketch(noise(2, 20, 30), **options)
+    result = sketch(noise(2, 20, 30), **options)
     width, height = options.get("native", (120, 80))
-    assert (found.size.width, found.size.height, found.size.frames) == (width, height, 2)
-    assert found.samples[0].luma.shape == (height, width) and found.pitch == (width / 30, height / 20)
-    assert np.array_equal(sample_frames(noise(2, 20, 30), {1}, found.size)[1].luma, found.samples[1].luma)
+    assert (result.size.width, result.size.height, result.size.frames) == (width, height, 2)
+    assert result.samples[0].luma.shape == (height, width) and result.pitch == (width / 30, height / 20)
+    assert np.array_equal(sample_frames(noise(2, 20, 30), {1}, result.size)[1].luma, result.samples[1].luma)
 
 
 @settings(max_examples=20, deadline=None)
@@ -100,9 +100,9 @@ def test_cells_are_laid_over_by_their_place_in_pixels(x, y):
     slope = np.stack([columns, columns + rows // 2, rows], axis=-1).astype(np.uint8)
     whole, part = sketch([slope]), sketch([slope[:66, :90]])
     place = Placement(x=float(x), y=float(y), drift_x=0.0, drift_y=0.0, scatter=0.0, regions=0, matched=0)
-    seen = resample_to_output(part, whole, place, whole.thumbnails.astype(np.float32))[0]
+    recorded = resample_to_output(part, whole, place, whole.thumbnails.astype(np.float32))[0]
     there = (columns + x) + (rows + y) / 2
     inside = (columns + x >= 2) & (columns + x < 126) & (rows + y >= 2) & (rows + y < 94)
     expected = np.where(inside, there, np.nan)[:66, :90]
-    assert np.nanmax(np.abs(seen - expected), initial=0) < 1
-    assert np.isfinite(seen[np.isfinite(expected)]).all()
+    assert np.nanmax(np.abs(recorded - expected), initial=0) < 1
+    assert np.isfinite(recorded[np.isfinite(expected)]).all()

@@ -98,10 +98,12 @@ def test_what_is_compared_is_what_both_show(policy, output, reference):
         for j in range(height)
         if 0 <= i + shift.x < columns and 0 <= j + shift.y < rows
     }
-    shown, seen = plane(height, width)[fit.output_region], fit.reference(plane(reference.height, reference.width))
-    assert seen.shape == (fit.height, fit.width, 3)
-    found = dict(zip(map(tuple, shown[..., :2].reshape(-1, 2)), map(tuple, seen[..., :2].reshape(-1, 2)), strict=True))
-    assert found == pairs
+    shown, recorded = plane(height, width)[fit.output_region], fit.reference(plane(reference.height, reference.width))
+    assert recorded.shape == (fit.height, fit.width, 3)
+    result = dict(
+        zip(map(tuple, shown[..., :2].reshape(-1, 2)), map(tuple, recorded[..., :2].reshape(-1, 2)), strict=True)
+    )
+    assert result == pairs
     start = policy.frames.start if policy.frames else 0
     assert [j - i for i, j in zip(fit.output_frames, fit.reference_frames, strict=True)] == [start] * len(
         fit.output_frames
@@ -177,10 +179,10 @@ def test_what_several_outputs_show_is_what_each_of_them_shows(parts, reference):
             fits.append(Policy(crop=crop, frames=frames).fit(output, reference))
         except ValueError:
             return
-    seen = [
+    recorded = [
         set(map(tuple, fit.reference(plane(reference.height, reference.width))[..., :2].reshape(-1, 2))) for fit in fits
     ]
-    common, moments = set.intersection(*seen), set.intersection(*(set(fit.reference_frames) for fit in fits))
+    common, moments = set.intersection(*recorded), set.intersection(*(set(fit.reference_frames) for fit in fits))
     try:
         shared = functools.reduce(lambda one, two: one.within(two), fits)
     except ValueError as error:
@@ -193,8 +195,10 @@ def test_what_several_outputs_show_is_what_each_of_them_shows(parts, reference):
         == fits[0].output_frames.start - fits[0].reference_frames.start
     )
     moved = [
-        shown.start - seen.start for shown, seen in zip(shared.output_region, shared.reference_region, strict=True)
+        shown.start - recorded.start
+        for shown, recorded in zip(shared.output_region, shared.reference_region, strict=True)
     ]
     assert moved == [
-        shown.start - seen.start for shown, seen in zip(fits[0].output_region, fits[0].reference_region, strict=True)
+        shown.start - recorded.start
+        for shown, recorded in zip(fits[0].output_region, fits[0].reference_region, strict=True)
     ]

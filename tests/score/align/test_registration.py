@@ -82,5 +82,5 @@ def test_flat_pictures_and_bare_edges_tell_nothing():
     edge = np.repeat(np.arange(400) > 200, 240).reshape(400, 240).T.astype(np.uint8) * 200
     assert register([flat], [flat]) is None
     assert register([edge], [edge]) is None
-    found = register(lumas("chelsea-zoom"), [flat] * 3)
-    assert found is None or found.matched == 0
+    result = register(lumas("chelsea-zoom"), [flat] * 3)
+    assert result is None or result.matched == 0

@@ -15,9 +15,9 @@ from oasis.score.registry import metrics_of_family
 
 def pair(noise: float, height: int = 90, width: int = 101) -> tuple[Frame, Frame]:
     random = np.random.default_rng(int(noise))
-    truth = random.integers(0, 256, (16, 18, 3)).repeat(6, axis=0).repeat(6, axis=1)[:height, :width]
-    found = (truth + random.normal(0, noise, truth.shape)).round().clip(0, 255)
-    return Frame(found.astype(np.uint8)), Frame(truth.astype(np.uint8))
+    gt = random.integers(0, 256, (16, 18, 3)).repeat(6, axis=0).repeat(6, axis=1)[:height, :width]
+    result = (gt + random.normal(0, noise, gt.shape)).round().clip(0, 255)
+    return Frame(result.astype(np.uint8)), Frame(gt.astype(np.uint8))
 
 
 @pytest.mark.parametrize("noise", [2, 30])
@@ -30,12 +30,12 @@ def test_all_borders_at_once_are_each_by_itself(noise: float, by_opencv: bool, m
         monkeypatch.setattr(opencv, "load_opencv", refuse)
     borders._filter.cache_clear()
     output, reference = pair(noise)
-    found = borders.score_frame(output, reference)
+    result = borders.score_frame(output, reference)
     borders._filter.cache_clear()
-    assert set(found) | {"psnr@tecogan", "ssim@tecogan"} == {
+    assert set(result) | {"psnr@tecogan", "ssim@tecogan"} == {
         measure.name for family in ("psnr", "ssim") for measure in metrics_of_family(family)
     }
-    for name, scores in found.items():
+    for name, scores in result.items():
         for border, score in zip(borders.BORDERS, scores, strict=True):
             if "beyond" in pixel.PROTOCOLS[name].options and border:
                 assert np.isnan(score)
@@ -47,9 +47,9 @@ def test_all_borders_at_once_are_each_by_itself(noise: float, by_opencv: bool, m
 
 def test_a_border_that_leaves_nothing_has_no_score() -> None:
     output, reference = pair(5, height=30, width=40)
-    found = borders.score_frame(output, reference)
-    assert np.isfinite(found["psnr@rgb"]).tolist() == [2 * border < 30 for border in borders.BORDERS]
-    assert np.isfinite(found["ssim@rgb"]).tolist() == [2 * border < 20 for border in borders.BORDERS]
+    result = borders.score_frame(output, reference)
+    assert np.isfinite(result["psnr@rgb"]).tolist() == [2 * border < 30 for border in borders.BORDERS]
+    assert np.isfinite(result["ssim@rgb"]).tolist() == [2 * border < 20 for border in borders.BORDERS]
 
 
 def test_new_protocols_are_what_the_scripts_compute() -> None:
@@ -67,9 +67,9 @@ def test_new_protocols_are_what_the_scripts_compute() -> None:
         "ssim@skimage": structural_similarity(x, y, channel_axis=2),
         "ssim@skimage-grey": structural_similarity(*grey),
     }
-    found = borders.score_frame(output, reference)
+    result = borders.score_frame(output, reference)
     for name, value in expected.items():
-        assert found[name][0] == pytest.approx(value, abs=2e-6), name
+        assert result[name][0] == pytest.approx(value, abs=2e-6), name
 
 
 def test_ssim_over_the_border_is_that_of_torch_packages() -> None:
@@ -115,11 +115,11 @@ def test_vsrevals_way_through_video_is_that_of_ffmpeg(tmp_path: Path) -> None:
     with ffmpeg_with_pipe(tmp_path, [*raw, *video]) as pipe:
         for frame in frames:
             pipe.write(frame.rgb.tobytes())
-    film = cv2.VideoCapture(str(tmp_path / "a.mp4"))
-    theirs = [film.read()[1][..., ::-1] for _ in frames]
+    video_file = cv2.VideoCapture(str(tmp_path / "a.mp4"))
+    theirs = [video_file.read()[1][..., ::-1] for _ in frames]
     for frame, stored in zip(frames, theirs, strict=True):
         assert np.array_equal(frame.stored.rgb, stored) and not np.array_equal(frame.rgb, stored)
-    found = borders.score_frame(*frames)
+    result = borders.score_frame(*frames)
     direct = borders.score_frame(*(Frame(np.ascontiguousarray(stored)) for stored in theirs))
     for family in ("psnr", "ssim"):
-        assert found[f"{family}@vsreval"] == pytest.approx(direct[f"{family}@pyiqa"], abs=1e-9, nan_ok=True)
+        assert result[f"{family}@vsreval"] == pytest.approx(direct[f"{family}@pyiqa"], abs=1e-9, nan_ok=True)

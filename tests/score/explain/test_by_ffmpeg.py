@@ -16,11 +16,11 @@ from oasis.video import frames_to_tensor
 @pytest.mark.parametrize("plane", ["all planes", "luma"])
 def test_what_ffmpeg_prints_is_explained(plane: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     random = np.random.default_rng(0)
-    truth = random.integers(0, 256, (4, 12, 16, 3)).repeat(8, axis=1).repeat(8, axis=2).astype(np.uint8)
+    gt = random.integers(0, 256, (4, 12, 16, 3)).repeat(8, axis=1).repeat(8, axis=2).astype(np.uint8)
     noisy = np.clip(
-        truth + random.normal(0, (3, 5, 8, 12), (3, 4)).T[:, None, None] + random.normal(0, 9, truth.shape), 0, 255
+        gt + random.normal(0, (3, 5, 8, 12), (3, 4)).T[:, None, None] + random.normal(0, 9, gt.shape), 0, 255
     )
-    for name, frames in {"out": noisy.astype(np.uint8), "gt": truth}.items():
+    for name, frames in {"out": noisy.astype(np.uint8), "gt": gt}.items():
         video.write_clip(tmp_path / f"{name}.mkv", frames_to_tensor(frames), 25)
     places = [str(tmp_path / name) for name in ("out.mkv", "gt.mkv")]
     graph = "format=yuv420p" if plane == "luma" else "null"
@@ -30,14 +30,14 @@ def test_what_ffmpeg_prints_is_explained(plane: str, tmp_path: Path, capsys: pyt
         subprocess.run(
             [get_ffmpeg_exe(), "-v", "error", "-i", place, "-vf", graph, "-c:v", "ffv1", stored[-1]], check=True
         )
-    said = ""
+    output = ""
     for measure in ("psnr", "ssim"):
         command = [get_ffmpeg_exe(), "-i", stored[0], "-i", stored[1], "-lavfi", measure, "-f", "null", "-"]
-        said += subprocess.run(command, capture_output=True, text=True, check=True).stderr
+        output += subprocess.run(command, capture_output=True, text=True, check=True).stderr
     part = (r" y:", r" Y:") if plane == "luma" else (r"average:", r"All:")
     psnr, ssim = (
-        float(re.search(rf"{name}.*?{each}([\d.]+)", said)[1])
-        for name, each in zip(("PSNR", "SSIM"), part, strict=True)
+        float(re.search(rf"{name}.*?{item}([\d.]+)", output)[1])
+        for name, item in zip(("PSNR", "SSIM"), part, strict=True)
     )  # type: ignore[index]
     status = main(
         ["score", *stored, "--align", "as-is", "--printed", f"psnr={psnr:.4f},ssim={ssim:.4f}", "--workers", "1"]

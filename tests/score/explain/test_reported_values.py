@@ -11,7 +11,7 @@ CLIPS = ["calendar", "city"]
 
 def read(text: str) -> dict[tuple[str, str], tuple[float, float]]:
     printed, _ = read_reported_values(text, CLIPS, "BasicVSR")
-    return {(each.clip, each.family): (round(each.value, 9), each.unit) for each in printed}
+    return {(item.clip, item.family): (round(item.value, 9), item.unit) for item in printed}
 
 
 @pytest.mark.parametrize(

@@ -64,7 +64,7 @@ def swapped(one: np.ndarray, two: np.ndarray) -> tuple[float, float]:
 def by_clips(score: Callable, clips: Sequence[Clip], border: int = 0, ends: int = 0) -> np.ndarray:
     """Return the means of clips, without a border and without frames at both ends."""
     inner = (slice(ends, -ends or None), *(slice(border, -border or None),) * 2)
-    frames = ([score(*pair) for pair in zip(output[inner], truth[inner], strict=True)] for output, truth in clips)
+    frames = ([score(*pair) for pair in zip(output[inner], gt[inner], strict=True)] for output, gt in clips)
     return np.mean([np.mean(scores, axis=0) for scores in frames], axis=0)
 
 
@@ -83,17 +83,17 @@ def test_what_scripts_print_is_explained(
     reading: Reading, clips: list[Clip], score: Callable, border: int, ends: int, expected: tuple[str, str]
 ) -> None:
     psnr, ssim = by_clips(score, clips, border, ends)
-    found = explained(reading, psnr=f"{psnr:.3f}", ssim=f"{ssim:.4f}")
-    assert found.explained and found.fitting[0].measures == expected
-    assert found.fitting[0].values == pytest.approx((psnr, ssim), abs=2e-5)
+    result = explained(reading, psnr=f"{psnr:.3f}", ssim=f"{ssim:.4f}")
+    assert result.explained and result.fitting[0].measures == expected
+    assert result.fitting[0].values == pytest.approx((psnr, ssim), abs=2e-5)
 
 
 def test_the_mean_of_a_squared_error_is_told_from_the_mean_of_frames(reading: Reading, clips: list[Clip]) -> None:
     errors = [np.mean((luma(one) - luma(two)) ** 2) for one, two in clips]
     psnr = np.mean(10 * np.log10(255**2 / np.array(errors)))
     _, ssim = by_clips(basicsr, clips)
-    found = search([reading], [parse_value("psnr@y", f"{psnr:.5f}"), parse_value("ssim@y", f"{ssim:.5f}")])
-    assert found.fitting[0].measures == ("psnr@y-pooled", "ssim@y")
+    result = search([reading], [parse_value("psnr@y", f"{psnr:.5f}"), parse_value("ssim@y", f"{ssim:.5f}")])
+    assert result.fitting[0].measures == ("psnr@y-pooled", "ssim@y")
 
 
 def test_wrong_values_are_not_explained(reading: Reading, clips: list[Clip]) -> None:
@@ -112,8 +112,8 @@ def test_wrong_values_are_not_explained(reading: Reading, clips: list[Clip]) -> 
 
 def test_few_digits_prove_nothing(reading: Reading, clips: list[Clip]) -> None:
     psnr, _ = by_clips(basicsr, clips, border=8)
-    found = explained(reading, psnr=f"{psnr:.1f}")
-    assert found.fitting and not found.explained and found.false_match_rate > 0.1
+    result = explained(reading, psnr=f"{psnr:.1f}")
+    assert result.fitting and not result.explained and result.false_match_rate > 0.1
 
 
 def test_the_command_answers_and_its_own_command_gives_the_printed_values(
@@ -124,9 +124,9 @@ def test_the_command_answers_and_its_own_command_gives_the_printed_values(
     psnr, ssim = by_clips(basicsr, clips, border=8)
     common = ["score", "my outputs", str(pairs / "gt")]
     assert main([*common, "--printed", f"psnr={psnr:.2f},ssim={ssim:.4f}", "--workers", "1"]) == 0
-    said = capsys.readouterr().out
-    assert "psnr@y-crop8 and ssim@y-crop8" in said and not Path("runs").exists()
-    (line,) = (line for line in said.splitlines() if line.startswith("  oasis score"))
+    output = capsys.readouterr().out
+    assert "psnr@y-crop8 and ssim@y-crop8" in output and not Path("runs").exists()
+    (line,) = (line for line in output.splitlines() if line.startswith("  oasis score"))
     assert main([*shlex.split(line)[1:], "--out", "again", "--workers", "1"]) == 0
     table = records.read_csv_texts(Path("again/summary.csv"), {"measure": False, "mean": True})
     means = {name: float(mean) for name, mean in table.rows}
@@ -140,10 +140,10 @@ def test_none_says_what_is_nearest_and_how_the_input_was_made(
     places = [str(pairs / part) for part in ("outputs", "gt")]
     values = f"psnr={psnr + 0.3:.4f},ssim={ssim:.4f}"
     assert main(["score", *places, "--lq", str(pairs / "lq"), "--printed", values, "--workers", "1"]) == 1
-    said = " ".join(capsys.readouterr().out.split())
-    assert said.startswith("No protocol") and "psnr@y and ssim@y" in said
-    assert re.search(r"0\.3000 dB.{0,12}higher", said)
-    assert "input" in said
+    output = " ".join(capsys.readouterr().out.split())
+    assert output.startswith("No protocol") and "psnr@y and ssim@y" in output
+    assert re.search(r"0\.3000 dB.{0,12}higher", output)
+    assert "input" in output
 
 
 @pytest.mark.parametrize("aligned", [True, False])
@@ -151,17 +151,17 @@ def test_what_opencv_reads_of_coarse_chroma_is_explained(
     aligned: bool, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """Also where the output is cut, so that it must be aligned, too."""
-    truth = builtin.render_clip("chelsea-zoom", frames=4, height=144, width=192, degraded=False).hr
-    noisy = np.clip(truth + np.random.default_rng(0).normal(0, 9, truth.shape), 0, 255).astype(np.uint8)
-    frames = {"out": noisy if aligned else noisy[:, :136, :184], "gt": truth}
+    gt = builtin.render_clip("chelsea-zoom", frames=4, height=144, width=192, degraded=False).hr
+    noisy = np.clip(gt + np.random.default_rng(0).normal(0, 9, gt.shape), 0, 255).astype(np.uint8)
+    frames = {"out": noisy if aligned else noisy[:, :136, :184], "gt": gt}
     read = {}
-    for name, pictures in frames.items():
-        height, width = pictures.shape[1:3]
+    for name, images in frames.items():
+        height, width = images.shape[1:3]
         raw = ["-f", "rawvideo", "-pix_fmt", "rgb24", "-s", f"{width}x{height}", "-i", "pipe:0"]
         with ffmpeg_with_pipe(
             tmp_path, [*raw, "-pix_fmt", "yuv420p", "-crf", "5", str(tmp_path / f"{name}.mp4")]
         ) as pipe:
-            pipe.write(np.ascontiguousarray(pictures).tobytes())
+            pipe.write(np.ascontiguousarray(images).tobytes())
         read[name] = np.stack([*opencv.read_frames(tmp_path / f"{name}.mp4")])
     _, height, width, _ = read["out"].shape
     psnr, ssim = by_clips(rgb_basicsr, [(read["out"], read["gt"][:, :height, :width])])
@@ -204,5 +204,5 @@ def test_bad_values_are_refused_before_anything_is_read(
 def test_no_command_is_offered_where_nothing_could_be_tried(pairs: Path, capsys: pytest.CaptureFixture[str]) -> None:
     places = [str(pairs / part / "000.mkv") for part in ("outputs", "gt")]
     assert main(["score", *places, "--printed", "dists=0.1", "--workers", "1"]) == 1
-    said = " ".join(capsys.readouterr().out.split())
-    assert "dists 0.1: not tried" in said and "--metrics" not in said
+    output = " ".join(capsys.readouterr().out.split())
+    assert "dists 0.1: not tried" in output and "--metrics" not in output

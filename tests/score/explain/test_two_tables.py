@@ -42,8 +42,8 @@ def test_what_differs_is_named(case: str, tmp_path: Path, capsys: pytest.Capture
     (tmp_path / "theirs.csv").write_text(theirs, encoding="utf-8", newline="")
     status = main(["score", "--explain", str(tmp_path / "mine.csv"), str(tmp_path / "theirs.csv")])
     assert status == (expected not in ("agree", "all frames agree"))
-    said = capsys.readouterr().out
-    assert re.search(expected, said), said
+    output = capsys.readouterr().out
+    assert re.search(expected, output), output
 
 
 def test_tables_without_a_common_measure_are_refused(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:

@@ -43,7 +43,7 @@ def test_clip_iqa_of_a_photograph_is_that_of_openais_code(
     """With the weights that Hugging Face has, and that code's own network, of which CLIP-IQA drops the positions."""
     monkeypatch.setenv("OASIS_WEIGHTS", str(published("clipiqa")))
     photograph = np.array(Image.open(Path(skimage.__file__).parent / "data/chelsea.png").convert("RGB"))
-    found = measure_frames(perceptual.make, "clipiqa@pyiqa", [photograph])
+    result = measure_frames(perceptual.make, "clipiqa@pyiqa", [photograph])
     with loading.clip_importable():
         import clip
         from clip.model import build_model
@@ -54,10 +54,10 @@ def test_clip_iqa_of_a_photograph_is_that_of_openais_code(
     network.visual.attnpool.positional_embedding = torch.nn.Parameter(torch.zeros(cells + 1, 2048))
     mean = torch.tensor([0.48145466, 0.4578275, 0.40821073])[:, None, None]
     deviation = torch.tensor([0.26862954, 0.26130258, 0.27577711])[:, None, None]
-    picture = (torch.from_numpy(photograph).permute(2, 0, 1)[None] / 255 - mean) / deviation
+    image = (torch.from_numpy(photograph).permute(2, 0, 1)[None] / 255 - mean) / deviation
     with torch.inference_mode():
-        logits, _ = network(picture, clip.tokenize(words))
-    assert found == pytest.approx(float(logits.reshape(5, 2).softmax(dim=1)[:, 0].mean()), abs=1e-5)
+        logits, _ = network(image, clip.tokenize(words))
+    assert result == pytest.approx(float(logits.reshape(5, 2).softmax(dim=1)[:, 0].mean()), abs=1e-5)
 
 
 @pytest.fixture
@@ -113,8 +113,8 @@ def test_short_names_are_scored_as_typed(
     monkeypatch.chdir(tmp_path)
     typed = ["score", "--outputs", "out", "--gt", "gt", "--metrics", "psnr,ssim,lpips", "--workers", "1"]
     assert main(typed) == 1
-    said = capsys.readouterr()
-    assert re.findall(r"^note: (\w+) means ([\w@]+):", said.err, re.MULTILINE) == [
+    output = capsys.readouterr()
+    assert re.findall(r"^note: (\w+) means ([\w@]+):", output.err, re.MULTILINE) == [
         ("psnr", "psnr@y"),
         ("ssim", "ssim@y"),
         ("lpips", "lpips@alex"),

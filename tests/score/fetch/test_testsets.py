@@ -28,9 +28,9 @@ def tarball(under: str = "inputs/G", frames: dict[str, int] = CLIPS, first: int 
     with tarfile.open(fileobj=packed, mode="w:gz") as archive:
         for clip, count in frames.items():
             for number in range(count):
-                picture = io.BytesIO()
-                Image.fromarray(frame(clip, first + number)).save(picture, "png")
-                files[f"{under}/{clip}/Frame {number + 1:03d}.png"] = picture.getvalue()
+                image = io.BytesIO()
+                Image.fromarray(frame(clip, first + number)).save(image, "png")
+                files[f"{under}/{clip}/Frame {number + 1:03d}.png"] = image.getvalue()
         for name, content in files.items():
             entry = tarfile.TarInfo(f"VSR-DUF-f6b3c92/{name}")
             entry.size = len(content)
@@ -68,9 +68,9 @@ def test_ground_truth_is_put_where_commands_look(
     assert main(["datasets", "check", "vid4"]) == 0
     assert main(["datasets", "prepare", "vid4", str(tmp_path / "out")]) == 0
     assert sorted(path.name for path in (tmp_path / "out" / "lq").iterdir()) == ["calendar", "city"]
-    truth = layout.fetched_ground_truth_folder("vid4")
-    assert layout.fetched_ground_truth_folder("vid4-bd") == truth
-    outputs = shutil.copytree(truth, tmp_path / "copy")
+    gt = layout.fetched_ground_truth_folder("vid4")
+    assert layout.fetched_ground_truth_folder("vid4-bd") == gt
+    outputs = shutil.copytree(gt, tmp_path / "copy")
     arguments = ["--outputs", str(outputs), "--dataset", "vid4", "--metrics", "psnr@pyiqa", "--workers", "1"]
     assert main(["score", *arguments, "--out", str(tmp_path / "scores")]) == 0
     assert "80.00" in capsys.readouterr().out  # psnr@pyiqa of equal frames

@@ -30,8 +30,8 @@ def both(output, reference):
 @settings(max_examples=15)
 def test_without_boundaries_all_ratios_are_near_one(chunk, seed):
     output, reference = both(*clips(20, seed=seed))
-    found = measured([f"boundary@chunk-{chunk}", "boundary@tile-8x16", "boundary@cut"], output, reference, cuts=[9])
-    assert list(found.values()) == pytest.approx([1, 1, 1], abs=0.05)
+    result = measured([f"boundary@chunk-{chunk}", "boundary@tile-8x16", "boundary@cut"], output, reference, cuts=[9])
+    assert list(result.values()) == pytest.approx([1, 1, 1], abs=0.05)
 
 
 @given(st.integers(2, 6), st.integers(1, 20), st.integers(2, 40))
@@ -42,8 +42,8 @@ def test_a_jump_between_chunks_has_its_known_size(chunk, inside, jump):
     reference = np.full_like(output, 77)
     steps = np.abs(np.diff(level))
     at = np.arange(1, frames) % chunk == 0
-    found = measured([f"boundary@chunk-{chunk}"], output, reference)
-    assert found[f"boundary@chunk-{chunk}"] == pytest.approx(steps[at].mean() / steps[~at].mean())
+    result = measured([f"boundary@chunk-{chunk}"], output, reference)
+    assert result[f"boundary@chunk-{chunk}"] == pytest.approx(steps[at].mean() / steps[~at].mean())
     wrong = measured([f"boundary@chunk-{frames - 1}"], output, reference)
     assert wrong[f"boundary@chunk-{frames - 1}"] == pytest.approx(steps[-1] / steps[:-1].mean())
 
@@ -55,12 +55,12 @@ def test_a_jump_stands_out_by_as_much_as_it_is():
     output[16:] -= 10
     output[24:] += 10
     output[32:] -= 10
-    found = measured(["boundary@chunk-8", "boundary@chunk-5"], *both(output, reference))
+    result = measured(["boundary@chunk-8", "boundary@chunk-5"], *both(output, reference))
     step = np.abs(np.subtract.outer(np.arange(-3, 4), np.arange(-3, 4)))
     jump = np.abs(10 + np.subtract.outer(np.arange(-3, 4), np.arange(-3, 4)))
     assert plain == pytest.approx(1, abs=0.05)
-    assert found["boundary@chunk-8"] == pytest.approx(jump.mean() / step.mean(), rel=0.03)
-    assert found["boundary@chunk-5"] < 1
+    assert result["boundary@chunk-8"] == pytest.approx(jump.mean() / step.mean(), rel=0.03)
+    assert result["boundary@chunk-5"] < 1
 
 
 def test_motion_of_the_reference_is_no_error():
@@ -78,9 +78,9 @@ def test_motion_of_the_reference_is_no_error():
 def test_cuts_count_beside_themselves_and_never_across():
     errors = np.array([0, 1, 3, 4, 90, 94, 95, 97, 200, 205, 206])  # changes 1 2 1 | 86 | 4 1 2 | 103 | 5 1
     output = np.broadcast_to(errors[:, None, None, None], (11, 4, 4, 3)).astype(np.uint8)
-    found = measured(["boundary@cut", "boundary@chunk-3"], output, np.zeros_like(output), cuts=[4, 8])
-    assert found["boundary@cut"] == pytest.approx(np.mean([1, 4, 2, 5]) / np.mean([1, 2, 1, 1]))
-    assert found["boundary@chunk-3"] == pytest.approx(np.mean([1, 1, 5]) / np.mean([1, 2, 4, 2, 1]))
+    result = measured(["boundary@cut", "boundary@chunk-3"], output, np.zeros_like(output), cuts=[4, 8])
+    assert result["boundary@cut"] == pytest.approx(np.mean([1, 4, 2, 5]) / np.mean([1, 2, 1, 1]))
+    assert result["boundary@chunk-3"] == pytest.approx(np.mean([1, 1, 5]) / np.mean([1, 2, 4, 2, 1]))
     with pytest.raises(Unavailable, match=r"boundary@chunk-4: none of its 10 pairs .* scene cuts: 4, 8"):
         measured(["boundary@chunk-4"], output, output, cuts=[4, 8])
 
@@ -121,9 +121,9 @@ def test_names_hold_their_sizes(first, second):
     chunk, tile = f"boundary@chunk-{first}", f"boundary@tile-{first}x{second}"
     assert (boundary_sizes(chunk), boundary_sizes(tile)) == ((first,), (first, second))
     for name in (chunk, tile):
-        found = find_boundary(name)
-        assert (found.name, found.better, found.needs) == (name, "one", "reference")
-        assert str(first) in found.what
+        result = find_boundary(name)
+        assert (result.name, result.better, result.needs) == (name, "one", "reference")
+        assert str(first) in result.what
 
 
 @pytest.mark.parametrize(

@@ -42,11 +42,11 @@ def picture(frames=24, height=96, width=128, seed=0):
 @given(st.integers(30, 80), st.integers(-20, 15))
 def test_a_shift_that_stays_is_no_drift(lightness, shift):
     lq = flat([lightness] * 20)
-    found = measured(flat([lightness + shift] * 20, 64, 96), lq)
-    assert found["colour@shift"].value == pytest.approx(abs(shift), abs=0.4)
-    assert found["colour@drift"].value == pytest.approx(0, abs=1e-9)
-    assert found["colour@shift"].numbers == tuple(range(20))
-    assert len(set(found["colour@shift"].series)) == 1
+    result = measured(flat([lightness + shift] * 20, 64, 96), lq)
+    assert result["colour@shift"].value == pytest.approx(abs(shift), abs=0.4)
+    assert result["colour@drift"].value == pytest.approx(0, abs=1e-9)
+    assert result["colour@shift"].numbers == tuple(range(20))
+    assert len(set(result["colour@shift"].series)) == 1
 
 
 def test_a_drift_and_a_jump_have_their_size():

@@ -45,14 +45,14 @@ def test_padding_repeats_borders_evenly(height, width):
 def test_raft_sees_padded_images_in_its_range_and_its_flow_is_cut_back(height, width, sees):
     images = torch.rand(2, 1, 3, height, width, generator=torch.Generator().manual_seed(0))
     estimate = flow.Raft(network=Straight(), updates=5, sees=sees)
-    found = estimate(*images)
+    result = estimate(*images)
     top, left = (-height % 8) // 2, (-width % 8) // 2
-    assert (found.shape, found.dtype) == ((height, width, 2), np.float32)
-    assert found[0, 0].tolist() == [5 * left, 5 * top]
-    assert found[-1, -1].tolist() == [5 * (left + width - 1), 5 * (top + height - 1)]
-    for image, seen in zip(images, estimate.network.seen, strict=True):
+    assert (result.shape, result.dtype) == ((height, width, 2), np.float32)
+    assert result[0, 0].tolist() == [5 * left, 5 * top]
+    assert result[-1, -1].tolist() == [5 * (left + width - 1), 5 * (top + height - 1)]
+    for image, recorded in zip(images, estimate.network.seen, strict=True):
         wanted = sees[0] + image * (sees[1] - sees[0])
-        assert torch.allclose(seen[:, :, top : top + height, left : left + width], wanted, atol=1e-6)
+        assert torch.allclose(recorded[:, :, top : top + height, left : left + width], wanted, atol=1e-6)
 
 
 @pytest.mark.parametrize("case", ["large", "small"])
@@ -81,9 +81,9 @@ def test_published_weights_give_the_official_flow(shared, tmp_path, monkeypatch,
     monkeypatch.setattr(weights, "find_weights", {flow.THINGS: path}.__getitem__)
     inputs = load_file(shared("golden/raft/large/inputs.safetensors"))
     estimate = flow.Raft(network=flow.load_raft(flow.THINGS, "cpu"), updates=12)
-    found = estimate(inputs["image1_u8"] / 255, inputs["image2_u8"] / 255)
+    result = estimate(inputs["image1_u8"] / 255, inputs["image2_u8"] / 255)
     expected = load_file(shared("golden/raft/large/outputs.safetensors"))["flow_up_final_padded"][0]
-    assert np.abs(found.transpose(2, 0, 1) - expected.numpy()).max() < 2e-3
+    assert np.abs(result.transpose(2, 0, 1) - expected.numpy()).max() < 2e-3
 
 
 def test_padding_is_that_of_the_official_script(shared, recipe):
@@ -94,9 +94,9 @@ def test_padding_is_that_of_the_official_script(shared, recipe):
     network = raft_small(weights=None).eval()
     network.load_state_dict({flow.torchvision_name(name): tensor for name, tensor in state.items()})
     inputs = load_file(shared("golden/raft/small/inputs.safetensors"))
-    found = flow.Raft(network=network, updates=12)(inputs["image1_u8"] / 255, inputs["image2_u8"] / 255)
+    result = flow.Raft(network=network, updates=12)(inputs["image1_u8"] / 255, inputs["image2_u8"] / 255)
     expected = load_file(shared("golden/raft/small/outputs.safetensors"))["flow_up_final_padded"][0]
-    assert np.abs(found.transpose(2, 0, 1) - expected[:, 3:-3, 1:-2].numpy()).max() < 2e-3
+    assert np.abs(result.transpose(2, 0, 1) - expected[:, 3:-3, 1:-2].numpy()).max() < 2e-3
 
 
 @given(st.integers(-4, 4), st.integers(-4, 4), st.integers(0, 9))
@@ -106,10 +106,10 @@ def test_opencv_finds_the_way_of_a_texture(estimate, dx, dy, seed):
     wide = texture(96 + 16, 128 + 16, seed)
     first = wide[8:-8, 8:-8].copy()
     second = wide[8 - dy : 104 - dy, 8 - dx : 136 - dx].copy()
-    found = estimate(first, second)
-    assert (found.shape, found.dtype) == ((96, 128, 2), np.float32)
-    assert np.median(found[16:-16, 16:-16], axis=(0, 1)) == pytest.approx([dx, dy], abs=0.25)
-    assert np.array_equal(found, estimate(first, second))
+    result = estimate(first, second)
+    assert (result.shape, result.dtype) == ((96, 128, 2), np.float32)
+    assert np.median(result[16:-16, 16:-16], axis=(0, 1)) == pytest.approx([dx, dy], abs=0.25)
+    assert np.array_equal(result, estimate(first, second))
 
 
 def test_small_frames_are_refused_in_one_sentence():

@@ -93,11 +93,11 @@ def test_three_frames_are_those_and_no_others():
 def test_ends_are_left_out_and_squared_errors_pooled():
     errors = (1, 2, 4, 8, 16, 32)
     names = ["psnr@rgb-skip2", "psnr@rgb-first2", "psnr@rgb-pooled", "psnr@rgb-crop4-pooled-skip1"]
-    found, refused = groups.make_meters(names, Setting(clip="clip", frames=6, height=12, width=12))
+    actual, refused = groups.make_meters(names, Setting(clip="clip", frames=6, height=12, width=12))
     for error in errors:
-        for group in found:
+        for group in actual:
             group.meter.add(Frame(np.full((12, 12, 3), error, np.uint8)), Frame(np.zeros((12, 12, 3), np.uint8)))
-    results = {name: result for group in found for name, result in group.meter.result().items()}
+    results = {name: result for group in actual for name, result in group.meter.result().items()}
     assert not refused and [results[name].numbers for name in names] == [(2, 3), (0, 1), tuple(range(6)), (1, 2, 3, 4)]
     for name, part in (("psnr@rgb-pooled", errors), ("psnr@rgb-crop4-pooled-skip1", errors[1:5])):
         assert results[name].value == pytest.approx(10 * math.log10(255**2 / np.mean(np.square(part))))
@@ -157,8 +157,8 @@ def test_other_files_are_refused_as_weights(weight, folder):
     other = io.BytesIO()
     torch.save({"weight": torch.zeros(1)}, other)
     for content in (b"Not Found", pickle.dumps(print, protocol=2), other.getvalue()):
-        for each in registry.find(WITH_WEIGHTS[weight]).weights:
-            (folder / weights.WEIGHTS[each].file).write_bytes(content)
+        for item in registry.find(WITH_WEIGHTS[weight]).weights:
+            (folder / weights.WEIGHTS[item].file).write_bytes(content)
         with pytest.raises(ValueError, match=f"{folder}/.*contain.*weights") as caught:
             measured(WITH_WEIGHTS[weight], BLACK[:9])
         assert "\n" not in str(caught.value)
@@ -215,9 +215,9 @@ def levels(number, before, now):
 
 
 def test_every_pair_is_scored_once_in_order():
-    found = filled({"a@b": levels, "c@d": lambda number, before, now: number if number != 2 else "no"}, 4).result()
-    assert found["a@b"] == Result(value=(1 + 12 + 23) / 3, series=(1, 12, 23), numbers=(1, 2, 3))
-    assert found["c@d"] == Result(value=2, series=(1, 3), numbers=(1, 3))
+    result = filled({"a@b": levels, "c@d": lambda number, before, now: number if number != 2 else "no"}, 4).result()
+    assert result["a@b"] == Result(value=(1 + 12 + 23) / 3, series=(1, 12, 23), numbers=(1, 2, 3))
+    assert result["c@d"] == Result(value=2, series=(1, 3), numbers=(1, 3))
 
 
 def test_what_is_no_number_is_refused():

@@ -113,10 +113,10 @@ def test_niqe_equals_basicsr_and_pyiqa(folder: Path, golden: Any, shared: Shared
     for file in ("niqe_pris_params.npz", "niqe_modelparameters.mat"):
         (folder / file).symlink_to(shared(f"data/weights/{file}"))
     inputs, expected = golden
-    pictures = np.stack([inputs["niqe_image_u8"], inputs["niqe_image_blurred_u8"]])
-    found = measured(["niqe@basicsr", "niqe@pyiqa"], pictures)
-    np.testing.assert_allclose(found["niqe@basicsr"].series, expected["niqe_basicsr_y"], atol=1e-4)
-    np.testing.assert_allclose(found["niqe@pyiqa"].series, expected["niqe_pyiqa_yiq_basicsr_params"], atol=0.02)
+    images = np.stack([inputs["niqe_image_u8"], inputs["niqe_image_blurred_u8"]])
+    result = measured(["niqe@basicsr", "niqe@pyiqa"], images)
+    np.testing.assert_allclose(result["niqe@basicsr"].series, expected["niqe_basicsr_y"], atol=1e-4)
+    np.testing.assert_allclose(result["niqe@pyiqa"].series, expected["niqe_pyiqa_yiq_basicsr_params"], atol=0.02)
     # pyiqa rounds float32 luma: where exact halves fall depends on the processor, and some fifty pixels have one.
 
 
@@ -125,8 +125,8 @@ def test_imqualitys_brisque_lies_where_it_was_seen(folder: Path, shared: Shared)
     first = next(iter(video.frame_tensors(shared("data/peers/vid4_calendar/gt.mkv"))))
     clean = rearrange(first, "c h w -> h w c").numpy().copy()
     blocky = cv2.imdecode(cv2.imencode(".jpg", clean, [cv2.IMWRITE_JPEG_QUALITY, 8])[1], cv2.IMREAD_COLOR)
-    seen = np.stack([clean, blocky, cv2.GaussianBlur(clean, (0, 0), 3)])
-    good, bad, worst = measured(["brisque@imquality"], seen)["brisque@imquality"].series
+    recorded = np.stack([clean, blocky, cv2.GaussianBlur(clean, (0, 0), 3)])
+    good, bad, worst = measured(["brisque@imquality"], recorded)["brisque@imquality"].series
     assert good < 10 < 30 < bad < 60 < worst < 71  # about what shared/data/MANIFEST.csv says of Vid4
 
 
@@ -137,9 +137,9 @@ def test_imqualitys_brisque_is_its_regression_on_piqs_statistics(folder: Path, s
     luma = torch.from_numpy((smooth @ np.array([0.299, 0.587, 0.114])).round().astype(np.float32))[None, None]
     theirs = sys.modules["piq.brisque"]
     half = theirs.imresize(luma, sizes=(48, 60))
-    seen = torch.cat([theirs._natural_scene_statistics(scale) for scale in (luma, half)], dim=-1)[0].numpy()
+    recorded = torch.cat([theirs._natural_scene_statistics(scale) for scale in (luma, half)], dim=-1)[0].numpy()
     model = np.load(folder / "brisque_svr.npz")
-    scaled = 2 * (seen - model["feat_min"]) / (model["feat_max"] - model["feat_min"]) - 1
+    scaled = 2 * (recorded - model["feat_min"]) / (model["feat_max"] - model["feat_min"]) - 1
     kernels = [np.exp(-float(model["gamma"]) * np.square(scaled - vector).sum()) for vector in model["sv"]]
     expected = float(np.dot(model["sv_coef"].ravel(), kernels)) - float(model["rho"])
     assert measured(["brisque@imquality"], smooth[None])["brisque@imquality"].value == pytest.approx(expected, abs=0.1)
@@ -152,8 +152,8 @@ def test_pyiqas_brisque_equals_piqs(folder: Path, monkeypatch: pytest.MonkeyPatc
     monkeypatch.setattr(sys.modules["piq.brisque"], "load_url", lambda *_, **__: tuple(part.clone() for part in model))
     small = picture(24, 30)[0]
     smooth = cv2.GaussianBlur(cv2.resize(small, (120, 96), interpolation=cv2.INTER_CUBIC), (0, 0), 1)
-    found = measured(["brisque@pyiqa"], smooth[None])["brisque@pyiqa"].value
-    assert found == pytest.approx(float(piq.brisque(Frame(smooth).tensor, data_range=1.0)), abs=0.02)
+    result = measured(["brisque@pyiqa"], smooth[None])["brisque@pyiqa"].value
+    assert result == pytest.approx(float(piq.brisque(Frame(smooth).tensor, data_range=1.0)), abs=0.02)
 
 
 def test_pi_is_made_of_nrqm_and_niqe_of_matlabs_luma(folder: Path, shared: Shared) -> None:
@@ -269,7 +269,7 @@ def test_clip_iqa_equals_openais_package(folder: Path, monkeypatch: pytest.Monke
     state = {name: value.detach() for name, value in small.state_dict().items()}
     save(state, folder / file)
     frames = picture(40, 70)
-    found = measured(["clipiqa@pyiqa"], frames)["clipiqa@pyiqa"].value
+    result = measured(["clipiqa@pyiqa"], frames)["clipiqa@pyiqa"].value
     with loading.clip_importable():
         import clip
         from clip.model import CLIP as OpenAI
@@ -283,7 +283,7 @@ def test_clip_iqa_equals_openais_package(folder: Path, monkeypatch: pytest.Monke
         theirs.load_state_dict({name: value.half().float() for name, value in state.items()})  # stored in float16
         theirs.eval().visual.attnpool.positional_embedding = nn.Parameter(torch.zeros(1 * 2 + 1, 64))  # 40x70 at 1/32
         logits, _ = theirs((Frame(frames[0]).tensor - mean) / std, clip.tokenize(prompts))
-    assert found == pytest.approx(float(logits.reshape(5, 2).softmax(dim=1)[:, 0].mean()), abs=1e-3)
+    assert result == pytest.approx(float(logits.reshape(5, 2).softmax(dim=1)[:, 0].mean()), abs=1e-3)
 
     lacking = {name: value for name, value in state.items() if name != "visual.bn1.weight"}
     save(lacking, folder / f"less-{file}")

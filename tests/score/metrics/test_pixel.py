@@ -41,9 +41,9 @@ def pair(
 ) -> tuple[np.ndarray, np.ndarray]:
     draw = np.random.default_rng(seed)
     coarse = draw.uniform(0, 255, (frames, 2 + height // 6, 2 + width // 6, 3)).repeat(6, axis=1).repeat(6, axis=2)
-    truth = coarse[:, :height, :width].round()
-    found = (truth + draw.normal(0, noise, truth.shape)).round().clip(0, 255)
-    return found.astype(np.uint8), truth.astype(np.uint8)
+    gt = coarse[:, :height, :width].round()
+    result = (gt + draw.normal(0, noise, gt.shape)).round().clip(0, 255)
+    return result.astype(np.uint8), gt.astype(np.uint8)
 
 
 def decibels(x: np.ndarray, y: np.ndarray, eps: float = 0) -> float:
@@ -79,60 +79,56 @@ PLAIN: dict[str, tuple[Callable[[np.ndarray], np.ndarray], float]] = {
 
 @given(seed=st.integers(0, 999), height=st.integers(1, 40), width=st.integers(1, 40), noise=st.sampled_from([1, 6, 60]))
 def test_psnr_equals_its_formula(seed: int, height: int, width: int, noise: float) -> None:
-    (found,), (truth,) = pair(seed, height, width, noise)
-    results = measured(list(PLAIN), found[None], truth[None])
+    (result,), (gt,) = pair(seed, height, width, noise)
+    results = measured(list(PLAIN), result[None], gt[None])
     for name, (luma, eps) in PLAIN.items():
         with np.errstate(divide="ignore"):
-            expected = decibels(luma(found), luma(truth), eps)
+            expected = decibels(luma(result), luma(gt), eps)
         assert results[name].value == pytest.approx(expected, abs=1e-9), name
 
 
 @given(level=st.integers(0, 254), channel=st.integers(0, 2))
 def test_the_smallest_error_is_not_rounded_away(level: int, channel: int) -> None:
-    truth = np.full((40, 40, 3), level, np.uint8)
-    found = truth.copy()
-    found[..., channel] += 1
-    assert value("psnr@y", found, truth) == pytest.approx(20 * math.log10(255**2 / BT601[channel]), abs=1e-9)
+    gt = np.full((40, 40, 3), level, np.uint8)
+    result = gt.copy()
+    result[..., channel] += 1
+    assert value("psnr@y", result, gt) == pytest.approx(20 * math.log10(255**2 / BT601[channel]), abs=1e-9)
 
 
 @given(seed=st.integers(0, 999), noise=st.sampled_from([1, 6, 60]))
 def test_luma_of_limited_range_scores_1_322_db_more_than_of_full_range(seed: int, noise: float) -> None:
-    found, truth = pair(seed, noise=noise)
-    results = measured(["psnr@y", "psnr@y-full"], found, truth)
+    result, gt = pair(seed, noise=noise)
+    results = measured(["psnr@y", "psnr@y-full"], result, gt)
     assert results["psnr@y"].value - results["psnr@y-full"].value == pytest.approx(20 * math.log10(255 / 219), abs=1e-9)
 
 
 @given(level=st.integers(0, 200), shift=st.integers(1, 55))
 def test_a_constant_error_scores_by_its_size(level: int, shift: int) -> None:
-    truth = np.full((12, 12, 3), level, np.uint8)
-    assert value("psnr@rgb", truth + np.uint8(shift), truth) == pytest.approx(20 * math.log10(255 / shift), abs=1e-9)
-    assert value("psnr@y-full", truth + np.uint8(shift), truth) == pytest.approx(20 * math.log10(255 / shift), abs=1e-9)
+    gt = np.full((12, 12, 3), level, np.uint8)
+    assert value("psnr@rgb", gt + np.uint8(shift), gt) == pytest.approx(20 * math.log10(255 / shift), abs=1e-9)
+    assert value("psnr@y-full", gt + np.uint8(shift), gt) == pytest.approx(20 * math.log10(255 / shift), abs=1e-9)
 
 
 @given(seed=st.integers(0, 999), name=st.sampled_from(FREE))
 def test_measures_are_symmetric_and_fall_with_noise_and_mirror_with_the_frame(seed: int, name: str) -> None:
-    (found,), (truth,) = pair(seed)
+    (result,), (gt,) = pair(seed)
     (worse,), _ = pair(seed, noise=30)
-    assert value(name, found, truth) == pytest.approx(value(name, truth, found), abs=1e-7)
-    assert value(name, found, truth) > value(name, worse, truth)
-    assert value(name, found[:, ::-1].copy(), truth[:, ::-1].copy()) == pytest.approx(
-        value(name, found, truth), abs=1e-6
-    )
+    assert value(name, result, gt) == pytest.approx(value(name, gt, result), abs=1e-7)
+    assert value(name, result, gt) > value(name, worse, gt)
+    assert value(name, result[:, ::-1].copy(), gt[:, ::-1].copy()) == pytest.approx(value(name, result, gt), abs=1e-6)
 
 
 @given(seed=st.integers(0, 999), name=st.sampled_from(FREE), border=st.integers(1, 6))
 def test_a_border_is_cut_as_by_hand(seed: int, name: str, border: int) -> None:
-    (found,), (truth,) = pair(seed)
+    (result,), (gt,) = pair(seed)
     inner = np.s_[border:-border, border:-border]
-    assert value(f"{name}-crop{border}", found, truth) == pytest.approx(
-        value(name, found[inner], truth[inner]), abs=1e-7
-    )
+    assert value(f"{name}-crop{border}", result, gt) == pytest.approx(value(name, result[inner], gt[inner]), abs=1e-7)
 
 
 def test_equal_frames_are_infinitely_good_or_80_db() -> None:
-    truth, _ = pair(0, 64, 64, frames=5)
+    gt, _ = pair(0, 64, 64, frames=5)
     limited_by_pyiqa = {"psnr@pyiqa", "psnr@pyiqa-y", "psnr@dove-y", "psnr@vsreval"}
-    for name, result in measured(NAMES, truth, truth).items():
+    for name, result in measured(NAMES, gt, gt).items():
         expected = 80 if name in limited_by_pyiqa else math.inf if name.startswith("psnr") else 1
         assert result.value == pytest.approx(expected, abs=1e-9), name
 
@@ -143,13 +139,13 @@ def test_the_largest_error_of_a_large_frame_does_not_overflow() -> None:
 
 
 def test_a_clip_scores_the_mean_of_its_frames() -> None:
-    found, truth = pair(1, 64, 80, frames=7)
-    for name, result in measured(NAMES, found, truth).items():
+    actual, gt = pair(1, 64, 80, frames=7)
+    for name, result in measured(NAMES, actual, gt).items():
         kept = range(2, 5) if name.endswith("tecogan") else range(7)
         assert result.numbers == tuple(kept)
         assert result.value == pytest.approx(np.mean(result.series))
         if name in FREE:
-            assert result.series[3] == value(name, found[3], truth[3])
+            assert result.series[3] == value(name, actual[3], gt[3])
 
 
 def test_luma_of_a_frame_is_exact_enough() -> None:
@@ -160,15 +156,15 @@ def test_luma_of_a_frame_is_exact_enough() -> None:
 
 @pytest.mark.parametrize("seed", range(3))
 def test_equals_pyiqa(seed: int) -> None:
-    found, truth = pair(seed, 60, 70, frames=2, noise=[2, 10, 40][seed])
-    tensors = [torch.from_numpy(clip).movedim(-1, 1).float() / 255 for clip in (found, truth)]
+    actual, gt = pair(seed, 60, 70, frames=2, noise=[2, 10, 40][seed])
+    tensors = [torch.from_numpy(clip).movedim(-1, 1).float() / 255 for clip in (actual, gt)]
     theirs = {
         "psnr@pyiqa": pyiqa.create_metric("psnr", device="cpu"),
         "psnr@pyiqa-y": pyiqa.create_metric("psnry", device="cpu"),
         "ssim@pyiqa": pyiqa.create_metric("ssim", device="cpu"),
         "ssim@pyiqa-rgb": pyiqa.create_metric("ssimc", device="cpu"),
     }
-    for name, result in measured(list(theirs), found, truth).items():
+    for name, result in measured(list(theirs), actual, gt).items():
         assert result.series == pytest.approx(theirs[name](*tensors).flatten().tolist(), abs=2e-5), name
 
 
@@ -241,9 +237,9 @@ def test_names_and_borders() -> None:
 
 
 def test_tecogans_ssim_of_a_constant_frame_is_refused() -> None:
-    truth = np.full((5, 64, 64, 3), 7, np.uint8)
+    gt = np.full((5, 64, 64, 3), 7, np.uint8)
     with raises_about("ssim@tecogan constant"):
-        measured(["ssim@tecogan"], truth, truth)
+        measured(["ssim@tecogan"], gt, gt)
 
 
 def textbook(x: np.ndarray, y: np.ndarray, taps: np.ndarray, peak: float, sample: bool, clamp: bool) -> float:
@@ -268,8 +264,8 @@ def textured(
     seed: int, height: int, width: int, level: float, texture: float, noise: float
 ) -> tuple[np.ndarray, np.ndarray]:
     draw = np.random.default_rng(seed).normal
-    picture = level + texture * draw(size=(height, width))
-    return tuple((picture + noise * draw(size=(height, width))).round().clip(0, 255).astype(np.uint8) for _ in range(2))
+    image = level + texture * draw(size=(height, width))
+    return tuple((image + noise * draw(size=(height, width))).round().clip(0, 255).astype(np.uint8) for _ in range(2))
 
 
 @example(
@@ -302,9 +298,9 @@ def test_equals_the_textbook(
 def test_images_of_channels_and_of_float_are_taken(seed: int, noise: float) -> None:
     planes = [textured(seed + channel, 30, 40, 120, 30, noise) for channel in range(3)]
     x, y = (np.stack(images, axis=-1) for images in zip(*planes, strict=True))
-    each = [ssim(*plane) for plane in planes]
-    assert ssim(x, y) == pytest.approx(np.mean(each), abs=1e-7)
-    assert ssim(x.astype(np.float32), y.astype(np.float32)) == pytest.approx(np.mean(each), abs=1e-7)
+    item = [ssim(*plane) for plane in planes]
+    assert ssim(x, y) == pytest.approx(np.mean(item), abs=1e-7)
+    assert ssim(x.astype(np.float32), y.astype(np.float32)) == pytest.approx(np.mean(item), abs=1e-7)
 
 
 @given(seed=st.integers(0, 99), level=st.integers(0, 255), texture=st.sampled_from([0, 5, 100]))
@@ -358,11 +354,11 @@ def ms_ssim(output: Frame, reference: Frame) -> float:
 )
 def test_it_equals_pyiqas_and_on_even_sizes_piqs(size: tuple[int, int], noise: float) -> None:
     output, reference = scene(*size, noise), scene(*size, 0)
-    found = ms_ssim(output, reference)
-    assert found == pytest.approx(float(theirs()(output.tensor, reference.tensor)), abs=1e-5)
+    result = ms_ssim(output, reference)
+    assert result == pytest.approx(float(theirs()(output.tensor, reference.tensor)), abs=1e-5)
     if size == (176, 192) and noise < 100:  # piq takes negative contrasts for 0 after the mean over windows, not before
         lumas = [torch.from_numpy(frame.y_full.round())[None, None] for frame in (output, reference)]
-        assert found == pytest.approx(float(piq.multi_scale_ssim(*lumas, data_range=255.0)), abs=1e-5)
+        assert result == pytest.approx(float(piq.multi_scale_ssim(*lumas, data_range=255.0)), abs=1e-5)
 
 
 def test_opposite_contrast_counts_as_none() -> None:
@@ -393,32 +389,32 @@ def pictures() -> tuple[np.ndarray, np.ndarray]:
     r = 127.5 + 60 * sin(x / 7) + 50 * cos(y / 11)
     g = 127.5 + 55 * sin((x + y) / 9) + 45 * cos((x - 2 * y) / 13)
     b = 127.5 + 70 * sin(x * y / 900) + 30 * cos(x / 5)
-    truth = np.stack([r, g, b], axis=-1).round().clip(0, 255)
+    gt = np.stack([r, g, b], axis=-1).round().clip(0, 255)
     errors = 6 * sin(1.7 * x + 0.9 * y) + 3, 5 * cos(0.8 * x - 1.3 * y) - 2, 8 * sin(2.1 * x + 2.3 * y)
-    found = (truth + np.stack(errors, axis=-1)).round().clip(0, 255)
-    return truth.astype(np.uint8), found.astype(np.uint8)
+    result = (gt + np.stack(errors, axis=-1)).round().clip(0, 255)
+    return gt.astype(np.uint8), result.astype(np.uint8)
 
 
 def test_the_pictures_are_those_of_the_protocol() -> None:
-    truth, found = pictures()
-    assert truth[0, 0].tolist() == [178, 172, 158]
-    assert truth[10, 20].tolist() == [175, 162, 123]
-    assert found[0, 0].tolist() == [181, 175, 158]
-    assert (truth.sum(), found.sum()) == (9988321, 10013692)
+    gt, result = pictures()
+    assert gt[0, 0].tolist() == [178, 172, 158]
+    assert gt[10, 20].tolist() == [175, 162, 123]
+    assert result[0, 0].tolist() == [181, 175, 158]
+    assert (gt.sum(), result.sum()) == (9988321, 10013692)
 
 
 def test_every_protocol_gives_its_value() -> None:
-    truth, found = pictures()
-    for name, result in measured(list(VALUES), [found], [truth]).items():
+    gt, actual = pictures()
+    for name, result in measured(list(VALUES), [actual], [gt]).items():
         tolerance = 1e-4 if name.startswith("psnr") else 1e-5
         assert result.value == pytest.approx(VALUES[name], abs=tolerance), name
 
 
 def test_psnr_y_of_tensors_equals_skimage_on_matlabs_luma() -> None:
-    found, truth = pair(0, 60, 70, frames=2)
-    each = [peak_signal_noise_ratio(limited(b), limited(a), data_range=255) for a, b in zip(found, truth, strict=True)]
-    tensors = [torch.from_numpy(clip).movedim(-1, 1) for clip in (found, truth)]
-    assert pixel.psnr_y(*tensors) == pytest.approx(np.mean(each), abs=1e-9)
+    result, gt = pair(0, 60, 70, frames=2)
+    item = [peak_signal_noise_ratio(limited(b), limited(a), data_range=255) for a, b in zip(result, gt, strict=True)]
+    tensors = [torch.from_numpy(clip).movedim(-1, 1) for clip in (result, gt)]
+    assert pixel.psnr_y(*tensors) == pytest.approx(np.mean(item), abs=1e-9)
     with pytest.raises(ValueError, match="cannot be compared"):
         pixel.psnr_y(tensors[0], tensors[1][:1])
 

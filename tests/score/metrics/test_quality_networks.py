@@ -100,8 +100,8 @@ def test_musiq_equals_its_paper(height, width):
     state = drawn(network)
     rgb = torch.rand(1, 3, height, width, generator=torch.Generator().manual_seed(1))
     with exact_inference():
-        found = float(loading.fill_network(network, state)(rgb))
-        assert found == pytest.approx(plain_musiq(Tensors(state), rgb), abs=1e-4)
+        result = float(loading.fill_network(network, state)(rgb))
+        assert result == pytest.approx(plain_musiq(Tensors(state), rgb), abs=1e-4)
 
 
 SHIFT, WINDOW, GRID = 2, 4, 28
@@ -179,9 +179,9 @@ def test_maniqa_equals_its_paper_on_a_crop():
     state = {name: tensor.double() if tensor.is_floating_point() else tensor for name, tensor in drawn(network).items()}
     rgb = torch.rand(1, 3, 230, 240, generator=torch.Generator().manual_seed(1), dtype=torch.float64)
     with exact_inference():
-        found = float(loading.fill_network(network, state).double()(rgb))
+        result = float(loading.fill_network(network, state).double()(rgb))
         expected = plain_maniqa(Tensors(state), rgb[..., :224, :224])
-    assert found == pytest.approx(expected, rel=1e-8) and expected > 0.01
+    assert result == pytest.approx(expected, rel=1e-8) and expected > 0.01
 
 
 def test_maniqas_crops_are_four_rows_of_five():

@@ -31,9 +31,9 @@ def changes(places: list[int], count: int = 160, size: float = 3.0, seed: int = 
 )
 def test_the_length_of_a_chunk_is_worked_out(places: list[int], expected: tuple[int, int] | None) -> None:
     size = 8 if len(places) == 1 else 3  # a single jump must be a clear one
-    found = seams.find_seams(changes(list(places), size=size), seams.MIN_CHUNK, 4)
-    assert (found and found[:2]) == expected
-    assert found is None or size / 2 < found.ratio < 2 * size
+    result = seams.find_seams(changes(list(places), size=size), seams.MIN_CHUNK, 4)
+    assert (result and result[:2]) == expected
+    assert result is None or size / 2 < result.ratio < 2 * size
 
 
 def test_a_long_clip_takes_no_longer_for_each_frame(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -41,10 +41,10 @@ def test_a_long_clip_takes_no_longer_for_each_frame(monkeypatch: pytest.MonkeyPa
     monkeypatch.setattr(seams, "MAX_DISTANCES", 40)
     for distance in (7, 60, 230):
         places = list(range(distance, 1001, distance))
-        found = seams.find_seams(changes(places, 1000), seams.MIN_CHUNK, 4)
-        assert found is not None and found[:2] == (distance, distance)
-    found = seams.find_seams(changes([640], 1000, 12), seams.MIN_CHUNK, 4)
-    assert found is not None and found[:2] == (640, 640)
+        result = seams.find_seams(changes(places, 1000), seams.MIN_CHUNK, 4)
+        assert result is not None and result[:2] == (distance, distance)
+    result = seams.find_seams(changes([640], 1000, 12), seams.MIN_CHUNK, 4)
+    assert result is not None and result[:2] == (640, 640)
     assert len(seams._likely_distances(np.zeros(100_000), 5)) == 40
 
 
@@ -53,7 +53,7 @@ def test_chance_and_scene_cuts_are_no_seams() -> None:
     cut[:, 60] *= 20  # both change
     assert seams.find_seams(cut, seams.MIN_CHUNK, 4) is None
     false = [seams.find_seams(changes([], seed=seed), seams.MIN_CHUNK, 4) for seed in range(20)]
-    assert sum(each is not None for each in false) <= 1
+    assert sum(item is not None for item in false) <= 1
 
 
 def test_chunks_and_tiles_of_a_clip_are_found_from_output_and_input() -> None:

@@ -107,26 +107,26 @@ def test_vif_equals_the_papers_information() -> None:
     size = round(len(taps["bfilts"]) ** 0.5)
 
     def subbands(image: Image) -> list[Image]:
-        low, found = ndimage.correlate(image, taps["lo0filt"], mode="mirror"), []
+        low, result = ndimage.correlate(image, taps["lo0filt"], mode="mirror"), []
         for _ in range(4):
             for orientation in (0, 3):
-                found.append(
+                result.append(
                     ndimage.correlate(low, taps["bfilts"][:, orientation].reshape(size, size).T, mode="mirror")
                 )
             low = ndimage.correlate(low, taps["lofilt"], mode="mirror")[::2, ::2]
-        return found
+        return result
 
-    def information(clean: Image, seen: Image, window: int) -> tuple[float, float]:
+    def information(clean: Image, recorded: Image, window: int) -> tuple[float, float]:
         height, width = (side // 3 * 3 for side in clean.shape)
-        clean, seen = clean[:height, :width], seen[:height, :width]
+        clean, recorded = clean[:height, :width], recorded[:height, :width]
 
         def local(image: Image) -> Image:
             return ndimage.correlate(image, np.full((window, window), window**-2.0), mode="mirror")[1::3, 1::3]
 
         variance = local(clean**2) - local(clean) ** 2
-        covariance = local(clean * seen) - local(clean) * local(seen)
+        covariance = local(clean * recorded) - local(clean) * local(recorded)
         gain = (covariance / np.maximum(variance, 1e-12)).clip(min=0)
-        noise = (local(seen**2) - local(seen) ** 2 - gain * covariance).clip(min=1e-12)
+        noise = (local(recorded**2) - local(recorded) ** 2 - gain * covariance).clip(min=1e-12)
         windows = np.lib.stride_tricks.sliding_window_view(clean, (3, 3))
         spread = np.cov(windows.reshape(-1, 9), rowvar=False, bias=True)
         blocks = windows[::3, ::3].reshape(height // 3, width // 3, 9)
@@ -139,8 +139,8 @@ def test_vif_equals_the_papers_information() -> None:
 
     output, reference = scene(4, 12), scene(4)
     pairs = zip(subbands(luma(reference)), subbands(luma(output)), strict=True)
-    each = [information(clean, seen, 2 ** (4 - number // 2) + 1) for number, (clean, seen) in enumerate(pairs)]
-    expected = sum(kept for kept, _ in each) / sum(there for _, there in each)
+    item = [information(clean, recorded, 2 ** (4 - number // 2) + 1) for number, (clean, recorded) in enumerate(pairs)]
+    expected = sum(kept for kept, _ in item) / sum(there for _, there in item)
     assert measured("vif", output, reference) == pytest.approx(expected, abs=2e-4)
 
 

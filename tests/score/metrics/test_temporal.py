@@ -31,10 +31,10 @@ def pair(shared):
 
 def test_tof_is_tecogans(pair, shared):
     output, reference, expected = pair
-    found = measured(["tof@tecogan"], output, reference)["tof@tecogan"]
-    assert found.value == pytest.approx(expected["tOF_official_mean"], abs=1e-3)
-    assert found.series == pytest.approx(expected["tOF_per_pair_all"][2:5], abs=1e-3)
-    assert found.numbers == (3, 4, 5)
+    result = measured(["tof@tecogan"], output, reference)["tof@tecogan"]
+    assert result.value == pytest.approx(expected["tOF_official_mean"], abs=1e-3)
+    assert result.series == pytest.approx(expected["tOF_per_pair_all"][2:5], abs=1e-3)
+    assert result.numbers == (3, 4, 5)
     way = flow.farneback_flow(*(Frame(rgb).grey for rgb in reference[2:4]))
     rows, columns = scored_region(
         "tof@tecogan", Setting(clip="clip", frames=9, height=reference.shape[1], width=reference.shape[2])
@@ -69,15 +69,15 @@ def test_tlp_is_tecogans_and_stablevsrs(pair, shared, monkeypatch, recipe):
         perceptual, "lpips_network", lambda net, device: lambda *pair: network(*pair, normalize=True).squeeze()
     )
     expected = expected["perceptual_with_recipe_trunk"]
-    found = measured(["tlp@tecogan", "tlp@stablevsr"], output, reference)
-    assert found["tlp@tecogan"].value == pytest.approx(expected["tLP100_alex_teco_cut2"], abs=1e-3)
-    assert found["tlp@tecogan"].series == pytest.approx(expected["tLP100_alex_per_pair_crop8x8"][2:5], abs=1e-3)
-    assert found["tlp@tecogan"].numbers == (3, 4, 5)
+    result = measured(["tlp@tecogan", "tlp@stablevsr"], output, reference)
+    assert result["tlp@tecogan"].value == pytest.approx(expected["tLP100_alex_teco_cut2"], abs=1e-3)
+    assert result["tlp@tecogan"].series == pytest.approx(expected["tLP100_alex_per_pair_crop8x8"][2:5], abs=1e-3)
+    assert result["tlp@tecogan"].numbers == (3, 4, 5)
     steps = []
     for clip in (output, reference):
         images = torch.from_numpy(clip).permute(0, 3, 1, 2) / 127.5 - 1
         steps.append(network(images[:-1], images[1:]).flatten())
-    assert found["tlp@stablevsr"].series == pytest.approx((1000 * (steps[0] - steps[1]).abs()).tolist(), abs=1e-3)
+    assert result["tlp@stablevsr"].series == pytest.approx((1000 * (steps[0] - steps[1]).abs()).tolist(), abs=1e-3)
 
 
 class Asked(torch.nn.Module):
@@ -90,9 +90,9 @@ class Asked(torch.nn.Module):
 def test_tof_as_stablevsr_runs_raft(monkeypatch):
     monkeypatch.setattr(flow, "load_raft", lambda name, device: {flow.TORCHVISION: Asked()}[name].eval())
     output, reference = np.random.default_rng(0).integers(0, 256, (2, 3, 128, 136, 3)).astype(np.uint8)
-    found = measured(["tof@stablevsr"], output, reference)["tof@stablevsr"]
+    result = measured(["tof@stablevsr"], output, reference)["tof@stablevsr"]
     red = np.abs(output[..., 0] / 255 - reference[..., 0] / 255).mean(axis=(1, 2))
-    assert found.series == pytest.approx([10 * (red[t] + red[t - 1]) / 2 for t in (1, 2)], rel=1e-5)
+    assert result.series == pytest.approx([10 * (red[t] + red[t - 1]) / 2 for t in (1, 2)], rel=1e-5)
 
 
 def test_raft_is_asked_for_the_way_back(monkeypatch):
@@ -118,9 +118,9 @@ def test_flicker_is_seen_where_the_reference_stands_still(amplitude, noise, seed
     output = np.array(reference)
     output[:, :, :30] = 100
     output[1::2, :, :30] += amplitude
-    found = measured(["flicker@static"], output.astype(np.uint8), reference.astype(np.uint8))["flicker@static"]
-    assert found.series == pytest.approx([amplitude] * 3)
-    assert found.numbers == (1, 2, 3)
+    result = measured(["flicker@static"], output.astype(np.uint8), reference.astype(np.uint8))["flicker@static"]
+    assert result.series == pytest.approx([amplitude] * 3)
+    assert result.numbers == (1, 2, 3)
 
 
 @given(st.integers(0, 9))
@@ -146,20 +146,20 @@ def test_without_still_pixels_there_is_no_flicker():
 @settings(max_examples=10)
 def test_vbenchs_flicker_is_the_change_of_frames(one, two):
     clip = [np.full((8, 8, 3), level, dtype=np.uint8) for level in (one, two, one)]
-    found = measured(["flicker@vbench"], clip)["flicker@vbench"]
-    assert found.series == pytest.approx([1 - abs(one - two) / 255] * 2)
+    result = measured(["flicker@vbench"], clip)["flicker@vbench"]
+    assert result.series == pytest.approx([1 - abs(one - two) / 255] * 2)
 
 
 def test_sharpness_is_the_variance_of_the_laplacian():
     clip = builtin.render_clip("chelsea-zoom", frames=1, height=64, width=96).hr
     grey = cv2.cvtColor(clip[0], cv2.COLOR_RGB2GRAY).astype(float)
     kernel = np.array([[0, 1, 0], [1, -4, 1], [0, 1, 0]])
-    found = measured(["sharpness@laplacian"], clip)["sharpness@laplacian"]
-    assert found.value == pytest.approx(ndimage.convolve(grey, kernel, mode="mirror").var())
-    assert (found.series, found.numbers) == ((found.value,), (0,))
+    result = measured(["sharpness@laplacian"], clip)["sharpness@laplacian"]
+    assert result.value == pytest.approx(ndimage.convolve(grey, kernel, mode="mirror").var())
+    assert (result.series, result.numbers) == ((result.value,), (0,))
     soft, noisy = cv2.GaussianBlur(clip[0], (0, 0), 1), clip[0] + np.random.default_rng(0).integers(0, 5, clip[0].shape)
     values = [
         measured(["sharpness@laplacian"], [frame.astype(np.uint8)])["sharpness@laplacian"].value
         for frame in (soft, noisy)
     ]
-    assert values[0] < 0.5 * found.value < found.value < values[1]
+    assert values[0] < 0.5 * result.value < result.value < values[1]

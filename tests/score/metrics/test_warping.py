@@ -64,15 +64,15 @@ def ways(shape, largest=12):
 def test_warping_is_bilinear_and_clamped(data, size):
     way = data.draw(ways(size))
     image = np.random.default_rng(0).random((*size, 3))
-    found = warping.warp(torch.from_numpy(image.transpose(2, 0, 1)[None].copy()), way)[0].numpy().transpose(1, 2, 0)
-    assert np.abs(found - plain_warp(image, way.astype(np.float64))).max() < 1e-12
+    result = warping.warp(torch.from_numpy(image.transpose(2, 0, 1)[None].copy()), way)[0].numpy().transpose(1, 2, 0)
+    assert np.abs(result - plain_warp(image, way.astype(np.float64))).max() < 1e-12
 
 
 @given(st.integers(-3, 3), st.integers(-3, 3))
 def test_warping_by_whole_pixels_shifts(dx, dy):
     image = torch.rand(1, 3, 12, 14, dtype=torch.float64, generator=torch.Generator().manual_seed(0))
-    found = warping.warp(image, np.full((12, 14, 2), (dx, dy), dtype=np.float32))
-    assert torch.allclose(found[..., 3:-3, 3:-3], image[..., 3 + dy : 9 + dy, 3 + dx : 11 + dx], atol=1e-12)
+    result = warping.warp(image, np.full((12, 14, 2), (dx, dy), dtype=np.float32))
+    assert torch.allclose(result[..., 3:-3, 3:-3], image[..., 3 + dy : 9 + dy, 3 + dx : 11 + dx], atol=1e-12)
 
 
 @given(st.data(), SIZES)
@@ -120,10 +120,10 @@ def test_evalcrafters_value_end_to_end(shared, tmp_path, monkeypatch, recipe):
         config["expected"][name] for name in ("official_quirk_images_0_1_into_raft", "images_0_255_into_raft")
     )
     name = "ewarp@dove-exact-half-occ-x1000"
-    found = measured([name], frames)[name]
-    assert found.value == pytest.approx(twice["ewarp_x1000"], rel=2e-3)
+    result = measured([name], frames)[name]
+    assert result.value == pytest.approx(twice["ewarp_x1000"], rel=2e-3)
     assert abs(twice["ewarp_x1000"] - fair["ewarp_x1000"]) > 0.1 * fair["ewarp_x1000"]
-    assert found.numbers == (1, 2)
+    assert result.numbers == (1, 2)
 
 
 def moving(frames, dx, dy, size=(48, 64), seed=0):
@@ -145,9 +145,9 @@ def constant(dx, dy, size=(48, 64)):
 def test_what_moves_without_change_has_no_error(dx, dy):
     clip = moving(3, dx, dy)
     names = ["ewarp@true-flow-x1000", "ewarp_excess@true-flow-x1000"]
-    found = measured(names, clip, clip, true_flow=constant(dx, dy))
-    assert found[names[0]].value < 1e-20
-    assert found[names[1]].value == 0
+    result = measured(names, clip, clip, true_flow=constant(dx, dy))
+    assert result[names[0]].value < 1e-20
+    assert result[names[1]].value == 0
     wrong = measured(names[:1], clip, true_flow=constant(dx + 1, dy))
     assert wrong[names[0]].value > 100
 
@@ -158,10 +158,10 @@ def test_a_known_flicker_is_a_known_error(amplitude):
     still = np.full((32, 40, 3), 100, dtype=np.uint8)
     flicker = [still, still + np.uint8(amplitude), still]
     names = ["ewarp@true-flow-x1000", "ewarp_excess@true-flow-x1000"]
-    found = measured(names, flicker, [still] * 3, true_flow=constant(0, 0, (32, 40)))
+    result = measured(names, flicker, [still] * 3, true_flow=constant(0, 0, (32, 40)))
     for name in names:
-        assert found[name].series == pytest.approx([1000 * (amplitude / 255) ** 2] * 2, rel=1e-5)
-        assert found[name].numbers == (1, 2)
+        assert result[name].series == pytest.approx([1000 * (amplitude / 255) ** 2] * 2, rel=1e-5)
+        assert result[name].numbers == (1, 2)
 
 
 @pytest.mark.parametrize("name", ["chelsea-zoom", "page-over-brick"])
@@ -172,11 +172,11 @@ def test_ground_truth_has_little_error_and_blur_has_less(name):
     facts = dict(true_flow=lambda t: (clip.flow[t], clip.occluded[t]))
     true, soft = (measured(names, frames, clip.hr, **facts) for frames in (list(clip.hr), blurred))
     shuffled = measured(names, list(clip.hr[[0, 3, 1, 2]]), clip.hr, **facts)
-    for found in names[:2]:
-        assert soft[found].value < 0.5 * true[found].value < 0.1 * shuffled[found].value
-    for found in names[2:]:
-        assert true[found].value == 0
-        assert soft[found].value < 0
+    for result in names[:2]:
+        assert soft[result].value < 0.5 * true[result].value < 0.1 * shuffled[result].value
+    for result in names[2:]:
+        assert true[result].value == 0
+        assert soft[result].value < 0
     for plain, excess in zip(names[:2], names[2:], strict=True):
         assert soft[excess].value == pytest.approx(soft[plain].value - true[plain].value)
 
@@ -186,15 +186,15 @@ def test_errors_by_dis_are_those_of_plain_code():
     soft = [cv2.GaussianBlur(frame, (0, 0), 1) for frame in clip]
     dis = cv2.DISOpticalFlow.create(cv2.DISOPTICAL_FLOW_PRESET_MEDIUM)
 
-    def plain(seen, scored):
-        first, second = (cv2.cvtColor(frame, cv2.COLOR_RGB2GRAY) for frame in seen)
+    def plain(recorded, scored):
+        first, second = (cv2.cvtColor(frame, cv2.COLOR_RGB2GRAY) for frame in recorded)
         forward, backward = dis.calc(first, second, None), dis.calc(second, first, None)
         error = (plain_warp(scored[1] / 255, forward.astype(np.float64)) - scored[0] / 255) ** 2
         return 1000 * error[~plain_occluded(forward, backward)].mean()
 
-    found = measured([f"{family}@dis-full-occ-x1000" for family in ("ewarp", "ewarp_excess")], soft, clip)
-    assert found["ewarp@dis-full-occ-x1000"].value == pytest.approx(plain(clip, soft), rel=1e-6)
-    assert found["ewarp_excess@dis-full-occ-x1000"].value == pytest.approx(
+    result = measured([f"{family}@dis-full-occ-x1000" for family in ("ewarp", "ewarp_excess")], soft, clip)
+    assert result["ewarp@dis-full-occ-x1000"].value == pytest.approx(plain(clip, soft), rel=1e-6)
+    assert result["ewarp_excess@dis-full-occ-x1000"].value == pytest.approx(
         plain(clip, soft) - plain(clip, clip), rel=1e-6
     )
     output = measured(["ewarp@dis-output-full-occ-x1000"], soft)["ewarp@dis-output-full-occ-x1000"]
@@ -205,10 +205,10 @@ def test_exact_motion_leaves_out_cuts_and_dis_does_not():
     clip = builtin.render_clip("rocket-hubble-cut", frames=6, height=64, width=96)
     facts = dict(true_flow=lambda t: (clip.flow[t], clip.occluded[t]), cuts=tuple(clip.cut))
     names = ["ewarp@true-flow-x1000", "ewarp@dis-full-occ-x1000"]
-    found = measured(names, list(clip.hr), clip.hr, **facts)
+    result = measured(names, list(clip.hr), clip.hr, **facts)
     assert clip.cut == [3]
-    assert found[names[0]].numbers == (1, 2, 4, 5)
-    assert found[names[1]].numbers == (1, 2, 3, 4, 5)
+    assert result[names[0]].numbers == (1, 2, 4, 5)
+    assert result[names[1]].numbers == (1, 2, 3, 4, 5)
     with raises_about("occluded"):
         measured(names[:1], list(clip.hr[2:4]), true_flow=lambda t: (clip.flow[2], clip.occluded[2]))
 
@@ -217,9 +217,9 @@ def test_flow_of_the_output_and_of_the_reference_differ():
     clip = moving(3, 2, 0)
     frozen = [clip[0]] * 3
     names = ["ewarp@dis-full-occ-x1000", "ewarp@dis-output-full-occ-x1000"]
-    found = measured(names, frozen, clip)
-    assert found[names[1]].value == measured(names[1:], frozen)[names[1]].value == pytest.approx(0, abs=1e-9)
-    assert found[names[0]].value > 10
+    result = measured(names, frozen, clip)
+    assert result[names[1]].value == measured(names[1:], frozen)[names[1]].value == pytest.approx(0, abs=1e-9)
+    assert result[names[0]].value > 10
 
 
 @pytest.mark.parametrize(
@@ -241,15 +241,15 @@ def test_raft_is_shown_what_its_protocol_says(name, network, of, sees, half, mon
 
     monkeypatch.setattr(flow, "load_raft", lambda name, device: {network: still}[name])
     clips = {"output": moving(2, 1, 0, (264, 296)), "reference": moving(2, 2, 1, (264, 296), seed=1)}
-    found = measured([f"ewarp@{name}-x1000"], clips["output"], clips["reference"])[f"ewarp@{name}-x1000"]
+    result = measured([f"ewarp@{name}-x1000"], clips["output"], clips["reference"])[f"ewarp@{name}-x1000"]
     low, high = sees
     pair = [(plain_half(rgb) if half else rgb / 255) * (high - low) + low for rgb in clips[of]]
-    for seen, wanted in zip(shown, (pair, pair[::-1]), strict=True):  # forward, then backward
-        for image, expected in zip(seen, wanted, strict=True):
+    for recorded, wanted in zip(shown, (pair, pair[::-1]), strict=True):  # forward, then backward
+        for image, expected in zip(recorded, wanted, strict=True):
             assert np.abs(image[0].numpy().transpose(1, 2, 0) - expected).max() < 1e-5
     earlier, later = ((plain_half(rgb) if half else rgb / 255) for rgb in clips["output"])
     scale = 3 if half else 1  # a sum over R, G and B, not a mean
-    assert found.value == pytest.approx(1000 * scale * ((later - earlier) ** 2).mean(), rel=1e-5)
+    assert result.value == pytest.approx(1000 * scale * ((later - earlier) ** 2).mean(), rel=1e-5)
 
 
 def test_every_warping_measure_is_measured_and_nothing_else():

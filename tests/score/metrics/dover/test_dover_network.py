@@ -30,10 +30,10 @@ def small(folder: Path) -> Dover:
 
 def stages(network: Dover, branch: str, clip: Tensor) -> dict[str, Tensor]:
     """Run a branch of one clip; every stage by its name in the shared outputs, channels first."""
-    seen: dict[str, Tensor] = {}
+    recorded: dict[str, Tensor] = {}
 
     def keep(name: str, channels: int) -> Callable[..., None]:
-        return lambda module, given, out: seen.update({name: out.squeeze(0).movedim(channels, 0)})
+        return lambda module, given, out: recorded.update({name: out.squeeze(0).movedim(channels, 0)})
 
     backbone = network.technical_backbone if branch == "technical" else network.aesthetic_backbone
     hooks = [backbone.register_forward_hook(keep("feat", 0))]
@@ -43,10 +43,10 @@ def stages(network: Dover, branch: str, clip: Tensor) -> dict[str, Tensor]:
     else:
         hooks += [x.register_forward_hook(keep(f"stage{i}_out", 0)) for i, x in enumerate(backbone.stages)]
     with torch.inference_mode():
-        seen["score_map"] = (network.technical if branch == "technical" else network.aesthetic)(clip)
+        recorded["score_map"] = (network.technical if branch == "technical" else network.aesthetic)(clip)
     for hook in hooks:
         hook.remove()
-    return {f"{branch}_{name}": out for name, out in seen.items()}
+    return {f"{branch}_{name}": out for name, out in recorded.items()}
 
 
 @pytest.mark.parametrize("branch", ["technical", "aesthetic"])
@@ -57,20 +57,20 @@ def test_every_stage_equals_the_authors(case: str, branch: str, shared: Callable
     clips = load_file(folder / "inputs.safetensors")[f"{branch}_u8"]
     expected = {name: x for name, x in load_file(folder / "outputs.safetensors").items() if name.startswith(branch)}
     score = expected.pop(f"{branch}_score")
-    found = [stages(network, branch, clip) for clip in clips]
-    assert set(found[0]) == set(expected)
+    result = [stages(network, branch, clip) for clip in clips]
+    assert set(result[0]) == set(expected)
     for name, wanted in expected.items():
-        torch.testing.assert_close(torch.stack([each[name] for each in found]), wanted, atol=2e-5, rtol=1e-4)
-    maps = torch.stack([each[f"{branch}_score_map"] for each in found])
+        torch.testing.assert_close(torch.stack([item[name] for item in result]), wanted, atol=2e-5, rtol=1e-4)
+    maps = torch.stack([item[f"{branch}_score_map"] for item in result])
     assert maps.mean().item() == pytest.approx(score.item(), abs=2e-5)
 
 
 def test_the_network_has_the_authors_names_shapes_and_types(shared: Callable[[str], Path]) -> None:
     lines = shared("golden/dover/names.txt").read_text().splitlines()
     wanted = {tuple(line.split("\t")) for line in lines}
-    found = {(name, str(tuple(x.shape)), str(x.dtype)[6:]) for name, x in empty_network().state_dict().items()}
+    result = {(name, str(tuple(x.shape)), str(x.dtype)[6:]) for name, x in empty_network().state_dict().items()}
     assert len(lines) == 381
-    assert found == wanted
+    assert result == wanted
 
 
 def test_fragments_cover_a_map_evenly() -> None:

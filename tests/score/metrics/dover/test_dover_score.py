@@ -73,12 +73,12 @@ def test_frames_one_by_one_give_what_the_whole_clip_gives(
         maps: dict[str, list[Tensor]] = {"technical": [], "aesthetic": []}
         for view in draw_views(frames, height, width, seed):
             shown = {number: view.of(whole[number]) for number in set(view.frames)}
-            pictures = np.stack([shown[number] for number in view.frames]).transpose(3, 0, 1, 2)
-            maps[view.branch].append(getattr(here, view.branch)(torch.from_numpy(pictures)))
-        raw = {branch: torch.stack(each).mean().item() for branch, each in maps.items()}
+            images = np.stack([shown[number] for number in view.frames]).transpose(3, 0, 1, 2)
+            maps[view.branch].append(getattr(here, view.branch)(torch.from_numpy(images)))
+        raw = {branch: torch.stack(item).mean().item() for branch, item in maps.items()}
         for name in NAMES:
             expected[name].append(dover.fuse_scores(name, raw))
-    assert scores(whole) == pytest.approx({name: statistics.fmean(each) for name, each in expected.items()}, abs=1e-6)
+    assert scores(whole) == pytest.approx({name: statistics.fmean(item) for name, item in expected.items()}, abs=1e-6)
 
 
 def test_draws_are_five_follow_the_clips_name_and_leave_other_random_numbers_alone(here: Stand) -> None:
@@ -97,11 +97,11 @@ def test_draws_are_five_follow_the_clips_name_and_leave_other_random_numbers_alo
 
 def test_networks_run_in_full_float32(here: Stand, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(torch.backends.cudnn, "allow_tf32", True)  # torch's default, which would move scores on a GPU
-    seen = []
+    recorded = []
     for branch in ("technical", "aesthetic"):
-        monkeypatch.setattr(here, branch, lambda clip: seen.append(torch.backends.cudnn.allow_tf32) or clip.float())
+        monkeypatch.setattr(here, branch, lambda clip: recorded.append(torch.backends.cudnn.allow_tf32) or clip.float())
     scores(clip(2, 40, 40))
-    assert seen and not any(seen)
+    assert recorded and not any(recorded)
 
 
 def test_equal_views_and_branches_nobody_asked_for_are_not_computed(here: Stand) -> None:
@@ -185,7 +185,7 @@ def test_seeded_weights_score_a_clip_as_in_the_official_code(
     for branch in maps:
         monkeypatch.setattr(Dover, branch, recording(getattr(Dover, branch), maps[branch]))
     assert scores(moving_pattern(200, 240, 330)) == pytest.approx(OFFICIAL_SCORES, abs=1e-4)
-    assert [len(each) for each in maps.values()] == [3, 1]
+    assert [len(item) for item in maps.values()] == [3, 1]
     for branch, expected in OFFICIAL_MAPS.items():
         assert corners(torch.stack(maps[branch])) == pytest.approx(expected, abs=1e-4)
 
@@ -215,10 +215,10 @@ def test_frames_are_those_of_the_authors(frames: int, first: int, last: int) -> 
 
 def test_a_clip_is_scored_by_what_lies_in_its_fragments(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A network that returns the mean of what it sees shows which frames and pixels those are."""
-    seen: list[torch.Tensor] = []
+    recorded: list[torch.Tensor] = []
 
     def network(clip: torch.Tensor) -> torch.Tensor:
-        seen.append(clip)
+        recorded.append(clip)
         return clip.float().mean() / 255
 
     monkeypatch.setattr("oasis.data.weights.find_weights", lambda name: tmp_path / name)
@@ -226,8 +226,8 @@ def test_a_clip_is_scored_by_what_lies_in_its_fragments(tmp_path: Path, monkeypa
     monkeypatch.setattr(torch.nn.Module, "__call__", lambda self, clip: network(clip))
     frames = np.repeat(np.arange(40, dtype=np.uint8), 240 * 260 * 3).reshape(40, 240, 260, 3)
     value = measure_frames(dover.make, "fastervqa@official", frames)
-    assert len(seen) == dover.DRAWS and seen[0].shape == (3, 32, 224, 224)
-    assert torch.equal(seen[0][0, :, 0, 0], torch.arange(4, 36, dtype=torch.uint8))
+    assert len(recorded) == dover.DRAWS and recorded[0].shape == (3, 32, 224, 224)
+    assert torch.equal(recorded[0][0, :, 0, 0], torch.arange(4, 36, dtype=torch.uint8))
     raw = np.mean(np.arange(4, 36)) / 255
     assert value == pytest.approx(1 / (1 + math.exp(-(raw - 0.14759505) / 0.03613452)), abs=1e-6)
 

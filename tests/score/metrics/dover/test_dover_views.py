@@ -76,8 +76,8 @@ def test_whole_frames_are_resized_as_the_authors_pinned_version_does(shared: Cal
     for number, case in enumerate(cases):
         wanted = expected[f"case{number}_antialias_false"].transpose(1, 2, 3, 0)
         for t, frame in enumerate(wanted):
-            found = dover.resize_square(formula(t, case["H"], case["W"], shift=3), case["out"][0])
-            assert np.abs(found.astype(int) - frame).max() <= 1
+            result = dover.resize_square(formula(t, case["H"], case["W"], shift=3), case["out"][0])
+            assert np.abs(result.astype(int) - frame).max() <= 1
 
 
 def test_a_draw_has_three_technical_views_and_an_aesthetic_one(shared: Callable[[str], Path]) -> None:
