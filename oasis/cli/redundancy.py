@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from oasis.studies.report import StudyRequest
 
 MAX_DEFAULT_WORKERS = 4
-"""Each worker holds the model and records the inputs of its layers once, so more of them gain little."""
+"""Each worker loads its own copy of the model, so more of them gain little."""
 
 
 def add(commands: Commands) -> None:
@@ -66,7 +66,7 @@ def add(commands: Commands) -> None:
                            attention, otherwise window-8x8)
         --seeds N=1        number of random controls
         --seed INT=0       seed of all random choices
-        --workers N={min(available_cpus(), MAX_DEFAULT_WORKERS)}      processes that execute variants
+        --workers N={min(available_cpus(), MAX_DEFAULT_WORKERS)}      processes that run the untimed passes
         --engine local|ray=local  run on this machine or on a Ray cluster
         {DEVICE_OPTION}
         {DIFFUSERS_OPTIONS}

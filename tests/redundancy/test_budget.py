@@ -107,6 +107,7 @@ def test_the_next_run_repeats_what_ran_out_of_memory(tmp_path, monkeypatch):
 @pytest.mark.usefixtures("counted_time", "warm_processes")
 def test_workers_verify_against_the_same_original(tmp_path, monkeypatch):
     alone = analyze(tmp_path, "alone")
+    monkeypatch.setattr(verification, "MIN_WORKER_SECONDS", 0)
     monkeypatch.setattr(verification, "WORKER_BYTES", 1)
     monkeypatch.setattr(verification, "_run_original", None)  # only the workers have it
     pd.testing.assert_frame_equal(analyze(tmp_path, "shared", workers=2).loss_by_frame, alone.loss_by_frame)

@@ -99,10 +99,8 @@ def test_a_damaged_recipe_is_rejected(finished, tmp_path, damage):
 @pytest.mark.parametrize("crop", ["16x16", "12x16"])
 def test_oasis_models_keep_their_sections_even_on_clips_too_small_for_the_axes(crop, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    small = (
-        f"--model {checkpoint(tmp_path / 'model')} --data builtin-train --clips 2 --crop {crop} --seeds 1 --workers 1"
-    )
-    assert main(["redundancy", "out", *small.split()]) == 0
+    small = f"--data builtin-train --clips 2 --crop {crop} --seeds 1 --workers 1 --budget 1"
+    assert main(["redundancy", "out", "--model", str(checkpoint(tmp_path / "model")), *small.split()]) == 0
     assert Path("out/similarity/similarity.csv").is_file() and Path("out/layers/skips.csv").is_file()
     assert Path("out/redundancy.csv").is_file() == (crop == "16x16")
     if crop == "16x16":
@@ -161,7 +159,7 @@ def test_two_workers_give_the_same_quality(engine, finished, monkeypatch, reques
 def test_int8_runs_on_a_published_network(published, monkeypatch):
     monkeypatch.setenv("OASIS_WEIGHTS", str(published("basicvsr-reds4")))
     small = {"max_clips": 1, "frames": 2, "crop": (16, 16), "modules": "spynet.*.5,forward_trunk.main.2.[0-3],upconv*"}
-    report = oasis.analyze("basicvsr-reds4", axes="precision", device="cpu", **small)
+    report = oasis.analyze("basicvsr-reds4", axes="precision", device="cpu", budget=1, **small)
     rows = report.variants.query("variant == 'int8' and selection == 'importance'")
     assert set(rows["execution"]) == {"real"} and rows["psnr_to_original"].between(38, 99).all()
     assert rows["psnr_to_original"].iloc[0] > rows["psnr_to_original"].iloc[-1]
@@ -187,7 +185,7 @@ def test_a_stored_recurrent_model_in_dynamic_int8_upscales_a_file(name, publishe
 def test_a_published_network_on_the_built_in_clips(published, tmp_path, monkeypatch):
     monkeypatch.setenv("OASIS_WEIGHTS", str(published("animesr-v2")))
     monkeypatch.chdir(tmp_path)
-    small = "--clips 2 --frames 2 --crop 24x24 --seeds 1 --workers 1 --axes channels,blocks,heads,frames"
+    small = "--clips 2 --frames 2 --crop 24x24 --seeds 1 --workers 1 --budget 1 --axes channels,blocks,heads,frames"
     assert main(["redundancy", "--model", "animesr-v2", *small.split()]) == 0
     units = pd.read_csv("runs/redundancy-animesr-v2/importance.csv")
     assert (units["axis"] == "blocks").sum() == 10 and (units["axis"] == "channels").sum() > 640

@@ -315,7 +315,8 @@ def test_on_cuda_a_stopped_run_goes_on_with_the_kernels_and_graphs_of_its_start(
     wan.model.to("cuda", torch.bfloat16).set_decoder_tiles((5, 6), 1)
     if graph:
         graphed.capture_graphs(wan.model)
-    source = clip(tmp_path / "in.mkv", moving(23, 14, 20))
+    frames = moving(23, 8, 20)
+    source = clip(tmp_path / "in.mkv", frames)
     stopped(wan, job(source, tmp_path / "out.mkv"), after=15)
     chosen = FinishedSegments.beside(tmp_path / "out.mkv").kernels()
     done = upscale_clip(wan, job(source, tmp_path / "out.mkv"))
@@ -324,7 +325,7 @@ def test_on_cuda_a_stopped_run_goes_on_with_the_kernels_and_graphs_of_its_start(
     plain = load_model(str(tmp_path / "wan"))
     plain.model.to("cuda", torch.bfloat16).set_decoder_tiles((5, 6), 1)
     with sdpa.use_backends(chosen):
-        expected = torch.stack(list(upscale(plain.model, moving(23, 14, 20), TILING))).cpu()
+        expected = torch.stack(list(upscale(plain.model, frames, TILING))).cpu()
     assert (pixels(tmp_path / "out.mkv").int() - expected.int()).abs().max() <= (4 if graph else 0)
 
 
