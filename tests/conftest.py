@@ -5,6 +5,7 @@ import contextlib
 import fcntl
 import functools
 import gc
+import multiprocessing.forkserver
 import multiprocessing.spawn
 import os
 import resource
@@ -184,6 +185,14 @@ def warm_processes(warm_python: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """Start all Python processes of a test with `warm_python`, also those that OASIS starts."""
     monkeypatch.setattr(sys, "executable", warm_python)
     monkeypatch.setattr(multiprocessing.spawn, "_python_exe", os.fsencode(warm_python))
+
+
+@pytest.fixture
+def default_allocator(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Let new processes return freed memory as they do for users, so that their resident size can be measured."""
+    monkeypatch.delenv("GLIBC_TUNABLES")
+    server = multiprocessing.forkserver.ForkServer()  # a running one has the environment in which it started
+    monkeypatch.setattr(multiprocessing.forkserver, "connect_to_new_process", server.connect_to_new_process)
 
 
 @pytest.fixture

@@ -112,9 +112,10 @@ COMMANDS = {
         refusal="seed 0 1",
     ),
 }
-CHEAP = [name for name in COMMANDS if name != "study"]
+SLOW = ("compare", "frontier", "train")
+NAMES = [pytest.param(name, marks=[pytest.mark.slow] * (name in SLOW)) for name in COMMANDS if name != "study"]
 """test_study.py already stops, resumes and refuses a study, whose parts are harm and frontier."""
-each_command = pytest.mark.parametrize("name", CHEAP)
+each_command = pytest.mark.parametrize("name", NAMES)
 
 
 @pytest.fixture(scope="module")
@@ -242,7 +243,7 @@ def test_what_lost_a_byte_is_made_again(name: str, run: Run, whole) -> None:
     assert run() == 0 and run.results() == results
 
 
-@pytest.mark.parametrize("name", [*CHEAP, pytest.param("study", marks=pytest.mark.slow)])
+@pytest.mark.parametrize("name", [*NAMES, pytest.param("study", marks=pytest.mark.slow)])
 def test_two_programs_at_once_do_not_disturb_each_other(name: str, run: Run, whole, capsys) -> None:
     results, count = whole(name)
     second: list[int] = []

@@ -34,6 +34,7 @@ def allocating(mib: int) -> object:
     return lambda: torch.ones(mib * MIB).sum() + kept[0]
 
 
+@pytest.mark.usefixtures("default_allocator")
 def test_peak_memory_is_what_a_call_adds() -> None:
     assert profiler.peak_memory_mib(allocating, 256) == pytest.approx(
         256, abs=24

@@ -141,18 +141,21 @@ def cluster() -> Iterator[None]:
         ray.shutdown()
 
 
+@pytest.mark.slow
 def test_ray_answers_every_job_although_one_of_two_workers_is_killed(tmp_path: Path, cluster: None) -> None:
     answers = dict(dist.run_jobs(die_once, [str(tmp_path)] * 4, workers=2, engine="ray"))
     assert answers == dict.fromkeys(range(4), "alive")
     assert (tmp_path / "died").exists()
 
 
+@pytest.mark.slow
 def test_ray_gives_up_on_a_job_that_always_kills_its_worker(cluster: None) -> None:
     answers = dict(dist.run_jobs(die, [0, 1], workers=2, engine="ray"))
     assert answers[0] == 0
     assert isinstance(answers[1], dist.LostJob)
 
 
+@pytest.mark.slow
 def test_ray_listens_on_this_machine_alone(cluster: None) -> None:
     import ray
 

@@ -90,6 +90,7 @@ def run_of(workspace: Path, folder: Path, **changes: object) -> tuple[Oasis, Tra
     return model, TrainingRun(source=source, schedule=PRESET.schedule, stages=(stage,), folder=folder, seed=0)
 
 
+@pytest.mark.slow
 def test_a_trial_leaves_the_weights_as_they_were(
     workspace: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -102,6 +103,7 @@ def test_a_trial_leaves_the_weights_as_they_were(
     )
 
 
+@pytest.mark.slow
 def test_a_trial_stops_what_would_waste_hours(workspace: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     model, run = run_of(workspace, tmp_path)
     monkeypatch.setattr(model, "add_skip", lambda folded, velocity: velocity)
@@ -125,6 +127,7 @@ def test_a_trial_stops_what_would_waste_hours(workspace: Path, tmp_path: Path, m
     assert not list(tmp_path.iterdir())
 
 
+@pytest.mark.slow
 def test_the_start_survives_bfloat16(workspace: Path) -> None:
     model = load_model(workspace / "runs/wan").model
     batch = dataset.Corpus(Shards(workspace / "runs/crops"), [replace(PRESET.stages[0].sizes[0], batch=1)], 0).batch(0)
@@ -161,6 +164,7 @@ def test_diffusers_loads_it_and_it_denoises_a_clip_that_it_never_saw() -> None:
     assert (noisy - sigma * velocity - clean).square().mean() < 0.9 * (best_scaling - clean).square().mean()
 
 
+@pytest.mark.slow
 def test_pretraining_that_is_stopped_goes_on_to_the_same_bytes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     Path("videos").mkdir()

@@ -80,6 +80,7 @@ def test_lpips_equals_the_package(
         assert tecogan.series == pytest.approx(cropped["lpips@alex"].series, abs=1e-7)
 
 
+@pytest.mark.slow
 def test_dists_equals_the_reference_also_with_kept_features(
     folder: Path, recipe: SimpleNamespace, golden: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
