@@ -20,17 +20,19 @@ import psutil
 from oasis import files
 
 STORED = Path(__file__).parents[2] / "reports" / "redundancy" / "cost.csv"
-CORES, SAMPLING_SECONDS = 2, 0.5
+CORES, SAMPLING_SECONDS = 2, 1.0
 
 
-def memory_of_tree(process: psutil.Process) -> int:
-    """Return the bytes that a process and its descendants hold, with shared pages counted once."""
-    total = 0
-    with contextlib.suppress(psutil.Error):  # it may have ended
-        for member in (process, *process.children(recursive=True)):
-            with contextlib.suppress(psutil.Error):
-                total += member.memory_full_info().pss
-    return total
+def memory_of_tree(process: psutil.Process, peak: int) -> int:
+    """Return the bytes that a process and its descendants hold, with shared pages counted once, or `peak` if larger.
+
+    Reading the PSS walks the page tables and stalls the process, so it is skipped while the RSS rules out a new peak.
+    """
+    with contextlib.suppress(psutil.Error):  # one may have ended
+        members = [process, *process.children(recursive=True)]
+        if sum(member.memory_info().rss for member in members) > peak:
+            return max(peak, sum(member.memory_full_info().pss for member in members))
+    return peak
 
 
 def measure(model: str, out: Path, options: list[str]) -> dict[str, object]:
@@ -39,7 +41,7 @@ def measure(model: str, out: Path, options: list[str]) -> dict[str, object]:
     started, peak = time.perf_counter(), 0
     with psutil.Popen([*command, "--device", "cpu"]) as process:
         while process.poll() is None:
-            peak = max(peak, memory_of_tree(process))
+            peak = memory_of_tree(process, peak)
             time.sleep(SAMPLING_SECONDS)
     if process.returncode:
         raise subprocess.CalledProcessError(process.returncode, command)

@@ -66,7 +66,7 @@ def add(commands: Commands) -> None:
                            attention, otherwise window-8x8)
         --seeds N=1        number of random controls
         --seed INT=0       seed of all random choices
-        --workers N={min(available_cpus(), MAX_DEFAULT_WORKERS)}      processes that run the untimed passes
+        --workers N={min(available_cpus(), MAX_DEFAULT_WORKERS)}      processes that execute variants
         --engine local|ray=local  run on this machine or on a Ray cluster
         {DEVICE_OPTION}
         {DIFFUSERS_OPTIONS}

@@ -85,7 +85,7 @@ def run_analysis(
         options: What to analyse.
         work: The cache. Each combination of model, clips and options gets its own subfolder.
         workload: On what the result's `reducer` times and verifies models.
-        workers: Processes that run the untimed passes. A model that exists only in memory uses this process.
+        workers: Processes that execute variants. A model that exists only in memory uses this process.
         engine: Whether they run on this machine or on a Ray cluster.
 
     Raises:
@@ -116,7 +116,7 @@ def run_analysis(
         results = _execute(plans, evaluator, store, pool)
     sources = HeldOut(data.lq, data.gt, [sample.name for sample in evaluator.samples], cropping)
     timer = Timer(network, store, workload or Workload(), sources.sizes[0])
-    verifier = Verifier(pool, sources, timer, store, record["ground_truth"], evaluator.lpips_device)
+    verifier = Verifier(network, sources, timer, store, record["ground_truth"], evaluator.lpips_device)
     costs = {"flops": network.count.total, "parameters": network.count.parameters}
     return Analysis(
         loaded=loaded,

@@ -85,7 +85,7 @@ def analyze(
         out: A folder for the tables, the figure, the page and the reduced model. An interrupted run resumes there.
             A model that is an object in memory neither resumes nor gets a reduced folder; use `reduce` instead.
         device: "cpu" or "cuda"; defaults to CUDA if it is available.
-        workers: Processes that run the untimed passes of a model that is given by name or path.
+        workers: Processes that execute variants of a model that is given by name or path.
         engine: "local", or "ray" for a Ray cluster.
         **model_options: `weights`, and the calling convention, such as `layout="btchw"` or `value_range="-1..1"`.
 

@@ -15,7 +15,6 @@ import oasis
 from oasis import video
 from oasis.networks.inference import forward_clip
 from oasis.redundancy.samples import Frames, Sample
-from oasis.runs.limits import keep_freed_memory
 from oasis.runs.precision import exact_float32
 from oasis.runs.user_code import describe_error
 from oasis.upscale.network import load_network
@@ -62,7 +61,6 @@ def upscale(model: nn.Module, lq: Frames, device: str) -> Frames:
 
 def _main(folder: str, exchange: str, device: str, threads: str) -> None:
     torch.set_num_threads(int(threads))
-    keep_freed_memory()
     try:
         model = load_network(folder, device).model
         for name, lq in load_file(Path(exchange, "lq")).items():

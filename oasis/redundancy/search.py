@@ -133,7 +133,8 @@ class Search:
         # For the strongest acceptable precision and the next milder ones, find the strongest pruning that still fits.
         # With distillation, the next three prunings are tried too. Only the fastest mix is returned.
         ladder, mixes = self._pruning_levels(axes), list[Proposal]()
-        for precision in levels[first : first + TRADED_LEVELS] if ladder else ():
+        can_prune = bool(ladder) and (finetune > 0 or combine(Change(), ladder[0]).used < target)
+        for precision in levels[first : first + TRADED_LEVELS] if can_prune else ():
             # Only a pruning that beats the best mix so far is worth evaluating.
             bound = min((mix.expected_time for mix in mixes), default=levels[first].time)
             useful = [pruning for pruning in ladder if precision.time * pruning.time < bound]

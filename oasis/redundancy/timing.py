@@ -138,7 +138,7 @@ class Timer:
     def final_size(self) -> tuple[int, int, int]:
         """Frames, height and width of the clip on which a reduced model is timed."""
         _, height, width = self.baseline["size"]
-        return self._frames(self.workload.budget / 25 / (self.seconds_per_pixel() * height * width)), height, width
+        return self._frames(self.workload.budget / 50 / (self.seconds_per_pixel() * height * width)), height, width
 
     def release(self) -> None:
         """Free the memory of the compiled baseline."""

@@ -8,8 +8,6 @@ from functools import cached_property
 from pathlib import Path
 from typing import Any
 
-import numpy as np
-import torch
 from safetensors.torch import load_file, save_file
 from tqdm import tqdm
 
@@ -22,21 +20,19 @@ from oasis.redundancy.network import Network
 from oasis.redundancy.options import MAX_SIDE, Tolerance
 from oasis.redundancy.samples import Clips, Cropping, Frames, Sample
 from oasis.redundancy.timing import Timer, shrunk
-from oasis.redundancy.workers import Workers
-from oasis.runs.limits import available_memory
 from oasis.runs.user_code import describe_error
 
 FRAMES = 20
 """Consecutive frames of each clip."""
 MIN_CLIPS = 3
 """If the budget does not allow so many clips with whole frames, the frames are cropped."""
+FURTHER_CLIPS_SHARE = 0.5
+"""Further clips are added while all held-out clips together take at most this share of the budget."""
 MAX_PIXELS = 2**21
 """Of one output frame; the outputs of a whole clip are in memory at once."""
 BUILTIN_SIZE, GENERATED_SIZE = (96, 128), (56, 76)
 """LQ sizes of the built-in clips and of the generated ones, which no crop of the analysis has by default."""
-GENERATED_SHARE, DRAWN_FRAMES = 0.2, 4
-MIN_WORKER_SECONDS, WORKER_BYTES = 60, 4 * 2**30
-"""The original runs in workers if it takes longer than this, and each needs so much free memory."""
+GENERATED_SHARE, DRAWN_FRAMES = 0.1, 4
 HELD_OUT, SMOOTH, DRAWN = "held-out", "smooth", "drawn"
 REQUIRED = (HELD_OUT, SMOOTH)
 """The groups of clips that must be within the tolerance. Drawn frames are only reported."""
@@ -72,7 +68,7 @@ class HeldOut:
 class Verifier:
     """Chooses clips within the budget, and compares a model's outputs for them with the original's."""
 
-    workers: Workers
+    network: Network
     held_out: HeldOut
     timer: Timer
     store: runs.Store
@@ -82,14 +78,14 @@ class Verifier:
     @cached_property
     def groups(self) -> dict[str, list[Sample]]:
         """The clips by group."""
-        pixels = self.timer.workload.budget / self._seconds_per_pixel
+        pixels = self.timer.workload.budget / self.timer.seconds_per_pixel(self.network.untimed.mode)
         affordable = (
             GENERATED_SHARE * pixels / math.prod(GENERATED_SIZE) / (len(generated_clips.SMOOTH_CLIPS["test"]) + 1)
         )
         frames = min(FRAMES, max(2, int(affordable)))
         generated = replace(self.held_out.cropping, frames=frames, crop=GENERATED_SIZE, max_clips=MIN_CLIPS)
         groups = {
-            HELD_OUT: self._whole_clips((1 - GENERATED_SHARE) * pixels / FRAMES),
+            HELD_OUT: self._held_out_clips(pixels / FRAMES),
             SMOOTH: generated_clips.smooth_samples("test", generated),
             DRAWN: generated_clips.drawn_samples("test", replace(generated, frames=min(frames, DRAWN_FRAMES))),
         }
@@ -103,25 +99,19 @@ class Verifier:
         """Identifies the clips."""
         return runs.hash_of_values(clips=[clip.digest for clips in self.groups.values() for clip in clips])[:8]
 
-    @property
-    def _seconds_per_pixel(self) -> float:
-        return self.timer.seconds_per_pixel(self.workers.network.untimed.mode)
-
-    def _whole_clips(self, pixels: float) -> list[Sample]:
-        """Return as many clips as possible with whole frames, whose areas together have at most so many pixels."""
-        sizes = self.held_out.sizes
-        count = sum(total <= pixels for total in itertools.accumulate(map(math.prod, sizes)))
-        largest = MAX_PIXELS / self.held_out.cropping.scale**2
-        if count < min(MIN_CLIPS, len(sizes)):
-            count = min(MIN_CLIPS, len(sizes))
-            largest = min(largest, pixels / count)
+    def _held_out_clips(self, pixels: float) -> list[Sample]:
+        """Return the held-out clips, if the whole budget allows so many pixels for one frame of each together."""
+        sizes, largest = self.held_out.sizes, MAX_PIXELS / self.held_out.cropping.scale**2
+        totals = list(itertools.accumulate(map(math.prod, sizes)))
+        count = max(min(MIN_CLIPS, len(sizes)), sum(total <= FURTHER_CLIPS_SHARE * pixels for total in totals))
+        if totals[count - 1] > (affordable := (1 - GENERATED_SHARE) * pixels):
+            largest = min(largest, affordable / count)
         clips = zip(self.held_out.names[:count], sizes, strict=False)
         return [self.held_out.read(name, FRAMES, shrunk(size, largest)) for name, size in clips]
 
     def verify(self, upscale: Callable[[Sequence[Frames]], Iterable[Frames]]) -> Verification:
         """Score the outputs of a model; `upscale` yields one for each LQ clip."""
         all_clips = [(group, clip) for group, members in self.groups.items() for clip in members]
-        self._run_original_in_workers([clip for _, clip in all_clips])
         progress = tqdm(all_clips, "original", unit="clip", leave=False)
         clips = [(group, clip) for group, clip in progress if "error" not in self._original(clip)]
         if not any(group == HELD_OUT for group, _ in clips):
@@ -133,19 +123,6 @@ class Verifier:
         except (RuntimeError, UserError, *OUT_OF_MEMORY) as error:
             return {"error": " ".join(str(error).split())[:300] or type(error).__name__}
         return {"clips": rows}
-
-    def _run_original_in_workers(self, clips: Sequence[Sample]) -> None:
-        """Cache the original's outputs, if they take long. A clip on which a worker fails is left to this process."""
-        missing = [clip for clip in clips if self.store.get(f"original-{clip.digest}") is None]
-        seconds = self._seconds_per_pixel * sum(clip.lq[:, 0].numel() for clip in missing)
-        count = min(len(missing), available_memory() // WORKER_BYTES) if seconds > MIN_WORKER_SECONDS else 1
-        workers = self.workers.limited_to(count)
-        if workers.count > 1 and workers.engine == "local":
-            self.timer.release()
-            outputs = workers.run(_try_original, [clip.lq for clip in missing])
-            for index, frames in tqdm(outputs, "original", len(missing), unit="clip", leave=False):
-                if isinstance(frames, np.ndarray):
-                    self._original_frames(missing[index], torch.from_numpy(frames))
 
     def _original(self, clip: Sample) -> dict[str, Any]:
         """Return the original's scores for a clip, or its `error`."""
@@ -161,9 +138,10 @@ class Verifier:
 
         return self.store.record(f"original-{clip.digest}", score)
 
-    def _original_frames(self, clip: Sample, computed: Frames | None = None) -> Frames:
+    def _original_frames(self, clip: Sample) -> Frames:
         def write(path: Path) -> None:
-            frames = _run_original(self.workers.network, clip.lq) if computed is None else computed
+            with self.network.untimed.installed(self.network.model):
+                frames = fresh_process.upscale(self.network.model, clip.lq, self.network.options.device)
             save_file({"frames": frames.contiguous()}, path)
 
         return load_file(self.store.file(f"original-{clip.digest}.safetensors", write))["frames"]
@@ -178,18 +156,6 @@ class Verifier:
         height, width = clip.lq.shape[2:]
         is_whole = (height, width) in self.held_out.sizes
         return row | {"flicker_change": flicker, "size": [len(clip.lq), height, width], "whole": is_whole}
-
-
-def _run_original(network: Network, lq: Frames) -> Frames:
-    with network.untimed.installed(network.model):
-        return fresh_process.upscale(network.model, lq, network.options.device)
-
-
-def _try_original(network: Network, lq: Frames) -> np.ndarray | None:
-    try:
-        return _run_original(network, lq).numpy()  # a tensor would return through shared memory
-    except (RuntimeError, *OUT_OF_MEMORY):
-        return None
 
 
 def rows_of(verification: Verification, group: str) -> list[Mapping[str, Any]]:

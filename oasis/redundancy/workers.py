@@ -14,7 +14,7 @@ from oasis.redundancy.options import Options
 from oasis.redundancy.preparation import prepare, use_default_dtype
 from oasis.redundancy.samples import Sample
 from oasis.runs import dist
-from oasis.runs.limits import keep_freed_memory, release_memory
+from oasis.runs.limits import release_memory
 from oasis.runs.precision import exact_float32
 
 _Task = TypeVar("_Task")
@@ -25,7 +25,7 @@ _networks: dict[str, Network] = {}
 
 @dataclass(frozen=True, kw_only=True)
 class Workers:
-    """Where untimed passes run.
+    """The processes that execute variants.
 
     Attributes:
         key: Identifies the analysis; a worker of a cluster may have served another.
@@ -48,16 +48,11 @@ class Workers:
             return replace(self, count=1, engine="local")
         return replace(self, count=max(1, min(self.count, count)))
 
-    @property
-    def in_process(self) -> bool:
-        """Whether tasks run in this process, on the network itself."""
-        return (self.count, self.engine) == (1, "local")
-
     def run(
         self, function: Callable[[Network, _Task], _Result], tasks: Sequence[_Task]
     ) -> Iterator[tuple[int, _Result | dist.LostJob]]:
         """Yield the index and the result of every task as it finishes; `LostJob` if its worker kept dying."""
-        if self.in_process:
+        if (self.count, self.engine) == (1, "local"):
             yield from enumerate(function(self.network, task) for task in tasks)
             return
         release_memory()
@@ -85,7 +80,6 @@ class _Source:
         if self.key not in _networks:
             assert self.spec is not None
             torch.set_num_threads(self.threads)
-            keep_freed_memory()
             _networks.clear()
             model = loader.load(self.spec, device=self.options.device).model
             prepare(model, self.folds)

@@ -14,7 +14,6 @@ import psutil
 
 GROUPS = Path("/sys/fs/cgroup")
 OWN_GROUPS = Path("/proc/self/cgroup")
-_M_TRIM_THRESHOLD, _M_MMAP_MAX = -1, -4
 
 
 def available_cpus() -> int:
@@ -52,17 +51,6 @@ def release_memory() -> None:
     gc.collect()
     with contextlib.suppress(AttributeError, OSError, TypeError):  # other C libraries
         ctypes.CDLL(None).malloc_trim(0)
-
-
-def keep_freed_memory() -> None:
-    """Let glibc reuse large blocks; by default each is mapped anew, and its page faults slow a network on whole frames.
-
-    This cannot be undone and changes timings, so it is only for processes of our own that time nothing.
-    """
-    with contextlib.suppress(AttributeError, OSError, TypeError):  # other C libraries
-        set_option = ctypes.CDLL(None).mallopt
-        set_option(_M_MMAP_MAX, 0)
-        set_option(_M_TRIM_THRESHOLD, 2**30)
 
 
 def _control_groups() -> Iterator[Path]:

@@ -1,5 +1,3 @@
-import math
-
 import pytest
 
 from oasis.profiling.flops import count_flops
@@ -21,5 +19,4 @@ def counted_time():
         patch.setattr(timing, "MIN_ROUNDS", 1)
         patch.setattr(verification, "GENERATED_SIZE", (20, 28))
         patch.setattr(verification, "FRAMES", 5)
-        patch.setattr(verification, "MIN_WORKER_SECONDS", math.inf)
         yield

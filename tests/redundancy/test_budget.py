@@ -4,7 +4,6 @@ import math
 import shutil
 from types import SimpleNamespace
 
-import pandas as pd
 import planted
 import pytest
 import torch
@@ -30,9 +29,9 @@ def whole_clips(sizes, budget):
     lq = {f"clip-{number}": torch.zeros(30, 3, *size, dtype=torch.uint8) for number, size in enumerate(sizes)}
     cropping = Cropping(frames=3, crop=(16, 16), scale=2, max_clips=6, degradation="bicubic")
     timer = SimpleNamespace(workload=Workload(budget=budget), seconds_per_pixel=lambda mode: 1e-3)
-    workers = SimpleNamespace(network=SimpleNamespace(untimed=Deployment()))
+    network = SimpleNamespace(untimed=Deployment())
     held_out = verification.HeldOut(lq, None, list(lq), cropping)
-    verifier = verification.Verifier(workers, held_out, timer, None, False, None)
+    verifier = verification.Verifier(network, held_out, timer, None, False, None)
     return [(len(clip.lq), *clip.lq.shape[2:]) for clip in verifier.groups[verification.HELD_OUT]]
 
 
@@ -40,10 +39,10 @@ def test_a_smaller_budget_verifies_fewer_whole_clips_and_then_crops_each_within_
     monkeypatch.setattr(verification.generated_clips, "smooth_samples", lambda *_: [])
     monkeypatch.setattr(verification.generated_clips, "drawn_samples", lambda *_: [])
     sizes = [(60, 160), (160, 60), (60, 160), (60, 160)]
-    assert whole_clips(sizes, 1000) == [(20, *size) for size in sizes]
-    assert whole_clips(sizes, 750) == [(20, *size) for size in sizes[:3]]
+    assert whole_clips(sizes, 1600) == [(20, *size) for size in sizes]
+    assert whole_clips(sizes, 1500) == whole_clips(sizes, 650) == [(20, *size) for size in sizes[:3]]
     cropped = whole_clips(sizes, 400)
-    assert cropped == [(20, 44, 116), (20, 116, 44), (20, 44, 116)]
+    assert cropped == [(20, 44, 124), (20, 124, 44), (20, 44, 124)]
     assert 1e-3 * sum(map(math.prod, cropped)) <= 400 * (1 - verification.GENERATED_SHARE)
 
 
@@ -78,11 +77,11 @@ def test_a_far_slower_variant_is_timed_once(slowdown, rounds, tmp_path, monkeypa
     assert timer.compare(Runnable(variant, Deployment()))["time_ratio_lossless"] == [slowdown] * rounds
 
 
-def analyze(folder, out, **options):
+def analyze(folder):
     if not (folder / "net.py").exists():
         shutil.copy(planted.__file__, folder / "net.py")
     lq = planted.clips(3, frames=4, side=24)
-    return oasis.analyze(f"{folder / 'net.py'}:Net(dead_block=True)", lq, out=folder / out, **SMALL | options)
+    return oasis.analyze(f"{folder / 'net.py'}:Net(dead_block=True)", lq, out=folder / "out", **SMALL)
 
 
 @pytest.mark.slow
@@ -96,18 +95,8 @@ def test_the_next_run_repeats_what_ran_out_of_memory(tmp_path, monkeypatch):
         patch.setattr(execution, "build", run_out)
         patch.setattr(Timer, "compare_with_both", run_out)
         patch.setattr(fresh_process, "upscale_in_new_process", run_out)
-        failed = analyze(tmp_path, "out")
+        failed = analyze(tmp_path)
     assert "memory" in failed.findings["blocks"] and failed.findings["reduced"].startswith("none")
-    repeated = analyze(tmp_path, "out")
+    repeated = analyze(tmp_path)
     assert "memory" not in repeated.findings["blocks"] and "block" in repeated.variants.iloc[-1]["description"]
     assert repeated.variants.iloc[-1]["within_tolerance"] and (tmp_path / "out" / "reduced").is_dir()
-
-
-@pytest.mark.slow
-@pytest.mark.usefixtures("counted_time", "warm_processes")
-def test_workers_verify_against_the_same_original(tmp_path, monkeypatch):
-    alone = analyze(tmp_path, "alone")
-    monkeypatch.setattr(verification, "MIN_WORKER_SECONDS", 0)
-    monkeypatch.setattr(verification, "WORKER_BYTES", 1)
-    monkeypatch.setattr(verification, "_run_original", None)  # only the workers have it
-    pd.testing.assert_frame_equal(analyze(tmp_path, "shared", workers=2).loss_by_frame, alone.loss_by_frame)
