@@ -21,7 +21,7 @@ from warm_python import started_server
 
 # Before torch is imported: processes that share the cores (`-n 2`) wait for one another's threads otherwise.
 os.environ.setdefault("OMP_NUM_THREADS", "1")
-# Processes that tests start reuse large blocks of memory, in huge pages. Mapping each anew takes a fifth of their time.
+# Processes that tests start reuse large blocks of memory, in huge pages. Mapping each anew costs page faults.
 MALLOC = {"hugetlb": 1, "mmap_threshold": 2**30, "trim_threshold": 2**30, "top_pad": 2**26}
 os.environ.setdefault("GLIBC_TUNABLES", ":".join(f"glibc.malloc.{name}={value}" for name, value in MALLOC.items()))
 # A package index is all that tests need; users get weights from their makers.

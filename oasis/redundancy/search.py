@@ -204,7 +204,7 @@ class Search:
 
     @cached_property
     def _evaluators(self) -> dict[str, Evaluator]:
-        """The smooth clips come first: they are shorter, and most changes that fail do so on them."""
+        """The smooth clips come first: they are shorter, and a change that fails on them needs no other clips."""
         smooth = generated_clips.smooth_samples("train", static_int8.generated_cropping(self.network))
         evaluators = {"smooth": self._evaluator(smooth), "calibration": self._evaluator(self.network.calibration)}
         return {group: evaluator for group, evaluator in evaluators.items() if evaluator.samples}
