@@ -21,6 +21,7 @@ from oasis import video
 from oasis.data import builtin, opencv, weights
 from oasis.data.clips import HashingFrames
 from oasis.errors import UserError
+from oasis.runs import dist
 from oasis.runs.user_code import describe_bug
 from oasis.score import custom_meter, pairing, registry
 from oasis.score.align import check, policy
@@ -70,6 +71,18 @@ def score_clip(job: ClipJob) -> ClipScores:
     with torch_threads(job.threads), _errors_as_results(job.measures, values), _aligned_clips(job) as clips:
         return clips.scores()
     return ClipScores(values=values)
+
+
+def score_clips(
+    jobs: Sequence[ClipJob], workers: int, engine: dist.Engine = "local", device: str = "cpu"
+) -> Iterator[tuple[ClipJob, ClipScores]]:
+    """Yield each job with its scores, in order of completion. If its worker is lost, all of its metrics fail."""
+    workers = max(1, min(workers, len(jobs)))
+    for number, scores in dist.run_jobs(score_clip, jobs, workers=workers, engine=engine, device=device):
+        job = jobs[number]
+        if isinstance(scores, dist.LostJob):
+            scores = ClipScores(values=dict.fromkeys(job.measures, Result(status="failed", reason=str(scores))))
+        yield job, scores
 
 
 @contextlib.contextmanager

@@ -55,10 +55,8 @@ def run(
     if engine == "ray":  # its workers have another working directory
         jobs = [_with_absolute_paths(job) for job in jobs]
     jobs = _with_regions(jobs, state.hashes, workers, engine)
-    workers = max(1, min(workers, len(jobs)))
-    results = dist.run_jobs(clip.score_clip, jobs, workers=workers, engine=engine, device=plan.device)
     try:
-        _collect(results, jobs, state)
+        _score_jobs(jobs, state, workers, engine)
     finally:
         state.write()
     return state.done()
@@ -70,24 +68,18 @@ def _warn_of_several_videos(jobs: Sequence[ClipJob]) -> None:
         warnings.warn(f"{path} has several video streams; using the default one", stacklevel=3)
 
 
-def _collect(
-    results: Iterable[tuple[int, ClipScores | dist.LostJob]], jobs: Sequence[ClipJob], state: "_RunState"
-) -> None:
+def _score_jobs(jobs: Sequence[ClipJob], state: "_RunState", workers: int, engine: dist.Engine) -> None:
     """Store results as they arrive, show progress, and rewrite the tables periodically."""
-    lengths = [max(job.lengths, default=1) for job in jobs]
+    total = sum(max(job.lengths, default=1) for job in jobs)
     unit = "frame" if all(job.lengths for job in jobs) else "clip"
     written = 0
-    description = f"scoring {state.plan.method}"
-    with tqdm(total=sum(lengths), desc=description, unit=unit, disable=None, dynamic_ncols=True) as progress:
-        for number, scores in results:
-            job = jobs[number]
-            if isinstance(scores, dist.LostJob):
-                scores = ClipScores(values=dict.fromkeys(job.measures, Result(status="failed", reason=str(scores))))
+    with tqdm(total=total, desc=f"scoring {state.plan.method}", unit=unit, disable=None, dynamic_ncols=True) as bar:
+        for job, scores in clip.score_clips(jobs, workers, engine, state.plan.device):
             state.add(job, scores)
             if len(state.results) >= 2 * written:  # rewrite at every doubling, to keep the cost linear
                 state.write()
                 written = len(state.results)
-            progress.update(lengths[number])
+            bar.update(max(job.lengths, default=1))
 
 
 _regions: dict[str, Region | None] = {}

@@ -10,7 +10,6 @@ import numpy as np
 from oasis import video
 from oasis.data.degrade import recipes
 from oasis.errors import UserError
-from oasis.runs import dist
 from oasis.score import clip, registry
 from oasis.score.explain import borders, by_ffmpeg, matching
 from oasis.score.explain.by_ffmpeg import FilterValue
@@ -187,14 +186,10 @@ def _protocols_to_try(reported: Sequence[ReportedValue]) -> list[str]:
 
 
 def _score_clips(jobs: Sequence[ClipJob], name: str, workers: int) -> dict[str, Result]:
-    """Return the results of one metric by clip, without those whose worker was lost."""
-    jobs = [replace(job, measures=(name,)) for job in jobs]
-    answers = dict(dist.run_jobs(clip.score_clip, jobs, workers=max(1, min(workers, len(jobs)))))
-    return {
-        job.clip: answer.values[name]
-        for number, job in enumerate(jobs)
-        if not isinstance(answer := answers[number], dist.LostJob)
-    }
+    """Return the results of one metric by clip, in the order of the jobs."""
+    scored = clip.score_clips([replace(job, measures=(name,)) for job in jobs], workers)
+    results = {job.clip: scores.values[name] for job, scores in scored}
+    return {job.clip: results[job.clip] for job in jobs}
 
 
 def _nearest(candidates: Sequence[SlowMetricMatch]) -> SlowMetricMatch:

@@ -3,6 +3,7 @@
 import re
 import shlex
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 from pathlib import Path
 
 import numpy as np
@@ -14,9 +15,13 @@ from oasis import video
 from oasis.cli import main
 from oasis.data import builtin, opencv
 from oasis.files import records
+from oasis.runs import dist
+from oasis.score.clip import ClipScores
 from oasis.score.explain.borders import try_clips
 from oasis.score.explain.matching import Finding, Reading, search
+from oasis.score.explain.protocol_search import find_protocol
 from oasis.score.explain.reported import parse_value
+from oasis.score.metrics.meter import Result
 from oasis.score.request import ScoreRequest, plan
 from oasis.video.ffmpeg import ffmpeg_with_pipe
 
@@ -206,3 +211,14 @@ def test_no_command_is_offered_where_nothing_could_be_tried(pairs: Path, capsys:
     assert main(["score", *places, "--printed", "dists=0.1", "--workers", "1"]) == 1
     output = " ".join(capsys.readouterr().out.split())
     assert "dists 0.1: not tried" in output and "--metrics" not in output
+
+
+@pytest.mark.parametrize("clip", ["", "001"])
+def test_a_clip_whose_worker_died_is_not_left_out(pairs: Path, monkeypatch: pytest.MonkeyPatch, clip: str) -> None:
+    scores, lost = ClipScores(values={"gmsd@pyiqa": Result(value=0.25)}), dist.LostJob("its worker died")
+    monkeypatch.setattr(
+        dist, "run_jobs", lambda _, jobs, **options: enumerate(lost if job.clip == "001" else scores for job in jobs)
+    )
+    planned = plan(ScoreRequest(outputs=pairs / "outputs", gt=pairs / "gt"))
+    outcome = find_protocol(planned, [replace(parse_value("gmsd", "0.25"), clip=clip)], workers=1)
+    assert not outcome.explained and outcome.others[0].problem == str(lost)
