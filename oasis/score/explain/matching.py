@@ -18,7 +18,7 @@ from numpy import ndarray
 from oasis.score.explain.borders import BORDERS, TriedClip
 from oasis.score.explain.reported import ReportedValue
 from oasis.score.metrics.psnr import pool_psnr
-from oasis.score.registry import split_frames
+from oasis.score.registry import split_frames, split_name
 
 PROTOCOLS = {
     "psnr": {
@@ -214,8 +214,8 @@ def _table(readings: Sequence[Reading], reported: Sequence[ReportedValue]) -> _T
 
 
 def _possible_protocols(family: str, reported: Sequence[ReportedValue]) -> list[str]:
-    """Return the protocols of a family that reported values name, or all if they name none."""
-    stated = {value.protocol for value in reported if value.family == family} - {""}
+    """Return the protocols of a family that reported values name (without suffixes), or all if they name none."""
+    stated = {split_name(value.protocol).base for value in reported if value.family == family} - {""}
     return [name for name in PROTOCOLS[family] if not stated or name in stated]
 
 

@@ -179,10 +179,10 @@ def _try_family(
 
 
 def _protocols_to_try(reported: Sequence[ReportedValue]) -> list[str]:
-    """Return the candidate protocols of one family, the standard one first, because others may be much slower."""
-    stated = {value.protocol for value in reported}
-    possible = [metric for metric in registry.metrics_of_family(reported[0].family) if stated <= {"", metric.name}]
-    return [metric.name for metric in sorted(possible, key=lambda metric: not metric.usual)]
+    """Return the stated protocols, or else all of the family, the standard one first: others may be much slower."""
+    stated = dict.fromkeys(value.protocol for value in reported if value.protocol)
+    family = sorted(registry.metrics_of_family(reported[0].family), key=lambda metric: not metric.usual)
+    return list(stated) or [metric.name for metric in family]
 
 
 def _score_clips(jobs: Sequence[ClipJob], name: str, workers: int) -> dict[str, Result]:

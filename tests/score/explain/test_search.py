@@ -222,3 +222,19 @@ def test_a_clip_whose_worker_died_is_not_left_out(pairs: Path, monkeypatch: pyte
     planned = plan(ScoreRequest(outputs=pairs / "outputs", gt=pairs / "gt"))
     outcome = find_protocol(planned, [replace(parse_value("gmsd", "0.25"), clip=clip)], workers=1)
     assert not outcome.explained and outcome.others[0].problem == str(lost)
+
+
+def test_a_reported_psnr_may_be_named_with_suffixes(reading: Reading, clips: list[Clip]) -> None:
+    psnr, _ = by_clips(basicsr, clips, border=8)
+    assert search([reading], [parse_value("psnr@y-crop8", f"{psnr:.4f}")]).fitting[0].measures == ("psnr@y-crop8",)
+
+
+@pytest.mark.parametrize("values", [{"lpips@alex-every10": 0.25}, {"lpips@alex": 0.25, "lpips@vgg": 0.37}])
+def test_every_stated_protocol_of_a_slow_metric_is_tried(
+    pairs: Path, monkeypatch: pytest.MonkeyPatch, values: dict[str, float]
+) -> None:
+    scores = ClipScores(values={name: Result(value=value) for name, value in values.items()})
+    monkeypatch.setattr("oasis.score.clip.score_clip", lambda job: scores)
+    planned = plan(ScoreRequest(outputs=pairs / "outputs", gt=pairs / "gt"))
+    outcome = find_protocol(planned, [parse_value(name, str(value)) for name, value in values.items()], workers=1)
+    assert outcome.explained and [match.name for match in outcome.others] == list(values)
