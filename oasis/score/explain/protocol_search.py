@@ -223,8 +223,7 @@ def describe_input(plan: Plan) -> str:
     if job is None or job.lq is None or job.reference is None:
         return ""
     gt, lq = (next(iter(video.frame_arrays(path))) for path in (job.reference, job.lq))
-    scale = gt.shape[0] // lq.shape[0]
-    if scale != recipes.SCALE or any(side % scale for side in gt.shape[:2]) or gt.shape[0] // scale != lq.shape[0]:
+    if gt.shape[:2] != (recipes.SCALE * lq.shape[0], recipes.SCALE * lq.shape[1]):
         return f"the input ({lq.shape[1]}x{lq.shape[0]}) is not a quarter of the size of the ground truth"
     off = {
         name: float(np.abs(make(gt).astype(int) - lq).mean())

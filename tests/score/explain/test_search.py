@@ -19,7 +19,7 @@ from oasis.runs import dist
 from oasis.score.clip import ClipScores
 from oasis.score.explain.borders import try_clips
 from oasis.score.explain.matching import Finding, Reading, search
-from oasis.score.explain.protocol_search import find_protocol
+from oasis.score.explain.protocol_search import describe_input, find_protocol
 from oasis.score.explain.reported import parse_value
 from oasis.score.metrics.meter import Result
 from oasis.score.request import ScoreRequest, plan
@@ -238,3 +238,9 @@ def test_every_stated_protocol_of_a_slow_metric_is_tried(
     planned = plan(ScoreRequest(outputs=pairs / "outputs", gt=pairs / "gt"))
     outcome = find_protocol(planned, [parse_value(name, str(value)) for name, value in values.items()], workers=1)
     assert outcome.explained and [match.name for match in outcome.others] == list(values)
+
+
+def test_an_input_of_another_width_is_described_by_its_size(pairs: Path, tmp_path: Path) -> None:
+    video.write_clip(tmp_path / "000.mkv", video.frames_to_tensor(np.zeros((1, 24, 30, 3), np.uint8)), 25)
+    request = ScoreRequest(outputs=pairs / "outputs", gt=pairs / "gt", lq=tmp_path)
+    assert "30x24" in describe_input(plan(request))
