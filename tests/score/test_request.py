@@ -4,6 +4,7 @@ from pathlib import Path
 
 import pytest
 
+from oasis.score import registry
 from oasis.score.request import ScoreRequest, plan
 
 
@@ -54,3 +55,8 @@ def test_clips_without_an_input_are_named(tmp_path: Path) -> None:
     gt, outputs = (clips(tmp_path / root, "a", "b") for root in ("set", "results"))
     asked = ScoreRequest(outputs=outputs, gt=gt, lq=clips(tmp_path / "lq", "a", "c"))
     assert plan(asked).notes == (f"{tmp_path / 'lq'}: no input for: b",)
+
+
+@pytest.mark.parametrize("family", ["ewarp", "ewarp_excess"])
+def test_a_hyphenated_name_belongs_to_the_longest_family(family: str) -> None:
+    assert registry.parse_names(f"{family}-dis-full-occ-x1000") == (f"{family}@dis-full-occ-x1000",)

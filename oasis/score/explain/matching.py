@@ -50,7 +50,7 @@ PROTOCOLS = {
     },
 }
 """The cost of each protocol; those of most papers cost 0."""
-TOGETHER = {
+TOGETHER = (
     ("psnr@y", "ssim@y"),
     ("psnr@rgb", "ssim@rgb"),
     ("psnr@pyiqa", "ssim@pyiqa"),
@@ -65,8 +65,8 @@ TOGETHER = {
     ("psnr@rgb", "ssim@torchmetrics"),
     ("psnr@rgb", "ssim@pytorch-ssim"),
     ("psnr@y-rounded", "ssim@y"),
-}
-"""Pairs that one script computes. They cost the maximum of both; other pairs cost the sum plus one."""
+)
+"""Pairs that one script computes, the usual first. They cost the maximum of both; others cost the sum plus one."""
 FRAMES = {"": 0, "-skip1": 1, "-skip2": 1, **dict.fromkeys(("-skip3", "-skip4", "-skip5"), 2)}
 FRAMES |= dict.fromkeys((f"-first{count}" for count in (5, 7, 10, 20, 25, 30, 31, 32, 50, 100)), 2)
 MEANS = {"clips": 0, "frames": 1, "pooled": 2}

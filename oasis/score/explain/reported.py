@@ -111,11 +111,10 @@ def _family(name: str, where: str) -> tuple[str, str]:
         full = registry.find(name.lower()).name
         return full.partition("@")[0], full
     word = re.sub(r"[^a-z0-9]", "", name.casefold())
-    families = sorted({metric.partition("@")[0] for metric in registry.METRICS}, key=len, reverse=True)
-    for family in families:
+    for family in registry.FAMILIES:
         if re.match(rf"{family.replace('_', '')}(?![a-z]{{3}})", word):
             return family, ""
-    suggestion = registry.suggest(word, families) or f"; choose from {', '.join(sorted(families))}"
+    suggestion = registry.suggest(word, registry.FAMILIES) or f"; choose from {', '.join(sorted(registry.FAMILIES))}"
     raise UserError(f"{where}: {name!r} is not a metric{suggestion}")
 
 

@@ -228,7 +228,8 @@ _PROFILES = _read_yaml("profiles.yaml")
 PROFILES = {name: Profile(name=name, **entry) for name, entry in _PROFILES["profiles"].items()}
 IRREPRODUCIBLE: list[dict[str, Any]] = _PROFILES["irreproducible"]
 """Published columns whose code was never released: shown as reported, never compared with ours."""
-_FAMILIES = {name.partition("@")[0] for name in METRICS}
+FAMILIES = sorted({name.partition("@")[0] for name in METRICS}, key=len, reverse=True)
+"""The families of metrics, longest first, so that a search by prefix finds ewarp_excess before ewarp."""
 WITH_CROP = tuple(name for name in METRICS if name.startswith(("psnr@", "ssim@")) and not name.endswith("@tecogan"))
 """Metrics that can leave out a border, as in "psnr@y-crop4"."""
 ALL_FRAMES = slice(None)
@@ -374,8 +375,8 @@ def _metric_by_alias(word: str) -> str | None:
     """Resolve an alternative spelling such as lpips-vgg. Raises UserError for unsupported variants."""
     if word in NAMES_OF_PYIQA:
         return NAMES_OF_PYIQA[word]
-    family = next((name for name in _FAMILIES if re.match(rf"{name}[^a-z]", word)), None)
-    if family in (None, word) or word in _FAMILIES:
+    family = next((name for name in FAMILIES if re.match(rf"{name}[^a-z]", word)), None)
+    if family is None or word in FAMILIES:
         if re.match(rf"({OTHERS_OF_PYIQA})(?![a-z])", word):
             raise UserError(f"pyiqa's {word!r} is not supported; `oasis metrics` lists the available metrics")
         return None
@@ -394,5 +395,5 @@ def _metric_of_family(word: str) -> str:
     if members:
         names = ", ".join(metric.name for metric in members)
         raise UserError(f"{word!r} has several protocols and no default; choose one of {names}")
-    known, suggestion = ", ".join(PROFILES), suggest(word, {*PROFILES, *_FAMILIES})
+    known, suggestion = ", ".join(PROFILES), suggest(word, {*PROFILES, *FAMILIES})
     raise UserError(f"{word!r} is neither a profile ({known}) nor a metric from `oasis metrics`{suggestion}")

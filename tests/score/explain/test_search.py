@@ -18,7 +18,7 @@ from oasis.files import records
 from oasis.runs import dist
 from oasis.score.clip import ClipScores
 from oasis.score.explain.borders import try_clips
-from oasis.score.explain.matching import Finding, Reading, search
+from oasis.score.explain.matching import Finding, Reading, search, value_of
 from oasis.score.explain.protocol_search import describe_input, find_protocol
 from oasis.score.explain.reported import parse_value
 from oasis.score.metrics.meter import Result
@@ -244,3 +244,10 @@ def test_an_input_of_another_width_is_described_by_its_size(pairs: Path, tmp_pat
     video.write_clip(tmp_path / "000.mkv", video.frames_to_tensor(np.zeros((1, 24, 30, 3), np.uint8)), 25)
     request = ScoreRequest(outputs=pairs / "outputs", gt=pairs / "gt", lq=tmp_path)
     assert "30x24" in describe_input(plan(request))
+
+
+def test_a_psnr_alone_is_paired_with_its_usual_ssim(reading: Reading, clips: list[Clip]) -> None:
+    """psnr@rgb has four partners."""
+    psnr, ssim = by_clips(rgb_basicsr, clips)
+    candidate = search([reading], [parse_value("psnr@rgb", f"{psnr:.4f}")]).fitting[0]
+    assert value_of(candidate, [parse_value("ssim", "0")]) == pytest.approx([ssim], abs=2e-5)
