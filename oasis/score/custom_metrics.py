@@ -50,11 +50,11 @@ class CustomMetric:
 
     def load(self) -> Function:
         """Return the function. Raises ValueError if it cannot be loaded."""
-        return _load(self.source)[0] if isinstance(self.source, str) else self.source
+        return _load(self.source).function if isinstance(self.source, str) else self.source
 
     def scope(self) -> ImportScope:
         """Return the imports that the function needs while it runs."""
-        return _load(self.source)[2] if isinstance(self.source, str) else ImportScope()
+        return _load(self.source).scope if isinstance(self.source, str) else ImportScope()
 
 
 def entry_points() -> dict[str, str]:
@@ -114,17 +114,17 @@ def _resolve_word(word: str) -> CustomMetric | None:
     if module.endswith(".py"):
         module = str(files.existing_path(Path(module).expanduser()).absolute())
     source = f"{module}:{attribute}"
-    function, sha256, _ = _load(source)
+    function, _, hashes = _load(source)
+    sha256 = files.sha256_of_text(f"{' '.join(hashes.values())} {attribute} {getattr(function, 'version', '')}")
     return CustomMetric(name=_table_name(attribute if ":" in word else word, function), source=source, sha256=sha256)
 
 
-def _load(source: str) -> tuple[Function, str, ImportScope]:
-    """Return the function at FILE:NAME or MODULE:NAME, the hash of `CustomMetric`, and the function's imports."""
+def _load(source: str) -> _Loaded:
+    """Return the function at FILE:NAME or MODULE:NAME, importing it again if its files have changed."""
     cached = _LOADED.get(source)  # a metric may load a network, and every clip asks for it
     if cached is None or cached.hashes != _hashes_of(cached.hashes):
         cached = _LOADED[source] = _import(source)
-    name, version = source.rpartition(":")[2], getattr(cached.function, "version", "")
-    return cached.function, files.sha256_of_text(f"{' '.join(cached.hashes.values())} {name} {version}"), cached.scope
+    return cached
 
 
 def _hashes_of(paths: Iterable[Path]) -> dict[Path, str]:

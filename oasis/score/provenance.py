@@ -42,15 +42,11 @@ def sources_of(module: str) -> dict[str, str]:
 
 def environment(device: str, threads: int) -> dict[str, Any]:
     """Return the packages and the hardware."""
-    if device == "cuda":
-        import torch
-
-        device = f"cuda: {torch.cuda.get_device_name()}"
     return {
         "python": platform.python_version(),
         "machine": platform.machine(),
         "packages": {name: _installed_version(name) for name in PACKAGES},
-        "device": device,
+        "device": f"cuda: {runs.device_name(device)}" if device == "cuda" else device,
         "threads": threads,
     }
 

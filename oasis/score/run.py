@@ -47,13 +47,11 @@ def run(
     nor the engine changes them.
     """
     state = _RunState(plan, out, per_frame)
-    jobs = [job for job in map(state.missing_job, plan.jobs) if job is not None]
+    jobs = state.load_cached()
     state.cache.adopt_legacy_records()
     total = sum(len(job.measures) for job in plan.jobs)
     runs.log_cached(out, total - sum(len(job.measures) for job in jobs), total)
     _warn_of_several_videos(jobs)
-    if engine == "ray":  # its workers have another working directory
-        jobs = [_with_absolute_paths(job) for job in jobs]
     jobs = _with_regions(jobs, state.hashes, workers, engine)
     try:
         _score_jobs(jobs, state, workers, engine)
@@ -92,7 +90,11 @@ def _with_regions(
     """Add to each job the regions that the other methods' outputs cover, computing each region only once."""
     others = [_jobs_of_others(job, hashes.get(job.clip)) if job.regions is None else [] for job in jobs]
     missing = {key: other for pairs in others for key, other in pairs if key not in _regions}
-    _find_regions(missing, workers, engine)
+    keys, workers = list(missing), max(1, min(workers, len(missing)))
+    results = dist.run_jobs(clip.find_region, list(missing.values()), workers=workers, engine=engine)
+    progress = tqdm(results, desc="finding the common region", total=len(keys), unit="clip", delay=1, disable=None)
+    for number, region in progress:
+        _regions[keys[number]] = None if isinstance(region, dist.LostJob) else region
     return [
         replace(job, regions=tuple(_regions[key] for key, _ in pairs)) if pairs else job
         for job, pairs in zip(jobs, others, strict=True)
@@ -109,15 +111,6 @@ def _jobs_of_others(job: ClipJob, hashes: Mapping[str, str] | None) -> list[tupl
         (f"{same} {hashes[f'other {index}']} {shared}", replace(job, output=path, others=()))
         for index, path in enumerate(job.others)
     ]
-
-
-def _find_regions(jobs: Mapping[str, ClipJob], workers: int, engine: dist.Engine) -> None:
-    """Compute the region that each job's output covers, and store it in `_regions` under the job's key."""
-    keys = list(jobs)
-    results = dist.run_jobs(clip.find_region, [*jobs.values()], workers=max(1, min(workers, len(jobs))), engine=engine)
-    progress = tqdm(results, desc="finding the common region", total=len(jobs), unit="clip", delay=1, disable=None)
-    for number, region in progress:
-        _regions[keys[number]] = None if isinstance(region, dist.LostJob) else region
 
 
 FILES = ("scores.csv", "summary.csv", "clips.csv", "frames.csv")
@@ -141,8 +134,7 @@ def check_overwrite(plan: Plan, out: Path, table: Path | None = None, *, any_sco
 
 def preview(plan: Plan, out: Path) -> list[str]:
     """Describe what a run would do."""
-    state = _RunState(plan, out, per_frame=False)
-    remaining = [job for job in map(state.missing_job, plan.jobs) if job is not None]
+    remaining = _RunState(plan, out, per_frame=False).load_cached()
     missing_values = sum(len(job.measures) for job in remaining)
     without_output = [job.clip for job in plan.jobs if job.output is None]
     return [
@@ -165,22 +157,26 @@ class _RunState:
         self.results: dict[str, ClipScores] = {}
         self.hashes: dict[str, dict[str, str]] = {}
 
-    def missing_job(self, job: ClipJob) -> ClipJob | None:
-        """Load the stored results of a job, and return a job for the missing metrics, None if there are none."""
+    def load_cached(self) -> list[ClipJob]:
+        """Load the cached results, and return jobs for the metrics that are still missing."""
+        jobs = [replace(job, measures=self._load_clip(job)) for job in self.plan.jobs]
+        return [job for job in jobs if job.measures]
+
+    def _load_clip(self, job: ClipJob) -> tuple[str, ...]:
+        """Load the cached results of a job, and return its other metrics."""
         try:
             self.hashes[job.clip] = {
                 name: folders.hash_clip_files(path) if path else "" for name, path in _paths_of_job(job).items()
             }
         except (OSError, ValueError):  # unreadable; scoring reports the reason
-            return job
+            return job.measures
         values: dict[str, Result] = {}
         for name in job.measures:
             record = self.cache.get(job, name, self.hashes[job.clip])
             if record is not None:
                 values[name] = Result(**record["result"])
                 self.results[job.clip] = ClipScores(facts=ClipFacts(**record["facts"]), values=values)
-        missing = tuple(name for name in job.measures if name not in values)
-        return replace(job, measures=missing) if missing else None
+        return tuple(name for name in job.measures if name not in values)
 
     def add(self, job: ClipJob, answer: ClipScores) -> None:
         """Record the results of a job, and cache them.
@@ -206,7 +202,7 @@ class _RunState:
         means = [vars(registry.find(mean.measure)) | vars(mean) for mean in self._metric_means(scores)]
         columns = ("measure", "mean", "n_ok", "n_expected", "unit", "better")
         self._write_csv("summary.csv", columns, ([mean[name] for name in columns] for mean in means))
-        rows = ((name, *asdict(clip_scores.facts).values()) for name, clip_scores in self._scored_clips())
+        rows = ((name, *asdict(facts).values()) for name, facts in self._facts_by_clip().items())
         self._write_csv("clips.csv", ("clip", *(fact.name for fact in fields(ClipFacts))), rows)
         if self.per_frame:
             self._write_csv("frames.csv", ("method", "dataset", "clip", "measure", "frame", "value"), self._frames())
@@ -216,29 +212,26 @@ class _RunState:
 
     def scores(self) -> Iterator[Score]:
         """Yield the rows so far, in the order of the plan."""
-        for name, clip_scores in self._scored_clips():
-            for metric in self.plan.measures:
-                result = clip_scores.values.get(metric)
-                if result is None:
-                    continue
-                yield Score(
-                    method=self.plan.method,
-                    dataset=self.plan.card.name,
-                    clip=name,
-                    measure=metric,
-                    version=registry.find(metric).version,
-                    status=result.status,
-                    value=result.value if result.status == "ok" else None,
-                    frames=len(result.series),
-                    align=self.plan.jobs[0].policy,
-                    output_sha256=clip_scores.facts.output_sha256,
-                    reference_sha256=clip_scores.facts.reference_sha256,
-                    reason=" ".join(result.reason.split()),  # one line
-                )
+        for name, metric, result in self._results_in_order():
+            facts = self.results[name].facts
+            yield Score(
+                method=self.plan.method,
+                dataset=self.plan.card.name,
+                clip=name,
+                measure=metric,
+                version=registry.find(metric).version,
+                status=result.status,
+                value=result.value if result.status == "ok" else None,
+                frames=len(result.series),
+                align=self.plan.jobs[0].policy,
+                output_sha256=facts.output_sha256,
+                reference_sha256=facts.reference_sha256,
+                reason=" ".join(result.reason.split()),  # one line
+            )
 
     def fingerprint(self) -> dict[str, Any]:
         """Return what determines the values: data, code, packages, metrics and weights."""
-        facts = {name: clip_scores.facts for name, clip_scores in self._scored_clips()}
+        facts = self._facts_by_clip()
         return {
             "method": self.plan.method,
             "dataset": self.plan.card.name,
@@ -255,7 +248,7 @@ class _RunState:
     def done(self) -> ScoreOutcome:
         """Return the outcome for the user."""
         scores = list(self.scores())
-        parts = [(name, clip_scores.facts.alignment.partition("; ")[0]) for name, clip_scores in self._scored_clips()]
+        parts = [(name, facts.alignment.partition("; ")[0]) for name, facts in self._facts_by_clip().items()]
         means = self._metric_means(scores)
         if self.plan.mean == "clips":
             means = summary.with_intervals(means, scores)
@@ -280,27 +273,25 @@ class _RunState:
         means = summary.metric_means(scores, profile.clip_digits if profile else None, by_frames=by_frames)
         return [replace(mean, n_expected=len(self.plan.jobs)) for mean in means]
 
-    def _scored_clips(self) -> Iterator[tuple[str, ClipScores]]:
-        return ((job.clip, self.results[job.clip]) for job in self.plan.jobs if job.clip in self.results)
+    def _facts_by_clip(self) -> dict[str, ClipFacts]:
+        return {job.clip: self.results[job.clip].facts for job in self.plan.jobs if job.clip in self.results}
+
+    def _results_in_order(self) -> Iterator[tuple[str, str, Result]]:
+        """Yield the clip, metric and result of all values so far, in the order of the plan."""
+        for name in self._facts_by_clip():
+            values = self.results[name].values
+            yield from ((name, metric, values[metric]) for metric in self.plan.measures if metric in values)
 
     def _frames(self) -> Iterator[tuple[object, ...]]:
-        for name, clip_scores in self._scored_clips():
-            for metric in self.plan.measures:
-                result = clip_scores.values.get(metric, Result())
-                for frame, value in zip(result.numbers, result.series, strict=True):
-                    yield self.plan.method, self.plan.card.name, name, metric, frame, value
+        for name, metric, result in self._results_in_order():
+            for frame, value in zip(result.numbers, result.series, strict=True):
+                yield self.plan.method, self.plan.card.name, name, metric, frame, value
 
 
 def _describe_gt_copies(scores: Sequence[Score]) -> Iterator[str]:
     copies = {row.clip for row in scores if row.output_sha256 and row.output_sha256 == row.reference_sha256}
     if copies:
         yield f"{shorten_list(copies)}: the output is a pixel-identical copy of its ground truth"
-
-
-def _with_absolute_paths(job: ClipJob) -> ClipJob:
-    paths = {name: path and path.absolute() for name, path in _paths_of_job(job).items()}
-    others = tuple(path.absolute() for path in job.others)
-    return replace(job, output=paths["output"], others=others, reference=paths["reference"], lq=paths["lq"])
 
 
 def _paths_of_job(job: ClipJob) -> dict[str, Path | None]:

@@ -79,8 +79,9 @@ def _guess_naming_rules(outputs: Path, gt: Path) -> tuple[str, ...]:
     if len(names) == 1 or names.keys() & gt_clips.keys():
         return ()
     rules = [name.replace(clip, "{clip}", 1) for clip in gt_clips for name in names if clip in name]
-    if rules and rules.count(rule := max(rules, key=rules.count)) == min(len(names), len(gt_clips)):
-        return (rule,)
+    most_common = (max(rules, key=rules.count),) if rules else ()
+    if most_common and rules.count(most_common[0]) == min(len(names), len(gt_clips)):
+        return most_common
     pairs = pairing.pair_clips_by_name(names, gt_clips)
     if pairs:
         name, clip = min(pairs.items())
@@ -89,4 +90,4 @@ def _guess_naming_rules(outputs: Path, gt: Path) -> tuple[str, ...]:
             f"{name} with {clip}",
             stacklevel=3,
         )
-    return tuple(f"{name}={clip}" for name, clip in pairs.items()) or ((max(rules, key=rules.count),) if rules else ())
+    return tuple(f"{name}={clip}" for name, clip in pairs.items()) or most_common
