@@ -10,7 +10,7 @@ import math
 import os
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field, replace
-from typing import Any
+from unittest import mock
 
 import numpy as np
 from jaxtyping import Float32, Float64
@@ -53,19 +53,14 @@ def try_clips(plan: Plan, workers: int, **changes: object) -> list[TriedClip]:
     """Score the clips of a plan by every protocol, in the plan's order; `changes` are fields of its jobs."""
     jobs = [replace(job, measures=(), **changes) for job in plan.jobs]  # type: ignore[arg-type]
     # Limit the workers to one BLAS thread, because a second one slows down small products.
-    stated = "OPENBLAS_NUM_THREADS" in os.environ
-    os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")
-    try:
-        answers = dist.run_jobs(try_clip, jobs, workers=max(1, min(workers, len(jobs))))
-        progress = tqdm(answers, desc="trying protocols", total=len(jobs), unit="clip", disable=None, leave=False)
-        tried: dict[int, Any] = dict(progress)
-    finally:
-        if not stated:
-            del os.environ["OPENBLAS_NUM_THREADS"]
-    for index, answer in tried.items():
-        if isinstance(answer, dist.LostJob):
-            tried[index] = TriedClip(clip=jobs[index].clip, problem=str(answer))
-    return [tried[index] for index in range(len(jobs))]
+    with mock.patch.dict(os.environ):
+        os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")
+        results = dist.run_jobs(try_clip, jobs, workers=max(1, min(workers, len(jobs))))
+        tried = dict(tqdm(results, desc="trying protocols", total=len(jobs), unit="clip", disable=None, leave=False))
+    return [
+        TriedClip(clip=jobs[index].clip, problem=str(result)) if isinstance(result, dist.LostJob) else result
+        for index, result in sorted(tried.items())
+    ]
 
 
 def try_clip(job: ClipJob) -> TriedClip:

@@ -1,7 +1,6 @@
 """PSNR and SSIM from ffmpeg's filters, which work on the stored planes and use other SSIM windows."""
 
 import glob
-import itertools
 import math
 import re
 import shlex
@@ -50,8 +49,7 @@ def _filter_value(reported: ReportedValue, part: str, lines: Mapping[str, Mappin
 
 
 def _arguments(output: Path, reference: Path) -> list[str]:
-    inputs = itertools.chain.from_iterable(map(_input, (output, reference)))
-    return [*inputs, "-lavfi", "[0:v][1:v]psnr;[0:v][1:v]ssim", "-f", "null", "-"]
+    return [*_input(output), *_input(reference), "-lavfi", "[0:v][1:v]psnr;[0:v][1:v]ssim", "-f", "null", "-"]
 
 
 def _input(path: Path) -> list[str]:

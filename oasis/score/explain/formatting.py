@@ -27,20 +27,15 @@ def answer(plan: Plan, outcome: Outcome, command: Sequence[str], input_note: str
     argv = [*command, "--metrics", ",".join(dict.fromkeys(names))]
     if chosen:
         argv += [*chosen.reading.options, *(["--mean", "frames"] if chosen.mean == "frames" else [])]
-    line = shlex.join(argv)
     verdict = list(_verdict(outcome, chosen, input_note))
     lines = [*_wrap(*verdict), "", *_table(outcome, chosen)]
-    if finding and finding.explained and chosen and (alternatives := list(_alternatives(finding, chosen))):
+    if finding and finding.explained and (alternatives := list(_alternatives(finding))):
         lines += ["", *_wrap(*alternatives)]
-    if names:
-        lines += ["", "This command uses that protocol:", f"  {line}"]
     read = outcome.readings[0].clips if outcome.readings else plan.jobs
     clips = "1 clip" if len(read) == 1 else f"{len(read)} clips"
     frames = f", {sum(clip.frames for clip in outcome.readings[0].clips)} frames" if outcome.readings else ""
     paragraph = f"I scored the outputs ({clips}{frames}) with oasis-vsr {oasis.__version__}. {' '.join(verdict)}"
-    if names:
-        paragraph += f" Command: `{line}`"
-    return [*lines, "", "To paste into an issue:", *_wrap(paragraph, indent="  ")]
+    return lines + _command_and_paragraph(shlex.join(argv) if names else "", paragraph)
 
 
 def _answer_of_ffmpeg(plan: Plan, outcome: Outcome) -> list[str]:
@@ -55,18 +50,17 @@ def _answer_of_ffmpeg(plan: Plan, outcome: Outcome) -> list[str]:
     rows += [
         (match.reported.clip or "mean", match.part, match.reported.text, f"{match.value:.6g}") for match in matches
     ]
-    line = by_ffmpeg.command(plan)
-    return [
-        *_wrap(sentence),
-        "",
-        *(f"  {row}" for row in tables.align_columns(rows)),
-        "",
-        "This command uses that protocol, one clip at a time:",
-        f"  {line}",
-        "",
-        "To paste into an issue:",
-        *_wrap(f"{sentence} Command: `{line}`", indent="  "),
-    ]
+    lines = [*_wrap(sentence), "", *(f"  {row}" for row in tables.align_columns(rows))]
+    return lines + _command_and_paragraph(by_ffmpeg.command(plan), sentence, ", one clip at a time")
+
+
+def _command_and_paragraph(command: str, paragraph: str, how: str = "") -> list[str]:
+    """Format the end of an answer: the command, unless it is empty, and a paragraph to paste."""
+    lines = []
+    if command:
+        lines += ["", f"This command uses that protocol{how}:", f"  {command}"]
+        paragraph += f" Command: `{command}`"
+    return [*lines, "", "To paste into an issue:", *_wrap(paragraph, indent="  ")]
 
 
 def _verdict(outcome: Outcome, chosen: Candidate | None, input_note: str) -> Iterator[str]:
@@ -96,7 +90,7 @@ def _verdict_on_psnr_and_ssim(finding: Finding) -> Iterator[str]:
             f"{share} wrong values would match such an uncommon protocol by coincidence. More digits, "
             "another metric or per-clip values would settle it."
         )
-    yield f"The closest common protocol is {_describe(finding.nearest)}. {_describe_residual(finding, finding.nearest)}"
+    yield f"The closest common protocol is {_describe(finding.nearest)}. {_describe_residual(finding)}"
     yield "The remaining difference must come from the outputs: other weights, another input, or lossy compression."
 
 
@@ -126,9 +120,9 @@ def _describe(candidate: Candidate) -> str:
     return " and ".join(candidate.measures) + (f" ({', '.join(parts)})" if parts else "")
 
 
-def _describe_residual(finding: Finding, chosen: Candidate) -> str:
+def _describe_residual(finding: Finding) -> str:
     parts = []
-    for reported, value in zip(finding.reported[:4], chosen.values, strict=False):
+    for reported, value in zip(finding.reported[:4], finding.nearest.values, strict=False):
         digits = max(_digits(reported.unit), 2)
         unit = registry.metrics_of_family(reported.family)[0].unit
         size = f"{abs(reported.value - value):.{digits}f}{f' {unit}' if unit else ''}"
@@ -151,19 +145,22 @@ def _table(outcome: Outcome, chosen: Candidate | None) -> list[str]:
     return [f"  {line}" for line in tables.align_columns(rows)]
 
 
-def _alternatives(finding: Finding, chosen: Candidate) -> Iterator[str]:
-    """Describe other protocols that give the same digits, and which value would distinguish them from `chosen`."""
-    alternatives = [other for other in finding.fitting[1:] if other.cost <= chosen.cost + 1][:3]
-    same = [other for other in alternatives if _difference(finding, chosen, other)[0] < 0.05]
-    if same:
-        yield f"Practically identical: {'; '.join(map(_describe, same))}."
+def _alternatives(finding: Finding) -> Iterator[str]:
+    """Describe other protocols that give the same digits, and which value would distinguish them from the best."""
+    alternatives = [other for other in finding.fitting[1:] if other.cost <= finding.best.cost + 1][:3]
+    same, distinguishable = [], []
     for other in alternatives:
-        if other in same:
+        size, where, one, two = _difference(finding, finding.best, other)
+        if size < 0.05:
+            same.append(_describe(other))
             continue
-        _, where, one, two = _difference(finding, chosen, other)
         digits = min(6, max(2, math.ceil(-math.log10(abs(one - two) + 1e-9)) + 1))
         verb = "match" if len(other.names) > 1 else "matches"
-        yield f"{_describe(other)} also {verb}. {where} distinguishes them: {two:.{digits}f}, not {one:.{digits}f}."
+        values = f"{two:.{digits}f}, not {one:.{digits}f}"
+        distinguishable.append(f"{_describe(other)} also {verb}. {where} distinguishes them: {values}.")
+    if same:
+        yield f"Practically identical: {'; '.join(same)}."
+    yield from distinguishable
 
 
 def _difference(finding: Finding, one: Candidate, two: Candidate) -> tuple[float, str, float, float]:

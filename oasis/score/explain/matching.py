@@ -303,14 +303,16 @@ def _false_match_rate(
 
 def value_of(candidate: Candidate, queries: Sequence[ReportedValue]) -> list[float]:
     """Return a candidate's results for other values, with NaN for metrics that it has no protocol for."""
-    names = _protocols_by_family(candidate)
-    protocols = [[names[family]] for family in PROTOCOLS if family in names]
-    inside = [query for query in queries if query.family in names]
-    columns = _values_of_protocols(candidate.reading.clips, inside, protocols, candidate.frames, candidate.mean)
+    means_by_family = {
+        family: _means_by_clip(candidate.reading.clips, name, candidate.frames, candidate.mean)
+        for family, name in _protocols_by_family(candidate).items()
+    }
     border = BORDERS.index(candidate.border)
-    values = [value for column in columns for table in column.values() for value in table[border]]
-    by_value = dict(zip([query for family in names for query in inside if query.family == family], values, strict=True))
-    return [float(by_value.get(query, math.nan)) for query in queries]
+    values = []
+    for query in queries:
+        means = means_by_family.get(query.family)
+        values.append(float(means[query.clip][border]) if means else math.nan)
+    return values
 
 
 def _protocols_by_family(candidate: Candidate) -> dict[str, str]:

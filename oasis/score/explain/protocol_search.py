@@ -38,9 +38,14 @@ class SlowMetricMatch:
     problem: str = ""
 
     @property
+    def distance(self) -> float:
+        """The distance of the scaled value from the reported one; infinite if there is no value."""
+        return math.inf if self.problem else abs(self.value * self.factor - self.reported.value)
+
+    @property
     def fits(self) -> bool:
         """Whether the scaled value matches the reported one."""
-        return abs(self.value * self.factor - self.reported.value) <= 0.5 * self.reported.unit + 2e-4 * self.factor
+        return self.distance <= 0.5 * self.reported.unit + 2e-4 * self.factor
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -193,11 +198,7 @@ def _score_clips(jobs: Sequence[ClipJob], name: str, workers: int) -> dict[str, 
 
 
 def _nearest(candidates: Sequence[SlowMetricMatch]) -> SlowMetricMatch:
-    return min(candidates, key=lambda other: (not other.fits, bool(other.problem), _distance(other)))
-
-
-def _distance(other: SlowMetricMatch) -> float:
-    return math.inf if other.problem else abs(other.value * other.factor - other.reported.value)
+    return min(candidates, key=lambda match: (not match.fits, match.distance))
 
 
 def _compare(
