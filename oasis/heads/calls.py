@@ -48,8 +48,8 @@ class AttentionCall:
 
     module: str
     layer: int | None
-    forward: int
-    step: int
+    forward: int = 0
+    step: int = 0
     query: Float[Tensor, "b heads n d"]
     key: Float[Tensor, "b heads m d"]
     value: Float[Tensor, "b heads m e"]
@@ -187,8 +187,7 @@ class AttentionCall:
         else:  # arbitrary scores are the product of themselves and the identity
             query = self.scores(heads=heads).clamp(min=MASKED).to(value)
             key = torch.eye(query.shape[-1]).to(value).expand(*query.shape[:2], -1, -1)
-        width = max(query.shape[-1], value.shape[-1])
-        return _widen(query, width) * width**0.5, _widen(key, width), _widen(value, width)
+        return _of_one_width(query, key, value, scale=1.0)
 
     def ordered(self, heads: slice | list[int] = slice(None)) -> tuple[Heads, Heads, Heads]:
         """Return `products` with the grid's tokens last, as patterns expect. The grid must be known."""
@@ -399,8 +398,7 @@ def _of_one_width(query: Tensor, key: Tensor, value: Tensor, scale: float) -> tu
     dtype = torch.promote_types(torch.promote_types(query.dtype, key.dtype), value.dtype)  # mixed under autocast
     factor = scale * width**0.5
     query = query if abs(factor - 1) < 1e-6 else query * factor
-    query, key, value = (_widen(x.to(dtype), width) for x in (query, key, value))
-    return query, key, value
+    return _widen(query.to(dtype), width), _widen(key.to(dtype), width), _widen(value.to(dtype), width)
 
 
 def _widen(tensor: Tensor, width: int) -> Tensor:

@@ -184,8 +184,6 @@ def as_probe(observe: Observer, grid: Grid, backend: str) -> Probe:
         call = AttentionCall(
             module=f"blocks.{layer}",
             layer=layer,
-            forward=0,
-            step=0,
             query=query,
             key=key,
             value=value,

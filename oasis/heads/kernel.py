@@ -12,8 +12,8 @@ from oasis.heads.calls import AttentionCall, attend_by_head
 from oasis.heads.tokens import Tokens, check_text_tokens, warn_if_far
 from oasis.model.attention.biased import MASKED
 from oasis.routing import Pattern, parse_pattern
+from oasis.routing.axes import pattern_axes
 from oasis.routing.grid import Grid
-from oasis.routing.pairs import pattern_axes
 
 Layout = tuple[int, int, int, int, int]
 """A sequence: tokens before the grid, the frames, rows and columns of the grid, and tokens after it."""
@@ -80,8 +80,6 @@ def routed_attention(
     call = AttentionCall(
         module=module,
         layer=0,
-        forward=0,
-        step=0,
         query=query,
         key=key,
         value=value,

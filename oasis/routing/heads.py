@@ -158,8 +158,8 @@ def _is_local_pattern(name: str) -> bool:
 
 _COLUMN_FORMS: dict[str, tuple[Callable[[str], Any], Callable[[Any], object], str]] = {
     **dict.fromkeys(("model", "weights_sha256", "clip", "dtype", "backend"), (str, str.strip, "a non-empty string")),
-    **dict.fromkeys(("T", "H", "W", "queries"), (records.parse_integer, (0).__lt__, "a positive integer")),
-    **dict.fromkeys(("layer", "head"), (records.parse_integer, (-1).__lt__, "a non-negative integer")),
+    **dict.fromkeys(("T", "H", "W", "queries"), (records.parse_integer, lambda n: n > 0, "a positive integer")),
+    **dict.fromkeys(("layer", "head"), (records.parse_integer, lambda n: n >= 0, "a non-negative integer")),
     **dict.fromkeys(
         ("kl_mean", "kl_p50", "kl_p95", "kl_rel"),
         (float, lambda value: -KL_ROUNDING <= value < math.inf, "a finite, non-negative number"),

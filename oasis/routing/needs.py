@@ -51,7 +51,7 @@ class Needs:
 
     def kept_by(self, chosen: PatternIndices) -> Float[np.ndarray, "layers heads"]:
         """Return the share of its attention that every head keeps under its pattern."""
-        return _of_chosen(self.kept, chosen)
+        return rules.values_of_chosen(self.kept, chosen)
 
     def __str__(self) -> str:
         needed = self.needed
@@ -87,7 +87,7 @@ class RoutingCost:
     @property
     def forced(self) -> int:
         """How many heads are restricted to a pattern whose KL is `TAU` or more."""
-        return int(np.count_nonzero(_of_chosen(self.needs.choices.loss, self.chosen) >= TAU))
+        return int(np.count_nonzero(rules.values_of_chosen(self.needs.choices.loss, self.chosen) >= TAU))
 
     def lines_by_layer(self) -> list[str]:
         """Return a table of layers by heads: the letter of each restricted head, and the percent that it loses."""
@@ -129,7 +129,3 @@ class RoutingCost:
             f"but this rule restricts {self.forced} heads; try other --patterns, or --rule {SAFE_RULE}, which "
             "restricts only local heads"
         )
-
-
-def _of_chosen(values: np.ndarray, chosen: PatternIndices) -> Float[np.ndarray, "layers heads"]:
-    return np.take_along_axis(values, chosen[..., None], axis=-1)[..., 0]

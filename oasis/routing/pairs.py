@@ -8,8 +8,7 @@ from typing import NamedTuple
 
 from oasis.routing import Pattern, RoutingTable
 from oasis.routing.axes import Tile as Tile
-from oasis.routing.axes import pattern_axes as pattern_axes
-from oasis.routing.axes import sliding_tiles
+from oasis.routing.axes import pattern_axes, sliding_tiles
 from oasis.routing.grid import Grid
 
 EXACT = Tile()

@@ -94,6 +94,11 @@ class Choices:
         """The cost of one head under each pattern (attended pairs or time), as integers so that sums are exact."""
         return self.pairs if self.nanoseconds is None else self.nanoseconds
 
+    @property
+    def min_ratio(self) -> float:
+        """The lowest cost that the patterns allow, as a share of dense, rounded up to four decimals."""
+        return math.ceil(1e4 * int(self.cost.min()) / int(self.cost[0])) / 1e4
+
     def limit(self, ratio: float) -> int:
         """Return the highest total cost that is at most `ratio` of the dense cost."""
         return math.floor(Fraction(str(ratio)) * int(self.cost[0]) * self.loss[..., 0].size)
@@ -123,7 +128,12 @@ class Choices:
 
     def total(self, chosen: PatternIndices) -> float:
         """Return the sum of the statistic over all heads."""
-        return math.fsum(np.take_along_axis(self.loss, chosen[..., None], axis=-1).flat)
+        return math.fsum(values_of_chosen(self.loss, chosen).flat)
+
+
+def values_of_chosen(values: Float[np.ndarray, "layers heads patterns"], chosen: PatternIndices) -> np.ndarray:
+    """Return the value of every head under its chosen pattern."""
+    return np.take_along_axis(values, chosen[..., None], axis=-1)[..., 0]
 
 
 def threshold(choices: Choices, tau: float) -> PatternIndices:
@@ -251,10 +261,9 @@ def _undominated_states(choices: Choices, limit: int) -> Iterator[tuple[np.ndarr
 
 
 def _unreachable_ratio_error(choices: Choices, ratio: float) -> ValueError:
-    min_ratio = math.ceil(1e4 * int(choices.cost.min()) / int(choices.cost[0])) / 1e4
     return UserError(
-        f"the budget ratio {ratio} cannot be reached with these patterns; use at least {min_ratio}, or profile cheaper "
-        "patterns"
+        f"the budget ratio {ratio} cannot be reached with these patterns; use at least {choices.min_ratio}, or profile "
+        "cheaper patterns"
     )
 
 
@@ -375,8 +384,7 @@ class Rule:
 
 def default_rule(choices: Choices) -> Rule:
     """Return the budget of half the dense cost, or of the least that the patterns allow."""
-    min_ratio = math.ceil(1e4 * int(choices.cost.min()) / int(choices.cost[0])) / 1e4
-    return Rule(name="budget", parameters={"ratio": max(0.5, min_ratio)})
+    return Rule(name="budget", parameters={"ratio": max(0.5, choices.min_ratio)})
 
 
 def parse_rule(text: str) -> Rule:
