@@ -64,7 +64,7 @@ class Axes:
     channels look like 512 tokens. `merged` is called with the axes that each reshape or concatenation produces.
     """
 
-    def __init__(self, merged: Callable[[Shape], None] = lambda _: None) -> None:
+    def __init__(self, merged: Callable[[Shape], None]) -> None:
         self._axes = ByTensor[Shape]()
         self._numbers = itertools.count(1)
         self._merged = merged
@@ -199,8 +199,7 @@ class Axes:
         # torch concatenates an empty 1D tensor with any other, and KV caches start as one
         tensors = [tensor for tensor in step.inputs if tensor.ndim == output.ndim]
         pieces = [self._parts(self.of(tensor)[along], tensor.shape[along]) for tensor in tensors]
-        axes = self._best_known(tensors, output.shape)
-        axes = (*axes[:along], axis_parts.join(pieces, self._unknown()), *axes[along + 1 :])
+        axes = _with_axis(self._best_known(tensors, output.shape), along, axis_parts.join(pieces, self._unknown()))
         self._merged(axes)
         return [axes]
 
@@ -213,17 +212,13 @@ class Axes:
         axes = self.of(step.inputs[0])
         along = step.axis(2, len(axes))
         ends = [0, *itertools.accumulate(tensor.shape[along] for tensor in step.outputs)]
-        return [
-            (*axes[:along], self._slice(axes[along], *pair), *axes[along + 1 :]) for pair in itertools.pairwise(ends)
-        ]
+        return [_with_axis(axes, along, self._slice(axes[along], *pair)) for pair in itertools.pairwise(ends)]
 
     def _narrowed(self, step: TorchCall) -> list[Shape]:
         axes = self.of(step.inputs[0])
         along = step.axis(1, len(axes))
         start = int(step.args[2] if len(step.args) > 2 else step.kwargs["start"]) % max(step.inputs[0].shape[along], 1)
-        return [
-            (*axes[:along], self._slice(axes[along], start, start + step.outputs[0].shape[along]), *axes[along + 1 :])
-        ]
+        return [_with_axis(axes, along, self._slice(axes[along], start, start + step.outputs[0].shape[along]))]
 
     def _slice(self, axis: Axis, start: int, stop: int) -> Axis:
         return None if axis is None or stop <= start else axis_parts.slice_axis(axis, start, stop, self._unknown())
@@ -239,7 +234,7 @@ class Axes:
         axes = self._like_first(step)[0]
         if output.ndim != source.ndim or not axes:
             return [axes]
-        return [(*axes[:along], (Part(PICKED, output.shape[along]),), *axes[along + 1 :])]
+        return [_with_axis(axes, along, (Part(PICKED, output.shape[along]),))]
 
     def _indexed(self, step: TorchCall) -> list[Shape]:
         source = step.inputs[0]
@@ -260,6 +255,10 @@ class Axes:
             elif entry is None:
                 axes.append(axis)
         return [tuple(axes)]
+
+
+def _with_axis(axes: Shape, position: int, axis: Axis) -> Shape:
+    return *axes[:position], axis, *axes[position + 1 :]
 
 
 def _for_every_axis(index: Any, ndim: int) -> list[Any] | None:

@@ -17,6 +17,7 @@ from oasis import video
 from oasis.heads.calls import AttentionCall, Observer, change
 from oasis.heads.description import AdapterDescription, AttentionLayer, Changes, VideoAdapter
 from oasis.heads.routed import attend_by
+from oasis.heads.tokens import Contents
 from oasis.heads.watching import attention_modules, watch
 from oasis.networks.pipelines.layers import WatchedLayer
 from oasis.networks.pipelines.loading import DiffusersOptions, Pipeline, find_transformer_folder, load_pipeline
@@ -118,12 +119,8 @@ class DiffusersAdapter(Pipeline, VideoAdapter):
     def forward(self, arguments: dict[str, Any], observe: Observer | None = None) -> Float[Tensor, "1 a b h w"]:
         """Run the transformer once with the arguments from `arguments`; `observe` sees every self-attention."""
         grid = self.family.grid(arguments["hidden_states"].shape)
-        tokens: dict[str, int | tuple[int, int, int]] = {
-            "text": self.description.text,
-            "video": (grid.t, grid.h, grid.w),
-        }
-        layers = list(attention_modules(self.transformer))
-        with watch(self.transformer, observe or change({}), tokens=tokens, layers=layers):
+        tokens: Contents = {"text": self.family.text, "video": (grid.t, grid.h, grid.w)}
+        with watch(self.transformer, observe or change({}), tokens=tokens):
             return self.transformer(**arguments, return_dict=False)[0]
 
     def arguments(self, frames: UInt8[Tensor, "t 3 h w"]) -> dict[str, Any]:

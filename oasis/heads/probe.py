@@ -1,6 +1,7 @@
 """Run a model adapter on clips and return the tables of its head statistics."""
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from operator import itemgetter
 from typing import Any, NamedTuple
 
 import pandas as pd
@@ -9,7 +10,7 @@ from jaxtyping import UInt8
 from torch import Tensor
 
 from oasis.heads.adapters import ModelAdapter
-from oasis.heads.calls import Observer
+from oasis.heads.calls import CombinedObserver, Observer
 from oasis.heads.maps import QueryAttention, attention_maps
 from oasis.heads.recorder import QUERIES, HeadProbe, grid_columns
 from oasis.heads.table import HeadTable
@@ -49,19 +50,18 @@ def measure_heads(
     every layer of every clip. `queries` is as in `HeadProbe`. `beside` maps clip names to additional observers.
     """
     info = adapter.description
-    dense = info.backend in ("folded", "sdpa")
+    is_sdpa = info.backend in ("folded", "sdpa")
+    by_layer = itemgetter("layer")  # layers need not run in the order of their numbers
     head_rows, profile_rows, text_rows = [], [], []
     for name, frames in clips:
-        recorder = HeadProbe(
-            patterns, info.head_order, tick, dense, queries, (beside or {}).get(name), bit_identical=False
-        )
+        recorder = HeadProbe(patterns, info.head_order, tick, is_sdpa, queries, bit_identical=False)
         with torch.inference_mode():
-            adapter.run(frames, recorder)
+            adapter.run(frames, CombinedObserver([recorder, beside[name]]) if beside and name in beside else recorder)
         columns = {"timestep": info.timestep, "backend": info.backend, **grid_columns(adapter.grid(frames))}
         columns |= {"model": info.name, "weights_sha256": info.weights_sha256, "clip": name}
-        head_rows += [{**columns, **row} for row in recorder.sorted("head")]
-        profile_rows += [{"clip": name, **row} for row in recorder.sorted("profile")]
-        text_rows += [{"clip": name, **row} for row in recorder.sorted("text")]
+        head_rows += [{**columns, **row} for row in sorted(recorder.head_rows, key=by_layer)]
+        profile_rows += [{"clip": name, **row} for row in sorted(recorder.profile_rows, key=by_layer)]
+        text_rows += [{"clip": name, **row} for row in sorted(recorder.text_rows, key=by_layer)]
     return HeadTables(
         pd.DataFrame(head_rows, columns=[*COLUMNS, DENSITY]),
         pd.DataFrame(profile_rows),

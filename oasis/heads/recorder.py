@@ -10,7 +10,7 @@ from jaxtyping import Float
 from torch import Tensor
 
 from oasis.errors import UserError
-from oasis.heads.calls import AttentionCall, Observer
+from oasis.heads.calls import AttentionCall
 from oasis.model.attention import narrow
 from oasis.model.attention.biased import MASKED, Bias
 from oasis.model.attention.lse import (
@@ -49,8 +49,8 @@ class HeadProbe:
     excluded mass.
 
     On a CPU the probe's attention is bit-identical to `scaled_dot_product_attention`, so it is returned for the model
-    to reuse. Set `returns_output` to False if the model uses another kernel. `beside` is a second observer of the same
-    calls. If `bit_identical` is False, the probe may use a faster kernel whose results differ by rounding.
+    to reuse. Set `returns_output` to False if the model uses another kernel. If `bit_identical` is False, the probe
+    may use a faster kernel whose results differ by rounding.
     """
 
     patterns: Sequence[Pattern]
@@ -58,7 +58,6 @@ class HeadProbe:
     tick: Callable[[], Any] = lambda: None
     returns_output: bool = True
     queries: int | None = None
-    beside: Observer | None = None
     head_rows: list[dict[str, Any]] = field(default_factory=list)
     profile_rows: list[dict[str, Any]] = field(default_factory=list)
     text_rows: list[dict[str, Any]] = field(default_factory=list)
@@ -74,8 +73,6 @@ class HeadProbe:
         reuses_output = self.returns_output and bias is None and _can_reuse_output(call, query, value)
         query, key, value = (x.contiguous() for x in (query, key, value))  # faster, with bit-identical results
         _check_finite(layer, query=query, key=key, value=value)
-        if self.beside is not None:
-            self.beside(call)
         heads = range(query.shape[1]) if self.head_order is None else self.head_order[layer]
         text = query.shape[2] - grid.tokens
         dense, attend_locally = self._attend(query, key, value, grid, bias)
@@ -108,10 +105,6 @@ class HeadProbe:
         else:
             dense = kernel(query, key, value, None if bias is None else bias.of_queries(slice(None), query.dtype))
         return dense, lambda pattern: known.get(pattern) or pattern_lse(query, key, value, pattern, grid, bias, kernel)
-
-    def sorted(self, kind: str) -> list[dict[str, Any]]:
-        """Return the rows of a kind by layer: layers need not run in the order of their numbers."""
-        return sorted(getattr(self, f"{kind}_rows"), key=lambda row: row["layer"])
 
     def _add_offsets(self, layer: int, heads: Sequence[int], mass: Float[Tensor, "heads t t"]) -> None:
         for head, by_frame in zip(heads, mass.cpu(), strict=True):

@@ -66,8 +66,9 @@ class HeadTable:
         self.first: tuple[str, int, Grid] | None = None
         """Module name, number of heads and grid of the first layer."""
         self.forwards = 0
-        self.forward: tuple[int, set[int]] = (-1, set())
-        """The index that `watch` gave to the last forward pass, and its layers so far."""
+        self._forward = -1
+        """The index that `watch` gave to the last forward pass; every `watch` counts from 0."""
+        self._layers_of_forward: set[int] = set()
         self.path = ""
         """The name of the table's model inside the one that is watched."""
 
@@ -93,10 +94,11 @@ class HeadTable:
                 f"{call.module} is outside {self.path}, the submodule that this HeadTable was created for; pass that "
                 "submodule to watch()"
             )
-        if call.forward != self.forward[0] or call.layer in self.forward[1]:  # every `watch` counts its own from 0
-            self.forward, self.forwards = (call.forward, set()), self.forwards + 1
+        if call.forward != self._forward or call.layer in self._layers_of_forward:
+            self._forward, self._layers_of_forward = call.forward, set()
+            self.forwards += 1
             self._check_weights()
-        self.forward[1].add(call.layer)
+        self._layers_of_forward.add(call.layer)
         self._check_size(call)
         for clip, part in call.texts(f"forward {self.forwards - 1}"):
             probe = HeadProbe(self.patterns, queries=self.queries, bit_identical=False)
@@ -108,14 +110,15 @@ class HeadTable:
     def _check_size(self, call: AttentionCall) -> None:
         heads, grid = call.query.shape[1], call.grid
         self.first = self.first or (call.module, heads, grid)
-        module, others, known = self.first
-        pairs = {"numbers of heads": (others, heads), "grids": (known, known if call.is_masked_text else grid)}
-        if module == call.module and self.forwards > 1 and len(self.forward[1]) == 1 and len({*pairs["grids"]}) > 1:
+        module, first_heads, first_grid = self.first
+        if call.is_masked_text:  # texts may differ in length
+            grid = first_grid
+        if grid != first_grid and module == call.module and self.forwards > 1 and len(self._layers_of_forward) == 1:
             raise UserError(
-                f"this forward pass has a token grid of {grid}, but earlier ones had {known}; create one HeadTable "
-                "per input size"
+                f"this forward pass has a token grid of {grid}, but earlier ones had {first_grid}; create one "
+                "HeadTable per input size"
             )
-        for what, (one, other) in pairs.items():
+        for what, one, other in (("numbers of heads", first_heads, heads), ("grids", first_grid, grid)):
             if one != other:
                 raise UserError(
                     f"{module} and {call.module} have different {what} ({one} and {other}), but all layers of a "

@@ -6,8 +6,8 @@ call of attention; where calls differ in their number of heads, each is cut into
 
 import contextlib
 import math
+import statistics
 import sys
-from collections import Counter
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
 from functools import partial
@@ -283,7 +283,7 @@ def load(model: str | ModelSpec, device: str = "cpu") -> UpscalerAdapter:
                 f"does not support; {remedy}"
             )
     # A pattern must cost the same in all layers, so only layers with the most common window size are used.
-    (tokens, _), *_ = Counter(call.query.shape[2] for call in windows).most_common(1)
+    tokens = statistics.mode(call.query.shape[2] for call in windows)
     windows = [call for call in windows if call.query.shape[2] == tokens]
     size = math.gcd(*(call.query.shape[1] for call in windows))
     layers = [

@@ -27,10 +27,9 @@ from oasis.heads.layouts import SLICES, CallFields, by_head, heads_of, join_part
 from oasis.heads.numbering import LayerNumbers, StepCounter
 from oasis.heads.tokens import Contents, Tokens
 from oasis.networks.inference import tensors_in
+from oasis.networks.pipelines.families import FAMILIES
 from oasis.networks.state import eager_mode
 
-NUMBERED_BY_NAME = ("WanTransformer3DModel", "WanVACETransformer3DModel", "CogVideoXTransformer3DModel")
-"""Classes of diffusers whose layers have the order of their names, as in stored tables; VACE runs them in another."""
 logger = logging.getLogger("oasis")
 
 
@@ -110,7 +109,7 @@ class Watcher:
             )
         self.model = unwrap(model)
         self.name = type(self.model).__name__
-        if layers is None and self.name in NUMBERED_BY_NAME:
+        if layers is None and self.name in FAMILIES:  # stored tables number layers by name, not as VACE runs them
             layers = list(attention_modules(self.model))
         self.observe = observe
         self.needed: int = getattr(observe, "layers", 0)
@@ -268,9 +267,7 @@ class Watcher:
         self._check_number()
 
     def _check_part(self, path: str) -> None:
-        """Raise UserError if a pipeline calls a submodule directly, and the token grid of its attention layers cannot
-        be inferred.
-        """  # noqa: D205
+        """Raise UserError if the token grid of a submodule that a pipeline calls directly cannot be inferred."""
         lacks_grid = self.grids.declared is None and self.grids.without_grid
         if self.needed and lacks_grid and not self.numbering.current_layers:
             (module, (length, _)), *_ = self.grids.without_grid.items()
@@ -408,7 +405,7 @@ def check_not_routed(model: nn.Module) -> None:
 
 
 def attention_modules(transformer: nn.Module) -> dict[str, Any]:
-    """Return the self-attentions of `NUMBERED_BY_NAME` by name; VACE's control blocks come last."""
+    """Return the self-attentions of a transformer of `FAMILIES` by name; VACE's control blocks come last."""
     return {name: module for name, module in transformer.named_modules() if name.endswith(".attn1")}
 
 

@@ -1,7 +1,6 @@
 """Identify the weights of a model in memory by a hash, so that a routing is not applied to the wrong ones."""
 
 import contextlib
-import itertools
 from collections.abc import Iterator, Mapping
 from importlib import import_module
 from pathlib import Path
@@ -109,7 +108,7 @@ def _weight_paths(location: Path) -> list[Path]:
 
 def state_of(model: nn.Module) -> dict[str, Tensor]:
     """Return a model's tensors by name, including offloaded ones; UserError if one cannot be found."""
-    state = dict(itertools.chain.from_iterable(itertools.starmap(_plain_tensors, model.state_dict().items())))
+    state = {name: tensor for key, entry in model.state_dict().items() for name, tensor in _plain_tensors(key, entry)}
     for name, tensor in state.items():
         if tensor.is_meta:
             path, _, attribute = name.rpartition(".")
