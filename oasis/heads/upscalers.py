@@ -135,7 +135,8 @@ class UpscalerAdapter(VideoAdapter):
 class DenseUpscaler:
     """The dense forward pass of a clip. `latents` holds the upscaled frames.
 
-    Block outputs are cached, so a change recomputes only the first affected block and those after it.
+    Block outputs are cached, so a change recomputes only the first affected block and those after it. Nothing is
+    cached if blocks are direct children of the network.
     """
 
     def __init__(self, model: UpscalerAdapter, frames: UInt8[Tensor, "t 3 h w"]) -> None:
@@ -146,6 +147,8 @@ class DenseUpscaler:
         self._outputs: dict[str, Any] = {}
         network = model.network.network
         parents = dict.fromkeys(_block_name(network, group.module).rpartition(".")[0] for group in model.layers)
+        if "" in parents:  # the network's other children, such as convolutions, may be followed by in-place operators
+            parents.clear()
         with contextlib.ExitStack() as hooks, torch.inference_mode():
             for parent in parents:
                 for name, block in network.get_submodule(parent).named_children():
@@ -168,6 +171,8 @@ class DenseUpscaler:
                     break
                 if output is not None:
                     block = self.model.network.network.get_submodule(name)
+                    if "forward" in vars(block):  # the user's code has replaced it on the instance
+                        undo.callback(setattr, block, "forward", block.forward)
                     block.forward = partial(_return, *output)
                     undo.callback(delattr, block, "forward")
             return self.model.run(self.frames, change(changes))

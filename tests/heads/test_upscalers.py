@@ -1,10 +1,13 @@
 """Upscalers of single images, from the files that spandrel reads, as subjects of the studies."""
 
 from pathlib import Path
+from types import MethodType
 from typing import Any
 
 import pytest
 import torch
+import torch.nn.functional as F
+from einops import rearrange
 from spandrel.architectures.DAT import DAT
 from spandrel.architectures.DRCT import DRCT
 from spandrel.architectures.SwinIR import SwinIR
@@ -12,6 +15,7 @@ from torch import Tensor, nn
 
 from oasis import heads
 from oasis.heads.probe import measure_heads
+from oasis.networks.spec import ModelSpec
 from oasis.routing import RoutingTable, window
 from oasis.routing.grid import Grid
 
@@ -133,3 +137,54 @@ def test_others_are_refused(subject: Any, tmp_path: Path) -> None:
         pass
     with pytest.raises(ValueError, match="video transformers"):
         _ = subject.blocks
+
+
+class Block(nn.Module):
+    def __init__(self) -> None:
+        super().__init__()
+        self.norm, self.attention = nn.LayerNorm(8), WindowAttention()
+
+    def forward(self, x: Tensor) -> Tensor:
+        return x + self.attention(self.norm(x))
+
+
+class WindowAttention(nn.Module):
+    def forward(self, x: Tensor) -> Tensor:
+        windows = rearrange(x, "b (i y) (j x) (heads d) -> (b i j) heads (y x) d", y=4, x=4, heads=2)
+        output = F.scaled_dot_product_attention(windows, windows, windows)
+        return rearrange(output, "(b i j) heads (y x) d -> b (i y) (j x) (heads d)", b=len(x), i=x.shape[1] // 4, y=4)
+
+
+class FlatBlocks(nn.Module):
+    """Its blocks are its direct children."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.head, self.tail = nn.Conv2d(3, 8, 1), nn.Conv2d(8, 12, 1)
+        self.first, self.second = Block(), Block()
+
+    def forward(self, image: Tensor) -> Tensor:
+        features = self.second(self.first(self.head(image).permute(0, 2, 3, 1)))
+        return F.pixel_shuffle(self.tail(features.permute(0, 3, 1, 2)), 2)
+
+
+class PatchedBlocks(FlatBlocks):
+    """Its blocks are in a container, and one has a `forward` on the instance."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.first, self.second = nn.Sequential(Block(), Block()), nn.Identity()
+        block = self.first[0]
+        block.forward = MethodType(lambda self, x: Block.forward(self, x) / 2, block)
+
+
+@pytest.mark.parametrize("network", ["FlatBlocks", "PatchedBlocks"])
+def test_changed_heads_of_a_custom_model_give_the_output_of_a_whole_forward(network: str) -> None:
+    subject = heads.load(ModelSpec(f"{__file__}:{network}", value_range="0..1"))
+    dense = subject.dense(FRAMES)
+    for layer in (1, 0):
+        changes = {(layer, 0): window(1, 1)}
+        expected = subject.run(FRAMES, heads.change(changes))
+        assert not torch.equal(expected, dense.latents)
+        assert torch.equal(dense.changed(changes), expected)
+    assert torch.equal(subject.run(FRAMES), dense.latents)
