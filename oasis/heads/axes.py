@@ -27,8 +27,8 @@ class ByTensor(Generic[Value]):
 
     def get(self, tensor: Tensor) -> Value | None:
         """Return the value of a tensor, or None. The id of a freed tensor may have been reused."""
-        known = self._values.get(id(tensor))
-        return known[1] if known is not None and known[0]() is tensor else None
+        entry = self._values.get(id(tensor))
+        return entry[1] if entry is not None and entry[0]() is tensor else None
 
     def put(self, tensor: Tensor, value: Value | None) -> None:
         """Set the value of a tensor; None removes it."""
@@ -88,48 +88,48 @@ class Axes:
         axes = self._axes.get(tensor)
         return axes if axes is not None and len(axes) == tensor.ndim else (None,) * tensor.ndim
 
-    def follow(self, step: TorchCall) -> None:
+    def follow(self, call: TorchCall) -> None:
         """Propagate axes from the inputs of a function to its outputs."""
-        if not step.inputs or not step.outputs or step.inputs[0].is_nested:
+        if not call.inputs or not call.outputs or call.inputs[0].is_nested:
             return
-        name = getattr(step.function, "__name__", "").strip("_")
-        if step.function == torch.Tensor.mT.__get__:  # type: ignore[attr-defined]
+        name = getattr(call.function, "__name__", "").strip("_")
+        if call.function == torch.Tensor.mT.__get__:  # type: ignore[attr-defined]
             name = "mT"
-        for tensor, axes in zip(step.outputs, _RULES.get(name, Axes._by_lengths)(self, step), strict=False):
-            self._axes.put(tensor, _fitting(axes, tensor))
+        for tensor, axes in zip(call.outputs, _RULES.get(name, Axes._by_lengths)(self, call), strict=False):
+            self._axes.put(tensor, _matching_axes(axes, tensor))
 
     def inherit(self, tensor: Tensor, source: Tensor) -> None:
         """Give a tensor whose computation was not seen the axes of `source`, as far as their lengths allow."""
-        self._axes.put(tensor, _fitting(_resized(self.of(source), source.shape, tensor.shape), tensor))
+        self._axes.put(tensor, _matching_axes(_resized(self.of(source), source.shape, tensor.shape), tensor))
 
     def set_rows(self, scores: Tensor, queries: Axis) -> None:
         """Record that the rows of attention scores are the queries, whatever bias or mask was added to them."""
         *batch, _, keys = self.of(scores)
-        self._axes.put(scores, _fitting((*batch, queries, keys), scores))
+        self._axes.put(scores, _matching_axes((*batch, queries, keys), scores))
 
     def __contains__(self, tensor: Tensor) -> bool:
         return tensor in self._axes
 
-    def _unknown(self) -> tuple[int, int]:
+    def _new_key(self) -> tuple[int, int]:
         """Return a new key for an axis of unknown origin."""
         return -next(self._numbers), 0
 
     def _parts(self, axis: Axis, length: int) -> tuple[Part, ...]:
-        return (Part(self._unknown(), length),) if axis is None else axis
+        return (Part(self._new_key(), length),) if axis is None else axis
 
-    def _by_lengths(self, step: TorchCall) -> list[Shape]:
+    def _by_lengths(self, call: TorchCall) -> list[Shape]:
         """Fallback rule: keep the axes of the largest input, wherever the lengths match."""
-        known = [tensor for tensor in step.inputs if tensor in self._axes]
-        if not known:
-            return [(None,) * tensor.ndim for tensor in step.outputs]
-        source = max(known, key=torch.Tensor.numel)
-        return [_resized(self.of(source), source.shape, tensor.shape) for tensor in step.outputs]
+        tracked = [tensor for tensor in call.inputs if tensor in self._axes]
+        if not tracked:
+            return [(None,) * tensor.ndim for tensor in call.outputs]
+        source = max(tracked, key=torch.Tensor.numel)
+        return [_resized(self.of(source), source.shape, tensor.shape) for tensor in call.outputs]
 
-    def _like_first(self, step: TorchCall) -> list[Shape]:
-        return [_resized(self.of(step.inputs[0]), step.inputs[0].shape, step.outputs[0].shape)]
+    def _like_first(self, call: TorchCall) -> list[Shape]:
+        return [_resized(self.of(call.inputs[0]), call.inputs[0].shape, call.outputs[0].shape)]
 
-    def _broadcast(self, step: TorchCall) -> list[Shape]:
-        return [self._best_known(step.inputs, step.outputs[0].shape)]
+    def _broadcast(self, call: TorchCall) -> list[Shape]:
+        return [self._best_known(call.inputs, call.outputs[0].shape)]
 
     def _best_known(self, tensors: Sequence[Tensor], shape: Sequence[int]) -> Shape:
         """Return the axes of tensors that are broadcast to a shape."""
@@ -141,108 +141,108 @@ class Axes:
                     best[axis] = axes[axis]
         return tuple(best)
 
-    def _reshaped(self, step: TorchCall) -> list[Shape]:
-        source, output = step.inputs[0], step.outputs[0]
+    def _reshaped(self, call: TorchCall) -> list[Shape]:
+        source, output = call.inputs[0], call.outputs[0]
         if source.numel() != output.numel() or not output.numel():  # read as another type, or empty
-            return self._like_first(step)
+            return self._like_first(call)
         axes = axis_parts.regroup([*map(self._parts, self.of(source), source.shape)], output.shape)
         self._merged(axes)
         return [axes]
 
-    def _permuted(self, step: TorchCall) -> list[Shape]:
-        axes = self.of(step.inputs[0])
+    def _permuted(self, call: TorchCall) -> list[Shape]:
+        axes = self.of(call.inputs[0])
         # Apply the function to a meta tensor with distinct lengths to see where each axis goes.
         lengths = torch.empty(tuple(range(2, len(axes) + 2)), device="meta")
-        kwargs = {name: value for name, value in step.kwargs.items() if not isinstance(value, Tensor)}
-        return [tuple(axes[length - 2] for length in step.function(lengths, *step.args[1:], **kwargs).shape)]
+        kwargs = {name: value for name, value in call.kwargs.items() if not isinstance(value, Tensor)}
+        return [tuple(axes[length - 2] for length in call.function(lengths, *call.args[1:], **kwargs).shape)]
 
-    def _convolved(self, step: TorchCall) -> list[Shape]:
+    def _convolved(self, call: TorchCall) -> list[Shape]:
         """Infer frames, rows and columns from a convolution, unless they are already known."""
-        output, clip = step.outputs[0], next(self._numbers)
+        output, clip = call.outputs[0], next(self._numbers)
         roles: tuple[Role, ...] = ("", "channels", "t", "h", "w") if output.ndim == 5 else ("t", "channels", "h", "w")
         if output.ndim != len(roles):
-            return self._like_first(step)
+            return self._like_first(call)
         axes = []
-        for number, (axis, role) in enumerate(zip(self._like_first(step)[0], roles, strict=True)):
+        for number, (axis, role) in enumerate(zip(self._like_first(call)[0], roles, strict=True)):
             is_known = role != "channels" and any(part.role in SIDES for part in axis or ())
             axes.append(axis if is_known else (Part((clip, number), output.shape[number], role),))
         return [tuple(axes)]
 
-    def _projected(self, step: TorchCall) -> list[Shape]:
-        channels = Part(self._unknown(), step.outputs[0].shape[-1] if step.outputs[0].ndim else 1, "channels")
-        return [(*self.of(step.inputs[0])[:-1], (channels,))]
+    def _projected(self, call: TorchCall) -> list[Shape]:
+        channels = Part(self._new_key(), call.outputs[0].shape[-1] if call.outputs[0].ndim else 1, "channels")
+        return [(*self.of(call.inputs[0])[:-1], (channels,))]
 
-    def _attended(self, step: TorchCall) -> list[Shape]:
-        return [(*self.of(step.inputs[0])[:-1], self.of(step.inputs[2])[-1])]
+    def _attended(self, call: TorchCall) -> list[Shape]:
+        return [(*self.of(call.inputs[0])[:-1], self.of(call.inputs[2])[-1])]
 
-    def _multiplied(self, step: TorchCall) -> list[Shape]:
+    def _multiplied(self, call: TorchCall) -> list[Shape]:
         """Rows of a matrix product are those of its left side, columns those of its right."""
-        left, right = step.inputs[-2:]
+        left, right = call.inputs[-2:]
         if min(left.ndim, right.ndim) < 2:
-            return self._by_lengths(step)
-        batch = self._best_known([left, right], step.outputs[0].shape)[:-2]
+            return self._by_lengths(call)
+        batch = self._best_known([left, right], call.outputs[0].shape)[:-2]
         return [(*batch, self.of(left)[-2], self.of(right)[-1])]
 
-    def _einsum(self, step: TorchCall) -> list[Shape]:
-        equation = step.args[0]
+    def _einsum(self, call: TorchCall) -> list[Shape]:
+        equation = call.args[0]
         if not isinstance(equation, str) or "->" not in equation or "." in equation:
-            return self._by_lengths(step)
+            return self._by_lengths(call)
         inputs, output = equation.replace(" ", "").split("->")
-        known: list[tuple[str, Axis]] = []
-        for letters, tensor in zip(inputs.split(","), step.inputs, strict=True):
-            known += zip(letters, self.of(tensor), strict=True)
-        return [tuple(max((axis for label, axis in known if label == letter), key=certainty) for letter in output)]
+        labelled: list[tuple[str, Axis]] = []
+        for letters, tensor in zip(inputs.split(","), call.inputs, strict=True):
+            labelled += zip(letters, self.of(tensor), strict=True)
+        return [tuple(max((axis for label, axis in labelled if label == letter), key=certainty) for letter in output)]
 
-    def _joined(self, step: TorchCall) -> list[Shape]:
-        output = step.outputs[0]
-        along = step.axis(1, output.ndim)
+    def _joined(self, call: TorchCall) -> list[Shape]:
+        output = call.outputs[0]
+        along = call.axis(1, output.ndim)
         # torch concatenates an empty 1D tensor with any other, and KV caches start as one
-        tensors = [tensor for tensor in step.inputs if tensor.ndim == output.ndim]
+        tensors = [tensor for tensor in call.inputs if tensor.ndim == output.ndim]
         pieces = [self._parts(self.of(tensor)[along], tensor.shape[along]) for tensor in tensors]
-        axes = _with_axis(self._best_known(tensors, output.shape), along, axis_parts.join(pieces, self._unknown()))
+        axes = _with_axis(self._best_known(tensors, output.shape), along, axis_parts.join(pieces, self._new_key()))
         self._merged(axes)
         return [axes]
 
-    def _stacked(self, step: TorchCall) -> list[Shape]:
-        along = step.axis(1, step.outputs[0].ndim)
-        axes = self._best_known(step.inputs, step.inputs[0].shape)
+    def _stacked(self, call: TorchCall) -> list[Shape]:
+        along = call.axis(1, call.outputs[0].ndim)
+        axes = self._best_known(call.inputs, call.inputs[0].shape)
         return [(*axes[:along], None, *axes[along:])]
 
-    def _split(self, step: TorchCall) -> list[Shape]:
-        axes = self.of(step.inputs[0])
-        along = step.axis(2, len(axes))
-        ends = [0, *itertools.accumulate(tensor.shape[along] for tensor in step.outputs)]
+    def _split(self, call: TorchCall) -> list[Shape]:
+        axes = self.of(call.inputs[0])
+        along = call.axis(2, len(axes))
+        ends = [0, *itertools.accumulate(tensor.shape[along] for tensor in call.outputs)]
         return [_with_axis(axes, along, self._slice(axes[along], *pair)) for pair in itertools.pairwise(ends)]
 
-    def _narrowed(self, step: TorchCall) -> list[Shape]:
-        axes = self.of(step.inputs[0])
-        along = step.axis(1, len(axes))
-        start = int(step.args[2] if len(step.args) > 2 else step.kwargs["start"]) % max(step.inputs[0].shape[along], 1)
-        return [_with_axis(axes, along, self._slice(axes[along], start, start + step.outputs[0].shape[along]))]
+    def _narrowed(self, call: TorchCall) -> list[Shape]:
+        axes = self.of(call.inputs[0])
+        along = call.axis(1, len(axes))
+        start = int(call.args[2] if len(call.args) > 2 else call.kwargs["start"]) % max(call.inputs[0].shape[along], 1)
+        return [_with_axis(axes, along, self._slice(axes[along], start, start + call.outputs[0].shape[along]))]
 
     def _slice(self, axis: Axis, start: int, stop: int) -> Axis:
-        return None if axis is None or stop <= start else axis_parts.slice_axis(axis, start, stop, self._unknown())
+        return None if axis is None or stop <= start else axis_parts.slice_axis(axis, start, stop, self._new_key())
 
-    def _without_axis(self, step: TorchCall) -> list[Shape]:
-        axes = self.of(step.inputs[0])
-        dim = step.axis(1, len(axes))
-        return [axes[:dim] + axes[dim + 1 :]] * len(step.outputs)
+    def _without_axis(self, call: TorchCall) -> list[Shape]:
+        axes = self.of(call.inputs[0])
+        dim = call.axis(1, len(axes))
+        return [axes[:dim] + axes[dim + 1 :]] * len(call.outputs)
 
-    def _picked(self, step: TorchCall) -> list[Shape]:
-        source, output = step.inputs[0], step.outputs[0]
-        along = step.axis(2 if step.function.__name__ == "take_along_dim" else 1, source.ndim)
-        axes = self._like_first(step)[0]
+    def _gathered(self, call: TorchCall) -> list[Shape]:
+        source, output = call.inputs[0], call.outputs[0]
+        along = call.axis(2 if call.function.__name__ == "take_along_dim" else 1, source.ndim)
+        axes = self._like_first(call)[0]
         if output.ndim != source.ndim or not axes:
             return [axes]
         return [_with_axis(axes, along, (Part(PICKED, output.shape[along]),))]
 
-    def _indexed(self, step: TorchCall) -> list[Shape]:
-        source = step.inputs[0]
+    def _indexed(self, call: TorchCall) -> list[Shape]:
+        source = call.inputs[0]
         if source not in self._axes:
-            return [(None,) * step.outputs[0].ndim]
-        index = _for_every_axis(step.args[1], source.ndim)
+            return [(None,) * call.outputs[0].ndim]
+        index = _expand_index(call.args[1], source.ndim)
         if index is None:
-            return self._like_first(step)
+            return self._like_first(call)
         axes: list[Axis] = []
         before = iter(zip(self.of(source), source.shape, strict=True))
         for entry in index:
@@ -261,7 +261,7 @@ def _with_axis(axes: Shape, position: int, axis: Axis) -> Shape:
     return *axes[:position], axis, *axes[position + 1 :]
 
 
-def _for_every_axis(index: Any, ndim: int) -> list[Any] | None:
+def _expand_index(index: Any, ndim: int) -> list[Any] | None:
     """Return an index with an entry for each axis; None unless it has numbers, slices, and one list at most."""
     entries = list(index) if isinstance(index, tuple) else [index]
     lists = [entry for entry in entries if entry is not Ellipsis and not isinstance(entry, int | slice | None)]
@@ -276,7 +276,7 @@ def _for_every_axis(index: Any, ndim: int) -> list[Any] | None:
     return entries[:position] + missing + entries[position + 1 :]
 
 
-def _fitting(axes: Shape, tensor: Tensor) -> Shape | None:
+def _matching_axes(axes: Shape, tensor: Tensor) -> Shape | None:
     """Keep only the axes whose lengths match the tensor, as a guard against wrong rules; None if none remain."""
     if tensor.is_nested or len(axes) != tensor.ndim:
         return None
@@ -324,7 +324,7 @@ _NAMES_BY_RULE: dict[Callable[[Axes, TorchCall], list[Shape]], str] = {
     Axes._split: "split split_with_sizes chunk tensor_split",
     Axes._narrowed: "narrow",
     Axes._without_axis: "unbind select",
-    Axes._picked: "index_select gather take_along_dim",
+    Axes._gathered: "index_select gather take_along_dim",
     Axes._indexed: "getitem",
 }
 _RULES = {name: rule for rule, names in _NAMES_BY_RULE.items() for name in names.split()}

@@ -99,16 +99,16 @@ def runs_of(parts: Sequence[Part]) -> Iterator[list[Part]]:
 
 def regroup(axes: Sequence[tuple[Part, ...]], after: Sequence[int]) -> tuple[Axis, ...]:
     """Return the axes after a reshape, which merges and splits parts; None from the first length that does not fit."""
-    left = [part for axis in axes for part in axis if part.length > 1]
+    remaining = [part for axis in axes for part in axis if part.length > 1]
     result: list[Axis] = []
     for length in after:
         parts: list[Part] = []
-        while length > 1 and left:
-            part = left.pop(0)
+        while length > 1 and remaining:
+            part = remaining.pop(0)
             if length % part.length and part.length % length:
                 return *result, *((None,) * (len(after) - len(result)))
             if length % part.length:
-                left.insert(0, Part((*part.key, 1), part.length // length, part.role))
+                remaining.insert(0, Part((*part.key, 1), part.length // length, part.role))
                 part = Part((*part.key, 0), length, part.role)
             parts.append(part)
             length //= part.length
@@ -123,12 +123,12 @@ def _merge_halves(parts: Sequence[Part]) -> tuple[Part, ...]:
     """
     if len(parts) == 2 and parts[0].role in ("h", "w") and parts[1].role == "channels":
         return (parts[0]._replace(length=length_of(parts)),)
-    mended: list[Part] = []
+    merged: list[Part] = []
     for part in parts:
-        while mended and _are_halves(mended[-1], part):
-            part = Part(part.key[:-1], mended.pop().length * part.length, part.role)
-        mended.append(part)
-    return tuple(mended)
+        while merged and _are_halves(merged[-1], part):
+            part = Part(part.key[:-1], merged.pop().length * part.length, part.role)
+        merged.append(part)
+    return tuple(merged)
 
 
 def _are_halves(first: Part, second: Part) -> bool:

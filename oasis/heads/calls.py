@@ -144,20 +144,20 @@ class AttentionCall:
         for item, keys in enumerate(visible):
             indices = keys.nonzero()[:, 0]
             tokens = Tokens.of({self.known_tokens.on_grid: (1, 1, len(indices))})
-            yield f"{name}, text {item}", self._picked(slice(item, item + 1), indices, tokens)
+            yield f"{name}, text {item}", self._subset(slice(item, item + 1), indices, tokens)
 
-    def _picked(self, items: slice, indices: Int[Tensor, "n"], tokens: Tokens) -> "AttentionCall":
+    def _subset(self, items: slice, indices: Int[Tensor, "n"], tokens: Tokens) -> "AttentionCall":
         """Return the call for some batch items and some tokens, in the given order."""
         tensors = {name: getattr(self, name)[items][:, :, indices] for name in ("query", "key", "value")}
-        picked = replace(self, tokens=tokens, compute=lambda: self.output()[items][:, :, indices], **tensors)
+        subset = replace(self, tokens=tokens, compute=lambda: self.output()[items][:, :, indices], **tensors)
         if self.logits is not None:
-            return replace(picked, logits=self.scores(indices)[items][..., indices])
+            return replace(subset, logits=self.scores(indices)[items][..., indices])
         if self.is_plain:
-            return picked
+            return subset
         bias = Bias(mask=self._mask_by_head, causal=self.causal, order=indices)
         mask = bias.of_queries(slice(None), self.query.dtype)
         mask = mask if len(mask) == 1 else mask[items]
-        return replace(picked, mask=mask.masked_fill(mask <= MASKED, -torch.inf), causal=False)
+        return replace(subset, mask=mask.masked_fill(mask <= MASKED, -torch.inf), causal=False)
 
     def in_raster(self) -> "AttentionCall":
         """Return the same call with the grid's tokens in raster order."""
@@ -165,7 +165,7 @@ class AttentionCall:
             return self
         indices = torch.arange(self.query.shape[2], device=self.query.device)
         indices[self.tokens.video] = self.tokens.video.start + torch.tensor(self.tokens.order).argsort().to(indices)
-        return self._picked(slice(None), indices, replace(self.tokens, order=None))
+        return self._subset(slice(None), indices, replace(self.tokens, order=None))
 
     def products(self, heads: slice | list[int] = slice(None)) -> tuple[Heads, Heads, Heads]:
         """Return q, k and v such that softmax(q k^T / sqrt(d)) v equals this attention, including bias and masks.
@@ -341,9 +341,9 @@ def change(patterns: Mapping[tuple[int, int], Pattern], *, backend: str = "folde
         heads, count = by_layer.get(call.layer, {}), call.query.shape[1]
         if all(pattern.kind == GLOBAL.kind for pattern in heads.values()):
             return None
-        if wrong := [head for head in heads if not -count <= head < count]:
+        if invalid := [head for head in heads if not -count <= head < count]:
             raise UserError(
-                f"cannot change head {max(wrong)}, because layer {call.layer} ({call.module}) has only {count} heads"
+                f"cannot change head {max(invalid)}, because layer {call.layer} ({call.module}) has only {count} heads"
             )
         by_head = [heads.get(head, heads.get(head - count, GLOBAL)) for head in range(count)]
         # torch has no fused kernel for values of another width, and its fallback rounds differently with fewer heads.

@@ -180,7 +180,7 @@ class DenseOasis:
 def as_probe(observe: Observer, grid: Grid, backend: str) -> Probe:
     """Return a probe for a dense OASIS transformer that passes each self-attention to an observer."""
 
-    def show(layer: int, query: Tensor, key: Tensor, value: Tensor) -> Tensor | None:
+    def probe_layer(layer: int, query: Tensor, key: Tensor, value: Tensor) -> Tensor | None:
         call = AttentionCall(
             module=f"blocks.{layer}",
             layer=layer,
@@ -193,7 +193,7 @@ def as_probe(observe: Observer, grid: Grid, backend: str) -> Probe:
         )
         return observe(call)
 
-    return show
+    return probe_layer
 
 
 def network_input(model: Oasis, frames: UInt8[Tensor, "t 3 h w"]) -> Float[Tensor, "1 3 f y x"]:

@@ -97,10 +97,10 @@ class AttentionMode(TorchFunctionMode):
         inputs = tensors_in([*args, *(value for name, value in kwargs.items() if name != "out")])
         changed = [args[0] if output is None and args else output]  # an assignment returns nothing
         outputs = tensors_in(changed)
-        for known, attended in ((self.watcher.from_clip, False), (self.watcher.from_layer, self.attended)):
-            descends = attended or any(tensor in known for tensor in inputs)
+        for descendants, attended in ((self.watcher.from_clip, False), (self.watcher.from_layer, self.attended)):
+            descends = attended or any(tensor in descendants for tensor in inputs)
             for tensor in outputs:
-                known.put(tensor, True if descends else None)
+                descendants.put(tensor, True if descends else None)
         self.attended = False
         if output is not None:
             self.watcher.axes.follow(TorchCall(function, args, kwargs, inputs, outputs))
@@ -130,7 +130,7 @@ class AttentionMode(TorchFunctionMode):
             function, query, key, value, attn_mask, dropout_p, is_causal, scale=scale, enable_gqa=enable_gqa
         )
         fields: dict[str, Any] = {"mask": attn_mask, "causal": is_causal, "scale": scale or query.shape[-1] ** -0.5}
-        return self._show(query, key, value, call, self._origin(query, key, -2, -2), dropout=dropout_p, **fields)
+        return self._report(query, key, value, call, self._origin(query, key, -2, -2), dropout=dropout_p, **fields)
 
     def normalise(self, function: Callable[..., Tensor], *args: Any, **kwargs: Any) -> Tensor:
         """Keep the scores of a softmax over the last product."""
@@ -154,14 +154,14 @@ class AttentionMode(TorchFunctionMode):
             for left, right, axes, _ in products:
                 if left.shape[-2:] == scores.shape[-2:] and left.numel() == scores.numel():
                     self.softmax = None
-                    output = self._show(query, key, right, call, origin, axes, logits=scores, scale=1.0)
+                    output = self._report(query, key, right, call, origin, axes, logits=scores, scale=1.0)
                     return output if kwargs.get("out") is None else kwargs["out"].resize_as_(output).copy_(output)
         for (left, right, axes, tokens), sides in zip(products, (factors, factors[::-1]), strict=False):
             if axes == sorted(axes):
                 self.product = left, right.mT, self._origin(sides[0], sides[1], *tokens)
         return call()
 
-    def _show(
+    def _report(
         self,
         query: Tensor,
         key: Tensor,

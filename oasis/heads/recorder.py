@@ -77,19 +77,21 @@ class HeadProbe:
         text = query.shape[2] - grid.tokens
         dense, attend_locally = self._attend(query, key, value, grid, bias)
         video = slice(text, None)
-        size = _norm_per_head(dense.out[:, :, video])
-        moments = attention_statistics(query, key, dense.lse, grid, self.queries, bias)
+        dense_norm = _norm_per_head(dense.out[:, :, video])
+        diagnostics = attention_statistics(query, key, dense.lse, grid, self.queries, bias)
         if text:
-            masses = zip(heads, moments.text_mass.double().mean(dim=(0, 2)).tolist(), strict=True)
+            masses = zip(heads, diagnostics.text_mass.double().mean(dim=(0, 2)).tolist(), strict=True)
             self.text_rows += [{"layer": layer, "head": head, "text_mass": mass} for head, mass in masses]
         for pattern in (replace(pattern, text=text) for pattern in self.patterns):
             local = attend_locally(pattern)
             kl = (dense.lse - local.lse)[:, :, video].double()
             _check_divergence(kl, layer, pattern)
-            error = _norm_per_head((dense.out - local.out)[:, :, video]) / size
+            error = _norm_per_head((dense.out - local.out)[:, :, video]) / dense_norm
             columns = {"layer": layer, "pattern": pattern.name, "dtype": str(call.query.dtype).removeprefix("torch.")}
-            self._add(columns, heads, kl.clamp_min(0), _kl_of_uniform_head(call, pattern, bias), error, moments)
-        self._add_offsets(layer, heads, moments.frame_mass.double().mean(0))
+            self._add_head_rows(
+                columns, heads, kl.clamp_min(0), _kl_of_uniform_head(call, pattern, bias), error, diagnostics
+            )
+        self._add_profile_rows(layer, heads, diagnostics.frame_mass.double().mean(0))
         self.tick()
         return dense.out if reuses_output else None
 
@@ -99,35 +101,35 @@ class HeadProbe:
         """Return dense attention, and a function that returns the attention under a pattern."""
         fast = not self.bit_identical and bias is None and narrow.is_faster(query, key, value)
         kernel = narrow_lse if fast else attention_lse
-        known = {}
+        done = {}
         if fast and FRAME in self.patterns and query.shape[2] == grid.tokens and grid.frame >= LARGE_FRAME:
-            dense, known[FRAME] = dense_and_frame_lse(query, key, value, grid, kernel)
+            dense, done[FRAME] = dense_and_frame_lse(query, key, value, grid, kernel)
         else:
             dense = kernel(query, key, value, None if bias is None else bias.of_queries(slice(None), query.dtype))
-        return dense, lambda pattern: known.get(pattern) or pattern_lse(query, key, value, pattern, grid, bias, kernel)
+        return dense, lambda pattern: done.get(pattern) or pattern_lse(query, key, value, pattern, grid, bias, kernel)
 
-    def _add_offsets(self, layer: int, heads: Sequence[int], mass: Float[Tensor, "heads t t"]) -> None:
+    def _add_profile_rows(self, layer: int, heads: Sequence[int], mass: Float[Tensor, "heads t t"]) -> None:
         for head, by_frame in zip(heads, mass.cpu(), strict=True):
             for dt in range(1 - len(by_frame), len(by_frame)):
                 row = {"layer": layer, "head": head, "dt": dt, "mass": by_frame.diagonal(dt).mean().item()}
                 self.profile_rows.append(row)
 
-    def _add(
-        self, columns: dict[str, Any], heads: Sequence[int], kl: Tensor, uniform: float, error: Tensor, moments: Any
+    def _add_head_rows(
+        self, columns: dict[str, Any], heads: Sequence[int], kl: Tensor, uniform: float, error: Tensor, diagnostics: Any
     ) -> None:
         for index, head in enumerate(heads):
             values = kl[:, index].flatten()
-            middle, high = np.quantile(values.numpy(force=True), [0.5, 0.95])
+            p50, p95 = np.quantile(values.numpy(force=True), [0.5, 0.95])
             mean = values.mean().item()
-            row = {**columns, "head": head, "kl_mean": mean, "kl_p50": middle, "kl_p95": high}
+            row = {**columns, "head": head, "kl_mean": mean, "kl_p50": p50, "kl_p95": p95}
             row["kl_rel"] = mean / uniform if uniform else 0.0
             row["mass_mean"] = (-values).exp().mean().item()
             row["out_err"] = error[index].item()
-            row["entropy_mean"] = moments.entropy[:, index].double().mean().item()
+            row["entropy_mean"] = diagnostics.entropy[:, index].double().mean().item()
             for name in ("dist_t", "dist_xy", "self_mass"):
-                row[name] = getattr(moments, name)[:, index].double().mean().item()
-            row["queries"] = moments.entropy[:, index].numel()
-            row[DENSITY] = moments.density[:, index].double().mean().item()
+                row[name] = getattr(diagnostics, name)[:, index].double().mean().item()
+            row["queries"] = diagnostics.entropy[:, index].numel()
+            row[DENSITY] = diagnostics.density[:, index].double().mean().item()
             self.head_rows.append(row)
 
 
@@ -135,8 +137,9 @@ def _can_reuse_output(call: AttentionCall, query: Tensor, value: Tensor) -> bool
     """Return whether the probe's output can replace the model's own, bit for bit."""
     # Neither scaled, widened nor reordered.
     are_unchanged = query.data_ptr() == call.query.data_ptr() and value.data_ptr() == call.value.data_ptr()
-    trains = any(x.requires_grad for x in (call.query, call.key, call.value))  # no gradient passes through the probe
-    return are_unchanged and query.device.type == "cpu" and not trains
+    # No gradient passes through the probe.
+    needs_gradients = any(x.requires_grad for x in (call.query, call.key, call.value))
+    return are_unchanged and query.device.type == "cpu" and not needs_gradients
 
 
 def _check_divergence(kl: Tensor, layer: int, pattern: Pattern) -> None:
@@ -166,9 +169,9 @@ def _kl_of_uniform_head(call: AttentionCall, pattern: Pattern, bias: Bias | None
     if bias is not None:  # where all scores are 0, a log-sum-exp counts the keys
         zeros = torch.zeros(len(call.query), 1, call.query.shape[2], 8, device=call.query.device)
         bias = bias.visibility()
-        everywhere = attention_lse(zeros, zeros, zeros, bias.of_queries(slice(None), zeros.dtype)).lse
-        within = pattern_lse(zeros, zeros, zeros, pattern, call.grid, bias).lse
-        return (everywhere.clamp(min=0) - within.clamp(min=0))[:, :, pattern.text :].mean().item()
+        dense_lse = attention_lse(zeros, zeros, zeros, bias.of_queries(slice(None), zeros.dtype)).lse
+        local_lse = pattern_lse(zeros, zeros, zeros, pattern, call.grid, bias).lse
+        return (dense_lse.clamp(min=0) - local_lse.clamp(min=0))[:, :, pattern.text :].mean().item()
     visible = call.in_order(call.scores(heads=[0]) > MASKED / 2)
     visible = call.in_order(visible.mT).mT[:, 0, pattern.text :]
     inside = visible & pattern_mask(pattern, call.grid, visible.device)[pattern.text :]

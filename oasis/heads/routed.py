@@ -106,7 +106,7 @@ def _install(model: nn.Module, settings: RoutingSettings, method: Method) -> Non
 def attend_by(table: RoutingTable, backend: str = "folded") -> Observer:
     """Return an observer that applies a routing table; it raises UserError if a call does not fit the table."""
 
-    def checked(call: AttentionCall) -> Tensor | None:
+    def observe(call: AttentionCall) -> Tensor | None:
         if call.layer is None:
             return None
         heads = call.query.shape[1]
@@ -119,8 +119,8 @@ def attend_by(table: RoutingTable, backend: str = "folded") -> Observer:
         patterns = table.layer_patterns(call.layer)
         return None if all(p.kind == GLOBAL.kind for p in patterns) else attend_by_head(call, patterns, backend)
 
-    checked.layers = len(table.layers)  # type: ignore[attr-defined]
-    return checked
+    observe.layers = len(table.layers)  # type: ignore[attr-defined]
+    return observe
 
 
 class HookRouting:

@@ -61,9 +61,9 @@ class HeadTable:
         self.patterns, self.queries = parse_local_patterns(names), queries
         self.model, self.weights = unwrap(model), weights
         self.columns = {"model": type(self.model).__name__, "weights_sha256": weights_sha256(model, weights)}
-        self.changes, self.parameter_ids = _parameter_versions(self.model), _parameter_ids(self.model)
+        self.parameter_versions, self.parameter_ids = _parameter_versions(self.model), _parameter_ids(self.model)
         self.rows: list[dict[str, Any]] = []
-        self.first: tuple[str, int, Grid] | None = None
+        self.first_layer: tuple[str, int, Grid] | None = None
         """Module name, number of heads and grid of the first layer."""
         self.forwards = 0
         self._forward = -1
@@ -109,8 +109,8 @@ class HeadTable:
 
     def _check_size(self, call: AttentionCall) -> None:
         heads, grid = call.query.shape[1], call.grid
-        self.first = self.first or (call.module, heads, grid)
-        module, first_heads, first_grid = self.first
+        self.first_layer = self.first_layer or (call.module, heads, grid)
+        module, first_heads, first_grid = self.first_layer
         if call.is_masked_text:  # texts may differ in length
             grid = first_grid
         if grid != first_grid and module == call.module and self.forwards > 1 and len(self._layers_of_forward) == 1:
@@ -126,8 +126,8 @@ class HeadTable:
                 )
 
     def _check_weights(self, always: bool = False) -> None:
-        if (changes := _parameter_versions(self.model)) != self.changes or always:
-            self.changes = changes
+        if (versions := _parameter_versions(self.model)) != self.parameter_versions or always:
+            self.parameter_versions = versions
             if weights_sha256(self.model, self.weights) != self.columns["weights_sha256"]:
                 raise UserError(
                     f"the weights of this {self.columns['model']} changed after its HeadTable was created; create a "
@@ -149,13 +149,13 @@ class HeadTable:
             raise UserError("the table has no rows; run the model inside `with heads.watch(model, table):`")
         heads = pd.DataFrame(self.rows, columns=[*COLUMNS, DENSITY])
         layers = heads.groupby("clip", sort=False)["layer"].nunique()
-        if (short := layers[layers < heads["layer"].nunique()]).size:
+        if (incomplete := layers[layers < heads["layer"].nunique()]).size:
             warnings.warn(
-                f"{len(short)} of {len(layers)} forward passes were excluded because they skipped layers: "
-                f"{', '.join(short.index[:3])}{', ...' if len(short) > 3 else ''}",
+                f"{len(incomplete)} of {len(layers)} forward passes were excluded because they skipped layers: "
+                f"{', '.join(incomplete.index[:3])}{', ...' if len(incomplete) > 3 else ''}",
                 stacklevel=3,
             )
-            heads = heads[~heads["clip"].isin(short.index)]
+            heads = heads[~heads["clip"].isin(incomplete.index)]
         check_heads(heads)
         return heads
 

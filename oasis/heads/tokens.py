@@ -98,14 +98,14 @@ def warn_if_far(grid: Grid, profiled: Sequence[int]) -> None:
     """Warn if a grid is far from the profiled one. Text that is shorter than the profiled text never is."""
     if not profiled:
         return
-    known = Grid(*profiled)
-    if grid.tokens == grid.w <= known.w == known.tokens:
+    reference = Grid(*profiled)
+    if grid.tokens == grid.w <= reference.w == reference.tokens:
         return
-    pairs = ((grid.t, known.t), (grid.h, known.h), (grid.w, known.w), (grid.tokens, known.tokens))
+    pairs = ((grid.t, reference.t), (grid.h, reference.h), (grid.w, reference.w), (grid.tokens, reference.tokens))
     if any(max(pair) >= FAR * min(pair) for pair in pairs):
         warnings.warn(
-            f"The routing was profiled on a token grid of {known}, but runs on {grid}. Patterns have a fixed size in "
-            "tokens, so both the saving and the error differ at this size. Profile the heads at the size you run.",
+            f"The routing was profiled on a token grid of {reference}, but runs on {grid}. Patterns have a fixed size "
+            "in tokens, so both the saving and the error differ at this size. Profile the heads at the size you run.",
             stacklevel=2,
         )
 

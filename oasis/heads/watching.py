@@ -112,8 +112,8 @@ class Watcher:
         if layers is None and self.name in FAMILIES:  # stored tables number layers by name, not as VACE runs them
             layers = list(attention_modules(self.model))
         self.observe = observe
-        self.needed: int = getattr(observe, "layers", 0)
-        self.clock = StepCounter()
+        self.min_layers: int = getattr(observe, "layers", 0)
+        self.step_counter = StepCounter()
         self.numbering = LayerNumbers(self.name, layers)
         self.grids = GridFinder(self.name, tokens, order)
         self.axes = Axes(self.grids.sequences.note)
@@ -141,12 +141,12 @@ class Watcher:
     @property
     def forwards(self) -> int:
         """How many forwards have begun."""
-        return self.clock.forwards
+        return self.step_counter.forwards
 
     @property
     def step(self) -> int:
         """The number of the last step, from 0."""
-        return self.clock.step
+        return self.step_counter.step
 
     def start(self) -> None:
         """Patch the calls of all modules; UserError if the model is already routed or watched."""
@@ -176,7 +176,7 @@ class Watcher:
         """Log a summary; UserError if the model did not run or has too few layers."""
         if not self.forwards:
             raise UserError(f"nothing was recorded, because this {self.name} did not run inside the watch() block")
-        self._check_number()
+        self._check_layer_count()
         logger.info("%s", self)
 
     def _run(self, path: str, module: nn.Module, call: Callable[..., Any], args: Any, kwargs: Any) -> Any:
@@ -191,21 +191,21 @@ class Watcher:
                 output = call(*args, **kwargs)
             finally:
                 self.running.pop()
-            self._adopt_cached(output, [*args, *kwargs.values()])
+            self._track_cached_outputs(output, [*args, *kwargs.values()])
             return output
-        self._begin(path, module, args, kwargs)
+        self._enter_outermost(path, module, args, kwargs)
         try:
             with eager_mode(), AttentionMode(self):  # a submodule may be compiled, too
                 output = call(*args, **kwargs)
             self._finish_layer()
             if not is_backward_pass():
-                self._end(path)
+                self._check_forward(path)
             return output
         finally:
             self.running = []
             self.last = None
 
-    def _adopt_cached(self, output: Any, arguments: Sequence[Any]) -> None:
+    def _track_cached_outputs(self, output: Any, arguments: Sequence[Any]) -> None:
         """Treat the outputs that a module returned from a cache as if it had computed them from its arguments."""
         unseen = [tensor for tensor in tensors_in([output]) if tensor not in self.axes and tensor not in self.from_clip]
         if not unseen:
@@ -219,7 +219,7 @@ class Watcher:
                     self.axes.inherit(tensor, source)
                     self.from_clip.put(tensor, True)
 
-    def _begin(self, path: str, module: nn.Module, args: Sequence[Any], kwargs: Mapping[str, Any]) -> None:
+    def _enter_outermost(self, path: str, module: nn.Module, args: Sequence[Any], kwargs: Mapping[str, Any]) -> None:
         """Begin a forward pass, or continue one whose blocks a pipeline calls directly."""
         if is_backward_pass() and path in self.before_changes:
             raise UserError(
@@ -246,11 +246,11 @@ class Watcher:
         self.axes.begin(tensors_in(self.arguments.values()), "other input")
 
     def _begin_forward(self, arguments: Mapping[str, Any]) -> None:
-        self.clock.begin_forward(arguments)
+        self.step_counter.begin_forward(arguments)
         self.numbering.begin_forward(running.path for running in self.running)
         self.grids.without_grid.clear()
 
-    def _end(self, path: str) -> None:
+    def _check_forward(self, path: str) -> None:
         """Check a forward, or a part of one that a pipeline calls."""
         if path:
             self._check_part(path)
@@ -264,12 +264,12 @@ class Watcher:
             self.grids.check_no_late_grids()
         else:
             self._check_named_layers()
-        self._check_number()
+        self._check_layer_count()
 
     def _check_part(self, path: str) -> None:
         """Raise UserError if the token grid of a submodule that a pipeline calls directly cannot be inferred."""
         lacks_grid = self.grids.declared is None and self.grids.without_grid
-        if self.needed and lacks_grid and not self.numbering.current_layers:
+        if self.min_layers and lacks_grid and not self.numbering.current_layers:
             (module, (length, _)), *_ = self.grids.without_grid.items()
             raise UserError(
                 f"this pipeline calls {path} directly instead of the forward of {self.name}, so the grid of the "
@@ -278,32 +278,32 @@ class Watcher:
 
     def _check_named_layers(self) -> None:
         """Raise UserError unless every module that was named as a layer attended once, or was skipped."""
-        wrong = self.numbering.miscounted()
-        if not wrong:
+        miscounted = self.numbering.miscounted()
+        if not miscounted:
             return
-        module, times = wrong[0]
+        module, times = miscounted[0]
         if module in self.grids.without_grid:
             count, _ = self.grids.without_grid[module]
             raise UserError(f"the grid of the {count} tokens of {module} is unknown; {self.grids.remedy}")
         raise UserError(
-            f"{module} computed attention {times} times in one forward pass ({len(wrong)} of "
+            f"{module} computed attention {times} times in one forward pass ({len(miscounted)} of "
             f"{len(self.numbering.names or ())} layers are affected); each module in layers= must attend exactly once "
             "to be measured or routed"
         )
 
-    def _check_number(self) -> None:
+    def _check_layer_count(self) -> None:
         """Raise UserError if there are fewer layers than the observer has to see."""
-        if self.numbering.count >= self.needed:
+        if self.numbering.count >= self.min_layers:
             return
         if not self.grids.lengths:
             raise UserError(
-                f"{self.name} has 0 self-attention layers, but needs at least {self.needed}; only "
+                f"{self.name} has 0 self-attention layers, but needs at least {self.min_layers}; only "
                 "scaled_dot_product_attention and a softmax between two matrix products are detected"
             )
         skipping = ". The first forward pass must not skip any layers" if self.numbers else ""
         raise UserError(
-            f"{self.name} has {len(self.numbers)} layers with a known token grid, but needs at least {self.needed}; "
-            f"{self.grids.remedy}{skipping}"
+            f"{self.name} has {len(self.numbers)} layers with a known token grid, but needs at least "
+            f"{self.min_layers}; {self.grids.remedy}{skipping}"
         )
 
     def show(
@@ -350,7 +350,7 @@ class Watcher:
         path = self.running[0].path
         if self.blocks is None or path in self.blocks:
             if self.blocks is not None:
-                self._check_number()
+                self._check_layer_count()
             self._begin_forward(arguments)
             self.blocks = set()
         self.blocks.add(path)
@@ -384,7 +384,7 @@ class Watcher:
             tokens=layer.tokens,
             forward=self.forwards - 1,
             step=self.step,
-            timestep=self.clock.timestep,
+            timestep=self.step_counter.timestep,
             **fields,
         )
 

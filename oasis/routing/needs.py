@@ -102,13 +102,14 @@ class RoutingCost:
 
     def sentences(self) -> list[str]:
         """Return how much the restricted heads lose, and what the threshold rule would do if it differs."""
-        narrowed, needed = self.chosen > 0, self.needs.needed
+        restricted, needed = self.chosen > 0, self.needs.needed
         lines = ["no head is restricted"]
-        if narrowed.any():
-            layer, head = np.unravel_index(self.lost.argmax(), narrowed.shape)
+        if restricted.any():
+            layer, head = np.unravel_index(self.lost.argmax(), restricted.shape)
             lines = [
-                f"{narrowed.sum()} of {narrowed.size} heads are restricted and lose {self.lost[narrowed].mean():.0%} "
-                f"of their attention mass on average (at most {self.lost.max():.0%}: layer {layer}, head {head})"
+                f"{restricted.sum()} of {restricted.size} heads are restricted and lose "
+                f"{self.lost[restricted].mean():.0%} of their attention mass on average "
+                f"(at most {self.lost.max():.0%}: layer {layer}, head {head})"
             ]
         if self.forced and needed.any():
             lines.append(
