@@ -15,26 +15,26 @@ from oasis.routing.grid import Grid
 
 def explicit(q: Tensor, k: Tensor, v: Tensor, grid: Grid, patterns: Sequence[Pattern], text: int) -> dict[str, Tensor]:
     """Return one value per head for every statistic."""
-    whole = (q @ k.transpose(-1, -2) / q.shape[-1] ** 0.5).softmax(-1)[:, :, text:]  # the video's queries
-    video = whole[..., text:] / whole[..., text:].sum(-1, keepdim=True)  # renormalised over the video's keys
-    place = torch.cartesian_prod(*(torch.arange(length, dtype=torch.float64) for length in (grid.t, grid.h, grid.w)))
-    step = place[:, None] - place[None, :]
-    held = whole.sort(dim=-1, descending=True).values.cumsum(-1)
+    dense = (q @ k.transpose(-1, -2) / q.shape[-1] ** 0.5).softmax(-1)[:, :, text:]  # the video's queries
+    video = dense[..., text:] / dense[..., text:].sum(-1, keepdim=True)  # renormalised over the video's keys
+    position = torch.cartesian_prod(*(torch.arange(length, dtype=torch.float64) for length in (grid.t, grid.h, grid.w)))
+    step = position[:, None] - position[None, :]
+    held = dense.sort(dim=-1, descending=True).values.cumsum(-1)
     result = {
         "entropy_mean": -(video * video.log()).sum(-1).mean((0, 2)),
         "dist_t": (video * step[..., 0].abs()).sum(-1).mean((0, 2)),
         "dist_xy": (video * step[..., 1:].square().sum(-1).sqrt()).sum(-1).mean((0, 2)),
         "self_mass": video.diagonal(dim1=-2, dim2=-1).mean((0, 2)),
-        "text_mass": whole[..., :text].sum(-1).mean((0, 2)),
-        "density": ((held < 0.95).sum(-1) + 1).double().mean((0, 2)) / whole.shape[-1],
+        "text_mass": dense[..., :text].sum(-1).mean((0, 2)),
+        "density": ((held < 0.95).sum(-1) + 1).double().mean((0, 2)) / dense.shape[-1],
     }
     for pattern in patterns:
         mask = pattern_mask(pattern, grid)[text:]
-        inside = (whole * mask).sum(-1, keepdim=True)
-        cut = whole * mask / inside
-        kl = torch.where(mask, cut * (cut / whole).log(), 0).sum(-1)
+        inside = (dense * mask).sum(-1, keepdim=True)
+        restricted = dense * mask / inside
+        kl = torch.where(mask, restricted * (restricted / dense).log(), 0).sum(-1)
         uniform = (mask.shape[1] / mask.sum(1).double()).log().mean()
-        error, size = (x.square().sum((0, 2, 3)).sqrt() for x in ((whole - cut) @ v, whole @ v))
+        error, size = (x.square().sum((0, 2, 3)).sqrt() for x in ((dense - restricted) @ v, dense @ v))
         middle, high = torch.quantile(kl.transpose(0, 1).flatten(1), torch.tensor([0.5, 0.95], dtype=kl.dtype), dim=1)
         result |= {
             f"kl_mean {pattern.name}": kl.mean((0, 2)),

@@ -37,14 +37,14 @@ def clips(tmp_path_factory):
 def finished(model, clips, tmp_path_factory):
     """A whole run, page included."""
     out = tmp_path_factory.mktemp("runs") / "whole"
-    asked = ProfileRequest(
+    request = ProfileRequest(
         model=str(model),
         data=str(clips),
         patterns=("frame", "window-4x4"),
         steps=(900, 100),
         command="oasis profile ...",
     )
-    profile(asked, out)
+    profile(request, out)
     return out
 
 
@@ -87,8 +87,8 @@ def test_the_table_belongs_to_the_statistics_and_the_weights(finished, model):
 
 def test_the_page_of_random_weights_says_so_first(finished):
     body = (finished / "index.html").read_text().partition("<body>")[2]
-    shown = [line.strip() for line in re.sub(r"<[^>]*>", "\n", body).splitlines() if line.strip()]
-    assert shown[0].startswith(BANNER)
+    lines = [line.strip() for line in re.sub(r"<[^>]*>", "\n", body).splitlines() if line.strip()]
+    assert lines[0].startswith(BANNER)
 
 
 def test_the_record_says_how_it_was_made(finished, model, clips):

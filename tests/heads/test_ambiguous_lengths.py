@@ -24,7 +24,7 @@ Size = tuple[int, int, int]
 NAMES = ["Wan", "SkyReelsV2", "CogVideoX", "HunyuanVideo", "MotifVideo", "LTXVideo", "Mochi", "EasyAnimate"]
 NAMES += ["Cosmos", "Kandinsky5"]
 SIZES: list[Size] = [(2, 3, 4), (2, 4, 4), (2, 2, 5), (4, 2, 2), (1, 4, 6), (3, 2, 2)]
-WORDS: dict[str, Callable[[Size], int]] = {
+TEXT_LENGTHS: dict[str, Callable[[Size], int]] = {
     "frames": lambda size: size[0],
     "places": lambda size: size[1] * size[2],
     "tokens": math.prod,
@@ -45,24 +45,28 @@ def transformer(name: str) -> nn.Module:
     return getattr(diffusers, f"{name}Transformer3DModel")(**sizes, **more).eval()
 
 
-def arguments(name: str, size: Size, words: int) -> dict[str, Any]:
+def arguments(name: str, size: Size, text_length: int) -> dict[str, Any]:
     t, h, w = size
     video = draw(2, 4, t, 2 * h, 2 * w)
-    given = {"hidden_states": video, "timestep": torch.tensor([400, 400]), "encoder_hidden_states": draw(2, words, 16)}
-    mask, pooled = {"encoder_attention_mask": torch.ones(2, words)}, {"pooled_projections": torch.ones(2, 8)}
-    places = {"visual_rope_pos": tuple(map(torch.arange, size)), "text_rope_pos": torch.arange(words)}
-    return given | {
+    inputs = {
+        "hidden_states": video,
+        "timestep": torch.tensor([400, 400]),
+        "encoder_hidden_states": draw(2, text_length, 16),
+    }
+    mask, pooled = {"encoder_attention_mask": torch.ones(2, text_length)}, {"pooled_projections": torch.ones(2, 8)}
+    positions = {"visual_rope_pos": tuple(map(torch.arange, size)), "text_rope_pos": torch.arange(text_length)}
+    return inputs | {
         "CogVideoX": {"hidden_states": video.transpose(1, 2)},
         "HunyuanVideo": mask | pooled | {"guidance": torch.ones(2)},
         "MotifVideo": mask,
         "LTXVideo": mask | {"hidden_states": draw(2, t * h * w, 4), "num_frames": t, "height": h, "width": w},
-        "Mochi": {"encoder_attention_mask": torch.ones(2, words, dtype=torch.bool)},
+        "Mochi": {"encoder_attention_mask": torch.ones(2, text_length, dtype=torch.bool)},
         "Cosmos": {"fps": 30, "padding_mask": torch.zeros(1, 1, 2 * h, 2 * w)},
-        "Kandinsky5": pooled | places | {"hidden_states": video.movedim(1, -1)},
+        "Kandinsky5": pooled | positions | {"hidden_states": video.movedim(1, -1)},
     }.get(name, {})
 
 
-def attention_by_hand(model: nn.Module, given: Mapping[str, Any], attends: str) -> list[Tensor]:
+def attention_by_hand(model: nn.Module, inputs: Mapping[str, Any], attends: str) -> list[Tensor]:
     """Return the attention "b heads n n" of the modules whose names fit, from what torch's kernel gets."""
     result: list[list[Tensor]] = []
     inside, kernel = list[bool](), F.scaled_dot_product_attention
@@ -81,7 +85,7 @@ def attention_by_hand(model: nn.Module, given: Mapping[str, Any], attends: str) 
     hooks += [module.register_forward_hook(lambda *_: inside.clear()) for module in modules]
     with pytest.MonkeyPatch.context() as patch, torch.no_grad():
         patch.setattr(F, "scaled_dot_product_attention", listen)
-        model(**given)
+        model(**inputs)
     for hook in hooks:
         hook.remove()
     return [torch.cat(items) for items in result]
@@ -90,48 +94,48 @@ def attention_by_hand(model: nn.Module, given: Mapping[str, Any], attends: str) 
 def shares_by_hand(attention: Tensor, size: Size, text_first: bool) -> list[float]:
     """Return the attention inside the own frame, then inside the own window of 2x2, of every head; text is inside."""
     count = math.prod(size)
-    words = attention.shape[-1] - count
+    text_length = attention.shape[-1] - count
     t, y, x = torch.cartesian_prod(*map(torch.arange, size)).T
-    rows = attention[:, :, words:] if text_first else attention[:, :, :count]
+    rows = attention[:, :, text_length:] if text_first else attention[:, :, :count]
     shares = []
     for cell in (t, y // 2 * 100 + x // 2):
-        inside = F.pad(cell[:, None] == cell, (words, 0) if text_first else (0, words), value=True)
+        inside = F.pad(cell[:, None] == cell, (text_length, 0) if text_first else (0, text_length), value=True)
         shares += (rows * inside).sum(-1).mean(dim=(0, 2)).tolist()
     return shares
 
 
-def measured(model: nn.Module, given: Mapping[str, Any], **output: Any) -> list[dict[str, Any]]:
+def measured(model: nn.Module, inputs: Mapping[str, Any], **output: Any) -> list[dict[str, Any]]:
     table = heads.HeadTable(model, ("frame", "window-2x2"), queries=1)
     with heads.watch(model, table, **output), torch.no_grad():
-        model(**given)
+        model(**inputs)
     return table.rows
 
 
-def check(model: nn.Module, given: Mapping[str, Any], size: Size, attends: str, text_first: bool = False) -> None:
-    layers = attention_by_hand(model, given, attends)
+def check(model: nn.Module, inputs: Mapping[str, Any], size: Size, attends: str, text_first: bool = False) -> None:
+    layers = attention_by_hand(model, inputs, attends)
     expected = [share for attention in layers for share in shares_by_hand(attention, size, text_first)]
-    rows = measured(model, given)
+    rows = measured(model, inputs)
     assert {(row["T"], row["H"], row["W"]) for row in rows} == {size}
     assert expected and [row["mass_mean"] for row in rows] == pytest.approx(expected, abs=1e-5)
 
 
-GRID = list(itertools.product(NAMES, SIZES, WORDS))
+GRID = list(itertools.product(NAMES, SIZES, TEXT_LENGTHS))
 
 
 @pytest.mark.parametrize(
-    ("name", "size", "words"),
+    ("name", "size", "text_length"),
     [pytest.param(*case, marks=() if number % 7 == 0 else pytest.mark.slow) for number, case in enumerate(GRID)],
     ids=str,
 )
-def test_shares_of_attention_are_those_by_hand(name: str, size: Size, words: str) -> None:
-    given = arguments(name, size, WORDS[words](size))
-    check(transformer(name), given, size, SELF_ATTENTION, text_first=name in ("CogVideoX", "EasyAnimate"))
+def test_shares_of_attention_are_those_by_hand(name: str, size: Size, text_length: str) -> None:
+    inputs = arguments(name, size, TEXT_LENGTHS[text_length](size))
+    check(transformer(name), inputs, size, SELF_ATTENTION, text_first=name in ("CogVideoX", "EasyAnimate"))
 
 
 @pytest.mark.parametrize("name", ["Wan", "Kandinsky5"])
 def test_a_prompt_as_long_as_the_grid_that_was_named_is_no_layer(name: str) -> None:
-    model, given = transformer(name), arguments(name, (2, 3, 4), 24)
-    assert measured(model, given, tokens={"video": (2, 3, 4)}) == measured(model, given)
+    model, inputs = transformer(name), arguments(name, (2, 3, 4), 24)
+    assert measured(model, inputs, tokens={"video": (2, 3, 4)}) == measured(model, inputs)
 
 
 def test_a_grid_that_was_named_wrongly_is_told() -> None:
@@ -174,10 +178,10 @@ class Attention(nn.Module):
 
 
 @pytest.mark.parametrize("frames", [3, 16])
-def test_frames_at_one_place_are_no_picture_and_can_be_asked_for(frames: int) -> None:
-    model, given = Factorised(), {"video": draw(1, 4, frames, 4, 4)}
-    check(model, given, (1, 4, 4), "spatial")
-    assert {(row["T"], row["H"], row["W"]) for row in measured(model, given, layers=["temporal"])} == {(frames, 1, 1)}
+def test_temporal_attention_is_a_layer_only_if_it_is_named(frames: int) -> None:
+    model, inputs = Factorised(), {"video": draw(1, 4, frames, 4, 4)}
+    check(model, inputs, (1, 4, 4), "spatial")
+    assert {(row["T"], row["H"], row["W"]) for row in measured(model, inputs, layers=["temporal"])} == {(frames, 1, 1)}
 
 
 def test_where_tokens_are_lost_a_length_decides_only_if_it_fits_one_grid() -> None:
@@ -187,6 +191,6 @@ def test_where_tokens_are_lost_a_length_decides_only_if_it_fits_one_grid() -> No
         measured(model, {"video": draw(1, 4, 16, 4, 4)})
 
 
-def test_frames_that_lie_inside_of_places_are_not_taken_for_columns() -> None:
+def test_frames_as_the_innermost_axis_are_not_taken_for_columns() -> None:
     with pytest.raises(ValueError, match=r"tokens=.* order="):
         measured(Factorised(frames_last=True), {"video": draw(1, 4, 3, 4, 4)})

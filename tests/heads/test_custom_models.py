@@ -24,10 +24,10 @@ class Planted(nn.Module):
         frame = torch.arange(clip.shape[2]).repeat_interleave(clip.shape[3] * clip.shape[4]).float()
         x = clip.flatten(2).mT
         angle = frame[:, None] * torch.pi / len(clip[0, 0])
-        place = torch.cat([angle.cos(), angle.sin()], dim=-1)
+        embedding = torch.cat([angle.cos(), angle.sin()], dim=-1)
         first = torch.stack([torch.ones_like(frame), (frame == 0).float()], dim=-1)
-        queries = torch.stack([torch.ones_like(first), place, place])
-        keys = torch.stack([first, place, place])
+        queries = torch.stack([torch.ones_like(first), embedding, embedding])
+        keys = torch.stack([first, embedding, embedding])
         sharpness = torch.tensor([30.0, 15.0, 900.0])[:, None, None]
         return F.scaled_dot_product_attention((queries * sharpness)[None], keys[None], x[:, None].expand(-1, 3, -1, -1))
 

@@ -58,8 +58,8 @@ def wan(folder: Path) -> Golden:
     model.load_state_dict({case.to_diffusers[name]: tensor for name, tensor in case.weights.items()})
     contexts = [case.inputs[f"context_{i}"] for i in range(len(case.inputs["t"]))]
     padded = torch.stack([F.pad(context, (0, 0, 0, sizes["text_len"] - len(context))) for context in contexts])
-    given = {"hidden_states": case.inputs["x"], "timestep": case.inputs["t"], "encoder_hidden_states": padded}
-    return Golden(model, given, case.outputs["output"], WAN_TOLERANCE, 0)
+    model_inputs = {"hidden_states": case.inputs["x"], "timestep": case.inputs["t"], "encoder_hidden_states": padded}
+    return Golden(model, model_inputs, case.outputs["output"], WAN_TOLERANCE, 0)
 
 
 def cogvideox(folder: Path) -> Golden:
@@ -67,11 +67,11 @@ def cogvideox(folder: Path) -> Golden:
     model = CogVideoXTransformer3DModel(**config["CogVideoXTransformer3DModel_kwargs"])
     model.load_state_dict(load_file(folder / "weights.safetensors"))
     inputs = load_file(folder / "inputs.safetensors")
-    given = {name: inputs[name] for name in ("hidden_states", "encoder_hidden_states", "timestep")}
+    model_inputs = {name: inputs[name] for name in ("hidden_states", "encoder_hidden_states", "timestep")}
     if "rope_cos" in inputs:
-        given["image_rotary_emb"] = inputs["rope_cos"], inputs["rope_sin"]
+        model_inputs["image_rotary_emb"] = inputs["rope_cos"], inputs["rope_sin"]
     expected = load_file(folder / "outputs.safetensors")["output"]
-    return Golden(model, given, expected, COG_TOLERANCE, given["encoder_hidden_states"].shape[1])
+    return Golden(model, model_inputs, expected, COG_TOLERANCE, model_inputs["encoder_hidden_states"].shape[1])
 
 
 @pytest.fixture(params=[*(f"wan_dit/{case}" for case in DIT_CASES), *(f"cogvideox_dit/{case}" for case in COG_CASES)])
@@ -116,16 +116,16 @@ def test_rotary_positions_are_the_references(case: str, shared: Shared) -> None:
 @pytest.mark.usefixtures("exact")
 @pytest.mark.parametrize("kind", KINDS)
 def test_statistics_are_those_of_the_matrices_that_diffusers_makes(kind: str) -> None:
-    model, given = transformer(kind).double(), forward(kind)
+    model, model_inputs = transformer(kind).double(), forward(kind)
     grid, text = GRIDS[kind], text_of(kind)
     patterns = [replace(pattern, text=text) for pattern in PATTERNS]
-    own: dict[int, tuple[Tensor, ...]] = {}
+    original_qkv: dict[int, tuple[Tensor, ...]] = {}
     kernel = F.scaled_dot_product_attention
-    with attending(lambda layer, *qkv: own.update({layer: qkv}) or kernel(*qkv), kind):
-        model(**given)
+    with attending(lambda layer, *qkv: original_qkv.update({layer: qkv}) or kernel(*qkv), kind):
+        model(**model_inputs)
     recorder = HeadProbe(patterns)
     with watch(model, recorder, layers=list(attention_modules(model))):
-        model(**given)
+        model(**model_inputs)
     result = HeadTables(recorder.head_rows, recorder.profile_rows, recorder.text_rows)
-    check_statistics(result, own, grid, patterns, text)
+    check_statistics(result, original_qkv, grid, patterns, text)
     assert bool(recorder.text_rows) == (text == TEXT)

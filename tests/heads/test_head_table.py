@@ -43,7 +43,7 @@ def empty_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
 
 
-def test_route_warns_where_no_head_can_see_less(capsys) -> None:
+def test_route_warns_if_no_head_is_local(capsys) -> None:
     watched(Planted(0.0, 0.0, 0.0, 0.0)).save("heads.csv")
     assert main(["route", "heads.csv"]) == 0
     out, err = capsys.readouterr()

@@ -95,7 +95,7 @@ def test_a_pipeline_that_never_calls_the_model_is_watched_and_routed_or_refused(
     assert (routed[0] - model(CLIP)).abs().max() > 0.01
 
 
-def test_what_saw_nothing_says_so() -> None:
+def test_recording_nothing_is_an_error() -> None:
     model = Blocks()
     with pytest.raises(ValueError, match="Blocks did not run"):
         kl_of(model, lambda: None)
@@ -149,13 +149,13 @@ def test_an_order_that_is_no_raster_can_be_said(by_number: bool) -> None:
     expected = kl_of(plain, lambda: plain(CLIP))
     for output in ((2, 2, 2), order.tolist()):
         assert kl_of(model, lambda: model(CLIP), tokens=grid, order=output) == pytest.approx(expected, abs=1e-5)
-    for asked, message in (
+    for options, message in (
         ({"tokens": grid}, r"attention .* 64 tokens .* order="),
         ({}, r"0 layers .* tokens="),
         ({"tokens": grid, "order": range(5)}, r"order= .* 5 .* 0 to 63"),
     ):
         with pytest.raises(ValueError, match=message):
-            kl_of(model, lambda: model(CLIP), **asked)
+            kl_of(model, lambda: model(CLIP), **options)
     routed = run_routed(model, count=1, tokens=grid, order=(2, 2, 2))
     torch.testing.assert_close(routed, run_routed(plain, count=1)[:, order])
 
@@ -229,12 +229,12 @@ def test_weights_are_those_in_memory(tmp_path: Path) -> None:
     assert before.weights_sha256 == weights_sha256(model, folder) == weights_sha256(nn.DataParallel(model))
     with torch.no_grad():
         model.blocks[0].attn1.to_q.weight.mul_(1.1)
-    for named, message in (
+    for options, message in (
         ({}, r"for weights .* check_weights=False"),
         ({"weights": folder}, r"WanTransformer3DModel .*blocks\.0\.attn1\.to_q"),
     ):
         with pytest.raises(ValueError, match=message):
-            adapters.route(model, before, **named)
+            adapters.route(model, before, **options)
     with (
         pytest.raises(ValueError, match="WanTransformer3DModel changed"),
         heads.watch(model, table),
@@ -252,7 +252,7 @@ def test_a_routed_model_is_not_copied() -> None:
     assert torch.equal(copy.deepcopy(model)(CLIP), model(CLIP))
 
 
-def test_checkpointed_layers_stay_narrowed_in_the_backward_pass(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_checkpointed_layers_stay_restricted_in_the_backward_pass(monkeypatch: pytest.MonkeyPatch) -> None:
     model, clip = Blocks(), CLIP.clone().requires_grad_()
     table = heads.HeadTable(model, patterns="frame")
     with heads.watch(model, table):
@@ -273,8 +273,8 @@ def test_checkpointed_layers_stay_narrowed_in_the_backward_pass(monkeypatch: pyt
 def test_a_function_that_runs_again_without_its_module_is_refused() -> None:
     model = Blocks()
     block = model.blocks[1]
-    own = block.forward
-    block.forward = lambda x: torch.utils.checkpoint.checkpoint(own, x, use_reentrant=False)
+    original_forward = block.forward
+    block.forward = lambda x: torch.utils.checkpoint.checkpoint(original_forward, x, use_reentrant=False)
     adapters.route(model, routing_for(model))
     output = model(CLIP.clone().requires_grad_()).square().sum()
     with pytest.raises(ValueError, match=r"checkpointing .* Blocks .* blocks\.1\.qkv"):

@@ -24,7 +24,7 @@ NEEDS_CUDA = pytest.mark.skipif(not torch.cuda.is_available(), reason="needs a C
 DEVICES = ["cpu", pytest.param("cuda", marks=[pytest.mark.gpu, NEEDS_CUDA])]
 
 
-def drawn(*shape: int) -> Tensor:
+def random_tensor(*shape: int) -> Tensor:
     return torch.randn(shape, generator=torch.Generator().manual_seed(0))
 
 
@@ -42,9 +42,9 @@ MASKS: dict[str, Callable[[], Tensor | None]] = {
     "padding": padding,
     "padding, added": lambda: torch.zeros(2, 1, 1, COUNT).masked_fill(~padding(), -torch.inf),
     "earlier frames": earlier_frames,
-    "bias by head": lambda: drawn(1, HEADS, COUNT, COUNT),
+    "bias by head": lambda: random_tensor(1, HEADS, COUNT, COUNT),
     "causal": lambda: None,
-    "written out": lambda: drawn(2, HEADS, COUNT, COUNT),
+    "written out": lambda: random_tensor(2, HEADS, COUNT, COUNT),
 }
 
 
@@ -81,23 +81,23 @@ def test_every_mask_width_type_and_pattern_agrees_with_attention_by_hand(device:
     model, tokens = Attention(), {"video": (3, 3, 5), "text": TEXT}
     for number, (width, dtype) in enumerate(itertools.product((6, 128, 256, 300), TOLERANCES)):
         name = PATTERNS[(number + list(MASKS).index(kind)) % len(PATTERNS)]
-        q, k, v = drawn(3, 2, HEADS, COUNT, width).to(dtype)
+        q, k, v = random_tensor(3, 2, HEADS, COUNT, width).to(dtype)
         mask = MASKS[kind]()
         mask = mask.to(dtype) if mask is not None and mask.is_floating_point() else mask
-        given = [x.to(device) for x in (q, k, v)], None if mask is None else mask.to(device)
+        inputs = [x.to(device) for x in (q, k, v)], None if mask is None else mask.to(device)
         table, outputs = heads.HeadTable(model, name, queries=None), dict[str, Tensor]()
         for observer in (table, narrow_fused(name, outputs)):
             with heads.watch(model, observer, tokens=tokens):
-                model(*given, kind)
+                model(*inputs, kind)
 
         scores = scores_by_hand(q, k, mask, kind)
         inside = F.pad(pattern_mask(parse_pattern(name), GRID), (0, TEXT, 0, TEXT), value=True)
         attention = scores.softmax(-1)[:, :, : GRID.tokens]
         mass = (attention * inside[: GRID.tokens]).sum(-1).mean(dim=(0, 2))
-        own = (attention.diagonal(dim1=2, dim2=3) / attention[..., : GRID.tokens].sum(-1)).mean(dim=(0, 2))
+        self_mass = (attention.diagonal(dim1=2, dim2=3) / attention[..., : GRID.tokens].sum(-1)).mean(dim=(0, 2))
         case, tolerance = (width, dtype, name), TOLERANCES[dtype]
         assert [row["mass_mean"] for row in table.rows] == pytest.approx(mass.tolist(), abs=tolerance / 10), case
-        assert [row["self_mass"] for row in table.rows] == pytest.approx(own.tolist(), abs=tolerance / 10), case
+        assert [row["self_mass"] for row in table.rows] == pytest.approx(self_mass.tolist(), abs=tolerance / 10), case
         narrowed = scores.masked_fill(~inside, -torch.inf).softmax(-1) @ v.double()
         assert (outputs[name] - narrowed).abs().max() < tolerance, case
 
@@ -107,14 +107,14 @@ def test_every_mask_width_type_and_pattern_agrees_with_attention_by_hand(device:
 @pytest.mark.parametrize(("dtype", "masked"), [(torch.float32, True), (torch.bfloat16, False)])
 def test_more_windows_than_a_launch_can_have(dtype: torch.dtype, masked: bool, capfd) -> None:
     model, device = Attention(), "cuda"
-    q, k, v = drawn(3, 260, 1, 256, 8).to(dtype)
-    mask = drawn(260, 1, 1, 256).to(dtype) if masked else None
+    q, k, v = random_tensor(3, 260, 1, 256, 8).to(dtype)
+    mask = random_tensor(260, 1, 1, 256).to(dtype) if masked else None
     table, outputs = heads.HeadTable(model, "window-1x1", queries=1), dict[str, Tensor]()
     for observer in (table, narrow_fused("window-1x1", outputs)):
         with heads.watch(model, observer, tokens={"video": (1, 16, 16)}):
             model([x.to(device) for x in (q, k, v)], None if mask is None else mask.to(device))
-    own = scores_by_hand(q, k, mask, "none").softmax(-1).diagonal(dim1=2, dim2=3).mean().item()
-    assert table.rows[0]["mass_mean"] == pytest.approx(own, abs=1e-4)
+    self_mass = scores_by_hand(q, k, mask, "none").softmax(-1).diagonal(dim1=2, dim2=3).mean().item()
+    assert table.rows[0]["mass_mean"] == pytest.approx(self_mass, abs=1e-4)
     torch.testing.assert_close(outputs["window-1x1"], v)
     assert "bad launch" not in capfd.readouterr().err  # what a stand-in device says where a real one fails
 
@@ -123,5 +123,5 @@ def test_masks_leave_heads_as_wide_as_they_are() -> None:
     model, calls = Attention(), list[heads.AttentionCall]()
     with heads.watch(model, calls.append, tokens={"video": (3, 3, 5), "text": TEXT}):
         for kind in ("padding", "earlier frames", "causal"):
-            model([*drawn(3, 2, HEADS, COUNT, 8)], MASKS[kind](), kind)
+            model([*random_tensor(3, 2, HEADS, COUNT, 8)], MASKS[kind](), kind)
     assert [call.for_kernels()[0].shape[-1] for call in calls] == [8, 8, 8]

@@ -14,8 +14,7 @@ from safetensors.torch import save_file
 from tokenizers import Tokenizer, models, pre_tokenizers, processors
 from transformers import PreTrainedTokenizerFast, T5Config, T5EncoderModel, UMT5Config, UMT5EncoderModel
 
-from oasis import heads as subjects
-from oasis import video
+from oasis import heads, video
 from oasis.heads import DiffusersOptions, pipelines
 from oasis.model import tensors
 from oasis.networks.pipelines.cogvideox import rotary_positions
@@ -24,15 +23,15 @@ from oasis.routing.grid import Grid
 Folder = Callable[[str], Path]
 
 
-def load(folder: Path, **asked: Any) -> Any:
-    return subjects.load(f"diffusers:{folder}", options=DiffusersOptions(**asked))
+def load(folder: Path, **options: Any) -> Any:
+    return heads.load(f"diffusers:{folder}", options=DiffusersOptions(**options))
 
 
 @pytest.mark.parametrize("kind", ["wan", "vace"])
 def test_wan_reads_normalised_latents_at_its_timestep(kind: str, folder_of: Folder) -> None:
     model = load(folder_of(kind), timestep=250.0)
     clip = frames(9, 48, 64)
-    given = model.arguments(clip)
+    inputs = model.arguments(clip)
     pixels = video.to_network(clip).transpose(0, 1)[None]
     pipe = diffusers.AutoencoderKLWan.from_pretrained(folder_of(kind) / "vae")
     mean = torch.tensor(pipe.config.latents_mean).view(1, 4, 1, 1, 1)
@@ -42,11 +41,11 @@ def test_wan_reads_normalised_latents_at_its_timestep(kind: str, folder_of: Fold
         silent = (pipe.encode(torch.zeros_like(pixels)).latent_dist.mode() - mean) / std
     assert latents.shape == (1, 4, 3, 6, 8)
     noise = torch.randn(latents.shape, generator=torch.Generator().manual_seed(0))
-    torch.testing.assert_close(given["hidden_states"], 0.75 * latents + 0.25 * noise, rtol=0, atol=1e-6)
-    assert given["timestep"].tolist() == [250.0] and given["encoder_hidden_states"].shape == (1, 512, 8)
+    torch.testing.assert_close(inputs["hidden_states"], 0.75 * latents + 0.25 * noise, rtol=0, atol=1e-6)
+    assert inputs["timestep"].tolist() == [250.0] and inputs["encoder_hidden_states"].shape == (1, 512, 8)
     if kind == "vace":
         control = torch.cat([silent, latents, torch.ones(1, 64, 3, 6, 8)], dim=1)
-        torch.testing.assert_close(given["control_hidden_states"], control, rtol=0, atol=1e-6)
+        torch.testing.assert_close(inputs["control_hidden_states"], control, rtol=0, atol=1e-6)
     clean = load(folder_of(kind), timestep=250.0, clean=True).arguments(clip)
     torch.testing.assert_close(clean["hidden_states"], latents, rtol=0, atol=1e-6)
 
@@ -72,7 +71,7 @@ def test_flow_noise_is_the_schedulers_own(shift: float, folder_of: Folder) -> No
 def test_cogvideox_reads_scaled_latents_with_the_first_repeated(kind: str, length: int, folder_of: Folder) -> None:
     model = load(folder_of(kind), timestep=399.0)
     clip = frames(length, 32, 48)
-    given = model.arguments(clip)
+    inputs = model.arguments(clip)
     pipe = diffusers.AutoencoderKLCogVideoX.from_pretrained(folder_of(kind) / "vae")
     with torch.no_grad():
         latents = pipe.encode(video.to_network(clip).transpose(0, 1)[None]).latent_dist.mode() * 0.7
@@ -81,9 +80,9 @@ def test_cogvideox_reads_scaled_latents_with_the_first_repeated(kind: str, lengt
     noised = scheduler.add_noise(latents, noise, torch.tensor([399])).transpose(1, 2)
     if kind == "cogvideox-1.5" and noised.shape[1] % 2:
         noised = torch.cat([noised[:, :1], noised], dim=1)
-    torch.testing.assert_close(given["hidden_states"], noised, rtol=0, atol=1e-6)
-    assert given["timestep"].tolist() == [399] and given["timestep"].dtype == torch.int64
-    assert len(given["image_rotary_emb"][0]) == model.grid(clip).tokens
+    torch.testing.assert_close(inputs["hidden_states"], noised, rtol=0, atol=1e-6)
+    assert inputs["timestep"].tolist() == [399] and inputs["timestep"].dtype == torch.int64
+    assert len(inputs["image_rotary_emb"][0]) == model.grid(clip).tokens
 
 
 @pytest.mark.parametrize("kind", ["wan", "vace", "cogvideox-1.0", "cogvideox-1.5"])
@@ -97,8 +96,8 @@ def test_the_grid_is_that_of_the_forward_whatever_the_clips_size(
     model.run(clip, lambda call: None if call.layer is None else recorded.append(tuple(call.query.shape)))
     grid = model.grid(clip)
     latent = -(-(t - 1) // 4) + 1
-    wanted = Grid(-(-latent // 2) if kind == "cogvideox-1.5" else latent, -(-h // 16), -(-w // 16))
-    assert grid == wanted and {shape[2] for shape in recorded} == {model.description.text + grid.tokens}
+    expected = Grid(-(-latent // 2) if kind == "cogvideox-1.5" else latent, -(-h // 16), -(-w // 16))
+    assert grid == expected and {shape[2] for shape in recorded} == {model.description.text + grid.tokens}
 
 
 def test_padding_repeats_what_is_last() -> None:
@@ -110,7 +109,7 @@ def test_padding_repeats_what_is_last() -> None:
 
 
 @pytest.mark.parametrize(
-    ("kind", "length", "shown"),
+    ("kind", "length", "first_frames"),
     [
         ("wan", 9, [0, 4, 8]),
         ("cogvideox-1.0", 9, [0, 4, 8]),
@@ -120,11 +119,11 @@ def test_padding_repeats_what_is_last() -> None:
     ],
 )
 def test_a_token_frame_shows_the_frame_that_it_began_with(
-    kind: str, length: int, shown: list[int], folder_of: Folder
+    kind: str, length: int, first_frames: list[int], folder_of: Folder
 ) -> None:
     model = load(folder_of(kind))
     grid = model.grid(frames(length, 16, 16))
-    assert [model.first_frame_of_token(t, length) for t in range(grid.t)] == shown
+    assert [model.first_frame_of_token(t, length) for t in range(grid.t)] == first_frames
 
 
 @pytest.mark.parametrize("grid", [Grid(3, 2, 3), Grid(2, 4, 5), Grid(1, 30, 45)])
@@ -148,17 +147,17 @@ def test_prompts_come_from_a_file_or_are_zeros(folder_of: Folder, tmp_path: Path
     wan, cog = load(folder_of("wan")), load(folder_of("cogvideox-1.0"))
     assert wan.prompt.source == cog.prompt.source == "no prompt: zeros"
     assert not wan.prompt.embedding.any() and cog.prompt.embedding.shape == (1, TEXT, 6)
-    words = torch.randn(3, 8)
-    save_file({"prompt": words}, tmp_path / "wan.safetensors")
+    embedding = torch.randn(3, 8)
+    save_file({"prompt": embedding}, tmp_path / "wan.safetensors")
     result = load(folder_of("wan"), prompt_embeds=tmp_path / "wan.safetensors").prompt
-    assert torch.equal(result.embedding[0, :3], words) and not result.embedding[0, 3:].any()
+    assert torch.equal(result.embedding[0, :3], embedding) and not result.embedding[0, 3:].any()
     assert result.source.startswith(f"{tmp_path / 'wan.safetensors'} (sha256 ")
     for content, message in (
-        ({"a": words, "b": words + 1}, r"one tensor .* \(3, 8\), \(3, 8\)"),
+        ({"a": embedding, "b": embedding + 1}, r"one tensor .* \(3, 8\), \(3, 8\)"),
         ({"a": torch.zeros(2, 3, 8)}, r"one tensor .* \(2, 3, 8\)"),
-        ({"a": words[:, :5].contiguous()}, r"\(3, 5\).* at most 512 .* 8"),
+        ({"a": embedding[:, :5].contiguous()}, r"\(3, 5\).* at most 512 .* 8"),
         ({"a": torch.zeros(513, 8)}, r"\(513, 8\).* at most 512 .* 8"),
-        ({"a": words / 0}, r"prompt .* NaN"),
+        ({"a": embedding / 0}, r"prompt .* NaN"),
     ):
         save_file(content, tmp_path / "bad.safetensors")
         with pytest.raises(ValueError, match=message):
@@ -171,7 +170,7 @@ def test_prompts_come_from_a_file_or_are_zeros(folder_of: Folder, tmp_path: Path
 
 
 @pytest.mark.parametrize("kind", ["wan", "cogvideox-1.0"])
-def test_the_folders_text_encoder_says_the_empty_prompt_as_the_pipeline_does(
+def test_the_folders_text_encoder_encodes_the_empty_prompt_as_the_pipeline_does(
     kind: str, folder_of: Folder, tmp_path: Path
 ) -> None:
     folder = tmp_path / kind
@@ -189,10 +188,12 @@ def test_the_folders_text_encoder_says_the_empty_prompt_as_the_pipeline_does(
     encoder.eval().save_pretrained(folder / "text_encoder")
     with pytest.raises(ValueError, match=r"text encoder .* tokenizer"):
         load(folder)
-    words = Tokenizer(models.WordLevel({"<pad>": 0, "</s>": 1, "<unk>": 2}, unk_token="<unk>"))
-    words.pre_tokenizer = pre_tokenizers.Whitespace()
-    words.post_processor = processors.TemplateProcessing(single="$A </s>", special_tokens=[("</s>", 1)])
-    tokenizer = PreTrainedTokenizerFast(tokenizer_object=words, pad_token="<pad>", eos_token="</s>", unk_token="<unk>")
+    word_level = Tokenizer(models.WordLevel({"<pad>": 0, "</s>": 1, "<unk>": 2}, unk_token="<unk>"))
+    word_level.pre_tokenizer = pre_tokenizers.Whitespace()
+    word_level.post_processor = processors.TemplateProcessing(single="$A </s>", special_tokens=[("</s>", 1)])
+    tokenizer = PreTrainedTokenizerFast(
+        tokenizer_object=word_level, pad_token="<pad>", eos_token="</s>", unk_token="<unk>"
+    )
     tokenizer.save_pretrained(folder / "tokenizer")
     kinds = {"wan": diffusers.WanPipeline, "cogvideox-1.0": diffusers.CogVideoXPipeline}
     stand_in = type("", (), {"tokenizer": tokenizer, "text_encoder": encoder, "_execution_device": "cpu"})()
@@ -272,13 +273,13 @@ def test_folders_that_do_not_fit_are_refused_in_a_sentence(folder_of: Folder, tm
         with pytest.raises((ValueError, FileNotFoundError), match=message) as caught:
             load(folder)
         assert "\n" not in str(caught.value)
-    for asked, message in (
+    for options, message in (
         ({"timestep": 1000.5}, r"--timestep is 1000\.5.* 1000"),
         ({"timestep": -1.0, "clean": True}, r"--timestep is -1;.* 1000"),
         ({"dtype": "int8"}, "--dtype is 'int8'.* float32, bfloat16"),
     ):
         with pytest.raises(ValueError, match=message):
-            load(folder_of("wan"), **asked)
+            load(folder_of("wan"), **options)
     for timestep in (399.5, 1000.0):
         with pytest.raises(ValueError, match=r"--timestep .* integer .* 999"):
             load(folder_of("cogvideox-1.0"), timestep=timestep, clean=True)

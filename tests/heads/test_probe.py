@@ -72,9 +72,9 @@ def test_uniform_attention_scores_one_relative_to_itself(loaded: Loaded) -> None
 
 @pytest.mark.parametrize("returns_output", [False, True])
 def test_the_probe_leaves_the_output_bit_identical(returns_output: bool) -> None:
-    subject = OasisAdapter(load_model("random-tiny"))
+    adapter = OasisAdapter(load_model("random-tiny"))
     recorder = probe.HeadProbe(PATTERNS, returns_output=returns_output)
-    assert torch.equal(subject.run(clip(h=16, w=16)), subject.run(clip(h=16, w=16), recorder))
+    assert torch.equal(adapter.run(clip(h=16, w=16)), adapter.run(clip(h=16, w=16), recorder))
     assert {row["layer"] for row in recorder.head_rows} == set(range(8))
 
 

@@ -28,8 +28,8 @@ Folder = Callable[[str], Path]
 
 
 def profiled(folder: Path, clips: Path, out: Path, *more: str) -> list[str]:
-    named = ("--patterns", "frame,window-2x2", "--frames", "9", "--device", "cpu")
-    return ["profile", "--model", f"diffusers:{folder}", "--data", str(clips), *named, "--out", str(out), *more]
+    options = ("--patterns", "frame,window-2x2", "--frames", "9", "--device", "cpu")
+    return ["profile", "--model", f"diffusers:{folder}", "--data", str(clips), *options, "--out", str(out), *more]
 
 
 @pytest.mark.parametrize("kind", KINDS)
@@ -76,7 +76,7 @@ def test_a_pipeline_is_profiled_and_routed(
 def test_timestep_noise_prompt_and_dtype_change_the_numbers(folder_of: Folder, clips: Path, tmp_path: Path) -> None:
     torch.manual_seed(5)
     save_file({"prompt": 3 * torch.randn(TEXT, 6)}, tmp_path / "words.safetensors")
-    asked = {
+    variants = {
         "usual": [],
         "late": ["--timestep", "900"],
         "clean": ["--clean"],
@@ -84,7 +84,7 @@ def test_timestep_noise_prompt_and_dtype_change_the_numbers(folder_of: Folder, c
         "half": ["--dtype", "bfloat16"],
     }
     kl, masses = {}, {}
-    for name, more in asked.items():
+    for name, more in variants.items():
         assert main(profiled(folder_of("cogvideox-1.5"), clips / "a.mkv", tmp_path / name, *more)) == 0
         heads = read_heads(tmp_path / name / "heads.csv")
         kl[name], masses[name] = heads["kl_mean"], pd.read_csv(tmp_path / name / "text.csv")["text_mass"]

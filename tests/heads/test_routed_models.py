@@ -43,7 +43,7 @@ def table_of(model: nn.Module, layers: Sequence[str], text: int = 0, **fields: A
     return RoutingTable(model="any", weights_sha256=digest, patterns=patterns, layers=tuple(layers), **fields)
 
 
-def made(model_type: str, auto: Any = transformers.AutoModel, **sizes: Any) -> Any:
+def build_model(model_type: str, auto: Any = transformers.AutoModel, **sizes: Any) -> Any:
     torch.manual_seed(0)
     model = auto.from_config(transformers.AutoConfig.for_model(model_type, **sizes)).eval()
     for tensor in model.parameters():
@@ -54,18 +54,18 @@ def made(model_type: str, auto: Any = transformers.AutoModel, **sizes: Any) -> A
 def case(name: str) -> tuple[Any, dict[str, Any], RoutingTable, dict[str, Any]]:
     """Return a model, its inputs, a table with global and local heads, and the arguments of `route`."""
     if name == "dinov2":
-        model = made(name, **VISION)
+        model = build_model(name, **VISION)
         return model, {"pixel_values": draw(2, 3, 32, 48)}, table_of(model, ["WGW", "GGG"], 1), {}
     if name == "llama":
-        model, mask = made(name, **LANGUAGE), (torch.arange(14) >= torch.tensor([[0], [3]])).long()
-        given = {"input_ids": IDS, "attention_mask": mask, "use_cache": False}
-        return model, given, table_of(model, ["SGBG", "BBSG"]), {"tokens": "text"}
-    model, given = transformer(name), forward(name, dtype=torch.float32) | {"return_dict": False}
-    return model, given, table_of(model, ["FGW", "GGG", "WWG"][: LAYERS[name]], TEXT * name.startswith("cog")), {}
+        model, mask = build_model(name, **LANGUAGE), (torch.arange(14) >= torch.tensor([[0], [3]])).long()
+        inputs = {"input_ids": IDS, "attention_mask": mask, "use_cache": False}
+        return model, inputs, table_of(model, ["SGBG", "BBSG"]), {"tokens": "text"}
+    model, inputs = transformer(name), forward(name, dtype=torch.float32) | {"return_dict": False}
+    return model, inputs, table_of(model, ["FGW", "GGG", "WWG"][: LAYERS[name]], TEXT * name.startswith("cog")), {}
 
 
-def run(model: Callable[..., Any], given: dict[str, Any]) -> Tensor:
-    return first_tensor(model(**given))
+def run(model: Callable[..., Any], inputs: dict[str, Any]) -> Tensor:
+    return first_tensor(model(**inputs))
 
 
 @contextlib.contextmanager
@@ -87,9 +87,9 @@ class Pairs(TorchDispatchMode):
 
 
 @torch.no_grad()
-def pairs_of(model: nn.Module, given: dict[str, Any]) -> int:
+def pairs_of(model: nn.Module, inputs: dict[str, Any]) -> int:
     with Pairs() as pairs:
-        model(**given)
+        model(**inputs)
     return pairs.count
 
 
@@ -108,35 +108,35 @@ def pairs_of(model: nn.Module, given: dict[str, Any]) -> int:
 )
 def test_the_kernels_get_the_pairs_that_are_priced(name: str, method: Any) -> None:
     spec, model, calls = MODELS[name], fresh(name), list[heads.AttentionCall]()
-    given = dict(spec.given)
+    inputs = dict(spec.given)
     with torch.no_grad(), heads.watch(model, calls.append, tokens=spec.tokens):
-        model(**given)
+        model(**inputs)
     layers = [call for call in calls if call.layer is not None]
     batch, count, tokens, _ = layers[0].query.shape
-    other_attention = pairs_of(model, given) - len(layers) * batch * count * tokens**2
+    other_attention = pairs_of(model, inputs) - len(layers) * batch * count * tokens**2
     for mixture in ("GF", "WG", "C", "GWF", "NGB", "FGGW"):
         table = table_of(model, [(mixture * 9)[n : n + count] for n in range(len(layers))], spec.text)
         adapters.route(model, table, tokens=spec.tokens, method=method)
         priced = batch * sum(attended_pairs(pattern, spec.grid) for pattern in table.pattern_by_head.values())
-        assert pairs_of(model, given) - other_attention == priced, mixture
+        assert pairs_of(model, inputs) - other_attention == priced, mixture
         adapters.unroute(model)
 
 
 @pytest.mark.parametrize("model_type", GRID_LAST)
 def test_known_token_layouts_are_those_that_the_hook_finds(model_type: str) -> None:
     is_video = model_type in ("videomae", "vivit")
-    model = made(model_type, **VISION, **({"num_frames": 4} if is_video else {}), **MORE.get(model_type, {}))
-    given, calls = {"pixel_values": draw(1, *[4] * is_video, 3, 32, 32)}, list[heads.AttentionCall]()
+    model = build_model(model_type, **VISION, **({"num_frames": 4} if is_video else {}), **MORE.get(model_type, {}))
+    inputs, calls = {"pixel_values": draw(1, *[4] * is_video, 3, 32, 32)}, list[heads.AttentionCall]()
     with heads.watch(model, calls.append):
-        dense = run(model, given)
+        dense = run(model, inputs)
     table = table_of(model, ["WGS", "CFW"], calls[0].query.shape[2] - calls[0].grid.tokens)
     outputs = []
     for method in METHODS:
         adapters.route(model, table, method=method)  # type: ignore[arg-type]
-        outputs.append(run(model, given))
+        outputs.append(run(model, inputs))
         adapters.unroute(model)
     torch.testing.assert_close(*outputs)
-    assert (outputs[0] - dense).abs().max() > 0.01 and torch.equal(run(model, given), dense)
+    assert (outputs[0] - dense).abs().max() > 0.01 and torch.equal(run(model, inputs), dense)
 
 
 MORE: dict[str, dict[str, Any]] = {
@@ -149,77 +149,77 @@ MORE: dict[str, dict[str, Any]] = {
     "name", ["dinov2", *(pytest.param(name, marks=pytest.mark.slow) for name in ("wan", "cogvideox-1.0"))]
 )
 def test_a_routed_model_is_exported(name: str) -> None:
-    model, given, table, options = case(name)
+    model, inputs, table, options = case(name)
     adapters.route(model, table, **options)
-    program = torch.export.export(model, (), given)  # before any forward
-    torch.testing.assert_close(run(program.module(), given), run(model, given))
+    program = torch.export.export(model, (), inputs)  # before any forward
+    torch.testing.assert_close(run(program.module(), inputs), run(model, inputs))
     assert not any("oasis" in str(node.target) for node in program.graph.nodes)
     adapters.unroute(model)
-    assert (run(program.module(), given) - run(model, given)).abs().max() > 1e-3
+    assert (run(program.module(), inputs) - run(model, inputs)).abs().max() > 1e-3
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["wan", "cogvideox-1.0", "dinov2", "llama"])
 def test_a_routed_model_compiles_as_one_graph(name: str) -> None:
-    model, given, table, options = case(name)
+    model, inputs, table, options = case(name)
     torch.compiler.reset()
     adapters.route(model, table, **options)
     compiled = torch.compile(model, fullgraph=True, backend="aot_eager")
-    torch.testing.assert_close(run(compiled, given), run(model, given))
+    torch.testing.assert_close(run(compiled, inputs), run(model, inputs))
     with torch.compiler.set_stance("fail_on_recompile"):
-        run(compiled, given)
+        run(compiled, inputs)
     if name == "dinov2":  # as many tokens on another grid
-        given = {"pixel_values": given["pixel_values"].mT.contiguous()}
-        torch.testing.assert_close(run(compiled, given), run(model, given))
+        inputs = {"pixel_values": inputs["pixel_values"].mT.contiguous()}
+        torch.testing.assert_close(run(compiled, inputs), run(model, inputs))
 
 
 def test_the_hook_says_that_it_cannot_be_exported() -> None:
-    model, given, table, _ = case("dinov2")
+    model, inputs, table, _ = case("dinov2")
     adapters.route(model, table, method="hook")
     with pytest.raises(UserError, match="unroute"):
-        torch.export.export(model, (), given)
+        torch.export.export(model, (), inputs)
     with pytest.raises(Exception, match=r"unroute"):
-        torch.compile(model, fullgraph=True, backend="eager")(**given)
+        torch.compile(model, fullgraph=True, backend="eager")(**inputs)
 
 
 @pytest.mark.parametrize("name", ["wan", "cogvideox-1.0", "dinov2", "llama"])
 def test_the_routing_is_saved_with_the_weights_and_copied_with_the_model(name: str, tmp_path: Path) -> None:
-    model, given, table, options = case(name)
-    dense = run(model, given)
+    model, inputs, table, options = case(name)
+    dense = run(model, inputs)
     adapters.route(model, table, **options)
-    routed = run(model, given)
+    routed = run(model, inputs)
     model.save_pretrained(tmp_path / "routed")
     loaded = type(model).from_pretrained(tmp_path / "routed")
     adapters.route(loaded)
     copies = [loaded, copy.deepcopy(model), *([pickle.loads(pickle.dumps(model))] if name == "wan" else [])]
     adapters.unroute(model)
     for item in copies:
-        torch.testing.assert_close(run(item, given), routed)
+        torch.testing.assert_close(run(item, inputs), routed)
         assert adapters.routing_of(item).pattern_by_head == table.pattern_by_head
         adapters.unroute(item)
-        torch.testing.assert_close(run(item, given), dense)
+        torch.testing.assert_close(run(item, inputs), dense)
     model.save_pretrained(tmp_path / "dense")
     with pytest.raises(UserError, match=r"RoutingTable\.load"):
         adapters.route(type(model).from_pretrained(tmp_path / "dense"))
 
 
 def test_the_order_of_named_tokens_is_saved(tmp_path: Path) -> None:
-    model, given, table, _ = case("dinov2")
+    model, inputs, table, _ = case("dinov2")
     adapters.route(model, table, tokens={"summary": 1, "image": (1, 4, 6)})
     model.save_pretrained(tmp_path)
     loaded = type(model).from_pretrained(tmp_path)
     adapters.route(loaded)
-    torch.testing.assert_close(run(loaded, given), run(model, given))
+    torch.testing.assert_close(run(loaded, inputs), run(model, inputs))
 
 
 def test_a_routing_survives_fine_tuning_and_a_cast() -> None:
-    model, given, table, _ = case("wan")
+    model, inputs, table, _ = case("wan")
     adapters.route(model.requires_grad_(), table)
-    run(model, given).square().mean().backward()
+    run(model, inputs).square().mean().backward()
     torch.optim.SGD(model.parameters(), lr=0.01).step()
-    routed, tuned = run(model, given), adapters.routing_of(model)
+    routed, tuned = run(model, inputs), adapters.routing_of(model)
     adapters.unroute(model)
-    dense = run(model, given)
+    dense = run(model, inputs)
     with pytest.raises(UserError, match="check_weights=False"):
         adapters.route(model, table)
     adapters.route(model, tuned)
@@ -230,13 +230,13 @@ def test_a_routing_survives_fine_tuning_and_a_cast() -> None:
 
 
 def test_gradient_checkpointing_repeats_each_forward_on_its_own_grid() -> None:
-    model, given, table, _ = case("wan")
+    model, inputs, table, _ = case("wan")
     adapters.route(model, table)
-    clips = [given["hidden_states"], given["hidden_states"][:, :, :2]]
+    clips = [inputs["hidden_states"], inputs["hidden_states"][:, :, :2]]
 
     def gradients(clips: Sequence[Tensor]) -> Sequence[Tensor]:
         clips = [clip.clone().requires_grad_() for clip in clips]
-        loss = torch.stack([run(model, given | {"hidden_states": clip}).square().sum() for clip in clips]).sum()
+        loss = torch.stack([run(model, inputs | {"hidden_states": clip}).square().sum() for clip in clips]).sum()
         return torch.autograd.grad(loss, clips)
 
     expected = gradients(clips)
@@ -249,8 +249,8 @@ def test_gradient_checkpointing_repeats_each_forward_on_its_own_grid() -> None:
 @pytest.mark.parametrize("static", [False, True])
 @pytest.mark.parametrize("padded", [False, True])
 def test_decoding_with_a_kv_cache_is_routed(static: bool, padded: bool) -> None:
-    model, given, table, options = case("llama")
-    mask = given["attention_mask"] if padded else torch.ones_like(IDS)
+    model, inputs, table, options = case("llama")
+    mask = inputs["attention_mask"] if padded else torch.ones_like(IDS)
     dense = model(IDS, mask).last_hidden_state
     adapters.route(model, table, **options)
     whole = model(IDS, mask, use_cache=False).last_hidden_state
@@ -270,44 +270,44 @@ def test_the_hook_warns_of_calls_that_run_dense() -> None:
         cache = model(IDS[:, :-1], use_cache=True).past_key_values
     with pytest.warns(UserWarning, match="KV cache"):
         model(IDS[:, -1:], past_key_values=cache)
-    model, given, table, _ = case("dinov2")
+    model, inputs, table, _ = case("dinov2")
     adapters.route(model, table, method="hook", tokens={"class": 1, "image": (1, 4, 6)})
-    model(**given)
+    model(**inputs)
     with pytest.warns(UserWarning, match="17 tokens"):
         model(draw(1, 3, 32, 32))
 
 
 def test_the_hook_warns_that_written_out_attention_saves_nothing() -> None:
-    model, given, table, _ = case("dinov2")
+    model, inputs, table, _ = case("dinov2")
     model.set_attn_implementation("eager")
     with pytest.raises(UserError, match="attn_implementation='sdpa'"):
         adapters.route(model, table, method="processor")
     adapters.route(model, table)
     with pytest.warns(UserWarning, match="saves no time"):
-        model(**given)
+        model(**inputs)
 
 
 def test_changes_after_routing_never_make_a_model_dense() -> None:
-    model, given, table, _ = case("cogvideox-1.0")
+    model, inputs, table, _ = case("cogvideox-1.0")
     adapters.route(model, table)
     model.fuse_qkv_projections()
     with pytest.raises(UserError, match=r"transformer_blocks\.0\.attn1"):
-        model(**given)
-    model, given, table, _ = case("dinov2")
+        model(**inputs)
+    model, inputs, table, _ = case("dinov2")
     adapters.route(model, table)
-    routed = run(model, given)
+    routed = run(model, inputs)
     model.set_attn_implementation("eager")
-    torch.testing.assert_close(run(model, given), routed)
+    torch.testing.assert_close(run(model, inputs), routed)
     with pytest.raises(UserError, match="already routed"), heads.watch(model, print):
         pass
 
 
 @pytest.mark.parametrize("method", METHODS)
 def test_a_grid_far_from_the_profiled_one_is_warned_about(method: Any) -> None:
-    model, given, table, _ = case("dinov2")
+    model, inputs, table, _ = case("dinov2")
     adapters.route(model, replace(table, probe={"grid": [1, 4, 4]}), method=method)
     with no_warnings():
-        model(**given)
+        model(**inputs)
     with pytest.warns(UserWarning, match="1x4x4.*1x8x8"):
         model(draw(1, 3, 64, 64))
 
@@ -324,7 +324,7 @@ def test_a_grid_far_from_the_profiled_one_is_warned_about(method: Any) -> None:
 def test_the_folder_of_a_model_is_accepted_until_it_changes(
     model_type: str, saved_as: str, loaded_as: str, tmp_path: Path
 ) -> None:
-    made(model_type, getattr(transformers, saved_as), **VISION, vocab_size=30).save_pretrained(tmp_path)
+    build_model(model_type, getattr(transformers, saved_as), **VISION, vocab_size=30).save_pretrained(tmp_path)
     model = getattr(transformers, loaded_as).from_pretrained(tmp_path)
     by_default = table_of(model, ["WGS"] * 2)
     by_folder = replace(by_default, weights_sha256=weights_sha256(model, tmp_path))
@@ -371,11 +371,13 @@ def test_the_hook_accepts_keyword_arguments() -> None:
     def written_out(softmax: Any, product: Any, q: Tensor, k: Tensor, v: Tensor) -> Tensor:
         return product(softmax(product(q, k.mT)), v)
 
-    ways: list[Any] = [functools.partial(written_out, *pair) for pair in zip(SOFTMAXES, PRODUCTS, strict=True)]
+    implementations: list[Any] = [
+        functools.partial(written_out, *pair) for pair in zip(SOFTMAXES, PRODUCTS, strict=True)
+    ]
     clip, outputs = draw(1, 5, 2, 3, 4), []
-    ways.insert(0, lambda q, k, v: F.scaled_dot_product_attention(value=v, key=k, query=q, scale=1.0))
-    for way in ways:
-        model, calls = Spelled(way), list[heads.AttentionCall]()
+    implementations.insert(0, lambda q, k, v: F.scaled_dot_product_attention(value=v, key=k, query=q, scale=1.0))
+    for implementation in implementations:
+        model, calls = Spelled(implementation), list[heads.AttentionCall]()
         with heads.watch(model, [calls.append, heads.change({(0, 0): parse_pattern("frame")})]):
             outputs.append(model(clip))
         assert [call.grid for call in calls] == [Grid(2, 3, 4)]
@@ -384,11 +386,11 @@ def test_the_hook_accepts_keyword_arguments() -> None:
 
 @pytest.mark.parametrize("method", METHODS)
 def test_savings_are_counted_for_the_whole_model(method: str) -> None:
-    model, given, table, _ = case("dinov2")
+    model, inputs, table, _ = case("dinov2")
     table = table_of(model, ["WGG", "GWW"], 1)
-    dense = run(model, given)
-    savings = adapters.measure_savings(model, table, lambda: model(**given), rounds=1, method=method)
+    dense = run(model, inputs)
+    savings = adapters.measure_savings(model, table, lambda: model(**inputs), rounds=1, method=method)
     saved_pairs = 3 * (25**2 - attended_pairs(table.patterns["W"], Grid(1, 4, 6)))
     assert savings.dense_flops - savings.routed_flops == 2 * saved_pairs * 4 * 8  # 2 images, heads of 8 channels
     assert 0.8 < savings.flops_ratio < 1 and savings.time_ratio > 0 and 0.01 < savings.error < 1
-    assert torch.equal(run(model, given), dense)
+    assert torch.equal(run(model, inputs), dense)

@@ -50,8 +50,8 @@ def table_for(kind: str, folder: Path, layers: tuple[str, ...] | None = None) ->
     )
 
 
-def run(model: nn.Module, given: dict[str, Any]) -> Tensor:
-    return model(**given, return_dict=False)[0]
+def run(model: nn.Module, inputs: dict[str, Any]) -> Tensor:
+    return model(**inputs, return_dict=False)[0]
 
 
 @contextlib.contextmanager
@@ -91,20 +91,20 @@ def test_routed_equals_masks_in_diffusers_own_code_forward_and_backward(
     kind: str, method: Any, fused: bool, folder_of: Folder
 ) -> None:
     table, grid = table_for(kind, folder_of(kind)), GRIDS[kind]
-    model, given = transformer(kind).double(), forward(kind)
+    model, inputs = transformer(kind).double(), forward(kind)
     result = []
     if fused:
         model.fuse_qkv_projections()
     for routed in (False, True):
-        given["hidden_states"] = given["hidden_states"].detach().requires_grad_()
+        inputs["hidden_states"] = inputs["hidden_states"].detach().requires_grad_()
         if routed:
             adapters.route(model, table, weights=folder_of(kind), method=method)
-            out = run(model, given)
+            out = run(model, inputs)
         else:
             with attending(masked_by(table, grid), kind):
-                out = run(model, given)
+                out = run(model, inputs)
         weight = torch.linspace(-1, 1, out.numel(), dtype=torch.float64).reshape(out.shape)
-        result.append([out, *torch.autograd.grad((out * weight).sum(), given["hidden_states"])])
+        result.append([out, *torch.autograd.grad((out * weight).sum(), inputs["hidden_states"])])
     for expected, actual in zip(*result, strict=True):
         assert actual.dtype == torch.float64 and expected.abs().max() > 0.1
         torch.testing.assert_close(actual, expected, rtol=0, atol=1e-10)
@@ -112,17 +112,17 @@ def test_routed_equals_masks_in_diffusers_own_code_forward_and_backward(
 
 @pytest.mark.parametrize("kind", KINDS)
 def test_all_global_is_the_original_and_unroute_leaves_nothing(kind: str, folder_of: Folder) -> None:
-    given = forward(kind, dtype=torch.float32)
+    inputs = forward(kind, dtype=torch.float32)
     model = transformer(kind)
-    before = run(model, given)
+    before = run(model, inputs)
     table = table_for(kind, folder_of(kind), ("GGG",) * LAYERS[kind])
     adapters.route(model, table, weights=folder_of(kind) / "transformer")
-    assert torch.equal(run(model, given), before)
+    assert torch.equal(run(model, inputs), before)
     adapters.unroute(model)
     adapters.route(model, table_for(kind, folder_of(kind)), weights=folder_of(kind))
-    assert (run(model, given) - before).abs().max() > 1e-3
+    assert (run(model, inputs) - before).abs().max() > 1e-3
     adapters.unroute(model)
-    assert torch.equal(run(model, given), before)
+    assert torch.equal(run(model, inputs), before)
     assert not any(module._forward_hooks or module._forward_pre_hooks for module in model.modules())
     with pytest.raises(ValueError, match="is not routed"):
         adapters.unroute(model)
@@ -131,14 +131,14 @@ def test_all_global_is_the_original_and_unroute_leaves_nothing(kind: str, folder
 @pytest.mark.slow
 @pytest.mark.parametrize("method", ["processor", "hook"])
 def test_torch_compile_changes_nothing_before_or_after_routing(method: Any, folder_of: Folder) -> None:
-    model, given = transformer("wan"), forward("wan", dtype=torch.float32)
+    model, inputs = transformer("wan"), forward("wan", dtype=torch.float32)
     compiled = torch.compile(model, backend="eager")  # traces as any backend does
     with torch.no_grad():
-        dense = run(compiled, given)
+        dense = run(compiled, inputs)
         adapters.route(compiled, table_for("wan", folder_of("wan")), weights=folder_of("wan"), method=method)
-        routed = run(model, given)
-        assert torch.equal(run(compiled, given), routed) and (routed - dense).abs().max() > 1e-3
-        assert torch.equal(run(torch.compile(model, backend="eager"), given), routed)
+        routed = run(model, inputs)
+        assert torch.equal(run(compiled, inputs), routed) and (routed - dense).abs().max() > 1e-3
+        assert torch.equal(run(torch.compile(model, backend="eager"), inputs), routed)
 
 
 @pytest.mark.parametrize("kind", KINDS)
@@ -146,21 +146,21 @@ def test_torch_compile_changes_nothing_before_or_after_routing(method: Any, fold
 def test_watching_leaves_the_output_bit_identical_and_shows_what_diffusers_attends_to(
     kind: str, dtype: torch.dtype
 ) -> None:
-    model, given = transformer(kind).to(dtype), forward(kind, dtype=dtype)
-    own: dict[int, tuple[Tensor, ...]] = {}
+    model, inputs = transformer(kind).to(dtype), forward(kind, dtype=dtype)
+    original: dict[int, tuple[Tensor, ...]] = {}
     kernel = F.scaled_dot_product_attention
-    with attending(lambda layer, *qkv: own.update({layer: qkv}) or kernel(*qkv), kind):
-        before = run(model, given)
+    with attending(lambda layer, *qkv: original.update({layer: qkv}) or kernel(*qkv), kind):
+        before = run(model, inputs)
     calls: list[AttentionCall] = []
     names = list(attention_modules(model))
     with watch(model, calls.append, layers=names):
-        assert torch.equal(run(model, given), before)
+        assert torch.equal(run(model, inputs), before)
     recorded = {call.layer: call for call in calls if call.layer is not None}
-    assert list(recorded) == list(own) and len(recorded) == LAYERS[kind]
+    assert list(recorded) == list(original) and len(recorded) == LAYERS[kind]
     for layer, call in recorded.items():
         assert call.tokens is not None and call.tokens.grid == GRIDS[kind] and call.module == names[layer]
-        assert all(torch.equal(a, b) for a, b in zip((call.query, call.key, call.value), own[layer], strict=True))
-    assert torch.equal(run(model, given), before)
+        assert all(torch.equal(a, b) for a, b in zip((call.query, call.key, call.value), original[layer], strict=True))
+    assert torch.equal(run(model, inputs), before)
 
 
 def test_layers_of_vace_are_named() -> None:
@@ -170,20 +170,20 @@ def test_layers_of_vace_are_named() -> None:
 
 @pytest.mark.parametrize("kind", ["wan", "cogvideox-1.0"])
 def test_a_layer_that_does_not_run_exactly_once_is_told(kind: str) -> None:
-    model, given = transformer(kind), forward(kind, dtype=torch.float32)
+    model, inputs = transformer(kind), forward(kind, dtype=torch.float32)
     name, attention = list(attention_modules(model).items())[1]
-    own = attention.processor
+    original = attention.processor
 
     def idle(attn: Any, states: Tensor, encoder_hidden_states: Any = None, *_: Any, **kwargs: Any) -> Any:
         return states if kind == "wan" else (states, encoder_hidden_states)
 
     with watch(model, lambda _: None, layers=list(attention_modules(model))):
-        for processor, times in ((idle, 0), (Twice(own), 2)):
+        for processor, times in ((idle, 0), (Twice(original), 2)):
             attention.processor = processor
             with pytest.raises(ValueError, match=rf"{name} .* {times} times"):
-                run(model, given)
-        attention.processor = own
-        run(model, given)
+                run(model, inputs)
+        attention.processor = original
+        run(model, inputs)
 
 
 class Twice:
@@ -201,37 +201,37 @@ def test_what_does_not_fit_is_refused(folder_of: Folder, tmp_path: Path) -> None
     wan, cog = transformer("wan"), transformer("cogvideox-1.0")
     table = table_for("wan", folder_of("wan"))
 
-    def refused(message: str, model: Any, table: RoutingTable, **kwargs: Any) -> None:
+    def assert_raises(message: str, model: Any, table: RoutingTable, **kwargs: Any) -> None:
         with pytest.raises(ValueError, match=message):
             adapters.route(model, table, **kwargs)
         assert not model._forward_hooks
 
-    refused(r"no weights .*nowhere", wan, table, weights=tmp_path / "nowhere")
-    refused(r"vace.transformer .* WanTransformer3DModel .* differs", wan, table, weights=folder_of("vace"))
-    refused(r"for weights .* weights=", wan, table)
-    refused("backend 'dense'", wan, table, weights=folder_of("wan"), backend="dense")
-    given = forward("wan", dtype=torch.float32)
+    assert_raises(r"no weights .*nowhere", wan, table, weights=tmp_path / "nowhere")
+    assert_raises(r"vace.transformer .* WanTransformer3DModel .* differs", wan, table, weights=folder_of("vace"))
+    assert_raises(r"for weights .* weights=", wan, table)
+    assert_raises("backend 'dense'", wan, table, weights=folder_of("wan"), backend="dense")
+    inputs = forward("wan", dtype=torch.float32)
     for layers, message in (
         (("GGG",) * 2, r"2 layers of 3 heads.* blocks\.2\.attn1 .* 2 with 3"),
         (("GG",) * 3, r"3 layers of 2 heads.* blocks\.0\.attn1 .* 0 with 3"),
     ):
         adapters.route(wan, replace(table, layers=layers), weights=folder_of("wan"))
         with pytest.raises(ValueError, match=message):
-            run(wan, given)
+            run(wan, inputs)
         adapters.unroute(wan)
     adapters.route(cog, table_for("cogvideox-1.0", folder_of("cogvideox-1.0")), weights=folder_of("cogvideox-1.0"))
     with pytest.raises(ValueError, match=r"already routed.*\.unroute"):
         adapters.route(cog, table_for("cogvideox-1.0", folder_of("cogvideox-1.0")), weights=folder_of("cogvideox-1.0"))
-    given = forward("cogvideox-1.0", dtype=torch.float32)
-    given["encoder_hidden_states"] = given["encoder_hidden_states"][:, :4]
+    inputs = forward("cogvideox-1.0", dtype=torch.float32)
+    inputs["encoder_hidden_states"] = inputs["encoder_hidden_states"][:, :4]
     with pytest.raises(ValueError, match=r"5 text tokens.* 4;"):
-        run(cog, given)
+        run(cog, inputs)
 
 
 def test_weights_are_found_where_diffusers_read_them(folder_of: Folder) -> None:
     folder = folder_of("wan")
-    for place, named in ((folder / "transformer", {}), (folder, {"subfolder": "transformer"})):
-        model = diffusers.WanTransformer3DModel.from_pretrained(place, **named)
+    for source, options in ((folder / "transformer", {}), (folder, {"subfolder": "transformer"})):
+        model = diffusers.WanTransformer3DModel.from_pretrained(source, **options)
         adapters.route(model, table_for("wan", folder))
         adapters.unroute(model)
 
@@ -251,19 +251,19 @@ def test_weights_are_found_where_diffusers_read_them(folder_of: Folder) -> None:
         ),
     ],
 )
-def test_a_readers_own_pipeline_is_routed_in_two_lines(
+def test_a_users_pipeline_is_routed_in_two_lines(
     kind: str, pipeline: Any, parts: tuple[Any, ...], folder_of: Folder
 ) -> None:
     names = ("vae", "scheduler", "transformer")
     read = {name: part.from_pretrained(folder_of(kind) / name) for name, part in zip(names, parts, strict=True)}
     pipe = pipeline(tokenizer=None, text_encoder=None, **read)
     pipe.set_progress_bar_config(disable=True)
-    words = torch.randn(2, 1, TEXT, 8 if kind == "wan" else 6, generator=torch.Generator().manual_seed(3))
+    embeddings = torch.randn(2, 1, TEXT, 8 if kind == "wan" else 6, generator=torch.Generator().manual_seed(3))
 
     def video() -> Tensor:
         return pipe(
-            prompt_embeds=words[0],
-            negative_prompt_embeds=words[1],
+            prompt_embeds=embeddings[0],
+            negative_prompt_embeds=embeddings[1],
             height=32,
             width=48,
             num_frames=9,

@@ -27,8 +27,8 @@ def padded(texts: Tensor) -> dict[str, Tensor]:
     """Return arguments with 3 tokens of padding before the first text, and 3 behind the second."""
     ids, mask, positions = torch.zeros(3, 2, 15, dtype=torch.long)
     for text, start in enumerate((3, 0)):
-        place = slice(start, start + 12)
-        ids[text, place], mask[text, place], positions[text, place] = texts[text], 1, torch.arange(12)
+        span = slice(start, start + 12)
+        ids[text, span], mask[text, span], positions[text, span] = texts[text], 1, torch.arange(12)
     return {"input_ids": ids, "attention_mask": mask, "position_ids": positions}
 
 

@@ -1,4 +1,4 @@
-"""Upscalers of single images, from the files that spandrel reads, as subjects of the studies."""
+"""Upscalers of single images, from the files that spandrel reads, as model adapters for the studies."""
 
 from pathlib import Path
 from types import MethodType
@@ -26,7 +26,7 @@ SIZES: dict[str, Any] = {
 FRAMES = torch.randint(0, 256, (2, 3, 16, 24), generator=torch.Generator().manual_seed(0), dtype=torch.uint8)
 
 
-def written(folder: Path, network: type[nn.Module], **sizes: Any) -> str:
+def write_weights(folder: Path, network: type[nn.Module], **sizes: Any) -> str:
     torch.manual_seed(0)
     model = network(**SIZES, **sizes)
     for name, tensor in model.named_parameters():
@@ -37,24 +37,24 @@ def written(folder: Path, network: type[nn.Module], **sizes: Any) -> str:
 
 
 @pytest.fixture(scope="module")
-def subject(tmp_path_factory: pytest.TempPathFactory) -> Any:
-    return heads.load(written(tmp_path_factory.mktemp("upscaler"), SwinIR))
+def adapter(tmp_path_factory: pytest.TempPathFactory) -> Any:
+    return heads.load(write_weights(tmp_path_factory.mktemp("upscaler"), SwinIR))
 
 
-def test_layers_are_windows_of_pixels(subject: Any) -> None:
+def test_layers_are_windows_of_pixels(adapter: Any) -> None:
     assert (
-        subject.description.shape == (2, 3) and subject.grid(FRAMES) == Grid(1, 8, 8) and subject.description.scale == 4
+        adapter.description.shape == (2, 3) and adapter.grid(FRAMES) == Grid(1, 8, 8) and adapter.description.scale == 4
     )
     patterns = (window(4, 4), window(1, 1))
-    table = measure_heads(subject, [("clip", FRAMES)], patterns, queries=None).heads
+    table = measure_heads(adapter, [("clip", FRAMES)], patterns, queries=None).heads
     assert len(table) == 2 * 3 * 2 and table["kl_mean"].gt(0).all()
     # A pixel that sees itself alone loses all of its attention but that to itself.
     alone = table[table["pattern"] == "window-1x1"]
     assert alone["mass_mean"].to_numpy() == pytest.approx(alone["self_mass"].to_numpy(), rel=1e-4)
 
 
-def test_a_change_is_what_the_layer_says_that_it_writes(subject: Any) -> None:
-    dense = subject.dense(FRAMES)
+def test_a_change_is_what_the_layer_says_that_it_writes(adapter: Any) -> None:
+    dense = adapter.dense(FRAMES)
     assert dense.latents.shape == (2, 3, 64, 96) and torch.equal(dense.changed({}), dense.latents)
     layer, outputs = dense.layer(1), list[Tensor]()
     assert layer.tokens.shape == (2, 384, 12) and layer.columns.shape == (3, 12, 4)
@@ -65,18 +65,18 @@ def test_a_change_is_what_the_layer_says_that_it_writes(subject: Any) -> None:
             outputs.append(call.attend(pattern))
         return None
 
-    subject.run(FRAMES, change)
+    adapter.run(FRAMES, change)
     torch.testing.assert_close(layer.output_under(pattern), outputs[0], rtol=1e-4, atol=1e-5)
     routed = RoutingTable(model="little", weights_sha256="", patterns={"W": pattern}, layers=("WWW", "WWW"))
     every = {(number, head): pattern for number in range(2) for head in range(3)}
-    torch.testing.assert_close(subject.routed(FRAMES, routed)(), dense.changed(every), rtol=0, atol=1e-6)
+    torch.testing.assert_close(adapter.routed(FRAMES, routed)(), dense.changed(every), rtol=0, atol=1e-6)
     assert (dense.changed(every) - dense.latents).abs().max() > 1e-4
 
 
 def test_uneven_layers_are_cut_into_equal_ones(tmp_path: Path) -> None:
-    subject = heads.load(written(tmp_path, DRCT, gc=4))
-    assert subject.description.shape == (3 + 2 + 1 + 3 + 2, 1)  # heads of its five attentions
-    dense = subject.dense(FRAMES[:1])
+    adapter = heads.load(write_weights(tmp_path, DRCT, gc=4))
+    assert adapter.description.shape == (3 + 2 + 1 + 3 + 2, 1)  # heads of its five attentions
+    dense = adapter.dense(FRAMES[:1])
     assert not torch.equal(dense.changed({(4, 0): window(1, 1)}), dense.latents)
 
 
@@ -125,7 +125,7 @@ def test_changed_heads_are_differentiable() -> None:
         assert torch.autograd.grad(model(image).square().sum(), image)[0].isfinite().all()
 
 
-def test_others_are_refused(subject: Any, tmp_path: Path) -> None:
+def test_others_are_refused(adapter: Any, tmp_path: Path) -> None:
     for name, message, options in (
         ("realesr-general-x4v3", "realesr-general-x4v3", {}),
         ("dat-light", r"--backend flex .* dat-light", {"backend": "flex"}),
@@ -133,10 +133,10 @@ def test_others_are_refused(subject: Any, tmp_path: Path) -> None:
     ):
         with pytest.raises((ValueError, FileNotFoundError), match=message):
             heads.load(name, **options)
-    with pytest.raises(ValueError, match=r"little .* 5; .*--steps"), subject.at_timestep(5):
+    with pytest.raises(ValueError, match=r"little .* 5; .*--steps"), adapter.at_timestep(5):
         pass
     with pytest.raises(ValueError, match="video transformers"):
-        _ = subject.blocks
+        _ = adapter.blocks
 
 
 class Block(nn.Module):
@@ -180,11 +180,11 @@ class PatchedBlocks(FlatBlocks):
 
 @pytest.mark.parametrize("network", ["FlatBlocks", "PatchedBlocks"])
 def test_changed_heads_of_a_custom_model_give_the_output_of_a_whole_forward(network: str) -> None:
-    subject = heads.load(ModelSpec(f"{__file__}:{network}", value_range="0..1"))
-    dense = subject.dense(FRAMES)
+    adapter = heads.load(ModelSpec(f"{__file__}:{network}", value_range="0..1"))
+    dense = adapter.dense(FRAMES)
     for layer in (1, 0):
         changes = {(layer, 0): window(1, 1)}
-        expected = subject.run(FRAMES, heads.change(changes))
+        expected = adapter.run(FRAMES, heads.change(changes))
         assert not torch.equal(expected, dense.latents)
         assert torch.equal(dense.changed(changes), expected)
-    assert torch.equal(subject.run(FRAMES), dense.latents)
+    assert torch.equal(adapter.run(FRAMES), dense.latents)

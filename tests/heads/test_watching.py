@@ -99,7 +99,7 @@ def masked(x: Tensor) -> Tensor:
     return F.scaled_dot_product_attention(x, x.flip(1), x, attn_mask=mask[None, None, None])
 
 
-WAYS: dict[str, Callable[[Tensor], Tensor]] = {
+IMPLEMENTATIONS: dict[str, Callable[[Tensor], Tensor]] = {
     "kernel": lambda x: F.scaled_dot_product_attention(x, x.flip(1), x),
     "grouped": lambda x: F.scaled_dot_product_attention(x, x[:, :2], x[:, 2:], enable_gqa=True),
     "masked": masked,
@@ -123,9 +123,9 @@ WAYS: dict[str, Callable[[Tensor], Tensor]] = {
 }
 
 
-@pytest.mark.parametrize("way", WAYS)
-def test_one_head_changes_as_its_mask_says_and_the_others_keep_their_bits(way: str) -> None:
-    model, calls = Attention(WAYS[way]), list[AttentionCall]()
+@pytest.mark.parametrize("implementation", IMPLEMENTATIONS)
+def test_one_head_follows_its_mask_and_the_others_stay_bit_identical(implementation: str) -> None:
+    model, calls = Attention(IMPLEMENTATIONS[implementation]), list[AttentionCall]()
     video = torch.randn(1, 16, 3, 4, 5, generator=torch.Generator().manual_seed(1), dtype=torch.float64)
     with watch(model, calls.append):
         before = model(video)
@@ -161,7 +161,7 @@ def test_a_prompt_as_long_as_the_video_is_no_layer(length: int) -> None:
 
 
 def test_half_precision_steps_and_multihead_attention() -> None:
-    model, calls = Attention(WAYS["kernel"]), list[AttentionCall]()
+    model, calls = Attention(IMPLEMENTATIONS["kernel"]), list[AttentionCall]()
     video = torch.randn(1, 16, 3, 4, 5, dtype=torch.bfloat16)
     with watch(model, calls.append):
         for timestep in (900, 900, 500):  # guidance runs twice at each
@@ -179,23 +179,23 @@ def test_what_cannot_be_watched_is_named() -> None:
     sageattention = types.ModuleType("sageattention.core")
     exec("def sageattn(x):\n    return x.contiguous()", vars(sageattention))
 
-    def refused(message: str, model: Any, observe: Any = lambda _: None, **kwargs: Any) -> None:
+    def assert_raises(message: str, model: Any, observe: Any = lambda _: None, **kwargs: Any) -> None:
         with pytest.raises(ValueError, match=message), watch(model, observe, **kwargs):
             model(torch.ones(1, 16, 2, 2, 2))
         assert "forward" not in vars(model)
 
-    refused(r"Attention .* sageattention\.core", Attention(sageattention.sageattn))
-    refused(r"no attention .* Identity", nn.Identity())
-    refused(r"function .* pipe\.transformer", lambda x: x)
-    refused("invalid tokens=", Attention(masked), tokens={"text": 5, "video": 8})
-    model = Attention(WAYS["kernel"])
-    refused(
+    assert_raises(r"Attention .* sageattention\.core", Attention(sageattention.sageattn))
+    assert_raises(r"no attention .* Identity", nn.Identity())
+    assert_raises(r"function .* pipe\.transformer", lambda x: x)
+    assert_raises("invalid tokens=", Attention(masked), tokens={"text": 5, "video": 8})
+    model = Attention(IMPLEMENTATIONS["kernel"])
+    assert_raises(
         r"0 layers .* 12 tokens; .*: 13\)",
         model,
         change({(0, 0): FRAME}),
         tokens={"text": 4, "video": (2, 2, 2)},
     )
-    refused(r"head 4.* layer 0 .* 4 heads", model, change({(0, 4): Pattern(kind="frame")}))
+    assert_raises(r"head 4.* layer 0 .* 4 heads", model, change({(0, 4): Pattern(kind="frame")}))
     with watch(model, lambda _: None):
         model(torch.ones(1, 16, 2, 2, 2))
         with (
@@ -207,7 +207,7 @@ def test_what_cannot_be_watched_is_named() -> None:
 
 @pytest.mark.slow
 def test_compiled_models_run_uncompiled_while_watched() -> None:
-    model, video = Attention(WAYS["kernel"]), torch.randn(1, 16, 3, 4, 5)
+    model, video = Attention(IMPLEMENTATIONS["kernel"]), torch.randn(1, 16, 3, 4, 5)
     compiled = torch.compile(model, backend="eager")
     before, calls = compiled(video), list[AttentionCall]()
     with watch(compiled, calls.append):

@@ -1,4 +1,4 @@
-"""heads.csv in, routing.json out: what is refused, what is recorded, and the door."""
+"""heads.csv in, routing.json out: what is refused, what is recorded, and the script."""
 
 import subprocess
 import sys
@@ -27,7 +27,7 @@ from oasis.routing.heads import COLUMNS, read_heads
 from oasis.routing.rules import Choices
 from oasis.studies.frontier import tables as frontier_tables
 
-DOOR = Path(__file__).parents[2] / "analysis" / "route_heads.py"
+SCRIPT = Path(__file__).parents[2] / "analysis" / "route_heads.py"
 GRID = Grid(5, 13, 20)
 
 
@@ -315,7 +315,7 @@ def test_the_command_writes_a_table_or_compares(heads_csv, tmp_path, capsys):
 
 def test_a_script_refuses_in_one_sentence_as_the_command_does(heads_csv, tmp_path):
     process = subprocess.run(
-        [sys.executable, DOOR, heads_csv, "--rule", "best"], capture_output=True, text=True, check=False
+        [sys.executable, SCRIPT, heads_csv, "--rule", "best"], capture_output=True, text=True, check=False
     )
     assert (process.returncode, process.stdout, process.stderr.count("\n")) == (2, "", 1)
     assert process.stderr.startswith("error: unknown rule 'best'")

@@ -81,7 +81,7 @@ def folder(tmp_path: Path) -> Path:
     return tmp_path
 
 
-def test_a_table_from_harm_and_seconds_minimises_them(folder, capsys):
+def test_a_table_from_importance_and_seconds_minimises_them(folder, capsys):
     arguments = ["route", str(folder / "heads.csv"), "--rule", "budget:ratio=0.7"]
     assert main([*arguments, "--harms", str(folder / "harms.csv"), "--latency", str(folder / "latency.csv")]) == 0
     output = capsys.readouterr().out
@@ -139,7 +139,7 @@ def test_a_table_from_what_heads_write_minimises_its_mean_over_clips(folder, cap
 
 
 @pytest.mark.parametrize(
-    ("about", "left_out", "message"),
+    ("fingerprint", "left_out", "message"),
     [
         ({"weights_sha256": "f" * 64, "grid": [3, 4, 6]}, (), "weights_sha256 f"),
         ({"weights_sha256": SHA, "grid": [3, 4, 5]}, (), r"grid \[3, 4, 5\]"),
@@ -147,8 +147,8 @@ def test_a_table_from_what_heads_write_minimises_its_mean_over_clips(folder, cap
         ({"weights_sha256": SHA, "grid": [3, 4, 6]}, tuple(np.ndindex(2, 3)), "no rows"),
     ],
 )
-def test_changes_that_do_not_fit_are_refused(folder, capsys, about, left_out, message):
-    tables.write_rows(folder / "changes.csv", OutputChange, change_rows(left_out), about)
+def test_changes_that_do_not_fit_are_refused(folder, capsys, fingerprint, left_out, message):
+    tables.write_rows(folder / "changes.csv", OutputChange, change_rows(left_out), fingerprint)
     arguments = [
         "route",
         str(folder / "heads.csv"),
@@ -162,13 +162,13 @@ def test_changes_that_do_not_fit_are_refused(folder, capsys, about, left_out, me
 
 
 def test_other_kinds_of_rows_do_not_count_and_rows_come_back(folder):
-    rows, about = tables.read_rows(folder / "harms.csv", Harm)
-    assert rows == harm_rows() and about["kind"] == "harms"
+    rows, fingerprint = tables.read_rows(folder / "harms.csv", Harm)
+    assert rows == harm_rows() and fingerprint["kind"] == "harms"
     pair = dataclasses.replace(rows[0], kind="pair", layers="0,1", heads="0,1", patterns="frame,frame", latent_mse=1e9)
     infinite = dataclasses.replace(
         pair, kind="layer", layers="0", heads="all", patterns="frame", psnr_to_dense=float("inf")
     )
-    tables.write_rows(folder / "harms.csv", Harm, [*rows, pair, infinite], about)
+    tables.write_rows(folder / "harms.csv", Harm, [*rows, pair, infinite], fingerprint)
     assert tables.read_rows(folder / "harms.csv", Harm)[0] == [*rows, pair, infinite]
     before = decide.loss_array(rows, "latent_mse", ("a", "b"), SHAPE, NAMES)
     assert np.array_equal(decide.loss_array([*rows, pair, infinite], "latent_mse", ("a", "b"), SHAPE, NAMES), before)
@@ -180,7 +180,7 @@ def test_other_kinds_of_rows_do_not_count_and_rows_come_back(folder):
 
 
 @pytest.mark.parametrize(
-    ("about", "rows", "message"),
+    ("fingerprint", "rows", "message"),
     [
         ({"weights_sha256": "cd" * 32}, harm_rows(), "harms.csv .* weights_sha256 cd"),
         ({"grid": [3, 4, 5]}, harm_rows(), r"grid \[3, 4, 5\].* \[3, 4, 6\]"),
@@ -191,9 +191,9 @@ def test_other_kinds_of_rows_do_not_count_and_rows_come_back(folder):
         ({"heads": 3}, [timing(n, 1.0, 1.0, "9x9x9") for n in ("global", *NAMES)], "timing for global"),
     ],
 )
-def test_harms_and_seconds_that_do_not_fit_are_refused(folder, about, rows, message):
+def test_harms_and_seconds_that_do_not_fit_are_refused(folder, fingerprint, rows, message):
     path = folder / ("harms.csv" if isinstance(rows[0], Harm) else "latency.csv")
-    tables.write_rows(path, type(rows[0]), rows, {"weights_sha256": SHA, "grid": [3, 4, 6], **about})
+    tables.write_rows(path, type(rows[0]), rows, {"weights_sha256": SHA, "grid": [3, 4, 6], **fingerprint})
     choices = Choices.of(decide.read_heads(folder / "heads.csv"))
     with pytest.raises(ValueError, match=message):
         decide.with_seconds(
@@ -201,7 +201,7 @@ def test_harms_and_seconds_that_do_not_fit_are_refused(folder, about, rows, mess
         )
 
 
-def test_a_harm_without_ground_truth_cannot_be_minimised_by_quality(folder, capsys):
+def test_ablations_without_ground_truth_cannot_be_minimised_by_quality(folder, capsys):
     by_harm = ["--rule", "budget:ratio=0.5", "--harms", str(folder / "harms.csv"), "--statistic"]
     for options, message in (
         ([*by_harm, "psnr_y_loss"], "psnr_y_loss is missing for clip a"),

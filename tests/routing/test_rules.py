@@ -32,14 +32,14 @@ def choices(loss, pairs=None, grid=GRID, nanoseconds=None):
     )
 
 
-def every_choice(some):
+def every_choice(candidates):
     """(loss added from the last head to the first, cost, choice) of every choice there is."""
-    flat = some.loss.reshape(-1, len(some.patterns))
-    for chosen in itertools.product(range(len(some.patterns)), repeat=len(flat)):
+    flat = candidates.loss.reshape(-1, len(candidates.patterns))
+    for chosen in itertools.product(range(len(candidates.patterns)), repeat=len(flat)):
         loss = 0.0
         for row, pattern in zip(flat[::-1], chosen[::-1], strict=True):
             loss = float(row[pattern]) + loss
-        yield loss, int(some.cost[list(chosen)].sum()), chosen
+        yield loss, int(candidates.cost[list(chosen)].sum()), chosen
 
 
 TIES = st.sampled_from([0.0, 0.25, 0.5, 1.0])  # sums of these are exact
@@ -58,50 +58,59 @@ def small_cases(draw, values=VALUES, timed=False):
 
 # A harm to quality may be negative.
 @given(small_cases(VALUES | st.floats(-1, 1), timed=True), st.integers(1, 100))
-def test_budget_is_the_best_of_every_choice(some, percent):
+def test_budget_is_the_best_of_every_choice(candidates, percent):
     allowed = [
-        item for item in every_choice(some) if 100 * item[1] <= percent * int(some.cost[0]) * some.loss[..., 0].size
+        item
+        for item in every_choice(candidates)
+        if 100 * item[1] <= percent * int(candidates.cost[0]) * candidates.loss[..., 0].size
     ]
     if not allowed:
         for rule in (rules.budget, rules.greedy, lambda c, r: rules.random_within(c, r, seed=0)):
             with pytest.raises(ValueError, match=r"budget ratio .* at least"):
-                rule(some, percent / 100)
+                rule(candidates, percent / 100)
         return
     by_choice = {item[2]: item[:2] for item in allowed}
-    assert by_choice[tuple(rules.budget(some, percent / 100).ravel())] == min(allowed)[:2]
-    for control in (rules.greedy(some, percent / 100), rules.random_within(some, percent / 100, seed=percent)):
+    assert by_choice[tuple(rules.budget(candidates, percent / 100).ravel())] == min(allowed)[:2]
+    for control in (
+        rules.greedy(candidates, percent / 100),
+        rules.random_within(candidates, percent / 100, seed=percent),
+    ):
         assert by_choice[tuple(control.ravel())][0] >= min(allowed)[0]  # within the budget, and never better
 
 
 @given(small_cases(TIES))
-def test_budget_breaks_ties_by_pairs_then_by_head_and_pattern(some):
-    assume(some.pairs.min() <= 9)
-    allowed = [item for item in every_choice(some) if 4 * item[1] <= 3 * int(some.pairs[0]) * some.loss[..., 0].size]
-    assert tuple(rules.budget(some, 0.75).ravel()) == min(allowed)[2]
+def test_budget_breaks_ties_by_pairs_then_by_head_and_pattern(candidates):
+    assume(candidates.pairs.min() <= 9)
+    allowed = [
+        item
+        for item in every_choice(candidates)
+        if 4 * item[1] <= 3 * int(candidates.pairs[0]) * candidates.loss[..., 0].size
+    ]
+    assert tuple(rules.budget(candidates, 0.75).ravel()) == min(allowed)[2]
 
 
 @given(small_cases(VALUES | st.floats(-1, 1), timed=True))
-def test_front_holds_every_undominated_point(some):
+def test_front_holds_every_undominated_point(candidates):
     expected, best = [], math.inf
-    for cost, loss in sorted((cost, loss) for loss, cost, _ in every_choice(some)):
+    for cost, loss in sorted((cost, loss) for loss, cost, _ in every_choice(candidates)):
         if loss < best:
             expected.append((cost, loss))
             best = loss
-    assert rules.pareto_front(some) == expected
+    assert rules.pareto_front(candidates) == expected
 
 
 def test_budget_of_a_full_size_network_takes_seconds():
     generator = np.random.default_rng(0)
-    some = choices(generator.gamma(1.0, 1.0, (30, 12, 3)), grid=Grid(21, 45, 80))
+    candidates = choices(generator.gamma(1.0, 1.0, (30, 12, 3)), grid=Grid(21, 45, 80))
     start = time.perf_counter()
-    chosen = rules.budget(some, 0.35)
+    chosen = rules.budget(candidates, 0.35)
     assert time.perf_counter() - start < 20  # measured: below one second
-    assert some.ratio(chosen) <= 0.35
-    same_counts = {pattern.name: int((chosen == i).sum()) for i, pattern in enumerate(some.patterns)}
+    assert candidates.ratio(chosen) <= 0.35
+    same_counts = {pattern.name: int((chosen == i).sum()) for i, pattern in enumerate(candidates.patterns)}
     assert (
-        some.total(chosen)
-        <= some.total(rules.quota(some, same_counts))
-        < some.total(rules.random(some, same_counts, seed=0))
+        candidates.total(chosen)
+        <= candidates.total(rules.quota(candidates, same_counts))
+        < candidates.total(rules.random(candidates, same_counts, seed=0))
     )
 
 
@@ -149,50 +158,50 @@ def test_rules_by_hand(rule, loss, pairs, chosen):
 
 
 @given(small_cases(), st.floats(0, 10), st.floats(0, 10))
-def test_threshold_cost_falls_with_tau(some, one, other):
+def test_threshold_cost_falls_with_tau(candidates, one, other):
     low, high = sorted((one, other))
-    assert some.ratio(rules.threshold(some, high)) <= some.ratio(rules.threshold(some, low))
+    assert candidates.ratio(rules.threshold(candidates, high)) <= candidates.ratio(rules.threshold(candidates, low))
 
 
 @given(small_cases(), st.integers(1, 100), st.integers(1, 100))
-def test_budget_loss_falls_with_ratio(some, one, other):
+def test_budget_loss_falls_with_ratio(candidates, one, other):
     low, high = sorted((one, other))
     try:
-        tight = rules.budget(some, low / 100)
+        tight = rules.budget(candidates, low / 100)
     except ValueError:
         return
-    loose = rules.budget(some, high / 100)
-    assert some.total(loose) <= some.total(tight) + 1e-12
-    assert some.ratio(tight) <= low / 100 + 1e-12
+    loose = rules.budget(candidates, high / 100)
+    assert candidates.total(loose) <= candidates.total(tight) + 1e-12
+    assert candidates.ratio(tight) <= low / 100 + 1e-12
 
 
 def test_where_a_pattern_covers_the_grid_global_wins():
     grid = Grid(1, 6, 6)  # one frame: `frame` is global, and a window of 8x8 covers it
-    some = choices(np.zeros((2, 2, 2)), grid=grid)
-    assert set(some.pairs) == {grid.tokens**2}
-    assert not rules.budget(some, 1.0).any()
-    assert not rules.threshold(some, 0.5).any()
+    candidates = choices(np.zeros((2, 2, 2)), grid=grid)
+    assert set(candidates.pairs) == {grid.tokens**2}
+    assert not rules.budget(candidates, 1.0).any()
+    assert not rules.threshold(candidates, 0.5).any()
 
 
 @given(small_cases(), st.booleans(), st.data())
-def test_quota_and_random_meet_their_numbers(some, per_layer, data):
+def test_quota_and_random_meet_their_numbers(candidates, per_layer, data):
     parts = data.draw(
-        st.lists(st.integers(0, 20), min_size=len(some.patterns), max_size=len(some.patterns)).filter(any)
+        st.lists(st.integers(0, 20), min_size=len(candidates.patterns), max_size=len(candidates.patterns)).filter(any)
     )
-    shares = {pattern.name: part / sum(parts) for pattern, part in zip(some.patterns, parts, strict=True)}
-    chosen = rules.quota(some, shares, per_layer=per_layer)
+    shares = {pattern.name: part / sum(parts) for pattern, part in zip(candidates.patterns, parts, strict=True)}
+    chosen = rules.quota(candidates, shares, per_layer=per_layer)
     for row in chosen if per_layer else [chosen.ravel()]:
         for number, share in enumerate(shares.values()):
             assert abs(int((row == number).sum()) - share * len(row)) < 1 + 1e-9
-    counts = {pattern.name: int((chosen == number).sum()) for number, pattern in enumerate(some.patterns)}
-    drawn = rules.random(some, counts, seed=3)
-    assert sorted(drawn.ravel()) == sorted(chosen.ravel())
-    assert (drawn == rules.random(some, counts, seed=3)).all()
+    counts = {pattern.name: int((chosen == number).sum()) for number, pattern in enumerate(candidates.patterns)}
+    shuffled = rules.random(candidates, counts, seed=3)
+    assert sorted(shuffled.ravel()) == sorted(chosen.ravel())
+    assert (shuffled == rules.random(candidates, counts, seed=3)).all()
 
 
 def test_random_depends_on_its_seed():
-    some = choices(np.ones((4, 8, 1)))
-    draws = {rules.random(some, {"global": 16, "frame": 16}, seed=seed).tobytes() for seed in range(4)}
+    candidates = choices(np.ones((4, 8, 1)))
+    draws = {rules.random(candidates, {"global": 16, "frame": 16}, seed=seed).tobytes() for seed in range(4)}
     assert len(draws) == 4
 
 
@@ -209,16 +218,16 @@ def test_random_depends_on_its_seed():
     ],
 )
 def test_shares_that_do_not_fit(shares, message):
-    some = choices(np.ones((1, 4, 3)))
+    candidates = choices(np.ones((1, 4, 3)))
     with pytest.raises(ValueError, match=message):
-        rules.quota(some, shares)
+        rules.quota(candidates, shares)
 
 
 def test_uniform_gives_every_head_the_pattern():
-    some = choices(np.ones((2, 3, 2)))
-    assert some.ratio(rules.uniform(some, "global")) == 1
-    assert some.ratio(rules.uniform(some, "frame")) == 1 / 5
-    assert some.total(rules.uniform(some, "frame")) == 6
+    candidates = choices(np.ones((2, 3, 2)))
+    assert candidates.ratio(rules.uniform(candidates, "global")) == 1
+    assert candidates.ratio(rules.uniform(candidates, "frame")) == 1 / 5
+    assert candidates.total(rules.uniform(candidates, "frame")) == 6
 
 
 def test_order_of_patterns_is_by_kind_and_size():

@@ -38,16 +38,16 @@ def test_what_are_no_shares_is_refused(text: str) -> None:
 
 def test_a_file_gives_its_layers(tmp_path: Path) -> None:
     path = tmp_path / "routing.json"
-    made = RoutingTable(model="m", weights_sha256="", patterns={"G": GLOBAL, "F": FRAME}, layers=("GFGF", "FFFF"))
-    made.save(path)
+    table = RoutingTable(model="m", weights_sha256="", patterns={"G": GLOBAL, "F": FRAME}, layers=("GFGF", "FFFF"))
+    table.save(path)
     assert patterns_of_layer(str(path), 4) == (FRAME, FRAME, GLOBAL, GLOBAL)
     assert patterns_of_layer(f"{path}:1", 4) == (FRAME,) * 4
-    assert read_or_build_table(str(path), "other", 9, 9) == made
+    assert read_or_build_table(str(path), "other", 9, 9) == table
     for text, heads in ((str(path), 5), (f"{path}:2", 4), (f"{path}:x", 4)):
         with pytest.raises(ValueError, match="2 layers of 4 heads"):
             patterns_of_layer(text, heads)
 
 
 def test_shares_make_a_table_of_equal_layers() -> None:
-    made = read_or_build_table(THIRDS, "m", 2, 3)
-    assert made.layer_patterns(0) == made.layer_patterns(1) == (GLOBAL, FRAME, window(5, 5, frames=3))
+    table = read_or_build_table(THIRDS, "m", 2, 3)
+    assert table.layer_patterns(0) == table.layer_patterns(1) == (GLOBAL, FRAME, window(5, 5, frames=3))
