@@ -84,16 +84,14 @@ class DiT(nn.Module):
         self.checkpointing = False
         """Whether the backward pass computes blocks again, instead of keeping their activations in memory."""
 
-    def condition(
-        self, timestep: Float[Tensor, "b"], context: Float[Tensor, "b l e"], *, padded: int | None = None
-    ) -> Conditioning:
+    def condition(self, timestep: Float[Tensor, "b"], context: Float[Tensor, "b l e"]) -> Conditioning:
         """Compute everything that timestep (0..1000) and prompt embedding decide.
 
         Wan2.1 pads the prompt with zeros to `text_len` tokens and does not mask them. They are all equal, so one key
-        with a bias of log(`padded`) stands for them exactly. `padded` defaults to `text_len` less the tokens given.
+        with a bias of log(their number) stands for them exactly.
         """
         tokens = context.shape[1]
-        padded = self.config.text_len - tokens if padded is None else padded
+        padded = self.config.text_len - tokens
         if padded < 0:
             raise UserError(
                 f"the prompt has {tokens} tokens, but the model supports at most {self.config.text_len}; shorten it"

@@ -1,13 +1,12 @@
 """Read and write state dicts: .safetensors, single or sharded, and .pth. No code in a file is ever run."""
 
-import contextlib
 import errno
 import hashlib
 import json
 import os
 import pickle
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from pathlib import Path
 
 import torch
@@ -202,16 +201,10 @@ def write_file(path: Path, state: Mapping[str, Tensor], dtype: torch.dtype) -> N
     """Write tensors as `dtype` into one .safetensors file; UserError names a tensor that is not finite as `dtype`."""
     converted = {name: tensor.to("cpu", dtype).contiguous() for name, tensor in state.items()}
     check_finite(converted, path.name)
-    with files.replacing_file(path) as temporary, _raise_system_errors(path):
-        save_file(converted, temporary)
-
-
-@contextlib.contextmanager
-def _raise_system_errors(path: Path) -> Iterator[None]:
-    """Raise an OSError for errors of the system (a full disk), which safetensors reports as text only."""
     try:
-        yield
-    except SafetensorError as error:
+        with files.replacing_file(path) as temporary:
+            save_file(converted, temporary)
+    except SafetensorError as error:  # it reports errors of the system, such as a full disk, as text only
         code = re.search(r"\(os error (\d+)\)", str(error))
         number = int(code[1]) if code else errno.EIO
         raise OSError(number, os.strerror(number), str(path)) from error

@@ -37,7 +37,7 @@ def small(seed: int = 0, **changes: object) -> DiT:
 def test_padded_prompt_collapses_into_one_key(tokens: int, batch: int) -> None:
     dit, x, context = small(), noise(batch, 12, 2, 4, 6), noise(batch, tokens, 10)
     timestep = torch.tensor([399.0, 12.5], dtype=torch.float64)[:batch]
-    whole = dit.condition(timestep, F.pad(context, (0, 0, 0, 9 - tokens)), padded=0)
+    whole = dit.condition(timestep, F.pad(context, (0, 0, 0, 9 - tokens)))
     collapsed = dit.condition(timestep, context)
     assert whole.key.shape[3] == 9 and collapsed.key.shape[3] == min(tokens + 1, 9)
     assert torch.allclose(dit(x, collapsed), dit(x, whole), rtol=0, atol=EXACT)

@@ -121,8 +121,9 @@ class _Counter(TorchFunctionMode):
 
     def operations(self, calls: int) -> list[Operation]:
         """Return the operations by phase, with the parameters of the network, which are read in each of `calls`."""
+        self.calls = 1
         for tensor in self.tensors.values():
-            level, self.calls = self.levels[id(tensor)], 1
+            level = self.levels[id(tensor)]
             reads = 1 if level.phase == "setup" else calls
             self.add(level, OperationCount(parameters=tensor.numel(), weights=tensor.numel() * reads))
         operations = [Operation(**level._asdict(), work=work) for level, work in self.sums.items()]
