@@ -44,13 +44,12 @@ RIDGE = 1e-4
 def new_model(preset: Preset, source: CropSource, sizes: tuple[CropSize, ...], seed: int) -> Oasis:
     """Return a random network; one with a small VAE starts from closed forms, fitted to the largest crops."""
     torch.manual_seed(seed)
-    if preset.config.vae.kind != "small":
-        built = build(preset.config)
-        if built.skip is not None:
-            _clear_skip(built.skip)
-        return built
-    model = Oasis(preset.config)
-    initialise_in_closed_form(model, [(batch.lq, batch.clean) for batch in _fitting_batches(source, sizes, seed)])
+    if preset.config.vae.kind == "small":
+        model = Oasis(preset.config)
+        initialise_in_closed_form(model, [(batch.lq, batch.clean) for batch in _fitting_batches(source, sizes, seed)])
+    else:
+        model = build(preset.config)
+        _clear_skip(model)
     return model
 
 
@@ -141,8 +140,7 @@ def load_backbone(
     model.dit.load_state_dict(ours, strict=False)  # all but the patch embedding, which has another shape here
     if embedding == "random":
         initialise_randomly(model.dit.patch_embedding, seed)
-        if model.skip is not None:
-            _clear_skip(model.skip)
+        _clear_skip(model)
         return None
     batches = _fitting_batches(source, sizes, seed)
     pairs = [(unshuffle(batch.lq, model.scale), _latents_of(batch, encoder)) for batch in batches]
@@ -165,11 +163,12 @@ def fit_to_latents(model: Oasis, pretrained: nn.Conv3d, pairs: Sequence[tuple[Te
 
 
 @torch.no_grad()
-def _clear_skip(skip: LinearSkip) -> None:
+def _clear_skip(model: Oasis) -> None:
     """Make an unfitted skip output 0, the mean of normalised latents."""
-    for parameter in skip.parameters():
-        parameter.zero_()
-    skip.residual_std.fill_(1)
+    if model.skip is not None:
+        for parameter in model.skip.parameters():
+            parameter.zero_()
+        model.skip.residual_std.fill_(1)
 
 
 def _latents_of(batch: Batch, encoder: WanEncoder | None) -> Float[Tensor, "b c t h w"]:

@@ -103,11 +103,10 @@ class TrainingSettings:
                 "both"
             )
 
-    def chosen_stages(self, preset: Preset | None = None) -> tuple[Stage, ...]:
+    def chosen_stages(self, preset: Preset) -> tuple[Stage, ...]:
         """Return the stages: those of the file, or the preset's, the routed ones if there is a routing."""
         if self.stages is not None:
             return read_stages(self.stages)
-        preset = preset or PRESETS[self.preset]
         return preset.routed if self.routing is not None else preset.stages
 
     def chosen_preset(self, folder: Path) -> Preset:
@@ -138,7 +137,9 @@ def forecast_run(settings: TrainingSettings, folder: Path) -> tuple[list[str], l
     plan = settings.chosen_stages(preset)
     crops = preset.crops if settings.videos is None and settings.stages is None else None
     if settings.shards is not None:
-        crops = _checked_shards(settings, preset, plan).index["counts"]
+        shards = Shards(settings.shards)
+        _check_shards(shards, settings.preset, preset, plan)
+        crops = shards.index["counts"]
     table = None if settings.routing is None else RoutingTable.load(settings.routing)
     speed = matmul_speed(preset.config, settings.device, preset.bf16)
     lines = Forecast(preset=preset, stages=plan, table=table, crops=crops).lines(folder, settings.device, speed)
@@ -174,7 +175,9 @@ def run_training(
                 plan=None if settings.uses_legacy_preset(folder) else _PLAN,
             )
             write_stages(folder / "stages.json", plan)
-        encoder = _read_encoder(settings, preset, group.device)
+        encoder = None
+        if settings.encoder is not None:
+            encoder = read_encoder(settings.encoder, encoder_config(preset.config)).to(group.device)
         whole_run = TrainingRun(
             source=source,
             schedule=preset.schedule,
@@ -205,12 +208,6 @@ def run_training(
     return model.eval()
 
 
-def _read_encoder(settings: TrainingSettings, preset: Preset, device: str) -> WanEncoder | None:
-    if settings.encoder is None:
-        return None
-    return read_encoder(settings.encoder, encoder_config(preset.config)).to(device)
-
-
 def _largest_tile(config: OasisConfig, plan: Sequence[Stage]) -> tuple[int, int, int] | None:
     """Return the largest LQ clip that a transformer has been trained on, in this run or before."""
     sizes = sizes_of([stage for stage in plan if stage.trains != "decoder"])
@@ -228,50 +225,46 @@ def _open_crop_source(settings: TrainingSettings, preset: Preset, plan: Sequence
             f"{preset.config.name} has no encoder: the loss 'latent' and decoder training need --encoder, or shards "
             "with latents (oasis shards --encoder)"
         )
-    if shards is None:
-        device = device_of_process(settings.device)
-        clips = training_clips(
-            settings.videos, preset.family, moving=need_motion(plan), device=device, sizes=sizes_of(plan)
+    if shards is not None:
+        _check_shards(shards, settings.preset, preset, plan)
+        return shards
+    device, sizes = device_of_process(settings.device), sizes_of(plan)
+    clips = training_clips(settings.videos, preset.family, moving=need_motion(plan), device=device, sizes=sizes)
+    if clips.motions is not None and len(clips.motions) < len(clips.clips):
+        raise UserError(
+            f"{settings.videos}: the optical flow of these videos, which the loss 'warped' needs, does not fit in "
+            "memory; prepare the crops with `oasis shards` and train with --shards"
         )
-        if clips.motions is not None and len(clips.motions) < len(clips.clips):
-            raise UserError(
-                f"{settings.videos}: the optical flow of these videos, which the loss 'warped' needs, does not fit in "
-                "memory; prepare the crops with `oasis shards` and train with --shards"
-            )
-        return clips
-    return _checked_shards(settings, preset, plan)
+    return clips
 
 
-def _checked_shards(settings: TrainingSettings, preset: Preset, plan: Sequence[Stage]) -> Shards:
-    """Return the shards; ValueError if they lack what a stage needs, a warning if they suit the run badly."""
-    assert settings.shards is not None
-    shards = Shards(settings.shards)
+def _check_shards(shards: Shards, preset_name: str, preset: Preset, plan: Sequence[Stage]) -> None:
+    """Raise UserError if the shards lack what a stage needs, and warn if they suit the run badly."""
     shards.check(sizes_of(plan))
     for stage in plan:
         if stage.compares_pixels and not all(map(shards.has_pixels, stage.sizes)):
             raise UserError(
-                f"{settings.shards}: stage {stage.name} has a loss on pixels, but these shards contain only latents; "
+                f"{shards.folder}: stage {stage.name} has a loss on pixels, but these shards contain only latents; "
                 "recreate them with `oasis shards --stages FILE` and the same stages"
             )
     for name, times in repeats_per_crop(plan, shards.index["counts"]).items():
         if preset.trial and times > MAX_REPEATS:
             warnings.warn(
-                f"{settings.shards}: each of the {shards.index['counts'][name]} crops of size {name} will be seen "
+                f"{shards.folder}: each of the {shards.index['counts'][name]} crops of size {name} will be seen "
                 f"{times:.0f} times, so the model may overfit; create more with `oasis shards --crops`",
                 stacklevel=2,
             )
     if shards.index["family"] != preset.family:
         warnings.warn(
-            f"{settings.shards}: these crops have the degradation {shards.index['family']!r}, but the preset "
-            f"{settings.preset} is for {preset.family!r}; run `oasis shards --preset {settings.preset}` to match it",
+            f"{shards.folder}: these crops have the degradation {shards.index['family']!r}, but the preset "
+            f"{preset_name} is for {preset.family!r}; run `oasis shards --preset {preset_name}` to match it",
             stacklevel=2,
         )
     if need_motion(plan) and not shards.index["motion"]:
         raise UserError(
-            f"{settings.shards}: these shards contain no optical flow, which the loss 'warped' needs; recreate them "
+            f"{shards.folder}: these shards contain no optical flow, which the loss 'warped' needs; recreate them "
             "with `oasis shards --stages FILE` and the same stages"
         )
-    return shards
 
 
 def _initial_model(
@@ -286,12 +279,13 @@ def _initial_model(
 
     `encoder`: for crops without latents, to which the first layer of a backbone is fitted.
     """
+    resumes = (folder / state.FILE).exists()
     if settings.start is not None:
         model = load_trained_model(settings.start, settings.routing, preset)
-        if not (folder / state.FILE).exists():
+        if not resumes:
             reopen_gates(model, source, plan[0].sizes[0], settings.seed)
         return model
-    if (folder / state.FILE).exists():
+    if resumes:
         return Oasis(preset.config if state.has_skip(folder) else replace(preset.config, skip=False, velocity=False))
     sizes = tuple(sizes_of(plan))
     model = new_model(preset, source, sizes, settings.seed)
