@@ -85,13 +85,17 @@ def publish(
     folder = run / "model"
     heads_csv = folder / "heads.csv"
     weights_sha256 = save(model, folder, trained=True, dtype=torch.float16)
-    table = reusable_routing(folder, weights_sha256) if routing is None else None
-    if table is None:
-        stored = [] if routing is None else [pattern.name for pattern in RoutingTable.load(routing).patterns.values()]
-        _measure_heads(folder, with_stored_window(model.config.dit.local_patterns, stored), crops, device)
+    patterns = model.config.dit.local_patterns
+    if routing is not None:
+        table = replace(RoutingTable.load(routing), weights_sha256=weights_sha256)
+        stored = [pattern.name for pattern in table.patterns.values()]
+        _measure_heads(folder, with_stored_window(patterns, stored), crops, device)
+        table.save(folder / "routing.json")
+    elif previous_table := reusable_routing(folder, weights_sha256):
+        table = previous_table
+    else:
+        _measure_heads(folder, patterns, crops, device)
         table = route_heads(read_heads(heads_csv), parse_rule(rule), heads_csv_sha256=files.sha256(heads_csv))
-        if routing is not None:
-            table = replace(RoutingTable.load(routing), weights_sha256=weights_sha256)
         table.save(folder / "routing.json")
     statistics = read_heads(heads_csv)
     with charts.errors_as_warnings("loss.png"), files.replacing_file(folder / "loss.png") as temporary_file:
@@ -304,6 +308,5 @@ def render_card(scores: pd.DataFrame, **variables: Any) -> str:
         "all": sum(tensor.numel() for tensor in network.state_dict().values()),
         "buffers": sum(buffer.numel() for buffer in network.buffers()),
     }
-    defaults = {"profiled_crops": 0, "patterns": variables["config"].dit.local_patterns, "numbers": numbers}
-    variables = defaults | variables
-    return render_template("published.md.j2", str, scores=scores, gains=gains, videos=videos, **variables)
+    variables |= {"scores": scores, "gains": gains, "videos": videos, "numbers": numbers}
+    return render_template("published.md.j2", str, **variables)

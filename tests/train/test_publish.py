@@ -1,8 +1,10 @@
 """The limit corrects what a low-resolution grid can hold, and nothing else."""
 
 import re
+import shutil
 from dataclasses import replace
 from pathlib import Path
+from unittest.mock import Mock
 
 import numpy as np
 import pandas as pd
@@ -13,7 +15,8 @@ from hypothesis import strategies as st
 
 from oasis import files, video
 from oasis.data import builtin
-from oasis.model.configs import TINY
+from oasis.model.configs import SMALL_WAN, TINY
+from oasis.model.loading import load_model
 from oasis.routing import GLOBAL, RoutingTable
 from oasis.score.metrics import pixel
 from oasis.train import publish
@@ -87,6 +90,8 @@ def test_every_field_of_the_card_is_filled(scores: pd.DataFrame, tmp_path: Path,
             "vae": None,
         },
         config=TINY,
+        profiled_crops=0,
+        patterns=TINY.dit.local_patterns,
         trained_routed=trained_routed,
         notes="Paused once.",
     )
@@ -146,3 +151,19 @@ def test_clips_too_small_for_ms_ssim_get_the_other_measures() -> None:
     rows = publish.score_methods({"bicubic": publish.upscale_bicubically}, pairs)
     assert list(rows.loc[rows["measure"] == "ms_ssim", "clip"]) == ["164"]
     assert len(rows) == 5 and rows["value"].notna().all()
+
+
+def test_a_model_trained_with_a_routing_is_published_even_if_the_rule_cannot_be_met(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    assets = SMALL_WAN.with_name("tiny")
+    (tmp_path / "log.csv").write_text("stage,step,seconds\nlatent,0,1\n")
+    monkeypatch.setattr(publish, "_measure_heads", lambda folder, *_: shutil.copy(assets / "heads.csv", folder))
+    monkeypatch.setattr(publish, "plot_loss", Mock())
+    monkeypatch.setattr(publish, "score_methods", lambda *_: pd.DataFrame({"value": [1.0]}))
+    monkeypatch.setattr(publish, "held_out_pairs", lambda check: ())
+    monkeypatch.setattr(publish, "read_run_record", lambda run: {"settings": {"stages": [], "crops": {"videos": {}}}})
+    monkeypatch.setattr(publish, "render_card", lambda **_: "")
+    routing = assets / "routing.json"
+    folder = publish.publish(load_model("tiny").model, tmp_path, None, rule="budget:ratio=0.001", routing=routing)
+    assert RoutingTable.load(folder / "routing.json").layers == RoutingTable.load(routing).layers
