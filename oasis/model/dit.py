@@ -50,7 +50,7 @@ class Tokens:
     `sequence_parallel` has two other forms: tokens in another order, and tokens split over several processes.
     """
 
-    indices: slice | Int[Tensor, "own"] = slice(None)
+    indices: slice | Int[Tensor, "local"] = slice(None)
     """Which tokens of the clip these are."""
 
     def __init__(self, grid: Grid, device: torch.device) -> None:
@@ -60,7 +60,7 @@ class Tokens:
         """Return self-attention of this process's tokens to those of the whole clip."""
         return attend(q, k, v, patterns, self.grid, backend=backend)
 
-    def gather(self, x: Float[Tensor, "b own p"]) -> Float[Tensor, "b n p"]:
+    def gather(self, x: Float[Tensor, "b local p"]) -> Float[Tensor, "b n p"]:
         """Return the tokens of the whole clip."""
         return x
 
@@ -159,8 +159,8 @@ class DiT(nn.Module):
         return rearrange(patches, "b (t h w) (pt ph pw o) -> b o (t pt) (h ph) (w pw)", **cells)
 
     def embed_patches(
-        self, x: Float[Tensor, "b i t h w"], indices: slice | Int[Tensor, "own"] = slice(None)
-    ) -> Float[Tensor, "b own c"]:
+        self, x: Float[Tensor, "b i t h w"], indices: slice | Int[Tensor, "local"] = slice(None)
+    ) -> Float[Tensor, "b local c"]:
         """Embed the patches in `indices`: a convolution whose stride is its kernel, done as a matrix product."""
         pt, ph, pw = self.config.patch
         patches = rearrange(x, "b i (t pt) (h ph) (w pw) -> b (t h w) (i pt ph pw)", pt=pt, ph=ph, pw=pw)

@@ -16,7 +16,7 @@ from torch import Tensor, nn
 from oasis.errors import UserError
 from oasis.model.oasis import Oasis
 
-LARGEST = 448.0
+E4M3_MAX = 448.0
 """The largest number of float8_e4m3fn."""
 CAPABILITY = (8, 9)
 """Lowest compute capability of CUDA devices that multiply fp8."""
@@ -41,7 +41,7 @@ class Quantised(NamedTuple):
 def quantise_rows(x: Float[Tensor, "*rows c"]) -> Quantised:
     """Round to fp8, with float32 scales that map the largest number of each row to the largest of fp8."""
     values = x.to(torch.float32)
-    scale = (values.abs().amax(dim=-1, keepdim=True) / LARGEST).clamp(min=torch.finfo(torch.float32).tiny)
+    scale = (values.abs().amax(dim=-1, keepdim=True) / E4M3_MAX).clamp(min=torch.finfo(torch.float32).tiny)
     return Quantised((values / scale).to(torch.float8_e4m3fn), scale)
 
 

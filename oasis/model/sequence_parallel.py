@@ -45,7 +45,7 @@ class WindowOrderedTokens(Tokens):
     def __init__(self, grid: Grid, device: torch.device, window: Pattern) -> None:
         super().__init__(grid, device)
         self.window = window
-        self.indices, self.back = token_order(window, grid, device)
+        self.indices, self.inverse = token_order(window, grid, device)
 
     def attend(self, q: Heads, k: Heads, v: Heads, patterns: Sequence[Pattern], backend: str) -> Heads:
         """Return self-attention in this order."""
@@ -55,7 +55,7 @@ class WindowOrderedTokens(Tokens):
 
     def gather(self, x: Float[Tensor, "b n p"]) -> Float[Tensor, "b n p"]:
         """Return the tokens frame by frame, row by row."""
-        return x[:, self.back]
+        return x[:, self.inverse]
 
 
 HeadAssignment = tuple[tuple[int, ...], ...]
@@ -107,11 +107,11 @@ class SharedTokens(Tokens):
         q, k, v = self._tokens_to_heads(q, k, v, assignment)
         return self._heads_to_tokens(attend(q, k, v, local_patterns, self.grid, backend=backend), assignment)
 
-    def gather(self, x: Float[Tensor, "b own p"]) -> Float[Tensor, "b n p"]:
+    def gather(self, x: Float[Tensor, "b local p"]) -> Float[Tensor, "b n p"]:
         """Return the tokens of the whole clip, on every process."""
         _check_no_gradients(x)
         longest, missing = self.lengths[0], self.lengths[0] - x.shape[1]
-        padded = F.pad(rearrange(x, "b own p -> own b p"), (0, 0, 0, 0, 0, missing)).contiguous()
+        padded = F.pad(rearrange(x, "b local p -> local b p"), (0, 0, 0, 0, 0, missing)).contiguous()
         gathered = x.new_empty(self.group.size() * longest, *padded.shape[1:])
         dist.all_gather_into_tensor(gathered, padded, group=self.group)
         # Only the last shares are short, so all padding follows the last token.
@@ -119,13 +119,13 @@ class SharedTokens(Tokens):
 
     def _tokens_to_heads(
         self, q: Tensor, k: Tensor, v: Tensor, assignment: HeadAssignment
-    ) -> Float[Tensor, "3 b mine n d"]:
+    ) -> Float[Tensor, "3 b local_heads n d"]:
         """Exchange all heads of this process's tokens for all tokens of its own heads."""
         b, _, local_tokens, d = q.shape
         local_count = 3 * len(assignment[self.group.rank()])
         tensors = torch.stack([x[:, head] for heads in assignment for head in heads for x in (q, k, v)])
         received = self._exchange(
-            rearrange(tensors, "heads b own d -> (heads b own d)"),
+            rearrange(tensors, "heads b local d -> (heads b local d)"),
             [3 * len(heads) * b * local_tokens * d for heads in assignment],
             [local_count * b * length * d for length in self.lengths],
         )
@@ -133,8 +133,8 @@ class SharedTokens(Tokens):
         return rearrange(torch.cat(runs, dim=2), "(heads qkv) b n d -> qkv b heads n d", qkv=3)
 
     def _heads_to_tokens(
-        self, y: Float[Tensor, "b mine n d"], assignment: HeadAssignment
-    ) -> Float[Tensor, "b heads own d"]:
+        self, y: Float[Tensor, "b local_heads n d"], assignment: HeadAssignment
+    ) -> Float[Tensor, "b heads local d"]:
         """Exchange the results of this process's heads for those of all heads on its own tokens."""
         b, local_heads, _, d = y.shape
         local_tokens = self.lengths[self.group.rank()]
@@ -145,10 +145,10 @@ class SharedTokens(Tokens):
         )
         output_of_head: dict[int, Tensor] = {}
         for values, heads in zip(received, assignment, strict=True):
-            columns = rearrange(values, "(own b heads d) -> heads own b d", b=b, heads=len(heads), d=d)
+            columns = rearrange(values, "(local b heads d) -> heads local b d", b=b, heads=len(heads), d=d)
             output_of_head |= zip(heads, columns, strict=True)
         outputs = [output_of_head[head] for head in sorted(output_of_head)]
-        return rearrange(torch.stack(outputs, dim=2), "own b heads d -> b heads own d")
+        return rearrange(torch.stack(outputs, dim=2), "local b heads d -> b heads local d")
 
     def _exchange(self, values: Float[Tensor, "_"], sizes: list[int], expected: list[int]) -> tuple[Tensor, ...]:
         """Send every process its number of values in `sizes`, and return the values from every process."""

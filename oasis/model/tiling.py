@@ -8,7 +8,7 @@ from oasis.errors import UserError
 from oasis.model.configs import SPATIAL_STRIDE, TEMPORAL_STRIDE
 from oasis.routing.grid import Grid
 
-_SMALLEST_SIDE = 16
+_MIN_SIDE = 16
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -42,9 +42,9 @@ class Tiling:
     def halved(self) -> "Tiling | None":
         """Return tiles with the longer side halved; None if both sides have the minimum length, 16 pixels."""
         height, width = self.height, self.width
-        if max(height, width) <= _SMALLEST_SIDE:
+        if max(height, width) <= _MIN_SIDE:
             return None
-        half = max(_SMALLEST_SIDE, max(height, width) // 2)
+        half = max(_MIN_SIDE, max(height, width) // 2)
         height, width = (half, width) if height > width else (height, half)
         overlap = min(self.overlap, height // 4, width // 4)
         return replace(self, height=height, width=width, overlap=overlap)

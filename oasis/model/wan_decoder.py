@@ -19,7 +19,7 @@ State = tuple[Float[Tensor, "_ 2 _ _ _"], ...]
 """The last two frames that every causal convolution saw, in the order in which they run; of one size in every step."""
 
 
-class Memory:
+class FeatureCache:
     """The state during a step: convolutions take their past from `before` and leave the next step's in `after`."""
 
     def __init__(self, before: State | None) -> None:
@@ -75,10 +75,10 @@ class Residual(nn.Module):
         self.conv2 = causal_convolution(outputs, outputs)
         self.conv_shortcut = nn.Identity() if inputs == outputs else causal_convolution(inputs, outputs, (1, 1, 1))
 
-    def forward(self, x: Float[Tensor, "b t h w c"], memory: Memory) -> Float[Tensor, "b t h w d"]:
+    def forward(self, x: Float[Tensor, "b t h w c"], cache: FeatureCache) -> Float[Tensor, "b t h w d"]:
         """Apply the block to the next frames."""
-        hidden = convolve(self.conv1, memory.prepend_past(F.silu(self.norm1(x))))
-        hidden = convolve(self.conv2, memory.prepend_past(F.silu(self.norm2(hidden))))
+        hidden = convolve(self.conv1, cache.prepend_past(F.silu(self.norm1(x))))
+        hidden = convolve(self.conv2, cache.prepend_past(F.silu(self.norm2(hidden))))
         return (convolve(self.conv_shortcut, x) if isinstance(self.conv_shortcut, nn.Conv3d) else x) + hidden
 
 
@@ -115,9 +115,9 @@ class Middle(nn.Module):
         self.resnets = cast("Sequence[Residual]", nn.ModuleList(Residual(width, width) for _ in range(2)))
         self.attentions = nn.ModuleList([FrameAttention(width)])
 
-    def forward(self, x: Float[Tensor, "b t h w c"], memory: Memory) -> Float[Tensor, "b t h w c"]:
+    def forward(self, x: Float[Tensor, "b t h w c"], cache: FeatureCache) -> Float[Tensor, "b t h w c"]:
         """Apply the blocks to the next frames."""
-        return self.resnets[1](self.attentions[0](self.resnets[0](x, memory)), memory)
+        return self.resnets[1](self.attentions[0](self.resnets[0](x, cache)), cache)
 
 
 class Upsampler(nn.Module):
@@ -130,12 +130,12 @@ class Upsampler(nn.Module):
         )
         self.time_conv = causal_convolution(width, 2 * width, (3, 1, 1)) if doubles else None
 
-    def forward(self, x: Float[Tensor, "b t h w c"], memory: Memory) -> Float[Tensor, "b f y x d"]:
+    def forward(self, x: Float[Tensor, "b t h w c"], cache: FeatureCache) -> Float[Tensor, "b f y x d"]:
         """Enlarge the next frames; the clip's first one is not doubled, and the frames after it do not see it."""
-        if self.time_conv is not None and memory.before is None:
-            memory.prepend_past(torch.zeros_like(x))
+        if self.time_conv is not None and cache.before is None:
+            cache.prepend_past(torch.zeros_like(x))
         elif self.time_conv is not None:
-            x = rearrange(convolve(self.time_conv, memory.prepend_past(x)), "b t h w (f c) -> b (t f) h w c", f=2)
+            x = rearrange(convolve(self.time_conv, cache.prepend_past(x)), "b t h w (f c) -> b (t f) h w c", f=2)
         upsampled = self.resample(rearrange(x, "b t h w c -> (b t) c h w"))
         return rearrange(upsampled, "(b t) c h w -> b t h w c", b=x.shape[0])
 
@@ -150,10 +150,10 @@ class Level(nn.Module):
         upsamplers = [] if last else [Upsampler(outputs, doubles=doubles)]
         self.upsamplers = cast("Sequence[Upsampler]", nn.ModuleList(upsamplers))
 
-    def forward(self, x: Float[Tensor, "b t h w c"], memory: Memory) -> Float[Tensor, "b f y x d"]:
+    def forward(self, x: Float[Tensor, "b t h w c"], cache: FeatureCache) -> Float[Tensor, "b f y x d"]:
         """Apply the level to the next frames."""
         for module in (*self.resnets, *self.upsamplers):
-            x = module(x, memory)
+            x = module(x, cache)
         return x
 
 
@@ -211,7 +211,7 @@ class WanDecoder(nn.Module):
 
     def decode_first(self, latent: Float[Tensor, "b c h w"]) -> tuple[Float[Tensor, "b 3 1 y x"], State]:
         """Return the frame of a clip's first latent frame, in the latents' own scale, and the state after it."""
-        return self._decode_frame(latent, Memory(None))
+        return self._decode_frame(latent, FeatureCache(None))
 
     def step(self, latent: Float[Tensor, "b c h w"], state: State) -> tuple[Float[Tensor, "b 3 4 y x"], State]:
         """Return the four frames of a later latent frame, in the latents' own scale, and the state after it.
@@ -219,13 +219,13 @@ class WanDecoder(nn.Module):
         Shapes are those of every other step and nothing depends on values, so that all steps are one graph: for
         torch.compile, for CUDA graphs, and for checkpointing.
         """
-        return self._decode_frame(latent, Memory(state))
+        return self._decode_frame(latent, FeatureCache(state))
 
     def _decode_frame(
-        self, latent: Float[Tensor, "b c h w"], memory: Memory
+        self, latent: Float[Tensor, "b c h w"], cache: FeatureCache
     ) -> tuple[Float[Tensor, "b 3 f y x"], State]:
         x = convolve(self.post_quant_conv, rearrange(latent, "b c h w -> b 1 h w c"))
-        return rearrange(self.decoder(x, memory), "b f y x c -> b c f y x"), tuple(memory.after)
+        return rearrange(self.decoder(x, cache), "b f y x c -> b c f y x"), tuple(cache.after)
 
 
 class Stack(nn.Module):
@@ -245,9 +245,9 @@ class Stack(nn.Module):
         self.norm_out = Norm(outputs[-1], 3)
         self.conv_out = causal_convolution(outputs[-1], 3)
 
-    def forward(self, x: Float[Tensor, "b 1 h w c"], memory: Memory) -> Float[Tensor, "b f y x 3"]:
+    def forward(self, x: Float[Tensor, "b 1 h w c"], cache: FeatureCache) -> Float[Tensor, "b f y x 3"]:
         """Decode the next latent frame."""
-        x = self.mid_block(convolve(self.conv_in, memory.prepend_past(x)), memory)
+        x = self.mid_block(convolve(self.conv_in, cache.prepend_past(x)), cache)
         for level in self.up_blocks:
-            x = level(x, memory)
-        return convolve(self.conv_out, memory.prepend_past(F.silu(self.norm_out(x))))
+            x = level(x, cache)
+        return convolve(self.conv_out, cache.prepend_past(F.silu(self.norm_out(x))))

@@ -32,7 +32,7 @@ from oasis.train.stages import CropSize, Preset
 FIT_BATCHES = 60
 _FITTING_SEED, _REOPENING_SEED = 1_000_000, 2_000_000  # added to the seed, for other crops than the first stage's
 REOPENING_CROPS = 32
-SHARPNESS = 2.0
+INITIAL_QUERY_GAIN = 2.0
 """First gain of the query norms. At 1, attention of untrained heads is near uniform, its gradients are weak, and heads
 stay uniform for hundreds of steps."""
 Sample = tuple[Float[Tensor, "n i"], Float[Tensor, "n o"]]
@@ -133,11 +133,11 @@ def load_backbone(
     """
     config = model.config.dit
     with torch.device("meta"):
-        shell = DiT(replace(config, in_channels=config.out_channels))
-    ours = read_published(path, names, partial(convert_dit_state, shell))
-    pretrained = shell.patch_embedding.to_empty(device="cpu")
-    pretrained.load_state_dict({part: ours.pop(f"patch_embedding.{part}") for part in ("weight", "bias")})
-    model.dit.load_state_dict(ours, strict=False)  # all but the patch embedding, which has another shape here
+        pretrained_dit = DiT(replace(config, in_channels=config.out_channels))
+    state = read_published(path, names, partial(convert_dit_state, pretrained_dit))
+    pretrained = pretrained_dit.patch_embedding.to_empty(device="cpu")
+    pretrained.load_state_dict({part: state.pop(f"patch_embedding.{part}") for part in ("weight", "bias")})
+    model.dit.load_state_dict(state, strict=False)  # all but the patch embedding, which has another shape here
     if embedding == "random":
         initialise_randomly(model.dit.patch_embedding, seed)
         _clear_skip(model)
@@ -158,7 +158,7 @@ def fit_to_latents(model: Oasis, pretrained: nn.Conv3d, pairs: Sequence[tuple[Te
     fit = least_squares(samples, RIDGE)
     compose_embedding(model.dit.patch_embedding, pretrained, fit)
     if model.skip is None:
-        return reduce(fit.explained, "(c places) -> c", "mean", c=pretrained.in_channels)
+        return reduce(fit.explained, "(c positions) -> c", "mean", c=pretrained.in_channels)
     return fit_skip(model.skip, [folded for folded, _ in pairs], [latents for _, latents in pairs])
 
 
@@ -211,7 +211,7 @@ def initialise_in_closed_form(model: Oasis, pairs: Sequence[tuple[Tensor, Tensor
     nn.init.zeros_(model.dit.head.projection.bias)
     nn.init.normal_(model.prompt)
     for block in model.dit.blocks:
-        block.self_attention.query_norm.weight.fill_(SHARPNESS)
+        block.self_attention.query_norm.weight.fill_(INITIAL_QUERY_GAIN)
 
 
 def fit_skip(
@@ -284,8 +284,8 @@ def least_squares(samples: Iterable[Sample], ridge: float) -> AffineFit:
             f"{ridge:g}; use more, or more varied, training clips"
         )
     unexplained = squares - 2 * (solution * cross).sum(dim=0) + (solution * (gram @ solution)).sum(dim=0)
-    spread = squares - cross[-1].square() / count
-    return AffineFit(solution[:-1], solution[-1], torch.where(spread > 0, 1 - unexplained / spread, 0.0))
+    total_squares = squares - cross[-1].square() / count
+    return AffineFit(solution[:-1], solution[-1], torch.where(total_squares > 0, 1 - unexplained / total_squares, 0.0))
 
 
 def compose_embedding(embedding: nn.Conv3d, pretrained: nn.Conv3d, fit: AffineFit) -> None:

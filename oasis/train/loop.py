@@ -116,29 +116,29 @@ class Trainer:
             _parameter_groups(self.trained), lr=stage.learning_rate, betas=(0.9, 0.98), weight_decay=0.01
         )
         self.average = {name: value.detach().clone() for name, value in self.trained.state_dict().items()}
-        self.watch, self.first = states.DivergenceMonitor(), 0
+        self.monitor, self.first_step = states.DivergenceMonitor(), 0
         self.started = time.monotonic()
         if state is not None:
             assert state.optimiser is not None
             states.restore_optimiser(self.optimiser, state.optimiser)
             self.average = {name: shard_like(state.average[name], value) for name, value in self.average.items()}
-            self.watch = states.DivergenceMonitor(**state.watch)  # type: ignore[arg-type]
-            self.first = state.step
+            self.monitor = states.DivergenceMonitor(**state.watch)  # type: ignore[arg-type]
+            self.first_step = state.step
             self.started -= state.seconds  # continue the elapsed time
 
     def run_stage(self) -> None:
         """Run all steps, then put the averaged weights into the model and save."""
         base = sum(stage.steps for stage in self.run.stages[: self.index])
-        log = states.Log(self.run.folder, self.stage, self.first, base=base) if self.processes.is_first else None
+        log = states.Log(self.run.folder, self.stage, self.first_step, base=base) if self.processes.is_first else None
         last_save, save_interval = time.monotonic(), SAVE_SECONDS
-        corpus = make_corpus(self.run, self.index, self.first)
+        corpus = make_corpus(self.run, self.index, self.first_step)
         workers = self._loader_processes(corpus)
-        for step, batch in zip(range(self.first, self.stage.steps), corpus.loader(workers), strict=False):
+        for step, batch in zip(range(self.first_step, self.stage.steps), corpus.loader(workers), strict=False):
             row = self.train_step(step, batch)
-            self.watch.check_step(row["loss"], row["norm"], f"stage {self.stage.name}, step {step}")
+            self.monitor.check_step(row["loss"], row["norm"], f"stage {self.stage.name}, step {step}")
             if log is not None:
                 log.write_step(step, {"seconds": round(time.monotonic() - self.started, 1), **row})
-            save_is_due = time.monotonic() - last_save > save_interval and self.watch.is_healthy
+            save_is_due = time.monotonic() - last_save > save_interval and self.monitor.is_healthy
             if self.processes.broadcast_decision(save_is_due) and step + 1 < self.stage.steps:
                 started = time.monotonic()
                 self._save(step + 1)
@@ -207,7 +207,7 @@ class Trainer:
                 model=model,
                 optimiser=gather_tensors(self.optimiser.state_dict()),
                 average=gather_tensors(self.average),
-                watch=asdict(self.watch),
+                watch=asdict(self.monitor),
             )
         if self.processes.is_first:
             states.save(self.run.folder, state)

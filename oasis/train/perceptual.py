@@ -19,7 +19,7 @@ WIDTHS = (32, 64, 128, 128)
 VGG_AFTER = (3, 8, 15, 22, 29)
 """The layers of VGG-16 that LPIPS looks at; the last one needs frames of 16 pixels."""
 SQUEEZENET_AFTER, SQUEEZENET_MEAN = (1, 4, 7, 9, 10, 11, 12), (123.68, 116.779, 103.939)
-FLOOR = 0.1
+NORM_EPS = 0.1
 """Soft lower bound on feature norms; near zero, directions are noise and gradients are unbounded."""
 
 
@@ -153,4 +153,4 @@ def _frames_of_clip(clip: Float[Tensor, "b 3 t h w"], network: Features) -> Floa
 
 
 def _normalise_channels(vectors: Float[Tensor, "n c h w"]) -> Float[Tensor, "n c h w"]:
-    return vectors * (vectors.square().sum(dim=1, keepdim=True) + FLOOR * FLOOR).rsqrt()
+    return vectors * (vectors.square().sum(dim=1, keepdim=True) + NORM_EPS * NORM_EPS).rsqrt()

@@ -159,8 +159,8 @@ def run_training(
     # Run the cheap checks first, because loading clips takes minutes.
     processes = Processes(world=process_count(), device=device_of_process(settings.device), parallel=settings.parallel)
     processes.check_stages(plan)
-    if is_new and (lacking := memory_estimate.shortages(preset.config, plan, folder, processes)):
-        raise UserError(f"{'; '.join(lacking)}; free some space or use a larger machine. Nothing was trained")
+    if is_new and (shortages := memory_estimate.shortages(preset.config, plan, folder, processes)):
+        raise UserError(f"{'; '.join(shortages)}; free some space or use a larger machine. Nothing was trained")
     features = load_features(preset.features) if any("perceptual" in stage.losses for stage in plan) else None
     source = _open_crop_source(settings, preset, plan)
     folder.mkdir(parents=True, exist_ok=True)
@@ -178,7 +178,7 @@ def run_training(
         encoder = None
         if settings.encoder is not None:
             encoder = read_encoder(settings.encoder, encoder_config(preset.config)).to(group.device)
-        whole_run = TrainingRun(
+        run = TrainingRun(
             source=source,
             schedule=preset.schedule,
             stages=plan,
@@ -194,8 +194,8 @@ def run_training(
         model.dit.checkpointing = preset.checkpointing
         pretrained = model.config.velocity and (settings.start or settings.backbone)
         if is_new and pretrained and preset.trial and settings.trial and group.world == 1:
-            sanity_checks.run_sanity_checks(model, whole_run)
-        model = train(model, whole_run)
+            sanity_checks.run_sanity_checks(model, run)
+        model = train(model, run)
     if settings.parallel == "fsdp" and group.world > 1:
         # The parameters were sharded over processes that have ended, so reload them from the checkpoint.
         model = _initial_model(settings, preset, source, plan, folder)

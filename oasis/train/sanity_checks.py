@@ -27,9 +27,9 @@ from oasis.train.state import restore_weights
 
 RECORD = "trial.json"
 CROPS, STEPS = 8, 200
-DECODED = 0.5
+MAX_DECODING_ERROR = 0.5
 """Maximum MSE of decoded latents at LQ resolution, relative to the variance of the LQ crops."""
-START = 1.5
+MAX_INITIAL_LOSS = 1.5
 """Maximum initial loss, relative to the linear estimate's error. Mistaking velocity for latents gives 2 or more."""
 LEARNED = 0.8
 """The loss on `CROPS` crops must fall to this fraction of its initial value and of the linear estimate's error."""
@@ -42,9 +42,9 @@ def run_sanity_checks(model: Oasis, run: TrainingRun) -> dict[str, Any]:
     model.to(run.processes.device).train()
     record: dict[str, Any] = {}
     try:
-        on_latents = [index for index, stage in enumerate(run.stages) if "latent" in stage.losses]
-        if on_latents:
-            record |= _try_latents(model, run, on_latents[0])
+        latent_stages = [index for index, stage in enumerate(run.stages) if "latent" in stage.losses]
+        if latent_stages:
+            record |= _check_latent_training(model, run, latent_stages[0])
         record["seconds_of_step"] = {
             stage.name: _time_step(model, run, index) for index, stage in enumerate(run.stages)
         }
@@ -57,14 +57,14 @@ def run_sanity_checks(model: Oasis, run: TrainingRun) -> dict[str, Any]:
     return record
 
 
-def _try_latents(model: Oasis, run: TrainingRun, index: int) -> dict[str, float]:
+def _check_latent_training(model: Oasis, run: TrainingRun, index: int) -> dict[str, float]:
     stage = run.stages[index]
     corpus = make_corpus(run, index)
     batches = [corpus.batch(number) for number in range(-(-CROPS // stage.sizes[0].batch))]
     record = {"decoding_error": _check_decoding(model, run, batches[0])} if isinstance(model.vae, WanDecoder) else {}
-    short = replace(stage, steps=STEPS, warmup=min(stage.warmup, 10), losses={"latent": 1.0})
+    short_stage = replace(stage, steps=STEPS, warmup=min(stage.warmup, 10), losses={"latent": 1.0})
     with _reporting_out_of_memory(stage):
-        return record | _overfit(Trainer(model, run, index, short, None), batches)
+        return record | _overfit(Trainer(model, run, index, short_stage, None), batches)
 
 
 @torch.no_grad()
@@ -79,10 +79,10 @@ def _check_decoding(model: Oasis, run: TrainingRun, batch: Batch) -> float:
     decoded = model.run_decoder(latents, lq)
     small = reduce(decoded, "b c t (h fh) (w fw) -> b c t h w", "mean", fh=model.scale, fw=model.scale)
     error = float((small - lq).square().mean() / lq.var())
-    if not error <= DECODED:
+    if not error <= MAX_DECODING_ERROR:
         raise UserError(
             f"trial: the latents do not decode to their crops (the error is {error:.2g} times their variance, and the "
-            f"limit is {DECODED}). Check that --encoder is the VAE of this model. {_ADVICE}"
+            f"limit is {MAX_DECODING_ERROR}). Check that --encoder is the VAE of this model. {_ADVICE}"
         )
     _log(f"the latents decode to their crops with an error of {error:.1%} of their variance")
     return error
@@ -111,10 +111,10 @@ def _overfit(trainer: Trainer, batches: Sequence[Batch]) -> dict[str, float]:
 
 
 def _check_start(first: float) -> None:
-    if not first <= START:
+    if not first <= MAX_INITIAL_LOSS:
         raise UserError(
             f"trial: the initial loss is {first:.2f} times the error of the linear estimate, and the limit is "
-            f"{START:g}. Check that these are text-to-video Wan2.1 weights and that the routing is not too "
+            f"{MAX_INITIAL_LOSS:g}. Check that these are text-to-video Wan2.1 weights and that the routing is not too "
             f"aggressive. {_ADVICE}"
         )
     _log(f"the initial loss is {first:.2f} times the error of the linear estimate")

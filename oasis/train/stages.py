@@ -23,7 +23,7 @@ FEATURES = ("random", "vgg16")
 """Networks of the perceptual loss by name."""
 LOSSES = ("latent", "pixel", "gradient", "frames", "warped", "perceptual")
 """Names of losses, in the order of the log's columns; `oasis.train.losses.Objective` describes them."""
-HIGHEST_LEARNING_RATE = 0.1
+MAX_LEARNING_RATE = 0.1
 CONFIGS = {
     **configs.PRESETS,
     "wan-small": configs.WAN_SMALL,
@@ -35,8 +35,8 @@ CONFIGS = {
 
 
 def _parse_learning_rate(field: Field) -> float:
-    if not 0 < field.number() <= HIGHEST_LEARNING_RATE:
-        field.refuse(f"a number above 0 and at most {HIGHEST_LEARNING_RATE}")
+    if not 0 < field.number() <= MAX_LEARNING_RATE:
+        field.refuse(f"a number above 0 and at most {MAX_LEARNING_RATE}")
     return field.number()
 
 

@@ -21,10 +21,10 @@ from oasis.train.stages import LOSSES, Stage
 
 FILE = "state.pt"
 COLUMNS = ("stage", "step", "seconds", "learning_rate", "norm", "inconsistent", "loss", *LOSSES, "explained")
-EVERY = 10
-PACE = 0.05
-SETTLING = 50  # steps before the average is trusted
-DIVERGED, DOUBTFUL = 4.0, 1.5
+LOG_EVERY = 10
+SMOOTHING = 0.05
+SETTLING_STEPS = 50  # steps before the average is trusted
+DIVERGENCE_FACTOR, UNHEALTHY_FACTOR = 4.0, 1.5
 
 
 @dataclass(kw_only=True)
@@ -110,8 +110,8 @@ class Log:
         self.progress = tqdm(total=stage.steps, initial=step, desc=stage.name, unit="step", dynamic_ncols=True)
 
     def write_step(self, number: int, row: Mapping[str, float]) -> None:
-        """Update the progress bar, and log every `EVERY`-th step."""
-        if number % EVERY == 0:
+        """Update the progress bar, and log every `LOG_EVERY`-th step."""
+        if number % LOG_EVERY == 0:
             try:
                 self._write_row(number, row)
             except OSError as error:  # a full disk's error has no file name
@@ -145,8 +145,8 @@ class Log:
 class DivergenceMonitor:
     """A running average of a stage's loss and its lowest value.
 
-    A loss that is not finite, or an average `DIVERGED` times the lowest, ends the run; above `DOUBTFUL` times no state
-    is saved.
+    A loss that is not finite, or an average `DIVERGENCE_FACTOR` times the lowest, ends the run; above
+    `UNHEALTHY_FACTOR` times no state is saved.
     """
 
     average: float = 0.0
@@ -161,17 +161,17 @@ class DivergenceMonitor:
                     f"{where}: the {name} is {value}; training stopped, and the last good checkpoint is kept"
                 )
         self.steps += 1
-        self.average += max(PACE, 1 / self.steps) * (loss - self.average)
-        if self.steps < SETTLING:
+        self.average += max(SMOOTHING, 1 / self.steps) * (loss - self.average)
+        if self.steps < SETTLING_STEPS:
             return
         self.lowest = min(self.lowest, self.average)
-        if self.average > DIVERGED * self.lowest:
+        if self.average > DIVERGENCE_FACTOR * self.lowest:
             raise UserError(
-                f"{where}: the loss has risen to {self.average:.3g}, {DIVERGED:g} times its lowest average, so "
-                "training has diverged; the last good checkpoint is kept. Try a lower learning rate"
+                f"{where}: the loss has risen to {self.average:.3g}, {DIVERGENCE_FACTOR:g} times its lowest average, "
+                "so training has diverged; the last good checkpoint is kept. Try a lower learning rate"
             )
 
     @property
     def is_healthy(self) -> bool:
         """Whether the current weights are good enough to checkpoint."""
-        return self.steps < SETTLING or self.average <= DOUBTFUL * self.lowest
+        return self.steps < SETTLING_STEPS or self.average <= UNHEALTHY_FACTOR * self.lowest

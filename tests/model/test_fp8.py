@@ -21,10 +21,10 @@ needs_cuda = pytest.mark.skipif(
 
 def layer(inputs: int, outputs: int, *, dtype: torch.dtype = torch.bfloat16, seed: int = 0) -> nn.Linear:
     generator = torch.Generator().manual_seed(seed)
-    made = nn.Linear(inputs, outputs, dtype=dtype).requires_grad_(False)
-    made.weight.copy_(torch.randn(outputs, inputs, generator=generator) / inputs**0.5)
-    made.bias.copy_(torch.randn(outputs, generator=generator))
-    return made
+    linear = nn.Linear(inputs, outputs, dtype=dtype).requires_grad_(False)
+    linear.weight.copy_(torch.randn(outputs, inputs, generator=generator) / inputs**0.5)
+    linear.bias.copy_(torch.randn(outputs, generator=generator))
+    return linear
 
 
 def tokens(*shape: int, dtype: torch.dtype = torch.bfloat16) -> Tensor:
@@ -59,7 +59,7 @@ def test_every_number_becomes_the_nearest_under_its_row_s_scale(row: list[float]
     apart = (scaled[:, None] - NUMBERS).abs().amin(dim=1)
     assert torch.equal((scaled - result.values[0].double()).abs(), apart)
     if x[0].abs().max() > 1e-30:
-        assert result.values[0].float().abs().max() == fp8.LARGEST
+        assert result.values[0].float().abs().max() == fp8.E4M3_MAX
 
 
 def test_the_specification_is_a_product_of_rounded_numbers() -> None:
@@ -114,7 +114,7 @@ def test_a_network_in_fp8_is_near_itself() -> None:
     assert 1e-4 < error < 0.1
 
 
-def test_where_there_are_no_units_for_it_it_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_fp8_is_refused_without_hardware_support(monkeypatch: pytest.MonkeyPatch) -> None:
     model = network().to(torch.bfloat16)
     with pytest.raises(ValueError, match=r"capability 8\.9.* cpu"):
         fp8.use_fp8(model)

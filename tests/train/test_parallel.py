@@ -44,7 +44,7 @@ clips = ClipCrops({"noise": np.random.default_rng(0).integers(0, 256, (6, 40, 40
 torch.manual_seed(0)
 model = Oasis(config)
 model.vae.basis.normal_(std=0.05)
-loop.SAVE_SECONDS, state.EVERY = 0.0, 1
+loop.SAVE_SECONDS, state.LOG_EVERY = 0.0, 1
 if kill:
     original, steps = loop.Trainer.train_step, []
     def step(self, *args):
@@ -53,9 +53,9 @@ if kill:
             raise SystemExit("stopped")
         return original(self, *args)
     loop.Trainer.train_step = step
-with join_processes("cpu", parallel) as own:
+with join_processes("cpu", parallel) as processes:
     run = loop.TrainingRun(
-        source=clips, schedule=SCHEDULES["constant"], stages=tuple(stages), folder=folder, seed=1, processes=own
+        source=clips, schedule=SCHEDULES["constant"], stages=tuple(stages), folder=folder, seed=1, processes=processes
     )
     loop.train(model, run)
 """

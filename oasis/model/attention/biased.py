@@ -89,10 +89,10 @@ def _tokens_of_cells(
     """Return queries and keys of every call that `attend_in_cells` makes, numbered through the whole batch."""
     calls = []
 
-    def note(queries: Tensor, keys: Tensor, *_: Tensor | None) -> tuple[Tensor]:
+    def record_call(queries: Tensor, keys: Tensor, *_: Tensor | None) -> tuple[Tensor]:
         calls.append((queries[:, 0, :, 0], keys[:, 0, :, 0]))
         return (queries,)
 
-    numbers = torch.arange(batch * count, device=device).view(batch, 1, count, 1)
-    attend_in_cells(note, numbers, numbers, numbers, pattern, grid, chunked=False)
+    indices = torch.arange(batch * count, device=device).view(batch, 1, count, 1)
+    attend_in_cells(record_call, indices, indices, indices, pattern, grid, chunked=False)
     return calls

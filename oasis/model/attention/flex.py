@@ -20,7 +20,7 @@ from oasis.routing.grid import Grid
 if TYPE_CHECKING:
     from torch.nn.attention.flex_attention import BlockMask
 
-GRAPHS = 64
+MAX_GRAPHS = 64
 """The limit on compiled kernels per process (one per shape), beyond which compilation raises."""
 
 
@@ -45,7 +45,7 @@ def flex(q: Heads, k: Heads, v: Heads, patterns: Sequence[Pattern], grid: Grid) 
     mask = block_mask(tuple(patterns), grid, q.device)
     options = kernel_options(torch.cuda.get_device_capability(q.device), q.shape[-1]) if q.is_cuda else None
     # Past its limit of recompilations torch would silently run the unfused path, which holds all scores at once.
-    with torch._dynamo.config.patch(fail_on_recompile_limit_hit=True, recompile_limit=GRAPHS):
+    with torch._dynamo.config.patch(fail_on_recompile_limit_hit=True, recompile_limit=MAX_GRAPHS):
         try:
             return _compiled_flex_attention()(q, k, v, block_mask=mask, kernel_options=options)
         except torch._inductor.exc.InductorError as error:

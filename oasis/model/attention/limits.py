@@ -10,7 +10,7 @@ WIDTH_STEP = 8
 """Widths of heads must be multiples of this."""
 FLASH_WIDTH = 256
 """The widest head of the flash kernel; the memory-efficient one takes all."""
-BATCH = 65_535
+MAX_BATCH = 65_535
 """Items of a batch, such as windows, that one launch can have."""
 ScaledAttention = Callable[[Tensor, Tensor, Tensor, Tensor | None, float], tuple[Tensor, ...]]
 """Attention on q, k, v "b heads n d", a mask and a scale, which returns its output and perhaps more, each "b ..."."""
@@ -18,7 +18,7 @@ ScaledAttention = Callable[[Tensor, Tensor, Tensor, Tensor | None, float], tuple
 
 def is_within_limits(q: Tensor, k: Tensor, v: Tensor) -> bool:
     """Return whether fused kernels take these tensors as they are."""
-    return q.shape[-1] % WIDTH_STEP == 0 and len(q) <= BATCH and all(x.stride(-1) == 1 for x in (q, k, v))
+    return q.shape[-1] % WIDTH_STEP == 0 and len(q) <= MAX_BATCH and all(x.stride(-1) == 1 for x in (q, k, v))
 
 
 def attend_within_limits(
@@ -30,8 +30,8 @@ def attend_within_limits(
         q, k, v = (F.pad(x, (0, -width % WIDTH_STEP)).contiguous() for x in (q, k, v))
     by_item = mask is not None and mask.ndim == 4 and len(mask) > 1
     parts = []
-    for start in range(0, len(q), BATCH):
-        items = slice(start, start + BATCH)
+    for start in range(0, len(q), MAX_BATCH):
+        items = slice(start, start + MAX_BATCH)
         batch_mask = mask[items] if mask is not None and by_item else mask
         parts.append(attention(q[items], k[items], v[items], batch_mask, width**-0.5))
     out, *others = parts[0] if len(parts) == 1 else map(torch.cat, zip(*parts, strict=True))

@@ -25,7 +25,7 @@ CUDA_BLOCK = 64_000_000
 """Probabilities at a time on a GPU: all heads of some queries, enough to fill it."""
 COVERED_MASS = 0.95
 """The attention mass that `density` must cover, as in published sparsity tables."""
-LOWEST_LOG_PROBABILITY = -80.0
+MIN_LOG_PROBABILITY = -80.0
 """The lower clamp of log-probabilities. Without it, denormal numbers made a peaked head 14 times slower."""
 PLAIN_ROWS = 256
 HALVINGS = 5
@@ -210,7 +210,7 @@ def attention_statistics(
     `lse` is that of the full attention, as `attention_lse` gives it. Of n tokens those in front of the grid's are text.
     16-bit inputs are worked on in float32.
     """
-    batch, width, tokens, d = q.shape
+    batch, num_heads, tokens, d = q.shape
     text, query_tokens = tokens - grid.tokens, sample_queries(grid, queries).to(q.device)
     precision = torch.promote_types(q.dtype, torch.float32)
     q, lse = (x[:, :, text + query_tokens].to(precision) for x in (q, lse[..., None]))
@@ -226,13 +226,13 @@ def attention_statistics(
         subtracted = lse[:, rows]
         if bias is not None:
             added = bias.of_queries(text + query_tokens[rows], precision)
-            subtracted = subtracted - added.expand(batch, width, -1, -1).flatten(0, 1)
+            subtracted = subtracted - added.expand(batch, num_heads, -1, -1).flatten(0, 1)
         for heads in (slice(start, start + heads_at_once) for start in range(0, len(q), heads_at_once)):
             log_p = torch.bmm(q[heads, rows], k[heads].mT).sub_(subtracted[heads])
-            log_p.clamp_(min=LOWEST_LOG_PROBABILITY)
+            log_p.clamp_(min=MIN_LOG_PROBABILITY)
             statistics[heads, rows] = _statistics_of_queries(log_p, query_tokens[rows], distances, grid)
 
-    statistics = rearrange(statistics, "(b heads) n x -> b heads n x", b=batch, heads=width)
+    statistics = rearrange(statistics, "(b heads) n x -> b heads n x", b=batch, heads=num_heads)
     entropy, dist_xy, self_mass, text_mass, density = statistics[..., :5].unbind(-1)
     by_frame = rearrange(statistics[..., 5:], "b heads (t m) u -> b heads t m u", t=grid.t)
     offset = torch.arange(grid.t, device=q.device)

@@ -34,10 +34,10 @@ _Kernel = Callable[..., None]
 
 def is_faster(q: Tensor, k: Tensor, v: Tensor) -> bool:
     """Return whether the kernel takes these "b heads n d" tensors, is worth using for them, and can be compiled."""
-    return _takes(q, k, v) and q.shape[:3].numel() * k.shape[2] >= MIN_PAIRS and load_kernel() is not None
+    return _is_supported(q, k, v) and q.shape[:3].numel() * k.shape[2] >= MIN_PAIRS and load_kernel() is not None
 
 
-def _takes(q: Tensor, k: Tensor, v: Tensor) -> bool:
+def _is_supported(q: Tensor, k: Tensor, v: Tensor) -> bool:
     plain = all(type(x) is Tensor and x.is_cpu and x.dtype == torch.float32 and x.numel() for x in (q, k, v))
     same_heads = q.ndim == k.ndim == 4 and k.shape == v.shape and q.shape[:2] == k.shape[:2]
     return plain and same_heads and q.shape[3] == k.shape[3] <= MAX_WIDTH and _stays_finite(q, k, v)
@@ -88,7 +88,7 @@ def narrow_attention(
         UserError: If the kernel does not take these tensors or is unavailable; check `is_faster` first.
     """
     kernel = load_kernel()
-    if kernel is None or not _takes(q, k, v):
+    if kernel is None or not _is_supported(q, k, v):
         raise UserError(f"the narrow kernel needs a C compiler, AVX2, and finite float32 heads of width <= {MAX_WIDTH}")
     out, lse = q.new_empty(q.shape), q.new_empty(q.shape[:3])
     tensors = [x.detach().contiguous().flatten(0, 1) for x in (q, k, v, out, lse)]

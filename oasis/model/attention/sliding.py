@@ -108,12 +108,12 @@ def _gather(x: Tensor, tokens: Int[Tensor, "tiles t n"], step: int) -> Iterator[
     rows = x.transpose(1, 2).contiguous().flatten(0, 1)  # a token's heads side by side, so that whole rows are copied
     first = torch.arange(x.shape[0], device=x.device)[:, None] * x.shape[2]
     indices = [(first + chunk.flatten()).flatten() for chunk in tokens.split(step)]
-    taken: Iterable[Tensor]
+    gathered_rows: Iterable[Tensor]
     if rows.requires_grad:  # one gather, because the gradient of each is as large as all rows
-        taken = rows.index_select(0, torch.cat(indices)).split([index.shape[0] for index in indices])
+        gathered_rows = rows.index_select(0, torch.cat(indices)).split([index.shape[0] for index in indices])
     else:
-        taken = (rows.index_select(0, index) for index in indices)
-    for chunk in taken:
+        gathered_rows = (rows.index_select(0, index) for index in indices)
+    for chunk in gathered_rows:
         yield rearrange(chunk, "(c t n) heads d -> c heads t n d", t=tokens.shape[1], n=tokens.shape[2])
 
 

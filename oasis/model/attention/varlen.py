@@ -31,8 +31,8 @@ MULTIPLE = 8
 class Packing(NamedTuple):
     """The rows of "(b n heads)" to pack, the permutation back to "(b n packed_heads)", and the sequence bounds."""
 
-    taken: Int[Tensor, "rows"]
-    back: Int[Tensor, "rows"]
+    rows: Int[Tensor, "rows"]
+    inverse: Int[Tensor, "rows"]
     bounds: Int[Tensor, "sequences+1"]
     longest: int
 
@@ -60,8 +60,8 @@ def attend_packed(
     local_outputs = q[:, :0]
     if local_heads := sum(pattern != GLOBAL for pattern in patterns):
         packing = pack_cells(tuple(patterns), grid, q.shape[0], q.device)
-        query, key, value = (rearrange(x, "b heads n d -> (b n heads) 1 d")[packing.taken] for x in (q, k, v))
-        out = attention(query, key, value, packing.bounds, packing.longest)[packing.back]
+        query, key, value = (rearrange(x, "b heads n d -> (b n heads) 1 d")[packing.rows] for x in (q, k, v))
+        out = attention(query, key, value, packing.bounds, packing.longest)[packing.inverse]
         local_outputs = rearrange(out, "(b n heads) 1 d -> b heads n d", n=grid.tokens, heads=local_heads)
     lengths = [run.stop - run.start for pattern, run in runs_of_equal_patterns(patterns) if pattern != GLOBAL]
     local_runs = iter(local_outputs.split(lengths, dim=1))

@@ -29,7 +29,7 @@ LEARNING_RATE = 2e-5
 KL_WEIGHT = 1e-6
 _CONSTANT = 30.0
 """Constant value of one channel before the last norm of each half; without it, the norm discards brightness."""
-_SMALL = 0.02
+_SMALL_GAIN = 0.02
 """Gain of the last norm, small enough for the next SiLU to be linear. Residual branches start with it too."""
 
 
@@ -43,20 +43,20 @@ def new_autoencoder(config: VAEConfig) -> Any:
         if name.endswith(".bias") or name.endswith((".conv2.weight", ".proj.weight")):  # ends of residual branches
             weight.zero_()
         elif name.endswith(".norm2.gamma"):
-            weight.fill_(_SMALL)
+            weight.fill_(_SMALL_GAIN)
         elif name.endswith(".weight") and not name.endswith((".conv1.weight", ".to_qkv.weight")):
-            _pass_channels_on(weight, name)
+            _initialise_as_identity(weight, name)
     for half, last in ((vae.encoder, vae.encoder.mid_block), (vae.decoder, vae.decoder.up_blocks[-1])):
         last.resnets[-1].conv2.bias[-1] = _CONSTANT
-        half.norm_out.gamma.fill_(_SMALL * _CONSTANT / len(half.norm_out.gamma) ** 0.5)
+        half.norm_out.gamma.fill_(_SMALL_GAIN * _CONSTANT / len(half.norm_out.gamma) ** 0.5)
         half.norm_out.gamma[-1] = 0
-        half.conv_out.weight *= 2 / _SMALL  # the slope of the SiLU is one half
+        half.conv_out.weight *= 2 / _SMALL_GAIN  # the slope of the SiLU is one half
     vae.quant_conv.weight[config.channels :] = 0
     vae.quant_conv.bias[config.channels :] = -12.0  # logarithms of the latents' variances
     return vae
 
 
-def _pass_channels_on(weight: Tensor, name: str) -> None:
+def _initialise_as_identity(weight: Tensor, name: str) -> None:
     """Make a convolution the identity; one that halves the frames takes means, one that doubles them repeats them."""
     weight.zero_()
     identity = torch.eye(*weight.shape[:2])

@@ -34,9 +34,9 @@ def write_official(folder: Path, diffusers: Path, config: OasisConfig) -> None:
     """Write the weights of a folder of diffusers under the names, and in the files, of Wan-Video/Wan2.1."""
     dit = config.dit
     folder.mkdir(parents=True, exist_ok=True)
-    theirs = tensors.read(diffusers / "transformer")
+    diffusers_state = tensors.read(diffusers / "transformer")
     renamed = {
-        translate_dit_name(name, "official"): theirs[translate_dit_name(name, "diffusers")]
+        translate_dit_name(name, "official"): diffusers_state[translate_dit_name(name, "diffusers")]
         for name in network_without_values(config).dit.state_dict()
     }
     tensors.write_file(folder / WEIGHTS, renamed, torch.float16)
@@ -45,7 +45,7 @@ def write_official(folder: Path, diffusers: Path, config: OasisConfig) -> None:
     }
     with files.replacing_file(folder / "Wan2.1_VAE.pth") as temporary, open(temporary, "wb") as file:
         torch.save(vae, file)
-    described = {
+    official_config = {
         "_class_name": "WanModel",
         "model_type": "t2v",
         "dim": dit.dim,
@@ -59,4 +59,4 @@ def write_official(folder: Path, diffusers: Path, config: OasisConfig) -> None:
         "text_len": dit.text_len,
         "eps": dit.eps,
     }
-    files.write_text(folder / "config.json", json.dumps(described, indent=2) + "\n")
+    files.write_text(folder / "config.json", json.dumps(official_config, indent=2) + "\n")

@@ -19,7 +19,7 @@ from oasis.train.initialisation import RIDGE, least_squares
 Kernel = Float[Tensor, "_o _i 3 3"]
 Images = Float[Tensor, "_b _c _h _w"]
 BATCH, LEARNING_RATE = 4, 6e-3
-SPREAD = 0.5
+INITIAL_RMS = 0.5
 """Initial RMS of every intermediate channel, roughly that of pixels."""
 
 
@@ -60,7 +60,7 @@ def _principal_kernels(images: Images, widths: Sequence[int]) -> tuple[list[Kern
         blocks = rearrange(levels[-1] * lengths[:, None, None], "b c (h fh) (w fw) -> (b h w) (c fh fw)", fh=2, fw=2)
         axes = principal_components(blocks)[2].flip(1)[:, :width].float()
         kernel = rearrange(axes, "(c fh fw) o -> o c fh fw", fh=2, fw=2) * lengths[:, None, None]
-        lengths = (blocks @ axes).square().mean(dim=0).sqrt().clamp(min=1e-3) / SPREAD
+        lengths = (blocks @ axes).square().mean(dim=0).sqrt().clamp(min=1e-3) / INITIAL_RMS
         kernels.append(F.pad(kernel / lengths[:, None, None, None], (0, 1, 0, 1)))
         levels.append(_halve(levels[-1], kernels[-1]))
     return kernels, levels
