@@ -51,14 +51,14 @@ def edit_weights(folder: Path, change: Callable[[dict[str, Tensor]], Any]) -> No
 
 
 @pytest.mark.parametrize("vae", [SMALL_VAE, replace(WAN_VAE, kind="fast")], ids=["small", "fast"])
-def test_a_saved_model_comes_back_to_the_bit(tmp_path: Path, vae: VAEConfig) -> None:
+def test_a_saved_model_is_loaded_bit_identically(tmp_path: Path, vae: VAEConfig) -> None:
     model, folder = randomised(Oasis(small_oasis(vae=vae, skip=vae is SMALL_VAE))), tmp_path / "model"
     save(model, folder, trained=True)
     loaded = load(folder)
     assert loaded.model.config == model.config and loaded.trained
     assert loaded.weights_sha256 == files.sha256(folder / "model.safetensors")
-    wanted = model.state_dict()
-    assert all(torch.equal(tensor, wanted[name]) for name, tensor in loaded.model.state_dict().items())
+    expected = model.state_dict()
+    assert all(torch.equal(tensor, expected[name]) for name, tensor in loaded.model.state_dict().items())
     lq = torch.rand(1, 3, 5, 4, 4)
     # Kernels may add up in another order where tensors lie at other addresses, so outputs are equal but for rounding.
     torch.testing.assert_close(loaded.model(lq), model(lq), atol=1e-5, rtol=1e-5)
@@ -76,12 +76,12 @@ def test_the_hash_is_written_and_other_files_stay(model: Oasis, folder: Path) ->
 
 
 @pytest.mark.parametrize("dtype", [torch.float32, torch.bfloat16, torch.float64])
-def test_half_precision_files_load_into_the_wanted_dtype(model: Oasis, tmp_path: Path, dtype: torch.dtype) -> None:
+def test_half_precision_files_load_into_the_requested_dtype(model: Oasis, tmp_path: Path, dtype: torch.dtype) -> None:
     save(model, tmp_path / "half", trained=True, dtype=torch.float16)
     state = load(tmp_path / "half", dtype=dtype).model.state_dict()
     assert all(tensor.dtype == dtype for tensor in state.values())
-    wanted = {name: tensor.half().to(dtype) for name, tensor in model.state_dict().items()}
-    assert all(torch.equal(tensor, wanted[name]) for name, tensor in state.items())
+    expected = {name: tensor.half().to(dtype) for name, tensor in model.state_dict().items()}
+    assert all(torch.equal(tensor, expected[name]) for name, tensor in state.items())
 
 
 def test_a_routed_model_is_saved_with_its_heads_in_checkpoint_order(model: Oasis, folder: Path, tmp_path: Path) -> None:
@@ -213,9 +213,9 @@ def test_a_folder_may_be_given_as_text_and_a_table_with_it(folder: Path) -> None
 
 def test_the_routed_model_is_put_on_its_own_routing(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(loading, "_ASSETS", folder.parent)
-    place = folder.rename(folder.with_name("tiny-routed"))
-    table = replace(KINDS, weights_sha256=files.sha256(place / "model.safetensors"))
-    table.save(place / "routing.json")
+    renamed = folder.rename(folder.with_name("tiny-routed"))
+    table = replace(KINDS, weights_sha256=files.sha256(renamed / "model.safetensors"))
+    table.save(renamed / "routing.json")
     assert load_model("tiny-routed").model.dit.patterns[1] == (FRAME, FRAME, GLOBAL, GLOBAL)
     other = replace(table, layers=("GGGG", "GGGF"))
     assert load_model("tiny-routed", other).model.dit.patterns[1] == (FRAME, GLOBAL, GLOBAL, GLOBAL)

@@ -123,7 +123,7 @@ def test_every_stage_runs_from_shards_that_hold_latents(tmp_path: Path, monkeypa
     assert changed == {"dit", "prompt", "vae"}
 
 
-def test_one_command_trains_it_on_what_an_encoder_says(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_one_command_trains_it_on_the_latents_of_an_encoder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     config = small_oasis(vae=FAST, skip=False)
     alone = dataclasses.replace(config, dit=dataclasses.replace(config.dit, layers=0))
     preset = PRESETS["fast-decoder"]

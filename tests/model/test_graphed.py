@@ -46,8 +46,8 @@ def test_a_shape_is_captured_once_and_every_call_has_its_own_result(recorded: li
     step = Graphs(lambda x: calls.append(tuple(x.shape)) or 2 * x)
     inputs = [torch.full(shape, number) for number, shape in enumerate([(3,), (2, 2), (3,), (3,)], start=1)]
     result = [step(x) for x in inputs]
-    for given, doubled in zip(inputs, result, strict=True):
-        assert torch.equal(doubled, 2 * given)
+    for argument, doubled in zip(inputs, result, strict=True):
+        assert torch.equal(doubled, 2 * argument)
     assert len(recorded) == 2 and recorded[0] is None and recorded[1] is not None  # the second shares the first's pool
     step(inputs[0].double())
     assert len(recorded) == 3
@@ -100,18 +100,18 @@ def test_no_graphs_without_cuda() -> None:
 
 
 def test_tables_are_held_for_as_long_as_a_graph_reads_them() -> None:
-    made = []
+    computed = []
 
     @cached(1)
     def table(number: int) -> list[int]:
-        made.append(number)
+        computed.append(number)
         return [number]
 
     table(1)
     with hold_cached_results() as held:
         assert table(1) == [1] and table(2) == [2]
     table(3)
-    assert held == [[1], [2]] and made == [1, 2, 3]
+    assert held == [[1], [2]] and computed == [1, 2, 3]
     like = torch.zeros(1)
     with hold_cached_results() as held:
         first = rotary_table(Grid(2, 3, 4), 12, like)
@@ -160,7 +160,7 @@ def test_the_tiny_model_and_the_wan_decoder_replay_themselves() -> None:
 
 @pytest.mark.gpu
 @needs_cuda
-def test_what_cannot_be_captured_is_said() -> None:
+def test_a_step_that_cannot_be_captured_raises() -> None:
     x = torch.ones(3, device="cuda")
     with pytest.raises(ValueError, match="cannot be captured"):
         Graphs(lambda x: x * x.sum().item())(x)

@@ -48,7 +48,7 @@ def test_the_whole_file_of_the_vae_has_its_other_names(shared: Shared) -> None:
 
 @pytest.mark.parametrize("lists", ["wan_dit/names_wan2.1_t2v_1.3B", "wan_vae/names_wan2.1_vae"])
 @pytest.mark.parametrize("naming", NAMINGS)
-def test_names_tell_whose_they_are(shared: Shared, lists: str, naming: str) -> None:
+def test_the_naming_scheme_is_detected(shared: Shared, lists: str, naming: str) -> None:
     stem = shared("golden") / lists
     assert detect_naming(listed_shapes(stem.with_name(f"{stem.name}_{naming}.txt"))) == naming
     with pytest.raises(ValueError, match=r"Wan2\.1 .* diffusers"):

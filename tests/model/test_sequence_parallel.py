@@ -81,9 +81,9 @@ def work(rank: int, folder: Path) -> None:
     sent: list[int] = []
     exchange = dist.all_to_all_single
 
-    def counted(received: Tensor, given: Tensor, *, input_split_sizes: list[int], **options: Any) -> None:
-        sent.append(given.element_size() * (given.numel() - input_split_sizes[rank]))
-        exchange(received, given, input_split_sizes=input_split_sizes, **options)
+    def counted(received: Tensor, values: Tensor, *, input_split_sizes: list[int], **options: Any) -> None:
+        sent.append(values.element_size() * (values.numel() - input_split_sizes[rank]))
+        exchange(received, values, input_split_sizes=input_split_sizes, **options)
 
     dist.all_to_all_single = counted
     for name, case in CASES.items():
@@ -121,7 +121,7 @@ def results(tmp_path_factory: pytest.TempPathFactory) -> list[dict[str, Any]]:
 
 
 @pytest.mark.parametrize("name", CASES)
-def test_processes_find_what_one_finds(name: str, results: list[dict[str, Any]]) -> None:
+def test_several_processes_give_the_latents_of_one(name: str, results: list[dict[str, Any]]) -> None:
     case = CASES[name]
     lq = clips(case)
     single, double = network(case).latents(lq), network(case).double().latents(lq.double())
@@ -168,20 +168,23 @@ def cost(heads: Sequence[int], chosen: Sequence[Pattern], grid: Grid) -> int:
 
 
 @given(st.lists(patterns, min_size=1, max_size=5), grids, st.integers(1, 3))
-def test_heads_are_dealt_once_in_order_and_evenly(chosen: list[Pattern], grid: Grid, processes: int) -> None:
+def test_heads_are_assigned_once_in_order_and_evenly(chosen: list[Pattern], grid: Grid, processes: int) -> None:
     assignment = assign_heads(tuple(chosen), grid, processes, "folded")
     assert len(assignment) == processes and sorted(itertools.chain(*assignment)) == list(range(len(chosen)))
     assert all(list(heads) == sorted(heads) for heads in assignment)
     assert all(assignment) or len(chosen) < processes
     longest = max(cost(heads, chosen, grid) for heads in assignment)
     shortest = min(
-        max(cost([h for h, at in enumerate(places) if at == process], chosen, grid) for process in range(processes))
-        for places in itertools.product(range(processes), repeat=len(chosen))
+        max(
+            cost([h for h, owner in enumerate(owners) if owner == process], chosen, grid)
+            for process in range(processes)
+        )
+        for owners in itertools.product(range(processes), repeat=len(chosen))
     )
     assert 3 * processes * longest <= (4 * processes - 1) * shortest
 
 
-def test_heads_of_equal_cost_are_dealt_like_cards_and_dear_ones_stand_alone() -> None:
+def test_equal_heads_are_assigned_round_robin_and_expensive_ones_alone() -> None:
     grid = Grid(5, 8, 8)
     assert assign_heads((GLOBAL,) * 8, grid, 3, "folded") == ((0, 3, 6), (1, 4, 7), (2, 5))
     mixed = (FRAME,) * 2 + (GLOBAL,) * 2 + (window(4, 4),) * 2

@@ -26,20 +26,22 @@ NAMES = st.text("abc.", min_size=1, max_size=4)
 STATES = st.dictionaries(NAMES, st.lists(st.integers(0, 4), max_size=3), min_size=1, max_size=8)
 
 
-@given(shapes=STATES, most=st.integers(1, 200), dtype=st.sampled_from([torch.float16, torch.bfloat16, torch.float32]))
-def test_tensors_come_back_however_they_are_cut(
-    tmp_path_factory: pytest.TempPathFactory, shapes: dict[str, list[int]], most: int, dtype: torch.dtype
+@given(
+    shapes=STATES, max_bytes=st.integers(1, 200), dtype=st.sampled_from([torch.float16, torch.bfloat16, torch.float32])
+)
+def test_tensors_round_trip_at_any_shard_size(
+    tmp_path_factory: pytest.TempPathFactory, shapes: dict[str, list[int]], max_bytes: int, dtype: torch.dtype
 ) -> None:
     folder = tmp_path_factory.mktemp("cut")
     state = {name: torch.randn(shape) for name, shape in shapes.items()}
-    written = tensors.write(folder, state, dtype, shard_bytes=most)
+    written = tensors.write(folder, state, dtype, shard_bytes=max_bytes)
     result = tensors.read(folder)
     assert written == tensors.main_file(folder) and set(result) == set(state)
     assert all(torch.equal(result[name], state[name].to(dtype)) for name in state)
     shards = [load_file(path) for path in folder.glob("*.safetensors")]
     sizes = [sum(tensor.nbytes for tensor in shard.values()) for shard in shards]
     assert all(
-        size <= most or sum(x.nbytes > 0 for x in shard.values()) == 1
+        size <= max_bytes or sum(x.nbytes > 0 for x in shard.values()) == 1
         for size, shard in zip(sizes, shards, strict=True)
     )
     assert (written.name == tensors.INDEX) == (len(shards) > 1)
@@ -139,29 +141,29 @@ def test_a_pth_of_tensors_is_read_and_nothing_in_one_is_run(tmp_path: Path) -> N
     whole = (tmp_path / "good.pth").read_bytes()
     path, boom = tmp_path / "bad.pth", tmp_path / "boom"
 
-    def refused(message: str) -> None:
+    def check_rejected(message: str) -> None:
         with pytest.raises(ValueError, match=rf"bad\.pth: .*{message}"):
             tensors.read(path)
         assert not boom.exists()
 
     for contents in ({"a": Bomb(boom)}, Bomb(boom)):
         torch.save(contents, path)
-        refused("other than tensors")
+        check_rejected("other than tensors")
     path.write_bytes(pickle.dumps(Bomb(boom)))
-    refused("other than tensors")
+    check_rejected("other than tensors")
     for broken in (whole[:-20], whole[:100], b""):
         path.write_bytes(broken)
-        refused("other than tensors")
+        check_rejected("other than tensors")
     path.write_bytes(whole.replace(b"data.pkl", b"data.txt"))
-    refused("other than tensors")
+    check_rejected("other than tensors")
     for contents in ([torch.zeros(1)], {"a": 1}, {1: torch.zeros(1)}, {"a": {"b": torch.zeros(1)}}):
         torch.save(contents, path)
-        refused("dense tensors")
+        check_rejected("dense tensors")
     torch.save({"a": torch.zeros(1, device="meta")}, path)
-    refused("dense tensors")
+    check_rejected("dense tensors")
 
 
-def test_other_files_and_folders_that_leave_it_open_are_refused(tmp_path: Path) -> None:
+def test_other_formats_and_ambiguous_folders_are_refused(tmp_path: Path) -> None:
     (tmp_path / "weights.bin").write_bytes(b"")
     with pytest.raises(ValueError, match=r"weights\.bin: .*\.safetensors, .*\.pth"):
         tensors.read(tmp_path / "weights.bin")
@@ -197,11 +199,11 @@ def test_a_model_in_shards_is_the_same_model_and_replaces_one_in_a_file(model: O
     folder = tmp_path / "model"
     whole = save(model, folder, trained=True)
     (folder / "model-mine.safetensors").write_bytes(b"mine")
-    cut = save(model, folder, trained=True, shard_bytes=40_000)
-    assert cut == files.sha256(folder / tensors.INDEX) != whole
+    sharded_sha256 = save(model, folder, trained=True, shard_bytes=40_000)
+    assert sharded_sha256 == files.sha256(folder / tensors.INDEX) != whole
     assert not (folder / tensors.WEIGHTS).exists() and (folder / "model-mine.safetensors").read_bytes() == b"mine"
     loaded = load(folder)
-    assert loaded.weights_sha256 == cut and same(loaded.model.state_dict(), model.state_dict())
+    assert loaded.weights_sha256 == sharded_sha256 and same(loaded.model.state_dict(), model.state_dict())
     shard = min(folder.glob("model-0*.safetensors"))
     state = load_file(shard)
     save_file({name: tensor + 1 for name, tensor in state.items()}, shard)
@@ -214,12 +216,12 @@ def test_a_model_in_shards_is_the_same_model_and_replaces_one_in_a_file(model: O
     assert same(load(folder).model.state_dict(), model.state_dict())
 
 
-@pytest.mark.parametrize("most", [tensors.SHARD_BYTES, 40_000])
+@pytest.mark.parametrize("max_bytes", [tensors.SHARD_BYTES, 40_000])
 def test_a_full_disk_leaves_nothing_and_is_named(
-    model: Oasis, tmp_path: Path, most: int, file_size_limit: Callable[[int], AbstractContextManager[None]]
+    model: Oasis, tmp_path: Path, max_bytes: int, file_size_limit: Callable[[int], AbstractContextManager[None]]
 ) -> None:
     with file_size_limit(20_000), pytest.raises(OSError, match=os.strerror(errno.EFBIG)) as caught:
-        save(model, tmp_path / "model", trained=True, shard_bytes=most)
+        save(model, tmp_path / "model", trained=True, shard_bytes=max_bytes)
     assert caught.value.filename == str(tmp_path / "model") and caught.value.errno == errno.EFBIG
     assert list(tmp_path.iterdir()) == []
 

@@ -35,12 +35,12 @@ def test_a_perfect_velocity_gives_the_clean_latents(preset: OasisConfig, timeste
     torch.testing.assert_close(scheduler.step(noise - clean, scheduler.timesteps[0], noisy).prev_sample, clean)
 
 
-def test_a_folder_of_an_earlier_version_gives_what_it_gave(tmp_path: Path) -> None:
+def test_a_legacy_checkpoint_gives_the_same_output(tmp_path: Path) -> None:
     model = build(replace(WAN_SMALL, skip=False, velocity=False))
     save(model, tmp_path, trained=True)
     stored = json.loads((tmp_path / "config.json").read_text())
-    earlier = {name: value for name, value in stored.items() if name not in ("velocity", "colours", "tile")}
-    (tmp_path / "config.json").write_text(json.dumps(earlier))
+    legacy = {name: value for name, value in stored.items() if name not in ("velocity", "colours", "tile")}
+    (tmp_path / "config.json").write_text(json.dumps(legacy))
     loaded = load(tmp_path).model
     raw = model.dit(unshuffle(LQ, 4), model.condition())
     assert torch.equal(loaded(LQ), model.vae.decode(raw).clamp(-1, 1))

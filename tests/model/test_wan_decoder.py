@@ -112,10 +112,10 @@ def test_gradients_are_those_of_diffusers() -> None:
     weight = torch.randn(1, 3, 9, 16, 16, generator=torch.Generator().manual_seed(5))
     (decoder.decode(one) * weight).sum().backward()
     (expected(vae, other) * weight).sum().backward()
-    wanted = dict(vae.named_parameters()) | {"": other}
+    reference_tensors = dict(vae.named_parameters()) | {"": other}
     for name, tensor in [*decoder.named_parameters(), ("", one)]:
         if not name.startswith("post_quant_conv"):
-            gradient = wanted[name].grad
+            gradient = reference_tensors[name].grad
             assert tensor.grad is not None and gradient is not None and gradient.abs().max() > 0
             assert (tensor.grad - gradient).abs().max() < 1e-4 * gradient.abs().max(), name
 
@@ -154,11 +154,11 @@ def test_the_attention_in_the_middle_is_fused(monkeypatch: pytest.MonkeyPatch) -
     recorded: list[int] = []
     plain = torch.nn.functional.scaled_dot_product_attention
 
-    def watched(q: Tensor, k: Tensor, v: Tensor) -> Tensor:
+    def recording(q: Tensor, k: Tensor, v: Tensor) -> Tensor:
         recorded.append(torch._fused_sdp_choice(q, k, v))
         return plain(q, k, v)
 
-    monkeypatch.setattr(torch.nn.functional, "scaled_dot_product_attention", watched)
+    monkeypatch.setattr(torch.nn.functional, "scaled_dot_product_attention", recording)
     PAIRS[1][0].decode(latents(2, 3, 4))
     assert len(recorded) == 2 and SDPBackend.MATH.value not in recorded  # that one holds all scores of a frame at once
 

@@ -40,8 +40,8 @@ def small(monkeypatch: pytest.MonkeyPatch) -> None:
     noise = np.random.default_rng(0).integers(0, 256, (9, 64, 64, 3), dtype=np.uint8)
     monkeypatch.setattr(module, "training_clips", lambda videos, family: ClipCrops({"noise": noise}, family))
     monkeypatch.setattr(module, "CROP", CropSize(batch=1, frames=5, height=64, width=64))
-    for place in (module, initialisation):
-        monkeypatch.setattr(place, "FIT_BATCHES", 3)
+    for target in (module, initialisation):
+        monkeypatch.setattr(target, "FIT_BATCHES", 3)
 
 
 @pytest.mark.parametrize("layout", [official, diffusers])
@@ -109,8 +109,8 @@ def test_a_routing_is_kept_if_it_fits(tmp_path: Path) -> None:
         ]
 
     digest = converted(TABLE, "out")
-    kept = RoutingTable.load(tmp_path / "out" / "routing.json")
-    assert load_model(tmp_path / "out", kept).model.dit.patterns[0] == (FRAME, GLOBAL)
+    stored = RoutingTable.load(tmp_path / "out" / "routing.json")
+    assert load_model(tmp_path / "out", stored).model.dit.patterns[0] == (FRAME, GLOBAL)
     assert converted(replace(TABLE, weights_sha256=digest), "same") == digest
     with pytest.raises(ValueError, match=rf"--routing .* {'a' * 64}.* {digest}"):
         converted(replace(TABLE, weights_sha256="a" * 64), "none")
@@ -204,7 +204,7 @@ def test_what_shapes_cannot_tell_is_read_from_configurations(
         convert(ConversionRequest(source=source, embedding="random"), tmp_path / "out")
 
 
-def test_the_command_says_what_it_found_and_refuses_in_one_sentence(
+def test_the_command_reports_its_result_and_gives_short_errors(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     source, out = diffusers(tmp_path / "wan"), tmp_path / "out"
@@ -215,21 +215,21 @@ def test_the_command_says_what_it_found_and_refuses_in_one_sentence(
         f"{out}  bfloat16, not trained for super-resolution\n"
     )
 
-    def refused(*arguments: Any) -> str:
+    def error_of(*arguments: Any) -> str:
         assert main(["convert", *map(str, arguments)]) == 2
         error = capsys.readouterr().err.splitlines()[-1]
         assert {path.name for path in tmp_path.iterdir()} <= {"wan", "out", "alone.safetensors"}
         return error
 
     new = tmp_path / "new"
-    assert refused(source, out).startswith(f"error: {out} already exists")
-    assert "Wan encoder with official names:" in refused(source, new, "--names", "official")
+    assert error_of(source, out).startswith(f"error: {out} already exists")
+    assert "Wan encoder with official names:" in error_of(source, new, "--names", "official")
     save_file({"head.head.weight": torch.zeros(1)}, tmp_path / "alone.safetensors")
-    assert "--vae" in refused(tmp_path / "alone.safetensors", new)
-    assert refused(tmp_path / "none", new, "--vae", source).startswith(f"error: {tmp_path / 'none'}: no such")
-    assert "--prompt needs --text-encoder" in refused(source, new, "--prompt", "sharp")
-    assert "--embedding random" in refused(source, new, "--embedding", "random", "--videos", tmp_path)
-    assert "--seed is -1" in refused(source, new, "--seed", "-1")
+    assert "--vae" in error_of(tmp_path / "alone.safetensors", new)
+    assert error_of(tmp_path / "none", new, "--vae", source).startswith(f"error: {tmp_path / 'none'}: no such")
+    assert "--prompt needs --text-encoder" in error_of(source, new, "--prompt", "sharp")
+    assert "--embedding random" in error_of(source, new, "--embedding", "random", "--videos", tmp_path)
+    assert "--seed is -1" in error_of(source, new, "--seed", "-1")
 
 
 def test_a_full_disk_leaves_nothing(

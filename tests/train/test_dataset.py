@@ -143,7 +143,7 @@ def test_crops_carry_the_motion_of_their_own_pixels(clip: builtin.BuiltinClip) -
     for seed in range(12):
         generator = np.random.default_rng(seed)
         generator.integers(1)  # which clip
-        place = draw_crop_region(clip.hr.shape, size, generator)
+        region = draw_crop_region(clip.hr.shape, size, generator)
         hr, motion = source.draw_crop(size, np.random.default_rng(seed))
         assert motion is not None and motion.flow.shape == (4, 32, 48, 2)
         assert motion.flow.untyped_storage().nbytes() == motion.flow.nbytes  # no view of the whole clip
@@ -155,7 +155,7 @@ def test_crops_carry_the_motion_of_their_own_pixels(clip: builtin.BuiltinClip) -
             for factor in (1, 0, -1)
         )
         assert error < 0.75 * min(still, back)
-        reduced.add(place.factor == 2)
+        reduced.add(region.factor == 2)
     assert reduced == {False, True}
 
 
@@ -171,10 +171,12 @@ def test_area_reduction_averages_and_rounds() -> None:
 
 
 def test_no_held_out_photograph_is_trained_on(monkeypatch: pytest.MonkeyPatch) -> None:
-    made = []
-    monkeypatch.setattr(builtin, "render_clip", lambda name, **_: made.append(name) or builtin.BuiltinClip(*[None] * 7))
+    rendered = []
+    monkeypatch.setattr(
+        builtin, "render_clip", lambda name, **_: rendered.append(name) or builtin.BuiltinClip(*[None] * 7)
+    )
     assert all(clip.hr is None for _, clip in builtin_training_clips())
-    used = {photo for name in made for photo in builtin.CLIPS[name].photos}
+    used = {photo for name in rendered for photo in builtin.CLIPS[name].photos}
     held = {photo for name in builtin.builtin_clip_names("test") for photo in builtin.CLIPS[name].photos}
     assert used and held and not used & held
 
@@ -235,7 +237,7 @@ def test_crops_take_their_motion_along() -> None:
     assert difference(reduced, half._replace(flow=2 * half.flow)) > 2e-3
 
 
-def test_a_halved_point_is_seen_if_all_four_are() -> None:
+def test_a_halved_point_is_visible_if_all_four_are() -> None:
     recorded = torch.ones(1, 2, 4, dtype=torch.bool)
     recorded[0, 1, 2] = False
     half = crop_motion(Motion(torch.ones(1, 2, 4, 2), recorded), CropRegion(np.s_[0:2, 0:2, 0:4], factor=2))
@@ -252,7 +254,7 @@ def videos(folder: Path, count: int = 3) -> Path:
     return folder
 
 
-def test_what_people_bring_is_looked_at_before_the_long_work(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_user_videos_are_checked_before_clips_are_rendered(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """All that does not fit is named at once."""
     monkeypatch.setattr(corpus_module, "builtin_training_clips", lambda: pytest.fail("rendered"))
     folder = videos(tmp_path / "videos")
@@ -264,15 +266,15 @@ def test_what_people_bring_is_looked_at_before_the_long_work(tmp_path: Path, mon
         training_clips(folder, "moderate")
 
 
-def test_test_clips_of_known_data_sets_are_not_trained_on(tmp_path: Path) -> None:
+def test_test_clips_of_known_datasets_are_not_trained_on(tmp_path: Path) -> None:
     """As Vimeo-90K and REDS lie on disk, of which SEP_TESTLIST and the card of REDS4 keep clips for testing."""
     frame = Image.fromarray(np.zeros((8, 8, 3), np.uint8))
-    places = [f"vimeo_septuplet/sequences/00001/000{n}" for n in (1, 2, 3)]
-    places += [f"REDS/train/train_sharp/{n}" for n in ("000", "001", "011")]
-    for place in places:
-        (tmp_path / place).mkdir(parents=True)
+    paths = [f"vimeo_septuplet/sequences/00001/000{n}" for n in (1, 2, 3)]
+    paths += [f"REDS/train/train_sharp/{n}" for n in ("000", "001", "011")]
+    for relative_path in paths:
+        (tmp_path / relative_path).mkdir(parents=True)
         for number in (1, 2):
-            frame.save(tmp_path / place / f"im{number}.png")
+            frame.save(tmp_path / relative_path / f"im{number}.png")
     (tmp_path / "vimeo_septuplet/sep_testlist.txt").write_text("00001/0002\n00002/0266\n\n")
     (tmp_path / "vimeo_septuplet/sep_trainlist.txt").write_text("00001/0001\n")
     for folder in ("", "vimeo_septuplet", "vimeo_septuplet/sequences", "vimeo_septuplet/sequences/00001"):

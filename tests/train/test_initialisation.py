@@ -87,7 +87,7 @@ def test_without_latents_only_a_random_embedding_can_start(tmp_path: Path) -> No
     assert model.dit.patch_embedding.weight.std() > 0 and not model.dit.patch_embedding.bias.any()
 
 
-def test_a_loosened_network_computes_the_same_with_open_gates() -> None:
+def test_reopening_the_gates_keeps_the_output() -> None:
     model = load_model("random-tiny").model
     model.unfold_constants()
     lq = torch.rand(1, 3, 5, 8, 8) * 2 - 1
@@ -127,11 +127,11 @@ def test_skip_is_the_least_squares_solution() -> None:
     gt = nn.Conv2d(48, SMALL.dit.out_channels, 3)
     folded = [torch.randn(2, 48, 3, 8, 8) for _ in range(12)]
     with torch.no_grad():
-        made = [
+        targets = [
             torch.stack([gt(F.pad(x, (1, 1, 1, 1), mode="replicate")) for x in part.unbind(2)], dim=2)
             for part in folded
         ]
-        initialisation.fit_skip(model.skip, folded, made, ridge=1e-12)
+        initialisation.fit_skip(model.skip, folded, targets, ridge=1e-12)
         torch.testing.assert_close(model.skip.filter.weight, gt.weight, atol=1e-4, rtol=0)
         torch.testing.assert_close(model.skip.filter.bias, gt.bias, atol=1e-4, rtol=0)
         assert model.skip.residual_std.max() < 1e-4

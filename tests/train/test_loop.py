@@ -137,7 +137,7 @@ def test_a_share_of_a_batch_is_split_into_equal_parts(crops: int, parts: int, ex
     assert torch.equal(torch.cat([part.hr for part in split]), hr) and split[0].latents is None
 
 
-def test_a_log_that_a_full_disk_cut_off_goes_on(tmp_path: Path) -> None:
+def test_a_log_that_a_full_disk_truncated_is_resumed(tmp_path: Path) -> None:
     (tmp_path / "log.csv").write_text("stage,step,loss\ndecoder,0,1\ndecoder,10,0.5\ndeco")
     state.Log(tmp_path, STAGES[0], 10, base=0).close()
     assert [(row["step"], row["loss"]) for row in rows(tmp_path)] == [("0", "1")]
@@ -176,7 +176,9 @@ def test_accumulated_parts_give_the_gradient_of_the_whole_batch(
 
 
 def test_recomputed_activations_change_nothing(tmp_path: Path, clips: ClipCrops) -> None:
-    plain, again = (run(tmp_path / str(way), clips, STAGES[1:2], checkpointing=way) for way in (False, True))
+    plain, again = (
+        run(tmp_path / str(enabled), clips, STAGES[1:2], checkpointing=enabled) for enabled in (False, True)
+    )
     assert all(torch.equal(plain[name], again[name]) for name in plain)
 
 
@@ -184,7 +186,7 @@ def test_a_loss_that_is_not_finite_stops_the_run_at_its_last_good_state(
     tmp_path: Path, clips: ClipCrops, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     run(tmp_path, clips, STAGES[:1])
-    kept = (tmp_path / state.FILE).read_bytes()
+    saved_bytes = (tmp_path / state.FILE).read_bytes()
     original = Objective.weighted_sum
     monkeypatch.setattr(
         Objective,
@@ -193,7 +195,7 @@ def test_a_loss_that_is_not_finite_stops_the_run_at_its_last_good_state(
     )
     with pytest.raises(ValueError, match=r"stage latent, step 0: .*loss is nan"):
         run(tmp_path, clips)
-    assert (tmp_path / state.FILE).read_bytes() == kept
+    assert (tmp_path / state.FILE).read_bytes() == saved_bytes
 
 
 def test_gradients_that_are_not_finite_stop_the_run() -> None:
@@ -201,7 +203,7 @@ def test_gradients_that_are_not_finite_stop_the_run() -> None:
         DivergenceMonitor().check_step(1.0, math.nan, "here")
 
 
-def test_a_diverging_loss_is_seen_and_no_doubtful_state_is_saved() -> None:
+def test_divergence_is_detected_and_no_unhealthy_state_is_saved() -> None:
     watch = DivergenceMonitor()
     for _ in range(100):
         watch.check_step(1.0, 1.0, "here")

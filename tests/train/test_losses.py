@@ -111,11 +111,11 @@ def test_the_other_losses_have_right_gradients() -> None:
         assert torch.autograd.gradcheck(loss, predicted, eps=1e-7, atol=1e-4)
 
 
-def test_sampling_follows_the_way() -> None:
+def test_sampling_follows_the_flow() -> None:
     image = torch.arange(12.0, dtype=torch.float64).view(1, 1, 3, 4)
-    way = torch.zeros(1, 3, 4, 2, dtype=torch.float64)
-    way[..., 0], way[..., 1] = 1.0, 0.5
-    assert torch.equal(sample_along_flow(image, way)[0, 0, :2, :3], image[0, 0, :2, 1:] + 2)
+    flow = torch.zeros(1, 3, 4, 2, dtype=torch.float64)
+    flow[..., 0], flow[..., 1] = 1.0, 0.5
+    assert torch.equal(sample_along_flow(image, flow)[0, 0, :2, :3], image[0, 0, :2, 1:] + 2)
 
 
 def test_losses_on_cases_worked_by_hand() -> None:

@@ -82,7 +82,7 @@ def test_forecast_flops_are_near_what_torch_counts(stage: object, shards: Path) 
     assert forecast.flops == pytest.approx(counter.get_total_flops(), rel=0.1)
 
 
-def test_the_state_is_as_large_as_was_said(shards: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_state_is_as_large_as_estimated(shards: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Without room in /dev/shm, too, where the run must give the same weights."""
     sizes = []
     save = state.save
@@ -124,14 +124,14 @@ def test_a_disk_that_cannot_hold_two_states_is_refused_first(
     assert not list(tmp_path.iterdir())
 
 
-def test_what_an_earlier_version_began_goes_on_as_it_was(shards: Path, tmp_path: Path) -> None:
-    asked, earlier = TrainingSettings(preset="wan-1.3b"), LEGACY_PRESETS["wan-1.3b"]
-    assert asked.chosen_preset(tmp_path) == FULL and FULL.config == WAN_1_3B
+def test_a_legacy_run_resumes_with_its_legacy_preset(shards: Path, tmp_path: Path) -> None:
+    request, legacy = TrainingSettings(preset="wan-1.3b"), LEGACY_PRESETS["wan-1.3b"]
+    assert request.chosen_preset(tmp_path) == FULL and FULL.config == WAN_1_3B
     index = json.loads((shards / "shards.json").read_text()) | {"counts": {"17x512x512": 529, "9x256x256": 4000}}
     (tmp_path / "shards.json").write_text(json.dumps(index))
-    assert replace(asked, shards=tmp_path).chosen_preset(tmp_path / "new") == earlier
+    assert replace(request, shards=tmp_path).chosen_preset(tmp_path / "new") == legacy
     (tmp_path / "run.json").write_text(json.dumps({"settings": {}}))
-    assert asked.chosen_preset(tmp_path) == earlier
+    assert request.chosen_preset(tmp_path) == legacy
 
 
 def test_a_state_without_a_skip_is_resumed_without(shards: Path, tmp_path: Path) -> None:

@@ -32,10 +32,12 @@ def text_encoder(
     for tensor in encoder.state_dict().values():
         tensor.add_(0.3 * torch.randn(tensor.shape))
     encoder.to(dtype).save_pretrained(folder / "text_encoder")
-    words = Tokenizer(models.WordLevel({word: number for number, word in enumerate(WORDS)}, unk_token="<unk>"))
-    words.pre_tokenizer = pre_tokenizers.Whitespace()
-    words.post_processor = processors.TemplateProcessing(single="$A </s>", special_tokens=[("</s>", 1)])
-    fast = PreTrainedTokenizerFast(tokenizer_object=words, pad_token="<pad>", eos_token="</s>", unk_token="<unk>")
+    word_tokenizer = Tokenizer(models.WordLevel({word: number for number, word in enumerate(WORDS)}, unk_token="<unk>"))
+    word_tokenizer.pre_tokenizer = pre_tokenizers.Whitespace()
+    word_tokenizer.post_processor = processors.TemplateProcessing(single="$A </s>", special_tokens=[("</s>", 1)])
+    fast = PreTrainedTokenizerFast(
+        tokenizer_object=word_tokenizer, pad_token="<pad>", eos_token="</s>", unk_token="<unk>"
+    )
     fast.save_pretrained(folder / "tokenizer")
     return folder
 
@@ -80,8 +82,8 @@ def test_the_model_reads_the_prompt_and_the_zeros_after_it(
     whole = torch.cat([expected, torch.zeros(1, CONFIG.text_len - 3, CONFIG.text_dim)], dim=1)
     timestep = torch.full((1,), model.config.timestep, dtype=torch.float64)
     x = torch.randn(1, CONFIG.in_channels, 1, 4, 4, generator=torch.Generator().manual_seed(0))
-    result, wanted = model.dit(x, model.condition()), model.dit(x, model.dit.condition(timestep, whole))
-    torch.testing.assert_close(result, wanted, atol=1e-5, rtol=1e-5)
+    result, reference = model.dit(x, model.condition()), model.dit(x, model.dit.condition(timestep, whole))
+    torch.testing.assert_close(result, reference, atol=1e-5, rtol=1e-5)
     without = model.dit(x, model.dit.condition(timestep, torch.zeros_like(whole)))
     assert (result - without).abs().max() > 1e-3
 
@@ -149,13 +151,13 @@ def test_what_does_not_fit_the_network_is_refused(folder: Path, tmp_path: Path) 
         embed_prompt(text_encoder(tmp_path / "few", vocabulary=4), "quality", CONFIG)
 
 
-def test_without_transformers_one_sentence_says_so(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_missing_transformers_package_is_reported(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "transformers", None)
     with pytest.raises(ValueError, match=r"--text-encoder .*pip install transformers"):
         embed_prompt(folder, "sharp", CONFIG)
 
 
-def test_nothing_is_asked_of_the_network(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_no_network_connection_is_opened(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def connect(*_: Any) -> Any:
         raise AssertionError("a connection was asked for")
 

@@ -27,8 +27,8 @@ from oasis.train.publish import correct_in_band_errors, gains, hours_of_stages, 
 def scores() -> pd.DataFrame:
     values = {"psnr_y": ((20.0, 21.0), (25.0, 26.5), (30.0, 32.0)), "gmsd": ((0.2, 0.1), (0.2, 0.2), (0.2, 0.3))}
     return pd.DataFrame(
-        {"group": "real", "clip": f"film-{number}", "method": method, "measure": measure, "value": value}
-        for measure, clips in values.items()
+        {"group": "real", "clip": f"film-{number}", "method": method, "measure": metric, "value": value}
+        for metric, clips in values.items()
         for number, pair in enumerate(clips)
         for method, value in zip(("bicubic", "dense"), pair, strict=True)
     )
@@ -38,14 +38,14 @@ def test_a_routing_that_a_run_may_have_begun_with_stays(tmp_path: Path, monkeypa
     table = RoutingTable(model="m", weights_sha256="f" * 64, patterns={"G": GLOBAL}, layers=("GG",))
     (tmp_path / "heads.csv").write_text("heads")
     assert publish.reusable_routing(tmp_path, "f" * 64) is None
-    for digest, kept in ((files.sha256(tmp_path / "heads.csv"), True), ("0" * 64, False)):
+    for digest, is_reused in ((files.sha256(tmp_path / "heads.csv"), True), ("0" * 64, False)):
         decided = replace(table, probe={"heads_csv_sha256": digest}, made_with={"torch": "1.0"})
         decided.save(tmp_path / "routing.json")
-        assert publish.reusable_routing(tmp_path, "f" * 64) == (decided if kept else None)
+        assert publish.reusable_routing(tmp_path, "f" * 64) == (decided if is_reused else None)
         assert publish.reusable_routing(tmp_path, "e" * 64) is None
 
 
-def test_long_films_are_read_a_segment_at_a_time(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_long_videos_are_read_a_segment_at_a_time(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     video_file = np.random.default_rng(0).integers(0, 256, (60, 18, 22, 3), dtype=np.uint8)
     video.write_clip(tmp_path / "film.mkv", video.frames_to_tensor(video_file), 25)
     monkeypatch.setattr(builtin, "builtin_clip_names", lambda split: ())
@@ -129,7 +129,7 @@ def test_frequencies_below_those_of_the_small_grid_are_corrected_and_no_others(r
 
 
 @given(st.integers(0, 2**32))
-def test_an_upscaled_clip_gains_and_the_truth_stays(seed: int) -> None:
+def test_an_upscaled_clip_gains_and_the_ground_truth_is_unchanged(seed: int) -> None:
     generator = torch.Generator().manual_seed(seed)
     have, want = (torch.randint(60, 196, (2, 3, 16, 16), dtype=torch.uint8, generator=generator) for _ in range(2))
     assert pixel.psnr_y(correct_in_band_errors(have, want, scale=4), want) > pixel.psnr_y(have, want)
@@ -142,7 +142,7 @@ def test_frames_that_do_not_fit_are_refused() -> None:
         correct_in_band_errors(frames, frames, scale=4)
 
 
-def test_clips_too_small_for_ms_ssim_get_the_other_measures() -> None:
+def test_clips_too_small_for_ms_ssim_get_the_other_metrics() -> None:
     frames = torch.randint(0, 256, (1, 3, 164, 164), dtype=torch.uint8, generator=torch.Generator().manual_seed(0))
     pairs = [
         publish.HeldOutPair(group="real", name=str(side), lq=frames[..., : side // 4, :41], hr=frames[..., :side, :])

@@ -95,7 +95,7 @@ def test_every_size_has_as_many_pixels(folder: Path) -> None:
     assert Shards(folder).index["counts"] == counts == {"5x32x48": 3, "5x32x32": 5}
 
 
-def test_motion_is_kept_and_mirrored_with_its_crop(tmp_path: Path) -> None:
+def test_motion_is_stored_and_mirrored_with_its_crop(tmp_path: Path) -> None:
     clip = builtin.render_clip("china-pan", frames=7, height=40, width=60)
     clips = ClipCrops({"clip": clip.hr}, "moderate", {"clip": motion_of(clip)})
     shards.write_shards(tmp_path / "made", clips, SIZES[:1], 3, seed=3)
@@ -111,8 +111,8 @@ def test_motion_is_kept_and_mirrored_with_its_crop(tmp_path: Path) -> None:
         pair = source.draw_pair(SIZES[0], False, np.random.default_rng(seed))
         assert pair.motion is not None
         for number in range(3):
-            kept = Motion(torch.from_numpy(stored["flow"][number]), torch.from_numpy(stored["seen"][number]))
-            for step, motion in ((1, kept), (-1, mirror_motion(kept))):
+            stored_motion = Motion(torch.from_numpy(stored["flow"][number]), torch.from_numpy(stored["seen"][number]))
+            for step, motion in ((1, stored_motion), (-1, mirror_motion(stored_motion))):
                 if np.array_equal(pair.hr, stored["hr"][number][:, :, ::step]):
                     assert torch.equal(pair.motion.flow, motion.flow) and torch.equal(
                         pair.motion.visible, motion.visible
@@ -132,7 +132,7 @@ def test_an_unfinished_folder_is_refused(clips: ClipCrops, tmp_path: Path) -> No
         Shards(tmp_path / "made")
 
 
-def test_room_on_the_disk_is_taken_before_the_work(clips: ClipCrops, tmp_path: Path) -> None:
+def test_disk_space_is_allocated_before_the_work(clips: ClipCrops, tmp_path: Path) -> None:
     """Where a disk fills up under a mapped array, the system ends the program by a signal."""
     missing = []
 
@@ -165,7 +165,7 @@ def test_a_damaged_index_is_refused(folder: Path, tmp_path: Path, change: dict[s
     assert output in str(caught.value)
 
 
-def test_a_missing_size_and_a_cut_array_are_refused(folder: Path, tmp_path: Path) -> None:
+def test_a_missing_size_and_a_truncated_array_are_refused(folder: Path, tmp_path: Path) -> None:
     with pytest.raises(ValueError, match=r"9x32x32.* 5x32x48, 5x32x32"):
         Shards(folder).check([CropSize(batch=1, frames=9, height=32, width=32)])
     for name, content in arrays(folder).items():

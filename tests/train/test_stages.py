@@ -71,10 +71,10 @@ def mean(schedule: Schedule) -> float:
 
 def test_progressive_is_consistent_first_and_its_controls_see_as_much() -> None:
     progressive, reverse = SCHEDULES["progressive"], SCHEDULES["reversed"]
-    assert [progressive.probability(place) for place in (0, 0.25, 0.5, 0.75, 1)] == [0, 0, 0, 0.5, 1]
+    assert [progressive.probability(progress) for progress in (0, 0.25, 0.5, 0.75, 1)] == [0, 0, 0, 0.5, 1]
     assert all(
-        reverse.probability(place) == pytest.approx(progressive.probability(1 - place))
-        for place in (0, 0.1, 0.3, 0.5, 0.9, 1)
+        reverse.probability(progress) == pytest.approx(progressive.probability(1 - progress))
+        for progress in (0, 0.1, 0.3, 0.5, 0.9, 1)
     )
     for schedule in (progressive, reverse, SCHEDULES["constant"]):
         assert mean(schedule) == pytest.approx(0.25, abs=1e-6)
@@ -82,8 +82,8 @@ def test_progressive_is_consistent_first_and_its_controls_see_as_much() -> None:
 
 @pytest.mark.parametrize("schedule", SCHEDULES.values(), ids=SCHEDULES)
 def test_corners_lie_in_the_order_of_progress(schedule: Schedule) -> None:
-    places = [place for place, _ in schedule.points]
-    assert places == sorted(places) and all(0 <= value <= 1 for point in schedule.points for value in point)
+    corners = [progress for progress, _ in schedule.points]
+    assert corners == sorted(corners) and all(0 <= value <= 1 for point in schedule.points for value in point)
 
 
 @pytest.mark.parametrize("name", ["config", "family", "schedule"])

@@ -51,12 +51,12 @@ def shards(tmp_path_factory: pytest.TempPathFactory) -> Path:
 @pytest.fixture(scope="module")
 def trained(shards: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
     """Return the folder of a finished run, which began beside a folder called like its start."""
-    place = tmp_path_factory.mktemp("trained")
-    (place / "tiny").mkdir()
+    folder = tmp_path_factory.mktemp("trained")
+    (folder / "tiny").mkdir()
     with pytest.MonkeyPatch.context() as patch:
-        patch.chdir(place)
-        run_training(settings(place, shards), Path("out"))
-    return place / "out"
+        patch.chdir(folder)
+        run_training(settings(folder, shards), Path("out"))
+    return folder / "out"
 
 
 @pytest.fixture(autouse=True)
@@ -83,7 +83,7 @@ def video_file(path: Path, *, frames: int = 6, side: int = 48, fps: Fraction = F
     return path
 
 
-def test_a_run_says_how_it_came_about(trained: Path) -> None:
+def test_a_run_records_its_provenance(trained: Path) -> None:
     output = read_run_record(trained)["settings"]
     assert output["start"] == load_model("tiny").weights_sha256 and output["stages"][0]["losses"] == STAGE["losses"]
     assert (
@@ -95,7 +95,7 @@ def test_a_run_says_how_it_came_about(trained: Path) -> None:
     assert {"pixel/loss", "pixel/latent", "pixel/learning_rate", "pixel/inconsistent"} <= set(events.Tags()["scalars"])
 
 
-def test_a_trained_model_goes_on_routed(tmp_path: Path, shards: Path) -> None:
+def test_a_trained_model_is_fine_tuned_with_a_routing(tmp_path: Path, shards: Path) -> None:
     table = Path(dataset.__file__).parents[1] / "assets" / "tiny" / "routing.json"
     routed = run_training(settings(tmp_path, shards, routing=table), tmp_path / "routed")
     assert len({pattern.name for layer in routed.dit.patterns for pattern in layer}) == 3
@@ -175,11 +175,11 @@ def test_bad_input_is_one_sentence(
 def test_scores_on_training_videos_are_warned_of(tmp_path: Path) -> None:
     video_file(tmp_path / "videos" / "noise.mkv")
     video_file(tmp_path / "other" / "shorter.mkv", frames=5)
-    asked = TrainingSettings(preset="tiny", videos=tmp_path / "videos")
-    warn_of_trained_videos(tmp_path / "other", asked)
+    request = TrainingSettings(preset="tiny", videos=tmp_path / "videos")
+    warn_of_trained_videos(tmp_path / "other", request)
     shutil.copy(tmp_path / "videos" / "noise.mkv", tmp_path / "other" / "same.mkv")
     with pytest.warns(match=r"other: .*trained on same\.mkv"):
-        warn_of_trained_videos(tmp_path / "other", asked)
+        warn_of_trained_videos(tmp_path / "other", request)
 
 
 def test_one_process_of_several_does_not_wait_for_the_others(
@@ -187,7 +187,9 @@ def test_one_process_of_several_does_not_wait_for_the_others(
 ) -> None:
     runs = []
     monkeypatch.setenv("WORLD_SIZE", "2")
-    monkeypatch.setattr("oasis.train.run.run_training", lambda asked, out: runs.append(out) or load_model("tiny").model)
+    monkeypatch.setattr(
+        "oasis.train.run.run_training", lambda request, out: runs.append(out) or load_model("tiny").model
+    )
     monkeypatch.setattr("oasis.train.publish.publish", lambda model, run, *_, **__: run / "model")
     assert main(["train", str(tmp_path / "out"), "--device", "cpu"]) == 0
     assert runs == [tmp_path / "out"] and f"--start {tmp_path / 'out' / 'model'}" in capsys.readouterr().out
@@ -202,7 +204,7 @@ def test_a_model_of_another_preset_is_refused(tmp_path: Path, shards: Path) -> N
         run_training(settings(tmp_path, shards, preset="wan-cut", stages=stages), tmp_path / "out")
 
 
-def test_what_a_later_stage_lacks_is_said_before_clips_are_made(
+def test_later_stages_are_checked_before_clips_are_rendered(
     tmp_path: Path, shards: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("oasis.train.run.training_clips", lambda *_, **__: pytest.fail("clips take minutes"))
@@ -241,9 +243,9 @@ def test_crops_of_a_folder_are_cut_by_the_command(tmp_path: Path, monkeypatch: p
     assert index["counts"] == {"5x32x32": 3} and index["videos"] == {"noise.mkv": files.sha256(path)}
     whole = video.read_clip(path).frames.numpy().transpose(0, 2, 3, 1)
     hr = np.load(tmp_path / "made" / "hr-5x32x32.npy")[0]
-    places = [(t, y, x) for t in range(2) for y in range(17) for x in range(17)]
-    cuts = (whole[t : t + 5, y : y + 32, x : x + 32] for t, y, x in places)
-    assert any(np.array_equal(hr, cut[::a, :, ::b]) for cut in cuts for a in (1, -1) for b in (1, -1))
+    corners = [(t, y, x) for t in range(2) for y in range(17) for x in range(17)]
+    crops = (whole[t : t + 5, y : y + 32, x : x + 32] for t, y, x in corners)
+    assert any(np.array_equal(hr, crop[::a, :, ::b]) for crop in crops for a in (1, -1) for b in (1, -1))
 
 
 def test_latents_and_motion_of_crops_are_computed_on_the_device(
@@ -284,7 +286,7 @@ def test_latents_and_motion_of_crops_are_computed_on_the_device(
     assert used == ["cuda", "cuda"]
 
 
-OTHERWISE = """
+TRAINING_SCRIPT = """
 import os, sys
 from pathlib import Path
 from oasis.model.checkpoint import save
@@ -299,19 +301,30 @@ if os.environ.get("RANK") == "0":
 """
 
 
-def otherwise(asked: TrainingSettings, out: Path, parallel: str, *launcher: str) -> subprocess.Popen:
+def launch_training(request: TrainingSettings, out: Path, parallel: str, *launcher: str) -> subprocess.Popen:
     """Train in a process of its own, or in those that `launcher` starts, saving as often as can be."""
-    command = [*launcher, sys.executable, "-c", OTHERWISE, str(asked.shards), str(asked.stages), str(out), parallel]
+    command = [
+        *launcher,
+        sys.executable,
+        "-c",
+        TRAINING_SCRIPT,
+        str(request.shards),
+        str(request.stages),
+        str(out),
+        parallel,
+    ]
     return subprocess.Popen(command, env=os.environ | {"OMP_NUM_THREADS": "1"})
 
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("warm_processes")
 def test_what_sharded_processes_trained_can_be_saved_and_is_what_one_trains(tmp_path: Path, shards: Path) -> None:
-    asked = TrainingSettings(preset="tiny", shards=shards, stages=plan(tmp_path, losses={"latent": 1.0}), start="tiny")
+    request = TrainingSettings(
+        preset="tiny", shards=shards, stages=plan(tmp_path, losses={"latent": 1.0}), start="tiny"
+    )
     launcher = [sys.executable, "-m", "torch.distributed.run", "--standalone", "--nproc-per-node=2", "--no-python"]
-    assert otherwise(asked, tmp_path / "two", "fsdp", *launcher).wait(600) == 0
-    alone, started = run_training(asked, tmp_path / "one").state_dict(), load_model("tiny").model.state_dict()
+    assert launch_training(request, tmp_path / "two", "fsdp", *launcher).wait(600) == 0
+    alone, started = run_training(request, tmp_path / "one").state_dict(), load_model("tiny").model.state_dict()
     for name, tensor in load_model(tmp_path / "two" / "model").model.state_dict().items():
         # Three steps, gains at 15 times the rate.
         torch.testing.assert_close(tensor, alone[name], rtol=0, atol=3 * 15 * 1e-4)
@@ -320,9 +333,9 @@ def test_what_sharded_processes_trained_can_be_saved_and_is_what_one_trains(tmp_
 
 @pytest.mark.slow
 def test_a_killed_run_loses_no_state_and_ends_where_an_uninterrupted_one_does(tmp_path: Path, shards: Path) -> None:
-    asked = TrainingSettings(preset="tiny", shards=shards, stages=plan(tmp_path, steps=12), start="tiny")
-    run_training(asked, tmp_path / "whole")
-    process, deadline = otherwise(asked, tmp_path / "killed", "ddp"), time.monotonic() + 240
+    request = TrainingSettings(preset="tiny", shards=shards, stages=plan(tmp_path, steps=12), start="tiny")
+    run_training(request, tmp_path / "whole")
+    process, deadline = launch_training(request, tmp_path / "killed", "ddp"), time.monotonic() + 240
     while process.poll() is None and time.monotonic() < deadline:
         now = state.load(tmp_path / "killed")  # whole at every moment
         if now is not None and (now.stage, now.step) >= (0, 2):
@@ -330,7 +343,7 @@ def test_a_killed_run_loses_no_state_and_ends_where_an_uninterrupted_one_does(tm
         time.sleep(0.02)
     process.send_signal(signal.SIGKILL)
     process.wait()
-    run_training(asked, tmp_path / "killed")
+    run_training(request, tmp_path / "killed")
     whole, killed = (state.load(tmp_path / name) for name in ("whole", "killed"))
     assert whole is not None and killed is not None and killed.stage == 1
     assert all(torch.equal(tensor, killed.model[name]) for name, tensor in whole.model.items())
@@ -343,10 +356,10 @@ def test_a_full_disk_keeps_the_state_before_and_a_damaged_one_is_refused(
 ) -> None:
     out = Path(shutil.copytree(trained, tmp_path / "out"))
     path = out / state.FILE
-    kept, before = state.load(out), path.read_bytes()
-    assert kept is not None
+    saved, before = state.load(out), path.read_bytes()
+    assert saved is not None
     with file_size_limit(1_000_000), pytest.raises(OSError, match=r"state\.pt"):
-        state.save(out, kept)
+        state.save(out, saved)
     assert not [path for path in out.iterdir() if path.name.startswith(".state")]
     assert path.read_bytes() == before
     for content in (b"", before[: len(before) // 2], b"not a state"):

@@ -28,8 +28,8 @@ def allowed(pattern: Pattern, query: tuple[int, int, int], key: tuple[int, int, 
         return all((q + shift) // side == (k + shift) // side for q, k, side, shift in cells)
     if pattern.kind == "sliding":
         assert pattern.radius is not None
-        places = zip(query[-len(pattern.radius) :], key[-len(pattern.radius) :], pattern.radius, strict=True)
-        return all(abs(q - k) <= reach for q, k, reach in places)
+        axes = zip(query[-len(pattern.radius) :], key[-len(pattern.radius) :], pattern.radius, strict=True)
+        return all(abs(q - k) <= reach for q, k, reach in axes)
     reach = {"global": 99, "frame": 0, "neighbour": pattern.frames}[pattern.kind]
     assert reach is not None
     return abs(t - u) <= reach
@@ -37,8 +37,8 @@ def allowed(pattern: Pattern, query: tuple[int, int, int], key: tuple[int, int, 
 
 @given(patterns, st.builds(Grid, st.integers(1, 3), st.integers(1, 4), st.integers(1, 4)))
 def test_mask_is_the_definition_pair_by_pair(pattern: Pattern, grid: Grid) -> None:
-    places = [(t, y, x) for t in range(grid.t) for y in range(grid.h) for x in range(grid.w)]
-    expected = torch.tensor([[allowed(pattern, query, key) for key in places] for query in places])
+    positions = [(t, y, x) for t in range(grid.t) for y in range(grid.h) for x in range(grid.w)]
+    expected = torch.tensor([[allowed(pattern, query, key) for key in positions] for query in positions])
     assert torch.equal(pattern_mask(pattern, grid), expected)
 
 
@@ -119,7 +119,7 @@ def test_requests_that_do_not_fit_are_refused_by_name(
         attend(*draw_qkv(tokens, 2), chosen, Grid(1, 2, 2), backend=backend)
 
 
-def test_flex_has_no_gradients_on_the_processor() -> None:
+def test_flex_has_no_gradients_on_the_cpu() -> None:
     q = torch.zeros(1, 1, 4, 8)
     with pytest.raises(ValueError, match=r"'flex' .* gradients"):
         attend(q.clone().requires_grad_(), q, q, [FRAME], Grid(1, 2, 2), backend="flex")

@@ -22,8 +22,8 @@ MIXED += [Pattern(kind="sliding", radius=(1, 2))]
 def listed(count: Tensor, index: Tensor) -> Tensor:
     """Which blocks a list names, "heads rows columns"."""
     columns = torch.arange(index.shape[-1])
-    named = torch.zeros(index.shape, dtype=torch.int)
-    return named.scatter_(-1, index.long(), (columns < count[..., None]).int()).bool()[0]
+    is_listed = torch.zeros(index.shape, dtype=torch.int)
+    return is_listed.scatter_(-1, index.long(), (columns < count[..., None]).int()).bool()[0]
 
 
 @given(

@@ -89,6 +89,10 @@ def test_statistics_of_full_attention(case: Case, dtype: torch.dtype, tolerance:
 
 
 def test_masks(case: Case) -> None:
-    named = {"intra_frame": FRAME, "window_blocks": case.windows["blocks"], "window_sliding": case.windows["sliding"]}
-    for name, pattern in named.items():
+    patterns_by_name = {
+        "intra_frame": FRAME,
+        "window_blocks": case.windows["blocks"],
+        "window_sliding": case.windows["sliding"],
+    }
+    for name, pattern in patterns_by_name.items():
         assert torch.equal(pattern_mask(pattern, case.grid), case.outputs[f"mask/{name}"].bool())

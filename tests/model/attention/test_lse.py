@@ -57,8 +57,8 @@ def test_expectations_equal_the_explicit_matrix(grid: Grid, block: int) -> None:
         patch.setattr(lse_module, "CPU_BLOCK", block)
         result = attention_statistics(q, k, attention_lse(q, k, v).lse, grid)
     p = explicit(q, k)
-    place = torch.cartesian_prod(*(torch.arange(length, dtype=torch.float64) for length in (grid.t, grid.h, grid.w)))
-    step = place[:, None] - place[None, :]
+    position = torch.cartesian_prod(*(torch.arange(length, dtype=torch.float64) for length in (grid.t, grid.h, grid.w)))
+    step = position[:, None] - position[None, :]
     apart = step[..., 1:].square().sum(-1).sqrt()
     frames = p.unflatten(3, (grid.t, grid.frame)).sum(-1).unflatten(2, (grid.t, grid.frame)).mean(3)
     expected = {
@@ -114,7 +114,7 @@ def test_plain_log_sum_exp_is_that_of_the_scores(monkeypatch: pytest.MonkeyPatch
 
 
 @pytest.mark.parametrize("dtype", [torch.float32, torch.bfloat16])
-def test_output_beside_the_log_sum_exp_has_the_bits_of_dense_attention(dtype: torch.dtype) -> None:
+def test_output_beside_the_log_sum_exp_is_bit_identical_to_dense_attention(dtype: torch.dtype) -> None:
     q, k, v = draw_qkv(Grid(2, 9, 11), dtype, d=16)
     assert torch.equal(attention_lse(q, k, v).out, torch.nn.functional.scaled_dot_product_attention(q, k, v))
 

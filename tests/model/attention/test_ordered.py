@@ -22,9 +22,9 @@ windows = st.builds(window, st.integers(1, 8), st.integers(1, 8), shift=st.boole
 
 @given(st.lists(patterns, min_size=1, max_size=3), windows, st.integers(0, 3), grids)
 def test_attention_in_order_equals_the_mask_forward_and_backward(
-    heads: list[Pattern], by: Pattern, place: int, grid: Grid
+    heads: list[Pattern], by: Pattern, index: int, grid: Grid
 ) -> None:
-    heads.insert(place, by)
+    heads.insert(index, by)
     order, back = token_order(by, grid, CPU)
 
     def in_order(q: Tensor, k: Tensor, v: Tensor, heads: list[Pattern], grid: Grid) -> Tensor:
@@ -38,12 +38,12 @@ def test_heads_of_the_window_are_not_copied() -> None:
     q, k, v = draw_qkv(grid.tokens, 2)
     attention = torch.nn.functional.scaled_dot_product_attention
 
-    def watching(q: Tensor, k: Tensor, v: Tensor) -> Tensor:
+    def recording(q: Tensor, k: Tensor, v: Tensor) -> Tensor:
         recorded.extend(x.untyped_storage().data_ptr() for x in (q, k, v))
         return attention(q, k, v)
 
     with pytest.MonkeyPatch.context() as patched:
-        patched.setattr(torch.nn.functional, "scaled_dot_product_attention", watching)
+        patched.setattr(torch.nn.functional, "scaled_dot_product_attention", recording)
         attend_in_window_order(q[:1], k[:1], v[:1], [by, by], grid, by)
     assert recorded == 2 * [x.untyped_storage().data_ptr() for x in (q, k, v)]  # cells of 12x3 and of 6x3 tokens
 

@@ -16,7 +16,7 @@ from oasis.routing.grid import Grid
 GRID = Grid(2, 5, 7)
 
 
-def test_the_processor_has_one_dense_backend() -> None:
+def test_the_cpu_has_one_dense_backend() -> None:
     q, k, v = torch.randn(3, 1, 2, 16, 8)
     assert sdpa.fastest_backend(lambda: pytest.fail("called"), q.device) == sdpa.PLAIN
     expected = F.scaled_dot_product_attention(q, k, v)
@@ -47,7 +47,7 @@ def test_a_preferred_backend_changes_nothing_but_rounding() -> None:
     torch.testing.assert_close(result, attend(q, k, v, heads, GRID, backend="masked"), rtol=1e-12, atol=1e-12)
 
 
-def test_on_the_processor_nothing_is_timed(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_on_the_cpu_nothing_is_timed(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sdpa, "fastest_backend", lambda *_: pytest.fail("timed"))
     result = fastest_backends([[GLOBAL, GLOBAL, FRAME], [window(2, 2)] * 3], GRID, 8, torch.zeros(1))
     assert result == {GLOBAL: "sdpa", FRAME: "sdpa", window(2, 2): "sdpa"}

@@ -46,9 +46,9 @@ def test_cells_are_the_sets_that_see_each_other(pattern: Pattern, grid: Grid) ->
         return
     order, runs = cells_of_pattern(pattern, grid)
     assert sorted(order.tolist()) == list(range(grid.tokens))
-    places = [(run.queries.start, run.queries.stop) for run in runs]
-    assert places == list(itertools.pairwise([0, *(stop for _, stop in places)])) and places[-1][1] == grid.tokens
-    sizes = [(stop - start) // run.cells for (start, stop), run in zip(places, runs, strict=True)]
+    bounds = [(run.queries.start, run.queries.stop) for run in runs]
+    assert bounds == list(itertools.pairwise([0, *(stop for _, stop in bounds)])) and bounds[-1][1] == grid.tokens
+    sizes = [(stop - start) // run.cells for (start, stop), run in zip(bounds, runs, strict=True)]
     assert sizes == sorted(set(sizes), reverse=True)
     result = torch.zeros_like(mask)
     for run in runs:

@@ -21,27 +21,29 @@ CPU = torch.device("cpu")
 larger = st.builds(Grid, st.integers(1, 5), st.integers(1, 13), st.integers(1, 13))
 
 
-def calls_made(pattern: Pattern, grid: Grid) -> Counter[Tile]:
+def recorded_calls(pattern: Pattern, grid: Grid) -> Counter[Tile]:
     """Run `fold` and write down every dense attention that it asks for, cells of a batch counted each."""
-    made: Counter[Tile] = Counter()
+    calls: Counter[Tile] = Counter()
 
     def inner(q: Tensor, k: Tensor, v: Tensor, mask: Tensor | None) -> tuple[Tensor]:
-        made[Tile(q.shape[2], k.shape[2])] += q.shape[0]
+        calls[Tile(q.shape[2], k.shape[2])] += q.shape[0]
         return (q,)
 
     x = torch.zeros(1, 1, grid.tokens, 2)
     attend_in_cells(inner, x, x, x, pattern, grid)
-    return made
+    return calls
 
 
 @given(patterns, grids, st.integers(1, 9), st.integers(1, 9))
 def test_folded_executes_the_rectangles_that_it_is_counted_for(
     pattern: Pattern, grid: Grid, rows: int, keys: int
 ) -> None:
-    made = calls_made(pattern, grid)
-    assert folded_calls(pattern, grid) == made
-    assert cost.executed_pairs(pattern, grid, "folded") == sum(call.queries * call.keys * n for call, n in made.items())
-    tiles = sum(-(-call.queries // rows) * -(-call.keys // keys) * n for call, n in made.items())
+    calls = recorded_calls(pattern, grid)
+    assert folded_calls(pattern, grid) == calls
+    assert cost.executed_pairs(pattern, grid, "folded") == sum(
+        call.queries * call.keys * n for call, n in calls.items()
+    )
+    tiles = sum(-(-call.queries // rows) * -(-call.keys // keys) * n for call, n in calls.items())
     assert cost.executed_pairs(pattern, grid, "folded", cost.Tile(rows, keys)) == tiles * rows * keys
 
 

@@ -30,16 +30,16 @@ def test_rows_are_written_as_they_were_counted(tmp_path: Path, capsys: pytest.Ca
         model="oasis-tiny", weights_sha256="0", patterns={"G": GLOBAL, "F": FRAME}, layers=("GGFFFFFF",) * 8
     )
     table.save(tmp_path / "half.json")
-    words = (
+    command = (
         f"flops --size 20x50x90 --tile 17x48x80 --routing {tmp_path}/half.json --dtype fp32 --per-layer --csv {path}"
     )
-    assert main(words.split()) == 0
+    assert main(command.split()) == 0
     rows, fingerprint = tables.read_rows(path, tables.Cost)
     operations = cost.operations(TINY, (20, 50, 90), table, tiling=Tiling())
     assert rows == cost.cost_rows(operations, subject="tiny/half", case="20x50x90", itemsize=4)
     assert fingerprint["tile"] == "17x48x80" and fingerprint["dtype"] == "float32"
     before = path.read_bytes()
-    assert main(words.split()) == 0 and path.read_bytes() == before
+    assert main(command.split()) == 0 and path.read_bytes() == before
     output = capsys.readouterr().out
     assert (
         "    layer 7\n" not in output and "\n    layer 7 " in output and "trunk.3.mix" in output and str(path) in output
@@ -58,7 +58,7 @@ def test_a_random_routing_has_its_shares(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("words", "output"),
+    ("arguments", "output"),
     [
         ("--size 33x180", "--size is '33x180'"),
         ("--size 0x180x320", "--size is '0x180x320'"),
@@ -75,12 +75,12 @@ def test_a_random_routing_has_its_shares(tmp_path: Path) -> None:
     ],
 )
 def test_bad_input_gets_one_sentence(
-    words: str, output: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+    arguments: str, output: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.chdir(tmp_path)
     table = RoutingTable(model="other", weights_sha256="0", patterns={"G": GLOBAL}, layers=("G" * 8,) * 8)
     table.save(tmp_path / "other.json")
-    assert main(["flops", *words.split()]) == 2
+    assert main(["flops", *arguments.split()]) == 2
     result = capsys.readouterr()
     assert result.out == "" and len(result.err.splitlines()) == 1 and output in result.err
     assert [path.name for path in tmp_path.iterdir()] == ["other.json"]

@@ -74,13 +74,13 @@ def counted() -> Iterator[Callable[[], dict[str, int]]]:
 
 
 def executed(operations: list[Operation], **where: object) -> int:
-    wanted = [
+    selected = [
         operation
         for operation in operations
         if all(getattr(operation, field) == value for field, value in where.items())
     ]
-    assert wanted
-    return cost.total(wanted).executed
+    assert selected
+    return cost.total(selected).executed
 
 
 def per_call(operations: list[Operation]) -> int:
