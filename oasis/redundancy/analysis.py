@@ -19,16 +19,15 @@ from oasis.errors import UserError
 from oasis.model.oasis import Oasis
 from oasis.networks.inference import is_frame_wise
 from oasis.networks.loader import LoadedModel
-from oasis.networks.reduced.folding import find_folds
+from oasis.networks.reduced.folding import apply_folds, find_folds
 from oasis.redundancy import quality, temporal
 from oasis.redundancy.axis import Plan, Variant
 from oasis.redundancy.breakdown import cost_by_part
 from oasis.redundancy.execution import NO_MEMORY, Batch, Evaluator, Result, run_batch
 from oasis.redundancy.gradients import OUT_OF_MEMORY
-from oasis.redundancy.network import Network
+from oasis.redundancy.network import Network, use_default_dtype
 from oasis.redundancy.options import MIN_SIDE, Options, Workload
 from oasis.redundancy.planning import plan_axes
-from oasis.redundancy.preparation import prepare, use_default_dtype
 from oasis.redundancy.reduction import Reducer
 from oasis.redundancy.samples import Clips, Cropping, Sample, load_samples, read_samples
 from oasis.redundancy.timing import Timer
@@ -100,7 +99,7 @@ def run_analysis(
     options, held_out = replace(options, frames=frames), [sample.part(slice(frames)) for sample in held_out]
     network = Network(model, [sample.with_length(frames) for sample in calibration], options)
     folds = find_folds(model, network.small_example)
-    prepare(model, folds)
+    apply_folds(model, folds)
     if not any(network.selects(name) for name, _ in network.root.named_modules()):
         names = ", ".join(name for name, _ in network.root.named_children())
         raise UserError(f"--modules {options.modules!r} matches no module; the top-level modules are {names}")
@@ -112,8 +111,8 @@ def run_analysis(
         plans = {name: Plan.from_json(plan) for name, plan in stored["plans"].items()}
         if use_default_dtype(model, options.device):  # units are ranked in float32, but variants compare in this type
             evaluator = _evaluator(network, held_out)
-        pool = Workers(network=network, key=key, spec=loaded.spec, folds=folds, count=workers, engine=engine)
-        results = _execute(plans, evaluator, store, pool)
+        pool = Workers(key=key, spec=loaded.spec, folds=folds, count=workers, engine=engine)
+        results = _execute(network, plans, evaluator, store, pool)
     sources = HeldOut(data.lq, data.gt, [sample.name for sample in evaluator.samples], cropping)
     timer = Timer(network, store, workload or Workload(), sources.sizes[0])
     verifier = Verifier(network, sources, timer, store, record["ground_truth"], evaluator.lpips_device)
@@ -221,16 +220,20 @@ def _record(loaded: LoadedModel, network: Network, evaluator: Evaluator) -> dict
 
 
 def _execute(
-    plans: Mapping[str, Plan], evaluator: Evaluator, store: runs.Store, workers: Workers
+    network: Network, plans: Mapping[str, Plan], evaluator: Evaluator, store: runs.Store, workers: Workers
 ) -> list[tuple[Variant, Result]]:
     """Return the result of every variant. Batches that the store lacks are executed now."""
     batches = {f"{axis}-{index}": batch for axis, plan in plans.items() for index, batch in enumerate(plan.batches)}
     results = {name: record["results"] for name in batches if (record := store.get(name)) is not None}
     missing = [name for name in batches if name not in results]
     runs.log_cached(store.folder, len(results), len(batches))
-    tasks = [Batch.of(workers.network, batches[name], evaluator) for name in missing]
+    tasks = [Batch.of(network, batches[name], evaluator) for name in missing]
+    if workers.are_useful(len(tasks), network.options.device):
+        outcomes = workers.run(network, tasks)
+    else:
+        outcomes = enumerate(run_batch(network, task) for task in tasks)
     with tqdm(total=sum(len(task.variants) for task in tasks), desc="executing", unit="variant", leave=False) as bar:
-        for index, outcome in workers.limited_to(len(tasks)).run(run_batch, tasks):
+        for index, outcome in outcomes:
             name = missing[index]
             if isinstance(outcome, dist.LostJob):
                 bar.write(f"warning: {name}: {outcome}; use fewer --workers or a smaller --crop", file=sys.stderr)

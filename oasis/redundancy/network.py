@@ -3,7 +3,9 @@
 import fnmatch
 import functools
 from collections.abc import Sequence
+from typing import Any
 
+import torch
 import torch.nn.functional as F
 from jaxtyping import Float
 from torch import Tensor, nn
@@ -19,6 +21,7 @@ from oasis.redundancy.gradients import OUT_OF_MEMORY
 from oasis.redundancy.options import Options
 from oasis.redundancy.refit import InputStatistics
 from oasis.redundancy.samples import Sample
+from oasis.upscale.network import default_dtype
 
 _TRACE_SIDE = 32
 _LARGE_PROBE = (67, 99)
@@ -45,6 +48,19 @@ def untimed_deployment(model: nn.Module, lq: Float[Tensor, "1 3 t h w"]) -> Depl
 def has_convolutions(model: nn.Module) -> bool:
     """Return whether the memory format of a model's weights can matter."""
     return any(isinstance(layer, nn.Conv2d) for layer in model.modules())
+
+
+def use_default_dtype(model: nn.Module, device: str) -> bool:
+    """Give a model the 16-bit type in which `oasis upscale` would run it, in place; return whether it has one."""
+    dtype = default_dtype(model, device)
+    if dtype in (None, torch.float32):
+        return False
+    model.to(dtype).register_forward_pre_hook(_cast_input)
+    return True
+
+
+def _cast_input(model: Any, args: tuple[Tensor, ...]) -> tuple[Tensor, ...]:
+    return args[0].to(model.dtype), *args[1:]
 
 
 class Network:

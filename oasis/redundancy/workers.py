@@ -1,31 +1,31 @@
-"""Run functions of the original network in this process, or in workers that load their own copy of it."""
+"""Execute batches of variants in other processes, each of which loads its own copy of the original."""
 
 import pickle
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, replace
-from typing import Any, TypeVar
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any
 
 import torch
 
 from oasis.deploy.deployment import Deployment
+from oasis.deploy.dispatch import remove_graphs
 from oasis.networks import loader
-from oasis.redundancy.network import Network
+from oasis.networks.reduced.folding import apply_folds
+from oasis.redundancy.execution import Batch, Result, run_batch
+from oasis.redundancy.network import Network, use_default_dtype
 from oasis.redundancy.options import Options
-from oasis.redundancy.preparation import prepare, use_default_dtype
 from oasis.redundancy.samples import Sample
 from oasis.runs import dist
 from oasis.runs.limits import release_memory
 from oasis.runs.precision import exact_float32
 
-_Task = TypeVar("_Task")
-_Result = TypeVar("_Result")
 _networks: dict[str, Network] = {}
 """A worker's copy, by the key of the analysis."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class Workers:
-    """The processes that execute variants.
+    """How many processes may execute variants, and where they get the model.
 
     Attributes:
         key: Identifies the analysis; a worker of a cluster may have served another.
@@ -34,59 +34,40 @@ class Workers:
         count: The most processes to start.
     """
 
-    network: Network
     key: str
     spec: loader.ModelSpec | None
     folds: Mapping[str, Any]
-    count: int = 1
-    engine: dist.Engine = "local"
+    count: int
+    engine: dist.Engine
 
-    def limited_to(self, count: int) -> "Workers":
-        """Return the workers that are worth starting for so many tasks."""
-        on_local_gpu = self.network.options.device != "cpu" and self.engine == "local"  # each would hold its own copies
-        if self.spec is None or count < 1 or on_local_gpu:
-            return replace(self, count=1, engine="local")
-        return replace(self, count=max(1, min(self.count, count)))
+    def are_useful(self, batch_count: int, device: str) -> bool:
+        """Return whether to start any. On a local GPU, each would hold its own copies of the model."""
+        if self.spec is None or not batch_count:
+            return False
+        return self.engine != "local" or (device == "cpu" and min(self.count, batch_count) > 1)
 
-    def run(
-        self, function: Callable[[Network, _Task], _Result], tasks: Sequence[_Task]
-    ) -> Iterator[tuple[int, _Result | dist.LostJob]]:
-        """Yield the index and the result of every task as it finishes; `LostJob` if its worker kept dying."""
-        if (self.count, self.engine) == (1, "local"):
-            yield from enumerate(function(self.network, task) for task in tasks)
-            return
+    def run(self, network: Network, batches: Sequence[Batch]) -> Iterator[tuple[int, list[Result] | dist.LostJob]]:
+        """Yield the index and the results of every batch as it finishes; `LostJob` if its worker kept dying."""
         release_memory()
-        threads = max(1, torch.get_num_threads() // self.count) if self.engine == "local" else 1
-        settings = self.network.calibration, self.network.options, self.network.untimed
-        source = _Source(self.key, self.spec, self.folds, *settings, threads)
-        jobs = [_ByValue((source, function, task)) for task in tasks]
-        options: dict[str, Any] = {"workers": self.count, "engine": self.engine, "device": self.network.options.device}
-        yield from dist.run_jobs(_run_in_worker, jobs, **options)
+        count = max(1, min(self.count, len(batches)))
+        threads = max(1, torch.get_num_threads() // count) if self.engine == "local" else 1
+        jobs: list[Any] = [
+            _ByValue(_Job(self, network.calibration, network.options, network.untimed, threads, batch))
+            for batch in batches
+        ]
+        return dist.run_jobs(_run_job, jobs, workers=count, engine=self.engine, device=network.options.device)
 
 
 @dataclass(frozen=True)
-class _Source:
-    """What a worker needs to build the same `Network`."""
+class _Job:
+    """A batch, and what a worker needs to build the same `Network`."""
 
-    key: str
-    spec: loader.ModelSpec | None
-    folds: Mapping[str, Any]
+    workers: Workers
     calibration: Sequence[Sample]
     options: Options
     untimed: Deployment
     threads: int
-
-    def load(self) -> Network:
-        if self.key not in _networks:
-            assert self.spec is not None
-            torch.set_num_threads(self.threads)
-            _networks.clear()
-            model = loader.load(self.spec, device=self.options.device).model
-            prepare(model, self.folds)
-            use_default_dtype(model, self.options.device)
-            _networks[self.key] = Network(model, self.calibration, self.options)
-            _networks[self.key].untimed = self.untimed
-        return _networks[self.key]
+    batch: Batch
 
 
 @dataclass(frozen=True)
@@ -100,6 +81,16 @@ class _ByValue:
 
 
 @exact_float32()
-def _run_in_worker(job: Any) -> Any:
-    source, function, task = job
-    return function(source.load(), task)
+def _run_job(job: _Job) -> list[Result]:
+    key, spec, device = job.workers.key, job.workers.spec, job.options.device
+    if key not in _networks:
+        assert spec is not None
+        torch.set_num_threads(job.threads)
+        _networks.clear()
+        model = loader.load(spec, device=device).model
+        remove_graphs(model)
+        apply_folds(model, job.workers.folds)
+        use_default_dtype(model, device)
+        _networks[key] = Network(model, job.calibration, job.options)
+        _networks[key].untimed = job.untimed
+    return run_batch(_networks[key], job.batch)
