@@ -5,13 +5,13 @@ import itertools
 from abc import ABC, abstractmethod
 from collections import defaultdict
 from collections.abc import Hashable, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any, ClassVar, Literal
 
 import numpy as np
 from torch import nn
 
-from oasis.networks.reduced.steps import Step
+from oasis.networks.reduced.steps import Step, is_static_int8
 from oasis.redundancy.gradients import Effects
 from oasis.redundancy.network import Network
 
@@ -61,6 +61,11 @@ class Variant:
     seed: int | None = None
     execution: Execution = "real"
     flops_ratio: float | None = None
+
+    @property
+    def has_int8(self) -> bool:
+        """Whether it has layers in static int8, which save time only in OpenVINO."""
+        return any(map(is_static_int8, self.steps))
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -112,10 +117,9 @@ class Axis(ABC):
         self.network = network
         self.effects = Effects()
 
-    @contextlib.contextmanager
-    def probing(self) -> Iterator[None]:
+    def probing(self) -> contextlib.AbstractContextManager[Any]:
         """Hook into one forward and backward pass, and add the effects of all units to `effects`."""
-        yield
+        return contextlib.nullcontext()
 
     def single_removals(self) -> Mapping[Hashable, Sequence[Step]]:
         """Return a step for each unit by its key in `effects`, to rank by ablation if there are no gradients."""
@@ -133,6 +137,11 @@ class Axis(ABC):
     def unit(self, module: str, unit: int, importance: float, flops: float) -> dict[str, Any]:
         """Return a row of importance.csv."""
         return {"axis": self.name, "module": module, "unit": unit, "importance": importance, "flops": round(flops)}
+
+    def template(self, description: str, settings: Mapping[str, Any], **fields: Any) -> Variant:
+        """Return a variant of this axis without units, which `ranked_batches` fills in."""
+        steps = (Step(self.name, settings=settings),)
+        return Variant(axis=self.name, level=0, description=description, steps=steps, **{"name": self.name, **fields})
 
     def random_orders(self, removals: Sequence[Removal]) -> dict[tuple[str, int | None], list[Removal]]:
         """Return the removals shuffled once for each random control."""
@@ -200,13 +209,13 @@ def _variant(
     template: Variant, key: tuple[str, int | None], removals: Sequence[Removal], total: int, total_flops: int
 ) -> Variant:
     count = sum(removal.count for removal in removals)
-    changes = {
-        "level": round(count / total, 4),
-        "description": template.description.format(count=count, total=total),
-        "steps": (Step(template.axis, merge_units(removals), template.steps[0].settings if template.steps else {}),),
-        "selection": key[0],
-        "seed": key[1],
-    }
-    if total_flops:
-        changes["flops_ratio"] = 1 - sum(removal.flops for removal in removals) / total_flops
-    return Variant(**vars(template) | changes)
+    saved_flops = sum(removal.flops for removal in removals)
+    return replace(
+        template,
+        level=round(count / total, 4),
+        description=template.description.format(count=count, total=total),
+        steps=(replace(template.steps[0], units=merge_units(removals)),),
+        selection=key[0],
+        seed=key[1],
+        flops_ratio=1 - saved_flops / total_flops if total_flops else template.flops_ratio,
+    )

@@ -22,7 +22,7 @@ def distil(network: Network, student: nn.Module, steps: int) -> None:
     Raises:
         NoGradient: If the student cannot be trained.
     """
-    inputs = [sample.input(network.options.device) for sample in network.calibration]
+    inputs = network.inputs()
     targets = [forward_clip(network.model, lq) for lq in inputs]
 
     def error() -> float:

@@ -92,6 +92,10 @@ class Network:
         patterns = self.options.modules.split(",")
         return any(fnmatch.fnmatchcase(name, glob) or fnmatch.fnmatchcase(name, f"{glob}.*") for glob in patterns)
 
+    def inputs(self, max_clips: int | None = None) -> list[Float[Tensor, "1 3 t h w"]]:
+        """Return the inputs of the first calibration clips, or of all."""
+        return [sample.input(self.options.device) for sample in self.calibration[:max_clips]]
+
     @functools.cached_property
     def example(self) -> Float[Tensor, "1 3 t h w"]:
         """The first calibration input."""
@@ -144,8 +148,7 @@ class Network:
         """Return the second moments of some layers' inputs over the calibration clips; they are cached."""
         key = tuple(layers)
         if key not in self.cached_statistics:
-            inputs = (sample.input(self.options.device) for sample in self.calibration)
-            passes = [functools.partial(forward_clip, self.model, lq) for lq in inputs]
+            passes = [functools.partial(forward_clip, self.model, lq) for lq in self.inputs()]
             with self.untimed.installed(self.model):
                 self.cached_statistics[key] = InputStatistics(self.root, layers, passes, self.example.shape[2])
         return self.cached_statistics[key]

@@ -69,7 +69,7 @@ def _plan(axis: Axis, failure: str | None) -> Plan:
 
 def ablate(network: Network, steps: Sequence[Step], clips: int) -> Float[Tensor, "steps"]:
     """Return the mean squared error of the output, in 0..1, that each step causes on the first calibration clips."""
-    inputs = [sample.input(network.options.device) for sample in network.calibration[:clips]]
+    inputs = network.inputs(clips)
     originals = [forward_clip(network.model, lq) for lq in inputs]
     errors = torch.zeros(len(steps))
     for index, step in enumerate(tqdm(steps, desc="ablating", unit="unit", leave=False)):

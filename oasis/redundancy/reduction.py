@@ -184,7 +184,7 @@ class Reducer:
             raise RuntimeError(str(error)) from error
 
     def _is_timeable(self, variant: Variant) -> bool:
-        if any(map(is_static_int8, variant.steps)) and not self.timer.has_openvino:
+        if variant.has_int8 and not self.timer.has_openvino:
             return False
         return variant.selection == IMPORTANCE and variant.execution in ("real", "hooked")
 

@@ -138,7 +138,7 @@ def _describe_clips(rows: Sequence[Mapping[str, Any]], group: str) -> str:
 def _describe_export(timer: Timer, best: Candidate | None) -> str:
     plan = timer.export_plan
     if plan.whole and best is not None:
-        if not any(map(is_static_int8, best.variant.steps)):
+        if not best.variant.has_int8:
             return f"{MODEL_FILE} and {FLOAT_FILE} are the same float32 graph, for any ONNX runtime"
         return f"{MODEL_FILE} is for OpenVINO on a CPU; {FLOAT_FILE} has no int8, for GPU runtimes"
     if plan.reason == exporting.ALREADY_ONNX:

@@ -87,7 +87,7 @@ class RedundancyReport:
 
     def _as_executed(self, variant: Variant) -> Variant:
         """Call int8 simulated if the network turned out not to run in OpenVINO."""
-        is_simulated = any(map(is_static_int8, variant.steps)) and not self._analysis.reducer.timer.has_openvino
+        is_simulated = variant.has_int8 and not self._analysis.reducer.timer.has_openvino
         return replace(variant, execution="simulated") if is_simulated else variant
 
     @cached_property
@@ -256,7 +256,7 @@ class RedundancyReport:
         tolerance = replace(self.tolerance, **{name: value for name, value in overrides.items() if value is not None})
         best, finetune = self._reduction.best, self._finetune if finetune is None else finetune
         check_finetune(finetune)
-        has_int8 = best is not None and any(map(is_static_int8, best.variant.steps))
+        has_int8 = best is not None and best.variant.has_int8
         if (tolerance, finetune) == (self.tolerance, self._finetune) and not (as_module and has_int8):
             return best
         with torch.inference_mode(False), exact_float32():

@@ -22,7 +22,6 @@ from oasis.errors import UserError
 from oasis.networks.base import SingleImage
 from oasis.networks.custom import CustomNetwork
 from oasis.networks.inference import forward_clip
-from oasis.networks.reduced.steps import is_static_int8
 from oasis.networks.state import seeded
 from oasis.redundancy import execution, exporting
 from oasis.redundancy.axis import Variant
@@ -110,7 +109,7 @@ class Timer:
     def deploy(self, variant: Variant, model: nn.Module) -> Deployment:
         """Return how a variant runs: int8 in OpenVINO, 16-bit types and hooks in PyTorch, the rest as the baseline."""
         mode = self.baseline["mode"]
-        if any(map(is_static_int8, variant.steps)):
+        if variant.has_int8:
             mode = OPENVINO
         elif variant.execution == "hooked":
             mode = EAGER

@@ -50,7 +50,7 @@ class Blocks(Axis):
         self._descriptions = {name: unit.description for name, unit in self.units.items()}
         self._stand_ins = make_stand_ins(network.root, self._descriptions)
         if any(_needs_fitting(description) for description in self._descriptions.values()):
-            fit_stand_ins(network.model, self._stand_ins, _fitting_inputs(network))
+            fit_stand_ins(network.model, self._stand_ins, network.inputs(FITTING_CLIPS))
         self._substitutes: dict[str, list[Any]] = {}
 
     @contextlib.contextmanager
@@ -116,13 +116,7 @@ class Blocks(Axis):
         if not blocks:
             return []
         removals = list(blocks.values())
-        template = Variant(
-            axis=self.name,
-            name=self.name,
-            level=0,
-            description="{count} of {total} blocks removed",
-            steps=(Step(self.name, settings=self._settings(list(blocks))),),
-        )
+        template = self.template("{count} of {total} blocks removed", self._settings(list(blocks)))
         rankings = {(IMPORTANCE, None): removals, **self.random_orders(removals)}
         return ranked_batches(template, rankings, LEVELS, total=len(removals))
 
@@ -173,11 +167,11 @@ def _calibrate(
     """Fit the stand-ins and the layers behind them to a model that may have lost channels already."""
     kinds = {name: description["outputs"][0]["kind"] for name, description in descriptions.items()}
     if any(_needs_fitting(description) for description in descriptions.values()):
-        fit_stand_ins(model, stand_ins, _fitting_inputs(original))
+        fit_stand_ins(model, stand_ins, original.inputs(FITTING_CLIPS))
     elif any(kind == "zeros" and _is_narrowed(model, original, name) for name, kind in kinds.items()):
         fit_stand_ins(model, stand_ins, [original.example])
     if branches := [name for name, kind in kinds.items() if kind == "mean"]:
-        refit_readers(model, branches, _fitting_inputs(original), original.small_example)
+        refit_readers(model, branches, original.inputs(FITTING_CLIPS), original.small_example)
 
 
 def _is_narrowed(model: nn.Module, original: Network, name: str) -> bool:
@@ -189,7 +183,3 @@ def _is_narrowed(model: nn.Module, original: Network, name: str) -> bool:
 
 def _needs_fitting(description: Description) -> bool:
     return any(output["kind"] in ("mean", "gain") for output in description["outputs"])
-
-
-def _fitting_inputs(network: Network) -> list[Tensor]:
-    return [sample.input(network.options.device) for sample in network.calibration[:FITTING_CLIPS]]

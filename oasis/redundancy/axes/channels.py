@@ -22,7 +22,6 @@ from oasis.redundancy.axis import (
     NotApplicable,
     Plan,
     Removal,
-    Variant,
     describe_unreached,
     merge_units,
     ranked_batches,
@@ -163,13 +162,7 @@ class Channels(Axis):
         orders = [(group, self._by_magnitude(group)) for group in groups.values()]
         rankings["magnitude", None] = self._evenly(orders, np.random.default_rng(self.network.options.seed))
         settings = {"readers": self.readers}
-        template = Variant(
-            axis=self.name,
-            name=self.name,
-            level=0,
-            description="{count} of {total} channels removed",
-            steps=(Step(self.name, settings=settings),),
-        )
+        template = self.template("{count} of {total} channels removed", settings)
         batches = ranked_batches(template, rankings, LEVELS, total=len(units))
         reach, unreached = self._reach(groups.values())
         return Plan(

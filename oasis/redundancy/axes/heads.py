@@ -2,7 +2,7 @@
 
 import contextlib
 from collections import Counter, defaultdict
-from collections.abc import Hashable, Iterator, Mapping, Sequence
+from collections.abc import Hashable, Mapping, Sequence
 from typing import Any
 
 import torch
@@ -20,7 +20,6 @@ from oasis.redundancy.axis import (
     NotApplicable,
     Plan,
     Removal,
-    Variant,
     describe_unreached,
     ranked_batches,
 )
@@ -97,11 +96,9 @@ class Heads(Axis):
     def _module(self, name: str) -> str:
         return f"dit.{name}.self_attention" if isinstance(self.network.model, Oasis) else name
 
-    @contextlib.contextmanager
-    def probing(self) -> Iterator[None]:
+    def probing(self) -> contextlib.AbstractContextManager[Any]:
         """Record the effect and the KL divergence of every head."""
-        with _observing(self.network.model, self.probe):
-            yield
+        return _observing(self.network.model, self.probe)
 
     def single_removals(self) -> dict[Hashable, list[Step]]:
         """Return the restriction of each head."""
@@ -127,14 +124,8 @@ class Heads(Axis):
         if any(kl.values()):
             rankings["kl", None] = [removals[key] for key in sorted(removals, key=kl.__getitem__)]
         is_native, settings = isinstance(self.network.model, Oasis), {"pattern": self.pattern.name}
-        template = Variant(
-            axis=self.name,
-            name=self.name,
-            level=0,
-            description=f"{{count}} of {{total}} heads restricted to {self.pattern.name}",
-            steps=(Step(self.name, settings=settings),),
-            execution="real" if is_native else "hooked",
-        )
+        description = f"{{count}} of {{total}} heads restricted to {self.pattern.name}"
+        template = self.template(description, settings, execution="real" if is_native else "hooked")
         total_flops = 0 if is_native else self.network.count.total
         total, reached = self.network.count.total, sum(self._attention_flops[name] for name in {n for n, _ in errors})
         reasons = {

@@ -84,19 +84,14 @@ class Precision(Axis):
 
     def _int8_batches(self, removals: list[Removal]) -> list[list[Variant]]:
         """Quantise the least sensitive layers first. All variants form one batch, because they share a calibration."""
-        options = self.network.options
-        template = Variant(
-            axis=self.name,
-            name="int8",
-            level=0,
-            description="{count} of {total} layers in int8",
-            steps=(Step(self.name, settings=STATIC_INT8),),
-            execution="real" if options.runtime == "openvino" else "simulated",
-            flops_ratio=1.0,
-        )
+        if not removals:
+            return []
+        execution = "real" if self.network.options.runtime == "openvino" else "simulated"
+        description = "{count} of {total} layers in int8"
+        template = self.template(description, STATIC_INT8, name="int8", execution=execution, flops_ratio=1.0)
         rankings = {(IMPORTANCE, None): removals, **self.random_orders(removals)}
-        batches = ranked_batches(template, rankings, INT8_LEVELS, total=len(removals)) if removals else []
-        return [[variant for batch in batches for variant in batch]] if batches else []
+        batches = ranked_batches(template, rankings, INT8_LEVELS, total=len(removals))
+        return [[variant for batch in batches for variant in batch]]
 
     def _left_in_float(self, ranked: Mapping[str, float], total: int) -> str:
         """Return which layers cannot run in int8, and why."""
