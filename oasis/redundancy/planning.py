@@ -2,7 +2,7 @@
 
 import contextlib
 import functools
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Sequence
 from dataclasses import replace
 
 import torch
@@ -29,6 +29,8 @@ from oasis.redundancy.temporal import Profile
 
 ABLATED_CLIPS, MAX_ABLATED_UNITS = 2, 256
 """Without gradients, blocks and heads are removed one at a time on a few clips, unless there are too many."""
+_FAILURES = (NotApplicable, NoGradient, RuntimeError, ValueError, IndexError, *OUT_OF_MEMORY)
+"""Such a failure in the user's model costs one axis, not the analysis."""
 
 
 def plan_axes(network: Network, names: Sequence[str], profile: Profile = ()) -> dict[str, Plan]:
@@ -39,8 +41,10 @@ def plan_axes(network: Network, names: Sequence[str], profile: Profile = ()) -> 
     plans: dict[str, Plan] = {}
     axes: list[Axis] = []
     for name in names:
-        with _failure_as_note(lambda note, name=name: plans.update({name: Plan(note=note, reach=0.0)})):  # type: ignore[misc]
+        try:
             axes.append(AXES[name](network))
+        except _FAILURES as error:
+            plans[name] = Plan(note=_describe_failure(error), reach=0.0)
     ranked = [axis for axis in axes if axis.needs_gradients]
     failures: dict[str, str] = {}
     groups = [[axis for axis in ranked if not axis.needs_own_pass]]
@@ -57,7 +61,7 @@ def plan_axes(network: Network, names: Sequence[str], profile: Profile = ()) -> 
 def _plan(axis: Axis, failure: str | None) -> Plan:
     if failure is not None:
         axis.effects = Effects()
-        with _failure_as_note(lambda _: None):  # the note on the backward pass stands
+        with contextlib.suppress(*_FAILURES):  # the note on the backward pass stands
             axis.effects = _effects_by_ablation(axis)
         failure = f"ranked by ablation, because {failure}" if axis.effects.passes else failure
     try:
@@ -93,30 +97,26 @@ def _effects_by_ablation(axis: Axis) -> Effects:
     return effects
 
 
-@contextlib.contextmanager
-def _failure_as_note(keep: Callable[[str], object]) -> Iterator[None]:
-    """Let a failure in the user's model cost one axis, not the analysis."""
-    try:
-        yield
-    except (NotApplicable, NoGradient) as reason:
-        keep(str(reason))
-    except OUT_OF_MEMORY:
-        keep("the backward pass does not fit into memory; use a smaller --crop or fewer --frames")
-    except (RuntimeError, ValueError, IndexError) as error:  # such as an operator without a derivative
-        keep(f"the model cannot be differentiated or traced ({' '.join(str(error).split())[:200]})")
+def _describe_failure(error: BaseException) -> str:
+    if isinstance(error, NotApplicable | NoGradient):
+        return str(error)
+    if isinstance(error, OUT_OF_MEMORY):
+        return "the backward pass does not fit into memory; use a smaller --crop or fewer --frames"
+    reason = " ".join(str(error).split())[:200]  # such as an operator without a derivative
+    return f"the model cannot be differentiated or traced ({reason})"
 
 
 def rank_by_gradients(network: Network, axes: Sequence[Axis]) -> dict[str, str]:
     """Backpropagate through every calibration clip for some axes; return why it failed, by axis."""
-    failures: dict[str, str] = {}
     shrink = 1.0
     label = "ranking " + ", ".join(axis.name for axis in axes)
-    with _failure_as_note(lambda note: failures.update({axis.name: note for axis in axes})):
-        for number, sample in enumerate(tqdm(network.calibration, desc=label, unit="clip", leave=False)):
-            lq = sample.input(network.options.device)
+    try:
+        for number, lq in enumerate(tqdm(network.inputs(), desc=label, unit="clip", leave=False)):
             backward = functools.partial(_backward, network, axes, seed=network.options.seed + number)
             _, shrink = on_largest_crop(backward, lq, shrink)
-    return failures
+    except _FAILURES as error:
+        return {axis.name: _describe_failure(error) for axis in axes}
+    return {}
 
 
 def _backward(network: Network, axes: Sequence[Axis], lq: Tensor, seed: int) -> None:
