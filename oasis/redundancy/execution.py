@@ -10,7 +10,6 @@ from torch import Tensor, nn
 
 from oasis.deploy.quantization import Int8Parameters
 from oasis.networks.inference import forward_clip
-from oasis.networks.reduced.steps import is_static_int8
 from oasis.networks.state import seeded
 from oasis.profiling.flops import count_flops
 from oasis.redundancy import quality, static_int8
@@ -117,9 +116,9 @@ class Batch:
     @classmethod
     def of(cls, network: Network, variants: Sequence[Variant], evaluator: Evaluator) -> "Batch":
         """Return a batch with the calibration that its variants need."""
-        steps = [step for variant in variants for step in variant.steps]
-        int8 = static_int8.parameters_of_original(network) if any(map(is_static_int8, steps)) else None
-        statistics = network.cached_statistics if any(step.axis == "channels" for step in steps) else {}
+        axes = {step.axis for variant in variants for step in variant.steps}
+        int8 = static_int8.parameters_of_original(network) if any(variant.has_int8 for variant in variants) else None
+        statistics = network.cached_statistics if "channels" in axes else {}
         return cls(variants, evaluator, int8, statistics)
 
 
@@ -127,7 +126,7 @@ def run_batch(network: Network, batch: Batch) -> list[Result]:
     """Execute one variant at a time, and return the results as JSON values."""
     network.cached_statistics |= batch.statistics
     if batch.int8 is not None:
-        static_int8.adopt_parameters(network, batch.int8)
+        network.int8_parameters = batch.int8
     return [_execute(network, batch.evaluator, variant) for variant in batch.variants]
 
 

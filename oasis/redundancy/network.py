@@ -2,7 +2,7 @@
 
 import fnmatch
 import functools
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 import torch
@@ -13,6 +13,7 @@ from torch import Tensor, nn
 from oasis.data.clips import hash_pixels
 from oasis.deploy.deployment import CHANNELS_LAST, EAGER, Deployment
 from oasis.deploy.export import agrees
+from oasis.deploy.quantization import Int8Parameters
 from oasis.errors import UserError
 from oasis.networks.inference import forward_clip, is_frame_wise, root_of
 from oasis.networks.state import copy_module
@@ -73,6 +74,7 @@ class Network:
         calibration: The calibration samples, cut to these frames.
         clip_length: The number of frames in each held-out clip.
         cached_statistics: The results of `input_statistics`, by their layers.
+        int8_parameters: The int8 parameters of the original's layers, once `static_int8` has calibrated them.
     """
 
     def __init__(self, model: nn.Module, calibration: Sequence[Sample], options: Options) -> None:
@@ -81,6 +83,7 @@ class Network:
         self.calibration = [sample.part(self.frames) for sample in calibration]
         self.clip_length = options.frames or len(calibration[0].lq)
         self.cached_statistics: dict[tuple[str, ...], InputStatistics] = {}
+        self.int8_parameters: Mapping[str, Int8Parameters] | None = None
         self._outputs: dict[tuple[str, object], Tensor] = {}
 
     def copy(self) -> nn.Module:

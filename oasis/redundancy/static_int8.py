@@ -12,7 +12,7 @@ from oasis.deploy import quantization
 from oasis.deploy.calibration import Pass, collect_statistics
 from oasis.deploy.quantization import Int8Forward, Int8Parameters
 from oasis.networks.inference import forward_clip, root_of
-from oasis.redundancy import generated_clips
+from oasis.redundancy import generated_clips, quality
 from oasis.redundancy.network import Network
 from oasis.redundancy.samples import Cropping, Sample
 
@@ -20,7 +20,6 @@ TYPICAL_ERROR, MIN_ERROR = 1e-3, 3e-5
 """Mean squared errors in 0..1: that assumed without ground truth (30 dB), and the least that counts (45 dB)."""
 GENERATED_FRAMES = 3
 _clips = WeakKeyDictionary[Network, list[tuple[Sample, float]]]()
-_of_original = WeakKeyDictionary[Network, dict[str, Int8Parameters]]()
 
 
 def generated_cropping(network: Network) -> Cropping:
@@ -37,16 +36,11 @@ def generated_cropping(network: Network) -> Cropping:
 
 def parameters_of_original(network: Network) -> Mapping[str, Int8Parameters]:
     """Return the int8 parameters of all layers of the original that can be quantised; they are cached."""
-    if network not in _of_original:
+    if network.int8_parameters is None:
         modules = network.root.named_modules()
         names = [name for name, layer in modules if isinstance(layer, quantization.LAYERS) and network.selects(name)]
-        _of_original[network] = _calibrate(network, network.model, names)
-    return _of_original[network]
-
-
-def adopt_parameters(network: Network, parameters: Mapping[str, Int8Parameters]) -> None:
-    """Use the int8 parameters that another process calibrated for the same original."""
-    _of_original[network] = dict(parameters)
+        network.int8_parameters = _calibrate(network, network.model, names)
+    return network.int8_parameters
 
 
 def attach_int8(network: Network, model: nn.Module, names: Iterable[str]) -> None:
@@ -102,5 +96,4 @@ def _weighted_clips(network: Network) -> list[tuple[Sample, float]]:
 def _squared_error(output: Tensor, sample: Sample) -> float:
     if sample.gt is None:
         return TYPICAL_ERROR
-    frames = ((output[0].transpose(0, 1) + 1) / 2).clamp(0, 1)
-    return max(MIN_ERROR, float((frames - sample.gt / 255).square().mean()))
+    return max(MIN_ERROR, float((quality.to_frames(output) - sample.gt / 255).square().mean()))
