@@ -70,18 +70,14 @@ def find_removable(network: Network) -> dict[str, Removable]:
 def _has_one_signature(use: Usage) -> bool:
     """Return whether a module always takes tensors, and always returns the same kinds of values."""
     signatures = {
-        call and (call.container, tuple(len(out) if isinstance(out, torch.Size) else out for out in call.outputs))
+        (call.container, tuple(len(out) if isinstance(out, torch.Size) else out for out in call.outputs))
         for call in use.calls
     }
-    return len(signatures) == 1 and all(call and call.inputs and call.outputs for call in use.calls)
-
-
-def _calls(use: Usage) -> list[Call]:
-    return [call for call in use.calls if call is not None]
+    return len(signatures) == 1 and all(call.inputs and call.outputs for call in use.calls)
 
 
 def _keeps_shape(use: Usage) -> bool:
-    return all(call.inputs[0] == ((0,), call.outputs[0]) for call in _calls(use))
+    return all(call.inputs[0] == ((0,), call.outputs[0]) for call in use.calls)
 
 
 def _contains(name: str, others: Sequence[str]) -> bool:
@@ -132,43 +128,41 @@ def _gain(module: nn.Module, args: Any, kwargs: Any) -> float | None:
 
 
 def _describe_branch(use: Usage, gain: float | None) -> Description | None:
-    calls = _calls(use)
     if gain not in (None, 1):
         return _describe(use, "gain", "mean")
     if use.merges and not use.is_essential and gain is None:
         kind = "zeros" if use.merges == {ADDED} else "mean"
         return _describe(use, kind, kind)
-    if use.warps and all(len(call.inputs) > 1 and call.inputs[0][1] == call.outputs[0] for call in calls):
+    if use.warps and all(len(call.inputs) > 1 and call.inputs[0][1] == call.outputs[0] for call in use.calls):
         return _describe(use, "input", "mean")
     return None
 
 
 def _describe(use: Usage, first_kind: str, other_kind: str) -> Description | None:
     """Return the description of a stand-in, or None if the shape of a result does not follow from the arguments."""
-    calls = _calls(use)
+    call = use.calls[0]
     outputs: list[Description | None] = []
-    for index, output in enumerate(calls[0].outputs):
+    for index, output in enumerate(call.outputs):
         kind = other_kind if index else first_kind
         if not isinstance(output, torch.Size):
             outputs.append({"kind": "none"} if output is None else {"kind": "input", "path": list(output)})
         elif kind == "input":
-            outputs.append({"kind": kind, "path": list(calls[0].inputs[0][0])})
+            outputs.append({"kind": kind, "path": list(call.inputs[0][0])})
         else:
             outputs.append(_describe_per_channel(use, index, kind))
-    return None if None in outputs else {"container": calls[0].container, "outputs": outputs}
+    return None if None in outputs else {"container": call.container, "outputs": outputs}
 
 
 def _describe_per_channel(use: Usage, index: int, kind: str) -> Description | None:
-    calls = _calls(use)
-    shapes: list[Any] = [call.outputs[index] for call in calls]
+    shapes: list[Any] = [call.outputs[index] for call in use.calls]
     dim = _channel_dim(shapes, list(use.layers.values()))
     if dim is None:
         return None
     description = {"kind": kind, "dim": dim, "width": shapes[0][dim]}
     if kind == "gain":
         return description | {"path": [0]}
-    for path, _ in calls[0].inputs:
-        if (sizes := _sizes(calls, path, shapes, dim)) is not None:
+    for path, _ in use.calls[0].inputs:
+        if (sizes := _sizes(use.calls, path, shapes, dim)) is not None:
             return description | {"path": list(path), "sizes": sizes}
     return None
 

@@ -44,7 +44,8 @@ class Call(NamedTuple):
     Attributes:
         inputs: The shape of every tensor argument.
         container: "tuple" or "list", or "" if the module returns a single value.
-        outputs: For every returned value its shape, the path of the argument that it is, or None.
+        outputs: For every returned value its shape, the path of the argument that it is, or None. It is empty if the
+            result cannot be described in this way.
     """
 
     inputs: tuple[tuple[Path, torch.Size], ...]
@@ -57,7 +58,7 @@ class Usage:
     """How one module is called, and what happens to its output.
 
     Attributes:
-        calls: Its distinct calls; None stands for one whose result cannot be described.
+        calls: Its distinct calls.
         merges: The ways in which its output meets other features.
         is_essential: Whether its output reaches a layer with weights, or leaves its parent, without a merge; or whether
             it is all that the network adds to the interpolated input.
@@ -67,7 +68,7 @@ class Usage:
         readers: The dense layers that read its output in a concatenation, with its channels there.
     """
 
-    calls: list[Call | None] = field(default_factory=list)
+    calls: list[Call] = field(default_factory=list)
     merges: set[str] = field(default_factory=set)
     is_essential: bool = False
     adds_input: bool = False
@@ -112,7 +113,7 @@ def trace_usage(root: nn.Module, run: Callable[[Tensor], Tensor], inputs: Sequen
     return tracer.finish()
 
 
-def tensor_arguments(args: Sequence[Any], kwargs: Mapping[str, Any]) -> Iterator[tuple[Path, Tensor]]:
+def _tensor_arguments(args: Sequence[Any], kwargs: Mapping[str, Any]) -> Iterator[tuple[Path, Tensor]]:
     """Yield the tensors among the arguments of a call, including those in lists."""
     for key, value in arguments_by_key(args, kwargs).items():
         if isinstance(value, Tensor):
@@ -249,7 +250,7 @@ def _is_map(tensor: Tensor, features: torch.Size) -> bool:
     return covers_image and not isinstance(tensor, nn.Parameter)
 
 
-def _describe_call(args: Sequence[Any], kwargs: Mapping[str, Any], output: Any) -> Call | None:
+def _describe_call(args: Sequence[Any], kwargs: Mapping[str, Any], output: Any) -> Call:
     arguments = arguments_by_key(args, kwargs).items()
     outputs: list[torch.Size | Path | None] = []
     for value in returned_values(output):
@@ -260,7 +261,7 @@ def _describe_call(args: Sequence[Any], kwargs: Mapping[str, Any], output: Any) 
         elif keys := [key for key, argument in arguments if argument is value]:
             outputs.append((keys[0],))
         else:
-            return None
+            return Call((), "", ())
     container = type(output).__name__ if type(output) in (tuple, list) else ""
-    inputs = tuple((path, tensor.shape) for path, tensor in tensor_arguments(args, kwargs))
+    inputs = tuple((path, tensor.shape) for path, tensor in _tensor_arguments(args, kwargs))
     return Call(inputs, container, tuple(outputs))
