@@ -213,10 +213,9 @@ class Reducer:
 
     def _lossless(self, rejected: list[tuple[Candidate, str]]) -> Candidate | None:
         """Return the unchanged model in its fastest runtime; None if that is the original as it is, without a file."""
-        mode = self.timer.baseline["mode"]
-        if mode == EAGER and not self.timer.export_plan.whole:
+        if self.timer.baseline["mode"] == EAGER and not self.timer.export_plan.whole:
             return None
-        ratios = self.timer.baseline_ratios(mode)
+        ratios = self.timer.baseline_ratios
         timing = {"time_ratio": ratios, "time_ratio_lossless": [1.0] * len(ratios), "size": self.timer.baseline["size"]}
         candidate = self._verified(UNCHANGED, timing)
         if (used := verification.tolerance_used(candidate.verification, _LOSSLESS)) > 1:

@@ -56,7 +56,7 @@ def _describe_baseline(timer: Timer, best: Candidate | None) -> str:
     if fastest == EAGER:
         return f"eager PyTorch is the fastest way to run the original{slower}"
     ratios = [eager / lossless for eager, lossless in zip(*map(timing.get, TIMES), strict=True)] if timing else None
-    speed = 1 / statistics.median(ratios or timer.baseline_ratios(fastest))
+    speed = 1 / statistics.median(ratios or timer.baseline_ratios)
     return f"the unchanged network in {fastest} is {speed:.2f}x as fast as in eager PyTorch{slower}"
 
 

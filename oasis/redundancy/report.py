@@ -141,7 +141,8 @@ class RedundancyReport:
         from oasis.report.html import render_template
 
         image = base64.b64encode(render(self.figure(), "png")).decode("ascii")
-        return render_template("redundancy_summary.html.j2", image=f"data:image/png;base64,{image}", **self._summary())
+        url = f"data:image/png;base64,{image}"
+        return render_template("redundancy_summary.html.j2", image=url, heading=self._heading, findings=self.findings)
 
     def figure(self) -> "Figure":
         """Return the matplotlib figure: quality against cost, and panels on frames, parts, units and precision."""
@@ -320,12 +321,10 @@ class RedundancyReport:
             has_reduced=(folder / REDUCED).exists(),
             files=["redundancy.pdf", *(f"{name}.csv" for name in tables), RECORD, *graphs],
             links=links or {},
-            **self._summary(),
+            heading=self._heading,
+            findings=self.findings,
         )
         files.write_text(folder / "index.html", page)
-
-    def _summary(self) -> dict[str, Any]:
-        return {"heading": self._heading, "findings": self.findings}
 
 
 def check_folder(folder: Path) -> None:

@@ -3,7 +3,7 @@
 import functools
 import itertools
 import warnings
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, TypeAlias
@@ -41,14 +41,13 @@ class Sample:
         """Return the LQ frames as models take them, in [-1, 1]."""
         return video.to_network(self.lq).transpose(0, 1)[None].to(device)
 
-    def part(self, frames: slice) -> "Sample":
+    def part(self, frames: slice | Tensor) -> "Sample":
         """Return some of the frames."""
         return replace(self, lq=self.lq[frames], gt=None if self.gt is None else self.gt[frames])
 
     def with_length(self, length: int) -> "Sample":
         """Return the first `length` frames; a shorter clip repeats its last frame."""
-        frames = torch.arange(length).clamp(max=len(self.lq) - 1)
-        return replace(self, lq=self.lq[frames], gt=None if self.gt is None else self.gt[frames])
+        return self.part(torch.arange(length).clamp(max=len(self.lq) - 1))
 
     @property
     def digest(self) -> str:
@@ -108,10 +107,9 @@ def read_samples(lq: Clips | None, gt: Clips | None, cropping: Cropping) -> list
     return [read() for read in _readers(lq, gt, cropping)[: cropping.max_clips]]
 
 
-def read_named(lq: Clips | None, gt: Clips | None, names: Sequence[str], cropping: Cropping) -> list[Sample]:
-    """Return the samples of some clips; no other clip is decoded."""
-    readers = {reader.args[0]: reader for reader in _readers(lq, gt, cropping)}  # type: ignore[attr-defined]
-    return [readers[name]() for name in names]
+def read_sample(lq: Clips | None, gt: Clips | None, name: str, cropping: Cropping) -> Sample:
+    """Return the sample of one clip; no other clip is decoded."""
+    return next(read for read in _readers(lq, gt, cropping) if read.args[0] == name)()
 
 
 def are_builtin(lq: Clips | None, gt: Clips | None) -> bool:
@@ -123,8 +121,8 @@ def _is_builtin(source: Clips | None) -> bool:
     return isinstance(source, str) and source in clips.BUILTIN
 
 
-def _readers(lq: Clips | None, gt: Clips | None, cropping: Cropping) -> list[Callable[[], Sample]]:
-    """Return a function for every clip, so that only those in use are decoded."""
+def _readers(lq: Clips | None, gt: Clips | None, cropping: Cropping) -> list[functools.partial[Sample]]:
+    """Return a function for every clip, with its name as first argument, so that only those in use are decoded."""
     if lq is None or _is_builtin(lq):
         if gt is None:
             return _builtin("test", cropping)
@@ -205,7 +203,7 @@ def _degraded(name: str, gt: Frames, scale: int) -> Frames:
     return video.frames_to_tensor(np.stack(list(strengths.degrade_frames(recipe, frames, seed))))
 
 
-def _builtin(split: builtin.Split, cropping: Cropping) -> list[Callable[[], Sample]]:
+def _builtin(split: builtin.Split, cropping: Cropping) -> list[functools.partial[Sample]]:
     """Return the built-in clips, those with cuts and occlusions first.
 
     Their motion is slow and exact. For calibration it is sped up, so that units that handle misalignment are active.

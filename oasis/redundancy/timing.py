@@ -97,9 +97,10 @@ class Timer:
         seconds = self.baseline["seconds"]
         return float(statistics.median(seconds.get(mode, seconds[EAGER])) / math.prod(self.baseline["size"]))
 
-    def baseline_ratios(self, mode: str) -> list[float]:
-        """Return the time of the original in a mode as a share of that in eager PyTorch, for every round."""
-        return _ratios(self.baseline["seconds"][mode], self.baseline["seconds"][EAGER])
+    @property
+    def baseline_ratios(self) -> list[float]:
+        """The time of the lossless baseline as a share of that in eager PyTorch, for every round."""
+        return _ratios(self.baseline["seconds"][self.baseline["mode"]], self.baseline["seconds"][EAGER])
 
     @property
     def lossless(self) -> Deployment:
@@ -122,7 +123,7 @@ class Timer:
         runnables = {"lossless": Runnable(self.network.model, self.lossless), "variant": variant}
         seconds = self._rounds(runnables, self.baseline["size"], self.workload.budget / 100, MAX_ROUNDS)
         ratios = _ratios(seconds["variant"], seconds["lossless"])
-        to_eager = statistics.median(self.baseline_ratios(self.baseline["mode"]))
+        to_eager = statistics.median(self.baseline_ratios)
         return {"time_ratio": [to_eager * ratio for ratio in ratios], "time_ratio_lossless": ratios}
 
     def compare_with_both(self, variant: Runnable) -> Timing:

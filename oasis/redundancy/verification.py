@@ -51,8 +51,7 @@ class HeldOut:
 
     def read(self, name: str, frames: int, crop: tuple[int, int]) -> Sample:
         """Return the first frames of a clip."""
-        cropping = replace(self.cropping, frames=frames, crop=crop, max_clips=len(self.names))
-        return samples.read_named(self.lq, self.gt, [name], cropping)[0]
+        return samples.read_sample(self.lq, self.gt, name, replace(self.cropping, frames=frames, crop=crop))
 
     @cached_property
     def sizes(self) -> list[tuple[int, int]]:
