@@ -27,6 +27,7 @@ from oasis.networks.reduced.stand_ins import (
     outermost,
     replace_modules,
 )
+from oasis.profiling.flops import count_flops
 from oasis.redundancy.dataflow import ADDED, CONCATENATED, Call, Path, Usage, returned_values, trace_usage
 from oasis.redundancy.network import Network
 from oasis.redundancy.refit import InputStatistics
@@ -237,6 +238,25 @@ def passing(items: list[Any], test: Callable[[list[Any]], bool]) -> list[Any]:
         return items
     half = len(items) // 2
     return passing(items[:half], test) + passing(items[half:], test) if half else []
+
+
+def flops_in_graph(network: Network, model: nn.Module) -> int:
+    """Return the FLOPs of a variant without the modules that only feed removed branches.
+
+    A stand-in reads only the shape of their result. PyTorch still runs them, but a graph that is compiled for one input
+    size does not.
+    """
+    root, count = root_of(model), count_flops(model, network.example)
+    unused = _unused_modules(model, network.example) - _unused_modules(network.model, network.example)
+    dropped = [root.get_submodule(name) for name in outermost(unused)]
+    return count.total - sum(count.by_module[name] for name, module in model.named_modules() if module in dropped)
+
+
+def _unused_modules(model: nn.Module, lq: Tensor) -> set[str]:
+    """Return the modules that run although the output depends on nothing inside them."""
+    usage = trace_usage(root_of(model), functools.partial(forward_clip, model), [lq])
+    used = [name for name, use in usage.items() if use.reaches_output]
+    return {name for name in usage if name not in used and not _contains(name, used)}
 
 
 def fit_stand_ins(model: nn.Module, stand_ins: Mapping[str, nn.Module], inputs: Sequence[Tensor]) -> None:

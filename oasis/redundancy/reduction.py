@@ -20,7 +20,7 @@ from torch import nn
 from tqdm import tqdm
 
 from oasis import files, runs
-from oasis.deploy.deployment import EAGER
+from oasis.deploy.deployment import EAGER, OPENVINO
 from oasis.networks.loader import LoadedModel
 from oasis.networks.reduced import recipe
 from oasis.networks.reduced.architecture import copy_folder, save_architecture
@@ -30,7 +30,9 @@ from oasis.profiling.flops import count_flops
 from oasis.redundancy import exporting, fresh_process, static_int8, verification
 from oasis.redundancy.aggregation import mean_scores
 from oasis.redundancy.axes import apply_steps
+from oasis.redundancy.axes.blocks import BRANCH
 from oasis.redundancy.axis import IMPORTANCE, Plan, Variant
+from oasis.redundancy.branches import flops_in_graph
 from oasis.redundancy.distillation import distil
 from oasis.redundancy.execution import Evaluator, Result
 from oasis.redundancy.gradients import OUT_OF_MEMORY, NoGradient
@@ -119,6 +121,16 @@ class Reducer:
         name = f"timed-{self.timer.key}-{runs.hash_of_values(keys=list(variants))[:8]}"
         return {key: self._timing(variants[key], 0) for key in self.store.record(name, time_within_budget)["keys"]}
 
+    def flops_as_timed(self, variant: Variant, result: Result) -> float:
+        """Return a variant's share of the FLOPs in the runtime that times it; `result` has the count in PyTorch."""
+        if not variant.name.startswith(BRANCH) or not self._is_one_graph(self.timer.baseline["mode"]):
+            return float(result["flops_ratio"])
+
+        def count() -> dict[str, Any]:
+            return {"flops": flops_in_graph(self.network, self.build(variant, 0))}
+
+        return float(self.store.record(f"flops-{key_of(variant)}", count)["flops"] / self.network.count.total)
+
     def search(self, tolerance: Tolerance, finetune: int = 0, *, as_module: bool = False) -> Reduction:
         """Return the fastest model that passes verification; the unchanged one if no change does.
 
@@ -187,6 +199,9 @@ class Reducer:
         if variant.has_int8 and not self.timer.has_openvino:
             return False
         return variant.selection == IMPORTANCE and variant.execution in ("real", "hooked")
+
+    def _is_one_graph(self, mode: str) -> bool:
+        return mode == OPENVINO and self.timer.export_plan.whole
 
     def _fastest(
         self,
@@ -272,12 +287,15 @@ class Reducer:
 
         def verify() -> dict[str, Any]:
             total, runnable = self.network.count.total, self._runnable(variant, finetune)
-            flops = count_flops(runnable.model, self.network.example).total / total if total else math.nan
             mode = runnable.deployment.mode
+            if self._is_one_graph(mode) and any(step.axis == "blocks" for step in variant.steps):
+                flops = flops_in_graph(self.network, runnable.model)
+            else:
+                flops = count_flops(runnable.model, self.network.example).total
             runnable.deployment.release()
             del runnable
             upscale = functools.partial(self._upscale, variant, finetune)
-            return {"flops_ratio": flops, "mode": mode, **self.verifier.verify(upscale)}
+            return {"flops_ratio": flops / total if total else math.nan, "mode": mode, **self.verifier.verify(upscale)}
 
         record = self._cached(f"verified-{self.verifier.key}-{self._folder(variant, finetune).name}", verify)
         clips = verification.rows_of(record, HELD_OUT)

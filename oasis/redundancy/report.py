@@ -62,13 +62,14 @@ class RedundancyReport:
         self.tolerance = tolerance
         with exact_float32():
             timings = analysis.reducer.time_variants(analysis.executed, tolerance)
+            flops = [analysis.reducer.flops_as_timed(variant, result) for variant, result in analysis.executed]
             self._reduction = analysis.reducer.search(tolerance, finetune)
         best = self._reduction.best
         candidates = [*(candidate for candidate, _ in self._reduction.rejected), *filter(None, [best])]
         timings |= {key_of(model.variant, model.finetune): model.result["timing"] for model in candidates}
         self._executed = [
-            (self._as_executed(variant), result | {"timing": timings.get(key_of(variant), {})})
-            for variant, result in analysis.executed
+            (self._as_executed(variant), result | {"flops_ratio": ratio, "timing": timings.get(key_of(variant), {})})
+            for (variant, result), ratio in zip(analysis.executed, flops, strict=True)
         ]
         self._executed += [(model.variant, model.result) for model in candidates if model.result["clips"]]
         rows = [aggregation.summary_row(variant, result, tolerance) for variant, result in self._executed]

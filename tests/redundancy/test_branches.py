@@ -8,6 +8,8 @@ import pytest
 import torch
 from torch import nn
 
+import oasis
+from oasis.deploy.runtime import Session
 from oasis.networks.inference import forward_clip, root_of
 from oasis.networks.reduced.stand_ins import Skip, StandIn
 from oasis.networks.reduced.steps import Step, apply_stored_steps
@@ -131,3 +133,35 @@ def test_a_fixed_filter_does_not_hide_the_branch_before_it():
 
     plan = plan_axes(planted.network(Smoothed()), ["blocks"])["blocks"]
     assert {unit["module"] for unit in plan.units} == {"flow", "flow.coarse", "flow.fine"}
+
+
+class LongSkip(nn.Module):
+    """As in RLFN, `deep` feeds only `last`, which is added to the shallow features. Here it adds almost nothing."""
+
+    def __init__(self):
+        super().__init__()
+        torch.manual_seed(0)
+        self.head, self.tail = planted.conv(3, planted.WIDTH), planted.conv(planted.WIDTH, 12)
+        self.deep = planted.two_layers(planted.WIDTH, planted.WIDTH)
+        self.last = planted.conv(planted.WIDTH, planted.WIDTH, bias=False)
+        self.last.weight.data *= 1e-5
+
+    def forward(self, image):
+        shallow = self.head(image)
+        return nn.functional.pixel_shuffle(self.tail(self.last(self.deep(shallow)) + shallow), 2)
+
+
+@pytest.mark.usefixtures("counted_time")
+@pytest.mark.parametrize(("runtime", "hidden_layers"), [("torch", 2), ("openvino", 0)])
+def test_layers_that_only_feed_a_removed_branch_count_where_they_run(runtime, hidden_layers, tmp_path):
+    convention = {"layout": "bchw", "value_range": "0..1", "scale": 2, "size_multiple": 1, "min_size": 1}
+    options = {"calibration": planted.clips(1, side=48, seed=1), "crop": (16, 16), "frames": 1, "device": "cpu"}
+    lq = planted.clips(1, frames=1, side=16)
+    report = oasis.analyze(LongSkip(), lq, axes="blocks", runtime=runtime, stateful=False, **convention, **options)
+    ends = 3 + 12  # each layer's FLOPs are proportional to the channels on one side, because the other has `WIDTH`
+    expected = pytest.approx((ends + hidden_layers * planted.WIDTH) / (ends + 3 * planted.WIDTH))
+    flops = report.variants.set_index("variant")["flops_ratio"]
+    assert flops["branch last"] == expected and flops["combined"] == expected
+    if runtime == "openvino":
+        kernels = Session(report.export(tmp_path / "fast.onnx")).kernels([(1, 3, 16, 16)])
+        assert sum(kernel["layerType"] == "Convolution" for kernel in kernels) == 2
