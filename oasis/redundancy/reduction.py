@@ -213,15 +213,15 @@ class Reducer:
     ) -> tuple[Proposal, Timing] | None:
         """Return the proposal with the least measured time. Pruning must beat the same precision without it.
 
-        The first proposal usually wins, so it gets its final timing at once; its rivals get a shorter one.
+        The first proposal usually wins, so it gets its final timing at once; the others get a shorter one.
         """
-        best, best_time, measure = None, 1.0, self._final_timing
+        best, best_time, time_proposal = None, 1.0, self._final_timing
         for family, levels in sorted(families.items(), key=lambda item: item[1][0].time):
             if family == FLOAT32 and best is not None and not best[0].pruning.steps and best_time < 0.7:
                 continue  # what pruning could not add to this precision cannot beat it alone
             for proposal in self._search.propose(family, levels, axes, tolerance, target, finetune):
                 if proposal.expected_time < best_time * 1.05:
-                    timing, measure = measure(proposal.variant, proposal.finetune), self._timing
+                    timing, time_proposal = time_proposal(proposal.variant, proposal.finetune), self._timing
                     if _median(timing) <= MAX_TIME_RATIO * best_time:
                         best, best_time = (proposal, timing), _median(timing)
         return best

@@ -94,7 +94,9 @@ def test_elimination_costs_add_up_to_the_error_of_least_squares():
     mix, slopes = (torch.randn(6, 20, generator=generator, dtype=torch.float64) for _ in range(2))
     covariance, gradients = mix @ mix.T, slopes @ slopes.T
     order, costs = elimination_order(gradients.diagonal() * covariance.diagonal(), covariance, gradients)
-    lost, kept = order[:3], order[3:]
-    explained = covariance[lost][:, kept] @ torch.linalg.solve(covariance[kept][:, kept], covariance[kept][:, lost])
+    lost, remaining = order[:3], order[3:]
+    explained = covariance[lost][:, remaining] @ torch.linalg.solve(
+        covariance[remaining][:, remaining], covariance[remaining][:, lost]
+    )
     error = (gradients[lost][:, lost] * (covariance[lost][:, lost] - explained)).sum()
     assert sum(costs[:3]) == pytest.approx(float(error), rel=1e-4)

@@ -28,7 +28,7 @@ def test_the_removed_share_of_each_part_equals_a_count_of_the_reduced_model():
     parts = pd.DataFrame({"part": [*names, "other"], "flops_share": [flops / sum(before) for flops in before]})
     importance = pd.DataFrame(plans["channels"].units)
     table = breakdown.with_removable(network, parts, importance, {breakdown.REDUCED_MODEL: [steps], "blocks": []})
-    expected = [1 - kept / flops for kept, flops in zip(after, before, strict=True)]
+    expected = [1 - remaining / flops for remaining, flops in zip(after, before, strict=True)]
     assert list(table["removed"]) == pytest.approx(expected, abs=1e-4)
     assert (table["removable_blocks"] == 0).all() and table["removable_heads"].isna().all()
 

@@ -90,5 +90,5 @@ def test_an_untried_layout_is_not_used_for_batches():
 
 def test_gradients_pass_through_the_rounding():
     plain, layer, x = converted()
-    own, exact = (torch.autograd.grad(item(x.requires_grad_()).sum(), x)[0] for item in (layer, plain))
-    torch.testing.assert_close(own, exact, atol=0.02, rtol=0)
+    actual, exact = (torch.autograd.grad(item(x.requires_grad_()).sum(), x)[0] for item in (layer, plain))
+    torch.testing.assert_close(actual, exact, atol=0.02, rtol=0)
