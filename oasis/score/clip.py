@@ -131,10 +131,10 @@ def _find_region(job: ClipJob) -> Region | None:
 def _decoded_clip(path: Path, matrix: int | None, mask: tuple[bool, ...] | None, by_opencv: bool) -> DecodedClip:
     """Open a clip restricted to the frames in `mask`, or with all frames if that is None."""
     untagged = None if matrix is None else MATRICES[matrix]
-    every = functools.partial(video.frame_arrays, path, untagged=untagged)
+    read_all = functools.partial(video.frame_arrays, path, untagged=untagged)
     if by_opencv:
-        every = functools.partial(opencv.read_frames, path)
-    return DecodedClip(every if mask is None else lambda: itertools.compress(every(), mask), path)
+        read_all = functools.partial(opencv.read_frames, path)
+    return DecodedClip(read_all if mask is None else lambda: itertools.compress(read_all(), mask), path)
 
 
 def _align_output(job: ClipJob, output: Path) -> "_AlignedClips":
@@ -237,8 +237,8 @@ class _AlignedClips:
         elif self.other == "output":
             self.alignment = "not checked: neither --gt nor --lq was given"
         else:
-            again = reference or (lambda: iter(other_clip.beginning))
-            inspection = measure_alignment(output, other, again, degraded=self.other == "lq")
+            read_reference = reference or (lambda: iter(other_clip.beginning))
+            inspection = measure_alignment(output, other, read_reference, degraded=self.other == "lq")
             inspection = replace(inspection, output=sizes[0], reference=sizes[1])
             self.alignment = str(inspection)
             if not (allowed.as_is or allowed.unregistered):
@@ -343,8 +343,8 @@ class _AlignedClips:
                 self._check_needs(registry.find(name))
                 if registry.find_custom(name):
                     custom_groups.append(MeterGroup((name,), custom_meter.make_meter(name, self.job.own, setting)))
-        ours = [name for name in self.job.measures if name not in values and not registry.find_custom(name)]
-        groups, errors = make_meters(ours, setting)
+        builtin_names = [name for name in self.job.measures if name not in values and not registry.find_custom(name)]
+        groups, errors = make_meters(builtin_names, setting)
         return groups + custom_groups, values | {name: _result_of_error(error) for name, error in errors.items()}
 
     def _measure_all(self) -> tuple[dict[str, Result], dict[str, HashingFrames]]:
@@ -363,7 +363,7 @@ class _AlignedClips:
             self._settle(sketching, self.clips[self.other])
             if self.fit != fit:
                 return self._measure_all()
-        for names, meter in _still_measuring(groups, values):
+        for names, meter in _without_failed(groups, values):
             with _errors_as_results(names, values):
                 values |= _limit_frame_values(meter.result())
         return values, hashed
@@ -376,13 +376,13 @@ class _AlignedClips:
         setting: Setting,
     ) -> None:
         """Pass every frame to all meters. A meter that raises an error is recorded in `failed` and gets no more."""
-        of_input = {names for names, _ in groups if registry.find(names[0]).needs == "input"}
+        lq_groups = {names for names, _ in groups if registry.find(names[0]).needs == "input"}
         progress = tqdm(total=setting.frames, desc=setting.clip, unit="frame", leave=False, delay=2, disable=None)
         with progress:
-            for output, gt, lq in self._frames_to_measure(clips, with_input=bool(of_input)):
-                for names, meter in _still_measuring(groups, failed):
+            for output, gt, lq in self._frames_to_measure(clips, with_input=bool(lq_groups)):
+                for names, meter in _without_failed(groups, failed):
                     with _errors_as_results(names, failed):
-                        meter.add(output, lq if names in of_input else gt)
+                        meter.add(output, lq if names in lq_groups else gt)
                 progress.update()
 
     def _frames_to_measure(
@@ -402,7 +402,7 @@ class _AlignedClips:
         return zip(outputs, gts, inputs, strict=False)  # a header's frame count may be wrong; checked later
 
 
-def _still_measuring(groups: Sequence[MeterGroup], failed: Mapping[str, Result]) -> list[MeterGroup]:
+def _without_failed(groups: Sequence[MeterGroup], failed: Mapping[str, Result]) -> list[MeterGroup]:
     return [group for group in groups if group.names[0] not in failed]
 
 

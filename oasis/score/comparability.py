@@ -130,7 +130,7 @@ def describe_difference(name: str, losses: Sequence[float], names: tuple[str, st
     return f"{name}: {names[mean < 0]} is better by {size}, on {clips_won} of {len(losses)} clips"
 
 
-_MEANINGS = {
+_FIELDS_THAT_MUST_MATCH = {
     "version": "the definition of the metric changed for",
     "reference_sha256": "the decoded ground truth differs for",
     "frames": "the number of scored frames differs for",
@@ -146,7 +146,7 @@ def _differences_of_rows(one: list[Score], two: list[Score]) -> Iterator[Reason]
         yield Reason(kind="different", text=f"the datasets are {' and '.join(sorted(datasets))}")
     yield from _only_in_one("clips", {row.clip for row in one}, {row.clip for row in two})
     yield from _only_in_one("metrics", {row.measure for row in one}, {row.measure for row in two})
-    yield from _differences_of_meaning([(left, right) for left, right in pairs if left.status == right.status == "ok"])
+    yield from _differences_of_fields([(left, right) for left, right in pairs if left.status == right.status == "ok"])
     yield from _missing_values(pairs)
 
 
@@ -157,8 +157,8 @@ def _only_in_one(what: str, first: set[str], second: set[str]) -> Iterator[Reaso
         yield Reason(kind=kind, text=f"{what} only in the first: {only_first}; only in the second: {only_second}")
 
 
-def _differences_of_meaning(measured: list[tuple[Score, Score]]) -> Iterator[Reason]:
-    for field, text in _MEANINGS.items():
+def _differences_of_fields(measured: list[tuple[Score, Score]]) -> Iterator[Reason]:
+    for field, text in _FIELDS_THAT_MUST_MATCH.items():
         label = "measure" if field == "version" else "clip"
         differing = {getattr(left, label) for left, right in measured if getattr(left, field) != getattr(right, field)}
         if differing:
@@ -183,7 +183,7 @@ def _differences_of_regions(one: ScoreTable, two: ScoreTable) -> Iterator[Reason
     parts: list[dict[str, Any]] = [part for part in recorded if isinstance(part, dict)]
     if len(parts) < 2:
         parts = [
-            {row.clip: _MOVES_NOTHING.sub("", row.align).strip(";") or "whole" for row in table.rows}
+            {row.clip: _NON_GEOMETRIC_PARTS.sub("", row.align).strip(";") or "whole" for row in table.rows}
             for table in (one, two)
         ]
     first, second = parts  # "none": scored without a reference, by an earlier version
@@ -198,7 +198,7 @@ def _differences_of_regions(one: ScoreTable, two: ScoreTable) -> Iterator[Reason
         )
 
 
-_MOVES_NOTHING = re.compile(r"(^|;)(none|matrix:[^;]*|as-is)")
+_NON_GEOMETRIC_PARTS = re.compile(r"(^|;)(none|matrix:[^;]*|as-is)")
 """Parts of a policy that leave pixels and frames where they are."""
 
 

@@ -46,11 +46,11 @@ class _Caller:
         if registry.find(self.name).needs_gt:
             arguments.append(self._tensor([known(frame) for frame in references]))
         with self.scope.entered():
-            answer = self.function(*arguments)
+            result = self.function(*arguments)
         try:
-            return float(answer.item() if hasattr(answer, "item") else answer)
+            return float(result.item() if hasattr(result, "item") else result)
         except (TypeError, ValueError, RuntimeError) as error:
-            what = f"tensor of shape {tuple(answer.shape)}" if hasattr(answer, "shape") else type(answer).__name__
+            what = f"tensor of shape {tuple(result.shape)}" if hasattr(result, "shape") else type(result).__name__
             raise UserError(f"{self.name} returned a {what}; it must return a single number") from error
 
     def _tensor(self, frames: Sequence[Frame]) -> Float32[Tensor, "t 3 h w"]:

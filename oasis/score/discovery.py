@@ -72,10 +72,10 @@ def _are_single_images(outputs: Path, gt: Path | None) -> bool:
     """Return whether each image is a separate clip, as in Set5 or in several methods' versions of one image."""
     if gt is not None and gt.is_file():
         return folders.is_image(gt) and outputs.is_dir() and len(clips.photographs_in_folder(outputs)) > 1
-    return _holds_images(outputs) and (gt is None or _holds_images(gt))
+    return _contains_images(outputs) and (gt is None or _contains_images(gt))
 
 
-def _holds_images(path: Path) -> bool:
+def _contains_images(path: Path) -> bool:
     """Return whether a folder, or the first one in it, holds single images, and not the frames of a clip."""
     inner = [entry for entry in folders.visible_entries(path) if entry.is_dir()] if path.is_dir() else []
     return any(len(clips.photographs_in_folder(folder)) > 1 for folder in [path, *inner][:2] if folder.is_dir())

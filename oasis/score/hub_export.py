@@ -56,18 +56,18 @@ def model_index(plan: Plan, means: list[MetricMean]) -> dict[str, Any]:
 
     Deviations from the standard protocol are added to the dataset's name, which the model page displays.
     """
-    unusual = []
+    deviations = []
     if plan.clips != "all":
-        unusual.append(f"{plan.clips} clips")
+        deviations.append(f"{plan.clips} clips")
     if plan.jobs[0].policy != "none":
-        unusual.append(f"aligned by {plan.jobs[0].policy}")
+        deviations.append(f"aligned by {plan.jobs[0].policy}")
     if plan.jobs[0].opencv:
-        unusual.append("read by OpenCV")
+        deviations.append("read by OpenCV")
     if plan.mean == "frames":
-        unusual.append("mean over all frames")
+        deviations.append("mean over all frames")
     result = {
         "task": {"type": "video-to-video", "name": "Video Super-Resolution"},
-        "dataset": {"type": _plain(plan.card.name), "name": ", ".join([plan.card.title, *unusual])},
+        "dataset": {"type": _slug(plan.card.name), "name": ", ".join([plan.card.title, *deviations])},
         "metrics": [_metric(mean) for mean in means],
     }
     return {"name": plan.method, "results": [result]}
@@ -99,14 +99,14 @@ def _write_contribution(plan: Plan, scores: Path, ranked: set[str], folder: Path
     path = _contributed_scores(folder, plan.method, plan.card.name)
     path.parent.mkdir(parents=True, exist_ok=True)
     tables.write_rows(path, Score, [row for row in rows if row.measure in ranked], fingerprint)
-    card = folder / LEADERBOARD / "methods" / f"{_plain(plan.method)}.yaml"
+    card = folder / LEADERBOARD / "methods" / f"{_slug(plan.method)}.yaml"
     if not card.exists():
         card.parent.mkdir(exist_ok=True)
         files.write_text(card, _method_card(plan.method))
 
 
 def _contributed_scores(folder: Path, method: str, dataset: str) -> Path:
-    return folder / LEADERBOARD / "results" / "others" / f"{_plain(method)}-{_plain(dataset)}.csv"
+    return folder / LEADERBOARD / "results" / "others" / f"{_slug(method)}-{_slug(dataset)}.csv"
 
 
 def _method_card(method: str) -> str:
@@ -128,6 +128,6 @@ def _may_write(path: Path) -> bool:
     return not path.exists() or (path.is_file() and path.read_bytes().startswith(_HEADER.encode()))
 
 
-def _plain(name: str) -> str:
+def _slug(name: str) -> str:
     """Return a name as part of a file's name, or of an identifier on Hugging Face."""
     return re.sub(r"[^A-Za-z0-9_.-]+", "-", name).strip("-.") or "unnamed"

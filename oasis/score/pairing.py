@@ -43,7 +43,7 @@ def pair_frames_by_name(output: Path, other: Path) -> list[PairedFrames]:
     if evenly_spaced and len(one) == len(two):
         return []
     if output_files and len(one) == 1:  # a single name does not show which of its numbers counts frames
-        one = _numbers_of_namesakes(output_files, other_files or {})
+        one = _numbers_by_same_name(output_files, other_files or {})
     return _best_pairings(one, two)
 
 
@@ -57,7 +57,7 @@ def _steps(files: Mapping[int, Path] | None) -> set[int]:
     return {1} if files is None else {after - before for before, after in itertools.pairwise(files)}
 
 
-def _numbers_of_namesakes(files: Mapping[int, Path], others: Mapping[int, Path]) -> list[int]:
+def _numbers_by_same_name(files: Mapping[int, Path], others: Mapping[int, Path]) -> list[int]:
     """Return for each file the frame number of its namesake in `others`, or a number that never pairs."""
     number_by_stem = {path.stem: number for number, path in others.items()}
     return [number_by_stem.get(path.stem, -2) for path in files.values()]
@@ -71,7 +71,7 @@ def _best_pairings(one: Sequence[int], two: Sequence[int]) -> list[PairedFrames]
     return [pairing for pairing in pairings if max_pairs and sum(pairing.output) == max_pairs]
 
 
-_MOMENT = re.compile(
+_TIMESTAMP = re.compile(
     r"(?<!\d)(19|20)\d\d([-_.]?)[01]\d\2[0-3]\d"
     r"(?:[-_ T.]*[0-2]\d([-_:.h]?)[0-5]\d(?:[-_:.m]?[0-5]\ds?)?(?:[-_.]\d{3,6})?)?(?!\d)"
 )
@@ -89,18 +89,18 @@ def pair_clips_by_name(names: Collection[str], others: Collection[str]) -> dict[
     def common_parts(name: str) -> tuple[str, ...]:
         return tuple(word for word in _words(name) if word in in_both_runs)
 
-    for read in (_without_time, _without_time_and_id, common_parts, _without_numbers):
-        if pairs := _pair_by_reading(names, others, read):
+    for key_of in (_without_time, _without_time_and_id, common_parts, _without_numbers):
+        if pairs := _pair_by_key(names, others, key_of):
             return pairs
     return {}
 
 
-def _pair_by_reading(
-    names: Collection[str], others: Collection[str], read: Callable[[str], tuple[str, ...]]
+def _pair_by_key(
+    names: Collection[str], others: Collection[str], key_of: Callable[[str], tuple[str, ...]]
 ) -> dict[str, str]:
     """Pair names with equal keys; empty unless keys are unique within each run and one run is fully paired."""
-    one = {read(name): name for name in names}
-    two = {read(name): name for name in others}
+    one = {key_of(name): name for name in names}
+    two = {key_of(name): name for name in others}
     shared = (one.keys() & two.keys()) - {()}
     if len(one) < len(names) or len(two) < len(others) or len(shared) < min(len(one), len(two)):
         return {}
@@ -108,7 +108,7 @@ def _pair_by_reading(
 
 
 def _without_time(name: str) -> tuple[str, ...]:
-    return _words(_MOMENT.sub(" ", name))
+    return _words(_TIMESTAMP.sub(" ", name))
 
 
 def _without_time_and_id(name: str) -> tuple[str, ...]:

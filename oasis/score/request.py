@@ -264,10 +264,10 @@ def _job_of_clip(
 
 
 def _caveats(request: ScoreRequest, outputs: Mapping[str, Path]) -> Iterator[str]:
-    halved = None if request.opencv else next(filter(has_coarse_chroma, outputs.values()), None)
-    if halved:
+    video = None if request.opencv else next(filter(has_coarse_chroma, outputs.values()), None)
+    if video:
         yield (
-            f"{halved}: its chroma is subsampled, so scripts that decode it with OpenCV, as most published ones do, "
+            f"{video}: its chroma is subsampled, so scripts that decode it with OpenCV, as most published ones do, "
             "get slightly different colours and scores; use --opencv to match them"
         )
 

@@ -124,8 +124,8 @@ def plan_with_folders(requests: Sequence[ScoreRequest], out: Path | None, *, cla
         return [(plan, out / plan.method if len(plans) > 1 else out) for plan in plans]
     folders = []
     for plan, request in planned:
-        made_of = [request.outputs, request.gt or request.dataset or ""]
-        folders.append(default_folder(f"score-{plan.method}-{plan.card.name}", made_of, claim=claim))
+        sources = [request.outputs, request.gt or request.dataset or ""]
+        folders.append(default_folder(f"score-{plan.method}-{plan.card.name}", sources, claim=claim))
     return list(zip(plans, folders, strict=True))
 
 
@@ -156,13 +156,13 @@ def _is_gt(plan: Plan) -> bool:
 def _distinct_names(planned: Sequence[tuple[Plan, ScoreRequest]]) -> list[str]:
     """Return unique method names; duplicates, as of a/out and b/out, are prefixed with their parent folders."""
     names = [plan.method for plan, _ in planned]
-    above = [list(request.outputs.resolve().parent.parts[1:]) for _, request in planned]
-    while twice := [number for number, name in enumerate(names) if names.count(name) > 1]:
-        for number in twice:
-            if not above[number]:
+    parents = [list(request.outputs.resolve().parent.parts[1:]) for _, request in planned]
+    while duplicates := [number for number, name in enumerate(names) if names.count(name) > 1]:
+        for number in duplicates:
+            if not parents[number]:
                 outputs = planned[number][1].outputs
                 raise UserError(f"{outputs}: two methods would have the same name; pass each method only once")
-            names[number] = f"{above[number].pop()}-{names[number]}"
+            names[number] = f"{parents[number].pop()}-{names[number]}"
     return names
 
 

@@ -230,7 +230,7 @@ def plan_leads(claimed: Mapping[str, float], pilots: Sequence[Comparison] = ()) 
 
 def _plan_of_good_upscalers(metric: str, lead: float) -> LeadPlan:
     known = records.parse_file(SPREADS_FILE, lambda file: file.value)
-    name = next((name for name in sorted(known, key=len, reverse=True) if _is_called(metric, name)), None)
+    name = next((name for name in sorted(known, key=len, reverse=True) if _matches_name(metric, name)), None)
     if name is None:
         raise UserError(
             f"--lead: the variance of {metric} between clips is unknown; use one of {', '.join(known)}, or pass the "
@@ -239,7 +239,7 @@ def _plan_of_good_upscalers(metric: str, lead: float) -> LeadPlan:
     return _plan(metric, lead, known[name], "unrelated good upscalers")
 
 
-def _is_called(metric: str, name: str) -> bool:
+def _matches_name(metric: str, name: str) -> bool:
     """Return whether a name is that of a metric's family, or of the metric without its suffixes."""
     return metric == name or metric.startswith((f"{name}@", f"{name}-"))
 

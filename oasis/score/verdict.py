@@ -240,12 +240,12 @@ def compare_score_files(
 
     losses = {} if comparability.summarize(reasons) == "different" else _losses_to_test(tables, against)
     rerun_losses = comparability.losses_by_clip(*reruns) if reruns else {}
-    stand_ins = _stand_ins(losses, margins, against)
+    untested = _untested_metrics(losses, margins, against)
     verdicts, others = [], []
     for name, by_clip in losses.items():
         margin = margin_of(name, margins)
         observed = prompts.mean_by_prompt(by_clip, prompt_by_clip)
-        if margin is None or name in stand_ins:
+        if margin is None or name in untested:
             others.append(comparability.describe_difference(name, tuple(observed.values()), names))
         elif name in rerun_losses:  # a significant difference between reruns widens the margin
             noise = _significant_difference(prompts.mean_by_prompt(rerun_losses[name], prompt_by_clip))
@@ -298,7 +298,7 @@ def _losses_to_test(tables: TwoTables, against: Against) -> Losses:
     return {name: by_clip for name, by_clip in losses.items() if registry.find(name).most == math.inf} or losses
 
 
-def _stand_ins(losses: Losses, margins: Mapping[str, float], against: Against) -> set[str]:
+def _untested_metrics(losses: Losses, margins: Mapping[str, float], against: Against) -> set[str]:
     """Return the metrics that are not tested if LPIPS is available: SSIM is uninformative on random detail."""
     requested = {"ssim", "ssim@y"} & margins.keys()
     return {"ssim@y"} if against != "truth" and "lpips@alex" in losses and not requested else set()

@@ -83,10 +83,10 @@ def mismatches(inspection: Inspection, policy: Policy) -> list[str]:
     problems = list(_mismatches_of_size(inspection, policy))
     if policy.as_is:
         return problems
-    if inspection.where and (problems or _is_misplaced(inspection, policy)):
+    if inspection.where and (problems or _has_spatial_mismatch(inspection, policy)):
         problems.append(inspection.where)
     problems += _mismatches_in_time(inspection, policy)
-    if inspection.colour and _is_discoloured(inspection.colour, _limits(inspection)):
+    if inspection.colour and _has_colour_mismatch(inspection.colour, _limits(inspection)):
         problems.append(str(inspection.colour))
     return problems
 
@@ -108,8 +108,8 @@ def _mismatches_in_time(inspection: Inspection, policy: Policy) -> Iterator[str]
     start = policy.frames.start if policy.frames else 0
     compared = _compared_outputs(policy, inspection.output.frames)
     if inspection.runs:
-        off = (run for run in inspection.runs if run.lag != start)
-        if any(min(run.last + 1, compared.stop) - max(run.first, compared.start) > 1 for run in off):
+        out_of_sync = (run for run in inspection.runs if run.lag != start)
+        if any(min(run.last + 1, compared.stop) - max(run.first, compared.start) > 1 for run in out_of_sync):
             yield f"{inspection.jumps}, so the frames do not correspond (one was repeated or dropped)"
     elif inspection.lag not in (None, start):
         yield f"output frame i shows reference frame i{inspection.lag:+d}"
@@ -163,8 +163,8 @@ def _resolve_common(policy: Policy, inspection: Inspection) -> Policy:
     placement, output, reference = inspection.placement, inspection.output, inspection.reference
     if exact.crop or exact.shift or exact.resize or placement is None or not inspection.registered:
         return exact
-    x = _whole_pixels(placement.x, reference.width - output.width, inspection)
-    y = _whole_pixels(placement.y, reference.height - output.height, inspection)
+    x = _round_offset(placement.x, reference.width - output.width, inspection)
+    y = _round_offset(placement.y, reference.height - output.height, inspection)
     whole = (x, y, output.width, output.height) == (0, 0, reference.width, reference.height)
     return exact if whole else replace(exact, shift=Shift(x=x, y=y))
 
@@ -181,7 +181,7 @@ def _limits(inspection: Inspection) -> Limits:
     return DEGRADED if inspection.degraded else EXACT
 
 
-def _is_misplaced(inspection: Inspection, policy: Policy) -> bool:
+def _has_spatial_mismatch(inspection: Inspection, policy: Policy) -> bool:
     placement = inspection.placement
     limits = _limits(inspection)
     if placement is None:
@@ -194,18 +194,18 @@ def _is_misplaced(inspection: Inspection, policy: Policy) -> bool:
     # Deviations within three standard errors do not count. The error of a slope is about twice as large, and that is
     # doubled because a network's distortions are correlated between regions.
     noise = 3 * placement.scatter / math.sqrt(placement.matched)
-    largest = limits.shift * max(1, MIN_SIDE_FOR_DRIFT / min(output.height, output.width))
+    max_shift = limits.shift * max(1, MIN_SIDE_FOR_DRIFT / min(output.height, output.width))
     distance = max(abs(placement.x - crop.left - shift.x), abs(placement.y - crop.top - shift.y))
     drift = max(abs(placement.drift_x), abs(placement.drift_y))
-    return distance > max(largest, noise) or drift > max(limits.drift, 4 * noise)
+    return distance > max(max_shift, noise) or drift > max(limits.drift, 4 * noise)
 
 
-def _is_discoloured(fit: ColourFit, limits: Limits) -> bool:
-    strong = any(not 1 / limits.gain <= gain <= limits.gain for gain in fit.gain)
-    return fit.mistake is not None or strong or any(abs(offset) > limits.offset for offset in fit.offset)
+def _has_colour_mismatch(fit: ColourFit, limits: Limits) -> bool:
+    has_wrong_gain = any(not 1 / limits.gain <= gain <= limits.gain for gain in fit.gain)
+    return fit.mistake is not None or has_wrong_gain or any(abs(offset) > limits.offset for offset in fit.offset)
 
 
-def _whole_pixels(measured: float, slack: int, inspection: Inspection) -> int:
+def _round_offset(measured: float, slack: int, inspection: Inspection) -> int:
     """Round a measured offset to an integer number of pixels.
 
     Against an LQ reference, it snaps to a nearby typical crop position (start, centre or end).

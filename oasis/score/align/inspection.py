@@ -199,12 +199,12 @@ def _find_runs(best: _Registration, degraded: bool) -> tuple[_Registration, list
 
     In a panning shot, delayed frames look like a spatial shift. In that case the shift is reset to zero.
     """
-    here, usual = best.placement, best.usual[0]
-    result = lag.find_runs(best.output, best.reference, here or usual, degraded=degraded)
-    if len(result.runs) > 1 and here and _same_size(best.output.size, best.reference.size):
+    placement, usual = best.placement, best.usual[0]
+    result = lag.find_runs(best.output, best.reference, placement or usual, degraded=degraded)
+    if len(result.runs) > 1 and placement and _same_size(best.output.size, best.reference.size):
         other = lag.find_runs(best.output, best.reference, usual, degraded=degraded)
         if len(other.runs) > 1 and other.error <= _SAME_ERROR * result.error:
-            return replace(best, placement=replace(here, x=0.0, y=0.0, drift_x=0.0, drift_y=0.0)), other.runs
+            return replace(best, placement=replace(placement, x=0.0, y=0.0, drift_x=0.0, drift_y=0.0)), other.runs
     return best, result.runs
 
 
@@ -230,8 +230,8 @@ def _find_move(best: _Registration, degraded: bool) -> Move | None:
     spreads = [sum(float(((side - side.mean(0)) ** 2).sum()) for side in part) for part in parts]
     spread, (before, after) = min(zip(spreads, parts, strict=True), key=lambda item: item[0])
     x, y = (np.median(after, axis=0) - np.median(before, axis=0)).tolist()
-    one = min(len(before), len(after)) == 1 < len(numbers) - 2
-    if one or math.hypot(x, y) <= max(_MAX_MOVE[degraded], 4 * math.sqrt(spread / len(numbers))):
+    is_single_frame = min(len(before), len(after)) == 1 < len(numbers) - 2
+    if is_single_frame or math.hypot(x, y) <= max(_MAX_MOVE[degraded], 4 * math.sqrt(spread / len(numbers))):
         return None
     return Move(numbers[len(before)], x, y)
 

@@ -16,11 +16,11 @@ MIN_SIDE_FOR_DRIFT = 192
 """Minimum side length for measuring in three regions; a shorter side has a single region, and no drift."""
 LARGEST_SCATTER = 0.5
 """Scatter, in pixels, at which an image counts as distorted and cannot be registered."""
-_SMALLEST_SIDE = 32  # the smallest side that can be registered
+_MIN_SIDE = 32  # the smallest side that can be registered
 _COARSE_SIDE = 320  # the longer side of the reduced frames in which the first search takes place
-_LARGEST_REGION = 256  # the longest side of a region, so that cost does not grow with resolution
-_FOLLOWED_REGION = 128  # the same limit when every frame is inspected
-_FOLLOWED_REACH = 8  # pixels around such a region
+_MAX_REGION = 256  # the longest side of a region, so that cost does not grow with resolution
+_TRACKED_REGION = 128  # the same limit when every frame is inspected
+_TRACKED_MARGIN = 8  # pixels around such a region
 _SIGMAS = (4.0, 1.5)  # sigmas of the Gaussian filter, in pixels: wide to find a region, narrow to measure its shift
 _MIN_TEXTURE = 0.05  # least mean squared slope of a region along its flattest direction, in grey levels per pixel
 _MIN_CORRELATION = 0.5  # minimum correlation coefficient for a region to match
@@ -63,7 +63,7 @@ def register(outputs: Sequence[UInt8[ndarray, "h w"]], references: Sequence[UInt
     frames; shift and drift are a Theil-Sen fit through the regions.
     """
     height, width = outputs[0].shape
-    if min(height, width, *references[0].shape) < _SMALLEST_SIDE:
+    if min(height, width, *references[0].shape) < _MIN_SIDE:
         return None
     start = _coarse_shift(outputs, references)
     spans = list(itertools.product(_region_spans(height), _region_spans(width)))
@@ -95,7 +95,7 @@ def track_placement(
     Much cheaper than `register`: it searches only for the centres of up to five regions, near their expected positions.
     """
     height, width = outputs[0].shape
-    down, across = _region_spans(height, _FOLLOWED_REGION), _region_spans(width, _FOLLOWED_REGION)
+    down, across = _region_spans(height, _TRACKED_REGION), _region_spans(width, _TRACKED_REGION)
     spans = [(rows, columns) for i, rows in enumerate(down) for j, columns in enumerate(across) if (i + j) % 2 == 0]
     pairs = zip(outputs, references, strict=True)
     shifts = np.array(
@@ -118,13 +118,13 @@ def _deviation(
     offsets, drifts = (placement.y, placement.x), (placement.drift_y, placement.drift_x)
     for region, side, offset, drift in zip(span, output.shape, offsets, drifts, strict=True):
         start = region.start + offset + drift * ((region.start + region.stop) / side - 1)
-        corners.append(max(0, math.floor(start) - _FOLLOWED_REACH))
+        corners.append(max(0, math.floor(start) - _TRACKED_MARGIN))
         expected.append(start - corners[-1])
     near = tuple(
-        slice(corner, corner + region.stop - region.start + 2 * _FOLLOWED_REACH + 1)
+        slice(corner, corner + region.stop - region.start + 2 * _TRACKED_MARGIN + 1)
         for corner, region in zip(corners, span, strict=True)
     )
-    if min(reference[near].shape) < _SMALLEST_SIDE // 2:
+    if min(reference[near].shape) < _MIN_SIDE // 2:
         return np.nan, np.nan
     shift = np.array(expected[::-1])
     if patch.find(_smooth(reference[near], _SIGMAS[-1]), (0, 0), shift) < _MIN_CORRELATION:
@@ -176,7 +176,7 @@ def _smooth(luma: UInt8[ndarray, "h w"], sigma: float) -> Float32[ndarray, "h w"
     return pixels.filter_rows_and_columns(padded, pixels.gaussian_weights(sigma, reach))
 
 
-def _region_spans(side: int, largest: int = _LARGEST_REGION) -> list[slice]:
+def _region_spans(side: int, max_length: int = _MAX_REGION) -> list[slice]:
     """Return a span at the centre of each third of a side, avoiding the borders, where networks are weak.
 
     A short side is one span.
@@ -185,7 +185,7 @@ def _region_spans(side: int, largest: int = _LARGEST_REGION) -> list[slice]:
         return [slice(0, side)]
     border = side // 24
     third = (side - 2 * border) // 3
-    length = min(third, largest)
+    length = min(third, max_length)
     return [slice(start, start + length) for start in (border + third * i + (third - length) // 2 for i in range(3))]
 
 
@@ -203,15 +203,15 @@ def _locate_regions(
     scales = [(_smooth(output, sigma), _smooth(reference, sigma)) for sigma in _SIGMAS]
     regions = np.full((len(spans), 5), np.nan)
     for region, (rows, columns) in zip(regions, spans, strict=True):
-        patches = [(_Patch(smooth[rows, columns]), within) for smooth, within in scales]
+        patches = [(_Patch(smooth[rows, columns]), smooth_reference) for smooth, smooth_reference in scales]
         if any(patch.flat for patch, _ in patches):
             continue
         shift = np.array(start)
-        for patch, within in patches:
-            likeness = patch.find(within, (columns.start, rows.start), shift)
+        for patch, smooth_reference in patches:
+            correlation = patch.find(smooth_reference, (columns.start, rows.start), shift)
         column, row = patch.centre
         u, v = (2 * (columns.start + column) + 1) / width - 1, (2 * (rows.start + row) + 1) / height - 1
-        region[:] = (u, v, *shift, likeness)
+        region[:] = (u, v, *shift, correlation)
     return regions
 
 
@@ -235,21 +235,21 @@ class _Patch:
 
     def find(self, reference: Float32[ndarray, "y x"], corner: tuple[int, int], shift: Float[ndarray, "2"]) -> float:
         """Refine `shift` in place to the patch's position in the reference, and return the final correlation."""
-        likeness = 0.0
+        correlation = 0.0
         for _ in range(_MAX_STEPS):
             crop = _interpolated_crop(reference, shift + corner, self.pixels.shape)
             crop -= crop.mean()
             norm = float(np.linalg.norm(crop))
             if norm < 1e-3 * self.norm:
                 return 0.0
-            likeness = float(np.vdot(self.pixels, crop)) / (self.norm * norm)
+            correlation = float(np.vdot(self.pixels, crop)) / (self.norm * norm)
             # Differences in contrast do not count: both patches get the same norm.
             error = self.pixels - crop * (self.norm / norm)
             step = np.linalg.solve(self.hessian, [np.vdot(slope, error) for slope in self.slopes])
             shift += np.clip(step, -4, 4)
             if np.abs(step).max() < 0.01:
                 break
-        return likeness
+        return correlation
 
 
 def _interpolated_crop(

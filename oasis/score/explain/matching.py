@@ -158,13 +158,13 @@ def search(readings: Sequence[Reading], reported: Sequence[ReportedValue]) -> Fi
     table = _table(readings, in_order)
     targets, units = (np.array([getattr(value, name) for value in in_order]) for name in ("value", "unit"))
     tolerance = np.array([_ROUNDING[value.family] for value in in_order])
-    off = np.abs(table.values - targets)
-    fits = (off <= units / 2 + tolerance).all(axis=1)
+    errors = np.abs(table.values - targets)
+    fits = (errors <= units / 2 + tolerance).all(axis=1)
     # A last digit that was truncated, or averaged from rounded per-clip values, costs one point.
-    nearly = (off <= 1.5 * units).all(axis=1) & ~fits
+    nearly = (errors <= 1.5 * units).all(axis=1) & ~fits
     costs = table.costs + nearly
     matches = np.flatnonzero((fits | nearly) & (costs <= MAX_COST))
-    matches = matches[np.lexsort(((off / units).sum(axis=1)[matches], costs[matches]))]
+    matches = matches[np.lexsort(((errors / units).sum(axis=1)[matches], costs[matches]))]
 
     def describe(row: int) -> Candidate:
         number, border = divmod(int(table.rows[row]), len(BORDERS))
@@ -181,7 +181,7 @@ def search(readings: Sequence[Reading], reported: Sequence[ReportedValue]) -> Fi
 
     usual = table.values[table.costs <= max(1, int(table.costs.min()))]
     # Distances are relative to the spread of the usual candidates.
-    distance = (off / np.maximum(usual.std(axis=0), 1e-3)).mean(axis=1) + 0.1 * table.costs
+    distance = (errors / np.maximum(usual.std(axis=0), 1e-3)).mean(axis=1) + 0.1 * table.costs
     rate = _false_match_rate(table, in_order, units, tolerance, int(costs[matches[0]])) if len(matches) else 1.0
     return Finding(
         reported=in_order,
@@ -243,17 +243,17 @@ def _means_by_clip(
     """Return a protocol's mean for each clip, and the overall mean under ""; None if a clip is too short."""
     by_clip, lengths = {}, []
     for clip in clips:
-        scores = _scores_that_count(clip, name, frames, mean)
+        scores = _selected_scores(clip, name, frames, mean)
         if scores is None:
             return None
         lengths.append(len(scores))
         is_pooled = mean == "pooled" and name.startswith("psnr@")
         by_clip[clip.clip] = pool_psnr(scores) if is_pooled else scores.mean(axis=0)
-    every = np.stack(list(by_clip.values()))
-    return by_clip | {"": np.average(every, axis=0, weights=lengths if mean == "frames" else None)}
+    all_means = np.stack(list(by_clip.values()))
+    return by_clip | {"": np.average(all_means, axis=0, weights=lengths if mean == "frames" else None)}
 
 
-def _scores_that_count(clip: TriedClip, name: str, frames: str, mean: str) -> Float64[ndarray, "frames borders"] | None:
+def _selected_scores(clip: TriedClip, name: str, frames: str, mean: str) -> Float64[ndarray, "frames borders"] | None:
     scores = clip.scores.get(name, np.full((clip.frames, len(BORDERS)), np.nan))
     if name.endswith("@tecogan"):  # which has its own rules for frames and their mean
         return scores * np.nan if frames or mean == "pooled" else scores

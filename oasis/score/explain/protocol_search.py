@@ -61,8 +61,8 @@ class Outcome:
     @property
     def explained(self) -> bool:
         """Whether a protocol gives all reported values."""
-        quick = self.finding is None or self.finding.explained or bool(self.by_ffmpeg)
-        return quick and all(other.fits for other in self.others)
+        is_pixel_explained = self.finding is None or self.finding.explained or bool(self.by_ffmpeg)
+        return is_pixel_explained and all(other.fits for other in self.others)
 
 
 def find_protocol(plan: Plan, reported: Sequence[ReportedValue], workers: int) -> Outcome:
@@ -70,18 +70,18 @@ def find_protocol(plan: Plan, reported: Sequence[ReportedValue], workers: int) -
 
     Raises ValueError if clips are missing or cannot be compared.
     """
-    quick = [value for value in reported if value.family in matching.PROTOCOLS]
-    slow = [value for value in reported if value not in quick]
-    plan = _needed_clips(plan, reported, needs_gt=bool(quick))
-    if not quick:
+    pixel_values = [value for value in reported if value.family in matching.PROTOCOLS]
+    slow = [value for value in reported if value not in pixel_values]
+    plan = _needed_clips(plan, reported, needs_gt=bool(pixel_values))
+    if not pixel_values:
         return Outcome(finding=None, others=_match_slow_metrics(plan, slow, None, workers), readings=())
-    finding, readings, rejection = _search_readings(plan, quick, workers)
+    finding, readings, rejection = _search_readings(plan, pixel_values, workers)
     return Outcome(
         finding=finding,
         others=_match_slow_metrics(plan, slow, finding.best, workers),
         readings=readings,
         rejection=rejection,
-        by_ffmpeg=() if finding.explained else by_ffmpeg.find_parts(plan, quick),
+        by_ffmpeg=() if finding.explained else by_ffmpeg.find_parts(plan, pixel_values),
     )
 
 
@@ -115,11 +115,11 @@ def _needed_clips(plan: Plan, reported: Sequence[ReportedValue], *, needs_gt: bo
     jobs = tuple(job for job in plan.jobs if "" in requested or job.clip in requested)
     if needs_gt and not jobs[0].has_reference:
         raise UserError("--printed: PSNR and SSIM need the ground truth; run: oasis score OUTPUTS GT --printed VALUES")
-    lacking = {
+    missing = {
         "output": [job.clip for job in jobs if job.output is None],
         "ground truth": [job.clip for job in jobs if job.has_reference and not job.reference and not job.rendered],
     }
-    for what, names in lacking.items():
+    for what, names in missing.items():
         if names:
             raise UserError(
                 f"--printed: a mean needs all clips, but there is no {what} for {', '.join(names)}; pass per-clip "
@@ -226,17 +226,17 @@ def describe_input(plan: Plan) -> str:
     gt, lq = (next(iter(video.frame_arrays(path))) for path in (job.reference, job.lq))
     if gt.shape[:2] != (recipes.SCALE * lq.shape[0], recipes.SCALE * lq.shape[1]):
         return f"the input ({lq.shape[1]}x{lq.shape[0]}) is not a quarter of the size of the ground truth"
-    off = {
+    errors = {
         name: float(np.abs(make(gt).astype(int) - lq).mean())
         for name, make in recipes.FIXED.items()
         if name not in ("bi", "bd")
     }
-    name = min(off, key=off.__getitem__)
-    others = ", ".join(other for other in off if other != name)
-    if off[name] < 0.01:
+    name = min(errors, key=errors.__getitem__)
+    others = ", ".join(other for other in errors if other != name)
+    if errors[name] < 0.01:
         caveat = f"papers that use another degradation ({others}) report different numbers"
         return f"the input was generated with {name}; {caveat}"
     return (
-        f"the input matches no noise-free recipe of `oasis degrade` (the closest is {name}, off by {off[name]:.2g} "
+        f"the input matches no noise-free recipe of `oasis degrade` (the closest is {name}, off by {errors[name]:.2g} "
         "grey levels); a paper's numbers hold only for its own input"
     )

@@ -164,7 +164,7 @@ def _read_table(path: Path, clips: Sequence[str], method: str, dataset: str) -> 
         return
     known = {clip.casefold() for clip in clips}
     if dataset.casefold() not in known:
-        rows = _part_of_test_set(path, rows, dataset, known)
+        rows = _columns_of_dataset(path, rows, dataset, known)
     top = next((index for index, row in enumerate(rows) if _is_header(row, known)), None)
     if top is None and any(map(MEANS.fullmatch, rows[0][1:])):
         top = 0
@@ -185,7 +185,7 @@ def _words(text: str) -> list[str]:
     return re.findall(r"[^\W_]+", text.casefold())
 
 
-def _part_of_test_set(path: Path, rows: list[list[str]], dataset: str, clips: Collection[str]) -> list[list[str]]:
+def _columns_of_dataset(path: Path, rows: list[list[str]], dataset: str, clips: Collection[str]) -> list[list[str]]:
     """Keep only the first column and those under the test set's name, or all if the first row does not name it.
 
     The name heads either a column of means, or the first of several columns that the next row labels.

@@ -45,8 +45,8 @@ def compare_tables(mine: Path, theirs: Path) -> tuple[bool, list[str]]:
             continue
         best = min(results, key=lambda metric: results[metric].distance)
         agree &= results[best].equal
-        called = name if name.casefold() == best.casefold() else f"{name} against our {best}"
-        lines += [f"{called}: {text}" for text in results[best].texts]
+        label = name if name.casefold() == best.casefold() else f"{name} against our {best}"
+        lines += [f"{label}: {text}" for text in results[best].texts]
     if not lines:
         listed = f"{', '.join(ours) or 'none'}, but {theirs} has {', '.join(others) or 'none'}"
         raise UserError(f"{mine} has the metrics {listed}; the tables need a metric in common")
@@ -193,37 +193,37 @@ def _difference_of_clips(pairs: Mapping[str, tuple[Value, Value]]) -> str:
     ours, theirs = ({clip: pair[side] for clip, pair in differing.items()} for side in range(2))
     if reason := _same_under_other_names(ours, theirs) or _constant([*pairs.values()]):
         return reason
-    off = {clip: two.number - one.number for clip, (one, two) in differing.items()}
-    worst = sorted(off, key=lambda clip: -abs(off[clip]))
-    same = f"; the other {len(pairs) - len(off)} agree" if len(off) < len(pairs) else ""
-    listed = ", ".join(f"{clip} {off[clip]:+.4g}" for clip in worst[:8])
-    more = f" and {len(off) - 8} more" if len(off) > 8 else ""
-    return f"{len(off)} of {len(pairs)} clips differ (theirs minus ours): {listed}{more}{same}"
+    differences = {clip: two.number - one.number for clip, (one, two) in differing.items()}
+    worst = sorted(differences, key=lambda clip: -abs(differences[clip]))
+    same = f"; the other {len(pairs) - len(differences)} agree" if len(differences) < len(pairs) else ""
+    listed = ", ".join(f"{clip} {differences[clip]:+.4g}" for clip in worst[:8])
+    more = f" and {len(differences) - 8} more" if len(differences) > 8 else ""
+    return f"{len(differences)} of {len(pairs)} clips differ (theirs minus ours): {listed}{more}{same}"
 
 
 def _difference_of_frames(
     ours: dict[int, Value], theirs: dict[int, Value], shared: Sequence[int], distance: float
 ) -> str:
     """Describe how two series differ, or return "" if they agree."""
-    straight = _matches(ours, theirs, 0)
-    if straight == len(ours) == len(theirs):
+    unshifted = _matches(ours, theirs, 0)
+    if unshifted == len(ours) == len(theirs):
         return ""
-    as_texts = dict(enumerate(ours[n] for n in sorted(ours, key=str)))
-    if len(ours) == len(theirs) == _matches(as_texts, theirs, 0):
+    alphabetical = dict(enumerate(ours[n] for n in sorted(ours, key=str)))
+    if len(ours) == len(theirs) == _matches(alphabetical, theirs, 0):
         return "their frames are sorted alphabetically (1, 10, 11, 2); the file names need leading zeros"
     offset = max(range(-MAX_OFFSET, MAX_OFFSET + 1), key=lambda by: (_matches(ours, theirs, by), -abs(by)))
     count = _matches(ours, theirs, offset)
-    if offset and count > max(straight, 0.8 * min(len(ours), len(theirs)) - abs(offset)):
+    if offset and count > max(unshifted, 0.8 * min(len(ours), len(theirs)) - abs(offset)):
         first = max(0, -offset)
         return f"their frame {first} is our frame {first + offset}, and so on: with this offset {count} frames agree"
-    if 2 * straight >= len(theirs):
+    if 2 * unshifted >= len(theirs):
         wrong = [n for n in shared if not _same(ours[n], theirs[n])]
         missing = sorted(ours.keys() ^ theirs.keys())
         parts = [f"frames {_ranges(wrong)} differ"] if wrong else []
         parts += [f"only one table has frames {_ranges(missing)}"] if missing else []
-        return f"{'; '.join(parts)}; the other {straight} agree"
+        return f"{'; '.join(parts)}; the other {unshifted} agree"
     return _constant([(ours[n], theirs[n]) for n in shared]) or (
-        f"{len(theirs) - straight} of {len(theirs)} frames differ, on average by {distance:.4g}"
+        f"{len(theirs) - unshifted} of {len(theirs)} frames differ, on average by {distance:.4g}"
     )
 
 
@@ -231,10 +231,10 @@ def _constant(pairs: Sequence[tuple[Value, Value]]) -> str:
     """Describe a constant offset or factor between all pairs, or return "" if there is none."""
     if len(pairs) < 2:
         return ""
-    off = [two.number - one.number for one, two in pairs]
-    mean = statistics.fmean(off)
+    differences = [two.number - one.number for one, two in pairs]
+    mean = statistics.fmean(differences)
     tolerance = max(max(one.unit, two.unit) for one, two in pairs) * 1.01
-    if max(abs(offset - mean) for offset in off) <= tolerance:
+    if max(abs(offset - mean) for offset in differences) <= tolerance:
         ranges = abs(abs(mean) - LIMITED_TO_FULL) <= tolerance
         why = ", because one used limited-range luma and the other full-range luma" if ranges else ""
         return f"all values differ by {mean:+.4g}{why}"

@@ -100,8 +100,8 @@ def unpack(archive: Path) -> Path:
         shutil.unpack_archive(archive, folder, "zip")
     else:
         shutil.unpack_archive(archive, folder, filter="data")
-    inside = list(folder.iterdir())
-    return inside[0] if len(inside) == 1 else folder
+    entries = list(folder.iterdir())
+    return entries[0] if len(entries) == 1 else folder
 
 
 def save_convolutions(pickled: IO[bytes], numbers: Sequence[int], path: Path) -> None:

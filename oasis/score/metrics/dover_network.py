@@ -105,11 +105,11 @@ class FragmentAttention(ShiftedWindowAttention3d):
             moved = torch.roll(tensor, [-step for step in shift], (0, 1, 2))
             return rearrange(moved, "(t a) (h b) (w c) d -> (t h w) (a b c) d", a=a, b=b, c=c)
 
-        x = self._attended(windows(x), windows(fragment_positions((t, h, w), window, shift).to(x)))
+        x = self._attend(windows(x), windows(fragment_positions((t, h, w), window, shift).to(x)))
         x = rearrange(x, "(t h w) (a b c) d -> (t a) (h b) (w c) d", a=a, b=b, c=c, t=t // a, h=h // b)
         return torch.roll(x, shift, (0, 1, 2))[:length, :height, :width]
 
-    def _attended(self, x: Float[Tensor, "w n c"], position: Float[Tensor, "w n 3"]) -> Float[Tensor, "w n c"]:
+    def _attend(self, x: Float[Tensor, "w n c"], position: Float[Tensor, "w n 3"]) -> Float[Tensor, "w n c"]:
         q, k, v = rearrange(self.qkv(x), "w n (qkv heads d) -> qkv w heads n d", qkv=3, heads=self.num_heads)
         # The official code uses the first rows of the full index even if the window was shrunk to a small feature map.
         index = self.relative_position_index[: x.shape[1], : x.shape[1]]

@@ -125,12 +125,12 @@ def _load_lpips(net: str, path: Path, device: str) -> nn.Module:
     # The package's own loader for its linear layers fails from torch 2.16 on.
     network.load_state_dict(load_tensors(Path(lpips.__file__).parent / f"weights/v0.1/{net}.pth"), strict=False)
     with naming_wrong_file(path, "LPIPS's backbone"):
-        fill_network(network.net, _trunk_tensors(path, network.net))
+        fill_network(network.net, _backbone_tensors(path, network.net))
     return network.eval().requires_grad_(False).to(device)
 
 
 @functools.cache
-def _load_dists(path: Path, trunk: Path, device: str) -> nn.Module:
+def _load_dists(path: Path, backbone: Path, device: str) -> nn.Module:
     architecture = pyiqa_class("DISTS")
     with without_trunk_downloads():
         network = architecture(pretrained=False)
@@ -139,11 +139,11 @@ def _load_dists(path: Path, trunk: Path, device: str) -> nn.Module:
         parameters = load_tensors(path)
         if set(parameters) != {"alpha", "beta"}:
             raise UserError(f"it contains {', '.join(parameters)} instead of alpha and beta")
-    with naming_wrong_file(trunk, "DISTS's backbone"):
-        return fill_network(network, state | parameters | _trunk_tensors(trunk, network)).to(device)
+    with naming_wrong_file(backbone, "DISTS's backbone"):
+        return fill_network(network, state | parameters | _backbone_tensors(backbone, network)).to(device)
 
 
-def _trunk_tensors(path: Path, network: nn.Module) -> dict[str, Tensor]:
+def _backbone_tensors(path: Path, network: nn.Module) -> dict[str, Tensor]:
     """Load torchvision's backbone tensors under `network`'s names, such as slice2.5 for features.5."""
     stored = load_tensors(path)
     missing = [name for name, value in network.state_dict().items() if value.is_meta]

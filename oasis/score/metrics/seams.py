@@ -129,7 +129,7 @@ def _likely_distances(scores: Float[ndarray, " n"], min_distance: int) -> list[i
     if len(distances) <= MAX_DISTANCES:
         return distances.tolist()
     clear = np.where(scores > CLEAR / 2, scores, 0)
-    likeness = signal.correlate(clear, clear, method="fft")[len(scores) - 1 :]
-    likeness = np.append(likeness, 0)
-    likeness[clear.argmax() + 1] = np.inf  # a single seam has no autocorrelation peak
-    return np.sort(distances[np.argsort(-likeness[distances], kind="stable")[:MAX_DISTANCES]]).tolist()
+    autocorrelation = signal.correlate(clear, clear, method="fft")[len(scores) - 1 :]
+    autocorrelation = np.append(autocorrelation, 0)
+    autocorrelation[clear.argmax() + 1] = np.inf  # a single seam has no autocorrelation peak
+    return np.sort(distances[np.argsort(-autocorrelation[distances], kind="stable")[:MAX_DISTANCES]]).tolist()

@@ -34,8 +34,8 @@ def sharpness(output: Frame, reference: Frame | None) -> float:
 
 def static_pixels(previous: UInt8[ndarray, "h w 3"], later: UInt8[ndarray, "h w 3"]) -> Bool[ndarray, "h w"]:
     """Return the static pixels: they and their 8 neighbours change by at most STATIC_CHANGE in every channel."""
-    calm = np.all(_absolute_change(previous, later) <= STATIC_CHANGE, axis=-1)
-    return ndimage.binary_erosion(calm, np.ones((3, 3)), border_value=1)
+    is_static = np.all(_absolute_change(previous, later) <= STATIC_CHANGE, axis=-1)
+    return ndimage.binary_erosion(is_static, np.ones((3, 3)), border_value=1)
 
 
 def _flicker_of_static_pixels(name: str, setting: Setting) -> PairScore:
@@ -44,13 +44,13 @@ def _flicker_of_static_pixels(name: str, setting: Setting) -> PairScore:
 
     def score(number: int, before: FramePair, now: FramePair) -> float | str:
         nonlocal max_share
-        calm = static_pixels(known(before.reference).rgb, known(now.reference).rgb)
-        max_share = max(max_share, share := float(calm.mean()))
+        is_static = static_pixels(known(before.reference).rgb, known(now.reference).rgb)
+        max_share = max(max_share, share := float(is_static.mean()))
         if share < MIN_STATIC_SHARE:
             return (
                 f"at most {max_share:.3%} of the reference's pixels are static, but {MIN_STATIC_SHARE:.1%} are needed"
             )
-        return float(_absolute_change(before.output.rgb, now.output.rgb)[calm].mean())
+        return float(_absolute_change(before.output.rgb, now.output.rgb)[is_static].mean())
 
     return score
 
