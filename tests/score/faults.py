@@ -64,8 +64,8 @@ LATE = r"output frames \d+ to \d+ show reference frames"
 SIZE = r"output is \d+x\d+"
 
 
-def _middle(made: Film, random: np.random.Generator) -> int:
-    return int(random.integers(len(made) // 2, len(made) - 3))
+def _middle(restored: Film, random: np.random.Generator) -> int:
+    return int(random.integers(len(restored) // 2, len(restored) - 3))
 
 
 def _first(count: int) -> dict[str, tuple[Part, Part]]:
@@ -75,48 +75,48 @@ def _first(count: int) -> dict[str, tuple[Part, Part]]:
 
 def _changed(change: Callable[[Film], Film], cause: str = "") -> Fault:
     """Return the fault of a film that is changed as a whole."""
-    return lambda truth, made, random: Faulty(output=change(made), cause=cause)
+    return lambda gt, restored, random: Faulty(output=change(restored), cause=cause)
 
 
 def _late(change: Callable[[Film, int], Film]) -> Fault:
     """Return the fault of a film whose frames lie late or early from a frame in its middle on."""
 
-    def fault(truth: Film, made: Film, random: np.random.Generator) -> Faulty:
-        k = _middle(made, random)
-        return Faulty(output=change(made, k), cause=LATE, fits=_first(k))
+    def fault(gt: Film, restored: Film, random: np.random.Generator) -> Faulty:
+        k = _middle(restored, random)
+        return Faulty(output=change(restored, k), cause=LATE, fits=_first(k))
 
     return fault
 
 
-def _levels(made: Film, gain: float, offset: float) -> Film:
-    return np.clip(np.rint(gain * made + offset), 0, 255).astype(np.uint8)
+def _levels(restored: Film, gain: float, offset: float) -> Film:
+    return np.clip(np.rint(gain * restored + offset), 0, 255).astype(np.uint8)
 
 
-def _one_late(truth: Film, made: Film, random: np.random.Generator) -> Faulty:
+def _one_late(gt: Film, restored: Film, random: np.random.Generator) -> Faulty:
     part = (slice(1, None), *WHOLE[1:]), (slice(-1), *WHOLE[1:])
-    return Faulty(output=np.concatenate([made[:1], made[:-1]]), cause=r"frame i-1", fits={"common": part})
+    return Faulty(output=np.concatenate([restored[:1], restored[:-1]]), cause=r"frame i-1", fits={"common": part})
 
 
-def _beginning_lost(truth: Film, made: Film, random: np.random.Generator) -> Faulty:
+def _beginning_lost(gt: Film, restored: Film, random: np.random.Generator) -> Faulty:
     k = int(random.integers(1, 5))
-    return Faulty(output=made[k:], cause="frames", fits={"common": (WHOLE, (slice(k, None), *WHOLE[1:]))})
+    return Faulty(output=restored[k:], cause="frames", fits={"common": (WHOLE, (slice(k, None), *WHOLE[1:]))})
 
 
-def _end_lost(truth: Film, made: Film, random: np.random.Generator) -> Faulty:
+def _end_lost(gt: Film, restored: Film, random: np.random.Generator) -> Faulty:
     k = int(random.integers(1, 5))
-    return Faulty(output=made[:-k], cause="frames", fits={"common": (WHOLE, (slice(-k), *WHOLE[1:]))})
+    return Faulty(output=restored[:-k], cause="frames", fits={"common": (WHOLE, (slice(-k), *WHOLE[1:]))})
 
 
-def _stands_still(truth: Film, made: Film, random: np.random.Generator) -> Faulty:
-    k = _middle(made, random)
-    output = made.copy()
+def _stands_still(gt: Film, restored: Film, random: np.random.Generator) -> Faulty:
+    k = _middle(restored, random)
+    output = restored.copy()
     output[k] = output[k - 1]
     return Faulty(output=output)
 
 
-def _swapped(truth: Film, made: Film, random: np.random.Generator) -> Faulty:
-    k = _middle(made, random)
-    output = made.copy()
+def _swapped(gt: Film, restored: Film, random: np.random.Generator) -> Faulty:
+    k = _middle(restored, random)
+    output = restored.copy()
     output[[k, k + 1]] = output[[k + 1, k]]
     return Faulty(output=output)
 
@@ -129,82 +129,84 @@ def _slid(frames: Film, x: int, y: int) -> Film:
     return frames[:, rows][:, :, columns]
 
 
-def _moved_halfway(truth: Film, made: Film, random: np.random.Generator) -> Faulty:
-    k, x, y = _middle(made, random), *(int(item) for item in random.integers(1, 5, 2))
-    output = made.copy()
+def _moved_halfway(gt: Film, restored: Film, random: np.random.Generator) -> Faulty:
+    k, x, y = _middle(restored, random), *(int(item) for item in random.integers(1, 5, 2))
+    output = restored.copy()
     output[k:] = _slid(output[k:], -x, y)
     return Faulty(output=output, cause=f"from about frame|{LATE}", fits=_first(k))  # a pan looks like either
 
 
-def _cropped(truth: Film, made: Film, random: np.random.Generator) -> Faulty:
-    rows, columns = (slice(side - int(random.integers(1, 12))) for side in made.shape[1:3])
+def _cropped(gt: Film, restored: Film, random: np.random.Generator) -> Faulty:
+    rows, columns = (slice(side - int(random.integers(1, 12))) for side in restored.shape[1:3])
     part = (slice(None), rows, columns)
-    return Faulty(output=made[part], cause=SIZE, fits={"common": (WHOLE, part)})
+    return Faulty(output=restored[part], cause=SIZE, fits={"common": (WHOLE, part)})
 
 
-def _cropped_in_the_middle(truth: Film, made: Film, random: np.random.Generator) -> Faulty:
-    rows, columns = (slice(cut, -cut) for cut in (int(item) for item in random.integers(1, 9, 2)))
+def _cropped_in_the_middle(gt: Film, restored: Film, random: np.random.Generator) -> Faulty:
+    rows, columns = (slice(border, -border) for border in (int(item) for item in random.integers(1, 9, 2)))
     part = (slice(None), rows, columns)
     policy = f"crop:left={columns.start},top={rows.start}"
-    return Faulty(output=made[part], cause=SIZE, fits={"common": (WHOLE, part), policy: (WHOLE, part)})
+    return Faulty(output=restored[part], cause=SIZE, fits={"common": (WHOLE, part), policy: (WHOLE, part)})
 
 
-def _moved(truth: Film, made: Film, random: np.random.Generator) -> Faulty:
+def _moved(gt: Film, restored: Film, random: np.random.Generator) -> Faulty:
     x, y = (int(item) for item in random.integers(1, 7, 2))  # not along the motion, or it would look like a delay
     parts = (slice(None), slice(y, None), slice(-x)), (slice(None), slice(-y), slice(x, None))
     fits = {"common": parts, f"shift:x={x},y={-y}": parts}
-    return Faulty(output=_slid(made, x, -y), cause="registration places", fits=fits)
+    return Faulty(output=_slid(restored, x, -y), cause="registration places", fits=fits)
 
 
-def _resized(truth: Film, made: Film, random: np.random.Generator) -> Faulty:
-    size = made.shape[2] + 16, made.shape[1] + 12
-    output = np.stack([cv2.resize(item, size, interpolation=cv2.INTER_CUBIC) for item in made])
+def _resized(gt: Film, restored: Film, random: np.random.Generator) -> Faulty:
+    size = restored.shape[2] + 16, restored.shape[1] + 12
+    output = np.stack([cv2.resize(item, size, interpolation=cv2.INTER_CUBIC) for item in restored])
     return Faulty(output=output, cause=f"{SIZE}.*resized as a whole")
 
 
-def _in_bars(truth: Film, made: Film, random: np.random.Generator) -> Faulty:
-    output = np.zeros_like(made)
-    height, width = made.shape[1:3]
-    for frame, item in zip(output, made, strict=True):
+def _in_bars(gt: Film, restored: Film, random: np.random.Generator) -> Faulty:
+    output = np.zeros_like(restored)
+    height, width = restored.shape[1:3]
+    for frame, item in zip(output, restored, strict=True):
         frame[8:-8] = cv2.resize(item, (width, height - 16), interpolation=cv2.INTER_AREA)
     return Faulty(output=output, cause="registration|registered|colours")
 
 
-def _other_film(truth: Film, made: Film, random: np.random.Generator) -> Faulty:
+def _other_video(gt: Film, restored: Film, random: np.random.Generator) -> Faulty:
     other = noisy(film(int(random.integers(100, 200)) * 3 + 1), random)
-    output = np.stack([cv2.resize(item, truth.shape[2:0:-1]) for item in other])
-    output = output[np.arange(len(truth)) % len(output)]
+    output = np.stack([cv2.resize(item, gt.shape[2:0:-1]) for item in other])
+    output = output[np.arange(len(gt)) % len(output)]
     return Faulty(output=np.ascontiguousarray(output[:, ::-1]), cause="registered|frames|registration")
 
 
 FAULTS: dict[str, Fault] = {
-    "none": _changed(lambda made: made),
-    "a frame repeated, the last lost": _late(lambda made, k: np.concatenate([made[:k], made[k - 1 : -1]])),
-    "a frame repeated, one more in all": _late(lambda made, k: np.concatenate([made[:k], made[k - 1 :]])),
-    "a frame lost": _late(lambda made, k: np.concatenate([made[:k], made[k + 1 :]])),
-    "a frame lost, the last repeated": _late(lambda made, k: np.concatenate([made[:k], made[k + 1 :], made[-1:]])),
-    "every fifth frame repeated": _changed(lambda made: made[np.arange(len(made)) * 4 // 5], LATE),
+    "none": _changed(lambda restored: restored),
+    "a frame repeated, the last lost": _late(lambda restored, k: np.concatenate([restored[:k], restored[k - 1 : -1]])),
+    "a frame repeated, one more in all": _late(lambda restored, k: np.concatenate([restored[:k], restored[k - 1 :]])),
+    "a frame lost": _late(lambda restored, k: np.concatenate([restored[:k], restored[k + 1 :]])),
+    "a frame lost, the last repeated": _late(
+        lambda restored, k: np.concatenate([restored[:k], restored[k + 1 :], restored[-1:]])
+    ),
+    "every fifth frame repeated": _changed(lambda restored: restored[np.arange(len(restored)) * 4 // 5], LATE),
     "all one frame late": _one_late,
     "the beginning lost": _beginning_lost,
     "the end lost": _end_lost,
     "stands still for a frame": _stands_still,
     "two frames swapped": _swapped,
     "frames in the order of text": _changed(
-        lambda made: made[sorted(range(len(made)), key=str)], f"{LATE}|output frame i shows"
+        lambda restored: restored[sorted(range(len(restored)), key=str)], f"{LATE}|output frame i shows"
     ),
-    "backwards": _changed(lambda made: made[::-1], "frame|registered|shifted"),
+    "backwards": _changed(lambda restored: restored[::-1], "frame|registered|shifted"),
     "moved halfway": _moved_halfway,
     "cropped": _cropped,
     "cropped in the middle": _cropped_in_the_middle,
     "moved": _moved,
     "resized": _resized,
-    "mirrored": _changed(lambda made: made[:, :, ::-1], "registered"),
+    "mirrored": _changed(lambda restored: restored[:, :, ::-1], "registered"),
     "in black bars": _in_bars,
-    "limited range read as full": _changed(lambda made: _levels(made, 219 / 255, 16), "range"),
-    "full range read as limited": _changed(lambda made: _levels(made, 255 / 219, -16 * 255 / 219), "range"),
-    "pale": _changed(lambda made: _levels(made, 0.85, 30), "colours have gain"),
-    "red and blue swapped": _changed(lambda made: made[..., ::-1], "red and blue swapped"),
-    "another film": _other_film,
+    "limited range read as full": _changed(lambda restored: _levels(restored, 219 / 255, 16), "range"),
+    "full range read as limited": _changed(lambda restored: _levels(restored, 255 / 219, -16 * 255 / 219), "range"),
+    "pale": _changed(lambda restored: _levels(restored, 0.85, 30), "colours have gain"),
+    "red and blue swapped": _changed(lambda restored: restored[..., ::-1], "red and blue swapped"),
+    "another film": _other_video,
 }
 
 

@@ -32,9 +32,9 @@ def rows(method: str, **more: object) -> list[Score]:
         "reason": "",
     }
     return [
-        Score(**{**common, "method": method, "clip": clip, "measure": measure, **more})  # type: ignore[arg-type]
+        Score(**{**common, "method": method, "clip": clip, "measure": metric, **more})  # type: ignore[arg-type]
         for clip in ("000", "001")
-        for measure in ("psnr@y", "ssim@y")
+        for metric in ("psnr@y", "ssim@y")
     ]
 
 
@@ -53,7 +53,7 @@ def test_two_methods_under_one_protocol_are_comparable(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("change", "said"),
+    ("change", "message"),
     [
         ({"version": 2}, "metric changed for psnr@y, ssim@y"),
         ({"align": "crop:left=0,top=0,width=1264,height=720"}, "pixels or frames"),
@@ -64,14 +64,14 @@ def test_two_methods_under_one_protocol_are_comparable(tmp_path: Path) -> None:
         ({"clip": "002"}, "first: 000, 001"),
     ],
 )
-def test_a_difference_is_named(tmp_path: Path, change: dict, said: str) -> None:
+def test_a_difference_is_named(tmp_path: Path, change: dict, message: str) -> None:
     reasons = found(tmp_path, (rows("a"), PRINT), (rows("b", **change), PRINT))
     assert comparability.summarize(reasons) == "different"
-    assert any(reason.kind == "different" and said in reason.text for reason in reasons)
+    assert any(reason.kind == "different" and message in reason.text for reason in reasons)
 
 
 @pytest.mark.parametrize(
-    ("change", "kind", "said"),
+    ("change", "kind", "message"),
     [
         ({"lq_sha256": {"000": "l0", "001": "other"}}, "different", "the low-quality input differs for 001"),
         ({"lq_sha256": {}}, "unknown", "the second result"),
@@ -79,35 +79,35 @@ def test_a_difference_is_named(tmp_path: Path, change: dict, said: str) -> None:
         ({"environment": {"packages": {"torch": "2.11"}, "device": "cpu"}}, "caution", "packages.torch: 2.15 and 2.11"),
     ],
 )
-def test_a_difference_of_the_fingerprint_is_named(tmp_path: Path, change: dict, kind: str, said: str) -> None:
+def test_a_difference_of_the_fingerprint_is_named(tmp_path: Path, change: dict, kind: str, message: str) -> None:
     reasons = found(tmp_path, (rows("a"), PRINT), (rows("b"), PRINT | change))
     assert comparability.summarize(reasons) == {"caution": "comparable"}.get(kind, kind)
-    assert [reason.kind for reason in reasons if said in reason.text] == [kind]
+    assert [reason.kind for reason in reasons if message in reason.text] == [kind]
 
 
-def test_weights_count_for_the_measures_that_both_results_have(tmp_path: Path) -> None:
+def test_weights_count_for_the_metrics_that_both_results_have(tmp_path: Path) -> None:
     """One result may have LPIPS, too, or lack its weights: that says nothing against comparing PSNR."""
     one, two = (rows(name) + rows(name, measure="lpips@alex")[::2] for name in "ab")
-    about, other = (PRINT | {"weights": {"alexnet": text}} for text in "xy")
-    (reason,) = found(tmp_path, (one, about), (two, other))
+    fingerprint, other = (PRINT | {"weights": {"alexnet": text}} for text in "xy")
+    (reason,) = found(tmp_path, (one, fingerprint), (two, other))
     assert reason == comparability.Reason(kind="different", text="weights.alexnet: x and y")
-    (reason,) = found(tmp_path, (one, about), (rows("b"), PRINT))
+    (reason,) = found(tmp_path, (one, fingerprint), (rows("b"), PRINT))
     assert reason.kind == "caution" and "first: lpips@alex" in reason.text
     missing = rows("b", measure="lpips@alex", status="unavailable", value=None, reason="no weights")[::2]
-    (reason,) = found(tmp_path, (one, about), (rows("b") + missing, PRINT | {"weights": {"alexnet": None}}))
+    (reason,) = found(tmp_path, (one, fingerprint), (rows("b") + missing, PRINT | {"weights": {"alexnet": None}}))
     assert reason.kind == "caution" and "lpips@alex is left out" in reason.text
 
 
-def test_the_same_truth_under_other_names_is_the_same_data(tmp_path: Path) -> None:
+def test_the_same_ground_truth_under_other_names_is_the_same_data(tmp_path: Path) -> None:
     """As on another machine, whose folder has another name; without a ground truth names are all that is known."""
     one, two = ([replace(row, reference_sha256=row.clip) for row in rows(name)] for name in "ab")
-    about = PRINT | {"dataset": "gt"}
-    there = [replace(row, dataset="gt", clip=f"clip_{row.clip}", value=29.5) for row in two]
-    about["lq_sha256"] = {f"clip_{clip}": text for clip, text in PRINT["lq_sha256"].items()}
-    assert found(tmp_path, (one, PRINT), (there, about)) == []
+    fingerprint = PRINT | {"dataset": "gt"}
+    renamed = [replace(row, dataset="gt", clip=f"clip_{row.clip}", value=29.5) for row in two]
+    fingerprint["lq_sha256"] = {f"clip_{clip}": text for clip, text in PRINT["lq_sha256"].items()}
+    assert found(tmp_path, (one, PRINT), (renamed, fingerprint)) == []
     assert comparability.losses_by_clip(*read(tmp_path))["psnr@y"] == {"000": 0.5, "001": 0.5}
-    blind = [[replace(row, reference_sha256="") for row in part] for part in (one, there)]
-    assert "datasets" in found(tmp_path, (blind[0], PRINT), (blind[1], about))[0].text
+    blind = [[replace(row, reference_sha256="") for row in part] for part in (one, renamed)]
+    assert "datasets" in found(tmp_path, (blind[0], PRINT), (blind[1], fingerprint))[0].text
     saved = [replace(row, clip=str(int(row.clip))) for row in blind[0]]  # by a spreadsheet
     assert found(tmp_path, (blind[0], PRINT), (saved, PRINT)) == []
 
@@ -127,7 +127,7 @@ def test_the_compared_part_counts_and_not_the_words_of_the_policy(tmp_path: Path
     assert found(tmp_path, (rows("a"), before), (rows("b"), PRINT | {"compared": part})) == []
 
 
-def test_a_measure_that_fails_is_left_out_and_the_others_are_compared(tmp_path: Path) -> None:
+def test_a_metric_that_fails_is_left_out_and_the_others_are_compared(tmp_path: Path) -> None:
     short = [
         replace(row, status="failed", value=None, reason="too short") if row.measure == "ssim@y" else row
         for row in rows("b", value=29.0)
@@ -138,7 +138,7 @@ def test_a_measure_that_fails_is_left_out_and_the_others_are_compared(tmp_path: 
     assert comparability.losses_by_clip(*read(tmp_path)) == {"psnr@y": {"000": 1.0, "001": 1.0}}
 
 
-def test_scores_of_several_methods_in_one_file_are_refused(tmp_path: Path) -> None:
+def test_scores_of_several_methods_in_one_file_are_rejected(tmp_path: Path) -> None:
     """Else the last one would count, whichever that is."""
     with raises_about("b.csv '000' two psnr@y"):
         found(tmp_path, (rows("a"), PRINT), (rows("b") + rows("c", value=20.0), PRINT))

@@ -91,7 +91,7 @@ def test_every_form_of_a_clip_has_the_psnr_of_its_pixels(clips: dict[str, np.nda
 
 
 @pytest.mark.parametrize(
-    ("outputs", "options", "said"),
+    ("outputs", "options", "message"),
     [
         (np.full((2, 8, 8, 3), -1.0), {}, "from -1 to -1.*value_range"),
         (np.full((2, 8, 8, 3), 200.0), {}, r"from 200 to 200"),
@@ -110,20 +110,20 @@ def test_every_form_of_a_clip_has_the_psnr_of_its_pixels(clips: dict[str, np.nda
         (np.zeros((8, 8, 3)), {"metrics": [lambda a: a]}, r"shape \(1, 3, 8, 8\)"),
     ],
 )
-def test_what_does_not_fit_gets_a_sentence(outputs: Any, options: dict[str, Any], said: str) -> None:
-    with pytest.raises(ValueError, match=said):
+def test_what_does_not_fit_gets_a_message(outputs: Any, options: dict[str, Any], message: str) -> None:
+    with pytest.raises(ValueError, match=message):
         oasis.evaluate(outputs, **options)
 
 
-def test_the_gate_refuses_arrays_and_says_what_would_do(clips: dict[str, np.ndarray]) -> None:
+def test_the_alignment_check_rejects_arrays_and_says_what_would_do(clips: dict[str, np.ndarray]) -> None:
     output, gt = clips["outputs"][0, :, :88], clips["gt"][0]
     with pytest.raises(ValueError, match="align=common"):
         oasis.evaluate(output, gt, "psnr")
     with pytest.warns(UserWarning, match="psnr@y has no value"):
         assert oasis.evaluate(output, gt, "psnr", strict=False)["mean"].isna().all()
-    rivals = {"whole": clips["outputs"][0]}
+    baselines = {"whole": clips["outputs"][0]}
     with pytest.warns(UserWarning, match="lpips@alex has no value.*oasis fetch"):
-        table = oasis.evaluate(output, gt, "psnr,lpips", align="common", method="cut", rivals=rivals)
+        table = oasis.evaluate(output, gt, "psnr,lpips", align="common", method="cut", rivals=baselines)
     assert list(table["method"]) == ["cut", "cut", "whole", "whole"]
     assert table["mean"][0] == table["mean"][2]  # of the part that both show
 
@@ -149,7 +149,7 @@ def test_functions_in_memory_get_frames_or_the_whole_clip(clips: dict[str, np.nd
     assert dict(table) == {"l1@own": pytest.approx(error), "colour@own-blind-clip": 6}
 
 
-def test_a_measure_in_a_file_resumes_until_it_changes(
+def test_a_metric_in_a_file_resumes_until_it_changes(
     pairs: Path, clips: dict[str, np.ndarray], capsys: pytest.CaptureFixture[str]
 ) -> None:
     Path("My Measure.py").write_text(OWN, encoding="utf-8")
@@ -170,7 +170,7 @@ def test_a_measure_in_a_file_resumes_until_it_changes(
     assert_mentions(capsys.readouterr().out, "error@own-lower code")
 
 
-def test_a_package_names_its_measure_by_an_entry_point(
+def test_a_package_names_its_metric_by_an_entry_point(
     clips: dict[str, np.ndarray], capsys: pytest.CaptureFixture[str]
 ) -> None:
     Path("site/their_measures-1.dist-info").mkdir(parents=True)
@@ -185,7 +185,7 @@ def test_a_package_names_its_measure_by_an_entry_point(
 
 
 @pytest.mark.parametrize(
-    ("word", "said"),
+    ("word", "message"),
     [
         ("none.py:error", "none.py: no such file"),
         ("mine.py:eror", "has no attribute 'eror'"),
@@ -194,13 +194,13 @@ def test_a_package_names_its_measure_by_an_entry_point(
         ("no_such_module:error", "No module named"),
     ],
 )
-def test_a_measure_that_cannot_be_loaded_is_refused_before_any_work(
-    pairs: Path, word: str, said: str, capsys: pytest.CaptureFixture[str]
+def test_a_metric_that_cannot_be_loaded_is_rejected_before_any_work(
+    pairs: Path, word: str, message: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     Path("mine.py").write_text(OWN, encoding="utf-8")
     Path("broken.py").write_text("def", encoding="utf-8")
     assert score(pairs / "outputs", pairs / "gt", "--metrics", word) == 2
-    assert said in capsys.readouterr().err and not Path("runs").exists()
+    assert message in capsys.readouterr().err and not Path("runs").exists()
 
 
 def test_verify_says_what_the_command_says(

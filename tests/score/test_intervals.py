@@ -20,17 +20,17 @@ REPETITIONS, RESAMPLES = 300, 200
 @cache
 def _weights(clips: int, of: str) -> np.ndarray:
     """Return weights for every repetition, "repetitions resamples clips"; those of the same clips are the same."""
-    drawn = intervals.clip_weights([f"{of}-{number}" for number in range(clips)], REPETITIONS * RESAMPLES, 0)
-    return drawn.reshape(REPETITIONS, RESAMPLES, clips)
+    draws = intervals.clip_weights([f"{of}-{number}" for number in range(clips)], REPETITIONS * RESAMPLES, 0)
+    return draws.reshape(REPETITIONS, RESAMPLES, clips)
 
 
-def _covered(draw, truth: float, clips: int, method) -> float:
+def _covered(draw, true_value: float, clips: int, method) -> float:
     """Return how often the interval of the mean of `clips` numbers holds the truth."""
     hits = 0
     for weights in _weights(clips, "clip"):
         values = draw(clips)
         low, high = method(values.mean(), weights @ values, clips)
-        hits += low <= truth <= high
+        hits += low <= true_value <= high
     return hits / REPETITIONS
 
 
@@ -84,11 +84,14 @@ def _shares_held(
     return {name: count / REPETITIONS for name, count in hits.items()}
 
 
-@pytest.mark.parametrize("truth", [1.0, 0.7])
-def test_basic_intervals_hold_rank_correlations_where_percentiles_do_not(truth: float) -> None:
+@pytest.mark.parametrize("true_value", [1.0, 0.7])
+def test_basic_intervals_hold_rank_correlations_where_percentiles_do_not(true_value: float) -> None:
     methods = {"basic": partial(intervals.basic_interval, minimum=-1, maximum=1), "plain": _plain}
     held = _shares_held(
-        intervals.spearman, lambda one, more: truth * one + np.sqrt(1 - truth**2) * more, methods, int(10 * truth)
+        intervals.spearman,
+        lambda one, more: true_value * one + np.sqrt(1 - true_value**2) * more,
+        methods,
+        int(10 * true_value),
     )
     assert held["basic"] >= 0.90 and held["plain"] < 0.60
 
@@ -124,7 +127,7 @@ def test_a_clip_draws_from_its_name() -> None:
     assert not np.array_equal(weights, intervals.clip_weights(names, 50, 1))
     apart = intervals.clip_weights([*names[:4], "another"], 2000, 0)
     again = intervals.clip_weights(names, 2000, 0)
-    correlations = [np.corrcoef(apart[:, place], again[:, place])[0, 1] for place in range(5)]
+    correlations = [np.corrcoef(apart[:, column], again[:, column])[0, 1] for column in range(5)]
     assert min(correlations[:4]) > 0.7 and abs(correlations[4]) < 0.3  # all share the sum
 
 
@@ -218,23 +221,23 @@ lists = arrays(np.float64, st.tuples(st.just(2), st.integers(2, 12)), elements=s
 @given(lists)
 def test_rank_correlations_are_scipys(values: np.ndarray) -> None:
     one, other = values
-    for result, wanted in (
+    for result, expected in (
         (intervals.spearman(one, other), stats.spearmanr),
         (intervals.kendall(one, other), stats.kendalltau),
     ):
         if len(set(one)) == 1 or len(set(other)) == 1:
             assert result == 0
         else:
-            assert result == pytest.approx(wanted(one, other).statistic, abs=1e-12)
+            assert result == pytest.approx(expected(one, other).statistic, abs=1e-12)
 
 
 def test_many_resamples_at_once_are_each_alone(monkeypatch: pytest.MonkeyPatch) -> None:
     generator = np.random.default_rng(0)
     one, other = generator.integers(0, 9, (2, 7, 3, 10)).astype(float)
     monkeypatch.setattr(intervals, "PAIRS_AT_ONCE", 100)  # so that there are several chunks
-    for measure in (intervals.spearman, intervals.kendall):
-        item = [[measure(one[i, j], other[i, j]) for j in range(3)] for i in range(7)]
-        assert np.allclose(measure(one, other), item, rtol=0, atol=1e-12)
+    for correlation in (intervals.spearman, intervals.kendall):
+        item = [[correlation(one[i, j], other[i, j]) for j in range(3)] for i in range(7)]
+        assert np.allclose(correlation(one, other), item, rtol=0, atol=1e-12)
 
 
 SMALL_DIFFERENCES = st.lists(st.integers(-4, 4), min_size=1, max_size=9)

@@ -15,7 +15,7 @@ def clip(folder: Path, numbers: list[int], name: str = "{:08d}.png") -> Path:
 
 
 @pytest.mark.parametrize(
-    ("output", "truth", "pairs"),
+    ("output", "gt", "pairs"),
     [
         ([0, 5, 10], range(12), [(0, 0), (5, 5), (10, 10)]),
         ([0, 1, 3], range(4), [(0, 0), (1, 1), (3, 3)]),
@@ -27,16 +27,14 @@ def clip(folder: Path, numbers: list[int], name: str = "{:08d}.png") -> Path:
         (range(3), range(12), None),  # cut short, or begun later: the pictures tell
     ],
 )
-def test_frames_pair_by_the_numbers_in_their_names(
-    tmp_path: Path, output: list, truth: list, pairs: list | None
-) -> None:
-    output, truth = list(output), list(truth)
-    result = pairing.pair_frames_by_name(clip(tmp_path / "output", output), clip(tmp_path / "truth", truth))
+def test_frames_pair_by_the_numbers_in_their_names(tmp_path: Path, output: list, gt: list, pairs: list | None) -> None:
+    output, gt = list(output), list(gt)
+    result = pairing.pair_frames_by_name(clip(tmp_path / "output", output), clip(tmp_path / "truth", gt))
     if pairs is None:
         assert result == []
         return
-    one = [number for number, kept in zip(output, result[0].output, strict=True) if kept]
-    two = [number for number, kept in zip(truth, result[0].other, strict=True) if kept]
+    one = [number for number, is_paired in zip(output, result[0].output, strict=True) if is_paired]
+    two = [number for number, is_paired in zip(gt, result[0].other, strict=True) if is_paired]
     assert list(zip(one, two, strict=True)) == pairs
     assert result[0].consecutive == (len(pairs) == 1)
 

@@ -58,7 +58,7 @@ def same_bytes(one: Path, other: Path) -> bool:
 def test_values_are_those_of_the_definition(pairs: Path, whole: Path) -> None:
     rows = tables.read_rows(whole / "scores.csv", Score)[0]
     assert [(row.clip, row.measure) for row in rows] == [
-        (clip, measure) for clip in ("000", "001", "002") for measure in METRICS.split(",")
+        (clip, metric) for clip in ("000", "001", "002") for metric in METRICS.split(",")
     ]
     gt, output = (
         np.stack(list(video.frame_arrays(pairs / name))).astype(float) for name in ("gt/001.mkv", "outputs/001")
@@ -73,10 +73,10 @@ def test_values_are_those_of_the_definition(pairs: Path, whole: Path) -> None:
 @pytest.mark.usefixtures("warm_processes")
 def test_two_workers_write_the_same_bytes(pairs: Path, tmp_path: Path) -> None:
     """Also of a measure of one's own, which each of them has to find in its file."""
-    own = tmp_path / "mine.py"
-    own.write_text("def error(output, truth): return (output - truth).abs().mean()", encoding="utf-8")
-    asked = pairs / "outputs", pairs / "gt", f"{METRICS},{own}:error"
-    one, two = (oasis.evaluate(*asked, per="frame", out=tmp_path / str(count), workers=count) for count in (1, 2))
+    metric_file = tmp_path / "mine.py"
+    metric_file.write_text("def error(output, truth): return (output - truth).abs().mean()", encoding="utf-8")
+    arguments = pairs / "outputs", pairs / "gt", f"{METRICS},{metric_file}:error"
+    one, two = (oasis.evaluate(*arguments, per="frame", out=tmp_path / str(count), workers=count) for count in (1, 2))
     assert one["measure"].nunique() == 4 and one.equals(two)
     assert same_bytes(tmp_path / "1", tmp_path / "2")
 
@@ -92,7 +92,7 @@ def test_a_changed_clip_is_the_only_one_scored_again(pairs: Path, whole: Path, t
     assert [row.value for row in after if row.measure == "psnr@rgb" and row.clip == "000"] == [60]
 
 
-def test_a_clip_that_a_measure_cannot_score_is_not_decoded_again(
+def test_a_clip_that_a_metric_cannot_score_is_not_decoded_again(
     pairs: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     metrics = "psnr@rgb,colour@drift,lpips@alex"  # which needs 16 frames, and weights
@@ -129,7 +129,7 @@ def become_a_folder(path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("spoil", "file", "said"),
+    ("spoil", "file", "message"),
     [
         (cut_short, "002.mkv", "002.mkv"),
         (Path.unlink, "000.mkv", "no output"),
@@ -137,7 +137,7 @@ def become_a_folder(path: Path) -> None:
     ],
 )
 def test_a_clip_that_cannot_be_scored_is_a_failed_row_and_the_mean_says_so(
-    pairs: Path, tmp_path: Path, spoil: Callable[[Path], None], file: str, said: str
+    pairs: Path, tmp_path: Path, spoil: Callable[[Path], None], file: str, message: str
 ) -> None:
     root = copied(pairs, tmp_path / "data")
     spoil(root / "outputs" / file)
@@ -145,7 +145,7 @@ def test_a_clip_that_cannot_be_scored_is_a_failed_row_and_the_mean_says_so(
     assert not done.complete and "2/3" in done.lines[1]
     failed = [row for row in rows if row.status != "ok"]
     assert {(row.clip, row.status, row.value) for row in failed} == {(file[:3], "failed", None)}
-    assert all(said in row.reason for row in failed)
+    assert all(message in row.reason for row in failed)
 
 
 def test_weights_that_are_missing_are_a_row_of_their_own(pairs: Path, tmp_path: Path) -> None:
@@ -159,7 +159,7 @@ def test_weights_that_are_missing_are_a_row_of_their_own(pairs: Path, tmp_path: 
     assert {row.status for row in rows if row.measure == "psnr@rgb"} == {"ok"}
 
 
-def test_a_cropped_output_is_refused_until_the_policy_says_so(pairs: Path, tmp_path: Path) -> None:
+def test_a_cropped_output_is_rejected_until_the_policy_says_so(pairs: Path, tmp_path: Path) -> None:
     root = copied(pairs, tmp_path / "data")
     for path in sorted((root / "gt").iterdir()):
         frames = [frame[:, 8:, :112] for frame in video.frame_tensors(path)]
@@ -177,22 +177,22 @@ def test_a_cropped_output_is_refused_until_the_policy_says_so(pairs: Path, tmp_p
         assert "rows 8 to 95, columns 0 to 111, frames 0 to 5" in (tmp_path / policy[:4] / "clips.csv").read_text()
 
 
-def test_a_part_of_a_data_set_is_refused_until_the_policy_says_so(pairs: Path, tmp_path: Path) -> None:
+def test_a_part_of_a_dataset_is_rejected_until_the_policy_says_so(pairs: Path, tmp_path: Path) -> None:
     root = tmp_path / "vid4"
     for part in ("gt", "outputs"):
         (root / part).mkdir(parents=True)
         shutil.copy(pairs / part / "000.mkv", root / part / "calendar.mkv")
-    asked = {"dataset": "vid4", "metrics": "psnr@rgb", "limit": 1}
-    _, (refused,) = scored(root, tmp_path / "refused", **asked)
-    assert (refused.status, refused.value) == ("failed", None)
-    assert_mentions(refused.reason, "6 dataset 41")
-    advised = refused.reason.rsplit("--align ", 1)[1]
-    _, (allowed,) = scored(root, tmp_path / "allowed", align=advised, **asked)
+    arguments = {"dataset": "vid4", "metrics": "psnr@rgb", "limit": 1}
+    _, (rejected,) = scored(root, tmp_path / "refused", **arguments)
+    assert (rejected.status, rejected.value) == ("failed", None)
+    assert_mentions(rejected.reason, "6 dataset 41")
+    advised = rejected.reason.rsplit("--align ", 1)[1]
+    _, (allowed,) = scored(root, tmp_path / "allowed", align=advised, **arguments)
     assert (allowed.status, allowed.align, allowed.frames) == ("ok", "common", 6)
 
 
 @pytest.mark.parametrize("faster", ["outputs", "gt"])
-def test_a_clip_of_twice_the_frame_rate_is_refused_with_the_cause(tmp_path: Path, faster: str) -> None:
+def test_a_clip_of_twice_the_frame_rate_is_rejected_with_the_cause(tmp_path: Path, faster: str) -> None:
     """Of a nearly still clip: its frames with equal numbers look alike, and would score as if they were right."""
     clip = np.repeat(builtin.render_clip("chelsea-zoom", frames=1, height=96, width=128, degraded=False).hr, 6, axis=0)
     clip[:, 40:44, 40:44] += np.arange(6, dtype=np.uint8)[:, None, None, None]
@@ -213,15 +213,15 @@ def test_a_clip_of_twice_the_frame_rate_is_refused_with_the_cause(tmp_path: Path
     assert row.value == 60
 
 
-def test_without_ground_truth_reference_measures_are_unavailable(pairs: Path, tmp_path: Path) -> None:
+def test_without_ground_truth_reference_metrics_are_unavailable(pairs: Path, tmp_path: Path) -> None:
     _, rows = scored(pairs, tmp_path / "out", gt=None, metrics="sharpness@laplacian,psnr@y")
     assert {(row.measure, row.status) for row in rows} == {("sharpness@laplacian", "ok"), ("psnr@y", "unavailable")}
 
 
 def test_a_larger_output_is_measured_at_its_own_size_beside_its_input(pairs: Path, tmp_path: Path) -> None:
-    asked = {"gt": None, "metrics": "sharpness@laplacian"}
-    _, alone = scored(pairs, tmp_path / "alone", **asked)
-    _, beside = scored(pairs, tmp_path / "beside", lq=pairs / "lq", align="resize", **asked)
+    arguments = {"gt": None, "metrics": "sharpness@laplacian"}
+    _, alone = scored(pairs, tmp_path / "alone", **arguments)
+    _, beside = scored(pairs, tmp_path / "beside", lq=pairs / "lq", align="resize", **arguments)
     assert [row.value for row in beside] == [row.value for row in alone]
 
 
@@ -244,12 +244,12 @@ def test_colours_are_compared_with_the_input(pairs: Path, tmp_path: Path) -> Non
         "sha256": {},
     }
     card.write_text(yaml.safe_dump(data | {"clips": {"names": ["a"], "count": 1, "frames": 16, "total_frames": 16}}))
-    asked = {"dataset": str(card), "metrics": "colour@shift,colour@drift", "align": "crop:left=32,width=96"}
-    _, with_truth = scored(root, tmp_path / "1", lq=root / "lq", **asked)
-    _, without = scored(root, tmp_path / "2", lq=root / "lq", gt=None, **asked)
-    assert [row.value for row in with_truth] == [row.value for row in without]
+    arguments = {"dataset": str(card), "metrics": "colour@shift,colour@drift", "align": "crop:left=32,width=96"}
+    _, with_gt = scored(root, tmp_path / "1", lq=root / "lq", **arguments)
+    _, without = scored(root, tmp_path / "2", lq=root / "lq", gt=None, **arguments)
+    assert [row.value for row in with_gt] == [row.value for row in without]
     assert all(row.value is not None and row.value < 0.5 for row in without), without
-    _, missing = scored(root, tmp_path / "3", **asked)
+    _, missing = scored(root, tmp_path / "3", **arguments)
     assert {(row.status, "--lq" in row.reason) for row in missing} == {("unavailable", True)}
 
 
@@ -270,26 +270,26 @@ def test_the_builtin_set_knows_its_motion(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("given", "named"),
+    ("positional", "by_option"),
     [(["outputs", "gt"], []), (["outputs"], ["--gt", "gt"]), ([], ["--outputs", "outputs", "--gt", "gt"])],
 )
 def test_two_paths_and_short_names_are_enough(
-    pairs: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str], given: list[str], named: list[str]
+    pairs: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str], positional: list[str], by_option: list[str]
 ) -> None:
-    words = [word if word.startswith("--") else str(pairs / word) for word in (*given, *named)]
-    assert main(["score", *words, "--metrics", "psnr,ssim", "--out", str(tmp_path / "out"), "--workers", "1"]) == 0
+    argv = [word if word.startswith("--") else str(pairs / word) for word in (*positional, *by_option)]
+    assert main(["score", *argv, "--metrics", "psnr,ssim", "--out", str(tmp_path / "out"), "--workers", "1"]) == 0
     output = capsys.readouterr()
     assert "psnr means psnr@y" in output.err and "ssim means ssim@y" in output.err and "3/3" in output.out
 
 
-@pytest.mark.parametrize("words", [[], ["a", "b", "c"], ["a", "b", "--outputs", "c"]])
-def test_paths_that_are_missing_or_too_many_are_refused(capsys: pytest.CaptureFixture[str], words: list[str]) -> None:
-    assert main(["score", *words]) == 2
+@pytest.mark.parametrize("argv", [[], ["a", "b", "c"], ["a", "b", "--outputs", "c"]])
+def test_paths_that_are_missing_or_too_many_are_rejected(capsys: pytest.CaptureFixture[str], argv: list[str]) -> None:
+    assert main(["score", *argv]) == 2
     assert capsys.readouterr().err.strip().endswith(("--gt", "--outputs PATH"))
 
 
 @pytest.mark.parametrize(
-    ("options", "said"),
+    ("options", "message"),
     [
         (["--metrics", "pnsr"], "neither a profile"),
         (["--metrics", "psnr@blue"], "metric 'psnr@blue'"),
@@ -300,10 +300,10 @@ def test_paths_that_are_missing_or_too_many_are_refused(capsys: pytest.CaptureFi
         (["--gt", "nowhere"], "nowhere"),
     ],
 )
-def test_wrong_input_ends_with_a_sentence(
-    pairs: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str], options: list[str], said: str
+def test_wrong_input_ends_with_a_message(
+    pairs: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str], options: list[str], message: str
 ) -> None:
-    given = [
+    argv = [
         "score",
         "--outputs",
         str(pairs / "outputs"),
@@ -313,13 +313,13 @@ def test_wrong_input_ends_with_a_sentence(
         str(tmp_path / "out"),
         *options,
     ]
-    assert main(given) == 2
-    assert said in capsys.readouterr().err
+    assert main(argv) == 2
+    assert message in capsys.readouterr().err
     assert not (tmp_path / "out").exists()
 
 
 def test_dry_run_writes_nothing(pairs: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    given = [
+    argv = [
         "score",
         "--outputs",
         str(pairs / "outputs"),
@@ -329,12 +329,12 @@ def test_dry_run_writes_nothing(pairs: Path, tmp_path: Path, capsys: pytest.Capt
         str(tmp_path / "out"),
         "--dry-run",
     ]
-    assert main([*given, "--metrics", "dove"]) == 0
+    assert main([*argv, "--metrics", "dove"]) == 0
     assert "15 of 15 values" in capsys.readouterr().out
     assert not (tmp_path / "out").exists()
 
 
-def test_metrics_list_shows_every_measure_profile_and_irreproducible_column(capsys: pytest.CaptureFixture[str]) -> None:
+def test_metrics_list_shows_every_metric_profile_and_irreproducible_column(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["metrics", "list"]) == 0
     out = capsys.readouterr().out
     assert [name for name in (*registry.METRICS, *registry.PROFILES) if name not in out] == []
@@ -343,7 +343,7 @@ def test_metrics_list_shows_every_measure_profile_and_irreproducible_column(caps
     assert "DISTS" in capsys.readouterr().out
 
 
-def test_every_profile_names_measures_that_exist() -> None:
+def test_every_profile_names_metrics_that_exist() -> None:
     for profile in registry.PROFILES.values():
         assert [registry.find(name).name for name in profile.measures] == list(profile.measures)
 
@@ -390,8 +390,8 @@ def test_a_frame_that_equals_its_reference_counts_60_db(tmp_path: Path) -> None:
     values = {}
     for name, frames in (("near", near), ("far", far)):
         video.write_clip(tmp_path / f"{name}.mkv", frames_to_tensor(np.clip(frames, 0, 255).astype(np.uint8)), 25)
-        asked = {"outputs": tmp_path / f"{name}.mkv", "gt": tmp_path / "gt.mkv", "metrics": "psnr@rgb"}
-        _, (row,) = scored(tmp_path, tmp_path / name, **asked)
+        arguments = {"outputs": tmp_path / f"{name}.mkv", "gt": tmp_path / "gt.mkv", "metrics": "psnr@rgb"}
+        _, (row,) = scored(tmp_path, tmp_path / name, **arguments)
         values[name] = row.value
     assert 40 < values["far"] < values["near"] < 60
 
@@ -425,12 +425,22 @@ def test_one_table_is_written_where_it_is_asked_for(
     pairs: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(tmp_path)
-    asked = ["score", str(pairs / "outputs"), str(pairs / "gt"), "--workers", "1", "--metrics", "psnr", "ssim", "--out"]
-    assert main([*asked, "scores.csv"]) == 0
+    arguments = [
+        "score",
+        str(pairs / "outputs"),
+        str(pairs / "gt"),
+        "--workers",
+        "1",
+        "--metrics",
+        "psnr",
+        "ssim",
+        "--out",
+    ]
+    assert main([*arguments, "scores.csv"]) == 0
     assert {row.measure for row in tables.read_rows(tmp_path / "scores.csv", Score)[0]} == {"psnr@y", "ssim@y"}
-    assert main([*asked, "scores.csv"]) == 0  # what the same run wrote is replaced
+    assert main([*arguments, "scores.csv"]) == 0  # what the same run wrote is replaced
     (tmp_path / "mine.csv").write_text("my,own\n")
-    assert main([*asked, "mine.csv"]) == 2
+    assert main([*arguments, "mine.csv"]) == 2
     assert (tmp_path / "mine.csv").read_text() == "my,own\n"
 
 

@@ -27,14 +27,14 @@ def in_an_empty_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.fixture(scope="module")
-def truth() -> np.ndarray:
+def gt_frames() -> np.ndarray:
     return builtin.render_clip("coffee-turn", frames=2, height=64, width=64).hr.clip(10, 245)
 
 
-def write(place: str, truth: np.ndarray, noise: int) -> None:
+def write(name: str, gt_frames: np.ndarray, noise: int) -> None:
     """Write a picture or a folder of frames in which every value is off by `noise`."""
-    frames = (truth + np.random.default_rng(0).choice([-noise, noise], truth.shape)).astype(np.uint8)
-    paths = [Path(place)] if place.endswith(".png") else [Path(place, f"{number}.png") for number in range(len(frames))]
+    frames = (gt_frames + np.random.default_rng(0).choice([-noise, noise], gt_frames.shape)).astype(np.uint8)
+    paths = [Path(name)] if name.endswith(".png") else [Path(name, f"{number}.png") for number in range(len(frames))]
     for path, frame in zip(paths, frames, strict=False):
         path.parent.mkdir(parents=True, exist_ok=True)
         Image.fromarray(frame).save(path)
@@ -50,7 +50,7 @@ def noise_by_method(table: str) -> dict[str, int]:
 
 
 @pytest.mark.parametrize(
-    ("places", "line"),
+    ("paths", "line"),
     [
         (["all/{}"], "all all/gt"),
         (["all/{}"], "all all"),
@@ -63,21 +63,21 @@ def noise_by_method(table: str) -> dict[str, int]:
     ],
 )
 @pytest.mark.parametrize("methods", [("good", "poor"), ("good",)])
-def test_the_truth_among_the_outputs_is_no_method(
-    truth: np.ndarray, places: list[str], line: str, methods: tuple[str, ...], capsys: pytest.CaptureFixture[str]
+def test_the_ground_truth_among_the_outputs_is_no_method(
+    gt_frames: np.ndarray, paths: list[str], line: str, methods: tuple[str, ...], capsys: pytest.CaptureFixture[str]
 ) -> None:
-    for place in places:
+    for path in paths:
         for name in ("gt", *methods):
-            write(place.format(name), truth, NOISE[name])
+            write(path.format(name), gt_frames, NOISE[name])
     assert score(f"{line if 'poor' in methods else line.replace('all/poor', '')} --table table.csv") == 0
     assert noise_by_method("table.csv") == {name: NOISE[name] for name in methods}
     assert "skipped" in capsys.readouterr().err
 
 
-def test_the_truth_alone_is_refused_and_a_copy_of_it_is_called_so(
-    truth: np.ndarray, capsys: pytest.CaptureFixture[str]
+def test_the_ground_truth_alone_is_rejected_and_a_copy_of_it_is_called_so(
+    gt_frames: np.ndarray, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    write("truth/car", truth, 0)
+    write("truth/car", gt_frames, 0)
     assert score("truth ./truth") == 2
     assert_mentions(capsys.readouterr().err, "outputs truth itself")
     assert not Path("runs").exists()
@@ -86,11 +86,11 @@ def test_the_truth_alone_is_refused_and_a_copy_of_it_is_called_so(
     assert_mentions(capsys.readouterr().out, "output copy truth")
 
 
-def test_rivals_stand_in_one_table(truth: np.ndarray, capsys: pytest.CaptureFixture[str]) -> None:
+def test_baselines_share_one_table(gt_frames: np.ndarray, capsys: pytest.CaptureFixture[str]) -> None:
     for clip in ("car", "park", "walk"):
-        write(f"truth/{clip}", truth, 0)
-        write(f"a|b/out/{clip}", truth, 2)
-        write(f"theirs/out/{clip}", truth, 8)
+        write(f"truth/{clip}", gt_frames, 0)
+        write(f"a|b/out/{clip}", gt_frames, 2)
+        write(f"theirs/out/{clip}", gt_frames, 8)
     shutil.rmtree("theirs/out/walk")
     Path("notes.md").write_text("| method | dataset | my notes |\n", encoding="utf-8")
     assert score("a|b/out theirs/out --gt truth --table notes.md") == 2
@@ -101,14 +101,14 @@ def test_rivals_stand_in_one_table(truth: np.ndarray, capsys: pytest.CaptureFixt
         r"| a\|b-out | truth | 42.1102 |",
         "| theirs-out | truth | 30.0690 (2 of 3 clips) |",
     ]
-    write("theirs/out/walk", truth, 8)
+    write("theirs/out/walk", gt_frames, 8)
     assert score("a|b/out theirs/out --gt truth --table table.md") == 0
     assert "psnr@rgb: a|b-out leads theirs-out by 12.0 dB" in capsys.readouterr().out
     assert not list(Path("runs").glob("*/earlier"))
 
 
 @pytest.mark.parametrize(
-    ("first", "second", "kept"),
+    ("first", "second", "is_backed_up"),
     [
         ("a/out", "a/out", False),
         ("a/out --limit 1", "a/out --metrics psnr@rgb,ssim@y", False),
@@ -119,26 +119,28 @@ def test_rivals_stand_in_one_table(truth: np.ndarray, capsys: pytest.CaptureFixt
         ("a/out --per-frame --limit 1", "a/out", True),
     ],
 )
-def test_no_run_replaces_the_values_of_another_without_a_word(
-    truth: np.ndarray, first: str, second: str, kept: bool, capsys: pytest.CaptureFixture[str]
+def test_no_run_replaces_the_values_of_another_silently(
+    gt_frames: np.ndarray, first: str, second: str, is_backed_up: bool, capsys: pytest.CaptureFixture[str]
 ) -> None:
     for folder, noise in (("truth", 0), ("a/out", 2), ("b/out", 3)):
-        write(f"{folder}/car", truth, noise)
-        write(f"{folder}/park", truth[:1], 2 * noise)
+        write(f"{folder}/car", gt_frames, noise)
+        write(f"{folder}/park", gt_frames[:1], 2 * noise)
     assert score(f"{first} --gt truth --out scores") == 0
     before = {path.name: path.read_bytes() for path in Path("scores").glob("*.csv")}
     assert score(f"{second} --gt truth --out scores") == 0
-    assert ("scores/earlier/1" in capsys.readouterr().err) == kept
-    assert {path.name: path.read_bytes() for path in Path("scores").glob("earlier/1/*")} == (before if kept else {})
+    assert ("scores/earlier/1" in capsys.readouterr().err) == is_backed_up
+    assert {path.name: path.read_bytes() for path in Path("scores").glob("earlier/1/*")} == (
+        before if is_backed_up else {}
+    )
     assert not Path("scores/frames.csv").exists()
 
 
-def test_hugging_face_reads_the_results_that_have_every_clip(truth: np.ndarray) -> None:
+def test_hugging_face_reads_the_results_that_have_every_clip(gt_frames: np.ndarray) -> None:
     for clip in ("car", "park"):
-        write(f"my set/{clip}", truth, 0)
-        write(f"mine/{clip}", truth, 2)
-    words = ["score", "mine", "my set", "--metrics", "psnr@rgb,lpips", "--workers", "1", "--out", "out"]
-    assert main([*words, "--limit", "1"]) == 1
+        write(f"my set/{clip}", gt_frames, 0)
+        write(f"mine/{clip}", gt_frames, 2)
+    argv = ["score", "mine", "my set", "--metrics", "psnr@rgb,lpips", "--workers", "1", "--out", "out"]
+    assert main([*argv, "--limit", "1"]) == 1
     card = ModelCard(f"---\n{Path('out/model-index.yaml').read_text(encoding='utf-8')}---\n")
     (result,) = card.data.eval_results
     assert (card.data.model_name, result.dataset_type) == ("mine", "my-set")
@@ -146,13 +148,15 @@ def test_hugging_face_reads_the_results_that_have_every_clip(truth: np.ndarray) 
     assert (result.metric_name, result.metric_value) == ("PSNR (rgb)", 42.1102)
     assert not Path("out/leaderboard").exists()
     shutil.rmtree("mine/park")
-    assert main(words) == 1 and not Path("out/model-index.yaml").exists()
+    assert main(argv) == 1 and not Path("out/model-index.yaml").exists()
 
 
-def test_the_leaderboard_takes_what_is_written_for_it(truth: np.ndarray, capsys: pytest.CaptureFixture[str]) -> None:
+def test_the_leaderboard_takes_what_is_written_for_it(
+    gt_frames: np.ndarray, capsys: pytest.CaptureFixture[str]
+) -> None:
     for clip, frames in {"calendar": 41, "city": 34, "foliage": 49, "walk": 47}.items():
-        write(f"Vid4/{clip}", np.repeat(truth[:1, :32, :32], frames, axis=0), 0)
-        write(f"mine/{clip}", np.repeat(truth[:1, :32, :32], frames, axis=0), 2)
+        write(f"Vid4/{clip}", np.repeat(gt_frames[:1, :32, :32], frames, axis=0), 0)
+        write(f"mine/{clip}", np.repeat(gt_frames[:1, :32, :32], frames, axis=0), 2)
     Path("own.py").write_text("def one(output): return 1", encoding="utf-8")
     line = "mine Vid4 --dataset vid4-bi --metrics psnr@y,own.py:one --out out"
     assert score(line) == 0
@@ -165,9 +169,9 @@ def test_the_leaderboard_takes_what_is_written_for_it(truth: np.ndarray, capsys:
     assert_mentions(capsys.readouterr().out, "mine vid4-bi others 1 4")
 
 
-def test_one_method_gives_the_rows_that_it_wrote_and_the_caller_its_threads(truth: np.ndarray) -> None:
-    write("mine/car", truth, 2)
-    write("lq/car", truth[:, ::2, ::2], 0)
+def test_one_method_gives_the_rows_that_it_wrote_and_the_caller_its_threads(gt_frames: np.ndarray) -> None:
+    write("mine/car", gt_frames, 2)
+    write("lq/car", gt_frames[:, ::2, ::2], 0)
     threads = torch.get_num_threads()
     request = ScoreRequest(
         outputs=Path("mine"), lq=Path("lq"), scale=2, metrics="colour@shift", align="as-is", threads=threads + 1

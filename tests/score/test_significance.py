@@ -14,13 +14,13 @@ MEASURED = Path(__file__).parents[2] / "reports" / "results" / "measured"
 
 
 @pytest.mark.parametrize("clips", [3, 4, 10, 40])
-@pytest.mark.parametrize(("measure", "sign"), [("psnr@y", 1), ("lpips@alex", -1)])
-def test_two_methods_are_judged_as_by_scipy(clips, measure, sign):
+@pytest.mark.parametrize(("metric", "sign"), [("psnr@y", 1), ("lpips@alex", -1)])
+def test_two_methods_are_tested_as_by_scipy(clips, metric, sign):
     random = np.random.default_rng(clips)
     for shift in (0.1, 1.0, 4.0):
         one = random.normal(size=clips)
         two = one + random.normal(shift, size=clips)
-        lead = significance.lead_significance(measure, {"one": one, "two": two})
+        lead = significance.lead_significance(metric, {"one": one, "two": two})
         test = stats.ttest_rel(sign * two, sign * one)
         assert lead.first == ("two" if test.statistic > 0 else "one")
         assert lead.carried == (test.pvalue < 0.05)
@@ -28,7 +28,7 @@ def test_two_methods_are_judged_as_by_scipy(clips, measure, sign):
         assert [lead.low, lead.high] == pytest.approx(bounds)
 
 
-def test_a_third_method_that_cannot_be_told_from_the_first_is_named():
+def test_a_third_method_that_cannot_be_distinguished_from_the_first_is_named():
     values = {"steady": [29.8, 29.79, 29.81, 29.8], "best": [30.0] * 4, "wild": [27.0, 32.0, 28.0, 31.0]}
     lead = significance.lead_significance("psnr@y", values)
     assert (lead.first, lead.second, lead.rivals, lead.carried) == ("best", "wild", ("wild",), False)
@@ -38,12 +38,12 @@ def test_a_third_method_that_cannot_be_told_from_the_first_is_named():
 
 
 @pytest.mark.parametrize("methods", [2, 3, 8])
-def test_the_best_of_equal_methods_is_rarely_carried(methods):
+def test_the_best_of_equal_methods_is_rarely_significant(methods):
     random = np.random.default_rng(0)
     values = random.normal(size=(20_000, methods, 6)) * np.geomspace(0.3, 3, methods)[:, None]
     best = values[np.arange(len(values)), values.mean(axis=2).argmax(axis=1)]
-    told = significance.p_values(best[:, None] - values) < 0.05
-    assert (told.sum(axis=1) == methods - 1).mean() < 0.055
+    significant = significance.p_values(best[:, None] - values) < 0.05
+    assert (significant.sum(axis=1) == methods - 1).mean() < 0.055
 
 
 @pytest.mark.parametrize(("lead", "clips"), [(0.2, 199), (0.5, 34), (0.8, 15), (1.0, 10), (2.0, 5), (9.0, 3)])
@@ -51,7 +51,7 @@ def test_clips_for_a_lead_are_those_of_tables_of_the_paired_test(lead, clips):
     assert significance.clips_for_lead(lead, 1.0) == clips
 
 
-def test_so_many_clips_carry_a_true_lead_in_four_of_five_cases():
+def test_so_many_clips_detect_a_true_lead_in_four_of_five_cases():
     differences = np.random.default_rng(0).normal(0.3, 1.1, (4000, significance.clips_for_lead(0.3, 1.1)))
     assert (significance.p_values(differences) < 0.05).mean() == pytest.approx(0.8, abs=0.02)
     assert all(significance.clips_for_lead(lead, 1.0) for lead in np.geomspace(0.03, 20, 200))
@@ -59,7 +59,7 @@ def test_so_many_clips_carry_a_true_lead_in_four_of_five_cases():
 
 
 @pytest.mark.parametrize(
-    ("one", "two", "carried", "words"),
+    ("one", "two", "carried", "message"),
     [
         ([30.0], [20.0], False, "at least 3 clips"),
         ([30.0, 31.0], [20.0, 21.0], False, "at least 3 clips"),
@@ -69,10 +69,10 @@ def test_so_many_clips_carry_a_true_lead_in_four_of_five_cases():
         ([30.0, 31.0, 32.003], [30.0, 31.0, 32.0], False, "by 0.00100 dB"),
     ],
 )
-def test_edges_get_a_sentence(one, two, carried, words):
+def test_edges_get_a_message(one, two, carried, message):
     lead = significance.lead_significance("psnr@y", {"one": one, "two": two})
     assert lead.carried == carried
-    assert words in str(lead)
+    assert message in str(lead)
 
 
 def test_where_zero_is_ideal_the_nearer_method_leads():
@@ -82,12 +82,12 @@ def test_where_zero_is_ideal_the_nearer_method_leads():
 
 
 @pytest.mark.parametrize("values", [{"a": [1.0]}, {"a": [1.0], "b": [1.0, 2.0]}, {"a": [1.0], "b": [math.nan]}])
-def test_methods_without_the_same_clips_are_refused(values):
+def test_methods_without_the_same_clips_are_rejected(values):
     with raises_about("significance methods clips"):
         significance.lead_significance("psnr@y", values)
 
 
-def test_score_files_get_a_sentence_for_each_measure():
+def test_score_files_get_a_message_for_each_metric():
     paths = {name: MEASURED / f"{name}-vid4-bi.csv" for name in ("bicubic", "imdn", "basicvsr-vimeo90k-bi")}
     (psnr,) = (line for line in significance.describe_leads(paths) if line.startswith("psnr@y:"))
     assert psnr.startswith("psnr@y: basicvsr-vimeo90k-bi leads imdn by ")
@@ -96,7 +96,7 @@ def test_score_files_get_a_sentence_for_each_measure():
     assert_mentions(refusal, "bicubic other comparable")
 
 
-def test_a_plan_without_pilots_takes_the_spread_of_the_family_or_of_the_measure_itself():
+def test_a_plan_without_pilots_takes_the_spread_of_the_family_or_of_the_metric_itself():
     psnr, rgb, technical, fused = significance.plan_leads(
         {"psnr": 0.3, "psnr@rgb-crop4": 0.3, "dover@technical": 0.01, "dover@fused": 0.01}
     )
@@ -119,7 +119,7 @@ def test_a_plan_with_a_pilot_takes_its_spread():
 
 
 @pytest.mark.parametrize(
-    ("claimed", "second", "words"),
+    ("claimed", "second", "message"),
     [
         ({"psnr": 0.0}, None, "psnr is 0"),
         ({"gmsd": 0.1}, None, "unknown.*psnr"),
@@ -127,6 +127,6 @@ def test_a_plan_with_a_pilot_takes_its_spread():
         ({"psnr": 0.1}, "rlfn-builtin-test", "not comparable"),
     ],
 )
-def test_plans_that_cannot_be_made_say_why(claimed, second, words):
-    with pytest.raises(ValueError, match=words):
+def test_plans_that_cannot_be_made_say_why(claimed, second, message):
+    with pytest.raises(ValueError, match=message):
         significance.plan_leads(claimed, [pilot("imdn-vid4-bi", second)] if second else [])

@@ -50,7 +50,9 @@ def test_same_is_rarely_wrong_where_few_clips_lose_most(clips: int) -> None:
     """With a true difference of the margin."""
     for name, losses in skewed_losses(clips).items():
         few = clips < verdict.MIN_CLIPS_FOR_SAME  # then nothing but equal pixels is called the same
-        answers = [judge(row, 1.0).answer for row in losses[:5]] if few else verdict.answers_from_losses(losses, 1.0)[2]
+        answers = (
+            [verdict_of(row, 1.0).answer for row in losses[:5]] if few else verdict.answers_from_losses(losses, 1.0)[2]
+        )
         assert np.mean([answer == "same" for answer in answers]) <= 0.05, name
 
 
@@ -63,7 +65,7 @@ def test_worse_and_better_are_rarely_wrong_where_few_clips_differ_most(clips: in
             assert np.mean(answers == answer) <= 0.06, name  # 0.05, and what 1,000 draws may be off by
 
 
-def judge(losses: np.ndarray, margin: float) -> verdict.Verdict:
+def verdict_of(losses: np.ndarray, margin: float) -> verdict.Verdict:
     return verdict.equivalence_test(
         "psnr@y", dict(zip(map(str, range(len(losses))), losses.tolist(), strict=True)), margin
     )
@@ -80,8 +82,8 @@ def test_a_plan_has_as_many_clips_as_it_takes() -> None:
     losses = np.array([0.02, 0.18, -0.05, 0.11, 0.09, -0.08, 0.14, 0.01])
     more = verdict.count_missing_clips(losses, 0.1)
     assert more is not None
-    assert judge(np.resize(losses, len(losses) + more), 0.1).answer == "same"
-    assert judge(losses, 0.1).answer == "cannot tell"
+    assert verdict_of(np.resize(losses, len(losses) + more), 0.1).answer == "same"
+    assert verdict_of(losses, 0.1).answer == "cannot tell"
 
 
 def scores(path: Path, values: list[float], measure: str = "psnr@y") -> str:
@@ -108,7 +110,7 @@ LARGE = [0.5, 0.6, 0.4, 0.5, 0.7, 0.5, 0.4, 0.6]
 
 
 @pytest.mark.parametrize(
-    ("lost", "options", "status", "said"),
+    ("lost", "options", "status", "message"),
     [
         (3 * SMALL, [], 0, "same: "),
         (SMALL, [], 2, "about 16 more clips"),
@@ -120,13 +122,13 @@ LARGE = [0.5, 0.6, 0.4, 0.5, 0.7, 0.5, 0.4, 0.6]
     ],
 )
 def test_the_answer_and_the_exit_status(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str], lost: list[float], options: list[str], status: int, said: str
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], lost: list[float], options: list[str], status: int, message: str
 ) -> None:
     base = scores(tmp_path / "dense.csv", BASE[: len(lost)])
     fast = scores(tmp_path / "routed.csv", [value - loss for value, loss in zip(BASE, lost, strict=False)])
     options = options or ["--margin", "psnr=0.1"]
     assert main(["verify", base, fast, *options]) == status
-    assert said in capsys.readouterr().out.splitlines()[-1]
+    assert message in capsys.readouterr().out.splitlines()[-1]
     assert main(["verify", base, fast, *options, "--json"]) == status
     assert json.loads(capsys.readouterr().out)["status"] == status
 
@@ -172,15 +174,15 @@ def test_several_variants_are_one_table_and_the_worst_decides(
         scores(tmp_path / f"{n}.csv", [v - loss for v, loss in zip(BASE, lost, strict=False)])
         for n, lost in enumerate(arms.values())
     ]
-    given = ["verify", base, "--arm", f"fp8={paths[0]}", "--arm", f"sparse={paths[1]}", "--margin", "psnr=0.1"]
-    assert main([*given, "--markdown"]) == 1
+    argv = ["verify", base, "--arm", f"fp8={paths[0]}", "--arm", f"sparse={paths[1]}", "--margin", "psnr=0.1"]
+    assert main([*argv, "--markdown"]) == 1
     head, _, fp8, sparse, *_ = capsys.readouterr().out.splitlines()
     assert head == "| Variant | psnr@y | Answer |"
     assert fp8.startswith("| fp8 | 0.0050 (") and fp8.endswith(", same | **same** |") and "**worse**" in sparse
-    assert main([*given, "--json"]) == 1
+    assert main([*argv, "--json"]) == 1
     result = json.loads(capsys.readouterr().out)
     assert [(arm["fast"], arm["answer"]) for arm in result["arms"]] == [("fp8", "same"), ("sparse", "worse")]
-    assert main([*given, "--arm", f"few={paths[2]}"]) == 1  # worse comes before what cannot be compared
+    assert main([*argv, "--arm", f"few={paths[2]}"]) == 1  # worse comes before what cannot be compared
     assert main(["verify", base, "--arm", f"fp8={paths[0]}", "--arm", f"few={paths[2]}", "--margin", "psnr=0.1"]) == 3
     assert main(["verify", base, "--arm", f"|x={paths[2]}"]) == 2
     assert "--arm is '|x=" in capsys.readouterr().err
@@ -244,9 +246,9 @@ def test_variants_of_different_shape_are_scored_on_what_all_show(pairs: Path, tm
     for path in sorted((pairs / "gt").iterdir()):
         video.write_clip(cropped / path.name, [frame[:, 8:, :112] for frame in video.frame_tensors(path)][:5], 25)
     clean, out = str(pairs / "gt"), ["--workers", "1", "--metrics", "psnr", "--out", str(tmp_path / "out")]
-    given = ["verify", str(pairs / "outputs"), str(cropped), "--gt", clean, *out]
-    assert main(given) == 3
-    assert main([*given, "--align", "common"]) == 0
+    argv = ["verify", str(pairs / "outputs"), str(cropped), "--gt", clean, *out]
+    assert main(argv) == 3
+    assert main([*argv, "--align", "common"]) == 0
     for name in ("base", "fast"):
         assert "rows 8 to 95, columns 0 to 111, frames 0 to 4" in (tmp_path / "out" / name / "clips.csv").read_text()
 
@@ -264,12 +266,12 @@ def test_a_video_that_only_one_folder_has_is_named_before_anything_is_scored(tmp
 
 
 @pytest.mark.parametrize("text", ["psnr", "psnr=", "psnr=-1", "pnsr=1", "psnr=0.1 lpips=1"])
-def test_a_margin_that_is_none_is_refused(text: str) -> None:
+def test_a_margin_that_is_none_is_rejected(text: str) -> None:
     with pytest.raises(ValueError, match="--margin"):
         verdict.parse_margins(text)
 
 
-def test_of_an_identical_variant_every_measure_is_the_same(tmp_path: Path) -> None:
+def test_of_an_identical_variant_every_metric_is_the_same(tmp_path: Path) -> None:
     base = Path(scores(tmp_path / "base.csv", BASE[:4]))
     record = verdict.compare_score_files(base, base, names=("base", "copy"), margins={}).record()
     assert record["answer"] == "same"

@@ -36,7 +36,7 @@ def frames_of(clip: str) -> np.ndarray:
     ).hr
 
 
-def truth(root: Path) -> Path:
+def write_gt(root: Path) -> Path:
     for clip, (frames, height, width) in SIZES.items():
         save(root / clip, frames_of(clip)[:frames, :height, :width])
     return root
@@ -46,10 +46,13 @@ def outputs(root: Path, *, most: int = 8, multiple: int = 1, first: int = 0, noi
     """Write outputs that begin at frame `first`, cropped to a multiple, with noise, which makes their scores."""
     generator = np.random.default_rng(noise)
     for clip, (frames, height, width) in SIZES.items():
-        shown = frames_of(clip)[
+        selected = frames_of(clip)[
             first : min(frames, most), : height // multiple * multiple, : width // multiple * multiple
         ]
-        save(root / clip, (shown + generator.integers(-noise, noise + 1, shown.shape)).clip(0, 255).astype(np.uint8))
+        save(
+            root / clip,
+            (selected + generator.integers(-noise, noise + 1, selected.shape)).clip(0, 255).astype(np.uint8),
+        )
     return root
 
 
@@ -57,10 +60,10 @@ def psnr(
     output: Path, reference: Path, rows: slice = slice(None), columns: slice = slice(None), first: int = 0
 ) -> float:
     """Return the mean PSNR of RGB over the frames that both have, in the part of the reference that both show."""
-    shown = [np.asarray(Image.open(path)).astype(float) for path in sorted(output.iterdir())]
+    frames = [np.asarray(Image.open(path)).astype(float) for path in sorted(output.iterdir())]
     recorded = [np.asarray(Image.open(path)).astype(float) for path in sorted(reference.iterdir())][first:]
     pairs = [
-        (a[rows, columns], b[: len(a), : a.shape[1]][rows, columns]) for a, b in zip(shown, recorded, strict=False)
+        (a[rows, columns], b[: len(a), : a.shape[1]][rows, columns]) for a, b in zip(frames, recorded, strict=False)
     ]
     return float(np.mean([10 * np.log10(255**2 / np.mean((a - b) ** 2)) for a, b in pairs]))
 
@@ -73,22 +76,22 @@ def score(*args: object, metrics: str = "psnr@rgb") -> int:
     return main(["score", *map(str, args), "--metrics", metrics, "--workers", "1"])
 
 
-@pytest.mark.parametrize("made", [{"multiple": 8}, {"most": 3}, {"first": 1}])
+@pytest.mark.parametrize("options", [{"multiple": 8}, {"most": 3}, {"first": 1}])
 def test_one_advice_fits_all_clips_of_a_set(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str], made: dict[str, int]
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], options: dict[str, int]
 ) -> None:
-    ours, gt = outputs(tmp_path / "ours", **made), truth(tmp_path / "gt")
+    ours, gt = outputs(tmp_path / "ours", **options), write_gt(tmp_path / "gt")
     assert score(ours, gt, "--out", tmp_path / "refused") == 1
     advised = {row.reason.rsplit("--align ", 1)[1] for row in scored(tmp_path / "refused").values() if row.reason}
     assert advised == {"common"}
     assert score(ours, gt, "--align", "common", "--out", tmp_path / "out") == 0
     for clip, row in scored(tmp_path / "out").items():
-        assert row.value == pytest.approx(psnr(ours / clip, gt / clip, first=made.get("first", 0)))
+        assert row.value == pytest.approx(psnr(ours / clip, gt / clip, first=options.get("first", 0)))
         assert row.frames == len(list((ours / clip).iterdir()))
 
 
 def test_a_frame_more_leaves_out_no_frame_of_longer_clips(tmp_path: Path) -> None:
-    gt = truth(tmp_path / "gt")
+    gt = write_gt(tmp_path / "gt")
     for clip, (frames, height, width) in SIZES.items():
         save(tmp_path / "ours" / clip, frames_of(clip)[: frames + 1, :height, :width] // 2 * 2)
     assert score(tmp_path / "ours", gt, "--align", "common", "--out", tmp_path / "out") == 0
@@ -98,7 +101,7 @@ def test_a_frame_more_leaves_out_no_frame_of_longer_clips(tmp_path: Path) -> Non
 def test_several_methods_are_scored_on_what_all_of_them_show(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    results, gt = tmp_path / "results", truth(tmp_path / "gt")
+    results, gt = tmp_path / "results", write_gt(tmp_path / "gt")
     outputs(results / "whole")
     outputs(results / "eight", multiple=8, noise=6)
     outputs(results / "late", first=1, noise=8)
@@ -125,7 +128,7 @@ def test_several_methods_are_scored_on_what_all_of_them_show(
 
 
 def test_clips_that_hold_the_methods_are_read_as_well(tmp_path: Path) -> None:
-    gt = truth(tmp_path / "gt")
+    gt = write_gt(tmp_path / "gt")
     for method, noise in (("ours", 2), ("theirs", 6)):
         outputs(tmp_path / method, noise=noise)
         for clip in SIZES:
@@ -135,12 +138,12 @@ def test_clips_that_hold_the_methods_are_read_as_well(tmp_path: Path) -> None:
     assert values["ours"] > values["theirs"] + 5
 
 
-def test_single_pictures_are_clips_of_one_frame(tmp_path: Path) -> None:
+def test_single_images_are_clips_of_one_frame(tmp_path: Path) -> None:
     names = {"baby": (64, 64), "bird": (72, 80), "woman": (88, 56)}
-    for place, step in (("gt", 1), ("ours", 4)):
-        (tmp_path / place).mkdir()
+    for folder, step in (("gt", 1), ("ours", 4)):
+        (tmp_path / folder).mkdir()
         for name, (height, width) in names.items():
-            Image.fromarray(frames_of("car")[0, :height, :width] // step * step).save(tmp_path / place / f"{name}.png")
+            Image.fromarray(frames_of("car")[0, :height, :width] // step * step).save(tmp_path / folder / f"{name}.png")
     assert score(tmp_path / "ours", tmp_path / "gt", "--out", tmp_path / "out") == 0
     result = scored(tmp_path / "out")
     assert list(result) == list(names)
@@ -152,9 +155,9 @@ def test_single_pictures_are_clips_of_one_frame(tmp_path: Path) -> None:
 def test_a_clip_may_have_any_name(tmp_path: Path, capsys: pytest.CaptureFixture[str], name: bytes) -> None:
     """GBK and Latin-1, as old archives unpack them, formulas and line breaks."""
     called = os.fsdecode(name)
-    ours, gt = outputs(tmp_path / "ours"), truth(tmp_path / "gt")
-    for place in (ours, gt):
-        (place / "car").rename(place / called)
+    ours, gt = outputs(tmp_path / "ours"), write_gt(tmp_path / "gt")
+    for folder in (ours, gt):
+        (folder / "car").rename(folder / called)
     assert score(ours, gt, "--out", tmp_path / "out", "--per-frame") == 0
     assert scored(tmp_path / "out")[called].value is not None
     assert score(ours / called, gt / called, "--out", tmp_path / "one") == 0
@@ -164,13 +167,13 @@ def test_a_clip_may_have_any_name(tmp_path: Path, capsys: pytest.CaptureFixture[
 def test_scores_keep_their_hashes_where_a_later_job_loses_its_worker(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    ours, gt, out = outputs(tmp_path / "ours"), truth(tmp_path / "gt"), tmp_path / "out"
+    ours, gt, out = outputs(tmp_path / "ours"), write_gt(tmp_path / "gt"), tmp_path / "out"
     assert score(ours, gt, "--out", out) == 0
     before = scored(out)
     lost = dist.LostJob("its worker died")
     monkeypatch.setattr(dist, "run_jobs", lambda _, jobs, **options: ((number, lost) for number in range(len(jobs))))
     assert score(ours, gt, "--out", out, metrics="psnr@rgb,ssim@rgb") == 1
-    rows, about = tables.read_rows(out / "scores.csv", Score)
+    rows, fingerprint = tables.read_rows(out / "scores.csv", Score)
     assert [row for row in rows if row.measure == "psnr@rgb"] == list(before.values())
     assert {row.status for row in rows if row.measure == "ssim@rgb"} == {"failed"}
-    assert about["compared"].keys() == before.keys()
+    assert fingerprint["compared"].keys() == before.keys()

@@ -68,7 +68,7 @@ def test_crop_and_shift_are_found_and_nothing_else_is_accepted(left, top, x, y):
 
 
 @pytest.mark.parametrize(("width", "height"), [(324, 192), (320, 184), (160, 96), (480, 288)])
-def test_a_resize_is_told_from_a_crop(width, height):
+def test_a_resize_is_distinguished_from_a_crop(width, height):
     output = [cv2.resize(frame, (width, height), interpolation=cv2.INTER_AREA) for frame in clip().hr[:5]]
     result = inspect(output, clip().hr[:5])
     assert is_advised(result, "resize")
@@ -78,7 +78,7 @@ def test_a_resize_is_told_from_a_crop(width, height):
 
 
 @pytest.mark.parametrize("shift", [0.5, 0.3])
-def test_a_sub_pixel_shift_is_refused_unless_accepted(shift):
+def test_a_sub_pixel_shift_is_rejected_unless_accepted(shift):
     matrix = np.array([[1, 0, shift], [0, 1, 0]])
     flags = cv2.INTER_CUBIC | cv2.WARP_INVERSE_MAP
     output = [
@@ -88,7 +88,7 @@ def test_a_sub_pixel_shift_is_refused_unless_accepted(shift):
     assert is_advised(result, "as-is") and str(check.suggest_policy(result)) == "as-is"
 
 
-def test_the_drift_of_align_corners_is_refused_unless_accepted():
+def test_the_drift_of_align_corners_is_rejected_unless_accepted():
     small = [cv2.resize(frame, (80, 48), interpolation=cv2.INTER_AREA) for frame in clip().hr[:5]]
     matrix = np.array([[79 / 319, 0, 0], [0, 47 / 191, 0]])
     flags = cv2.INTER_CUBIC | cv2.WARP_INVERSE_MAP
@@ -101,7 +101,7 @@ def test_the_drift_of_align_corners_is_refused_unless_accepted():
 
 
 @pytest.mark.parametrize(
-    ("shown", "seen", "x", "policy"),
+    ("output_frames", "reference_frames", "x", "policy"),
     [
         (np.s_[3:20], np.s_[0:17], 0, "frames:start=3,count=14"),
         (np.s_[0:17], np.s_[3:20], 0, "frames:start=-3,count=14"),
@@ -112,19 +112,19 @@ def test_the_drift_of_align_corners_is_refused_unless_accepted():
         (np.s_[:5], np.s_[:5, 8:184, 8:312], -8, "shift:x=-8,y=-8"),  # it reaches beyond the reference
     ],
 )
-def test_temporal_offsets_counts_and_places_are_found(shown, seen, x, policy):
-    result = inspect(clip().hr[shown], clip().hr[seen])
+def test_temporal_offsets_counts_and_positions_are_found(output_frames, reference_frames, x, policy):
+    result = inspect(clip().hr[output_frames], clip().hr[reference_frames])
     assert abs(result.placement.x - x) < 0.05 and result.placement.scatter < 0.1
     assert is_advised(result, policy)
 
 
 @pytest.mark.parametrize("degraded", [False, True])
-def test_swapped_channels_are_refused(degraded):
+def test_swapped_channels_are_rejected(degraded):
     result = inspect(clip().hr[:5, ..., ::-1], clip().hr[:5], degraded=degraded)
     assert result.colour.mistake == "red and blue swapped" and is_advised(result, "as-is")
 
 
-def test_a_wrong_range_is_refused_against_ground_truth_only():
+def test_a_wrong_range_is_rejected_against_ground_truth_only():
     output = (16 + clip().hr[:5] * (219 / 255)).round().astype(np.uint8)
     assert is_advised(inspect(output, clip().hr[:5]), "as-is")
     check.check_alignment(inspect(output, clip().hr[:5], degraded=True), NONE)

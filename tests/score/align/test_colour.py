@@ -63,7 +63,7 @@ def test_flat_colours(level):
     assert colour.compare_colours(flat + 7, flat).offset == (7, 7, 7)
 
 
-def test_grey_pictures_cannot_be_swapped():
+def test_grey_images_cannot_be_swapped():
     grey = REFERENCE.mean(axis=1, keepdims=True).repeat(3, axis=1)
     assert colour.compare_colours(grey[:, ::-1], grey).mistake is None
 

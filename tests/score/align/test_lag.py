@@ -24,8 +24,8 @@ def frames(name):
     return builtin.render_clip(name, frames=32, height=96, width=160, degraded=False).hr
 
 
-def told(output, reference, place=HERE):
-    result = lag.find_lag(output, reference, place)
+def certain_lag(output, reference, placement=HERE):
+    result = lag.find_lag(output, reference, placement)
     return result.lag if result and result.is_certain else None
 
 
@@ -36,30 +36,30 @@ def test_a_delay_is_found(name, delay, seed):
     noise = np.random.default_rng(seed).normal(0, 6, clip[8:24].shape)
     output = np.clip(0.9 * clip[8:24] + 5 + noise, 0, 255).astype(np.uint8)
     reference = clip[8 - delay : 32 - max(0, delay)]
-    assert told(sketch(output), sketch(reference)) == delay
+    assert certain_lag(sketch(output), sketch(reference)) == delay
 
 
 def test_a_part_of_a_longer_clip_is_found():
     clip = frames("ihc-pan")
-    assert told(sketch(clip[13:18]), sketch(clip)) == 13
+    assert certain_lag(sketch(clip[13:18]), sketch(clip)) == 13
 
 
-def test_it_is_looked_for_where_the_picture_lies():
+def test_it_is_looked_for_where_the_image_lies():
     clip = frames("coffee-turn")
-    place = Placement(x=20.0, y=10.0, drift_x=0.0, drift_y=0.0, scatter=0.0, regions=9, matched=9)
-    assert told(sketch(clip[3:20, 10:90, 20:140]), sketch(clip), place) == 3
+    placement = Placement(x=20.0, y=10.0, drift_x=0.0, drift_y=0.0, scatter=0.0, regions=9, matched=9)
+    assert certain_lag(sketch(clip[3:20, 10:90, 20:140]), sketch(clip), placement) == 3
 
 
 @pytest.mark.parametrize("count", [1, 2, 20])
 def test_stillness_tells_nothing(count):
     still = np.repeat(frames("ihc-pan")[:1], count, axis=0)
     noisy = np.clip(still + np.random.default_rng(0).normal(0, 6, still.shape), 0, 255).astype(np.uint8)
-    assert told(sketch(noisy), sketch(still)) is None
+    assert certain_lag(sketch(noisy), sketch(still)) is None
 
 
 def test_a_periodic_motion_tells_nothing():
     clip = np.tile(frames("ihc-pan")[:4], (6, 1, 1, 1))
-    assert told(sketch(clip), sketch(clip)) is None
+    assert certain_lag(sketch(clip), sketch(clip)) is None
 
 
 def noise(*shape):
@@ -69,10 +69,10 @@ def noise(*shape):
 @settings(max_examples=20, deadline=None)
 @given(st.integers(1, 200))
 def test_a_few_evenly_spread_frames_are_kept(count):
-    kept = list(sketch(noise(1, 4, 4).repeat(count, axis=0)).samples)
-    assert min(8, count) <= len(kept) <= 16
-    assert kept[0] == 0 and len({b - a for a, b in itertools.pairwise(kept)}) <= 1
-    assert kept[-1] + (kept[1] if len(kept) > 1 else 1) >= count
+    sampled = list(sketch(noise(1, 4, 4).repeat(count, axis=0)).samples)
+    assert min(8, count) <= len(sampled) <= 16
+    assert sampled[0] == 0 and len({b - a for a, b in itertools.pairwise(sampled)}) <= 1
+    assert sampled[-1] + (sampled[1] if len(sampled) > 1 else 1) >= count
 
 
 def test_thumbnails_are_means_of_green():
@@ -94,15 +94,15 @@ def test_the_grid_of_comparison_is_the_enlarged_one(options):
 
 @settings(max_examples=20, deadline=None)
 @given(st.integers(-40, 40), st.integers(-40, 40))
-def test_cells_are_laid_over_by_their_place_in_pixels(x, y):
+def test_cells_are_laid_over_by_their_position_in_pixels(x, y):
     """A slope stays the same slope, wherever it is looked at."""
     columns, rows = np.meshgrid(np.arange(128), np.arange(96))
     slope = np.stack([columns, columns + rows // 2, rows], axis=-1).astype(np.uint8)
     whole, part = sketch([slope]), sketch([slope[:66, :90]])
-    place = Placement(x=float(x), y=float(y), drift_x=0.0, drift_y=0.0, scatter=0.0, regions=0, matched=0)
-    recorded = resample_to_output(part, whole, place, whole.thumbnails.astype(np.float32))[0]
-    there = (columns + x) + (rows + y) / 2
+    placement = Placement(x=float(x), y=float(y), drift_x=0.0, drift_y=0.0, scatter=0.0, regions=0, matched=0)
+    recorded = resample_to_output(part, whole, placement, whole.thumbnails.astype(np.float32))[0]
+    positions = (columns + x) + (rows + y) / 2
     inside = (columns + x >= 2) & (columns + x < 126) & (rows + y >= 2) & (rows + y < 94)
-    expected = np.where(inside, there, np.nan)[:66, :90]
+    expected = np.where(inside, positions, np.nan)[:66, :90]
     assert np.nanmax(np.abs(recorded - expected), initial=0) < 1
     assert np.isfinite(recorded[np.isfinite(expected)]).all()

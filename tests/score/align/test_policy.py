@@ -70,7 +70,7 @@ def test_the_text_is_canonical():
         "none;as-is",
     ],
 )
-def test_nonsense_is_refused(text):
+def test_nonsense_is_rejected(text):
     with pytest.raises(ValueError, match=r"^--align .*(parse|must|choose|only|needs|twice)"):
         parse_policy(text)
 
@@ -85,10 +85,10 @@ def test_what_is_compared_is_what_both_show(policy, output, reference):
     assert not policy.unregistered or fit.reference_region is None
     if fit.reference_region is None:
         return
-    wanted = (
+    expected = (
         (policy.resize.height or reference.height, policy.resize.width or reference.width) if policy.resize else None
     )
-    height, width = wanted or (output.height, output.width)
+    height, width = expected or (output.height, output.width)
     crop = policy.crop or Crop(width=reference.width, height=reference.height)
     shift = policy.shift or Shift()
     columns, rows = crop.width or width, crop.height or height
@@ -98,10 +98,17 @@ def test_what_is_compared_is_what_both_show(policy, output, reference):
         for j in range(height)
         if 0 <= i + shift.x < columns and 0 <= j + shift.y < rows
     }
-    shown, recorded = plane(height, width)[fit.output_region], fit.reference(plane(reference.height, reference.width))
-    assert recorded.shape == (fit.height, fit.width, 3)
+    output_part, reference_part = (
+        plane(height, width)[fit.output_region],
+        fit.reference(plane(reference.height, reference.width)),
+    )
+    assert reference_part.shape == (fit.height, fit.width, 3)
     result = dict(
-        zip(map(tuple, shown[..., :2].reshape(-1, 2)), map(tuple, recorded[..., :2].reshape(-1, 2)), strict=True)
+        zip(
+            map(tuple, output_part[..., :2].reshape(-1, 2)),
+            map(tuple, reference_part[..., :2].reshape(-1, 2)),
+            strict=True,
+        )
     )
     assert result == pairs
     start = policy.frames.start if policy.frames else 0
@@ -179,10 +186,10 @@ def test_what_several_outputs_show_is_what_each_of_them_shows(parts, reference):
             fits.append(Policy(crop=crop, frames=frames).fit(output, reference))
         except ValueError:
             return
-    recorded = [
+    reference_part = [
         set(map(tuple, fit.reference(plane(reference.height, reference.width))[..., :2].reshape(-1, 2))) for fit in fits
     ]
-    common, moments = set.intersection(*recorded), set.intersection(*(set(fit.reference_frames) for fit in fits))
+    common, moments = set.intersection(*reference_part), set.intersection(*(set(fit.reference_frames) for fit in fits))
     try:
         shared = functools.reduce(lambda one, two: one.within(two), fits)
     except ValueError as error:
@@ -195,10 +202,10 @@ def test_what_several_outputs_show_is_what_each_of_them_shows(parts, reference):
         == fits[0].output_frames.start - fits[0].reference_frames.start
     )
     moved = [
-        shown.start - recorded.start
-        for shown, recorded in zip(shared.output_region, shared.reference_region, strict=True)
+        output_part.start - reference_part.start
+        for output_part, reference_part in zip(shared.output_region, shared.reference_region, strict=True)
     ]
     assert moved == [
-        shown.start - recorded.start
-        for shown, recorded in zip(fits[0].output_region, fits[0].reference_region, strict=True)
+        output_part.start - reference_part.start
+        for output_part, reference_part in zip(fits[0].output_region, fits[0].reference_region, strict=True)
     ]

@@ -23,17 +23,17 @@ def pair(noise: float, height: int = 90, width: int = 101) -> tuple[Frame, Frame
 @pytest.mark.parametrize("noise", [2, 30])
 @pytest.mark.parametrize("by_opencv", [True, False])
 def test_all_borders_at_once_are_each_by_itself(noise: float, by_opencv: bool, monkeypatch: pytest.MonkeyPatch) -> None:
-    def refuse() -> None:
+    def raise_missing() -> None:
         raise opencv.OpenCVMissing("no libGL")
 
     if not by_opencv:
-        monkeypatch.setattr(opencv, "load_opencv", refuse)
+        monkeypatch.setattr(opencv, "load_opencv", raise_missing)
     borders._filter.cache_clear()
     output, reference = pair(noise)
     result = borders.score_frame(output, reference)
     borders._filter.cache_clear()
     assert set(result) | {"psnr@tecogan", "ssim@tecogan"} == {
-        measure.name for family in ("psnr", "ssim") for measure in metrics_of_family(family)
+        metric.name for family in ("psnr", "ssim") for metric in metrics_of_family(family)
     }
     for name, scores in result.items():
         for border, score in zip(borders.BORDERS, scores, strict=True):

@@ -22,17 +22,17 @@ def test_what_ffmpeg_prints_is_explained(plane: str, tmp_path: Path, capsys: pyt
     )
     for name, frames in {"out": noisy.astype(np.uint8), "gt": gt}.items():
         video.write_clip(tmp_path / f"{name}.mkv", frames_to_tensor(frames), 25)
-    places = [str(tmp_path / name) for name in ("out.mkv", "gt.mkv")]
+    paths = [str(tmp_path / name) for name in ("out.mkv", "gt.mkv")]
     graph = "format=yuv420p" if plane == "luma" else "null"
     stored = []
-    for place in places:
-        stored.append(place.replace(".mkv", "-420.mkv"))
+    for path in paths:
+        stored.append(path.replace(".mkv", "-420.mkv"))
         subprocess.run(
-            [get_ffmpeg_exe(), "-v", "error", "-i", place, "-vf", graph, "-c:v", "ffv1", stored[-1]], check=True
+            [get_ffmpeg_exe(), "-v", "error", "-i", path, "-vf", graph, "-c:v", "ffv1", stored[-1]], check=True
         )
     output = ""
-    for measure in ("psnr", "ssim"):
-        command = [get_ffmpeg_exe(), "-i", stored[0], "-i", stored[1], "-lavfi", measure, "-f", "null", "-"]
+    for metric in ("psnr", "ssim"):
+        command = [get_ffmpeg_exe(), "-i", stored[0], "-i", stored[1], "-lavfi", metric, "-f", "null", "-"]
         output += subprocess.run(command, capture_output=True, text=True, check=True).stderr
     part = (r" y:", r" Y:") if plane == "luma" else (r"average:", r"All:")
     psnr, ssim = (

@@ -10,8 +10,8 @@ CLIPS = ["calendar", "city"]
 
 
 def read(text: str) -> dict[tuple[str, str], tuple[float, float]]:
-    printed, _ = read_reported_values(text, CLIPS, "BasicVSR")
-    return {(item.clip, item.family): (round(item.value, 9), item.unit) for item in printed}
+    reported, _ = read_reported_values(text, CLIPS, "BasicVSR")
+    return {(item.clip, item.family): (round(item.value, 9), item.unit) for item in reported}
 
 
 @pytest.mark.parametrize(
@@ -71,14 +71,14 @@ def test_tables_of_papers_and_spreadsheets(table: str, tmp_path: Path) -> None:
         ("clip,psnr\ncalendar,2x\n", "psnr is '2x'"),
     ],
 )
-def test_tables_that_say_too_little_are_refused(table: str, problem: str, tmp_path: Path) -> None:
+def test_tables_that_say_too_little_are_rejected(table: str, problem: str, tmp_path: Path) -> None:
     (tmp_path / "table.csv").write_text(table, encoding="utf-8")
     with pytest.raises(ValueError, match=problem):
         read(str(tmp_path / "table.csv"))
 
 
 @pytest.mark.parametrize("text", ["psnr", "psnr=", "=3", "psnr=1,psnr=2", "ssim=825.1", "psnr=nan"])
-def test_lists_that_say_nothing_are_refused(text: str) -> None:
+def test_lists_that_say_nothing_are_rejected(text: str) -> None:
     with pytest.raises(ValueError, match="--printed"):
         read(text)
 
@@ -95,13 +95,13 @@ def test_lists_that_say_nothing_are_refused(text: str) -> None:
 def test_of_a_table_of_test_sets_the_one_that_is_scored_is_read(tmp_path: Path, table: str, dataset: str) -> None:
     path = tmp_path / "table.csv"
     path.write_text(table.format("27.24/0.8251"), encoding="utf-8")
-    printed, _ = read_reported_values(str(path), ["calendar"], "mine", dataset)
-    assert list(map(str, printed)) == ["psnr 27.24", "ssim 0.8251"]
+    reported, _ = read_reported_values(str(path), ["calendar"], "mine", dataset)
+    assert list(map(str, reported)) == ["psnr 27.24", "ssim 0.8251"]
 
 
-@pytest.mark.parametrize(("dataset", "said"), [("gt", "Vid4 BI, Vid4 BD"), ("vid4", "keep only one")])
-def test_a_test_set_is_never_guessed(tmp_path: Path, dataset: str, said: str) -> None:
+@pytest.mark.parametrize(("dataset", "message"), [("gt", "Vid4 BI, Vid4 BD"), ("vid4", "keep only one")])
+def test_a_test_set_is_never_guessed(tmp_path: Path, dataset: str, message: str) -> None:
     path = tmp_path / "table.csv"
     path.write_text("Method,Vid4 BI,Vid4 BD\nmine,27.24/0.8251,27.96/0.8553\n", encoding="utf-8")
-    with pytest.raises(ValueError, match=said):
+    with pytest.raises(ValueError, match=message):
         read_reported_values(str(path), ["calendar"], "mine", dataset)

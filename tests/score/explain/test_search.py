@@ -93,7 +93,9 @@ def test_what_scripts_print_is_explained(
     assert result.fitting[0].values == pytest.approx((psnr, ssim), abs=2e-5)
 
 
-def test_the_mean_of_a_squared_error_is_told_from_the_mean_of_frames(reading: Reading, clips: list[Clip]) -> None:
+def test_the_mean_of_a_squared_error_is_distinguished_from_the_mean_of_frames(
+    reading: Reading, clips: list[Clip]
+) -> None:
     errors = [np.mean((luma(one) - luma(two)) ** 2) for one, two in clips]
     psnr = np.mean(10 * np.log10(255**2 / np.array(errors)))
     _, ssim = by_clips(basicsr, clips)
@@ -121,7 +123,7 @@ def test_few_digits_prove_nothing(reading: Reading, clips: list[Clip]) -> None:
     assert result.fitting and not result.explained and result.false_match_rate > 0.1
 
 
-def test_the_command_answers_and_its_own_command_gives_the_printed_values(
+def test_the_command_answers_and_its_own_command_gives_the_reported_values(
     pairs: Path, clips: list[Clip], tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.chdir(tmp_path)
@@ -142,9 +144,9 @@ def test_none_says_what_is_nearest_and_how_the_input_was_made(
     pairs: Path, clips: list[Clip], capsys: pytest.CaptureFixture[str]
 ) -> None:
     psnr, ssim = by_clips(basicsr, clips)
-    places = [str(pairs / part) for part in ("outputs", "gt")]
+    paths = [str(pairs / part) for part in ("outputs", "gt")]
     values = f"psnr={psnr + 0.3:.4f},ssim={ssim:.4f}"
-    assert main(["score", *places, "--lq", str(pairs / "lq"), "--printed", values, "--workers", "1"]) == 1
+    assert main(["score", *paths, "--lq", str(pairs / "lq"), "--printed", values, "--workers", "1"]) == 1
     output = " ".join(capsys.readouterr().out.split())
     assert output.startswith("No protocol") and "psnr@y and ssim@y" in output
     assert re.search(r"0\.3000 dB.{0,12}higher", output)
@@ -170,8 +172,8 @@ def test_what_opencv_reads_of_coarse_chroma_is_explained(
         read[name] = np.stack([*opencv.read_frames(tmp_path / f"{name}.mp4")])
     _, height, width, _ = read["out"].shape
     psnr, ssim = by_clips(rgb_basicsr, [(read["out"], read["gt"][:, :height, :width])])
-    places = [str(tmp_path / f"{name}.mp4") for name in ("out", "gt")]
-    assert main(["score", *places, "--printed", f"psnr={psnr:.4f},ssim={ssim:.5f}", "--workers", "1"]) == 0
+    paths = [str(tmp_path / f"{name}.mp4") for name in ("out", "gt")]
+    assert main(["score", *paths, "--printed", f"psnr={psnr:.4f},ssim={ssim:.5f}", "--workers", "1"]) == 0
     (line,) = (line for line in capsys.readouterr().out.splitlines() if line.startswith("  oasis score"))
     assert "--opencv" in line and "psnr@rgb,ssim@rgb" in line and ("--align" in line) != aligned
 
@@ -181,12 +183,12 @@ def test_a_mean_needs_all_clips_and_a_clip_only_itself(
 ) -> None:
     (tmp_path / "001").symlink_to(pairs / "outputs/001")
     (tmp_path / "002.mkv").symlink_to(pairs / "outputs/002.mkv")
-    places = [str(tmp_path), str(pairs / "gt")]
+    paths = [str(tmp_path), str(pairs / "gt")]
     psnr, ssim = by_clips(basicsr, clips[1:2])
-    assert main(["score", *places, "--printed", f"psnr={psnr:.2f}", "--workers", "1"]) == 2
+    assert main(["score", *paths, "--printed", f"psnr={psnr:.2f}", "--workers", "1"]) == 2
     assert_mentions(capsys.readouterr().err, "mean output 000")
     values = f"001:psnr={psnr:.2f},001:ssim={ssim:.4f}"
-    assert main(["score", *places, "--printed", values, "--workers", "1"]) == 0
+    assert main(["score", *paths, "--printed", values, "--workers", "1"]) == 0
     assert "are psnr@y and ssim@y" in " ".join(capsys.readouterr().out.split())
 
 
@@ -199,7 +201,7 @@ def test_a_mean_needs_all_clips_and_a_clip_only_itself(
         (["--printed", "paper.csv"], "paper.csv: No such file"),
     ],
 )
-def test_bad_values_are_refused_before_anything_is_read(
+def test_bad_values_are_rejected_before_anything_is_read(
     pairs: Path, arguments: list[str], problem: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert main(["score", str(pairs / "outputs"), str(pairs / "gt"), *arguments]) == 2
@@ -207,8 +209,8 @@ def test_bad_values_are_refused_before_anything_is_read(
 
 
 def test_no_command_is_offered_where_nothing_could_be_tried(pairs: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    places = [str(pairs / part / "000.mkv") for part in ("outputs", "gt")]
-    assert main(["score", *places, "--printed", "dists=0.1", "--workers", "1"]) == 1
+    paths = [str(pairs / part / "000.mkv") for part in ("outputs", "gt")]
+    assert main(["score", *paths, "--printed", "dists=0.1", "--workers", "1"]) == 1
     output = " ".join(capsys.readouterr().out.split())
     assert "dists 0.1: not tried" in output and "--metrics" not in output
 

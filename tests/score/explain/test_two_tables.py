@@ -46,7 +46,7 @@ def test_what_differs_is_named(case: str, tmp_path: Path, capsys: pytest.Capture
     assert re.search(expected, output), output
 
 
-def test_tables_without_a_common_measure_are_refused(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_tables_without_a_common_metric_are_rejected(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     (tmp_path / "mine.csv").write_text(MINE, encoding="utf-8")
     (tmp_path / "theirs.csv").write_text("clip,lpips\na,0.2\n", encoding="utf-8")
     assert main(["score", "--explain", str(tmp_path / "mine.csv"), str(tmp_path / "theirs.csv")]) == 2

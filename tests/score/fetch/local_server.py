@@ -34,16 +34,16 @@ class _Handler(BaseHTTPRequestHandler):
     server: Server
 
     def do_GET(self) -> None:
-        wanted = self.headers["Range"]
-        self.server.asked.append((self.path, wanted))
+        byte_range = self.headers["Range"]
+        self.server.asked.append((self.path, byte_range))
         content = self.server.files.get(self.path)
         if content is None:
             self.send_error(404)
             return
         version = f'"{zlib.crc32(content)}"'
         if self.headers["If-Range"] not in (None, version):
-            wanted = None
-        start = int(re.findall(r"\d+", wanted)[0]) if wanted and self.server.ranges else 0
+            byte_range = None
+        start = int(re.findall(r"\d+", byte_range)[0]) if byte_range and self.server.ranges else 0
         if start >= len(content):
             self.send_response(416)
             self.send_header("Content-Range", f"bytes */{len(content)}")

@@ -25,7 +25,7 @@ Published = Callable[..., Path]
 
 
 @pytest.mark.parametrize("name", ["lpips@alex", "lpips@vgg", "dists@pyiqa"])
-def test_a_measure_gives_the_value_of_its_official_code(
+def test_a_metric_gives_the_value_of_its_official_code(
     name: str, published: Published, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("OASIS_WEIGHTS", str(published("lpips", "dists")))
@@ -47,8 +47,8 @@ def test_clip_iqa_of_a_photograph_is_that_of_openais_code(
     with loading.clip_importable():
         import clip
         from clip.model import build_model
-    words = ("Good image", "bad image", "Sharp image", "blurry image", "sharp edges", "blurry edges")
-    words += ("High resolution image", "low resolution image", "Noise-free image", "noisy image")
+    prompts = ("Good image", "bad image", "Sharp image", "blurry image", "sharp edges", "blurry edges")
+    prompts += ("High resolution image", "low resolution image", "Noise-free image", "noisy image")
     network = build_model(loading.load_tensors(weights.find_weights("clipiqa"))).float().eval()
     cells = (photograph.shape[0] // 32) * (photograph.shape[1] // 32)
     network.visual.attnpool.positional_embedding = torch.nn.Parameter(torch.zeros(cells + 1, 2048))
@@ -56,7 +56,7 @@ def test_clip_iqa_of_a_photograph_is_that_of_openais_code(
     deviation = torch.tensor([0.26862954, 0.26130258, 0.27577711])[:, None, None]
     image = (torch.from_numpy(photograph).permute(2, 0, 1)[None] / 255 - mean) / deviation
     with torch.inference_mode():
-        logits, _ = network(image, clip.tokenize(words))
+        logits, _ = network(image, clip.tokenize(prompts))
     assert result == pytest.approx(float(logits.reshape(5, 2).softmax(dim=1)[:, 0].mean()), abs=1e-5)
 
 
@@ -79,9 +79,9 @@ def test_a_metric_that_fails_its_check_keeps_its_weights_and_is_not_used_until_i
             with pytest.raises(UserError, match=r"lpips@alex gives 0\.2500 .* 0\.1157"):
                 list(fetch.download(["lpips@alex"]))
     assert weights.weights_state("alexnet") == "here" and len(server.asked) == 1
-    meters, refused = groups.make_meters(["psnr@y", "lpips@alex-every10", "lpips@tecogan"], setting)
+    meters, errors = groups.make_meters(["psnr@y", "lpips@alex-every10", "lpips@tecogan"], setting)
     assert [meter.names for meter in meters] == [("psnr@y",)]
-    assert all(isinstance(error, weights.MissingWeights) and "0.2500" in str(error) for error in refused.values())
+    assert all(isinstance(error, weights.MissingWeights) and "0.2500" in str(error) for error in errors.values())
     assert main(["fetch", "lpips@alex"]) == 0
     assert not groups.make_meters(["lpips@alex-every10"], setting)[1]
 
@@ -97,9 +97,9 @@ def test_dovers_expected_values_follow_from_what_its_authors_published() -> None
     ]
     for branches in published:
         technical, aesthetic = (mean + z * deviation for z, mean, deviation in branches)
-        for measure in registry.metrics_of_family("dover"):
-            value = dover.fuse_scores(measure.name, {"technical": technical, "aesthetic": aesthetic})
-            assert measure.example and measure.example.value == pytest.approx(value, abs=2e-3)
+        for metric in registry.metrics_of_family("dover"):
+            value = dover.fuse_scores(metric.name, {"technical": technical, "aesthetic": aesthetic})
+            assert metric.example and metric.example.value == pytest.approx(value, abs=2e-3)
 
 
 def test_short_names_are_scored_as_typed(
@@ -107,9 +107,12 @@ def test_short_names_are_scored_as_typed(
 ) -> None:
     noise = np.random.default_rng(0).integers(0, 256, (3, 12, 16, 3), dtype=np.uint8)
     frames = np.stack([cv2.resize(frame, (64, 48), interpolation=cv2.INTER_CUBIC) for frame in noise])
-    for place, pixels in (("gt", frames), ("out", np.stack([cv2.GaussianBlur(frame, (0, 0), 1) for frame in frames]))):
-        (tmp_path / place).mkdir()
-        video.write_clip(tmp_path / place / "clip.mkv", torch.from_numpy(pixels).permute(0, 3, 1, 2), 25)
+    for subfolder, pixels in (
+        ("gt", frames),
+        ("out", np.stack([cv2.GaussianBlur(frame, (0, 0), 1) for frame in frames])),
+    ):
+        (tmp_path / subfolder).mkdir()
+        video.write_clip(tmp_path / subfolder / "clip.mkv", torch.from_numpy(pixels).permute(0, 3, 1, 2), 25)
     monkeypatch.chdir(tmp_path)
     typed = ["score", "--outputs", "out", "--gt", "gt", "--metrics", "psnr,ssim,lpips", "--workers", "1"]
     assert main(typed) == 1

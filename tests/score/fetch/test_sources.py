@@ -57,7 +57,7 @@ def test_a_file_arrives_whole_and_its_licence_is_said_before(
     assert capsys.readouterr().out == f"toy: {folder / 'toy.pth'}\n" and len(server.asked) == 1  # it was here
 
 
-def test_another_file_is_refused_and_the_next_source_tried(
+def test_another_file_is_rejected_and_the_next_source_tried(
     toy: weights.Weight, publish: Publish, folder: Path, server: Server, capsys: pytest.CaptureFixture[str]
 ) -> None:
     server.files |= {"/toy.pth": b"other", "/good.pth": TOY}
@@ -102,7 +102,7 @@ def test_another_file_does_where_the_first_cannot_be_had(
 
 
 @pytest.mark.parametrize(
-    ("present", "server_has", "asked"),
+    ("present", "server_has", "expected_ranges"),
     [
         (b"", {"breaks": [4 << 16, 6 << 16]}, [None, f"bytes={4 << 16}-", f"bytes={10 << 16}-"]),  # goes on
         (b"", {"breaks": [4 << 16], "ranges": False}, [None, f"bytes={4 << 16}-"]),  # and sends all again
@@ -116,7 +116,7 @@ def test_another_file_does_where_the_first_cannot_be_had(
 def test_a_partial_file_is_continued_or_comes_anew(
     present: bytes,
     server_has: dict[str, Any],
-    asked: list[str | None],
+    expected_ranges: list[str | None],
     toy: weights.Weight,
     folder: Path,
     server: Server,
@@ -126,7 +126,7 @@ def test_a_partial_file_is_continued_or_comes_anew(
     if present:
         (folder / ".toy.pth.part").write_bytes(present)
     arrives(folder)
-    assert [range_ for _, range_ in server.asked] == asked
+    assert [range_ for _, range_ in server.asked] == expected_ranges
 
 
 def test_a_file_of_unknown_hash_that_changes_meanwhile_comes_whole(
@@ -137,7 +137,7 @@ def test_a_file_of_unknown_hash_that_changes_meanwhile_comes_whole(
     arrives(folder)
 
 
-def test_the_next_run_goes_on_after_one_that_ended(toy: weights.Weight, folder: Path, server: Server) -> None:
+def test_the_next_run_resumes_after_one_that_ended(toy: weights.Weight, folder: Path, server: Server) -> None:
     server.breaks = [5 << 16, 0]
     with raises_about("toy.pth reached"):
         list(fetch.download(["toy"]))
@@ -146,7 +146,7 @@ def test_the_next_run_goes_on_after_one_that_ended(toy: weights.Weight, folder: 
     assert server.asked[-1] == ("/toy.pth", f"bytes={5 << 16}-")
 
 
-def test_no_route_is_one_sentence(
+def test_no_route_is_a_message(
     toy: weights.Weight, folder: Path, server: Server, capsys: pytest.CaptureFixture[str]
 ) -> None:
     server.shutdown()
@@ -237,7 +237,7 @@ def test_a_package_gives_its_file_and_is_not_installed(
 
 
 @pytest.mark.parametrize("package", ["toy-weights==1.0", "toy-weights==2.0"])
-def test_a_package_that_is_another_or_none_is_refused(
+def test_a_package_that_is_another_or_none_is_rejected(
     package: str, publish: Publish, folder: Path, wheel: Packaged
 ) -> None:
     publish(sources=(dataclasses.replace(wheel, package=package, sha256="0" * 64),))
@@ -276,9 +276,9 @@ def tarball(publish: Publish, tmp_path: Path) -> None:
     path = tmp_path / "toy-1.0.0.tgz"
     with tarfile.open(path, "w:gz") as packed:
         for name, content in (("package.json", b'{"name": "toy", "version": "1.0.0"}'), ("models/toy.bin", TOY)):
-            about = tarfile.TarInfo(f"package/{name}")
-            about.size = len(content)
-            packed.addfile(about, io.BytesIO(content))
+            info = tarfile.TarInfo(f"package/{name}")
+            info.size = len(content)
+            packed.addfile(info, io.BytesIO(content))
     publish(sources=(Packaged(package=f"toy@file:{path}", sha256=files.sha256(path), member="models/toy.bin"),))
 
 
@@ -287,7 +287,7 @@ def test_a_package_of_npm_gives_its_file(tarball: None, folder: Path) -> None:
     arrives(folder)
 
 
-def test_without_npm_or_its_package_one_sentence_says_so(
+def test_without_npm_or_its_package_a_message_says_so(
     tarball: None, folder: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with (
@@ -308,7 +308,7 @@ def test_without_npm_or_its_package_one_sentence_says_so(
     assert left(folder) == set()
 
 
-def test_names_are_measures_families_profiles_weights_and_test_sets() -> None:
+def test_names_are_metrics_families_profiles_weights_and_test_sets() -> None:
     assert fetch.resolve_names(["lpips"]) == (["alexnet", "vgg16"], [])
     assert fetch.resolve_names(["lpips@alex", "alexnet"]) == (["alexnet"], [])
     assert fetch.resolve_names(["dists"]) == (["dists", "vgg16"], [])
@@ -354,7 +354,7 @@ def test_nothing_but_arrays_is_read(other: Any, tmp_path: Path, capsys: pytest.C
     assert list(tmp_path.iterdir()) == [] and capsys.readouterr().out == ""
 
 
-def test_other_layers_and_broken_pickles_are_refused(tmp_path: Path) -> None:
+def test_other_layers_and_broken_pickles_are_rejected(tmp_path: Path) -> None:
     with raises_about("1 convolutions 2"):
         save_convolutions(pickled(np.ones((1, 1, 1, 1))), (0, 3), tmp_path / "made.safetensors")
     for content in (b"", b"not a pickle", pickle.dumps([]), pickle.dumps({"Net_0": 1}), pickled().getvalue()[:-9]):
@@ -394,7 +394,7 @@ def test_copies_in_packages_of_others_must_be_asked_for(
     assert_mentions(capsys.readouterr().err, "OASIS_WEIGHTS_FROM 'anywhere' makers packages")
 
 
-def test_a_package_of_the_makers_needs_no_asking(
+def test_a_package_of_the_authors_needs_no_opt_in(
     by_makers: None, publish: Publish, folder: Path, wheel: Packaged
 ) -> None:
     publish(sources=(dataclasses.replace(wheel, by_makers=True),))
@@ -403,7 +403,7 @@ def test_a_package_of_the_makers_needs_no_asking(
 
 @pytest.mark.parametrize("suffix", ["safetensors", "pth"])
 @pytest.mark.parametrize("ranges", [True, False])
-def test_of_a_whole_network_the_trunk_is_kept(
+def test_of_a_whole_network_the_backbone_is_kept(
     suffix: str, ranges: bool, publish: Publish, folder: Path, server: Server
 ) -> None:
     generator = np.random.default_rng(0)

@@ -87,7 +87,7 @@ def test_ground_truth_is_put_where_commands_look(
     ],
     ids=["clip", "frame", "pixels", "folder", "half"],
 )
-def test_half_a_set_is_refused(content: bytes, reason: str, small: Path, server: Server) -> None:
+def test_half_a_dataset_is_rejected(content: bytes, reason: str, small: Path, server: Server) -> None:
     server.files["/commit.tar.gz"] = content
     with pytest.raises(ValueError, match=reason):
         list(fetch.download(["vid4"]))

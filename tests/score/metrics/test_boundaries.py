@@ -41,9 +41,9 @@ def test_a_jump_between_chunks_has_its_known_size(chunk, inside, jump):
     output = np.broadcast_to(level[:, None, None, None], (frames, 6, 8, 3)).astype(np.uint8)
     reference = np.full_like(output, 77)
     steps = np.abs(np.diff(level))
-    at = np.arange(1, frames) % chunk == 0
+    at_boundary = np.arange(1, frames) % chunk == 0
     result = measured([f"boundary@chunk-{chunk}"], output, reference)
-    assert result[f"boundary@chunk-{chunk}"] == pytest.approx(steps[at].mean() / steps[~at].mean())
+    assert result[f"boundary@chunk-{chunk}"] == pytest.approx(steps[at_boundary].mean() / steps[~at_boundary].mean())
     wrong = measured([f"boundary@chunk-{frames - 1}"], output, reference)
     assert wrong[f"boundary@chunk-{frames - 1}"] == pytest.approx(steps[-1] / steps[:-1].mean())
 
@@ -87,8 +87,8 @@ def test_cuts_count_beside_themselves_and_never_across():
 
 def stairs(length, size, step):
     levels = [0]
-    for place in range(1, length):
-        by = step if place % size == 0 else 1
+    for position in range(1, length):
+        by = step if position % size == 0 else 1
         levels.append(levels[-1] + (by if levels[-1] + by <= 60 else -by))
     return np.array(levels)
 

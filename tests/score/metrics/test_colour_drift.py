@@ -31,7 +31,7 @@ def flat(lightness, height=16, width=24):
     )
 
 
-def picture(frames=24, height=96, width=128, seed=0):
+def make_image(frames=24, height=96, width=128, seed=0):
     """Moving blobs of colour with fine detail."""
     rng = np.random.default_rng(seed)
     coarse = cv2.resize(rng.uniform(60, 190, (6, 12, 3)), (2 * width, height), interpolation=cv2.INTER_CUBIC)
@@ -73,7 +73,7 @@ def test_less_contrast_around_the_same_mean_is_a_shift():
 
 
 def test_neither_size_nor_sharpness_counts():
-    lq = picture()
+    lq = make_image()
     larger = np.stack([cv2.resize(frame, (512, 384), interpolation=cv2.INTER_CUBIC) for frame in lq])
     blurred = np.stack([cv2.GaussianBlur(frame, (0, 0), 3) for frame in larger])
     sharpened = np.stack([cv2.addWeighted(frame, 2, soft, -1, 0) for frame, soft in zip(larger, blurred, strict=True)])
@@ -87,5 +87,5 @@ def test_neither_size_nor_sharpness_counts():
 
 
 def test_a_clip_too_short_for_a_drift_has_a_shift():
-    groups, refused = make_meters(NAMES, Setting(clip="clip", frames=15, height=16, width=24))
-    assert [group.names for group in groups] == [("colour@shift",)] and refused.keys() == {"colour@drift"}
+    groups, errors = make_meters(NAMES, Setting(clip="clip", frames=15, height=16, width=24))
+    assert [group.names for group in groups] == [("colour@shift",)] and errors.keys() == {"colour@drift"}

@@ -51,8 +51,8 @@ def test_raft_sees_padded_images_in_its_range_and_its_flow_is_cut_back(height, w
     assert result[0, 0].tolist() == [5 * left, 5 * top]
     assert result[-1, -1].tolist() == [5 * (left + width - 1), 5 * (top + height - 1)]
     for image, recorded in zip(images, estimate.network.seen, strict=True):
-        wanted = sees[0] + image * (sees[1] - sees[0])
-        assert torch.allclose(recorded[:, :, top : top + height, left : left + width], wanted, atol=1e-6)
+        expected = sees[0] + image * (sees[1] - sees[0])
+        assert torch.allclose(recorded[:, :, top : top + height, left : left + width], expected, atol=1e-6)
 
 
 @pytest.mark.parametrize("case", ["large", "small"])
@@ -62,12 +62,12 @@ def test_official_names_are_mapped_by_rule(shared, case):
 
 
 def test_the_published_files_names_become_torchvisions(shared):
-    official, own = (
+    official, ours = (
         [line.split("\t")[0] for line in shared(f"golden/raft/names_{kind}.txt").read_text().splitlines()]
         for kind in ("raft-things_official", "raft_large_torchvision")
     )
     mapped = [flow.torchvision_name(name) for name in official]
-    assert sorted(name for name in mapped if name) == sorted(own)
+    assert sorted(name for name in mapped if name) == sorted(ours)
     assert mapped.count(None) == 10
 
 
@@ -112,7 +112,7 @@ def test_opencv_finds_the_way_of_a_texture(estimate, dx, dy, seed):
     assert np.array_equal(result, estimate(first, second))
 
 
-def test_small_frames_are_refused_in_one_sentence():
+def test_small_frames_are_rejected_with_a_message():
     small = np.zeros((31, 400), dtype=np.uint8)
     for estimate in (flow.dis_flow, flow.farneback_flow):
         with raises_about("OpenCV 32x32 31x400"):

@@ -22,10 +22,10 @@ RAMP = np.tile(np.arange(192, dtype=np.uint8)[:, None], (176, 1, 3))
 def scored(names, frames):
     """Score a clip against itself, as `oasis.score` does: what raises is dropped with the measures of its group."""
     height, width = frames[0].shape[:2]
-    made, refused = groups.make_meters(names, Setting(clip="clip", frames=len(frames), height=height, width=width))
-    assert not refused
+    meters, errors = groups.make_meters(names, Setting(clip="clip", frames=len(frames), height=height, width=width))
+    assert not errors
     values, reasons = {}, {}
-    for group in made:
+    for group in meters:
         try:
             for rgb in frames:
                 group.meter.add(Frame(rgb), Frame(rgb))
@@ -35,7 +35,7 @@ def scored(names, frames):
     return values, reasons
 
 
-def test_a_measure_that_fails_takes_no_other_along(monkeypatch):
+def test_a_metric_that_fails_takes_no_other_along(monkeypatch):
     metric = perceptual._pyiqa_metric  # whether VIF of a ramp is NaN depends on rounding
     monkeypatch.setattr(
         perceptual,
@@ -64,7 +64,7 @@ def test_an_error_and_its_excess_share_one_flow(monkeypatch):
 IN_TIME = ("seams", "ewarp", "tof", "tlp", "flicker", "boundary", "colour", "dover", "fastervqa", "vmaf")
 
 
-def test_three_frames_are_taken_of_measures_that_look_at_single_frames():
+def test_three_frames_are_taken_of_metrics_that_look_at_single_frames():
     for name in METRICS:
         if name.startswith(IN_TIME) or name.endswith("@tecogan"):
             with pytest.raises(ValueError, match=r"consecutive frames|TecoGAN"):
@@ -93,12 +93,12 @@ def test_three_frames_are_those_and_no_others():
 def test_ends_are_left_out_and_squared_errors_pooled():
     errors = (1, 2, 4, 8, 16, 32)
     names = ["psnr@rgb-skip2", "psnr@rgb-first2", "psnr@rgb-pooled", "psnr@rgb-crop4-pooled-skip1"]
-    actual, refused = groups.make_meters(names, Setting(clip="clip", frames=6, height=12, width=12))
+    actual, rejected = groups.make_meters(names, Setting(clip="clip", frames=6, height=12, width=12))
     for error in errors:
         for group in actual:
             group.meter.add(Frame(np.full((12, 12, 3), error, np.uint8)), Frame(np.zeros((12, 12, 3), np.uint8)))
     results = {name: result for group in actual for name, result in group.meter.result().items()}
-    assert not refused and [results[name].numbers for name in names] == [(2, 3), (0, 1), tuple(range(6)), (1, 2, 3, 4)]
+    assert not rejected and [results[name].numbers for name in names] == [(2, 3), (0, 1), tuple(range(6)), (1, 2, 3, 4)]
     for name, part in (("psnr@rgb-pooled", errors), ("psnr@rgb-crop4-pooled-skip1", errors[1:5])):
         assert results[name].value == pytest.approx(10 * math.log10(255**2 / np.mean(np.square(part))))
     with raises_about("-pooled PSNR"):
@@ -128,32 +128,32 @@ def measured(name, clip, reference=None, **facts):
         ("psnr@rgb-skip3", 6, "6 frames.* 6"),
     ],
 )
-def test_clips_that_do_not_fit_are_refused_in_a_sentence(name, frames, reason):
+def test_clips_that_do_not_fit_are_rejected_with_a_message(name, frames, reason):
     with pytest.raises((ValueError, Unavailable), match=reason):
         measured(name, BLACK[:frames], BLACK[:frames])
 
 
-COMPARING = [name for name, about in METRICS.items() if about.needs in ("reference", "input") and not about.weights]
+COMPARING = [name for name, metric in METRICS.items() if metric.needs in ("reference", "input") and not metric.weights]
 
 
 @pytest.mark.parametrize("name", [name for name in COMPARING if "true-flow" not in name])
-def test_a_measure_that_compares_needs_a_reference(name):
+def test_a_metric_that_compares_needs_a_reference(name):
     with pytest.raises(ValueError, match="given no reference frame"):
         measured(name, BLACK[:17], cuts=(8,))
 
 
-WITH_WEIGHTS = {about.weights[0]: name for name, about in METRICS.items() if about.weights}
+WITH_WEIGHTS = {metric.weights[0]: name for name, metric in METRICS.items() if metric.weights}
 
 
 @pytest.mark.parametrize("weight", WITH_WEIGHTS)
-def test_without_weights_a_measure_says_what_brings_them(weight, folder):
+def test_without_weights_a_metric_says_what_brings_them(weight, folder):
     sentence = f"{weights.WEIGHTS[weight].file} {folder} fetch"
     with raises_about(f"{sentence} {weight}", weights.MissingWeights):
         measured(WITH_WEIGHTS[weight], BLACK[:9])
 
 
 @pytest.mark.parametrize("weight", WITH_WEIGHTS)
-def test_other_files_are_refused_as_weights(weight, folder):
+def test_other_files_are_rejected_as_weights(weight, folder):
     other = io.BytesIO()
     torch.save({"weight": torch.zeros(1)}, other)
     for content in (b"Not Found", pickle.dumps(print, protocol=2), other.getvalue()):
@@ -181,25 +181,25 @@ def test_a_near_name_is_offered():
         *((typed, "psnr@y ssim@y") for typed in ("psnr,ssim", "psnr ssim", "psnr, ssim", "PSNR,SSIM", " psnr;ssim,")),
     ],
 )
-def test_names_of_pyiqa_and_other_spellings_mean_the_same_measure(typed, name):
+def test_names_of_pyiqa_and_other_spellings_mean_the_same_metric(typed, name):
     assert " ".join(registry.parse_names(typed)) == name
 
 
 @pytest.mark.parametrize("typed", ["clipiqa+", "lpips+", "lpips-vgg+", "musiq-ava", "niqe_matlab", "ilniqe"])
-def test_another_measure_is_not_taken_for_a_misspelt_one(typed):
+def test_another_metric_is_not_taken_for_a_misspelt_one(typed):
     with pytest.raises(ValueError, match=re.escape(typed)) as error:
         registry.parse_names(typed)
     assert "did you mean" not in str(error.value)
 
 
-def test_frames_that_are_too_small_are_refused_at_the_door():
+def test_frames_that_are_too_small_are_rejected_early():
     """One pixel below the limit; that the limit itself is measured, the tests of the measures show."""
-    for measure in (*METRICS.values(), registry.find("ssim@y-crop3")):
-        if measure.smallest > 1:
-            small = Setting(clip="clip", frames=101, height=measure.smallest - 1, width=400)
-            made, refused = groups.make_meters([measure.name], small)
-            assert not made
-            assert_mentions(str(refused[measure.name]), f"{measure.name} {measure.smallest} small")
+    for metric in (*METRICS.values(), registry.find("ssim@y-crop3")):
+        if metric.smallest > 1:
+            small = Setting(clip="clip", frames=101, height=metric.smallest - 1, width=400)
+            meters, errors = groups.make_meters([metric.name], small)
+            assert not meters
+            assert_mentions(str(errors[metric.name]), f"{metric.name} {metric.smallest} small")
     assert registry.find("ssim@y-crop3").smallest == 17
 
 
@@ -220,12 +220,12 @@ def test_every_pair_is_scored_once_in_order():
     assert result["c@d"] == Result(value=2, series=(1, 3), numbers=(1, 3))
 
 
-def test_what_is_no_number_is_refused():
+def test_what_is_no_number_is_rejected():
     with raises_about("a@b frame 1 nan"):
         filled({"a@b": lambda number, before, now: math.nan}, 2)
 
 
-def test_clips_without_a_pair_that_counts_are_refused():
+def test_clips_without_a_pair_that_counts_are_rejected():
     nothing = {"a@b": lambda number, before, now: "all is dark"}
     with raises_about("a@b pair dark"):
         filled(nothing, 3).result()

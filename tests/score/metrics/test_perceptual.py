@@ -41,7 +41,7 @@ def golden(shared: Shared) -> tuple[dict[str, NDArray[np.uint8]], dict[str, Any]
 measured = partial(measure_clip, perceptual.make)
 
 
-def picture(height: int, width: int, seed: int = 0) -> NDArray[np.uint8]:
+def make_image(height: int, width: int, seed: int = 0) -> NDArray[np.uint8]:
     return np.random.default_rng(seed).integers(0, 256, (1, height, width, 3), dtype=np.uint8)
 
 
@@ -81,7 +81,7 @@ def test_lpips_equals_the_package(
 
 
 @pytest.mark.slow
-def test_dists_equals_the_reference_also_with_kept_features(
+def test_dists_equals_the_reference_also_with_cached_features(
     folder: Path, recipe: SimpleNamespace, golden: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     inputs, expected = golden
@@ -133,7 +133,7 @@ def test_imqualitys_brisque_lies_where_it_was_seen(folder: Path, shared: Shared)
 
 def test_imqualitys_brisque_is_its_regression_on_piqs_statistics(folder: Path, shared: Shared) -> None:
     (folder / "brisque_svr.npz").symlink_to(shared("data/weights/brisque_svr.npz"))
-    small = picture(24, 30, seed=1)[0]
+    small = make_image(24, 30, seed=1)[0]
     smooth = cv2.GaussianBlur(cv2.resize(small, (120, 96), interpolation=cv2.INTER_CUBIC), (0, 0), 1)
     luma = torch.from_numpy((smooth @ np.array([0.299, 0.587, 0.114])).round().astype(np.float32))[None, None]
     theirs = sys.modules["piq.brisque"]
@@ -151,7 +151,7 @@ def test_pyiqas_brisque_equals_piqs(folder: Path, monkeypatch: pytest.MonkeyPatc
     model = (torch.randn(50, generator=generator), torch.rand(50, 36, generator=generator) * 2 - 1)
     torch.save(model, folder / "brisque_svm_weights.pth")
     monkeypatch.setattr(sys.modules["piq.brisque"], "load_url", lambda *_, **__: tuple(part.clone() for part in model))
-    small = picture(24, 30)[0]
+    small = make_image(24, 30)[0]
     smooth = cv2.GaussianBlur(cv2.resize(small, (120, 96), interpolation=cv2.INTER_CUBIC), (0, 0), 1)
     result = measured(["brisque@pyiqa"], smooth[None])["brisque@pyiqa"].value
     assert result == pytest.approx(float(piq.brisque(Frame(smooth).tensor, data_range=1.0)), abs=0.02)
@@ -161,7 +161,7 @@ def test_pi_is_made_of_nrqm_and_niqe_of_matlabs_luma(folder: Path, shared: Share
     save_nrqm(folder / "NRQM_model.mat")
     for file in ("niqe_pris_params.npz", "niqe_modelparameters.mat"):
         (folder / file).symlink_to(shared(f"data/weights/{file}"))
-    frames = picture(104, 106)
+    frames = make_image(104, 106)
     whole = {name: result.value for name, result in measured(["nrqm@pyiqa", "pi@pyiqa"], frames).items()}
     inner = measured(["niqe@basicsr"], frames[:, 4:-4, 4:-4])["niqe@basicsr"].value  # the same parameters
     assert whole["nrqm@pyiqa"] == pytest.approx(7 + 0.5)
@@ -175,7 +175,7 @@ def test_the_smallest_frames_are_measured(folder: Path, shared: Shared) -> None:
         (folder / file).symlink_to(shared(f"data/weights/{file}"))
     for name in ("nrqm@pyiqa", "pi@pyiqa", "niqe@pyiqa", "niqe@basicsr", "brisque@pyiqa", "brisque@imquality"):
         side = METRICS[name].smallest
-        assert np.isfinite(measured([name], picture(side, side))[name].value), name
+        assert np.isfinite(measured([name], make_image(side, side))[name].value), name
 
 
 def save_nrqm(path: Path) -> None:
@@ -220,7 +220,7 @@ def test_networks_take_all_of_their_tensors_or_none(
     del lacking[first]
     torch.save(lacking, folder / file)
     with pytest.raises(ValueError, match=f"{file} .*weights.*{re.escape(first)}"):
-        measured([name], picture(40, 48))
+        measured([name], make_image(40, 48))
 
     torch.save({f"module.{key}": value for key, value in whole.items()}, folder / ("again-" + file))
     for key, weight in weights.WEIGHTS.items():
@@ -228,7 +228,7 @@ def test_networks_take_all_of_their_tensors_or_none(
             monkeypatch.setitem(weights.WEIGHTS, key, dataclasses.replace(weight, file="again-" + file))
     meter = perceptual.make([name], Setting(clip="clip", frames=1, height=40, width=48))
     if name == "musiq@pyiqa":  # MANIQA's 20 crops take too long here
-        meter.add(Frame(picture(40, 48)[0]), None)
+        meter.add(Frame(make_image(40, 48)[0]), None)
         assert np.isfinite(meter.result()[name].value)
 
 
@@ -269,7 +269,7 @@ def test_clip_iqa_equals_openais_package(folder: Path, monkeypatch: pytest.Monke
         small = CLIP(16, 64, (1, 1, 1, 1), 2, None, 77, 49408, 64, 1, 1)
     state = {name: value.detach() for name, value in small.state_dict().items()}
     save(state, folder / file)
-    frames = picture(40, 70)
+    frames = make_image(40, 70)
     result = measured(["clipiqa@pyiqa"], frames)["clipiqa@pyiqa"].value
     with loading.clip_importable():
         import clip

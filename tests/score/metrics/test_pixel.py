@@ -24,7 +24,7 @@ from oasis.score.metrics.meter import Frame, Setting, measure_clip, measure_fram
 from oasis.score.metrics.pixel import FLAT_WINDOW, GAUSSIAN_WINDOW, ssim
 from oasis.score.registry import WITH_CROP, metrics_of_family, split_name
 
-NAMES = [measure.name for measure in (*metrics_of_family("psnr"), *metrics_of_family("ssim"))]
+NAMES = [metric.name for metric in (*metrics_of_family("psnr"), *metrics_of_family("ssim"))]
 FREE = list(WITH_CROP)
 BT601 = np.array([65.481, 128.553, 24.966])
 
@@ -110,7 +110,7 @@ def test_a_constant_error_scores_by_its_size(level: int, shift: int) -> None:
 
 
 @given(seed=st.integers(0, 999), name=st.sampled_from(FREE))
-def test_measures_are_symmetric_and_fall_with_noise_and_mirror_with_the_frame(seed: int, name: str) -> None:
+def test_metrics_are_symmetric_and_fall_with_noise_and_mirror_with_the_frame(seed: int, name: str) -> None:
     (result,), (gt,) = pair(seed)
     (worse,), _ = pair(seed, noise=30)
     assert value(name, result, gt) == pytest.approx(value(name, gt, result), abs=1e-7)
@@ -141,8 +141,8 @@ def test_the_largest_error_of_a_large_frame_does_not_overflow() -> None:
 def test_a_clip_scores_the_mean_of_its_frames() -> None:
     actual, gt = pair(1, 64, 80, frames=7)
     for name, result in measured(NAMES, actual, gt).items():
-        kept = range(2, 5) if name.endswith("tecogan") else range(7)
-        assert result.numbers == tuple(kept)
+        selected = range(2, 5) if name.endswith("tecogan") else range(7)
+        assert result.numbers == tuple(selected)
         assert result.value == pytest.approx(np.mean(result.series))
         if name in FREE:
             assert result.series[3] == value(name, actual[3], gt[3])
@@ -212,8 +212,8 @@ def test_tecogans_crop_and_frames(shared: Callable[[str], Path]) -> None:
 @given(side=st.integers(48, 3000))
 def test_tecogans_crop_is_the_largest_centred_multiple_of_32_with_16_to_spare(side: int) -> None:
     rows, columns = scored_region("psnr@tecogan", Setting(clip="clip", frames=5, height=side, width=48))
-    kept = rows.stop - rows.start
-    assert kept % 32 == 0 and 16 <= side - kept < 48
+    size = rows.stop - rows.start
+    assert size % 32 == 0 and 16 <= side - size < 48
     assert 0 <= side - rows.stop - rows.start <= 1
     assert columns == slice(8, 40)
 
@@ -236,7 +236,7 @@ def test_names_and_borders() -> None:
             split_name(name)
 
 
-def test_tecogans_ssim_of_a_constant_frame_is_refused() -> None:
+def test_tecogans_ssim_of_a_constant_frame_is_rejected() -> None:
     gt = np.full((5, 64, 64, 3), 7, np.uint8)
     with raises_about("ssim@tecogan constant"):
         measured(["ssim@tecogan"], gt, gt)
@@ -384,7 +384,7 @@ VALUES = {  # the vectors of protocol.md, section 9: pictures made by formula, v
 }
 
 
-def pictures() -> tuple[np.ndarray, np.ndarray]:
+def protocol_views() -> tuple[np.ndarray, np.ndarray]:
     y, x = np.mgrid[0:144, 0:176].astype(float)
     r = 127.5 + 60 * sin(x / 7) + 50 * cos(y / 11)
     g = 127.5 + 55 * sin((x + y) / 9) + 45 * cos((x - 2 * y) / 13)
@@ -395,8 +395,8 @@ def pictures() -> tuple[np.ndarray, np.ndarray]:
     return gt.astype(np.uint8), result.astype(np.uint8)
 
 
-def test_the_pictures_are_those_of_the_protocol() -> None:
-    gt, result = pictures()
+def test_the_images_are_those_of_the_protocol() -> None:
+    gt, result = protocol_views()
     assert gt[0, 0].tolist() == [178, 172, 158]
     assert gt[10, 20].tolist() == [175, 162, 123]
     assert result[0, 0].tolist() == [181, 175, 158]
@@ -404,7 +404,7 @@ def test_the_pictures_are_those_of_the_protocol() -> None:
 
 
 def test_every_protocol_gives_its_value() -> None:
-    gt, actual = pictures()
+    gt, actual = protocol_views()
     for name, result in measured(list(VALUES), [actual], [gt]).items():
         tolerance = 1e-4 if name.startswith("psnr") else 1e-5
         assert result.value == pytest.approx(VALUES[name], abs=tolerance), name

@@ -78,8 +78,8 @@ def plain_musiq(net, rgb):
         y = net.group_norm("block1.gn3", net.standardised("block1.conv3", y), 1e-4)
         x = (y + net.group_norm("block1.gn_proj", net.standardised("block1.conv_proj", x), 1e-4)).relu()
         x = net.linear("embedding", rearrange(x, "n c h w -> n (h w c)"))
-        place = [10 * (10 * i // rows) + 10 * j // columns for i in range(rows) for j in range(columns)]
-        x = x + net.state["transformer_encoder.posembed_input.position_emb"][0, place]
+        position = [10 * (10 * i // rows) + 10 * j // columns for i in range(rows) for j in range(columns)]
+        x = x + net.state["transformer_encoder.posembed_input.position_emb"][0, position]
         tokens.append(x + net.state["transformer_encoder.scaleembed_input.scale_emb"][scale])
     x = torch.cat([net.state["transformer_encoder.cls"][0], *tokens])
     for layer in range(14):
@@ -110,9 +110,9 @@ SHIFT, WINDOW, GRID = 2, 4, 28
 def swin_block(net, name, x, shifted):
     """Liu et al. 2021 on tokens "28 28 c": windows of 4x4, every second block shifted by 2."""
     y = net.norm(f"{name}.norm1", x, 1e-5)
-    place = torch.arange(GRID)
+    position = torch.arange(GRID)
     if shifted:
-        y, place = y.roll((-SHIFT, -SHIFT), (0, 1)), place.roll(-SHIFT)
+        y, position = y.roll((-SHIFT, -SHIFT), (0, 1)), position.roll(-SHIFT)
     windows = "(i h) (j w) c -> (i j) (h w) c"
     y = rearrange(y, windows, h=WINDOW, w=WINDOW)
     rows, columns = (
@@ -121,7 +121,7 @@ def swin_block(net, name, x, shifted):
     offset = (rows[:, None] - rows + WINDOW - 1) * (2 * WINDOW - 1) + columns[:, None] - columns + WINDOW - 1
     bias = rearrange(net.state[f"{name}.attn.relative_position_bias_table"][offset], "n m heads -> heads n m")
     # Tokens that the shift brought to the other side of the picture are no neighbours.
-    wrapped = (place < SHIFT).int() if shifted else torch.zeros(GRID, dtype=torch.int32)
+    wrapped = (position < SHIFT).int() if shifted else torch.zeros(GRID, dtype=torch.int32)
     side = rearrange(2 * wrapped[:, None, None] + wrapped[None, :, None], windows, h=WINDOW, w=WINDOW)[..., 0]
     apart = -100.0 * (side[:, :, None] != side[:, None])
     y = attended(*net.linear(f"{name}.attn.qkv", y).chunk(3, dim=-1), heads=4, bias=bias + apart[:, None])
@@ -154,15 +154,15 @@ def plain_maniqa(net, rgb):
     """Yang et al. 2022 on one crop of 224x224: layers 7 to 10 of ViT-B/8, two stages, a weighted mean over patches."""
     x = rearrange(net.conv("vit.patch_embed.proj", 2 * rgb - 1, stride=8), "1 c h w -> (h w) c")
     x = torch.cat([net.state["vit.cls_token"][0], x]) + net.state["vit.pos_embed"][0]
-    kept = []
+    outputs = []
     for layer in range(10):
         name = f"vit.blocks.{layer}"
         y = net.linear(f"{name}.attn.qkv", net.norm(f"{name}.norm1", x, 1e-6))
         x = x + net.linear(f"{name}.attn.proj", attended(*y.chunk(3, dim=-1), heads=12))
         y = F.gelu(net.linear(f"{name}.mlp.fc1", net.norm(f"{name}.norm2", x, 1e-6)))
         x = x + net.linear(f"{name}.mlp.fc2", y)
-        kept += [x[1:]] if layer >= 6 else []
-    x = rearrange(torch.cat(kept, dim=1), "n c -> c n")
+        outputs += [x[1:]] if layer >= 6 else []
+    x = rearrange(torch.cat(outputs, dim=1), "n c -> c n")
     x = stage(net, 2, stage(net, 1, x)).T
     score = net.linear("fc_score.3", net.linear("fc_score.0", x).relu()).relu()
     weight = net.linear("fc_weight.3", net.linear("fc_weight.0", x).relu()).sigmoid()
@@ -188,7 +188,7 @@ def test_maniqas_crops_are_four_rows_of_five():
     from pyiqa.archs.maniqa_arch import uniform_crop
 
     rows, columns = np.mgrid[:324, :424]
-    places = torch.from_numpy(np.stack([rows, columns]).astype(np.float32))[None]
-    corners = uniform_crop(places, crop_size=224, crop_num=20)[..., 0, 0]
+    positions = torch.from_numpy(np.stack([rows, columns]).astype(np.float32))[None]
+    corners = uniform_crop(positions, crop_size=224, crop_num=20)[..., 0, 0]
     assert corners.tolist() == [[25 * i, 50 * j] for i in range(4) for j in range(5)]
-    assert uniform_crop(places[..., :30, :60], crop_size=224, crop_num=20).shape == (20, 2, 224, 224)
+    assert uniform_crop(positions[..., :30, :60], crop_size=224, crop_num=20).shape == (20, 2, 224, 224)

@@ -8,17 +8,17 @@ from oasis.score.metrics import seams
 from oasis.score.metrics.meter import measure_clip
 
 
-def changes(places: list[int], count: int = 160, size: float = 3.0, seed: int = 0) -> np.ndarray:
-    """Return changes of a moving video and of its input, larger at `places`."""
+def changes(positions: list[int], count: int = 160, size: float = 3.0, seed: int = 0) -> np.ndarray:
+    """Return changes of a moving video and of its input, larger at `positions`."""
     draw = np.random.default_rng(seed)
     motion = 2 + np.sin(np.arange(count) / 9)
     added = motion * draw.lognormal(0, 0.15, count)
-    added[np.array(places, dtype=int) - 1] *= size
+    added[np.array(positions, dtype=int) - 1] *= size
     return np.stack([added, motion * draw.lognormal(0, 0.05, count)])
 
 
 @pytest.mark.parametrize(
-    ("places", "expected"),
+    ("positions", "expected"),
     [
         (range(13, 161, 13), (13, 13)),
         (range(77, 161, 77), (77, 77)),
@@ -29,9 +29,9 @@ def changes(places: list[int], count: int = 160, size: float = 3.0, seed: int = 
         ([31, 90], None),  # two jumps anywhere are no chunks
     ],
 )
-def test_the_length_of_a_chunk_is_worked_out(places: list[int], expected: tuple[int, int] | None) -> None:
-    size = 8 if len(places) == 1 else 3  # a single jump must be a clear one
-    result = seams.find_seams(changes(list(places), size=size), seams.MIN_CHUNK, 4)
+def test_the_length_of_a_chunk_is_worked_out(positions: list[int], expected: tuple[int, int] | None) -> None:
+    size = 8 if len(positions) == 1 else 3  # a single jump must be a clear one
+    result = seams.find_seams(changes(list(positions), size=size), seams.MIN_CHUNK, 4)
     assert (result and result[:2]) == expected
     assert result is None or size / 2 < result.ratio < 2 * size
 
@@ -40,8 +40,8 @@ def test_a_long_clip_takes_no_longer_for_each_frame(monkeypatch: pytest.MonkeyPa
     """Where not every distance can be searched, those are left out that show nothing."""
     monkeypatch.setattr(seams, "MAX_DISTANCES", 40)
     for distance in (7, 60, 230):
-        places = list(range(distance, 1001, distance))
-        result = seams.find_seams(changes(places, 1000), seams.MIN_CHUNK, 4)
+        positions = list(range(distance, 1001, distance))
+        result = seams.find_seams(changes(positions, 1000), seams.MIN_CHUNK, 4)
         assert result is not None and result[:2] == (distance, distance)
     result = seams.find_seams(changes([640], 1000, 12), seams.MIN_CHUNK, 4)
     assert result is not None and result[:2] == (640, 640)
@@ -49,9 +49,9 @@ def test_a_long_clip_takes_no_longer_for_each_frame(monkeypatch: pytest.MonkeyPa
 
 
 def test_chance_and_scene_cuts_are_no_seams() -> None:
-    cut = changes([])
-    cut[:, 60] *= 20  # both change
-    assert seams.find_seams(cut, seams.MIN_CHUNK, 4) is None
+    with_cut = changes([])
+    with_cut[:, 60] *= 20  # both change
+    assert seams.find_seams(with_cut, seams.MIN_CHUNK, 4) is None
     false = [seams.find_seams(changes([], seed=seed), seams.MIN_CHUNK, 4) for seed in range(20)]
     assert sum(item is not None for item in false) <= 1
 

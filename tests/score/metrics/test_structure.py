@@ -140,7 +140,7 @@ def test_vif_equals_the_papers_information() -> None:
     output, reference = scene(4, 12), scene(4)
     pairs = zip(subbands(luma(reference)), subbands(luma(output)), strict=True)
     item = [information(clean, recorded, 2 ** (4 - number // 2) + 1) for number, (clean, recorded) in enumerate(pairs)]
-    expected = sum(kept for kept, _ in item) / sum(there for _, there in item)
+    expected = sum(preserved for preserved, _ in item) / sum(available for _, available in item)
     assert measured("vif", output, reference) == pytest.approx(expected, abs=2e-4)
 
 

@@ -35,23 +35,23 @@ def test_tof_is_tecogans(pair, shared):
     assert result.value == pytest.approx(expected["tOF_official_mean"], abs=1e-3)
     assert result.series == pytest.approx(expected["tOF_per_pair_all"][2:5], abs=1e-3)
     assert result.numbers == (3, 4, 5)
-    way = flow.farneback_flow(*(Frame(rgb).grey for rgb in reference[2:4]))
+    flow_map = flow.farneback_flow(*(Frame(rgb).grey for rgb in reference[2:4]))
     rows, columns = scored_region(
         "tof@tecogan", Setting(clip="clip", frames=9, height=reference.shape[1], width=reference.shape[2])
     )
-    golden_way = load_file(shared("golden/metrics/outputs.safetensors"))["farneback_flow_gt_pair2_cropped"]
-    assert np.abs(way[rows, columns] - golden_way).max() < 1e-3
+    golden_flow = load_file(shared("golden/metrics/outputs.safetensors"))["farneback_flow_gt_pair2_cropped"]
+    assert np.abs(flow_map[rows, columns] - golden_flow).max() < 1e-3
 
 
 def test_tof_of_whole_frames_is_its_formula(pair):
     output, reference, _ = pair
     expected = []
     for t in range(1, len(output)):
-        ways = []
+        flows = []
         for clip in (output, reference):
-            earlier, later = (cv2.cvtColor(frame, cv2.COLOR_RGB2GRAY) for frame in clip[t - 1 : t + 1])
-            ways.append(cv2.calcOpticalFlowFarneback(earlier, later, None, 0.5, 3, 15, 3, 5, 1.2, 0).astype(float))
-        expected.append(np.sqrt(((ways[0] - ways[1]) ** 2).sum(axis=2)).mean())
+            previous, later = (cv2.cvtColor(frame, cv2.COLOR_RGB2GRAY) for frame in clip[t - 1 : t + 1])
+            flows.append(cv2.calcOpticalFlowFarneback(previous, later, None, 0.5, 3, 15, 3, 5, 1.2, 0).astype(float))
+        expected.append(np.sqrt(((flows[0] - flows[1]) ** 2).sum(axis=2)).mean())
     assert measured(["tof@farneback"], output, reference)["tof@farneback"].series == pytest.approx(expected, rel=1e-6)
 
 
@@ -96,16 +96,16 @@ def test_tof_as_stablevsr_runs_raft(monkeypatch):
 
 
 def test_raft_is_asked_for_the_way_back(monkeypatch):
-    asked = []
+    calls = []
 
     def forward(first, second, num_flow_updates):
-        asked.append((float(first.mean()), float(second.mean())))
+        calls.append((float(first.mean()), float(second.mean())))
         return [torch.zeros(1, 2, *first.shape[-2:])]
 
     monkeypatch.setattr(flow, "load_raft", lambda name, device: SimpleNamespace(train=lambda: forward))
     levels = [np.full((128, 128, 3), level, dtype=np.uint8) for level in (0, 51, 102)]
     measured(["tof@stablevsr"], levels, levels)
-    assert np.allclose(asked, [(0.2, 0), (0.2, 0), (0.4, 0.2), (0.4, 0.2)], atol=1e-6)
+    assert np.allclose(calls, [(0.2, 0), (0.2, 0), (0.4, 0.2), (0.4, 0.2)], atol=1e-6)
 
 
 @given(st.integers(0, 40), st.integers(0, 2), st.integers(0, 5))
@@ -127,11 +127,11 @@ def test_flicker_is_seen_where_the_reference_stands_still(amplitude, noise, seed
 @settings(max_examples=10)
 def test_still_pixels_are_those_of_the_definition(seed):
     rng = np.random.default_rng(seed)
-    earlier = rng.integers(0, 256, (20, 30, 3)).astype(np.uint8)
-    later = earlier.copy()
-    later[rng.random(earlier.shape) < 0.02] ^= 7  # a change of 1 to 7 grey levels
-    calm = (np.abs(earlier.astype(int) - later) <= 2).all(axis=2)
-    assert np.array_equal(temporal.static_pixels(earlier, later), ndimage.minimum_filter(calm, size=3, mode="nearest"))
+    previous = rng.integers(0, 256, (20, 30, 3)).astype(np.uint8)
+    later = previous.copy()
+    later[rng.random(previous.shape) < 0.02] ^= 7  # a change of 1 to 7 grey levels
+    calm = (np.abs(previous.astype(int) - later) <= 2).all(axis=2)
+    assert np.array_equal(temporal.static_pixels(previous, later), ndimage.minimum_filter(calm, size=3, mode="nearest"))
 
 
 def test_without_still_pixels_there_is_no_flicker():

@@ -25,10 +25,10 @@ SIZES = st.tuples(st.integers(2, 9), st.integers(2, 9))
 measured = partial(measure_clip, warping.make)
 
 
-def plain_warp(image, way):
+def plain_warp(image, flow_map):
     height, width, _ = image.shape
     y, x = np.mgrid[:height, :width].astype(np.float64)
-    x, y = np.clip(x + way[..., 0], 0, width - 1), np.clip(y + way[..., 1], 0, height - 1)
+    x, y = np.clip(x + flow_map[..., 0], 0, width - 1), np.clip(y + flow_map[..., 1], 0, height - 1)
     left, top = np.floor(x).astype(int), np.floor(y).astype(int)
     right, below = np.minimum(left + 1, width - 1), np.minimum(top + 1, height - 1)
     a, b = (x - left)[..., None], (y - top)[..., None]
@@ -56,16 +56,18 @@ def plain_half(rgb):
     )
 
 
-def ways(shape, largest=12):
+def flow_maps(shape, largest=12):
     return arrays.arrays(np.float32, (*shape, 2), elements=st.floats(-largest, largest, width=32))
 
 
 @given(st.data(), SIZES)
 def test_warping_is_bilinear_and_clamped(data, size):
-    way = data.draw(ways(size))
+    flow_map = data.draw(flow_maps(size))
     image = np.random.default_rng(0).random((*size, 3))
-    result = warping.warp(torch.from_numpy(image.transpose(2, 0, 1)[None].copy()), way)[0].numpy().transpose(1, 2, 0)
-    assert np.abs(result - plain_warp(image, way.astype(np.float64))).max() < 1e-12
+    result = (
+        warping.warp(torch.from_numpy(image.transpose(2, 0, 1)[None].copy()), flow_map)[0].numpy().transpose(1, 2, 0)
+    )
+    assert np.abs(result - plain_warp(image, flow_map.astype(np.float64))).max() < 1e-12
 
 
 @given(st.integers(-3, 3), st.integers(-3, 3))
@@ -78,8 +80,10 @@ def test_warping_by_whole_pixels_shifts(dx, dy):
 @given(st.data(), SIZES)
 def test_occlusion_is_that_of_its_definition(data, size):
     smooth = data.draw(st.booleans())  # anything goes is nearly always a motion boundary
-    forward = np.full((*size, 2), data.draw(ways(())), dtype=np.float32) if smooth else data.draw(ways(size, 1))
-    backward = data.draw(ways(size, 3)) - forward
+    forward = (
+        np.full((*size, 2), data.draw(flow_maps(())), dtype=np.float32) if smooth else data.draw(flow_maps(size, 1))
+    )
+    backward = data.draw(flow_maps(size, 3)) - forward
     assert np.array_equal(warping.occlusion_mask(forward, backward), plain_occluded(forward, backward))
 
 
@@ -95,7 +99,7 @@ def test_masks_and_errors_of_both_published_scripts(shared, case):
         for t, (forward, backward) in enumerate(
             zip(inputs[f"fw_flow{ending}"], inputs[f"bw_flow{ending}"], strict=True)
         ):
-            forward, backward = (way.transpose(1, 2, 0).copy() for way in (forward, backward))
+            forward, backward = (flow_map.transpose(1, 2, 0).copy() for flow_map in (forward, backward))
             hidden = warping.occlusion_mask(forward, backward)
             assert np.array_equal(hidden, outputs[f"{script}_occlusion{ending}"][t].astype(bool))
             assert np.array_equal(hidden, plain_occluded(forward, backward))
@@ -134,10 +138,10 @@ def moving(frames, dx, dy, size=(48, 64), seed=0):
 
 
 def constant(dx, dy, size=(48, 64)):
-    way = np.full((*size, 2), (dx, dy), dtype=np.float32)
+    flow_map = np.full((*size, 2), (dx, dy), dtype=np.float32)
     y, x = np.mgrid[: size[0], : size[1]]
     hidden = (x + dx < 0) | (x + dx >= size[1]) | (y + dy < 0) | (y + dy >= size[0])
-    return lambda t: (way, hidden)
+    return lambda t: (flow_map, hidden)
 
 
 @given(st.integers(-3, 3), st.integers(-3, 3))
@@ -168,7 +172,11 @@ def test_a_known_flicker_is_a_known_error(amplitude):
 def test_ground_truth_has_little_error_and_blur_has_less(name):
     clip = builtin.render_clip(name, frames=4, height=96, width=160)
     blurred = [cv2.GaussianBlur(frame, (0, 0), 2) for frame in clip.hr]
-    names = [f"{family}@{way}-x1000" for family in ("ewarp", "ewarp_excess") for way in ("true-flow", "dis-full-occ")]
+    names = [
+        f"{family}@{protocol}-x1000"
+        for family in ("ewarp", "ewarp_excess")
+        for protocol in ("true-flow", "dis-full-occ")
+    ]
     facts = dict(true_flow=lambda t: (clip.flow[t], clip.occluded[t]))
     true, soft = (measured(names, frames, clip.hr, **facts) for frames in (list(clip.hr), blurred))
     shuffled = measured(names, list(clip.hr[[0, 3, 1, 2]]), clip.hr, **facts)
@@ -232,11 +240,11 @@ def test_flow_of_the_output_and_of_the_reference_differ():
     ],
 )
 def test_raft_is_shown_what_its_protocol_says(name, network, of, sees, half, monkeypatch):
-    shown = []
+    inputs = []
 
     def still(first, second, num_flow_updates):
         assert num_flow_updates == 20
-        shown.append((first, second))
+        inputs.append((first, second))
         return [torch.zeros(1, 2, *first.shape[-2:])]
 
     monkeypatch.setattr(flow, "load_raft", lambda name, device: {network: still}[name])
@@ -244,15 +252,15 @@ def test_raft_is_shown_what_its_protocol_says(name, network, of, sees, half, mon
     result = measured([f"ewarp@{name}-x1000"], clips["output"], clips["reference"])[f"ewarp@{name}-x1000"]
     low, high = sees
     pair = [(plain_half(rgb) if half else rgb / 255) * (high - low) + low for rgb in clips[of]]
-    for recorded, wanted in zip(shown, (pair, pair[::-1]), strict=True):  # forward, then backward
-        for image, expected in zip(recorded, wanted, strict=True):
+    for recorded, expected_frames in zip(inputs, (pair, pair[::-1]), strict=True):  # forward, then backward
+        for image, expected in zip(recorded, expected_frames, strict=True):
             assert np.abs(image[0].numpy().transpose(1, 2, 0) - expected).max() < 1e-5
-    earlier, later = ((plain_half(rgb) if half else rgb / 255) for rgb in clips["output"])
+    previous, later = ((plain_half(rgb) if half else rgb / 255) for rgb in clips["output"])
     scale = 3 if half else 1  # a sum over R, G and B, not a mean
-    assert result.value == pytest.approx(1000 * scale * ((later - earlier) ** 2).mean(), rel=1e-5)
+    assert result.value == pytest.approx(1000 * scale * ((later - previous) ** 2).mean(), rel=1e-5)
 
 
-def test_every_warping_measure_is_measured_and_nothing_else():
-    protocols = {measure.name.partition("@")[2] for measure in WARPING}
+def test_every_warping_metric_is_measured_and_nothing_else():
+    protocols = {metric.name.partition("@")[2] for metric in WARPING}
     assert protocols == set(warping.PROTOCOLS)
-    assert all(measure.name.endswith("-x1000") and measure.unit == "x1e-3" for measure in WARPING)
+    assert all(metric.name.endswith("-x1000") and metric.unit == "x1e-3" for metric in WARPING)

@@ -33,7 +33,7 @@ def stages(network: Dover, branch: str, clip: Tensor) -> dict[str, Tensor]:
     recorded: dict[str, Tensor] = {}
 
     def keep(name: str, channels: int) -> Callable[..., None]:
-        return lambda module, given, out: recorded.update({name: out.squeeze(0).movedim(channels, 0)})
+        return lambda module, inputs, out: recorded.update({name: out.squeeze(0).movedim(channels, 0)})
 
     backbone = network.technical_backbone if branch == "technical" else network.aesthetic_backbone
     hooks = [backbone.register_forward_hook(keep("feat", 0))]
@@ -59,18 +59,18 @@ def test_every_stage_equals_the_authors(case: str, branch: str, shared: Callable
     score = expected.pop(f"{branch}_score")
     result = [stages(network, branch, clip) for clip in clips]
     assert set(result[0]) == set(expected)
-    for name, wanted in expected.items():
-        torch.testing.assert_close(torch.stack([item[name] for item in result]), wanted, atol=2e-5, rtol=1e-4)
+    for name, official in expected.items():
+        torch.testing.assert_close(torch.stack([item[name] for item in result]), official, atol=2e-5, rtol=1e-4)
     maps = torch.stack([item[f"{branch}_score_map"] for item in result])
     assert maps.mean().item() == pytest.approx(score.item(), abs=2e-5)
 
 
 def test_the_network_has_the_authors_names_shapes_and_types(shared: Callable[[str], Path]) -> None:
     lines = shared("golden/dover/names.txt").read_text().splitlines()
-    wanted = {tuple(line.split("\t")) for line in lines}
+    official = {tuple(line.split("\t")) for line in lines}
     result = {(name, str(tuple(x.shape)), str(x.dtype)[6:]) for name, x in empty_network().state_dict().items()}
     assert len(lines) == 381
-    assert result == wanted
+    assert result == official
 
 
 def test_fragments_cover_a_map_evenly() -> None:

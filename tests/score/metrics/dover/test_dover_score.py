@@ -20,7 +20,7 @@ from oasis.score.metrics.dover_network import Dover, FragmentAttention, empty_ne
 from oasis.score.metrics.meter import measure_clip, measure_frames
 
 Clip = NDArray[np.uint8]
-NAMES = tuple(measure.name for measure in registry.metrics_of_family("dover"))
+NAMES = tuple(metric.name for metric in registry.metrics_of_family("dover"))
 
 
 class Stand(Dover):
@@ -58,8 +58,8 @@ def clip(frames: int, height: int, width: int) -> Clip:
     return np.random.default_rng(0).integers(0, 256, (frames, height, width, 3), dtype=np.uint8)
 
 
-def scores(shown: Clip, names: tuple[str, ...] = NAMES, name: str = "calendar") -> dict[str, float]:
-    return {name: result.value for name, result in measure_clip(dover.make, names, shown, clip=name).items()}
+def scores(pixels: Clip, names: tuple[str, ...] = NAMES, name: str = "calendar") -> dict[str, float]:
+    return {name: result.value for name, result in measure_clip(dover.make, names, pixels, clip=name).items()}
 
 
 @pytest.mark.parametrize(("frames", "height", "width"), [(1, 240, 330), (31, 40, 50), (32, 64, 48), (70, 225, 240)])
@@ -72,8 +72,8 @@ def test_frames_one_by_one_give_what_the_whole_clip_gives(
     for seed in (7, 8):
         maps: dict[str, list[Tensor]] = {"technical": [], "aesthetic": []}
         for view in draw_views(frames, height, width, seed):
-            shown = {number: view.of(whole[number]) for number in set(view.frames)}
-            images = np.stack([shown[number] for number in view.frames]).transpose(3, 0, 1, 2)
+            pixels = {number: view.of(whole[number]) for number in set(view.frames)}
+            images = np.stack([pixels[number] for number in view.frames]).transpose(3, 0, 1, 2)
             maps[view.branch].append(getattr(here, view.branch)(torch.from_numpy(images)))
         raw = {branch: torch.stack(item).mean().item() for branch, item in maps.items()}
         for name in NAMES:
@@ -90,7 +90,7 @@ def test_draws_are_five_follow_the_clips_name_and_leave_other_random_numbers_alo
     assert first == again
     assert first["dover@technical"] != other["dover@technical"]
     assert len(set(dover.draw_seeds("calendar"))) == 5
-    assert all("mean over 5 draws" in measure.what for measure in registry.metrics_of_family("dover"))
+    assert all("mean over 5 draws" in metric.what for metric in registry.metrics_of_family("dover"))
     assert torch.equal(torch.get_rng_state(), states[0])
     assert np.array_equal(np.random.get_state()[1], states[1])
 
@@ -121,7 +121,7 @@ def test_fusion_equals_the_authors(shared: Callable[[str], Path]) -> None:
         assert dover.fuse_scores("dover@aesthetic", raw) == pytest.approx(row["set"]["aesthetic"], abs=1e-14)
 
 
-def test_numbers_that_are_none_are_refused(here: Stand, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_numbers_that_are_none_are_rejected(here: Stand, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(dover_network, "load_dover", lambda path: Stand(scale=float("nan")))
     with raises_about("calendar technical nan"):
         scores(clip(2, 40, 40))

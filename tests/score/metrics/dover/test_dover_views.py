@@ -35,10 +35,10 @@ def test_every_fragment_lies_in_its_cell_and_in_the_frame(height: int, width: in
     assert corners.shape == (2, 49, 2)
     for axis, side in enumerate((height, width)):
         cell = side // 7
-        place = corners[..., axis].reshape(2, 7, 7).swapaxes(1, 2 - axis)
-        behind = place - np.minimum(cell * np.arange(7), side - 32)
+        positions = corners[..., axis].reshape(2, 7, 7).swapaxes(1, 2 - axis)
+        behind = positions - np.minimum(cell * np.arange(7), side - 32)
         assert ((behind >= 0) & (behind <= max(0, cell - 33))).all()
-        assert place.max() + 32 <= side
+        assert positions.max() + 32 <= side
 
 
 def test_frames_equal_the_authors(shared: Callable[[str], Path]) -> None:
@@ -61,8 +61,10 @@ def test_fragments_equal_the_authors(shared: Callable[[str], Path]) -> None:
         rnd_h, rnd_w = (np.array(case[name]).transpose(2, 0, 1) for name in ("rnd_h", "rnd_w"))
         assert np.array_equal(corners[..., 0], np.array(case["hgrids"])[:, None] + rnd_h)
         assert np.array_equal(corners[..., 1], np.array(case["wgrids"]) + rnd_w)
-        shown = [dover.View((), tuple((y, x) for y, x in group)) for group in corners.reshape(groups, 49, 2).tolist()]
-        frames = [shown[t // case["aligned"]].of(formula(t, case["H"], case["W"])) for t in range(case["T"])]
+        group_views = [
+            dover.View((), tuple((y, x) for y, x in group)) for group in corners.reshape(groups, 49, 2).tolist()
+        ]
+        frames = [group_views[t // case["aligned"]].of(formula(t, case["H"], case["W"])) for t in range(case["T"])]
         if case["upsampled"]:
             assert np.abs(frames[0].astype(int) - enlarged).max() <= 1
         else:
@@ -74,8 +76,8 @@ def test_whole_frames_are_resized_as_the_authors_pinned_version_does(shared: Cal
     expected = load_file(shared("golden/dover/aesthetic_resize.safetensors"))
     cases = json.loads(shared("golden/dover/aesthetic_resize.json").read_text())["cases"]
     for number, case in enumerate(cases):
-        wanted = expected[f"case{number}_antialias_false"].transpose(1, 2, 3, 0)
-        for t, frame in enumerate(wanted):
+        official = expected[f"case{number}_antialias_false"].transpose(1, 2, 3, 0)
+        for t, frame in enumerate(official):
             result = dover.resize_square(formula(t, case["H"], case["W"], shift=3), case["out"][0])
             assert np.abs(result.astype(int) - frame).max() <= 1
 
