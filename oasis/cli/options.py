@@ -22,11 +22,11 @@ from oasis.errors import UserError
 from oasis.files import check_overwrite
 from oasis.files.ownership import holds_results
 from oasis.model.configs import BACKENDS
-from oasis.runs.default_folders import default_folder
 from oasis.runs.user_code import split_reference
 from oasis.score.devices import choose_device as choose_device
 
 if TYPE_CHECKING:
+    from oasis.data.clips import ClipSelection
     from oasis.heads import DiffusersOptions
 
 T = TypeVar("T")
@@ -39,14 +39,13 @@ PATTERNS_HELP = """comma-separated local attention patterns to try: frame (the q
     size, centred on the query) (default: frame,window-8x8; frame,sliding-r1x2x2 for the full-size model;
     window-4x4,window-1x1 for image super-resolution networks)"""
 BACKEND_HELP = "attention implementation; `oasis doctor` tests each one; varlen needs CUDA and a 16-bit dtype"
-RESULTS = """
-    --out OUT          folder for tables, figures and the HTML report (default: runs/{}-MODEL)
-    --work WORK        folder for cached measurements, from which an interrupted run resumes (default: OUT/work)
-    [earlier]
-    folder [WORK]      --work without its name
-"""
-"""Options that `result_folders` reads, without the name of the command."""
 DEVICE_OPTION = "--device cpu|cuda  device to run on (default: cuda if available)"
+ENGINE_OPTION = "--engine local|ray=local  run on this machine or on a Ray cluster"
+CLIP_OPTIONS = """
+    --frames N=9       use at most N frames of each clip
+    --crop HxW         height and width of the centre crop given to the model (default: 32x48; 128x192 for diffusers)
+"""
+"""Options that `clip_selection` reads, together with --clips."""
 DIFFUSERS_OPTIONS = """
     [only with --model diffusers:PATH]
     --timestep NUMBER     diffusion timestep passed to the transformer (default: 500)
@@ -88,35 +87,24 @@ def crop_size(args: argparse.Namespace, ours: str, theirs: str) -> tuple[int, in
     return parse_sizes("--crop", args.crop or (theirs if args.model.startswith("diffusers:") else ours), 2)
 
 
+def clip_selection(args: argparse.Namespace, gt: str | None = None) -> "ClipSelection":
+    """Return the part of the clips that --clips, --frames and --crop select; `gt` is their ground truth."""
+    from oasis.data.clips import ClipSelection  # imports PyAV and torch
+
+    frames = args.frames or ClipSelection.frames
+    return ClipSelection(frames=frames, crop=crop_size(args, "32x48", "128x192"), clips=args.clips, truth=gt)
+
+
 def check_result_folder(path: Path, *result_names: str) -> Path:
     """Return `path`, or raise UserError if it is a non-empty folder that contains none of `result_names`."""
     check_overwrite([path], may_replace=lambda folder: holds_results(folder, result_names))
     return path
 
 
-def result_folders(args: argparse.Namespace, name: str, *result_names: str) -> tuple[Path, Path]:
-    """Return the result folder and the work folder (see `RESULTS`), validated by `check_result_folder`.
-
-    The legacy positional argument is the work folder, with the results in its subfolder `name`.
-    """
-    if args.folder is not None:
-        return check_result_folder(args.out or args.folder / name, *result_names), args.work or args.folder
-    out = args.out or default_folder(f"{name}-{model_name(args.model)}", [args.model])
-    return check_result_folder(out, "work", *result_names), args.work or out / "work"
-
-
 def model_name(model: str) -> str:
     """Return a short name of a --model argument, for the names of folders."""
     parts = split_reference(model)
     return parts[1].partition("(")[0] if parts else Path(model).name
-
-
-def named_folder(args: argparse.Namespace) -> Path:
-    """Return --out or its legacy positional form. Raises UserError if neither was given."""
-    folder: Path | None = args.out or args.folder
-    if folder is None:
-        raise UserError("--out is missing; pass the output folder")
-    return folder
 
 
 def check_result_file(path: Path, read: Callable[[Path], object]) -> Path:

@@ -4,13 +4,14 @@ import argparse
 import math
 
 from oasis.cli.options import (
+    CLIP_OPTIONS,
     DATA_HELP,
     DEVICE_OPTION,
     DIFFUSERS_OPTIONS,
     Commands,
     add_command,
     check_result_folder,
-    crop_size,
+    clip_selection,
     dataclass_from_arguments,
     diffusers_options,
 )
@@ -50,9 +51,7 @@ def add(commands: Commands) -> None:
         --model MODEL=tiny  a dense model: tiny, random-tiny, the folder of an OASIS model, or diffusers:PATH
         --data CLIPS=builtin-test  {DATA_HELP}
         --clips N=4        use only the first N clips
-        --frames N=9       use at most N frames of each clip
-        --crop HxW         height and width of the centre crop given to the model (default: 32x48; 128x192 for
-                           diffusers)
+        {CLIP_OPTIONS}
         {DIFFUSERS_OPTIONS}
     """)
 
@@ -82,17 +81,12 @@ def _recall(args: argparse.Namespace) -> int:
     from oasis.extras.recall import measure
     from oasis.extras.recall.saved_tensors import parse_tokens
 
-    selection = None
-    if not args.paths:
-        from oasis.data.clips import ClipSelection  # here, because stored attentions need no PyAV
-
-        selection = ClipSelection(frames=args.frames, crop=crop_size(args, "32x48", "128x192"), clips=args.clips)
     request = dataclass_from_arguments(
         measure.RecallRequest,
         args,
         paths=tuple(args.paths or ()),
         tokens=parse_tokens(args.tokens) if args.tokens else None,
-        cut=selection,
+        cut=None if args.paths else clip_selection(args),  # saved tensors need no PyAV
         blocks=sizes,
         share=share,
         diffusers=diffusers_options(args),

@@ -9,11 +9,13 @@ from oasis.cli.models import MODEL_HELP, add_model_options, model_spec, print_as
 from oasis.cli.options import (
     DEVICE_OPTION,
     DIFFUSERS_OPTIONS,
+    ENGINE_OPTION,
     Commands,
     add_command,
     check_result_folder,
     choose_device,
-    crop_size,
+    clip_selection,
+    dataclass_from_arguments,
     diffusers_options,
     model_name,
     parse_sizes,
@@ -67,7 +69,7 @@ def add(commands: Commands) -> None:
         --seeds N=1        number of random controls
         --seed INT=0       seed of all random choices
         --workers N={min(available_cpus(), MAX_DEFAULT_WORKERS)}      processes that execute variants
-        --engine local|ray=local  run on this machine or on a Ray cluster
+        {ENGINE_OPTION}
         {DEVICE_OPTION}
         {DIFFUSERS_OPTIONS}
     """)
@@ -91,26 +93,26 @@ def _redundancy(args: argparse.Namespace) -> None:
     if args.finetune < 0:
         raise UserError(f"--finetune is {args.finetune}; use an integer of at least 0")
     kind = loader.kind_of(model_spec(args).source)
-    device = choose_device(args.device or ("cpu" if args.runtime == "openvino" else None))
-    if (kind != "diffusers" or args.axes) and diffusers_options(args) is not None:
-        raise UserError(
-            "--timestep, --clean, --prompt-embeds, --dtype and --variant apply only to --model diffusers:PATH "
-            "without --axes; leave them out"
-        )
+    args.device = choose_device(args.device or ("cpu" if args.runtime == "openvino" else None))
     if kind != "diffusers" or args.axes:
+        if diffusers_options(args) is not None:
+            raise UserError(
+                "--timestep, --clean, --prompt-embeds, --dtype and --variant apply only to --model diffusers:PATH "
+                "without --axes; leave them out"
+            )
         try:
-            return _analyze(args, device)
+            return _analyze(args)
         except TooSmall as error:
             if kind != "oasis" or args.axes:
                 raise
             warnings.warn(f"the six axes were skipped: {error}", stacklevel=1)
     from oasis.studies.similarity import measure as sections
 
-    print(sections.run(_study_request(args, device), _result_folder(args)))
+    print(sections.run(_study_request(args), _result_folder(args)))
     return None
 
 
-def _analyze(args: argparse.Namespace, device: str) -> None:
+def _analyze(args: argparse.Namespace) -> None:
     import torch
 
     from oasis.networks import loader
@@ -118,24 +120,12 @@ def _analyze(args: argparse.Namespace, device: str) -> None:
     from oasis.redundancy.options import AXES, Options, Tolerance, Workload
     from oasis.redundancy.report import RedundancyReport
 
-    tolerance = Tolerance(
-        max_drop=args.max_drop, max_lpips=args.max_lpips, min_psnr=args.min_psnr, max_flicker=args.max_flicker
-    )
+    tolerance = dataclass_from_arguments(Tolerance, args)
     workload = Workload(size=parse_sizes("--size", args.size, 2) if args.size else None, budget=args.budget)
-    options = Options(
-        axes=tuple(dict.fromkeys(args.axes.split(","))) if args.axes else AXES,
-        modules=args.modules,
-        pattern=args.pattern,
-        max_clips=args.clips,
-        frames=args.frames,
-        crop=parse_sizes("--crop", args.crop, 2) if args.crop else None,
-        degradation=args.degradation,
-        seeds=args.seeds,
-        seed=args.seed,
-        device=device,
-        runtime=args.runtime,
-    )
-    loaded = loader.load(model_spec(args), device=device)
+    axes = tuple(dict.fromkeys(args.axes.split(","))) if args.axes else AXES
+    crop = parse_sizes("--crop", args.crop, 2) if args.crop else None
+    options = dataclass_from_arguments(Options, args, axes=axes, crop=crop, max_clips=args.clips)
+    loaded = loader.load(model_spec(args), device=args.device)
     print_assumed(loaded.assumed)
     out = _result_folder(args)
     with locked_folder(out / "work"), torch.no_grad():
@@ -145,19 +135,19 @@ def _analyze(args: argparse.Namespace, device: str) -> None:
         )
         report = RedundancyReport(analysis, tolerance, args.finetune)
         with replacing_results(out, "redundancy") as folder:
-            report.write(folder, _sections(args, device, folder) if not args.axes and _is_dense_oasis(loaded) else {})
+            report.write(folder, _sections(args, folder) if not args.axes and _is_dense_oasis(loaded) else {})
     print(report)
     if (out / "reduced").is_dir():
         print(f"Reduced model: {out / 'reduced'}")
     print(out / "index.html")
 
 
-def _sections(args: argparse.Namespace, device: str, folder: Path) -> dict[str, str]:
+def _sections(args: argparse.Namespace, folder: Path) -> dict[str, str]:
     """Write the further pages of an OASIS model; if they do not apply, the analysis is still reported."""
     from oasis.studies.similarity.measure import write_sections
 
     try:
-        return write_sections(_study_request(args, device), folder)
+        return write_sections(_study_request(args), folder)
     except UserError as error:
         warnings.warn(f"the pages on similar heads, layers and tokens were skipped: {error}", stacklevel=1)
         return {}
@@ -179,16 +169,8 @@ def _is_dense_oasis(loaded: "LoadedModel") -> bool:
     return isinstance(model, Oasis) and {head.kind for layer in model.dit.patterns for head in layer} == {"global"}
 
 
-def _study_request(args: argparse.Namespace, device: str) -> "StudyRequest":
-    from oasis.data.clips import ClipSelection
+def _study_request(args: argparse.Namespace) -> "StudyRequest":
     from oasis.studies.report import StudyRequest
 
-    frames = args.frames or ClipSelection.frames
-    return StudyRequest(
-        model=args.model,
-        data=args.data or StudyRequest.data,
-        cut=ClipSelection(frames=frames, crop=crop_size(args, "32x48", "128x192"), clips=args.clips),
-        seed=args.seed,
-        device=device,
-        diffusers=diffusers_options(args),
-    )
+    data, diffusers = args.data or StudyRequest.data, diffusers_options(args)
+    return dataclass_from_arguments(StudyRequest, args, data=data, cut=clip_selection(args), diffusers=diffusers)

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from oasis.cli import report, verify
-from oasis.cli.options import DEVICE_OPTION, Commands, add_command, dataclass_from_arguments
+from oasis.cli.options import DEVICE_OPTION, ENGINE_OPTION, Commands, add_command, dataclass_from_arguments
 from oasis.cli.verify import DEFAULT_MARGINS as DEFAULT_MARGINS
 from oasis.data import cards
 from oasis.errors import UserError
@@ -63,7 +63,7 @@ def add(commands: Commands) -> None:
         [performance]
         --workers N={available_cpus()}        number of clips scored in parallel
         --threads N=1        threads per worker; this can change the last digits
-        --engine local|ray=local  run on this machine or on a Ray cluster
+        {ENGINE_OPTION}
         {DEVICE_OPTION}
     """)
     verify.add(commands)

@@ -8,22 +8,22 @@ from typing import TYPE_CHECKING
 from oasis import files
 from oasis.cli.models import add_model_options, model_text
 from oasis.cli.options import (
+    CLIP_OPTIONS,
     DATA_HELP,
     DEVICE_OPTION,
     DIFFUSERS_OPTIONS,
+    ENGINE_OPTION,
     PATTERNS_HELP,
-    RESULTS,
     Commands,
     add_command,
     check_result_file,
     check_result_folder,
-    crop_size,
+    clip_selection,
     dataclass_from_arguments,
     diffusers_options,
     model_name,
     multiplies_in_bfloat16,
     parse_sizes,
-    result_folders,
 )
 from oasis.data import weights
 from oasis.errors import UserError
@@ -33,26 +33,20 @@ from oasis.runs.limits import available_cpus
 from oasis.studies.folders import check_folder_command
 
 if TYPE_CHECKING:
-    from oasis.data.clips import ClipSelection
     from oasis.report.sections import Section
 
 PUBLISHED_MODELS = "heads"
 """The argument of `oasis stability` that stands for the tables of published models."""
-ENGINE = "--engine local|ray=local  run on this machine or on a Ray cluster"
 WORKERS = f"--workers N={available_cpus()}      number of worker processes"
 GT = "--gt CLIPS         ground truth at 4 times the resolution, with the same clip names; adds quality metrics"
-CLIP_OPTIONS = """
-    --frames N=9       use at most N frames of each clip
-    --crop HxW         height and width of the centre crop given to the model (default: 32x48; 128x192 for diffusers)
-"""
 DENSE_MODELS = "tiny, random-tiny, the folder of an OASIS model, or diffusers:PATH"
-SCORING_OPTIONS = f"""
-    --clips N          use only the first N test clips, and N training clips
-    --frames N=17      frames of each clip
-    [for experts]
-    --workers N={available_cpus()}      number of methods scored in parallel
-    {DEVICE_OPTION}
+RESULTS = """
+    --out OUT          folder for tables, figures and the HTML report (default: runs/{}-MODEL)
+    --work WORK        folder for cached measurements, from which an interrupted run resumes (default: OUT/work)
+    [earlier]
+    folder [WORK]      --work without its name
 """
+"""Options that `_folders` reads, without the name of the command."""
 
 
 def add(commands: Commands) -> None:
@@ -86,7 +80,7 @@ def add(commands: Commands) -> None:
         --seed INT=0       seed for sampling the pairs
         --backend folded|masked|flex=folded  attention implementation; `oasis doctor` tests each one
         {WORKERS}
-        {ENGINE}
+        {ENGINE_OPTION}
         {DEVICE_OPTION}
         {DIFFUSERS_OPTIONS}
     """)
@@ -105,7 +99,7 @@ def add(commands: Commands) -> None:
         --ratios RATIOS    comma-separated attention FLOP budgets, as fractions of dense attention, at which routings
                            are compared (default: 0.2 to 0.9)
         {WORKERS}
-        {ENGINE}
+        {ENGINE_OPTION}
         {DEVICE_OPTION}
     """)
     add_model_options(harm)
@@ -155,7 +149,11 @@ def add(commands: Commands) -> None:
                            runs/ablation-STUDY)
         [earlier]
         folder [WORK]      --work without its name
-        {SCORING_OPTIONS}
+        --clips N          use only the first N test clips, and N training clips
+        --frames N=17      frames of each clip
+        [for experts]
+        --workers N={available_cpus()}      number of methods scored in parallel
+        {DEVICE_OPTION}
     """)
 
 
@@ -172,9 +170,7 @@ def _study(args: argparse.Namespace) -> None:
         print(rewrite_pages(_folder_of_report(args)))
         return
     out, work = _folders(args, "study", "study.json", f"*/{SECTION_FILE}")
-    study = dataclass_from_arguments(
-        StudyRequest, args, cut=_selection_of_arguments(args), diffusers=diffusers_options(args)
-    )
+    study = dataclass_from_arguments(StudyRequest, args, cut=clip_selection(args), diffusers=diffusers_options(args))
     print(write_study(Report(request=study, work=work, out=out, workers=args.workers, report_progress=print)))
 
 
@@ -190,10 +186,14 @@ def _folder_of_report(args: argparse.Namespace) -> Path:
 
 
 def _folders(args: argparse.Namespace, command: str, *result_names: str) -> tuple[Path, Path]:
-    """Return the result folder and the work folder. Rejects a result folder of another command."""
+    """Return the result folder and the work folder (see `RESULTS`). Rejects a folder with other contents."""
     if args.out:
         check_folder_command(args.out, command)
-    return result_folders(args, "report" if command == "study" and args.folder else command, *result_names)
+    if args.folder is not None:  # the legacy form: the work folder, with the results in a subfolder
+        out = args.out or args.folder / ("report" if command == "study" else command)
+        return check_result_folder(out, *result_names), args.work or args.folder
+    out = args.out or default_folder(f"{command}-{model_name(args.model)}", [args.model])
+    return check_result_folder(out, "work", *result_names), args.work or out / "work"
 
 
 def _harm(args: argparse.Namespace) -> None:
@@ -204,19 +204,18 @@ def _harm(args: argparse.Namespace) -> None:
     """
     from oasis.heads import default_patterns
     from oasis.studies.harm import measure as harm
-    from oasis.studies.profile.patterns import patterns_to_resume
 
     study_request = dataclass_from_arguments(
         harm.HarmRequest,
         args,
         model=model_text(args),
         patterns=args.patterns or default_patterns(model_text(args)),
-        cut=_selection_of_arguments(args, gt=args.gt),
+        cut=clip_selection(args, gt=args.gt),
         diffusers=diffusers_options(args),
     )
     out, work = _folders(args, "harm", "changes.csv")
     if not args.patterns:  # a run that began under earlier defaults keeps them
-        study_request = replace(study_request, patterns=patterns_to_resume(study_request.patterns, work / "chunks"))
+        study_request = replace(study_request, patterns=harm.patterns_to_resume(study_request.patterns, work))
     _print_findings(harm.run(study_request, work, out, workers=args.workers, engine=args.engine), out)
 
 
@@ -240,12 +239,6 @@ def _frontier(args: argparse.Namespace) -> None:
     )
     out, work = _folders(args, "frontier", "frontier.csv")
     _print_findings(frontier.run(study_request, work, out, workers=args.workers, engine=args.engine), out)
-
-
-def _selection_of_arguments(args: argparse.Namespace, gt: str | None = None) -> "ClipSelection":
-    from oasis.data.clips import ClipSelection
-
-    return ClipSelection(frames=args.frames, crop=crop_size(args, "32x48", "128x192"), clips=args.clips, truth=gt)
 
 
 def _print_findings(section: "Section", out: Path) -> None:

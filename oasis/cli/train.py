@@ -15,7 +15,6 @@ from oasis.cli.options import (
     choose_device,
     dataclass_from_arguments,
     multiplies_in_bfloat16,
-    named_folder,
 )
 from oasis.errors import UserError
 from oasis.files import existing_path
@@ -25,6 +24,10 @@ if TYPE_CHECKING:
     from oasis.train.run import TrainingSettings
 
 VIDEOS = "--videos FOLDER        folder of training videos, used in addition to the built-in clips"
+LEGACY_OUT = """
+    [earlier]
+    folder [OUT]      --out without its name
+"""
 CROPS = 4000
 
 
@@ -48,8 +51,7 @@ def add(commands: Commands) -> None:
                                only where a loss compares pixels
         --workers N=1          processes that degrade crops
         {DEVICE_OPTION}
-        [earlier]
-        folder [OUT]      --out without its name
+        {LEGACY_OUT}
     """)
     add_command(commands, _train).add_usage(f"""
         --out OUT              folder for checkpoints, logs and the final model (OUT/model)
@@ -74,8 +76,7 @@ def add(commands: Commands) -> None:
                                SqueezeNet weights (default: vgg16 for the full size, else random)
         {DEVICE_OPTION}
         --parallel ddp|fsdp=ddp  how the model is distributed under torchrun
-        [earlier]
-        folder [OUT]      --out without its name
+        {LEGACY_OUT}
     """)
     add_command(commands, _convert).add_usage(f"""
         source WAN             folder of Wan2.1, official or from diffusers, or the file or folder of its transformer;
@@ -92,8 +93,7 @@ def add(commands: Commands) -> None:
         --dtype DTYPE          precision of the stored weights: float32 (default), bfloat16 or float16
         --seed INT=2026        seed of the clips' degradation, or of random weights
         {DEVICE_OPTION}
-        [earlier]
-        folder [OUT]      --out without its name
+        {LEGACY_OUT}
     """)
     add_command(commands, _pretrain).add_usage("""
         --vae-steps N=60       training steps of the full VAE; its linear core is trained first, for 50 times as many
@@ -104,6 +104,14 @@ def add(commands: Commands) -> None:
         --videos FOLDER        folder of training videos, with at least 17 frames of 160x160 pixels
         --out OUT              folder for the state, and for the weights: OUT/diffusers and OUT/official
     """)
+
+
+def _output_folder(args: argparse.Namespace) -> Path:
+    """Return --out or its legacy positional form. Raises UserError if neither was given."""
+    folder: Path | None = args.out or args.folder
+    if folder is None:
+        raise UserError("--out is missing; pass the output folder")
+    return folder
 
 
 def _wan_path(name: str | None, part: str = "") -> Path | None:
@@ -130,7 +138,7 @@ def _shards(args: argparse.Namespace) -> None:
     from oasis.train.encoder import encoder_config, read_encoder
 
     preset, where = stages.PRESETS[args.preset], choose_device(args.device)
-    out = check_result_folder(named_folder(args), shards.INDEX)
+    out = check_result_folder(_output_folder(args), shards.INDEX)
     plan = stages.read_stages(args.stages) if args.stages else (*preset.stages, *preset.routed)
     sizes = stages.sizes_of(plan)
     usual = preset.crops if preset.crops and not args.stages else CROPS
@@ -164,9 +172,9 @@ def _train(args: argparse.Namespace) -> int | None:
 
     from oasis.train.run import TrainingSettings, forecast_run, warn_of_trained_videos
 
-    plan = named_folder(args) / "stages.json"  # a run writes its plan there, so the user's own must be that plan
+    plan = _output_folder(args) / "stages.json"  # a run writes its plan there, so the user's own must be that plan
     is_given = args.stages is not None and plan.resolve() == Path(args.stages).resolve()
-    out = check_result_folder(named_folder(args), "run.json", *([plan.name] if is_given else []))
+    out = check_result_folder(_output_folder(args), "run.json", *([plan.name] if is_given else []))
     bf16 = multiplies_in_bfloat16(args)
     settings = dataclass_from_arguments(TrainingSettings, args, bf16=bf16, encoder=vae, trial=not args.no_trial)
     if args.dry_run:
@@ -221,14 +229,14 @@ def _convert(args: argparse.Namespace) -> None:
     names = None if args.names == "auto" else args.names
     dtype = getattr(torch, args.dtype or "float32")
     request = dataclass_from_arguments(ConversionRequest, args, source=source, names=names, dtype=dtype)
-    record = convert(request, named_folder(args))
+    record = convert(request, _output_folder(args))
     for part in ("transformer", "vae"):
         print(f"{part}: {record[part]['names']} tensor names, from {', '.join(record[part]['files'])}")
     explained = record["embedding"]["r_squared_by_latent"]
     if explained is not None:
         mean = sum(explained) / len(explained)
         print(f"patch embedding: R^2 {mean:.3f} on average over {len(explained)} latent channels")
-    print(f"{named_folder(args)}  {record['dtype']}, not trained for super-resolution")
+    print(f"{_output_folder(args)}  {record['dtype']}, not trained for super-resolution")
 
 
 def _pretrain(args: argparse.Namespace) -> None:

@@ -8,8 +8,8 @@ import torch
 from oasis.data import builtin, clips
 from oasis.model.configs import WAN_1_3B
 from oasis.runs import Store
+from oasis.studies.harm.measure import patterns_to_resume
 from oasis.studies.profile import measure, startup
-from oasis.studies.profile.patterns import patterns_to_resume
 
 CHILD = """
 import multiprocessing, time
@@ -71,6 +71,6 @@ def test_only_missing_clips_are_rendered_and_the_order_stays(monkeypatch) -> Non
 def test_a_stored_run_resumes_with_its_fixed_cells(tmp_path) -> None:
     defaults = WAN_1_3B.dit.local_patterns
     assert patterns_to_resume(defaults, tmp_path / "new") == ("frame", "sliding-r1x2x2")
-    Store(tmp_path / "old").check_settings({"patterns": ["frame", "window-3x5x5"]})
+    Store(tmp_path / "old" / "chunks").check_settings({"patterns": ["frame", "window-3x5x5"]})
     assert patterns_to_resume(defaults, tmp_path / "old") == ("frame", "window-3x5x5")
     assert patterns_to_resume(("frame", "window-8x8"), tmp_path / "old") == ("frame", "window-8x8")

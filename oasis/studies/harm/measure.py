@@ -18,12 +18,13 @@ from einops import einsum
 from jaxtyping import Float
 from torch import Tensor
 
-from oasis import files, runs
+from oasis import compat, files, runs
 from oasis.data import clips
 from oasis.errors import UserError
 from oasis.files import tables
 from oasis.heads import adapters
 from oasis.model.attention import attend
+from oasis.model.configs import with_stored_window
 from oasis.model.cost import attended_pairs
 from oasis.redundancy.head_ablation import Batch, HeadAblation, HeadVariant
 from oasis.report.sections import Section
@@ -62,6 +63,16 @@ class HarmRequest(StudyRequest):
         """The model and the clips."""
         names = ("model", "data", "cut", "device", "backend", "diffusers")
         return HeadAblation(**{name: getattr(self, name) for name in names})
+
+
+def patterns_to_resume(defaults: Sequence[str], work: Path) -> tuple[str, ...]:
+    """Return a model's default patterns, with fixed cells for the sliding window if the run in `work` used cells."""
+    try:
+        path = compat.find_settings_file(work / "chunks" / runs.SETTINGS_FILE)
+        record = json.loads(path.read_text(encoding="utf-8"))
+        return with_stored_window(defaults, record.get("settings", record)["patterns"])
+    except (OSError, ValueError, KeyError, TypeError, AttributeError):  # the store itself reports a damaged file
+        return tuple(defaults)
 
 
 def write_for_report(report: Report) -> None:
