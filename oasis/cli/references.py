@@ -7,23 +7,20 @@ import sys
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from oasis.cli.options import choose_device
 from oasis.errors import UserError
+from oasis.extras.references import arrays, faults, figure, regression, runs
+from oasis.extras.references.distances import DISTANCE_KINDS, DistanceKind
+from oasis.extras.references.regression import Report, SketchedPrompt
+from oasis.extras.references.runs import Prompt
+from oasis.extras.references.sketch import Sketch
 from oasis.files.markdown import escape_with_backslashes, markdown_table
 from oasis.runs.default_folders import default_folder
 
-if TYPE_CHECKING:
-    from oasis.extras.references.distances import DistanceKind
-    from oasis.extras.references.faults import Trial
-    from oasis.extras.references.regression import Report, SketchedPrompt
-    from oasis.extras.references.runs import Prompt
-    from oasis.extras.references.sketch import Sketch
-
 FIGURE = "changed.png"
 """The file in the folder of results that shows where changes begin."""
-OTHERS = ("second", "gt", "again", "arm", "margin", "plan", "align", "names")
+OTHERS = ("lead", "second", "gt", "again", "arm", "margin", "plan", "align", "names")
 """Arguments of `oasis verify` that cannot be combined with --references."""
 
 
@@ -35,19 +32,19 @@ def verify_references(args: argparse.Namespace) -> int:
         if getattr(args, name):
             option = f"a second path ({args.second})" if name == "second" else f"--{name}"
             raise UserError(f"--references compares new videos only with known-good runs; leave out {option}")
-    if args.faults:
-        return _try_faults(args)
-    from oasis.extras.references import regression, runs
-
-    prompts = runs.find_prompts(args.references, args.first)
+    if args.faults and args.metrics:
+        raise UserError("--faults uses the built-in distances of the regression test; leave out --metrics")
+    prompts = runs.find_prompts(args.references, args.first) if args.first else runs.hold_out(args.references)
     with ThreadPoolExecutor(args.workers) as pool:  # decoders and NumPy let threads run side by side
         sketched = list(pool.map(regression.read_prompt, prompts))
+    if args.faults:
+        return _try_faults(args, prompts, sketched)
     report = regression.evaluate_prompts(sketched, _distance_kinds(args, prompts, sketched))
     _print_report(args, report, _write_figure(args, prompts, sketched, report))
     return report.status
 
 
-def _print_report(args: argparse.Namespace, report: "Report", figure: Path | None) -> None:
+def _print_report(args: argparse.Namespace, report: Report, figure_path: Path | None) -> None:
     for finding in report.findings:
         for note in finding.notes:
             print(f"note: {finding.prompt}: {note}", file=sys.stderr)
@@ -56,7 +53,7 @@ def _print_report(args: argparse.Namespace, report: "Report", figure: Path | Non
             "answer": report.answer,
             "status": report.status,
             "text": str(report),
-            "picture": figure and str(figure),
+            "picture": figure_path and str(figure_path),
             "prompts": [finding.record() for finding in report.findings],
         }
         print(json.dumps(record, indent=1))
@@ -64,26 +61,19 @@ def _print_report(args: argparse.Namespace, report: "Report", figure: Path | Non
         print(_markdown(report))
     else:
         print("\n".join(map(str, report.findings)))
-        if figure:
-            print(figure)
+        if figure_path:
+            print(figure_path)
         print(report)
 
 
-def _try_faults(args: argparse.Namespace) -> int:
+def _try_faults(args: argparse.Namespace, prompts: Sequence[Prompt], sketched: Sequence[SketchedPrompt]) -> int:
     """Print which injected faults are detected. Returns 2 if a video fails even without a fault."""
-    from oasis.extras.references import faults, regression, runs
 
-    if args.metrics:
-        raise UserError("--faults uses the built-in distances of the regression test; leave out --metrics")
-    prompts = runs.find_prompts(args.references, args.first) if args.first else runs.hold_out(args.references)
+    def try_faults(prompt: Prompt, checked: SketchedPrompt) -> faults.Trial:
+        others = [other for other in sketched if other is not checked]
+        return faults.try_faults(checked, prompt.new, str(prompt.new), others)
+
     with ThreadPoolExecutor(args.workers) as pool:
-        sketched = list(pool.map(regression.read_prompt, prompts))
-
-        def try_faults(prompt: "Prompt", checked: "SketchedPrompt") -> "Trial":
-            return faults.try_faults(
-                checked, prompt.new, str(prompt.new), [other for other in sketched if other is not checked]
-            )
-
         trials = list(pool.map(try_faults, prompts, sketched))
     status = 0 if all(trial.answers for trial in trials) else 2
     if args.json:
@@ -95,22 +85,19 @@ def _try_faults(args: argparse.Namespace) -> int:
     return status
 
 
-def _markdown_of_faults(trials: "Sequence[Trial]") -> str:
+def _markdown_of_faults(trials: Sequence[faults.Trial]) -> str:
     rows = [[*map(escape_with_backslashes, (trial.good.prompt, *row))] for trial in trials for row in trial.rows()]
     table = markdown_table(["Prompt", "Fault", "Caught", "Asks for more references", "Missed"], rows)
     return "\n\n".join([table, *(escape_with_backslashes(str(trial)) for trial in trials)])
 
 
 def _distance_kinds(
-    args: argparse.Namespace, prompts: "Sequence[Prompt]", sketched: "Sequence[SketchedPrompt]"
-) -> "dict[str, DistanceKind]":
+    args: argparse.Namespace, prompts: Sequence[Prompt], sketched: Sequence[SketchedPrompt]
+) -> dict[str, DistanceKind]:
     """Return the distances used to compare videos: the built-in ones, plus those of --metrics."""
-    from oasis.extras.references.distances import DISTANCE_KINDS, DistanceKind
-
     if not args.metrics:
         return DISTANCE_KINDS
-    from oasis.extras.references import arrays, runs
-    from oasis.score.metrics.perceptual import distances_between_files
+    from oasis.score.metrics.perceptual import distances_between_files  # imports torch
 
     paths: dict[str, Path] = {}
     lengths: dict[Path, int] = {}
@@ -123,7 +110,7 @@ def _distance_kinds(
     kinds = dict(DISTANCE_KINDS)
     for name, distance in distances_between_files(args.metrics, lengths, choose_device(args.device)).items():
 
-        def between(one: "Sketch", other: "Sketch", distance: "Callable[[Path, Path], float]" = distance) -> float:
+        def between(one: Sketch, other: Sketch, distance: Callable[[Path, Path], float] = distance) -> float:
             return distance(paths[one.sha256], paths[other.sha256])
 
         kinds[name] = DistanceKind(name, 0.001, math.log(0.05), 1.5, between)
@@ -131,14 +118,12 @@ def _distance_kinds(
 
 
 def _write_figure(
-    args: argparse.Namespace, prompts: "Sequence[Prompt]", sketched: "Sequence[SketchedPrompt]", report: "Report"
+    args: argparse.Namespace, prompts: Sequence[Prompt], sketched: Sequence[SketchedPrompt], report: Report
 ) -> Path | None:
     """Write the image of what changed, and return its path; None if nothing did."""
-    from oasis.extras.references import figure
-
     rows = [
-        figure.Row(finding.prompt, finding.location, (prompt.references[0], runs.references[0]), (prompt.new, runs.new))
-        for prompt, runs, finding in zip(prompts, sketched, report.findings, strict=True)
+        figure.Row(finding.prompt, finding.location, (prompt.references[0], read.references[0]), (prompt.new, read.new))
+        for prompt, read, finding in zip(prompts, sketched, report.findings, strict=True)
         if finding.location
     ]
     if not rows:
@@ -149,7 +134,7 @@ def _write_figure(
     return path
 
 
-def _markdown(report: "Report") -> str:
+def _markdown(report: Report) -> str:
     """Return a table for a pull request."""
     rows = []
     for finding in report.findings:

@@ -2,6 +2,7 @@
 
 import argparse
 import functools
+import itertools
 import re
 import shlex
 import sys
@@ -196,17 +197,12 @@ def describe_bad_frames(source: "Source", bad: Mapping[int, str]) -> list[str]:
     """Return one line for each run of degraded frames: frame numbers, time and defect."""
     from oasis.upscale.job import format_time
 
-    stretches: list[tuple[int, int, str]] = []
-    for number, what in sorted(bad.items()):
-        if stretches and stretches[-1][1:] == (number - 1, what):
-            stretches[-1] = (stretches[-1][0], number, what)
-        else:
-            stretches.append((number, number, what))
     lines = []
-    for first, last, what in stretches:
-        numbers = f"frame {first}" if first == last else f"frames {first}-{last}"
-        name = f" ({source.names[first]})" if source.names else ""
-        lines.append(f"{numbers}{name} at {format_time(source.seconds(first))}: {what}")
+    for defect, frames in itertools.groupby(sorted(bad), key=bad.get):
+        for run in runs_of(frames):
+            numbers = f"frame {run[0]}" if len(run) == 1 else f"frames {run[0]}-{run[-1]}"
+            name = f" ({source.names[run[0]]})" if source.names else ""
+            lines.append(f"{numbers}{name} at {format_time(source.seconds(run[0]))}: {defect}")
     return lines
 
 

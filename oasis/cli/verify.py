@@ -7,7 +7,6 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from oasis.cli import references
 from oasis.cli.options import DEVICE_OPTION, Commands, add_command
 from oasis.errors import UserError
 from oasis.files import existing_path
@@ -71,9 +70,14 @@ def _verify(args: argparse.Namespace) -> int:
     Exit status: 0 same or better, 1 worse, 2 cannot tell, 3 not comparable. For two score files without --margin or
     --again: 0 comparable, 3 not comparable. With --references: 0 noise, 1 changed, 2 too few references.
     """
-    _check_exclusive_options(args)
     if args.references:
-        return references.verify_references(args)
+        from oasis.cli.references import verify_references
+
+        return verify_references(args)
+    if args.faults:
+        raise UserError("--faults needs known-good runs: oasis verify --references FOLDER --faults")
+    if args.lead and args.margin:
+        raise UserError("--lead and --margin cannot be combined; pass one of them")
     from oasis import verification
     from oasis.score import verdict
 
@@ -108,15 +112,6 @@ def _verify(args: argparse.Namespace) -> int:
     status = verdict.overall_status(comparisons)
     _print_comparisons(comparisons, status, request.of_videos, args)
     return status
-
-
-def _check_exclusive_options(args: argparse.Namespace) -> None:
-    if args.references and args.lead:
-        raise UserError("--references compares new videos only with known-good runs; leave out --lead")
-    if args.faults and not args.references:
-        raise UserError("--faults needs known-good runs: oasis verify --references FOLDER --faults")
-    if args.lead and args.margin:
-        raise UserError("--lead and --margin cannot be combined; pass one of them")
 
 
 def _variants(args: argparse.Namespace) -> dict[str, Path]:
