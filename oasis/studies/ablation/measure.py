@@ -16,7 +16,7 @@ import torch
 from tqdm import tqdm
 
 import oasis
-from oasis import compat, files, runs
+from oasis import compat, files, runs, video
 from oasis.data import prepare
 from oasis.errors import UserError
 from oasis.files import tables
@@ -56,7 +56,10 @@ def run_ablation(request: AblationRequest, work: Path, out: Path, *, workers: in
     Raises:
         UserError: Before training, if the videos are too small or `work` contains a run with other settings.
     """
-    videos = None if request.videos is None else _degraded_videos(request, request.videos)
+    videos = None
+    if request.videos is not None:
+        recipes = request.recipes or [names[-1] for names in _training_recipes(request)]
+        videos = list(quality.degrade_videos(request.videos, recipes, request.frames, request.clips))
     if not compat.find_settings_file(work / runs.SETTINGS_FILE).exists():
         taken = [work / name for name in (*_WORK_ENTRIES, *(request.recipes or ()))]
         files.check_overwrite(taken, advice="pass another folder as --work")
@@ -116,9 +119,10 @@ def _ablation_rows(
     for seed, arm in itertools.product(range(request.seeds), arms):
         all_arms += train_arm(request, arm, seed, work)
     if videos is None:
-        scores = _scores_on_builtin_clips(request, all_arms, work, workers)
+        recipes = [names[0] for names in _training_recipes(request)]
+        scores = heldout.score_arms(request, all_arms, recipes, work, workers)
     else:
-        scores = _scores_on_videos(videos, all_arms, work, request.device)
+        scores = quality.score_arms(all_arms, videos, work, request.device)
     seconds = _relative_seconds(request, untrained, work) if request.study == "routing" else {}
     model = load_model(request.studied_model).model.config.name
     all_steps = sum(stage.steps for stage in request.training_stages())
@@ -168,44 +172,9 @@ def _check_routings(arms: Sequence[Arm], work: Path) -> None:
             )
 
 
-def _degraded_videos(request: AblationRequest, videos: Path) -> list[quality.DegradedClip]:
-    """Return the evaluation videos under uniform and uneven degradation; raise `UserError` if one is too small."""
-    recipes = request.recipes or [names[-1] for names in FAMILIES[Shards(request.shards).index["family"]]]
-    return list(quality.degrade_videos(videos, recipes, request.frames, request.clips))
-
-
-def _scores_on_videos(
-    videos: Sequence[quality.DegradedClip], arms: Sequence[Arm], work: Path, device: str
-) -> dict[str, list[quality.ClipScore]]:
-    """Return the scores on real videos by arm folder name, cached under a hash of the videos."""
-    store = runs.Store(work / "quality" / quality.hash_of_clips(videos)[:16])
-    return {arm.folder: quality.score_upscaler(_lazy_upscaler(arm, device), videos, store, arm.folder) for arm in arms}
-
-
-def _scores_on_builtin_clips(
-    request: AblationRequest, arms: Sequence[Arm], work: Path, workers: int
-) -> dict[str, list[quality.ClipScore]]:
-    """Return the scores on the built-in test clips by arm folder name, under uniform and uneven degradation."""
-    scores_by_folder: dict[str, list[quality.ClipScore]] = {arm.folder: [] for arm in arms}
-    for recipe, *_ in FAMILIES[Shards(request.shards).index["family"]]:
-        for folder, score in _scores_with_values(_score_arms(request, arms, recipe, work, workers), recipe):
-            scores_by_folder[folder].append(score)
-    return scores_by_folder
-
-
-def _scores_with_values(scores: heldout.Scores, recipe: str) -> Iterator[tuple[str, quality.ClipScore]]:
-    """Yield (folder, score) for valid scores; raise `UserError` if a metric is missing for only some clips or arms."""
-    rows = [(folder, score) for folder, scores_there in scores.items() for score in scores_there]
-    with_values = {score.measure for _, score in rows if score.value is not None}
-    # Some metrics have no values at all, such as those that need ground-truth flow when frames are dropped.
-    reasons = {score.measure: score.reason for _, score in rows if score.measure not in with_values}
-    for name, reason in reasons.items():
-        tqdm.write(f"ablation: skipped {name}: {reason}")
-    for folder, score in rows:
-        if score.value is not None:
-            yield folder, quality.ClipScore(recipe, score.clip, score.measure, score.value)
-        elif score.measure in with_values:  # averaging the rest would compare arms on different clips
-            raise UserError(f"{folder}: no {score.measure} for the {recipe} clip {score.clip}: {score.reason}")
+def _training_recipes(request: AblationRequest) -> Sequence[Sequence[str]]:
+    """Return the recipes of the training crops: those of uniform degradation, then those of uneven degradation."""
+    return FAMILIES[Shards(request.shards).index["family"]]
 
 
 def train_arm(request: AblationRequest, arm: Arm, seed: int, work: Path) -> list[Arm]:
@@ -250,40 +219,14 @@ def train_arm(request: AblationRequest, arm: Arm, seed: int, work: Path) -> list
     return [*arms, arm]
 
 
-def _score_arms(request: AblationRequest, arms: Sequence[Arm], lq: str, work: Path, workers: int) -> heldout.Scores:
-    """Upscale the test clips (degraded by the recipe `lq`) with every arm, and return the scores by arm folder."""
-    names, folder = request.builtin_names("test"), work / "test" / "lq"
-    if lq != "standard":  # the clips' own degradation
-        folder = work / lq
-        folder.mkdir(exist_ok=True)
-        for name in names:
-            source = work / "test" / "gt" / name
-            prepare.degrade_clip(prepare.PrepareJob(source=source, out=folder / name, recipe=lq, seed=0))
-    clips = heldout.read_clips(folder, names, request.frames)
-    for arm in arms:
-        heldout.write_upscaled_clips(_lazy_upscaler(arm, request.device), clips, work / "outputs" / lq / arm.folder)
-    # No colour correction: a short training can shift colours, and the score should reflect that.
-    align = "as-is" if request.frames == heldout.FRAMES else f"frames:start=0,count={request.frames};as-is"
-    folders = work / "outputs" / lq, folder, work / "scores" / lq
-    return heldout.score_arms([arm.folder for arm in arms], *folders, clips=len(names), align=align, workers=workers)
-
-
-def _lazy_upscaler(arm: Arm, device: str) -> heldout.Upscale:
-    """Return an upscaler that loads the arm's model on first use, because a resumed run may not need it."""
-    load = functools.cache(functools.partial(arm.load, device))
-    return lambda frames: heldout.upscaled_frames(load(), frames)
-
-
 def _relative_seconds(request: AblationRequest, arms: Sequence[Arm], work: Path) -> dict[str, float]:
     """Return each arm's runtime relative to the first arm. Training does not change it, so it is measured once."""
 
     def measure_ratios() -> dict[str, float | None]:
-        (first,) = heldout.read_clips(work / "test" / "lq", request.builtin_names("test")[:1], request.frames)
+        first_clip = work / "test" / "lq" / request.builtin_names("test")[0]
+        lq = video.read_clip(first_clip).frames[: request.frames]
         networks = {arm.name: arm.load(request.device) for arm in arms}
-        calls = {
-            name: lambda network=network: list(heldout.upscaled_frames(network, first.lq))
-            for name, network in networks.items()
-        }
+        calls = {name: functools.partial(quality.upscale_clip, network, lq) for name, network in networks.items()}
         return {name: phases[TOTAL].ratio for name, phases in measure(calls, ROUNDS, device=request.device).items()}
 
     return runs.Store(work).record("seconds", measure_ratios)

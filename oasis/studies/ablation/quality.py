@@ -2,6 +2,7 @@
 
 import hashlib
 from collections.abc import Iterator, Sequence
+from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
@@ -10,13 +11,14 @@ from einops import rearrange
 from jaxtyping import Bool, UInt8
 from torch import Tensor
 
-from oasis import runs
+from oasis import runs, upscale
 from oasis.data import clips
 from oasis.errors import UserError
 from oasis.score.metrics import pixel
 from oasis.score.metrics.meter import Frame, Setting
-from oasis.studies.ablation.heldout import Upscale
+from oasis.studies.ablation.arms import Arm
 from oasis.studies.degraded import degrade
+from oasis.upscale.network import Network
 
 METRICS = ("psnr@y", "ssim@y")
 LQ_SIZE = 32, 48
@@ -75,18 +77,29 @@ def hash_of_clips(degraded: Sequence[DegradedClip]) -> str:
     return digest.hexdigest()
 
 
-def score_upscaler(upscale: Upscale, degraded: Sequence[DegradedClip], store: runs.Store, name: str) -> list[ClipScore]:
-    """Return the scores of a model on all clips, cached in `store` under `name`."""
-    record = store.record(
-        name, lambda: {"scores": [score for clip in degraded for score in _score_clip(upscale, clip)]}
-    )
-    return [ClipScore(*score) for score in record["scores"]]
+def score_arms(
+    arms: Sequence[Arm], degraded: Sequence[DegradedClip], work: Path, device: str
+) -> dict[str, list[ClipScore]]:
+    """Return the scores on all clips by arm folder, cached in `work` under a hash of the clips."""
+    store = runs.Store(work / "quality" / hash_of_clips(degraded)[:16])
+
+    def measure(arm: Arm) -> dict[str, list[ClipScore]]:
+        network = arm.load(device)
+        return {"scores": [score for clip in degraded for score in _score_clip(network, clip)]}
+
+    records = {arm.folder: store.record(arm.folder, partial(measure, arm)) for arm in arms}
+    return {folder: [ClipScore(*score) for score in record["scores"]] for folder, record in records.items()}
 
 
-def _score_clip(upscale: Upscale, clip: DegradedClip) -> Iterator[ClipScore]:
+def upscale_clip(network: Network, frames: UInt8[Tensor, "t 3 h w"]) -> list[UInt8[Tensor, "3 y x"]]:
+    """Return the frames of a clip, upscaled as `oasis upscale` does."""
+    return [frame.cpu() for frame in upscale.upscale(network, frames, network.tiling(*frames.shape[2:]))]
+
+
+def _score_clip(network: Network, clip: DegradedClip) -> Iterator[ClipScore]:
     frames, height, width, _ = clip.gt.shape
     meter = pixel.make(METRICS, Setting(clip=clip.name, frames=frames, height=height, width=width))
-    for output, gt in zip(upscale(clip.lq), clip.gt, strict=True):
+    for output, gt in zip(upscale_clip(network, clip.lq), clip.gt, strict=True):
         meter.add(Frame(np.ascontiguousarray(rearrange(output, "c h w -> h w c").numpy())), Frame(gt))
     for metric, result in meter.result().items():
         for quality, chosen in clip.frames.items():

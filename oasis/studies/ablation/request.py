@@ -9,10 +9,12 @@ from oasis.data import builtin
 from oasis.data.degrade import recipes
 from oasis.errors import UserError
 from oasis.files import tables
-from oasis.studies.ablation import heldout
 from oasis.studies.ablation.arms import choose_arms, schedule_arms
 from oasis.train import stages
 from oasis.train.stages import PRESETS, Stage
+
+FRAMES = 17
+"""The length of the built-in clips."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -56,7 +58,7 @@ class AblationRequest:
     recipes: tuple[str, ...] | None = None
     seeds: int = 3
     clips: int | None = None
-    frames: int = heldout.FRAMES
+    frames: int = FRAMES
     device: str = "cpu"
     bf16: bool | None = None
 
@@ -77,8 +79,8 @@ class AblationRequest:
         available = len(builtin.builtin_clip_names("test"))
         if self.videos is None and self.clips is not None and not 1 <= self.clips <= available:
             raise UserError(f"--clips is {self.clips}, but must be between 1 and {available}")
-        if not 2 <= self.frames <= heldout.FRAMES:
-            raise UserError(f"--frames is {self.frames}, but must be between 2 and {heldout.FRAMES}")
+        if not 2 <= self.frames <= FRAMES:
+            raise UserError(f"--frames is {self.frames}, but must be between 2 and {FRAMES}")
 
     def builtin_names(self, split: builtin.Split) -> list[str]:
         """Return the built-in clips of a split that are used."""
