@@ -33,7 +33,6 @@ from oasis.studies.report import Report
 
 LADDER = (0.2, 0.3, 0.4, 0.5, 0.6, 0.7, 0.8, 0.9)
 KL, HARM = "kl_mean", "latent_mse"
-SEEDS = 5
 UNTIL = StoppingRule(spread=0.05, seconds=20.0)
 
 
@@ -45,7 +44,7 @@ class FrontierRequest:
     model: str = "tiny"
     data: str = "builtin-test"
     cut: clips.ClipSelection = field(default_factory=clips.ClipSelection)
-    seeds: int = SEEDS
+    seeds: int = 5
     ratios: tuple[float, ...] = LADDER
     device: str = "cpu"
 

@@ -27,7 +27,7 @@ INVERSE = {"inverse KL": "kl_mean", "inverse harm": "latent_mse"}
 
 MAX_PSNR = 150.0
 """PSNR in dB beyond which float32 resolves no difference; identical outputs count as this."""
-METRICS = {"psnr_to_dense": "PSNR to dense (dB)", "psnr_y": "psnr@y (dB)"}
+METRICS = ("psnr_to_dense", "psnr_y")
 ARM_PAIRS = tuple(
     (first, second)
     for first, others in {

@@ -38,7 +38,7 @@ STATISTICS = {
 }
 """Predictors of the ablation error and their labels, in the order of correlations.csv. Older runs lack `importance`."""
 CONTROLS = ("depth", "random")
-HARMS = {"latent_mse": "latent MSE", "pixel_mse": "pixel MSE", "psnr_y_loss": "loss of psnr@y"}
+HARMS = ("latent_mse", "pixel_mse", "psnr_y_loss")
 GROUPS = ("pair, one layer", "pair, two layers", "layer")
 """Groups of changes to several heads."""
 ADDITIVITY_METRICS = ("slope", "r2", "ratio", "spearman")

@@ -227,7 +227,7 @@ def _plan(request: ProfileRequest, pool: ThreadPoolExecutor | None, rendered: Re
         clips=cropped,
         patterns=patterns,
         grid=grid,
-        rule=_check_rule_is_feasible(rule, patterns, grid, adapter.description.head_order),
+        rule=_check_rule_is_feasible(rule, patterns, grid, adapter.description.shape),
         run_timesteps=run_timesteps,
         started=started,
     )
@@ -309,10 +309,10 @@ def _densities_of_run(
 
 
 def _check_rule_is_feasible(
-    rule: decide.Rule | None, patterns: Sequence[Pattern], grid: Grid, heads: Sequence[Sequence[int]]
+    rule: decide.Rule | None, patterns: Sequence[Pattern], grid: Grid, shape: tuple[int, int]
 ) -> decide.Rule:
     """Return the rule or the default rule; raise `UserError` if no head statistics could satisfy it."""
-    choices = Choices.of_patterns(patterns, grid, np.zeros((len(heads), len(heads[0]), len(patterns))))
+    choices = Choices.of_patterns(patterns, grid, np.zeros((*shape, len(patterns))))
     rule = rule or decide.default_rule(choices)
     rule.choose(choices)
     return rule

@@ -11,14 +11,15 @@ from matplotlib.figure import Figure
 from oasis import files
 from oasis.report import charts
 from oasis.report.sections import Section, write_section
-from oasis.routing import RoutingTable, parse_pattern
+from oasis.routing import RoutingTable
 from oasis.routing.heads import SPECIALISED_KL_REL, count_heads_mostly_inside, share_of_specialised_heads
 from oasis.routing.needs import TAU, Needs
-from oasis.routing.pairs import routing_ratio, uniform_kl
+from oasis.routing.pairs import routing_ratio
 from oasis.studies.profile.attention_maps import draw_attention_maps
 from oasis.studies.profile.results import RUN_FILES, read_run, token_grid
 
 MEAN_COLUMNS = ["kl_mean", "kl_rel", "mass_mean", "out_err", "entropy_mean", "dist_t", "dist_xy"]
+HEADS: dict[str, Any] = {"xlabel": "head", "ylabel": "layer"}
 
 
 def write_page(folder: Path) -> Section:
@@ -39,7 +40,6 @@ def write_page(folder: Path) -> Section:
     means = mean_statistics(run.heads, run.table)
     by_clip = run.heads.groupby(["clip", "pattern"], as_index=False, sort=False)[MEAN_COLUMNS].mean()
     maps = run.attention_maps
-    uniform = {name: uniform_kl(parse_pattern(name), grid) for name in patterns}
     typical = {str(label): tuple(head) for label, head in zip(maps["labels"], maps["heads"].tolist(), strict=True)}
     figures: dict[str, charts.Drawing] = {
         "looks": partial(draw_attention_maps, maps),
@@ -78,7 +78,6 @@ def write_page(folder: Path) -> Section:
         clips=run.heads["clip"].nunique(),
         clip=maps["clip"].item(),
         grid=grid,
-        uniform=uniform,
         text=run.table.text,
         text_mass=None if run.text is None else run.text["text_mass"].mean(),
     )
@@ -110,9 +109,6 @@ def draw_routing(table: RoutingTable) -> Figure:
     names = [f"{letter}  {table.patterns[letter].name}: {count}" for letter, count in table.counts().items()]
     figure.axes[-1].set_yticks(range(len(letters)), names)
     return figure
-
-
-HEADS: dict[str, Any] = {"xlabel": "head", "ylabel": "layer"}
 
 
 def draw_kl_map(means: pd.DataFrame, pattern: str) -> Figure:

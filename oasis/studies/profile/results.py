@@ -5,7 +5,7 @@ import zipfile
 from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import numpy as np
 import pandas as pd
@@ -23,7 +23,6 @@ AttentionMaps = Mapping[str, NDArray[Any]]
 DIMENSIONS = {"frames": 4, "query": 1, "heads": 2, "labels": 1, "attention": 4, "clip": 0}
 RUN_FILES = ("heads.csv", "routing.json", "profiles.csv", "looks.npz", "run.json")
 _RERUN = "Run `oasis profile` again."
-Row = TypeVar("Row")
 
 
 @dataclass(frozen=True)
@@ -100,7 +99,7 @@ def token_grid(heads: pd.DataFrame) -> Grid:
     return Grid(*(int(heads[axis].iloc[0]) for axis in ("T", "H", "W")))
 
 
-def _read_rows(path: Path, row_type: type[Row]) -> pd.DataFrame:
+def _read_rows(path: Path, row_type: type[_HeadOnClip]) -> pd.DataFrame:
     rows, _ = tables.read_rows(path, row_type)
     if not rows:
         raise UserError(f"{path}: there are no rows. {_RERUN}")

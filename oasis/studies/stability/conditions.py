@@ -178,7 +178,7 @@ def _prepare_clip(
         frames, scale = degrade(hr, condition.degradation, name, condition.seed)[0], 1
     size = (condition.frames, *condition.crop)
     clip_size = (len(frames), *(side // scale for side in frames.shape[2:]))
-    if any(not 1 <= size <= limit for size, limit in zip(size, clip_size, strict=True)):
+    if any(not 1 <= length <= limit for length, limit in zip(size, clip_size, strict=True)):
         raise UserError(
             f"condition {condition.table!r} takes {'x'.join(map(str, size))} (frames, height, width) from LQ clips "
             f"of {'x'.join(map(str, clip_size))}; each size must be between 1 and that of the clips"

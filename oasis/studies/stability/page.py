@@ -74,23 +74,23 @@ def write_page(
         UserError: If a setting is invalid or the tables cannot be compared.
     """
     comparison = ComparisonSettings(statistic=statistic, rule=decide.parse_rule(rule), resamples=resamples, seed=seed)
-    tables = {table.name: table for table in read_tables(paths, comparison)}
-    if reference is not None and reference not in tables:
-        raise UserError(f"--reference is {reference!r}, but must name one of the tables: {', '.join(tables)}")
-    base = tables[reference or next(iter(tables))]
-    others = [table for table in tables.values() if table is not base]
+    tables = read_tables(paths, comparison)
+    if reference is not None and reference not in paths:
+        raise UserError(f"--reference is {reference!r}, but must name one of the tables: {', '.join(paths)}")
+    base = next(table for table in tables if reference in (None, table.name))
+    others = [table for table in tables if table is not base]
     rows = {
-        "intervals": comparisons.means_of_heads(list(tables.values())),
-        "changed": comparisons.patterns_of_heads(list(tables.values()), base),
+        "intervals": comparisons.means_of_heads(tables),
+        "changed": comparisons.patterns_of_heads(tables, base),
         "enough": comparisons.agreement_by_clips(base),
-        "pairs": comparisons.compare_pairs(list(tables.values())),
+        "pairs": comparisons.compare_pairs(tables),
         "transfer": comparisons.transfer_to_grids(others, base),
     }
     means = rows["intervals"][rows["intervals"]["table"] == base.name]
     unseen = rows["enough"][rows["enough"]["against"] == "others"]
     drawings = {
         "against": ("pairs", lambda: _draw_comparison(rows["pairs"], base, others)),
-        "matrix": ("pairs", lambda: _draw_matrices(rows["pairs"], list(tables))),
+        "matrix": ("pairs", lambda: _draw_matrices(rows["pairs"], list(paths))),
         "heads": ("intervals", lambda: _draw_heads(means, STATISTIC_LABELS.get(statistic, statistic))),
         "clips": ("enough", lambda: _draw_agreement(unseen)),
         "transfer": ("transfer", lambda: _draw_transfer(base, others)),
@@ -105,7 +105,7 @@ def write_page(
             tables=rows,
             digits=9,
             figures={name: draw for name, (table, draw) in drawings.items() if len(rows[table])},
-            record=_comparison_record(list(tables.values()), base, command),
+            record=_comparison_record(tables, base, command),
             trained=_has_trained_weights(paths[base.name], base.choices.model) if trained is None else trained,
             table=base.name,
             clips=len(base.clips),
@@ -122,8 +122,8 @@ def write_page(
                 (name, *(mean_from_row(row, "value") for row in part.to_dict("records")))
                 for name, part in transfer.groupby("b", sort=False)
             ],
-            few=[table.name for table in tables.values() if len(table.clips) < FEW_CLIPS],
-            all_clips=len({clip for table in tables.values() for clip in table.clips}),
+            few=[table.name for table in tables if len(table.clips) < FEW_CLIPS],
+            all_clips=len({clip for table in tables for clip in table.clips}),
         )
 
 
