@@ -17,6 +17,7 @@ from oasis.model.checkpoint import Loaded
 from oasis.routing import FRAME, GLOBAL, RoutingTable, window
 from oasis.studies.report import StudyRequest
 from oasis.studies.similarity import measure as redundancy
+from oasis.studies.similarity import page
 from oasis.studies.similarity import statistics as alike
 
 pytestmark = pytest.mark.usefixtures("quick")
@@ -89,6 +90,19 @@ def test_nothing_is_left_of_a_run_that_fails(undrawn, tmp_path):
     with raises_about("heads 4 2"):
         redundancy.run(request, tmp_path / "out")
     assert sorted(path.name for path in tmp_path.iterdir()) == ["clip.mkv", "little"]
+
+
+def test_rebuilding_the_pages_leaves_the_tables_unchanged(undrawn, tmp_path):
+    video.write_clip(tmp_path / "007.mkv", moving(5, 32, 36), 25)  # a name that pandas reads as a number
+    model = checkpoint(tmp_path / "little", layers=2, heads=2)
+    request = StudyRequest(model=str(model), data=str(tmp_path / "007.mkv"), cut=ClipSelection(frames=5))
+    out = redundancy.run(request, tmp_path / "out").parent
+    (out / "profile").rename(tmp_path / "profile")  # as in the report of `oasis study`
+    tables = {path: path.read_bytes() for path in out.rglob("*.csv")}
+    (out / "layers" / "index.html").unlink()
+    page.write_page(out)
+    assert (out / "layers" / "index.html").exists()
+    assert len(tables) == 6 and {path: path.read_bytes() for path in tables} == tables
 
 
 def by_matrices(x: torch.Tensor, y: torch.Tensor) -> float:

@@ -75,6 +75,10 @@ def _write_sections(
         profiling.profile(profiling.request_of_study(request), profile)
     rows = _measure_tables(adapter, request, profile)
     record = _record(adapter, request, files.sha256(profile / "heads.csv"))
+    for section, names in similarity_page.TABLES_OF_SECTION.items():
+        (folder / section).mkdir(exist_ok=True)
+        for name in names:
+            files.write_csv(folder / section / f"{name}.csv", rows[name], None, record)
     return similarity_page.write_pages(rows, folder, profile, record)
 
 

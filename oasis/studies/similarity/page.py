@@ -58,7 +58,7 @@ def write_page(folder: Path) -> None:
 
 
 def write_pages(rows: Mapping[str, pd.DataFrame], folder: Path, profile: Path, record: Mapping[str, Any]) -> list[Path]:
-    """Write each section into its own subfolder of `folder`, with a link to `profile`, and return the subfolders."""
+    """Write each section beside its tables in a subfolder of `folder`, linked to `profile`; return the subfolders."""
     similar, skips, constants, tokens = (rows[name] for name in COLUMNS)
     figures: dict[str, dict[str, charts.Drawing]] = {
         "similarity": {
@@ -92,11 +92,8 @@ def write_pages(rows: Mapping[str, pd.DataFrame], folder: Path, profile: Path, r
         "tokens": tokens.pivot_table(index=["clip", "layer"], columns="place", values="explained").reset_index(),
         "motion": tokens["motion"].mean(),
     }
-    for section, tables in TABLES_OF_SECTION.items():
+    for section in TABLES_OF_SECTION:
         subfolder = folder / section
-        subfolder.mkdir(exist_ok=True)
-        for name in tables:
-            files.write_csv(subfolder / f"{name}.csv", rows[name], None, record)
         links = {Path(os.path.relpath(profile / "index.html", subfolder)).as_posix(): "Statistics of every head"}
         write_section(subfolder, section, figures=figures[section], record=record, links=links, **values)
     return [folder / section for section in TABLES_OF_SECTION]
