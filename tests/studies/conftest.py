@@ -16,7 +16,7 @@ from oasis.routing.grid import Grid
 SMALL = Grid(3, 8, 12)
 
 
-SLOW = ("test_conditions", "test_redundancy", "test_stability", "test_study")
+SLOW = ("test_conditions", "test_similarity", "test_stability", "test_study")
 """Evidence that takes long; `tox -e slow` and CI run it."""
 
 
